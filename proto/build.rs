@@ -1,4 +1,4 @@
-//! Compiles the four languages (and the words they share) without a system protoc.
+//! Compiles the .proto files without a system protoc.
 
 use std::path::PathBuf;
 

@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use bellows_agent_core::traffic::route_table::{Protocol, Route};
+use bellows_agent_core::traffic::route_table::{IngressRoute, Protocol};
 use bellows_agent_core::traffic::{
     BackendUpdate, Demand, LocalReplica, Owner, RoutedApp, RoutedReplica, TrafficPolicy,
 };
@@ -129,7 +129,7 @@ pub(crate) fn entrance(entrance: wire::Entrance, shared: &[u16]) -> Result<Route
             (route.host, route.path.trim_end_matches('/').to_owned(), port_number("port", route.port)?);
         let max_body = Some(Bytes(route.max_body)).filter(|limit| limit.0 > 0);
         let timeouts = route.timeouts.unwrap_or_default().into();
-        let route_on = |listen| Route {
+        let route_on = |listen| IngressRoute {
             listen,
             host: host.clone(),
             path: path.clone(),
@@ -223,14 +223,14 @@ mod tests {
 
     #[test]
     fn a_replica_on_an_unreachable_node_is_not_ready() {
-        let copy = |node, owner: &str| {
+        let backend = |node, owner: &str| {
             let id = wire::RouteReplica::default().id.or(Some(ReplicaId::default().into()));
             wire::RouteReplica { id, node, owner: owner.to_owned(), ready: true, ..wire::RouteReplica::default() }
         };
-        let replicas = vec![copy(1, ""), copy(2, ""), copy(3, "n3:7071")];
+        let replicas = vec![backend(1, ""), backend(2, ""), backend(3, "n3:7071")];
         let converted =
             update(wire::AppRoutes { replicas, ..wire::AppRoutes::default() }, 1).expect("the message is valid");
-        let ready: Vec<bool> = converted.replicas.iter().map(|copy| copy.ready).collect();
+        let ready: Vec<bool> = converted.replicas.iter().map(|backend| backend.ready).collect();
         assert_eq!(ready, [true, false, true]);
         assert_eq!(converted.replicas[0].owner, Owner::Local);
     }

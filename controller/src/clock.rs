@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use bellows_core::time::Timestamp;
+use bellows_types::time::Timestamp;
 
 /// Reads the wall clock once, then the monotonic clock.
 #[derive(Clone, Copy, Debug)]

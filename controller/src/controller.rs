@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bellows_core::limits::Limits;
 use bellows_core::step::Config as CoreConfig;
-use bellows_core::units::Millis;
 use bellows_member::{Config as MemberConfig, Member, MemberId};
 use bellows_types::error_chain;
+use bellows_types::units::Millis;
 use prometheus::Registry;
 use tokio::net::TcpListener;
 use tokio::sync::watch;

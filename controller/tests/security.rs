@@ -56,7 +56,7 @@ async fn wrong_and_expired_tokens_are_rejected() {
     test.controller.shutdown().await;
 }
 
-/// Nobody has checked the token when the message is read.
+/// The token is not checked yet when the message is read.
 #[tokio::test]
 async fn a_large_join_is_rejected_by_its_length() {
     let test = TestController::new().await;
@@ -150,8 +150,8 @@ async fn certificates_of_removed_nodes_are_rejected() {
     let answer =
         support::first_response(&test, &joined, vec![support::open_message(&joined.machine, Default::default())]);
     let Some(node::to_agent::Body::Refusal(refusal)) = answer.await else { panic!("no refusal") };
-    let said = |word: &str| refusal.text.contains(word);
-    assert!(!refusal.retry && said("was removed") && said("--token"), "{}", refusal.text);
+    let output = |word: &str| refusal.text.contains(word);
+    assert!(!refusal.retry && output("was removed") && output("--token"), "{}", refusal.text);
     let mut client = NodesClient::new(test.channel(Some(joined.identity.clone())).await);
     let digest = support::digest_of(b"");
     let refusal = client.fetch_blob(node::FetchBlobRequest { digest }).await.expect_err("removed");

@@ -42,10 +42,10 @@ fn until_refused(take: fn() -> isize) -> isize {
 
 /// Forks until the limit is reached. All children continue trying.
 fn forks(_: &Arguments) -> isize {
-    let mut said = false;
+    let mut output = false;
     loop {
-        if fork() < 0 && !said {
-            said = true;
+        if fork() < 0 && !output {
+            output = true;
             syscall(nr::WRITE, [1, at(c"full\n"), 5, 0, 0, 0]);
         }
     }

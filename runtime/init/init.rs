@@ -178,9 +178,9 @@ fn wait(state: &mut State, signals: usize) {
         Poll { fd: fd(0, state), wanted: 1, seen: 0 },
         Poll { fd: fd(1, state), wanted: 1, seen: 0 },
     ];
-    let patience = [0_usize, PATIENCE_NS];
+    let timeout = [0_usize, PATIENCE_NS];
     let unfinished = state.lines[0].used + state.lines[1].used > 0;
-    let time = if unfinished { &raw const patience as usize } else { 0 };
+    let time = if unfinished { &raw const timeout as usize } else { 0 };
     // SAFETY: polls and patience are local variables.
     let ready = unsafe { syscall(nr::PPOLL, [&raw mut polls as usize, 3, time, 0, 8, 0]) };
     if ready == 0 {

@@ -137,14 +137,14 @@ fn listen(port: usize) -> ! {
 fn serve(port: usize) -> ! {
     accept(port, |peer| {
         greet(peer);
-        let mut said = [0_u8; 8];
-        let length = call(nr::READ, peer, &raw mut said as usize, 8);
+        let mut output = [0_u8; 8];
+        let length = call(nr::READ, peer, &raw mut output as usize, 8);
         if length > 0 {
-            let said = said.get(..length as usize).unwrap_or(b"0");
+            let output = output.get(..length as usize).unwrap_or(b"0");
             let last = *b"last words ";
             call(nr::WRITE, 1, &raw const last as usize, last.len());
-            call(nr::WRITE, 1, said.as_ptr() as usize, said.len());
-            exit(decimal(said));
+            call(nr::WRITE, 1, output.as_ptr() as usize, output.len());
+            exit(decimal(output));
         }
     })
 }

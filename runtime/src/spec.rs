@@ -410,8 +410,8 @@ mod tests {
         for (want, change) in cases {
             let mut s = spec();
             change(&mut s);
-            let said = s.check().expect_err(want).to_string();
-            assert!(said.contains(want), "{said} does not name {want}");
+            let output = s.check().expect_err(want).to_string();
+            assert!(output.contains(want), "{output} does not name {want}");
         }
     }
 }

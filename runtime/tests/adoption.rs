@@ -49,12 +49,12 @@ fn a_record_of_another_version_is_rejected_and_its_container_keeps_running() {
     for version in ["4", "2"] {
         file.write_all_at(version.as_bytes(), 7).expect("written");
         let before = fs::read(&record).expect("readable");
-        let said = Runtime::start(node.config().clone()).expect_err("it is of another version").to_string();
+        let output = Runtime::start(node.config().clone()).expect_err("it is of another version").to_string();
         let path = record.display().to_string();
         assert!(
-            said.contains(&path)
-                && said.contains(&format!("version {version}, but this version of Bellows only reads 3")),
-            "{said}"
+            output.contains(&path)
+                && output.contains(&format!("version {version}, but this version of Bellows only reads 3")),
+            "{output}"
         );
         assert!(is_running(pid), "it keeps running");
         assert_eq!((fs::read(&record).expect("readable"), node.groups()), (before, groups.clone()), "nothing changed");
@@ -69,10 +69,10 @@ fn a_container_in_another_cgroup_is_rejected_and_keeps_running() {
     let pid = orphan(&node);
     let other = node.config().cgroup_parent.replace("/node", "/other");
     let config = RuntimeConfig { cgroup_parent: other.clone(), ..node.config().clone() };
-    let said = Runtime::start(config).expect_err("it runs in another cgroup").to_string();
+    let output = Runtime::start(config).expect_err("it runs in another cgroup").to_string();
     let found = format!("{}/s", node.config().cgroup_parent);
     for part in ["container stays", &found, &other, "--cgroup", &pid.to_string()] {
-        assert!(said.contains(part), "{part}: {said}");
+        assert!(output.contains(part), "{part}: {output}");
     }
     assert!(is_running(pid), "it keeps running");
     end(&node, pid);

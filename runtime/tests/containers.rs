@@ -77,14 +77,14 @@ fn short_lived_programs_lose_no_output_and_no_exit_code() {
         (&["/bin/payload", "print", "0"], ContainerExit::Code(0), &["last words"]),
         (&["/bin/payload", "abort"], ContainerExit::Signal(6), &[]),
     ];
-    for (number, (program, exit, said)) in lives.into_iter().cycle().take(100).enumerate() {
+    for (number, (program, exit, message)) in lives.into_iter().cycle().take(100).enumerate() {
         let spec = node.spec(&format!("short-{number}"), program);
         let started = runtime.launch(&spec).expect("launched").started_unix_ms;
         let ended = runtime.reap(&spec.id).expect("reaped");
         assert_eq!(ended.exit, exit, "{program:?}");
         assert!((started..started + 60_000).contains(&ended.ended_unix_ms), "{started} {ended:?}");
         let lines: Vec<String> = lines(&runtime, spec.id.as_str()).into_iter().map(|line| line.text).collect();
-        assert_eq!(lines, said, "{program:?}");
+        assert_eq!(lines, message, "{program:?}");
         runtime.forget(&spec.id).expect("forgotten");
     }
     runtime.shutdown().expect("shut down");
@@ -118,8 +118,8 @@ fn a_writable_layer_has_its_own_containers_size() {
         (spec.root, spec.limits.scratch_bytes) = (busybox.clone(), mib << 20);
         runtime.launch(&spec).expect("launched");
         assert_eq!(runtime.reap(&spec.id).expect("reaped").exit, ContainerExit::Code(0));
-        let said = lines(&runtime, spec.id.as_str()).pop().expect("a line").text;
-        assert_eq!(said.split_whitespace().nth(1), Some(mib.to_string().as_str()), "{said}");
+        let message = lines(&runtime, spec.id.as_str()).pop().expect("a line").text;
+        assert_eq!(message.split_whitespace().nth(1), Some(mib.to_string().as_str()), "{message}");
         runtime.forget(&spec.id).expect("forgotten");
         runtime.settle();
     }
@@ -169,12 +169,12 @@ fn a_reused_network_has_no_old_connections() {
         let spec = node.spec(&format!("server-{number}"), &["/bin/payload", "listen", "8080"]);
         let address = launch_in_its_turn(&runtime, &spec).address;
         wait_until("it listens", || runtime.listening(&spec.id, 8080).expect("asked"));
-        let mut said = String::new();
+        let mut message = String::new();
         let mut stream =
             TcpStream::connect_timeout(&(address, 8080).into(), Duration::from_secs(2)).expect("it listens");
         // The server closes first, so its end of the connection enters TIME_WAIT.
-        stream.read_to_string(&mut said).expect("readable");
-        assert_eq!(said, "hello\n");
+        stream.read_to_string(&mut message).expect("readable");
+        assert_eq!(message, "hello\n");
         runtime.kill(&spec.id).expect("killed");
         runtime.reap(&spec.id).expect("reaped");
         runtime.forget(&spec.id).expect("forgotten");
@@ -337,10 +337,10 @@ fn a_container_frozen_right_after_its_start_blocks_no_other() {
         runtime.launch(&spec).expect("launched");
         runtime.freeze(&spec.id).expect("frozen");
         std::thread::scope(|scope| {
-            let (tell, told) = std::sync::mpsc::sync_channel(1);
+            let (tell, reported) = std::sync::mpsc::sync_channel(1);
             let (node, runtime) = (&node, &runtime);
             scope.spawn(move || tell.send(run(node, runtime, &format!("next-{turn}"), &["/bin/payload", "exit", "3"])));
-            let ended = told.recv_timeout(support::patience());
+            let ended = reported.recv_timeout(support::test_timeout());
             runtime.kill(&spec.id).expect("killed");
             assert_eq!(
                 ended,
@@ -427,9 +427,9 @@ fn a_container_is_reachable_at_its_own_address() {
         runtime.dial(&spec.id, 80, Duration::from_secs(2)).expect("dialled inside"),
     ];
     for stream in &mut streams {
-        let mut said = String::new();
-        stream.read_to_string(&mut said).expect("read");
-        assert_eq!(said, "hello\n");
+        let mut message = String::new();
+        stream.read_to_string(&mut message).expect("read");
+        assert_eq!(message, "hello\n");
     }
     // A socket made in the container keeps its network namespace alive.
     drop(streams);
@@ -446,12 +446,12 @@ fn output_is_timestamped_and_rotated() {
     let Some(node) = test_node() else { return };
     let runtime = node.start();
     assert_eq!(run(&node, &runtime, "few", &["/bin/payload", "print", "3"]), ContainerExit::Code(0));
-    let said = lines(&runtime, "few");
+    let message = lines(&runtime, "few");
     let texts: Vec<(&str, &str, &str)> =
-        said.iter().map(|line| (line.stream.as_str(), line.tag.as_str(), &line.text[..8])).collect();
+        message.iter().map(|line| (line.stream.as_str(), line.tag.as_str(), &line.text[..8])).collect();
     assert_eq!(texts[..3], [("stdout", "F", "00000000"), ("stdout", "F", "00000001"), ("stdout", "F", "00000002")]);
-    assert_eq!((said[3].stream.as_str(), said[3].text.as_str()), ("stderr", "last words"));
-    assert!(said.windows(2).all(|pair| pair[0].unix_ms <= pair[1].unix_ms));
+    assert_eq!((message[3].stream.as_str(), message[3].text.as_str()), ("stderr", "last words"));
+    assert!(message.windows(2).all(|pair| pair[0].unix_ms <= pair[1].unix_ms));
 
     let mut spec = node.spec("many", &["/bin/payload", "print", "20000"]);
     spec.limits.log_bytes = 64 << 10;
@@ -488,17 +488,20 @@ fn a_container_is_isolated() {
     spec.working_dir = "/made/on/demand".into();
     let running = runtime.launch(&spec).expect("launched");
     let exit = runtime.reap(&spec.id).expect("reaped").exit;
-    let said: Vec<String> = lines(&runtime, "inside").into_iter().map(|line| line.text).collect();
-    println!("{}", said.join("\n"));
+    let message: Vec<String> = lines(&runtime, "inside").into_iter().map(|line| line.text).collect();
+    println!("{}", message.join("\n"));
     assert_eq!(exit, ContainerExit::Code(0));
-    assert_eq!(said[0], "box");
-    assert_eq!(said[1], "2");
-    assert!(said[2].parse::<u32>().is_ok_and(|n| n <= 5), "sees {} processes", said[2]);
-    assert_eq!(said[3].split_whitespace().collect::<Vec<_>>()[2], "65536");
-    assert_ne!(said[3].split_whitespace().collect::<Vec<_>>()[1], "0");
-    assert_eq!(said[4], "0");
-    assert_eq!(said[5].trim(), "bellows fd full mqueue null ptmx pts random shm stderr stdin stdout tty urandom zero");
-    let text = said.join("\n");
+    assert_eq!(message[0], "box");
+    assert_eq!(message[1], "2");
+    assert!(message[2].parse::<u32>().is_ok_and(|n| n <= 5), "sees {} processes", message[2]);
+    assert_eq!(message[3].split_whitespace().collect::<Vec<_>>()[2], "65536");
+    assert_ne!(message[3].split_whitespace().collect::<Vec<_>>()[1], "0");
+    assert_eq!(message[4], "0");
+    assert_eq!(
+        message[5].trim(),
+        "bellows fd full mqueue null ptmx pts random shm stderr stdin stdout tty urandom zero"
+    );
+    let text = message.join("\n");
     for want in [
         "written",
         "ro",
@@ -569,10 +572,10 @@ fn a_program_runs_as_its_user() {
     spec.user = User { uid: 33, gid: 44, groups: vec![55] };
     runtime.launch(&spec).expect("launched");
     assert_eq!(runtime.reap(&spec.id).expect("reaped").exit, ContainerExit::Signal(15));
-    let said: Vec<String> = lines(&runtime, "user").into_iter().map(|line| line.text).collect();
-    assert_eq!(said[0], "uid=33 gid=44 groups=55");
-    assert_eq!(said[1], "CapEff:\t0000000000000000");
-    assert!(said.contains(&"refused".to_owned()), "{said:?}");
+    let message: Vec<String> = lines(&runtime, "user").into_iter().map(|line| line.text).collect();
+    assert_eq!(message[0], "uid=33 gid=44 groups=55");
+    assert_eq!(message[1], "CapEff:\t0000000000000000");
+    assert!(message.contains(&"refused".to_owned()), "{message:?}");
     let mut spec = ContainerSpec { user: spec.user, ..node.spec("strict", &["/bin/payload", "exit", "4"]) };
     spec.deny_calls = vec![libc::SYS_prctl as u32];
     runtime.launch(&spec).expect("launched, although changing the user usually needs that call");

@@ -33,13 +33,13 @@ fn with_args(spec: &ContainerSpec, args: &[&str]) -> ContainerSpec {
     ContainerSpec { args: args.iter().map(|arg| (*arg).to_owned()).collect(), ..spec.clone() }
 }
 
-struct Said {
+struct ExecOutput {
     output: String,
     errors: String,
     exit: ContainerExit,
 }
 
-fn finish(mut execution: ExecProcess, input: &[u8]) -> Said {
+fn finish(mut execution: ExecProcess, input: &[u8]) -> ExecOutput {
     let ExecStreams::Pipes { input: to, output, errors } = &mut execution.streams else { panic!("pipes") };
     let mut writer = File::from(to.take().expect("not yet taken"));
     let read = |fd: &OwnedFd| {
@@ -56,10 +56,10 @@ fn finish(mut execution: ExecProcess, input: &[u8]) -> Said {
     assert!(matches!(unread, None | Some(std::io::ErrorKind::BrokenPipe)), "{unread:?}");
     drop(writer);
     let exit = execution.wait().expect("it ends");
-    Said { output: output.join().expect("read"), errors: errors.join().expect("read"), exit }
+    ExecOutput { output: output.join().expect("read"), errors: errors.join().expect("read"), exit }
 }
 
-fn run(runtime: &Runtime, spec: &ContainerSpec, args: &[&str], input: &[u8]) -> Said {
+fn run(runtime: &Runtime, spec: &ContainerSpec, args: &[&str], input: &[u8]) -> ExecOutput {
     let execution = runtime.execute(&with_args(spec, args), ExecStdio::Pipes).expect("executed");
     finish(execution, input)
 }
@@ -72,10 +72,13 @@ fn done(node: TestNode, runtime: Runtime) {
 #[test]
 fn streams_are_separate_and_the_exit_code_is_reported() {
     let Some((node, runtime, spec)) = shell(WAIT) else { return };
-    let said = run(&runtime, &spec, &["sh", "-c", "cat; echo wrong >&2; exit 7"], b"from outside");
-    assert_eq!((&said.output[..], &said.errors[..], said.exit), ("from outside", "wrong\n", ContainerExit::Code(7)));
-    let said = run(&runtime, &spec, &["sh", "-c", "kill -TERM $$"], b"");
-    assert_eq!(said.exit, ContainerExit::Signal(15));
+    let message = run(&runtime, &spec, &["sh", "-c", "cat; echo wrong >&2; exit 7"], b"from outside");
+    assert_eq!(
+        (&message.output[..], &message.errors[..], message.exit),
+        ("from outside", "wrong\n", ContainerExit::Code(7))
+    );
+    let message = run(&runtime, &spec, &["sh", "-c", "kill -TERM $$"], b"");
+    assert_eq!(message.exit, ContainerExit::Signal(15));
     // More than a pipe holds, in both directions.
     let much = vec![b'x'; 1 << 20];
     assert_eq!(run(&runtime, &spec, &["cat"], &much).output.len(), much.len());
@@ -90,15 +93,15 @@ fn a_program_has_the_apps_environment_and_limits() {
     spec.env = vec!["COLOUR=blue".into()];
     let look = "pwd; id -u; id -G; echo $COLOUR; echo /proc/self/fd/*; \
                 cat /proc/self/cgroup /proc/self/uid_map | busybox sort -u; busybox readlink /dev/stdout; echo hi > /dev/stderr";
-    let said = run(&runtime, &spec, &["sh", "-c", look], b"");
-    let lines: Vec<&str> = said.output.lines().collect();
+    let message = run(&runtime, &spec, &["sh", "-c", look], b"");
+    let lines: Vec<&str> = message.output.lines().collect();
     // The fourth descriptor is the shell's own, for the directory that it lists.
     assert_eq!(
         lines[..5],
         ["/bin", "33", "44 5", "blue", "/proc/self/fd/0 /proc/self/fd/1 /proc/self/fd/2 /proc/self/fd/3"]
     );
-    assert!(said.output.contains(":/\n") && !said.output.contains("/bellows"), "{}", said.output);
-    assert_eq!(said.errors, "hi\n", "its own /dev/stderr can be opened");
+    assert!(message.output.contains(":/\n") && !message.output.contains("/bellows"), "{}", message.output);
+    assert_eq!(message.errors, "hi\n", "its own /dev/stderr can be opened");
     let bounds = "grep -E '^(Cap|Seccomp:|NoNewPrivs)' /proc/$0/status; for n in cgroup ipc mnt net pid user uts; do busybox readlink /proc/$0/ns/$n; done; \
                   grep -E 'open files|core file' /proc/$0/limits";
     spec.user = User::default();
@@ -272,16 +275,20 @@ fn copied_files_belong_to_the_apps_user_and_count_towards_its_limits() {
     };
     let before = runtime.usage(&spec.id).expect("usage").memory_bytes;
     let half = spec.limits.scratch_bytes as usize / 2;
-    let said = into("/here", &vec![1; half]);
-    assert_eq!((&said.errors[..], said.exit), ("", ContainerExit::Code(0)));
+    let message = into("/here", &vec![1; half]);
+    assert_eq!((&message.errors[..], message.exit), ("", ContainerExit::Code(0)));
     assert!(
         runtime.usage(&spec.id).expect("usage").memory_bytes >= before + half as u64 / 2,
         "the copied data is charged to the app"
     );
     let look = ["busybox", "stat", "-c", "%u %g %a %s", "/here"];
     assert_eq!(run(&runtime, &spec, &look, b"").output, format!("33 44 640 {half}\n"));
-    let said = into("/more", &vec![1; half + (1 << 20)]);
-    assert!(said.exit == ContainerExit::Code(1) && said.errors.contains("writable layer is full"), "{}", said.errors);
+    let message = into("/more", &vec![1; half + (1 << 20)]);
+    assert!(
+        message.exit == ContainerExit::Code(1) && message.errors.contains("writable layer is full"),
+        "{}",
+        message.errors
+    );
     let out = finish(runtime.copy(&spec, FileCopy::Out { path: "/here".into() }).expect("somebody is sent in"), b"");
     assert_eq!(out.exit, ContainerExit::Code(0));
     // A copy that is killed leaves nothing.

@@ -261,11 +261,11 @@ fn fingerprint(without: &[&str], host: HostSettings, blobs: &TestImage) -> Optio
     let script = node.config().state.with_file_name("script");
     fs::write(&script, SCRIPT).expect("a file");
     agent.ask(&format!("script same {}", script.display()));
-    let said = agent.ask("said same");
+    let output = agent.ask("said same");
     agent.ask("shutdown");
     agent.end();
     node.assert_clean();
-    Some(said.replace('\u{1}', "\n"))
+    Some(output.replace('\u{1}', "\n"))
 }
 
 #[test]

@@ -36,23 +36,23 @@ fn ready() -> Option<(TestNode, PathBuf, MutexGuard<'static, ()>)> {
     Some((node, image, alone))
 }
 
-struct Seen {
+struct RootfsView {
     /// Creation time of the file system that holds its writable layer.
     born: SystemTime,
     /// Its network namespace.
     network: PathBuf,
     /// Its output.
-    said: Vec<String>,
+    output: Vec<String>,
     /// Content of its /etc/hosts, without its own address and name.
     hosts: String,
 }
 
 /// Runs `script` in a container, calls `meanwhile` with its root directory, ends and forgets it, and returns what was observed.
-fn life(runtime: &Runtime, mut spec: ContainerSpec, script: &str, meanwhile: impl FnOnce(&Path)) -> Seen {
+fn life(runtime: &Runtime, mut spec: ContainerSpec, script: &str, meanwhile: impl FnOnce(&Path)) -> RootfsView {
     spec.args = ["/bin/sh", "-c", &format!("{script}; echo over; exec busybox sleep 100000")].map(str::to_owned).into();
     let running = launch_in_its_turn(runtime, &spec);
-    let said = || lines(runtime, spec.id.as_str()).into_iter().map(|line| line.text).collect::<Vec<_>>();
-    wait_until("it has done its work", || said().last().is_some_and(|line| line == "over"));
+    let output = || lines(runtime, spec.id.as_str()).into_iter().map(|line| line.text).collect::<Vec<_>>();
+    wait_until("it has done its work", || output().last().is_some_and(|line| line == "over"));
     let root = PathBuf::from(format!("/proc/{}/root", running.pid));
     let born = fs::metadata(root.join("etc/hosts")).and_then(|file| file.created()).expect("a date");
     let network = fs::read_link(format!("/proc/{}/ns/net", running.pid)).expect("it runs");
@@ -60,24 +60,24 @@ fn life(runtime: &Runtime, mut spec: ContainerSpec, script: &str, meanwhile: imp
     let own = format!("{}\t{}\n", running.address, spec.hostname);
     assert!(hosts.contains(&own), "its own: {hosts}");
     let hosts = hosts.replace(&own, "");
-    let said = said();
+    let output = output();
     meanwhile(&root);
     runtime.kill(&spec.id).expect("killed");
     runtime.reap(&spec.id).expect("reaped");
     runtime.forget(&spec.id).expect("forgotten");
     runtime.settle();
-    Seen { born, network, said, hosts }
+    RootfsView { born, network, output, hosts }
 }
 
 fn nothing(_: &Path) {}
 
 /// Starts containers until two in a row have had the same root, which the next one will then have too. No root is prepared in advance while
 /// memory of an earlier container is still charged to the slot.
-fn at_home(runtime: &Runtime, spec: impl Fn(&str) -> ContainerSpec) -> Seen {
+fn at_home(runtime: &Runtime, spec: impl Fn(&str) -> ContainerSpec) -> RootfsView {
     let mut last = life(runtime, spec("first"), LOOK, nothing);
     for number in 0..20 {
         let this = life(runtime, spec(&format!("look-{number}")), LOOK, nothing);
-        assert_eq!(this.said, last.said);
+        assert_eq!(this.output, last.output);
         if this.born == last.born {
             return this;
         }
@@ -119,7 +119,7 @@ fn an_unchanged_root_serves_the_next_container_of_its_tenant() {
     let other = life(&runtime, spec("f", "two"), LOOK, nothing);
     assert_ne!(other.born, before.born);
     for seen in [&after, &other] {
-        assert_eq!(seen.said, before.said);
+        assert_eq!(seen.output, before.output);
         assert_eq!(seen.hosts, before.hosts);
     }
     runtime.shutdown().expect("shut down");
@@ -208,7 +208,7 @@ fn a_changed_root_is_not_reused() {
         assert_eq!(changing.born, before.born, "{what}: it was another's, whose root it may change");
         let after = life(&runtime, spec("after"), LOOK, nothing);
         assert_ne!(after.born, changing.born, "{what}");
-        assert_eq!(after.said, before.said, "{what}");
+        assert_eq!(after.output, before.output, "{what}");
         assert!(socket_left.is_none() || after.network != changing.network, "its name in that network may be seen");
         fs::remove_dir_all(&image).expect("removed");
     }

@@ -161,16 +161,16 @@ fn read_only_cgroups_are_reported() {
     own_mounts();
     let (v2, v1) = (Path::new("/sys/fs/cgroup"), Path::new("/sys/fs/cgroup/memory"));
     let tree = if v2.join("cgroup.controllers").exists() { v2 } else { v1 };
-    let said = tree.to_str().expect("text");
+    let message = tree.to_str().expect("text");
     let sealed = Mounted::read_only(tree);
     let mut runtime = RemoteRuntime::start(&node);
-    fails(&mut runtime, "start", ("Cgroup", libc::EROFS), &[said]);
+    fails(&mut runtime, "start", ("Cgroup", libc::EROFS), &[message]);
     drop(sealed);
     left_nothing(runtime, &node);
     let mut runtime = RemoteRuntime::start(&node);
     runtime.ask("start");
     let sealed = Mounted::read_only(tree);
-    fails(&mut runtime, LAUNCH, ("Slot", libc::EROFS), &["create cgroup", said]);
+    fails(&mut runtime, LAUNCH, ("Slot", libc::EROFS), &["create cgroup", message]);
     drop(sealed);
     works_and_leaves_nothing(runtime, &node);
 }
@@ -226,7 +226,7 @@ fn exhausted_descriptors_are_reported_at_every_step() {
     // Otherwise the runtime raises its limit as far as root may.
     let limit = Rlimit { current: Some(MOST), maximum: Some(MOST) };
     prlimit(Pid::from_raw(runtime.pid().cast_signed()), Resource::Nofile, limit).expect("root may limit others");
-    let mut told = BTreeSet::new();
+    let mut reported = BTreeSet::new();
     let enough = (0..MOST).find(|spared| {
         runtime.ask(&format!("spare {spared}"));
         runtime.tell(LAUNCH);
@@ -234,7 +234,7 @@ fn exhausted_descriptors_are_reported_at_every_step() {
         runtime.ask("spare all");
         if let Answer::Failed { kind, errno, text } = &answer {
             assert_eq!(*errno, libc::EMFILE, "{spared} descriptors: {kind} {text}");
-            told.insert(format!("{kind}: {text}"));
+            reported.insert(format!("{kind}: {text}"));
             wait_until(&format!("{spared} descriptors: nothing runs"), || node.processes().is_empty());
             runtime.ask(LAUNCH);
         }
@@ -242,10 +242,10 @@ fn exhausted_descriptors_are_reported_at_every_step() {
         runtime.ask("settle");
         matches!(answer, Answer::Ok(_))
     });
-    println!("with {enough:?} it starts; before: {told:#?}");
-    assert!(enough.is_some(), "{told:#?}");
+    println!("with {enough:?} it starts; before: {reported:#?}");
+    assert!(enough.is_some(), "{reported:#?}");
     let answer = "communicate with the launcher: Too many open files";
-    assert!(told.iter().any(|text| text.starts_with("Launcher") && text.contains(answer)), "{told:#?}");
+    assert!(reported.iter().any(|text| text.starts_with("Launcher") && text.contains(answer)), "{reported:#?}");
     works_and_leaves_nothing(runtime, &node);
 }
 
@@ -314,7 +314,7 @@ const CALLS: [(&str, libc::c_long); 8] = [
 
 #[test]
 fn missing_system_calls_are_replaced_or_reported() {
-    let mut told = 0;
+    let mut reported = 0;
     for (name, number) in CALLS {
         let Some(node) = test_node() else { return };
         let mut runtime = without_call(&node, number);
@@ -324,7 +324,7 @@ fn missing_system_calls_are_replaced_or_reported() {
                 println!("without {name}: {order}: {kind} {errno} {text}");
                 let is_told = errno == libc::ENOSYS || text.contains("(os error 38)");
                 assert!(is_told, "without {name}: {order}: {kind} {errno} {text}");
-                told += 1;
+                reported += 1;
                 if order != "start" {
                     runtime.ask("shutdown");
                 }
@@ -334,5 +334,5 @@ fn missing_system_calls_are_replaced_or_reported() {
         runtime.end();
         node.assert_clean();
     }
-    assert!(told > 4, "only {told} of them were needed");
+    assert!(reported > 4, "only {reported} of them were needed");
 }

@@ -3,7 +3,6 @@
 use bellows_sim::chaos::{self, ChaosOptions, ReleaseScenario};
 
 #[test]
-#[ignore = "fails until replacements and growth use the last working revision while a new one is on trial"]
 fn a_crashing_release_leaves_the_working_revision_serving() {
     let run = |scenario| {
         let options = ChaosOptions { nodes: 8, release: Some(scenario), ..ChaosOptions::default() };

@@ -50,7 +50,7 @@ pub(crate) struct LocalDemand {
     arrivals: u64,
     refused: RejectedRequests,
     oldest_held: Option<Timestamp>,
-    /// Totals at the beginning of the session. The leader is told the difference.
+    /// Totals at the beginning of the session. The leader receives the difference.
     reported_from: Totals,
     changed_at: Timestamp,
 }
@@ -154,7 +154,7 @@ impl AgentCore {
         self.effects.push(Effect::Traffic { fence, session, apps, replicas });
     }
 
-    /// Tells the ingress of each changed replica before the leader hears of it: what the leader believes to be parked is parked.
+    /// Tells the ingress of each changed replica before the leader learns of it: what the leader believes to be parked is parked.
     pub(crate) fn publish_endpoints(&mut self) {
         for id in &self.unreported {
             let Some(replica) = self.replicas.get_mut(id) else { continue };

@@ -65,6 +65,3 @@ pub use report::{
     Termination,
 };
 pub use units::{Bytes, CpuMilli, Millis, Permille, Resources, Timestamp};
-
-/// Former name, used by the ingress.
-pub use units::Timestamp as Instant;

@@ -64,7 +64,7 @@ impl AgentCore {
         reserved
     }
 
-    /// Rejects orders with a lower fence. Only their sender is told.
+    /// Rejects orders with a lower fence. Only their sender gets the rejection.
     fn reject_fenced(&mut self, fence: Fence, session: SessionId, orders: &[Order]) {
         let message = format!("the order has fence {fence}, but this agent has obeyed {}", self.fence());
         let reject = |order: &Order| RejectedOrder {

@@ -10,7 +10,7 @@ use bellows_agent_core::traffic::{
     Admission, AppBalancer, BackendUpdate, DeclineReason, Demand, Dequeued, LocalReplica, Owner, RequestDecision,
     RequestOutcome, Ticket, Unavailable,
 };
-use bellows_agent_core::{AppId, Bytes, Instant, ReplicaId};
+use bellows_agent_core::{AppId, Bytes, ReplicaId, Timestamp};
 use tokio::sync::oneshot;
 
 use super::clock::IngressClock;
@@ -153,7 +153,7 @@ impl AppIngress {
     }
 
     /// Expires held requests. Returns when to call it again.
-    pub(crate) fn tick(&self) -> Option<Instant> {
+    pub(crate) fn tick(&self) -> Option<Timestamp> {
         let now = self.clock.now();
         let mut state = self.lock();
         let dequeued = state.balancer.tick(now);
@@ -299,7 +299,7 @@ impl AppState {
 
     /// Notifies all other ingresses that wait for capacity in this replica, unless requests held here have used it. Those that come too late
     /// are declined again.
-    fn notify_capacity(&mut self, now: Instant, replica: ReplicaId) {
+    fn notify_capacity(&mut self, now: Timestamp, replica: ReplicaId) {
         if !self.capacity_waiters.is_empty()
             && self.capacity_waiters.contains_key(&replica)
             && self.balancer.has_room(now, replica)

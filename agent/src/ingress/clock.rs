@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bellows_agent_core::Instant;
+use bellows_agent_core::Timestamp;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct IngressClock(std::time::Instant);
@@ -12,11 +12,11 @@ impl IngressClock {
         Self(std::time::Instant::now())
     }
 
-    pub(crate) fn now(&self) -> Instant {
-        Instant(u64::try_from(self.0.elapsed().as_millis()).unwrap_or(u64::MAX))
+    pub(crate) fn now(&self) -> Timestamp {
+        Timestamp(u64::try_from(self.0.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
-    pub(crate) fn until(&self, at: Instant) -> Duration {
+    pub(crate) fn until(&self, at: Timestamp) -> Duration {
         Duration::from_millis(at.0.saturating_sub(self.now().0))
     }
 }

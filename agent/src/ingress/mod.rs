@@ -45,7 +45,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bellows_agent_core::traffic::{BackendUpdate, Demand, LocalReplica, RouteChange, RoutedApp};
-use bellows_agent_core::{AppId, Instant, ReplicaId};
+use bellows_agent_core::{AppId, ReplicaId, Timestamp};
 use tokio::sync::watch;
 
 pub use config::{IngressConfig, IngressError, Timeouts};
@@ -214,7 +214,7 @@ async fn expire_held_requests(state: Arc<IngressState>) {
     let mut holding = BTreeSet::new();
     loop {
         holding.append(&mut state.demand.take_holding());
-        let due: BTreeMap<AppId, Instant> =
+        let due: BTreeMap<AppId, Timestamp> =
             holding.iter().filter_map(|app| Some((*app, state.existing_app(*app)?.tick()?))).collect();
         holding.retain(|app| due.contains_key(app));
         let wake = due.into_values().min();

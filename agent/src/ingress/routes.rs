@@ -77,12 +77,12 @@ impl RouteSubscription<'_> {
 #[cfg(test)]
 mod tests {
     use bellows_agent_core::AppId;
-    use bellows_agent_core::traffic::{Route, RoutedApp};
+    use bellows_agent_core::traffic::{IngressRoute, RoutedApp};
 
     use super::*;
 
     fn add(app: u32) -> RouteChange {
-        let routes = vec![Route { listen: 80, host: format!("h{app}"), ..Route::default() }];
+        let routes = vec![IngressRoute { listen: 80, host: format!("h{app}"), ..IngressRoute::default() }];
         let changed = vec![Arc::new(RoutedApp { app: AppId(app), routes, ..RoutedApp::default() })];
         RouteChange { changed, ..RouteChange::default() }
     }

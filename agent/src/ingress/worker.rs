@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bellows_agent_core::traffic::{Protocol, Route, RouteChange, RouteTable, RouteTimeouts};
+use bellows_agent_core::traffic::{IngressRoute, Protocol, RouteChange, RouteTable, RouteTimeouts};
 use bellows_agent_core::{AppId, ReplicaId};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -117,7 +117,7 @@ impl IngressWorker {
     pub(crate) fn find_app(&self, listen: u16, host: &str, path: &str) -> Option<(Arc<AppIngress>, AppPort)> {
         let table = self.route_table.borrow();
         let found = table.find(listen, host, path)?;
-        let Route { port: number, protocol, max_body, timeouts, .. } = *found.route;
+        let IngressRoute { port: number, protocol, max_body, timeouts, .. } = *found.route;
         let max_body = max_body.map_or(u64::MAX, |limit| limit.0);
         let port = AppPort { number, http2: protocol == Protocol::Http2, max_body, timeouts };
         Some((self.app(found.app), port))

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::time::Duration;
 
 use bellows_agent::ingress::{Ingress, IngressConfig, Timeouts};
-use bellows_agent_core::traffic::{Route, RoutedApp, TrafficPolicy};
+use bellows_agent_core::traffic::{IngressRoute, RoutedApp, TrafficPolicy};
 
 use crate::support::{
     APP, LoopbackDialer, Server, TEST_TIMEOUT, TestNode, free_port, hold_policy, read_all, read_header, replica_id,
@@ -210,7 +210,7 @@ fn a_reused_connection_that_the_app_closed_loses_no_request() {
 #[test]
 fn an_unknown_host_causes_404() {
     let node = TestNode::new(free_port(), TrafficPolicy::default());
-    let route = Route { listen: node.port, host: "only.example".to_owned(), port: 1, ..Route::default() };
+    let route = IngressRoute { listen: node.port, host: "only.example".to_owned(), port: 1, ..IngressRoute::default() };
     let app = RoutedApp { app: APP, name: "web".to_owned(), routes: vec![route], ..RoutedApp::default() };
     node.ingress.update_routes(true, vec![app], &[]);
     let until = std::time::Instant::now() + TEST_TIMEOUT;

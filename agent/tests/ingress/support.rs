@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bellows_agent::ingress::{Dialer, Ingress, IngressConfig, Timeouts};
 use bellows_agent_core::traffic::{
-    BackendUpdate, HoldLimits, LocalReplica, Owner, Protocol, Route, RouteTimeouts, RoutedApp, RoutedReplica,
+    BackendUpdate, HoldLimits, IngressRoute, LocalReplica, Owner, Protocol, RouteTimeouts, RoutedApp, RoutedReplica,
     TrafficPolicy,
 };
 use bellows_agent_core::{AppId, Bytes, Fence, Millis, ReplicaId};
@@ -84,8 +84,15 @@ impl TestNode {
 
     fn open(&self) {
         let (listen, port, protocol, tls) = (self.port, self.app_port, self.protocol, self.tls);
-        let route =
-            Route { listen, port, protocol, tls, max_body: self.max_body, timeouts: self.timeouts, ..Route::default() };
+        let route = IngressRoute {
+            listen,
+            port,
+            protocol,
+            tls,
+            max_body: self.max_body,
+            timeouts: self.timeouts,
+            ..IngressRoute::default()
+        };
         let app = RoutedApp { app: APP, name: "web".to_owned(), routes: vec![route], ..RoutedApp::default() };
         self.ingress.update_routes(true, vec![app], &[]);
         self.connect();

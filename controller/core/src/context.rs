@@ -7,14 +7,14 @@ use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId, RevisionNumber};
 use crate::limits::Limits;
 use crate::model::Model;
 use crate::model::command::{Change, Command};
-use crate::model::spec::Scale;
-use crate::reason::Reason;
 use crate::rules::Rules;
 use crate::state::cluster::{ClusterState, Timer};
 use crate::state::outbox::PendingOrder;
 use crate::state::replica::OwnershipStatus;
-use crate::time::Timestamp;
-use crate::units::Millis;
+use bellows_types::app::Scale;
+use bellows_types::reason::Reason;
+use bellows_types::time::Timestamp;
+use bellows_types::units::Millis;
 
 /// One step of the leader.
 pub struct LeaderContext<'a> {

@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{AppId, Fence, NodeId, ReplicaId, SessionId, Token};
 use crate::input::Allowance;
 use crate::model::command::{Command, Outcome};
-use crate::reason::Reason;
 use crate::state::routes::{PublishedApp, RouteUpdate};
-use crate::time::Timestamp;
+use bellows_types::reason::Reason;
+use bellows_types::time::Timestamp;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Effect {

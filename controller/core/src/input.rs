@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{AppId, Generation, Leadership, LogIndex, NodeId, ReplicaId, SessionId, SpecDigest, Token};
 use crate::model::Model;
 use crate::model::command::{Command, NodeState};
-use crate::model::spec::AppSpec;
-use crate::time::Timestamp;
-use crate::units::{Bytes, Millis, Resources};
+use bellows_types::app::AppSpec;
+use bellows_types::time::Timestamp;
+use bellows_types::units::{Bytes, Millis, Resources};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Input {

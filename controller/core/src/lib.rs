@@ -25,14 +25,11 @@ pub mod model;
 mod pairs;
 pub mod placement;
 pub mod plan;
-pub mod reason;
 mod requests;
 pub mod routing;
 pub mod rules;
 pub mod state;
 pub mod step;
-pub mod time;
-pub mod units;
 pub mod view;
 pub mod workload;
 

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::units::{Millis, Permille};
+use bellows_types::units::{Millis, Permille};
 
 /// Stored replies for repeated idempotency keys. Searching 1,000 takes microseconds, and clients retry within seconds.
 pub const MAX_IDEMPOTENCY_KEYS: usize = 1_000;

@@ -1,10 +1,10 @@
-//! Maps whose keys are no strings, written as lists of pairs: JSON has no other way.
+//! Serializes a map as a list of pairs, because JSON allows only strings as keys.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// As a list of `[key, value]`, in key order.
+/// Writes a list of `[key, value]`, in key order.
 pub fn serialize<K: Serialize, V: Serialize, S: Serializer>(
     map: &BTreeMap<K, V>,
     serializer: S,
@@ -12,7 +12,7 @@ pub fn serialize<K: Serialize, V: Serialize, S: Serializer>(
     serializer.collect_seq(map)
 }
 
-/// The reverse; of doubled keys the last one stands.
+/// Reads such a list. The last of duplicate keys wins.
 pub fn deserialize<'de, K, V, D>(deserializer: D) -> Result<BTreeMap<K, V>, D::Error>
 where
     K: Deserialize<'de> + Ord,

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use crate::input::Activity;
 use crate::state::replica::Replica;
-use crate::units::Resources;
+use bellows_types::units::Resources;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Rules {

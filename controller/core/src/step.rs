@@ -25,7 +25,7 @@ use crate::requests::to_change;
 use crate::routing;
 use crate::rules::Rules;
 use crate::state::cluster::ClusterState;
-use crate::time::Timestamp;
+use bellows_types::time::Timestamp;
 
 /// A restored copy draws its incarnation from this many numbers, because the same copy may have been restored before. If it draws the same one,
 /// the agents prove it.

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use crate::ids::{LogIndex, NodeId, SessionId, SpecDigest};
 use crate::input::{AgentIdentity, AgentReport, Input, Lifecycle, NodeFacts, NodeUsage, ReplicaReport};
 use crate::model::command::{Change, Command};
-use crate::model::spec::{AppSpec, DisconnectPolicy, Scale, Spread, WhenFull};
 use crate::state::replica::ReplicaSlot;
 use crate::step::Core;
-use crate::time::Timestamp;
-use crate::units::{Bytes, CpuMilli, Millis, Resources};
+use bellows_types::app::{AppSpec, DisconnectPolicy, Scale, Spread, WhenFull};
+use bellows_types::time::Timestamp;
+use bellows_types::units::{Bytes, CpuMilli, Millis, Resources};
 
 /// What the apps demand beyond resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

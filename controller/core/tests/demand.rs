@@ -4,8 +4,8 @@ mod support;
 
 use bellows_core::Config;
 use bellows_core::ids::NodeId;
-use bellows_core::model::spec::{AppSpec, Scale, ScalingPolicy};
-use bellows_core::units::Millis;
+use bellows_types::app::{AppSpec, Scale, ScalingPolicy};
+use bellows_types::units::Millis;
 use proptest::prelude::*;
 use support::TestCluster;
 use support::app::{app, apply, elastic, resources, route};

@@ -9,7 +9,7 @@ use bellows_core::ids::{AppId, Generation, NodeId};
 use bellows_core::input::Request;
 use bellows_core::limits::MAX_IDEMPOTENCY_KEYS;
 use bellows_core::model::command::{NodeState, Outcome, Refusal};
-use bellows_core::units::Millis;
+use bellows_types::units::Millis;
 use support::TestCluster;
 use support::app::{app, apply, resources, scale};
 

@@ -10,11 +10,11 @@ use bellows_core::ids::{AppId, LogIndex, NodeId, OrderSequence, ReplicaId, Sessi
 use bellows_core::input::{AgentIdentity, AgentReport, Input, NodeFacts, NodeUsage};
 use bellows_core::invariants::check;
 use bellows_core::model::command::{Change, Command, NodeState};
-use bellows_core::model::spec::{AppSpec, Constraint, ConstraintOperator, Spread, WhenFull};
 use bellows_core::state::node::Liveness;
-use bellows_core::time::Timestamp;
-use bellows_core::units::{Bytes, CpuMilli, Millis, Resources};
 use bellows_core::{Config, Core};
+use bellows_types::app::{AppSpec, Constraint, ConstraintOperator, Spread, WhenFull};
+use bellows_types::time::Timestamp;
+use bellows_types::units::{Bytes, CpuMilli, Millis, Resources};
 use proptest::prelude::*;
 use support::app::{app, resources, spread};
 

@@ -8,9 +8,9 @@ use bellows_core::Config;
 use bellows_core::ids::NodeId;
 use bellows_core::input::Request;
 use bellows_core::model::command::NodeState;
-use bellows_core::model::spec::AppSpec;
-use bellows_core::units::Millis;
 use bellows_core::view::settled::Settled;
+use bellows_types::app::AppSpec;
+use bellows_types::units::Millis;
 use support::TestCluster;
 use support::app::{app, apply, digest, resources, scale};
 

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bellows_core::ids::{LogIndex, ReplicaId};
 use bellows_core::input::Input;
 use bellows_core::model::Model;
-use bellows_core::units::Millis;
 use bellows_core::{Config, Core};
+use bellows_types::units::Millis;
 use support::TestCluster;
 use support::app::{app, apply, resources};
 

@@ -12,12 +12,12 @@ use bellows_core::effect::Event;
 use bellows_core::ids::{AppId, Fence, NodeId, ReplicaId, RevisionNumber, SessionId, SpecDigest};
 use bellows_core::input::{AgentIdentity, ExitStatus, Input, Lifecycle, RejectionCause, ReplicaReport, Request};
 use bellows_core::model::command::NodeState;
-use bellows_core::model::spec::{
+use bellows_core::view::settled::Settled;
+use bellows_types::app::{
     AppSpec, Autoscaling, Constraint, ConstraintOperator, DisconnectPolicy, Scale, ScalingPolicy, ScalingRate, WhenFull,
 };
-use bellows_core::time::Timestamp;
-use bellows_core::units::{Bytes, CpuMilli, Millis, Permille, Resources};
-use bellows_core::view::settled::Settled;
+use bellows_types::time::Timestamp;
+use bellows_types::units::{Bytes, CpuMilli, Millis, Permille, Resources};
 use support::TestCluster;
 use support::agent::{FakeAgent, FakeReplica};
 use support::app::{app, elastic, remove, resources, route, scale, spread};

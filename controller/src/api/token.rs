@@ -1,8 +1,8 @@
 //! Creates join tokens, for operators and for the process that runs the controller.
 
 use bellows_core::input::Request;
-use bellows_core::time::Timestamp;
-use bellows_core::units::Millis;
+use bellows_types::time::Timestamp;
+use bellows_types::units::Millis;
 use tonic::Status;
 
 use super::Services;

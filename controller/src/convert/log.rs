@@ -76,7 +76,7 @@ fn rare_change_to_log(change: &Change) -> wire::command::Change {
         }
         Change::Resume => Wire::Resume(wire::Resume {}),
         Change::RecordEnded { ended } => {
-            Wire::RecordEnded(wire::RecordEnded { ended: ended.iter().map(gone_to_log).collect() })
+            Wire::RecordEnded(wire::RecordEnded { ended: ended.iter().map(terminated_to_log).collect() })
         }
         Change::FoundCluster { .. }
         | Change::ApplyApp { .. }
@@ -114,7 +114,9 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
             let decision = |(app, replicas)| (AppId(app), decision_from_log(replicas, decided.remove(&app)));
             Change::RecordWanted { wanted: record.wanted.into_iter().map(decision).collect() }
         }
-        Wire::RecordEnded(record) => Change::RecordEnded { ended: convert_each("ended", record.ended, gone_from_log)? },
+        Wire::RecordEnded(record) => {
+            Change::RecordEnded { ended: convert_each("ended", record.ended, terminated_from_log)? }
+        }
         Wire::RecordGood(good) => Change::RecordGood { app: AppId(good.app), revision: RevisionNumber(good.revision) },
         Wire::RollBack(back) => Change::RollBack { app: AppId(back.app), revision: RevisionNumber(back.revision) },
         Wire::JoinNode(join) => Change::JoinNode { name: join.name, machine: join.machine, labels: join.labels },
@@ -141,28 +143,29 @@ fn decision_from_log(replicas: u32, decision: Option<wire::Decision>) -> Decisio
     Decision { replicas, at: Timestamp(decision.at_unix_ms), why: decision.why.into() }
 }
 
-pub(super) fn gone_to_log(gone: &TerminatedReplica) -> wire::Gone {
-    let termination = Termination { exit: gone.exit, reason: gone.why.clone(), requested: false, at: gone.at };
+pub(super) fn terminated_to_log(terminated: &TerminatedReplica) -> wire::Gone {
+    let termination =
+        Termination { exit: terminated.exit, reason: terminated.why.clone(), requested: false, at: terminated.at };
     wire::Gone {
-        replica: Some(gone.id.into()),
-        app: gone.app.0,
-        revision: gone.revision.0,
-        node: gone.node.0,
+        replica: Some(terminated.id.into()),
+        app: terminated.app.0,
+        revision: terminated.revision.0,
+        node: terminated.node.0,
         ended: Some(termination.into()),
-        placed: Some((&gone.placed).into()),
+        placed: Some((&terminated.placed).into()),
     }
 }
 
-pub(super) fn gone_from_log(gone: wire::Gone) -> Result<TerminatedReplica> {
-    let Termination { exit, reason: why, at, requested: _ } = required("ended", gone.ended)?.into();
+pub(super) fn terminated_from_log(terminated: wire::Gone) -> Result<TerminatedReplica> {
+    let Termination { exit, reason: why, at, requested: _ } = required("ended", terminated.ended)?.into();
     Ok(TerminatedReplica {
-        id: convert_required("replica", gone.replica)?,
-        app: AppId(gone.app),
-        node: NodeId(gone.node),
-        revision: RevisionNumber(gone.revision),
+        id: convert_required("replica", terminated.replica)?,
+        app: AppId(terminated.app),
+        node: NodeId(terminated.node),
+        revision: RevisionNumber(terminated.revision),
         exit,
         why,
-        placed: gone.placed.into(),
+        placed: terminated.placed.into(),
         at,
     })
 }

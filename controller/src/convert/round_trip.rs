@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bellows_core::model::command::{Change, Command, Decision, NodeState, Outcome, Refusal};
 use bellows_core::model::{
-    App, CountRecord, IdempotentReply, Image, Model, Node, RemovedNode, Revision, TerminatedReplica,
+    App, CountRecord, IdempotentReply, ImageRecord, Model, Node, RemovedNode, Revision, TerminatedReplica,
 };
 use bellows_proto::log as stored;
 use bellows_proto::types;
@@ -397,8 +397,8 @@ fn node() -> impl Strategy<Value = Node> {
     )
 }
 
-fn image() -> impl Strategy<Value = Image> {
-    (text(), any::<(u64, u64)>()).prop_map(|(digest, (size, at))| Image {
+fn image() -> impl Strategy<Value = ImageRecord> {
+    (text(), any::<(u64, u64)>()).prop_map(|(digest, (size, at))| ImageRecord {
         digest,
         size: Bytes(size),
         at: Timestamp(at),

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use bellows_core::model::{App, CountRecord, IdempotentReply, Image, Model, Node, RemovedNode, Revision};
+use bellows_core::model::{App, CountRecord, IdempotentReply, ImageRecord, Model, Node, RemovedNode, Revision};
 use bellows_proto::log as wire;
 use bellows_types::wire::{InvalidField, convert_each, required};
 use bellows_types::{AppId, Bytes, Generation, NodeId, RevisionNumber, SpecDigest, Timestamp};
 
 use super::Result;
 use super::log::{
-    change_alone_from_log, change_alone_to_log, gone_from_log, gone_to_log, node_state_from_log, node_state_to_log,
-    outcome_from_log, outcome_to_log,
+    change_alone_from_log, change_alone_to_log, node_state_from_log, node_state_to_log, outcome_from_log,
+    outcome_to_log, terminated_from_log, terminated_to_log,
 };
 
 /// Version of the stored form. Other versions are rejected.
@@ -30,7 +30,7 @@ pub(crate) fn model_to_log(model: &Model) -> wire::Snapshot {
         tokens: model.tokens.iter().map(|(hash, expires)| token_to_log(hash, *expires)).collect(),
         keys: model.keys.iter().map(kept_to_log).collect(),
         removed_nodes: model.removed.iter().map(removed_to_log).collect(),
-        ended: model.ended.iter().map(gone_to_log).collect(),
+        ended: model.ended.iter().map(terminated_to_log).collect(),
     }
 }
 
@@ -57,7 +57,7 @@ pub(crate) fn model_from_log(snapshot: wire::Snapshot) -> Result<Model> {
         images: snapshot.images.into_iter().map(image_from_log).collect::<BTreeMap<_, _>>(),
         tokens: snapshot.tokens.into_iter().map(|token| (token.hash, Timestamp(token.expires_unix_ms))).collect(),
         removed: snapshot.removed_nodes.into_iter().map(removed_from_log).collect(),
-        ended: convert_each("ended", snapshot.ended, gone_from_log)?,
+        ended: convert_each("ended", snapshot.ended, terminated_from_log)?,
         keys: convert_each("keys", snapshot.keys, kept_from_log)?,
         route_index: Default::default(),
     })
@@ -155,7 +155,7 @@ fn node_from_log(node: wire::Node) -> Result<Node> {
     })
 }
 
-fn image_to_log(name: &str, image: &Image) -> wire::Image {
+fn image_to_log(name: &str, image: &ImageRecord) -> wire::Image {
     wire::Image {
         name: name.to_owned(),
         digest: image.digest.clone(),
@@ -164,9 +164,9 @@ fn image_to_log(name: &str, image: &Image) -> wire::Image {
     }
 }
 
-fn image_from_log(image: wire::Image) -> (String, Image) {
+fn image_from_log(image: wire::Image) -> (String, ImageRecord) {
     let (size, at) = (Bytes(image.size_bytes), Timestamp(image.at_unix_ms));
-    (image.name, Image { digest: image.digest, size, at })
+    (image.name, ImageRecord { digest: image.digest, size, at })
 }
 
 fn token_to_log(hash: &str, expires: Timestamp) -> wire::Token {

@@ -75,7 +75,7 @@ struct Replica {
 }
 
 #[derive(Serialize)]
-pub(super) struct Event {
+pub(super) struct PageEvent {
     sequence: u64,
     at_unix_ms: u64,
     kind: String,
@@ -166,7 +166,7 @@ impl Replica {
     }
 }
 
-impl Event {
+impl PageEvent {
     pub(super) fn new(event: wire::Event) -> Self {
         Self {
             sequence: event.sequence,

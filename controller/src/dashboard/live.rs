@@ -129,14 +129,14 @@ impl Reader {
         Some(())
     }
 
-    async fn new_events(&mut self) -> Option<Vec<data::Event>> {
+    async fn new_events(&mut self) -> Option<Vec<data::PageEvent>> {
         let (after, app) = (self.after.unwrap_or(0), String::new());
         let mut events = self.driver.query(|reply| Query::Events { after, app, reply }).await.ok()?;
         if self.after.is_none() {
             events.drain(..events.len().saturating_sub(RECENT_EVENTS));
         }
         self.after = Some(events.last().map_or(after, |last| last.sequence));
-        Some(events.into_iter().map(data::Event::new).collect())
+        Some(events.into_iter().map(data::PageEvent::new).collect())
     }
 
     async fn send(&self, kind: &str, text: &str) -> Option<()> {

@@ -23,7 +23,7 @@ pub(super) async fn metrics(State(state): State<PageState>) -> Response {
 
 fn set(metrics: &Metrics, gauges: &Gauges) {
     set_all(&metrics.nodes, gauges.nodes);
-    set_all(&metrics.copies, gauges.replicas);
+    set_all(&metrics.replica_counts, gauges.replicas);
     metrics.apps.set(count(gauges.apps));
     metrics.sessions.set(count(gauges.sessions));
     metrics.leading.set(i64::from(gauges.leading));

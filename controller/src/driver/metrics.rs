@@ -14,7 +14,7 @@ pub(crate) struct Metrics {
     pub(super) messages_dropped: IntCounter,
     pub(crate) nodes: IntGaugeVec,
     pub(crate) apps: IntGauge,
-    pub(crate) copies: IntGaugeVec,
+    pub(crate) replica_counts: IntGaugeVec,
     pub(crate) sessions: IntGauge,
     pub(crate) leading: IntGauge,
     pub(crate) term: IntGauge,
@@ -41,7 +41,7 @@ impl Metrics {
             )?,
             nodes: by("bellows_nodes", "Nodes by liveness.", "liveness")?,
             apps: gauge("bellows_apps", "Declared apps.")?,
-            copies: by(
+            replica_counts: by(
                 "bellows_copies",
                 "Replicas of all apps: wanted, ready, starting, stopping, parked, unplaced.",
                 "state",

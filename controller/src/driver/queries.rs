@@ -4,13 +4,13 @@ use bellows_core::ids::{AppId, Generation, NodeId, ReplicaId};
 use bellows_core::invariants::check;
 use bellows_core::model::apply::{nearest, token_holds};
 use bellows_core::model::command::Refusal;
-use bellows_core::model::spec::AppSpec;
 use bellows_core::state::node::Liveness;
-use bellows_core::units::Millis;
 use bellows_core::view::explain::Answer;
 use bellows_core::view::settled::Settled;
 use bellows_proto::operator as wire;
+use bellows_types::app::AppSpec;
 use bellows_types::is_same_image;
+use bellows_types::units::Millis;
 use tonic::Status;
 
 use super::message::Query;
@@ -73,7 +73,7 @@ impl Driver {
         if let Some(app) = self.core.view().find_app(tenant, name) {
             return Ok(app.id);
         }
-        let mut removed = self.core.state().into_iter().flat_map(|world| world.apps.iter().rev());
+        let mut removed = self.core.state().into_iter().flat_map(|cluster_state| cluster_state.apps.iter().rev());
         let removed = removed.find(|(id, seen)| seen.name == name && !self.core.model().apps.contains_key(id));
         removed.map(|(id, _)| *id).ok_or_else(|| {
             let names = self.core.model().app_names.keys().filter(|(of, _)| of == tenant).map(|(_, name)| name);
@@ -92,7 +92,11 @@ impl Driver {
             settled => settled,
         };
         let row = view.app(app);
-        let alive = self.core.state().and_then(|world| world.apps.get(&app)).map_or(0, |seen| seen.counts.alive());
+        let alive = self
+            .core
+            .state()
+            .and_then(|cluster_state| cluster_state.apps.get(&app))
+            .map_or(0, |seen| seen.counts.alive());
         let wanted = row.as_ref().map_or(0, |row| row.wanted);
         let reason = match &settled {
             Settled::Yes => None,
@@ -209,7 +213,7 @@ impl Driver {
         let nodes = view.nodes();
         let apps = view.apps();
         let count = |nodes: usize| u32::try_from(nodes).unwrap_or(u32::MAX);
-        let fence = self.core.state().map(|world| world.fence);
+        let fence = self.core.state().map(|cluster_state| cluster_state.fence);
         wire::StatusResponse {
             cluster: model.cluster.clone(),
             fence: fence.map(Into::into),

@@ -4,13 +4,13 @@ use bellows_core::effect::{Event, EventKind};
 use bellows_core::ids::AppId;
 use bellows_core::input::Termination;
 use bellows_core::model::TerminatedReplica;
-use bellows_core::reason::Reason;
 use bellows_core::state::app::AppStatus;
 use bellows_core::state::node::Liveness;
 use bellows_core::step::Core;
 use bellows_core::view::View;
 use bellows_core::view::rows::{AppRow, ImageRow, NodeRow, ReplicaRow};
 use bellows_proto::{operator as wire, types};
+use bellows_types::reason::Reason;
 
 /// Data of the web page.
 pub(crate) struct Overview {
@@ -57,7 +57,7 @@ pub(super) fn count_replicas(apps: &[wire::App]) -> [(&'static str, u64); 6] {
 pub(super) fn apps(core: &Core) -> Vec<wire::App> {
     let view = core.view();
     let declared = view.apps().into_iter().map(|row| app_to_wire(core, row));
-    let seen = core.state().into_iter().flat_map(|world| &world.apps);
+    let seen = core.state().into_iter().flat_map(|cluster_state| &cluster_state.apps);
     let removing = seen.filter(|(id, seen)| !core.model().apps.contains_key(id) && seen.counts.alive() > 0);
     declared.chain(removing.map(|(id, seen)| removing_to_wire(*id, seen))).collect()
 }
@@ -108,10 +108,10 @@ pub(super) fn replicas(core: &Core, app: Option<AppId>, ended: bool) -> Vec<wire
     let view = core.view();
     let mut rows: Vec<_> = view.replicas(app, None).into_iter().map(|row| replica_to_wire(core, row)).collect();
     if ended {
-        let apps = core.state().into_iter().flat_map(|world| &world.apps);
-        let asked = apps.filter(|(id, _)| app.is_none_or(|app| app == **id));
+        let apps = core.state().into_iter().flat_map(|cluster_state| &cluster_state.apps);
+        let selected = apps.filter(|(id, _)| app.is_none_or(|app| app == **id));
         rows.extend(
-            asked.flat_map(|(id, seen)| seen.terminated.iter().map(|gone| ended_replica_to_wire(core, *id, gone))),
+            selected.flat_map(|(id, seen)| seen.terminated.iter().map(|gone| ended_replica_to_wire(core, *id, gone))),
         );
     }
     rows

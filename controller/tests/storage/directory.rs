@@ -28,7 +28,7 @@ fn a_file_is_not_a_folder() {
 
 #[test]
 fn a_folder_that_cannot_be_written_is_named() {
-    // Nobody, not even root, makes files in this one.
+    // Even root cannot create files in this directory.
     let error = refused(Path::new("/sys/kernel"));
     assert!(matches!(error, StorageError::NotWritable { .. }), "{error}");
     assert!(error.to_string().starts_with("cannot write to /sys/kernel"), "{error}");

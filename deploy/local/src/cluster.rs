@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use crate::faults::{Faults, LinkImpairment};
 use crate::names::{CGROUP_PREFIX, ClusterName, FOLDER, HostName, nearest};
-use crate::plan::{Host, Plan, Range, Role, UnknownHost};
+use crate::plan::{Host, HostRole, Plan, Range, UnknownHost};
 use crate::processes::{Pid, ProcessSelector};
 use crate::servers::{self, ReadyMessage};
 use crate::{cgroup, enter, network, processes, state};
@@ -111,7 +111,7 @@ impl Cluster {
             cgroup::make(&enter::system_cgroup(&name, &host.name))?;
             holders.push(servers::hold(program, &name, &host.name)?);
         }
-        holders.into_iter().try_for_each(servers::Starting::held)?;
+        holders.into_iter().try_for_each(servers::StartingServer::held)?;
         for host in &plan.hosts {
             step()?;
             network::attach(&name, host)?;
@@ -135,7 +135,7 @@ impl Cluster {
     /// Starts the controllers and returns the ready message of the last one.
     pub fn start_members(&self) -> Result<ReadyMessage, Error> {
         let mut last = None;
-        for host in self.plan.of(Role::Member) {
+        for host in self.plan.of(HostRole::Member) {
             last = Some(self.start_member(host)?);
         }
         Ok(last.expect("every plan has a member"))
@@ -163,7 +163,7 @@ impl Cluster {
         let token = state::token(&self.plan.name)?;
         let token = token.ok_or_else(|| Error::NoToken(self.plan.name.folder()))?;
         let start = |host| servers::serve(&self.program, &self.plan, host, Some(&token));
-        let started: Vec<_> = self.plan.of(Role::Agent).map(start).collect::<Result<_, _>>()?;
+        let started: Vec<_> = self.plan.of(HostRole::Agent).map(start).collect::<Result<_, _>>()?;
         for agent in started {
             let _greeting: serde_json::Value = agent.greeting()?;
         }
@@ -252,8 +252,8 @@ impl Cluster {
             processes::kill_and_wait(&running, GRACE);
         }
         match host.role {
-            Role::Member => self.start_member(host).map(drop)?,
-            Role::Agent => {
+            HostRole::Member => self.start_member(host).map(drop)?,
+            HostRole::Agent => {
                 let token = state::token(&self.plan.name)?;
                 let started = servers::serve(&self.program, &self.plan, host, token.as_deref())?;
                 let _greeting: serde_json::Value = started.greeting()?;
@@ -263,10 +263,10 @@ impl Cluster {
     }
 }
 
-fn server_process(role: Role) -> ProcessSelector {
+fn server_process(role: HostRole) -> ProcessSelector {
     match role {
-        Role::Member => ProcessSelector::Controller,
-        Role::Agent => ProcessSelector::Agent,
+        HostRole::Member => ProcessSelector::Controller,
+        HostRole::Agent => ProcessSelector::Agent,
     }
 }
 

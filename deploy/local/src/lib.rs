@@ -32,4 +32,4 @@ pub mod state;
 pub use cluster::{Cluster, Error};
 pub use faults::{Faults, LinkImpairment};
 pub use names::{ClusterName, HostName};
-pub use plan::{Host, HostLimits, Plan, Range, Role};
+pub use plan::{Host, HostLimits, HostRole, Plan, Range};

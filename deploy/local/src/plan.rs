@@ -82,12 +82,12 @@ impl From<Range> for String {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Role {
+pub enum HostRole {
     Member,
     Agent,
 }
 
-impl Role {
+impl HostRole {
     /// Returns the command that runs on such a host, by which its process is recognized.
     pub fn verb(self) -> &'static str {
         match self {
@@ -115,7 +115,7 @@ pub struct HostSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Host {
     pub name: HostName,
-    pub role: Role,
+    pub role: HostRole,
     pub address: Ipv4Addr,
     /// Limits of its cgroup; controllers have none.
     pub size: Option<HostLimits>,
@@ -136,8 +136,8 @@ pub struct Plan {
 pub enum PlanError {
     #[error("a cluster needs at least one agent")]
     NoAgent,
-    #[error("{asked} agents are too many: the maximum is {MAX_AGENTS}")]
-    TooMany { asked: usize },
+    #[error("{requested} agents are too many: the maximum is {MAX_AGENTS}")]
+    TooMany { requested: usize },
     #[error("two hosts have the name {0}")]
     DuplicateName(HostName),
 }
@@ -161,7 +161,7 @@ impl Plan {
             return Err(PlanError::NoAgent);
         }
         if specs.len() > MAX_AGENTS as usize {
-            return Err(PlanError::TooMany { asked: specs.len() });
+            return Err(PlanError::TooMany { requested: specs.len() });
         }
         let mut hosts = vec![member(range)];
         for (spec, number) in specs.iter().zip(1..) {
@@ -191,7 +191,7 @@ impl Plan {
     }
 
     /// Returns the hosts with this role.
-    pub fn of(&self, role: Role) -> impl Iterator<Item = &Host> {
+    pub fn of(&self, role: HostRole) -> impl Iterator<Item = &Host> {
         self.hosts.iter().filter(move |host| host.role == role)
     }
 
@@ -208,13 +208,13 @@ impl Plan {
 fn member(range: Range) -> Host {
     let name = "m1".parse().expect("it is a valid name");
     let address = range.address(FIRST_MEMBER);
-    Host { name, role: Role::Member, address, size: None, labels: BTreeMap::new(), uid_base: 0 }
+    Host { name, role: HostRole::Member, address, size: None, labels: BTreeMap::new(), uid_base: 0 }
 }
 
 fn agent(range: Range, spec: &HostSpec, number: u8) -> Host {
     Host {
         name: spec.name.clone(),
-        role: Role::Agent,
+        role: HostRole::Agent,
         address: range.address(FIRST_AGENT + number - 1),
         size: Some(spec.size),
         labels: spec.labels.clone(),
@@ -259,15 +259,15 @@ mod tests {
     fn impossible_wishes_are_refused() {
         let of = |specs: &[HostSpec]| Plan::new("x".parse().expect("a name"), Range([10, 98, 0]), specs);
         assert_eq!(of(&[]), Err(PlanError::NoAgent));
-        assert_eq!(of(&specs(31)), Err(PlanError::TooMany { asked: 31 }));
+        assert_eq!(of(&specs(31)), Err(PlanError::TooMany { requested: 31 }));
         let twice = [specs(1), specs(1)].concat();
         assert_eq!(of(&twice), Err(PlanError::DuplicateName("n1".parse().expect("a name"))));
     }
 
     #[test]
     fn an_unknown_host_is_told_the_nearest() {
-        let said = plan(3).host("n33").expect_err("there is none").to_string();
-        assert_eq!(said, "local cluster local has no host \"n33\"; did you mean n3?");
+        let output = plan(3).host("n33").expect_err("there is none").to_string();
+        assert_eq!(output, "local cluster local has no host \"n33\"; did you mean n3?");
     }
 
     #[test]

@@ -46,18 +46,18 @@ pub fn command(pid: Pid) -> Vec<String> {
     words.map(|word| String::from_utf8_lossy(word).into_owned()).collect()
 }
 
-/// Sends a signal, waits, and returns how many processes have not ended within `patience`.
-pub fn signal_and_wait(pids: &BTreeSet<Pid>, signal: Signal, patience: Duration) -> usize {
+/// Sends a signal, waits, and returns how many processes have not ended within `timeout`.
+pub fn signal_and_wait(pids: &BTreeSet<Pid>, signal: Signal, timeout: Duration) -> usize {
     let held: Vec<OwnedFd> = pids.iter().filter_map(|pid| hold(*pid)).collect();
     for process in &held {
         // Fails only for processes that have ended already.
         let _ = pidfd_send_signal(process, signal);
     }
-    wait(held, patience)
+    wait(held, timeout)
 }
 
-pub fn kill_and_wait(pids: &BTreeSet<Pid>, patience: Duration) -> usize {
-    signal_and_wait(pids, Signal::KILL, patience)
+pub fn kill_and_wait(pids: &BTreeSet<Pid>, timeout: Duration) -> usize {
+    signal_and_wait(pids, Signal::KILL, timeout)
 }
 
 fn hold(pid: Pid) -> Option<OwnedFd> {
@@ -65,9 +65,9 @@ fn hold(pid: Pid) -> Option<OwnedFd> {
     pidfd_open(pid, PidfdFlags::empty()).ok()
 }
 
-/// Returns how many processes have not ended within `patience`.
-fn wait(mut held: Vec<OwnedFd>, patience: Duration) -> usize {
-    let deadline = Instant::now() + patience;
+/// Returns how many processes have not ended within `timeout`.
+fn wait(mut held: Vec<OwnedFd>, timeout: Duration) -> usize {
+    let deadline = Instant::now() + timeout;
     while let Some(first) = held.last() {
         let left = deadline.saturating_duration_since(Instant::now());
         let mut watched = [PollFd::from_borrowed_fd(first.as_fd(), PollFlags::IN)];

@@ -10,7 +10,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::enter::{ENTER, HOLD, READY};
 use crate::names::{ClusterName, HostName};
-use crate::plan::{Host, Plan, REPLICA_SUBNET, Role};
+use crate::plan::{Host, HostRole, Plan, REPLICA_SUBNET};
 use crate::state;
 
 /// Port on which the agents' ingresses accept requests from other nodes.
@@ -48,7 +48,7 @@ pub enum Error {
 
 /// A started process that has not printed its ready message yet.
 #[derive(Debug)]
-pub struct Starting {
+pub struct StartingServer {
     what: String,
     log: PathBuf,
     process: Child,
@@ -66,25 +66,25 @@ pub struct ReadyMessage {
 
 /// Returns the `address:port` of each controller.
 pub fn controller(plan: &Plan) -> Vec<String> {
-    plan.of(Role::Member).map(|host| format!("{}:{PORT}", host.address)).collect()
+    plan.of(HostRole::Member).map(|host| format!("{}:{PORT}", host.address)).collect()
 }
 
 /// Starts the process that holds a network namespace.
-pub fn hold(program: &Path, cluster: &ClusterName, host: &HostName) -> Result<Starting, Error> {
+pub fn hold(program: &Path, cluster: &ClusterName, host: &HostName) -> Result<StartingServer, Error> {
     let log = cluster.folder().join(format!("{host}.log"));
     let mut command = Command::new(program);
     command.arg(HOLD).arg(cluster.to_string()).arg(host.as_str());
     start(command, format!("the namespace of {host}"), log)
 }
 
-pub fn serve(program: &Path, plan: &Plan, host: &Host, token: Option<&str>) -> Result<Starting, Error> {
+pub fn serve(program: &Path, plan: &Plan, host: &Host, token: Option<&str>) -> Result<StartingServer, Error> {
     let folder = plan.folder(&host.name);
     state::make_folder(&folder)?;
     let mut command = Command::new(program);
     command.arg(ENTER).arg(plan.name.to_string()).arg(host.name.as_str()).arg(program);
     command.args(match host.role {
-        Role::Member => member(plan, host),
-        Role::Agent => agent(plan, host),
+        HostRole::Member => member(plan, host),
+        HostRole::Agent => agent(plan, host),
     });
     command.env_remove("BELLOWS_TOKEN");
     if let Some(token) = token {
@@ -124,15 +124,15 @@ fn agent(plan: &Plan, host: &Host) -> Vec<String> {
     words
 }
 
-fn start(mut command: Command, what: String, log: PathBuf) -> Result<Starting, Error> {
+fn start(mut command: Command, what: String, log: PathBuf) -> Result<StartingServer, Error> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(state::log(&log)?);
     let program = PathBuf::from(command.get_program());
     let mut process = command.spawn().map_err(|source| Error::Start { program, source })?;
     let out = process.stdout.take().expect("its output is piped");
-    Ok(Starting { what, log, process, out })
+    Ok(StartingServer { what, log, process, out })
 }
 
-impl Starting {
+impl StartingServer {
     /// Waits for the ready message.
     pub fn greeting<T: serde::de::DeserializeOwned>(self) -> Result<T, Error> {
         let what = self.what.clone();
@@ -168,8 +168,8 @@ impl Starting {
 
     fn wait(&self, deadline: Instant) -> Result<bool, Error> {
         let left = deadline.saturating_duration_since(Instant::now());
-        let patience = PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX);
-        match poll(&mut [PollFd::new(self.out.as_fd(), PollFlags::POLLIN)], patience) {
+        let timeout = PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX);
+        match poll(&mut [PollFd::new(self.out.as_fd(), PollFlags::POLLIN)], timeout) {
             Ok(count) => Ok(count > 0),
             Err(nix::errno::Errno::EINTR) => self.wait(deadline),
             Err(errno) => Err(Error::Read { what: self.what.clone(), source: errno.into() }),

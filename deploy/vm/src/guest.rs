@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::{Acceleration, Error, Initramfs, Machine, Missing, Said, kernel, modules, qemu};
+use crate::{Acceleration, ConsoleOutput, Error, Initramfs, Machine, Missing, kernel, modules, qemu};
 
 /// Modules that containers need, unless they are built in. `brd` is the disk in memory.
 const MODULES: [&str; 33] = [
@@ -63,10 +63,10 @@ pub struct Guest {
 
 /// The result of a script.
 #[derive(Debug)]
-pub struct Ran {
+pub struct GuestRun {
     pub code: i32,
     /// The console output.
-    pub said: Said,
+    pub printed: ConsoleOutput,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -141,16 +141,16 @@ impl Guest {
     }
 
     /// Boots the guest, runs `script` as root with busybox's shell and waits for its end.
-    pub fn run(self, script: &str, limit: Duration) -> Result<Ran, Error> {
+    pub fn run(self, script: &str, limit: Duration) -> Result<GuestRun, Error> {
         let Self { qemu, kernel, initramfs, .. } = self;
         let initramfs = initramfs.file("run/script", 0o644, script.as_bytes()).finish();
         let acceleration = Acceleration::Software;
         let command_line = "cgroup_no_v1=all random.trust_cpu=on mitigations=off nokaslr tsc=reliable".to_owned();
         let machine = Machine { qemu, kernel, initramfs, acceleration, memory_mib: 1536, cpus: 2, command_line };
-        let said = machine.run(END, limit)?;
-        let last = said.console.last().map_or("", String::as_str);
+        let printed = machine.run(END, limit)?;
+        let last = printed.console.last().map_or("", String::as_str);
         let code = last.rsplit(END).next().and_then(|code| code.trim().parse().ok()).unwrap_or(-1);
-        Ok(Ran { code, said })
+        Ok(GuestRun { code, printed })
     }
 }
 
@@ -177,8 +177,8 @@ fn busybox() -> Option<PathBuf> {
 
 /// Parses the libraries from the dynamic loader's output: ` => /path (`, or `/path (` for the loader itself.
 fn libraries(program: &Path) -> io::Result<Vec<PathBuf>> {
-    let told = Command::new("ldd").arg(program).output()?;
-    let text = String::from_utf8_lossy(&told.stdout);
+    let reported = Command::new("ldd").arg(program).output()?;
+    let text = String::from_utf8_lossy(&reported.stdout);
     let paths = text.lines().filter_map(|line| {
         let path = line.rsplit("=> ").next()?.trim().split(" (").next()?;
         path.starts_with('/').then(|| PathBuf::from(path))

@@ -163,11 +163,11 @@ mod tests {
         };
         cpio.stdin.take().expect("stdin is piped").write_all(&sample()).expect("it reads to the end");
         let output = cpio.wait_with_output().expect("it ends");
-        let said = String::from_utf8(output.stdout).expect("text");
-        assert!(output.status.success(), "{said}");
+        let printed = String::from_utf8(output.stdout).expect("text");
+        assert!(output.status.success(), "{printed}");
         for line in ["crw-------", "-rwxr-xr-x", "dr-xr-xr-x", "bin/sh -> busybox", "1001", "usr/lib/deep/file"] {
-            assert!(said.contains(line), "no {line} in\n{said}");
+            assert!(printed.contains(line), "no {line} in\n{printed}");
         }
-        assert_eq!(said.lines().count(), 11, "{said}");
+        assert_eq!(printed.lines().count(), 11, "{printed}");
     }
 }

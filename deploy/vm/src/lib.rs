@@ -16,6 +16,6 @@ mod machine;
 mod modules;
 
 pub use find::{Missing, kernel, qemu};
-pub use guest::{Guest, PackError, Ran};
+pub use guest::{Guest, GuestRun, PackError};
 pub use initramfs::Initramfs;
-pub use machine::{Acceleration, Error, Machine, Said};
+pub use machine::{Acceleration, ConsoleOutput, Error, Machine};

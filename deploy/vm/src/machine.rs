@@ -80,7 +80,7 @@ pub struct Machine {
 }
 
 #[derive(Debug, Clone)]
-pub struct Said {
+pub struct ConsoleOutput {
     /// Time from qemu's start until the expected word.
     pub after: Duration,
     /// The console output so far.
@@ -89,7 +89,7 @@ pub struct Said {
 
 impl Machine {
     /// Starts the machine, waits until a console line contains `word`, and kills it.
-    pub fn run(&self, word: &str, limit: Duration) -> Result<Said, Error> {
+    pub fn run(&self, word: &str, limit: Duration) -> Result<ConsoleOutput, Error> {
         let mut initramfs = tempfile::NamedTempFile::new().map_err(Error::Prepare)?;
         initramfs.write_all(&self.initramfs).map_err(Error::Prepare)?;
         let mut command = self.command();
@@ -143,16 +143,16 @@ impl Drop for Guest {
     }
 }
 
-fn wait_for(guest: &mut Guest, word: &str, began: Instant, limit: Duration) -> Result<Said, Error> {
+fn wait_for(guest: &mut Guest, word: &str, began: Instant, limit: Duration) -> Result<ConsoleOutput, Error> {
     let mut console = Vec::new();
     loop {
         let left = limit.saturating_sub(began.elapsed());
         match guest.lines.recv_timeout(left) {
             Ok(line) => {
-                let said = line.contains(word);
+                let printed = line.contains(word);
                 console.push(line);
-                if said {
-                    return Ok(Said { after: began.elapsed(), console });
+                if printed {
+                    return Ok(ConsoleOutput { after: began.elapsed(), console });
                 }
             }
             Err(RecvTimeoutError::Timeout) => {

@@ -15,19 +15,19 @@ pub fn in_order(folder: &Path, wanted: &[&str]) -> io::Result<Vec<Module>> {
     let built_in = fs::read_to_string(folder.join("modules.builtin"))?;
     let built_in = built_in.lines().map(|line| name_of(Path::new(line))).collect();
     let mut loading =
-        Loading { files: files(&folder.join("kernel"))?, built_in, seen: BTreeSet::new(), order: Vec::new() };
+        ModuleOrder { files: files(&folder.join("kernel"))?, built_in, seen: BTreeSet::new(), order: Vec::new() };
     wanted.iter().try_for_each(|name| loading.add(&underscored(name)))?;
     Ok(loading.order)
 }
 
-struct Loading {
+struct ModuleOrder {
     files: BTreeMap<String, PathBuf>,
     built_in: BTreeSet<String>,
     seen: BTreeSet<String>,
     order: Vec<Module>,
 }
 
-impl Loading {
+impl ModuleOrder {
     fn add(&mut self, name: &str) -> io::Result<()> {
         if self.built_in.contains(name) || !self.seen.insert(name.to_owned()) {
             return Ok(());

@@ -51,8 +51,8 @@ fn machine(init: &str) -> Option<Machine> {
 #[test]
 fn busybox_boots_and_finds_what_was_packed() {
     let Some(machine) = machine(INIT) else { return };
-    let said = machine.run("that is all", LIMIT).unwrap_or_else(|error| panic!("{error}"));
-    let console = said.console.join("\n");
+    let printed = machine.run("that is all", LIMIT).unwrap_or_else(|error| panic!("{error}"));
+    let console = printed.console.join("\n");
     assert!(console.contains("kernel: ") && console.contains("cloud"), "{console}");
     assert!(console.contains("link: deep/secret mode: 640"), "{console}");
     assert!(console.contains("hierarchy: ") && console.contains("memory"), "all of cgroup v2: {console}");

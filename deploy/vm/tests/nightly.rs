@@ -128,7 +128,8 @@ fn taken(guest: Result<Guest, PackError>) -> Guest {
 
 fn expect(guest: Guest, script: &str, lines: &[&str]) {
     let ran = guest.run(script, LIMIT).unwrap_or_else(|error| panic!("{error}"));
-    println!("{}", ran.said.console.join("\n"));
-    let missing: Vec<&&str> = lines.iter().filter(|line| !ran.said.console.iter().any(|said| said == **line)).collect();
+    println!("{}", ran.printed.console.join("\n"));
+    let missing: Vec<&&str> =
+        lines.iter().filter(|line| !ran.printed.console.iter().any(|printed| printed == **line)).collect();
     assert!(missing.is_empty(), "missing in the output: {missing:?}");
 }

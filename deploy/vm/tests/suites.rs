@@ -8,8 +8,8 @@ mod built;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bellows_vm::{Guest, PackError, Ran};
-use built::{Built, built};
+use bellows_vm::{Guest, GuestRun, PackError};
+use built::{TestExecutable, built};
 
 /// Integration tests of `bellows-runtime` that run in the guest, one after the other.
 const SUITES: [&str; 6] = ["containers", "execute", "hierarchy", "limits", "shortages", "escape"];
@@ -25,7 +25,7 @@ const TOOLS: [&str; 2] = ["/usr/sbin/nft", "/usr/sbin/ip"];
 #[test]
 fn the_runtimes_tests_pass_with_cgroup_v2_on_an_older_kernel() {
     let built = built(&SUITES);
-    let suites: Vec<&Built> = built.iter().filter(|one| SUITES.contains(&one.name.as_str())).collect();
+    let suites: Vec<&TestExecutable> = built.iter().filter(|one| SUITES.contains(&one.name.as_str())).collect();
     assert_eq!(suites.len(), SUITES.len(), "cargo builds every suite: {built:?}");
     let packed = Guest::new().and_then(|guest| {
         let tools = TOOLS.into_iter().map(PathBuf::from).filter(|tool| tool.exists());
@@ -40,18 +40,18 @@ fn the_runtimes_tests_pass_with_cgroup_v2_on_an_older_kernel() {
         Err(error) => panic!("{error}: {:?}", std::error::Error::source(&error)),
     };
     let ran = guest.run(&script(&suites), LIMIT).unwrap_or_else(|error| panic!("{error}"));
-    let console = ran.said.console.join("\n");
+    let console = ran.printed.console.join("\n");
     println!("{console}");
     for suite in &suites {
         assert!(console.contains(&format!("suite {}: 0\n", suite.name)), "{} failed:\n{console}", suite.name);
     }
-    let skipped: Vec<&String> = ran.said.console.iter().filter(|line| line.contains("skipped:")).collect();
-    println!("{skipped:#?}\nall of it took {} s", ran.said.after.as_secs());
+    let skipped: Vec<&String> = ran.printed.console.iter().filter(|line| line.contains("skipped:")).collect();
+    println!("{skipped:#?}\nall of it took {} s", ran.printed.after.as_secs());
     assert_eq!(ran.code, 0, "the script itself");
 }
 
-fn script(suites: &[&Built]) -> String {
-    let run = |suite: &&Built| {
+fn script(suites: &[&TestExecutable]) -> String {
+    let run = |suite: &&TestExecutable| {
         let (name, path) = (&suite.name, suite.executable.display());
         format!("{path} --test-threads=1 --nocapture 2>&1\necho \"suite {name}: $?\"\n")
     };
@@ -68,8 +68,8 @@ fn a_script_that_fails_is_told_by_its_code_and_finds_what_a_container_needs() {
     };
     let script = "cat /proc/filesystems | tr '\\n' ' '; grep -c ' /tmp ext4 ' /proc/mounts; cat /sys/fs/cgroup/cgroup.controllers
         lsmod | grep -c -E '^(overlay|veth|nf_tables|tcp_diag) '; ls /sys/class/net; exit 7";
-    let ran: Ran = guest.run(script, LIMIT).unwrap_or_else(|error| panic!("{error}"));
-    let console = ran.said.console.join("\n");
+    let ran: GuestRun = guest.run(script, LIMIT).unwrap_or_else(|error| panic!("{error}"));
+    let console = ran.printed.console.join("\n");
     assert_eq!(ran.code, 7, "{console}");
     for found in ["overlay", "cpuset cpu io memory", "pids", "\n4\n", " lo"] {
         assert!(console.contains(found), "no {found:?} in {console}");

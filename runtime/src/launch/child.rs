@@ -7,7 +7,7 @@
 use std::ffi::{CStr, c_char};
 use std::sync::atomic::{AtomicI32, AtomicU32, AtomicU64, Ordering};
 
-use super::bundle::{self, Bundled};
+use super::bundle::{self, BundleLaunch};
 use crate::kernel::capability;
 use crate::kernel::cgroup::VisibleController;
 use crate::kernel::seccomp::Instruction;
@@ -73,7 +73,7 @@ pub struct ChildContext<'a> {
     /// Upper end of the program's stack.
     pub program_stack_top: usize,
     /// Data for the steps of an OCI bundle.
-    pub bundle: Option<&'a Bundled>,
+    pub bundle: Option<&'a BundleLaunch>,
 }
 
 impl<'a> ChildContext<'a> {
@@ -361,9 +361,9 @@ fn filter(shared: &ChildContext<'_>) -> isize {
 /// default is restored first.
 fn start_program(shared: &ChildContext<'_>, namespaces: i32) -> isize {
     let default = [0_usize; 4];
-    let told = call(libc::SYS_rt_sigaction, [libc::SIGCHLD as usize, &raw const default as usize, 0, 8, 0, 0]);
-    if told < 0 {
-        return told;
+    let status = call(libc::SYS_rt_sigaction, [libc::SIGCHLD as usize, &raw const default as usize, 0, 8, 0, 0]);
+    if status < 0 {
+        return status;
     }
     let flags =
         (namespaces | libc::CLONE_VM | libc::CLONE_VFORK | libc::CLONE_CHILD_CLEARTID | libc::SIGCHLD) as u32 as usize;

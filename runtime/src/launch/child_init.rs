@@ -76,8 +76,8 @@ fn end_with_program(status: i32) {
     if alone && silent {
         let data = ExitData { ended: 1, status, unix_ms: super::clock_ns(libc::CLOCK_REALTIME) / 1_000_000 };
         let length = size_of::<ExitData>();
-        let told = call(libc::SYS_pwrite64, [RECORD, &raw const data as usize, length, RECORD_END, 0, 0]);
-        if told == length as isize {
+        let outcome = call(libc::SYS_pwrite64, [RECORD, &raw const data as usize, length, RECORD_END, 0, 0]);
+        if outcome == length as isize {
             exit(0);
         }
     }

@@ -50,7 +50,7 @@ const NAMES: [&str; 41] = [
 ];
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Sets {
+pub struct ProcessCapabilities {
     pub bounding: u64,
     pub effective: u64,
     pub permitted: u64,
@@ -71,10 +71,10 @@ pub fn bit(name: &str) -> Option<u64> {
 
 /// Returns empty sets for a process without capabilities. Ambient capabilities that are not both permitted and inheritable are left out, as other
 /// runtimes do: the kernel would reject them, and common example configurations name some.
-pub fn sets(named: Option<&LinuxCapabilities>) -> Result<Sets, OciError> {
-    let Some(named) = named else { return Ok(Sets::default()) };
+pub fn sets(named: Option<&LinuxCapabilities>) -> Result<ProcessCapabilities, OciError> {
+    let Some(named) = named else { return Ok(ProcessCapabilities::default()) };
     let (permitted, inheritable) = (bits(named.permitted().as_ref())?, bits(named.inheritable().as_ref())?);
-    Ok(Sets {
+    Ok(ProcessCapabilities {
         bounding: bits(named.bounding().as_ref())?,
         effective: bits(named.effective().as_ref())?,
         permitted,

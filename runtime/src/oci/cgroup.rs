@@ -35,14 +35,14 @@ impl ContainerCgroups {
     pub fn plan(id: &str, linux: &Linux) -> Result<(Self, Vec<CgroupWrite>), OciError> {
         let below = below(id, linux)?;
         let is_v2 = Path::new(ROOT).join("cgroup.controllers").exists();
-        let asked = linux.resources().as_ref();
+        let requested = linux.resources().as_ref();
         if is_v2 {
-            let writes = asked.map(resources::v2_values).transpose()?.unwrap_or_default();
+            let writes = requested.map(resources::v2_values).transpose()?.unwrap_or_default();
             let dirs = vec![(String::new(), Path::new(ROOT).join(below))];
-            let devices = asked.map(resources::device_rules).transpose()?.unwrap_or_default();
+            let devices = requested.map(resources::device_rules).transpose()?.unwrap_or_default();
             return Ok((Self { is_v2, dirs, devices }, writes));
         }
-        let writes = asked.map(resources::v1_values).transpose()?.unwrap_or_default();
+        let writes = requested.map(resources::v1_values).transpose()?.unwrap_or_default();
         let wanted =
             |controller: &str| ALWAYS.contains(&controller) || writes.iter().any(|w| w.controller == controller);
         let root = Path::new(ROOT);

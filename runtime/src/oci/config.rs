@@ -131,7 +131,7 @@ fn named(text: Option<&String>) -> bool {
 }
 
 fn refuse(absent: &[(&str, bool, &str)]) -> Result<(), OciError> {
-    match absent.iter().find(|(_, asked, _)| *asked) {
+    match absent.iter().find(|(_, requested, _)| *requested) {
         Some((field, _, what)) => Err(OciError::refused(*field, format!("{what} is not supported: remove it"))),
         None => Ok(()),
     }

@@ -23,7 +23,7 @@ use super::plan::{self, BundlePlan, stage};
 use super::{OciError, trees};
 use crate::kernel::namespace;
 use crate::kernel::sys::{CloneArgs, clone3_on_stack};
-use crate::launch::bundle::{Bundled, pass};
+use crate::launch::bundle::{BundleLaunch, pass};
 use crate::launch::child::{self, ChildContext};
 use crate::launch::wire::StepFailure;
 
@@ -56,7 +56,7 @@ pub enum ConsoleReceiver<'a> {
 #[derive(Debug)]
 pub struct FirstProcess {
     shared: &'static ChildContext<'static>,
-    bundled: &'static Bundled,
+    bundled: &'static BundleLaunch,
     plan: &'static BundlePlan,
     states: Option<[File; 2]>,
     network: Option<Network>,
@@ -93,7 +93,7 @@ pub fn clone_first_process(plan: BundlePlan, mut inputs: LaunchInputs<'_>) -> Re
     }
     let opened = InheritedFds { network: network_end, ..open(&plan, inputs)? };
     let plan: &'static BundlePlan = Box::leak(Box::new(plan));
-    let bundled: &'static Bundled = Box::leak(Box::new(bundled(plan, &opened)));
+    let bundled: &'static BundleLaunch = Box::leak(Box::new(bundled(plan, &opened)));
     // One allocation: at this size the allocator gets zeroed pages from the kernel.
     let stacks: &'static [u128] = Box::leak(vec![0; 2 * STACK_BYTES / size_of::<u128>()].into_boxed_slice());
     let (child_stack, program_stack) = stacks.split_at(stacks.len() / 2);
@@ -166,13 +166,13 @@ fn console(console: ConsoleReceiver<'_>) -> Result<OwnedFd, OciError> {
     connected.map(OwnedFd::from).map_err(OciError::file("connect to the console socket", path))
 }
 
-fn bundled(plan: &BundlePlan, opened: &InheritedFds) -> Bundled {
+fn bundled(plan: &BundlePlan, opened: &InheritedFds) -> BundleLaunch {
     let fd = |fd: &Option<OwnedFd>| fd.as_ref().map_or(-1, AsRawFd::as_raw_fd);
     let states = opened.states.as_ref().map_or([-1; 2], |states| states.each_ref().map(AsRawFd::as_raw_fd));
     let (start, outcome) = (fd(&opened.start), fd(&opened.outcome));
     let mut kept: Vec<i32> = [start, outcome, states[1]].into_iter().filter(|fd| *fd >= 0).collect();
     kept.sort_unstable();
-    Bundled {
+    BundleLaunch {
         reached: AtomicU32::new(0),
         hook_status: AtomicI32::new(0),
         namespaces: plan.first_process.into_iter().chain(opened.namespaces.iter().map(AsRawFd::as_raw_fd)).collect(),
@@ -189,7 +189,7 @@ fn bundled(plan: &BundlePlan, opened: &InheritedFds) -> Bundled {
 
 fn shared(
     plan: &'static BundlePlan,
-    bundled: &'static Bundled,
+    bundled: &'static BundleLaunch,
     opened: &InheritedFds,
     top: usize,
 ) -> ChildContext<'static> {

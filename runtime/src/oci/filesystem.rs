@@ -221,14 +221,14 @@ impl FilesystemSteps {
     /// Device nodes cannot be created in a user namespace: there, the host's are bind mounted.
     fn devices(&mut self, linux: &Linux) -> Result<(), OciError> {
         let bound = config::has(linux, LinuxNamespaceType::User);
-        let asked: Vec<&LinuxDevice> = linux.devices().iter().flatten().collect();
+        let requested: Vec<&LinuxDevice> = linux.devices().iter().flatten().collect();
         for (path, major, minor) in DEVICES {
-            if !asked.iter().any(|device| device.path() == Path::new(path)) {
+            if !requested.iter().any(|device| device.path() == Path::new(path)) {
                 let node = (libc::S_IFCHR | 0o666, libc::makedev(major as u32, minor as u32), [0, 0]);
                 self.device(Path::new(path), node, bound);
             }
         }
-        for device in asked {
+        for device in requested {
             let node = (mode(device)?, number(device)?, [device.uid().unwrap_or(0), device.gid().unwrap_or(0)]);
             self.device(device.path(), node, bound);
         }

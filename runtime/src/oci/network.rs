@@ -16,12 +16,12 @@ const WHAT: &str = "make the container's network namespace";
 pub struct Network {
     /// First field, so that the thread has exited before the others are dropped.
     thread: HelperThread,
-    making: &'static Making,
+    making: &'static NamespaceCreation,
     _ours: UnixStream,
 }
 
 #[derive(Debug)]
-struct Making {
+struct NamespaceCreation {
     /// 0, or the negated errno.
     made: AtomicI32,
     /// The namespace is sent here.
@@ -36,11 +36,11 @@ impl Network {
     pub fn begin(then_closes: Option<OwnedFd>) -> Result<(Self, OwnedFd), OciError> {
         let (ours, theirs) = UnixStream::pair().map_err(OciError::kernel(WHAT))?;
         let closes = then_closes.as_ref().map(AsRawFd::as_raw_fd);
-        let making = Making { made: AtomicI32::new(0), socket: ours.as_raw_fd(), then_closes: closes };
-        let making: &'static Making = Box::leak(Box::new(making));
+        let making = NamespaceCreation { made: AtomicI32::new(0), socket: ours.as_raw_fd(), then_closes: closes };
+        let making: &'static NamespaceCreation = Box::leak(Box::new(making));
         // SAFETY: `make` keeps the rules and `making` is leaked. The socket outlives the thread.
-        let thread =
-            unsafe { HelperThread::begin(make, making as *const Making as usize) }.map_err(OciError::kernel(WHAT))?;
+        let thread = unsafe { HelperThread::begin(make, making as *const NamespaceCreation as usize) }
+            .map_err(OciError::kernel(WHAT))?;
         // The thread closes it.
         let _ = then_closes.map(IntoRawFd::into_raw_fd);
         Ok((Self { thread, making, _ours: ours }, theirs.into()))
@@ -64,10 +64,10 @@ impl Network {
 /// Changes the network namespace of this thread only, which then exits.
 ///
 /// # Safety
-/// `making` is the address of a leaked [`Making`].
+/// `making` is the address of a leaked [`NamespaceCreation`].
 unsafe extern "C" fn make(making: usize) -> ! {
     // SAFETY: guaranteed by the caller. Only its atomic changes.
-    let making = unsafe { &*(making as *const Making) };
+    let making = unsafe { &*(making as *const NamespaceCreation) };
     let mut made = call(libc::SYS_unshare, [libc::CLONE_NEWNET as usize, 0, 0, 0, 0, 0]);
     if made >= 0 {
         let (here, flags) = (libc::AT_FDCWD as isize as usize, (libc::O_RDONLY | libc::O_CLOEXEC) as usize);

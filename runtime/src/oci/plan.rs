@@ -57,7 +57,7 @@ pub struct BundlePlan {
     pub has_child_hooks: bool,
 }
 
-pub fn plan(bundle: &Bundle, asked: &CreateFlags, host: &HostCgroups) -> Result<BundlePlan, OciError> {
+pub fn plan(bundle: &Bundle, requested: &CreateFlags, host: &HostCgroups) -> Result<BundlePlan, OciError> {
     let spec = &bundle.spec;
     let (Some(linux), Some(root)) = (spec.linux(), spec.root()) else {
         return Err(OciError::refused("linux", "is missing"));
@@ -69,8 +69,8 @@ pub fn plan(bundle: &Bundle, asked: &CreateFlags, host: &HostCgroups) -> Result<
     let filter = linux.seccomp().as_ref().map(seccomp::compile).transpose()?;
     let context = ProcessContext {
         ready: stage::READY,
-        awaits_start: asked.awaits_start,
-        preserved: asked.preserved,
+        awaits_start: requested.awaits_start,
+        preserved: requested.preserved,
         hooks: child_hooks("startContainer", spec.hooks().as_ref().and_then(|h| h.start_container().as_ref()))?,
         filter: filter.as_ref().map(|compiled| compiled.flags),
     };

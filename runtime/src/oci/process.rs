@@ -111,13 +111,13 @@ fn limits(process: &Process) -> Result<Vec<BundleStep>, OciError> {
 fn priority(process: &Process) -> Option<BundleStep> {
     use oci_spec::runtime::IOPriorityClass::{IoprioClassBe, IoprioClassIdle, IoprioClassRt};
     const CLASS_SHIFT: u32 = 13;
-    let asked = process.io_priority().as_ref()?;
-    let class = match asked.class() {
+    let requested = process.io_priority().as_ref()?;
+    let class = match requested.class() {
         IoprioClassRt => 1,
         IoprioClassBe => 2,
         IoprioClassIdle => 3,
     };
-    Some(BundleStep::IoPriority(class << CLASS_SHIFT | asked.priority().clamp(0, 7) as u32))
+    Some(BundleStep::IoPriority(class << CLASS_SHIFT | requested.priority().clamp(0, 7) as u32))
 }
 
 /// Returns where to look for the program: its path if it has a slash, else each directory of its PATH.
@@ -206,7 +206,7 @@ mod tests {
     fn a_limit_given_twice_is_refused() {
         let twice = r#"{"cwd":"/","args":["sh"],"user":{"uid":0,"gid":0},
             "rlimits":[{"type":"RLIMIT_CORE","soft":1,"hard":1},{"type":"RLIMIT_CORE","soft":2,"hard":2}]}"#;
-        let said = steps(&process(twice), ProcessContext::default()).expect_err("refused").to_string();
-        assert!(said.contains("RLIMIT_CORE is given twice"), "{said}");
+        let output = steps(&process(twice), ProcessContext::default()).expect_err("refused").to_string();
+        assert!(output.contains("RLIMIT_CORE is given twice"), "{output}");
     }
 }

@@ -108,8 +108,8 @@ fn a_program_without_a_slash_is_searched_in_path() {
 fn path_and_hostname_are_added_when_missing() {
     let plan = plan_with(|s| s.env = vec!["PATHS=x".into()]);
     let Some(ProgramStep::Execute { env, .. }) = plan.program.last() else { panic!("execution comes last") };
-    let said: Vec<_> = env.iter().map(|e| e.to_str().expect("text")).collect();
-    assert_eq!(said, ["PATHS=x", &format!("PATH={DEFAULT_PATH}"), "HOSTNAME=web-1"]);
+    let output: Vec<_> = env.iter().map(|e| e.to_str().expect("text")).collect();
+    assert_eq!(output, ["PATHS=x", &format!("PATH={DEFAULT_PATH}"), "HOSTNAME=web-1"]);
 }
 
 #[test]

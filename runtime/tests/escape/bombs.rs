@@ -160,9 +160,9 @@ fn stop(runtime: &Runtime, id: &ContainerId) -> Option<u64> {
     if runtime.kill(id).is_ok() {
         runtime.reap(id).expect("reaped");
     }
-    let told = lines(runtime, id.as_str()).iter().find_map(|line| line.text.trim_start_matches('0').parse().ok());
+    let reported = lines(runtime, id.as_str()).iter().find_map(|line| line.text.trim_start_matches('0').parse().ok());
     runtime.forget(id).expect("forgotten");
-    told
+    reported
 }
 
 /// A limit with two values, and a function that measures what the program got under each.
@@ -176,7 +176,7 @@ struct Bound {
 }
 
 /// Returns the number that the program prints.
-fn told(runtime: &Runtime, id: &ContainerId) -> u64 {
+fn reported(runtime: &Runtime, id: &ContainerId) -> u64 {
     let mut found = None;
     support::wait_until("it tells how much it got", || {
         found = lines(runtime, id.as_str()).iter().find_map(|line| line.text.trim_start_matches('0').parse().ok());
@@ -239,21 +239,21 @@ const BOUNDS: [Bound; 8] = [
     Bound {
         words: &["disk", "/"],
         set: |spec, bound| spec.limits.scratch_bytes = bound,
-        taken: told,
+        taken: reported,
         bounds: [2 * MIB, 8 * MIB],
         unit: 1,
     },
     Bound {
         words: &["disk", "/dev/shm"],
         set: |spec, bound| spec.limits.scratch_bytes = bound,
-        taken: told,
+        taken: reported,
         bounds: [2 * MIB, 8 * MIB],
         unit: 1,
     },
     Bound {
         words: &["files"],
         set: |spec, bound| spec.limits.scratch_bytes = bound,
-        taken: told,
+        taken: reported,
         bounds: [2 * MIB, 8 * MIB],
         unit: PAGE,
     },
@@ -267,7 +267,7 @@ const BOUNDS: [Bound; 8] = [
     Bound {
         words: &["descriptors"],
         set: |spec, bound| spec.limits.open_files = bound,
-        taken: told,
+        taken: reported,
         bounds: [100, 400],
         unit: 1,
     },
@@ -308,7 +308,7 @@ fn without(protections: &[Protection], words: &[&str]) -> Option<(u64, Result<()
     bomb.limits.open_files = 600;
     runtime.launch(&bomb).expect("launched");
     support::wait_until("it has all it gets", || lines(&runtime, "bomb").iter().any(|line| line.text == "full"));
-    let got = told(&runtime, &bomb.id);
+    let got = reported(&runtime, &bomb.id);
     let node = node_is_well(test_node.image().as_path());
     stop(&runtime, &bomb.id);
     runtime.shutdown().expect("shut down");

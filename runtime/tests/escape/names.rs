@@ -34,11 +34,11 @@ fn serve(socket: &UdpSocket) {
 /// Starts a DNS server in the network namespace that represents the outside.
 fn server(node: &Node) {
     let world = File::open(format!("/run/netns/{}", node.world)).expect("the world's namespace");
-    let (told, bound) = std::sync::mpsc::sync_channel(1);
+    let (reported, bound) = std::sync::mpsc::sync_channel(1);
     std::thread::spawn(move || {
         move_into_link_name_space(world.as_fd(), Some(LinkNameSpaceType::Network)).expect("in the world");
         let socket = UdpSocket::bind(SocketAddr::from((WORLD, 53))).expect("the port for names");
-        told.send(()).expect("waited for");
+        reported.send(()).expect("waited for");
         serve(&socket);
     });
     bound.recv().expect("it serves");
@@ -52,9 +52,9 @@ fn ask(node: &Node, runtime: &Runtime, egress: bool) -> (Vec<String>, ContainerE
     spec.egress = egress;
     runtime.launch(&spec).expect("launched");
     let exit = runtime.reap(&spec.id).expect("reaped").exit;
-    let said = support::lines(runtime, "asks").into_iter().map(|line| line.text).collect();
+    let output = support::lines(runtime, "asks").into_iter().map(|line| line.text).collect();
     runtime.forget(&spec.id).expect("forgotten");
-    (said, exit)
+    (output, exit)
 }
 
 #[test]
@@ -66,11 +66,11 @@ fn containers_with_egress_get_name_servers() {
     server(&node);
     let config = RuntimeConfig { nameservers: vec![IpAddr::V4(WORLD)], ..node.test_node.config().clone() };
     let runtime = Runtime::start(config).expect("a runtime");
-    let (said, exit) = ask(&node, &runtime, true);
-    assert_eq!((said[0].as_str(), exit), ("nameserver 198.51.100.2", ContainerExit::Code(0)), "{said:?}");
-    assert!(said.iter().any(|line| line.contains(&ANSWER.to_string())), "{said:?}");
-    let (said, exit) = ask(&node, &runtime, false);
-    assert!(exit != ContainerExit::Code(0) && !said.iter().any(|line| line.starts_with("nameserver")), "{said:?}");
+    let (output, exit) = ask(&node, &runtime, true);
+    assert_eq!((output[0].as_str(), exit), ("nameserver 198.51.100.2", ContainerExit::Code(0)), "{output:?}");
+    assert!(output.iter().any(|line| line.contains(&ANSWER.to_string())), "{output:?}");
+    let (output, exit) = ask(&node, &runtime, false);
+    assert!(exit != ContainerExit::Code(0) && !output.iter().any(|line| line.starts_with("nameserver")), "{output:?}");
     runtime.shutdown().expect("shut down");
     node.test_node.assert_clean();
 }

@@ -95,7 +95,7 @@ impl Entries {
             (Some((nr, refused)), Answer::Failed { errno, text, .. }) => {
                 // The C library reports EAGAIN for a thread whatever the kernel's error is.
                 let thread = nr == libc::SYS_clone3.cast_unsigned() && *errno == libc::EAGAIN;
-                let all = if *errno == refused || thread { &mut self.tried.told } else { &mut self.lost };
+                let all = if *errno == refused || thread { &mut self.tried.reported } else { &mut self.lost };
                 all.insert((actor, nr, text.clone()));
             }
         }
@@ -130,13 +130,13 @@ fn every_system_call_of_an_end_is_refused_once() {
         prepare(&mut entries);
         let refused = entries.calls_of(Actor::Runtime, &format!("{verb} one"), usize::MAX, |entries, what, answer| {
             match answer {
-                Answer::Ok(said) => assert!(said.is_empty() || said == "Signal(9)", "{what}"),
+                Answer::Ok(output) => assert!(output.is_empty() || output == "Signal(9)", "{what}"),
                 // What was not done can be repeated.
                 Answer::Failed { .. } => drop(entries.tried.must(&format!("{verb} one"))),
             }
             for later in &verbs[at + 1..] {
-                let said = entries.tried.must(&format!("{later} one"));
-                assert!(said.is_empty() || said == "Signal(9)", "{what}: {later} says {said}");
+                let output = entries.tried.must(&format!("{later} one"));
+                assert!(output.is_empty() || output == "Signal(9)", "{what}: {later} says {output}");
             }
             wait_until("nothing runs", || entries.tried.node.processes().is_empty());
             let ours = entries.tried.runtime.descriptors();

@@ -44,14 +44,14 @@ impl Executions {
         let (seen, answer) = self.tried.order(ORDER, Some(fault));
         let what = format!("{fault:?} {:?} {answer:?}", seen.refused);
         match (seen.refused, &answer) {
-            (None, Answer::Ok(said)) => assert_eq!(said, ENDED, "{what}"),
+            (None, Answer::Ok(output)) => assert_eq!(output, ENDED, "{what}"),
             (None, _) => panic!("{what}"),
             (Some((nr, _)), Answer::Ok(_)) => drop(self.tried.swallowed.insert((fault.actor, nr))),
             (Some((nr, refused)), Answer::Failed { kind, errno, text }) => {
                 // A launcher or supervisor that cannot send its reply ends, and that is reported.
                 let mute = kind == "EnterLauncher" || (fault.actor, nr) == (Actor::Child, libc::SYS_sendmsg as u64);
                 assert!(*errno == refused || mute, "the kernel's error number is lost: {what}");
-                self.tried.told.insert((fault.actor, nr, text.clone()));
+                self.tried.reported.insert((fault.actor, nr, text.clone()));
             }
         }
         self.nothing_is_left(&what);

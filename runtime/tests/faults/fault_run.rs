@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::remote_runtime::{Answer, RemoteRuntime};
 use crate::support::TestNode;
-use crate::tracer::{Actor, Fault, Seen, Tracer};
+use crate::tracer::{Actor, Fault, TracedCall, Tracer};
 
 pub struct FaultRun {
     pub node: TestNode,
@@ -14,23 +14,23 @@ pub struct FaultRun {
     /// Refused calls that caused no error: actor and call.
     pub swallowed: BTreeSet<(Actor, u64)>,
     /// Reported errors: actor, call and message.
-    pub told: BTreeSet<(Actor, u64, String)>,
+    pub reported: BTreeSet<(Actor, u64, String)>,
 }
 
 impl FaultRun {
-    /// Sends `orders` before tracing begins. The process is killed after `patience`.
-    pub fn begin(node: TestNode, orders: &[&str], patience: Duration) -> Self {
+    /// Sends `orders` before tracing begins. The process is killed after `test_timeout`.
+    pub fn begin(node: TestNode, orders: &[&str], test_timeout: Duration) -> Self {
         let mut runtime = RemoteRuntime::start(&node);
         for order in orders {
             runtime.ask(order);
         }
         let mut tracer = Tracer::default();
         tracer.seize(runtime.pid(), Actor::Runtime);
-        runtime.end_later(patience);
-        Self { node, runtime, tracer, swallowed: BTreeSet::new(), told: BTreeSet::new() }
+        runtime.end_later(test_timeout);
+        Self { node, runtime, tracer, swallowed: BTreeSet::new(), reported: BTreeSet::new() }
     }
 
-    pub fn order(&mut self, order: &str, fault: Option<Fault>) -> (Seen, Answer) {
+    pub fn order(&mut self, order: &str, fault: Option<Fault>) -> (TracedCall, Answer) {
         let runtime = &mut self.runtime;
         let seen = self.tracer.watch(fault, || runtime.tell(order));
         (seen, self.runtime.answer())
@@ -38,18 +38,18 @@ impl FaultRun {
 
     pub fn must(&mut self, order: &str) -> String {
         match self.order(order, None).1 {
-            Answer::Ok(said) => said,
+            Answer::Ok(output) => output,
             failed => panic!("{order}: {failed:?}"),
         }
     }
 
     /// Checks that every refused call caused an error, apart from the `known` ones, and that each of `steps` is among the errors.
     pub fn check(&self, known: &[(Actor, i64, &str)], steps: &[&str]) {
-        for (actor, nr, text) in &self.told {
+        for (actor, nr, text) in &self.reported {
             println!("{actor:?}, call {nr}: {text}");
         }
         for step in steps {
-            assert!(self.told.iter().any(|(_, _, text)| text.contains(step)), "no error names this step: {step}");
+            assert!(self.reported.iter().any(|(_, _, text)| text.contains(step)), "no error names this step: {step}");
         }
         let known = |actor: Actor, nr: u64| known.iter().any(|(a, n, _)| *a == actor && n.cast_unsigned() == nr);
         let unknown: Vec<_> = self.swallowed.iter().filter(|(actor, nr)| !known(*actor, *nr)).collect();

@@ -90,9 +90,9 @@ impl Launches {
             Answer::Ok(_) => drop(self.tried.swallowed.insert((actor, nr))),
             Answer::Failed { kind, errno, text } => {
                 // A launcher that cannot send its reply ends, and that is reported.
-                let told = *errno == refused || kind == "Launcher";
-                assert!(told, "{actor:?}, call {nr}: the kernel's error number is lost: {answer:?}");
-                self.tried.told.insert((actor, nr, text.clone()));
+                let reported = *errno == refused || kind == "Launcher";
+                assert!(reported, "{actor:?}, call {nr}: the kernel's error number is lost: {answer:?}");
+                self.tried.reported.insert((actor, nr, text.clone()));
             }
         }
     }

@@ -70,7 +70,7 @@ pub fn used_up(nr: u64) -> Option<i32> {
 
 /// What was observed during one command.
 #[derive(Debug, Default)]
-pub struct Seen {
+pub struct TracedCall {
     /// Calls of each actor, in order.
     pub calls: BTreeMap<Actor, Vec<u64>>,
     /// The refused call and its error number.
@@ -81,7 +81,7 @@ pub struct Seen {
     inside: bool,
 }
 
-impl Seen {
+impl TracedCall {
     /// Returns whether the runtime returns from a container's network by this call: it enters by one setns and returns by the next.
     fn leads_back(&mut self, nr: u64) -> bool {
         let moves = nr == libc::SYS_setns.cast_unsigned();
@@ -113,7 +113,7 @@ pub struct Tracer {
     /// Children that ended before that.
     gone: BTreeSet<i32>,
     fault: Option<Fault>,
-    seen: Seen,
+    seen: TracedCall,
     replied: bool,
 }
 
@@ -143,10 +143,10 @@ impl Tracer {
     }
 
     /// Watches until the command sent by `give` is answered and all actors wait for the next one.
-    pub fn watch(&mut self, fault: Option<Fault>, give: impl FnOnce()) -> Seen {
+    pub fn watch(&mut self, fault: Option<Fault>, give: impl FnOnce()) -> TracedCall {
         self.fault = fault;
         self.gone.clear();
-        self.seen = Seen::default();
+        self.seen = TracedCall::default();
         self.replied = false;
         give();
         // The command is answered when the runtime waits in another read than the current one.

@@ -37,7 +37,7 @@ pub fn serve(args: &[String]) -> Result<(), Box<dyn std::error::Error>> {
         let line = line?;
         let words: Vec<&str> = line.split_whitespace().collect();
         let answer = match server.perform(&words) {
-            Ok(said) => format!("ok {said}\n"),
+            Ok(message) => format!("ok {message}\n"),
             Err(error) => format!("failed {} {} {}\n", kind(&error), errno(&error), chain(&error)),
         };
         output.write_all(answer.as_bytes())?;
@@ -73,7 +73,7 @@ impl CommandServer {
                 Ok(self.image.clone())
             }
             (["script", name, file], Some(runtime)) => script(runtime, &self.image, name, file),
-            (["said", name], Some(runtime)) => said(runtime, name),
+            (["said", name], Some(runtime)) => message(runtime, name),
             (["execute", name, program @ ..], Some(runtime)) => {
                 let spec = ContainerSpec::new(ContainerId::new(*name)?, &self.image, program);
                 Ok(format!("{:?}", runtime.execute(&spec, ExecStdio::Pipes)?.wait()?))
@@ -126,7 +126,7 @@ fn script(runtime: &Runtime, image: &str, name: &str, file: &str) -> Result<Stri
 }
 
 /// Returns the lines without timestamps.
-fn said(runtime: &Runtime, name: &str) -> Result<String, Error> {
+fn message(runtime: &Runtime, name: &str) -> Result<String, Error> {
     let files = runtime.log(&ContainerId::new(name)?)?;
     let read = |path| std::fs::read_to_string(path).map_err(|source| Error::Machine("the log", source));
     let all = read(files.older)? + &read(files.newer)?;

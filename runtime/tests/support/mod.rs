@@ -151,7 +151,7 @@ impl TestNode {
         wait_until("all links are gone", || self.links().is_empty());
         assert_eq!(mounts(), self.mounts, "mounts are left");
         // The supervisor of a program that ended with its container notices that a little later.
-        let ended = Instant::now() + patience();
+        let ended = Instant::now() + test_timeout();
         loop {
             let left = self.processes();
             if left.is_empty() {
@@ -211,7 +211,7 @@ fn processes() -> Vec<u32> {
     all.filter_map(|entry| entry.ok()?.file_name().to_string_lossy().parse().ok()).collect()
 }
 
-pub fn patience() -> Duration {
+pub fn test_timeout() -> Duration {
     Duration::from_secs(if std::env::var_os("BELLOWS_IN_VM").is_some() { 60 } else { 10 })
 }
 
@@ -226,7 +226,7 @@ fn described(pid: u32) -> String {
 
 /// Waits until `done` returns true, at most ten seconds, in a virtual machine a minute.
 pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
-    let until = Instant::now() + patience();
+    let until = Instant::now() + test_timeout();
     while !done() {
         assert!(Instant::now() < until, "timed out waiting until {what}");
         std::thread::yield_now();

@@ -81,7 +81,7 @@ impl RemoteRuntime {
     pub fn ask(&mut self, order: &str) -> String {
         self.tell(order);
         match self.answer() {
-            Answer::Ok(said) => said,
+            Answer::Ok(message) => message,
             failed => panic!("{order}: {failed:?}"),
         }
     }
@@ -96,14 +96,14 @@ impl RemoteRuntime {
         let _ended = self.process.kill().and_then(|()| self.process.wait());
     }
 
-    /// Kills the process if the test takes longer than `patience`.
-    pub fn end_later(&self, patience: Duration) {
+    /// Kills the process if the test takes longer than `test_timeout`.
+    pub fn end_later(&self, test_timeout: Duration) {
         let pid = nix::unistd::Pid::from_raw(self.pid().cast_signed());
         let (over, is_over) = std::sync::mpsc::sync_channel::<()>(1);
         *self.over.borrow_mut() = Some(over);
         std::thread::spawn(move || {
-            if is_over.recv_timeout(patience) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
-                println!("the test took longer than {patience:?}: killing the runtime");
+            if is_over.recv_timeout(test_timeout) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
+                println!("the test took longer than {test_timeout:?}: killing the runtime");
                 let _ended = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
             }
         });

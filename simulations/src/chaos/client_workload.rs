@@ -8,12 +8,12 @@ use bellows_core::effect::EventKind;
 use bellows_core::ids::{AppId, Generation, SpecDigest};
 use bellows_core::input::Request;
 use bellows_core::model::command::{NodeState, Outcome};
-use bellows_core::model::spec::{
+use bellows_types::app::{
     AppSpec, Autoscaling, Constraint, ConstraintOperator, DisconnectPolicy, Port, Protocol, Scale, ScalingPolicy,
     Spread, WhenFull,
 };
-use bellows_core::time::Timestamp;
-use bellows_core::units::{Bytes, CpuMilli, Millis, Permille, Resources};
+use bellows_types::time::Timestamp;
+use bellows_types::units::{Bytes, CpuMilli, Millis, Permille, Resources};
 use std::collections::BTreeMap;
 
 /// Number of apps.

@@ -8,10 +8,10 @@ use super::simulation::{CONTROLLERS, Simulation};
 use bellows_agent_core as agent;
 use bellows_core as core;
 use bellows_member::{Actions, Config, Member, MemberId, MemoryLog, Persist, RaftMessage, Role};
+use bellows_types::time::Timestamp;
 use core::effect::{Effect, Order};
 use core::ids::{Fence, Leadership, LogIndex, NodeId, SessionId, SpecDigest, Token};
 use core::input::Input;
-use core::time::Timestamp;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Gives an election timeout of 0.5 to 1 s.
@@ -91,9 +91,9 @@ impl Simulation {
         let restored = self.controllers[index].restored;
         let mut config = core::Config { seed: self.seed, leadership_id, restored, ..core::Config::default() };
         // A back-off of minutes would only prolong the time to settle.
-        config.limits.crash_backoff = core::units::Millis(1_000);
-        config.limits.max_crash_backoff = core::units::Millis(8_000);
-        config.limits.crash_memory = core::units::Millis(20_000);
+        config.limits.crash_backoff = bellows_types::units::Millis(1_000);
+        config.limits.max_crash_backoff = bellows_types::units::Millis(8_000);
+        config.limits.crash_memory = bellows_types::units::Millis(20_000);
         config
     }
 
@@ -101,7 +101,9 @@ impl Simulation {
     fn core_rules(&self) -> core::Rules {
         let sound = core::Rules::default();
         match self.options.injected_bug {
-            InjectedBug::DropReservation => core::Rules { reservation: |_| core::units::Resources::default(), ..sound },
+            InjectedBug::DropReservation => {
+                core::Rules { reservation: |_| bellows_types::units::Resources::default(), ..sound }
+            }
             InjectedBug::RetireNewest => {
                 core::Rules { retirement_cost: |_| core::rules::RetirementCost::NeverReady, ..sound }
             }
@@ -444,14 +446,14 @@ pub(crate) fn find_spec(
     model: &core::model::Model,
     app: core::ids::AppId,
     digest: SpecDigest,
-) -> Option<&core::model::spec::AppSpec> {
+) -> Option<&bellows_types::app::AppSpec> {
     let known = model.apps.get(&app)?;
     let revisions = [Some(&known.current), known.previous.as_ref(), known.last_good.as_ref()];
     revisions.into_iter().flatten().find(|revision| revision.digest == digest).map(|revision| &*revision.spec)
 }
 
 /// Extracts what an agent's decisions need. Simulated replicas are healthy as soon as they listen.
-fn run_spec(spec: &core::model::spec::AppSpec) -> agent::RunSpec {
+fn run_spec(spec: &bellows_types::app::AppSpec) -> agent::RunSpec {
     agent::RunSpec {
         image: spec.image_digest.clone(),
         resources: spec.resources,

@@ -10,8 +10,8 @@ use bellows_core::effect::{Order, OrderAction};
 use bellows_core::ids::{AppId, Fence, Generation, NodeId, SessionId};
 use bellows_core::input::{Activity, Lifecycle};
 use bellows_core::model::command::Refusal;
-use bellows_core::model::spec::{AppSpec, DisconnectPolicy};
 use bellows_core::state::replica::{OwnershipStatus, Reachability, Replica, ReplicaRole, Retirement, RetirementCause};
+use bellows_types::app::{AppSpec, DisconnectPolicy};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const INVARIANTS: [(u32, &str); 23] = [

@@ -8,8 +8,8 @@ use bellows_agent_core as agent;
 use bellows_core::ids::SpecDigest;
 use bellows_core::input::Request;
 use bellows_core::model::command::NodeState;
-use bellows_core::model::spec::AppSpec;
-use bellows_core::time::Timestamp;
+use bellows_types::app::AppSpec;
+use bellows_types::time::Timestamp;
 
 /// A step of the release, reached by the first replica of the new revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -26,7 +26,7 @@ pub(crate) struct SimulatedServer {
     /// The random identity that the agent created.
     pub(crate) identity: String,
     pub(crate) zone: &'static str,
-    pub(crate) capacity: core::units::Resources,
+    pub(crate) capacity: bellows_types::units::Resources,
     /// Set once it has joined.
     pub(crate) node: Option<core::ids::NodeId>,
     pub(crate) removed: bool,
@@ -60,7 +60,10 @@ impl SimulatedServer {
             name: format!("server-{number}"),
             identity: format!("identity-{seed}-{number}"),
             zone: ["a", "b", "c"][number as usize % 3],
-            capacity: core::units::Resources { cpu: core::units::CpuMilli(cpu), memory: core::units::Bytes(cpu << 20) },
+            capacity: bellows_types::units::Resources {
+                cpu: bellows_types::units::CpuMilli(cpu),
+                memory: bellows_types::units::Bytes(cpu << 20),
+            },
             node: None,
             removed: false,
             on: true,

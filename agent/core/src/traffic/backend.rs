@@ -3,7 +3,7 @@
 use super::balancer::DeclineReason;
 use super::update::Owner;
 use crate::ids::ReplicaId;
-use crate::units::{Instant, Millis};
+use crate::units::{Millis, Timestamp};
 
 /// Consecutive failures that eject a replica. A single one may be the request's own fault.
 const EJECTION_FAILURES: u32 = 3;
@@ -34,17 +34,17 @@ pub struct Backend {
     pub(super) own_requests: u32,
     /// Requests of other ingresses, as the owner reported last. Zero for a local replica.
     other_requests: u32,
-    counted_at: Instant,
+    counted_at: Timestamp,
     /// The autoscaler does not need this replica any more.
     pub(super) surplus: bool,
     /// Number of the latest request that was sent to the replica.
     pub(super) last_chosen: u64,
     /// The owner declined a request: the replica is not tried before this time.
-    pub(super) retry_at: Option<Instant>,
-    ready_since: Option<Instant>,
+    pub(super) retry_at: Option<Timestamp>,
+    ready_since: Option<Timestamp>,
     consecutive_failures: u32,
     ejections: u32,
-    ejected_until: Option<Instant>,
+    ejected_until: Option<Timestamp>,
     /// Removed replicas stay known until their last request has ended.
     removed: bool,
 }
@@ -60,7 +60,7 @@ impl Backend {
             parked: false,
             own_requests: 0,
             other_requests: 0,
-            counted_at: Instant(0),
+            counted_at: Timestamp(0),
             surplus: false,
             last_chosen: 0,
             retry_at: None,
@@ -73,24 +73,24 @@ impl Backend {
     }
 
     /// Returns the number of requests in the replica, as far as this ingress knows.
-    pub fn in_flight(&self, now: Instant) -> u32 {
+    pub fn in_flight(&self, now: Timestamp) -> u32 {
         let others = if now - self.counted_at < MAX_COUNT_AGE { self.other_requests } else { 0 };
         self.own_requests.saturating_add(others)
     }
 
     /// Tells whether a request may be sent. Requests of other ingresses do not count against the limit: their number is outdated once
     /// `retry_at` has passed, and the owner declines what is too much.
-    pub(super) fn accepts(&self, now: Instant, limit: Option<u32>) -> bool {
+    pub(super) fn accepts(&self, now: Timestamp, limit: Option<u32>) -> bool {
         let declined = self.retry_at.is_some_and(|at| at > now);
         self.ready && !self.parked && !declined && limit.is_none_or(|limit| self.own_requests < limit)
     }
 
-    pub(super) fn is_ejected(&self, now: Instant) -> bool {
+    pub(super) fn is_ejected(&self, now: Timestamp) -> bool {
         self.ejected_until.is_some_and(|until| until > now)
     }
 
     /// Takes in a report about the replica. It may accept requests again that it declined before.
-    pub(super) fn set_state(&mut self, now: Instant, ready: bool, parked: bool) {
+    pub(super) fn set_state(&mut self, now: Timestamp, ready: bool, parked: bool) {
         if ready && !self.ready {
             self.ready_since = Some(now);
             self.consecutive_failures = 0;
@@ -108,7 +108,7 @@ impl Backend {
         self.removed && self.own_requests == 0
     }
 
-    pub(super) fn declined(&mut self, now: Instant, reason: DeclineReason) {
+    pub(super) fn declined(&mut self, now: Timestamp, reason: DeclineReason) {
         match reason {
             DeclineReason::Full(count) => self.set_total(now, count),
             DeclineReason::Parked => {}
@@ -125,17 +125,17 @@ impl Backend {
     }
 
     /// Takes in the owner's count of all requests in the replica.
-    pub(super) fn set_total(&mut self, now: Instant, count: u32) {
+    pub(super) fn set_total(&mut self, now: Timestamp, count: u32) {
         self.counted_at = now;
         self.other_requests = if self.owner == Owner::Local { 0 } else { count.saturating_sub(self.own_requests) };
     }
 
     /// Returns the load in thousandths of a request. Requests count more in a replica that is still in its slow start.
-    pub(super) fn weighted_load(&self, now: Instant, slow_start: Millis) -> u64 {
+    pub(super) fn weighted_load(&self, now: Timestamp, slow_start: Millis) -> u64 {
         u64::from(self.in_flight(now)) * 1_000_000 / self.slow_start_share(now, slow_start)
     }
 
-    fn slow_start_share(&self, now: Instant, slow_start: Millis) -> u64 {
+    fn slow_start_share(&self, now: Timestamp, slow_start: Millis) -> u64 {
         let age = self.ready_since.map_or(Millis(0), |since| now - since);
         if age >= slow_start {
             return 1_000;
@@ -148,7 +148,7 @@ impl Backend {
         self.ejections = 0;
     }
 
-    pub(super) fn failed(&mut self, now: Instant) {
+    pub(super) fn failed(&mut self, now: Timestamp) {
         self.consecutive_failures += 1;
         if self.consecutive_failures >= EJECTION_FAILURES {
             self.consecutive_failures = 0;

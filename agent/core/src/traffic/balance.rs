@@ -3,7 +3,7 @@
 use super::backend::Backend;
 use super::update::TrafficPolicy;
 use crate::ids::ReplicaId;
-use crate::units::{Instant, Millis};
+use crate::units::{Millis, Timestamp};
 
 /// Order of preference: the smallest rank gets the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,7 +18,7 @@ struct Rank {
 }
 
 impl Rank {
-    fn new(backend: &Backend, now: Instant, slow_start: Millis) -> Self {
+    fn new(backend: &Backend, now: Timestamp, slow_start: Millis) -> Self {
         Self {
             surplus: backend.surplus,
             load: backend.weighted_load(now, slow_start),
@@ -32,7 +32,7 @@ impl Rank {
 pub(super) fn choose<'a>(
     backends: impl Iterator<Item = &'a Backend> + Clone,
     policy: &TrafficPolicy,
-    now: Instant,
+    now: Timestamp,
     tried: &[ReplicaId],
 ) -> Option<ReplicaId> {
     let available = backends.filter(|backend| backend.accepts(now, policy.limit) && !tried.contains(&backend.replica));

@@ -8,7 +8,7 @@ use super::hold::{HoldQueue, Ticket, Unavailable};
 use super::update::{BackendUpdate, LocalReplica, Owner, RoutedReplica, TrafficPolicy};
 use super::{Demand, RejectedRequests};
 use crate::ids::ReplicaId;
-use crate::units::{Bytes, Instant};
+use crate::units::{Bytes, Timestamp};
 
 /// Replicas that may decline a request before it is held.
 const MAX_ATTEMPTS: usize = 3;
@@ -65,7 +65,7 @@ pub enum RequestOutcome {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrackedRequest {
     pub ticket: Ticket,
-    since: Instant,
+    since: Timestamp,
     bytes: Bytes,
     tried: Vec<ReplicaId>,
 }
@@ -86,7 +86,7 @@ pub struct AppBalancer {
 
 impl AppBalancer {
     /// Decides about a new request. `bytes` is the memory that it occupies while it is held.
-    pub fn arrive(&mut self, now: Instant, bytes: Bytes) -> (TrackedRequest, RequestDecision) {
+    pub fn arrive(&mut self, now: Timestamp, bytes: Bytes) -> (TrackedRequest, RequestDecision) {
         self.arrivals += 1;
         self.tickets += 1;
         let mut request = TrackedRequest { ticket: Ticket(self.tickets), since: now, bytes, tried: Vec::new() };
@@ -97,7 +97,7 @@ impl AppBalancer {
     /// Decides anew about a request that a replica declined.
     pub fn declined(
         &mut self,
-        now: Instant,
+        now: Timestamp,
         request: &mut TrackedRequest,
         replica: ReplicaId,
         reason: DeclineReason,
@@ -113,7 +113,7 @@ impl AppBalancer {
     }
 
     /// Decides about a request that another ingress wants to send to a replica of this node.
-    pub fn admit(&mut self, now: Instant, replica: ReplicaId) -> Admission {
+    pub fn admit(&mut self, now: Timestamp, replica: ReplicaId) -> Admission {
         let local = |backend: &&mut Backend| backend.owner == Owner::Local && backend.accepts(now, None);
         match self.backends.get_mut(&replica).filter(local) {
             None => Admission::Declined(DeclineReason::Parked),
@@ -128,7 +128,7 @@ impl AppBalancer {
     }
 
     /// Ends a request. Its place in the replica goes to the request that was held longest.
-    pub fn done(&mut self, now: Instant, replica: ReplicaId, outcome: RequestOutcome) -> Vec<Dequeued> {
+    pub fn done(&mut self, now: Timestamp, replica: ReplicaId, outcome: RequestOutcome) -> Vec<Dequeued> {
         if let Some(backend) = self.backends.get_mut(&replica) {
             backend.own_requests = backend.own_requests.saturating_sub(1);
             match outcome {
@@ -142,14 +142,14 @@ impl AppBalancer {
     }
 
     /// Takes in the number of requests that the owner of a remote replica sent with its answer.
-    pub fn set_total(&mut self, now: Instant, replica: ReplicaId, count: u32) {
+    pub fn set_total(&mut self, now: Timestamp, replica: ReplicaId, count: u32) {
         if let Some(backend) = self.backends.get_mut(&replica) {
             backend.set_total(now, count);
         }
     }
 
     /// The owner of a remote replica reported room after it had declined a request.
-    pub fn reopened(&mut self, now: Instant, replica: ReplicaId) -> Vec<Dequeued> {
+    pub fn reopened(&mut self, now: Timestamp, replica: ReplicaId) -> Vec<Dequeued> {
         if let Some(backend) = self.backends.get_mut(&replica) {
             backend.reopened();
         }
@@ -157,7 +157,7 @@ impl AppBalancer {
     }
 
     /// Tells whether a replica of this node would accept a request now.
-    pub fn has_room(&self, now: Instant, replica: ReplicaId) -> bool {
+    pub fn has_room(&self, now: Timestamp, replica: ReplicaId) -> bool {
         let local = self.backends.get(&replica).filter(|backend| backend.owner == Owner::Local);
         local.is_some_and(|backend| backend.accepts(now, self.policy.limit))
     }
@@ -178,7 +178,7 @@ impl AppBalancer {
     }
 
     /// Forwards held requests where possible and rejects those that were held too long.
-    pub fn tick(&mut self, now: Instant) -> Vec<Dequeued> {
+    pub fn tick(&mut self, now: Timestamp) -> Vec<Dequeued> {
         let mut dequeued = self.dequeue(now);
         for (ticket, waited) in self.queue.overdue(now, &self.policy.hold) {
             self.queue.remove(ticket);
@@ -190,14 +190,14 @@ impl AppBalancer {
     }
 
     /// Returns when `tick` is due, or `None` while the queue is empty.
-    pub fn wake_at(&self, now: Instant) -> Option<Instant> {
+    pub fn wake_at(&self, now: Timestamp) -> Option<Timestamp> {
         let expiry = self.queue.oldest()? + self.policy.hold.time;
         let retry = self.backends.values().filter_map(|backend| backend.retry_at).filter(|at| *at > now).min();
         Some(retry.map_or(expiry, |at| at.min(expiry)))
     }
 
     /// Applies the leader's report. A partial report that is older than the current state is ignored.
-    pub fn update(&mut self, now: Instant, update: BackendUpdate) -> Vec<Dequeued> {
+    pub fn update(&mut self, now: Timestamp, update: BackendUpdate) -> Vec<Dequeued> {
         if !update.full && update.version <= self.version {
             return Vec::new();
         }
@@ -222,7 +222,7 @@ impl AppBalancer {
     }
 
     /// Applies this agent's report about a replica of this node. Once it returns, no new request reaches a parked replica.
-    pub fn update_local(&mut self, now: Instant, replica: LocalReplica) -> Vec<Dequeued> {
+    pub fn update_local(&mut self, now: Timestamp, replica: LocalReplica) -> Vec<Dequeued> {
         let new = || Backend::new(replica.replica, Owner::Local);
         let backend = self.backends.entry(replica.replica).or_insert_with(new);
         backend.owner = Owner::Local;
@@ -265,7 +265,7 @@ impl AppBalancer {
     }
 
     /// Forwards a request, unless an earlier one is held.
-    fn dispatch(&mut self, now: Instant, request: &mut TrackedRequest) -> RequestDecision {
+    fn dispatch(&mut self, now: Timestamp, request: &mut TrackedRequest) -> RequestDecision {
         let first = self.queue.first().is_none_or(|held| held > request.ticket);
         let may_forward = first && request.tried.len() < MAX_ATTEMPTS;
         if let Some(replica) = may_forward.then(|| self.choose(now, &request.tried)).flatten() {
@@ -278,12 +278,12 @@ impl AppBalancer {
         }
     }
 
-    fn reject(&mut self, now: Instant, reason: Unavailable) -> RequestDecision {
+    fn reject(&mut self, now: Timestamp, reason: Unavailable) -> RequestDecision {
         self.rejected = RejectedRequests { count: self.rejected.count + 1, why: reason.full_reason(), at: now };
         RequestDecision::Reject(reason)
     }
 
-    fn choose(&self, now: Instant, tried: &[ReplicaId]) -> Option<ReplicaId> {
+    fn choose(&self, now: Timestamp, tried: &[ReplicaId]) -> Option<ReplicaId> {
         choose(self.backends.values(), &self.policy, now, tried)
     }
 
@@ -297,7 +297,7 @@ impl AppBalancer {
     }
 
     /// Forwards held requests in order of arrival while a replica accepts them.
-    fn dequeue(&mut self, now: Instant) -> Vec<Dequeued> {
+    fn dequeue(&mut self, now: Timestamp) -> Vec<Dequeued> {
         let mut dequeued = Vec::new();
         while let Some(ticket) = self.queue.first() {
             let Some(replica) = self.choose(now, &[]) else { break };
@@ -312,7 +312,7 @@ impl AppBalancer {
     }
 
     /// Local replicas become known only by this agent's own report.
-    fn update_routed(&mut self, now: Instant, replica: RoutedReplica) {
+    fn update_routed(&mut self, now: Timestamp, replica: RoutedReplica) {
         if replica.owner != Owner::Local {
             let new = || Backend::new(replica.replica, replica.owner.clone());
             let backend = self.backends.entry(replica.replica).or_insert_with(new);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::units::{Bytes, Instant, Millis};
+use crate::units::{Bytes, Millis, Timestamp};
 
 pub use bellows_types::app::HoldLimits;
 
@@ -65,7 +65,7 @@ impl fmt::Display for Unavailable {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct QueuedRequest {
-    since: Instant,
+    since: Timestamp,
     bytes: Bytes,
 }
 
@@ -81,7 +81,7 @@ impl HoldQueue {
     }
 
     /// Returns the arrival of the request that has waited longest.
-    pub(super) fn oldest(&self) -> Option<Instant> {
+    pub(super) fn oldest(&self) -> Option<Timestamp> {
         self.requests.values().map(|request| request.since).min()
     }
 
@@ -89,7 +89,7 @@ impl HoldQueue {
     pub(super) fn insert(
         &mut self,
         ticket: Ticket,
-        since: Instant,
+        since: Timestamp,
         bytes: Bytes,
         limits: &HoldLimits,
     ) -> Result<(), Unavailable> {
@@ -116,7 +116,7 @@ impl HoldQueue {
     }
 
     /// Returns the requests that have waited too long, and how long.
-    pub(super) fn overdue(&self, now: Instant, limits: &HoldLimits) -> Vec<(Ticket, Millis)> {
+    pub(super) fn overdue(&self, now: Timestamp, limits: &HoldLimits) -> Vec<(Ticket, Millis)> {
         let waited = self.requests.iter().map(|(ticket, request)| (*ticket, now - request.since));
         waited.filter(|(_, waited)| *waited >= limits.time).collect()
     }

@@ -23,7 +23,9 @@ pub mod update;
 
 pub use balancer::{Admission, AppBalancer, DeclineReason, Dequeued, RequestDecision, RequestOutcome};
 pub use hold::{HoldLimits, Ticket, Unavailable};
-pub use route_table::{AffectedRoutes, Protocol, Route, RouteChange, RouteMatch, RouteTable, RouteTimeouts, RoutedApp};
+pub use route_table::{
+    AffectedRoutes, IngressRoute, Protocol, RouteChange, RouteMatch, RouteTable, RouteTimeouts, RoutedApp,
+};
 pub use update::{BackendUpdate, LocalReplica, Owner, RoutedReplica, TrafficPolicy};
 
 use crate::ids::ReplicaId;
@@ -38,7 +40,7 @@ pub struct Demand {
     /// Requests that clients sent to this ingress since it started.
     pub arrivals: u64,
     /// Arrival of the oldest held request, in milliseconds of the ingress's clock.
-    pub oldest_held: Option<crate::units::Instant>,
+    pub oldest_held: Option<crate::units::Timestamp>,
     #[serde(default)]
     pub refused: RejectedRequests,
 }
@@ -50,5 +52,5 @@ pub struct RejectedRequests {
     /// Reason of the latest rejection; empty if there was none.
     pub why: String,
     /// Time of the latest rejection, in milliseconds of the ingress's clock.
-    pub at: crate::units::Instant,
+    pub at: crate::units::Timestamp,
 }

@@ -9,7 +9,7 @@ use crate::units::{Bytes, Millis};
 pub use bellows_types::app::{Protocol, RouteTimeouts};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Route {
+pub struct IngressRoute {
     /// The node's port.
     pub listen: u16,
     /// Lower case; empty for any host.
@@ -30,7 +30,7 @@ pub struct Route {
 pub struct RoutedApp {
     pub app: AppId,
     pub name: String,
-    pub routes: Vec<Route>,
+    pub routes: Vec<IngressRoute>,
     /// Demand may start replicas.
     pub elastic: bool,
     /// How long open requests may continue when the ingress shuts down.
@@ -66,7 +66,7 @@ struct RouteKey {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RouteMatch<'a> {
     pub app: AppId,
-    pub route: &'a Route,
+    pub route: &'a IngressRoute,
 }
 
 /// A change of the routes. With `full`, apps that are not in `changed` are removed.
@@ -229,11 +229,11 @@ fn without_port(host: &str) -> &str {
 mod tests {
     use super::*;
 
-    fn route(host: &str, path: &str) -> Route {
-        Route { listen: 80, host: host.to_owned(), path: path.to_owned(), port: 8080, ..Route::default() }
+    fn route(host: &str, path: &str) -> IngressRoute {
+        IngressRoute { listen: 80, host: host.to_owned(), path: path.to_owned(), port: 8080, ..IngressRoute::default() }
     }
 
-    fn app(id: u32, routes: Vec<Route>) -> Arc<RoutedApp> {
+    fn app(id: u32, routes: Vec<IngressRoute>) -> Arc<RoutedApp> {
         Arc::new(RoutedApp { app: AppId(id), name: format!("app{id}"), routes, ..RoutedApp::default() })
     }
 
@@ -287,7 +287,7 @@ mod tests {
         let mut table = table();
         let change = |routes| RouteChange { changed: vec![app(3, routes)], ..RouteChange::default() };
         assert_eq!(table.update(&change(vec![route("a.example", "/api")])), AffectedRoutes::default());
-        let moved = Route { listen: 81, ..route("a.example", "/api") };
+        let moved = IngressRoute { listen: 81, ..route("a.example", "/api") };
         let affected = table.update(&change(vec![moved]));
         assert_eq!(affected.ports, BTreeSet::from([80, 81]));
         assert_eq!(table.find(80, "a.example", "/api").map(|found| found.app), Some(AppId(2)));

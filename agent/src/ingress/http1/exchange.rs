@@ -280,7 +280,7 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
 }
 
 impl<S: ByteStream> ClientConnection<S> {
-    /// Restarts the timeouts of both sides. The client gets more time, so that it can be told of the replica's timeout.
+    /// Restarts the timeouts of both sides. The client gets more time, so that it still receives the response about the replica's timeout.
     pub(super) fn set_deadlines(&self, upstream: &UpstreamStream, timeout: Option<Duration>) {
         upstream.deadline().set_or_clear(timeout);
         self.stream.deadline().set_or_clear(timeout.map(|timeout| timeout + CLIENT_EXTRA_TIME));

@@ -1,11 +1,11 @@
 //! Scales up at once, and down only after the idle grace. Missing data never scales down.
 
 use crate::limits::Limits;
-use crate::model::spec::Autoscaling;
-use crate::reason::Reason;
 use crate::state::scaling::{DemandReading, ScalingState};
-use crate::time::Timestamp;
-use crate::units::Millis;
+use bellows_types::app::Autoscaling;
+use bellows_types::reason::Reason;
+use bellows_types::time::Timestamp;
+use bellows_types::units::Millis;
 
 impl ScalingState {
     /// Takes a reading and updates the wanted count. Returns whether it changed.

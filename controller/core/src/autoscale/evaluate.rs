@@ -9,10 +9,10 @@ use crate::ids::AppId;
 use crate::input::Activity;
 use crate::model::App;
 use crate::model::command::{Change, Decision};
-use crate::model::spec::{Autoscaling, Scale, ScalingPolicy};
 use crate::state::app::AppStatus;
 use crate::state::scaling::{DemandReading, ScalingDemand};
-use crate::units::{Bytes, Permille};
+use bellows_types::app::{Autoscaling, Scale, ScalingPolicy};
+use bellows_types::units::{Bytes, Permille};
 
 /// Evaluates the elastic apps whose demand changed.
 pub fn evaluate_changed(ctx: &mut LeaderContext<'_>) {

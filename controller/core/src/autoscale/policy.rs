@@ -1,9 +1,9 @@
 //! Computes how many replicas one policy requires. The largest policy of an app wins.
 
-use crate::model::spec::ScalingPolicy;
 use crate::state::replica::ReplicaCounts;
 use crate::state::scaling::{PolicyResult, ScalingDemand};
-use crate::units::{Bytes, CpuMilli, Permille, Resources};
+use bellows_types::app::ScalingPolicy;
+use bellows_types::units::{Bytes, CpuMilli, Permille, Resources};
 
 /// `used`: the CPU or memory that counts for this policy.
 pub fn evaluate(policy: &ScalingPolicy, demand: &ScalingDemand, used: u64, declared: &Resources) -> PolicyResult {

@@ -7,12 +7,12 @@ use crate::ids::{AppId, NodeId, RevisionNumber};
 use crate::input::{ExitStatus, Lifecycle};
 use crate::model::App;
 use crate::model::command::{Change, NodeState, Outcome};
-use crate::model::spec::Scale;
 use crate::plan::{allowances, orders};
-use crate::reason::Reason;
 use crate::state::app::AppStatus;
 use crate::state::replica::{OwnershipStatus, ReplicaRole, ReplicaSlot};
 use crate::state::scaling::ScalingState;
+use bellows_types::app::Scale;
+use bellows_types::reason::Reason;
 
 /// Runs when this member becomes the leader.
 pub fn start_leading(ctx: &mut LeaderContext<'_>) {

@@ -12,10 +12,10 @@ use crate::input::{
     Activity, AgentReport, ExitStatus, NodeFacts, NodeUsage, RejectedOrder, RejectionCause, ReplicaReport,
 };
 use crate::plan::{allowances, failures};
-use crate::reason::Reason;
 use crate::state::replica::{ReplicaSlot, RetirementStage};
-use crate::time::Timestamp;
-use crate::units::Resources;
+use bellows_types::reason::Reason;
+use bellows_types::time::Timestamp;
+use bellows_types::units::Resources;
 
 /// What an agent sends when it has persisted this leader's fence.
 pub struct Hello {

@@ -5,14 +5,14 @@ use crate::effect::{Effect, EventKind};
 use crate::events::{sessions, traffic};
 use crate::ids::{AppId, NodeId};
 use crate::limits::Limits;
-use crate::model::spec::DisconnectPolicy;
 use crate::plan::{allowances, failures};
-use crate::reason::{Reason, count};
 use crate::state::cluster::Timer;
 use crate::state::node::{Liveness, NodeStatus};
 use crate::state::replica::{Reachability, Replica, ReplicaSlot};
-use crate::time::Timestamp;
-use crate::units::Millis;
+use bellows_types::app::DisconnectPolicy;
+use bellows_types::reason::{Reason, count};
+use bellows_types::time::Timestamp;
+use bellows_types::units::Millis;
 
 /// Starts to watch a declared node.
 pub fn add_node(ctx: &mut LeaderContext<'_>, node: NodeId) {

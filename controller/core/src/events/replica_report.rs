@@ -7,14 +7,14 @@ use crate::events::changes::classify;
 use crate::events::terminated;
 use crate::ids::{NodeId, OrderSequence};
 use crate::input::{Activity, ExitStatus, Lifecycle, ReplicaReport, Termination};
-use crate::reason::Reason;
 use crate::state::allowance::ALLOWANCE;
 use crate::state::replica::{
     ObservedReplica, OwnershipStatus, PlacementRecord, Reachability, Replica, ReplicaSlot, Retirement, RetirementCause,
     RetirementStage,
 };
-use crate::time::Timestamp;
-use crate::units::Millis;
+use bellows_types::reason::Reason;
+use bellows_types::time::Timestamp;
+use bellows_types::units::Millis;
 
 pub fn running(ctx: &mut LeaderContext<'_>, node: NodeId, report: ReplicaReport) {
     // The node's own index is short and in the cache; the index of all replicas is neither.

@@ -20,9 +20,9 @@ use crate::events::liveness;
 use crate::ids::{Fence, Leadership, NodeId, OrderSequence, SessionId};
 use crate::input::AgentIdentity;
 use crate::model::command::Change;
-use crate::reason::Reason;
 use crate::state::cluster::Timer;
 use crate::state::node::{AgentSession, RivalAgent};
+use bellows_types::reason::Reason;
 
 /// How an agent gets an identity of its own.
 const NEW_IDENTITY: &str = "on the cloned machine, remove the folder `identity` in the agent's state folder, and start the agent with --token (`bellows token` prints one) and its own --name";

@@ -9,8 +9,8 @@ use crate::model::TerminatedReplica;
 use crate::model::command::Change;
 use crate::placement::reason::placement_reason;
 use crate::plan::{failures, trial};
-use crate::reason::Reason;
 use crate::state::replica::{OwnershipStatus, ReplicaRole, ReplicaSlot};
+use bellows_types::reason::Reason;
 
 /// Loads what Raft stores. Once per leader.
 pub fn load_recorded(ctx: &mut LeaderContext<'_>) {

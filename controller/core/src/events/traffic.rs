@@ -6,7 +6,7 @@ use crate::ids::{AppId, NodeId, ReplicaId, SessionId};
 use crate::input::{AppTraffic, TrafficReport};
 use crate::routing;
 use crate::state::requests::IngressCounts;
-use crate::time::Timestamp;
+use bellows_types::time::Timestamp;
 
 /// The node's ingress starts or stops to accept requests for these apps.
 pub fn subscribe(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, apps: Vec<AppId>, dropped: Vec<AppId>) {

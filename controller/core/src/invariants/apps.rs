@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Checker;
 use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::input::Lifecycle;
-use crate::model::spec::{Autoscaling, Scale, ScalingPolicy};
 use crate::state::app::AppStatus;
 use crate::state::replica::{
     OwnershipStatus, Reachability, Replica, ReplicaRole, Retirement, RetirementCause, RetirementStage,
 };
 use crate::state::scaling::ScalingState;
-use crate::units::CpuMilli;
+use bellows_types::app::{Autoscaling, Scale, ScalingPolicy};
+use bellows_types::units::CpuMilli;
 
 /// Neither lost nor an orphan.
 fn counts(replica: &Replica) -> bool {

@@ -97,10 +97,10 @@ impl Checker<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::spec::{Autoscaling, Scale, ScalingPolicy};
     use crate::state::scaling::{PolicyResult, ScalingDemand, ScalingState};
-    use crate::units::{CpuMilli, Millis, Resources};
     use crate::workload::{BEGIN, PlacementRule, Workload};
+    use bellows_types::app::{Autoscaling, Scale, ScalingPolicy};
+    use bellows_types::units::{CpuMilli, Millis, Resources};
 
     const APP: AppId = AppId(1);
     const NODE: NodeId = NodeId(1);

@@ -5,7 +5,7 @@ use crate::ids::{NodeId, ReplicaId};
 use crate::input::Lifecycle;
 use crate::state::node::{Liveness, NodeStatus};
 use crate::state::replica::Replica;
-use crate::units::Resources;
+use bellows_types::units::Resources;
 
 impl Checker<'_> {
     pub(super) fn check_nodes(&mut self) {

@@ -3,8 +3,8 @@
 use super::Checker;
 use crate::ids::NodeId;
 use crate::input::Lifecycle;
-use crate::model::spec::{Constraint, ConstraintOperator, WhenFull};
 use crate::state::replica::{OwnershipStatus, PlacementRecord, Reachability, Replica, RetirementStage};
+use bellows_types::app::{Constraint, ConstraintOperator, WhenFull};
 
 impl Checker<'_> {
     pub(super) fn check_replicas(&mut self) {

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use super::command::{Change, Command, Decision, NodeState, Outcome, Refusal};
-use super::spec::{AppSpec, Autoscaling, Scale};
-use super::{App, CountRecord, IdempotentReply, Image, Model, Node, RemovedNode, Revision};
+use super::{App, CountRecord, IdempotentReply, ImageRecord, Model, Node, RemovedNode, Revision};
 use crate::effect::{Event, EventKind};
 use crate::ids::{AppId, Generation, LogIndex, NodeId, RevisionNumber, SpecDigest};
 use crate::limits::{MAX_IDEMPOTENCY_KEYS, MAX_RECORDED_TERMINATIONS, MAX_REMOVED_NODES, MAX_REPLICAS};
-use crate::reason::Reason;
-use crate::time::Timestamp;
+use bellows_types::app::{AppSpec, Autoscaling, Scale};
+use bellows_types::reason::Reason;
+use bellows_types::time::Timestamp;
 
 pub use super::name_match::nearest;
 
@@ -96,7 +96,7 @@ impl Application<'_> {
             Change::RecordGood { app, revision } => self.record_good(*app, *revision),
             Change::RollBack { app, revision } => self.roll_back(*app, *revision)?,
             Change::RegisterImage { name, digest, size } => {
-                let image = Image { digest: digest.clone(), size: *size, at: self.command.at };
+                let image = ImageRecord { digest: digest.clone(), size: *size, at: self.command.at };
                 self.model.images.insert(name.clone(), image);
                 self.audit(
                     EventKind::ImageChanged,

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::TerminatedReplica;
-use super::spec::AppSpec;
 use crate::ids::{AppId, Generation, NodeId, RevisionNumber, SpecDigest};
-use crate::reason::Reason;
-use crate::time::Timestamp;
-use crate::units::Bytes;
+use bellows_types::app::AppSpec;
+use bellows_types::reason::Reason;
+use bellows_types::time::Timestamp;
+use bellows_types::units::Bytes;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {

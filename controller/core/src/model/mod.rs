@@ -1,14 +1,11 @@
 //! What operators declared, replicated by Raft. The same on every member at the same log index.
 
 pub mod apply;
-pub mod bounds;
 pub mod command;
-pub mod health;
 mod name_match;
 mod release;
 pub mod route_index;
 pub mod routes;
-pub mod spec;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -16,13 +13,13 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{AppId, Generation, NodeId, ReplicaId, RevisionNumber, SpecDigest};
-use crate::reason::Reason;
-use crate::time::Timestamp;
-use crate::units::Bytes;
 use bellows_types::ExitStatus;
+use bellows_types::app::AppSpec;
+use bellows_types::reason::Reason;
+use bellows_types::time::Timestamp;
+use bellows_types::units::Bytes;
 use command::{Change, NodeState, Outcome};
 use route_index::RouteIndex;
-use spec::AppSpec;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Model {
@@ -42,7 +39,7 @@ pub struct Model {
     pub app_names: BTreeMap<(String, String), AppId>,
     pub nodes: BTreeMap<NodeId, Node>,
     pub node_names: BTreeMap<String, NodeId>,
-    pub images: BTreeMap<String, Image>,
+    pub images: BTreeMap<String, ImageRecord>,
     /// Expiry of each join token, by the token's hash.
     pub tokens: BTreeMap<String, Timestamp>,
     /// Removed nodes, oldest first, at most `limits::MAX_REMOVED_NODES`.
@@ -135,7 +132,7 @@ pub struct TerminatedReplica {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Image {
+pub struct ImageRecord {
     /// `sha256:<64 hex>` of the manifest.
     pub digest: String,
     /// Manifest, config and layers together.

@@ -1,9 +1,9 @@
 //! Which revision of an app serves, and which replicas can stay when another one is applied.
 
 use super::apply::forget_oldest;
-use super::spec::Scale;
 use super::{App, Revision};
 use crate::ids::RevisionNumber;
+use bellows_types::app::Scale;
 
 /// Changes back and forth that are remembered. After more of them replicas may be replaced that could stay.
 const MAX_SAME_RANGES: usize = 16;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use super::App;
-use super::spec::{AppSpec, Protocol, Route};
 use crate::ids::AppId;
+use bellows_types::app::{AppSpec, Protocol, Route};
 
 /// Routes that share a port of the nodes must all be of one kind. Raw TCP cannot share it at all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

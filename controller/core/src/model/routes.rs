@@ -1,8 +1,8 @@
 //! Detects routes of different apps that would match the same requests.
 
 use super::Model;
-use super::spec::traffic::conflict;
-use super::spec::{AppSpec, Route};
+use bellows_types::app::traffic::conflict;
+use bellows_types::app::{AppSpec, Route};
 
 impl Model {
     /// Returns why the spec's routes cannot be used: another app has one of them.

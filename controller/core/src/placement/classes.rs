@@ -6,11 +6,11 @@ use super::filters::out_of_service;
 use super::rank::node_rank;
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
-use crate::model::spec::AppSpec;
 use crate::state::candidate_tree::{EXCLUDED, Key};
 use crate::state::classes::{ClassCache, ClassEntry, ClassKey, EquivalenceClass};
 use crate::state::node::{Liveness, NodeStatus};
-use crate::units::Resources;
+use bellows_types::app::AppSpec;
+use bellows_types::units::Resources;
 
 /// A class with the requests that it serves.
 pub struct ClassOf<'a> {

@@ -6,12 +6,12 @@ use super::spread::SpreadState;
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
 use crate::model::command::NodeState;
-use crate::model::spec::{AppSpec, Constraint, ConstraintOperator};
 use crate::state::app::AppStatus;
 use crate::state::backoff::CrashBackoff;
 use crate::state::classes::EquivalenceClass;
 use crate::state::node::Liveness;
 use crate::state::replica::Replica;
+use bellows_types::app::{AppSpec, Constraint, ConstraintOperator};
 
 /// Why a node cannot take a replica. The first that applies is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -1,10 +1,10 @@
 //! Puts placement decisions into words.
 
 use crate::context::ClusterView;
-use crate::reason::Reason;
 use crate::state::placement::{PlacementDecision, StartReason};
 use crate::state::replica::{PlacementRecord, Replica};
-use crate::units::{Millis, Permille};
+use bellows_types::reason::Reason;
+use bellows_types::units::{Millis, Permille};
 
 /// Returns why a replica runs on its node.
 pub fn placement_reason(view: &ClusterView<'_>, replica: &Replica) -> Reason {

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use super::filters::{Filter, PlacementRequest, rejection};
 use crate::context::ClusterView;
 use crate::ids::NodeId;
-use crate::model::spec::{AppSpec, Constraint, ConstraintOperator};
-use crate::reason::count;
 use crate::state::classes::EquivalenceClass;
-use crate::units::Resources;
+use bellows_types::app::{AppSpec, Constraint, ConstraintOperator};
+use bellows_types::reason::count;
+use bellows_types::units::Resources;
 
 /// Nodes named per filter.
 const MAX_NAMED: usize = 3;

@@ -3,9 +3,9 @@
 use super::filters::out_of_service;
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
-use crate::model::spec::{AppSpec, WhenFull};
 use crate::state::classes::EquivalenceClass;
 use crate::state::node::Liveness;
+use bellows_types::app::{AppSpec, WhenFull};
 
 /// How the app's replicas are spread now.
 #[derive(Clone, Debug, Default)]

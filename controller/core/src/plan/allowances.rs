@@ -13,10 +13,10 @@ use crate::context::{ClusterView, LeaderContext};
 use crate::effect::Effect;
 use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::model::App;
-use crate::model::spec::{Scale, ScalingPolicy};
 use crate::placement::filters::out_of_service;
 use crate::placement::rank::rank;
 use crate::state::allowance::{Allowance, Reservation};
+use bellows_types::app::{Scale, ScalingPolicy};
 
 /// Gives and withdraws allowances whenever the app is planned.
 pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {

@@ -7,8 +7,8 @@ use crate::model::Revision;
 use crate::placement::classes::take_class;
 use crate::placement::filters::{PlacementRequest, fits_instead};
 use crate::placement::spread::SpreadState;
-use crate::reason::Reason;
 use crate::state::replica::{ReplicaRole, ReplicaSlot, RetirementCause};
+use bellows_types::reason::Reason;
 
 /// Retires one outdated replica when new ones find no room beside the old ones. It waits until all current replicas are ready and none
 /// is retiring, and chooses a node where a new replica then fits: so at most one replica is missing because of this.

@@ -4,12 +4,12 @@ use crate::context::{EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::ids::{AppId, NodeId};
 use crate::limits::Limits;
-use crate::reason::Reason;
 use crate::state::app::AppStatus;
 use crate::state::backoff::CrashBackoff;
 use crate::state::node::{Liveness, NodeStatus};
 use crate::state::replica::ReplicaRole;
-use crate::time::Timestamp;
+use bellows_types::reason::Reason;
+use bellows_types::time::Timestamp;
 
 /// Returns the record for replicas of the good revision, or for those that try a new one.
 fn backoff(status: &mut AppStatus, role: ReplicaRole) -> &mut CrashBackoff {

@@ -13,8 +13,8 @@ pub mod trial;
 
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::AppId;
-use crate::model::spec::Scale;
 use crate::state::placement::StartReason;
+use bellows_types::app::Scale;
 use replica_plan::{PlanInput, ReplicaPlan};
 
 /// Plans every app that changed. Without a quorum nothing may be ordered: the apps stay marked.

@@ -2,7 +2,7 @@
 
 use crate::state::placement::StartReason;
 use crate::state::replica::ReplicaCounts;
-use crate::units::Permille;
+use bellows_types::units::Permille;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PlanInput {

@@ -8,13 +8,13 @@ use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::input::{Activity, Lifecycle};
 use crate::model::command::NodeState;
 use crate::plan::trial;
-use crate::reason::Reason;
 use crate::rules::{RetirementCost, retirement_cost};
 use crate::state::replica::{
     OwnershipStatus, Reachability, Replica, ReplicaRole, ReplicaSlot, Retirement, RetirementCause, RetirementStage,
 };
-use crate::time::Timestamp;
-use crate::units::Permille;
+use bellows_types::reason::Reason;
+use bellows_types::time::Timestamp;
+use bellows_types::units::Permille;
 
 /// The smallest is retired first. Compared field by field: their order is the policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

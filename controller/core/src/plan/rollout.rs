@@ -5,12 +5,12 @@ use crate::effect::EventKind;
 use crate::ids::{AppId, NodeId};
 use crate::input::Lifecycle;
 use crate::model::command::NodeState;
-use crate::reason::{Reason, count};
 use crate::state::node::NodeStatus;
 use crate::state::replica::{OwnershipStatus, Replica};
 use crate::state::rollout::RolloutProgress;
-use crate::time::Timestamp;
-use crate::units::Millis;
+use bellows_types::reason::{Reason, count};
+use bellows_types::time::Timestamp;
+use bellows_types::units::Millis;
 
 /// Emits an event at the start and at the end of a rollout.
 pub fn report(ctx: &mut LeaderContext<'_>, app: AppId) {
@@ -45,7 +45,7 @@ pub fn report(ctx: &mut LeaderContext<'_>, app: AppId) {
 
 /// Emits an event when the replacement has not advanced for `Limits::stuck_after`.
 pub fn watch_progress(ctx: &mut LeaderContext<'_>, app: AppId) {
-    let (now, patience) = (ctx.now, ctx.limits.rollout_stuck_after);
+    let (now, timeout) = (ctx.now, ctx.limits.rollout_stuck_after);
     let Some(status) = ctx.state.apps.get_mut(&app) else {
         return;
     };
@@ -60,7 +60,7 @@ pub fn watch_progress(ctx: &mut LeaderContext<'_>, app: AppId) {
     };
     let unchanged = status.rollout.filter(|before| !advanced(before));
     let progress = unchanged.unwrap_or(RolloutProgress { outdated, ready, since: now, reported: false });
-    let due = progress.since + patience;
+    let due = progress.since + timeout;
     let report = now >= due && !progress.reported;
     status.rollout = Some(RolloutProgress { reported: progress.reported || report, ..progress });
     if report {

@@ -10,11 +10,11 @@ use crate::placement::filters::PlacementRequest;
 use crate::placement::reason::placement_reason;
 use crate::placement::rejections::Rejections;
 use crate::placement::spread::SpreadState;
-use crate::reason::Reason;
 use crate::state::app::Unplaced;
 use crate::state::outbox::PendingOrder;
 use crate::state::placement::{PlacementDecision, StartReason};
 use crate::state::replica::{ObservedReplica, OwnershipStatus, PlacementRecord, Reachability, Replica, ReplicaRole};
+use bellows_types::reason::Reason;
 
 /// Below this cost a search is always cheaper than a class of its own.
 const CHEAP_SEARCH: u64 = 64;

@@ -15,11 +15,11 @@ use crate::effect::EventKind;
 use crate::ids::{AppId, ReplicaId};
 use crate::model::App;
 use crate::model::command::Change;
-use crate::reason::Reason;
 use crate::state::placement::StartReason;
 use crate::state::replica::{Reachability, Replica, ReplicaRole, ReplicaSlot, RetirementCause};
-use crate::time::Timestamp;
-use crate::units::Millis;
+use bellows_types::reason::Reason;
+use bellows_types::time::Timestamp;
+use bellows_types::units::Millis;
 
 /// Starts the trial replica, and ends it when it is not needed any more.
 pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
@@ -169,10 +169,10 @@ pub fn roll_back_if_due(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(declared) = ctx.model.apps.get(&app).filter(|declared| declared.is_on_trial()) else {
         return;
     };
-    let Some(patience) = declared.current.spec.rollback_after else {
+    let Some(timeout) = declared.current.spec.rollback_after else {
         return;
     };
-    let (due, revision) = (declared.current.at + patience, declared.current.number);
+    let (due, revision) = (declared.current.at + timeout, declared.current.number);
     if ctx.now < due {
         return ctx.plan_at(app, due);
     }

@@ -6,8 +6,8 @@ use crate::context::LeaderContext;
 use crate::effect::Effect;
 use crate::ids::{AppId, NodeId, SessionId};
 use crate::model::App;
-use crate::model::spec::Scale;
 use crate::state::routes::PublishedApp;
+use bellows_types::app::Scale;
 
 /// Sends all apps to a new session. Agents without an ingress ignore them.
 pub fn send_all_apps(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId) {

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::context::{ClusterView, LeaderContext};
 use crate::effect::Effect;
 use crate::ids::{AppId, NodeId, ReplicaId};
-use crate::reason::count;
 use crate::state::replica::Replica;
 use crate::state::routes::{RouteReplica, RouteStatus, RouteUpdate};
+use bellows_types::reason::count;
 
 /// `completed`: all replicas are known from now on, so that subscribers get complete lists.
 pub(super) fn send_updates(
@@ -71,7 +71,7 @@ fn next_update(ctx: &mut LeaderContext<'_>, app: AppId, replicas: Vec<ReplicaId>
     route_update(&ctx.view(), app, whole, &ids)
 }
 
-/// Returns whether subscribers have to be told.
+/// Returns whether subscribers need an update.
 pub(super) fn refresh_terms(ctx: &mut LeaderContext<'_>, app: AppId) -> bool {
     let declared = ctx.model.apps.get(&app);
     let terms = declared.map(|declared| declared.current.spec.traffic.clone()).unwrap_or_default();

@@ -4,7 +4,7 @@ pub use bellows_types::Allowance;
 use serde::Serialize;
 
 use crate::ids::NodeId;
-use crate::units::Resources;
+use bellows_types::units::Resources;
 
 /// Reason code of replicas that an agent started under an allowance.
 pub const ALLOWANCE: &str = "allowance";

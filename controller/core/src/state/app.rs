@@ -14,8 +14,8 @@ use super::scaling::ScalingState;
 use super::trial::TrialStatus;
 use crate::ids::{NodeId, ReplicaId, RevisionNumber};
 use crate::model::TerminatedReplica;
-use crate::time::Timestamp;
-use crate::units::Millis;
+use bellows_types::time::Timestamp;
+use bellows_types::units::Millis;
 
 /// Outlives the declaration while replicas of a removed app run.
 #[derive(Clone, Debug, Default, Serialize)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::ids::NodeId;
-use crate::time::Timestamp;
+use bellows_types::time::Timestamp;
 
 /// Recent crashes and rejected starts of one app.
 #[derive(Clone, Debug, Default, Serialize)]

@@ -2,7 +2,7 @@
 //! the largest free room below it, so a search descends only where something better could fit. One change costs O(log n).
 
 use crate::ids::NodeId;
-use crate::units::{Bytes, CpuMilli, Resources};
+use bellows_types::units::{Bytes, CpuMilli, Resources};
 
 /// Smaller is better. The lowest 32 bits are the node's id.
 pub type Key = u128;

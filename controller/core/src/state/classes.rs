@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use super::candidate_tree::{CandidateTree, EXCLUDED, Key};
 use crate::ids::{AppId, NodeId};
-use crate::model::spec::{AppSpec, Constraint};
-use crate::units::Resources;
+use bellows_types::app::{AppSpec, Constraint};
+use bellows_types::units::Resources;
 
 /// What the requests of a class have in common.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

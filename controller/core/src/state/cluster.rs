@@ -13,14 +13,14 @@ use super::classes::ClassCache;
 use super::node::{Liveness, NodeStatus};
 use super::node_changes::NodeChanges;
 use super::node_names::NodeNames;
-use super::outbox::{Outbox, PendingOrder};
+use super::outbox::{PendingOrder, PendingOrders};
 use super::replica::{Replica, ReplicaCounts, ReplicaSlot};
 use super::replica_store::ReplicaStore;
 use super::routes::RouteChanges;
 use crate::ids::{AppId, Fence, NodeId, OrderSequence, ReplicaId};
 use crate::model::TerminatedReplica;
-use crate::time::Timestamp;
-use crate::units::Millis;
+use bellows_types::time::Timestamp;
+use bellows_types::units::Millis;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Timer {
@@ -70,7 +70,7 @@ pub struct ClusterState {
     pub classes: ClassCache,
     pub timers: BTreeSet<(Timestamp, Timer)>,
     #[serde(skip)]
-    pub outbox: Outbox,
+    pub outbox: PendingOrders,
     pub replacement_limiter: ReplacementRateLimiter,
     /// When the counts of policies were last proposed to Raft.
     pub counts_recorded_at: Timestamp,
@@ -106,7 +106,7 @@ impl ClusterState {
             node_changes: NodeChanges::default(),
             classes: ClassCache::default(),
             timers: BTreeSet::new(),
-            outbox: Outbox::default(),
+            outbox: PendingOrders::default(),
             replacement_limiter: ReplacementRateLimiter::default(),
             counts_recorded_at: Timestamp(0),
             unrecorded_terminations: Vec::new(),

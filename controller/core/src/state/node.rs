@@ -8,8 +8,8 @@ use super::allowance::Reservation;
 use super::replica_index::ReplicaIndex;
 use crate::ids::{AppId, OrderSequence, ReplicaId, SessionId};
 use crate::input::{AgentIdentity, NodeFacts, NodeUsage};
-use crate::time::Timestamp;
-use crate::units::{Permille, Resources};
+use bellows_types::time::Timestamp;
+use bellows_types::units::{Permille, Resources};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Liveness {

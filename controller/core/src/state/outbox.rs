@@ -15,14 +15,14 @@ pub enum PendingOrder {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Outbox {
+pub struct PendingOrders {
     /// Each order with the index of its batch. Sorted once, when taken.
     pending: Vec<(u32, PendingOrder)>,
     /// Each node that has orders, and how many.
     batches: Vec<(NodeId, usize)>,
 }
 
-impl Outbox {
+impl PendingOrders {
     /// Adds an order. `batch` is stored with the node: the index of its batch in this step, or a stale value of an earlier step.
     pub fn post(&mut self, node: NodeId, batch: &mut u32, order: PendingOrder) {
         match self.batches.get_mut(*batch as usize) {

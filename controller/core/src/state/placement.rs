@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::ids::NodeId;
-use crate::units::{Millis, Permille};
+use bellows_types::units::{Millis, Permille};
 
 /// How well a node suits a new replica; smaller is better. Compared field by field: their order is the policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -6,9 +6,9 @@ use super::placement::PlacementDecision;
 use super::routes::RouteStatus;
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId, RevisionNumber, SpecDigest};
 use crate::input::{Activity, ExitStatus, Lifecycle};
-use crate::reason::Reason;
-use crate::time::Timestamp;
-use crate::units::{Bytes, CpuMilli, Millis, Resources};
+use bellows_types::reason::Reason;
+use bellows_types::time::Timestamp;
+use bellows_types::units::{Bytes, CpuMilli, Millis, Resources};
 
 /// Index into `ReplicaStore`. Valid only while this leader leads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -229,7 +229,7 @@ impl Replica {
         self.resources - observed.used
     }
 
-    /// Returns what ingresses are told of it: nothing before it was first ready, and nothing once it stops or is lost.
+    /// Returns what ingresses receive about it: nothing before it was first ready, and nothing once it stops or is lost.
     pub fn route_status(&self) -> Option<RouteStatus> {
         let heard = matches!(self.reachability, Reachability::Reachable | Reachability::Silent);
         let hidden = self.ownership == OwnershipStatus::Orphan || self.role == ReplicaRole::Trial;

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::Serialize;
 
 use crate::ids::NodeId;
-use crate::time::Timestamp;
-use crate::units::Millis;
+use bellows_types::time::Timestamp;
+use bellows_types::units::Millis;
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct RequestCounts {

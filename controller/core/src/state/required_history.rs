@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use serde::Serialize;
 
-use crate::time::Timestamp;
-use crate::units::Millis;
+use bellows_types::time::Timestamp;
+use bellows_types::units::Millis;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct RequiredHistory {

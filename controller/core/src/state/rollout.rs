@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::time::Timestamp;
+use bellows_types::time::Timestamp;
 
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct RolloutProgress {

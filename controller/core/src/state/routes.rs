@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{AppId, NodeId, ReplicaId};
-use crate::model::spec::{Port, Route, Traffic};
-use crate::units::Millis;
+use bellows_types::app::{Port, Route, Traffic};
+use bellows_types::units::Millis;
 
 /// An app that has routes, as every ingress knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,8 +5,8 @@ use serde::Serialize;
 use super::required_history::RequiredHistory;
 use super::step_limiter::StepLimiter;
 use crate::model::CountRecord;
-use crate::reason::Reason;
-use crate::time::Timestamp;
+use bellows_types::reason::Reason;
+use bellows_types::time::Timestamp;
 
 #[derive(Clone, Debug, Serialize)]
 pub struct ScalingState {

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use serde::Serialize;
 
-use crate::model::spec::ScalingRate;
-use crate::time::Timestamp;
+use bellows_types::app::ScalingRate;
+use bellows_types::time::Timestamp;
 
 /// Recent steps in one direction, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]

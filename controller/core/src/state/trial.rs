@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::backoff::CrashBackoff;
 use crate::ids::ReplicaId;
-use crate::reason::Reason;
+use bellows_types::reason::Reason;
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct TrialStatus {

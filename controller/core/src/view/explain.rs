@@ -10,10 +10,10 @@ use super::rows::AppRow;
 use crate::ids::AppId;
 use crate::model::App;
 use crate::model::apply::POLICIES;
-use crate::model::spec::Scale;
 use crate::plan::rollout::blockers;
-use crate::reason::count;
 use crate::state::app::AppStatus;
+use bellows_types::app::Scale;
+use bellows_types::reason::count;
 
 /// Terminated replicas listed for an app. `explain ID` finds the others.
 const MAX_LISTED_ENDS: usize = 5;

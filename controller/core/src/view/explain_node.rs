@@ -4,8 +4,8 @@ use super::View;
 use super::explain::Answer;
 use crate::ids::NodeId;
 use crate::plan::rollout::drain_progress;
-use crate::reason::count;
 use crate::state::node::{Liveness, NodeStatus};
+use bellows_types::reason::count;
 
 impl View<'_> {
     pub fn explain_node(&self, id: NodeId) -> Vec<Answer> {

@@ -15,7 +15,7 @@ use crate::state::app::AppStatus;
 use crate::state::cluster::ClusterState;
 use crate::state::node::NodeStatus;
 use crate::step::Core;
-use crate::time::Timestamp;
+use bellows_types::time::Timestamp;
 
 /// Queries on a core at one moment.
 #[derive(Clone, Copy)]

@@ -3,10 +3,10 @@
 use super::View;
 use crate::ids::AppId;
 use crate::model::App;
-use crate::reason::Reason;
 use crate::state::app::AppStatus;
 use crate::state::backoff::CrashBackoff;
 use crate::state::replica::{Replica, ReplicaRole};
+use bellows_types::reason::Reason;
 
 impl View<'_> {
     /// Returns `None` when the newest revision runs as declared, or is on its way without a failure.

@@ -7,16 +7,16 @@ use serde::Serialize;
 use super::View;
 use crate::ids::{AppId, Generation, NodeId, ReplicaId, RevisionNumber};
 use crate::input::{Activity, ExitStatus, Lifecycle};
-use crate::model::Image;
+use crate::model::ImageRecord;
 use crate::model::apply::state_name;
-use crate::model::spec::Scale;
 use crate::placement::reason::placement_reason;
-use crate::reason::Reason;
 use crate::state::app::Unplaced;
 use crate::state::node::{Liveness, NodeStatus};
 use crate::state::replica::{OwnershipStatus, Reachability, Replica, ReplicaSlot, RetirementStage};
-use crate::time::Timestamp;
-use crate::units::{Bytes, Millis, Permille, Resources};
+use bellows_types::app::Scale;
+use bellows_types::reason::Reason;
+use bellows_types::time::Timestamp;
+use bellows_types::units::{Bytes, Millis, Permille, Resources};
 
 #[derive(Clone, Debug, Serialize)]
 pub struct AppRow {
@@ -229,7 +229,7 @@ impl<'a> View<'a> {
             let apps = model.apps.values().filter(|app| app.current.spec.image_digest == digest);
             apps.map(|app| app.current.spec.name.clone()).collect()
         };
-        let row = |(name, image): (&String, &Image)| ImageRow {
+        let row = |(name, image): (&String, &ImageRecord)| ImageRow {
             name: name.clone(),
             digest: image.digest.clone(),
             size: image.size,

@@ -2,10 +2,10 @@
 
 use super::View;
 use crate::ids::AppId;
-use crate::model::spec::{Autoscaling, ScalingPolicy};
-use crate::reason::count;
 use crate::state::app::AppStatus;
 use crate::state::scaling::ScalingState;
+use bellows_types::app::{Autoscaling, ScalingPolicy};
+use bellows_types::reason::count;
 
 impl View<'_> {
     pub(super) fn explain_scaling(&self, id: AppId, bounds: &Autoscaling, facts: &mut Vec<String>) {

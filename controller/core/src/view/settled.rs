@@ -4,8 +4,8 @@ use serde::Serialize;
 
 use super::View;
 use crate::ids::{AppId, Generation};
-use crate::reason::count;
 use crate::state::cluster::ClusterState;
+use bellows_types::reason::count;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub enum Settled {

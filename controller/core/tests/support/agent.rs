@@ -9,10 +9,10 @@ use bellows_core::input::{
     Activity, AgentIdentity, AgentReport, AppTraffic, ExitStatus, LastOrder, Lifecycle, NodeFacts, NodeUsage,
     RejectedOrder, RejectionCause, ReplicaReport, Termination, TrafficReport,
 };
-use bellows_core::reason::Reason;
 use bellows_core::state::routes::{PublishedApp, RouteReplica, RouteUpdate};
-use bellows_core::time::Timestamp;
-use bellows_core::units::{Millis, Permille, Resources};
+use bellows_types::reason::Reason;
+use bellows_types::time::Timestamp;
+use bellows_types::units::{Millis, Permille, Resources};
 
 pub type Declared<'a> = dyn Fn(AppId, SpecDigest) -> Resources + 'a;
 

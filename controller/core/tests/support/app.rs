@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use bellows_core::ids::SpecDigest;
 use bellows_core::input::Request;
-use bellows_core::model::spec::{
+use bellows_types::app::{
     AppSpec, Autoscaling, DisconnectPolicy, Port, Protocol, Route, Scale, ScalingPolicy, Spread, WhenFull,
 };
-use bellows_core::units::{Bytes, CpuMilli, Millis, Resources};
+use bellows_types::units::{Bytes, CpuMilli, Millis, Resources};
 
 pub fn resources(cpu: u64, mebibytes: u64) -> Resources {
     Resources { cpu: CpuMilli(cpu), memory: Bytes(mebibytes << 20) }

@@ -15,9 +15,9 @@ use bellows_core::ids::{
 use bellows_core::input::{AppTraffic, Input, NodeFacts, Request, TrafficReport};
 use bellows_core::invariants::check;
 use bellows_core::model::command::{Change, Command, Outcome};
-use bellows_core::time::Timestamp;
-use bellows_core::units::{Millis, Resources};
 use bellows_core::{Config, Core, Rules};
+use bellows_types::time::Timestamp;
+use bellows_types::units::{Millis, Resources};
 
 enum Delivery {
     ToLeader(Input),

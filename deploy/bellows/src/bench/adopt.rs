@@ -39,7 +39,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Args, Debug)]
 pub struct Arguments {
     /// Number of replicas
-    #[arg(long = "copies", default_value_t = 200, value_parser = clap::value_parser!(u32).range(30..=1000))]
+    #[arg(long = "replicas", visible_alias = "copies", default_value_t = 200, value_parser = clap::value_parser!(u32).range(30..=1000))]
     replicas: u32,
 }
 
@@ -172,8 +172,9 @@ impl AdoptionTest {
         let mut ending = Vec::new();
         for (code, replica) in (FIRST_CODE..).zip(chosen) {
             let id = replica.id.unwrap_or_default();
-            let told = dial(replica, code.to_string().as_bytes());
-            told.map_err(|error| Failure::failed(format!("cannot tell {} to exit: {error}", views::replica_id(&id))))?;
+            let reported = dial(replica, code.to_string().as_bytes());
+            reported
+                .map_err(|error| Failure::failed(format!("cannot tell {} to exit: {error}", views::replica_id(&id))))?;
             let process = processes.get(&views::replica_id(&id)).copied();
             let process =
                 process.ok_or_else(|| Failure::failed(format!("{} has no process", views::replica_id(&id))))?;

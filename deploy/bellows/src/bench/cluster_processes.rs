@@ -273,10 +273,10 @@ impl Part {
 
     /// Sends SIGTERM and waits.
     fn end(&mut self) -> Result<(), Failure> {
-        let told = i32::try_from(self.child.id()).map(Pid::from_raw).map(|pid| kill(pid, Signal::SIGTERM));
+        let reported = i32::try_from(self.child.id()).map(Pid::from_raw).map(|pid| kill(pid, Signal::SIGTERM));
         match self.child.wait() {
             Ok(status) if status.success() => Ok(()),
-            other => Err(self.failed(&format!("ended with {other:?} after SIGTERM ({told:?})"))),
+            other => Err(self.failed(&format!("ended with {other:?} after SIGTERM ({reported:?})"))),
         }
     }
 

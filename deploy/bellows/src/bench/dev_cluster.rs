@@ -83,10 +83,10 @@ fn credential(process: &mut Child) -> Option<PathBuf> {
 impl Drop for DevProcess {
     fn drop(&mut self) {
         let pid = i32::try_from(self.process.id()).map(Pid::from_raw);
-        let told = pid.map(|pid| kill(pid, Signal::SIGINT));
+        let reported = pid.map(|pid| kill(pid, Signal::SIGINT));
         match self.process.wait() {
             Ok(status) if status.success() => {}
-            other => eprintln!("warning: processes of the test cluster may still run: {told:?}, {other:?}"),
+            other => eprintln!("warning: processes of the test cluster may still run: {reported:?}, {other:?}"),
         }
     }
 }

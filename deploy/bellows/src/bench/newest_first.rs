@@ -27,13 +27,13 @@ impl NewestFirstController {
     pub fn start(state: &Path) -> Result<(Self, Value), Failure> {
         let config = config(state);
         let (stop, stopped) = oneshot::channel();
-        let (tell, told) = mpsc::sync_channel(1);
+        let (tell, reported) = mpsc::sync_channel(1);
         let life = move || crate::execution::server(live(config, tell, stopped));
         let thread = std::thread::Builder::new().name("rival".to_owned()).spawn(life);
         let thread =
             thread.map_err(|error| Failure::failed(format!("cannot start the controller for comparison: {error}")))?;
         let mut rival = Self { stop: Some(stop), thread: Some(thread) };
-        match told.recv() {
+        match reported.recv() {
             Ok(ready) => Ok((rival, ready)),
             Err(_) => rival.end().and(Err(Failure::failed("the controller for comparison ended during its start"))),
         }

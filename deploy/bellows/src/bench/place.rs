@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use bellows_core::effect::{Effect, OrderAction};
 use bellows_core::invariants::check;
-use bellows_core::time::Timestamp;
-use bellows_core::units::Millis;
 use bellows_core::workload::{BEGIN, PlacementRule, ReportedState, Workload};
 use bellows_core::{Config, Core};
+use bellows_types::time::Timestamp;
+use bellows_types::units::Millis;
 use clap::Args;
 use nix::time::{ClockId, clock_gettime};
 
@@ -36,8 +36,8 @@ pub struct Arguments {
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(10..=100_000))]
     nodes: u32,
     /// Number of replicas in total
-    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1_000..=1_000_000))]
-    copies: u32,
+    #[arg(long = "replicas", visible_alias = "copies", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1_000..=1_000_000))]
+    replicas: u32,
     /// Number of runs for each load; the fastest counts
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
@@ -52,20 +52,20 @@ struct Shape {
     name: &'static str,
     apps: u32,
     /// 0: all in one request.
-    copies_each: u32,
+    replicas_per_request: u32,
     bar: f64,
 }
 
 const SHAPES: [Shape; 3] = [
-    Shape { name: "one request", apps: 1, copies_each: 0, bar: 500_000.0 },
-    Shape { name: "requests of 10", apps: 1_000, copies_each: 10, bar: 200_000.0 },
-    Shape { name: "requests of 1", apps: 1_000, copies_each: 1, bar: 100_000.0 },
+    Shape { name: "one request", apps: 1, replicas_per_request: 0, bar: 500_000.0 },
+    Shape { name: "requests of 10", apps: 1_000, replicas_per_request: 10, bar: 200_000.0 },
+    Shape { name: "requests of 1", apps: 1_000, replicas_per_request: 1, bar: 100_000.0 },
 ];
 
 /// The targets are for this number of nodes.
 const BAR_NODES: u32 = 10_000;
 const BAR_HEARTBEAT_US: f64 = 5.0;
-const BAR_COPY_BYTES: f64 = 1_024.0;
+const BAR_REPLICA_BYTES: f64 = 1_024.0;
 
 #[derive(Debug, Clone, Copy)]
 struct PlacementLoad {
@@ -92,13 +92,13 @@ pub fn run(arguments: &Arguments) -> Result<Vec<Row>, Failure> {
 }
 
 fn loads(arguments: &Arguments) -> Vec<PlacementLoad> {
-    let (nodes, copies) = (arguments.nodes, arguments.copies);
+    let (nodes, replicas) = (arguments.nodes, arguments.replicas);
     let load = |shape: Shape, nodes: u32, rule: PlacementRule, heartbeats: bool| {
-        let each = if shape.copies_each == 0 { copies } else { shape.copies_each };
-        let work = Workload { nodes, apps: shape.apps, requests: copies / each, replicas_each: each, rule };
+        let each = if shape.replicas_per_request == 0 { replicas } else { shape.replicas_per_request };
+        let work = Workload { nodes, apps: shape.apps, requests: replicas / each, replicas_each: each, rule };
         PlacementLoad { shape, work, heartbeats }
     };
-    let per_node = PlacementRule::MaxPerNode(copies.div_ceil(nodes) * 10);
+    let per_node = PlacementRule::MaxPerNode(replicas.div_ceil(nodes) * 10);
     let demands =
         [(PlacementRule::None, false), (PlacementRule::Zones, false), (per_node, false), (PlacementRule::None, true)];
     let mut all: Vec<PlacementLoad> =
@@ -196,10 +196,10 @@ fn begin(work: &Workload) -> Core {
 fn heartbeat(
     core: &mut Core,
     nodes: impl Iterator<Item = u32>,
-    copies: ReportedState,
+    replicas: ReportedState,
     now: Timestamp,
 ) -> Result<Duration, Failure> {
-    let inputs: Vec<_> = nodes.filter_map(|node| Workload::heartbeat(core, node, copies)).collect();
+    let inputs: Vec<_> = nodes.filter_map(|node| Workload::heartbeat(core, node, replicas)).collect();
     let began = cpu_time()?;
     for input in inputs {
         black_box(core.step(now, input));
@@ -230,8 +230,8 @@ fn starts(effects: &[Effect]) -> usize {
 
 /// Returns the growth of the process for each running replica. This includes memory that the allocator keeps.
 fn memory(arguments: &Arguments) -> Result<Row, Failure> {
-    let (nodes, copies) = (arguments.nodes, arguments.copies / 10 * 10);
-    let work = Workload { nodes, apps: 1_000, requests: copies / 10, replicas_each: 10, rule: PlacementRule::None };
+    let (nodes, replicas) = (arguments.nodes, arguments.replicas / 10 * 10);
+    let work = Workload { nodes, apps: 1_000, requests: replicas / 10, replicas_each: 10, rule: PlacementRule::None };
     let mut core = begin(&work);
     let before = resident_bytes()?;
     for input in work.requests() {
@@ -243,8 +243,8 @@ fn memory(arguments: &Arguments) -> Result<Row, Failure> {
         }
     }
     let grown = resident_bytes()?.saturating_sub(before);
-    let name = format!("{nodes} nodes, {copies} copies running, memory for each");
-    Ok(Row::new(name, grown as f64 / f64::from(copies), "bytes").at_most(BAR_COPY_BYTES))
+    let name = format!("{nodes} nodes, {replicas} copies running, memory for each");
+    Ok(Row::new(name, grown as f64 / f64::from(replicas), "bytes").at_most(BAR_REPLICA_BYTES))
 }
 
 fn resident_bytes() -> Result<u64, Failure> {
@@ -309,7 +309,7 @@ mod tests {
 
     #[test]
     fn every_load_is_placed_whole_and_rightly() {
-        let arguments = Arguments { nodes: 50, copies: 2_000, rounds: 1, no_growth: true };
+        let arguments = Arguments { nodes: 50, replicas: 2_000, rounds: 1, no_growth: true };
         let rows = run(&arguments).unwrap_or_else(|failure| panic!("{failure}"));
         // One row for memory, 12 for three shapes with four rules, two heartbeat rows for each shape, two for memory
         // reads.

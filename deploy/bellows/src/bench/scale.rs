@@ -46,7 +46,7 @@ const SIGHT: Duration = Duration::from_secs(1);
 #[derive(Args, Debug)]
 pub struct Arguments {
     /// Number of replicas
-    #[arg(long = "copies", default_value_t = 100, value_parser = clap::value_parser!(u32).range(2..=1000))]
+    #[arg(long = "replicas", visible_alias = "copies", default_value_t = 100, value_parser = clap::value_parser!(u32).range(2..=1000))]
     replicas: u32,
     /// Finally scale from 0 to this many; 0: skip
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(0..=4000))]

@@ -117,8 +117,8 @@ impl TestCluster {
     /// Waits until the app has exactly this many replicas and all are ready.
     pub async fn wait_for_replicas(&mut self, app: &str, wanted: usize) -> Result<(), Failure> {
         self.until(POLL_INTERVAL, &format!("{wanted} replicas of {app}"), |all| {
-            let replicas = all.iter().filter(|copy| copy.app == app);
-            replicas.fold((0, 0), |(all, ready), copy| (all + 1, ready + usize::from(copy.ready))) == (wanted, wanted)
+            let replicas = all.iter().filter(|row| row.app == app);
+            replicas.fold((0, 0), |(all, ready), row| (all + 1, ready + usize::from(row.ready))) == (wanted, wanted)
         })
         .await
     }
@@ -142,7 +142,7 @@ impl TestCluster {
                 return Ok(());
             }
             if Instant::now() > end {
-                let ready = replicas.iter().filter(|copy| copy.ready).count();
+                let ready = replicas.iter().filter(|row| row.ready).count();
                 let there =
                     format!("{} replicas run, {ready} are ready; {}", replicas.len(), self.processes.last_log_lines());
                 return Err(Failure::failed(format!("timed out after {TIMEOUT:?} waiting for {what}: {there}")));

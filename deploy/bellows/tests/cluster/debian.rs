@@ -69,8 +69,8 @@ fn a_debian_system_is_complete_in_a_container() {
     let dev = DevCluster::start(state.path(), &["--nodes", "1"]);
     dev.cli.json(&["image", "load", layout.to_str().expect("temporary paths are text"), "--name", "debian"]);
     dev.cli.apply(&debian(), &["--wait"]);
-    let said = answer(&dev);
-    check(&said);
+    let message = answer(&dev);
+    check(&message);
     BusyboxCluster { dev, state }.end();
 }
 
@@ -78,10 +78,10 @@ fn a_debian_system_is_complete_in_a_container() {
 fn mirror() -> Option<(String, String)> {
     let format = "$(CODENAME) $(REPO_URI)";
     let output = Command::new("apt-get").args(["indextargets", "--format", format, "Created-By: Packages"]).output();
-    let said = super::support::cli::text(&output.expect("it was found").stdout);
+    let message = super::support::cli::text(&output.expect("it was found").stdout);
     let known = |codename: &str| Path::new("/usr/share/debootstrap/scripts").join(codename).exists();
     let fetchable = |uri: &str| ["http://", "https://"].iter().any(|scheme| uri.starts_with(scheme));
-    let mut sources = said.lines().filter_map(|line| line.split_once(' '));
+    let mut sources = message.lines().filter_map(|line| line.split_once(' '));
     let found = sources.find(|(codename, uri)| known(codename) && fetchable(uri) && !uri.contains("security"));
     if found.is_none() {
         println!("skipped: apt's sources contain no Debian release that debootstrap can fetch over HTTP");
@@ -123,12 +123,12 @@ fn debian() -> String {
 fn answer(dev: &DevCluster) -> Vec<String> {
     let mut follower = dev.cli.command(&["logs", "debian", "-f"]).spawn().expect("the executable was built");
     let out = BufReader::new(follower.stdout.take().expect("stdout is piped"));
-    let (tell, told) = mpsc::sync_channel(LINES_AHEAD);
+    let (tell, received) = mpsc::sync_channel(LINES_AHEAD);
     let reader = std::thread::spawn(move || out.lines().map_while(Result::ok).try_for_each(|line| tell.send(line)));
     let deadline = Instant::now() + INSIDE;
     let mut lines = Vec::new();
     while lines.last().is_none_or(|line| line != END) {
-        match told.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+        match received.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             Ok(line) => lines.push(line),
             Err(error) => {
                 stop(&mut follower);
@@ -136,7 +136,7 @@ fn answer(dev: &DevCluster) -> Vec<String> {
             }
         }
     }
-    drop(told);
+    drop(received);
     stop(&mut follower);
     // Fails when the process has ended already.
     let _ = reader.join().expect("reading lines does not panic");

@@ -79,9 +79,9 @@ fn a_second_dev_in_the_same_folder_is_rejected() {
     let dev = DevCluster::start(state.path(), &["--nodes", "1"]);
     let second = Command::new(BELLOWS).args(["dev", "--state"]).arg(state.path()).stdin(Stdio::null()).output();
     let second = second.expect("the executable was built");
-    let said = text(&second.stderr);
-    assert_eq!(second.status.code(), Some(1), "{said}");
-    assert!(said.contains(&format!("process {}", dev.pid())), "{said}");
+    let message = text(&second.stderr);
+    assert_eq!(second.status.code(), Some(1), "{message}");
+    assert!(message.contains(&format!("process {}", dev.pid())), "{message}");
     BusyboxCluster { dev, state }.end();
 }
 
@@ -98,9 +98,9 @@ fn without_root_the_error_names_the_solution() {
         }
         output => output.expect("the executable was built"),
     };
-    let said = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.contains("root") && said.contains("sudo"), "{said}");
+    let message = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{message}");
+    assert!(message.contains("root") && message.contains("sudo"), "{message}");
 }
 
 /// Returns the Bellows metrics that a text contains.
@@ -121,8 +121,8 @@ fn dashboard_and_alerts_ask_for_metrics_that_exist() {
     let page = page.trim_start_matches("http://").trim_end_matches('/').parse().expect("an address with a port");
     let served = metrics(&super::support::http::body(page, "/metrics"));
     let files = [include_str!("../../../grafana/bellows.json"), include_str!("../../../prometheus/alerts.yml")];
-    let asked: std::collections::BTreeSet<_> = files.into_iter().flat_map(metrics).collect();
-    assert!(asked.len() > 5, "the files were read: {asked:?}");
-    assert_eq!(asked.difference(&served).collect::<Vec<_>>(), Vec::<&String>::new(), "served: {served:?}");
+    let sent: std::collections::BTreeSet<_> = files.into_iter().flat_map(metrics).collect();
+    assert!(sent.len() > 5, "the files were read: {sent:?}");
+    assert_eq!(sent.difference(&served).collect::<Vec<_>>(), Vec::<&String>::new(), "served: {served:?}");
     bench.end();
 }

@@ -13,26 +13,26 @@ use super::support::cli::{Cli, text};
 use super::support::machine;
 use super::*;
 
-struct Ran {
+struct ExecResult {
     code: Option<i32>,
     out: String,
     err: String,
 }
 
-fn exec(cli: &Cli, input: &[u8], arguments: &[&str]) -> Ran {
+fn exec(cli: &Cli, input: &[u8], arguments: &[&str]) -> ExecResult {
     let mut command = cli.command(&[]);
     command.args(["exec"]).args(arguments).stdin(Stdio::piped());
     finish(command.spawn().expect("the executable was built"), input)
 }
 
-fn finish(mut child: Child, input: &[u8]) -> Ran {
+fn finish(mut child: Child, input: &[u8]) -> ExecResult {
     let mut stdin = child.stdin.take().expect("piped");
     let bytes = input.to_vec();
     // Fails when the program does not read its input.
     let writer = std::thread::spawn(move || drop(stdin.write_all(&bytes)));
     let output = child.wait_with_output().expect("it ends");
     writer.join().expect("no panic");
-    Ran { code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) }
+    ExecResult { code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) }
 }
 
 /// Returns whether any process has this word in its command line.

@@ -19,11 +19,11 @@ fn with_busybox_on(agents: u8) -> ClusterProcesses {
 }
 
 /// Waits until all replicas are ready and all nodes are up.
-fn settled(cli: &Cli, app: &str, copies: usize) -> Vec<Value> {
-    Events::follow(cli).until(&format!("{copies} ready copies of {app}"), TIMEOUT, |_| {
+fn settled(cli: &Cli, app: &str, running: usize) -> Vec<Value> {
+    Events::follow(cli).until(&format!("{running} ready copies of {app}"), TIMEOUT, |_| {
         let rows = cli.replicas(app);
         let up = cli.rows(&["nodes"]).iter().all(|node| node["ready"] == true);
-        (up && rows.len() == copies && ready(&rows) == copies).then_some(rows)
+        (up && rows.len() == running && ready(&rows) == running).then_some(rows)
     })
 }
 
@@ -52,18 +52,18 @@ fn ended(cli: &Cli, app: &str) -> String {
 /// Returns the parts of the answers that must not change: the answer for counts, everything for replicas, the facts
 /// for unplaced ones.
 fn remembered(cli: &Cli, ids: &[String]) -> Vec<String> {
-    let mut told: Vec<String> = ids.iter().map(|id| format!("{:?}", one(cli, id))).collect();
+    let mut received: Vec<String> = ids.iter().map(|id| format!("{:?}", one(cli, id))).collect();
     for app in ["web", "picky", "eater", "crasher"] {
         for (question, answer) in explained(cli, app) {
             match question.split(' ').next() {
-                Some("Why") if question.contains("no node") => told.push(format!("{question} {}", answer["facts"])),
-                Some("Why") => told.push(format!("{question} {}", answer["answer"])),
-                Some("Which") => told.push(format!("{question} {}", answer["facts"])),
+                Some("Why") if question.contains("no node") => received.push(format!("{question} {}", answer["facts"])),
+                Some("Why") => received.push(format!("{question} {}", answer["answer"])),
+                Some("Which") => received.push(format!("{question} {}", answer["facts"])),
                 _ => {}
             }
         }
     }
-    told
+    received
 }
 
 #[test]
@@ -85,10 +85,10 @@ fn explanations_outlive_a_killed_controller() {
     cli.json(&["scale", "eater", "0", "--wait"]);
     let before = remembered(&cli, &ids);
     let all = before.join("\n");
-    for said in
+    for output in
         ["scaled from 4 to 3", "it was never ready|it has been idle", "exit code 7", "memory", "--label zone=nowhere"]
     {
-        assert!(said.split('|').any(|said| all.contains(said)), "{said}: {all}");
+        assert!(output.split('|').any(|output| all.contains(output)), "{output}: {all}");
     }
     let (_, placed, _) = one(&cli, &living);
     assert!(placed.contains("had load") && placed.contains("ago"), "the load seen and its age: {placed}");
@@ -114,9 +114,9 @@ fn explanations_outlive_a_killed_controller() {
 /// Checks that the process exits with code 1 and names the problem and its solution.
 fn refused(part: &mut ClusterProcess, words: &[&str]) {
     assert_eq!(part.code(), Some(1), "{}", part.log_tail());
-    let said = part.log_tail();
+    let output = part.log_tail();
     for word in words {
-        assert!(said.contains(word), "{word}: {said}");
+        assert!(output.contains(word), "{word}: {output}");
     }
 }
 
@@ -136,13 +136,13 @@ fn a_drain_waits_for_busy_copies_until_its_deadline() {
         (busy && distinct(&rows, "node").len() == 2).then_some(())
     });
     cli.json(&["drain", "node-1", "--deadline", "4s", "--wait"]);
-    let told = events.until("the end at the deadline", TIMEOUT, |told| {
+    let received = events.until("the end at the deadline", TIMEOUT, |received| {
         let late = |event: &&Value| event["reason"]["code"] == "drain_deadline" && event["app"] == "burner";
-        told.iter().any(|event| late(&event)).then(|| told.to_vec())
+        received.iter().any(|event| late(&event)).then(|| received.to_vec())
     });
     let of = |app: &str, kind: &str| {
         let of_app = |event: &&Value| event["app"] == app && event["kind"] == kind && event["node"] == "node-1";
-        told.iter().filter(of_app).filter_map(|event| event["at_unix_ms"].as_u64()).collect::<Vec<_>>()
+        received.iter().filter(of_app).filter_map(|event| event["at_unix_ms"].as_u64()).collect::<Vec<_>>()
     };
     let (idle, busy) = (of("web", "ended"), of("burner", "stopping"));
     assert!(idle.iter().max() < busy.iter().min(), "idle copies go first: {idle:?} {busy:?}");
@@ -169,7 +169,8 @@ fn a_removed_node_can_join_again_as_a_new_one() {
     refused(&mut parts.agents[0], &["was removed from this cluster", "`identity`", "--token"]);
     let rows = settled(&cli, "web", 4);
     assert_eq!(distinct(&rows, "node"), ["node-2".to_owned()].into());
-    Events::follow(&cli).until("4 processes", TIMEOUT, |_| (parts.copies().programs.len() == 4).then_some(()));
+    Events::follow(&cli)
+        .until("4 processes", TIMEOUT, |_| (parts.replica_processes().programs.len() == 4).then_some(()));
     let (question, why, _) = one(&cli, &on_first);
     assert!(question.contains("end?") && why.contains("node-1 was removed"), "{question} {why}");
     // Its old certificate is rejected.
@@ -241,9 +242,9 @@ fn after_a_reboot_lost_replicas_are_replaced() {
     assert!(!lost.is_empty(), "copies are spread over both nodes");
     // Kills all its processes, as a power failure does ...
     parts.agents[0].kill();
-    let (copies, of_node) = (parts.copies(), |program: &&Program| lost.contains(&program.replica));
-    let inits: Vec<u32> = copies.programs.iter().filter(of_node).map(|program| program.init).collect();
-    copies.inits.iter().filter(|init| inits.contains(&init.pid)).copied().for_each(kill_process);
+    let (running, of_node) = (parts.replica_processes(), |program: &&Program| lost.contains(&program.replica));
+    let inits: Vec<u32> = running.programs.iter().filter(of_node).map(|program| program.init).collect();
+    running.inits.iter().filter(|init| inits.contains(&init.pid)).copied().for_each(kill_process);
     // ... and starts its agent with another boot id.
     let boot = parts.state().join("boot_id");
     std::fs::write(&boot, "6b8e0cb9-5c3f-4f0c-9f5e-0123456789ab\n").expect("writable");

@@ -19,8 +19,8 @@ fn an_out_of_memory_kill_is_reported() {
         command: [sh, -c, \"x=$(dd if=/dev/zero bs=1M count=64 | tr '\\\\0' x); sleep 1000\"]\n";
     bench.dev.cli.apply(yaml, &[]);
     let mut events = Events::follow(&bench.dev.cli);
-    events.until("an end for want of memory", TIMEOUT, |told| {
-        reasons(told, "eater", "ended").any(|why| why.contains("out of memory")).then_some(())
+    events.until("an end for want of memory", TIMEOUT, |received| {
+        reasons(received, "eater", "ended").any(|why| why.contains("out of memory")).then_some(())
     });
     drop(events);
     let explained = bench.dev.cli.json(&["explain", "eater"]).to_string();
@@ -34,13 +34,13 @@ fn a_crash_loop_backs_off_with_its_exit_code() {
     let bench = with_busybox(&["--nodes", "1"]);
     bench.dev.cli.apply(&app("crasher", "[sh, -c, \"exit 7\"]", "replicas: 1"), &[]);
     let mut events = Events::follow(&bench.dev.cli);
-    let told = events.until("the end of a copy that crashed too often", TIMEOUT, |told| {
-        reasons(told, "crasher", "ended").any(|why| why.contains("exit code 7")).then(|| told.to_vec())
+    let received = events.until("the end of a copy that crashed too often", TIMEOUT, |received| {
+        reasons(received, "crasher", "ended").any(|why| why.contains("exit code 7")).then(|| received.to_vec())
     });
-    let starts = told.iter().filter(|event| event["app"] == "crasher" && event["kind"] == "started");
+    let starts = received.iter().filter(|event| event["app"] == "crasher" && event["kind"] == "started");
     let starts: Vec<u64> = starts.filter_map(|event| event["at_unix_ms"].as_u64()).collect();
     let pauses: Vec<u64> = starts.windows(2).map(|pair| pair[1] - pair[0]).collect();
-    assert!(pauses.len() >= 2, "attempts restart in place: {told:#?}");
+    assert!(pauses.len() >= 2, "attempts restart in place: {received:#?}");
     assert!(pauses.last() > pauses.first().map(|first| first * 2).as_ref(), "each pause is longer: {pauses:?}");
     drop(events);
     let explained = bench.dev.cli.json(&["explain", "crasher"]).to_string();

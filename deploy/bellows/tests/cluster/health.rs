@@ -53,12 +53,12 @@ fn an_http_check_decides_readiness() {
     let check = "readiness: {http: {port: 8080, path: /ok}, period: 100ms, failure_threshold: 2}";
     cli.apply(&server(check), &[]);
     until(cli, "it runs and listens", |row| field(row, "state") == "running");
-    let told = |word: &str| {
+    let received = |word: &str| {
         let mut events = Events::follow(cli);
         events
             .until(&format!("explain tells {word}"), TIMEOUT, |_| Some(()).filter(|()| explained(cli).contains(word)));
     };
-    told("GET /ok on port 8080) failed 2 times in a row: status 404");
+    received("GET /ok on port 8080) failed 2 times in a row: status 404");
     assert!(!is_ready(&cli.replicas("web")[0]), "it listens, but the check decides");
     run(cli, "echo yes > /www/ok");
     let row = until(cli, "it is ready", is_ready);

@@ -73,7 +73,7 @@ fn rounds(variant: Variant) {
     let seed = number("BELLOWS_KILL_SEED").unwrap_or_else(|| u64::from(rand::random::<u32>()));
     println!("{variant:?}: {rounds} rounds, again with BELLOWS_KILL_SEED={seed}");
     let timeout = Duration::from_secs(number("BELLOWS_KILL_READY_S").unwrap_or(60));
-    let mut bench = Killing::start(variant, seed, timeout);
+    let mut bench = KillTest::start(variant, seed, timeout);
     let times: Vec<Duration> = (0..rounds).map(|round| bench.round(round)).collect();
     print_times(variant, times);
     bench.end();
@@ -128,26 +128,26 @@ impl Plan {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Declared {
-    copies: u32,
+    replicas: u32,
     generation: u64,
 }
 
 /// A scale request, with its generation if it was acknowledged.
 #[derive(Debug)]
-struct Sent {
+struct SentRequest {
     app: &'static str,
-    copies: u32,
+    replicas: u32,
     acknowledged: Option<u64>,
 }
 
 /// A replica that was told to exit, and whether its init certainly noticed.
 #[derive(Debug)]
-struct Told {
+struct ClientHistory {
     program: Program,
     seen: bool,
 }
 
-struct Killing {
+struct KillTest {
     variant: Variant,
     seed: u64,
     timeout: Duration,
@@ -159,13 +159,13 @@ struct Killing {
     holds: BTreeMap<u32, ProcessResources>,
 }
 
-impl Killing {
+impl KillTest {
     /// Starts the cluster and fills its pools once, so that resources can be compared at the end.
     fn start(variant: Variant, seed: u64, timeout: Duration) -> Self {
         let parts = ClusterProcesses::start(AGENTS);
         let layout = images::busybox(parts.state());
         parts.cli.json(&["image", "load", layout.to_str().expect("temporary paths are text"), "--name", "busybox"]);
-        let launchers = parts.copies().launchers.len();
+        let launchers = parts.replica_processes().launchers.len();
         assert!(launchers >= AGENTS.into(), "the launchers are seen from outside");
         let (declared, attempts, holds) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let mut killing = Self { variant, seed, timeout, parts, launchers, declared, attempts, holds };
@@ -179,9 +179,9 @@ impl Killing {
         killing
     }
 
-    fn declare(&mut self, app: &'static str, copies: u32, answer: &Value) {
+    fn declare(&mut self, app: &'static str, replicas: u32, answer: &Value) {
         let generation = answer["generation"].as_u64().expect("a change has a generation");
-        self.declared.insert(app, Declared { copies, generation });
+        self.declared.insert(app, Declared { replicas, generation });
     }
 
     fn scale_to_nothing(&mut self) {
@@ -195,18 +195,18 @@ impl Killing {
     /// Runs one round and returns the time until all replicas were as declared again.
     fn round(&mut self, round: u64) -> Duration {
         let plan = Plan::draw(self.seed, round);
-        let before = self.parts.copies();
+        let before = self.parts.replica_processes();
         let commander = command(self.parts.cli.clone(), plan.wishes.clone());
         self.await_trigger(&plan.trigger, &before);
-        let mut told: Vec<Told> = self.tell_to_end(&before, plan.ends[0], &[]).into_iter().collect();
-        let at_kill = self.parts.copies();
-        let inits_gone: BTreeSet<u32> = self.kill(&plan, &at_kill, &told);
+        let mut received: Vec<ClientHistory> = self.tell_to_end(&before, plan.ends[0], &[]).into_iter().collect();
+        let at_kill = self.parts.replica_processes();
+        let inits_gone: BTreeSet<u32> = self.kill(&plan, &at_kill, &received);
         // The duration of the outage is part of the plan.
         std::thread::park_timeout(plan.down);
         // Without its init the exit code of a replica is lost.
         let later = plan.ends[1] && self.variant != Variant::Everything;
-        told.extend(self.tell_to_end(&before, later, &told));
-        for one in &mut told {
+        received.extend(self.tell_to_end(&before, later, &received));
+        for one in &mut received {
             one.seen = self.variant != Variant::Everything || inits_gone.contains(&one.program.init);
         }
         let began = Instant::now();
@@ -222,10 +222,10 @@ impl Killing {
                 self.parts.log_tail()
             );
         }
-        self.check_survivors(if self.variant == Variant::Controller { &at_kill } else { &before }, &told, &rows);
-        self.check_exit_codes(&told, &rows);
+        self.check_survivors(if self.variant == Variant::Controller { &at_kill } else { &before }, &received, &rows);
+        self.check_exit_codes(&received, &rows);
         self.attempts = rows.iter().map(|row| (field(row, "id"), row["attempt"].as_u64())).collect();
-        let ended = told.len();
+        let ended = received.len();
         println!(
             "  round {round}: {sent:?}, killed {:?}, {ended} ended by itself, ready after {took:.2?}",
             plan.trigger
@@ -242,7 +242,7 @@ impl Killing {
                 let known: BTreeSet<Process> = before.programs.iter().map(|program| program.process).collect();
                 let changed = || {
                     let now: BTreeSet<Process> =
-                        self.parts.copies().programs.iter().map(|program| program.process).collect();
+                        self.parts.replica_processes().programs.iter().map(|program| program.process).collect();
                     now.symmetric_difference(&known).count() as u64
                 };
                 while changed() < most && Instant::now() < end {}
@@ -251,8 +251,8 @@ impl Killing {
     }
 
     /// Makes a settled replica of the app exit with code 7.
-    fn tell_to_end(&self, before: &ReplicaProcesses, wanted: bool, but: &[Told]) -> Option<Told> {
-        let free = |program: &&Program| but.iter().all(|told| told.program.process != program.process);
+    fn tell_to_end(&self, before: &ReplicaProcesses, wanted: bool, but: &[ClientHistory]) -> Option<ClientHistory> {
+        let free = |program: &&Program| but.iter().all(|received| received.program.process != program.process);
         // Before its shell has set the trap, the signal would cause another exit code.
         let able = |program: &&Program| lives(program.process) && catches(program.process, Signal::SIGTERM);
         let there = before.programs_of("seven").filter(free).filter(able);
@@ -260,12 +260,12 @@ impl Killing {
         let program = there.min_by_key(|program| self.attempts.get(&program.replica))?;
         wanted.then(|| {
             signal(program.process, Signal::SIGTERM);
-            Told { program: program.clone(), seen: false }
+            ClientHistory { program: program.clone(), seen: false }
         })
     }
 
     /// Kills the processes from the top down. Returns the inits of exiting replicas that had ended before their turn.
-    fn kill(&mut self, plan: &Plan, at_kill: &ReplicaProcesses, told: &[Told]) -> BTreeSet<u32> {
+    fn kill(&mut self, plan: &Plan, at_kill: &ReplicaProcesses, received: &[ClientHistory]) -> BTreeSet<u32> {
         let mut spared = plan.spared.iter().chain(std::iter::repeat(&false));
         if self.variant != Variant::Agents {
             self.parts.controller.kill();
@@ -280,9 +280,10 @@ impl Killing {
         if self.variant == Variant::Agents {
             return BTreeSet::new();
         }
-        let gone = told.iter().map(|told| told.program.init).filter(|init| !is_init_of(at_kill, *init)).collect();
+        let gone =
+            received.iter().map(|received| received.program.init).filter(|init| !is_init_of(at_kill, *init)).collect();
         // Includes replicas that started meanwhile.
-        self.parts.copies().inits.into_iter().for_each(kill_process);
+        self.parts.replica_processes().inits.into_iter().for_each(kill_process);
         gone
     }
 
@@ -292,19 +293,19 @@ impl Killing {
     }
 
     /// Acknowledged changes must be there. Later ones may be.
-    fn check_declared(&mut self, sent: &[Sent], plan: &Plan) {
+    fn check_declared(&mut self, sent: &[SentRequest], plan: &Plan) {
         let rows = self.parts.cli.rows(&["apps"]);
         for app in APPS {
             let row = rows.iter().find(|row| row["app"] == app).unwrap_or_else(|| panic!("{app} is lost: {rows:?}"));
             let is = Declared {
-                copies: row["wanted"].as_u64().expect("a count") as u32,
+                replicas: row["wanted"].as_u64().expect("a count") as u32,
                 generation: row["generation"].as_u64().expect("a number"),
             };
             let mut possible = vec![self.declared[app]];
             for one in sent.iter().filter(|one| one.app == app) {
                 match one.acknowledged {
-                    Some(generation) => possible = vec![Declared { copies: one.copies, generation }],
-                    None => possible.push(Declared { copies: one.copies, generation: is.generation }),
+                    Some(generation) => possible = vec![Declared { replicas: one.replicas, generation }],
+                    None => possible.push(Declared { replicas: one.replicas, generation: is.generation }),
                 }
             }
             assert!(possible.contains(&is), "{app} is {is:?}, possible are {possible:?} after {sent:?} ({plan:?})");
@@ -337,31 +338,31 @@ impl Killing {
             return Err(format!("the controller says {node}"));
         }
         let rows = rows(&self.parts.cli, &["replicas"])?;
-        let copies = self.parts.copies();
+        let replicas = self.parts.replica_processes();
         for (app, declared) in &self.declared {
-            let told: Vec<&Value> = rows.iter().filter(|row| row["app"] == *app && row["ready"] == true).collect();
-            let seen: BTreeSet<String> = copies.programs_of(app).map(|program| program.replica.clone()).collect();
-            let ids: BTreeSet<String> = told.iter().map(|row| field(row, "id")).collect();
-            let counts = [told.len(), ids.len(), seen.len(), copies.programs_of(app).count()];
-            if counts != [declared.copies as usize; 4] || ids != seen {
+            let received: Vec<&Value> = rows.iter().filter(|row| row["app"] == *app && row["ready"] == true).collect();
+            let seen: BTreeSet<String> = replicas.programs_of(app).map(|program| program.replica.clone()).collect();
+            let ids: BTreeSet<String> = received.iter().map(|row| field(row, "id")).collect();
+            let counts = [received.len(), ids.len(), seen.len(), replicas.programs_of(app).count()];
+            if counts != [declared.replicas as usize; 4] || ids != seen {
                 return Err(format!("{declared:?} of {app}, ready are {ids:?}, the kernel shows {seen:?}"));
             }
         }
         // An agent replaces a killed launcher and reaps it when it needs the next one.
-        let launchers = copies.launchers.len() + copies.zombies.len() == self.launchers;
-        if rows.len() != copies.programs.len() || copies.inits.len() != copies.programs.len() || !launchers {
-            return Err(format!("{} copies listed, and the kernel shows {copies:#?}", rows.len()));
+        let launchers = replicas.launchers.len() + replicas.zombies.len() == self.launchers;
+        if rows.len() != replicas.programs.len() || replicas.inits.len() != replicas.programs.len() || !launchers {
+            return Err(format!("{} copies listed, and the kernel shows {replicas:#?}", rows.len()));
         }
         Ok(rows)
     }
 
     /// Replicas that were not killed and did not exit must have the same process.
-    fn check_survivors(&self, before: &ReplicaProcesses, told: &[Told], rows: &[Value]) {
+    fn check_survivors(&self, before: &ReplicaProcesses, received: &[ClientHistory], rows: &[Value]) {
         if self.variant == Variant::Everything {
             return;
         }
         let ids: BTreeSet<String> = rows.iter().map(|row| field(row, "id")).collect();
-        let ended = |program: &&Program| told.iter().any(|told| told.program.process == program.process);
+        let ended = |program: &&Program| received.iter().any(|received| received.program.process == program.process);
         for program in before.programs.iter().filter(|program| !ended(program) && ids.contains(&program.replica)) {
             let log_tail = || self.parts.log_tail();
             assert!(lives(program.process), "{program:?} is declared and has another process now{}", log_tail());
@@ -369,18 +370,18 @@ impl Killing {
     }
 
     /// The exit is in the row of the restarted replica, or in that of an ended one.
-    fn check_exit_codes(&self, told: &[Told], rows: &[Value]) {
+    fn check_exit_codes(&self, received: &[ClientHistory], rows: &[Value]) {
         let ended = self.parts.cli.rows(&["replicas", "seven", "--ended"]);
-        for told in told.iter().filter(|told| told.seen) {
-            let id = &told.program.replica;
+        for received in received.iter().filter(|received| received.seen) {
+            let id = &received.program.replica;
             let row = rows.iter().chain(&ended).find(|row| field(row, "id") == *id);
             let Some(row) = row else {
                 // The agent forgets an exit that a controller acknowledged before it was killed.
-                assert!(self.variant != Variant::Agents, "{told:?} is not remembered: {ended:?}");
+                assert!(self.variant != Variant::Agents, "{received:?} is not remembered: {ended:?}");
                 continue;
             };
             let known = [&row["ended"]["exit_code"], &row["last_exit"]["exit_code"]].into_iter().any(|code| *code == 7);
-            assert!(known, "{told:?} ended with code 7: {row}{}", self.parts.log_tail());
+            assert!(known, "{received:?} ended with code 7: {row}{}", self.parts.log_tail());
         }
     }
 
@@ -415,8 +416,8 @@ impl Killing {
     }
 }
 
-fn is_init_of(copies: &ReplicaProcesses, pid: u32) -> bool {
-    copies.inits.iter().any(|init| init.pid == pid && lives(*init))
+fn is_init_of(replicas: &ReplicaProcesses, pid: u32) -> bool {
+    replicas.inits.iter().any(|init| init.pid == pid && lives(*init))
 }
 
 /// Returns a list, or an error when the controller does not answer.
@@ -428,9 +429,9 @@ fn rows(cli: &Cli, arguments: &[&str]) -> Result<Vec<Value>, String> {
     Ok(serde_json::from_slice(&output.stdout).unwrap_or_else(|e| panic!("{e}: {}", text(&output.stdout))))
 }
 
-fn command(cli: Cli, wishes: Vec<(&'static str, u32)>) -> std::thread::JoinHandle<Vec<Sent>> {
-    let send = move |(app, copies): (&'static str, u32)| {
-        let output = cli.run(&["scale", app, &copies.to_string()]);
+fn command(cli: Cli, wishes: Vec<(&'static str, u32)>) -> std::thread::JoinHandle<Vec<SentRequest>> {
+    let send = move |(app, replicas): (&'static str, u32)| {
+        let output = cli.run(&["scale", app, &replicas.to_string()]);
         let acknowledged = output.status.success().then(|| {
             let answer: Value = serde_json::from_slice(&output.stdout).expect("the verb prints JSON");
             answer["generation"].as_u64().expect("a change has a generation")
@@ -438,7 +439,7 @@ fn command(cli: Cli, wishes: Vec<(&'static str, u32)>) -> std::thread::JoinHandl
         if acknowledged.is_none() {
             println!("  not acknowledged: {}", text(&output.stderr));
         }
-        Sent { app, copies, acknowledged }
+        SentRequest { app, replicas, acknowledged }
     };
     std::thread::spawn(move || wishes.into_iter().map(send).collect())
 }

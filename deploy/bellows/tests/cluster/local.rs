@@ -23,10 +23,10 @@ fn load_busybox(cli: &support::cli::Cli) {
 }
 
 /// Starts three hosts with the same number of replicas on each, independent of the load during the start.
-fn with_copies(copies: u32) -> Local {
+fn with_copies(running: u32) -> Local {
     let local = Local::up(&["--agents", "3"]);
     load_busybox(&local.cli);
-    let more = format!("replicas: {copies}\nports: [8080]\nspread: {{by: node, max_skew: 1, when_full: relax}}");
+    let more = format!("replicas: {running}\nports: [8080]\nspread: {{by: node, max_skew: 1, when_full: relax}}");
     local.cli.apply(&app("web", HTTPD, &more), &["--wait"]);
     local
 }
@@ -36,11 +36,11 @@ fn on<'r>(replicas: &'r [Value], node: &'r str) -> impl Iterator<Item = &'r Valu
 }
 
 /// Waits until the controller reports exactly this many replicas, all ready.
-fn until_settled(local: &Local, what: &str, copies: usize) -> Vec<Value> {
+fn until_settled(local: &Local, what: &str, running: usize) -> Vec<Value> {
     let mut events = Events::follow(&local.cli);
     events.until(what, TIMEOUT, |_| {
         let replicas = local.cli.replicas("web");
-        (replicas.len() == copies && ready(&replicas) == copies).then_some(replicas)
+        (replicas.len() == running && ready(&replicas) == running).then_some(replicas)
     })
 }
 
@@ -73,9 +73,9 @@ fn invalid_commands_are_rejected(local: &Local) {
     ];
     for (verb, arguments, code, hint) in cases {
         let output = local_cluster::run(name, verb, arguments);
-        let said = text(&output.stderr);
-        assert_eq!(output.status.code(), Some(code), "{verb} {arguments:?}: {said}");
-        assert!(said.contains(hint), "{verb} {arguments:?}: {said}");
+        let message = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(code), "{verb} {arguments:?}: {message}");
+        assert!(message.contains(hint), "{verb} {arguments:?}: {message}");
     }
     let unknown = local_cluster::run("no-such", "status", &[]);
     assert_eq!(unknown.status.code(), Some(5), "{}", text(&unknown.stderr));

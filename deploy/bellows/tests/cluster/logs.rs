@@ -98,10 +98,10 @@ impl Drop for Follower {
 }
 
 fn log_tail(child: &mut Child) -> String {
-    let mut said = Vec::new();
+    let mut output = Vec::new();
     let _ = child.kill();
-    let _ = child.stderr.take().map(|mut stderr| stderr.read_to_end(&mut said));
-    text(&said)
+    let _ = child.stderr.take().map(|mut stderr| stderr.read_to_end(&mut output));
+    text(&output)
 }
 
 /// Returns the id and address of the ready replica of this attempt.
@@ -171,12 +171,12 @@ fn a_slow_follower_learns_how_much_it_missed() {
         missing += number - follower.next;
         follower.next = number + 1;
     }
-    let said = log_tail(&mut follower.child);
+    let output = log_tail(&mut follower.child);
     let notices =
-        said.lines().filter_map(|line| line.strip_prefix("warning: ")?.split_once(" bytes of the log of replica "));
-    let told: u64 = notices.filter_map(|(bytes, _)| bytes.parse::<u64>().ok()).sum();
-    assert!(missing > 0, "nothing was too much for it: {said}");
-    assert_eq!(told, missing * RAW_BYTES, "{missing} lines are missing: {said}");
+        output.lines().filter_map(|line| line.strip_prefix("warning: ")?.split_once(" bytes of the log of replica "));
+    let received: u64 = notices.filter_map(|(bytes, _)| bytes.parse::<u64>().ok()).sum();
+    assert!(missing > 0, "nothing was too much for it: {output}");
+    assert_eq!(received, missing * RAW_BYTES, "{missing} lines are missing: {output}");
     drop(follower);
     bench.end();
 }

@@ -58,17 +58,17 @@ impl Reading {
     }
 
     /// Returns use / capacity of the scarcer resource, after adding this many replicas.
-    fn load(&self, copies: u64) -> u64 {
-        let cpu = (self.cpu_milli + copies * COPY_CPU_MILLI) * 1_000 / self.cpu_capacity;
-        let memory = (self.memory_bytes + copies * COPY_BYTES) * 1_000 / self.memory_capacity;
+    fn load(&self, running: u64) -> u64 {
+        let cpu = (self.cpu_milli + running * COPY_CPU_MILLI) * 1_000 / self.cpu_capacity;
+        let memory = (self.memory_bytes + running * COPY_BYTES) * 1_000 / self.memory_capacity;
         cpu.max(memory)
     }
 
     /// Returns whether another replica fits.
-    fn takes(&self, copies: u64) -> bool {
+    fn takes(&self, running: u64) -> bool {
         self.steady
-            && self.cpu_declared + (copies + 1) * COPY_CPU_MILLI <= self.cpu_capacity
-            && self.memory_declared + (copies + 1) * COPY_BYTES <= self.memory_capacity
+            && self.cpu_declared + (running + 1) * COPY_CPU_MILLI <= self.cpu_capacity
+            && self.memory_declared + (running + 1) * COPY_BYTES <= self.memory_capacity
     }
 }
 
@@ -123,14 +123,14 @@ impl Decision {
 }
 
 /// Adds this many replicas. Returns the decisions in order, with the nodes' reports before and after.
-fn decisions(local: &Local, copies: u32) -> (Vec<Decision>, [Readings; 2]) {
+fn decisions(local: &Local, running: u32) -> (Vec<Decision>, [Readings; 2]) {
     let known: BTreeSet<String> = distinct(&local.cli.replicas("web"), "id");
     let before = readings(local);
-    local.cli.json(&["scale", "web", &copies.to_string()]);
+    local.cli.json(&["scale", "web", &running.to_string()]);
     let after = readings(local);
-    local.cli.json(&["scale", "web", &copies.to_string(), "--wait"]);
+    local.cli.json(&["scale", "web", &running.to_string(), "--wait"]);
     let rows = local.cli.replicas("web");
-    assert_eq!((rows.len(), ready(&rows)), (copies as usize, copies as usize));
+    assert_eq!((rows.len(), ready(&rows)), (running as usize, running as usize));
     let fresh = rows.iter().filter(|row| !known.contains(&field(row, "id")));
     let mut decisions: Vec<Decision> = fresh.map(Decision::of).collect();
     decisions.sort_by_key(|decision| decision.copy);
@@ -144,13 +144,13 @@ fn judge(decisions: &[Decision], [before, after]: &[Readings; 2]) -> BTreeMap<St
     for decision in decisions {
         let loads = |node: &str| [before, after].map(|readings| readings[node].load(placed[node]));
         let [one, other] = loads(&decision.node);
-        let said = decision.load;
+        let output = decision.load;
         let slack = 5; // copies started before count with what they use beyond what they declare
-        assert!(said + slack >= one.min(other), "the load it saw was not so low: {one}, {other}: {decision:?}");
+        assert!(output + slack >= one.min(other), "the load it saw was not so low: {one}, {other}: {decision:?}");
         for (node, reading) in before.iter().filter(|(node, _)| **node != decision.node) {
             let [one, other] = loads(node);
             let could = reading.takes(placed[node]) && after[node].takes(placed[node]);
-            let lighter = one.max(other) + BAR_PERMILLE < said;
+            let lighter = one.max(other) + BAR_PERMILLE < output;
             assert!(!(could && lighter), "{node} had {one} or {other} and {placed:?}, but: {decision:?}");
         }
         *placed.get_mut(&decision.node).expect("every node reports") += 1;
@@ -247,8 +247,8 @@ fn load_that_moves_is_followed(local: &Local) {
             && ["big", "full", "busy", "half"].iter().all(|node| load(node) < 2 * STEP_PERMILLE)
             && local.cli.replicas("web").iter().all(old)
     });
-    for copies in [21, 22, 23, 40] {
-        let (decisions, readings) = decisions(local, copies);
+    for running in [21, 22, 23, 40] {
+        let (decisions, readings) = decisions(local, running);
         let placed = judge(&decisions, &readings);
         assert_eq!(placed["small"], 0, "{placed:?}");
     }

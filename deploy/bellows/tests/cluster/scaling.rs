@@ -40,10 +40,10 @@ fn serving(bench: &BusyboxCluster) -> usize {
 
 /// Events and explanation contain the reason.
 fn explained(cli: &super::support::cli::Cli) {
-    let told = cli.json(&["explain", "web"]).to_string();
-    assert!(told.contains("web") && told.contains('?'), "{told}");
+    let received = cli.json(&["explain", "web"]).to_string();
+    assert!(received.contains("web") && received.contains('?'), "{received}");
     let mut events = Events::follow(cli);
-    events.until("events with reasons", TIMEOUT, |told| (codes(told).len() >= 2).then_some(()));
+    events.until("events with reasons", TIMEOUT, |received| (codes(received).len() >= 2).then_some(()));
 }
 
 #[test]

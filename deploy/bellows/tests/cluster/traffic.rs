@@ -48,23 +48,27 @@ fn an_app_that_never_listens_is_explained() {
     cli.apply(&(mute + "hold: {time: 2s}\n"), &[]);
     let node = SocketAddr::from((Ipv4Addr::new(127, 0, 0, 1), listen));
     let until = std::time::Instant::now() + TIMEOUT;
-    let said = loop {
+    let output = loop {
         match http::get(node, "/") {
-            Ok(said) => break said,
+            Ok(output) => break output,
             Err(_) => assert!(std::time::Instant::now() < until, "nobody listens on {node}"),
         }
         std::thread::yield_now();
     };
-    assert!(said.starts_with("HTTP/1.1 503 ") && said.contains("no replica accepted the request within 2"), "{said}");
-    assert!(said.contains("no replica is ready (1 starting"), "{said}");
+    assert!(
+        output.starts_with("HTTP/1.1 503 ") && output.contains("no replica accepted the request within 2"),
+        "{output}"
+    );
+    assert!(output.contains("no replica is ready (1 starting"), "{output}");
     let mut events = Events::follow(cli);
-    let told = events.until("the refusal is explained", TIMEOUT, |_| {
-        let told = cli.json(&["explain", "web"]).to_string();
-        told.contains("1 request was refused").then_some(told)
+    let received = events.until("the refusal is explained", TIMEOUT, |_| {
+        let received = cli.json(&["explain", "web"]).to_string();
+        received.contains("1 request was refused").then_some(received)
     });
     assert!(
-        told.contains("1 at node-1, the last one ") && told.contains("no replica accepted the request within 2"),
-        "{told}"
+        received.contains("1 at node-1, the last one ")
+            && received.contains("no replica accepted the request within 2"),
+        "{received}"
     );
     drop(events);
     bench.end();

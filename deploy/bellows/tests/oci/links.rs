@@ -1,4 +1,4 @@
-//! A folder that a container shares with somebody who exchanges one of its folders for a link, out of the root, while the container's mounts are made
+//! Another process swaps a shared directory with a symbolic link that leads out of the root, while the runtime mounts
 //! (CVE-2021-30465).
 
 use std::fs;
@@ -9,38 +9,38 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustix::fs::{AtFlags, CWD, RenameFlags, renameat_with, unlinkat};
 use serde_json::json;
 
-use super::place;
+use super::fixture;
 
-/// Enough for the link to be met, and the folder as well: which one it was is told by where the mount's own folder was made.
+/// Enough rounds to hit both the link and the directory. The location of the mount point shows which one was hit.
 const ROUNDS: usize = 60;
 
 #[test]
 fn a_mount_lands_inside_whatever_is_exchanged_meanwhile() {
-    let Some(place) = place::place() else { return };
-    let shared = place.dir.path().join("shared");
-    let outside = place.dir.path().join("outside");
+    let Some(fixture) = fixture::fixture() else { return };
+    let shared = fixture.dir.path().join("shared");
+    let outside = fixture.dir.path().join("outside");
     for folder in [&shared.join("target"), &outside] {
         fs::create_dir_all(folder).expect("a folder");
     }
     symlink(&outside, shared.join("link")).expect("a link");
-    let mut config = place.config("grep -c ^inner /proc/mounts");
+    let mut config = fixture.config("grep -c ^inner /proc/mounts");
     config["root"]["readonly"] = json!(false);
     let mounts = config["mounts"].as_array_mut().expect("a list");
     mounts.push(json!({"destination": "/vol", "type": "bind", "source": shared, "options": ["rbind", "rw"]}));
     mounts.push(json!({"destination": "/vol/target/inner", "type": "tmpfs", "source": "inner", "options": []}));
-    // Where the link leads for whoever has the container's root.
-    let followed = place.rootfs().join(outside.strip_prefix("/").expect("absolute"));
+    // The link's target inside the container.
+    let followed = fixture.rootfs().join(outside.strip_prefix("/").expect("absolute"));
     fs::create_dir_all(&followed).expect("a folder");
-    // By whatever name it has at the moment.
+    // The directory may have either name now.
     let folder = fs::File::open(shared.join("target")).expect("a folder");
     let stop = AtomicBool::new(false);
     let (mut through_link, mut through_folder) = (0, 0);
     std::thread::scope(|scope| {
         scope.spawn(|| exchange(&shared, &stop));
         for _ in 0..ROUNDS {
-            let said = place.run(&config);
-            // Resolved anew when something on the way was moved meanwhile, or refused with what was found there.
-            assert!(said.out.trim() == "1" || said.err.contains("/vol/target/inner"), "{said:?}");
+            let output = fixture.run(&config);
+            // The runtime resolves a changed path again, or reports what it found.
+            assert!(output.out.trim() == "1" || output.err.contains("/vol/target/inner"), "{output:?}");
             through_link += usize::from(fs::remove_dir(followed.join("inner")).is_ok());
             through_folder += usize::from(unlinkat(&folder, "inner", AtFlags::REMOVEDIR).is_ok());
         }
@@ -49,13 +49,13 @@ fn a_mount_lands_inside_whatever_is_exchanged_meanwhile() {
     println!("{ROUNDS} times: through the link {through_link}, through the folder {through_folder}");
     assert_eq!(names(&outside), Vec::<std::ffi::OsString>::new(), "made outside");
     assert!(through_link > 0 && through_folder > 0, "met both: {through_link}, {through_folder}");
-    // The control: by its path, as a runtime that trusts it would, the same folder is made outside.
+    // Control: creating the same path without protection lands outside the root.
     if fs::symlink_metadata(shared.join("target")).expect("one of both").is_dir() {
         swap(&shared).expect("exchanged");
     }
     fs::create_dir(shared.join("target/inner")).expect("by its path");
     assert_eq!(names(&outside), ["inner"]);
-    place.check_nothing_left();
+    fixture.check_nothing_left();
 }
 
 fn swap(shared: &Path) -> rustix::io::Result<()> {

@@ -1,9 +1,9 @@
-//! The OCI runtime as its callers meet it: the real executable, bundles, and podman where it is installed. Root only; each test prints why it skips.
+//! Tests of the OCI runtime with the real executable, bundles, and podman if installed. They need root and print why they skip.
 
 mod cases;
+mod fixture;
 mod hooks;
-mod life;
+mod lifecycle;
 mod links;
-mod place;
 mod podman;
 mod validation;

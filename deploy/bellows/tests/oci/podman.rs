@@ -3,20 +3,20 @@
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use crate::place::{self, Place, Said, run};
+use crate::fixture::{self, CommandOutput, Fixture, run};
 
-/// podman's own folders of one test, and the runtime under its name.
+/// Private podman directories, configured with this runtime.
 struct Podman<'a> {
-    place: &'a Place,
+    fixture: &'a Fixture,
     runtime: PathBuf,
 }
 
-/// Podman's defaults are beyond what an unprivileged machine's root may raise.
+/// Podman's default limits exceed what root may set on a restricted machine.
 const LIMITS: [&str; 4] = ["--ulimit", "nofile=512:512", "--ulimit", "nproc=512:512"];
 
 impl Podman<'_> {
     fn command(&self, words: &[&str]) -> Command {
-        let dir = self.place.dir.path();
+        let dir = self.fixture.dir.path();
         let mut command = Command::new("podman");
         command
             .arg("--root")
@@ -30,51 +30,56 @@ impl Podman<'_> {
         command
     }
 
-    fn say(&self, words: &[&str]) -> Said {
+    fn execute(&self, words: &[&str]) -> CommandOutput {
         run(&mut self.command(words))
     }
 
-    fn launch(&self, words: &[&str]) -> Said {
+    fn launch(&self, words: &[&str]) -> CommandOutput {
         let all: Vec<&str> = ["run", "--network", "none"].iter().chain(&LIMITS).chain(words).copied().collect();
-        self.say(&all)
+        self.execute(&all)
     }
 }
 
 impl Drop for Podman<'_> {
     fn drop(&mut self) {
-        self.say(&["rm", "--all", "--force", "--time", "0"]);
+        self.execute(&["rm", "--all", "--force", "--time", "0"]);
     }
 }
 
-fn podman(place: &Place) -> Option<Podman<'_>> {
+fn podman(fixture: &Fixture) -> Option<Podman<'_>> {
     if Command::new("podman").arg("--version").stdout(Stdio::null()).status().is_err() {
         println!("skipped: podman is not installed");
         return None;
     }
-    let runtime = place.dir.path().join("bellows-oci");
+    let runtime = fixture.dir.path().join("bellows-oci");
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_bellows"), &runtime).expect("a link");
-    let archive = place.dir.path().join("image.tar");
-    let made =
-        Command::new("tar").arg("-C").arg(place.rootfs()).arg("-cf").arg(&archive).args(["bin", "etc", "tmp"]).status();
+    let archive = fixture.dir.path().join("image.tar");
+    let made = Command::new("tar")
+        .arg("-C")
+        .arg(fixture.rootfs())
+        .arg("-cf")
+        .arg(&archive)
+        .args(["bin", "etc", "tmp"])
+        .status();
     assert!(made.expect("tar runs").success());
-    let podman = Podman { place, runtime };
-    let imported = podman.say(&["import", archive.to_str().expect("a path"), "busybox"]);
+    let podman = Podman { fixture, runtime };
+    let imported = podman.execute(&["import", archive.to_str().expect("a path"), "busybox"]);
     assert_eq!(imported.code, 0, "{imported:?}");
     Some(podman)
 }
 
 #[test]
 fn podman_runs_containers_with_it() {
-    let Some(place) = place::place() else { return };
-    let Some(podman) = podman(&place) else { return };
-    let said = podman.launch(&["--rm", "busybox", "sh", "-c", "echo out; echo err >&2; exit 3"]);
-    assert_eq!((said.code, said.out.as_str()), (3, "out\n"), "{said:?}");
-    assert!(said.err.contains("err"), "{said:?}");
+    let Some(fixture) = fixture::fixture() else { return };
+    let Some(podman) = podman(&fixture) else { return };
+    let output = podman.launch(&["--rm", "busybox", "sh", "-c", "echo out; echo err >&2; exit 3"]);
+    assert_eq!((output.code, output.out.as_str()), (3, "out\n"), "{output:?}");
+    assert!(output.err.contains("err"), "{output:?}");
     assert_eq!(podman.launch(&["--rm", "busybox", "no-such"]).code, 127);
     assert_eq!(podman.launch(&["--rm", "busybox", "/etc"]).code, 126);
-    let said = podman.launch(&["--rm", "-t", "busybox", "sh", "-c", "tty; exit 4"]);
-    assert_eq!((said.code, said.out.trim()), (4, "/dev/pts/0"), "{said:?}");
-    let volume = format!("{}:/v:ro", place.bundle().display());
+    let output = podman.launch(&["--rm", "-t", "busybox", "sh", "-c", "tty; exit 4"]);
+    assert_eq!((output.code, output.out.trim()), (4, "/dev/pts/0"), "{output:?}");
+    let volume = format!("{}:/v:ro", fixture.bundle().display());
     let options = [
         "--rm",
         "--read-only",
@@ -97,16 +102,16 @@ fn podman_runs_containers_with_it() {
         "-c",
         "id -u; id -g; hostname; pwd; ls /v/rootfs | grep bin; touch /v/x || touch /x || echo no",
     ];
-    let said = podman.launch(&options);
-    assert_eq!((said.code, said.out.as_str()), (0, "5\n6\ninside\n/tmp\nbin\nno\n"), "{said:?}");
+    let output = podman.launch(&options);
+    assert_eq!((output.code, output.out.as_str()), (0, "5\n6\ninside\n/tmp\nbin\nno\n"), "{output:?}");
 }
 
 #[test]
-fn podman_looks_after_a_container_that_runs() {
-    let Some(place) = place::place() else { return };
-    let Some(podman) = podman(&place) else { return };
-    let name = place.id();
-    let said = podman.launch(&[
+fn podman_manages_a_running_container() {
+    let Some(fixture) = fixture::fixture() else { return };
+    let Some(podman) = podman(&fixture) else { return };
+    let name = fixture.id();
+    let output = podman.launch(&[
         "-d",
         "--name",
         name,
@@ -115,25 +120,25 @@ fn podman_looks_after_a_container_that_runs() {
         "-c",
         "trap 'exit 9' TERM; while true; do sleep 1000 & wait; done",
     ]);
-    assert_eq!(said.code, 0, "{said:?}");
-    let said = podman.say(&["ps", "--format", "{{.Names}} {{.Status}}"]);
-    assert!(said.out.starts_with(&format!("{name} Up ")), "{said:?}");
-    let said = podman.say(&["exec", name, "sh", "-c", "echo inside; exit 8"]);
-    assert_eq!((said.code, said.out.as_str()), (8, "inside\n"), "{said:?}");
-    let said = podman.say(&["exec", "-t", name, "tty"]);
-    assert!(said.code == 0 && said.out.starts_with("/dev/pts/"), "{said:?}");
+    assert_eq!(output.code, 0, "{output:?}");
+    let output = podman.execute(&["ps", "--format", "{{.Names}} {{.Status}}"]);
+    assert!(output.out.starts_with(&format!("{name} Up ")), "{output:?}");
+    let output = podman.execute(&["exec", name, "sh", "-c", "echo inside; exit 8"]);
+    assert_eq!((output.code, output.out.as_str()), (8, "inside\n"), "{output:?}");
+    let output = podman.execute(&["exec", "-t", name, "tty"]);
+    assert!(output.code == 0 && output.out.starts_with("/dev/pts/"), "{output:?}");
     for verb in ["pause", "unpause"] {
-        let said = podman.say(&[verb, name]);
-        assert_eq!(said.code, 0, "{verb}: {said:?}");
+        let output = podman.execute(&[verb, name]);
+        assert_eq!(output.code, 0, "{verb}: {output:?}");
     }
-    let said = podman.say(&["stop", "--time", "20", name]);
-    assert_eq!(said.code, 0, "{said:?}");
-    let said = podman.say(&["inspect", "--format", "{{.State.Status}} {{.State.ExitCode}}", name]);
-    assert_eq!(said.out.trim(), "exited 9", "{said:?}");
-    assert_eq!(podman.say(&["start", name]).code, 0);
-    assert_eq!(podman.say(&["kill", name]).code, 0);
-    let said = podman.say(&["wait", name]);
-    assert_eq!(said.out.trim(), "137", "{said:?}");
-    assert_eq!(podman.say(&["rm", name]).code, 0);
-    assert_eq!(podman.say(&["ps", "--all", "--quiet"]).out, "");
+    let output = podman.execute(&["stop", "--time", "20", name]);
+    assert_eq!(output.code, 0, "{output:?}");
+    let output = podman.execute(&["inspect", "--format", "{{.State.Status}} {{.State.ExitCode}}", name]);
+    assert_eq!(output.out.trim(), "exited 9", "{output:?}");
+    assert_eq!(podman.execute(&["start", name]).code, 0);
+    assert_eq!(podman.execute(&["kill", name]).code, 0);
+    let output = podman.execute(&["wait", name]);
+    assert_eq!(output.out.trim(), "137", "{output:?}");
+    assert_eq!(podman.execute(&["rm", name]).code, 0);
+    assert_eq!(podman.execute(&["ps", "--all", "--quiet"]).out, "");
 }

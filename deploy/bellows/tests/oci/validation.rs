@@ -4,27 +4,27 @@
 use std::fmt::Write;
 
 use crate::cases::CASES;
-use crate::place::{self, Place};
+use crate::fixture::{self, Fixture};
 
-/// Run as one test, in one bundle: the cases have nothing in common but the runtime.
+/// All cases share one bundle.
 #[test]
 fn the_inside_shows_what_the_configuration_says() {
-    let Some(place) = place::place() else { return };
-    let failed: Vec<String> = CASES.iter().filter_map(|case| fails(&place, case)).collect();
+    let Some(fixture) = fixture::fixture() else { return };
+    let failed: Vec<String> = CASES.iter().filter_map(|case| fails(&fixture, case)).collect();
     assert!(failed.is_empty(), "{} of {} cases fail:\n{}", failed.len(), CASES.len(), failed.join("\n"));
 }
 
-fn fails(place: &Place, case: &crate::cases::Case) -> Option<String> {
-    let mut config = place.config(case.script);
+fn fails(fixture: &Fixture, case: &crate::cases::Case) -> Option<String> {
+    let mut config = fixture.config(case.script);
     (case.change)(&mut config);
-    let said = place.run(&config);
+    let output = fixture.run(&config);
     let want = case.want.trim();
-    place.check_nothing_left();
+    fixture.check_nothing_left();
     let good = match want.strip_prefix("refused: ") {
-        Some(reason) => said.code == 1 && said.err.contains(reason),
-        None => said.out.trim() == want,
+        Some(reason) => output.code == 1 && output.err.contains(reason),
+        None => output.out.trim() == want,
     };
-    (!good).then(|| format!("{} ({}): wanted {want:?}, got {said:?}", case.name, case.section))
+    (!good).then(|| format!("{} ({}): wanted {want:?}, got {output:?}", case.name, case.section))
 }
 
 #[test]

@@ -14,6 +14,3 @@ pub const PAIRS: &[&str] = &[
     "StateDir",
     "VictimAudit",
 ];
-
-/// Still to be renamed. Never add one.
-pub const TYPE_NAMES: &[&str] = &["Event", "Image", "Outbox", "Role", "Route"];

@@ -84,8 +84,7 @@ fn public_types_have_unique_names() {
     let files: Vec<_> = metadata().packages.iter().flat_map(sources).collect();
     let named: Vec<_> = files.iter().map(|file| (file.name(&root()), file)).collect();
     let mut duplicates = type_names::duplicates(&named);
-    let known = |name: &str| exceptions::PAIRS.contains(&name) || exceptions::TYPE_NAMES.contains(&name);
-    duplicates.retain(|name, _| !known(name));
+    duplicates.retain(|name, _| !exceptions::PAIRS.contains(&name.as_str()));
     let violations: Vec<_> = duplicates.iter().map(|(name, files)| format!("{name}: {files:?}")).collect();
     check("public types with the same name: rename one", &violations);
 }

@@ -1,13 +1,13 @@
 //! Opens a terminal from the container's own devpts. The outer end is sent over the console socket; the program uses the inner end.
 
 use super::super::child::{at, call};
-use super::{Bundled, mounts, pass};
+use super::{BundleLaunch, mounts, pass};
 use crate::oci::Target;
 
 const MULTIPLEXER: u64 = libc::makedev(5, 2);
 
 /// Called after the host's tree is unmounted, in a new session, which gets this terminal.
-pub fn open(bundled: &Bundled, target: &Target, uid: u32, size: Option<(u16, u16)>) -> isize {
+pub fn open(bundled: &BundleLaunch, target: &Target, uid: u32, size: Option<(u16, u16)>) -> isize {
     let outer = multiplexer();
     if outer < 0 {
         return outer;

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::super::child::{ChildContext, at, call, exit};
-use super::Bundled;
+use super::BundleLaunch;
 use crate::kernel::sys::clone_on_stack;
 use crate::oci::ChildHook;
 
@@ -23,7 +23,7 @@ struct Call<'a> {
 pub const MOST_WORDS: usize = 256;
 
 /// Runs a hook with the container's state as its standard input. Any exit code but 0 is a failure, as the OCI specification requires.
-pub fn run(shared: &ChildContext<'_>, bundled: &Bundled, hook: &ChildHook, state: i32) -> isize {
+pub fn run(shared: &ChildContext<'_>, bundled: &BundleLaunch, hook: &ChildHook, state: i32) -> isize {
     let mut call_of = Call { hook, argv: [0; MOST_WORDS], envp: [0; MOST_WORDS], state, released: AtomicU32::new(1) };
     for (to, from) in call_of.argv.iter_mut().zip(&hook.args) {
         *to = at(from);

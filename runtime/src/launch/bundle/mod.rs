@@ -17,7 +17,7 @@ use crate::oci::BundleStep;
 
 /// What the launching process has opened for these steps.
 #[derive(Debug)]
-pub struct Bundled {
+pub struct BundleLaunch {
     /// The last stage that the child has reached.
     pub reached: AtomicU32,
     /// Wait status of the last hook in the container; -1 after a timeout.
@@ -114,19 +114,19 @@ pub fn become_program(shared: &ChildContext<'_>) -> isize {
     let result = child::program_steps(shared);
     if let Some(bundled) = shared.bundle.filter(|bundled| bundled.outcome >= 0) {
         let number = shared.failed_step.load(Ordering::Relaxed) as i32;
-        let told = [number, -result as i32, bundled.hook_status.load(Ordering::Relaxed)];
-        call(libc::SYS_write, [bundled.outcome as usize, &raw const told as usize, size_of_val(&told), 0, 0, 0]);
+        let status = [number, -result as i32, bundled.hook_status.load(Ordering::Relaxed)];
+        call(libc::SYS_write, [bundled.outcome as usize, &raw const status as usize, size_of_val(&status), 0, 0, 0]);
     }
     result
 }
 
-fn tell(bundled: &Bundled, stage: u32) -> isize {
+fn tell(bundled: &BundleLaunch, stage: u32) -> isize {
     bundled.reached.store(stage, Ordering::Release);
     child::wake(&bundled.reached);
     0
 }
 
-fn wait(shared: &ChildContext<'_>, bundled: &Bundled, stage: u32) -> isize {
+fn wait(shared: &ChildContext<'_>, bundled: &BundleLaunch, stage: u32) -> isize {
     tell(bundled, stage);
     loop {
         match shared.go.load(Ordering::Acquire) {

@@ -18,13 +18,13 @@ fn find(path: &CStr) -> isize {
 
 fn open_in_root(path: &CStr, flags: i32) -> isize {
     #[repr(C)]
-    struct How {
+    struct OpenHow {
         flags: u64,
         mode: u64,
         resolve: u64,
     }
-    let how = How { flags: flags as u64, mode: 0, resolve: libc::RESOLVE_IN_ROOT };
-    call(libc::SYS_openat2, [HERE, at(path), &raw const how as usize, size_of::<How>(), 0, 0])
+    let how = OpenHow { flags: flags as u64, mode: 0, resolve: libc::RESOLVE_IN_ROOT };
+    call(libc::SYS_openat2, [HERE, at(path), &raw const how as usize, size_of::<OpenHow>(), 0, 0])
 }
 
 /// Opens a target and creates a missing one as a directory or an empty file.

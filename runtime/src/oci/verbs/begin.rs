@@ -194,8 +194,8 @@ fn set_up(
 ) -> Result<(FirstProcess, StateRecord), OciError> {
     let linux = bundle.spec.linux().as_ref().ok_or_else(|| OciError::refused("linux", "is missing"))?;
     let (groups, writes) = ContainerCgroups::plan(id, linux)?;
-    let asked = CreateFlags { awaits_start, preserved: options.preserve_fds };
-    let plan = plan::plan(bundle, &asked, &groups.host())?;
+    let requested = CreateFlags { awaits_start, preserved: options.preserve_fds };
+    let plan = plan::plan(bundle, &requested, &groups.host())?;
     let rootfs = bundle.folder.join(bundle.spec.root().as_ref().map_or(Path::new(""), |root| root.path()));
     let later = awaits_start.then(|| (files.start(), files.outcome()));
     let inputs = LaunchInputs { console, later, network, before, rootfs: &rootfs };
@@ -302,8 +302,8 @@ fn outcome(files: &StateFiles, record: &StateRecord, spec: &Spec) -> Result<Opti
         return Ok(None);
     };
     let bundle = Bundle { folder: record.bundle.clone(), spec: spec.clone(), text: Vec::new() };
-    let asked = CreateFlags { awaits_start: true, preserved: 0 };
-    let plan = plan::plan(&bundle, &asked, &record.groups.host())?.steps;
+    let requested = CreateFlags { awaits_start: true, preserved: 0 };
+    let plan = plan::plan(&bundle, &requested, &record.groups.host())?.steps;
     let number = usize::try_from(number).unwrap_or(usize::MAX);
     let cause = describe::cause(&plan, true, number, errno, status);
     let step = describe::numbered(&plan, true, number);

@@ -5,13 +5,13 @@ use crate::ids::Fence;
 use crate::traffic::HoldLimits;
 use crate::units::Millis;
 
-const NOW: Instant = Instant(1_000_000);
+const NOW: Timestamp = Timestamp(1_000_000);
 
 fn id(counter: u64) -> ReplicaId {
     ReplicaId { fence: Fence { incarnation: 1, term: 1 }, counter }
 }
 
-fn at(ms: u64) -> Instant {
+fn at(ms: u64) -> Timestamp {
     NOW + Millis(ms)
 }
 
@@ -36,8 +36,8 @@ fn ready(counter: u64) -> LocalReplica {
 /// An app with local replicas past their slow start.
 fn app(policy: TrafficPolicy, replicas: u64) -> AppBalancer {
     let mut app = AppBalancer::default();
-    app.update(Instant(0), BackendUpdate { version: 1, full: true, policy, ..BackendUpdate::default() });
-    (1..=replicas).for_each(|n| assert_eq!(app.update_local(Instant(0), ready(n)), []));
+    app.update(Timestamp(0), BackendUpdate { version: 1, full: true, policy, ..BackendUpdate::default() });
+    (1..=replicas).for_each(|n| assert_eq!(app.update_local(Timestamp(0), ready(n)), []));
     app
 }
 

@@ -49,12 +49,12 @@ impl BackgroundLoad {
         let (stop, stopped) = watch::channel(false);
         let (mut clients, mut tallies) = (Vec::new(), Vec::new());
         for kind in kinds {
-            let tally = Arc::<LoadCounts>::default();
-            tallies.push((kind.name, tally.clone()));
+            let counts = Arc::<LoadCounts>::default();
+            tallies.push((kind.name, counts.clone()));
             for number in 0..kind.clients {
                 let ingress = ingresses[number % ingresses.len()];
-                let (kind, tally, stopped) = (*kind, tally.clone(), stopped.clone());
-                clients.push(tokio::spawn(ask_on(kind, ingress, host, tally, stopped)));
+                let (kind, counts, stopped) = (*kind, counts.clone(), stopped.clone());
+                clients.push(tokio::spawn(send_repeatedly(kind, ingress, host, counts, stopped)));
             }
         }
         Self { stop, clients, tallies }
@@ -66,20 +66,20 @@ impl BackgroundLoad {
         for client in self.clients {
             client.await.map_err(|error| Failure::from_error(&error))?;
         }
-        let counted = self.tallies.iter().map(|(name, tally)| {
-            let why = tally.why.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let counted = self.tallies.iter().map(|(name, counts)| {
+            let why = counts.why.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
             why.iter().for_each(|why| eprintln!("note: {name}: {why}"));
-            (*name, tally.served.load(Ordering::Relaxed), tally.failed.load(Ordering::Relaxed))
+            (*name, counts.served.load(Ordering::Relaxed), counts.failed.load(Ordering::Relaxed))
         });
         Ok(counted.collect())
     }
 }
 
-async fn ask_on(
+async fn send_repeatedly(
     kind: TrafficKind,
     ingress: SocketAddr,
     host: &'static str,
-    tally: Arc<LoadCounts>,
+    counts: Arc<LoadCounts>,
     stopped: watch::Receiver<bool>,
 ) {
     let mut asker = HttpClient::new(ingress, host);
@@ -93,13 +93,13 @@ async fn ask_on(
             _ => Ok(()),
         });
         match whole {
-            Ok(()) => tally.served.fetch_add(1, Ordering::Relaxed),
+            Ok(()) => counts.served.fetch_add(1, Ordering::Relaxed),
             Err(why) => {
-                let mut told = tally.why.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-                if told.len() < MAX_ERRORS {
-                    told.push(why);
+                let mut reported = counts.why.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+                if reported.len() < MAX_ERRORS {
+                    reported.push(why);
                 }
-                tally.failed.fetch_add(1, Ordering::Relaxed)
+                counts.failed.fetch_add(1, Ordering::Relaxed)
             }
         };
         if !kind.pause.is_zero() {

@@ -90,7 +90,7 @@ async fn pass(ingress: SocketAddr, count: u32, what: &str, barred: bool) -> Resu
 
 /// Returns the milliseconds from connecting to the first byte of a successful response.
 async fn first_byte(ingress: SocketAddr, host: &str) -> Result<f64, Failure> {
-    let asked = async {
+    let sent = async {
         let began = Instant::now();
         let mut stream = TcpStream::connect(ingress).await?;
         stream.set_nodelay(true)?;
@@ -102,7 +102,7 @@ async fn first_byte(ingress: SocketAddr, host: &str) -> Result<f64, Failure> {
         Ok::<_, std::io::Error>((ms, answer))
     };
     let (ms, answer) =
-        asked.await.map_err(|error| Failure::failed(format!("request for {host} to {ingress} failed: {error}")))?;
+        sent.await.map_err(|error| Failure::failed(format!("request for {host} to {ingress} failed: {error}")))?;
     match answer.starts_with(b"HTTP/1.1 200") {
         true => Ok(ms),
         false => Err(Failure::failed(format!("{host} answered {:?}", String::from_utf8_lossy(&answer)))),

@@ -54,11 +54,11 @@ impl ProxyComparison {
         let raw_port = cluster_processes::free_port()?;
         cluster.declare(&yaml(&program.display().to_string(), raw_port)).await?;
         let replicas = cluster.replicas().await?;
-        let copy = replicas.first().ok_or_else(|| Failure::failed("the test app has no replica"))?;
-        let own = usize::from(copy.node == "node-2");
-        let app = format!("{}:{}", copy.address, apps::NGINX_PORT).parse();
+        let replica = replicas.first().ok_or_else(|| Failure::failed("the test app has no replica"))?;
+        let own = usize::from(replica.node == "node-2");
+        let app = format!("{}:{}", replica.address, apps::NGINX_PORT).parse();
         let app =
-            app.map_err(|error| Failure::failed(format!("invalid replica address {:?}: {error}", copy.address)))?;
+            app.map_err(|error| Failure::failed(format!("invalid replica address {:?}: {error}", replica.address)))?;
         let group = |at: usize| cluster.processes.agents[at].cgroup().to_owned();
         let ingresses = &cluster.processes.ingresses;
         let mut proxies = vec![Proxy::ours("bellows", ingresses[own], raw_port, vec![group(own)])];
@@ -83,8 +83,8 @@ impl ProxyComparison {
         for (body, path) in BODIES {
             let mut most = Vec::new();
             for proxy in &self.proxies {
-                let pace = pace(proxy, path, None);
-                let served = drive(LoadPlan { length: TURN / 2, ..pace }).await?.len();
+                let load_plan = load_plan(proxy, path, None);
+                let served = drive(LoadPlan { length: TURN / 2, ..load_plan }).await?.len();
                 most.push(served as f64 / (TURN / 2).as_secs_f64());
             }
             let rate = most[self.named("HAProxy").unwrap_or_default()] / 2.0;
@@ -92,7 +92,7 @@ impl ProxyComparison {
             let mut measured: Vec<Measured> = all.iter().map(|_| Measured::default()).collect();
             for _ in 0..rounds {
                 for (proxy, measured) in all.iter().zip(&mut measured) {
-                    measured.turn(proxy, pace(proxy, path, Some(rate))).await?;
+                    measured.turn(proxy, load_plan(proxy, path, Some(rate))).await?;
                 }
             }
             for (proxy, most) in self.proxies.iter().zip(most) {
@@ -197,9 +197,9 @@ struct Measured {
 }
 
 impl Measured {
-    async fn turn(&mut self, proxy: &Proxy, pace: LoadPlan<'_>) -> Result<(), Failure> {
+    async fn turn(&mut self, proxy: &Proxy, load_plan: LoadPlan<'_>) -> Result<(), Failure> {
         let before = proxy.cpu_seconds()?;
-        let mut samples = drive(pace).await?;
+        let mut samples = drive(load_plan).await?;
         self.cpu_seconds += proxy.cpu_seconds()? - before;
         self.requests += samples.len();
         self.p99.push(quantile(&mut samples, 990));
@@ -212,7 +212,7 @@ impl Measured {
     }
 }
 
-fn pace<'a>(proxy: &Proxy, path: &'a str, rate: Option<f64>) -> LoadPlan<'a> {
+fn load_plan<'a>(proxy: &Proxy, path: &'a str, rate: Option<f64>) -> LoadPlan<'a> {
     LoadPlan { ingress: proxy.ingress, host: HOST, path, connections: CONNECTIONS, length: TURN, rate }
 }
 
@@ -245,12 +245,12 @@ async fn pull(proxy: &Proxy) -> Result<f64, Failure> {
 async fn pull_until(ingress: std::net::SocketAddr, end: Instant) -> std::io::Result<f64> {
     const REQUEST: &[u8] = b"GET /16m HTTP/1.1\r\nHost: cost.bench\r\n\r\n";
     let mut stream = TcpStream::connect(ingress).await?;
-    let (mut buffer, mut bytes, mut asked) = (vec![0; 256 << 10], 0.0, 0.0);
+    let (mut buffer, mut bytes, mut sent) = (vec![0; 256 << 10], 0.0, 0.0);
     while Instant::now() < end {
         // Keeps one request ahead, so that the transfer never pauses.
-        while bytes + f64::from(16 << 20) > asked {
+        while bytes + f64::from(16 << 20) > sent {
             stream.write_all(REQUEST).await?;
-            asked += f64::from(16 << 20);
+            sent += f64::from(16 << 20);
         }
         match stream.read(&mut buffer).await? {
             0 => return Err(std::io::ErrorKind::UnexpectedEof.into()),
@@ -263,7 +263,7 @@ async fn pull_until(ingress: std::net::SocketAddr, end: Instant) -> std::io::Res
 /// Sends one request and keeps the connection.
 async fn idle(proxy: &Proxy) -> std::io::Result<RawConnection> {
     let mut raw = RawConnection::connect(proxy.ingress, HOST, "/1k").await?;
-    raw.ask().await?;
+    raw.send_request().await?;
     Ok(raw)
 }
 

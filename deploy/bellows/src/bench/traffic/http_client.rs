@@ -28,15 +28,15 @@ impl HttpClient {
 
     /// Returns the size of a successful response's body, or the error.
     pub async fn get(&mut self, path: &str) -> Result<usize, String> {
-        let asked = tokio::time::timeout(TIMEOUT, self.asked(path)).await;
-        let got = asked.unwrap_or_else(|_| Err(format!("timed out after {TIMEOUT:?}")));
+        let try_get = tokio::time::timeout(TIMEOUT, self.try_get(path)).await;
+        let got = try_get.unwrap_or_else(|_| Err(format!("timed out after {TIMEOUT:?}")));
         if got.is_err() {
             self.connection = None;
         }
         got
     }
 
-    async fn asked(&mut self, path: &str) -> Result<usize, String> {
+    async fn try_get(&mut self, path: &str) -> Result<usize, String> {
         let text = |error: hyper::Error| bellows_types::error_chain(&error);
         let request = Request::get(path).header("host", &self.host).body(Empty::new());
         let request = request.map_err(|error| error.to_string())?;

@@ -36,7 +36,7 @@ impl RawConnection {
     }
 
     /// Sends a request, reads the response and returns the size of its body.
-    pub async fn ask(&mut self) -> std::io::Result<usize> {
+    pub async fn send_request(&mut self) -> std::io::Result<usize> {
         self.stream.write_all(&self.request).await?;
         let mut filled = 0;
         let (head, length) = loop {
@@ -80,25 +80,27 @@ fn head(bytes: &[u8]) -> Option<Option<(usize, usize)>> {
 }
 
 /// Returns the milliseconds of each request.
-pub async fn drive(pace: LoadPlan<'_>) -> Result<Vec<f64>, Failure> {
+pub async fn drive(load_plan: LoadPlan<'_>) -> Result<Vec<f64>, Failure> {
     let began = Instant::now();
-    let mut askers = tokio::task::JoinSet::new();
-    for number in 0..pace.connections {
-        let failed = |error| Failure::failed(format!("cannot connect to {}: {error}", pace.ingress));
-        let raw = RawConnection::connect(pace.ingress, pace.host, pace.path).await.map_err(failed)?;
-        let every = pace.rate.map(|rate| Duration::from_secs_f64(pace.connections as f64 / rate));
-        let first = every.map_or(began, |every| began + every * number as u32 / pace.connections as u32);
-        askers.spawn(ask_on(raw, first, every, began + pace.length));
+    let mut clients = tokio::task::JoinSet::new();
+    for number in 0..load_plan.connections {
+        let failed = |error| Failure::failed(format!("cannot connect to {}: {error}", load_plan.ingress));
+        let raw = RawConnection::connect(load_plan.ingress, load_plan.host, load_plan.path).await.map_err(failed)?;
+        let every = load_plan.rate.map(|rate| Duration::from_secs_f64(load_plan.connections as f64 / rate));
+        let first = every.map_or(began, |every| began + every * number as u32 / load_plan.connections as u32);
+        clients.spawn(send_repeatedly(raw, first, every, began + load_plan.length));
     }
     let mut samples = Vec::new();
-    while let Some(asked) = askers.join_next().await {
-        let asked = asked.map_err(|error| Failure::from_error(&error))?;
-        samples.extend(asked.map_err(|error| Failure::failed(format!("request to {} failed: {error}", pace.ingress)))?);
+    while let Some(sent) = clients.join_next().await {
+        let sent = sent.map_err(|error| Failure::from_error(&error))?;
+        samples.extend(
+            sent.map_err(|error| Failure::failed(format!("request to {} failed: {error}", load_plan.ingress)))?,
+        );
     }
     Ok(samples)
 }
 
-async fn ask_on(
+async fn send_repeatedly(
     mut raw: RawConnection,
     first: Instant,
     every: Option<Duration>,
@@ -117,7 +119,7 @@ async fn ask_on(
             }
             Some(_) => began = due,
         }
-        raw.ask().await?;
+        raw.send_request().await?;
         samples.push(began.elapsed().as_secs_f64() * 1e3);
         due += every.unwrap_or_default();
     }

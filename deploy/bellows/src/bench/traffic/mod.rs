@@ -121,20 +121,20 @@ async fn compared(
     arguments: &Arguments,
     wanted: impl Fn(Part) -> bool,
 ) -> Result<Vec<Row>, Failure> {
-    let Some(scene) = ProxyComparison::start(globals).await? else {
+    let Some(comparison) = ProxyComparison::start(globals).await? else {
         let name = "cost, bytes, idle connections: not measured: nginx, the app, is not installed";
         return Ok(vec![Row::new(name, f64::NAN, "ms")]);
     };
     let mut rows = Vec::new();
     if wanted(Part::Cost) {
-        rows.extend(scene.requests(arguments.rounds).await?);
+        rows.extend(comparison.requests(arguments.rounds).await?);
     }
     if wanted(Part::Tcp) {
-        rows.extend(scene.bytes(arguments.rounds).await?);
+        rows.extend(comparison.bytes(arguments.rounds).await?);
     }
     if wanted(Part::Idle) {
-        rows.extend(scene.idle(arguments.connections as usize).await?);
+        rows.extend(comparison.idle(arguments.connections as usize).await?);
     }
-    scene.end().await?;
+    comparison.end().await?;
     Ok(rows)
 }

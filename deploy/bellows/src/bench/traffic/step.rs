@@ -83,9 +83,9 @@ async fn step(ingress: SocketAddr) -> Result<Vec<Sample>, Failure> {
     let calm = Instant::now();
     ask_until(ingress, calm, calm + QUIET).await?;
     let began = Instant::now();
-    let askers: Vec<_> = (0..CLIENTS).map(|_| tokio::spawn(ask_until(ingress, began, began + BURST))).collect();
+    let clients: Vec<_> = (0..CLIENTS).map(|_| tokio::spawn(ask_until(ingress, began, began + BURST))).collect();
     let mut samples = Vec::new();
-    for asker in askers {
+    for asker in clients {
         samples.extend(asker.await.map_err(|error| Failure::from_error(&error))??);
     }
     Ok(samples)
@@ -96,9 +96,9 @@ async fn ask_until(ingress: SocketAddr, began: Instant, end: Instant) -> Result<
     let (mut asker, path) = (HttpClient::new(ingress, HOST), format!("/slow?ms={WORK_MS}"));
     let mut samples = Vec::new();
     while Instant::now() < end {
-        let asked = Instant::now();
+        let sent = Instant::now();
         asker.get(&path).await.map_err(|why| Failure::failed(format!("a request failed: {why}")))?;
-        samples.push(((asked - began).as_secs_f64() * 1e3, asked.elapsed().as_secs_f64() * 1e3));
+        samples.push(((sent - began).as_secs_f64() * 1e3, sent.elapsed().as_secs_f64() * 1e3));
     }
     Ok(samples)
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bellows_local::cluster::HostStatus;
-use bellows_local::{Cluster, Role};
+use bellows_local::{Cluster, HostRole};
 use bellows_proto::operator::ListNodesRequest;
 use clap::Args;
 use serde_json::json;
@@ -33,7 +33,7 @@ pub struct LocalStatusArgs {}
 
 pub fn run(cluster: &Cluster, globals: &Globals) -> Result<(), Failure> {
     let hosts = cluster.status().map_err(failure)?;
-    let leads = hosts.iter().any(|seen| seen.host.role == Role::Member && seen.server.is_some());
+    let leads = hosts.iter().any(|seen| seen.host.role == HostRole::Member && seen.server.is_some());
     let nodes = if leads { execution::client(nodes(cluster, globals))? } else { BTreeMap::new() };
     if globals.json() {
         return output::json(&hosts.iter().map(|seen| document(seen, &nodes)).collect::<Vec<_>>());

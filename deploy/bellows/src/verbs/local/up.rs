@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bellows_local::cluster;
 use bellows_local::plan::{Plan, RangeError};
-use bellows_local::{Cluster, ClusterName, Error, Range, Role};
+use bellows_local::{Cluster, ClusterName, Error, HostRole, Range};
 use bellows_runtime::Runtime;
 use bellows_types::error_chain;
 use clap::Args;
@@ -139,7 +139,7 @@ fn start(plan: Plan, range: Option<Range>, program: &Path, proceed: &AtomicBool)
 
 async fn nodes_up(cluster: &Cluster, globals: &Globals) -> Result<(), Failure> {
     let globals = Globals { credential: Some(cluster.credential()), ..globals.clone() };
-    let names: Vec<String> = cluster.plan.of(Role::Agent).map(|host| host.name.to_string()).collect();
+    let names: Vec<String> = cluster.plan.of(HostRole::Agent).map(|host| host.name.to_string()).collect();
     let mut connection = Connection::open(&globals)?;
     match tokio::time::timeout(READY_TIMEOUT, requests::nodes_up(&mut connection, &names)).await {
         Ok(up) => up,
@@ -203,7 +203,7 @@ fn text(cluster: &Cluster, dashboard: &str, took: Duration) -> Result<(), Failur
     }
     table.print("")?;
     let option = if plan.name.to_string() == "local" { String::new() } else { format!(" --name {}", plan.name) };
-    let agent = plan.of(Role::Agent).next().map_or("n1", |host| host.name.as_str());
+    let agent = plan.of(HostRole::Agent).next().map_or("n1", |host| host.name.as_str());
     output::line(&format!("\ndashboard {dashboard}\n\nTo use it:\n"))?;
     output::line(&format!("  export BELLOWS_CREDENTIAL={}", cluster.credential().display()))?;
     output::line("  bellows nodes")?;

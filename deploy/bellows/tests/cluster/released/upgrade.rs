@@ -34,7 +34,7 @@ fn released_executable(folder: &Path) -> Option<PathBuf> {
 }
 
 fn processes(parts: &ClusterProcesses) -> BTreeSet<Process> {
-    parts.copies().programs.iter().map(|program| program.process).collect()
+    parts.replica_processes().programs.iter().map(|program| program.process).collect()
 }
 
 fn until_ready(parts: &ClusterProcesses, count: usize) -> Vec<Value> {

@@ -32,12 +32,12 @@ impl Cli {
     /// Runs a command that must succeed and returns its JSON, or null without output.
     pub fn json(&self, arguments: &[&str]) -> Value {
         let output = self.run(arguments);
-        let (said, stderr) = (text(&output.stdout), text(&output.stderr));
-        assert!(output.status.success(), "bellows {}: {}\n{said}{stderr}", arguments.join(" "), output.status);
-        if said.trim().is_empty() {
+        let (message, stderr) = (text(&output.stdout), text(&output.stderr));
+        assert!(output.status.success(), "bellows {}: {}\n{message}{stderr}", arguments.join(" "), output.status);
+        if message.trim().is_empty() {
             return Value::Null;
         }
-        serde_json::from_str(&said).unwrap_or_else(|e| panic!("bellows {}: {e}\n{said}", arguments.join(" ")))
+        serde_json::from_str(&message).unwrap_or_else(|e| panic!("bellows {}: {e}\n{message}", arguments.join(" ")))
     }
 
     /// Runs a command that prints one JSON document per line.

@@ -208,7 +208,7 @@ impl ClusterProcesses {
         });
     }
 
-    pub fn copies(&self) -> ReplicaProcesses {
+    pub fn replica_processes(&self) -> ReplicaProcesses {
         let parents: Vec<u32> = self.agents.iter().chain([&self.controller]).map(ClusterProcess::pid).collect();
         ReplicaProcesses::of(&tag(self.state.path()), &parents)
     }
@@ -266,8 +266,8 @@ impl Drop for ClusterProcesses {
     /// Cleans up after a failed test.
     fn drop(&mut self) {
         self.all().for_each(ClusterProcess::kill_if_it_runs);
-        let copies = self.copies();
-        copies.inits.into_iter().chain(copies.launchers).for_each(kill_process);
+        let replicas = self.replica_processes();
+        replicas.inits.into_iter().chain(replicas.launchers).for_each(kill_process);
         let cgroups = || MachineState::of(self.state.path(), &self.range).cgroups;
         let end = Instant::now() + Duration::from_secs(5);
         // A cgroup stays busy until its last process is reaped, and must be empty of other cgroups.

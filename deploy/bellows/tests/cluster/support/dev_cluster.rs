@@ -117,13 +117,13 @@ impl Drop for DevCluster {
 /// Returns the first line of the output. The rest is read and dropped, so that the pipe never fills.
 pub fn first_line(child: &mut Child) -> Option<Value> {
     let out = BufReader::new(child.stdout.take().expect("stdout is piped"));
-    let (tell, told) = mpsc::sync_channel(1);
+    let (tell, received) = mpsc::sync_channel(1);
     std::thread::spawn(move || {
         let mut lines = out.lines();
         // The receiver is gone when the test has timed out.
         let _ = tell.send(lines.next());
         lines.for_each(drop);
     });
-    let line = told.recv_timeout(TIMEOUT).ok().flatten()?.ok()?;
+    let line = received.recv_timeout(TIMEOUT).ok().flatten()?.ok()?;
     Some(serde_json::from_str(&line).unwrap_or_else(|e| panic!("the first line is JSON: {e}: {line}")))
 }

@@ -15,7 +15,7 @@ pub struct Events {
     child: Child,
     lines: Receiver<Value>,
     /// All events so far.
-    pub told: Vec<Value>,
+    pub received: Vec<Value>,
 }
 
 impl Events {
@@ -28,30 +28,30 @@ impl Events {
             // Ends when the receiver is dropped.
             events.map_while(|event| tell.send(event).ok()).for_each(drop);
         });
-        Self { child, lines, told: Vec::new() }
+        Self { child, lines, received: Vec::new() }
     }
 
     /// Calls `ask` after every event, and once a second for changes without events, until it returns a value.
     pub fn until<T>(&mut self, what: &str, within: Duration, mut ask: impl FnMut(&[Value]) -> Option<T>) -> T {
         let end = Instant::now() + within;
         loop {
-            if let Some(answer) = ask(&self.told) {
+            if let Some(answer) = ask(&self.received) {
                 return answer;
             }
             let left = end.saturating_duration_since(Instant::now());
             assert!(
                 !left.is_zero(),
                 "timed out after {within:?} waiting for {what}; the last events: {:#?}",
-                last(&self.told)
+                last(&self.received)
             );
             match self.lines.recv_timeout(left.min(Duration::from_secs(1))) {
-                Ok(event) => self.told.push(event),
+                Ok(event) => self.received.push(event),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => {
-                    panic!("the events ended while waiting for {what}: {:#?}", last(&self.told))
+                    panic!("the events ended while waiting for {what}: {:#?}", last(&self.received))
                 }
             }
-            self.told.extend(self.lines.try_iter());
+            self.received.extend(self.lines.try_iter());
         }
     }
 }

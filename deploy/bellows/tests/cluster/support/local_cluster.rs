@@ -62,10 +62,10 @@ impl Local {
     pub fn up(arguments: &[&str]) -> Self {
         let name = Name::fresh();
         let output = run(&name, "up", arguments);
-        let said = text(&output.stdout);
-        assert!(output.status.success(), "`bellows local up`: {}\n{said}{}", output.status, text(&output.stderr));
+        let message = text(&output.stdout);
+        assert!(output.status.success(), "`bellows local up`: {}\n{message}{}", output.status, text(&output.stderr));
         super::host_load::favour_cluster(&name);
-        let up: Value = serde_json::from_str(&said).unwrap_or_else(|e| panic!("{e}: {said}"));
+        let up: Value = serde_json::from_str(&message).unwrap_or_else(|e| panic!("{e}: {message}"));
         let cli = Cli::new(Path::new(up["credential"].as_str().expect("`up` names the credential")));
         Self { name, up, cli }
     }
@@ -73,9 +73,9 @@ impl Local {
     /// Runs a command that must succeed.
     pub fn json(&self, verb: &str, arguments: &[&str]) -> Value {
         let output = run(&self.name, verb, arguments);
-        let (said, stderr) = (text(&output.stdout), text(&output.stderr));
-        assert!(output.status.success(), "bellows local {verb} {arguments:?}: {}\n{said}{stderr}", output.status);
-        serde_json::from_str(&said).unwrap_or_else(|e| panic!("bellows local {verb} {arguments:?}: {e}\n{said}"))
+        let (message, stderr) = (text(&output.stdout), text(&output.stderr));
+        assert!(output.status.success(), "bellows local {verb} {arguments:?}: {}\n{message}{stderr}", output.status);
+        serde_json::from_str(&message).unwrap_or_else(|e| panic!("bellows local {verb} {arguments:?}: {e}\n{message}"))
     }
 
     /// Runs a program on a host.

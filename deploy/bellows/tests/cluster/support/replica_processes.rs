@@ -35,7 +35,7 @@ pub struct ReplicaProcesses {
 impl ReplicaProcesses {
     /// Finds all processes in cgroups whose names contain `tag`, and the zombies of these parents.
     pub fn of(tag: &str, parents: &[u32]) -> Self {
-        let mut copies = Self::default();
+        let mut replicas = Self::default();
         let own = Status::read(Path::new("/proc/self")).map_or(1, |status| status.numbers.len());
         for entry in fs::read_dir("/proc").expect("/proc is there").flatten() {
             let folder = entry.path();
@@ -43,10 +43,10 @@ impl ReplicaProcesses {
             let Some(status) = Status::read(&folder) else { continue };
             // A zombie is in no cgroup.
             if status.zombie && parents.contains(&status.parent) || !status.zombie && belongs() {
-                copies.take(&folder, &status, own);
+                replicas.take(&folder, &status, own);
             }
         }
-        copies
+        replicas
     }
 
     fn take(&mut self, folder: &Path, status: &Status, own: usize) {

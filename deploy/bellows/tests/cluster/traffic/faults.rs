@@ -38,8 +38,8 @@ impl Load {
     /// Returns the number of successes and the errors.
     fn end(self) -> (u64, Vec<String>) {
         self.stop.store(true, Ordering::Release);
-        let asked = self.askers.into_iter().map(|asker| asker.join().expect("it only counts"));
-        asked.fold((0, Vec::new()), |(served, mut failed), (more, wrong)| {
+        let sent = self.askers.into_iter().map(|asker| asker.join().expect("it only counts"));
+        sent.fold((0, Vec::new()), |(served, mut failed), (more, wrong)| {
             failed.extend(wrong);
             (served + more, failed)
         })
@@ -95,7 +95,7 @@ fn end(parts: ClusterProcesses) {
 fn a_killed_agent_fails_only_its_own_requests() {
     let Some(_machine) = machine(&["busybox"]) else { return };
     let mut parts = with_web();
-    let copies = parts.copies();
+    let running = parts.replica_processes();
     let load = Load::begin(parts.ingresses[0]);
     go_on(Duration::from_secs(1));
     parts.agents[1].kill();
@@ -107,7 +107,7 @@ fn a_killed_agent_fails_only_its_own_requests() {
     let (served, failed) = load.end();
     println!("agent killed: {served} served, {} failed", failed.len());
     assert!(served > 100 && failed.len() <= ASKERS, "{served} served, {} failed: {failed:#?}", failed.len());
-    assert_eq!(parts.copies().programs, copies.programs, "the same processes as before");
+    assert_eq!(parts.replica_processes().programs, running.programs, "the same processes as before");
     assert_eq!(ready(&parts.cli.replicas("web")), 4);
     end(parts);
 }

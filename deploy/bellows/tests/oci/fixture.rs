@@ -1,4 +1,4 @@
-//! One test's bundle and state folder, which no other test has, and what must not be left of them.
+//! A private bundle and state directory for each test, and checks for leftovers.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -10,28 +10,28 @@ use serde_json::{Value, json};
 
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
-/// What scripts in the containers call.
+/// Programs that the scripts in the containers use.
 const APPLETS: [&str; 27] = [
     "sh", "cat", "id", "ls", "mount", "hostname", "readlink", "stat", "sleep", "true", "grep", "echo", "env", "pwd",
     "test", "touch", "mkdir", "chown", "mknod", "dd", "tr", "cut", "sed", "head", "tail", "tty", "stty",
 ];
 
 /// A bundle with a root file system of busybox alone.
-pub struct Place {
+pub struct Fixture {
     pub dir: tempfile::TempDir,
     name: String,
 }
 
-/// What a command said and how it ended.
+/// Output and exit code of a command.
 #[derive(Debug)]
-pub struct Said {
+pub struct CommandOutput {
     pub code: i32,
     pub out: String,
     pub err: String,
 }
 
-/// `None`, said aloud, when not root or without a static busybox.
-pub fn place() -> Option<Place> {
+/// Returns `None` and prints why, without root or without a static busybox.
+pub fn fixture() -> Option<Fixture> {
     if !nix::unistd::geteuid().is_root() {
         println!("skipped: containers need root");
         return None;
@@ -56,11 +56,11 @@ pub fn place() -> Option<Place> {
         symlink("busybox", root.join("bin").join(applet)).expect("a link");
     }
     let name = format!("bwoci-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-    Some(Place { dir, name })
+    Some(Fixture { dir, name })
 }
 
-impl Place {
-    /// Also the container's name, and its cgroups'.
+impl Fixture {
+    /// Returns the name of the container and of its cgroups.
     pub fn id(&self) -> &str {
         &self.name
     }
@@ -73,7 +73,7 @@ impl Place {
         self.bundle().join("rootfs")
     }
 
-    /// What `spec` writes, with a script for a program, no terminal and groups of this test's own.
+    /// Returns the default configuration with this script, no terminal and private cgroups.
     pub fn config(&self, script: &str) -> Value {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let written = run(bellows().args(["oci", "spec", "-b"]).arg(folder.path()));
@@ -90,8 +90,8 @@ impl Place {
         fs::write(self.bundle().join("config.json"), config.to_string()).expect("the configuration is written");
     }
 
-    /// The runtime with this test's state folder, under the name that callers use.
-    pub fn oci(&self, words: &[&str]) -> Said {
+    /// Runs the runtime with this test's state directory.
+    pub fn oci(&self, words: &[&str]) -> CommandOutput {
         run(&mut self.command(words))
     }
 
@@ -101,25 +101,25 @@ impl Place {
         command
     }
 
-    pub fn run(&self, config: &Value) -> Said {
+    pub fn run(&self, config: &Value) -> CommandOutput {
         self.write(config);
         let bundle = self.bundle();
         self.oci(&["run", "-b", bundle.to_str().expect("a path"), self.id()])
     }
 
-    pub fn create(&self, config: &Value) -> Said {
+    pub fn create(&self, config: &Value) -> CommandOutput {
         self.write(config);
         let bundle = self.bundle();
         let mut command = self.command(&["create", "-b", bundle.to_str().expect("a path"), self.id()]);
-        // Who keeps the pipes of a created container waits for the container.
+        // Reading from pipes would block until the container exits.
         let status = command.stdout(Stdio::null()).stderr(Stdio::null()).status().expect("the runtime runs");
-        Said { code: status.code().unwrap_or(-1), out: String::new(), err: String::new() }
+        CommandOutput { code: status.code().unwrap_or(-1), out: String::new(), err: String::new() }
     }
 
     pub fn state(&self) -> Value {
-        let said = self.oci(&["state", self.id()]);
-        assert_eq!(said.code, 0, "{said:?}");
-        serde_json::from_str(&said.out).expect("JSON")
+        let message = self.oci(&["state", self.id()]);
+        assert_eq!(message.code, 0, "{message:?}");
+        serde_json::from_str(&message.out).expect("JSON")
     }
 
     /// Nothing of the container may be left: no state, no cgroup, no mount on the host.
@@ -138,8 +138,8 @@ impl Place {
     }
 }
 
-impl Drop for Place {
-    /// A failed test leaves no process behind; the group above the container's is the test's own.
+impl Drop for Fixture {
+    /// Kills the processes of a failed test and removes the test's cgroup.
     fn drop(&mut self) {
         self.oci(&["delete", "--force", &self.name]);
         for tree in fs::read_dir("/sys/fs/cgroup").into_iter().flatten().flatten() {
@@ -160,11 +160,11 @@ pub fn bellows() -> Command {
     Command::new(env!("CARGO_BIN_EXE_bellows"))
 }
 
-pub fn run(command: &mut Command) -> Said {
-    said(command.output().expect("the program runs"))
+pub fn run(command: &mut Command) -> CommandOutput {
+    captured(command.output().expect("the program runs"))
 }
 
-pub fn said(output: Output) -> Said {
+pub fn captured(output: Output) -> CommandOutput {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Said { code: output.status.code().unwrap_or(-1), out: text(&output.stdout), err: text(&output.stderr) }
+    CommandOutput { code: output.status.code().unwrap_or(-1), out: text(&output.stdout), err: text(&output.stderr) }
 }

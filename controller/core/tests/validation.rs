@@ -1,14 +1,14 @@
-//! The door: each value that has bounds is taken at both of its ends and refused beyond them, with its field and a way out.
+//! Validation of specs: each bounded value is accepted at both limits and rejected beyond them, with its field and a remedy.
 
 use std::collections::BTreeMap;
 
-use bellows_core::model::bounds::{self, Bounds};
-use bellows_core::model::health::{CheckAction, HealthCheck, HealthChecks};
-use bellows_core::model::spec::{
+use bellows_types::app::bounds::{self, Bounds};
+use bellows_types::app::health::{CheckAction, HealthCheck, HealthChecks};
+use bellows_types::app::{
     AppSpec, Autoscaling, Constraint, ConstraintOperator, DisconnectPolicy, Port, Protocol, Scale, ScalingPolicy,
     Spread, WhenFull,
 };
-use bellows_core::units::{Bytes, CpuMilli, Millis, Permille, Resources};
+use bellows_types::units::{Bytes, CpuMilli, Millis, Permille, Resources};
 
 fn spec() -> AppSpec {
     AppSpec {
@@ -34,7 +34,7 @@ fn spec() -> AppSpec {
     }
 }
 
-/// Bounds between which an elastic app stands.
+/// Returns an autoscaling policy with one change.
 fn elastic(change: impl Fn(&mut Autoscaling)) -> Scale {
     let cpu = ScalingPolicy::Cpu { target: Permille(600) };
     let mut elastic = Autoscaling {
@@ -62,7 +62,7 @@ fn readiness(change: impl Fn(&mut HealthCheck)) -> HealthChecks {
 }
 
 /// A readiness check by HTTP with this path and header.
-fn asking(path: &str, name: &str) -> HealthChecks {
+fn http_check(path: &str, name: &str) -> HealthChecks {
     let headers = BTreeMap::from([(name.to_owned(), "x".to_owned())]);
     readiness(|check| check.action = CheckAction::Http { port: 80, path: path.to_owned(), headers: headers.clone() })
 }
@@ -73,10 +73,10 @@ fn narrow<T: TryFrom<u64>>(value: u64) -> T {
 
 type Put = fn(&mut AppSpec, u64);
 
-/// The field at fault, and a change that makes it one.
+/// A field, and a change that makes it invalid.
 type Case = (&'static str, Box<dyn Fn(&mut AppSpec)>);
 
-/// Field, bounds, and how a value is put there.
+/// A field, its bounds and its setter.
 const VALUES: [(&str, Bounds, Put); 20] = [
     ("replicas", bounds::REPLICAS, |spec, value| spec.scale = Scale::Fixed { replicas: narrow(value) }),
     ("resources.cpu", bounds::CPU_MILLI, |spec, value| spec.resources.cpu = CpuMilli(value)),
@@ -133,7 +133,7 @@ fn values_are_taken_at_their_bounds_and_refused_beyond() {
         for value in [bounds.min, bounds.max] {
             assert_eq!(checked(value), Ok(()), "{field}: {value}");
         }
-        // Zero bytes of scratch or log say nothing, and then the node's default holds.
+        // Zero bytes of scratch or log select the node's default.
         for value in [bounds.min.checked_sub(1), Some(bounds.max + 1)].into_iter().flatten() {
             let faults = checked(value).expect_err(field);
             assert!(faults.iter().any(|fault| fault.field == field), "{field}: {value}: {faults:?}");
@@ -143,7 +143,7 @@ fn values_are_taken_at_their_bounds_and_refused_beyond() {
 }
 
 #[test]
-fn texts_that_cannot_be_are_refused() {
+fn invalid_texts_are_rejected() {
     let constraint = |label: &str, operator, values: &[&str]| Constraint {
         label: label.to_owned(),
         operator,
@@ -162,8 +162,8 @@ fn texts_that_cannot_be_are_refused() {
             Box::new(|spec| spec.health = readiness(|c| c.action = CheckAction::Exec { command: Vec::new() })),
         ),
         ("health.readiness.tcp", Box::new(|spec| spec.health = readiness(|c| c.action = CheckAction::Tcp { port: 0 }))),
-        ("health.readiness.http.path", Box::new(|spec| spec.health = asking("a", "X-A"))),
-        ("health.readiness.http.headers", Box::new(|spec| spec.health = asking("/", "X A"))),
+        ("health.readiness.http.path", Box::new(|spec| spec.health = http_check("a", "X-A"))),
+        ("health.readiness.http.headers", Box::new(|spec| spec.health = http_check("/", "X A"))),
         (
             "health.liveness.success_threshold",
             Box::new(|spec| {

@@ -1,1 +1,0 @@
-pub use bellows_types::app::*;
