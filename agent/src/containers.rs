@@ -31,6 +31,8 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     fn node_usage(&self) -> Result<MachineUsage, Error>;
     fn log(&self, id: &ContainerId) -> Result<LogFiles, Error>;
     fn listening(&self, id: &ContainerId, port: u16) -> Result<bool, Error>;
+    /// Returns the addresses of all its listening TCP sockets.
+    fn listeners(&self, id: &ContainerId) -> Result<Vec<std::net::SocketAddr>, Error>;
     /// Copies files in or out of a container.
     fn copy(&self, spec: &ContainerSpec, what: FileCopy) -> Result<ExecProcess, Error>;
     fn stats(&self, id: &ContainerId) -> Result<Stats, Error>;
@@ -102,6 +104,9 @@ impl ContainerRuntime for SharedRuntime {
     }
     fn listening(&self, id: &ContainerId, port: u16) -> Result<bool, Error> {
         self.with(|runtime| runtime.listening(id, port))
+    }
+    fn listeners(&self, id: &ContainerId) -> Result<Vec<std::net::SocketAddr>, Error> {
+        self.with(|runtime| runtime.listeners(id))
     }
     fn copy(&self, spec: &ContainerSpec, what: FileCopy) -> Result<ExecProcess, Error> {
         self.with(|runtime| runtime.copy(spec, what))

@@ -1,6 +1,8 @@
 //! Detects when an app listens on its port. The kernel has no event for this, so one thread polls: every millisecond while an app starts,
 //! because a poll costs about a microsecond and the first request waits for it, and once a second afterwards.
 
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -18,6 +20,9 @@ const STARTING_INTERVAL: Duration = Duration::from_millis(1);
 const STARTING_PERIOD: Duration = Duration::from_secs(5);
 const SLOW_START_INTERVAL: Duration = Duration::from_millis(20);
 const LISTENING_INTERVAL: Duration = Duration::from_secs(1);
+/// A port that stays closed is reported after this time, and examined again at this interval.
+const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_NAMED_PORTS: usize = 5;
 
 struct WatchedPort {
     replica: ReplicaId,
@@ -27,6 +32,7 @@ struct WatchedPort {
     listening: bool,
     changed_at: Instant,
     next_poll: Instant,
+    diagnosed_at: Instant,
 }
 
 #[derive(Default)]
@@ -46,7 +52,8 @@ impl PortWatcher {
     pub(crate) fn add(&self, replica: ReplicaId, attempt: u32, port: u16, listening: bool) {
         let now = Instant::now();
         let id = container_id(replica, attempt);
-        let watched = WatchedPort { replica, attempt, id, port, listening, changed_at: now, next_poll: now };
+        let watched =
+            WatchedPort { replica, attempt, id, port, listening, changed_at: now, next_poll: now, diagnosed_at: now };
         self.state.lock().unwrap_or_else(PoisonError::into_inner).added.push(watched);
         self.changed.notify_one();
     }
@@ -103,7 +110,14 @@ impl WatchedPort {
             }
         }
         self.next_poll = now + self.interval(now);
-        true
+        if listening || now < self.changed_at.max(self.diagnosed_at) + DIAGNOSIS_INTERVAL {
+            return true;
+        }
+        self.diagnosed_at = now;
+        // The closed port is worth reporting even if the open ones cannot be listed.
+        let message = describe_closed_port(self.port, &containers.listeners(&self.id).unwrap_or_default());
+        let input = Input::PortClosed { replica: self.replica, attempt: self.attempt, message };
+        events.blocking_send(DriverEvent::Core(input)).is_ok()
     }
 
     fn interval(&self, now: Instant) -> Duration {
@@ -112,5 +126,17 @@ impl WatchedPort {
             (false, true) => STARTING_INTERVAL,
             (false, false) => SLOW_START_INTERVAL,
         }
+    }
+}
+
+fn describe_closed_port(port: u16, listeners: &[SocketAddr]) -> String {
+    if let Some(address) = listeners.iter().find(|address| address.port() == port) {
+        return format!("the app listens only on {address}; make it listen on 0.0.0.0:{port}");
+    }
+    let ports: BTreeSet<u16> = listeners.iter().map(SocketAddr::port).collect();
+    let ports: Vec<String> = ports.iter().take(MAX_NAMED_PORTS).map(u16::to_string).collect();
+    match ports.is_empty() {
+        true => format!("nothing listens on port {port}"),
+        false => format!("nothing listens on port {port}; the app listens on {}", ports.join(", ")),
     }
 }

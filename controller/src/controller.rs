@@ -117,7 +117,8 @@ impl Controller {
             report_health(health, leading).await;
             Ok(())
         });
-        let page = dashboard::serve(ports.dashboard, self.services.driver.clone(), metrics, until_stopped(stopped));
+        let Services { driver, calls, .. } = self.services.clone();
+        let page = dashboard::serve(ports.dashboard, driver, calls, metrics, until_stopped(stopped));
         self.servers.spawn(async move { page.await.map_err(|error| server_error("the web page's server", &error)) });
         tracing::info!(address = %self.address, dashboard = %self.dashboard, "the controller accepts calls");
         Ok(self)

@@ -158,6 +158,7 @@ impl AgentCore {
             Input::Launched { replica, attempt, address } => self.launched(now, replica, attempt, address),
             Input::LaunchFailed { replica, attempt, failure } => self.launch_failed(now, replica, attempt, failure),
             Input::Exited { replica, attempt, exit } => self.exited(now, replica, attempt, exit),
+            Input::PortClosed { replica, attempt, message } => self.port_closed(replica, attempt, message),
             Input::Listening { replica, attempt, listening } => self.listening(replica, attempt, listening),
             Input::Checked { replica, attempt, probe, outcome } => self.checked(now, replica, attempt, probe, outcome),
             Input::Requests { replica, requests } => self.requests(now, replica, requests),

@@ -62,6 +62,8 @@ pub enum Input {
     Exited { replica: ReplicaId, attempt: u32, exit: ExitStatus },
     /// The app began or stopped listening on the port that decides readiness.
     Listening { replica: ReplicaId, attempt: u32, listening: bool },
+    /// The app has not listened on its port for a while. The message says where it listens instead.
+    PortClosed { replica: ReplicaId, attempt: u32, message: String },
     /// A health check finished. Answers `Effect::Check`.
     Checked { replica: ReplicaId, attempt: u32, probe: Probe, outcome: CheckOutcome },
     /// Requests in flight and held changed, as counted by the ingress.

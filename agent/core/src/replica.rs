@@ -60,6 +60,8 @@ pub(crate) struct ObservedState {
     pub(crate) frozen: bool,
     /// The message of the check that fails now, or that ended the attempt before.
     pub(crate) failing_check: Option<String>,
+    /// Set while the current attempt does not listen on its port.
+    pub(crate) closed_port: Option<String>,
     /// The last exit that was observed. `Unknown` when attempts were lost and none was observed.
     pub(crate) last_exit: Option<ExitStatus>,
     /// Start of the current attempt.
@@ -118,6 +120,7 @@ impl ManagedReplica {
             startup_cpu: false,
             frozen: false,
             failing_check: None,
+            closed_port: None,
             started_at: now,
             activity: ActivityTracker::launched(now),
         };
@@ -131,6 +134,7 @@ impl ManagedReplica {
         self.observed.listening = self.spec.ready_port.is_none();
         self.observed.startup_cpu = self.has_startup_phase();
         self.observed.frozen = false;
+        self.observed.closed_port = None;
         self.observed.probes = ProbeTracker::new(&self.spec.health, started_at);
         self.observed.activity = activity;
     }
@@ -185,7 +189,7 @@ impl ManagedReplica {
             reserved: self.spec.resources,
             reason: self.reason.clone(),
             activity: Activity::default(),
-            failing_check: observed.failing_check.clone().unwrap_or_default(),
+            failing_check: observed.failing_check.clone().or_else(|| observed.closed_port.clone()).unwrap_or_default(),
             ..ReplicaReport::default()
         };
         if self.has_process() {

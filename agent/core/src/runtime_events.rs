@@ -45,6 +45,16 @@ impl AgentCore {
         let Some(replica) = self.live_attempt(id, attempt).filter(|r| r.spec.ready_port.is_some()) else { return };
         if replica.observed.phase == Phase::Running && replica.observed.listening != listening {
             replica.observed.listening = listening;
+            replica.observed.closed_port = None;
+            self.unreported.insert(id);
+        }
+    }
+
+    pub(crate) fn port_closed(&mut self, id: ReplicaId, attempt: u32, message: String) {
+        let Some(replica) = self.live_attempt(id, attempt) else { return };
+        let observed = &mut replica.observed;
+        if observed.phase == Phase::Running && observed.closed_port.as_ref() != Some(&message) {
+            observed.closed_port = Some(message);
             self.unreported.insert(id);
         }
     }

@@ -145,6 +145,9 @@ impl ContainerRuntime for MemoryRuntime {
         self.program(id)?;
         Ok(port == 80)
     }
+    fn listeners(&self, id: &ContainerId) -> Result<Vec<std::net::SocketAddr>, Error> {
+        self.program(id).map(|_| vec![([0, 0, 0, 0], 80).into()])
+    }
     fn copy(&self, spec: &ContainerSpec, _: FileCopy) -> Result<ExecProcess, Error> {
         self.program(&spec.id)?;
         Err(Error::Frozen(spec.id.clone())) // not supported in memory

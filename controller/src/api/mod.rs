@@ -4,6 +4,7 @@ mod calls;
 mod executions;
 mod images;
 mod join;
+mod last_log_line;
 mod logs;
 mod members;
 mod nodes;
@@ -17,6 +18,7 @@ mod streams;
 mod token;
 
 pub(crate) use calls::CallHub;
+pub(crate) use last_log_line::add_last_log_lines;
 pub(crate) use server::{Services, bind, router, tls_config};
 pub(crate) use status::{status_of_blob, status_of_refusal};
 pub(crate) use token::create_token;

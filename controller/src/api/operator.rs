@@ -173,7 +173,8 @@ impl Operator for OperatorService {
     }
 
     async fn list_apps(&self, _: Request<proto::ListAppsRequest>) -> Result<Response<proto::ListAppsResponse>, Status> {
-        let apps = self.0.driver.query(Query::Apps).await?;
+        let mut apps = self.0.driver.query(Query::Apps).await?;
+        super::add_last_log_lines(&self.0.driver, &self.0.calls, &mut apps).await;
         Ok(Response::new(proto::ListAppsResponse { apps }))
     }
 

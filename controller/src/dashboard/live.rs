@@ -16,6 +16,7 @@ use tonic::Status;
 
 use super::PageState;
 use super::data::{self, Snapshot};
+use crate::api::{CallHub, add_last_log_lines};
 use crate::driver::{Handle, Query};
 
 const MIN_INTERVAL: Duration = Duration::from_millis(250);
@@ -39,12 +40,12 @@ pub(super) struct Feed {
 
 impl Feed {
     /// Starts the task that creates snapshots. It ends with the driver or with the last clone of the feed.
-    pub(super) fn start(driver: Handle) -> Self {
+    pub(super) fn start(driver: Handle, logs: Option<CallHub>) -> Self {
         let snapshots = Arc::new(watch::Sender::new(Arc::from("")));
         let (request, requests) = mpsc::channel(1);
         let publish = snapshots.clone();
         tokio::spawn(async move {
-            if let Err(status) = publish_all(&driver, &publish, requests).await {
+            if let Err(status) = publish_all(&driver, logs, &publish, requests).await {
                 tracing::debug!(status = status.message(), "live updates stopped");
             }
         });
@@ -54,6 +55,7 @@ impl Feed {
 
 async fn publish_all(
     driver: &Handle,
+    logs: Option<CallHub>,
     publish: &watch::Sender<Arc<str>>,
     mut requests: mpsc::Receiver<()>,
 ) -> Result<(), Status> {
@@ -64,7 +66,10 @@ async fn publish_all(
             request = requests.recv() => if request.is_none() { return Ok(()) },
         }
         if publish.receiver_count() > 0 {
-            let overview = driver.query(Query::Overview).await?;
+            let mut overview = driver.query(Query::Overview).await?;
+            if let Some(calls) = &logs {
+                add_last_log_lines(driver, calls, &mut overview.apps).await;
+            }
             let text = serde_json::to_string(&Snapshot::new(overview)).expect("strings and numbers can be serialized");
             publish.send_replace(Arc::from(text));
             tokio::time::sleep(MIN_INTERVAL).await;

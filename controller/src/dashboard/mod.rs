@@ -21,6 +21,7 @@ use axum::routing::get;
 use prometheus::Registry;
 use tokio::net::TcpListener;
 
+use crate::api::CallHub;
 use crate::driver::{Handle, Metrics};
 
 pub(crate) struct MetricsSource {
@@ -44,10 +45,13 @@ const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src '
 pub(crate) async fn serve(
     listener: TcpListener,
     driver: Handle,
+    calls: CallHub,
     metrics: MetricsSource,
     stopped: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
-    let live = live::Feed::start(driver.clone());
+    // The page has no log-in, so apps' output must not leave this machine.
+    let logs = listener.local_addr()?.ip().is_loopback().then_some(calls);
+    let live = live::Feed::start(driver.clone(), logs);
     let state = PageState { driver, metrics: Arc::new(metrics), live };
     axum::serve(listener, router(state)).with_graceful_shutdown(stopped).await
 }

@@ -1,5 +1,6 @@
 use std::time::Duration;
 
+use bellows_core::Core;
 use bellows_core::input::Request;
 use bellows_core::model::command::Outcome;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -34,6 +35,15 @@ impl Handle {
     ) -> Result<T, Status> {
         let (reply, result) = oneshot::channel();
         self.answer(DriverMessage::Query(query(reply)), result).await?
+    }
+
+    /// Reads the core's state. `read` runs in the driver's loop, so it must be quick.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Core) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        // The caller may have disconnected.
+        self.query(|reply| Query::Read(Box::new(move |core| drop(reply.send(Ok(read(core))))))).await
     }
 
     /// Sends a message and waits for its answer.

@@ -156,4 +156,6 @@ pub(crate) enum Query {
     Overview(Reply<Overview>),
     /// Returns the values for `/metrics`.
     Gauges(Reply<Gauges>),
+    /// Runs a function on the core. See `Handle::read`.
+    Read(Box<dyn FnOnce(&bellows_core::Core) + Send>),
 }

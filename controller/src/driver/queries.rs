@@ -50,6 +50,7 @@ impl Driver {
             }
             Query::Membership { node, reply } => drop(reply.send(self.membership(node))),
             Query::Overview(reply) => drop(reply.send(Ok(self.overview()))),
+            Query::Read(read) => read(&self.core),
             Query::Gauges(reply) => drop(reply.send(Ok(self.gauges()))),
         }
     }

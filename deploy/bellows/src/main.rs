@@ -11,7 +11,6 @@ mod cli;
 mod connection;
 mod demo;
 mod dev;
-mod diagnosis;
 mod execution;
 mod failure;
 mod globals;

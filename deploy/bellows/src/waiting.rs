@@ -2,12 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use bellows_proto::operator::{AwaitProgress, AwaitRequest};
+use bellows_proto::operator::{AwaitProgress, AwaitRequest, ListAppsRequest};
 use indicatif::{ProgressBar, ProgressStyle};
 use tonic::Code;
 
 use crate::connection::Connection;
-use crate::diagnosis::diagnose_by_name;
 use crate::failure::{Failure, FailureKind};
 use crate::globals::Globals;
 use crate::output::views::{self, WaitResult};
@@ -84,13 +83,22 @@ async fn report_problems(
     loop {
         tokio::time::sleep(DIAGNOSIS_INTERVAL).await;
         // An error also ends the wait itself, which reports it.
-        let Ok(Some(found)) = diagnose_by_name(connection, target.tenant, target.app).await else { continue };
+        let Ok(Some(found)) = find_problem(connection, target).await else { continue };
         if !json && without_numbers(&found) != printed {
             bar.suspend(|| eprintln!("{} is not ready: {found}", target.app));
             printed = without_numbers(&found);
         }
         *problem = Some(found);
     }
+}
+
+/// Returns why the app is not ready, if a replica fails or has no node.
+async fn find_problem(connection: &mut Connection, target: &WaitTarget<'_>) -> Result<Option<String>, Failure> {
+    let apps = connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await?.apps;
+    let reason =
+        apps.into_iter().find(|app| app.tenant == target.tenant && app.name == target.app).and_then(|app| app.reason);
+    let is_problem = |code: &str| matches!(code, "failing" | "trial_failing" | "unplaced");
+    Ok(reason.filter(|reason| is_problem(&reason.code)).map(|reason| reason.text))
 }
 
 fn result(progress: &AwaitProgress, started: Instant) -> WaitResult {

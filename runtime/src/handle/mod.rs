@@ -246,6 +246,12 @@ impl Runtime {
         self.containers.get(id)?.with_slot(id, |slot| Ok(net::is_listening(&slot.network, host, port)?))
     }
 
+    /// Returns the addresses on which the container listens. Much slower than [`Self::listening`].
+    pub fn listeners(&self, id: &ContainerId) -> Result<Vec<std::net::SocketAddr>, Error> {
+        let host = self.slots.factory().networks.host_namespace();
+        self.containers.get(id)?.with_slot(id, |slot| Ok(net::listeners(&slot.network, host)?))
+    }
+
     /// Returns a TCP socket in the container's network namespace, not connected and non-blocking. Takes 2 us.
     pub fn socket(&self, id: &ContainerId) -> Result<OwnedFd, Error> {
         let host = self.slots.factory().networks.host_namespace();

@@ -28,4 +28,5 @@ pub use error::NetError;
 pub use manager::NetworkManager;
 pub use netlink::Netlink;
 pub use nft::version as nft_version;
+pub use sockets::listeners;
 pub use subnet::{Ipv4Subnet, SubnetError};

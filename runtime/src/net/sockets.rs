@@ -1,7 +1,8 @@
-//! Removes the sockets that a container left in its network. Connections in TIME_WAIT would keep a port busy for the next container, unless it binds
+//! Lists a container's sockets, and removes those that it left. Connections in TIME_WAIT would keep a port busy for the next container, unless it binds
 //! with SO_REUSEADDR.
 
 use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd};
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST};
@@ -65,15 +66,39 @@ fn tcp_count(text: &str) -> Option<u64> {
     Some(value("inuse")? + value("tw").unwrap_or(0u64))
 }
 
-fn destroy_tcp(diag: &Netlink, family: u8) -> io::Result<()> {
-    let request = message(SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST | NLM_F_DUMP, family, &[]);
-    let found = match diag.dump(&request) {
-        Ok(found) => found,
-        // The kernel does not support this address family.
-        Err(error) if error.raw_os_error() == Some(libc::ENOENT) => return Ok(()),
-        Err(error) => return Err(error),
+/// Returns the addresses of all listening TCP sockets in the network.
+pub fn listeners(network: &ContainerNetwork, host: BorrowedFd<'_>) -> Result<Vec<SocketAddr>, NetError> {
+    let failed = NetError::configure(network.address, "list the listening sockets");
+    let diag = network.diag(host)?;
+    let mut addresses = Vec::new();
+    for family in [libc::AF_INET, libc::AF_INET6] {
+        let sockets = list_tcp(&diag, family as u8).map_err(&failed)?;
+        addresses.extend(sockets.iter().filter_map(|socket| listening_address(socket)));
+    }
+    Ok(addresses)
+}
+
+/// Parses `struct inet_diag_msg`. Returns `None` for a socket that does not listen.
+fn listening_address(answer: &[u8]) -> Option<SocketAddr> {
+    const TCP_LISTEN: u8 = 10;
+    let id = answer.get(SOCKET_ID).filter(|_| answer[HEADER + 1] == TCP_LISTEN)?;
+    let address = match i32::from(answer[HEADER]) {
+        libc::AF_INET => IpAddr::from(*id[4..].first_chunk::<4>()?),
+        _ => IpAddr::from(*id[4..].first_chunk::<16>()?).to_canonical(),
     };
-    for socket in found.iter().filter_map(|answer| answer.get(SOCKET_ID)) {
+    Some(SocketAddr::new(address, u16::from_be_bytes([id[0], id[1]])))
+}
+
+fn list_tcp(diag: &Netlink, family: u8) -> io::Result<Vec<Vec<u8>>> {
+    match diag.dump(&message(SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST | NLM_F_DUMP, family, &[])) {
+        // The kernel does not support this address family.
+        Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(Vec::new()),
+        result => result,
+    }
+}
+
+fn destroy_tcp(diag: &Netlink, family: u8) -> io::Result<()> {
+    for socket in list_tcp(diag, family)?.iter().filter_map(|answer| answer.get(SOCKET_ID)) {
         let packet = message(SOCK_DESTROY, NLM_F_REQUEST | NLM_F_ACK, family, socket);
         match diag.acknowledged(&packet) {
             Err(error) if error.raw_os_error() != Some(libc::ENOENT) => return Err(error),

@@ -1,7 +1,7 @@
 //! Why an app does not run its newest revision yet, or not in full.
 
 use super::View;
-use crate::ids::AppId;
+use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::model::App;
 use crate::state::app::AppStatus;
 use crate::state::backoff::CrashBackoff;
@@ -18,6 +18,15 @@ impl View<'_> {
         let wanted = self.cluster()?.wanted(app);
         let failure = (status.counts.current_ready < wanted).then(|| self.failure(status, ReplicaRole::Current))?;
         failure.map(|text| Reason::new("failing", text))
+    }
+
+    /// Returns the replica whose log explains the failure that [`Self::release`] reports.
+    pub fn failed_replica(&self, app: AppId) -> Option<(ReplicaId, NodeId)> {
+        let (declared, status) = (self.model().apps.get(&app)?, self.app_status(app)?);
+        let role = if declared.is_on_trial() { ReplicaRole::Trial } else { ReplicaRole::Current };
+        let running = self.replicas_with(status, role).find(|replica| failing_replica(replica).is_some());
+        let ended = status.terminated.back().filter(|last| declared.current.runs_like(last.revision));
+        running.map(|replica| (replica.id, replica.node)).or(ended.map(|last| (last.id, last.node)))
     }
 
     fn trial(&self, declared: &App, status: &AppStatus) -> Reason {

@@ -1,13 +1,12 @@
 //! `bellows apps`.
 
-use bellows_proto::operator::{App, ListAppsRequest};
+use bellows_proto::operator::ListAppsRequest;
 use clap::Args;
 
 use crate::connection::Connection;
-use crate::diagnosis::diagnose;
 use crate::failure::Failure;
 use crate::globals::Globals;
-use crate::output::views::{self, AppView, ReasonView};
+use crate::output::views::{self, AppView};
 use crate::output::{self, Table};
 
 const AFTER: &str = "\
@@ -35,25 +34,8 @@ pub async fn run(arguments: AppsArgs, globals: &Globals) -> Result<(), Failure> 
     let response = connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await?;
     let mut apps = response.apps;
     apps.retain(|app| arguments.all_tenants || app.tenant == globals.tenant);
-    let apps = with_problems(&mut connection, apps).await?;
+    let apps: Vec<AppView> = apps.into_iter().map(AppView::from).collect();
     if globals.json() { output::json(&apps) } else { table(&apps, arguments.all_tenants) }
-}
-
-/// Adds why apps are not ready, unless the controller gives a reason. Each search takes several requests, so their number is limited.
-async fn with_problems(connection: &mut Connection, apps: Vec<App>) -> Result<Vec<AppView>, Failure> {
-    const MAX_SEARCHES: usize = 5;
-    let mut searches = 0;
-    let mut views = Vec::new();
-    for app in apps {
-        let mut view = AppView::from(app.clone());
-        if view.reason.is_none() && view.ready < view.wanted && searches < MAX_SEARCHES {
-            searches += 1;
-            let problem = diagnose(connection, &app).await?;
-            view.reason = problem.map(|text| ReasonView { code: "not_ready".to_owned(), text });
-        }
-        views.push(view);
-    }
-    Ok(views)
 }
 
 fn table(apps: &[AppView], with_tenant: bool) -> Result<(), Failure> {

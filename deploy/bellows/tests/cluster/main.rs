@@ -15,6 +15,7 @@ mod health;
 mod kill;
 mod local;
 mod logs;
+mod not_ready;
 mod parked;
 mod placement;
 mod released;
@@ -76,6 +77,18 @@ fn app(name: &str, command: &str, more: &str) -> String {
     format!(
         "name: {name}\nimage: busybox\ncommand: {command}\nresources: {{cpu: 20m, memory: 16Mi, processes: 16, scratch: 1Mi, log: 64Ki}}\n{more}\n"
     )
+}
+
+/// Polls state that causes no event, until `check` succeeds. Its last error describes a timeout.
+fn eventually<T>(mut check: impl FnMut() -> Result<T, String>) -> T {
+    let end = std::time::Instant::now() + TIMEOUT;
+    loop {
+        match check() {
+            Ok(value) => return value,
+            Err(state) => assert!(std::time::Instant::now() < end, "after {TIMEOUT:?}: {state}"),
+        }
+        std::thread::park_timeout(Duration::from_millis(100));
+    }
 }
 
 fn ready(rows: &[Value]) -> usize {

@@ -1,0 +1,49 @@
+//! `apps`, `--wait` and the page name the cause when an app is not ready.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+
+use super::support::cli::text;
+use super::support::machine;
+use super::*;
+
+/// Name, script, and the cause that must be shown.
+const CASES: [(&str, &str, &str); 3] = [
+    ("crashes", "exit 3", "3"),
+    ("other-port", "httpd -f -p 9999", "nothing listens on port 8000; the app listens on 9999"),
+    ("loopback", "httpd -f -p 127.0.0.1:8000", "listens only on 127.0.0.1:8000"),
+];
+
+#[test]
+fn the_cause_is_shown_with_the_last_log_line() {
+    let Some(_machine) = machine(&["busybox"]) else { return };
+    let cluster = with_busybox(&["--nodes", "1"]);
+    let cli = &cluster.dev.cli;
+    for (name, script, _) in CASES {
+        cli.apply(
+            &app(name, &format!("[sh, -c, 'echo first; echo {name} wrote this; {script}']"), "ports: [8000]"),
+            &[],
+        );
+    }
+    for (name, _, cause) in CASES {
+        let explains = |text: String| match text.contains(cause) && text.contains(&format!("{name} wrote this")) {
+            true => Ok(()),
+            false => Err(text),
+        };
+        eventually(|| {
+            explains(field(cli.rows(&["apps"]).iter().find(|row| row["app"] == name).expect("declared"), "reason"))
+        });
+        eventually(|| explains(page_state(&cluster.dev)));
+        eventually(|| explains(text(&cli.run(&["scale", name, "1", "--wait", "--timeout", "3s"]).stderr)));
+    }
+    cluster.end();
+}
+
+fn page_state(dev: &DevCluster) -> String {
+    let url = field(&dev.ready, "dashboard");
+    let address = url.trim_start_matches("http://").trim_end_matches('/').parse().expect("an address");
+    let mut stream = TcpStream::connect_timeout(&address, TIMEOUT).expect("the page is served");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
+    write!(stream, "GET /live HTTP/1.0\r\nHost: localhost\r\n\r\n").expect("connected");
+    BufReader::new(stream).lines().map_while(Result::ok).find(|line| line.starts_with("data:")).expect("a snapshot")
+}
