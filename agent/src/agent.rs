@@ -22,6 +22,7 @@ use crate::node_limits;
 use crate::port_watcher::PortWatcher;
 use crate::startup::Components;
 use crate::state_dir::{StateDir, StateError};
+use crate::subnet::{self, SubnetChoiceError};
 use crate::traffic::DataPlane;
 
 /// A node reports to its leader once the runtime has prepared its first slots, which takes a tenth of a second, or after this time.
@@ -48,6 +49,8 @@ pub enum StartError {
     Journal(#[from] JournalError),
     #[error(transparent)]
     Join(#[from] JoinError),
+    #[error(transparent)]
+    Subnet(#[from] SubnetChoiceError),
     #[error("cannot open the image store {path}")]
     Store {
         path: PathBuf,
@@ -105,21 +108,18 @@ impl Agent {
         }
         node_limits::raise_descriptor_limit();
         let state_dir = Arc::new(StateDir::open(&config.state)?);
+        let identity = join(&config, &state_dir.identity()?).await?;
+        let subnet = subnet::choose(&state_dir, config.subnet, identity.range)?;
         let runtime_config = RuntimeConfig {
             capacity: config.capacity,
             uid_base: config.uid_base,
             nameservers: config.name_servers.clone().unwrap_or_else(name_servers::of_this_node),
-            ..RuntimeConfig::new(
-                state_dir.runtime(),
-                config.cgroup_parent.clone(),
-                config.subnet,
-                config.launcher.clone(),
-            )
+            ..RuntimeConfig::new(state_dir.runtime(), config.cgroup_parent.clone(), subnet, config.launcher.clone())
         };
-        let identity = join(&config, &state_dir.identity()?).await?;
         let start = move || Runtime::start(runtime_config).inspect(|runtime| runtime.await_pool(MAX_POOL_WAIT));
         let runtime = propagate_panic(tokio::task::spawn_blocking(start).await)
             .map_err(|source| StartError::Runtime { operation: "start", source: Box::new(source) })?;
+        subnet::remember(&state_dir, subnet)?;
         let containers = Arc::new(SharedRuntime::new(runtime));
         Components::new(config, state_dir, identity, containers)?.start().await
     }

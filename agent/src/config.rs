@@ -31,8 +31,8 @@ pub struct AgentConfig {
     pub capacity: Option<Capacity>,
     /// Name of the cgroup that is created in each hierarchy, such as `bellows/node-1`.
     pub cgroup_parent: String,
-    /// Addresses of replicas. They are local to the node.
-    pub subnet: Ipv4Subnet,
+    /// Addresses of replicas. They are local to the node. `None`: those of the last start, at first the cluster's.
+    pub subnet: Option<Ipv4Subnet>,
     /// First host user id of the replicas' ranges. Each has 65,536 ids, with one unused between them.
     pub uid_base: u32,
     /// `None`: this node accepts no requests for apps.

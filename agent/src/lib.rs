@@ -51,6 +51,7 @@ mod session;
 mod spec_store;
 mod startup;
 mod state_dir;
+mod subnet;
 mod traffic;
 mod trust;
 mod worker;

@@ -6,6 +6,7 @@
 //!   identity/    machine id, key, certificates
 //!   journal      orders and what became of them
 //!   contact      when a leader was last in contact: boot id, and milliseconds since that boot
+//!   subnet       the replicas' addresses at the last start
 //!   runtime/     owned by the container runtime
 //! ```
 
@@ -163,6 +164,14 @@ fn check_version(dir: &Path) -> Result<bool, StateError> {
         Ok(found) => Err(StateError::Version { path: dir.to_owned(), found: found.trim().to_owned() }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(source) => Err(file_error("read", &path)(source)),
+    }
+}
+
+pub(crate) fn read_if_exists(path: &Path) -> Result<Option<String>, StateError> {
+    match fs::read_to_string(path) {
+        Ok(text) => Ok(Some(text)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(file_error("read", path)(source)),
     }
 }
 

@@ -52,7 +52,7 @@ impl TestNode {
         let second = 128 + std::process::id() % 100;
         let config = AgentConfig {
             cgroup_parent: self.cgroup(),
-            subnet: format!("10.{second}.{}.0/24", 200 + self.number).parse().expect("a subnet"),
+            subnet: Some(format!("10.{second}.{}.0/24", 200 + self.number).parse().expect("a subnet")),
             uid_base: 0x3000_0000 + self.number * (1 << 24),
             capacity: Some(bellows_runtime::handle::Capacity { cpu_milli: 64_000, memory_bytes: 8 << 30 }),
             ingress: None,

@@ -22,6 +22,8 @@ pub struct ControllerConfig {
     /// 127.0.0.1 when that is unspecified.
     pub advertise: Vec<String>,
     pub permitted: PermittedOptions,
+    /// The cluster's address range, used only if it has none yet. `None`: a free one is chosen.
+    pub range: Option<bellows_types::ClusterRange>,
     /// Varies election timeouts and the choice among equal nodes.
     pub seed: u64,
     /// `Rules::default()` in production; benchmarks compare others.

@@ -79,7 +79,15 @@ impl Controller {
         };
         let (handle, driver) = driver::start(parts, stopped.clone());
         let permitted = Arc::new(config.permitted.clone());
-        let services = Services { driver: handle, authority, blobs, clock, calls: CallHub::default(), permitted };
+        let services = Services {
+            driver: handle,
+            authority,
+            blobs,
+            clock,
+            calls: CallHub::default(),
+            permitted,
+            range: config.range,
+        };
         let controller = Self {
             address: ports.address,
             dashboard: ports.dashboard_address,

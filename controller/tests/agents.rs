@@ -232,3 +232,12 @@ async fn a_restarted_controller_adopts_running_replicas() {
     assert_eq!(ids, known, "the same copies, none new");
     test.controller.shutdown().await;
 }
+
+#[tokio::test]
+async fn all_nodes_get_one_range_that_is_free_on_the_first() {
+    let test = TestController::new().await;
+    let range = test.join("node-a").await.response.range;
+    assert!(range.ends_with("/16") && range != support::USED_RANGE, "{range}");
+    assert_eq!(test.join("node-b").await.response.range, range);
+    test.controller.shutdown().await;
+}

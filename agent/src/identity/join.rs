@@ -14,11 +14,11 @@ use tonic::{Code, Status};
 
 use super::pinned::PinnedAuthority;
 use super::token::{JoinToken, TokenError};
-use super::{NodeIdentity, SERVER_NAME, machine_id, read};
+use super::{NodeIdentity, SERVER_NAME, machine_id};
 use crate::backoff::Backoff;
 use crate::config::AgentConfig;
 use crate::dial::{DialError, endpoint};
-use crate::state_dir::{StateError, replace_file};
+use crate::state_dir::{StateError, read_if_exists, replace_file};
 use crate::trust::is_certificate_error;
 
 #[derive(Debug, thiserror::Error)]
@@ -63,6 +63,7 @@ pub(crate) async fn join(config: &AgentConfig, dir: &Path) -> Result<NodeIdentit
     let identity = NodeIdentity {
         machine,
         node: response.node,
+        range: response.range.parse().ok(),
         key_pem: key.serialize_pem(),
         certificate_pem: response.certificate_pem,
         authority_pem: response.authority_pem,
@@ -75,7 +76,7 @@ pub(crate) async fn join(config: &AgentConfig, dir: &Path) -> Result<NodeIdentit
 /// Returns the node's key. It is stored before the join, so that a join whose response was lost can be repeated.
 fn key(dir: &Path) -> Result<KeyPair, JoinError> {
     let path = dir.join("key.pem");
-    if let Some(pem) = read(&path)? {
+    if let Some(pem) = read_if_exists(&path)? {
         return KeyPair::from_pem(&pem).map_err(JoinError::Key);
     }
     let key = KeyPair::generate().map_err(JoinError::Key)?;
@@ -93,6 +94,7 @@ fn request(config: &AgentConfig, token: &JoinToken, machine: &str, key: &KeyPair
         labels: config.labels.clone().into_iter().collect(),
         certificate_request_der: certificate_request.der().to_vec(),
         protocol: PROTOCOL,
+        used_ranges: crate::subnet::used_candidates()?,
     })
 }
 

@@ -7,7 +7,6 @@ mod join;
 mod pinned;
 mod token;
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -18,7 +17,7 @@ pub(crate) use join::join;
 pub use token::TokenError;
 
 use crate::ingress::LinkIdentity;
-use crate::state_dir::{StateError, file_error, replace_file};
+use crate::state_dir::{StateError, file_error, read_if_exists, replace_file};
 
 /// The name in the certificate of every controller, whatever its address.
 pub(crate) const SERVER_NAME: &str = "bellows-controller";
@@ -28,6 +27,8 @@ pub(crate) const SERVER_NAME: &str = "bellows-controller";
 pub(crate) struct NodeIdentity {
     pub(crate) machine: String,
     pub(crate) node: u32,
+    /// The cluster's address range at the time of the join.
+    pub(crate) range: Option<bellows_types::ClusterRange>,
     key_pem: String,
     certificate_pem: String,
     authority_pem: String,
@@ -36,7 +37,7 @@ pub(crate) struct NodeIdentity {
 impl NodeIdentity {
     /// Returns `None` before the node has joined.
     pub(crate) fn load(dir: &Path) -> Result<Option<Self>, StateError> {
-        let Some(certificate_pem) = read(&dir.join("certificate.pem"))? else { return Ok(None) };
+        let Some(certificate_pem) = read_if_exists(&dir.join("certificate.pem"))? else { return Ok(None) };
         let require = |name: &str| {
             let path = dir.join(name);
             let gone = || {
@@ -45,7 +46,7 @@ impl NodeIdentity {
                     "the directory is incomplete: move it away and join again with a token",
                 )
             };
-            read(&path)?.ok_or_else(|| file_error("read", &path)(gone()))
+            read_if_exists(&path)?.ok_or_else(|| file_error("read", &path)(gone()))
         };
         let node_path = dir.join("node");
         let node = require("node")?.trim().parse().map_err(|error| {
@@ -54,6 +55,7 @@ impl NodeIdentity {
         Ok(Some(Self {
             machine: require("machine")?,
             node,
+            range: read_if_exists(&dir.join("range"))?.and_then(|text| text.parse().ok()),
             key_pem: require("key.pem")?,
             certificate_pem,
             authority_pem: require("authority.pem")?,
@@ -63,6 +65,9 @@ impl NodeIdentity {
     /// Writes the certificate last, because `load` takes it as the sign that the rest is complete.
     fn store(&self, dir: &Path) -> Result<(), StateError> {
         replace_file(&dir.join("node"), self.node.to_string().as_bytes(), 0o600)?;
+        if let Some(range) = self.range {
+            replace_file(&dir.join("range"), range.to_string().as_bytes(), 0o600)?;
+        }
         replace_file(&dir.join("authority.pem"), self.authority_pem.as_bytes(), 0o600)?;
         replace_file(&dir.join("certificate.pem"), self.certificate_pem.as_bytes(), 0o600)
     }
@@ -85,18 +90,10 @@ impl NodeIdentity {
     }
 }
 
-fn read(path: &Path) -> Result<Option<String>, StateError> {
-    match fs::read_to_string(path) {
-        Ok(text) => Ok(Some(text)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(file_error("read", path)(source)),
-    }
-}
-
 /// Returns the machine id, 128 random bits in hex. It is created at the first start.
 fn machine_id(dir: &Path) -> Result<String, StateError> {
     let path: PathBuf = dir.join("machine");
-    if let Some(machine) = read(&path)? {
+    if let Some(machine) = read_if_exists(&path)? {
         return Ok(machine);
     }
     let machine = hex::encode(rand::random::<[u8; 16]>());

@@ -202,6 +202,7 @@ impl Nodes for Service {
         params.distinguished_name.push(DnType::CommonName, "node:5");
         let certificate = params.signed_by(&csr.public_key, &self.authority).expect("a certificate");
         Ok(Response::new(JoinResponse {
+            range: String::new(),
             node: 5,
             certificate_pem: certificate.pem(),
             authority_pem: self.authority_pem.clone(),

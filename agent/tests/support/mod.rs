@@ -30,7 +30,7 @@ pub fn config(dir: &Path, controllers: Vec<String>, token: Option<String>) -> Ag
         labels: BTreeMap::from([("zone".to_owned(), "a".to_owned())]),
         capacity: None,
         cgroup_parent: "bellows-test".to_owned(),
-        subnet: "10.251.0.0/24".parse().expect("a subnet"),
+        subnet: Some("10.251.0.0/24".parse().expect("a subnet")),
         uid_base: 0x1000_0000,
         ingress: None,
         links: None,

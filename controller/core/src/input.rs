@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{AppId, Generation, Leadership, LogIndex, NodeId, ReplicaId, SessionId, SpecDigest, Token};
 use crate::model::Model;
-use crate::model::command::{Command, NodeState};
+use crate::model::command::{Change, Command, NodeState};
 use bellows_types::app::AppSpec;
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Bytes, Millis, Resources};
@@ -148,6 +148,8 @@ pub enum Request {
     },
     /// Ends the observe mode after a restored backup.
     Resume,
+    /// A change that the caller has validated.
+    Validated(Change),
 }
 
 /// Identifies one agent among all that may show the same node certificate.

@@ -24,6 +24,7 @@ pub fn to_change(model: &Model, request: Request, key: &str) -> Result<Change, R
         Request::RegisterImage { name, digest, size } => Change::RegisterImage { name, digest, size },
         Request::RemoveImage { name } => Change::RemoveImage { name },
         Request::CreateToken { hash, expires } => Change::CreateToken { hash, expires },
+        Request::Validated(change) => change,
         Request::Resume => Change::Resume,
     })
 }

@@ -1,10 +1,10 @@
 //! Adds a server to the cluster. `Join` is the only call without a certificate: a token authorises it.
 
-use bellows_core::input::Request as Change;
-use bellows_core::model::command::Outcome;
+use bellows_core::input::Request;
+use bellows_core::model::command::{Change, Outcome};
 use bellows_proto::node as wire;
-use bellows_types::error_chain;
 use bellows_types::wire::{InvalidField, check_text};
+use bellows_types::{ClusterRange, error_chain};
 use tonic::Status;
 
 use super::Services;
@@ -32,7 +32,7 @@ pub(super) async fn join(services: &Services, request: wire::JoinRequest) -> Res
     check_token(services, &request.token).await?;
     let key = services.authority.check_request(&request.certificate_request_der);
     let key = key.map_err(|error| Status::invalid_argument(error_chain(&error)))?;
-    let change = Change::Join { name: request.name.clone(), machine: request.machine, labels: request.labels };
+    let change = Request::Join { name: request.name.clone(), machine: request.machine, labels: request.labels };
     let by = format!("join of {}", request.name);
     let Outcome::Node { node } = accepted(services.driver.request(&by, "", change).await?)? else {
         return Err(Status::internal("unexpected result of a join; please report this defect"));
@@ -42,7 +42,26 @@ pub(super) async fn join(services: &Services, request: wire::JoinRequest) -> Res
     let cluster = services.driver.query(|reply| Query::Membership { node, reply }).await?;
     tracing::info!(%node, name = request.name, "a node joined");
     let authority_pem = services.authority.certificate_pem().to_owned();
-    Ok(wire::JoinResponse { node: node.0, certificate_pem, authority_pem, cluster })
+    let range = cluster_range(services, &by, &request.used_ranges).await?;
+    let range = range.map(|range| range.to_string()).unwrap_or_default();
+    Ok(wire::JoinResponse { node: node.0, certificate_pem, authority_pem, cluster, range })
+}
+
+/// Returns the cluster's address range. The first call chooses one that is free on this server and on the joining one.
+async fn cluster_range(services: &Services, by: &str, used: &[String]) -> Result<Option<ClusterRange>, Status> {
+    let chosen = || services.driver.read(|core| core.model().range);
+    if let Some(range) = chosen().await? {
+        return Ok(Some(range));
+    }
+    let routes = std::fs::read_to_string("/proc/self/net/route").unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read this server's routes; the address range is chosen without them");
+        String::new()
+    });
+    let is_free = |range: &ClusterRange| !range.is_routed(&routes) && !used.contains(&range.to_string());
+    let Some(range) = services.range.or_else(|| ClusterRange::candidates().find(is_free)) else { return Ok(None) };
+    accepted(services.driver.request(by, "", Request::Validated(Change::ChooseRange(range))).await?)?;
+    // Another join may have been faster.
+    chosen().await
 }
 
 pub(super) fn check_protocol(protocol: u32) -> Result<(), Status> {

@@ -40,6 +40,8 @@ pub(crate) struct Services {
     pub(crate) clock: Clock,
     pub(crate) calls: CallHub,
     pub(crate) permitted: Arc<PermittedOptions>,
+    /// See `ControllerConfig::range`.
+    pub(crate) range: Option<bellows_types::ClusterRange>,
 }
 
 pub(crate) fn tls_config(authority: &Authority, certificate_pem: &str, key_pem: &str) -> ServerTlsConfig {

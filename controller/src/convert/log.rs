@@ -3,8 +3,10 @@
 use bellows_core::model::TerminatedReplica;
 use bellows_core::model::command::{Change, Command, Decision, NodeState, Outcome};
 use bellows_proto::log as wire;
-use bellows_types::wire::{convert_each, convert_required, required};
-use bellows_types::{AppId, Bytes, Generation, NodeId, RevisionNumber, SpecDigest, Termination, Timestamp};
+use bellows_types::wire::{InvalidField, convert_each, convert_required, required};
+use bellows_types::{
+    AppId, Bytes, ClusterRange, Generation, NodeId, RevisionNumber, SpecDigest, Termination, Timestamp,
+};
 
 use super::Result;
 use super::rejection::{refusal_from_log, refusal_to_log};
@@ -55,14 +57,6 @@ fn change_to_log(change: &Change) -> wire::command::Change {
         Change::JoinNode { name, machine, labels } => {
             Wire::JoinNode(wire::JoinNode { name: name.clone(), machine: machine.clone(), labels: labels.clone() })
         }
-        other => rare_change_to_log(other),
-    }
-}
-
-/// The second half of the list, so that neither half is long.
-fn rare_change_to_log(change: &Change) -> wire::command::Change {
-    use wire::command::Change as Wire;
-    match change {
         Change::SetNodeState { node, state } => {
             Wire::SetNodeState(wire::SetNodeState { node: node.0, state: Some(node_state_to_log(*state)) })
         }
@@ -78,14 +72,7 @@ fn rare_change_to_log(change: &Change) -> wire::command::Change {
         Change::RecordEnded { ended } => {
             Wire::RecordEnded(wire::RecordEnded { ended: ended.iter().map(terminated_to_log).collect() })
         }
-        Change::FoundCluster { .. }
-        | Change::ApplyApp { .. }
-        | Change::ScaleApp { .. }
-        | Change::RemoveApp { .. }
-        | Change::RecordWanted { .. }
-        | Change::RecordGood { .. }
-        | Change::RollBack { .. }
-        | Change::JoinNode { .. } => unreachable!("change_to_log has taken these"),
+        Change::ChooseRange(range) => Wire::ChooseRange(range.to_string()),
     }
 }
 
@@ -129,8 +116,13 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
         }
         Wire::RemoveImage(image) => Change::RemoveImage { name: image.name },
         Wire::CreateToken(token) => Change::CreateToken { hash: token.hash, expires: Timestamp(token.expires_unix_ms) },
+        Wire::ChooseRange(range) => Change::ChooseRange(range_from_log(&range)?),
         Wire::Resume(wire::Resume {}) => Change::Resume,
     })
+}
+
+pub(super) fn range_from_log(text: &str) -> Result<ClusterRange> {
+    text.parse().map_err(|problem: String| InvalidField::new("range", problem))
 }
 
 fn decision_to_log(decision: &Decision) -> wire::Decision {

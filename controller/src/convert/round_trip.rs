@@ -297,6 +297,7 @@ fn change() -> impl Strategy<Value = Change> {
             digest,
             size: Bytes(size)
         }),
+        any::<u8>().prop_map(|second| Change::ChooseRange(bellows_types::ClusterRange(10, second))),
         word().prop_map(|name| Change::RemoveImage { name }),
         (word(), any::<u64>()).prop_map(|(hash, at)| Change::CreateToken { hash, expires: Timestamp(at) }),
         Just(Change::Resume),
@@ -444,6 +445,7 @@ fn model() -> impl Strategy<Value = Model> {
             removed,
             ended,
             keys,
+            range: observing.then_some(bellows_types::ClusterRange(10, 70)),
             route_index: Default::default(),
         }
     })

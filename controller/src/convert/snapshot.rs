@@ -10,7 +10,7 @@ use bellows_types::{AppId, Bytes, Generation, NodeId, RevisionNumber, SpecDigest
 use super::Result;
 use super::log::{
     change_alone_from_log, change_alone_to_log, node_state_from_log, node_state_to_log, outcome_from_log,
-    outcome_to_log, terminated_from_log, terminated_to_log,
+    outcome_to_log, range_from_log, terminated_from_log, terminated_to_log,
 };
 
 /// Version of the stored form. Other versions are rejected.
@@ -29,6 +29,7 @@ pub(crate) fn model_to_log(model: &Model) -> wire::Snapshot {
         images: model.images.iter().map(|(name, image)| image_to_log(name, image)).collect(),
         tokens: model.tokens.iter().map(|(hash, expires)| token_to_log(hash, *expires)).collect(),
         keys: model.keys.iter().map(kept_to_log).collect(),
+        range: model.range.map(|range| range.to_string()).unwrap_or_default(),
         removed_nodes: model.removed.iter().map(removed_to_log).collect(),
         ended: model.ended.iter().map(terminated_to_log).collect(),
     }
@@ -59,6 +60,7 @@ pub(crate) fn model_from_log(snapshot: wire::Snapshot) -> Result<Model> {
         removed: snapshot.removed_nodes.into_iter().map(removed_from_log).collect(),
         ended: convert_each("ended", snapshot.ended, terminated_from_log)?,
         keys: convert_each("keys", snapshot.keys, kept_from_log)?,
+        range: (!snapshot.range.is_empty()).then(|| range_from_log(&snapshot.range)).transpose()?,
         route_index: Default::default(),
     })
 }

@@ -8,6 +8,7 @@ use bellows_core::state::node::Liveness;
 use bellows_core::view::explain::Answer;
 use bellows_core::view::settled::Settled;
 use bellows_proto::operator as wire;
+use bellows_types::ClusterRange;
 use bellows_types::app::AppSpec;
 use bellows_types::is_same_image;
 use bellows_types::units::Millis;
@@ -225,6 +226,8 @@ impl Driver {
             apps: count(apps.len()),
             replicas_ready: apps.iter().map(|app| app.ready).sum(),
             replicas_wanted: apps.iter().map(|app| app.wanted).sum(),
+            replica_range: model.range.map(ClusterRange::replicas).unwrap_or_default(),
+            app_range: model.range.map(ClusterRange::apps).unwrap_or_default(),
             observing: model.observing,
             dashboard: self.dashboard.clone(),
         }

@@ -47,6 +47,7 @@ pub fn config(dir: &Path) -> ControllerConfig {
             capabilities: vec![PermittedOption { tenant: Some("trusted".to_owned()), name: "sys_ptrace".to_owned() }],
             calls: vec![PermittedOption { tenant: None, name: "kcmp".to_owned() }],
         },
+        range: None,
         seed: 1,
         rules: Rules::default(),
     }
@@ -143,6 +144,7 @@ impl TestController {
             machine: format!("machine-of-{name}"),
             labels: Default::default(),
             certificate_request_der: request.expect("a request").der().to_vec(),
+            used_ranges: vec![USED_RANGE.to_owned()],
             protocol: bellows_proto::PROTOCOL,
         };
         let mut client = NodesClient::new(self.channel(None).await);
@@ -407,3 +409,6 @@ fn changed(mut report: node::ReplicaReport, action: &node::order::Action) -> nod
 pub fn request<T>(message: T) -> Request<T> {
     Request::new(message)
 }
+
+/// Every joining server reports routes into this range.
+pub const USED_RANGE: &str = "10.70.0.0/16";

@@ -2,6 +2,7 @@
 //!
 //! The crate is pure. With the feature `wire`, each type's conversion to and from its protobuf message stands beside the type.
 
+mod address_range;
 pub mod allowance;
 pub mod app;
 mod error_chain;
@@ -15,6 +16,7 @@ pub mod units;
 #[cfg(feature = "wire")]
 pub mod wire;
 
+pub use address_range::ClusterRange;
 pub use allowance::Allowance;
 pub use app::AppSpec;
 pub use error_chain::error_chain;

@@ -111,6 +111,7 @@ impl Application<'_> {
                 self.model.tokens.retain(|_, until| *until > now);
                 self.model.tokens.insert(hash.clone(), *expires);
             }
+            Change::ChooseRange(range) => self.model.range = self.model.range.or(Some(*range)),
             Change::Resume => self.model.observing = false,
         }
         Ok(Outcome::Done)

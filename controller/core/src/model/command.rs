@@ -105,6 +105,8 @@ pub enum Change {
     },
     /// Ends the observe mode after a restored backup.
     Resume,
+    /// Ignored if the cluster has a range.
+    ChooseRange(bellows_types::ClusterRange),
 }
 
 /// A count that policies decided.

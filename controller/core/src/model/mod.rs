@@ -48,6 +48,8 @@ pub struct Model {
     pub ended: Vec<TerminatedReplica>,
     /// Replies to requests with an idempotency key, oldest first, at most `limits::MAX_IDEMPOTENCY_KEYS`.
     pub keys: Vec<IdempotentReply>,
+    /// Chosen when the first node joins, and never changed.
+    pub range: Option<bellows_types::ClusterRange>,
     #[serde(skip)]
     pub route_index: RouteIndex,
 }

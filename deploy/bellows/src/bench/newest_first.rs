@@ -65,6 +65,7 @@ fn config(state: &Path) -> ControllerConfig {
         cluster: "rival".to_owned(),
         advertise: Vec::new(),
         permitted: PermittedOptions::default(),
+        range: None,
         seed: rand::random(),
         rules: Rules { retirement_cost: |_| RetirementCost::NeverReady, park_first: false, ..Rules::default() },
     }

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 
 use bellows_runtime::handle::Ipv4Subnet;
+use bellows_types::ClusterRange;
 
 use super::plan::{DevFolders, NodePlan, parse_range};
 use crate::failure::Failure;
@@ -15,7 +16,7 @@ pub const LINK_PORT: u16 = 7443;
 /// Port on which the nodes accept requests to apps.
 pub const INGRESS_PORT: u16 = 8080;
 
-/// Second bytes of the ranges `10.N.0.0/16` to try. 10.96 is the default of `bellows agent`, 10.98 that of `bellows local`.
+/// Second bytes of the ranges `10.N.0.0/16` to try. 10.98 is the default of `bellows local`.
 const CANDIDATES: [u8; 24] = [
     97, 99, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115, 116, 117, 118, 119, 120,
     121,
@@ -54,19 +55,7 @@ pub fn save_range(file: &Path, range: Ipv4Subnet) -> Result<(), Failure> {
 /// Another `dev` cluster with this range listens on the link address of its first node.
 fn is_unused(second: u8, routes: &str) -> bool {
     let link = SocketAddr::from((Ipv4Addr::new(127, second, 16, 1), LINK_PORT));
-    is_free(link) && !routes.lines().any(|route| overlaps(route, second))
-}
-
-/// Whether a line of `/proc/net/route` covers addresses in `10.N.0.0/16`. Ignores the default route.
-fn overlaps(route: &str, second: u8) -> bool {
-    let columns: Vec<&str> = route.split_whitespace().collect();
-    let address = |column: usize| {
-        let hex = columns.get(column)?;
-        u32::from_str_radix(hex, 16).ok().map(u32::swap_bytes)
-    };
-    let (Some(destination), Some(mask)) = (address(1), address(7)) else { return false };
-    let range = u32::from(Ipv4Addr::new(10, second, 0, 0));
-    mask != 0 && (destination ^ range) & mask & 0xFFFF_0000 == 0
+    is_free(link) && !ClusterRange(10, second).is_routed(routes)
 }
 
 /// Returns each node's address for requests to apps: 127.0.0.1 for the first node, 127.0.0.2 for the second, or addresses of this
@@ -86,17 +75,6 @@ pub fn link_address(node: &NodePlan) -> Ipv4Addr {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn routes_into_a_range_are_found() {
-        let route =
-            |destination: &str, mask: &str| format!("eth0\t{destination}\t00000000\t0001\t0\t0\t0\t{mask}\t0\t0\t0");
-        assert!(overlaps(&route("0010610A", "00F0FFFF"), 97), "10.97.16.0/20");
-        assert!(overlaps(&route("0000000A", "000000FF"), 97), "10.0.0.0/8");
-        assert!(!overlaps(&route("0010610A", "00F0FFFF"), 99));
-        assert!(!overlaps(&route("00000000", "00000000"), 97), "the default route");
-        assert!(!overlaps("Iface Destination Gateway Flags RefCnt Use Metric Mask MTU Window IRTT", 97));
-    }
 
     #[test]
     fn a_used_port_is_replaced() {

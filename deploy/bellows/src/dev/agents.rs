@@ -33,7 +33,7 @@ pub async fn start(
         labels: labels(plan),
         capacity: Some(plan.capacity),
         cgroup_parent: plan.cgroup.clone(),
-        subnet: plan.subnet,
+        subnet: Some(plan.subnet),
         uid_base: plan.uid_base,
         // Starts without the ingress port if another program uses it.
         ingress: Some(IngressConfig {

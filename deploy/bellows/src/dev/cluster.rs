@@ -135,6 +135,7 @@ fn controller_config(config: &DevConfig) -> ControllerConfig {
         cluster: "dev".to_owned(),
         advertise: Vec::new(),
         permitted: PermittedOptions::default(),
+        range: None,
         seed: rand::random(),
         rules: Rules::default(),
     }

@@ -73,9 +73,9 @@ pub struct AgentArgs {
     #[arg(long, value_name = "SIZE", value_parser = units::bytes, requires = "cpu")]
     memory: Option<u64>,
 
-    /// IP addresses for replicas, private to this server
-    #[arg(long, value_name = "SUBNET", default_value = "10.96.0.0/20")]
-    subnet: Ipv4Subnet,
+    /// IP addresses for replicas, private to this server [default: those of the last start, at first the cluster's]
+    #[arg(long, value_name = "SUBNET")]
+    subnet: Option<Ipv4Subnet>,
 
     /// Name of the cgroup that holds all replicas [default: bellows-NAME]
     #[arg(long, value_name = "NAME")]

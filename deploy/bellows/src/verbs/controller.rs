@@ -59,6 +59,10 @@ pub struct ControllerArgs {
     #[arg(long, value_name = "HOST")]
     advertise: Vec<String>,
 
+    /// A /16 for the addresses of replicas and apps; only used until the first node has joined [default: one that is free]
+    #[arg(long, value_name = "SUBNET")]
+    range: Option<bellows_types::ClusterRange>,
+
     /// Additional Linux capability that apps of one tenant, or of all, may request with `add_capabilities`; can be repeated
     #[arg(long = "allow-capability", value_name = "[TENANT:]NAME", value_parser = allowed_capability)]
     allowed_capabilities: Vec<PermittedOption>,
@@ -112,6 +116,7 @@ fn config(arguments: ControllerArgs) -> ControllerConfig {
         cluster: arguments.cluster,
         advertise: arguments.advertise,
         permitted: PermittedOptions { capabilities: arguments.allowed_capabilities, calls: arguments.allowed_calls },
+        range: arguments.range,
         seed: rand::random(),
         rules: Rules::default(),
     }

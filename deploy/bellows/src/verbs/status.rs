@@ -14,7 +14,7 @@ Example, for a script that waits for a cluster:
   until bellows status > /dev/null 2>&1; do sleep 0.2; done
 
 JSON: {cluster, controller, version, leading, observing, incarnation, term, nodes, nodes_up, apps, replicas_wanted, replicas_ready, \
-dashboard}";
+dashboard, replica_range, app_range}";
 
 /// Show a summary of the cluster
 #[derive(Args, Debug)]
@@ -46,6 +46,8 @@ fn as_json(status: &StatusResponse, controller: &str) -> serde_json::Value {
         "replicas_wanted": status.replicas_wanted,
         "replicas_ready": status.replicas_ready,
         "dashboard": status.dashboard,
+        "replica_range": status.replica_range,
+        "app_range": status.app_range,
     })
 }
 

@@ -139,6 +139,8 @@ pub fn some_events() -> Vec<Event> {
 
 pub fn some_status() -> StatusResponse {
     StatusResponse {
+        replica_range: "10.70.0.0/20".to_owned(),
+        app_range: "10.70.128.0/17".to_owned(),
         cluster: "home".to_owned(),
         fence: Some(Fence { incarnation: 1, term: 2 }),
         leading: true,

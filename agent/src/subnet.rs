@@ -1,0 +1,100 @@
+//! Chooses the subnet of this node's replicas. It stays the same over restarts, so that running replicas keep their addresses.
+
+use std::io;
+use std::path::Path;
+
+use bellows_runtime::handle::Ipv4Subnet;
+use bellows_types::ClusterRange;
+
+use crate::state_dir::{StateDir, StateError, file_error, read_if_exists, replace_file};
+
+const FILE: &str = "subnet";
+
+/// The default of releases that did not store their subnet.
+const FORMER_DEFAULT: ClusterRange = ClusterRange(10, 96);
+
+#[derive(Debug, thiserror::Error)]
+pub enum SubnetChoiceError {
+    #[error(transparent)]
+    State(#[from] StateError),
+    #[error("this server has routes into all address ranges that Bellows tries: name a free /20 with --subnet")]
+    NoneFree,
+}
+
+/// Returns the candidates for the cluster's range that this server uses otherwise.
+pub(crate) fn used_candidates() -> Result<Vec<String>, StateError> {
+    let routes = routes()?;
+    Ok(ClusterRange::candidates().filter(|range| range.is_routed(&routes)).map(|range| range.to_string()).collect())
+}
+
+pub(crate) fn choose(
+    dir: &StateDir,
+    configured: Option<Ipv4Subnet>,
+    cluster: Option<ClusterRange>,
+) -> Result<Ipv4Subnet, SubnetChoiceError> {
+    if let Some(subnet) = configured.or(stored(dir)?) {
+        return Ok(subnet);
+    }
+    if dir.runtime().exists() {
+        return Ok(replica_subnet(FORMER_DEFAULT));
+    }
+    let subnet = replica_subnet(free_range(cluster, &routes()?).ok_or(SubnetChoiceError::NoneFree)?);
+    // Stored before the runtime creates its directory, which would otherwise look like that of an earlier release.
+    remember(dir, subnet)?;
+    Ok(subnet)
+}
+
+pub(crate) fn remember(dir: &StateDir, subnet: Ipv4Subnet) -> Result<(), StateError> {
+    match stored(dir)? == Some(subnet) {
+        true => Ok(()),
+        false => replace_file(&dir.path().join(FILE), subnet.to_string().as_bytes(), 0o600),
+    }
+}
+
+fn stored(dir: &StateDir) -> Result<Option<Ipv4Subnet>, StateError> {
+    let path = dir.path().join(FILE);
+    let parsed = read_if_exists(&path)?.map(|text| text.trim().parse()).transpose();
+    parsed.map_err(|error| file_error("parse", &path)(io::Error::other(error)))
+}
+
+fn free_range(cluster: Option<ClusterRange>, routes: &str) -> Option<ClusterRange> {
+    let free = cluster.into_iter().chain(ClusterRange::candidates()).find(|range| !range.is_routed(routes))?;
+    if let Some(cluster) = cluster.filter(|cluster| *cluster != free) {
+        tracing::warn!(%cluster, subnet = free.replicas(), "this server has routes into the cluster's address range; its replicas use another subnet");
+    }
+    Some(free)
+}
+
+fn replica_subnet(range: ClusterRange) -> Ipv4Subnet {
+    range.replicas().parse().expect("a /20 is a valid subnet")
+}
+
+fn routes() -> Result<String, StateError> {
+    let path = Path::new("/proc/self/net/route");
+    std::fs::read_to_string(path).map_err(file_error("read", path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_routed_range_is_avoided() {
+        let cluster = Some(ClusterRange(10, 75));
+        assert_eq!(free_range(cluster, ""), cluster);
+        let all_of_ten = "eth0 0000000A 00000000 0001 0 0 0 000000FF 0 0 0";
+        assert_eq!(free_range(cluster, all_of_ten), Some(ClusterRange(198, 18)));
+    }
+
+    #[test]
+    fn the_subnet_survives_restarts_and_upgrades() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let dir = StateDir::open(folder.path()).expect("it is unlocked");
+        let chosen = |second| choose(&dir, None, Some(ClusterRange(10, second))).expect("a free range").to_string();
+        let first = chosen(75);
+        std::fs::create_dir(dir.runtime()).expect("writable");
+        assert_eq!(chosen(76), first);
+        std::fs::remove_file(dir.path().join(FILE)).expect("it was stored");
+        assert_eq!(chosen(76), "10.96.0.0/20", "the directory of an earlier release");
+    }
+}
