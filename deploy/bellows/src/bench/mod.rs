@@ -9,6 +9,7 @@ mod dev_cluster;
 mod endurance;
 mod environment;
 mod flash_crowd;
+mod hyper_proxy;
 mod launch;
 mod many_alive;
 mod memory;
@@ -41,6 +42,8 @@ enum Benchmark {
     Adopt(adopt::Arguments),
     Traffic(traffic::Arguments),
     FlashCrowd(flash_crowd::Arguments),
+    #[command(hide = true)]
+    HyperProxy(hyper_proxy::Arguments),
     Thaw(thaw::Arguments),
     Endurance(endurance::Arguments),
     Place(place::Arguments),
@@ -52,6 +55,7 @@ pub fn run(arguments: Arguments, globals: &Globals) -> Result<(), Failure> {
         Benchmark::Launch(arguments) => rows::print(&launch::run(&arguments)?, globals),
         Benchmark::Place(arguments) => rows::print(&place::run(&arguments)?, globals),
         Benchmark::Endurance(arguments) => rows::print(&endurance::run(&arguments)?, globals),
+        Benchmark::HyperProxy(arguments) => hyper_proxy::run(arguments),
         Benchmark::Thaw(arguments) => rows::print(&thaw::run(&arguments)?, globals),
         Benchmark::Adopt(arguments) => {
             crate::execution::client(async { rows::print(&adopt::run(arguments, globals).await?, globals) })

@@ -64,6 +64,7 @@ impl ProxyComparison {
         let mut proxies = vec![Proxy::ours("bellows", ingresses[own], raw_port, vec![group(own)])];
         proxies.extend(Proxy::haproxy(cluster.folder(), app).await?);
         proxies.extend(Proxy::nginx(cluster.folder(), app).await?);
+        proxies.push(Proxy::hyper(app).await?);
         let two_hops = Proxy::ours("bellows, two hops", ingresses[1 - own], raw_port, vec![group(own), group(1 - own)]);
         Ok(Some(Self { cluster, proxies, two_hops }))
     }
@@ -117,6 +118,9 @@ impl ProxyComparison {
                 None => missing(format!("{cpu}, beside {name}"), name, "ms"),
             });
         }
+        if let Some(at) = self.named("hyper") {
+            rows.push(Row::new(format!("{cpu}, a minimal proxy on hyper"), cost[at], "ms").beside("bellows", ours));
+        }
         rows.push(match self.named("HAProxy") {
             Some(at) => Row::new(title("p99, median of all turns"), late[0], "ms").at_most(late[at] + LATER_MS),
             None => missing(title("p99, median of all turns"), "HAProxy", "ms"),
@@ -151,6 +155,24 @@ impl ProxyComparison {
             Row { met: Some(ours >= other), ..row.beside("HAProxy, splice-auto; bar: at least 1 times it", other) },
             Row::new("raw TCP: GiB a second", all[0], "GiB/s").beside("HAProxy", all[1]),
         ])
+    }
+
+    /// Measures short connections through a TCP route, before and after the replica's local ports were all used once.
+    pub async fn connections(&self) -> Result<Vec<Row>, Failure> {
+        const BATCH: u32 = 5_000;
+        const BATCHES: usize = 6;
+        let mut rates = [0.0; BATCHES];
+        for rate in &mut rates {
+            let started = Instant::now();
+            for _ in 0..BATCH {
+                let request =
+                    async { RawConnection::connect(self.proxies[0].raw, HOST, "/1k").await?.send_request().await };
+                request.await.map_err(|error| Failure::failed(format!("a short connection failed: {error}")))?;
+            }
+            *rate = f64::from(BATCH) / started.elapsed().as_secs_f64();
+        }
+        let name = format!("{} short TCP connections in a row: the last {BATCH}", BATCHES as u32 * BATCH);
+        Ok(vec![Row::new(name, rates[BATCHES - 1], "1/s").beside(format!("the first {BATCH}"), rates[0])])
     }
 
     /// Measures the memory of idle keep-alive connections.

@@ -80,6 +80,8 @@ enum Part {
     Cost,
     /// Forwarded bytes per CPU second compared with HAProxy
     Tcp,
+    /// Rate of short connections to one replica
+    Connections,
     /// Memory of idle connections compared with HAProxy and nginx
     Idle,
 }
@@ -109,7 +111,7 @@ pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Fa
             rows.extend(cycles::rows(globals, rule, app, arguments.rival_cycles).await?);
         }
     }
-    if [Part::Cost, Part::Tcp, Part::Idle].into_iter().any(wanted) {
+    if [Part::Cost, Part::Tcp, Part::Connections, Part::Idle].into_iter().any(wanted) {
         rows.extend(compared(globals, &arguments, wanted).await?);
     }
     Ok(rows)
@@ -134,6 +136,9 @@ async fn compared(
     }
     if wanted(Part::Idle) {
         rows.extend(comparison.idle(arguments.connections as usize).await?);
+    }
+    if wanted(Part::Connections) {
+        rows.extend(comparison.connections().await?);
     }
     comparison.end().await?;
     Ok(rows)

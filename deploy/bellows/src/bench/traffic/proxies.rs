@@ -76,6 +76,14 @@ impl Proxy {
         Self::start("nginx", command, ingress, ingress).await.map(Some)
     }
 
+    /// Starts the minimal proxy on hyper.
+    pub async fn hyper(app: SocketAddr) -> Result<Self, Failure> {
+        let ingress = free()?;
+        let mut command = Command::new("/proc/self/exe");
+        command.args(["bench", "hyper-proxy", &ingress.to_string(), &app.to_string(), &threads().to_string()]);
+        Self::start("hyper", command, ingress, ingress).await
+    }
+
     async fn start(
         name: &'static str,
         mut command: Command,
