@@ -16,6 +16,7 @@ mod kill;
 mod local;
 mod logs;
 mod not_ready;
+mod ordinary;
 mod parked;
 mod placement;
 mod released;

@@ -1,6 +1,7 @@
 //! Builds images from programs that Debian has installed: with `umoci` where it is available, otherwise with the
 //! runtime's own builder.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -56,7 +57,7 @@ pub fn nginx(folder: &Path) -> PathBuf {
     layout(folder, &files)
 }
 
-fn layout(folder: &Path, files: &[FileSpec]) -> PathBuf {
+pub fn layout(folder: &Path, files: &[FileSpec]) -> PathBuf {
     let layout = folder.join("layout");
     if program("umoci").is_some() {
         println!("image built by umoci");
@@ -88,7 +89,8 @@ fn place(root: &Path, file: &FileSpec) {
     let done = std::fs::create_dir_all(path.parent().expect("below the root")).and_then(|()| match &file.content {
         Content::Bytes(bytes) => std::fs::write(&path, bytes),
         Content::File(from) => std::fs::copy(from, &path).map(drop),
-        Content::Folder => std::fs::create_dir_all(&path),
+        Content::Folder => std::fs::create_dir_all(&path)
+            .and_then(|()| std::fs::set_permissions(&path, std::fs::Permissions::from_mode(file.mode))),
         Content::Link(to) => std::os::unix::fs::symlink(to, &path),
     });
     done.unwrap_or_else(|e| panic!("cannot write {}: {e}", path.display()));
