@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use bellows_image::Error as StoreError;
 use bellows_runtime::handle::{Error as RuntimeError, Runtime, RuntimeConfig};
-use bellows_runtime::image::Error as StoreError;
 use tokio::sync::{mpsc, watch};
 
 use crate::config::{AgentConfig, ReplicaShutdown};

@@ -11,6 +11,8 @@ use bellows_runtime::handle::{Capacity, Ipv4Subnet, LauncherCommand};
 /// Default of `join_timeout`. A cluster that starts together with this agent is ready within seconds.
 pub const DEFAULT_JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
+pub const DEFAULT_IMAGE_MAX_AGE: Duration = Duration::from_secs(7 * 24 * 3_600);
+
 #[derive(Debug, Clone)]
 pub struct AgentConfig {
     /// Name of this node, unique in the cluster.
@@ -19,6 +21,8 @@ pub struct AgentConfig {
     pub state: PathBuf,
     /// Directory of the image store. Agents of one machine may share it.
     pub store: PathBuf,
+    /// Images that have been unused for this long are removed.
+    pub image_max_age: Duration,
     /// Addresses of any controllers, as `https://HOST:PORT`. They name the leader.
     pub controllers: Vec<String>,
     /// Needed until this node has joined the cluster.

@@ -1,5 +1,6 @@
 //! Events that the driver handles one after another.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,6 +40,10 @@ pub(crate) enum DriverEvent {
         force: bool,
         reply: FreezeReply,
     },
+    /// Asks for the images in use, before a garbage collection.
+    ReleaseUnusedImages(oneshot::Sender<BTreeSet<String>>),
+    /// The leader names the images to have ready.
+    KeepImages(Vec<String>),
     /// The agent shuts down.
     Close,
     /// A controller refused this node for good. It passes through the driver so that the last orders are handled first.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use bellows_agent_core::ReplicaId;
+use bellows_image::{Image, ImageUser};
 use bellows_proto::types::{AppSpec, Confinement, ContainerOptions, DiskRates};
-use bellows_runtime::image::{Image, ImageUser};
 use bellows_runtime::{ContainerId, ContainerLimits, ContainerSpec, IoLimits, ResourceLimit, User, names};
 
 use crate::images::ImageError;
@@ -129,8 +129,8 @@ pub(crate) fn startup_limits(limits: ContainerLimits, node_cpu_milli: u64) -> Co
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bellows_image::{Digest, ImageConfig};
     use bellows_proto::types::{Resources, Ulimit};
-    use bellows_runtime::image::{Digest, ImageConfig};
 
     fn image() -> Image {
         let config = ImageConfig {

@@ -11,7 +11,7 @@
 //! | `convert`, `traffic` | the wire protocol's types and the core's |
 //! | `job_queue`, `worker`, `containers`, `launch` | blocking calls of the container runtime |
 //! | `exit_watcher`, `port_watcher`, `health`, `node_meter`, `node_limits` | observing replicas and the node |
-//! | `images` | image blobs from the controller |
+//! | `images` | pulls images and removes unused ones |
 //! | `calls`, `logs`, `log_attempts`, `pending_freezes` | what users request through the controller |
 //! | [`ingress`] | requests to apps |
 //!
@@ -34,6 +34,7 @@ mod event;
 mod exit_watcher;
 mod failure_signal;
 mod health;
+pub mod hyper_baseline;
 mod identity;
 mod images;
 pub mod ingress;
@@ -57,7 +58,7 @@ mod trust;
 mod worker;
 
 pub use agent::{Agent, StartError};
-pub use config::{AgentConfig, DEFAULT_JOIN_TIMEOUT, ReplicaShutdown};
+pub use config::{AgentConfig, DEFAULT_IMAGE_MAX_AGE, DEFAULT_JOIN_TIMEOUT, ReplicaShutdown};
 pub use containers::ContainerRuntime;
 pub use convert::InvalidMessage;
 pub use dial::DialError;

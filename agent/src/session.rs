@@ -192,6 +192,9 @@ impl SessionClient {
         backoff.reset();
         self.channel.send_replace(Some(channel.clone()));
         let mut tasks = JoinSet::new(); // aborts the calls when the session ends
+        if greeting.wants_images {
+            tasks.spawn(report_images(self.calls.images.report(), messages.clone()));
+        }
         tasks.spawn(self.calls.clone().serve(channel));
         let end = tokio::select! {
             end = self.receive(&mut stream, session, &messages) => end,
@@ -239,6 +242,16 @@ impl SessionClient {
     }
 }
 
+/// Sends this node's images, and again after each change, until the session ends.
+async fn report_images(mut report: watch::Receiver<wire::NodeImages>, messages: mpsc::Sender<FromAgent>) {
+    loop {
+        let body = Some(from_agent::Body::Images(report.borrow_and_update().clone()));
+        if messages.send(FromAgent { body }).await.is_err() || report.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
 fn driver_event(session: SessionId, body: Option<to_agent::Body>) -> Result<DriverEvent, InvalidMessage> {
     match body {
         Some(to_agent::Body::Orders(orders)) => Ok(DriverEvent::Orders(orders.try_into()?)),
@@ -249,6 +262,7 @@ fn driver_event(session: SessionId, body: Option<to_agent::Body>) -> Result<Driv
         Some(to_agent::Body::Entrances(push)) => Ok(DriverEvent::Entrances(traffic::entrance_push(push)?)),
         Some(to_agent::Body::Routes(push)) => Ok(DriverEvent::Routes(traffic::route_push(push)?)),
         Some(to_agent::Body::Allowances(push)) => Ok(DriverEvent::Allowances(traffic::allowance_push(push)?)),
+        Some(to_agent::Body::KeepImages(keep)) => Ok(DriverEvent::KeepImages(keep.digests)),
         Some(to_agent::Body::Greeting(_)) => Err(InvalidMessage::new("body", "is a second greeting")),
         Some(to_agent::Body::Refusal(_) | to_agent::Body::Probe(_)) | None => {
             Err(InvalidMessage::new("body", "has an unknown kind"))

@@ -8,9 +8,9 @@ use bellows_agent_core::input::{FoundAttempt, FoundState};
 use bellows_agent_core::{
     AgentCore, AgentCoreConfig, Bytes, CpuMilli, Input, Leadership, Record, ReplicaId, Resources, units,
 };
+use bellows_image::Store;
 use bellows_runtime::ContainerId;
 use bellows_runtime::handle::AdoptedContainer;
-use bellows_runtime::image::Store;
 use bellows_types::error_chain;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
@@ -27,7 +27,7 @@ use crate::exit_watcher::ExitWatcher;
 use crate::failure_signal::FailureSignal;
 use crate::health::HealthChecker;
 use crate::identity::NodeIdentity;
-use crate::images::Images;
+use crate::images::{Images, NodeStore};
 use crate::ingress::{ContainerDialer, Ingress, IngressConfig, LinkConfig};
 use crate::job_queue::JobQueue;
 use crate::journal::Journal;
@@ -50,7 +50,7 @@ struct StoredState {
     specs: SpecStore,
     records: Vec<Record>,
     adopted: Vec<AdoptedContainer>,
-    image_store: Store,
+    image_store: NodeStore,
     capacity: Resources,
     /// Boot id of the server.
     boot: String,
@@ -62,7 +62,10 @@ impl StoredState {
         let mut specs = SpecStore::default();
         let (journal, records) = Journal::open(&dir.journal(), &mut specs)?;
         let store_error = |source| StartError::Store { path: config.store.clone(), source };
-        let image_store = Store::open(&config.store).map_err(store_error)?;
+        let store = Store::open(&config.store).map_err(store_error)?.for_node();
+        let (pins, is_private) =
+            (store.pins(dir.path()).map_err(store_error)?, store.folder() == dir.path().join("images"));
+        let image_store = NodeStore { store, pins, is_private, max_age: config.image_max_age };
         let adopted = containers.adopt().map_err(runtime_error("adopt the containers of"))?;
         let usage = containers.node_usage().map_err(runtime_error("measure this node with"))?;
         let capacity =
@@ -128,7 +131,8 @@ impl Components {
         let (refused, refused_changes) = watch::channel(None);
         let (stopping, stopping_changes) = watch::channel(0);
         let (failure, failed_changes) = FailureSignal::new();
-        let images = Arc::new(Images::new(image_store, controller));
+        let images = Arc::new(Images::new(image_store, controller, events.clone()));
+        tokio::spawn(failure.clone().watch_task("the maintenance of images", images.clone().maintain()));
         let data_plane = self.start_data_plane()?;
         let forward = forward_demand(data_plane.clone(), events.clone());
         tokio::spawn(failure.clone().watch_task("the forwarding of demand", forward));

@@ -177,7 +177,7 @@ pub(crate) fn read_if_exists(path: &Path) -> Result<Option<String>, StateError> 
 
 /// Replaces a file atomically and durably.
 pub(crate) fn replace_file(path: &Path, bytes: &[u8], mode: u32) -> Result<(), StateError> {
-    bellows_runtime::files::replace_file(path, bytes, mode).map_err(file_error("write", path))
+    bellows_image::files::replace_file(path, bytes, mode).map_err(file_error("write", path))
 }
 
 #[cfg(test)]

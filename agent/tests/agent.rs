@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bellows_agent::{Agent, JoinError, ReplicaShutdown, StartError};
+use bellows_image::Store;
+use bellows_image::build::{BuildConfig, Content, FileSpec};
 use bellows_proto::node::{Acknowledge, Call, LogsCall, call, call_reply, refused_order, to_agent};
 use bellows_proto::types::{Fence, Lifecycle, ended};
 use bellows_runtime::ContainerId;
 use bellows_runtime::handle::ContainerExit;
-use bellows_runtime::image::Store;
-use bellows_runtime::image::build::{BuildConfig, Content, FileSpec};
 use support::fake_controller::{FakeController, greeting, refusal, with_timeout};
 use support::memory_runtime::MemoryRuntime;
 use support::{FENCE, app, config, orders, replica, start, start_order, stop_order};

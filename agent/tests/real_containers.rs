@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use bellows_agent::{Agent, AgentConfig, ReplicaShutdown};
+use bellows_image::Store;
+use bellows_image::build::{BuildConfig, Content, FileSpec};
 use bellows_proto::node::{Call, LogsCall, call, call_reply, order};
 use bellows_proto::types::{AppSpec, Lifecycle, ended};
 use bellows_runtime::handle::LauncherCommand;
-use bellows_runtime::image::Store;
-use bellows_runtime::image::build::{BuildConfig, Content, FileSpec};
 use support::fake_controller::{FakeController, FakeSession, with_timeout};
 use support::{FENCE, app, config, orders, replica, start_order, stop_order};
 

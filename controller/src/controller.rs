@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bellows_core::limits::Limits;
 use bellows_core::step::Config as CoreConfig;
+use bellows_image::{Error as StoreError, Pins, Store};
 use bellows_member::{Config as MemberConfig, Member, MemberId};
 use bellows_types::error_chain;
 use bellows_types::units::Millis;
@@ -17,10 +18,10 @@ use tokio::task::{JoinHandle, JoinSet};
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use crate::api::{self, CallHub, Services};
+use crate::api::{self, CallHub, ImageService, Services};
 use crate::auth::{Authority, Credential};
-use crate::blobs::Blobs;
 use crate::clock::Clock;
+use crate::cluster_key::ClusterKey;
 use crate::config::{ControllerConfig, host_and_port};
 use crate::dashboard;
 use crate::driver::{self, ControllerError, DriverParts, Metrics, Writer};
@@ -54,7 +55,8 @@ impl Controller {
         let clock = Clock::start();
         let state_dir = StateDir::open(&config.state)?;
         let restored = is_copy(&config.state)?;
-        let blobs = Blobs::open(&config.store)?;
+        let (store, pins) = open_store(&config)?;
+        let key = ClusterKey::open(&state_dir.cluster_key())?;
         let authority = Arc::new(Authority::open(&state_dir.authority(), &config.cluster, clock.now())?);
         let ports = Ports::bind(&config).await?;
         let registry = Registry::new();
@@ -78,11 +80,12 @@ impl Controller {
             dashboard: format!("http://{}", ports.dashboard_address),
         };
         let (handle, driver) = driver::start(parts, stopped.clone());
+        let images = Arc::new(ImageService::new(store, pins, key, handle.clone(), clock));
         let permitted = Arc::new(config.permitted.clone());
         let services = Services {
             driver: handle,
             authority,
-            blobs,
+            images,
             clock,
             calls: CallHub::default(),
             permitted,
@@ -125,7 +128,11 @@ impl Controller {
             report_health(health, leading).await;
             Ok(())
         });
-        let Services { driver, calls, .. } = self.services.clone();
+        let Services { driver, calls, images, .. } = self.services.clone();
+        self.servers.spawn(async move {
+            images.maintain().await;
+            Ok(())
+        });
         let page = dashboard::serve(ports.dashboard, driver, calls, metrics, until_stopped(stopped));
         self.servers.spawn(async move { page.await.map_err(|error| server_error("the web page's server", &error)) });
         tracing::info!(address = %self.address, dashboard = %self.dashboard, "the controller accepts calls");
@@ -240,6 +247,15 @@ fn open_log(state_dir: StateDir, config: &ControllerConfig) -> Result<(Member, W
         .map_err(|error| StartError::Member { path: state_dir.raft(), source: error.into() })?;
     let writer = Writer::start(log, state_dir);
     Ok((member, writer.map_err(|source| StartError::Thread { purpose: "the Raft log", source })?))
+}
+
+fn open_store(config: &ControllerConfig) -> Result<(Store, Pins), StartError> {
+    let opened = Store::open(&config.store).and_then(|store| Ok((store.clone(), store.pins(&config.state)?)));
+    opened.map_err(|error| match error {
+        StoreError::NewerStore { path, found, known } => StartError::NewerStore { path, found, known },
+        StoreError::Io { path, source, .. } => not_writable(&path, "--store", source),
+        other => StartError::Store(other),
+    })
 }
 
 fn is_copy(state: &Path) -> Result<bool, StartError> {

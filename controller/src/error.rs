@@ -35,7 +35,7 @@ pub enum StartError {
     #[error(
         "the image store {path} has version {found}, this version of Bellows supports {known}; start the newer version, or choose another directory with --store"
     )]
-    NewerStore { path: PathBuf, found: String, known: u32 },
+    NewerStore { path: PathBuf, found: u32, known: u32 },
     #[error("cannot write {path}; {} or choose another directory with {flag}", write_remedy(source))]
     NotWritable {
         path: PathBuf,
@@ -59,6 +59,8 @@ pub enum StartError {
     Tls(#[source] tonic::transport::Error),
     #[error("gRPC reflection cannot be served; this build of Bellows is damaged")]
     Reflection(#[source] tonic_reflection::server::Error),
+    #[error("cannot open the image store; repair it, or choose another directory with --store")]
+    Store(#[source] bellows_image::Error),
     #[error("cannot register the metrics; another controller may use the same registry")]
     Metrics(#[source] prometheus::Error),
     #[error("cannot start a thread for {purpose}; raise the limit of processes (ulimit -u)")]

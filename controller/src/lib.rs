@@ -14,15 +14,14 @@
 
 mod api;
 mod auth;
-mod blobs;
 mod clock;
+mod cluster_key;
 mod config;
 mod controller;
 mod convert;
 mod dashboard;
 mod driver;
 mod error;
-mod files;
 mod origin;
 mod state_dir;
 

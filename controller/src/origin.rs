@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use crate::files::replace_file_with;
+use bellows_image::files::replace_file_with;
 
 pub(crate) struct Origin {
     path: PathBuf,

@@ -4,6 +4,7 @@
 //! version          version of this layout: 1
 //! lock             locked exclusively while a controller runs
 //! authority.pem    the cluster's key and certificate
+//! cluster.key      seals the secrets in the log
 //! credential.json  the administrator's credential
 //! raft/            the Raft log and snapshots
 //! origin           tells whether the directory is a copy
@@ -15,7 +16,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use crate::error::StartError;
-use crate::files::{create_private_dir, replace_file};
+use bellows_image::files::{create_private_dir, replace_file};
 
 const LAYOUT: u32 = 1;
 
@@ -40,6 +41,10 @@ impl StateDir {
 
     pub(crate) fn authority(&self) -> PathBuf {
         self.path.join("authority.pem")
+    }
+
+    pub(crate) fn cluster_key(&self) -> PathBuf {
+        self.path.join("cluster.key")
     }
 
     pub(crate) fn credential(&self) -> PathBuf {

@@ -134,6 +134,9 @@ async fn rejections_name_the_invalid_field() {
     let test = TestController::new().await;
     test.load_image("web:1").await;
     let mut client = test.operator().await;
+    let blocked = bellows_proto::types::RegistryOptions { blocked: true, ..Default::default() };
+    let update = Some(wire::update_registry_request::Update::Options(blocked));
+    client.update_registry(wire::UpdateRegistryRequest { host: "docker.io".to_owned(), update }).await.expect("stored");
     let mut refusal = async |spec| client.apply(apply(spec)).await.expect_err("rejected");
     let unknown = refusal(spec("web", "web:2", 1)).await;
     assert_eq!(unknown.code(), Code::NotFound);

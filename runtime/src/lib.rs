@@ -1,12 +1,10 @@
 //! Linux containers: a synchronous API that knows nothing of clusters. The only crate with `unsafe` code.
 //!
 //! Reading order: [`spec`] (what to run), [`steps`] (the ordered set-up steps and their reasons), [`launch`] (the launcher process that
-//! performs them), [`handle`] (the API), then `kernel`, `net` and [`image`].
+//! performs them), [`handle`] (the API), then `kernel` and `net`.
 
 pub mod bench;
-pub mod files;
 pub mod handle;
-pub mod image;
 mod kernel;
 pub mod launch;
 pub mod names;

@@ -4,6 +4,7 @@
 //! Not compared: numbers that the kernel assigns (inodes, mounts, devices, cgroup hierarchies, start times), counters, and what identifies the node
 //! (address, link numbers, start of the id range).
 
+#[path = "../image/tests/image_support/mod.rs"]
 mod image_support;
 #[path = "support/remote_runtime.rs"]
 mod remote_runtime;
@@ -13,7 +14,7 @@ use std::fs;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use bellows_runtime::image::Store;
+use bellows_image::Store;
 use image_support::{Compression, Layer, TestImage};
 use remote_runtime::RemoteRuntime;
 use support::{TestNode, test_node};
@@ -184,7 +185,7 @@ echo "== network"; ls /sys/class/net; cut -d: -f1 /proc/net/dev; ls -l /sys | se
 
 fn image() -> Option<TestImage> {
     let busybox = fs::read("/bin/busybox").ok()?;
-    let files = bellows_runtime::image::build::executable_with_libraries("/bin/busybox".as_ref()).ok()?;
+    let files = bellows_image::build::executable_with_libraries("/bin/busybox".as_ref()).ok()?;
     if files.len() > 1 {
         return None;
     }

@@ -43,7 +43,7 @@ impl AgentCore {
         let digests: BTreeSet<SpecDigest> = self.demand.allowances.values().map(|allowance| allowance.digest).collect();
         let images = digests.iter().filter_map(|digest| Some(self.specs.get(digest)?.image.clone()));
         for image in images.collect::<Vec<_>>() {
-            if !self.images.contains_key(&image) {
+            if !matches!(self.images.get(&image), Some(ImageState::Pulling | ImageState::Ready)) {
                 self.begin_pull(image);
             }
         }

@@ -1,5 +1,7 @@
 //! The images that replicas of this node need.
 
+use std::collections::BTreeSet;
+
 use crate::core::AgentCore;
 use crate::effect::Effect;
 use crate::ids::ReplicaId;
@@ -16,6 +18,18 @@ pub(crate) enum ImageState {
 }
 
 impl AgentCore {
+    /// Returns the images of replicas, allowances and running pulls. Any other image is pulled again before its next use, so it may be deleted.
+    pub fn release_unused_images(&mut self) -> BTreeSet<String> {
+        let allowed = self.demand.allowances.values().filter_map(|allowance| self.specs.get(&allowance.digest));
+        let mut used: BTreeSet<String> = allowed.map(|spec| spec.image.clone()).collect();
+        used.extend(
+            self.replicas.values().filter(|replica| replica.is_live()).map(|replica| replica.spec.image.clone()),
+        );
+        self.images.retain(|image, state| *state == ImageState::Pulling || used.contains(image));
+        used.extend(self.images.keys().cloned());
+        used
+    }
+
     pub(crate) fn pull(&mut self, id: ReplicaId, under_way: bool) {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         if replica.observed.phase == Phase::New {

@@ -4,11 +4,11 @@ use std::io;
 use std::sync::Arc;
 
 use bellows_agent_core::{Lifecycle, ReplicaId};
+use bellows_image::Image;
 use bellows_proto::node::call_reply::Body;
 use bellows_proto::node::{ExecCall, Started};
 use bellows_proto::types::{self, NotExecuted};
 use bellows_runtime::handle::{Error, ExecProcess, ExecStdio, TerminalSize};
-use bellows_runtime::image::Image;
 use bellows_runtime::{ContainerSpec, User};
 use bellows_types::error_chain;
 use nix::errno::Errno;
@@ -46,7 +46,7 @@ pub(crate) enum ExecError {
     User {
         user: String,
         #[source]
-        source: bellows_runtime::image::Error,
+        source: bellows_image::Error,
     },
     #[error(transparent)]
     Runtime(Box<Error>),

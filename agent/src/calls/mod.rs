@@ -15,12 +15,13 @@ pub(crate) use self::pipe::{AsyncPipe, registered};
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bellows_agent_core::ReplicaId;
 use bellows_proto::node::call::Body;
 use bellows_proto::node::nodes_client::NodesClient;
 use bellows_proto::node::{Call, CallReply, Done, Taken, call_reply};
-use bellows_proto::types::Input;
+use bellows_proto::types::{Input, StoreReport};
 use bellows_types::error_chain;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
@@ -31,7 +32,7 @@ use tonic::transport::Channel;
 use crate::backoff::Backoff;
 use crate::containers::ContainerRuntime;
 use crate::event::{DriverEvent, ReplicaStatus};
-use crate::images::Images;
+use crate::images::{ImageError, Images};
 use crate::log_attempts::LogAttempts;
 
 /// Replies of all calls that wait for the network.
@@ -55,6 +56,10 @@ pub(crate) enum CallError {
     Logs(#[from] crate::logs::LogError),
     #[error(transparent)]
     Exec(#[from] exec::ExecError),
+    #[error(transparent)]
+    Image(#[from] ImageError),
+    #[error(transparent)]
+    Disconnected(#[from] CallerDisconnected),
     #[error("this agent does not know the requested operation: upgrade it to the controller's version")]
     Unknown,
 }
@@ -162,6 +167,8 @@ impl CallServer {
             Some(Body::Copy(call)) => self.copy(call, caller).await.map_err(CallError::from),
             Some(Body::Freeze(call)) => self.freeze(call, caller.split().0).await.map_err(CallError::from),
             Some(Body::Stats(call)) => self.stats(call, caller.split().0).await.map_err(CallError::from),
+            Some(Body::Prune(_)) => send_report(self.images.collect(Duration::ZERO).await, caller).await,
+            Some(Body::Verify(_)) => send_report(self.images.verify().await, caller).await,
             _ => Err(CallError::Unknown),
         };
         let body = match result {
@@ -180,6 +187,10 @@ impl CallServer {
         self.events.send(DriverEvent::FindReplica { replica, reply }).await.ok()?;
         found.await.ok()?
     }
+}
+
+async fn send_report(report: Result<StoreReport, ImageError>, caller: Caller) -> Result<(), CallError> {
+    Ok(caller.split().0.send(call_reply::Body::Store(report?)).await?)
 }
 
 impl ActiveCall {

@@ -152,6 +152,8 @@ impl Driver {
                 DriverEvent::Freeze { replica, frozen, force, reply } => {
                     inputs.push(self.freezes.add(replica, frozen, force, reply));
                 }
+                DriverEvent::ReleaseUnusedImages(reply) => drop(reply.send(self.core.release_unused_images())),
+                DriverEvent::KeepImages(digests) => self.images.keep(&digests),
                 DriverEvent::Close => open = false,
                 DriverEvent::Refused(cause) => refused = Some(cause),
             }

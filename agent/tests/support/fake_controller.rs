@@ -4,13 +4,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use bellows_image::Store;
 use bellows_proto::node::nodes_server::{Nodes, NodesServer};
 use bellows_proto::node::{
     Call, CallReply, FetchBlobRequest, FromAgent, Greeting, Hello, JoinRequest, JoinResponse, Open, Refusal,
     ReplicaReport, Report, ToAgent, from_agent, to_agent,
 };
 use bellows_proto::types::{BlobChunk, Fence};
-use bellows_runtime::image::Store;
 use rcgen::{BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, IsCa, Issuer, KeyPair};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{Mutex, mpsc};
@@ -113,6 +113,7 @@ impl FakeController {
 
 pub fn greeting(fence: Fence, session: u64) -> to_agent::Body {
     to_agent::Body::Greeting(Greeting {
+        wants_images: false,
         fence: Some(fence),
         session,
         cluster: "test".to_owned(),
@@ -187,6 +188,13 @@ async fn forward<T: Send + 'static>(mut from: Streaming<T>, to: mpsc::Sender<T>)
 impl Nodes for Service {
     type SessionStream = ReceiverStream<Result<ToAgent, Status>>;
     type CallsStream = ReceiverStream<Result<Call, Status>>;
+    async fn locate_image(
+        &self,
+        _: Request<bellows_proto::node::LocateImageRequest>,
+    ) -> Result<Response<bellows_proto::node::LocateImageResponse>, Status> {
+        Err(Status::unimplemented("as in releases without registries"))
+    }
+
     type FetchBlobStream = Streamed<BlobChunk>;
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {

@@ -26,6 +26,7 @@ pub fn config(dir: &Path, controllers: Vec<String>, token: Option<String>) -> Ag
         store: dir.join("store"),
         controllers,
         token,
+        image_max_age: bellows_agent::DEFAULT_IMAGE_MAX_AGE,
         join_timeout: bellows_agent::DEFAULT_JOIN_TIMEOUT,
         labels: BTreeMap::from([("zone".to_owned(), "a".to_owned())]),
         capacity: None,

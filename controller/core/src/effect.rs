@@ -91,6 +91,12 @@ pub enum Effect {
         version: u64,
         allowances: Vec<Allowance>,
     },
+    /// Send the images that a node must have ready. They replace the earlier ones.
+    KeepImages {
+        node: NodeId,
+        session: SessionId,
+        digests: Vec<String>,
+    },
     Event(Event),
 }
 

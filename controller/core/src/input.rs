@@ -1,6 +1,6 @@
 //! Everything that can happen to the leader. `Core::step` takes nothing else.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub use bellows_types::order::{RejectedOrder, RejectionCause};
 pub use bellows_types::report::*;
@@ -91,6 +91,8 @@ pub enum Input {
     },
     /// Request counts.
     Traffic { node: NodeId, session: SessionId, report: TrafficReport },
+    /// The images on a node. May arrive before `Hello`.
+    Images { node: NodeId, session: SessionId, report: ImageReport },
     /// A stream ended. Another session of the node may be live already.
     Disconnected { node: NodeId, session: SessionId },
 }
@@ -206,4 +208,12 @@ pub struct AppTraffic {
     /// Why the last request was refused, and how long ago.
     #[serde(default)]
     pub last_refusal: Option<(String, Millis)>,
+}
+
+/// The images on a node, by their digests.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageReport {
+    pub ready: BTreeSet<String>,
+    /// Progress or last error of each pull.
+    pub pulls: BTreeMap<String, String>,
 }

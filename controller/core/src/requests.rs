@@ -21,7 +21,9 @@ pub fn to_change(model: &Model, request: Request, key: &str) -> Result<Change, R
         Request::SetNodeState { node, state } => Change::SetNodeState { node: find_node(model, &node, key)?, state },
         Request::RemoveNode { node } => Change::RemoveNode { node: find_node(model, &node, key)? },
         Request::Join { name, machine, labels } => Change::JoinNode { name, machine, labels },
-        Request::RegisterImage { name, digest, size } => Change::RegisterImage { name, digest, size },
+        Request::RegisterImage { name, digest, size } => {
+            Change::RegisterImage { name, digest, size, source: String::new() }
+        }
         Request::RemoveImage { name } => Change::RemoveImage { name },
         Request::CreateToken { hash, expires } => Change::CreateToken { hash, expires },
         Request::Validated(change) => change,

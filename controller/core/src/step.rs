@@ -20,7 +20,7 @@ use crate::limits::Limits;
 use crate::model::Model;
 use crate::model::apply::apply;
 use crate::model::command::{Change, Command, Outcome};
-use crate::plan::{self, allowances, orders};
+use crate::plan::{self, allowances, orders, prefetch};
 use crate::requests::to_change;
 use crate::routing;
 use crate::rules::Rules;
@@ -230,6 +230,7 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
             autoscale::evaluate::mark_all(ctx);
             autoscale::evaluate::record_counts(ctx);
             terminated::record(ctx);
+            prefetch::plan(ctx);
         }
         Input::Quorum { heard } => {
             let regained = heard && !ctx.state.has_quorum;
@@ -246,6 +247,7 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
         Input::Report { node, session, report } => inventory::report(ctx, node, session, report),
         Input::Subscribe { node, session, apps, dropped } => traffic::subscribe(ctx, node, session, apps, dropped),
         Input::Traffic { node, session, report } => traffic::report(ctx, node, session, report),
+        Input::Images { node, session, report } => prefetch::reported(ctx, node, session, report),
         Input::Disconnected { node, session } => sessions::disconnected(ctx, node, session),
         // `Core::step` handles these.
         Input::Committed { .. }

@@ -104,6 +104,7 @@ fn response_body(reply: agent::CallReply) -> Option<ResponseBody> {
         | ReplyBody::Failed(_)
         | ReplyBody::Taken(_)
         | ReplyBody::Stats(_)
-        | ReplyBody::Frozen(_) => return None,
+        | ReplyBody::Frozen(_)
+        | ReplyBody::Store(_) => return None,
     })
 }

@@ -8,7 +8,7 @@ use bellows_types::{ClusterRange, error_chain};
 use tonic::Status;
 
 use super::Services;
-use super::operator::accepted;
+use super::status::accepted;
 use crate::auth::hash_secret;
 use crate::convert::check_labels;
 use crate::driver::Query;

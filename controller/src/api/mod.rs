@@ -18,7 +18,8 @@ mod streams;
 mod token;
 
 pub(crate) use calls::CallHub;
+pub(crate) use images::ImageService;
 pub(crate) use last_log_line::add_last_log_lines;
 pub(crate) use server::{Services, bind, router, tls_config};
-pub(crate) use status::{status_of_blob, status_of_refusal};
+pub(crate) use status::status_of_refusal;
 pub(crate) use token::create_token;

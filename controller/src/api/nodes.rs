@@ -67,6 +67,15 @@ impl Nodes for NodeService {
         Ok(Response::new(Box::pin(UnboundedReceiverStream::new(calls))))
     }
 
+    async fn locate_image(
+        &self,
+        request: Request<wire::LocateImageRequest>,
+    ) -> Result<Response<wire::LocateImageResponse>, Status> {
+        let node = self.member(&request).await?;
+        let endpoints = self.0.images.locate(node, request.into_inner().digest).await?;
+        Ok(Response::new(wire::LocateImageResponse { endpoints }))
+    }
+
     type FetchBlobStream = ResponseStream<BlobChunk>;
 
     async fn fetch_blob(
@@ -74,6 +83,6 @@ impl Nodes for NodeService {
         request: Request<wire::FetchBlobRequest>,
     ) -> Result<Response<Self::FetchBlobStream>, Status> {
         self.member(&request).await?;
-        Ok(Response::new(images::fetch(self.0.blobs.clone(), &request.get_ref().digest).await?))
+        Ok(Response::new(images::blobs::fetch(self.0.images.store.clone(), &request.get_ref().digest).await?))
     }
 }

@@ -13,10 +13,13 @@ use tokio_stream::StreamExt;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::calls::{CallBody, ReplyBody};
+use super::images::blobs;
+use super::status::accepted;
 use super::streams::{self, ResponseStream};
-use super::{Services, executions, images, logs, stats, status_of_refusal, token};
+use super::{Services, executions, logs, stats, token};
 use crate::auth::caller;
 use crate::config::ForbiddenOption;
+use crate::convert::images::{image_to_wire, registry_to_wire};
 use crate::driver::Query;
 
 const MAX_KEY_BYTES: usize = 256;
@@ -29,14 +32,6 @@ const DEFAULT_DRAIN: Millis = Millis(600_000);
 const DEFAULT_MEMORY_LIMIT: Bytes = Bytes(512 << 20);
 
 pub(super) struct OperatorService(pub(super) Services);
-
-/// Converts a rejected change to an error.
-pub(crate) fn accepted(outcome: Outcome) -> Result<Outcome, Status> {
-    match outcome {
-        Outcome::Refused(refusal) => Err(status_of_refusal(&refusal)),
-        outcome => Ok(outcome),
-    }
-}
 
 fn no_freeze_answer() -> Status {
     let seconds = FREEZE_TIMEOUT.as_secs();
@@ -72,7 +67,7 @@ impl OperatorService {
     ) -> Result<proto::AppChanged, Status> {
         match self.change(request, key, change).await? {
             Outcome::App { app, generation, changed } => {
-                Ok(proto::AppChanged { id: app.0, generation: generation.0, changed, image_digest: String::new() })
+                Ok(proto::AppChanged { id: app.0, generation: generation.0, changed, ..Default::default() })
             }
             other => Err(unexpected(&other)),
         }
@@ -100,11 +95,6 @@ impl OperatorService {
         }
         Ok(())
     }
-
-    async fn resolve_image(&self, name: &str) -> Result<String, Status> {
-        let name = name.to_owned();
-        self.0.driver.query(|reply| Query::ResolveImage { name, reply }).await
-    }
 }
 
 /// Reports a result that does not belong to the request, which is a defect.
@@ -129,23 +119,22 @@ impl Operator for OperatorService {
             return Err(InvalidField::new(format!("spec.security.{field}"), problem).into());
         }
         check_name("spec.image", spec.image.clone())?;
-        if spec.image_digest.is_empty() {
-            spec.image_digest = self.resolve_image(&spec.image).await?;
-        } else {
-            self.resolve_image(&spec.image_digest).await?;
-        }
+        let by = caller(&request)?.name();
+        let notice = self.0.images.resolve(&mut spec, message.pull, (!message.dry_run).then_some(&by)).await?;
         if default_memory {
             self.set_memory_limit(&mut spec).await?;
         }
         let (spec, expected) = (Box::new(spec), message.expected_generation);
         if message.dry_run {
             let changed = self.0.driver.query(|reply| Query::DryRun { spec, expected, reply }).await?;
-            return Ok(Response::new(changed));
+            return Ok(Response::new(proto::AppChanged { notice, ..changed }));
         }
+        let _no_gc = self.0.images.gc_lock.read().await;
+        self.0.images.require_known(&spec).await?;
         let (digest, image_digest) = (spec.digest(), spec.image_digest.clone());
         let change = Change::Apply { spec, digest, expected: expected.map(Generation) };
         let changed = self.app_changed(&request, &message.idempotency_key, change).await?;
-        Ok(Response::new(proto::AppChanged { image_digest, ..changed }))
+        Ok(Response::new(proto::AppChanged { image_digest, notice, ..changed }))
     }
 
     async fn scale(&self, request: Request<proto::ScaleRequest>) -> Result<Response<proto::AppChanged>, Status> {
@@ -303,7 +292,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<proto::MissingBlobsRequest>,
     ) -> Result<Response<proto::MissingBlobsResponse>, Status> {
-        let digests = images::missing(self.0.blobs.clone(), request.into_inner().digests).await?;
+        let digests = blobs::missing(self.0.images.store.clone(), request.into_inner().digests).await?;
         Ok(Response::new(proto::MissingBlobsResponse { digests }))
     }
 
@@ -311,7 +300,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<Streaming<proto::PutBlobRequest>>,
     ) -> Result<Response<proto::PutBlobResponse>, Status> {
-        images::put(self.0.blobs.clone(), request.into_inner()).await?;
+        blobs::put(self.0.images.store.clone(), request.into_inner()).await?;
         Ok(Response::new(proto::PutBlobResponse {}))
     }
 
@@ -321,9 +310,7 @@ impl Operator for OperatorService {
     ) -> Result<Response<proto::RegisterImageResponse>, Status> {
         let message = request.get_ref().clone();
         let name = check_name("name", message.name)?;
-        let size = images::check(self.0.blobs.clone(), &message.digest).await?;
-        let change = Change::RegisterImage { name, digest: message.digest, size: Bytes(size) };
-        self.change(&request, "", change).await?;
+        self.0.images.register(&caller(&request)?.name(), name, &message.digest).await?;
         Ok(Response::new(proto::RegisterImageResponse {}))
     }
 
@@ -331,7 +318,7 @@ impl Operator for OperatorService {
         &self,
         _: Request<proto::ListImagesRequest>,
     ) -> Result<Response<proto::ListImagesResponse>, Status> {
-        let images = self.0.driver.query(Query::Images).await?;
+        let images = self.0.driver.read(|core| core.model().images.iter().map(image_to_wire).collect()).await?;
         Ok(Response::new(proto::ListImagesResponse { images }))
     }
 
@@ -340,8 +327,64 @@ impl Operator for OperatorService {
         request: Request<proto::RemoveImageRequest>,
     ) -> Result<Response<proto::RemoveImageResponse>, Status> {
         let name = check_name("name", request.get_ref().name.clone())?;
+        let registered = |core: &bellows_core::Core| {
+            core.model()
+                .find_image(&name)
+                .filter(|(_, image)| image.digest != name)
+                .map(|(known, _)| known.clone())
+                .unwrap_or(name)
+        };
+        let name = self.0.driver.read(registered).await?;
         self.change(&request, "", Change::RemoveImage { name }).await?;
         Ok(Response::new(proto::RemoveImageResponse {}))
+    }
+
+    type PullImageStream = ResponseStream<proto::PullProgress>;
+
+    async fn pull_image(
+        &self,
+        request: Request<proto::PullImageRequest>,
+    ) -> Result<Response<Self::PullImageStream>, Status> {
+        let name = check_name("name", request.get_ref().name.clone())?;
+        Ok(Response::new(self.0.images.clone().pull(&caller(&request)?.name(), &name).await?))
+    }
+
+    async fn inspect_image(
+        &self,
+        request: Request<proto::InspectImageRequest>,
+    ) -> Result<Response<proto::InspectImageResponse>, Status> {
+        Ok(Response::new(self.0.images.inspect(check_name("name", request.into_inner().name)?).await?))
+    }
+
+    async fn prune_images(
+        &self,
+        request: Request<proto::PruneImagesRequest>,
+    ) -> Result<Response<proto::StoreReports>, Status> {
+        Ok(Response::new(self.0.images.prune(&caller(&request)?.name(), &self.0.calls).await?))
+    }
+
+    async fn verify_images(
+        &self,
+        _: Request<proto::VerifyImagesRequest>,
+    ) -> Result<Response<proto::StoreReports>, Status> {
+        Ok(Response::new(self.0.images.verify(&self.0.calls).await?))
+    }
+
+    async fn update_registry(
+        &self,
+        request: Request<proto::UpdateRegistryRequest>,
+    ) -> Result<Response<proto::Registry>, Status> {
+        let by = caller(&request)?.name();
+        Ok(Response::new(self.0.images.update_registry(&by, request.into_inner()).await?))
+    }
+
+    async fn list_registries(
+        &self,
+        _: Request<proto::ListRegistriesRequest>,
+    ) -> Result<Response<proto::ListRegistriesResponse>, Status> {
+        let registries =
+            self.0.driver.read(|core| core.model().registries.iter().map(registry_to_wire).collect()).await?;
+        Ok(Response::new(proto::ListRegistriesResponse { registries }))
     }
 
     async fn create_token(

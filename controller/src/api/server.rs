@@ -12,13 +12,12 @@ use tonic::transport::server::{Router, TcpIncoming};
 use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
 use tonic_health::server::HealthReporter;
 
-use super::CallHub;
 use super::members::MemberService;
 use super::nodes::NodeService;
 use super::nodes_router::NodesRouter;
 use super::operator::OperatorService;
+use super::{CallHub, ImageService};
 use crate::auth::{Authority, require_any, require_operator};
-use crate::blobs::Blobs;
 use crate::clock::Clock;
 use crate::config::PermittedOptions;
 use crate::driver::Handle;
@@ -36,7 +35,7 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Services {
     pub(crate) driver: Handle,
     pub(crate) authority: Arc<Authority>,
-    pub(crate) blobs: Blobs,
+    pub(crate) images: Arc<ImageService>,
     pub(crate) clock: Clock,
     pub(crate) calls: CallHub,
     pub(crate) permitted: Arc<PermittedOptions>,

@@ -8,9 +8,9 @@
 
 use std::time::Duration;
 
-use bellows_core::input::AgentIdentity;
+use bellows_core::input::{AgentIdentity, ImageReport};
 use bellows_proto::node as wire;
-use bellows_types::wire::{InvalidField, check_text, convert_required};
+use bellows_types::wire::{InvalidField, check_text, convert_required, truncated};
 use bellows_types::{Leadership, NodeId, SessionId};
 use tokio::sync::oneshot;
 use tonic::{Status, Streaming};
@@ -111,6 +111,7 @@ fn convert(node: NodeId, session: SessionId, message: wire::FromAgent) -> Result
             let report = convert_required("report", Some(report))?;
             Ok(AgentMessage::Report { node, session, report })
         }
+        Some(Body::Images(message)) => Ok(AgentMessage::Images { node, session, report: image_report(message) }),
         Some(Body::Open(_)) => Err(InvalidField::new("body", "is a second Open")),
         Some(Body::Subscribe(message)) => {
             check_session("subscribe.session", session, message.session)?;
@@ -123,6 +124,17 @@ fn convert(node: NodeId, session: SessionId, message: wire::FromAgent) -> Result
             Ok(AgentMessage::Traffic { node, session, report })
         }
         None => Err(InvalidField::new("body", "is missing, or has a type that this version does not know")),
+    }
+}
+
+/// Drops what exceeds the limits. Placement only prefers nodes by this report, so it may be incomplete.
+fn image_report(message: wire::NodeImages) -> ImageReport {
+    const MAX_IMAGES: usize = 2_048;
+    let is_digest = |text: &String| text.parse::<bellows_image::Digest>().is_ok();
+    let pulls = message.pulls.into_iter().filter(|(digest, _)| is_digest(digest));
+    ImageReport {
+        ready: message.ready.into_iter().filter(is_digest).take(MAX_IMAGES).collect(),
+        pulls: pulls.map(|(digest, text)| (digest, truncated(text))).take(MAX_IMAGES).collect(),
     }
 }
 

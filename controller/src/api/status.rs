@@ -1,12 +1,18 @@
 //! Converts errors to gRPC statuses.
 
-use std::io;
-
-use bellows_core::model::command::Refusal;
+use bellows_core::model::command::{Outcome, Refusal};
+use bellows_image::Error as StoreError;
+use bellows_registry::RegistryError;
 use bellows_types::error_chain;
 use tonic::Status;
 
-use crate::blobs::BlobError;
+/// Converts a rejected change to an error.
+pub(crate) fn accepted(outcome: Outcome) -> Result<Outcome, Status> {
+    match outcome {
+        Outcome::Refused(refusal) => Err(status_of_refusal(&refusal)),
+        outcome => Ok(outcome),
+    }
+}
 
 pub(crate) fn status_of_refusal(refusal: &Refusal) -> Status {
     let text = refusal.to_string();
@@ -22,20 +28,26 @@ pub(crate) fn status_of_refusal(refusal: &Refusal) -> Status {
     }
 }
 
-pub(crate) fn status_of_blob(error: &BlobError) -> Status {
-    let text = error_chain(error);
+pub(super) fn status_of_store(error: StoreError) -> Status {
+    let text = error_chain(&error);
     match error {
-        BlobError::InvalidDigest { .. }
-        | BlobError::WrongDigest { .. }
-        | BlobError::TooLong { .. }
-        | BlobError::InvalidManifest { .. } => Status::invalid_argument(text),
-        BlobError::Missing { .. } => Status::failed_precondition(text),
-        BlobError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
-            Status::resource_exhausted(format!("{text}; make room on the controller's disk"))
-        }
-        BlobError::Io { .. } => {
+        StoreError::MissingBlob { .. } => Status::failed_precondition(text),
+        _ if error.is_disk_full() => Status::resource_exhausted(format!("{text}; make room on the controller's disk")),
+        StoreError::Io { .. } => {
             tracing::error!(error = text, "a blob could not be stored or read");
             Status::internal(format!("{text}; see the controller's log"))
         }
+        _ => Status::invalid_argument(text),
+    }
+}
+
+/// Never returns UNAVAILABLE, which clients take for a failure of the controller.
+pub(super) fn status_of_registry(error: RegistryError) -> Status {
+    match error {
+        RegistryError::Store(error) => status_of_store(error),
+        RegistryError::InvalidName { .. } | RegistryError::InvalidHost(_) | RegistryError::InvalidCertificates => {
+            Status::invalid_argument(error.to_string())
+        }
+        _ => Status::failed_precondition(error.to_string()),
     }
 }

@@ -25,6 +25,6 @@ pub(crate) async fn create_token(services: &Services, by: &str, valid: Millis) -
     let token = JoinToken::create(services.authority.fingerprint());
     let expires = services.clock.now() + valid;
     let request = Request::CreateToken { hash: token.hash(), expires };
-    super::operator::accepted(services.driver.request(by, "", request).await?)?;
+    super::status::accepted(services.driver.request(by, "", request).await?)?;
     Ok((token.to_string(), expires))
 }

@@ -16,7 +16,7 @@ use rcgen::{
 use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer, pem::PemObject};
 use sha2::{Digest as _, Sha256};
 
-use crate::files::replace_file;
+use bellows_image::files::replace_file;
 
 /// Name in every controller's certificate. Clients verify it instead of the address.
 const SERVER_NAME: &str = "bellows-controller";

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::files::replace_file;
+use bellows_image::files::replace_file;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Credential {

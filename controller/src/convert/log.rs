@@ -9,6 +9,7 @@ use bellows_types::{
 };
 
 use super::Result;
+use super::images::{registry_from_log, registry_to_log};
 use super::rejection::{refusal_from_log, refusal_to_log};
 
 pub(crate) fn command_to_log(command: &Command) -> wire::Command {
@@ -61,13 +62,17 @@ fn change_to_log(change: &Change) -> wire::command::Change {
             Wire::SetNodeState(wire::SetNodeState { node: node.0, state: Some(node_state_to_log(*state)) })
         }
         Change::RemoveNode { node } => Wire::RemoveNode(wire::RemoveNode { node: node.0 }),
-        Change::RegisterImage { name, digest, size } => {
-            Wire::RegisterImage(wire::RegisterImage { name: name.clone(), digest: digest.clone(), size_bytes: size.0 })
-        }
+        Change::RegisterImage { name, digest, size, source } => Wire::RegisterImage(wire::RegisterImage {
+            name: name.clone(),
+            digest: digest.clone(),
+            size_bytes: size.0,
+            source: source.clone(),
+        }),
         Change::RemoveImage { name } => Wire::RemoveImage(wire::RemoveImage { name: name.clone() }),
         Change::CreateToken { hash, expires } => {
             Wire::CreateToken(wire::CreateToken { hash: hash.clone(), expires_unix_ms: expires.0 })
         }
+        Change::SetRegistry { host, settings } => Wire::SetRegistry(registry_to_log(host, settings)),
         Change::Resume => Wire::Resume(wire::Resume {}),
         Change::RecordEnded { ended } => {
             Wire::RecordEnded(wire::RecordEnded { ended: ended.iter().map(terminated_to_log).collect() })
@@ -111,11 +116,18 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
             Change::SetNodeState { node: NodeId(set.node), state: node_state_from_log(set.state)? }
         }
         Wire::RemoveNode(remove) => Change::RemoveNode { node: NodeId(remove.node) },
-        Wire::RegisterImage(image) => {
-            Change::RegisterImage { name: image.name, digest: image.digest, size: Bytes(image.size_bytes) }
-        }
+        Wire::RegisterImage(image) => Change::RegisterImage {
+            name: image.name,
+            digest: image.digest,
+            size: Bytes(image.size_bytes),
+            source: image.source,
+        },
         Wire::RemoveImage(image) => Change::RemoveImage { name: image.name },
         Wire::CreateToken(token) => Change::CreateToken { hash: token.hash, expires: Timestamp(token.expires_unix_ms) },
+        Wire::SetRegistry(registry) => {
+            let (host, settings) = registry_from_log(registry);
+            Change::SetRegistry { host, settings }
+        }
         Wire::ChooseRange(range) => Change::ChooseRange(range_from_log(&range)?),
         Wire::Resume(wire::Resume {}) => Change::Resume,
     })

@@ -3,6 +3,7 @@
 //! Outside data is checked here for its form: lengths, counts, enum values and ids. The core checks whether it makes sense.
 
 mod hello;
+pub(crate) mod images;
 mod log;
 mod rejection;
 #[cfg(test)]

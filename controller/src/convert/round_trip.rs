@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use bellows_core::model::command::{Change, Command, Decision, NodeState, Outcome, Refusal};
 use bellows_core::model::{
-    App, CountRecord, IdempotentReply, ImageRecord, Model, Node, RemovedNode, Revision, TerminatedReplica,
+    App, CountRecord, IdempotentReply, ImageRecord, Model, Node, RegistrySettings, RemovedNode, Revision, SealedSecret,
+    TerminatedReplica,
 };
 use bellows_proto::log as stored;
 use bellows_proto::types;
@@ -293,11 +294,13 @@ fn change() -> impl Strategy<Value = Change> {
         (any::<u32>(), node_state()).prop_map(|(node, state)| Change::SetNodeState { node: NodeId(node), state }),
         any::<u32>().prop_map(|node| Change::RemoveNode { node: NodeId(node) }),
         (word(), text(), any::<u64>()).prop_map(|(name, digest, size)| Change::RegisterImage {
+            source: name.repeat(2),
             name,
             digest,
             size: Bytes(size)
         }),
         any::<u8>().prop_map(|second| Change::ChooseRange(bellows_types::ClusterRange(10, second))),
+        (word(), any::<bool>()).prop_map(|(host, flag)| Change::SetRegistry { host, settings: registry(flag) }),
         word().prop_map(|name| Change::RemoveImage { name }),
         (word(), any::<u64>()).prop_map(|(hash, at)| Change::CreateToken { hash, expires: Timestamp(at) }),
         Just(Change::Resume),
@@ -398,8 +401,20 @@ fn node() -> impl Strategy<Value = Node> {
     )
 }
 
+fn registry(flag: bool) -> RegistrySettings {
+    RegistrySettings {
+        plain_http: flag,
+        ca_pem: "certificate".to_owned(),
+        mirrors: vec!["mirror.example.org".to_owned()],
+        blocked: !flag,
+        username: "deploy".to_owned(),
+        password: SealedSecret(vec![1, 2]),
+    }
+}
+
 fn image() -> impl Strategy<Value = ImageRecord> {
     (text(), any::<(u64, u64)>()).prop_map(|(digest, (size, at))| ImageRecord {
+        source: digest.repeat(2),
         digest,
         size: Bytes(size),
         at: Timestamp(at),
@@ -446,6 +461,7 @@ fn model() -> impl Strategy<Value = Model> {
             ended,
             keys,
             range: observing.then_some(bellows_types::ClusterRange(10, 70)),
+            registries: [("example.org".to_owned(), registry(observing))].into(),
             route_index: Default::default(),
         }
     })

@@ -8,6 +8,7 @@ use bellows_types::wire::{InvalidField, convert_each, required};
 use bellows_types::{AppId, Bytes, Generation, NodeId, RevisionNumber, SpecDigest, Timestamp};
 
 use super::Result;
+use super::images::{registry_from_log, registry_to_log};
 use super::log::{
     change_alone_from_log, change_alone_to_log, node_state_from_log, node_state_to_log, outcome_from_log,
     outcome_to_log, range_from_log, terminated_from_log, terminated_to_log,
@@ -30,6 +31,7 @@ pub(crate) fn model_to_log(model: &Model) -> wire::Snapshot {
         tokens: model.tokens.iter().map(|(hash, expires)| token_to_log(hash, *expires)).collect(),
         keys: model.keys.iter().map(kept_to_log).collect(),
         range: model.range.map(|range| range.to_string()).unwrap_or_default(),
+        registries: model.registries.iter().map(|(host, settings)| registry_to_log(host, settings)).collect(),
         removed_nodes: model.removed.iter().map(removed_to_log).collect(),
         ended: model.ended.iter().map(terminated_to_log).collect(),
     }
@@ -61,6 +63,7 @@ pub(crate) fn model_from_log(snapshot: wire::Snapshot) -> Result<Model> {
         ended: convert_each("ended", snapshot.ended, terminated_from_log)?,
         keys: convert_each("keys", snapshot.keys, kept_from_log)?,
         range: (!snapshot.range.is_empty()).then(|| range_from_log(&snapshot.range)).transpose()?,
+        registries: snapshot.registries.into_iter().map(registry_from_log).collect(),
         route_index: Default::default(),
     })
 }
@@ -163,12 +166,13 @@ fn image_to_log(name: &str, image: &ImageRecord) -> wire::Image {
         digest: image.digest.clone(),
         size_bytes: image.size.0,
         at_unix_ms: image.at.0,
+        source: image.source.clone(),
     }
 }
 
 fn image_from_log(image: wire::Image) -> (String, ImageRecord) {
     let (size, at) = (Bytes(image.size_bytes), Timestamp(image.at_unix_ms));
-    (image.name, ImageRecord { digest: image.digest, size, at })
+    (image.name, ImageRecord { digest: image.digest, size, at, source: image.source })
 }
 
 fn token_to_log(hash: &str, expires: Timestamp) -> wire::Token {

@@ -29,6 +29,7 @@ impl Driver {
                 self.input(Input::Subscribe { node, session, apps, dropped });
             }
             AgentMessage::Traffic { node, session, report } => self.input(Input::Traffic { node, session, report }),
+            AgentMessage::Images { node, session, report } => self.input(Input::Images { node, session, report }),
             AgentMessage::Invalid { node, session, reason } => {
                 tracing::warn!(%node, %session, reason, "an agent sent an invalid message; its session ends");
                 self.sessions.close(session, reason, false, self.core.model());

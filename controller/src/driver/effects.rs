@@ -43,6 +43,9 @@ impl Driver {
                 tracing::info!(%node, %session, why, retry, "closed an agent's session");
                 self.sessions.close(session, why, retry, self.core.model());
             }
+            Effect::KeepImages { node, session, digests } => {
+                self.send(node, session, Body::KeepImages(proto::KeepImages { digests }));
+            }
             Effect::Event(event) => self.record(&event),
         }
     }
@@ -73,6 +76,7 @@ impl Driver {
             session: session.0,
             cluster: self.core.model().cluster.clone(),
             heartbeat_ms: self.core.config().limits.heartbeat.0,
+            wants_images: true,
             leadership: self.core.config().leadership_id,
         };
         self.send(node, session, Body::Greeting(greeting));

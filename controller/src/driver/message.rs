@@ -1,6 +1,6 @@
 //! Messages to the driver.
 
-use bellows_core::input::{AgentIdentity, NodeFacts, Request, TrafficReport};
+use bellows_core::input::{AgentIdentity, ImageReport, NodeFacts, Request, TrafficReport};
 use bellows_core::model::command::Outcome;
 use bellows_proto::operator as proto;
 use bellows_types::{AgentReport, AppId, AppSpec, Leadership, NodeId, ReplicaId, ReplicaReport, SessionId};
@@ -73,6 +73,11 @@ pub(crate) enum AgentMessage {
         session: SessionId,
         report: TrafficReport,
     },
+    Images {
+        node: NodeId,
+        session: SessionId,
+        report: ImageReport,
+    },
     /// The agent sent an invalid message. Ends the session.
     Invalid {
         node: NodeId,
@@ -97,7 +102,6 @@ pub(crate) enum Query {
         reply: Reply<Vec<proto::Replica>>,
     },
     Nodes(Reply<Vec<proto::Node>>),
-    Images(Reply<Vec<proto::Image>>),
     Status(Reply<proto::StatusResponse>),
     Settled {
         tenant: String,
@@ -114,11 +118,6 @@ pub(crate) enum Query {
         after: u64,
         app: String,
         reply: Reply<Vec<proto::Event>>,
-    },
-    /// Returns the digest of a named image.
-    ResolveImage {
-        name: String,
-        reply: Reply<String>,
     },
     /// Whether replicas of the app's current revision are interchangeable with replicas of this spec.
     RunsSame {

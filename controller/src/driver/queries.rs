@@ -10,7 +10,6 @@ use bellows_core::view::settled::Settled;
 use bellows_proto::operator as wire;
 use bellows_types::ClusterRange;
 use bellows_types::app::AppSpec;
-use bellows_types::is_same_image;
 use bellows_types::units::Millis;
 use tonic::Status;
 
@@ -33,14 +32,12 @@ impl Driver {
                 drop(reply.send(self.replicas(&tenant, &app, ended)));
             }
             Query::Nodes(reply) => drop(reply.send(self.require_leader().map(|()| view::nodes(self.core.view())))),
-            Query::Images(reply) => drop(reply.send(Ok(view::images(self.core.view())))),
             Query::Status(reply) => drop(reply.send(Ok(self.status()))),
             Query::Settled { tenant, app, generation, reply } => {
                 drop(reply.send(self.settled(&tenant, &app, Generation(generation))));
             }
             Query::Explain { tenant, subject, reply } => drop(reply.send(self.explain(&tenant, &subject))),
             Query::Events { after, app, reply } => drop(reply.send(Ok(self.events.after(after, &app)))),
-            Query::ResolveImage { name, reply } => drop(reply.send(self.resolve_image(&name))),
             Query::RunsSame { spec, reply } => drop(reply.send(self.runs_same(&spec))),
             Query::DryRun { spec, expected, reply } => drop(reply.send(self.dry_run(&spec, expected))),
             Query::FindReplicas { tenant, subject, reply } => drop(reply.send(self.find_replicas(&tenant, &subject))),
@@ -132,17 +129,6 @@ impl Driver {
         }
     }
 
-    fn resolve_image(&self, name: &str) -> QueryResult<String> {
-        let images = &self.core.model().images;
-        let same = || images.iter().find(|(known, _)| is_same_image(known, name)).map(|(_, image)| image);
-        let found = images.get(name).or_else(same);
-        let by_digest = || images.values().find(|image| image.digest == name);
-        found.or_else(by_digest).map(|image| image.digest.clone()).ok_or_else(|| {
-            let nearest = nearest(name, images.keys());
-            status_of_refusal(&Refusal::UnknownImage { name: name.to_owned(), nearest })
-        })
-    }
-
     fn runs_same(&self, spec: &AppSpec) -> QueryResult<bool> {
         self.require_leader()?;
         let known = self.core.view().find_app(&spec.tenant, &spec.name);
@@ -167,6 +153,7 @@ impl Driver {
             id: known.map_or(0, |app| app.id.0),
             generation: actual.0,
             changed: known.is_none_or(|app| app.current.digest != spec.digest()),
+            notice: String::new(),
             image_digest: spec.image_digest.clone(),
         })
     }

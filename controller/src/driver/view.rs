@@ -8,7 +8,7 @@ use bellows_core::state::app::AppStatus;
 use bellows_core::state::node::Liveness;
 use bellows_core::step::Core;
 use bellows_core::view::View;
-use bellows_core::view::rows::{AppRow, ImageRow, NodeRow, ReplicaRow};
+use bellows_core::view::rows::{AppRow, NodeRow, ReplicaRow};
 use bellows_proto::{operator as wire, types};
 use bellows_types::reason::Reason;
 
@@ -183,16 +183,6 @@ fn node_to_wire(row: NodeRow) -> wire::Node {
         labels: row.labels,
         version: row.version,
     }
-}
-
-pub(super) fn images(view: View<'_>) -> Vec<wire::Image> {
-    let image = |row: ImageRow| wire::Image {
-        name: row.name,
-        digest: row.digest,
-        size_bytes: row.size.0,
-        at_unix_ms: row.at.0,
-    };
-    view.images().into_iter().map(image).collect()
 }
 
 pub(super) fn event_to_wire(view: View<'_>, event: &Event) -> wire::Event {

@@ -2,7 +2,7 @@
 //! - A failed sync is recorded. raft-engine would panic; instead, the log checks the record before it acknowledges a batch.
 //! - The part that recovery truncates from a damaged log is kept in another file, so that nothing of a rejected log is lost.
 
-use crate::files::replace_file;
+use bellows_image::files::replace_file;
 use raft_engine::env::{FileSystem, Handle};
 use std::fs;
 use std::io::{self, Read as _, Seek as _, SeekFrom};

@@ -4,7 +4,7 @@ use super::checked::{Checked, SyncFailure, remove_saved_tails};
 use super::error::StorageError;
 use super::mark::{Mark, MarkFile};
 use super::snapshot::SnapshotFile;
-use crate::files::create_private_dir;
+use bellows_image::files::create_private_dir;
 use bellows_member::{Checkpoint, Entry, HardState, LogStorage, Persist, Recovered, Snapshot};
 use raft_engine::env::{DefaultFileSystem, FileSystem};
 use raft_engine::{Command, Config, Engine, LogBatch, MessageExt, ReadableSize, RecoveryMode};

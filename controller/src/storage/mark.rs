@@ -1,7 +1,7 @@
 //! Records the last acknowledged batch outside of the log.
 
 use super::error::StorageError;
-use crate::files::sync_dir;
+use bellows_image::files::sync_dir;
 use sha2::{Digest, Sha256};
 use std::fs::{File, TryLockError};
 use std::io;

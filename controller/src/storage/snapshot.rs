@@ -1,7 +1,7 @@
 //! The latest snapshot of the model, in one file that is replaced atomically.
 
 use super::error::StorageError;
-use crate::files::replace_file;
+use bellows_image::files::replace_file;
 use bellows_member::Snapshot;
 use protobuf::Message as _;
 use sha2::{Digest, Sha256};

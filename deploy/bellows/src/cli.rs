@@ -73,9 +73,12 @@ enum Command {
     #[command(subcommand)]
     Node(NodeCommand),
     Token(verbs::token::TokenArgs),
-    /// Load, list and remove images
+    /// Pull, load, list and remove images
     #[command(subcommand)]
     Image(ImageCommand),
+    /// Manage credentials and settings of image registries
+    #[command(subcommand)]
+    Registry(verbs::registry::RegistryCommand),
     Status(verbs::status::StatusArgs),
     /// Simulate a cluster in virtual time
     #[command(subcommand)]
@@ -112,9 +115,13 @@ enum NodeCommand {
 
 #[derive(Subcommand, Debug)]
 enum ImageCommand {
+    Pull(verbs::image_pull::ImagePullArgs),
     Load(verbs::image_load::ImageLoadArgs),
     Ls(verbs::image_ls::ImageLsArgs),
+    Inspect(verbs::image_inspect::ImageInspectArgs),
     Rm(verbs::image_rm::ImageRmArgs),
+    Prune(verbs::image_stores::ImagePruneArgs),
+    Verify(verbs::image_stores::ImageVerifyArgs),
 }
 
 #[derive(Subcommand, Debug)]
@@ -206,6 +213,11 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::Image(ImageCommand::Load(arguments)) => client(verbs::image_load::run(arguments, globals)),
         Command::Image(ImageCommand::Ls(arguments)) => client(verbs::image_ls::run(arguments, globals)),
         Command::Image(ImageCommand::Rm(arguments)) => client(verbs::image_rm::run(arguments, globals)),
+        Command::Image(ImageCommand::Pull(arguments)) => client(verbs::image_pull::run(arguments, globals)),
+        Command::Image(ImageCommand::Inspect(arguments)) => client(verbs::image_inspect::run(arguments, globals)),
+        Command::Image(ImageCommand::Prune(_)) => client(verbs::image_stores::prune(globals)),
+        Command::Image(ImageCommand::Verify(_)) => client(verbs::image_stores::verify(globals)),
+        Command::Registry(command) => client(verbs::registry::run(command, globals)),
         Command::Status(arguments) => client(verbs::status::run(arguments, globals)),
         Command::Sim(SimCommand::Chaos(arguments)) => verbs::sim_chaos::run(arguments, globals),
         Command::Bench(arguments) => bench::run(arguments, globals),

@@ -92,12 +92,12 @@ async fn report_problems(
     }
 }
 
-/// Returns why the app is not ready, if a replica fails or has no node.
+/// Returns why the app is not ready, if a replica fails, has no node or waits for its image.
 async fn find_problem(connection: &mut Connection, target: &WaitTarget<'_>) -> Result<Option<String>, Failure> {
     let apps = connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await?.apps;
     let reason =
         apps.into_iter().find(|app| app.tenant == target.tenant && app.name == target.app).and_then(|app| app.reason);
-    let is_problem = |code: &str| matches!(code, "failing" | "trial_failing" | "unplaced");
+    let is_problem = |code: &str| matches!(code, "failing" | "trial_failing" | "unplaced" | "pulling");
     Ok(reason.filter(|reason| is_problem(&reason.code)).map(|reason| reason.text))
 }
 

@@ -2,11 +2,11 @@
 
 /// Returns whether two names mean the same image, as in Docker and Podman: `docker.io/library/nginx:latest` and `nginx` do.
 pub fn is_same_image(one: &str, other: &str) -> bool {
-    short(one) == short(other)
+    short_name(one) == short_name(other)
 }
 
 /// Returns the name without what these tools add to short names: a registry, its folder of official images, and the tag `latest`.
-fn short(name: &str) -> &str {
+pub fn short_name(name: &str) -> &str {
     let name = name.strip_suffix(":latest").unwrap_or(name);
     // Podman gives the first one to images that it has built itself.
     let added = ["localhost/", "docker.io/", "index.docker.io/"];

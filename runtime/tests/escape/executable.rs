@@ -3,9 +3,9 @@
 
 use std::path::Path;
 
+use bellows_image::build::{Content, executable_with_libraries};
 use bellows_runtime::ContainerSpec;
 use bellows_runtime::handle::ExecStdio;
-use bellows_runtime::image::build::{Content, executable_with_libraries};
 use bellows_runtime::launch::{ESCAPE, Protection};
 
 use crate::rows::AttemptResult;

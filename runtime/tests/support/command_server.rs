@@ -15,8 +15,8 @@ use std::fs::File;
 use std::io::{BufRead, Write};
 use std::time::Duration;
 
+use bellows_image::Store;
 use bellows_runtime::handle::{AdoptedContainer, Error, ExecStdio, LauncherCommand, PoolSizes};
-use bellows_runtime::image::Store;
 use bellows_runtime::{ContainerId, ContainerSpec, Runtime, RuntimeConfig};
 
 /// Runs until the input ends. Then the runtime is dropped, and its containers keep running.

@@ -129,7 +129,7 @@ impl TestNode {
             println!("skipped: no /bin/busybox on this machine");
             return None;
         };
-        let files = bellows_runtime::image::build::executable_with_libraries(Path::new("/bin/busybox"));
+        let files = bellows_image::build::executable_with_libraries(Path::new("/bin/busybox"));
         if files.expect("busybox is an executable").len() > 1 {
             println!("skipped: /bin/busybox is not static");
             return None;

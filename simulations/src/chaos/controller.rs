@@ -356,6 +356,8 @@ impl Simulation {
             // Simulated agents have no ingress.
             Effect::Entrances { .. } | Effect::Routes { .. } | Effect::Allowances { .. } => {}
             Effect::CloseSession { node, session, .. } => self.close_session(index, node, session),
+            // Simulated agents report no images, so the leader sends them no list.
+            Effect::KeepImages { .. } => {}
             Effect::Event(event) => self.counts.count(super::client_workload::event_name(event.kind)),
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::command::{Change, Command, Decision, NodeState, Outcome, Refusal};
-use super::{App, CountRecord, IdempotentReply, ImageRecord, Model, Node, RemovedNode, Revision};
+use super::{App, CountRecord, IdempotentReply, ImageRecord, Model, Node, RegistrySettings, RemovedNode, Revision};
 use crate::effect::{Event, EventKind};
 use crate::ids::{AppId, Generation, LogIndex, NodeId, RevisionNumber, SpecDigest};
 use crate::limits::{MAX_IDEMPOTENCY_KEYS, MAX_RECORDED_TERMINATIONS, MAX_REMOVED_NODES, MAX_REPLICAS};
@@ -95,8 +95,9 @@ impl Application<'_> {
             }
             Change::RecordGood { app, revision } => self.record_good(*app, *revision),
             Change::RollBack { app, revision } => self.roll_back(*app, *revision)?,
-            Change::RegisterImage { name, digest, size } => {
-                let image = ImageRecord { digest: digest.clone(), size: *size, at: self.command.at };
+            Change::RegisterImage { name, digest, size, source } => {
+                let image =
+                    ImageRecord { digest: digest.clone(), size: *size, source: source.clone(), at: self.command.at };
                 self.model.images.insert(name.clone(), image);
                 self.audit(
                     EventKind::ImageChanged,
@@ -106,6 +107,7 @@ impl Application<'_> {
                     format!("image {name} stored as {digest}"),
                 );
             }
+            Change::SetRegistry { host, settings } => self.set_registry(host, settings),
             Change::CreateToken { hash, expires } => {
                 let now = self.command.at;
                 self.model.tokens.retain(|_, until| *until > now);
@@ -345,6 +347,14 @@ impl Application<'_> {
         self.model.removed.push(RemovedNode { id, name: node.name, at, by });
         forget_oldest(&mut self.model.removed, MAX_REMOVED_NODES);
         Ok(Outcome::Node { node: id })
+    }
+
+    fn set_registry(&mut self, host: &str, settings: &RegistrySettings) {
+        match *settings == RegistrySettings::default() {
+            true => self.model.registries.remove(host),
+            false => self.model.registries.insert(host.to_owned(), settings.clone()),
+        };
+        self.audit(EventKind::ImageChanged, None, None, "registry_changed", format!("registry {host} changed"));
     }
 
     fn remove_image(&mut self, name: &str) -> Result<Outcome, Refusal> {

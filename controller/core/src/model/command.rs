@@ -92,10 +92,17 @@ pub enum Change {
         digest: String,
         /// Manifest, config and layers together.
         size: Bytes,
+        /// See `ImageRecord::source`.
+        source: String,
     },
     /// Refused while an app runs the image.
     RemoveImage {
         name: String,
+    },
+    /// Default settings remove the entry.
+    SetRegistry {
+        host: String,
+        settings: super::RegistrySettings,
     },
     /// Stores the hash of a join token.
     CreateToken {

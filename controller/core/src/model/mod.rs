@@ -2,6 +2,7 @@
 
 pub mod apply;
 pub mod command;
+mod images;
 mod name_match;
 mod release;
 pub mod route_index;
@@ -19,6 +20,7 @@ use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Bytes;
 use command::{Change, NodeState, Outcome};
+pub use images::{RegistrySettings, SealedSecret};
 use route_index::RouteIndex;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +42,8 @@ pub struct Model {
     pub nodes: BTreeMap<NodeId, Node>,
     pub node_names: BTreeMap<String, NodeId>,
     pub images: BTreeMap<String, ImageRecord>,
+    /// By host.
+    pub registries: BTreeMap<String, RegistrySettings>,
     /// Expiry of each join token, by the token's hash.
     pub tokens: BTreeMap<String, Timestamp>,
     /// Removed nodes, oldest first, at most `limits::MAX_REMOVED_NODES`.
@@ -139,6 +143,8 @@ pub struct ImageRecord {
     pub digest: String,
     /// Manifest, config and layers together.
     pub size: Bytes,
+    /// Registry and repository that it was pulled from. Empty: it was loaded from a file.
+    pub source: String,
     pub at: Timestamp,
 }
 

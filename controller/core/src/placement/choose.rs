@@ -2,7 +2,7 @@
 
 use super::classes::ClassOf;
 use super::filters::PlacementRequest;
-use super::rank::rank;
+use super::rank::{DISTRUST_SHIFT, SAME_APP_SHIFT, rank};
 use crate::context::ClusterView;
 use crate::ids::NodeId;
 use crate::state::app::AppStatus;
@@ -22,6 +22,7 @@ pub fn choose(
     let keys_are_final = class.is_own() && clean && !by_node;
     let mut top = TopCandidates { view, request, class, app, skew: 0, keys_are_final, best: None, second: None };
     top.search_zones(class);
+    let for_image = top.prefer_node_with_image();
     let (skew, _, node) = top.best?;
     let runner_up = top.second.map(|(_, _, node)| node);
     let status = view.state.node(node)?;
@@ -33,8 +34,18 @@ pub fn choose(
     let load_of = |node: NodeId| view.state.node(node).map(|status| (node, status.load()));
     let load_age = view.now - status.measured_at.unwrap_or(view.now);
     let rank = NodeRank { skew, ..rank(view, node, class.staying(node, here), crashes) };
-    Some(PlacementDecision { rank, reason, load: status.load(), load_age, runner_up: runner_up.and_then(load_of) })
+    Some(PlacementDecision {
+        rank,
+        reason,
+        for_image,
+        load: status.load(),
+        load_age,
+        runner_up: runner_up.and_then(load_of),
+    })
 }
+
+/// Bounds the work for one placement.
+const MAX_IMAGE_HOLDERS: usize = 16;
 
 /// Excess of the spread, key and node; the smallest is the best.
 type Entry = (u32, Key, NodeId);
@@ -73,6 +84,36 @@ impl TopCandidates<'_> {
         } else if self.second.is_none_or(|(second_skew, second, _)| (skew, key) < (second_skew, second)) {
             self.second = entry;
         }
+    }
+
+    /// Replaces the best node by an equally good one that has the image. Returns whether it did.
+    ///
+    /// For an app that wakes from zero, the image also outweighs the load, because requests wait for the download.
+    fn prefer_node_with_image(&mut self) -> bool {
+        let Some((skew, key, best)) = self.best else { return false };
+        let mut holders = self.view.state.images.holders(&self.request.spec.image_digest, best).peekable();
+        if holders.peek().is_none_or(|first| *first == best) {
+            return false;
+        }
+        let wakes = self.request.spec.scales_to_zero() && self.app.is_none_or(|app| app.counts.alive() == 0);
+        let ignored_bits = if wakes { DISTRUST_SHIFT } else { SAME_APP_SHIFT };
+        let holder = holders.take(MAX_IMAGE_HOLDERS).filter_map(|node| self.evaluate(node)).min();
+        let holder = holder.filter(|holder| (holder.0, holder.1 >> ignored_bits) <= (skew, key >> ignored_bits));
+        if holder.is_some() {
+            self.second = std::mem::replace(&mut self.best, holder);
+        }
+        holder.is_some()
+    }
+
+    /// Filters and ranks one node without the tree.
+    fn evaluate(&self, node: NodeId) -> Option<Entry> {
+        let (view, request) = (self.view, self.request);
+        let entry = self.class.class.entry(node).filter(|entry| entry.eligible)?;
+        view.state.node(node).filter(|status| request.spec.resources.fits(&status.free()))?;
+        let skew = request.spread.as_ref().map_or(Some(0), |spread| spread.zone_excess(entry.zone as usize))?;
+        let key = rank(view, node, self.class.staying(node, view.replicas_on(request.app, node)), 0).key();
+        let (skew, key) = Self { skew, keys_are_final: false, ..*self }.final_key(node, key)?;
+        Some((skew, key, node))
     }
 
     /// Searches all zones, the most promising first.

@@ -22,14 +22,18 @@ pub fn node_rank(view: &ClusterView<'_>, node: NodeId, status: &NodeStatus, same
     NodeRank { skew: 0, distrust: status.distrust(), load_step, same_app, draw, node }
 }
 
+/// Positions of these fields in a key.
+pub const DISTRUST_SHIFT: u32 = 112;
+pub const SAME_APP_SHIFT: u32 = 64;
+
 impl NodeRank {
     /// Packs all fields but the skew into one number that compares as they do.
     pub fn key(&self) -> Key {
         let narrow = |value: u32, bits: u32| Key::from(value.min((1 << bits) - 1));
         // 16 + 24 + 24 + 32 + 32 = 128 bits.
-        narrow(self.distrust, 16) << 112
+        narrow(self.distrust, 16) << DISTRUST_SHIFT
             | narrow(self.load_step, 24) << 88
-            | narrow(self.same_app, 24) << 64
+            | narrow(self.same_app, 24) << SAME_APP_SHIFT
             | Key::from(self.draw) << 32
             | Key::from(self.node.0)
     }

@@ -47,6 +47,9 @@ fn decision_reason(view: &ClusterView<'_>, decision: &PlacementDecision) -> Reas
         }
         None => text.push_str(", no other node had room"),
     }
+    if decision.for_image {
+        text.push_str(" but without the image");
+    }
     if rank.skew > 0 {
         text.push_str("; this exceeds the spread by ");
         push_number(&mut text, u64::from(rank.skew));

@@ -4,6 +4,7 @@ pub mod allowances;
 pub mod eviction;
 pub mod failures;
 pub mod orders;
+pub mod prefetch;
 pub mod replica_plan;
 pub mod retire;
 pub mod rollout;

@@ -10,6 +10,7 @@ use super::allowance::Reservation;
 use super::app::AppStatus;
 use super::backoff::ReplacementRateLimiter;
 use super::classes::ClassCache;
+use super::images::ImageLocations;
 use super::node::{Liveness, NodeStatus};
 use super::node_changes::NodeChanges;
 use super::node_names::NodeNames;
@@ -58,6 +59,7 @@ pub struct ClusterState {
     /// Nodes whose allowances changed in this step.
     pub allowance_changes: BTreeSet<NodeId>,
     pub route_changes: RouteChanges,
+    pub images: ImageLocations,
     /// Apps with unplaced replicas.
     pub unplaced: BTreeSet<AppId>,
     /// Unplaced replicas may fit now.
@@ -100,6 +102,7 @@ impl ClusterState {
             awaiting_counts: BTreeSet::new(),
             allowance_changes: BTreeSet::new(),
             route_changes: RouteChanges::default(),
+            images: ImageLocations::default(),
             unplaced: BTreeSet::new(),
             room_freed: false,
             unplaced_retried_at: now,

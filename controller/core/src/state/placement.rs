@@ -44,6 +44,8 @@ pub enum StartReason {
 pub struct PlacementDecision {
     pub rank: NodeRank,
     pub reason: StartReason,
+    /// Preferred to the runner-up because it has the image.
+    pub for_image: bool,
     pub load: Permille,
     /// Age of the load's measurement.
     pub load_age: Millis,

@@ -3,6 +3,7 @@
 pub mod explain;
 mod explain_node;
 mod explain_replica;
+mod images;
 pub mod release;
 pub mod rows;
 mod scaling;

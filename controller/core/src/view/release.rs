@@ -17,7 +17,9 @@ impl View<'_> {
         }
         let wanted = self.cluster()?.wanted(app);
         let failure = (status.counts.current_ready < wanted).then(|| self.failure(status, ReplicaRole::Current))?;
-        failure.map(|text| Reason::new("failing", text))
+        let pull =
+            || self.replicas_with(status, ReplicaRole::Current).find_map(|replica| self.pull_of(declared, replica));
+        failure.map(|text| Reason::new("failing", text)).or_else(|| pull().map(|text| Reason::new("pulling", text)))
     }
 
     /// Returns the replica whose log explains the failure that [`Self::release`] reports.
@@ -44,7 +46,9 @@ impl View<'_> {
             Some(replica) if replica.observed.ready => {
                 format!("its replica has been ready for {} of {min_ready}", self.now() - replica.observed.ready_since)
             }
-            Some(_) => "its replica is not ready yet".to_owned(),
+            Some(replica) => {
+                self.pull_of(declared, replica).unwrap_or_else(|| "its replica is not ready yet".to_owned())
+            }
             None if declared.wanted == 0 => "it starts with the app's next replica".to_owned(),
             None => "its replica is about to start".to_owned(),
         }

@@ -7,7 +7,6 @@ use serde::Serialize;
 use super::View;
 use crate::ids::{AppId, Generation, NodeId, ReplicaId, RevisionNumber};
 use crate::input::{Activity, ExitStatus, Lifecycle};
-use crate::model::ImageRecord;
 use crate::model::apply::state_name;
 use crate::placement::reason::placement_reason;
 use crate::state::app::Unplaced;
@@ -16,7 +15,7 @@ use crate::state::replica::{OwnershipStatus, Reachability, Replica, ReplicaSlot,
 use bellows_types::app::Scale;
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
-use bellows_types::units::{Bytes, Millis, Permille, Resources};
+use bellows_types::units::{Millis, Permille, Resources};
 
 #[derive(Clone, Debug, Serialize)]
 pub struct AppRow {
@@ -99,16 +98,6 @@ pub struct NodeRow {
     pub labels: BTreeMap<String, String>,
     /// Of the agent.
     pub version: String,
-}
-
-#[derive(Clone, Debug, Serialize)]
-pub struct ImageRow {
-    pub name: String,
-    pub digest: String,
-    pub size: Bytes,
-    pub at: Timestamp,
-    /// Names of the apps that run it.
-    pub apps: Vec<String>,
 }
 
 impl<'a> View<'a> {
@@ -221,22 +210,6 @@ impl<'a> View<'a> {
             labels: if status.ever_heard { status.facts.labels.clone() } else { declared.labels.clone() },
             version: status.facts.version.clone(),
         })
-    }
-
-    pub fn images(&self) -> Vec<ImageRow> {
-        let model = self.model();
-        let users = |digest: &str| {
-            let apps = model.apps.values().filter(|app| app.current.spec.image_digest == digest);
-            apps.map(|app| app.current.spec.name.clone()).collect()
-        };
-        let row = |(name, image): (&String, &ImageRecord)| ImageRow {
-            name: name.clone(),
-            digest: image.digest.clone(),
-            size: image.size,
-            at: image.at,
-            apps: users(&image.digest),
-        };
-        model.images.iter().map(row).collect()
     }
 }
 

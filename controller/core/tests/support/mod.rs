@@ -28,6 +28,7 @@ pub struct TestCluster {
     pub core: Core,
     pub now: Timestamp,
     pub agents: BTreeMap<NodeId, FakeAgent>,
+    pub kept_images: BTreeMap<NodeId, Vec<String>>,
     pub events: Vec<Event>,
     /// Refused requests and closed sessions, in words.
     pub notes: Vec<String>,
@@ -56,6 +57,7 @@ impl TestCluster {
             core: Core::with_rules(config, rules),
             now: Timestamp(1_000_000),
             agents: BTreeMap::new(),
+            kept_images: BTreeMap::new(),
             events: Vec::new(),
             notes: Vec::new(),
             term: 0,
@@ -96,6 +98,7 @@ impl TestCluster {
                 self.replies.insert(token.0, outcome);
             }
             Effect::Unanswered { why, .. } => self.notes.push(format!("unanswered: {why}")),
+            Effect::KeepImages { node, digests, .. } => drop(self.kept_images.insert(node, digests)),
             Effect::Event(event) => self.events.push(event),
             Effect::CloseSession { node, ref why, retry, .. } => {
                 let retry = if retry { "retry" } else { "permanently" };

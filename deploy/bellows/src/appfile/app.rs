@@ -114,7 +114,7 @@ pub mod schema {
         #[schemars(regex(pattern = NAME))]
         #[schemars(default)]
         tenant: Optional<String>,
-        /// Name or digest of an image that was loaded with `bellows image load`
+        /// Image in a registry, or name or digest of one that was loaded with `bellows image load`
         #[schemars(regex(pattern = r"\S"))]
         image: String,
         /// Replaces the image's entrypoint

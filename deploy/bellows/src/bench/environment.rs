@@ -25,3 +25,9 @@ pub fn config(folder: &Path, range: &str) -> RuntimeConfig {
     let cgroup = format!("bellows-bench-{}", std::process::id());
     RuntimeConfig::new(folder.join("runtime"), cgroup, subnet, execution::launcher())
 }
+
+/// Finds a program in PATH and in the system folders that are not in an ordinary user's PATH.
+pub fn program(name: &str) -> Option<PathBuf> {
+    let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
+    path.split(':').map(|folder| Path::new(folder).join(name)).find(|file| file.is_file())
+}

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
+use bellows_image::Store;
 use bellows_runtime::bench::{self, LaunchRun};
 use bellows_runtime::handle::ContainerExit;
-use bellows_runtime::image::Store;
 use bellows_runtime::{ContainerId, ContainerSpec, Runtime};
 use clap::Args;
 

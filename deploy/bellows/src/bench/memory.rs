@@ -37,6 +37,11 @@ pub fn rss_kib(pid: u32) -> Result<f64, Failure> {
     value(&format!("/proc/{pid}/status"), "VmRSS")
 }
 
+/// Returns the highest resident set size since the process started.
+pub fn peak_rss_kib(pid: u32) -> Result<f64, Failure> {
+    value(&format!("/proc/{pid}/status"), "VmHWM")
+}
+
 #[derive(Debug)]
 pub struct Kernel {
     kib: f64,

@@ -9,7 +9,7 @@ mod dev_cluster;
 mod endurance;
 mod environment;
 mod flash_crowd;
-mod hyper_proxy;
+mod images;
 mod launch;
 mod many_alive;
 mod memory;
@@ -41,9 +41,14 @@ enum Benchmark {
     Scale(scale::Arguments),
     Adopt(adopt::Arguments),
     Traffic(traffic::Arguments),
+    Images(images::Arguments),
     FlashCrowd(flash_crowd::Arguments),
     #[command(hide = true)]
-    HyperProxy(hyper_proxy::Arguments),
+    HyperProxy {
+        listen: std::net::SocketAddr,
+        app: std::net::SocketAddr,
+        threads: usize,
+    },
     Thaw(thaw::Arguments),
     Endurance(endurance::Arguments),
     Place(place::Arguments),
@@ -55,7 +60,7 @@ pub fn run(arguments: Arguments, globals: &Globals) -> Result<(), Failure> {
         Benchmark::Launch(arguments) => rows::print(&launch::run(&arguments)?, globals),
         Benchmark::Place(arguments) => rows::print(&place::run(&arguments)?, globals),
         Benchmark::Endurance(arguments) => rows::print(&endurance::run(&arguments)?, globals),
-        Benchmark::HyperProxy(arguments) => hyper_proxy::run(arguments),
+        Benchmark::HyperProxy { listen, app, threads } => Ok(bellows_agent::hyper_baseline::run(listen, app, threads)?),
         Benchmark::Thaw(arguments) => rows::print(&thaw::run(&arguments)?, globals),
         Benchmark::Adopt(arguments) => {
             crate::execution::client(async { rows::print(&adopt::run(arguments, globals).await?, globals) })
@@ -65,6 +70,9 @@ pub fn run(arguments: Arguments, globals: &Globals) -> Result<(), Failure> {
         }
         Benchmark::FlashCrowd(arguments) => {
             crate::execution::client(async { rows::print(&flash_crowd::run(arguments, globals).await?, globals) })
+        }
+        Benchmark::Images(arguments) => {
+            crate::execution::client(async { rows::print(&images::run(arguments, globals).await?, globals) })
         }
         Benchmark::Traffic(arguments) => {
             crate::execution::client(async { rows::print(&traffic::run(arguments, globals).await?, globals) })

@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use bellows_runtime::image::build::{BuildConfig, executable_with_libraries};
-use bellows_runtime::image::{Digest, Store};
+use bellows_image::build::{BuildConfig, executable_with_libraries};
+use bellows_image::{Digest, Store};
 
 /// Builds an image with one tool: busybox where it is installed, otherwise the machine's own tool with its libraries.
-pub fn image(store: &Store, name: &str, tool: &Path) -> bellows_runtime::image::Result<Digest> {
+pub fn image(store: &Store, name: &str, tool: &Path) -> bellows_image::Result<Digest> {
     let mut files = executable_with_libraries(&program(tool))?;
     if let Some(own) = files.first_mut() {
         own.path = tool.to_owned();

@@ -4,9 +4,9 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use bellows_image::Store;
 use bellows_proto::operator as wire;
 use bellows_proto::types::{AppSpec, Resources, app_spec::Scale};
-use bellows_runtime::image::Store;
 use clap::Args;
 
 use super::cluster_processes::ClusterOptions;

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use bellows_image::Store;
+use bellows_image::build::{BuildConfig, Content, FileSpec};
 use bellows_proto::operator as wire;
 use bellows_proto::types::{AppSpec, ReplicaId};
-use bellows_runtime::image::Store;
-use bellows_runtime::image::build::{BuildConfig, Content, FileSpec};
 
 use super::cluster_processes::{ClusterOptions, ClusterProcesses};
 use crate::appfile;
@@ -51,7 +51,7 @@ impl TestCluster {
     pub async fn image(
         &mut self,
         name: &str,
-        build: impl FnOnce(Store) -> bellows_runtime::image::Result<bellows_runtime::image::Digest>,
+        build: impl FnOnce(Store) -> bellows_image::Result<bellows_image::Digest>,
     ) -> Result<(), Failure> {
         let folder = self.processes.state.path().join("images");
         let digest = Store::open(&folder).and_then(build).map_err(|error| Failure::from_error(&error))?;

@@ -5,13 +5,18 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use crate::failure::Failure;
 
 /// Commands of Docker, Kubernetes and Nomad, and what does the same in Bellows.
-const ADVICE: [(&[&str], &str); 13] = [
+const ADVICE: [(&[&str], &str); 15] = [
     (&["ps", "ls", "list", "get", "jobs"], "`bellows apps` lists apps, `bellows replicas` lists their replicas"),
     (&["stop", "down", "pause"], "`bellows scale APP 0` stops all replicas, `bellows rm APP` removes the app"),
     (&["delete", "remove", "destroy", "undeploy"], "`bellows rm APP` removes an app, `bellows node rm NODE` a node"),
     (&["describe", "inspect", "why"], "`bellows explain APP` shows the state of an app and its reasons"),
     (&["top", "usage"], "`bellows stats` shows the resource use of replicas, `bellows nodes` the load of nodes"),
-    (&["pull", "push", "load", "import"], "`docker save IMAGE | bellows image load -` loads an image into the cluster"),
+    (&["pull"], "`bellows image pull IMAGE` pulls an image; `bellows apply` does so by itself"),
+    (
+        &["login", "logout"],
+        "`bellows registry login REGISTRY` stores a password, `bellows registry logout REGISTRY` removes it",
+    ),
+    (&["push", "load", "import"], "`docker save IMAGE | bellows image load -` loads an image into the cluster"),
     (&["images"], "`bellows image ls` lists images"),
     (&["build"], "build the image with `docker build`, then load it: `docker save IMAGE | bellows image load -`"),
     (&["shell", "ssh", "attach", "enter"], "`bellows exec -it APP -- sh` opens a shell in a replica"),

@@ -29,6 +29,7 @@ pub async fn start(
         store: config.folders.store(),
         controllers: vec![format!("https://{controller}")],
         token: Some(token.to_owned()),
+        image_max_age: bellows_agent::DEFAULT_IMAGE_MAX_AGE,
         join_timeout: bellows_agent::DEFAULT_JOIN_TIMEOUT,
         labels: labels(plan),
         capacity: Some(plan.capacity),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bellows_agent::Agent;
 use bellows_controller::{Controller, ControllerConfig, PermittedOptions, Rules};
-use bellows_runtime::image::Store;
+use bellows_image::Store;
 use bellows_types::error_chain;
 
 use super::agents;

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use bellows_image::build::{BuildConfig, executable_with_libraries};
+use bellows_image::{Digest, Store};
 use bellows_proto::types::AppSpec;
-use bellows_runtime::image::build::{BuildConfig, executable_with_libraries};
-use bellows_runtime::image::{Digest, Store};
 
 use crate::appfile;
 use crate::failure::Failure;
@@ -16,7 +16,7 @@ pub const PORT: u16 = 8080;
 
 const FILE: &str = include_str!("demo.yaml");
 
-pub fn build_image(store: &Store, program: &Path) -> bellows_runtime::image::Result<Digest> {
+pub fn build_image(store: &Store, program: &Path) -> bellows_image::Result<Digest> {
     let mut files = executable_with_libraries(program)?;
     if let Some(own) = files.first_mut() {
         own.path = PathBuf::from("/bellows");

@@ -108,6 +108,8 @@ pub struct EventView {
 pub struct ImageView {
     pub image: String,
     pub digest: String,
+    /// Registry and repository. Absent for an image that was loaded from a file.
+    pub source: Option<String>,
     pub size_bytes: u64,
     pub at_unix_ms: u64,
 }
@@ -120,6 +122,8 @@ pub struct ChangeView {
     pub generation: u64,
     pub changed: bool,
     pub image_digest: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub notice: Option<String>,
     pub dry_run: bool,
     #[serde(flatten)]
     pub waited: Option<WaitResult>,
@@ -279,7 +283,13 @@ impl From<operator::Event> for EventView {
 
 impl From<operator::Image> for ImageView {
     fn from(image: operator::Image) -> Self {
-        Self { image: image.name, digest: image.digest, size_bytes: image.size_bytes, at_unix_ms: image.at_unix_ms }
+        Self {
+            image: image.name,
+            source: non_empty(image.source),
+            digest: image.digest,
+            size_bytes: image.size_bytes,
+            at_unix_ms: image.at_unix_ms,
+        }
     }
 }
 

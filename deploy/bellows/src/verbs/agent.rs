@@ -61,6 +61,10 @@ pub struct AgentArgs {
     #[arg(long, value_name = "FOLDER")]
     store: Option<PathBuf>,
 
+    /// Remove images that have been unused for this long, and sooner when the disk is 85 % full [default: 168h]
+    #[arg(long, value_name = "DURATION", value_parser = units::duration_ms)]
+    image_max_age: Option<u64>,
+
     /// Node label for `constraints` and `spread` in app files; can be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
     labels: Vec<(String, String)>,
@@ -230,6 +234,7 @@ fn config(arguments: AgentArgs) -> Result<AgentConfig, Failure> {
         state: arguments.state,
         controllers: arguments.controllers,
         token: arguments.token,
+        image_max_age: arguments.image_max_age.map_or(bellows_agent::DEFAULT_IMAGE_MAX_AGE, Duration::from_millis),
         join_timeout: Duration::from_millis(arguments.join_timeout),
         labels: arguments.labels.into_iter().collect(),
         capacity: capacity.map(|(cpu_milli, memory_bytes)| Capacity { cpu_milli, memory_bytes }),

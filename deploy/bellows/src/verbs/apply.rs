@@ -27,10 +27,11 @@ A complete app file (`bellows schema` describes every field):
 Examples:
   bellows apply -f web.yaml --wait
   bellows apply -f web.yaml --dry-run        validate only
+  bellows apply -f web.yaml --pull           release what the image's tag means now
   cat web.yaml | bellows apply -f -
   bellows apply -f web.yaml --expect 7       only if the app is still at generation 7; 0: only if it does not exist
 
-JSON: a list of {id, app, tenant, generation, changed, image_digest, dry_run}, with --wait also wanted, ready, waited_ms";
+JSON: a list of {id, app, tenant, generation, changed, image_digest, dry_run}, with --wait also wanted, ready, waited_ms, and notice if a tag has moved";
 
 /// Create or update apps from YAML files
 ///
@@ -49,6 +50,10 @@ pub struct ApplyArgs {
     /// Validate the files, also on the controller, and change nothing
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
+
+    /// Ask the registry again what each tag means. Without it, an app keeps the image that it has
+    #[arg(long)]
+    pull: bool,
 
     /// Fail if the app is at another generation (0: if it exists). Only for a single app
     #[arg(long, value_name = "GENERATION")]
@@ -107,8 +112,12 @@ async fn apply(
         idempotency_key: connection::idempotency_key(),
         expected_generation: arguments.expect,
         dry_run: arguments.dry_run,
+        pull: arguments.pull,
     };
     let response = connection.call(async |client| client.apply(request.clone()).await).await?;
+    if !response.notice.is_empty() && !globals.json() {
+        eprintln!("note: {}: {}", spec.name, response.notice);
+    }
     let target = WaitTarget { tenant: &spec.tenant, app: &spec.name, generation: response.generation };
     let waited = match arguments.waiting.wait {
         true => Some(waiting::until_settled(connection, &target, &arguments.waiting, globals, started).await?),
@@ -125,6 +134,7 @@ pub fn change(response: AppChanged, tenant: &str, app: &str) -> views::ChangeVie
         generation: response.generation,
         changed: response.changed,
         image_digest: views::non_empty(response.image_digest),
+        notice: views::non_empty(response.notice),
         dry_run: false,
         waited: None,
     }

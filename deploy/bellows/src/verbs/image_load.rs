@@ -3,9 +3,9 @@
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
+use bellows_image::{Blob, Digest, Error as ImageError, ImageLimits, ImageSelector, LoadedImage, Store};
 use bellows_proto::operator::put_blob_request::Body;
 use bellows_proto::operator::{MissingBlobsRequest, PutBlobRequest, RegisterImageRequest};
-use bellows_runtime::image::{Blob, Digest, Error as ImageError, ImageLimits, ImageSelector, LoadedImage, Store};
 use bellows_types::error_chain;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -120,7 +120,7 @@ fn missing_path(path: &Path) -> Failure {
     let is_image_name = !name.starts_with(['/', '.', '~']) && !name.ends_with(".tar") && !name.contains(' ');
     match is_image_name {
         true => failure.hint(format!(
-            "to load the image {name} from Docker: docker pull {name} && docker save {name} | bellows image load -"
+            "from a registry: `bellows image pull {name}`; from Docker: docker save {name} | bellows image load -"
         )),
         false => failure.hint("check the path"),
     }

@@ -14,7 +14,7 @@ const AFTER: &str = "\
 Example:
   bellows image ls -o json | jq -r '.[] | .image + \" \" + .digest'
 
-JSON: a list of {image, digest, size_bytes, at_unix_ms}";
+JSON: a list of {image, digest, source, size_bytes, at_unix_ms}. source is null for a loaded image";
 
 /// Length of the digests in the table.
 const SHORT_DIGEST: usize = "sha256:".len() + 12;
@@ -31,10 +31,15 @@ pub async fn run(_arguments: ImageLsArgs, globals: &Globals) -> Result<(), Failu
     if globals.json() {
         return output::json(&images);
     }
-    let mut table = Table::new(&["IMAGE", "DIGEST", ">SIZE"]);
+    let mut table = Table::new(&["IMAGE", "DIGEST", ">SIZE", "SOURCE"]);
     for image in images {
         let digest = image.digest.get(..SHORT_DIGEST).unwrap_or(&image.digest).to_owned();
-        table.row(vec![image.image, digest, units::show_bytes(image.size_bytes)]);
+        table.row(vec![
+            image.image,
+            digest,
+            units::show_bytes(image.size_bytes),
+            image.source.unwrap_or_else(|| "loaded".to_owned()),
+        ]);
     }
-    table.print("There are no images. `bellows image load PATH` adds one.")
+    table.print("There are no images. `bellows image pull NAME` or `bellows image load PATH` adds one.")
 }

@@ -3,9 +3,9 @@
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
+use bellows_image::{Store, build};
 use bellows_proto::operator::{App, Event, Node, Replica, StatusResponse, node::Liveness};
 use bellows_proto::types::{Activity, Ended, Fence, Lifecycle, Reason, ReplicaId, Resources, ended::Exit};
-use bellows_runtime::image::{Store, build};
 
 use crate::executable::{bellows_with_stdin, command};
 use crate::mock_controller::MockController;

@@ -151,7 +151,7 @@ fn busybox(folder: &Path) -> Option<PathBuf> {
         return None;
     };
     let program = fs::read(path).expect("a program");
-    let mut files = bellows_runtime::image::build::executable_with_libraries(path).expect("busybox is an executable");
+    let mut files = bellows_image::build::executable_with_libraries(path).expect("busybox is an executable");
     files.remove(0);
     if !files.is_empty() {
         println!("skipped: {} is not static", path.display());

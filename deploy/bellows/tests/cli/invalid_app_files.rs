@@ -151,6 +151,7 @@ impl WebCluster {
 #[test]
 fn unknown_names() {
     let cluster = WebCluster::start();
+    cluster.run_json(&["registry", "set", "docker.io", "--blocked"]);
     let before = cluster.run_json(&["apps"]);
     let mut output = String::new();
     for words in [

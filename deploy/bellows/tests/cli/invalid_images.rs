@@ -133,7 +133,7 @@ fn damaged_images() {
     });
     tests.damaged("a digest with ..", |path, blobs| {
         let index = fs::read_to_string(path.join("index.json")).expect("it is there");
-        let hex = bellows_runtime::image::Digest::of(&blobs.manifest).hex();
+        let hex = bellows_image::Digest::of(&blobs.manifest).hex();
         write(path.join("index.json"), index.replace(&hex, &format!("{:.>64}", "/../../x")));
     });
     tests.rejected("a layer that is no archive", |path| {

@@ -6,7 +6,7 @@ mod executable;
 mod failed_starts;
 mod full_disk;
 mod help;
-#[path = "../../../../runtime/tests/image_support/mod.rs"]
+#[path = "../../../../runtime/image/tests/image_support/mod.rs"]
 mod image_support;
 mod invalid_app_files;
 mod invalid_images;

@@ -146,7 +146,13 @@ fn check_app(app: &str) -> Result<(), Status> {
 }
 
 fn changed(generation: u64) -> AppChanged {
-    AppChanged { id: 1, generation, changed: true, image_digest: format!("sha256:{}", "ab".repeat(32)) }
+    AppChanged {
+        notice: String::new(),
+        id: 1,
+        generation,
+        changed: true,
+        image_digest: format!("sha256:{}", "ab".repeat(32)),
+    }
 }
 
 fn streamed<T: Send + 'static>(items: Vec<T>) -> Streamed<T> {
@@ -376,12 +382,39 @@ impl Operator for MockService {
     async fn list_images(&self, request: Request<ListImagesRequest>) -> RpcResult<ListImagesResponse> {
         self.record("ListImages", request.get_ref())?;
         let image = Image {
+            source: String::new(),
             name: "web:1.2".to_owned(),
             digest: changed(1).image_digest,
             size_bytes: 5 << 20,
             at_unix_ms: 1_700_000_000_000,
         };
         Ok(Response::new(ListImagesResponse { images: vec![image] }))
+    }
+
+    type PullImageStream = tokio_stream::Empty<Result<PullProgress, Status>>;
+
+    async fn pull_image(&self, _: Request<PullImageRequest>) -> RpcResult<Self::PullImageStream> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn inspect_image(&self, _: Request<InspectImageRequest>) -> RpcResult<InspectImageResponse> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn prune_images(&self, _: Request<PruneImagesRequest>) -> RpcResult<StoreReports> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn verify_images(&self, _: Request<VerifyImagesRequest>) -> RpcResult<StoreReports> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn update_registry(&self, _: Request<UpdateRegistryRequest>) -> RpcResult<Registry> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn list_registries(&self, _: Request<ListRegistriesRequest>) -> RpcResult<ListRegistriesResponse> {
+        Err(Status::unimplemented("tested with a real controller"))
     }
 
     async fn remove_image(&self, request: Request<RemoveImageRequest>) -> RpcResult<RemoveImageResponse> {

@@ -19,6 +19,7 @@ mod not_ready;
 mod ordinary;
 mod parked;
 mod placement;
+mod registries;
 mod released;
 mod scaling;
 mod traffic;

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use bellows_runtime::image::build::{Content, FileSpec};
+use bellows_image::build::{Content, FileSpec};
 
 use super::support::cli::text;
 use super::support::machine;

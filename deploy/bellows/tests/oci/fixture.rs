@@ -37,9 +37,9 @@ pub fn fixture() -> Option<Fixture> {
         return None;
     }
     let busybox = Path::new("/bin/busybox");
-    let found = fs::read(busybox).ok().filter(|_| {
-        bellows_runtime::image::build::executable_with_libraries(busybox).is_ok_and(|files| files.len() == 1)
-    });
+    let found = fs::read(busybox)
+        .ok()
+        .filter(|_| bellows_image::build::executable_with_libraries(busybox).is_ok_and(|files| files.len() == 1));
     let Some(bytes) = found else {
         println!("skipped: no static /bin/busybox");
         return None;

@@ -7,15 +7,17 @@ pub const PURE: [&str; 4] = ["bellows-types", "bellows-core", "bellows-member", 
 
 /// Each crate of the workspace and the crates of the workspace that it may use. `bellows-types` is allowed everywhere, and so is the crate itself, by which its tests
 /// enable features.
-const ALLOWED: [(&str, &[&str]); 12] = [
+const ALLOWED: [(&str, &[&str]); 14] = [
     ("bellows-types", &["bellows-proto"]),
     ("bellows-proto", &[]),
     ("bellows-core", &[]),
     ("bellows-member", &[]),
     ("bellows-agent-core", &[]),
-    ("bellows-runtime", &[]),
-    ("bellows-controller", &["bellows-proto", "bellows-core", "bellows-member"]),
-    ("bellows-agent", &["bellows-proto", "bellows-agent-core", "bellows-runtime"]),
+    ("bellows-image", &[]),
+    ("bellows-registry", &["bellows-image", "bellows-proto"]),
+    ("bellows-runtime", &["bellows-image"]),
+    ("bellows-controller", &["bellows-proto", "bellows-core", "bellows-member", "bellows-image", "bellows-registry"]),
+    ("bellows-agent", &["bellows-proto", "bellows-agent-core", "bellows-runtime", "bellows-image", "bellows-registry"]),
     ("bellows-vm", &[]),
     ("bellows-sim", &["bellows-core", "bellows-member", "bellows-agent-core"]),
     ("bellows-local", &[]),
@@ -27,6 +29,8 @@ const ALLOWED: [(&str, &[&str]); 12] = [
             "bellows-member",
             "bellows-agent-core",
             "bellows-runtime",
+            "bellows-image",
+            "bellows-registry",
             "bellows-controller",
             "bellows-agent",
             "bellows-sim",

@@ -110,6 +110,10 @@ pub enum DisconnectPolicy {
 }
 
 impl AppSpec {
+    pub fn scales_to_zero(&self) -> bool {
+        matches!(&self.scale, Scale::Auto(bounds) if bounds.min == 0)
+    }
+
     /// Returns whether replicas of both specs are interchangeable. Scaling, placement, shutdown and traffic rules concern only the
     /// leader and the ingresses, so a change of these replaces no replica.
     pub fn runs_same(&self, other: &Self) -> bool {

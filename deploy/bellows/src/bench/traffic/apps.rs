@@ -1,9 +1,9 @@
 //! The apps that receive the traffic: this executable's demo app and Debian's nginx.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use bellows_runtime::image::build::{BuildConfig, Content, FileSpec, executable_with_libraries};
-use bellows_runtime::image::{Digest, Result, Store};
+use bellows_image::build::{BuildConfig, Content, FileSpec, executable_with_libraries};
+use bellows_image::{Digest, Result, Store};
 
 pub const NGINX: &str = "bench-nginx";
 
@@ -19,12 +19,6 @@ const NGINX_CONFIG: &str = "daemon off; worker_processes 1; pid /tmp/pid; error_
     http { access_log off; sendfile on; tcp_nopush on; tcp_nodelay on; keepalive_requests 1000000000; keepalive_timeout 75s;\n\
     client_body_temp_path /tmp/b; proxy_temp_path /tmp/p; fastcgi_temp_path /tmp/f; uwsgi_temp_path /tmp/u; scgi_temp_path /tmp/s;\n\
     server { listen 80 backlog=4096; listen 81 backlog=4096; root /www; location /long { limit_rate 10k; } location /stream { limit_rate 10k; } } }\n";
-
-/// Finds a program in PATH and in the system folders that are not in an ordinary user's PATH.
-pub fn program(name: &str) -> Option<PathBuf> {
-    let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
-    path.split(':').map(|folder| Path::new(folder).join(name)).find(|file| file.is_file())
-}
 
 /// Builds an image with this machine's nginx and its files.
 pub fn nginx(store: &Store, program: &Path) -> Result<Digest> {

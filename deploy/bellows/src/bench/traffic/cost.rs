@@ -46,7 +46,7 @@ pub struct ProxyComparison {
 impl ProxyComparison {
     /// Returns `None` without nginx, which is the app.
     pub async fn start(globals: &Globals) -> Result<Option<Self>, Failure> {
-        let Some(program) = apps::program("nginx") else { return Ok(None) };
+        let Some(program) = crate::bench::environment::program("nginx") else { return Ok(None) };
         allow_descriptors()?;
         let options = ClusterOptions { nodes: 2, cpu_milli: 4_000, memory_mib: 1_024, log: "warn", rival: false };
         let mut cluster = TestCluster::start(globals, options).await?;

@@ -56,7 +56,7 @@ impl WorkloadApp {
         let (image, command, port) = match self {
             Self::Careless => (test_cluster::OWN, "[/bellows, demo-app, --abrupt]".to_owned(), 8080),
             Self::Nginx => {
-                let program = apps::program("nginx").unwrap_or_default();
+                let program = crate::bench::environment::program("nginx").unwrap_or_default();
                 (apps::NGINX, format!("[{}]", program.display()), apps::NGINX_PORT)
             }
         };
@@ -99,7 +99,7 @@ pub async fn rows(globals: &Globals, rule: Rule, app: WorkloadApp, cycles: u32) 
         Rule::NewestFirst => format!("{MANY} -> {FEW} -> {MANY} by the rivals' rule, {}", app.name()),
     };
     let name = |what: &str| format!("{title}: {what}");
-    if app == WorkloadApp::Nginx && apps::program("nginx").is_none() {
+    if app == WorkloadApp::Nginx && crate::bench::environment::program("nginx").is_none() {
         return Ok(vec![Row::new(
             name("requests failed or cut: not measured: nginx is not installed"),
             f64::NAN,
@@ -107,7 +107,7 @@ pub async fn rows(globals: &Globals, rule: Rule, app: WorkloadApp, cycles: u32) 
         )]);
     }
     let mut cluster = TestCluster::start(globals, options(rule)).await?;
-    match (app, apps::program("nginx")) {
+    match (app, crate::bench::environment::program("nginx")) {
         (WorkloadApp::Nginx, Some(program)) => {
             cluster.image(apps::NGINX, |store| apps::nginx(&store, &program)).await?
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bellows_local::cgroup;
 
-use super::apps::program;
+use crate::bench::environment::program;
 use crate::bench::{cgroups, cluster_processes, memory};
 use crate::failure::Failure;
 

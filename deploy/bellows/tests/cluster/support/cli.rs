@@ -58,6 +58,13 @@ impl Cli {
         self.rows(&["replicas", app])
     }
 
+    /// Runs a command with this standard input.
+    pub fn run_with_input(&self, arguments: &[&str], input: &str) -> Output {
+        let mut child = self.command(arguments).stdin(Stdio::piped()).spawn().expect("the executable was built");
+        std::io::Write::write_all(&mut child.stdin.take().expect("it is piped"), input.as_bytes()).expect("it reads");
+        child.wait_with_output().expect("it is our child")
+    }
+
     pub fn apply(&self, yaml: &str, more: &[&str]) -> Value {
         let file = tempfile::NamedTempFile::with_suffix(".yaml").expect("a temporary file");
         std::fs::write(file.path(), yaml).expect("writable");

@@ -170,6 +170,18 @@ impl ClusterProcesses {
 
     /// The same with another executable.
     pub fn start_with(executable: &Path, agents: u8) -> Self {
+        Self::start_changed(executable, agents, |_| {})
+    }
+
+    /// Gives each agent an image store of its own, as on separate servers, and more arguments.
+    pub fn with_own_stores(agents: u8, more: &[&str]) -> Self {
+        Self::start_changed(Path::new(BELLOWS), agents, |arguments| {
+            let at = arguments.iter().position(|argument| argument == "--store").expect("it was given");
+            arguments.splice(at..at + 2, words(more));
+        })
+    }
+
+    fn start_changed(executable: &Path, agents: u8, change_agent: impl Fn(&mut Vec<OsString>)) -> Self {
         let state = tempfile::tempdir().expect("a temporary folder");
         let log = state.path().join("log");
         let (mut controller, ready) =
@@ -192,6 +204,7 @@ impl ClusterProcesses {
                 &ingress.port().to_string(),
             ]));
             arguments.extend(words(&["--links", &SocketAddr::new(ingress.ip(), free_port()).to_string()]));
+            change_agent(&mut arguments);
             ClusterProcess::start_with(executable, &name, arguments, state.path().join(format!("log-{number}"))).0
         };
         let running = (1..=agents).map(start).collect();

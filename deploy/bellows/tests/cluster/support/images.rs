@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use bellows_runtime::image::build::{BuildConfig, Content, FileSpec, executable_with_libraries};
-use bellows_runtime::image::{Digest, Store};
+use bellows_image::build::{BuildConfig, Content, FileSpec, executable_with_libraries};
+use bellows_image::{Digest, Store};
 
 /// Finds a program, also in system folders outside an ordinary user's PATH.
 pub fn program(name: &str) -> Option<PathBuf> {

@@ -9,6 +9,7 @@ pub mod http;
 pub mod images;
 pub mod local_cluster;
 pub mod machine_state;
+pub mod registry;
 pub mod replica_processes;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

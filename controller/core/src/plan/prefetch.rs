@@ -1,0 +1,88 @@
+//! Keeps the images of apps that scale to zero on some nodes, so that the first request does not wait for a download.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bellows_types::Millis;
+
+use crate::context::{ClusterView, LeaderContext};
+use crate::effect::Effect;
+use crate::ids::{NodeId, SessionId};
+use crate::input::ImageReport;
+use crate::model::App;
+use crate::placement::filters::out_of_service;
+
+/// One of them may fail or be full.
+const NODES_PER_APP: usize = 2;
+const INTERVAL: Millis = Millis(2_000);
+
+/// Takes in a node's images. Reports of older sessions are ignored.
+pub fn reported(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, report: ImageReport) {
+    if is_open(&ctx.view(), node, session) {
+        ctx.state.images.update(node, session, report);
+    }
+}
+
+/// Sends each node its list of images to keep, if that has changed.
+pub fn plan(ctx: &mut LeaderContext<'_>) {
+    // A new leader waits for all nodes: the first ones to connect would otherwise pull every image.
+    if ctx.state.images.nodes.is_empty()
+        || ctx.now < ctx.state.images.prefetch_planned_at + INTERVAL
+        || ctx.view().may_miss_replicas()
+    {
+        return;
+    }
+    ctx.state.images.prefetch_planned_at = ctx.now;
+    forget_disconnected(ctx);
+    let mut wanted: BTreeMap<NodeId, BTreeSet<String>> = BTreeMap::new();
+    for app in ctx.model.apps.values() {
+        for node in nodes_for(&ctx.view(), app) {
+            wanted.entry(node).or_default().insert(app.serving().spec.image_digest.clone());
+        }
+    }
+    for (node, status) in &mut ctx.state.images.nodes {
+        let images = wanted.remove(node).unwrap_or_default();
+        if status.kept.as_ref() != Some(&images) {
+            ctx.effects.push(Effect::KeepImages {
+                node: *node,
+                session: status.session,
+                digests: images.iter().cloned().collect(),
+            });
+            status.kept = Some(images);
+        }
+    }
+}
+
+/// Returns the nodes that keep an app's image. Those that have it come first; the digest spreads different images over the others.
+pub fn nodes_for(view: &ClusterView<'_>, app: &App) -> BTreeSet<NodeId> {
+    let mut chosen = BTreeSet::new();
+    if !app.current.spec.scales_to_zero() {
+        return chosen;
+    }
+    let (spec, images) = (&app.serving().spec, &view.state.images);
+    let hash = spec.image_digest.bytes().fold(0_u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
+    let first = NodeId(1 + hash % view.model.last_node.0.max(1));
+    let others = images.nodes.range(first..).chain(images.nodes.range(..first)).map(|(node, _)| *node);
+    let can_run = |node: &NodeId| {
+        out_of_service(view, *node, spec).is_none()
+            && view.state.node(*node).is_some_and(|status| spec.resources.fits(&status.facts.capacity))
+    };
+    let mut candidates = images.holders(&spec.image_digest, first).chain(others).filter(can_run);
+    while chosen.len() < NODES_PER_APP
+        && let Some(node) = candidates.next()
+    {
+        chosen.insert(node);
+    }
+    chosen
+}
+
+fn forget_disconnected(ctx: &mut LeaderContext<'_>) {
+    let view = ctx.view();
+    let closed = view.state.images.nodes.iter().filter(|(node, status)| !is_open(&view, **node, status.session));
+    for node in closed.map(|(node, _)| *node).collect::<Vec<_>>() {
+        ctx.state.images.remove(node);
+    }
+}
+
+fn is_open(view: &ClusterView<'_>, node: NodeId, session: SessionId) -> bool {
+    view.state.node(node).and_then(|status| status.session.as_ref()).is_some_and(|open| open.id == session)
+}

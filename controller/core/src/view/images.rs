@@ -1,0 +1,65 @@
+//! Where images are, and which nodes wait for them.
+
+use bellows_types::Lifecycle;
+use bellows_types::reason::count;
+
+use super::View;
+use super::explain::Answer;
+use crate::ids::NodeId;
+use crate::model::App;
+use crate::plan::prefetch;
+use crate::state::replica::Replica;
+
+const MAX_LISTED_NODES: usize = 10;
+
+impl View<'_> {
+    /// Returns the names of the nodes that have an image unpacked.
+    pub fn image_holders(&self, digest: &str) -> Vec<String> {
+        let holders = self.state().into_iter().flat_map(|state| state.images.holders(digest, NodeId(0)));
+        holders.map(|node| self.node_name(node).to_string()).collect()
+    }
+
+    /// Returns whether a node needs an image: for a replica, for an allowance, or to keep it ready.
+    pub fn node_needs_image(&self, node: NodeId, digest: &str) -> bool {
+        let Some((state, status)) = self.state().and_then(|state| Some((state, state.node(node)?))) else {
+            return false;
+        };
+        let kept = state.images.nodes.get(&node).and_then(|images| images.kept.as_ref());
+        let replicas = status.replicas.values().map(|slot| state.replicas.at(*slot).app);
+        let mut apps = replicas.chain(status.allowances.values().map(|reserved| reserved.allowance.app));
+        kept.is_some_and(|kept| kept.contains(digest))
+            || apps.any(|app| self.model().apps.get(&app).is_some_and(|app| app.uses_image(digest)))
+    }
+
+    /// Describes the pull that a replica waits for.
+    pub(super) fn pull_of(&self, declared: &App, replica: &Replica) -> Option<String> {
+        let waits = replica.observed.lifecycle == Lifecycle::Pulling;
+        let revision = declared.revisions().find(|revision| waits && revision.runs_like(replica.revision))?;
+        let pull = self.state()?.images.pull(replica.node, &revision.spec.image_digest)?;
+        Some(format!("{} pulls the image: {pull}", self.node_name(replica.node)))
+    }
+
+    /// Answers for apps with a pulled image, and for those that scale to zero.
+    pub(super) fn explain_image(&self, declared: &App) -> Option<Answer> {
+        let (spec, cluster) = (&declared.serving().spec, self.cluster()?);
+        let (digest, images) = (&spec.image_digest, &cluster.state.images);
+        let kept: Vec<String> =
+            prefetch::nodes_for(&cluster, declared).into_iter().map(|node| self.node_name(node).to_string()).collect();
+        if kept.is_empty() && self.model().image_source(digest).is_none() {
+            return None;
+        }
+        let holders = self.image_holders(digest);
+        let answer = match holders.len() {
+            0 => "on no node yet".to_owned(),
+            1..=MAX_LISTED_NODES => format!("ready on {}", holders.join(", ")),
+            nodes => format!("ready on {}", count(nodes as u64, "node", "nodes")),
+        };
+        let mut facts = vec![format!("{} is pinned to {digest}", spec.image)];
+        facts.extend((!kept.is_empty()).then(|| format!("kept on {} for starts from zero", kept.join(" and "))));
+        let pull = |node: &NodeId| {
+            images.pull(*node, digest).map(|pull| format!("{} pulls it: {pull}", self.node_name(*node)))
+        };
+        facts.extend(images.nodes.keys().filter_map(pull).take(MAX_LISTED_NODES));
+        Some(Answer::new("Where is the image?", answer, facts))
+    }
+}

@@ -1,0 +1,152 @@
+//! Completes, prunes and verifies the controller's store, and asks the nodes to do the same with theirs.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bellows_core::Core;
+use bellows_core::model::command::Change;
+use bellows_image::{Digest, GcPolicy, GcReport};
+use bellows_proto::node::{PruneCall, VerifyCall};
+use bellows_proto::operator::StoreReports;
+use bellows_proto::types::StoreReport;
+use bellows_types::image_name::short_name;
+use bellows_types::{Millis, NodeId};
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use tonic::Status;
+
+use super::ImageService;
+use crate::api::calls::{CallBody, CallHub, ReplyBody};
+
+const INTERVAL: Duration = Duration::from_secs(60);
+/// Replicas wait for the nodes' downloads, so these go first.
+const HEAD_START_OF_NODES: Duration = Duration::from_secs(3);
+/// Pulled images that no app uses are removed this long after their pull: seven days.
+const MAX_AGE: Millis = Millis(7 * 24 * 3_600_000);
+/// The same under disk pressure: ten minutes, to apply an app after `image pull`.
+const MIN_AGE: Millis = Millis(600_000);
+/// An upload sends blobs first and the name last. The largest blob (16 GiB) takes one hour at 40 Mbit/s.
+const UPLOAD_GRACE: Duration = Duration::from_secs(3_600);
+/// Verifying reads a node's whole store.
+const NODE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+
+impl ImageService {
+    /// Runs until the controller stops.
+    pub(crate) async fn maintain(&self) {
+        tokio::select! {
+            () = self.driver.stopped() => {}
+            () = self.complete_regularly() => {}
+            () = self.collect_regularly() => {}
+        }
+    }
+
+    async fn complete_regularly(&self) {
+        loop {
+            tokio::time::sleep(HEAD_START_OF_NODES).await;
+            // A driver that does not answer is asked again in the next round.
+            for image in self.driver.read(needed_images).await.unwrap_or_default() {
+                if let Err(status) = self.complete(image).await {
+                    tracing::warn!(%image, error = status.message(), "cannot store an image on the controller; retrying later");
+                }
+            }
+            tokio::select! {
+                () = self.incomplete.notified() => {}
+                () = tokio::time::sleep(INTERVAL) => {}
+            }
+        }
+    }
+
+    async fn collect_regularly(&self) {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let collect = async {
+                let pressure = self.on_disk(|store| store.has_disk_pressure()).await?;
+                self.collect("garbage collection", if pressure { MIN_AGE } else { MAX_AGE }).await
+            };
+            if let Err(status) = collect.await {
+                tracing::warn!(
+                    error = status.message(),
+                    "cannot collect unused images; `bellows image verify` finds damaged ones"
+                );
+            }
+        }
+    }
+
+    /// Removes unused pulled images of this age, and all blobs that no image needs. Loaded images stay: they may exist nowhere else.
+    async fn collect(&self, by: &str, age: Millis) -> Result<GcReport, Status> {
+        let _exclusive = self.gc_lock.write().await;
+        let now = self.clock.now();
+        let unused = self.driver.read(move |core| unused_names(core, |pulled| now - pulled >= age));
+        for name in unused.await? {
+            self.commit(by, Change::RemoveImage { name }).await?;
+        }
+        let (needed, pins) = (self.driver.read(needed_images).await?, self.pins.clone());
+        let policy = GcPolicy { trees: None, downloads: UPLOAD_GRACE, blobs: Some(UPLOAD_GRACE) };
+        self.on_disk(move |store| pins.replace(&needed).and_then(|()| store.collect_garbage(policy))).await
+    }
+
+    pub(crate) async fn prune(&self, by: &str, calls: &CallHub) -> Result<StoreReports, Status> {
+        let removed = self.collect(by, Millis(0)).await?;
+        let own = StoreReport { blobs: removed.blobs, freed_bytes: removed.bytes, ..StoreReport::default() };
+        self.with_nodes(own, calls, CallBody::Prune(PruneCall {})).await
+    }
+
+    pub(crate) async fn verify(&self, calls: &CallHub) -> Result<StoreReports, Status> {
+        let checked = self.on_disk(|store| store.check_integrity()).await?;
+        self.incomplete.notify_one();
+        let mut problems: Vec<String> = checked
+            .damaged_blobs
+            .iter()
+            .map(|blob| format!("blob {blob} was damaged and is removed; a pulled image gets it again by itself"))
+            .collect();
+        for (name, image) in self.driver.read(|core| core.model().images.clone()).await? {
+            if !image.is_pulled()
+                && !self
+                    .on_disk(move |store| store.missing_blobs(&image.digest.parse()?))
+                    .await
+                    .is_ok_and(|missing| missing.is_empty())
+            {
+                problems.push(format!("image {name} is incomplete; load it again with `bellows image load`"));
+            }
+        }
+        self.with_nodes(
+            StoreReport { blobs: checked.blobs, problems, ..StoreReport::default() },
+            calls,
+            CallBody::Verify(VerifyCall {}),
+        )
+        .await
+    }
+
+    async fn with_nodes(&self, own: StoreReport, calls: &CallHub, call: CallBody) -> Result<StoreReports, Status> {
+        let nodes = self.driver.read(|core| core.model().node_names.clone()).await?;
+        let reports = join_all(nodes.into_iter().map(|(name, node)| ask_node(calls, name, node, call.clone()))).await;
+        Ok(StoreReports { stores: [own].into_iter().chain(reports).collect() })
+    }
+}
+
+async fn ask_node(calls: &CallHub, name: String, node: NodeId, call: CallBody) -> StoreReport {
+    let answer = async { calls.open(node, call)?.next().await.transpose().map(|reply| reply?.body) };
+    let problem = match tokio::time::timeout(NODE_TIMEOUT, answer).await {
+        Ok(Ok(Some(ReplyBody::Store(report)))) => return StoreReport { node: name, ..report },
+        Ok(Err(status)) => status.message().to_owned(),
+        _ => "its agent sent no result; check the agent's log".to_owned(),
+    };
+    StoreReport { node: name, problems: vec![problem], ..StoreReport::default() }
+}
+
+/// A name that a revision has stays even if it means another digest by now, because it records the revision's registry.
+fn unused_names(core: &Core, is_old: impl Fn(bellows_types::Timestamp) -> bool) -> Vec<String> {
+    let model = core.model();
+    let digests = model.used_images();
+    let names: BTreeSet<&str> =
+        model.apps.values().flat_map(|app| app.revisions()).map(|revision| short_name(&revision.spec.image)).collect();
+    let old = model.images.iter().filter(|(_, image)| image.is_pulled() && is_old(image.at));
+    old.filter(|(name, image)| !digests.contains(&image.digest) && !names.contains(short_name(name)))
+        .map(|(name, _)| name.clone())
+        .collect()
+}
+
+fn needed_images(core: &Core) -> BTreeSet<Digest> {
+    let named = core.model().images.values().map(|image| &image.digest);
+    named.chain(core.model().used_images()).filter_map(|digest| digest.parse().ok()).collect()
+}

@@ -1,0 +1,128 @@
+//! The cluster's images: names in the model, data in the controller's store, and the registries behind them.
+//!
+//! `apply` only resolves a name (`resolve`), and nodes pull the layers from the registry themselves. The controller then stores them too (`pull`),
+//! so that a revision still starts when its registry is down or its tag is deleted.
+
+pub(super) mod blobs;
+mod maintenance;
+mod pull;
+mod registries;
+mod resolve;
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use bellows_core::input::Request;
+use bellows_core::model::Model;
+use bellows_core::model::apply::nearest;
+use bellows_core::model::command::{Change, Refusal};
+use bellows_image::{Digest, Pins, Store};
+use bellows_proto::operator::InspectImageResponse;
+use bellows_registry::{RegistryClient, blocking};
+use bellows_types::Bytes;
+use bellows_types::wire::InvalidField;
+use tokio::sync::{Mutex, Notify, RwLock};
+use tonic::Status;
+
+use super::status::{accepted, status_of_refusal, status_of_store};
+use crate::clock::Clock;
+use crate::cluster_key::ClusterKey;
+use crate::convert::images::image_to_wire;
+use crate::driver::Handle;
+
+pub(crate) struct ImageService {
+    pub(super) store: Store,
+    pins: Pins,
+    key: ClusterKey,
+    driver: Handle,
+    clock: Clock,
+    client: RegistryClient,
+    /// Shared from finding an image until the change that uses it is committed. Garbage collection holds it exclusively.
+    pub(super) gc_lock: RwLock<()>,
+    /// Held while a registry's settings are read, changed and committed.
+    settings_lock: Mutex<()>,
+    /// When a registry last failed to answer whether a tag has moved.
+    failed_checks: Mutex<BTreeMap<String, Instant>>,
+    /// Signals images whose layers are not stored.
+    incomplete: Notify,
+}
+
+impl ImageService {
+    pub(crate) fn new(store: Store, pins: Pins, key: ClusterKey, driver: Handle, clock: Clock) -> Self {
+        Self {
+            store,
+            pins,
+            key,
+            driver,
+            clock,
+            client: RegistryClient::default(),
+            gc_lock: RwLock::default(),
+            settings_lock: Mutex::default(),
+            failed_checks: Mutex::default(),
+            incomplete: Notify::new(),
+        }
+    }
+
+    /// Names an uploaded image. Fails if one of its blobs is missing.
+    pub(super) async fn register(&self, by: &str, name: String, digest: &str) -> Result<(), Status> {
+        let digest = parse_digest(digest)?;
+        let _no_gc = self.gc_lock.read().await;
+        let size = self
+            .on_disk(move |store| store.referenced_blobs(&digest)?.iter().map(|blob| store.blob_bytes(blob)).sum())
+            .await?;
+        self.protect(digest).await?;
+        self.commit(
+            by,
+            Change::RegisterImage { name, digest: digest.to_string(), size: Bytes(size), source: String::new() },
+        )
+        .await
+    }
+
+    pub(super) async fn inspect(&self, name: String) -> Result<InspectImageResponse, Status> {
+        let described = self.driver.read(move |core| {
+            let image =
+                core.model().find_image(&name).map(image_to_wire).ok_or_else(|| unknown_image(core.model(), &name))?;
+            let users = core.model().apps.values().filter(|app| app.uses_image(&image.digest));
+            let apps = users.map(|app| format!("{}/{}", app.current.spec.tenant, app.current.spec.name)).collect();
+            Ok::<_, Status>((core.view().image_holders(&image.digest), apps, image))
+        });
+        let (nodes, apps, image) = described.await??;
+        let digest = parse_digest(&image.digest)?;
+        self.on_disk(move |store| {
+            let text = |what, digest| {
+                store.read_metadata(what, &digest).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+            };
+            let (manifest_json, config_json) =
+                (text("manifest", digest)?, text("config", store.manifest_blobs(&digest)?[1].digest)?);
+            let stored = store.missing_blobs(&digest)?.is_empty();
+            Ok(InspectImageResponse { image: Some(image), manifest_json, config_json, stored, nodes, apps })
+        })
+        .await
+    }
+
+    /// Protects an image's blobs by a pin instead of by their age. The next garbage collection keeps the pin if the model has the image.
+    async fn protect(&self, digest: Digest) -> Result<(), Status> {
+        let pins = self.pins.clone();
+        self.on_disk(move |store| pins.add(&digest).and_then(|()| store.end_grace(&digest))).await
+    }
+
+    async fn commit(&self, by: &str, change: Change) -> Result<(), Status> {
+        accepted(self.driver.request(by, "", Request::Validated(change)).await?).map(drop)
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Store) -> bellows_image::Result<T> + Send + 'static,
+    ) -> Result<T, Status> {
+        let store = self.store.clone();
+        blocking(move || work(&store)).await.map_err(status_of_store)
+    }
+}
+
+fn unknown_image(model: &Model, name: &str) -> Status {
+    status_of_refusal(&Refusal::UnknownImage { name: name.to_owned(), nearest: nearest(name, model.images.keys()) })
+}
+
+fn parse_digest(text: &str) -> Result<Digest, Status> {
+    text.parse::<Digest>().map_err(|error| InvalidField::new("digest", error.to_string()).into())
+}

@@ -1,0 +1,110 @@
+//! Downloads the layers of pulled images into the controller's store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellows_image::Digest;
+use bellows_proto::operator::PullProgress;
+use bellows_proto::types::RegistryEndpoint;
+use bellows_registry::{DownloadProgress, RegistryError, download_image};
+use tokio::sync::watch;
+use tokio_stream::wrappers::WatchStream;
+use tonic::Status;
+
+use super::ImageService;
+use crate::api::status::status_of_registry;
+use crate::api::streams::ResponseStream;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+/// A client waits for rate limits this long in total. After that the controller continues in the background.
+const MAX_WAIT: Duration = Duration::from_secs(120);
+
+type ProgressSender = watch::Sender<Result<PullProgress, Status>>;
+
+impl ImageService {
+    /// Resolves a name again, and streams the progress until the image is stored.
+    pub(crate) async fn pull(self: Arc<Self>, by: &str, name: &str) -> Result<ResponseStream<PullProgress>, Status> {
+        let (digest, size_bytes) = self.resolve_in_registry(&self.name_for_pull(name).await?, Some(by)).await?;
+        let first = PullProgress { digest: digest.to_string(), size_bytes, ..PullProgress::default() };
+        let (sender, receiver) = watch::channel(Ok(first.clone()));
+        tokio::spawn(async move {
+            tokio::select! {
+                result = self.pull_with_progress(digest, first, &sender) => drop(sender.send_replace(result)),
+                () = sender.closed() => {}
+            }
+        });
+        Ok(Box::pin(WatchStream::new(receiver)))
+    }
+
+    async fn pull_with_progress(
+        &self,
+        digest: Digest,
+        first: PullProgress,
+        sender: &ProgressSender,
+    ) -> Result<PullProgress, Status> {
+        let endpoints = self.endpoints_of(digest).await?;
+        let (progress, mut wait_left) = (DownloadProgress::default(), MAX_WAIT);
+        let message = |waiting| PullProgress {
+            stored_bytes: first.size_bytes.saturating_sub(progress.missing_bytes()),
+            waiting,
+            ..first.clone()
+        };
+        loop {
+            let mut download = Box::pin(self.download(digest, &endpoints, &progress));
+            let result = loop {
+                match tokio::time::timeout(PROGRESS_INTERVAL, &mut download).await {
+                    Ok(result) => break result,
+                    Err(_) => drop(sender.send_replace(Ok(message(String::new())))),
+                }
+            };
+            match result {
+                Ok(()) => {
+                    return self
+                        .protect(digest)
+                        .await
+                        .map(|()| PullProgress { stored_bytes: first.size_bytes, ..first });
+                }
+                Err(ref error @ RegistryError::RateLimited { wait, .. }) if wait <= wait_left => {
+                    drop(sender.send_replace(Ok(message(error.to_string()))));
+                    wait_left -= wait;
+                    tokio::time::sleep(wait).await;
+                }
+                Err(error) => return Err(status_of_registry(error)),
+            }
+        }
+    }
+
+    /// Stores the missing blobs of an image, if it has a registry.
+    pub(super) async fn complete(&self, digest: Digest) -> Result<(), Status> {
+        if self.on_disk(move |store| store.missing_blobs(&digest)).await?.is_empty() {
+            return Ok(());
+        }
+        let endpoints = self.endpoints_of(digest).await?;
+        if endpoints.is_empty() {
+            return Err(Status::failed_precondition(
+                "blobs are missing, and no registry has them; load the image again",
+            ));
+        }
+        self.download(digest, &endpoints, &DownloadProgress::default()).await.map_err(status_of_registry)?;
+        self.protect(digest).await
+    }
+
+    async fn endpoints_of(&self, digest: Digest) -> Result<Vec<RegistryEndpoint>, Status> {
+        match self.driver.read(move |core| core.model().image_source(&digest.to_string()).map(str::to_owned)).await? {
+            Some(source) => self.endpoints(&source).await,
+            None => Ok(Vec::new()),
+        }
+    }
+
+    async fn download(
+        &self,
+        digest: Digest,
+        endpoints: &[RegistryEndpoint],
+        progress: &DownloadProgress,
+    ) -> Result<(), RegistryError> {
+        download_image(&self.store, digest, progress, |mut blob| async move {
+            self.client.download(endpoints, &mut blob).await
+        })
+        .await
+    }
+}

@@ -1,0 +1,186 @@
+//! Decides which digest an app's image name means.
+
+use std::time::{Duration, Instant};
+
+use bellows_core::Core;
+use bellows_core::model::apply::nearest;
+use bellows_core::model::command::Change;
+use bellows_image::Digest;
+use bellows_proto::types::RegistryEndpoint;
+use bellows_registry::{ImageReference, RegistryError};
+use bellows_types::{AppSpec, Bytes, is_same_image};
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::registries::split_host;
+use super::{ImageService, parse_digest, unknown_image};
+use crate::api::status::status_of_registry;
+
+/// Clients wait 30 s for an answer.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(25);
+/// Limit of requests that only improve a message.
+const HINT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A registry that is down must not delay each app of a large file.
+const CHECK_PAUSE: Duration = Duration::from_secs(30);
+
+/// What the cluster knows of a name.
+enum KnownImage {
+    Loaded(String),
+    Pinned(String),
+    Unknown(Status),
+}
+
+impl ImageService {
+    /// Sets the spec's digest, and returns a notice for the operator. `by` is `None` for a dry run.
+    pub(crate) async fn resolve(&self, spec: &mut AppSpec, pull: bool, by: Option<&str>) -> Result<String, Status> {
+        let name = if spec.image_digest.is_empty() { spec.image.clone() } else { spec.image_digest.clone() };
+        let key = (spec.tenant.clone(), spec.name.clone(), name.clone());
+        let known = self.driver.read(move |core| look_up(core, &key.0, &key.1, &key.2)).await?;
+        let notice;
+        (spec.image_digest, notice) = match known {
+            KnownImage::Loaded(digest) if pull => (digest, was_loaded(&name)),
+            KnownImage::Loaded(digest) => (digest, String::new()),
+            KnownImage::Unknown(status) if name.starts_with("sha256:") => return Err(status),
+            KnownImage::Pinned(digest) if !pull || name.contains("sha256:") => {
+                let moved = self.moved_tag(&name, &digest).await;
+                (digest, moved.unwrap_or_default())
+            }
+            KnownImage::Pinned(_) | KnownImage::Unknown(_) => {
+                (self.resolve_in_registry(&name, by).await?.0.to_string(), String::new())
+            }
+        };
+        Ok(notice)
+    }
+
+    /// Fails if garbage collection has removed the image since it was resolved. The caller must hold `gc_lock`.
+    pub(crate) async fn require_known(&self, spec: &AppSpec) -> Result<(), Status> {
+        let (tenant, app, digest) = (spec.tenant.clone(), spec.name.clone(), spec.image_digest.clone());
+        let manifest = parse_digest(&digest)?;
+        let known = self.driver.read(move |core| look_up(core, &tenant, &app, &digest)).await?;
+        match known {
+            KnownImage::Unknown(_) if !self.on_disk(move |store| store.has_blob(&manifest)).await? => {
+                Err(Status::aborted(format!("image {} was removed meanwhile; apply the file again", spec.image)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Asks the registry, stores manifest and config, and names the image unless `by` is `None`. Returns its digest and size.
+    pub(super) async fn resolve_in_registry(&self, name: &str, by: Option<&str>) -> Result<(Digest, u64), Status> {
+        let reference = match ImageReference::parse(name) {
+            Ok(reference) => reference,
+            Err(error) => return Err(self.not_pulled(name, error, &[]).await?),
+        };
+        let endpoints = self.endpoints(&reference.source).await?;
+        let slow = |_| {
+            Err(RegistryError::Unreachable {
+                host: split_host(&reference.source).0.to_owned(),
+                cause: "it answers too slowly".to_owned(),
+            })
+        };
+        let image = match timeout(RESOLVE_TIMEOUT, self.client.resolve(&endpoints, &reference.version))
+            .await
+            .unwrap_or_else(slow)
+        {
+            Ok(image) => image,
+            Err(error) => return Err(self.not_pulled(name, error, &endpoints).await?),
+        };
+        let _no_gc = self.gc_lock.read().await;
+        let (digest, size) =
+            (image.digest, self.on_disk(move |store| store.put_metadata(&image.manifest, &image.config)).await?);
+        if let Some(by) = by {
+            self.protect(digest).await?;
+            let name = self.name_for_pull(name).await?;
+            self.commit(
+                by,
+                Change::RegisterImage { name, digest: digest.to_string(), size: Bytes(size), source: reference.source },
+            )
+            .await?;
+            self.incomplete.notify_one();
+        }
+        Ok((digest, size))
+    }
+
+    /// Returns the spelling under which the name is registered. Fails for a loaded image.
+    pub(super) async fn name_for_pull(&self, name: &str) -> Result<String, Status> {
+        let name = name.to_owned();
+        let find = move |core: &Core| match core.model().find_image(&name) {
+            Some((known, image)) if image.is_pulled() => Ok(known.clone()),
+            Some((known, _)) => Err(Status::failed_precondition(was_loaded(known))),
+            None => Ok(name),
+        };
+        self.driver.read(find).await?
+    }
+
+    /// Explains a failed pull, with the most similar tag of the repository or name in the cluster.
+    async fn not_pulled(
+        &self,
+        name: &str,
+        error: RegistryError,
+        endpoints: &[RegistryEndpoint],
+    ) -> Result<Status, Status> {
+        let tags = match error {
+            RegistryError::Store(_) | RegistryError::Invalid { .. } => return Ok(status_of_registry(error)),
+            RegistryError::NotFound { .. } => {
+                timeout(HINT_TIMEOUT, self.client.tags(endpoints)).await.ok().and_then(Result::ok)
+            }
+            _ => None,
+        };
+        let untagged =
+            name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(untagged, _)| untagged);
+        let tagged: Vec<String> =
+            tags.into_iter().flatten().take(1_000).map(|tag| format!("{untagged}:{tag}")).collect();
+        let (name, similar_tag) = (name.to_owned(), nearest(name, tagged.iter()));
+        self.driver.read(move |core| {
+            if core.model().find_image(&name).is_some() {
+                return Status::failed_precondition(format!("cannot pull {name} again, so it stays as it is: {error}"));
+            }
+            let similar = similar_tag.or_else(|| nearest(&name, core.model().images.keys()));
+            let hint = similar.map(|similar| format!(" (did you mean {similar:?}?)")).unwrap_or_default();
+            Status::not_found(format!("there is no image {name:?}{hint}, and it cannot be pulled: {error}. `bellows image load` adds an image from a file"))
+        })
+        .await
+    }
+
+    /// Returns a notice if the registry has another image under the tag, or none. An unreachable registry is no obstacle for `apply`.
+    async fn moved_tag(&self, name: &str, pinned: &str) -> Option<String> {
+        let reference = ImageReference::parse(name).ok().filter(ImageReference::is_tag)?;
+        let (host, _) = split_host(&reference.source);
+        if self.failed_checks.lock().await.get(host).is_some_and(|failed| failed.elapsed() < CHECK_PAUSE) {
+            return None;
+        }
+        let endpoints = self.endpoints(&reference.source).await.ok().filter(|endpoints| !endpoints.is_empty())?;
+        let problem = match timeout(HINT_TIMEOUT, self.client.current_digest(&endpoints, &reference.version)).await {
+            Ok(Ok(digest)) if digest.to_string() == pinned => return None,
+            Ok(Ok(digest)) => {
+                return Some(format!(
+                    "{name} now means {digest}, but the app keeps {pinned}; `bellows apply --pull` releases the new image"
+                ));
+            }
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => {
+                self.failed_checks.lock().await.insert(host.to_owned(), Instant::now());
+                format!("registry {host} answers too slowly")
+            }
+        };
+        Some(format!("the app keeps {pinned}; cannot check whether {name} has moved: {problem}"))
+    }
+}
+
+/// A loaded image comes first, then the digest that this app has for the name, then the one that the cluster has.
+fn look_up(core: &Core, tenant: &str, app: &str, name: &str) -> KnownImage {
+    let view = core.view();
+    let mut specs =
+        view.find_app(tenant, app).into_iter().flat_map(|app| app.revisions()).map(|revision| &revision.spec);
+    let own = specs.find(|spec| is_same_image(&spec.image, name) || spec.image_digest == name);
+    match (core.model().find_image(name), own) {
+        (Some((_, image)), _) if !image.is_pulled() => KnownImage::Loaded(image.digest.clone()),
+        (_, Some(spec)) => KnownImage::Pinned(spec.image_digest.clone()),
+        (Some((_, image)), None) => KnownImage::Pinned(image.digest.clone()),
+        (None, None) => KnownImage::Unknown(unknown_image(core.model(), name)),
+    }
+}
+
+fn was_loaded(name: &str) -> String {
+    format!("{name} was loaded from a file and is not pulled; `bellows image rm {name}` frees the name")
+}
