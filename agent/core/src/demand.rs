@@ -154,6 +154,10 @@ impl AgentCore {
         self.effects.push(Effect::Traffic { fence, session, apps, replicas });
     }
 
+    pub fn was_started_for_trial(&self, id: ReplicaId) -> bool {
+        self.replicas.get(&id).is_some_and(|replica| replica.reason.code == bellows_types::reason::TRIAL)
+    }
+
     /// Tells the ingress of each changed replica before the leader learns of it: what the leader believes to be parked is parked.
     pub(crate) fn publish_endpoints(&mut self) {
         for id in &self.unreported {

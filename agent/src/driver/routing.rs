@@ -48,7 +48,8 @@ impl Driver {
         if ended {
             return self.data_plane.remove_local_replica(replica);
         }
-        self.data_plane.update_local_replica(app, LocalReplica { replica, attempt, address, ready, parked });
+        let trial = self.core.was_started_for_trial(replica);
+        self.data_plane.update_local_replica(app, LocalReplica { replica, attempt, address, ready, parked, trial });
     }
 
     /// Adds the samples, each with the replica's current requests, so that a replica is never stopped as idle while it serves one.

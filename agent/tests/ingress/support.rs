@@ -115,7 +115,7 @@ impl TestNode {
         let address = format!("127.0.0.{n}");
         self.ingress.update_local_replica(
             APP,
-            LocalReplica { replica: replica_id(n), attempt: 1, address, ready: true, parked },
+            LocalReplica { replica: replica_id(n), attempt: 1, address, ready: true, parked, trial: false },
         );
     }
 

@@ -215,6 +215,9 @@ impl Core {
         }
         match to_change(&self.model, request, &key) {
             Ok(change) => {
+                if let Change::ApplyApp { spec, .. } = &change {
+                    self.as_leader(effects, |ctx| plan::trial::before_apply(ctx, spec));
+                }
                 let command = Command { at: self.now, by, key, change };
                 effects.push(Effect::Propose { token: Some(token), command });
             }

@@ -166,3 +166,15 @@ fn a_release_is_rolled_back_after_its_deadline() {
     assert_eq!(cluster.running(app), before);
     assert_eq!(cluster.core.view().settled(app, generation), Settled::Yes);
 }
+
+#[test]
+fn a_revision_that_has_just_started_is_protected_too() {
+    let mut cluster = TestCluster::new(Config::default());
+    cluster.join("n1", resources(4_000, 8_192), BTreeMap::new());
+    let_new_crash(&mut cluster);
+    cluster.request(apply(revision("good", WANTED)));
+    cluster.run(Millis(1_000));
+    cluster.request(apply(revision("new", WANTED)));
+    cluster.run(Millis(30_000));
+    assert_eq!(ready(&cluster, true), WANTED);
+}

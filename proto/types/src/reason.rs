@@ -4,6 +4,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+/// Code of the start order of a replica that tries a new revision.
+pub const TRIAL: &str = "trial";
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Reason {
     /// For programs. Stable, snake_case, for example `least_loaded`, `scale_down`, `node_lost`.

@@ -37,6 +37,10 @@ pub struct Backend {
     counted_at: Timestamp,
     /// The autoscaler does not need this replica any more.
     pub(super) surplus: bool,
+    /// See `LocalReplica::trial`.
+    pub(super) trial: bool,
+    /// The leader has named it as a replica for requests.
+    pub(super) routed: bool,
     /// Number of the latest request that was sent to the replica.
     pub(super) last_chosen: u64,
     /// The owner declined a request: the replica is not tried before this time.
@@ -62,6 +66,8 @@ impl Backend {
             other_requests: 0,
             counted_at: Timestamp(0),
             surplus: false,
+            trial: false,
+            routed: false,
             last_chosen: 0,
             retry_at: None,
             ready_since: None,

@@ -35,7 +35,8 @@ pub(super) fn choose<'a>(
     now: Timestamp,
     tried: &[ReplicaId],
 ) -> Option<ReplicaId> {
-    let available = backends.filter(|backend| backend.accepts(now, policy.limit) && !tried.contains(&backend.replica));
+    let released = backends.filter(|backend| backend.routed || !backend.trial);
+    let available = released.filter(|backend| backend.accepts(now, policy.limit) && !tried.contains(&backend.replica));
     let healthy = available.clone().filter(|backend| !backend.is_ejected(now));
     let rank = |backend| Rank::new(backend, now, policy.slow_start);
     // When all replicas are ejected, the requests are the likelier cause.

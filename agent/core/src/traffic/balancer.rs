@@ -227,6 +227,7 @@ impl AppBalancer {
         let backend = self.backends.entry(replica.replica).or_insert_with(new);
         backend.owner = Owner::Local;
         (backend.attempt, backend.address) = (replica.attempt, replica.address);
+        backend.trial = replica.trial;
         backend.set_state(now, replica.ready, replica.parked);
         self.dequeue(now)
     }
@@ -322,7 +323,7 @@ impl AppBalancer {
             }
         }
         if let Some(backend) = self.backends.get_mut(&replica.replica) {
-            backend.surplus = replica.surplus;
+            (backend.surplus, backend.routed) = (replica.surplus, true);
         }
     }
 

@@ -45,6 +45,8 @@ pub struct LocalReplica {
     pub ready: bool,
     /// Parked or about to stop.
     pub parked: bool,
+    /// Started to try a new revision. It gets no requests until the leader reports it.
+    pub trial: bool,
 }
 
 /// The leader's report about an app's replicas.

@@ -3,7 +3,7 @@
 use crate::context::ClusterView;
 use crate::state::placement::{PlacementDecision, StartReason};
 use crate::state::replica::{PlacementRecord, Replica};
-use bellows_types::reason::Reason;
+use bellows_types::reason::{Reason, TRIAL};
 use bellows_types::units::{Millis, Permille};
 
 /// Returns why a replica runs on its node.
@@ -20,7 +20,7 @@ fn decision_reason(view: &ClusterView<'_>, decision: &PlacementDecision) -> Reas
         StartReason::Growth => ("least_loaded", "more replicas were wanted"),
         StartReason::Replacement => ("replacement", "replaces a replica on a lost node"),
         StartReason::Rollout => ("take_over", "replaces an outdated replica"),
-        StartReason::Trial => ("trial", "tries the new revision"),
+        StartReason::Trial => (TRIAL, "tries the new revision"),
     };
     let PlacementDecision { rank, load, load_age, runner_up, .. } = decision;
     let name = view.node_name(rank.node);

@@ -55,7 +55,7 @@ pub fn retire_surplus(ctx: &mut LeaderContext<'_>, app: AppId, current: u32, out
         }
         for slot in victims(&ctx.view(), app, count as usize, current) {
             if current {
-                trial::retired_while_ready(ctx, app, slot);
+                trial::accept_first_revision(ctx, app, slot);
             }
             let (cause, reason) = retirement_reason(&ctx.view(), slot, current);
             retire(ctx, slot, cause, reason, None);

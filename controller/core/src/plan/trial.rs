@@ -17,6 +17,7 @@ use crate::model::App;
 use crate::model::command::Change;
 use crate::state::placement::StartReason;
 use crate::state::replica::{Reachability, Replica, ReplicaRole, ReplicaSlot, RetirementCause};
+use bellows_types::AppSpec;
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
@@ -129,13 +130,29 @@ fn find_witness(view: &ClusterView<'_>, declared: &App) -> Option<Witness> {
     last.or_else(|| replicas_of(view, declared.id).filter(|_| any_ready).find_map(|(_, replica)| ready(replica)))
 }
 
-/// Notes that a replica of the first revision worked until it was not needed any more, which may be sooner than `min_ready`.
-pub fn retired_while_ready(ctx: &mut LeaderContext<'_>, app: AppId, slot: ReplicaSlot) {
+/// Keeps a first revision that serves when another one is applied before `min_ready` has passed. Must be proposed before that change.
+pub fn before_apply(ctx: &mut LeaderContext<'_>, spec: &AppSpec) {
+    let id = ctx.model.app_names.get(&(spec.tenant.clone(), spec.name.clone()));
+    let Some(declared) = id.and_then(|id| ctx.model.apps.get(id)) else { return };
+    if declared.last_good.is_some() || declared.current.spec.runs_same(spec) {
+        return;
+    }
+    let working = replicas_of(&ctx.view(), declared.id).find(|(_, replica)| has_worked(replica)).map(|(slot, _)| slot);
+    if let Some(slot) = working {
+        accept_first_revision(ctx, declared.id, slot);
+    }
+}
+
+fn has_worked(replica: &Replica) -> bool {
+    replica.observed.ready && replica.observed.attempt == 1 && replica.role == ReplicaRole::Current
+}
+
+/// Records the first revision as good before `min_ready` has passed, if this replica has worked until its retirement or the next release.
+pub fn accept_first_revision(ctx: &mut LeaderContext<'_>, app: AppId, slot: ReplicaSlot) {
     let Some(declared) = ctx.model.apps.get(&app).filter(|declared| declared.last_good.is_none()) else {
         return;
     };
-    let replica = ctx.state.replicas.at(slot);
-    let worked = replica.observed.ready && replica.observed.attempt == 1 && replica.role == ReplicaRole::Current;
+    let worked = has_worked(ctx.state.replicas.at(slot));
     let number = declared.current.number;
     let Some(status) = ctx.state.apps.get_mut(&app) else {
         return;

@@ -21,6 +21,7 @@ mod parked;
 mod placement;
 mod registries;
 mod released;
+mod releases;
 mod scaling;
 mod traffic;
 

@@ -30,7 +30,14 @@ fn remote(counter: u64) -> RoutedReplica {
 }
 
 fn ready(counter: u64) -> LocalReplica {
-    LocalReplica { replica: id(counter), attempt: 1, address: "10.0.0.1".to_owned(), ready: true, parked: false }
+    LocalReplica {
+        replica: id(counter),
+        attempt: 1,
+        address: "10.0.0.1".to_owned(),
+        ready: true,
+        parked: false,
+        trial: false,
+    }
 }
 
 /// An app with local replicas past their slow start.
