@@ -175,6 +175,7 @@ pub(crate) fn wire_traffic(
     let app = |(app, demand): (AppId, AppDemand)| wire::AppTraffic {
         app: app.0,
         held: demand.held,
+        forwarded: Some(demand.forwarded),
         arrivals: demand.arrivals,
         oldest_held_ms: demand.oldest_held.0,
         refused: demand.refused,

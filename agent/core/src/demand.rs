@@ -15,6 +15,8 @@ const QUIET_AFTER: Millis = Millis(3_600_000);
 /// Demand for one app at this node's ingress, as the leader sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct AppDemand {
+    /// Requests of this ingress's own clients that are in replicas now, on any node.
+    pub forwarded: u32,
     /// Requests that are held now.
     pub held: u32,
     /// Requests that arrived since the session began.
@@ -47,6 +49,7 @@ pub(crate) struct DemandState {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LocalDemand {
     pub(crate) held: u32,
+    forwarded: u32,
     arrivals: u64,
     refused: RejectedRequests,
     oldest_held: Option<Timestamp>,
@@ -70,6 +73,7 @@ impl LocalDemand {
         let refused = self.refused.count.saturating_sub(self.reported_from.refused);
         AppDemand {
             held: self.held,
+            forwarded: self.forwarded,
             arrivals: self.arrivals.saturating_sub(self.reported_from.arrivals),
             oldest_held: self.oldest_held.map_or(Millis(0), |since| now - since),
             refused,
@@ -92,10 +96,10 @@ impl AgentCore {
         let reported_from = self.demand.unsubscribed.remove(&app).unwrap_or_default();
         let new = || LocalDemand { reported_from, ..LocalDemand::default() };
         let local = self.demand.apps.entry(app).or_insert_with(new);
-        let before = (local.held, local.totals());
+        let before = (local.held, local.forwarded, local.totals());
         (local.held, local.arrivals, local.oldest_held) = (demand.held, demand.arrivals, demand.oldest_held);
-        local.refused = demand.refused;
-        if (local.held, local.totals()) != before || self.demand.subscribe.contains(&app) {
+        (local.refused, local.forwarded) = (demand.refused, demand.forwarded);
+        if (local.held, local.forwarded, local.totals()) != before || self.demand.subscribe.contains(&app) {
             local.changed_at = now;
             self.demand.changed.insert(app);
         }
@@ -104,7 +108,7 @@ impl AgentCore {
 
     /// Unsubscribes from apps without requests for long, unless a replica of theirs runs or may be started here.
     pub(crate) fn unsubscribe_quiet_apps(&mut self, now: Timestamp) {
-        let quiet = |local: &LocalDemand| local.held == 0 && now - local.changed_at >= QUIET_AFTER;
+        let quiet = |local: &LocalDemand| local.held + local.forwarded == 0 && now - local.changed_at >= QUIET_AFTER;
         let needed = |app: AppId| {
             self.replicas.values().any(|replica| replica.app == app)
                 || self.demand.allowances.values().any(|allowance| allowance.app == app)

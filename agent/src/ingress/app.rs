@@ -92,7 +92,7 @@ impl AppIngress {
                 drop(state);
                 self.demand_changed(false);
                 let Some(address) = address else {
-                    self.finish(replica, RequestOutcome::ClientGone);
+                    self.finish_admitted(replica, RequestOutcome::ClientGone);
                     return Err(DeclineReason::Parked);
                 };
                 Ok(RequestPermit::new(self.clone(), address, None))
@@ -251,9 +251,18 @@ impl AppIngress {
 
     /// Ends a request that was counted in a replica.
     pub(super) fn finish(&self, replica: ReplicaId, outcome: RequestOutcome) {
+        self.release(replica, |balancer, now| balancer.done(now, replica, outcome));
+    }
+
+    /// The same for a request of another ingress.
+    pub(super) fn finish_admitted(&self, replica: ReplicaId, outcome: RequestOutcome) {
+        self.release(replica, |balancer, now| balancer.admitted_done(now, replica, outcome));
+    }
+
+    fn release(&self, replica: ReplicaId, done: impl FnOnce(&mut AppBalancer, Timestamp) -> Vec<Dequeued>) {
         let now = self.clock.now();
         let mut state = self.lock();
-        let dequeued = state.balancer.done(now, replica, outcome);
+        let dequeued = done(&mut state.balancer, now);
         if !dequeued.is_empty() {
             state.deliver(dequeued);
         }

@@ -49,8 +49,10 @@ impl RequestPermit {
 
 impl Drop for RequestPermit {
     fn drop(&mut self) {
-        if self.counted {
-            self.app.finish(self.address.replica(), self.outcome);
+        match self.request {
+            _ if !self.counted => {}
+            Some(_) => self.app.finish(self.address.replica(), self.outcome),
+            None => self.app.finish_admitted(self.address.replica(), self.outcome),
         }
     }
 }

@@ -196,6 +196,9 @@ pub struct TrafficReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppTraffic {
     pub app: AppId,
+    /// Requests of this ingress's own clients that are in replicas now, on any node. `None` from an agent that does not count them.
+    #[serde(default)]
+    pub forwarded: Option<u32>,
     /// Requests that wait now because no replica can take them.
     pub held: u32,
     /// Since the session began.

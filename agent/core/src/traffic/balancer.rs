@@ -34,7 +34,7 @@ pub struct Dequeued {
 /// The owner's answer to an ingress of another node, before any byte reaches the replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// The request is counted until `done` is called.
+    /// The request is counted until `admitted_done` is called.
     Admitted,
     Declined(DeclineReason),
 }
@@ -82,6 +82,8 @@ pub struct AppBalancer {
     tickets: u64,
     /// Number of requests that were sent to replicas.
     forwarded: u64,
+    /// Requests of other ingresses that are in local replicas now.
+    admitted: u32,
 }
 
 impl AppBalancer {
@@ -122,6 +124,7 @@ impl AppBalancer {
             }
             Some(backend) => {
                 backend.own_requests += 1;
+                self.admitted += 1;
                 Admission::Admitted
             }
         }
@@ -139,6 +142,12 @@ impl AppBalancer {
         }
         self.forget_if_drained(replica);
         self.dequeue(now)
+    }
+
+    /// Like [`Self::done`], for a request of another ingress.
+    pub fn admitted_done(&mut self, now: Timestamp, replica: ReplicaId, outcome: RequestOutcome) -> Vec<Dequeued> {
+        self.admitted = self.admitted.saturating_sub(1);
+        self.done(now, replica, outcome)
     }
 
     /// Takes in the number of requests that the owner of a remote replica sent with its answer.
@@ -253,6 +262,12 @@ impl AppBalancer {
         let local = self.backends.values().filter(|backend| backend.owner == Owner::Local);
         Demand {
             in_flight: local.map(|backend| (backend.replica, backend.own_requests)).collect(),
+            forwarded: self
+                .backends
+                .values()
+                .map(|backend| backend.own_requests)
+                .sum::<u32>()
+                .saturating_sub(self.admitted),
             held: self.queue.len(),
             arrivals: self.arrivals,
             oldest_held: self.queue.oldest(),

@@ -35,6 +35,8 @@ use crate::ids::ReplicaId;
 pub struct Demand {
     /// Exact number of requests in each replica of this node.
     pub in_flight: Vec<(ReplicaId, u32)>,
+    /// Requests of this ingress's own clients that are in replicas now, on any node.
+    pub forwarded: u32,
     /// Requests in the queue of this ingress.
     pub held: u32,
     /// Requests that clients sent to this ingress since it started.

@@ -39,13 +39,14 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(status) = ctx.state.apps.get_mut(&app) else {
         return;
     };
+    let in_flight = status.requests.in_flight(now, status.counts.in_flight);
     let starting = status.counts.starting > 0;
     let Some(scaling) = &mut status.scaling else {
         return;
     };
     scaling.starting_since = starting.then(|| scaling.starting_since.unwrap_or(now));
     let surplus = scaling.surplus;
-    let Some(reading) = read_demand(&ctx.view(), declared, bounds) else {
+    let Some(reading) = read_demand(&ctx.view(), declared, bounds, in_flight) else {
         return;
     };
     let Some(scaling) = ctx.state.apps.get_mut(&app).and_then(|status| status.scaling.as_mut()) else {
@@ -102,12 +103,12 @@ pub fn record_counts(ctx: &mut LeaderContext<'_>) {
     }
 }
 
-fn read_demand(view: &ClusterView<'_>, declared: &App, bounds: &Autoscaling) -> Option<DemandReading> {
+fn read_demand(view: &ClusterView<'_>, declared: &App, bounds: &Autoscaling, in_flight: u64) -> Option<DemandReading> {
     let status = view.state.apps.get(&declared.id)?;
     let wanted = status.scaling.as_ref()?.wanted;
     let (counts, resources) = (&status.counts, &declared.current.spec.resources);
     let demand = ScalingDemand {
-        in_flight: counts.in_flight,
+        in_flight,
         held: status.requests.held,
         per_second: status.requests.arrivals.per_second(view.now, view.limits.request_rate_window),
     };

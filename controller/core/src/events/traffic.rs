@@ -19,7 +19,11 @@ pub fn subscribe(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, 
     for app in apps {
         let at = ctx.now;
         let requests = &mut ctx.state.apps.entry(app).or_default().requests;
-        requests.ingresses.entry(node).or_insert_with(|| IngressCounts { at, ..IngressCounts::default() });
+        requests.ingresses.entry(node).or_insert_with(|| IngressCounts {
+            at,
+            forwarded: Some(0),
+            ..IngressCounts::default()
+        });
         if let Some(status) = ctx.state.node_mut(node) {
             status.subscriptions.insert(app);
         }
@@ -63,7 +67,7 @@ fn set_in_flight(ctx: &mut LeaderContext<'_>, node: NodeId, id: ReplicaId, reque
 
 fn set_ingress_counts(ctx: &mut LeaderContext<'_>, node: NodeId, counts: AppTraffic) {
     let (now, window) = (ctx.now, ctx.limits.request_rate_window);
-    let AppTraffic { app, held, arrivals, refused, last_refusal, .. } = counts;
+    let AppTraffic { app, held, forwarded, arrivals, refused, last_refusal, .. } = counts;
     let Some(requests) = ctx.state.apps.get_mut(&app).map(|status| &mut status.requests) else {
         return;
     };
@@ -74,7 +78,7 @@ fn set_ingress_counts(ctx: &mut LeaderContext<'_>, node: NodeId, counts: AppTraf
     let (before, since) = if ingress.current { (ingress.arrivals, ingress.at) } else { (0, now) };
     requests.held = requests.held - u64::from(ingress.held) + u64::from(held);
     let last_refusal = last_refusal.map(|(why, ago)| (why, Timestamp(now.0.saturating_sub(ago.0))));
-    *ingress = IngressCounts { held, arrivals, refused, last_refusal, at: now, current: true };
+    *ingress = IngressCounts { held, forwarded, arrivals, refused, last_refusal, at: now, current: true };
     requests.arrivals.note(since, now, arrivals.saturating_sub(before), window);
     ctx.state.to_scale.insert(app);
     ctx.state.waiting_reason_changed(app);

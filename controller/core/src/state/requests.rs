@@ -15,12 +15,16 @@ pub struct RequestCounts {
     /// Sum over the ingresses.
     pub held: u64,
     pub arrivals: Arrivals,
+    /// Since when the replicas' owners count more requests than the ingresses have forwarded.
+    excess_since: Option<Timestamp>,
 }
 
 /// The last report of one ingress. A silent ingress keeps its counts: silence is not the same as no requests.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct IngressCounts {
     pub held: u32,
+    /// See `AppTraffic::forwarded`.
+    pub forwarded: Option<u32>,
     /// Since its session began.
     pub arrivals: u64,
     /// Since its session began.
@@ -71,7 +75,21 @@ impl Arrivals {
     }
 }
 
+/// Reports of different nodes about the same moment arrive within this time.
+const REPORT_SKEW: Millis = Millis(500);
+
 impl RequestCounts {
+    /// Returns the requests in flight, given the sum that the replicas' owners report.
+    ///
+    /// That sum counts a client twice when its next request goes to a node that reports sooner. So requests are counted where they arrived.
+    /// An excess that lasts is real: it comes through an ingress that this leader does not hear.
+    pub fn in_flight(&mut self, now: Timestamp, at_owners: u64) -> u64 {
+        let forwarded: Option<u64> = self.ingresses.values().map(|ingress| ingress.forwarded.map(u64::from)).sum();
+        let forwarded = forwarded.filter(|_| !self.ingresses.is_empty()).unwrap_or(at_owners);
+        self.excess_since = (at_owners > forwarded).then(|| self.excess_since.unwrap_or(now));
+        if self.excess_since.is_some_and(|since| now - since >= REPORT_SKEW) { at_owners } else { forwarded }
+    }
+
     /// Returns how many ingresses have not reported since their session ended.
     pub fn silent_ingresses(&self) -> u32 {
         u32::try_from(self.ingresses.values().filter(|ingress| !ingress.current).count()).unwrap_or(u32::MAX)
@@ -103,6 +121,16 @@ mod tests {
         assert!((90..=115).contains(&rate), "{rate}");
         assert!(arrivals.0.len() <= 10, "{arrivals:?}");
         assert_eq!(arrivals.per_second(Timestamp(7_600), window), 0);
+    }
+
+    #[test]
+    fn requests_that_move_between_nodes_count_once() {
+        let mut counts = RequestCounts::default();
+        counts.ingresses.insert(NodeId(1), IngressCounts { forwarded: Some(40), ..IngressCounts::default() });
+        let at_owners = [(0, 78), (50, 40), (600, 66), (900, 66), (1_100, 66)];
+        assert_eq!(at_owners.map(|(now, sum)| counts.in_flight(Timestamp(now), sum)), [40, 40, 40, 40, 66]);
+        counts.ingresses.insert(NodeId(2), IngressCounts::default());
+        assert_eq!(counts.in_flight(Timestamp(1_200), 7), 7, "an agent of an earlier release");
     }
 
     #[test]

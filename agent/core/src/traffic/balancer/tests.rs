@@ -402,3 +402,14 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn only_requests_of_own_clients_count_as_forwarded() {
+    let mut app = AppBalancer::default();
+    app.update_local(at(0), ready(1));
+    app.arrive(at(0), Bytes(0));
+    assert_eq!(app.admit(at(0), id(1)), Admission::Admitted);
+    assert_eq!((app.demand().forwarded, app.in_flight(id(1))), (1, 2));
+    app.admitted_done(at(1), id(1), RequestOutcome::Answered);
+    assert_eq!((app.demand().forwarded, app.in_flight(id(1))), (1, 1));
+}
