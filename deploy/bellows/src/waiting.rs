@@ -39,7 +39,12 @@ pub struct WaitTarget<'a> {
     pub tenant: &'a str,
     pub app: &'a str,
     pub generation: u64,
+    /// The app must still be settled after [`CONFIRMATION_DELAY`].
+    pub confirm: bool,
 }
+
+/// An app without a port or a check is ready as soon as it runs, even if it exits at once.
+const CONFIRMATION_DELAY: Duration = Duration::from_millis(100);
 
 /// Returns when the app has settled. `started` is when the change was sent.
 pub async fn until_settled(
@@ -114,12 +119,19 @@ async fn follow_progress(
 ) -> Result<AwaitProgress, Failure> {
     let request =
         AwaitRequest { tenant: target.tenant.to_owned(), app: target.app.to_owned(), generation: target.generation };
+    let mut must_confirm = target.confirm;
     loop {
         let mut stream = connection.call(async |client| client.r#await(request.clone()).await).await?;
         loop {
             match stream.message().await {
+                Ok(Some(progress)) if progress.settled && progress.ready > 0 && must_confirm => {
+                    must_confirm = false;
+                    tokio::time::sleep(CONFIRMATION_DELAY).await;
+                    break;
+                }
                 Ok(Some(progress)) if progress.settled => return Ok(progress),
                 Ok(Some(progress)) => {
+                    must_confirm = target.confirm;
                     show(bar, &progress);
                     *last = Some(progress);
                 }

@@ -109,7 +109,8 @@ fn emit_transition(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, transition: T
             Some(exit) => format!("attempt {attempt}; the last one ended with: {exit}"),
             None => format!("attempt {attempt} after a crash"),
         };
-        ctx.emit(EventKind::Restarted, subject, Reason::new("crashed", text));
+        let finished = observed.last_exit == Some(bellows_types::ExitStatus::Code(0)) && observed.unhealthy.is_empty();
+        ctx.emit(EventKind::Restarted, subject, Reason::new(if finished { "finished" } else { "crashed" }, text));
     }
     if started {
         ctx.emit(EventKind::Started, subject, Reason::new("started", "its process runs"));

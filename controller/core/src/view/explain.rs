@@ -83,7 +83,10 @@ impl View<'_> {
         let mut facts: Vec<String> = Vec::new();
         for retry in status.backoff.retry_at.iter().filter(|at| **at > now) {
             let level = status.backoff.level;
-            facts.push(format!("crashes in a row: {level}; the next replica starts in {}", *retry - now));
+            facts.push(format!(
+                "replicas that ended early, in a row: {level}; the next replica starts in {}",
+                *retry - now
+            ));
         }
         let hidden = status.assumed.saturating_sub(status.counts.alive());
         if hidden > 0 && !state.is_accounted() {

@@ -118,7 +118,9 @@ async fn apply(
     if !response.notice.is_empty() && !globals.json() {
         eprintln!("note: {}: {}", spec.name, response.notice);
     }
-    let target = WaitTarget { tenant: &spec.tenant, app: &spec.name, generation: response.generation };
+    let has_check = spec.health.as_ref().is_some_and(|health| health.startup.is_some() || health.readiness.is_some());
+    let confirm = response.changed && spec.ports.is_empty() && !has_check;
+    let target = WaitTarget { tenant: &spec.tenant, app: &spec.name, generation: response.generation, confirm };
     let waited = match arguments.waiting.wait {
         true => Some(waiting::until_settled(connection, &target, &arguments.waiting, globals, started).await?),
         false => None,

@@ -39,6 +39,21 @@ fn the_cause_is_shown_with_the_last_log_line() {
     cluster.end();
 }
 
+#[test]
+fn a_program_that_returns_at_once_is_neither_ready_nor_crashed() {
+    let Some(_machine) = machine(&["busybox"]) else { return };
+    let cluster = with_busybox(&["--nodes", "1"]);
+    let cli = &cluster.dev.cli;
+    let file = "name: once\nimage: busybox\ncommand: ['true']\nresources: {cpu: 200m}\n";
+    let applied = cli.run_with_input(&["apply", "-f", "-", "--wait", "--timeout", "3s"], file);
+    assert!(applied.status.code() == Some(4) && text(&applied.stderr).contains("code 0"), "{applied:?}");
+    for command in [&["apps"][..], &["explain", "once"], &["events"], &["replicas", "--ended"]] {
+        let output = text(&cli.run(command).stdout);
+        assert!(!output.contains("crash"), "{output}");
+    }
+    cluster.end();
+}
+
 fn page_state(dev: &DevCluster) -> String {
     let url = field(&dev.ready, "dashboard");
     let address = url.trim_start_matches("http://").trim_end_matches('/').parse().expect("an address");
