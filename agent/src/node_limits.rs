@@ -4,17 +4,20 @@
 use std::fs;
 
 use bellows_agent_core::input::StartHeadroom;
+use bellows_types::report::KernelResource::{self, FileDescriptors, ProcessIds, TrackedConnections};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 /// Descriptors that the runtime and the agent hold for each replica: about 15, and a few connections of the ingress.
 const DESCRIPTORS_PER_REPLICA: u64 = 20;
+/// The part of them that the runtime opens in advance.
+const DESCRIPTORS_PER_IDLE_SLOT: u64 = 12;
 /// The init, the program and some threads.
 const THREADS_PER_REPLICA: u64 = 8;
 /// Entries in the connection table of the kernel's firewall, for a replica with some traffic.
 const TRACKED_CONNECTIONS_PER_REPLICA: u64 = 16;
 
 struct KernelLimit {
-    name: &'static str,
+    resource: KernelResource,
     used: u64,
     max: u64,
     per_replica: u64,
@@ -30,7 +33,8 @@ impl KernelLimit {
     }
 
     fn describe(&self) -> String {
-        let Self { name, used, max, advice, .. } = self;
+        let Self { resource, used, max, advice, .. } = self;
+        let name = resource.name();
         format!("this node has too few {name} for another replica ({used} of {max} are in use): {advice}")
     }
 }
@@ -48,13 +52,19 @@ pub(crate) fn raise_descriptor_limit() {
 }
 
 /// Returns the headroom of the scarcest resource. Limits that this kernel does not show are skipped.
-pub(crate) fn headroom() -> Option<StartHeadroom> {
-    scarcest([open_files(), threads(), tracked_connections()].into_iter().flatten())
+pub(crate) fn headroom(idle_slots: usize) -> Option<StartHeadroom> {
+    let reusable = idle_slots as u64 * DESCRIPTORS_PER_IDLE_SLOT;
+    let files = open_files().map(|limit| KernelLimit { used: limit.used.saturating_sub(reusable), ..limit });
+    scarcest([files, threads(), tracked_connections()].into_iter().flatten())
 }
 
 fn scarcest(limits: impl Iterator<Item = KernelLimit>) -> Option<StartHeadroom> {
     let scarcest = limits.min_by_key(KernelLimit::free_replicas)?;
-    Some(StartHeadroom { replicas: scarcest.free_replicas(), limited_by: scarcest.describe() })
+    Some(StartHeadroom {
+        resource: scarcest.resource,
+        replicas: scarcest.free_replicas(),
+        limited_by: scarcest.describe(),
+    })
 }
 
 fn open_files() -> Option<KernelLimit> {
@@ -65,7 +75,7 @@ fn open_files() -> Option<KernelLimit> {
         count => count,
     };
     let advice = "raise LimitNOFILE of the agent's service, or `ulimit -n`";
-    Some(KernelLimit { name: "file descriptors", used, max, per_replica: DESCRIPTORS_PER_REPLICA, advice })
+    Some(KernelLimit { resource: FileDescriptors, used, max, per_replica: DESCRIPTORS_PER_REPLICA, advice })
 }
 
 fn threads() -> Option<KernelLimit> {
@@ -74,7 +84,7 @@ fn threads() -> Option<KernelLimit> {
     // The fourth field is RUNNABLE/EXISTING threads.
     let used = load.split_whitespace().nth(3)?.split_once('/')?.1.parse().ok()?;
     let advice = "raise the sysctls kernel.pid_max and kernel.threads-max";
-    Some(KernelLimit { name: "process ids", used, max, per_replica: THREADS_PER_REPLICA, advice })
+    Some(KernelLimit { resource: ProcessIds, used, max, per_replica: THREADS_PER_REPLICA, advice })
 }
 
 fn tracked_connections() -> Option<KernelLimit> {
@@ -82,7 +92,7 @@ fn tracked_connections() -> Option<KernelLimit> {
     let max = number("/proc/sys/net/netfilter/nf_conntrack_max")?;
     let advice = "raise the sysctl net.netfilter.nf_conntrack_max";
     let per_replica = TRACKED_CONNECTIONS_PER_REPLICA;
-    Some(KernelLimit { name: "tracked connections", used, max, per_replica, advice })
+    Some(KernelLimit { resource: TrackedConnections, used, max, per_replica, advice })
 }
 
 fn number(path: &str) -> Option<u64> {
@@ -95,11 +105,12 @@ mod tests {
 
     #[test]
     fn the_scarcest_limit_decides_and_a_reserve_stays() {
-        let limit = |name, used, max| KernelLimit { name, used, max, per_replica: 20, advice: "raise it" };
-        let headroom = scarcest([limit("a", 0, 10_000), limit("b", 800, 1_000)].into_iter()).expect("there are limits");
+        let limit = |resource, used, max| KernelLimit { resource, used, max, per_replica: 20, advice: "raise it" };
+        let headroom = scarcest([limit(FileDescriptors, 0, 10_000), limit(ProcessIds, 800, 1_000)].into_iter())
+            .expect("there are limits");
         assert_eq!(headroom.replicas, 5, "100 of 1,000 are reserved");
-        assert!(headroom.limited_by.contains("too few b") && headroom.limited_by.contains("800 of 1000"));
-        assert_eq!(limit("c", 1_000, 1_000).free_replicas(), 0);
+        assert!(headroom.limited_by.contains("too few process ids") && headroom.limited_by.contains("800 of 1000"));
+        assert_eq!(limit(ProcessIds, 1_000, 1_000).free_replicas(), 0);
     }
 
     #[test]

@@ -15,7 +15,7 @@ impl NodeMeter {
         let last = self.last.replace((now, usage.cpu_us));
         let cpu = last.map_or(0, |(at, cpu_us)| usage.cpu_us.saturating_sub(cpu_us) / (now - at).0.max(1));
         let used = Resources { cpu: CpuMilli(cpu), memory: Bytes(usage.memory_bytes) };
-        let load = NodeUsage { used, age: Millis(0), pressure: pressure(&usage) };
+        let load = NodeUsage { used, age: Millis(0), headroom: None, pressure: pressure(&usage) };
         self.load = Some((now, load));
         load
     }
@@ -41,6 +41,7 @@ mod tests {
     fn cpu_usage_is_measured_between_readings() {
         let pressure = Some(Pressure { cpu_permille: 7, memory_permille: 90, io_permille: 3 });
         let usage = |cpu_us| handle::MachineUsage {
+            idle_slots: 0,
             cpu_us,
             memory_bytes: 5,
             capacity_cpu_milli: 2_000,

@@ -171,7 +171,8 @@ impl AgentCore {
             Input::Headroom(headroom) => self.headroom = Some(headroom),
             Input::Heartbeat { load } => {
                 self.unsubscribe_quiet_apps(now);
-                return Some(load);
+                let headroom = self.headroom.as_ref().map(|headroom| (headroom.resource, headroom.replicas));
+                return Some(NodeUsage { headroom, ..load });
             }
         }
         None

@@ -100,6 +100,7 @@ pub enum Input {
 /// How many replicas the node can start before it exhausts a limit of the kernel, such as file descriptors.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartHeadroom {
+    pub resource: bellows_types::report::KernelResource,
     pub replicas: u32,
     /// Names the limit and how to raise it.
     pub limited_by: String,
@@ -133,6 +134,8 @@ pub struct UsageCounters {
     pub connections: u32,
     /// The app holds its busy mark open.
     pub busy_mark: bool,
+    /// Processes of this attempt that the kernel has killed for lack of memory.
+    pub oom_kills: u64,
 }
 
 /// An attempt that the runtime still knew when the agent started.

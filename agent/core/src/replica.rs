@@ -207,6 +207,7 @@ impl ManagedReplica {
         report.uptime = now - self.observed.started_at;
         report.activity = activity.activity(now);
         report.used = activity.used();
+        report.oom_kills = activity.latest().oom_kills;
         report.processes = activity.latest().processes;
         report.connections = activity.latest().connections;
     }

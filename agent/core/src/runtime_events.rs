@@ -15,6 +15,10 @@ impl AgentCore {
         let launching = self.live_attempt(id, attempt).filter(|r| r.observed.phase == Phase::Launching);
         let Some(replica) = launching else { return };
         replica.begin_running(now, address, ActivityTracker::launched(now));
+        // It no longer counts as starting, and is not measured yet.
+        if let Some(headroom) = &mut self.headroom {
+            headroom.replicas = headroom.replicas.saturating_sub(1);
+        }
         self.watch_port(id);
         self.mark_changed(id);
     }

@@ -98,7 +98,8 @@ impl Driver {
         mut receiver: mpsc::Receiver<DriverEvent>,
         first: Input,
     ) -> Result<(), JournalError> {
-        self.step(vec![first])?;
+        // The first orders may arrive before the first measurement.
+        self.step([first].into_iter().chain(crate::node_limits::headroom(0).map(Input::Headroom)).collect())?;
         self.journal.compact(&self.core.records(), &self.specs)?;
         self.schedule_measurement();
         let mut events = Vec::new();

@@ -196,7 +196,8 @@ impl Worker {
                 None
             }
         };
-        self.send(DriverEvent::Measured { samples, node, headroom: node_limits::headroom() });
+        let headroom = node_limits::headroom(node.as_ref().map_or(0, |node| node.idle_slots));
+        self.send(DriverEvent::Measured { samples, node, headroom });
     }
 }
 
@@ -207,6 +208,7 @@ fn usage_counters(usage: handle::Usage) -> UsageCounters {
         processes: u32::try_from(usage.processes).unwrap_or(u32::MAX),
         connections: u32::try_from(usage.connections).unwrap_or(u32::MAX),
         busy_mark: usage.busy_mark,
+        oom_kills: usage.oom_kills,
     }
 }
 

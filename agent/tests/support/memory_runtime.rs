@@ -125,10 +125,11 @@ impl ContainerRuntime for MemoryRuntime {
     }
     fn usage(&self, id: &ContainerId) -> Result<Usage, Error> {
         self.program(id)?;
-        Ok(Usage { cpu_us: 1_000, memory_bytes: 4_096, processes: 2, connections: 0, busy_mark: false })
+        Ok(Usage { oom_kills: 0, cpu_us: 1_000, memory_bytes: 4_096, processes: 2, connections: 0, busy_mark: false })
     }
     fn node_usage(&self) -> Result<MachineUsage, Error> {
         Ok(MachineUsage {
+            idle_slots: 0,
             cpu_us: 5_000,
             memory_bytes: 1 << 20,
             capacity_cpu_milli: 4_000,

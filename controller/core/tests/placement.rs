@@ -178,7 +178,7 @@ impl Comparison {
             Op::SetCordoned { node, cordoned } => self.set_cordoned(existing(node), cordoned),
             Op::Heartbeat { node, cpu } => {
                 let used = Resources { cpu: CpuMilli(cpu), memory: Bytes(0) };
-                self.report(existing(node), Some(NodeUsage { used, age: Millis(0), pressure: None }));
+                self.report(existing(node), Some(NodeUsage { used, age: Millis(0), headroom: None, pressure: None }));
             }
             Op::News { node } => self.report(existing(node), None),
             Op::Disconnect { node } => {

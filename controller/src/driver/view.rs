@@ -178,6 +178,9 @@ fn node_to_wire(row: NodeRow) -> wire::Node {
         declared: Some(row.reserved.into()),
         load_permille: row.load.0,
         load_age_ms: row.age.map_or(0, |age| age.0),
+        headroom: row
+            .headroom
+            .map(|(limit, replicas)| bellows_proto::types::Headroom { limited_by: limit.name().to_owned(), replicas }),
         pressure_permille: row.pressure.map(|pressure| pressure.0),
         replicas: row.replicas,
         labels: row.labels,

@@ -356,7 +356,7 @@ impl Agent {
         let report = node::Report {
             session: self.greeting.session,
             acknowledged,
-            load: Some(node::NodeUse { used: Some(used), age_ms: 0, pressure_permille: None }),
+            load: Some(node::NodeUse { used: Some(used), age_ms: 0, pressure_permille: None, headroom: None }),
             replicas: self.replicas.values().cloned().collect(),
             refused: Vec::new(),
             allowed: 0,

@@ -32,6 +32,29 @@ pub struct NodeUsage {
     pub age: Millis,
     /// The highest of the kernel's CPU, memory and disk pressure (PSI). Absent on kernels without PSI.
     pub pressure: Option<Permille>,
+    /// The scarcest limit of the kernel, and how many more replicas it allows.
+    pub headroom: Option<(KernelResource, u32)>,
+}
+
+/// A limit of the kernel that bounds the replicas of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KernelResource {
+    FileDescriptors,
+    ProcessIds,
+    TrackedConnections,
+}
+
+impl KernelResource {
+    pub const ALL: [Self; 3] = [Self::FileDescriptors, Self::ProcessIds, Self::TrackedConnections];
+
+    /// Also identifies it in messages between agent and controller.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::FileDescriptors => "file descriptors",
+            Self::ProcessIds => "process ids",
+            Self::TrackedConnections => "tracked connections",
+        }
+    }
 }
 
 /// State of one attempt. Only advances.
@@ -102,6 +125,8 @@ pub struct ReplicaReport {
     /// Describes the health check that fails, or that ended the previous attempt. Empty while all checks pass.
     #[serde(default)]
     pub failing_check: String,
+    /// Processes of this attempt that the kernel has killed for lack of memory.
+    pub oom_kills: u64,
 }
 
 /// How and why a replica ended.

@@ -50,6 +50,16 @@ pub struct ContainerHandle {
 }
 
 impl ContainerHandle {
+    /// Subtracts the kills of the slot's earlier containers from its cgroup's counter.
+    pub fn own_oom_kills(&self, in_cgroup: u64) -> Result<u64, Error> {
+        if in_cgroup == 0 {
+            return Ok(0);
+        }
+        let record =
+            ContainerRecord::read(self.record()).map_err(|error| Error::Machine("the record of a container", error))?;
+        Ok(record.map_or(0, |record| in_cgroup.saturating_sub(record.oom_kills_before)))
+    }
+
     pub fn new(pidfd: OwnedFd, mut slot: Slot, record: File, dir: DirHandle, tenant: String) -> Self {
         slot.mounts = RetainedMounts::of(pidfd.as_fd());
         Self { pidfd, record, dir, tenant, killed: AtomicBool::new(false), slot: Mutex::new(Some(slot)) }

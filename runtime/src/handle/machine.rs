@@ -28,6 +28,7 @@ pub fn usage(cgroups: &NodeCgroup, capacity: Option<Capacity>) -> Result<Machine
     let pressure = pressure();
     match capacity {
         Some(Capacity { cpu_milli, memory_bytes }) => Ok(MachineUsage {
+            idle_slots: 0,
             cpu_us: cgroups.cpu_us()?,
             memory_bytes: cgroups.memory_bytes()?,
             capacity_cpu_milli: cpu_milli,
@@ -37,6 +38,7 @@ pub fn usage(cgroups: &NodeCgroup, capacity: Option<Capacity>) -> Result<Machine
         None => {
             let (total, available) = memory()?;
             Ok(MachineUsage {
+                idle_slots: 0,
                 cpu_us: cpu_us()?,
                 memory_bytes: total.saturating_sub(available),
                 capacity_cpu_milli: std::thread::available_parallelism().map_or(1, usize::from) as u64 * 1000,

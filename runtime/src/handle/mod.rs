@@ -165,6 +165,7 @@ impl Runtime {
                     self.slots.factory().networks.host_namespace(),
                 )?,
                 busy_mark: container.is_marked_busy(),
+                oom_kills: container.own_oom_kills(slot.group.oom_kills()?)?,
             })
         })
     }
@@ -195,7 +196,8 @@ impl Runtime {
 
     /// Returns what the node uses and what it has.
     pub fn node_usage(&self) -> Result<MachineUsage, Error> {
-        machine::usage(&self.slots.factory().cgroups, self.config.capacity)
+        let usage = machine::usage(&self.slots.factory().cgroups, self.config.capacity)?;
+        Ok(MachineUsage { idle_slots: self.slots.idle_count(), ..usage })
     }
 
     /// Returns the paths of the log files, also after the container's end until it is forgotten.

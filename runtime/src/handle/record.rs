@@ -170,9 +170,11 @@ impl ContainerRecord {
     }
 }
 
-/// Interprets a wait status. A program killed by signal 9 counts as out of memory if the kernel has killed in its cgroup for that reason.
+/// Interprets a wait status. If the kernel has killed in its cgroup for lack of memory, that is the cause of signal 9, and of an error code:
+/// a shell or a supervisor fails when its child is killed.
 pub fn exit_status(status: Option<i32>, oom_killed: bool) -> ContainerExit {
     match status {
+        Some(status @ 1..) if status & 0x7f == 0 && oom_killed => ContainerExit::OutOfMemory,
         Some(status) if status & 0x7f == 0 => ContainerExit::Code(status >> 8 & 0xff),
         Some(status) if status & 0x7f == libc::SIGKILL && oom_killed => ContainerExit::OutOfMemory,
         Some(status) => ContainerExit::Signal(status & 0x7f),
@@ -219,7 +221,8 @@ mod tests {
     #[test]
     fn wait_statuses_are_interpreted() {
         assert_eq!(exit_status(Some(0), true), ContainerExit::Code(0));
-        assert_eq!(exit_status(Some(137 << 8), true), ContainerExit::Code(137));
+        assert_eq!(exit_status(Some(137 << 8), false), ContainerExit::Code(137));
+        assert_eq!(exit_status(Some(137 << 8), true), ContainerExit::OutOfMemory);
         assert_eq!(exit_status(Some(9), true), ContainerExit::OutOfMemory);
         assert_eq!(exit_status(Some(9), false), ContainerExit::Signal(9));
         assert_eq!(exit_status(Some(0x86), true), ContainerExit::Signal(6));

@@ -73,6 +73,8 @@ pub struct Usage {
     pub connections: u64,
     /// Whether a process holds the busy mark, `/dev/bellows/busy`, open for writing.
     pub busy_mark: bool,
+    /// Processes that the kernel has killed for lack of memory.
+    pub oom_kills: u64,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,6 +115,8 @@ pub struct MachineUsage {
     pub capacity_memory_bytes: u64,
     /// Pressure stall information of the machine, where the kernel offers it.
     pub pressure: Option<Pressure>,
+    /// Prepared slots. They hold file descriptors that the next containers will use.
+    pub idle_slots: usize,
 }
 
 /// Paths of a container's log. Each line is `UNIX_MS STREAM TAG TEXT`: stream `stdout` or `stderr`; tag `F` for a complete line, `P` for a

@@ -260,6 +260,7 @@ impl Simulation {
             process.cpu_us += busy * process.resources.cpu.0 + idle * 2;
             process.read_at = now;
             agent::input::UsageCounters {
+                oom_kills: 0,
                 cpu_us: process.cpu_us,
                 memory: process.resources.memory,
                 processes: 1,

@@ -280,7 +280,8 @@ impl Simulation {
         }
         let used = server.runtime.used();
         let noise = agent::Resources { cpu: agent::CpuMilli(self.agent_random.below(100)), memory: agent::Bytes(0) };
-        server.last_load = agent::NodeUsage { used: used + noise, age: agent::Millis(0), pressure: None };
+        server.last_load =
+            agent::NodeUsage { used: used + noise, age: agent::Millis(0), headroom: None, pressure: None };
         server.last_load_at = now;
         server.last_load
     }

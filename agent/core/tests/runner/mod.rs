@@ -91,7 +91,11 @@ impl Runner {
             },
             "headroom" => {
                 let limited_by = "too few file descriptors".to_owned();
-                Input::Headroom(StartHeadroom { replicas: number(1), limited_by })
+                Input::Headroom(StartHeadroom {
+                    resource: bellows_types::report::KernelResource::FileDescriptors,
+                    replicas: number(1),
+                    limited_by,
+                })
             }
             "heartbeat" => Input::Heartbeat { load: Default::default() },
             other => panic!("unknown input: {other}"),

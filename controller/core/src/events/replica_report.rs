@@ -5,7 +5,7 @@ use crate::context::{EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::events::changes::classify;
 use crate::events::terminated;
-use crate::ids::{NodeId, OrderSequence};
+use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId};
 use crate::input::{Activity, ExitStatus, Lifecycle, ReplicaReport, Termination};
 use crate::state::allowance::ALLOWANCE;
 use crate::state::replica::{
@@ -67,6 +67,7 @@ fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: ReplicaReport)
         ready: (observed.ready != report.ready && lifecycle < Lifecycle::Stopping).then_some(report.ready),
         unhealthy: Some(&report.failing_check).filter(|why| !why.is_empty() && **why != observed.unhealthy).cloned(),
     };
+    let lost_process = (report.oom_kills > if advanced { 0 } else { observed.oom_kills }).then_some(before.id);
     let parking = before.retirement.as_ref().is_some_and(|one| one.stage == RetirementStage::Parking);
     let is_idle = |activity: Activity| matches!(activity, Activity::Idle { .. });
     let idle_changed = is_idle(observed.activity) != is_idle(report.activity);
@@ -87,7 +88,22 @@ fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: ReplicaReport)
     if parking && parked || idle_changed || transition.ready.is_some() {
         ctx.state.to_plan.insert(app);
     }
+    if let Some(id) = lost_process {
+        note_oom_kill(ctx, app, id, transition.subject);
+    }
     emit_transition(ctx, slot, transition);
+}
+
+/// The replica runs on, so nothing else would show that it has lost a process.
+fn note_oom_kill(ctx: &mut LeaderContext<'_>, app: AppId, id: ReplicaId, subject: EventSubject) {
+    let text = format!(
+        "replica {id} ran out of memory, and the kernel killed one of its processes; raise `resources.memory` or `memory_limit`"
+    );
+    let reason = Reason::new("out_of_memory", text);
+    if let Some(status) = ctx.state.apps.get_mut(&app) {
+        status.last_oom_kill = Some((id, reason.clone()));
+    }
+    ctx.emit(EventKind::Unhealthy, subject, reason);
 }
 
 /// Returns the last order that the agent obeyed for a replica, if this session sent it: each session counts its orders from 1.
@@ -204,4 +220,5 @@ fn write_observed(observed: &mut ObservedReplica, report: ReplicaReport, lifecyc
     observed.address = report.address;
     observed.running_for = if lifecycle < Lifecycle::Running { Millis(0) } else { report.uptime };
     observed.used = report.used;
+    observed.oom_kills = report.oom_kills;
 }

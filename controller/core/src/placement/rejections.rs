@@ -134,7 +134,7 @@ impl RejectedNodes {
             Filter::MaxPerNode => "raise `max_per_node`, or add nodes".to_owned(),
             Filter::NoSpreadLabel => "start these agents with that label (`--label`), or change `spread.by`".to_owned(),
             Filter::Spread => "free room in the other zones, raise `max_skew`, or set `when_full: relax`".to_owned(),
-            Filter::RejectedRecently => "it is retried in a moment".to_owned(),
+            Filter::RejectedRecently => "it is retried in a moment; `bellows nodes` shows exhausted limits".to_owned(),
         }
     }
 }

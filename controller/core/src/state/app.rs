@@ -36,6 +36,8 @@ pub struct AppStatus {
     /// Oldest first.
     pub terminated: VecDeque<TerminatedReplica>,
     pub requests: RequestCounts,
+    /// The replica that last lost a process for lack of memory.
+    pub last_oom_kill: Option<(ReplicaId, bellows_types::Reason)>,
     /// What subscribed ingresses know; none without subscribers.
     pub routes: Option<Box<RouteTable>>,
     /// Replicas that agents may start without an order, with their nodes.

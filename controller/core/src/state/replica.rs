@@ -94,6 +94,8 @@ pub struct ObservedReplica {
     pub ready_since: Timestamp,
     /// The health check that fails, or that ended the attempt before this one; empty while all pass.
     pub unhealthy: String,
+    /// Processes of this attempt that the kernel has killed for lack of memory.
+    pub oom_kills: u64,
     pub parked: bool,
     pub activity: Activity,
     /// Reachable on its own node only.

@@ -47,6 +47,7 @@ impl View<'_> {
         let mut answers = vec![self.explain_count(declared, &row)];
         if let Some(status) = status {
             answers.extend(self.explain_release(id));
+            answers.extend(self.oom_kill(id).map(|kill| Answer::new("Were processes killed?", kill.text, Vec::new())));
             answers.extend(explain_unplaced(status));
             answers.extend(self.explain_waiting(status));
             answers.extend(self.explain_refusals(status));

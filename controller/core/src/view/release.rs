@@ -22,6 +22,12 @@ impl View<'_> {
         failure.map(|text| Reason::new("failing", text)).or_else(|| pull().map(|text| Reason::new("pulling", text)))
     }
 
+    /// Reports a process that was killed for lack of memory, as long as its replica runs.
+    pub(super) fn oom_kill(&self, app: AppId) -> Option<Reason> {
+        let (replica, reason) = self.app_status(app)?.last_oom_kill.as_ref()?;
+        self.state()?.replicas.get(*replica).map(|_| reason.clone())
+    }
+
     /// Returns the replica whose log explains the failure that [`Self::release`] reports.
     pub fn failed_replica(&self, app: AppId) -> Option<(ReplicaId, NodeId)> {
         let (declared, status) = (self.model().apps.get(&app)?, self.app_status(app)?);

@@ -94,6 +94,7 @@ pub struct NodeRow {
     pub age: Option<Millis>,
     /// None where the kernel does not report it.
     pub pressure: Option<Permille>,
+    pub headroom: Option<(bellows_types::report::KernelResource, u32)>,
     pub replicas: u32,
     pub labels: BTreeMap<String, String>,
     /// Of the agent.
@@ -133,7 +134,7 @@ impl<'a> View<'a> {
             backing_off: u32::try_from(backing_off).unwrap_or(u32::MAX),
             unplaced: status.and_then(|status| status.unplaced.clone()),
             used: Resources { cpu: counts.used_cpu, memory: counts.used_memory },
-            release: self.release(id),
+            release: self.release(id).or_else(|| self.oom_kill(id)),
             scaling: status.and_then(|status| status.scaling.as_ref()).map(|scaling| scaling.reason.clone()),
         })
     }
@@ -206,6 +207,7 @@ impl<'a> View<'a> {
             load: status.load(),
             age: status.measured_at.map(|at| now - at),
             pressure: status.measured.pressure,
+            headroom: status.measured.headroom,
             replicas: u32::try_from(status.replicas.len()).unwrap_or(u32::MAX),
             labels: if status.ever_heard { status.facts.labels.clone() } else { declared.labels.clone() },
             version: status.facts.version.clone(),

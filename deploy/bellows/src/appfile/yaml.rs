@@ -61,7 +61,10 @@ fn syntax_error(error: &serde_saphyr::Error, text: &str) -> SyntaxError {
         }
         Error::NonFiniteFloat { value, .. } => format!("expected a finite number, found {value}"),
         Error::UnknownAnchor { .. } => "this alias has no anchor; define it above with `&`".to_owned(),
-        Error::Budget { .. } => "this file has too many values; aliases inside aliases multiply".to_owned(),
+        Error::Budget { .. } => {
+            "this file has too many values (the limit is 1,000,000, in 100,000 apps); aliases inside aliases multiply"
+                .to_owned()
+        }
         other => {
             let rendered = other.to_string();
             let parser_message = first_sentence(&rendered);

@@ -80,6 +80,9 @@ pub struct NodeView {
     pub load_permille: u32,
     pub load_age_ms: u64,
     pub pressure_permille: Option<u32>,
+    /// How many more replicas the kernel's limits allow, and the scarcest of them.
+    pub headroom: Option<u32>,
+    pub limited_by: Option<String>,
     pub capacity: ResourcesView,
     pub used: ResourcesView,
     pub declared: ResourcesView,
@@ -228,6 +231,8 @@ impl From<operator::Node> for NodeView {
             load_permille: node.load_permille,
             load_age_ms: node.load_age_ms,
             pressure_permille: node.pressure_permille,
+            headroom: node.headroom.as_ref().map(|headroom| headroom.replicas),
+            limited_by: node.headroom.map(|headroom| headroom.limited_by),
             capacity: resources_view(node.capacity),
             used: resources_view(node.used),
             declared: resources_view(node.declared),

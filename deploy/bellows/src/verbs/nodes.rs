@@ -12,14 +12,15 @@ use crate::units;
 
 const AFTER: &str = "\
 Columns: STATE is active, cordoned or draining, followed by `unknown` (no report since the leader changed) or `down`. LOAD is \
-used/capacity of the scarcer resource. CPU and MEMORY are used/capacity. DECLARED is the sum of the `resources` of its replicas.
+used/capacity of the scarcer resource. CPU and MEMORY are used/capacity. DECLARED is the sum of the `resources` of its replicas. \
+STATE also names a limit of the kernel that allows no more replicas.
 
 Examples:
   bellows nodes
   bellows nodes -o json | jq -r '.[] | select(.ready) | .node'
 
 JSON: a list of {id, node, ready, liveness: up|unknown|down, state: active|cordoned|draining, replicas, load_permille, load_age_ms, \
-pressure_permille, capacity: {cpu_milli, memory_bytes}, used, declared, labels, version}";
+pressure_permille, headroom, limited_by, capacity: {cpu_milli, memory_bytes}, used, declared, labels, version}";
 
 /// List nodes with their load
 #[derive(Args, Debug)]
@@ -39,7 +40,10 @@ fn table(nodes: &[NodeView]) -> Result<(), Failure> {
         let labels: Vec<String> = node.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         table.row(vec![
             node.node.clone(),
-            node.state_text(),
+            match &node.limited_by {
+                Some(limit) if node.headroom == Some(0) => format!("{}, out of {limit}", node.state_text()),
+                _ => node.state_text(),
+            },
             node.replicas.to_string(),
             units::show_permille(u64::from(node.load_permille)),
             format!("{}/{}", units::show_cpu(node.used.cpu_milli), units::show_cpu(node.capacity.cpu_milli)),

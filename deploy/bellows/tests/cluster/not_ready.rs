@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
 use super::support::cli::text;
+use super::support::cluster_processes::ClusterProcesses;
 use super::support::machine;
 use super::*;
 
@@ -51,6 +52,50 @@ fn a_program_that_returns_at_once_is_neither_ready_nor_crashed() {
         let output = text(&cli.run(command).stdout);
         assert!(!output.contains("crash"), "{output}");
     }
+    cluster.end();
+}
+
+#[test]
+fn a_child_that_ran_out_of_memory_is_reported() {
+    let Some(_machine) = machine(&["busybox"]) else { return };
+    let cluster = with_busybox(&["--nodes", "1"]);
+    let cli = &cluster.dev.cli;
+    for (name, afterwards) in [("survives", "sleep 1000"), ("fails", "exit 1")] {
+        let command = format!("[sh, -c, 'dd if=/dev/zero of=/dev/null bs=64M count=1; {afterwards}']");
+        cli.apply(
+            &format!("name: {name}\nimage: busybox\ncommand: {command}\nresources: {{cpu: 500m, memory: 16Mi}}\n"),
+            &[],
+        );
+        for command in [&["apps"][..], &["explain", name], &["events"]] {
+            eventually(|| {
+                let output = text(&cli.run(command).stdout);
+                output.contains("out of memory").then_some(()).ok_or(output)
+            });
+        }
+        cli.json(&["rm", name, "--wait"]);
+    }
+    cluster.end();
+}
+
+#[test]
+fn a_node_without_file_descriptors_says_so_and_still_scales_down() {
+    let Some(_machine) = machine(&["busybox", "prlimit", "setpriv"]) else { return };
+    let (mut cluster, work) = (ClusterProcesses::start(1), tempfile::tempdir().expect("a temporary folder"));
+    assert!(cluster.agents[0].end().success());
+    cluster.agents[0].restart_through(&["prlimit", "--nofile=1024:1024", "setpriv", "--bounding-set=-sys_resource"]);
+    cluster.agents[0].wait_until_ready();
+    let cli = &cluster.cli;
+    cli.json(&["image", "load", &images::busybox(work.path()).to_string_lossy(), "--name", "busybox"]);
+    cli.apply(&sleeper("many", 100), &[]);
+    eventually(|| {
+        let (node, running) = (cli.rows(&["nodes"]).remove(0), ready(&cli.replicas("many")));
+        (node["headroom"] == 0 && node["limited_by"] == "file descriptors" && running >= 20)
+            .then_some(())
+            .ok_or(format!("{running} ready: {node}"))
+    });
+    cli.json(&["rm", "many", "--wait", "--timeout", "60s"]);
+    cli.apply(&sleeper("few", 10), &["--wait", "--timeout", "60s"]);
+    cli.json(&["rm", "few", "--wait"]);
     cluster.end();
 }
 

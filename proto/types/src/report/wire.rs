@@ -46,6 +46,9 @@ impl From<NodeUsage> for node::NodeUse {
         Self {
             used: Some(usage.used.into()),
             age_ms: usage.age.0,
+            headroom: usage
+                .headroom
+                .map(|(limit, replicas)| proto::Headroom { limited_by: limit.name().to_owned(), replicas }),
             pressure_permille: usage.pressure.map(|pressure| pressure.0),
         }
     }
@@ -53,7 +56,14 @@ impl From<NodeUsage> for node::NodeUse {
 
 impl From<node::NodeUse> for NodeUsage {
     fn from(usage: node::NodeUse) -> Self {
-        Self { used: usage.used.into(), age: Millis(usage.age_ms), pressure: usage.pressure_permille.map(Permille) }
+        let known = |name: &str| super::KernelResource::ALL.into_iter().find(|limit| limit.name() == name);
+        let headroom = usage.headroom.and_then(|headroom| Some((known(&headroom.limited_by)?, headroom.replicas)));
+        Self {
+            headroom,
+            used: usage.used.into(),
+            age: Millis(usage.age_ms),
+            pressure: usage.pressure_permille.map(Permille),
+        }
     }
 }
 
@@ -81,6 +91,7 @@ impl From<ReplicaReport> for node::ReplicaReport {
             processes: report.processes,
             connections: report.connections,
             unhealthy: report.failing_check,
+            oom_kills: report.oom_kills,
             last_exit: report.last_exit.map(Into::into),
         }
     }
@@ -117,6 +128,7 @@ impl TryFrom<node::ReplicaReport> for ReplicaReport {
             processes: report.processes,
             connections: report.connections,
             failing_check: truncated(report.unhealthy),
+            oom_kills: report.oom_kills,
         })
     }
 }

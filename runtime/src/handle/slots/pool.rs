@@ -118,6 +118,11 @@ impl SlotPool {
         drop(waited.unwrap_or_else(PoisonError::into_inner));
     }
 
+    pub fn idle_count(&self) -> usize {
+        let state = self.shared.lock();
+        state.ready.len() + state.resting.len()
+    }
+
     pub fn factory(&self) -> &SlotFactory {
         &self.shared.factory
     }
