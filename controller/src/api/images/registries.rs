@@ -52,7 +52,7 @@ impl ImageService {
     ) -> Result<RegistrySettings, Status> {
         let RegistryLogin { username, password } = login;
         check_text("username", &username, MAX_NAME_BYTES)?;
-        check_text("password", &password, MAX_PASSWORD_BYTES)?;
+        check_length("password", &password, MAX_PASSWORD_BYTES)?;
         if username.is_empty() || username.contains(|c: char| c == ':' || c.is_control()) {
             return Err(InvalidField::new("username", "is empty, or has a colon or a control character").into());
         }
@@ -115,12 +115,22 @@ impl ImageService {
 fn with_options(settings: RegistrySettings, options: RegistryOptions) -> Result<RegistrySettings, Status> {
     let RegistryOptions { plain_http, ca_pem, mirrors, blocked } = options;
     check_count("mirrors", mirrors.len(), MAX_MIRRORS)?;
-    check_text("ca_pem", &ca_pem, MAX_CA_BYTES)?;
+    check_length("ca_pem", &ca_pem, MAX_CA_BYTES)?;
     if !ca_pem.is_empty() {
         check_certificates(&ca_pem).map_err(status_of_registry)?;
     }
     let mirrors = mirrors.iter().map(|mirror| parse_mirror(mirror)).collect::<Result<_, _>>()?;
     Ok(RegistrySettings { plain_http, ca_pem, mirrors, blocked, ..settings })
+}
+
+/// For text that may have several lines.
+fn check_length(field: &str, text: &str, max_bytes: usize) -> Result<(), InvalidField> {
+    match text.len() {
+        length if length > max_bytes => {
+            Err(InvalidField::new(field, format!("has {length} bytes; the limit is {max_bytes}")))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn parse_mirror(text: &str) -> Result<String, Status> {
