@@ -2,6 +2,7 @@
 
 use bellows_agent_core::input::RunSpec;
 use bellows_agent_core::{Check, Fence, Health, Millis, Order, ReplicaId, SessionId, SpecDigest};
+use bellows_proto::types::check::How;
 use bellows_proto::{node as wire, types};
 use bellows_types::app::DisconnectPolicy;
 use bellows_types::wire::{InvalidField, convert_all, convert_each, convert_required, required};
@@ -64,11 +65,11 @@ pub(crate) fn run_spec(spec: &types::AppSpec) -> RunSpec {
             Some(length) => DisconnectPolicy::StopAfter(Millis(length)),
             None => DisconnectPolicy::KeepRunning,
         },
-        health: spec.health.as_ref().map(health).unwrap_or_default(),
+        health: spec.health.as_ref().map(health_checks).unwrap_or_default(),
     }
 }
 
-fn health(health: &types::Health) -> Health {
+fn health_checks(health: &types::Health) -> Health {
     let convert = |check: &Option<types::Check>| check.as_ref().map(health_check);
     Health {
         startup: convert(&health.startup),
@@ -77,12 +78,38 @@ fn health(health: &types::Health) -> Health {
     }
 }
 
+/// Describes a check for messages: `GET /healthz on port 8080`.
+fn describe_check(check: &types::Check) -> String {
+    match &check.how {
+        Some(How::Exec(exec)) => exec.command.join(" "),
+        Some(How::Http(http)) => format!("GET {} on port {}", http.path, http.port),
+        Some(How::Tcp(types::TcpCheck { port })) => format!("TCP port {port}"),
+        None => "a check of an unknown kind".to_owned(),
+    }
+}
+
 fn health_check(check: &types::Check) -> Check {
     Check {
-        what: crate::health::describe(check),
+        what: describe_check(check),
         initial_delay: Millis(check.initial_delay_ms),
         period: Millis(check.period_ms),
         successes: check.success_threshold,
         failures: check.failure_threshold,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bellows_proto::types::{Check, ExecCheck, HttpCheck, TcpCheck};
+
+    #[test]
+    fn checks_are_described_for_messages() {
+        let description = |how| describe_check(&Check { how: Some(how), ..Check::default() });
+        assert_eq!(description(How::Tcp(TcpCheck { port: 80 })), "TCP port 80");
+        let http = HttpCheck { port: 80, path: "/live".to_owned(), headers: Vec::new() };
+        assert_eq!(description(How::Http(http)), "GET /live on port 80");
+        let exec = ExecCheck { command: vec!["test".to_owned(), "-f".to_owned(), "/ok".to_owned()] };
+        assert_eq!(description(How::Exec(exec)), "test -f /ok");
     }
 }

@@ -22,16 +22,6 @@ pub(crate) struct HealthChecker {
     pub(crate) images: Arc<Images>,
 }
 
-/// Describes a check for messages: `GET /healthz on port 8080`.
-pub(crate) fn describe(check: &Check) -> String {
-    match &check.how {
-        Some(How::Exec(exec)) => exec.command.join(" "),
-        Some(How::Http(http)) => format!("GET {} on port {}", http.path, http.port),
-        Some(How::Tcp(TcpCheck { port })) => format!("TCP port {port}"),
-        None => "a check of an unknown kind".to_owned(),
-    }
-}
-
 /// Why a check did not pass.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum CheckError {
@@ -118,21 +108,5 @@ async fn within(timeout_ms: u64, check: impl Future<Output = Result<(), CheckErr
     match tokio::time::timeout(Duration::from_millis(timeout_ms), check).await {
         Ok(result) => result,
         Err(_) => Err(CheckError::Failed(format!("no answer within {timeout_ms} ms"))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use bellows_proto::types::{ExecCheck, HttpCheck};
-
-    #[test]
-    fn checks_are_described_for_messages() {
-        let description = |how| describe(&Check { how: Some(how), ..Check::default() });
-        assert_eq!(description(How::Tcp(TcpCheck { port: 80 })), "TCP port 80");
-        let http = HttpCheck { port: 80, path: "/live".to_owned(), headers: Vec::new() };
-        assert_eq!(description(How::Http(http)), "GET /live on port 80");
-        let exec = ExecCheck { command: vec!["test".to_owned(), "-f".to_owned(), "/ok".to_owned()] };
-        assert_eq!(description(How::Exec(exec)), "test -f /ok");
     }
 }
