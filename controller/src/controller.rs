@@ -119,6 +119,10 @@ impl Controller {
         // Not earlier: if this start fails, the next one must detect the copy again.
         let origin = Origin::new(&config.state);
         origin.claim().map_err(|source| not_writable(origin.path(), "--state", source))?;
+        // Before agents connect: images that an earlier release stored have no pins yet. A full disk must not prevent the start.
+        if let Err(status) = self.services.images.pin_needed().await {
+            tracing::warn!(error = status.message(), "cannot pin the stored images; retrying in a minute");
+        }
         let ended = until_stopped(stopped.clone());
         self.servers.spawn(async move {
             let served = router.serve_with_incoming_shutdown(ports.incoming, ended).await;

@@ -1,6 +1,7 @@
 //! Pulls the images that the leader wants ready, removes unused ones, and checks the store.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -65,7 +66,8 @@ impl Images {
         let used = self.pin_used().await?;
         let downloads = max_age.min(LAYER_CACHE_TIME);
         // Earlier releases kept their downloads among the stored blobs.
-        let policy = GcPolicy { trees: Some(max_age), downloads, blobs: self.local.is_private.then_some(downloads) };
+        let collects_blobs = self.local.is_private && self.leader_sets_pins.load(Ordering::Relaxed);
+        let policy = GcPolicy { trees: Some(max_age), downloads, blobs: collects_blobs.then_some(downloads) };
         let removed = self.on_disk(move |images| images.local.store.collect_garbage(policy)).await?;
         if removed.trees > 0 {
             tracing::info!(images = removed.trees, bytes = removed.bytes, "removed unused images");

@@ -5,6 +5,7 @@ mod fetch;
 mod maintenance;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct NodeStore {
     pub(crate) store: Store,
     pub(crate) pins: Pins,
-    /// The store is at its default place, where no controller keeps blobs.
+    /// The store is at its default place, so no controller collects its blobs.
     pub(crate) is_private: bool,
     pub(crate) max_age: Duration,
 }
@@ -40,6 +41,8 @@ pub(crate) struct Images {
     pinning: tokio::sync::Mutex<()>,
     /// What the leader wants ready for starts from zero.
     kept: watch::Sender<BTreeSet<Digest>>,
+    /// The leader is of a release that pins its images. An earlier one could keep unpinned blobs in this store.
+    leader_sets_pins: AtomicBool,
     report: watch::Sender<NodeImages>,
     /// Starts a garbage collection before its time.
     disk_full: Notify,
@@ -59,6 +62,7 @@ impl Images {
             ready: Mutex::default(),
             pinning: tokio::sync::Mutex::default(),
             kept: watch::Sender::default(),
+            leader_sets_pins: AtomicBool::new(false),
             report: watch::Sender::default(),
             disk_full: Notify::new(),
         }
@@ -70,6 +74,7 @@ impl Images {
     }
 
     pub(crate) fn keep(&self, digests: &[String]) {
+        self.leader_sets_pins.store(true, Ordering::Relaxed);
         self.kept.send_replace(digests.iter().filter_map(|digest| digest.parse().ok()).collect());
     }
 

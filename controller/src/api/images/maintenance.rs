@@ -80,9 +80,15 @@ impl ImageService {
         for name in unused.await? {
             self.commit(by, Change::RemoveImage { name }).await?;
         }
-        let (needed, pins) = (self.driver.read(needed_images).await?, self.pins.clone());
+        self.pin_needed().await?;
         let policy = GcPolicy { trees: None, downloads: UPLOAD_GRACE, blobs: Some(UPLOAD_GRACE) };
-        self.on_disk(move |store| pins.replace(&needed).and_then(|()| store.collect_garbage(policy))).await
+        self.on_disk(move |store| store.collect_garbage(policy)).await
+    }
+
+    /// Protects the cluster's images from garbage collection, also by agents that share the store.
+    pub(crate) async fn pin_needed(&self) -> Result<(), Status> {
+        let (needed, pins) = (self.driver.read(needed_images).await?, self.pins.clone());
+        self.on_disk(move |_| pins.replace(&needed)).await
     }
 
     pub(crate) async fn prune(&self, by: &str, calls: &CallHub) -> Result<StoreReports, Status> {
