@@ -116,6 +116,10 @@ struct Witness {
 fn find_witness(view: &ClusterView<'_>, declared: &App) -> Option<Witness> {
     let status = view.state.apps.get(&declared.id)?;
     let role = if declared.is_on_trial() { ReplicaRole::Trial } else { ReplicaRole::Current };
+    let candidates = if declared.is_on_trial() { status.counts.trial } else { status.counts.current_ready };
+    if candidates == 0 {
+        return None;
+    }
     let ready = |replica: &Replica| {
         let ready_since = replica.observed.ready_since;
         let is_ready = replica.role == role
@@ -126,8 +130,7 @@ fn find_witness(view: &ClusterView<'_>, declared: &App) -> Option<Witness> {
         Some(Witness { id: replica.id, ready_since, heard })
     };
     let last = status.trial.witness.and_then(|id| view.state.replicas.get(id)).and_then(ready);
-    let any_ready = role == ReplicaRole::Trial || status.counts.current_ready > 0;
-    last.or_else(|| replicas_of(view, declared.id).filter(|_| any_ready).find_map(|(_, replica)| ready(replica)))
+    last.or_else(|| replicas_of(view, declared.id).find_map(|(_, replica)| ready(replica)))
 }
 
 /// Keeps a first revision that serves when another one is applied before `min_ready` has passed. Must be proposed before that change.
