@@ -11,10 +11,13 @@ use serde_json::{Value, json};
 
 use crate::failure::Failure;
 
-/// crun refuses hosts with v1 controllers and an empty v2 tree beside them. This loop unmounts the v2 tree in its own
-/// mount namespace. One shell runs all containers, so that its start is shared by them.
-const LOOP: &str = "if mountpoint -q /sys/fs/cgroup/unified; then umount /sys/fs/cgroup/unified; fi
-    i=0; while [ $i -lt $RUNS ]; do \"$@\" run -b \"$BUNDLE\" bellows-bench-$$-$i || exit 1; i=$((i+1)); done";
+/// crun refuses hosts with v1 controllers and an empty v2 tree beside them. Run this only in a new mount namespace.
+pub const HIDE_UNUSED_CGROUP_V2: &str =
+    "if mountpoint -q /sys/fs/cgroup/unified; then umount /sys/fs/cgroup/unified; fi";
+
+/// One shell runs all containers, so that its start is shared by them.
+const LOOP: &str =
+    "i=0; while [ $i -lt $RUNS ]; do \"$@\" run -b \"$BUNDLE\" bellows-bench-$$-$i || exit 1; i=$((i+1)); done";
 
 /// Runs of one command before the other's turn, so that other load on the machine affects both.
 const TURN: u32 = 50;
@@ -51,7 +54,7 @@ fn mean_ms(runtime: &[OsString], bundle: &Path, runs: u32) -> Result<f64, Failur
     let failed = |what: String| Failure::failed(format!("cannot measure {runtime:?}: {what}"));
     let began = Instant::now();
     let output = Command::new("unshare")
-        .args(["--mount", "sh", "-c", LOOP, "sh"])
+        .args(["--mount", "sh", "-c", &format!("{HIDE_UNUSED_CGROUP_V2}; {LOOP}"), "sh"])
         .args(runtime)
         .env("RUNS", runs.to_string())
         .env("BUNDLE", bundle)

@@ -13,6 +13,7 @@ use bellows_proto::types::RegistryOptions;
 use clap::Args;
 
 use super::cluster_processes::ClusterOptions;
+use super::crun::HIDE_UNUSED_CGROUP_V2;
 use super::rows::{Row, quantile};
 use super::test_cluster::TestCluster;
 use super::{environment, memory};
@@ -135,7 +136,8 @@ async fn first_start(
 
 /// Pulls the image into empty storage and runs a program that exits at once.
 fn podman_run(image: &str, folder: &Path) -> Result<(), Failure> {
-    let mut podman = Command::new("podman");
+    let mut podman = Command::new("unshare");
+    podman.args(["--mount", "sh", "-c", &format!("{HIDE_UNUSED_CGROUP_V2}; exec podman \"$@\""), "sh"]);
     for option in ["root", "runroot", "tmpdir"] {
         podman.arg(format!("--{option}")).arg(folder.join(option));
     }
