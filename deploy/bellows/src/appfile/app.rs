@@ -1,5 +1,7 @@
 //! The top level of an app file.
 
+use std::collections::BTreeSet;
+
 use bellows_proto::types::{AppSpec, app_spec};
 
 use super::block::{Block, Field, Problems};
@@ -20,10 +22,10 @@ pub fn apps(documents: &[YamlNode], tenant: &str, problems: &mut Problems<'_>) -
     if documents.is_empty() {
         problems.add(Position { line: 1, column: 1 }, "", "this file has no app");
     }
-    let mut specs: Vec<AppSpec> = Vec::new();
+    let (mut specs, mut names) = (Vec::new(), BTreeSet::new());
     for node in documents {
         let Some(spec) = app(node, tenant, problems) else { continue };
-        if specs.iter().any(|other| (&other.tenant, &other.name) == (&spec.tenant, &spec.name)) {
+        if !names.insert((spec.tenant.clone(), spec.name.clone())) {
             problems.add(node.position, "name", format!("app \"{}\" is defined twice in this file", spec.name));
         }
         specs.push(spec);

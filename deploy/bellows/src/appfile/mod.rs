@@ -58,6 +58,9 @@ pub fn parse(file: &str, text: &str, tenant: &str) -> Result<Vec<AppSpec>, Vec<P
         Err(error) => {
             let (position, message) = foreign::text_advice(text).unwrap_or((error.position, error.message));
             problems.add(position, "", message);
+            if let Some((position, message)) = syntax_hints::unusual_space(text) {
+                problems.add(position, "", message);
+            }
             Vec::new()
         }
     };

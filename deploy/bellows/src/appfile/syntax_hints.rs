@@ -44,3 +44,16 @@ pub fn tab_position(parser_message: &str, text: &str) -> Option<Position> {
     let mut lines = text.lines().zip(1..);
     lines.find_map(|(line, number)| Some(Position { line: number, column: tab(line)? as u64 + 1 }))
 }
+
+/// Finds a space that YAML does not count as one, in an indentation or after a field's name. Text copied from web pages has them.
+pub fn unusual_space(text: &str) -> Option<(Position, String)> {
+    text.lines().zip(1..).find_map(|(line, number)| {
+        let (offset, space) = line.char_indices().find(|(_, c)| c.is_whitespace() && !c.is_ascii())?;
+        let before = line[..offset].trim_start_matches([' ', '-']);
+        let is_syntax = before.is_empty() || before.ends_with(':') && !before.contains([' ', '#']);
+        let position = Position { line: number, column: line[..offset].chars().count() as u64 + 1 };
+        let message =
+            format!("U+{:04X} looks like a space but is none in YAML; replace it with a space", u32::from(space));
+        is_syntax.then_some((position, message))
+    })
+}

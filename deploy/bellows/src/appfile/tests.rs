@@ -249,3 +249,11 @@ fn example_files() -> impl Iterator<Item = PathBuf> {
     let yaml = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "yaml");
     folder.map(|entry| entry.expect("its entries are readable").path()).filter(yaml)
 }
+
+#[test]
+fn a_no_break_space_is_named_where_it_breaks_the_syntax() {
+    let problems = parse("app.yaml", "name:\u{a0}web\nimage: web\n", "default").expect_err("invalid YAML");
+    let named = problems.iter().find(|problem| problem.message.starts_with("U+00A0 looks like a space"));
+    assert_eq!(named.map(|problem| (problem.line, problem.column)), Some((1, 6)), "{problems:?}");
+    assert!(parse("app.yaml", "name: web\nimage: web\nenv: {PRICE: 5\u{a0}EUR}\n", "default").is_ok());
+}
