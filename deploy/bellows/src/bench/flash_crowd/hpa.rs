@@ -121,7 +121,8 @@ impl Queue {
         let begin = self.now.saturating_sub(WINDOW);
         let ends = self.history.iter().skip(1).map(|(at, _)| *at).chain([self.now]);
         let parts = self.history.iter().zip(ends);
-        let sum: f64 = parts.map(|((at, count), end)| *count as f64 * (end - (*at).max(begin)).as_secs_f64()).sum();
+        let sum: f64 =
+            parts.map(|((at, count), end)| *count as f64 * end.saturating_sub((*at).max(begin)).as_secs_f64()).sum();
         sum / (self.now - begin).as_secs_f64()
     }
 }
@@ -140,6 +141,12 @@ mod tests {
         let result = simulate(&every(1_000, 120), service);
         assert_eq!(result.took, vec![service; 120]);
         assert!((result.replica_seconds - 120.2).abs() < 0.01, "{}", result.replica_seconds);
+    }
+
+    #[test]
+    fn every_request_of_the_whole_trace_is_served() {
+        let arrivals = super::super::arrivals::until(Duration::from_secs(600));
+        assert_eq!(simulate(&arrivals, Duration::from_millis(200)).took.len(), arrivals.len());
     }
 
     #[test]
