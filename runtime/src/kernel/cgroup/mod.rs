@@ -21,6 +21,7 @@ pub use container::{ContainerCgroup, JoinMethod};
 pub use error::CgroupError;
 pub use lookup::{base_of_group, group_of_process};
 pub use probe::{clone_into, controller, device_list, freezer, kill_file};
+#[cfg(feature = "weakened-launcher")]
 pub use v1::find as hierarchy_of;
 pub use visible::{VisibleController, visible_controllers};
 
