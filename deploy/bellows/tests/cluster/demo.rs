@@ -19,7 +19,7 @@ fn the_demo_grows_under_load_and_shrinks_again() {
     assert!(http::body(first, "/").contains("Requests:"));
     assert!(http::body(first, "/burn?seconds=25").contains("burns 100%"));
     let mut events = Events::follow(cli);
-    events.until("five copies under load", TIMEOUT, |_| (ready(&cli.replicas("demo")) == 5).then_some(()));
+    events.until("five replicas under load", TIMEOUT, |_| (ready(&cli.replicas("demo")) == 5).then_some(()));
     let why = cli.json(&["explain", "demo"]).to_string().to_lowercase();
     assert!(why.contains("cpu"), "the explanation names what decided: {why}");
     events.until("one copy when idle", SHRINK, |_| {

@@ -18,7 +18,7 @@ fn declared_apps_return_after_a_kill() {
     let dev = DevCluster::start_again(&bench.dev, bench.state.path(), &["--nodes", "2"]);
     let again = BusyboxCluster { dev, state: bench.state };
     let mut events = Events::follow(&again.dev.cli);
-    let replicas = events.until("8 ready copies after the restart", TIMEOUT, |_| {
+    let replicas = events.until("8 ready replicas after the restart", TIMEOUT, |_| {
         let replicas = again.dev.cli.replicas("web");
         (ready(&replicas) == 8 && replicas.len() == 8).then_some(replicas)
     });

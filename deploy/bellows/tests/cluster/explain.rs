@@ -20,7 +20,7 @@ fn with_busybox_on(agents: u8) -> ClusterProcesses {
 
 /// Waits until all replicas are ready and all nodes are up.
 fn settled(cli: &Cli, app: &str, running: usize) -> Vec<Value> {
-    Events::follow(cli).until(&format!("{running} ready copies of {app}"), TIMEOUT, |_| {
+    Events::follow(cli).until(&format!("{running} ready replicas of {app}"), TIMEOUT, |_| {
         let rows = cli.replicas(app);
         let up = cli.rows(&["nodes"]).iter().all(|node| node["ready"] == true);
         (up && rows.len() == running && ready(&rows) == running).then_some(rows)

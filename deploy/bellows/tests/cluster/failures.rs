@@ -57,7 +57,7 @@ fn a_drained_node_ends_without_replicas() {
     assert_eq!(distinct(&cli.replicas("web"), "node").len(), 3);
     cli.json(&["drain", "node-2"]);
     let mut events = Events::follow(cli);
-    events.until("9 ready copies, none on node-2", TIMEOUT, |_| {
+    events.until("9 ready replicas, none on node-2", TIMEOUT, |_| {
         let replicas = cli.replicas("web");
         let moved = replicas.iter().all(|row| row["node"] != "node-2");
         (moved && ready(&replicas) == 9).then_some(())

@@ -93,7 +93,7 @@ fn a_disconnected_node_is_replaced_and_its_surplus_ends_on_return() {
     assert_eq!(local.replica_processes("n2").len(), 4, "two copies, each a program and its init");
     local.json("cut", &["n2", "m1"]);
     let mut events = Events::follow(&local.cli);
-    events.until("six ready copies on the other nodes", TIMEOUT, |_| {
+    events.until("six ready replicas on the other nodes", TIMEOUT, |_| {
         let replicas = local.cli.replicas("web");
         (replicas.iter().filter(|row| row["node"] != "n2" && row["ready"] == true).count() == 6).then_some(())
     });
@@ -142,7 +142,7 @@ fn a_killed_agent_adopts_and_a_killed_host_starts_again() {
     assert_eq!(local.json("kill", &["n1", "-9", "--what", "agent"])["killed"], 1);
     assert_eq!((&local.host("n1")["alive"], local.replica_processes("n1")), (&false.into(), before.clone()));
     assert_ne!(local.json("restart", &["n1"])["pid"], agent);
-    until_settled(&local, "six copies as before", 6);
+    until_settled(&local, "six replicas as before", 6);
     assert_eq!(local.replica_processes("n1"), before, "the same processes");
     // Kills all processes of a host, as a power failure does.
     assert!(local.json("kill", &["n3", "-9"])["killed"].as_u64() > Some(4));
@@ -150,7 +150,7 @@ fn a_killed_agent_adopts_and_a_killed_host_starts_again() {
     local.json("kill", &["m1", "-9"]);
     local.json("restart", &["m1"]);
     local.json("restart", &["n3"]);
-    let replicas = until_settled(&local, "six copies again", 6);
+    let replicas = until_settled(&local, "six replicas again", 6);
     assert_eq!(distinct(&replicas, "id").len(), 6);
     let after = local.replica_processes("n1");
     // It may have received replicas from n3.
