@@ -102,6 +102,8 @@ struct ProcessMove {
 impl ProcessMove {
     /// Creates the cgroups and moves this process to the last.
     fn to(groups: &[&str]) -> Self {
+        // The virtual machine has no systemd, which enables these for its units.
+        fs::write(Path::new(ROOT).join("cgroup.subtree_control"), "+cpu +memory +pids +io").expect("enabled");
         let from = group_of(std::process::id());
         let made: Vec<PathBuf> = groups.iter().map(|group| Path::new(ROOT).join(group)).collect();
         made.iter().for_each(|group| fs::create_dir(group).expect("a group"));

@@ -12,7 +12,7 @@ use bellows_vm::{Guest, GuestRun, PackError};
 use built::{TestExecutable, built};
 
 /// Integration tests of `bellows-runtime` that run in the guest, one after the other.
-const SUITES: [&str; 6] = ["containers", "execute", "hierarchy", "limits", "shortages", "escape"];
+const SUITES: [&str; 6] = ["hierarchy", "limits", "shortages", "execute", "containers", "escape"];
 
 const INSIDE: &str = "BELLOWS_IN_VM=1";
 
@@ -25,7 +25,8 @@ const TOOLS: [&str; 2] = ["/usr/sbin/nft", "/usr/sbin/ip"];
 #[test]
 fn the_runtimes_tests_pass_with_cgroup_v2_on_an_older_kernel() {
     let built = built(&SUITES);
-    let suites: Vec<&TestExecutable> = built.iter().filter(|one| SUITES.contains(&one.name.as_str())).collect();
+    let suites: Vec<&TestExecutable> =
+        SUITES.iter().filter_map(|name| built.iter().find(|one| one.name == *name)).collect();
     assert_eq!(suites.len(), SUITES.len(), "cargo builds every suite: {built:?}");
     let packed = Guest::new().and_then(|guest| {
         let tools = TOOLS.into_iter().map(PathBuf::from).filter(|tool| tool.exists());
