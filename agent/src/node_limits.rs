@@ -53,9 +53,17 @@ pub(crate) fn raise_descriptor_limit() {
 
 /// Returns the headroom of the scarcest resource. Limits that this kernel does not show are skipped.
 pub(crate) fn headroom(idle_slots: usize) -> Option<StartHeadroom> {
+    let files = open_files().into_iter().flat_map(|limit| with_idle_slots(limit, idle_slots));
+    scarcest(files.chain(threads()).chain(tracked_connections()))
+}
+
+/// A replica takes over the descriptors of one idle slot, but needs free ones for the rest. Other idle slots keep theirs.
+fn with_idle_slots(limit: KernelLimit, idle_slots: usize) -> [KernelLimit; 2] {
     let reusable = idle_slots as u64 * DESCRIPTORS_PER_IDLE_SLOT;
-    let files = open_files().map(|limit| KernelLimit { used: limit.used.saturating_sub(reusable), ..limit });
-    scarcest([files, threads(), tracked_connections()].into_iter().flatten())
+    [
+        KernelLimit { per_replica: DESCRIPTORS_PER_REPLICA - DESCRIPTORS_PER_IDLE_SLOT, ..limit },
+        KernelLimit { used: limit.used.saturating_sub(reusable), ..limit },
+    ]
 }
 
 fn scarcest(limits: impl Iterator<Item = KernelLimit>) -> Option<StartHeadroom> {
@@ -111,6 +119,15 @@ mod tests {
         assert_eq!(headroom.replicas, 5, "100 of 1,000 are reserved");
         assert!(headroom.limited_by.contains("too few process ids") && headroom.limited_by.contains("800 of 1000"));
         assert_eq!(limit(ProcessIds, 1_000, 1_000).free_replicas(), 0);
+    }
+
+    #[test]
+    fn idle_slots_do_not_replace_free_descriptors() {
+        let headroom = |used, idle_slots| {
+            let limit = KernelLimit { resource: FileDescriptors, used, max: 1_000, per_replica: 20, advice: "" };
+            scarcest(with_idle_slots(limit, idle_slots).into_iter()).expect("there are limits").replicas
+        };
+        assert_eq!([headroom(900, 30), headroom(820, 30), headroom(500, 10)], [0, 10, 26]);
     }
 
     #[test]

@@ -154,6 +154,14 @@ impl Runtime {
     }
 
     pub fn usage(&self, id: &ContainerId) -> Result<Usage, Error> {
+        match self.read_usage(id) {
+            // A replica whose usage is unknown counts as busy, so a node without free descriptors could not scale down.
+            Err(Error::Cgroup(_) | Error::Net(_)) => self.fd_reserve.with_free_fds(|| self.read_usage(id)),
+            usage => usage,
+        }
+    }
+
+    fn read_usage(&self, id: &ContainerId) -> Result<Usage, Error> {
         let container = self.containers.get(id)?;
         container.with_slot(id, |slot| {
             Ok(Usage {

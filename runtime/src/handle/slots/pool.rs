@@ -298,9 +298,9 @@ impl SharedSlotPool {
         })
     }
 
-    /// Returns whether less than a twentieth of the descriptors is left. That rest is reserved for launches and cleaning up.
+    /// Returns whether less than a quarter of the descriptors is left. That rest is reserved for launches and cleaning up.
     pub fn is_short_of_fds(&self) -> bool {
-        open_files(self.factory.networks.host_namespace()).is_none_or(|open| open > open_files_limit() / 20 * 19)
+        open_files(self.factory.networks.host_namespace()).is_none_or(|open| open > open_files_limit() / 4 * 3)
     }
 }
 
