@@ -7,7 +7,7 @@
 //! | `agent`, `startup`, `failure_signal` | start, failure and shutdown; building the parts |
 //! | `driver`, `event` | the loop that owns the core, and the events that it handles |
 //! | `state_dir`, `journal`, `spec_store` | state that outlives the process |
-//! | `identity`, `dial`, `trust`, `session` | joining the cluster, and the session with the leader |
+//! | `identity`, `controllers`, `session` | joining the cluster, and the session with the leader |
 //! | `convert`, `traffic` | the wire protocol's types and the core's |
 //! | `job_queue`, `worker`, `containers`, `launch` | blocking calls of the container runtime |
 //! | `exit_watcher`, `port_watcher`, `health`, `node_meter`, `node_limits` | observing replicas and the node |
@@ -27,8 +27,8 @@ mod calls;
 mod clock;
 mod config;
 mod containers;
+mod controllers;
 mod convert;
-mod dial;
 mod driver;
 mod event;
 mod exit_watcher;
@@ -54,14 +54,13 @@ mod startup;
 mod state_dir;
 mod subnet;
 mod traffic;
-mod trust;
 mod worker;
 
 pub use agent::{Agent, StartError};
 pub use config::{AgentConfig, DEFAULT_IMAGE_MAX_AGE, DEFAULT_JOIN_TIMEOUT, ReplicaShutdown};
 pub use containers::ContainerRuntime;
 pub use convert::InvalidMessage;
-pub use dial::DialError;
-pub use identity::{JoinError, TokenError};
+pub use identity::JoinError;
 pub use journal::JournalError;
+pub use node_limits::raise_descriptor_limit;
 pub use state_dir::StateError;

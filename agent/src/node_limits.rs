@@ -40,7 +40,7 @@ impl KernelLimit {
 }
 
 /// Raises the soft limit of open files to the hard limit. The default soft limit of 1,024 is enough for some 50 replicas only.
-pub(crate) fn raise_descriptor_limit() {
+pub fn raise_descriptor_limit() {
     let mut limit = getrlimit(Resource::Nofile);
     if limit.current == limit.maximum {
         return;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellows_agent_core::{Fence, Input, Leadership, SessionId};
+use bellows_client::{cause, is_certificate_error, leader_address, with_scheme};
 use bellows_proto::PROTOCOL;
 use bellows_proto::node::nodes_client::NodesClient;
 use bellows_proto::node::{self as wire, Alive, FromAgent, Open, Probe, ToAgent, from_agent, to_agent};
@@ -19,12 +20,11 @@ use tonic::{Status, Streaming};
 
 use crate::backoff::Backoff;
 use crate::calls::CallServer;
+use crate::controllers::ControllerList;
 use crate::convert::InvalidMessage;
-use crate::dial::{DialError, endpoint};
 use crate::event::{DriverClosed, DriverEvent, LeaderGreeting, SessionSender};
 use crate::identity::NodeIdentity;
 use crate::traffic;
-use crate::trust::is_certificate_error;
 
 /// Reports that wait for the network. A burst of a thousand replicas makes a few thousand.
 const MAX_QUEUED_REPORTS: usize = 8_192;
@@ -34,7 +34,7 @@ const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
 /// Opens one session after another.
 pub(crate) struct SessionClient {
-    pub(crate) controllers: Vec<String>,
+    pub(crate) controllers: ControllerList,
     pub(crate) identity: NodeIdentity,
     /// Boot id of the server.
     pub(crate) boot: String,
@@ -61,26 +61,6 @@ enum SessionEnd {
     Closed,
 }
 
-#[derive(Debug, thiserror::Error)]
-enum SessionError {
-    #[error(transparent)]
-    Dial(#[from] DialError),
-    #[error("cannot connect to {address}")]
-    Connect {
-        address: String,
-        #[source]
-        source: tonic::transport::Error,
-    },
-    #[error("the session with {address} ended")]
-    Stream {
-        address: String,
-        #[source]
-        source: Box<Status>,
-    },
-    #[error(transparent)]
-    InvalidMessage(#[from] InvalidMessage),
-}
-
 impl SessionClient {
     /// Runs until the agent shuts down or a controller refuses this node for good.
     pub(crate) async fn run(self, mut closing: watch::Receiver<bool>) {
@@ -92,17 +72,21 @@ impl SessionClient {
     }
 
     async fn run_sessions(&self) {
-        let mut addresses = self.controllers.iter().cycle().cloned();
         let mut leader = None;
         let mut backoff = Backoff::default();
         let mut other_clusters = BTreeSet::new();
-        while let Some(address) = leader.take().or_else(|| addresses.next()) {
-            let end = self.run_session(&address, &mut backoff).await;
+        loop {
+            // A busy leader may answer later than the followers, which would only name it again.
+            let addresses = leader.take().map_or_else(|| self.controllers.addresses(), |leader| vec![leader]);
+            let (address, end) = self.run_session(&addresses, &mut backoff).await;
             self.channel.send_replace(None);
             match end {
                 SessionEnd::NotLeader(new_leader) => {
                     tracing::info!(%address, leader = %new_leader, "connecting to the leader");
                     leader = Some(new_leader);
+                    if addresses.len() > 1 {
+                        continue;
+                    }
                 }
                 SessionEnd::Lost(cause) => tracing::warn!(%address, cause, "no session with a controller; retrying"),
                 SessionEnd::OtherCluster(cause) if other_clusters.insert(address.clone()) => {
@@ -129,30 +113,30 @@ impl SessionClient {
         }
     }
 
-    async fn run_session(&self, address: &str, backoff: &mut Backoff) -> SessionEnd {
-        match self.try_session(address, backoff).await {
-            Ok(end) => end,
-            Err(SessionError::Stream { source, .. }) if leader_address(&source).is_some() => {
-                SessionEnd::NotLeader(leader_address(&source).unwrap_or_default())
-            }
-            Err(error) if is_certificate_error(&error) => SessionEnd::OtherCluster(error_chain(&error)),
-            Err(error) => SessionEnd::Lost(error_chain(&error)),
-        }
+    /// Returns the address that answered, or else the first, and why the session ended.
+    async fn run_session(&self, addresses: &[String], backoff: &mut Backoff) -> (String, SessionEnd) {
+        let (address, result) = match self.controllers.connect(addresses).await {
+            Ok((address, channel)) => (address, self.try_session(channel, backoff).await),
+            Err(status) => (addresses.first().cloned().unwrap_or_default(), Err(status)),
+        };
+        let failed = |status| match leader_address(&status) {
+            Some(leader) => SessionEnd::NotLeader(leader),
+            None if is_certificate_error(&status) => SessionEnd::OtherCluster(cause(&status)),
+            None => SessionEnd::Lost(cause(&status)),
+        };
+        (address, result.unwrap_or_else(failed))
     }
 
-    async fn try_session(&self, address: &str, backoff: &mut Backoff) -> Result<SessionEnd, SessionError> {
-        let tls_error = |source| DialError::Tls { address: address.to_owned(), source };
-        let connect_error = |source| SessionError::Connect { address: address.to_owned(), source };
-        let stream_error = |source| SessionError::Stream { address: address.to_owned(), source: Box::new(source) };
-        let endpoint = endpoint(address)?.tls_config(self.identity.tls()).map_err(tls_error)?;
-        let channel = endpoint.connect().await.map_err(connect_error)?;
+    async fn try_session(&self, channel: Channel, backoff: &mut Backoff) -> Result<SessionEnd, Status> {
         let (messages, outbound) = mpsc::channel(MAX_QUEUED_REPORTS);
         messages.try_send(self.open_message()).expect("a new channel has room for one message");
         let mut client = NodesClient::new(channel.clone())
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
-        let stream = client.session(ReceiverStream::new(outbound)).await.map_err(stream_error)?.into_inner();
-        self.converse(stream, messages, channel, backoff).await?.map_err(stream_error)
+        let stream = client.session(ReceiverStream::new(outbound)).await?.into_inner();
+        self.converse(stream, messages, channel, backoff)
+            .await
+            .unwrap_or_else(|invalid| Ok(SessionEnd::Lost(error_chain(&invalid))))
     }
 
     fn open_message(&self) -> FromAgent {
@@ -195,9 +179,10 @@ impl SessionClient {
         if greeting.wants_images {
             tasks.spawn(report_images(self.calls.images.report(), messages.clone()));
         }
-        tasks.spawn(self.calls.clone().serve(channel));
+        tasks.spawn(self.calls.clone().serve(channel.clone()));
         let end = tokio::select! {
             end = self.receive(&mut stream, session, &messages) => end,
+            leader = self.controllers.next_leader(channel, fence) => Ok(Ok(SessionEnd::NotLeader(leader))),
             cause = closed => Ok(Ok(SessionEnd::Lost(cause.unwrap_or_else(|_| "a newer session replaced it".to_owned())))),
         };
         match self.send(DriverEvent::Core(Input::Disconnected { session })).await {
@@ -273,19 +258,9 @@ fn driver_event(session: SessionId, body: Option<to_agent::Body>) -> Result<Driv
 fn refused(refusal: wire::Refusal) -> SessionEnd {
     match refusal {
         wire::Refusal { leader_address: leader, .. } if !leader.is_empty() => {
-            SessionEnd::NotLeader(with_scheme(leader))
+            SessionEnd::NotLeader(with_scheme(&leader))
         }
         wire::Refusal { retry: true, text, .. } => SessionEnd::Lost(text),
         wire::Refusal { text, .. } => SessionEnd::Refused(text),
     }
-}
-
-/// Returns the leader's address from the status of a controller that is not the leader.
-fn leader_address(status: &Status) -> Option<String> {
-    let leader = status.metadata().get("bellows-leader")?.to_str().ok()?;
-    (!leader.is_empty()).then(|| with_scheme(leader.to_owned()))
-}
-
-fn with_scheme(address: String) -> String {
-    if address.contains("://") { address } else { format!("https://{address}") }
 }

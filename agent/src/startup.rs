@@ -21,6 +21,7 @@ use crate::calls::CallServer;
 use crate::clock::Clock;
 use crate::config::AgentConfig;
 use crate::containers::{ContainerRuntime, parse_container_id};
+use crate::controllers::ControllerList;
 use crate::driver::{Driver, LeaderConnection, NodeInfo};
 use crate::event::DriverEvent;
 use crate::exit_watcher::ExitWatcher;
@@ -250,7 +251,11 @@ impl Components {
         channel: watch::Sender<Option<Channel>>,
     ) -> impl Future<Output = ()> + Send + use<> {
         let sessions = SessionClient {
-            controllers: self.config.controllers.clone(),
+            controllers: ControllerList::new(
+                self.config.controllers.clone(),
+                self.state_dir.path().join("controllers"),
+                self.identity.tls(),
+            ),
             identity: self.identity.clone(),
             boot,
             instance: hex::encode(rand::random::<[u8; 16]>()),

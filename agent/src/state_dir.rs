@@ -6,6 +6,7 @@
 //!   identity/    machine id, key, certificates
 //!   journal      orders and what became of them
 //!   contact      when a leader was last in contact: boot id, and milliseconds since that boot
+//!   controllers  addresses that the cluster has reported
 //!   subnet       the replicas' addresses at the last start
 //!   runtime/     owned by the container runtime
 //! ```

@@ -1,56 +1,95 @@
 //! Seals secrets before they enter the Raft log, so that the log and snapshots reveal nothing without the key file.
 //!
-//! A sealed secret is a version byte, a random nonce, and the text encrypted with ChaCha20-Poly1305.
+//! A sealed secret is a version byte, a random nonce, and the text encrypted with ChaCha20-Poly1305. The key file has all keys that the cluster
+//! has ever had, so an interrupted rotation loses nothing. The last one seals.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bellows_core::model::SealedSecret;
 use bellows_image::files::replace_file;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
-use crate::error::StartError;
+use crate::error::{StartError, not_writable};
 
 const VERSION: u8 = 1;
 
-pub(crate) struct ClusterKey(LessSafeKey);
+pub(crate) type KeyBytes = [u8; 32];
+
+pub(crate) struct ClusterKey {
+    path: PathBuf,
+    keys: Mutex<Vec<KeyBytes>>,
+}
 
 impl ClusterKey {
-    /// Reads the key, or creates one.
+    /// Reads the keys, or creates one.
     pub(crate) fn open(path: &Path) -> Result<Self, StartError> {
-        let unreadable = |source| StartError::Unreadable { path: path.to_owned(), source };
-        let bytes = match std::fs::read(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let key: [u8; 32] = rand::random();
-                replace_file(path, &key, 0o600).map_err(|source| StartError::NotWritable {
-                    path: path.to_owned(),
-                    flag: "--state",
-                    source,
-                })?;
-                key.to_vec()
-            }
-            read => read.map_err(unreadable)?,
-        };
-        let key = UnboundKey::new(&CHACHA20_POLY1305, &bytes)
-            .map_err(|_| unreadable(io::Error::other("it is damaged; restore it from a backup")))?;
-        Ok(Self(LessSafeKey::new(key)))
+        match std::fs::read(path).and_then(|bytes| parse(&bytes)) {
+            Ok(keys) => Ok(Self { path: path.to_owned(), keys: Mutex::new(keys) }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Self::create(path, &rand::random::<KeyBytes>()),
+            Err(source) => Err(StartError::Unreadable { path: path.to_owned(), source }),
+        }
     }
 
-    /// The secret opens only for the same `purpose`, so it cannot be moved to another registry.
+    /// Stores the keys of another member or of a backup.
+    pub(crate) fn create(path: &Path, bytes: &[u8]) -> Result<Self, StartError> {
+        let key = Self { path: path.to_owned(), keys: Mutex::default() };
+        key.add(bytes).map_err(not_writable(path))?;
+        Ok(key)
+    }
+
+    /// Stores further keys. The last of them seals from now on.
+    pub(crate) fn add(&self, bytes: &[u8]) -> io::Result<()> {
+        let (added, mut keys) = (parse(bytes)?, self.lock());
+        let all: Vec<_> = keys.iter().filter(|key| !added.contains(key)).chain(&added).copied().collect();
+        replace_file(&self.path, all.as_flattened(), 0o600)?;
+        *keys = all;
+        Ok(())
+    }
+
+    pub(crate) fn export(&self) -> Vec<u8> {
+        self.lock().concat()
+    }
+
+    /// The secret opens only for the same `purpose`, so it cannot be moved to another registry or tenant.
     pub(crate) fn seal(&self, purpose: &str, secret: &[u8]) -> SealedSecret {
-        let (nonce, mut text) = (rand::random::<[u8; NONCE_LEN]>(), secret.to_vec());
-        let sealed =
-            self.0.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(purpose), &mut text);
-        sealed.expect("only texts of 256 GiB are too long");
-        SealedSecret([&[VERSION][..], &nonce, &text].concat())
+        seal(self.lock().last().expect("there is a key"), purpose, secret)
     }
 
     /// Returns `None` for another key, another purpose, or damaged data.
     pub(crate) fn unseal(&self, purpose: &str, sealed: &SealedSecret) -> Option<Vec<u8>> {
-        let (nonce, text) = sealed.0.strip_prefix(&[VERSION])?.split_first_chunk()?;
-        let mut text = text.to_vec();
-        Some(self.0.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(purpose), &mut text).ok()?.to_vec())
+        self.lock().iter().rev().find_map(|key| unseal(key, purpose, sealed))
     }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<KeyBytes>> {
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn parse(bytes: &[u8]) -> io::Result<Vec<KeyBytes>> {
+    match bytes.as_chunks() {
+        (keys @ [_, ..], []) => Ok(keys.to_vec()),
+        _ => Err(io::Error::other("it is damaged; copy it from another member, or restore a backup")),
+    }
+}
+
+pub(crate) fn seal(key: &KeyBytes, purpose: &str, secret: &[u8]) -> SealedSecret {
+    let (nonce, mut text) = (rand::random::<[u8; NONCE_LEN]>(), secret.to_vec());
+    let sealed =
+        cipher(key).seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(purpose), &mut text);
+    sealed.expect("only texts of 256 GiB are too long");
+    SealedSecret([&[VERSION][..], &nonce, &text].concat())
+}
+
+pub(crate) fn unseal(key: &KeyBytes, purpose: &str, sealed: &SealedSecret) -> Option<Vec<u8>> {
+    let (nonce, text) = sealed.0.strip_prefix(&[VERSION])?.split_first_chunk()?;
+    let mut text = text.to_vec();
+    Some(cipher(key).open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(purpose), &mut text).ok()?.to_vec())
+}
+
+fn cipher(key: &KeyBytes) -> LessSafeKey {
+    LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, key).expect("the key has 32 bytes"))
 }
 
 #[cfg(test)]

@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 pub use bellows_core::Rules;
-use bellows_types::AppSpec;
+pub use bellows_core::model::group::FEATURE_LEVEL;
+pub use bellows_core::model::permitted::{PermittedOption, PermittedOptions};
 
 #[derive(Clone, Debug)]
 pub struct ControllerConfig {
@@ -21,7 +22,14 @@ pub struct ControllerConfig {
     /// Host names and addresses of this controller, for its certificate. Clients use the first one. Empty: the address of `listen`, or
     /// 127.0.0.1 when that is unspecified.
     pub advertise: Vec<String>,
+    /// Used until the settings are stored in the cluster, which the first change of settings or members does.
     pub permitted: PermittedOptions,
+    /// Addresses of other controllers. With a new state directory, this one joins their cluster instead of founding one.
+    pub join: Vec<String>,
+    /// Needed until this controller has joined.
+    pub token: Option<String>,
+    /// The highest feature level that this controller offers.
+    pub feature_level: u32,
     /// The cluster's address range, used only if it has none yet. `None`: a free one is chosen.
     pub range: Option<bellows_types::ClusterRange>,
     /// Varies election timeouts and the choice among equal nodes.
@@ -30,47 +38,36 @@ pub struct ControllerConfig {
     pub rules: Rules,
 }
 
-/// Capabilities and system calls that apps may add to the default set.
-#[derive(Clone, Debug, Default)]
-pub struct PermittedOptions {
-    pub capabilities: Vec<PermittedOption>,
-    pub calls: Vec<PermittedOption>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PermittedOption {
-    /// Absent: every tenant.
-    pub tenant: Option<String>,
-    /// Name of a capability or system call.
-    pub name: String,
-}
-
-/// An option of an app that its tenant may not use.
-pub(crate) struct ForbiddenOption {
-    /// Field in `security`.
-    pub(crate) field: &'static str,
-    /// The controller's flag that permits it.
-    pub(crate) flag: &'static str,
-    pub(crate) name: String,
-}
-
-impl PermittedOptions {
-    pub(crate) fn find_forbidden(&self, spec: &AppSpec) -> Option<ForbiddenOption> {
-        let security = &spec.security;
-        let lists = [
-            ("add_capabilities", "--allow-capability", &self.capabilities, &security.add_capabilities),
-            ("add_calls", "--allow-call", &self.calls, &security.add_calls),
-        ];
-        lists.into_iter().find_map(|(field, flag, permitted, requested)| {
-            let applies = |option: &PermittedOption| option.tenant.as_ref().is_none_or(|tenant| *tenant == spec.tenant);
-            let is_permitted = |name: &String| permitted.iter().any(|option| option.name == *name && applies(option));
-            let name = requested.iter().find(|name| !is_permitted(name))?.clone();
-            Some(ForbiddenOption { field, flag, name })
-        })
-    }
-}
-
 impl ControllerConfig {
+    /// Returns the defaults, with free ports on the loopback address.
+    pub fn new(state: PathBuf, store: PathBuf) -> Self {
+        let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+        Self {
+            state,
+            store,
+            listen: any_port,
+            dashboard: any_port,
+            cluster: "bellows".to_owned(),
+            advertise: Vec::new(),
+            permitted: PermittedOptions::default(),
+            join: Vec::new(),
+            token: None,
+            feature_level: FEATURE_LEVEL,
+            range: None,
+            seed: rand::random(),
+            rules: Rules::default(),
+        }
+    }
+
+    /// Returns whether the state directory belongs to a cluster.
+    pub fn has_identity(&self) -> bool {
+        crate::identity::MemberIdentity::exists(&self.state)
+    }
+
+    pub(crate) fn has_no_address(&self) -> bool {
+        self.advertise.is_empty() && self.listen.ip().is_unspecified()
+    }
+
     /// Returns the host name or address for clients.
     pub(crate) fn advertised_host(&self) -> String {
         match self.advertise.first() {

@@ -2,36 +2,30 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
-use bellows_core::limits::Limits;
-use bellows_core::step::Config as CoreConfig;
-use bellows_image::{Error as StoreError, Pins, Store};
-use bellows_member::{Config as MemberConfig, Member, MemberId};
+use bellows_core::model::group::GroupState;
+use bellows_registry::blocking;
 use bellows_types::error_chain;
 use bellows_types::units::Millis;
-use prometheus::Registry;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use crate::api::{self, CallHub, ImageService, Services};
-use crate::auth::{Authority, Credential};
-use crate::clock::Clock;
-use crate::cluster_key::ClusterKey;
-use crate::config::{ControllerConfig, host_and_port};
+use crate::api::{self, Services, TokenUse};
+use crate::auth::Credential;
+use crate::config::{ControllerConfig, PermittedOptions, host_and_port};
 use crate::dashboard;
-use crate::driver::{self, ControllerError, DriverParts, Metrics, Writer};
-use crate::error::{CreateTokenError, StartError};
+use crate::driver::{ControllerError, KnownLeader};
+use crate::error::{CreateTokenError, StartError, not_writable};
+use crate::identity::FOUNDER;
 use crate::origin::Origin;
-use crate::state_dir::StateDir;
-use crate::storage::DiskLog;
+use crate::startup::ControllerParts;
+use crate::state_dir::CREDENTIAL;
 
-/// The group has a single member so far.
-const MEMBER: MemberId = MemberId(1);
+/// A new member reports that it is ready when it votes, or after this time if it is still copying images.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// At a shutdown, open calls are aborted after this time.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -48,125 +42,123 @@ pub struct Controller {
 }
 
 impl Controller {
-    /// Opens the state directory and starts the servers. Returns when the controller leads and accepts calls.
+    /// Opens the state directory and starts the servers. A single controller returns when it leads. One of several does not wait for the others.
     pub async fn start(config: ControllerConfig) -> Result<Self, StartError> {
         // tonic uses the process's default provider. An error means that it is already set.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let clock = Clock::start();
-        let state_dir = StateDir::open(&config.state)?;
-        let restored = is_copy(&config.state)?;
-        let (store, pins) = open_store(&config)?;
-        let key = ClusterKey::open(&state_dir.cluster_key())?;
-        let authority = Arc::new(Authority::open(&state_dir.authority(), &config.cluster, clock.now())?);
-        let ports = Ports::bind(&config).await?;
-        let registry = Registry::new();
-        let metrics = Arc::new(Metrics::register(&registry).map_err(StartError::Metrics)?);
         let (stop, stopped) = watch::channel(false);
-        let credential = state_dir.credential();
-        let (member, writer) = open_log(state_dir, &config)?;
-        let parts = DriverParts {
-            core: CoreConfig {
-                cluster: config.cluster.clone(),
-                seed: config.seed,
-                leadership_id: rand::random::<u64>().max(1),
-                restored,
-                limits: Limits::default(),
-            },
-            rules: config.rules,
-            member,
-            writer,
-            clock,
-            metrics: metrics.clone(),
-            dashboard: format!("http://{}", ports.dashboard_address),
-        };
-        let (handle, driver) = driver::start(parts, stopped.clone());
-        let images = Arc::new(ImageService::new(store, pins, key, handle.clone(), clock));
-        let permitted = Arc::new(config.permitted.clone());
-        let services = Services {
-            driver: handle,
-            authority,
-            images,
-            clock,
-            calls: CallHub::default(),
-            permitted,
-            range: config.range,
-        };
-        let controller = Self {
-            address: ports.address,
-            dashboard: ports.dashboard_address,
-            credential,
-            services,
-            stop,
-            driver,
-            servers: JoinSet::new(),
-        };
-        controller.serve(&config, ports, dashboard::MetricsSource { registry, metrics }, stopped).await
+        let ControllerParts { services, driver, ports, tls, metrics, addresses, restored, joined } =
+            ControllerParts::build(&config, stopped.clone()).await?;
+        let (router, health) = api::router(tls, &services)?;
+        let (address, dashboard, credential) = (ports.address, ports.dashboard_address, config.state.join(CREDENTIAL));
+        let mut controller =
+            Self { address, dashboard, credential, services: services.clone(), stop, driver, servers: JoinSet::new() };
+        controller.prepare(&config, restored).await?;
+        let grpc = router.serve_with_incoming_shutdown(ports.incoming, until_stopped(stopped.clone()));
+        controller.servers.spawn(async move { grpc.await.map_err(|error| server_error("the gRPC server", &error)) });
+        let page = dashboard::serve(ports.dashboard, services.clone(), metrics, until_stopped(stopped.clone()));
+        controller
+            .servers
+            .spawn(async move { page.await.map_err(|error| server_error("the web page's server", &error)) });
+        let links = services.peers.clone().run(config.join.clone());
+        controller.servers.spawn(async move {
+            tokio::select! {
+                reason = links => Err(ControllerError::NotAMember { reason }),
+                () = until_stopped(stopped) => Ok(()),
+            }
+        });
+        controller.spawn(report_health(health, services.driver.leader()));
+        controller.spawn(services.group.clone().publish(addresses));
+        controller.spawn(services.group.clone().complete_changes());
+        controller.spawn(services.group.clone().watch_disk());
+        controller.spawn(services.group.clone().copy_history(services.history.clone()));
+        controller.spawn(services.history.clone().save_regularly());
+        controller.spawn(services.images.clone().maintain());
+        if joined {
+            controller.wait_for_promotion(&config).await?;
+        }
+        tracing::info!(%address, %dashboard, member = services.peers.id, "the controller accepts calls");
+        Ok(controller)
     }
 
-    async fn serve(
-        mut self,
-        config: &ControllerConfig,
-        ports: Ports,
-        metrics: dashboard::MetricsSource,
-        stopped: watch::Receiver<bool>,
-    ) -> Result<Self, StartError> {
-        self.write_credential(config)?;
-        let server = self.services.authority.server(&config.advertise, self.services.clock.now())?;
-        let tls = api::tls_config(&self.services.authority, &server.certificate_pem, &server.key_pem);
-        let (router, health) = api::router(tls, &self.services)?;
-        let leading = self.services.driver.leading();
-        self.wait_until_leading(leading.clone()).await?;
+    /// Runs a task until the controller stops.
+    fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        let stopped = until_stopped(self.stop.subscribe());
+        self.servers.spawn(async move {
+            tokio::select! {
+                () = task => Ok(()),
+                () = stopped => Ok(()),
+            }
+        });
+    }
+
+    /// Checks the stored state before any other process is contacted.
+    async fn prepare(&mut self, config: &ControllerConfig, restored: bool) -> Result<(), StartError> {
+        let Services { driver, peers, images, .. } = self.services.clone();
+        let Ok((group, name)) =
+            driver.read_at_start(|core| (core.model().group.clone(), core.model().cluster.clone())).await
+        else {
+            return Err(self.driver_failure().await);
+        };
+        group.check_feature_level(config.feature_level)?;
+        if group.version > 0 && config.permitted != PermittedOptions::default() && config.permitted != group.permitted {
+            tracing::warn!(
+                "the --allow flags are ignored: the cluster stores its settings; change them with `bellows settings`"
+            );
+        }
+        let alone = if group.version == 0 { peers.id == FOUNDER } else { group.members.keys().eq([&peers.id]) };
+        match restored {
+            true if !alone => return Err(StartError::CopiedMember { path: config.state.clone(), id: peers.id }),
+            true => {
+                tracing::warn!(path = %config.state.display(), "this state directory is a copy, as from a backup; a new incarnation of the cluster starts")
+            }
+            false => {}
+        }
+        let (written, port) = (peers.addresses(), self.address.port());
+        write_credential(&self.services, config, port, if name.is_empty() { config.cluster.clone() } else { name })?;
+        self.spawn(keep_credential(self.services.clone(), config.clone(), port, written));
+        if alone {
+            if driver.leader().wait_for(Option::is_some).await.is_err() {
+                return Err(self.driver_failure().await);
+            }
+            // Before agents connect: images that an earlier release stored have no pins yet. A full disk must not prevent the start.
+            if let Err(status) = images.pin_needed().await {
+                tracing::warn!(error = status.message(), "cannot pin the stored images; retrying in a minute");
+            }
+        }
         // Not earlier: if this start fails, the next one must detect the copy again.
         let origin = Origin::new(&config.state);
-        origin.claim().map_err(|source| not_writable(origin.path(), "--state", source))?;
-        // Before agents connect: images that an earlier release stored have no pins yet. A full disk must not prevent the start.
-        if let Err(status) = self.services.images.pin_needed().await {
-            tracing::warn!(error = status.message(), "cannot pin the stored images; retrying in a minute");
-        }
-        let ended = until_stopped(stopped.clone());
-        self.servers.spawn(async move {
-            let served = router.serve_with_incoming_shutdown(ports.incoming, ended).await;
-            served.map_err(|error| server_error("the gRPC server", &error))
-        });
-        self.servers.spawn(async move {
-            report_health(health, leading).await;
-            Ok(())
-        });
-        let Services { driver, calls, images, .. } = self.services.clone();
-        self.servers.spawn(async move {
-            images.maintain().await;
-            Ok(())
-        });
-        let page = dashboard::serve(ports.dashboard, driver, calls, metrics, until_stopped(stopped));
-        self.servers.spawn(async move { page.await.map_err(|error| server_error("the web page's server", &error)) });
-        tracing::info!(address = %self.address, dashboard = %self.dashboard, "the controller accepts calls");
-        Ok(self)
+        origin.claim().map_err(not_writable(origin.path()))
     }
 
-    async fn wait_until_leading(&mut self, mut leading: watch::Receiver<bool>) -> Result<(), StartError> {
-        if leading.wait_for(|leading| *leading).await.is_ok() {
-            return Ok(());
-        }
+    async fn driver_failure(&mut self) -> StartError {
         let reason = match (&mut self.driver).await {
             Ok(Err(error)) => error.to_string(),
             Ok(Ok(())) => "it was stopped".to_owned(),
             Err(panic) => format!("its driver panicked: {panic}"),
         };
-        Err(StartError::Stopped { reason })
+        StartError::Stopped { reason }
     }
 
-    /// Writes the administrator's credential at every start, because the address may have changed.
-    fn write_credential(&self, config: &ControllerConfig) -> Result<(), StartError> {
-        let authority = &self.services.authority;
-        let identity = authority.operator("admin", self.services.clock.now())?;
-        let credential = Credential {
-            controller: format!("https://{}", host_and_port(&config.advertised_host(), self.address.port())),
-            authority_pem: authority.certificate_pem().to_owned(),
-            certificate_pem: identity.certificate_pem,
-            key_pem: identity.key_pem,
-            name: config.cluster.clone(),
-        };
-        credential.save(&self.credential).map_err(|source| not_writable(&self.credential, "--state", source))
+    async fn wait_for_promotion(&self, config: &ControllerConfig) -> Result<(), StartError> {
+        let peers = &self.services.peers;
+        let votes = |group: &GroupState| group.members.get(&peers.id).is_some_and(|own| own.voter);
+        let mut changes = peers.changes();
+        let promoted = async { while !votes(&peers.group()) && changes.changed().await.is_ok() {} };
+        if tokio::time::timeout(PROMOTION_TIMEOUT, promoted).await.is_ok()
+            || self.services.driver.leader().borrow().is_some()
+        {
+            return Ok(());
+        }
+        let own = peers.address_of(peers.id);
+        let reason = format!(
+            "the leader does not reach this controller at {own}; open the firewall or correct --advertise, then start again"
+        );
+        Err(StartError::Join { address: config.join.join(", "), reason })
+    }
+
+    pub fn leads(&self) -> bool {
+        self.services.driver.leads()
     }
 
     /// Returns the address of the gRPC services.
@@ -187,7 +179,7 @@ impl Controller {
     /// Creates a join token that is valid for 1 second to 365 days.
     pub async fn create_token(&self, valid: Duration) -> Result<String, CreateTokenError> {
         let valid = Millis(u64::try_from(valid.as_millis()).unwrap_or(u64::MAX));
-        let result = api::create_token(&self.services, "controller", valid).await;
+        let result = api::create_token(&self.services, "controller", valid, TokenUse::Agents).await;
         result.map(|(token, _)| token).map_err(|status| CreateTokenError { reason: status.message().to_owned() })
     }
 
@@ -204,8 +196,13 @@ impl Controller {
         }
     }
 
-    /// Stops everything in order. Returns when the state directory is unlocked.
+    /// Hands over the leadership and stops everything in order. Returns when the state directory is unlocked.
     pub async fn shutdown(mut self) {
+        self.services.group.hand_over().await;
+        let history = self.services.history.clone();
+        if let Err(error) = blocking(move || history.save()).await {
+            tracing::warn!(%error, "cannot write the latest events");
+        }
         self.stop.send_replace(true);
         self.services.calls.close();
         if !self.driver.is_finished()
@@ -220,59 +217,39 @@ impl Controller {
     }
 }
 
-/// Both listeners. They are bound before anything is started.
-struct Ports {
-    incoming: tonic::transport::server::TcpIncoming,
-    address: SocketAddr,
-    dashboard: TcpListener,
-    dashboard_address: SocketAddr,
+/// Writes the administrator's credential, with the current addresses.
+fn write_credential(services: &Services, config: &ControllerConfig, port: u16, name: String) -> Result<(), StartError> {
+    let authority = &services.identity.authority;
+    let identity = authority.operator("admin", services.clock.now())?;
+    let credential = Credential {
+        controller: format!("https://{}", host_and_port(&config.advertised_host(), port)),
+        members: services.peers.addresses(),
+        authority_pem: authority.certificate_pem().to_owned(),
+        certificate_pem: identity.certificate_pem,
+        key_pem: identity.key_pem,
+        name,
+    };
+    let path = config.state.join(CREDENTIAL);
+    credential.save(&path).map_err(not_writable(&path))
 }
 
-impl Ports {
-    async fn bind(config: &ControllerConfig) -> Result<Self, StartError> {
-        let grpc = |source| StartError::Listen { address: config.listen, purpose: "gRPC", flag: "--listen", source };
-        let page =
-            |source| StartError::Listen { address: config.dashboard, purpose: "web page", flag: "--dashboard", source };
-        let incoming = api::bind(config.listen)?;
-        let dashboard = TcpListener::bind(config.dashboard).await.map_err(page)?;
-        Ok(Self {
-            address: incoming.local_addr().map_err(grpc)?,
-            incoming,
-            dashboard_address: dashboard.local_addr().map_err(page)?,
-            dashboard,
-        })
+async fn keep_credential(services: Services, config: ControllerConfig, port: u16, mut written: Vec<String>) {
+    let mut changes = services.peers.changes();
+    loop {
+        let addresses = services.peers.addresses();
+        if addresses != written
+            && let Ok(name) = services.driver.read(|core| core.model().cluster.clone()).await
+        {
+            let (services, config) = (services.clone(), config.clone());
+            if let Err(error) = blocking(move || write_credential(&services, &config, port, name)).await {
+                tracing::warn!(error = error_chain(&error), "cannot update the list of controllers in the credential");
+            }
+            written = addresses;
+        }
+        if changes.changed().await.is_err() {
+            return;
+        }
     }
-}
-
-/// Opens the log and starts its writer, which keeps the state directory locked until the last batch is on disk.
-fn open_log(state_dir: StateDir, config: &ControllerConfig) -> Result<(Member, Writer), StartError> {
-    let mut log = DiskLog::open(&state_dir.raft())?;
-    let member = Member::new(MemberConfig::new(MEMBER, vec![MEMBER], config.seed), &mut log)
-        .map_err(|error| StartError::Member { path: state_dir.raft(), source: error.into() })?;
-    let writer = Writer::start(log, state_dir);
-    Ok((member, writer.map_err(|source| StartError::Thread { purpose: "the Raft log", source })?))
-}
-
-fn open_store(config: &ControllerConfig) -> Result<(Store, Pins), StartError> {
-    let opened = Store::open(&config.store).and_then(|store| Ok((store.clone(), store.pins(&config.state)?)));
-    opened.map_err(|error| match error {
-        StoreError::NewerStore { path, found, known } => StartError::NewerStore { path, found, known },
-        StoreError::Io { path, source, .. } => not_writable(&path, "--store", source),
-        other => StartError::Store(other),
-    })
-}
-
-fn is_copy(state: &Path) -> Result<bool, StartError> {
-    let origin = Origin::new(state);
-    let copy = origin.is_copy().map_err(|source| StartError::Unreadable { path: origin.path().to_owned(), source })?;
-    if copy {
-        tracing::warn!(path = %state.display(), "this state directory is a copy, as from a backup; a new incarnation of the cluster starts");
-    }
-    Ok(copy)
-}
-
-fn not_writable(path: &Path, flag: &'static str, source: std::io::Error) -> StartError {
-    StartError::NotWritable { path: path.to_owned(), flag, source }
 }
 
 async fn until_stopped(mut stopped: watch::Receiver<bool>) {
@@ -296,14 +273,15 @@ async fn server_failure(servers: &mut JoinSet<Result<(), ControllerError>>) -> C
     }
 }
 
-/// Updates the gRPC health service: it reports "serving" only while this member leads with a quorum.
-async fn report_health(health: HealthReporter, mut leading: watch::Receiver<bool>) {
+/// Updates the gRPC health service: it reports "serving" only while this member knows a leader.
+async fn report_health(health: HealthReporter, mut leader: watch::Receiver<Option<KnownLeader>>) {
     loop {
-        let status = if *leading.borrow_and_update() { ServingStatus::Serving } else { ServingStatus::NotServing };
+        let status =
+            if leader.borrow_and_update().is_some() { ServingStatus::Serving } else { ServingStatus::NotServing };
         for service in ["", "bellows.operator.v1.Operator", "bellows.node.v1.Nodes"] {
             health.set_service_status(service, status).await;
         }
-        if leading.changed().await.is_err() {
+        if leader.changed().await.is_err() {
             return;
         }
     }

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::auth::AuthorityError;
 use crate::storage::StorageError;
@@ -69,6 +69,18 @@ pub enum StartError {
         #[source]
         source: io::Error,
     },
+    #[error("cannot join the controller at {address}: {reason}")]
+    Join { address: String, reason: String },
+    #[error("{path} is not this cluster's key; copy the file from another member, or restore a backup")]
+    WrongClusterKey { path: PathBuf },
+    #[error(
+        "{path} is a copy of the state of member m{id}, which may have voted since. Join with an empty directory (`bellows member replace m{id}`); if all members are lost, run `bellows member recover`"
+    )]
+    CopiedMember { path: PathBuf, id: u64 },
+    #[error("`{command}` was interrupted in {path}; run it again")]
+    Unfinished { path: PathBuf, command: String },
+    #[error(transparent)]
+    Group(#[from] bellows_core::model::group::GroupError),
     #[error("the controller stopped while it was starting: {reason}")]
     Stopped { reason: String },
 }
@@ -92,4 +104,9 @@ fn write_remedy(error: &io::Error) -> &'static str {
 
 fn lock_holder(pid: Option<u32>) -> String {
     pid.map_or_else(|| "another controller".to_owned(), |pid| format!("another controller (process {pid})"))
+}
+
+pub(crate) fn not_writable(path: &Path) -> impl Fn(io::Error) -> StartError + use<> {
+    let path = path.to_owned();
+    move |source| StartError::NotWritable { path: path.clone(), flag: "--state", source }
 }

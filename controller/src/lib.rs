@@ -10,6 +10,8 @@
 //!   storage/ (own thread)          sessions, handlers
 //! ```
 //!
+//! `peers/` connects the members, `api/forward` sends calls to the leader, and `api/group` changes the members.
+//!
 //! All decisions about nodes and replicas are made in the core.
 
 mod api;
@@ -22,13 +24,20 @@ mod convert;
 mod dashboard;
 mod driver;
 mod error;
+mod history;
+mod identity;
+mod join;
 mod origin;
+mod peers;
+pub mod recovery;
+mod startup;
 mod state_dir;
 
 pub mod storage;
 
 pub use auth::{AuthorityError, Credential, CredentialError};
-pub use config::{ControllerConfig, PermittedOption, PermittedOptions, Rules};
+pub use config::{ControllerConfig, FEATURE_LEVEL, PermittedOption, PermittedOptions, Rules};
 pub use controller::Controller;
-pub use driver::ControllerError;
+pub use convert::settings_to_wire;
+pub use driver::{ControllerError, event_kinds};
 pub use error::{CreateTokenError, StartError};

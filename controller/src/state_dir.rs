@@ -1,9 +1,13 @@
 //! The state directory. Only one controller at a time can use it.
 //!
 //! ```text
-//! version          version of this layout: 1
+//! version          version of this layout: 1, or 2 with member.json
 //! lock             locked exclusively while a controller runs
-//! authority.pem    the cluster's key and certificate
+//! authority.pem    the cluster's key and certificate, in layout 1
+//! member.json      this member's id, and the sealed authority
+//! member.key       identifies this member
+//! history          events and samples
+//! unfinished       exists while a restore or a recovery runs
 //! cluster.key      seals the secrets in the log
 //! credential.json  the administrator's credential
 //! raft/            the Raft log and snapshots
@@ -13,19 +17,26 @@
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use crate::error::StartError;
+use crate::error::{StartError, not_writable};
 use bellows_image::files::{create_private_dir, replace_file};
 
-const LAYOUT: u32 = 1;
+pub(crate) const LAYOUT: u32 = 2;
+pub(crate) const AUTHORITY: &str = "authority.pem";
+pub(crate) const MEMBER: &str = "member.json";
+pub(crate) const MEMBER_KEY: &str = "member.key";
+pub(crate) const CLUSTER_KEY: &str = "cluster.key";
+pub(crate) const CREDENTIAL: &str = "credential.json";
+pub(crate) const RAFT: &str = "raft";
+pub(crate) const HISTORY: &str = "history";
+pub(crate) const UNFINISHED: &str = "unfinished";
 
 const MAX_PID_BYTES: u64 = 16;
 
 /// An open state directory. Dropping it releases the lock.
 #[derive(Debug)]
 pub(crate) struct StateDir {
-    path: PathBuf,
     _lock: File,
 }
 
@@ -35,24 +46,8 @@ impl StateDir {
         create_private_dir(path).map_err(not_writable(path))?;
         check_layout(path)?;
         let lock = lock(path)?;
-        write_layout(path)?;
-        Ok(Self { path: path.to_owned(), _lock: lock })
-    }
-
-    pub(crate) fn authority(&self) -> PathBuf {
-        self.path.join("authority.pem")
-    }
-
-    pub(crate) fn cluster_key(&self) -> PathBuf {
-        self.path.join("cluster.key")
-    }
-
-    pub(crate) fn credential(&self) -> PathBuf {
-        self.path.join("credential.json")
-    }
-
-    pub(crate) fn raft(&self) -> PathBuf {
-        self.path.join("raft")
+        write_layout(path, if path.join(MEMBER).exists() { LAYOUT } else { 1 })?;
+        Ok(Self { _lock: lock })
     }
 }
 
@@ -81,7 +76,7 @@ fn only_known_files(path: &Path) -> Result<(), StartError> {
     let unreadable = |source| StartError::Unreadable { path: path.to_owned(), source };
     for entry in fs::read_dir(path).map_err(unreadable)? {
         let name = entry.map_err(unreadable)?.file_name();
-        if !["lock", "version.new"].iter().any(|known| name == *known) {
+        if !["lock", "version.new", "lost+found"].iter().any(|known| name == *known) {
             let problem = format!("it contains `{}` but no file `version`", name.display());
             return Err(StartError::NotAStateDir { path: path.to_owned(), problem });
         }
@@ -113,14 +108,9 @@ fn read_pid(lock: &File) -> Option<u32> {
 }
 
 /// Writes the version at every start, which also verifies that the directory is writable.
-fn write_layout(path: &Path) -> Result<(), StartError> {
+pub(crate) fn write_layout(path: &Path, layout: u32) -> Result<(), StartError> {
     let version = path.join("version");
-    replace_file(&version, format!("{LAYOUT}\n").as_bytes(), 0o600).map_err(not_writable(&version))
-}
-
-fn not_writable(path: &Path) -> impl Fn(io::Error) -> StartError {
-    let path = path.to_owned();
-    move |source| StartError::NotWritable { path: path.clone(), flag: "--state", source }
+    replace_file(&version, format!("{layout}\n").as_bytes(), 0o600).map_err(not_writable(&version))
 }
 
 #[cfg(test)]

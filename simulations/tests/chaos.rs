@@ -3,7 +3,10 @@
 use bellows_sim::chaos::{self, ChaosOptions, InjectedBug};
 
 /// Faults and actions that 200 seeds must have seen at least ten times each.
-const MUST_FIRE: [&str; 35] = [
+const MUST_FIRE: [&str; 38] = [
+    "controller clocks jumped",
+    "controllers lost with their disks",
+    "removals of replaced controllers proposed",
     "agents crashed",
     "apps applied",
     "apps removed",

@@ -1,25 +1,21 @@
 //! Joins the cluster, once in a node's life.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
+use bellows_client::{
+    DialError, JoinToken, TokenError, cause, connect, is_certificate_error, join_endpoint, leader_address,
+};
 use bellows_proto::PROTOCOL;
 use bellows_proto::node::nodes_client::NodesClient;
 use bellows_proto::node::{JoinRequest, JoinResponse};
-use bellows_types::error_chain;
 use rcgen::{CertificateParams, KeyPair};
-use tonic::transport::{Channel, ClientTlsConfig};
 use tonic::{Code, Status};
 
-use super::pinned::PinnedAuthority;
-use super::token::{JoinToken, TokenError};
-use super::{NodeIdentity, SERVER_NAME, machine_id};
+use super::{NodeIdentity, machine_id};
 use crate::backoff::Backoff;
 use crate::config::AgentConfig;
-use crate::dial::{DialError, endpoint};
 use crate::state_dir::{StateError, read_if_exists, replace_file};
-use crate::trust::is_certificate_error;
 
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
@@ -40,11 +36,7 @@ pub enum JoinError {
     #[error(
         "controller {address} belongs to another cluster than the token: use an address of the token's cluster, or a token of this one"
     )]
-    OtherCluster {
-        address: String,
-        #[source]
-        source: tonic::transport::Error,
-    },
+    OtherCluster { address: String },
     #[error(
         "no controller was reachable within {timeout:?}. The last attempt was {address}: {cause}. Check that a controller runs there, the address, and firewalls"
     )]
@@ -133,27 +125,17 @@ async fn request_join(
     }
 }
 
-/// Returns the leader's address if the controller that answered is not the leader.
-fn leader_address(status: &Status) -> Option<String> {
-    let value = status.metadata().get("bellows-leader")?.to_str().ok()?;
-    (!value.is_empty()).then(|| value.to_owned())
-}
-
 async fn request_join_from(
     address: &str,
     token: &JoinToken,
     request: JoinRequest,
 ) -> Result<Result<JoinResponse, Status>, JoinError> {
-    let tls = ClientTlsConfig::new().domain_name(SERVER_NAME);
-    let verifier = Arc::new(PinnedAuthority::new(token.fingerprint));
-    let with_tls = endpoint(address)?.tls_config_with_verifier(tls, verifier);
-    let channel: Channel =
-        match with_tls.map_err(|source| DialError::Tls { address: address.to_owned(), source })?.connect().await {
-            Ok(channel) => channel,
-            Err(source) if is_certificate_error(&source) => {
-                return Err(JoinError::OtherCluster { address: address.to_owned(), source });
-            }
-            Err(error) => return Ok(Err(Status::unavailable(error_chain(&error)))),
-        };
+    let channel = match connect(&join_endpoint(address, token)?).await {
+        Ok(channel) => channel,
+        Err(source) if is_certificate_error(&source) => {
+            return Err(JoinError::OtherCluster { address: address.to_owned() });
+        }
+        Err(status) => return Ok(Err(Status::unavailable(cause(&status)))),
+    };
     Ok(NodesClient::new(channel).join(request).await.map(tonic::Response::into_inner))
 }

@@ -4,23 +4,17 @@
 //! authenticated. Later connections use mutual TLS.
 
 mod join;
-mod pinned;
-mod token;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-use tonic::transport::{Certificate, ClientTlsConfig};
+use tonic::transport::ClientTlsConfig;
 
 pub use join::JoinError;
 pub(crate) use join::join;
-pub use token::TokenError;
 
 use crate::ingress::LinkIdentity;
 use crate::state_dir::{StateError, file_error, read_if_exists, replace_file};
-
-/// The name in the certificate of every controller, whatever its address.
-pub(crate) const SERVER_NAME: &str = "bellows-controller";
 
 /// A node that has joined the cluster.
 #[derive(Debug, Clone)]
@@ -83,10 +77,7 @@ impl NodeIdentity {
 
     /// Returns the settings for mutual TLS with a controller.
     pub(crate) fn tls(&self) -> ClientTlsConfig {
-        ClientTlsConfig::new()
-            .domain_name(SERVER_NAME)
-            .ca_certificate(Certificate::from_pem(&self.authority_pem))
-            .identity(tonic::transport::Identity::from_pem(&self.certificate_pem, &self.key_pem))
+        bellows_client::mutual_tls(&self.authority_pem, &self.certificate_pem, &self.key_pem)
     }
 }
 

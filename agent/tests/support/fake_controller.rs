@@ -247,4 +247,20 @@ impl Nodes for Service {
         let chunks: Vec<_> = bytes.chunks(1_000).map(|chunk| Ok(BlobChunk { data: chunk.to_vec() })).collect();
         Ok(Response::new(Box::pin(tokio_stream::iter(chunks))))
     }
+
+    async fn join_member(
+        &self,
+        _: Request<bellows_proto::node::JoinMemberRequest>,
+    ) -> Result<Response<bellows_proto::node::JoinMemberResponse>, Status> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    type WatchMembersStream = tonic::codegen::BoxStream<bellows_proto::node::MemberAddresses>;
+
+    async fn watch_members(
+        &self,
+        _: Request<bellows_proto::node::WatchMembersRequest>,
+    ) -> Result<Response<Self::WatchMembersStream>, Status> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
 }

@@ -147,4 +147,6 @@ pub enum EventKind {
     Rollout,
     /// Replacements are limited.
     Brake,
+    /// Members, settings, secrets or volumes changed.
+    ClusterChanged,
 }

@@ -29,7 +29,7 @@ use bellows_types::time::Timestamp;
 
 /// A restored copy draws its incarnation from this many numbers, because the same copy may have been restored before. If it draws the same one,
 /// the agents prove it.
-const RESTORED_INCARNATIONS: u64 = 1_000;
+pub const RESTORED_INCARNATIONS: u64 = 1_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Config {
@@ -205,7 +205,7 @@ impl Core {
         let why = match &self.state {
             None => Some("this controller is not the leader; ask another one"),
             Some(state) if !state.has_quorum => {
-                Some("no quorum: nothing was changed. Check the other controllers, then retry")
+                Some("no quorum: nothing was changed. Check the other controllers (`bellows member list`), then retry")
             }
             Some(_) => None,
         };

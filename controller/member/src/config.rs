@@ -19,7 +19,7 @@ const MAX_UNCOMMITTED_BYTES: u64 = 64 * 1024 * 1024;
 #[derive(Clone, Debug)]
 pub struct Config {
     pub id: MemberId,
-    /// All voters of a new group, including this member. Once a snapshot exists, the list in it is used instead.
+    /// The voters with which the group was founded; a later member is not among them. The snapshot and the log have the changes since.
     pub peers: Vec<MemberId>,
     /// Varies the election timeouts between members. Must not change between starts.
     pub seed: u64,
@@ -37,8 +37,6 @@ pub enum ConfigError {
     /// Raft uses zero for "no member".
     #[error("member id 0 is reserved; number the members from 1")]
     ZeroId,
-    #[error("member {id} is missing in the list of members {peers:?}; add it")]
-    NotAPeer { id: MemberId, peers: Vec<MemberId> },
     #[error("member {id} is listed twice; list each member once")]
     Duplicate { id: MemberId },
     /// A follower must tolerate one lost heartbeat.
@@ -65,9 +63,6 @@ impl Config {
     pub(crate) fn validate(&self) -> Result<(), ConfigError> {
         if self.id.0 == 0 || self.peers.iter().any(|peer| peer.0 == 0) {
             return Err(ConfigError::ZeroId);
-        }
-        if !self.peers.contains(&self.id) {
-            return Err(ConfigError::NotAPeer { id: self.id, peers: self.peers.clone() });
         }
         let mut sorted = self.peers.clone();
         sorted.sort();
@@ -136,7 +131,6 @@ mod tests {
     #[test]
     fn invalid_configurations_are_rejected() {
         assert_eq!(config(0, &[0]).validate(), Err(ConfigError::ZeroId));
-        assert!(matches!(config(4, &[1, 2]).validate(), Err(ConfigError::NotAPeer { .. })));
         assert_eq!(config(1, &[1, 2, 2]).validate(), Err(ConfigError::Duplicate { id: MemberId(2) }));
         let too_short = Config { election_ticks: 3, ..config(1, &[1]) };
         assert!(matches!(too_short.validate(), Err(ConfigError::Ticks { .. })));

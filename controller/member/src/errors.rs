@@ -31,9 +31,12 @@ pub enum StepError {
         #[source]
         source: protobuf::ProtobufError,
     },
-    /// The message is for another member, or its sender does not belong to the group.
+    /// The message is for another member, or names another sender than the authenticated one.
     #[error("member {id} received a message from {from} to {to}")]
     Misrouted { from: MemberId, to: MemberId, id: MemberId },
+    /// The member must stop: it may also have forgotten a vote.
+    #[error("this member had acknowledged entry {acknowledged}, but its log ends at {last}")]
+    LogLost { acknowledged: u64, last: u64 },
     #[error("Raft rejected a message from {from}")]
     Raft {
         from: MemberId,
@@ -52,7 +55,7 @@ pub enum ProposeError {
     Empty,
     #[error("the command has {bytes} bytes; the limit is {MAX_COMMAND_BYTES}")]
     TooLong { bytes: usize },
-    #[error("too many commands are waiting to be committed; retry in a moment")]
+    #[error("too many commands are waiting to be committed, or the group is changing; retry in a moment")]
     Busy,
 }
 

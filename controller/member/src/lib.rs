@@ -26,7 +26,7 @@ mod member;
 mod memory;
 mod storage;
 
-pub use actions::{Actions, Committed, Proposed, RaftMessage, Restore, Role};
+pub use actions::{Actions, Committed, MembershipChange, Proposed, RaftMessage, Restore, Role};
 pub use config::{Config, ConfigError, MAX_COMMAND_BYTES, MAX_MESSAGE_BYTES};
 pub use errors::{CompactError, ProposeError, StartError, StepError};
 pub use member::Member;

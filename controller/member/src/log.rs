@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 /// The latest snapshot and the entries around it. All of it is on disk or being written.
 pub(crate) struct Log {
     hard_state: HardState,
-    voters: ConfState,
+    members: ConfState,
     snapshot: Snapshot,
     /// Without gaps. Entries up to the snapshot's index are kept for followers that lag a little. The first of them only provides the term
     /// before the second.
@@ -19,8 +19,8 @@ pub(crate) struct Log {
 impl Log {
     pub(crate) fn new(recovered: Recovered, peers: ConfState) -> Self {
         let snapshot = recovered.snapshot.unwrap_or_default();
-        let voters = if snapshot.is_empty() { peers } else { snapshot.get_metadata().get_conf_state().clone() };
-        let mut log = Self { hard_state: recovered.hard_state, voters, snapshot, entries: recovered.entries.into() };
+        let members = if snapshot.is_empty() { peers } else { snapshot.get_metadata().get_conf_state().clone() };
+        let mut log = Self { hard_state: recovered.hard_state, members, snapshot, entries: recovered.entries.into() };
         // The stored commit index can be ahead of the entries that reached the disk before a power failure.
         let commit = log.hard_state.commit;
         log.hard_state.commit = commit.min(log.last()).max(log.snapshot_index());
@@ -46,6 +46,20 @@ impl Log {
         self.hard_state = hard_state;
     }
 
+    pub(crate) fn set_members(&mut self, members: ConfState) {
+        self.members = members;
+    }
+
+    pub(crate) fn members(&self) -> &ConfState {
+        &self.members
+    }
+
+    /// A member rejects a snapshot from before it was added.
+    pub(crate) fn snapshot_has(&self, member: u64) -> bool {
+        let members = self.snapshot.get_metadata().get_conf_state();
+        members.voters.contains(&member) || members.learners.contains(&member)
+    }
+
     pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         while self.entries.back().is_some_and(|entry| entry.index >= first.index) {
@@ -56,7 +70,7 @@ impl Log {
     }
 
     pub(crate) fn install(&mut self, snapshot: Snapshot) {
-        self.voters = snapshot.get_metadata().get_conf_state().clone();
+        self.members = snapshot.get_metadata().get_conf_state().clone();
         self.snapshot = snapshot;
         self.entries.clear();
     }
@@ -66,7 +80,7 @@ impl Log {
         let mut snapshot = Snapshot { data: model.into(), ..Snapshot::default() };
         snapshot.mut_metadata().index = index;
         snapshot.mut_metadata().term = term;
-        snapshot.mut_metadata().set_conf_state(self.voters.clone());
+        snapshot.mut_metadata().set_conf_state(self.members.clone());
         self.snapshot = snapshot;
         let keep_from_index = index.saturating_sub(keep_entries).max(1);
         while self.entries.front().is_some_and(|entry| entry.index < keep_from_index) {
@@ -87,7 +101,7 @@ impl Log {
 
 impl Storage for Log {
     fn initial_state(&self) -> raft::Result<RaftState> {
-        Ok(RaftState::new(self.hard_state.clone(), self.voters.clone()))
+        Ok(RaftState::new(self.hard_state.clone(), self.members.clone()))
     }
 
     fn entries(
@@ -127,8 +141,8 @@ impl Storage for Log {
         Ok(self.last())
     }
 
-    fn snapshot(&self, request_index: u64, _to: u64) -> raft::Result<Snapshot> {
-        if self.snapshot.is_empty() || self.snapshot_index() < request_index {
+    fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
+        if !self.snapshot_has(to) || self.snapshot_index() < request_index {
             return Err(raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
         Ok(self.snapshot.clone())

@@ -1,16 +1,17 @@
 //! The member's calls. [`output`] collects what they cause.
 
+mod membership;
 mod output;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use protobuf::Message as _;
-use raft::eraftpb::{ConfState, Message};
+use raft::eraftpb::{ConfState, Message, MessageType};
 use raft::{RawNode, StateRole, Storage as _};
 
 use self::output::Unpersisted;
 use crate::MemberId;
-use crate::actions::{Proposed, Role};
+use crate::actions::{MembershipChange, Proposed, Role};
 use crate::config::{Config, MAX_COMMAND_BYTES, MAX_MESSAGE_BYTES};
 use crate::errors::{CompactError, ProposeError, StartError, StepError};
 use crate::log::Log;
@@ -29,6 +30,14 @@ pub struct Member {
     checkpoint_keep_from: u64,
     applied: u64,
     snapshot_requested_at: u64,
+    /// The latest snapshot lacks a member.
+    snapshot_outdated: bool,
+    /// Index of the last applied change of the group.
+    members_changed_at: u64,
+    /// The highest term that is on disk.
+    durable_term: u64,
+    /// Confirmed reads with the index that must be applied first.
+    reads: VecDeque<(u64, u64)>,
     reported_role: Option<Role>,
     /// Tick of the last message from each peer in the term `contact_term`.
     last_contact: BTreeMap<MemberId, u64>,
@@ -56,7 +65,11 @@ impl Member {
         let node = RawNode::new(&config.raft(applied), log, &logger)?;
         let mut member = Self {
             config,
+            durable_term: node.raft.term,
             node,
+            snapshot_outdated: false,
+            members_changed_at: 0,
+            reads: VecDeque::new(),
             tick: 0,
             unpersisted: VecDeque::new(),
             sendable: Vec::new(),
@@ -88,19 +101,27 @@ impl Member {
             self.node.tick();
         }
         self.report_lost_snapshots();
+        self.check_snapshot_members();
         self.fix_election_timeout();
     }
 
-    /// Processes a message from another member. The transport must have authenticated its sender.
-    pub fn step(&mut self, bytes: &[u8]) -> Result<(), StepError> {
+    /// Processes a message whose sender the transport has authenticated. The sender may be unknown to a member that lags behind.
+    pub fn step(&mut self, sender: MemberId, bytes: &[u8]) -> Result<(), StepError> {
         let message = decode(bytes)?;
         let (from, to, id) = (MemberId(message.from), MemberId(message.to), self.config.id);
-        let known = self.node.raft.prs().get(message.from).is_some();
-        if to != id || from == id || !known {
+        if to != id || from == id || from != sender {
             return Err(StepError::Misrouted { from, to, id });
         }
-        let term = message.term;
-        let result = self.node.step(message).map_err(|source| StepError::Raft { from, source });
+        let (term, last) = (message.term, self.node.raft.raft_log.last_index());
+        // A heartbeat commits only entries that its receiver has acknowledged. Raft would panic.
+        if message.get_msg_type() == MessageType::MsgHeartbeat && term >= self.term() && message.commit > last {
+            return Err(StepError::LogLost { acknowledged: message.commit, last });
+        }
+        let result = match self.node.step(message) {
+            // A late response of a removed member.
+            Err(raft::Error::StepPeerNotFound) => Ok(()),
+            result => result.map_err(|source| StepError::Raft { from, source }),
+        };
         self.record_contact(from, term);
         self.fix_election_timeout();
         result
@@ -108,6 +129,15 @@ impl Member {
 
     /// Appends a command to the log. Only the leader accepts proposals.
     pub fn propose(&mut self, command: Vec<u8>) -> Result<Proposed, ProposeError> {
+        self.propose_with(command, None)
+    }
+
+    /// Appends a command that may also change the group. Only one such change can be under way.
+    pub fn propose_with(
+        &mut self,
+        command: Vec<u8>,
+        change: Option<MembershipChange>,
+    ) -> Result<Proposed, ProposeError> {
         let bytes = command.len();
         if bytes == 0 {
             return Err(ProposeError::Empty);
@@ -118,10 +148,23 @@ impl Member {
         if !matches!(self.role(), Role::Leader { .. }) {
             return Err(ProposeError::NotLeader { leader: self.leader() });
         }
-        let result = self.node.propose(Vec::new(), command);
+        let result = match change {
+            None => self.node.propose(Vec::new(), command),
+            // Raft would replace it by an empty entry.
+            Some(_) if self.node.raft.has_pending_conf() => return Err(ProposeError::Busy),
+            Some(change) => self.node.propose_conf_change(command, change.to_raft()),
+        };
         self.fix_election_timeout();
         result.map_err(|_dropped| ProposeError::Busy)?;
         Ok(Proposed { index: self.node.raft.raft_log.last_index(), term: self.node.raft.term })
+    }
+
+    /// Asks a quorum whether this member still leads (Raft's read index). Numbers must ascend. A change of the role cancels the read.
+    pub fn confirm_read(&mut self, number: u64) {
+        if matches!(self.role(), Role::Leader { .. }) {
+            // The term keeps a late response from confirming a read of a later process with the same number.
+            self.node.read_index([number.to_le_bytes(), self.term().to_le_bytes()].concat());
+        }
     }
 
     /// Starts an election at once, without waiting for the timeout.
@@ -141,7 +184,7 @@ impl Member {
         if index > self.applied {
             return Err(CompactError::Ahead { index, applied: self.applied });
         }
-        if index <= current {
+        if index <= current || index < self.members_changed_at {
             return Err(CompactError::Old { index, current });
         }
         let Ok(term) = self.node.store().term(index) else {
@@ -204,8 +247,8 @@ impl Member {
         (leader != 0 && leader != self.config.id.0).then_some(MemberId(leader))
     }
 
-    fn voters(&self) -> Vec<u64> {
-        self.node.store().initial_state().map(|state| state.conf_state.voters).unwrap_or_default()
+    fn voters(&self) -> &[u64] {
+        &self.node.store().members().voters
     }
 
     /// Returns whether a received snapshot is being written. Raft's clock must not advance meanwhile: it could start an election, look for

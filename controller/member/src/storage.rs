@@ -19,7 +19,7 @@ pub trait LogStorage {
 /// The state from which a member starts.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Recovered {
-    /// Term and vote. Zero on a new disk.
+    /// Term, vote and commit index. Zero on a new disk.
     pub hard_state: HardState,
     pub snapshot: Option<Snapshot>,
     /// Without gaps. Begins at or before the entry after the snapshot.
@@ -33,12 +33,28 @@ pub struct Persist {
     pub number: u64,
     /// A snapshot from the leader. It replaces all entries.
     pub install: Option<Snapshot>,
-    /// Term and vote. Messages that depend on them are sent only after this is on disk.
+    /// Term, vote and commit index. Must be written atomically with `entries`, to which the commit index refers.
     pub hard_state: Option<HardState>,
     /// To append. They replace existing entries from the first one's index on.
     pub entries: Vec<Entry>,
     /// A snapshot of this member's own model. Write it before older entries are removed.
     pub checkpoint: Option<Checkpoint>,
+}
+
+impl Persist {
+    /// Adds the next batch, so that both need one write. Returns it if a snapshot must be written between them.
+    pub fn merge(&mut self, next: Self) -> Option<Self> {
+        if self.checkpoint.is_some() || next.install.is_some() {
+            return Some(next);
+        }
+        if let Some(first) = next.entries.first() {
+            self.entries.truncate(self.entries.partition_point(|entry| entry.index < first.index));
+        }
+        self.entries.extend(next.entries);
+        self.hard_state = next.hard_state.or(self.hard_state.take());
+        (self.number, self.checkpoint) = (next.number, next.checkpoint);
+        None
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]

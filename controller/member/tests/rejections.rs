@@ -1,9 +1,6 @@
 //! Invalid calls and messages are rejected.
 
-use bellows_member::{
-    CompactError, Config, ConfigError, MAX_COMMAND_BYTES, Member, MemberId, MemoryLog, ProposeError, StartError,
-    StepError,
-};
+use bellows_member::{CompactError, Config, MAX_COMMAND_BYTES, Member, MemberId, MemoryLog, ProposeError, StepError};
 
 fn member(id: u64, peers: &[u64]) -> Member {
     let peers = peers.iter().copied().map(MemberId).collect();
@@ -24,20 +21,29 @@ fn sole_leader() -> Member {
 }
 
 #[test]
-fn a_group_without_this_member_is_rejected() {
-    let config = Config::new(MemberId(4), vec![MemberId(1)], 1);
-    let refused = Member::new(config, &mut MemoryLog::new()).err().expect("an error");
-    assert!(matches!(refused, StartError::Config(ConfigError::NotAPeer { .. })));
+fn a_member_that_is_not_in_the_group_yet_starts_no_election() {
+    let mut joining = member(4, &[1]);
+    (0..100).for_each(|_| joining.tick());
+    assert_eq!(joining.ready().messages, []);
+}
+
+#[test]
+fn a_message_must_come_from_its_authenticated_sender() {
+    let (mut first, mut second) = (member(1, &[1, 2]), member(2, &[1, 2]));
+    second.campaign();
+    let message = second.ready().messages.pop().expect("a candidate asks for votes");
+    assert!(matches!(first.step(MemberId(3), &message.bytes), Err(StepError::Misrouted { .. })));
+    assert!(first.step(MemberId(2), &message.bytes).is_ok());
 }
 
 #[test]
 fn invalid_and_misrouted_messages_are_rejected() {
     let mut first = member(1, &[1, 2, 3]);
-    assert!(matches!(first.step(&[0xff; 40]), Err(StepError::Decode { bytes: 40, .. })));
+    assert!(matches!(first.step(MemberId(2), &[0xff; 40]), Err(StepError::Decode { bytes: 40, .. })));
     let mut other = member(9, &[8, 9]);
     other.campaign();
     let message = other.ready().messages.pop().expect("a candidate asks for votes");
-    assert!(matches!(first.step(&message.bytes), Err(StepError::Misrouted { from: MemberId(9), .. })));
+    assert!(matches!(first.step(MemberId(9), &message.bytes), Err(StepError::Misrouted { from: MemberId(9), .. })));
     assert_eq!(first.term(), 0, "the rejected message has no effect");
 }
 

@@ -30,18 +30,18 @@ pub(super) async fn join(services: &Services, request: wire::JoinRequest) -> Res
     }
     check_labels("labels", &request.labels)?;
     check_token(services, &request.token).await?;
-    let key = services.authority.check_request(&request.certificate_request_der);
+    let key = services.identity.authority.check_request(&request.certificate_request_der);
     let key = key.map_err(|error| Status::invalid_argument(error_chain(&error)))?;
     let change = Request::Join { name: request.name.clone(), machine: request.machine, labels: request.labels };
     let by = format!("join of {}", request.name);
     let Outcome::Node { node } = accepted(services.driver.request(&by, "", change).await?)? else {
         return Err(Status::internal("unexpected result of a join; please report this defect"));
     };
-    let certificate = services.authority.node(node, &key, services.clock.now());
+    let certificate = services.identity.authority.node(node, &key, services.clock.now());
     let certificate_pem = certificate.map_err(|error| Status::internal(error_chain(&error)))?;
     let cluster = services.driver.query(|reply| Query::Membership { node, reply }).await?;
     tracing::info!(%node, name = request.name, "a node joined");
-    let authority_pem = services.authority.certificate_pem().to_owned();
+    let authority_pem = services.identity.authority.certificate_pem().to_owned();
     let range = cluster_range(services, &by, &request.used_ranges).await?;
     let range = range.map(|range| range.to_string()).unwrap_or_default();
     Ok(wire::JoinResponse { node: node.0, certificate_pem, authority_pem, cluster, range })

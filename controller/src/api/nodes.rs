@@ -1,4 +1,4 @@
-//! The service for agents. Every call except `Join` requires the certificate of a node of this cluster.
+//! The service for agents. Every call except the joins requires the certificate of a node of this cluster.
 
 use bellows_core::ids::NodeId;
 use bellows_proto::node as wire;
@@ -7,8 +7,9 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use wire::nodes_server::Nodes;
 
+use super::forward::find_leader;
 use super::streams::ResponseStream;
-use super::{Services, images, join, session};
+use super::{GroupService, Services, join, session};
 use crate::auth::{Caller, caller};
 use crate::driver::Query;
 
@@ -40,6 +41,23 @@ impl Nodes for NodeService {
         Ok(Response::new(join::join(&self.0, request.into_inner()).await?))
     }
 
+    async fn join_member(
+        &self,
+        request: Request<wire::JoinMemberRequest>,
+    ) -> Result<Response<wire::JoinMemberResponse>, Status> {
+        Ok(Response::new(self.0.group.join(request.into_inner()).await?))
+    }
+
+    type WatchMembersStream = ResponseStream<wire::MemberAddresses>;
+
+    async fn watch_members(
+        &self,
+        request: Request<wire::WatchMembersRequest>,
+    ) -> Result<Response<Self::WatchMembersStream>, Status> {
+        self.member(&request).await?;
+        Ok(Response::new(GroupService::watch(self.0.addresses.clone())))
+    }
+
     type SessionStream = ResponseStream<wire::ToAgent>;
 
     async fn session(
@@ -47,6 +65,12 @@ impl Nodes for NodeService {
         request: Request<Streaming<wire::FromAgent>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let node = Self::node(&request)?;
+        // Agents talk to the leader directly: forwarding all heartbeats would double their cost.
+        if let Some((leader, _)) = find_leader(&self.0).await? {
+            let (text, leader_address) = (format!("m{leader} is the leader"), self.0.peers.address_of(leader));
+            let body = Some(wire::to_agent::Body::Refusal(wire::Refusal { text, retry: true, leader_address }));
+            return Ok(Response::new(Box::pin(tokio_stream::once(Ok(wire::ToAgent { body })))));
+        }
         Ok(Response::new(session::serve(self.0.driver.clone(), node, request.into_inner())))
     }
 
@@ -83,6 +107,6 @@ impl Nodes for NodeService {
         request: Request<wire::FetchBlobRequest>,
     ) -> Result<Response<Self::FetchBlobStream>, Status> {
         self.member(&request).await?;
-        Ok(Response::new(images::blobs::fetch(self.0.images.store.clone(), &request.get_ref().digest).await?))
+        Ok(Response::new(self.0.images.read_blob(&request.get_ref().digest).await?))
     }
 }

@@ -1,9 +1,11 @@
-//! The API for operators. `auth::require_operator` has already checked the caller.
+//! The API for operators. `forward` has already checked the caller, and that this member leads.
 
 use std::time::Duration;
 
 use bellows_core::input::Request as Change;
 use bellows_core::model::command::{NodeState, Outcome};
+use bellows_core::model::permitted::ForbiddenOption;
+use bellows_proto::types::{BlobChunk, Settings};
 use bellows_proto::{node, operator as proto};
 use bellows_types::app::{AppSpec, check_size};
 use bellows_types::wire::{InvalidField, check_text, convert_required, required};
@@ -13,13 +15,14 @@ use tokio_stream::StreamExt;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::calls::{CallBody, ReplyBody};
+use super::forward::FORWARDED_HEADER;
 use super::images::blobs;
 use super::status::accepted;
 use super::streams::{self, ResponseStream};
-use super::{Services, executions, logs, stats, token};
+use super::{Services, TokenUse, backup, executions, logs, stats, token};
 use crate::auth::caller;
-use crate::config::ForbiddenOption;
 use crate::convert::images::{image_to_wire, registry_to_wire};
+use crate::convert::{settings_from_wire, settings_to_wire};
 use crate::driver::Query;
 
 const MAX_KEY_BYTES: usize = 256;
@@ -32,6 +35,12 @@ const DEFAULT_DRAIN: Millis = Millis(600_000);
 const DEFAULT_MEMORY_LIMIT: Bytes = Bytes(512 << 20);
 
 pub(super) struct OperatorService(pub(super) Services);
+
+type Answer<T> = Result<Response<T>, Status>;
+
+fn with_caller<T>(request: Request<T>) -> Result<(String, T), Status> {
+    Ok((caller(&request)?.name(), request.into_inner()))
+}
 
 fn no_freeze_answer() -> Status {
     let seconds = FREEZE_TIMEOUT.as_secs();
@@ -73,12 +82,7 @@ impl OperatorService {
         }
     }
 
-    async fn node_changed<T>(
-        &self,
-        request: &Request<T>,
-        key: &str,
-        change: Change,
-    ) -> Result<Response<proto::NodeChanged>, Status> {
+    async fn node_changed<T>(&self, request: &Request<T>, key: &str, change: Change) -> Answer<proto::NodeChanged> {
         match self.change(request, key, change).await? {
             Outcome::Node { node } => Ok(Response::new(proto::NodeChanged { id: node.0 })),
             Outcome::Done => Ok(Response::new(proto::NodeChanged { id: 0 })),
@@ -104,16 +108,18 @@ fn unexpected(outcome: &Outcome) -> Status {
 
 #[tonic::async_trait]
 impl Operator for OperatorService {
-    async fn apply(&self, request: Request<proto::ApplyRequest>) -> Result<Response<proto::AppChanged>, Status> {
+    async fn apply(&self, request: Request<proto::ApplyRequest>) -> Answer<proto::AppChanged> {
         let message = request.get_ref().clone();
         let spec = required("spec", message.spec)?;
         check_size(&spec).map_err(|error| error.within("spec"))?;
         let default_memory = spec.default_memory;
         let mut spec: AppSpec = convert_required("spec", Some(spec))?;
         spec.tenant = tenant_or_default(spec.tenant);
-        if let Some(ForbiddenOption { field, flag, name }) = self.0.permitted.find_forbidden(&spec) {
+        if let Some(ForbiddenOption { field, flag, name }) =
+            self.0.group.current().await?.permitted.find_forbidden(&spec)
+        {
             let problem = format!(
-                "tenant {} may not add \"{name}\"; remove it, or start the controller with {flag} {name}",
+                "tenant {} may not add \"{name}\"; remove it, or run `bellows settings add {flag} {name}`",
                 spec.tenant
             );
             return Err(InvalidField::new(format!("spec.security.{field}"), problem).into());
@@ -137,7 +143,7 @@ impl Operator for OperatorService {
         Ok(Response::new(proto::AppChanged { image_digest, notice, ..changed }))
     }
 
-    async fn scale(&self, request: Request<proto::ScaleRequest>) -> Result<Response<proto::AppChanged>, Status> {
+    async fn scale(&self, request: Request<proto::ScaleRequest>) -> Answer<proto::AppChanged> {
         let message = request.get_ref().clone();
         let change = Change::Scale {
             tenant: tenant_or_default(message.tenant),
@@ -148,10 +154,7 @@ impl Operator for OperatorService {
         Ok(Response::new(self.app_changed(&request, &message.idempotency_key, change).await?))
     }
 
-    async fn remove_app(
-        &self,
-        request: Request<proto::RemoveAppRequest>,
-    ) -> Result<Response<proto::AppChanged>, Status> {
+    async fn remove_app(&self, request: Request<proto::RemoveAppRequest>) -> Answer<proto::AppChanged> {
         let message = request.get_ref().clone();
         let change = Change::Remove {
             tenant: tenant_or_default(message.tenant),
@@ -161,33 +164,27 @@ impl Operator for OperatorService {
         Ok(Response::new(self.app_changed(&request, &message.idempotency_key, change).await?))
     }
 
-    async fn list_apps(&self, _: Request<proto::ListAppsRequest>) -> Result<Response<proto::ListAppsResponse>, Status> {
+    async fn list_apps(&self, _: Request<proto::ListAppsRequest>) -> Answer<proto::ListAppsResponse> {
         let mut apps = self.0.driver.query(Query::Apps).await?;
         super::add_last_log_lines(&self.0.driver, &self.0.calls, &mut apps).await;
         Ok(Response::new(proto::ListAppsResponse { apps }))
     }
 
-    async fn list_replicas(
-        &self,
-        request: Request<proto::ListReplicasRequest>,
-    ) -> Result<Response<proto::ListReplicasResponse>, Status> {
+    async fn list_replicas(&self, request: Request<proto::ListReplicasRequest>) -> Answer<proto::ListReplicasResponse> {
         let message = request.into_inner();
         let (tenant, app, ended) = (tenant_or_default(message.tenant), message.app, message.ended);
         let replicas = self.0.driver.query(|reply| Query::Replicas { tenant, app, ended, reply }).await?;
         Ok(Response::new(proto::ListReplicasResponse { replicas }))
     }
 
-    async fn list_nodes(
-        &self,
-        _: Request<proto::ListNodesRequest>,
-    ) -> Result<Response<proto::ListNodesResponse>, Status> {
+    async fn list_nodes(&self, _: Request<proto::ListNodesRequest>) -> Answer<proto::ListNodesResponse> {
         let nodes = self.0.driver.query(Query::Nodes).await?;
         Ok(Response::new(proto::ListNodesResponse { nodes }))
     }
 
     type AwaitStream = ResponseStream<proto::AwaitProgress>;
 
-    async fn r#await(&self, request: Request<proto::AwaitRequest>) -> Result<Response<Self::AwaitStream>, Status> {
+    async fn r#await(&self, request: Request<proto::AwaitRequest>) -> Answer<Self::AwaitStream> {
         let mut message = request.into_inner();
         message.tenant = tenant_or_default(message.tenant);
         message.app = check_name("app", message.app)?;
@@ -196,14 +193,11 @@ impl Operator for OperatorService {
 
     type EventsStream = ResponseStream<proto::Event>;
 
-    async fn events(&self, request: Request<proto::EventsRequest>) -> Result<Response<Self::EventsStream>, Status> {
-        Ok(Response::new(streams::events(self.0.driver.clone(), request.into_inner())))
+    async fn events(&self, request: Request<proto::EventsRequest>) -> Answer<Self::EventsStream> {
+        Ok(Response::new(streams::events(self.0.clone(), request.into_inner())))
     }
 
-    async fn explain(
-        &self,
-        request: Request<proto::ExplainRequest>,
-    ) -> Result<Response<proto::ExplainResponse>, Status> {
+    async fn explain(&self, request: Request<proto::ExplainRequest>) -> Answer<proto::ExplainResponse> {
         let message = request.into_inner();
         let (tenant, subject) = (tenant_or_default(message.tenant), check_name("subject", message.subject)?);
         let query = |reply| Query::Explain { tenant, subject: subject.clone(), reply };
@@ -213,7 +207,7 @@ impl Operator for OperatorService {
 
     type LogsStream = ResponseStream<proto::LogChunk>;
 
-    async fn logs(&self, request: Request<proto::LogsRequest>) -> Result<Response<Self::LogsStream>, Status> {
+    async fn logs(&self, request: Request<proto::LogsRequest>) -> Answer<Self::LogsStream> {
         let message = request.into_inner();
         let replica: ReplicaId = convert_required("replica", message.replica)?;
         let node_id = self.0.driver.query(|reply| Query::NodeOf { replica, reply }).await?;
@@ -224,19 +218,16 @@ impl Operator for OperatorService {
 
     type ExecStream = ResponseStream<proto::ExecResponse>;
 
-    async fn exec(
-        &self,
-        request: Request<Streaming<proto::ExecRequest>>,
-    ) -> Result<Response<Self::ExecStream>, Status> {
+    async fn exec(&self, request: Request<Streaming<proto::ExecRequest>>) -> Answer<Self::ExecStream> {
         Ok(Response::new(executions::execute(&self.0, request.into_inner()).await?))
     }
 
-    async fn stats(&self, request: Request<proto::StatsRequest>) -> Result<Response<proto::StatsResponse>, Status> {
+    async fn stats(&self, request: Request<proto::StatsRequest>) -> Answer<proto::StatsResponse> {
         let proto::StatsRequest { tenant, subject } = request.into_inner();
         Ok(Response::new(stats::collect(&self.0, tenant_or_default(tenant), subject).await?))
     }
 
-    async fn freeze(&self, request: Request<proto::FreezeRequest>) -> Result<Response<proto::FreezeResponse>, Status> {
+    async fn freeze(&self, request: Request<proto::FreezeRequest>) -> Answer<proto::FreezeResponse> {
         let proto::FreezeRequest { replica, frozen, force } = request.into_inner();
         let id: ReplicaId = convert_required("replica", replica)?;
         let owner = self.0.driver.query(|reply| Query::NodeOf { replica: id, reply }).await?;
@@ -253,17 +244,11 @@ impl Operator for OperatorService {
 
     type CopyStream = ResponseStream<proto::CopyResponse>;
 
-    async fn copy(
-        &self,
-        request: Request<Streaming<proto::CopyRequest>>,
-    ) -> Result<Response<Self::CopyStream>, Status> {
+    async fn copy(&self, request: Request<Streaming<proto::CopyRequest>>) -> Answer<Self::CopyStream> {
         Ok(Response::new(executions::copy(&self.0, request.into_inner()).await?))
     }
 
-    async fn set_node_state(
-        &self,
-        request: Request<proto::SetNodeStateRequest>,
-    ) -> Result<Response<proto::NodeChanged>, Status> {
+    async fn set_node_state(&self, request: Request<proto::SetNodeStateRequest>) -> Answer<proto::NodeChanged> {
         use proto::set_node_state_request::State;
         let message = request.get_ref().clone();
         let timeout = if message.deadline_ms == 0 { DEFAULT_DRAIN } else { Millis(message.deadline_ms) };
@@ -279,27 +264,18 @@ impl Operator for OperatorService {
         self.node_changed(&request, &message.idempotency_key, change).await
     }
 
-    async fn remove_node(
-        &self,
-        request: Request<proto::RemoveNodeRequest>,
-    ) -> Result<Response<proto::NodeChanged>, Status> {
+    async fn remove_node(&self, request: Request<proto::RemoveNodeRequest>) -> Answer<proto::NodeChanged> {
         let message = request.get_ref().clone();
         let change = Change::RemoveNode { node: check_name("node", message.node)? };
         self.node_changed(&request, &message.idempotency_key, change).await
     }
 
-    async fn missing_blobs(
-        &self,
-        request: Request<proto::MissingBlobsRequest>,
-    ) -> Result<Response<proto::MissingBlobsResponse>, Status> {
+    async fn missing_blobs(&self, request: Request<proto::MissingBlobsRequest>) -> Answer<proto::MissingBlobsResponse> {
         let digests = blobs::missing(self.0.images.store.clone(), request.into_inner().digests).await?;
         Ok(Response::new(proto::MissingBlobsResponse { digests }))
     }
 
-    async fn put_blob(
-        &self,
-        request: Request<Streaming<proto::PutBlobRequest>>,
-    ) -> Result<Response<proto::PutBlobResponse>, Status> {
+    async fn put_blob(&self, request: Request<Streaming<proto::PutBlobRequest>>) -> Answer<proto::PutBlobResponse> {
         blobs::put(self.0.images.store.clone(), request.into_inner()).await?;
         Ok(Response::new(proto::PutBlobResponse {}))
     }
@@ -307,25 +283,19 @@ impl Operator for OperatorService {
     async fn register_image(
         &self,
         request: Request<proto::RegisterImageRequest>,
-    ) -> Result<Response<proto::RegisterImageResponse>, Status> {
+    ) -> Answer<proto::RegisterImageResponse> {
         let message = request.get_ref().clone();
         let name = check_name("name", message.name)?;
         self.0.images.register(&caller(&request)?.name(), name, &message.digest).await?;
         Ok(Response::new(proto::RegisterImageResponse {}))
     }
 
-    async fn list_images(
-        &self,
-        _: Request<proto::ListImagesRequest>,
-    ) -> Result<Response<proto::ListImagesResponse>, Status> {
+    async fn list_images(&self, _: Request<proto::ListImagesRequest>) -> Answer<proto::ListImagesResponse> {
         let images = self.0.driver.read(|core| core.model().images.iter().map(image_to_wire).collect()).await?;
         Ok(Response::new(proto::ListImagesResponse { images }))
     }
 
-    async fn remove_image(
-        &self,
-        request: Request<proto::RemoveImageRequest>,
-    ) -> Result<Response<proto::RemoveImageResponse>, Status> {
+    async fn remove_image(&self, request: Request<proto::RemoveImageRequest>) -> Answer<proto::RemoveImageResponse> {
         let name = check_name("name", request.get_ref().name.clone())?;
         let registered = |core: &bellows_core::Core| {
             core.model()
@@ -341,62 +311,80 @@ impl Operator for OperatorService {
 
     type PullImageStream = ResponseStream<proto::PullProgress>;
 
-    async fn pull_image(
-        &self,
-        request: Request<proto::PullImageRequest>,
-    ) -> Result<Response<Self::PullImageStream>, Status> {
+    async fn pull_image(&self, request: Request<proto::PullImageRequest>) -> Answer<Self::PullImageStream> {
         let name = check_name("name", request.get_ref().name.clone())?;
         Ok(Response::new(self.0.images.clone().pull(&caller(&request)?.name(), &name).await?))
     }
 
-    async fn inspect_image(
-        &self,
-        request: Request<proto::InspectImageRequest>,
-    ) -> Result<Response<proto::InspectImageResponse>, Status> {
+    async fn inspect_image(&self, request: Request<proto::InspectImageRequest>) -> Answer<proto::InspectImageResponse> {
         Ok(Response::new(self.0.images.inspect(check_name("name", request.into_inner().name)?).await?))
     }
 
-    async fn prune_images(
-        &self,
-        request: Request<proto::PruneImagesRequest>,
-    ) -> Result<Response<proto::StoreReports>, Status> {
+    async fn prune_images(&self, request: Request<proto::PruneImagesRequest>) -> Answer<proto::StoreReports> {
         Ok(Response::new(self.0.images.prune(&caller(&request)?.name(), &self.0.calls).await?))
     }
 
-    async fn verify_images(
-        &self,
-        _: Request<proto::VerifyImagesRequest>,
-    ) -> Result<Response<proto::StoreReports>, Status> {
+    async fn verify_images(&self, _: Request<proto::VerifyImagesRequest>) -> Answer<proto::StoreReports> {
         Ok(Response::new(self.0.images.verify(&self.0.calls).await?))
     }
 
-    async fn update_registry(
-        &self,
-        request: Request<proto::UpdateRegistryRequest>,
-    ) -> Result<Response<proto::Registry>, Status> {
+    async fn update_registry(&self, request: Request<proto::UpdateRegistryRequest>) -> Answer<proto::Registry> {
         let by = caller(&request)?.name();
         Ok(Response::new(self.0.images.update_registry(&by, request.into_inner()).await?))
     }
 
-    async fn list_registries(
-        &self,
-        _: Request<proto::ListRegistriesRequest>,
-    ) -> Result<Response<proto::ListRegistriesResponse>, Status> {
+    async fn list_registries(&self, _: Request<proto::ListRegistriesRequest>) -> Answer<proto::ListRegistriesResponse> {
         let registries =
             self.0.driver.read(|core| core.model().registries.iter().map(registry_to_wire).collect()).await?;
         Ok(Response::new(proto::ListRegistriesResponse { registries }))
     }
 
-    async fn create_token(
-        &self,
-        request: Request<proto::CreateTokenRequest>,
-    ) -> Result<Response<proto::CreateTokenResponse>, Status> {
+    async fn create_token(&self, request: Request<proto::CreateTokenRequest>) -> Answer<proto::CreateTokenResponse> {
         let by = caller(&request)?.name();
-        let (token, expires) = token::create_token(&self.0, &by, Millis(request.get_ref().valid_ms)).await?;
+        let (token, expires) =
+            token::create_token(&self.0, &by, Millis(request.get_ref().valid_ms), TokenUse::Agents).await?;
         Ok(Response::new(proto::CreateTokenResponse { token, expires_unix_ms: expires.0 }))
     }
 
-    async fn status(&self, _: Request<proto::StatusRequest>) -> Result<Response<proto::StatusResponse>, Status> {
-        Ok(Response::new(self.0.driver.query(Query::Status).await?))
+    async fn status(&self, request: Request<proto::StatusRequest>) -> Answer<proto::StatusResponse> {
+        let mut status = self.0.driver.query(Query::Status).await?;
+        status.leading &= !request.metadata().contains_key(FORWARDED_HEADER);
+        Ok(Response::new(status))
+    }
+
+    async fn list_members(&self, _: Request<proto::ListMembersRequest>) -> Answer<proto::ListMembersResponse> {
+        self.0.group.list().await.map(Response::new)
+    }
+
+    async fn create_member_token(
+        &self,
+        request: Request<proto::CreateMemberTokenRequest>,
+    ) -> Answer<proto::CreateTokenResponse> {
+        let (by, proto::CreateMemberTokenRequest { valid_ms, replaces }) = with_caller(request)?;
+        let (token, expires) =
+            token::create_token(&self.0, &by, Millis(valid_ms), TokenUse::Controller { replaces }).await?;
+        Ok(Response::new(proto::CreateTokenResponse { token, expires_unix_ms: expires.0 }))
+    }
+
+    async fn remove_member(&self, request: Request<proto::RemoveMemberRequest>) -> Answer<proto::RemoveMemberResponse> {
+        self.0.group.remove(&caller(&request)?.name(), request.get_ref().id).await?;
+        Ok(Response::new(proto::RemoveMemberResponse {}))
+    }
+
+    async fn update_settings(&self, request: Request<proto::UpdateSettingsRequest>) -> Answer<Settings> {
+        let (by, proto::UpdateSettingsRequest { add, remove }) = with_caller(request)?;
+        let settings = self.0.group.update_settings(&by, settings_from_wire(add), settings_from_wire(remove)).await?;
+        Ok(Response::new(settings_to_wire(settings)))
+    }
+
+    async fn rotate_key(&self, request: Request<proto::RotateKeyRequest>) -> Answer<proto::RotateKeyResponse> {
+        let secrets = self.0.group.rotate_key(&caller(&request)?.name()).await?;
+        Ok(Response::new(proto::RotateKeyResponse { secrets }))
+    }
+
+    type BackupStream = ResponseStream<BlobChunk>;
+
+    async fn backup(&self, request: Request<proto::BackupRequest>) -> Answer<Self::BackupStream> {
+        backup::stream(self.0.clone(), request.into_inner().passphrase).await.map(Response::new)
     }
 }

@@ -4,24 +4,29 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellows_member::MAX_MESSAGE_BYTES;
+use bellows_member::MAX_COMMAND_BYTES;
 use bellows_proto::member::members_server::MembersServer;
+use bellows_proto::node::MemberAddresses;
 use bellows_proto::operator::operator_server::OperatorServer;
+use tokio::sync::watch;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::server::{Router, TcpIncoming};
 use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
 use tonic_health::server::HealthReporter;
 
+use super::forward::ToLeader;
 use super::members::MemberService;
 use super::nodes::NodeService;
 use super::nodes_router::NodesRouter;
 use super::operator::OperatorService;
-use super::{CallHub, ImageService};
-use crate::auth::{Authority, require_any, require_operator};
+use super::{CallHub, GroupService, ImageService};
+use crate::auth::{Authority, require_any, require_member};
 use crate::clock::Clock;
-use crate::config::PermittedOptions;
 use crate::driver::Handle;
 use crate::error::StartError;
+use crate::history::History;
+use crate::identity::MemberIdentity;
+use crate::peers::Peers;
 
 /// A client that does not finish its TLS handshake in this time is dropped.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,11 +39,14 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub(crate) struct Services {
     pub(crate) driver: Handle,
-    pub(crate) authority: Arc<Authority>,
+    pub(crate) identity: Arc<MemberIdentity>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) group: Arc<GroupService>,
+    pub(crate) history: Arc<History>,
     pub(crate) images: Arc<ImageService>,
     pub(crate) clock: Clock,
     pub(crate) calls: CallHub,
-    pub(crate) permitted: Arc<PermittedOptions>,
+    pub(crate) addresses: watch::Receiver<MemberAddresses>,
     /// See `ControllerConfig::range`.
     pub(crate) range: Option<bellows_types::ClusterRange>,
 }
@@ -66,15 +74,18 @@ pub(crate) fn router(tls: ServerTlsConfig, services: &Services) -> Result<(Route
     let (reporter, health) = tonic_health::server::health_reporter();
     let nodes = NodesRouter::new(&NodeService(services.clone()));
     let members =
-        MembersServer::new(MemberService(services.driver.clone())).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        MembersServer::new(MemberService::new(services.clone())).max_decoding_message_size(2 * MAX_COMMAND_BYTES);
     let router = Server::builder()
         .tls_config(tls)
         .map_err(StartError::Tls)?
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-        .add_service(OperatorServer::with_interceptor(OperatorService(services.clone()), require_operator))
-        .add_service(nodes)
-        .add_service(members)
+        .add_service(ToLeader {
+            local: OperatorServer::new(OperatorService(services.clone())),
+            services: services.clone(),
+        })
+        .add_service(ToLeader { local: nodes, services: services.clone() })
+        .add_service(InterceptedService::new(members, require_member))
         .add_service(InterceptedService::new(reflection, require_any))
         .add_service(InterceptedService::new(health, require_any));
     Ok((router, reporter))

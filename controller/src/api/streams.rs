@@ -10,6 +10,7 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
+use super::Services;
 use crate::driver::{Handle, Query};
 
 pub(super) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -92,10 +93,10 @@ async fn progress(driver: &Handle, request: &wire::AwaitRequest) -> Result<wire:
 }
 
 /// Streams events after a sequence. With `follow`, it continues with new ones.
-pub(super) fn events(driver: Handle, request: wire::EventsRequest) -> ResponseStream<wire::Event> {
+pub(super) fn events(services: Services, request: wire::EventsRequest) -> ResponseStream<wire::Event> {
     let (sender, receiver) = mpsc::channel(QUEUE);
     tokio::spawn(async move {
-        if let Err(status) = follow_events(&driver, request, &sender).await {
+        if let Err(status) = follow_events(&services, request, &sender).await {
             // The client may have disconnected.
             let _ = sender.send(Err(status)).await;
         }
@@ -104,25 +105,36 @@ pub(super) fn events(driver: Handle, request: wire::EventsRequest) -> ResponseSt
 }
 
 async fn follow_events(
-    driver: &Handle,
+    services: &Services,
     request: wire::EventsRequest,
     sender: &mpsc::Sender<Result<wire::Event, Status>>,
 ) -> Result<(), Status> {
-    let mut changes = driver.changes();
-    let mut after = request.after;
-    while next_change(&mut changes, sender).await {
-        let app = request.app.clone();
-        for event in driver.query(|reply| Query::Events { after, app, reply }).await? {
+    let (mut changes, mut leader, mut after) = (services.history.changes(), services.driver.leader(), request.after);
+    loop {
+        for event in services.history.events(after) {
             after = event.sequence;
-            if sender.send(Ok(event)).await.is_err() {
+            if is_selected(&request, &event) && sender.send(Ok(event)).await.is_err() {
                 return Ok(());
             }
         }
         if !request.follow {
             return Ok(());
         }
+        tokio::select! {
+            () = sender.closed() => return Ok(()),
+            _ = changes.changed() => {}
+            _ = leader.wait_for(|leader| !leader.is_some_and(|leader| leader.is_own)) => {
+                return Err(Status::unavailable("this controller no longer leads; continue at another one"));
+            }
+        }
     }
-    Ok(())
+}
+
+fn is_selected(request: &wire::EventsRequest, event: &wire::Event) -> bool {
+    (request.app.is_empty() || request.app == event.app)
+        && (request.node.is_empty() || request.node == event.node)
+        && (request.kinds.is_empty() || request.kinds.contains(&event.kind))
+        && request.since_unix_ms <= event.at_unix_ms
 }
 
 /// Returns false when the client has disconnected. If the driver has stopped, the next query fails.

@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bellows_client::SERVER_NAME;
 use bellows_core::ids::NodeId;
 use bellows_types::time::Timestamp;
 use rcgen::{
@@ -18,11 +19,8 @@ use sha2::{Digest as _, Sha256};
 
 use bellows_image::files::replace_file;
 
-/// Name in every controller's certificate. Clients verify it instead of the address.
-const SERVER_NAME: &str = "bellows-controller";
-
-/// Certificates are valid from an hour before their creation, because the clocks of servers differ.
-const BACKDATED: Duration = Duration::from_secs(60 * 60);
+/// 2026-01-01. A clock before it is wrong, and must not issue certificates that have expired.
+const EARLIEST_NOW: Duration = Duration::from_secs(1_767_225_600);
 
 /// 20 years of 365.25 days.
 const AUTHORITY_LIFE: Duration = Duration::from_secs(20 * 31_557_600);
@@ -66,6 +64,7 @@ pub enum AuthorityError {
 
 pub(crate) struct Authority {
     certificate_pem: String,
+    private_pem: String,
     fingerprint: String,
     issuer: Issuer<'static, KeyPair>,
 }
@@ -77,7 +76,7 @@ pub(crate) struct Identity {
 }
 
 /// A node's public key. The signature of its request proves that the node has the private key.
-pub(crate) struct NodeRequest(rcgen::PublicKey);
+pub(crate) struct NodeRequest(pub(crate) rcgen::PublicKey);
 
 impl Authority {
     /// Reads or creates the authority. Key and certificate are in one file, so that one never exists without the other.
@@ -89,14 +88,14 @@ impl Authority {
         }
     }
 
-    fn load(path: &Path, text: &str) -> Result<Self, AuthorityError> {
+    pub(crate) fn load(path: &Path, text: &str) -> Result<Self, AuthorityError> {
         let damaged = |source| AuthorityError::Damaged { path: path.to_owned(), source };
         let pair = KeyPair::from_pem(text).map_err(|error| damaged(error.into()))?;
         let der = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|error| damaged(error.into()))?;
         let begin = text.find(CERTIFICATE_HEADING).unwrap_or(0);
         let issuer = Issuer::from_ca_cert_der(&der, pair).map_err(|error| damaged(error.into()))?;
         let fingerprint = hex::encode(Sha256::digest(&der));
-        Ok(Self { certificate_pem: text[begin..].to_owned(), fingerprint, issuer })
+        Ok(Self { certificate_pem: text[begin..].to_owned(), private_pem: text.to_owned(), fingerprint, issuer })
     }
 
     fn create(path: &Path, cluster: &str, now: Timestamp) -> Result<Self, AuthorityError> {
@@ -111,6 +110,11 @@ impl Authority {
         Self::load(path, &text)
     }
 
+    /// Returns key and certificate.
+    pub(crate) fn private_pem(&self) -> &str {
+        &self.private_pem
+    }
+
     pub(crate) fn certificate_pem(&self) -> &str {
         &self.certificate_pem
     }
@@ -121,10 +125,18 @@ impl Authority {
     }
 
     /// Issues this controller's certificate. It is not stored: each start issues a new one.
-    pub(crate) fn server(&self, advertise: &[String], now: Timestamp) -> Result<Identity, AuthorityError> {
+    pub(crate) fn member(
+        &self,
+        id: u64,
+        key: &KeyPair,
+        advertise: &[String],
+        now: Timestamp,
+    ) -> Result<String, AuthorityError> {
         let names = std::iter::once(SERVER_NAME.to_owned()).chain(advertise.iter().cloned()).collect::<Vec<_>>();
         let usages = [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        self.identity("member:1", names, &usages, now)
+        let name = format!("member:{id}");
+        let certificate = leaf(&name, names, &usages, now).and_then(|params| params.signed_by(key, &self.issuer));
+        Ok(certificate.map_err(create_error(&name))?.pem())
     }
 
     pub(crate) fn operator(&self, name: &str, now: Timestamp) -> Result<Identity, AuthorityError> {
@@ -164,6 +176,11 @@ impl Authority {
     }
 }
 
+/// Returns what identifies the member with this key.
+pub(crate) fn key_fingerprint(key: &impl PublicKeyData) -> String {
+    hex::encode(Sha256::digest(key.subject_public_key_info()))
+}
+
 fn create_authority(cluster: &str, now: Timestamp) -> Result<(KeyPair, Certificate), rcgen::Error> {
     let pair = KeyPair::generate()?;
     let mut params = CertificateParams::new(Vec::new())?;
@@ -196,8 +213,9 @@ fn leaf(
 
 fn set_validity(params: &mut CertificateParams, now: Timestamp, life: Duration) {
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
-    let now = Duration::from_secs(now.0 / 1000);
-    params.not_before = epoch + now.saturating_sub(BACKDATED);
+    let now = Duration::from_secs(now.0 / 1000).max(EARLIEST_NOW);
+    // No clock is earlier, so no server takes a certificate for not yet valid.
+    params.not_before = epoch;
     params.not_after = epoch + now + life;
 }
 

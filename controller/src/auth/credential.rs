@@ -12,6 +12,9 @@ use bellows_image::files::replace_file;
 pub struct Credential {
     /// URL: `https://host:port`.
     pub controller: String,
+    /// `HOST:PORT` of all controllers. Commands keep it current.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<String>,
     pub authority_pem: String,
     pub certificate_pem: String,
     pub key_pem: String,

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use bellows_core::ids::NodeId;
 use rustls_pki_types::CertificateDer;
-use tonic::{Request, Status};
+use sha2::{Digest, Sha256};
+use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
+use tonic::{Extensions, Request, Status};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// The role in a certificate's common name.
@@ -38,10 +40,28 @@ impl Caller {
 
 /// Returns the caller's role.
 pub(crate) fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
-    if let Some(caller) = request.extensions().get::<Caller>() {
-        return Ok(caller.clone());
+    caller_of(request.extensions())
+}
+
+pub(crate) fn caller_of(extensions: &Extensions) -> Result<Caller, Status> {
+    extensions.get::<Caller>().cloned().map_or_else(|| from_certificates(certificates(extensions)), Ok)
+}
+
+/// Returns the id of the calling member and the fingerprint of its key.
+pub(crate) fn member_of(extensions: &Extensions) -> Result<(u64, String), Status> {
+    let fingerprint = || {
+        let certificates = certificates(extensions)?;
+        let (_, leaf) = X509Certificate::from_der(certificates.first()?).ok()?;
+        Some(hex::encode(Sha256::digest(leaf.public_key().raw)))
+    };
+    match (caller_of(extensions)?, fingerprint()) {
+        (Caller::Member(id), Some(key)) => Ok((id, key)),
+        (other, _) => Err(Status::permission_denied(format!("{} is not a member of the Raft group", other.name()))),
     }
-    from_certificates(request.peer_certs())
+}
+
+fn certificates(extensions: &Extensions) -> Option<Arc<Vec<CertificateDer<'static>>>> {
+    extensions.get::<TlsConnectInfo<TcpConnectInfo>>()?.peer_certs()
 }
 
 fn from_certificates(certificates: Option<Arc<Vec<CertificateDer<'static>>>>) -> Result<Caller, Status> {
@@ -62,13 +82,15 @@ fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     names.next().is_none().then_some(name)
 }
 
-/// Interceptor that accepts operators only.
-pub(crate) fn require_operator(mut request: Request<()>) -> Result<Request<()>, Status> {
-    match caller(&request)? {
-        caller @ Caller::Operator { .. } => {
-            request.extensions_mut().insert(caller);
-            Ok(request)
-        }
+/// Interceptor that accepts members only, before a message is decoded.
+pub(crate) fn require_member(request: Request<()>) -> Result<Request<()>, Status> {
+    member_of(request.extensions()).map(|_| request)
+}
+
+/// Returns the operator's name.
+pub(crate) fn require_operator(caller: Caller) -> Result<String, Status> {
+    match caller {
+        Caller::Operator { name } => Ok(name),
         other => Err(Status::permission_denied(format!(
             "{} is not an operator; use an operator's credential.json",
             other.name()

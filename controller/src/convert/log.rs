@@ -1,7 +1,7 @@
 //! Commands in the Raft log.
 
-use bellows_core::model::TerminatedReplica;
 use bellows_core::model::command::{Change, Command, Decision, NodeState, Outcome};
+use bellows_core::model::{SealedSecret, TerminatedReplica};
 use bellows_proto::log as wire;
 use bellows_types::wire::{InvalidField, convert_each, convert_required, required};
 use bellows_types::{
@@ -9,6 +9,7 @@ use bellows_types::{
 };
 
 use super::Result;
+use super::group::{group_from_log, group_to_log};
 use super::images::{registry_from_log, registry_to_log};
 use super::rejection::{refusal_from_log, refusal_to_log};
 
@@ -73,6 +74,11 @@ fn change_to_log(change: &Change) -> wire::command::Change {
             Wire::CreateToken(wire::CreateToken { hash: hash.clone(), expires_unix_ms: expires.0 })
         }
         Change::SetRegistry { host, settings } => Wire::SetRegistry(registry_to_log(host, settings)),
+        Change::SetGroup { group, description } => Wire::SetGroup(wire::SetGroup {
+            group: Some(group_to_log((**group).clone())),
+            description: description.clone(),
+        }),
+        Change::Reseal { old, new } => Wire::Reseal(wire::Reseal { old: old.0.clone(), new: new.0.clone() }),
         Change::Resume => Wire::Resume(wire::Resume {}),
         Change::RecordEnded { ended } => {
             Wire::RecordEnded(wire::RecordEnded { ended: ended.iter().map(terminated_to_log).collect() })
@@ -128,6 +134,10 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
             let (host, settings) = registry_from_log(registry);
             Change::SetRegistry { host, settings }
         }
+        Wire::SetGroup(wire::SetGroup { group, description }) => {
+            Change::SetGroup { group: Box::new(group_from_log(required("group", group)?)), description }
+        }
+        Wire::Reseal(reseal) => Change::Reseal { old: SealedSecret(reseal.old), new: SealedSecret(reseal.new) },
         Wire::ChooseRange(range) => Change::ChooseRange(range_from_log(&range)?),
         Wire::Resume(wire::Resume {}) => Change::Resume,
     })

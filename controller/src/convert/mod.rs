@@ -2,6 +2,7 @@
 //!
 //! Outside data is checked here for its form: lengths, counts, enum values and ids. The core checks whether it makes sense.
 
+mod group;
 mod hello;
 pub(crate) mod images;
 mod log;
@@ -15,8 +16,13 @@ mod snapshot;
 
 use std::collections::BTreeMap;
 
+use bellows_core::model::Model;
+use bellows_core::model::command::Command;
 use bellows_types::wire::{InvalidField, check_count, check_text};
+use prost::Message;
 
+pub(crate) use group::settings_from_wire;
+pub use group::settings_to_wire;
 pub(crate) use hello::AgentHello;
 pub(crate) use log::{command_from_log, command_to_log};
 pub(crate) use routes::{entrances_to_wire, routes_to_wire, subscription_from_wire, traffic_report_from_wire};
@@ -39,4 +45,12 @@ pub(crate) fn check_labels(field: &str, labels: &BTreeMap<String, String>) -> Re
         check_text(field, value, MAX_LABEL_BYTES)?;
     }
     Ok(())
+}
+
+pub(crate) fn decode_command(bytes: &[u8]) -> std::result::Result<Command, String> {
+    command_from_log(Message::decode(bytes).map_err(|error| error.to_string())?).map_err(|error| error.to_string())
+}
+
+pub(crate) fn decode_model(bytes: &[u8]) -> std::result::Result<Model, String> {
+    model_from_log(Message::decode(bytes).map_err(|error| error.to_string())?).map_err(|error| error.to_string())
 }

@@ -462,6 +462,7 @@ fn model() -> impl Strategy<Value = Model> {
             keys,
             range: observing.then_some(bellows_types::ClusterRange(10, 70)),
             registries: [("example.org".to_owned(), registry(observing))].into(),
+            group: Default::default(),
             route_index: Default::default(),
         }
     })

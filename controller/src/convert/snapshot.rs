@@ -8,6 +8,7 @@ use bellows_types::wire::{InvalidField, convert_each, required};
 use bellows_types::{AppId, Bytes, Generation, NodeId, RevisionNumber, SpecDigest, Timestamp};
 
 use super::Result;
+use super::group::{group_from_log, group_to_log};
 use super::images::{registry_from_log, registry_to_log};
 use super::log::{
     change_alone_from_log, change_alone_to_log, node_state_from_log, node_state_to_log, outcome_from_log,
@@ -32,6 +33,7 @@ pub(crate) fn model_to_log(model: &Model) -> wire::Snapshot {
         keys: model.keys.iter().map(kept_to_log).collect(),
         range: model.range.map(|range| range.to_string()).unwrap_or_default(),
         registries: model.registries.iter().map(|(host, settings)| registry_to_log(host, settings)).collect(),
+        group: (model.group.version > 0).then(|| group_to_log(model.group.clone())),
         removed_nodes: model.removed.iter().map(removed_to_log).collect(),
         ended: model.ended.iter().map(terminated_to_log).collect(),
     }
@@ -64,6 +66,7 @@ pub(crate) fn model_from_log(snapshot: wire::Snapshot) -> Result<Model> {
         keys: convert_each("keys", snapshot.keys, kept_from_log)?,
         range: (!snapshot.range.is_empty()).then(|| range_from_log(&snapshot.range)).transpose()?,
         registries: snapshot.registries.into_iter().map(registry_from_log).collect(),
+        group: snapshot.group.map(group_from_log).unwrap_or_default(),
         route_index: Default::default(),
     })
 }

@@ -83,6 +83,7 @@ pub(super) async fn live(State(state): State<PageState>) -> Response {
     }
     let (sender, receiver) = mpsc::channel(QUEUE);
     let reader = Reader {
+        history: state.history.clone(),
         snapshots: state.live.snapshots.subscribe(),
         driver: state.driver,
         sender,
@@ -100,6 +101,7 @@ struct Reader {
     snapshots: watch::Receiver<Arc<str>>,
     driver: Handle,
     sender: mpsc::Sender<Result<Event, Infallible>>,
+    history: Arc<crate::history::History>,
     /// The last snapshot that was sent.
     sent: Arc<str>,
     /// Sequence of the last event that was sent.
@@ -135,8 +137,8 @@ impl Reader {
     }
 
     async fn new_events(&mut self) -> Option<Vec<data::PageEvent>> {
-        let (after, app) = (self.after.unwrap_or(0), String::new());
-        let mut events = self.driver.query(|reply| Query::Events { after, app, reply }).await.ok()?;
+        let after = self.after.unwrap_or(0);
+        let mut events = self.history.events(after);
         if self.after.is_none() {
             events.drain(..events.len().saturating_sub(RECENT_EVENTS));
         }

@@ -21,7 +21,7 @@ use axum::routing::get;
 use prometheus::Registry;
 use tokio::net::TcpListener;
 
-use crate::api::CallHub;
+use crate::api::Services;
 use crate::driver::{Handle, Metrics};
 
 pub(crate) struct MetricsSource {
@@ -35,6 +35,7 @@ struct PageState {
     driver: Handle,
     metrics: Arc<MetricsSource>,
     live: live::Feed,
+    history: Arc<crate::history::History>,
 }
 
 /// Allows scripts, styles and updates from this server only, and no frames.
@@ -44,15 +45,15 @@ const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src '
 /// Serves until `stopped` completes.
 pub(crate) async fn serve(
     listener: TcpListener,
-    driver: Handle,
-    calls: CallHub,
+    services: Services,
     metrics: MetricsSource,
     stopped: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
+    let Services { driver, calls, history, .. } = services;
     // The page has no log-in, so apps' output must not leave this machine.
     let logs = listener.local_addr()?.ip().is_loopback().then_some(calls);
     let live = live::Feed::start(driver.clone(), logs);
-    let state = PageState { driver, metrics: Arc::new(metrics), live };
+    let state = PageState { driver, history, metrics: Arc::new(metrics), live };
     axum::serve(listener, router(state)).with_graceful_shutdown(stopped).await
 }
 
@@ -70,9 +71,9 @@ fn router(state: PageState) -> Router {
 
 /// Returns 200 while this controller accepts calls.
 async fn health(State(state): State<PageState>) -> Response {
-    match *state.driver.leading().borrow() {
+    match state.driver.leader().borrow().is_some() {
         true => (StatusCode::OK, "serving\n").into_response(),
-        false => (StatusCode::SERVICE_UNAVAILABLE, "not leading, or no quorum\n").into_response(),
+        false => (StatusCode::SERVICE_UNAVAILABLE, "no leader\n").into_response(),
     }
 }
 

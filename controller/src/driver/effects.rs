@@ -3,8 +3,8 @@
 use bellows_core::effect::{Effect, Event};
 use bellows_core::ids::Token;
 use bellows_core::input::Input;
-use bellows_core::model::command::Command;
-use bellows_member::ProposeError;
+use bellows_core::model::command::{Change, Command};
+use bellows_member::{ProposeError, Proposed};
 use bellows_proto::node as proto;
 use bellows_types::{Fence, NodeId, Order, OrderAction, ReplicaId, SessionId};
 use prost::Message as _;
@@ -14,6 +14,7 @@ use super::message::ChangeResult;
 use super::run::Driver;
 use super::view::event_to_wire;
 use crate::convert::{command_to_log, entrances_to_wire};
+use crate::identity::FOUNDER;
 
 impl Driver {
     pub(super) fn perform(&mut self, effect: Effect) {
@@ -51,8 +52,7 @@ impl Driver {
     }
 
     fn propose(&mut self, token: Option<Token>, command: &Command) {
-        let bytes = command_to_log(command).encode_to_vec();
-        match (self.member.propose(bytes), token) {
+        match (self.append(command), token) {
             (Ok(position), Some(token)) => self.proposals.insert(position, token),
             (Ok(_), None) => {}
             (Err(error), Some(token)) => {
@@ -61,6 +61,18 @@ impl Driver {
             // The core repeats its own proposals as long as they are needed.
             (Err(error), None) => tracing::debug!(%error, "a command of the leader was not proposed"),
         }
+    }
+
+    fn append(&mut self, command: &Command) -> Result<Proposed, ProposeError> {
+        let bytes = command_to_log(command).encode_to_vec();
+        let Change::SetGroup { group, .. } = &command.change else { return self.member.propose(bytes) };
+        // It replaces the whole group, so it must be based on the latest one.
+        if self.group_proposed_at > self.core.applied().0 || group.version != self.core.model().group.version + 1 {
+            return Err(ProposeError::Busy);
+        }
+        let proposed = self.member.propose_with(bytes, self.member.change_towards(group.votes()))?;
+        self.group_proposed_at = proposed.index;
+        Ok(proposed)
     }
 
     fn reply(&mut self, token: Token, result: ChangeResult) {
@@ -95,6 +107,11 @@ impl Driver {
     }
 
     fn record(&mut self, event: &Event) {
+        // Followers copy the leader's events. A single controller finds those in its log that a crash has kept from being saved.
+        let is_single = self.peers.id == FOUNDER && self.core.model().group.version == 0;
+        if self.core.state().is_none() && !(is_single && event.at > self.history_until) {
+            return;
+        }
         let message = event_to_wire(self.core.view(), event);
         tracing::debug!(
             kind = message.kind,
@@ -103,7 +120,7 @@ impl Driver {
             reason = event.reason.text,
             "event"
         );
-        self.events.push(message);
+        self.history.add_event(message);
     }
 }
 

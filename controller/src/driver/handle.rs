@@ -3,17 +3,27 @@ use std::time::Duration;
 use bellows_core::Core;
 use bellows_core::input::Request;
 use bellows_core::model::command::Outcome;
+use bellows_member::MemberId;
+use bellows_types::Fence;
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::Status;
 
 use super::message::{AgentMessage, ChangeResult, DriverMessage, Query};
+
+/// A member that leads with a quorum and has applied all earlier commands, as far as this member knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct KnownLeader {
+    pub(crate) id: u64,
+    pub(crate) is_own: bool,
+    pub(crate) fence: Fence,
+}
 
 /// Sends messages to the driver. Every call fails after the driver has stopped.
 #[derive(Clone)]
 pub(crate) struct Handle {
     pub(super) inbox: mpsc::Sender<DriverMessage>,
     pub(super) changes: watch::Receiver<u64>,
-    pub(super) leading: watch::Receiver<bool>,
+    pub(super) leader: watch::Receiver<Option<KnownLeader>>,
     /// Limit of requests and queries.
     pub(super) answer_timeout: Duration,
 }
@@ -46,6 +56,14 @@ impl Handle {
         self.query(|reply| Query::Read(Box::new(move |core| drop(reply.send(Ok(read(core))))))).await
     }
 
+    /// As [`Self::read`], but waits as long as the stored log takes to apply.
+    pub(crate) async fn read_at_start<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Core) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        Self { answer_timeout: Duration::MAX, ..self.clone() }.read(read).await
+    }
+
     /// Sends a message and waits for its answer.
     async fn answer<T>(&self, message: DriverMessage, answer: oneshot::Receiver<T>) -> Result<T, Status> {
         let answer = async {
@@ -65,8 +83,17 @@ impl Handle {
         self.send(DriverMessage::Agent(message)).await
     }
 
-    pub(crate) async fn raft(&self, bytes: Vec<u8>) -> Result<(), Status> {
-        self.send(DriverMessage::Raft { bytes }).await
+    pub(crate) async fn raft(&self, from: MemberId, bytes: Vec<u8>) -> Result<(), Status> {
+        self.send(DriverMessage::Raft { from, bytes }).await
+    }
+
+    pub(crate) async fn transfer_leadership(&self, to: MemberId) -> Result<(), Status> {
+        self.send(DriverMessage::TransferLeadership(to)).await
+    }
+
+    /// Returns when later queries see every change that was acknowledged before this call.
+    pub(crate) async fn confirm_leadership(&self) -> Result<(), Status> {
+        self.query(Query::ConfirmLeadership).await
     }
 
     /// Returns a counter that rises when visible state may have changed. Its current value counts as unseen.
@@ -76,15 +103,17 @@ impl Handle {
         changes
     }
 
-    /// Returns whether this member leads with a quorum and has applied all earlier commands.
-    pub(crate) fn leading(&self) -> watch::Receiver<bool> {
-        self.leading.clone()
+    pub(crate) fn leader(&self) -> watch::Receiver<Option<KnownLeader>> {
+        self.leader.clone()
+    }
+
+    pub(crate) fn leads(&self) -> bool {
+        self.leader.borrow().is_some_and(|leader| leader.is_own)
     }
 
     /// Waits until the driver has stopped.
     pub(crate) async fn stopped(&self) {
-        let mut changes = self.changes.clone();
-        while changes.changed().await.is_ok() {}
+        self.inbox.closed().await;
     }
 
     async fn send(&self, message: DriverMessage) -> Result<(), Status> {
@@ -104,8 +133,8 @@ mod tests {
     async fn a_silent_driver_is_reported_in_time() {
         let (inbox, _unread) = mpsc::channel(2);
         let (_, changes) = watch::channel(0);
-        let (_, leading) = watch::channel(true);
-        let handle = Handle { inbox, changes, leading, answer_timeout: Duration::from_millis(5) };
+        let (_, leader) = watch::channel(None);
+        let handle = Handle { inbox, changes, leader, answer_timeout: Duration::from_millis(5) };
         for _ in 0..3 {
             let status = handle.query(Query::Nodes).await.expect_err("no answer");
             assert_eq!(status.code(), tonic::Code::Unavailable);

@@ -2,6 +2,7 @@
 
 use bellows_core::input::{AgentIdentity, ImageReport, NodeFacts, Request, TrafficReport};
 use bellows_core::model::command::Outcome;
+use bellows_member::MemberId;
 use bellows_proto::operator as proto;
 use bellows_types::{AgentReport, AppId, AppSpec, Leadership, NodeId, ReplicaId, ReplicaReport, SessionId};
 use tokio::sync::oneshot;
@@ -22,8 +23,10 @@ pub(crate) enum DriverMessage {
     Agent(AgentMessage),
     /// A Raft message from another member.
     Raft {
+        from: MemberId,
         bytes: Vec<u8>,
     },
+    TransferLeadership(MemberId),
 }
 
 #[derive(Debug)]
@@ -90,7 +93,7 @@ pub(crate) enum AgentMessage {
     },
 }
 
-type Reply<T> = oneshot::Sender<Result<T, Status>>;
+pub(super) type Reply<T> = oneshot::Sender<Result<T, Status>>;
 
 /// Reads the driver's state without changing it.
 pub(crate) enum Query {
@@ -114,11 +117,10 @@ pub(crate) enum Query {
         subject: String,
         reply: Reply<Vec<proto::Explanation>>,
     },
-    Events {
-        after: u64,
-        app: String,
-        reply: Reply<Vec<proto::Event>>,
-    },
+    /// See `Handle::confirm_leadership`.
+    ConfirmLeadership(Reply<()>),
+    /// Returns how long the oldest unwritten batch of the log has waited.
+    WriteDelay(Reply<std::time::Duration>),
     /// Whether replicas of the app's current revision are interchangeable with replicas of this spec.
     RunsSame {
         spec: Box<AppSpec>,

@@ -4,7 +4,7 @@
 //!   requests, agents, Raft messages, ticks -> core.step -> effects
 //!                                   propose |        | orders, answers, events
 //!                                           v        v
-//!                             member.propose       outboxes, waiting handlers, event ring
+//!                             member.propose       outboxes, waiting handlers, history
 //!                                           |
 //!                             member.ready -> messages, batch to the writer, committed commands -> core.step
 //! ```
@@ -13,7 +13,6 @@
 
 mod agents;
 mod effects;
-mod event_ring;
 mod handle;
 mod message;
 mod metrics;
@@ -26,11 +25,12 @@ mod sessions;
 mod view;
 mod writer;
 
-pub(crate) use handle::Handle;
+pub(crate) use handle::{Handle, KnownLeader};
 pub(crate) use message::{AgentMessage, Query};
 pub(crate) use metrics::Metrics;
 pub(crate) use outbox::{Outbox, OutboxClosed, outbox};
 pub(crate) use run::{DriverParts, start};
+pub use view::event_kinds;
 pub(crate) use view::{Gauges, Overview};
 pub(crate) use writer::Writer;
 
@@ -49,6 +49,8 @@ pub enum ControllerError {
         "cannot read the snapshot at entry {index} ({reason}); if a newer version of Bellows wrote it, start that version"
     )]
     Snapshot { index: u64, reason: String },
+    #[error("{reason}")]
+    NotAMember { reason: String },
     #[error("{part} stopped ({reason}); start the controller again")]
     Server { part: &'static str, reason: String },
     #[error("a part of the controller panicked ({reason}); start it again and report this defect")]

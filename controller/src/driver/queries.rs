@@ -37,7 +37,8 @@ impl Driver {
                 drop(reply.send(self.settled(&tenant, &app, Generation(generation))));
             }
             Query::Explain { tenant, subject, reply } => drop(reply.send(self.explain(&tenant, &subject))),
-            Query::Events { after, app, reply } => drop(reply.send(Ok(self.events.after(after, &app)))),
+            Query::ConfirmLeadership(reply) => self.confirm_leadership(reply),
+            Query::WriteDelay(reply) => drop(reply.send(Ok(self.writer.delay()))),
             Query::RunsSame { spec, reply } => drop(reply.send(self.runs_same(&spec))),
             Query::DryRun { spec, expected, reply } => drop(reply.send(self.dry_run(&spec, expected))),
             Query::FindReplicas { tenant, subject, reply } => drop(reply.send(self.find_replicas(&tenant, &subject))),
@@ -54,7 +55,7 @@ impl Driver {
     }
 
     /// Fails on a follower, which has no state of nodes and replicas.
-    fn require_leader(&self) -> QueryResult<()> {
+    pub(super) fn require_leader(&self) -> QueryResult<()> {
         match self.core.view().leads() {
             true => Ok(()),
             false => Err(Status::unavailable("this controller does not lead; ask another one, or retry in a moment")),
@@ -216,7 +217,10 @@ impl Driver {
             replica_range: model.range.map(ClusterRange::replicas).unwrap_or_default(),
             app_range: model.range.map(ClusterRange::apps).unwrap_or_default(),
             observing: model.observing,
-            dashboard: self.dashboard.clone(),
+            dashboard: self.peers.own().dashboard,
+            leader: self.known_leader().map(|leader| self.peers.address_of(leader.id)).unwrap_or_default(),
+            members: count(model.group.members.len().max(1)),
+            members_up: count(self.peers.reachable().len()),
         }
     }
 

@@ -3,17 +3,21 @@
 use bellows_core::ids::LogIndex;
 use bellows_core::input::Input;
 use bellows_member::{Actions, Committed, Restore, Role};
-use bellows_proto::log as proto;
 use prost::Message as _;
+use tonic::Status;
 
 use super::ControllerError;
+use super::message::Reply;
 use super::run::Driver;
-use crate::convert::{command_from_log, model_from_log, model_to_log};
+use crate::convert::{decode_command, decode_model, model_to_log};
 
 impl Driver {
     pub(super) fn carry_out(&mut self, actions: Actions) -> Result<(), ControllerError> {
-        // The group has a single member, so there is no transport for messages yet.
-        self.metrics.messages_dropped.inc_by(actions.messages.len() as u64);
+        for message in actions.messages {
+            if !self.peers.send(message) {
+                self.metrics.messages_dropped.inc();
+            }
+        }
         if let Some(batch) = actions.persist {
             self.writer.write(batch);
         }
@@ -23,6 +27,8 @@ impl Driver {
         for committed in actions.committed {
             self.apply(&committed)?;
         }
+        let confirmed = self.reads.partition_point(|(number, _)| Some(*number) <= actions.confirmed_read);
+        self.reads.drain(..confirmed).for_each(|(_, reply)| drop(reply.send(Ok(()))));
         if let Some(role) = actions.role {
             self.change_role(role);
         }
@@ -32,20 +38,25 @@ impl Driver {
         Ok(())
     }
 
+    pub(super) fn confirm_leadership(&mut self, reply: Reply<()>) {
+        if let Err(status) = self.require_leader() {
+            return drop(reply.send(Err(status)));
+        }
+        self.last_token += 1;
+        self.reads.push_back((self.last_token, reply));
+        self.member.confirm_read(self.last_token);
+    }
+
     fn restore(&mut self, restore: Restore) -> Result<(), ControllerError> {
         let index = restore.index;
-        let invalid = |reason: String| ControllerError::Snapshot { index, reason };
-        let snapshot = proto::Snapshot::decode(&*restore.model).map_err(|error| invalid(error.to_string()))?;
-        let model = model_from_log(snapshot).map_err(|error| invalid(error.to_string()))?;
+        let model = decode_model(&restore.model).map_err(|reason| ControllerError::Snapshot { index, reason })?;
         self.input(Input::Restored { index: LogIndex(index), model: Box::new(model) });
         Ok(())
     }
 
     fn apply(&mut self, committed: &Committed) -> Result<(), ControllerError> {
         let index = committed.index;
-        let invalid = |reason: String| ControllerError::Entry { index, reason };
-        let command = proto::Command::decode(&*committed.command).map_err(|error| invalid(error.to_string()))?;
-        let command = command_from_log(command).map_err(|error| invalid(error.to_string()))?;
+        let command = decode_command(&committed.command).map_err(|reason| ControllerError::Entry { index, reason })?;
         let claim = self.proposals.claim(committed);
         if let Some(token) = claim.lost {
             let why = "another leader's change took its place in the log; retry".to_owned();
@@ -56,18 +67,25 @@ impl Driver {
     }
 
     fn change_role(&mut self, role: Role) {
+        self.step_down();
         match role {
             Role::Leader { term } => {
+                self.history.begin_term(term);
                 tracing::info!(term, "this controller leads");
                 self.input(Input::BecameLeader { term });
                 self.quorum = self.member.quorum_heard();
                 self.input(Input::Quorum { heard: self.quorum });
             }
-            Role::Follower { .. } => self.step_down(),
+            Role::Follower { leader: Some(leader) } => tracing::info!(%leader, "this controller follows"),
+            Role::Follower { leader: None } => {}
         }
     }
 
     fn step_down(&mut self) {
+        self.group_proposed_at = 0;
+        for (_, reply) in self.reads.drain(..) {
+            drop(reply.send(Err(Status::unavailable("this controller has just lost its leadership; retry"))));
+        }
         for token in self.proposals.take_all() {
             let why = "this controller lost its leadership before the change was committed; check whether it took effect before you retry";
             self.input(Input::ProposalDropped { token, why: why.to_owned() });

@@ -8,21 +8,22 @@ use bellows_core::Rules;
 use bellows_core::ids::Token;
 use bellows_core::input::Input;
 use bellows_core::step::{Config, Core};
-use bellows_member::Member;
-use bellows_types::Timestamp;
+use bellows_member::{Member, Role, StepError};
 use bellows_types::error_chain;
+use bellows_types::{Fence, Timestamp};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
 use super::ControllerError;
-use super::event_ring::EventRing;
-use super::handle::Handle;
-use super::message::{ChangeResult, DriverMessage};
+use super::handle::{Handle, KnownLeader};
+use super::message::{ChangeResult, DriverMessage, Reply};
 use super::metrics::Metrics;
 use super::proposals::Proposals;
 use super::sessions::Sessions;
 use super::writer::Writer;
 use crate::clock::Clock;
+use crate::history::History;
+use crate::peers::{JOIN_AGAIN, Peers};
 
 /// The member's default timing expects this tick: a heartbeat every 100 ms, and an election after 0.5 to 1 s.
 const MEMBER_TICK: Duration = Duration::from_millis(50);
@@ -43,8 +44,8 @@ pub(crate) struct DriverParts {
     pub(crate) writer: Writer,
     pub(crate) clock: Clock,
     pub(crate) metrics: Arc<Metrics>,
-    /// URL of the web page.
-    pub(crate) dashboard: String,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) history: Arc<History>,
 }
 
 pub(super) struct Driver {
@@ -52,10 +53,16 @@ pub(super) struct Driver {
     pub(super) member: Member,
     pub(super) clock: Clock,
     pub(super) metrics: Arc<Metrics>,
-    pub(super) dashboard: String,
+    pub(super) peers: Arc<Peers>,
     pub(super) sessions: Sessions,
     pub(super) proposals: Proposals,
-    pub(super) events: EventRing,
+    pub(super) history: Arc<History>,
+    /// Time of the last event that was stored before this start.
+    pub(super) history_until: Timestamp,
+    /// Reads that wait for the confirmation of the leadership, by ascending number.
+    pub(super) reads: VecDeque<(u64, Reply<()>)>,
+    /// Index of this leader's last proposal that changes the group.
+    pub(super) group_proposed_at: u64,
     /// Clients that wait for the result of a change.
     pub(super) waiting: BTreeMap<Token, oneshot::Sender<ChangeResult>>,
     /// Inputs that follow from effects of this iteration.
@@ -67,10 +74,10 @@ pub(super) struct Driver {
     pub(super) last_session: u64,
     pub(super) quorum: bool,
     pub(super) writer: Writer,
-    last_token: u64,
+    pub(super) last_token: u64,
     ticks: u64,
     changes: watch::Sender<u64>,
-    leading: watch::Sender<bool>,
+    leader: watch::Sender<Option<KnownLeader>>,
 }
 
 /// Starts the driver's task. It ends when `stop` becomes true, or with an error.
@@ -80,16 +87,19 @@ pub(crate) fn start(
 ) -> (Handle, tokio::task::JoinHandle<Result<(), ControllerError>>) {
     let (inbox, messages) = mpsc::channel(INBOX);
     let (changes, changes_seen) = watch::channel(0);
-    let (leading, leading_seen) = watch::channel(false);
+    let (leader, leader_seen) = watch::channel(None);
     let driver = Driver {
         core: Core::with_rules(parts.core, parts.rules),
         member: parts.member,
         clock: parts.clock,
         metrics: parts.metrics,
-        dashboard: parts.dashboard,
+        peers: parts.peers,
         sessions: Sessions::default(),
         proposals: Proposals::default(),
-        events: EventRing::default(),
+        history_until: Timestamp(parts.history.last_event_unix_ms()),
+        history: parts.history,
+        reads: VecDeque::new(),
+        group_proposed_at: 0,
         waiting: BTreeMap::new(),
         inputs: VecDeque::new(),
         changed: false,
@@ -100,9 +110,9 @@ pub(crate) fn start(
         last_token: 0,
         ticks: 0,
         changes,
-        leading,
+        leader,
     };
-    let handle = Handle { inbox, changes: changes_seen, leading: leading_seen, answer_timeout: ANSWER_TIMEOUT };
+    let handle = Handle { inbox, changes: changes_seen, leader: leader_seen, answer_timeout: ANSWER_TIMEOUT };
     (handle, tokio::spawn(driver.run(messages, stop)))
 }
 
@@ -128,7 +138,9 @@ impl Driver {
                     Err(reason) => break Err(ControllerError::Disk { reason }),
                 },
                 _ = inbox.recv_many(&mut messages, MESSAGES_PER_ITERATION) => {
-                    messages.drain(..).for_each(|message| self.handle(message));
+                    if let Err(error) = messages.drain(..).try_for_each(|message| self.handle(message)) {
+                        break Err(error);
+                    }
                 }
             }
         };
@@ -147,6 +159,7 @@ impl Driver {
     }
 
     fn tick(&mut self) {
+        self.peers.receiving_snapshots().into_iter().for_each(|peer| self.member.snapshot_under_way(peer));
         self.member.tick();
         self.ticks += 1;
         let per_core_tick = (self.core.config().limits.tick.0 / MEMBER_TICK.as_millis() as u64).max(1);
@@ -155,7 +168,7 @@ impl Driver {
         }
     }
 
-    fn handle(&mut self, message: DriverMessage) {
+    fn handle(&mut self, message: DriverMessage) -> Result<(), ControllerError> {
         match message {
             DriverMessage::Change { by, key, request, reply } => {
                 self.last_token += 1;
@@ -165,12 +178,18 @@ impl Driver {
             }
             DriverMessage::Query(query) => self.answer(query),
             DriverMessage::Agent(message) => self.handle_agent(message),
-            DriverMessage::Raft { bytes } => {
-                if let Err(error) = self.member.step(&bytes) {
-                    tracing::warn!(error = error_chain(&error), "a Raft message was ignored");
+            DriverMessage::TransferLeadership(to) => self.member.transfer_leadership(to),
+            DriverMessage::Raft { from, bytes } => match self.member.step(from, &bytes) {
+                Ok(()) => {}
+                Err(error @ StepError::LogLost { .. }) => {
+                    return Err(ControllerError::NotAMember {
+                        reason: format!("the state directory has old data: {error}. {JOIN_AGAIN}"),
+                    });
                 }
-            }
+                Err(error) => tracing::warn!(error = error_chain(&error), "a Raft message was ignored"),
+            },
         }
+        Ok(())
     }
 
     /// Passes the input to the core at once, so that later queries of the same iteration see its result.
@@ -213,11 +232,21 @@ impl Driver {
     }
 
     fn publish(&mut self) {
-        let leading = self.leads_with_quorum();
-        self.leading.send_if_modified(|published| std::mem::replace(published, leading) != leading);
+        self.peers.set_applied(self.member.applied_index(), &self.core.model().group);
+        let leader = self.known_leader();
+        self.leader.send_if_modified(|published| std::mem::replace(published, leader) != leader);
         if std::mem::take(&mut self.changed) {
             self.changes.send_modify(|count| *count += 1);
         }
+    }
+
+    pub(super) fn known_leader(&self) -> Option<KnownLeader> {
+        let id = match self.member.role() {
+            Role::Leader { .. } => self.leads_with_quorum().then_some(self.member.id()),
+            Role::Follower { leader } => leader,
+        }?;
+        let fence = Fence { incarnation: self.core.model().incarnation, term: self.member.term() };
+        Some(KnownLeader { id: id.0, is_own: id == self.member.id(), fence })
     }
 
     pub(super) fn leads_with_quorum(&self) -> bool {

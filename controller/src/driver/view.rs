@@ -190,7 +190,7 @@ fn node_to_wire(row: NodeRow) -> wire::Node {
 
 pub(super) fn event_to_wire(view: View<'_>, event: &Event) -> wire::Event {
     wire::Event {
-        sequence: 0, // set by the event ring
+        sequence: 0, // set by the history
         at_unix_ms: event.at.0,
         kind: kind_name(event.kind).to_owned(),
         app: event.app.map(|app| view.app_name(app)).unwrap_or_default(),
@@ -225,5 +225,37 @@ fn kind_name(kind: EventKind) -> &'static str {
         EventKind::ImageChanged => "image_changed",
         EventKind::Rollout => "rollout",
         EventKind::Brake => "brake",
+        EventKind::ClusterChanged => "cluster_changed",
     }
+}
+
+pub fn event_kinds() -> impl Iterator<Item = &'static str> {
+    use EventKind::*;
+    [
+        AppChanged,
+        Scaled,
+        Placed,
+        Unplaced,
+        Started,
+        Ready,
+        Unready,
+        Unhealthy,
+        Restarted,
+        Parked,
+        Unparked,
+        Stopping,
+        Ended,
+        Refused,
+        NodeChanged,
+        NodeLost,
+        NodeReturned,
+        Orphan,
+        Leader,
+        ImageChanged,
+        Rollout,
+        Brake,
+        ClusterChanged,
+    ]
+    .into_iter()
+    .map(kind_name)
 }

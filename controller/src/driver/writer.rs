@@ -1,22 +1,24 @@
 //! The thread that writes the Raft log, so that the driver never blocks on the disk.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::mpsc as blocking;
 use std::thread;
+use std::time::{Duration, Instant};
 
 use bellows_member::{LogStorage, Persist};
 use bellows_types::error_chain;
 use tokio::sync::mpsc;
 
-/// Limit of batches that wait for the disk: 10 ms of work at 0.15 ms each. Above it, the driver asks the member for no more.
-const MAX_PENDING: usize = 64;
+/// Limit of batches that wait for the disk, enough for a stall of seconds. Above it, the member also sends no heartbeats.
+const MAX_PENDING: usize = 8_192;
 
 /// Sends batches to the thread. After it is dropped, the thread writes the pending batches and exits.
 pub(crate) struct Writer {
     batches: blocking::SyncSender<Persist>,
     written: mpsc::Receiver<Result<u64, String>>,
-    /// Batches that are not reported as written yet. Never above `MAX_PENDING`, so neither channel is ever full.
-    pending: usize,
+    /// Number and time of the batches that are not reported as written yet. Never more than `MAX_PENDING`, so neither channel is ever full.
+    pending: VecDeque<(u64, Instant)>,
     /// Closed when the thread has released the storage.
     released: mpsc::Receiver<()>,
 }
@@ -37,16 +39,26 @@ impl Writer {
             let _guard = guard;
             write_all(storage, &received, &report);
         })?;
-        Ok(Self { batches, written, pending: 0, released })
+        Ok(Self { batches, written, pending: VecDeque::new(), released })
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.pending < MAX_PENDING
+        self.pending.len() < MAX_PENDING
+    }
+
+    pub(super) fn delay(&self) -> Duration {
+        self.pending.front().map(|(_, since)| since.elapsed()).unwrap_or_default()
+    }
+
+    fn record(&mut self, written: &Result<u64, String>) {
+        if let Ok(last) = written {
+            self.pending.drain(..self.pending.partition_point(|(number, _)| number <= last));
+        }
     }
 
     /// Queues a batch. The caller must have checked [`Self::has_room`]. If the thread has exited, [`Self::written`] returns the error.
     pub(super) fn write(&mut self, batch: Persist) {
-        self.pending += 1;
+        self.pending.push_back((batch.number, Instant::now()));
         let _ = self.batches.try_send(batch);
     }
 
@@ -54,14 +66,14 @@ impl Writer {
     pub(super) async fn written(&mut self) -> Result<u64, String> {
         let panicked = || Err("the writing thread panicked; see the log messages before this one".to_owned());
         let written = self.written.recv().await.unwrap_or_else(panicked);
-        self.pending = self.pending.saturating_sub(1);
+        self.record(&written);
         written
     }
 
     /// As [`Self::written`], without waiting.
     pub(super) fn try_written(&mut self) -> Option<Result<u64, String>> {
         let written = self.written.try_recv().ok()?;
-        self.pending = self.pending.saturating_sub(1);
+        self.record(&written);
         Some(written)
     }
 
@@ -78,7 +90,10 @@ fn write_all<S: LogStorage>(
     batches: &blocking::Receiver<Persist>,
     report: &mpsc::Sender<Result<u64, String>>,
 ) {
-    while let Ok(batch) = batches.recv() {
+    let mut next = None;
+    while let Some(mut batch) = next.take().or_else(|| batches.recv().ok()) {
+        // What has arrived during the last write shares one sync.
+        next = batches.try_iter().find_map(|later| batch.merge(later));
         let written = storage.persist(&batch).map(|()| batch.number).map_err(|error| error_chain(&error));
         let failed = written.is_err();
         // If the driver has stopped, the remaining batches are still written.

@@ -5,7 +5,7 @@ use thiserror::Error;
 
 /// How to recover from lost or damaged files.
 const RECOVERY: &str = "restore the missing files from a backup; or, if other members are running, \
-     replace this member by a new one with an empty state directory";
+     replace this member by a new one with an empty state directory (`bellows member replace`)";
 
 /// Why the Raft log cannot be read or written.
 #[derive(Debug, Error)]

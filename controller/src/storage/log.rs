@@ -17,6 +17,9 @@ const GROUP: u64 = 1;
 /// Key of the state record within the group.
 const STATE_KEY: &[u8] = b"state";
 
+/// Key of the commit index. Logs of the first release have none.
+const COMMIT_KEY: &[u8] = b"commit";
+
 /// Size of a log file. Small files free disk space sooner after a snapshot.
 const LOG_FILE_BYTES: u64 = 8 * 1024 * 1024;
 
@@ -115,7 +118,9 @@ impl<F: FileSystem> DiskLog<F> {
         let snapshot = self.read_snapshot()?;
         let entries = self.connect(snapshot.as_ref(), entries)?;
         remove_saved_tails(&self.path).map_err(|source| StorageError::Write { path: self.path.clone(), source })?;
-        let hard_state = HardState { term: self.state.term, vote: self.state.vote, ..HardState::default() };
+        let commit =
+            self.engine.get(GROUP, COMMIT_KEY).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes);
+        let hard_state = HardState { term: self.state.term, vote: self.state.vote, commit, ..HardState::default() };
         self.recovered = Some(Recovered { hard_state, snapshot, entries });
         Ok(())
     }
@@ -209,6 +214,9 @@ impl<F: FileSystem> DiskLog<F> {
         }
         if let Some(hard_state) = &persist.hard_state {
             (state.term, state.vote) = (hard_state.term, hard_state.vote);
+            batch
+                .put(GROUP, COMMIT_KEY.to_vec(), hard_state.commit.to_le_bytes().to_vec())
+                .map_err(|source| StorageError::Encode { batch: state.batch, source })?;
         }
         let encoded = batch.add_entries::<RaftEntries>(GROUP, &persist.entries);
         encoded

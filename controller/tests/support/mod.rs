@@ -46,7 +46,11 @@ pub fn config(dir: &Path) -> ControllerConfig {
         permitted: PermittedOptions {
             capabilities: vec![PermittedOption { tenant: Some("trusted".to_owned()), name: "sys_ptrace".to_owned() }],
             calls: vec![PermittedOption { tenant: None, name: "kcmp".to_owned() }],
+            ..PermittedOptions::default()
         },
+        join: Vec::new(),
+        token: None,
+        feature_level: bellows_controller::FEATURE_LEVEL,
         range: None,
         seed: 1,
         rules: Rules::default(),

@@ -79,6 +79,14 @@ enum Command {
     /// Manage credentials and settings of image registries
     #[command(subcommand)]
     Registry(verbs::registry::RegistryCommand),
+    /// List, remove and replace controllers
+    #[command(subcommand)]
+    Member(verbs::member::MemberCommand),
+    /// Show and change what apps may use
+    #[command(subcommand)]
+    Settings(verbs::settings::SettingsCommand),
+    Backup(verbs::recovery::BackupArgs),
+    Restore(verbs::recovery::RestoreArgs),
     Status(verbs::status::StatusArgs),
     /// Simulate a cluster in virtual time
     #[command(subcommand)]
@@ -218,6 +226,10 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::Image(ImageCommand::Prune(_)) => client(verbs::image_stores::prune(globals)),
         Command::Image(ImageCommand::Verify(_)) => client(verbs::image_stores::verify(globals)),
         Command::Registry(command) => client(verbs::registry::run(command, globals)),
+        Command::Member(command) => client(verbs::member::run(command, globals)),
+        Command::Settings(command) => client(verbs::settings::run(command, globals)),
+        Command::Backup(arguments) => client(verbs::recovery::backup(arguments, globals)),
+        Command::Restore(arguments) => verbs::recovery::restore(arguments, globals),
         Command::Status(arguments) => client(verbs::status::run(arguments, globals)),
         Command::Sim(SimCommand::Chaos(arguments)) => verbs::sim_chaos::run(arguments, globals),
         Command::Bench(arguments) => bench::run(arguments, globals),

@@ -157,11 +157,10 @@ impl fmt::Display for Failure {
 }
 
 impl From<std::io::Error> for Failure {
-    /// For errors of writing results to stdout.
     fn from(error: std::io::Error) -> Self {
         match error.kind() {
             std::io::ErrorKind::BrokenPipe => Self::stdout_closed(),
-            _ => Self::failed(format!("cannot write the output: {error}")),
+            _ => Self::failed(format!("input or output failed: {error}")),
         }
     }
 }

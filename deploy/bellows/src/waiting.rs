@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use bellows_proto::operator::{AwaitProgress, AwaitRequest, ListAppsRequest};
 use indicatif::{ProgressBar, ProgressStyle};
-use tonic::Code;
 
 use crate::connection::Connection;
 use crate::failure::{Failure, FailureKind};
@@ -136,7 +135,7 @@ async fn follow_progress(
                     *last = Some(progress);
                 }
                 Ok(None) => break,
-                Err(status) if matches!(status.code(), Code::Unavailable | Code::Unknown) => break,
+                Err(status) if bellows_client::is_unanswered(&status) => break,
                 Err(status) => return Err(connection.failure(&status, Duration::ZERO)),
             }
         }

@@ -134,15 +134,16 @@ impl Cluster {
 
     /// Starts the controllers and returns the ready message of the last one.
     pub fn start_members(&self) -> Result<ReadyMessage, Error> {
-        let mut last = None;
-        for host in self.plan.of(HostRole::Member) {
-            last = Some(self.start_member(host)?);
+        let mut members = self.plan.of(HostRole::Member);
+        let first = self.start_member(members.next().expect("every plan has a member"), None)?;
+        for host in members {
+            self.start_member(host, Some(&servers::member_token(&self.program, &self.plan, &first.credential)?))?;
         }
-        Ok(last.expect("every plan has a member"))
+        Ok(first)
     }
 
-    fn start_member(&self, host: &Host) -> Result<ReadyMessage, Error> {
-        let greeting: ReadyMessage = servers::serve(&self.program, &self.plan, host, None)?.greeting()?;
+    fn start_member(&self, host: &Host, token: Option<&str>) -> Result<ReadyMessage, Error> {
+        let greeting: ReadyMessage = servers::serve(&self.program, &self.plan, host, token)?.greeting()?;
         if let Some(token) = &greeting.token {
             state::save_token(&self.plan.name, token)?;
         }
@@ -233,7 +234,7 @@ impl Cluster {
         }
     }
 
-    fn processes(&self, host: &Host, what: ProcessSelector) -> BTreeSet<Pid> {
+    pub fn processes(&self, host: &Host, what: ProcessSelector) -> BTreeSet<Pid> {
         // Replicas may choose any process name, but they never run in the cgroup of the host's own processes.
         let below = match what {
             ProcessSelector::Agent | ProcessSelector::Controller => enter::system_cgroup(&self.plan.name, &host.name),
@@ -252,7 +253,7 @@ impl Cluster {
             processes::kill_and_wait(&running, GRACE);
         }
         match host.role {
-            HostRole::Member => self.start_member(host).map(drop)?,
+            HostRole::Member => self.start_member(host, None).map(drop)?,
             HostRole::Agent => {
                 let token = state::token(&self.plan.name)?;
                 let started = servers::serve(&self.program, &self.plan, host, token.as_deref())?;

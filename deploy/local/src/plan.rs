@@ -155,15 +155,15 @@ fn hint(nearest: Option<&str>) -> String {
 }
 
 impl Plan {
-    /// Plans one controller and these agents. The final range is set with [`Plan::within`] when it has been claimed.
-    pub fn new(name: ClusterName, range: Range, specs: &[HostSpec]) -> Result<Self, PlanError> {
+    /// Plans up to nine controllers and these agents. The final range is set with [`Plan::within`] when it has been claimed.
+    pub fn new(name: ClusterName, range: Range, controllers: u8, specs: &[HostSpec]) -> Result<Self, PlanError> {
         if specs.is_empty() {
             return Err(PlanError::NoAgent);
         }
         if specs.len() > MAX_AGENTS as usize {
             return Err(PlanError::TooMany { requested: specs.len() });
         }
-        let mut hosts = vec![member(range)];
+        let mut hosts: Vec<Host> = (0..controllers).map(|index| member(range, index)).collect();
         for (spec, number) in specs.iter().zip(1..) {
             if hosts.iter().any(|host| host.name == spec.name) {
                 return Err(PlanError::DuplicateName(spec.name.clone()));
@@ -205,9 +205,9 @@ impl Plan {
     }
 }
 
-fn member(range: Range) -> Host {
-    let name = "m1".parse().expect("it is a valid name");
-    let address = range.address(FIRST_MEMBER);
+fn member(range: Range, index: u8) -> Host {
+    let name = format!("m{}", index + 1).parse().expect("it is a valid name");
+    let address = range.address(FIRST_MEMBER + index);
     Host { name, role: HostRole::Member, address, size: None, labels: BTreeMap::new(), uid_base: 0 }
 }
 
@@ -235,7 +235,7 @@ mod tests {
 
     fn plan(count: usize) -> Plan {
         let range = "10.98.7.0/24".parse().expect("a range");
-        Plan::new("local".parse().expect("a name"), range, &specs(count)).expect("the hosts are valid")
+        Plan::new("local".parse().expect("a name"), range, 1, &specs(count)).expect("the hosts are valid")
     }
 
     #[test]
@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn impossible_wishes_are_refused() {
-        let of = |specs: &[HostSpec]| Plan::new("x".parse().expect("a name"), Range([10, 98, 0]), specs);
+        let of = |specs: &[HostSpec]| Plan::new("x".parse().expect("a name"), Range([10, 98, 0]), 1, specs);
         assert_eq!(of(&[]), Err(PlanError::NoAgent));
         assert_eq!(of(&specs(31)), Err(PlanError::TooMany { requested: 31 }));
         let twice = [specs(1), specs(1)].concat();

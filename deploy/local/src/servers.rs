@@ -94,6 +94,13 @@ pub fn serve(program: &Path, plan: &Plan, host: &Host, token: Option<&str>) -> R
     start(command, format!("the {verb} of {}", host.name), log(plan, host))
 }
 
+/// Creates a token for one more controller.
+pub fn member_token(program: &Path, plan: &Plan, credential: &Path) -> Result<String, Error> {
+    let mut command = Command::new(program);
+    command.args(["token", "--controller", "--credential"]).arg(credential);
+    start(command, "`bellows token`".to_owned(), plan.name.folder().join("token.log"))?.first_line()
+}
+
 pub fn log(plan: &Plan, host: &Host) -> PathBuf {
     plan.folder(&host.name).join(format!("{}.log", host.role.verb()))
 }
@@ -105,7 +112,13 @@ fn member(plan: &Plan, host: &Host) -> Vec<String> {
     let (name, address) = (plan.name.to_string(), address.to_string());
     let words = ["controller", "--output", "json", "--state", &state, "--cluster", &name];
     let reached = ["--listen", &listen, "--advertise", &address, "--dashboard", &page];
-    words.iter().chain(&reached).map(|word| (*word).to_owned()).collect()
+    let founder = controller(plan).into_iter().take(1).filter(|founder| *founder != listen);
+    words
+        .iter()
+        .chain(&reached)
+        .map(|word| (*word).to_owned())
+        .chain(founder.map(|founder| format!("--join={founder}")))
+        .collect()
 }
 
 fn agent(plan: &Plan, host: &Host) -> Vec<String> {

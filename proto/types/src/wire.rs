@@ -73,9 +73,7 @@ impl From<std::convert::Infallible> for InvalidField {
 
 /// Rejects text that is too long for logs and tables, or that contains control characters.
 pub fn check_text(field: &str, text: &str, max_bytes: usize) -> Result<()> {
-    if text.len() > max_bytes {
-        return Err(InvalidField::new(field, format!("has {} bytes; the limit is {max_bytes}", text.len())));
-    }
+    check_length(field, text, max_bytes)?;
     if text.chars().any(char::is_control) {
         return Err(InvalidField::new(field, "contains control characters; remove them"));
     }
@@ -102,4 +100,14 @@ pub fn truncated(mut text: String) -> String {
         text.truncate(end);
     }
     text
+}
+
+/// Checks text that may have several lines.
+pub fn check_length(field: &str, text: &str, max_bytes: usize) -> Result<()> {
+    match text.len() {
+        length if length > max_bytes => {
+            Err(InvalidField::new(field, format!("has {length} bytes; the limit is {max_bytes}")))
+        }
+        _ => Ok(()),
+    }
 }

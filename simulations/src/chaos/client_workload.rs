@@ -416,5 +416,6 @@ pub(crate) fn event_name(kind: EventKind) -> &'static str {
         EventKind::ImageChanged => "event: image changed",
         EventKind::Rollout => "event: rollout",
         EventKind::Brake => "event: brake",
+        EventKind::ClusterChanged => "event: cluster changed",
     }
 }

@@ -21,6 +21,10 @@ const TICK_MS: u64 = 50;
 const SNAPSHOT_AFTER_ENTRIES: u64 = 40;
 
 pub(crate) struct SimulatedController {
+    /// Changes when the server is replaced.
+    pub(crate) id: MemberId,
+    /// How far its clock is ahead. A process reads the wall clock only at its start.
+    pub(crate) clock_offset: u64,
     pub(crate) disk: MemoryLog,
     pub(crate) member: Option<Member>,
     pub(crate) core: core::Core,
@@ -42,8 +46,10 @@ pub(crate) struct SimulatedController {
 }
 
 impl SimulatedController {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(id: MemberId) -> Self {
         Self {
+            id,
+            clock_offset: 0,
             disk: MemoryLog::new(),
             member: None,
             core: core::Core::new(core::Config::default()),
@@ -69,10 +75,6 @@ impl SimulatedController {
     pub(crate) fn streams(&self) -> Vec<StreamIndex> {
         self.sessions.values().copied().collect()
     }
-}
-
-fn member_id(controller: ControllerIndex) -> MemberId {
-    MemberId(controller as u64 + 1)
 }
 
 /// Raft carries the index of a command or snapshot instead of its bytes.
@@ -116,11 +118,11 @@ impl Simulation {
             return;
         }
         self.event_log.note(self.now, "controller starts", index as u64, self.controllers[index].life);
-        let peers = (0..CONTROLLERS).map(member_id).collect();
+        let peers = (1..=CONTROLLERS as u64).map(MemberId).collect();
         let config = Config {
             snapshot_after_entries: SNAPSHOT_AFTER_ENTRIES,
             keep_entries: SNAPSHOT_AFTER_ENTRIES / 4,
-            ..Config::new(member_id(index), peers, self.seed)
+            ..Config::new(self.controllers[index].id, peers, self.seed)
         };
         let core = core::Core::with_rules(self.core_config(index), self.core_rules());
         let controller = &mut self.controllers[index];
@@ -143,7 +145,7 @@ impl Simulation {
         let controller = &mut self.controllers[index];
         controller.disk.crash(kept);
         let (disk, life) = (std::mem::take(&mut controller.disk), controller.life + 1);
-        *controller = SimulatedController { disk, life, ..SimulatedController::new() };
+        *controller = SimulatedController { disk, life, ..SimulatedController::new(controller.id) };
         for stream in streams {
             self.close_stream(stream, StreamEnd::Controller);
         }
@@ -165,15 +167,18 @@ impl Simulation {
             inputs.push_back(Input::Tick);
         }
         self.schedule_in(TICK_MS, SimulationEvent::ControllerTick { controller: index, life });
+        self.change_members(index);
         self.run_until_idle(index, inputs);
     }
 
-    pub(crate) fn receive_raft_message(&mut self, from: ControllerIndex, to: ControllerIndex, bytes: &[u8]) {
+    pub(crate) fn receive_raft_message(&mut self, from: ControllerIndex, to: ControllerIndex, message: &RaftMessage) {
         if self.network.blocked(self.controller_endpoint(from), self.controller_endpoint(to)) {
             return self.counts.count("raft messages dropped by a partition");
         }
-        let Some(member) = &mut self.controllers[to].member else { return };
-        member.step(bytes).expect("members of this group send valid messages");
+        let Some(member) = self.controllers[to].member.as_mut().filter(|member| member.id() == message.to) else {
+            return;
+        };
+        member.step(message.from, &message.bytes).expect("members of this group send valid messages");
         self.run_until_idle(to, VecDeque::new());
     }
 
@@ -243,7 +248,8 @@ impl Simulation {
         loop {
             while let Some(input) = inputs.pop_front() {
                 let routine = matches!(input, Input::Tick | Input::Report { .. });
-                let effects = self.controllers[index].core.step(Timestamp(self.now), input);
+                let now = Timestamp(self.now + self.controllers[index].clock_offset);
+                let effects = self.controllers[index].core.step(now, input);
                 let routine = routine && effects.is_empty();
                 for effect in effects {
                     self.perform_effect(index, effect, &mut inputs);
@@ -260,8 +266,10 @@ impl Simulation {
     }
 
     fn perform_member_actions(&mut self, index: ControllerIndex, actions: Actions, inputs: &mut VecDeque<Input>) {
-        for RaftMessage { to, bytes } in actions.messages {
-            self.send_raft_message(index, to.0 as usize - 1, bytes);
+        for message in actions.messages {
+            if let Some(to) = self.controllers.iter().position(|controller| controller.id == message.to) {
+                self.send_raft_message(index, to, message);
+            }
         }
         if let Some(batch) = actions.persist {
             self.write_to_disk(index, &batch);
@@ -362,7 +370,7 @@ impl Simulation {
         }
     }
 
-    fn propose(
+    pub(crate) fn propose(
         &mut self,
         index: ControllerIndex,
         token: Option<Token>,
@@ -373,7 +381,11 @@ impl Simulation {
         self.commands.push(command);
         let controller = &mut self.controllers[index];
         let Some(member) = &mut controller.member else { return };
-        match (member.propose(index_to_bytes(place)), token) {
+        let change = match &self.commands[place].change {
+            core::model::command::Change::SetGroup { group, .. } => member.change_towards(group.votes()),
+            _ => None,
+        };
+        match (member.propose_with(index_to_bytes(place), change), token) {
             (Ok(proposed), Some(token)) => {
                 controller.proposals.insert((proposed.index, proposed.term), token);
             }

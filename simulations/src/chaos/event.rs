@@ -1,8 +1,9 @@
 //! Events of the simulation.
 
+use std::rc::Rc;
+
 use super::network::{StreamEnd, StreamIndex, ToAgent, ToController};
 use bellows_agent_core as agent;
-use std::rc::Rc;
 
 /// Index in `Simulation::controllers`.
 pub(crate) type ControllerIndex = usize;
@@ -22,7 +23,7 @@ pub(crate) enum SimulationEvent {
     RaftMessage {
         from: ControllerIndex,
         to: ControllerIndex,
-        bytes: Rc<[u8]>,
+        message: Rc<bellows_member::RaftMessage>,
     },
     DiskSynced {
         controller: ControllerIndex,

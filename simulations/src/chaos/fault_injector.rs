@@ -22,7 +22,7 @@ impl Simulation {
         if !self.faults_active() {
             return;
         }
-        match self.fault_injector.random.below(100) {
+        match self.fault_injector.random.below(105) {
             0..7 => self.isolate_leader_from_members(),
             7..12 => self.isolate_controller(),
             12..17 => self.partition_randomly(),
@@ -46,6 +46,10 @@ impl Simulation {
             74..79 => self.make_loads_stale(),
             79..85 => self.slow_launches(),
             85..90 => self.fail_launches(),
+            90..95 => {
+                let controller = self.random_controller();
+                self.replace_controller(controller);
+            }
             _ => self.crash_replica(),
         }
         let pause = self.fault_injector.random.between(200, 3_000);
@@ -139,6 +143,11 @@ impl Simulation {
         self.counts.count(if leader.is_some() { "leaders crashed" } else { "controllers crashed" });
         self.event_log.note(self.now, "controller crashes", controller as u64, 0);
         self.crash_controller(controller);
+        if self.fault_injector.random.permille(500) {
+            // It jumps back at the next restart, and for the cluster at the next election.
+            self.counts.count("controller clocks jumped");
+            self.controllers[controller].clock_offset = self.random_duration(1_000, 7_200_000);
+        }
         let length = self.random_duration(200, 10_000);
         self.schedule_in(length, SimulationEvent::ControllerStart { controller });
     }

@@ -296,7 +296,8 @@ impl Simulation {
         let Some(cluster) = self.controllers[number].core.state() else { return };
         let Some(slot) = cluster.replicas.find(order.replica) else { return };
         let victim = cluster.replicas.at(slot);
-        let late = victim.retirement.as_ref().is_some_and(|retire| retire.deadline.0 <= self.now);
+        let late =
+            victim.retirement.as_ref().is_some_and(|retire| retire.deadline <= self.controllers[number].core.now());
         let answered = victim.observed.ready || victim.observed.ever_ready;
         let id = victim.id;
         self.invariants.require(late || !answered, 21, || format!("{id} is stopped before its deadline"));
@@ -307,7 +308,9 @@ impl Simulation {
         let Some(slot) = cluster.replicas.find(order.replica) else { return };
         let victim = cluster.replicas.at(slot);
         // Only victims that were chosen in this step: one that was never ready is parked later and may be exchanged.
-        let chosen = |retire: &Retirement| retire.cause == RetirementCause::Surplus && retire.since.0 == self.now;
+        let chosen = |retire: &Retirement| {
+            retire.cause == RetirementCause::Surplus && retire.since == self.controllers[number].core.now()
+        };
         let surplus = victim.retirement.as_deref().is_some_and(chosen);
         let Some(seen) = cluster.apps.get(&victim.app).filter(|_| surplus && victim.role == ReplicaRole::Current)
         else {

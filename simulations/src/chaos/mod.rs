@@ -24,6 +24,7 @@ mod event;
 mod event_log;
 mod fault_injector;
 mod invariants;
+mod membership;
 mod network;
 mod release;
 mod report;

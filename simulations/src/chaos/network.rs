@@ -165,15 +165,20 @@ impl Simulation {
         doubled
     }
 
-    pub(crate) fn send_raft_message(&mut self, from: ControllerIndex, to: ControllerIndex, bytes: Vec<u8>) {
-        let bytes: Rc<[u8]> = bytes.into();
+    pub(crate) fn send_raft_message(
+        &mut self,
+        from: ControllerIndex,
+        to: ControllerIndex,
+        message: bellows_member::RaftMessage,
+    ) {
+        let message = Rc::new(message);
         if self.is_lost(5, 200) {
             return;
         }
         let copies = if self.is_duplicated() { 2 } else { 1 };
         for _ in 0..copies {
             let delay = self.delay();
-            self.schedule_in(delay, SimulationEvent::RaftMessage { from, to, bytes: bytes.clone() });
+            self.schedule_in(delay, SimulationEvent::RaftMessage { from, to, message: message.clone() });
         }
     }
 

@@ -59,7 +59,7 @@ impl Simulation {
             queued: 0,
             events: 0,
             done: false,
-            controllers: (0..CONTROLLERS).map(|_| SimulatedController::new()).collect(),
+            controllers: (1..=CONTROLLERS as u64).map(bellows_member::MemberId).map(SimulatedController::new).collect(),
             servers: (0..options.nodes).map(|number| SimulatedServer::new(seed, number)).collect(),
             streams: Vec::new(),
             network: SimulatedNetwork::new(seed),
@@ -153,7 +153,7 @@ impl Simulation {
     fn dispatch(&mut self, event: SimulationEvent) {
         match event {
             SimulationEvent::ControllerTick { controller, life } => self.tick_controller(controller, life),
-            SimulationEvent::RaftMessage { from, to, bytes } => self.receive_raft_message(from, to, &bytes),
+            SimulationEvent::RaftMessage { from, to, message } => self.receive_raft_message(from, to, &message),
             SimulationEvent::DiskSynced { controller, life, batch } => self.disk_synced(controller, life, batch),
             SimulationEvent::ControllerStart { controller } => self.start_controller(controller),
             SimulationEvent::ToController { stream, message } => self.deliver_to_controller(stream, message),

@@ -83,6 +83,12 @@ fn start_incarnation(ctx: &mut LeaderContext<'_>, node: NodeId, session: Session
         let why = format!("node {name} claims to have obeyed incarnation {highest}, which no controller starts");
         return reject(ctx, node, session, Rejection::permanent(why));
     }
+    // A restore or a recovery leaves one member. Former members that return must not take the nodes back.
+    if obeyed.incarnation > own.incarnation && ctx.model.group.members.len() > 1 {
+        let why =
+            format!("node {name} belongs to incarnation {highest}, which has replaced these controllers; stop them");
+        return reject(ctx, node, session, Rejection::temporary(why));
+    }
     let cluster = ctx.model.cluster.clone();
     ctx.propose(Change::FoundCluster { cluster, incarnation: highest + 1 });
     let why = format!(

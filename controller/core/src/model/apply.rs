@@ -114,6 +114,11 @@ impl Application<'_> {
                 self.model.tokens.insert(hash.clone(), *expires);
             }
             Change::ChooseRange(range) => self.model.range = self.model.range.or(Some(*range)),
+            Change::SetGroup { group, description } => {
+                self.model.group.clone_from(group);
+                self.audit(EventKind::ClusterChanged, None, None, "cluster_changed", description.clone());
+            }
+            Change::Reseal { old, new } => self.model.reseal(old, new),
             Change::Resume => self.model.observing = false,
         }
         Ok(Outcome::Done)

@@ -112,6 +112,17 @@ pub enum Change {
     },
     /// Ends the observe mode after a restored backup.
     Resume,
+    /// Replaces the members and settings.
+    SetGroup {
+        group: Box<super::group::GroupState>,
+        /// For the event.
+        description: String,
+    },
+    /// Replaces a secret by the same one under a newer cluster key. Ignored if it was changed meanwhile.
+    Reseal {
+        old: super::SealedSecret,
+        new: super::SealedSecret,
+    },
     /// Ignored if the cluster has a range.
     ChooseRange(bellows_types::ClusterRange),
 }

@@ -5,11 +5,7 @@ use std::collections::BTreeSet;
 use bellows_types::is_same_image;
 use serde::{Deserialize, Serialize};
 
-use super::{App, ImageRecord, Model, Revision};
-
-/// A secret that is encrypted with the cluster key. The log and snapshots hold secrets only in this form.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SealedSecret(pub Vec<u8>);
+use super::{App, ImageRecord, Model, Revision, SealedSecret};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegistrySettings {

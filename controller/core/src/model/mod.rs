@@ -2,11 +2,14 @@
 
 pub mod apply;
 pub mod command;
+pub mod group;
 mod images;
 mod name_match;
+pub mod permitted;
 mod release;
 pub mod route_index;
 pub mod routes;
+pub mod secrets;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -20,8 +23,9 @@ use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Bytes;
 use command::{Change, NodeState, Outcome};
-pub use images::{RegistrySettings, SealedSecret};
+pub use images::RegistrySettings;
 use route_index::RouteIndex;
+pub use secrets::SealedSecret;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Model {
@@ -54,6 +58,7 @@ pub struct Model {
     pub keys: Vec<IdempotentReply>,
     /// Chosen when the first node joins, and never changed.
     pub range: Option<bellows_types::ClusterRange>,
+    pub group: group::GroupState,
     #[serde(skip)]
     pub route_index: RouteIndex,
 }

@@ -17,6 +17,7 @@ pub(super) struct Unpersisted {
     number: u64,
     /// Raft's own number for it.
     ready: u64,
+    term: u64,
     /// Index of the snapshot in it. Raft counts the snapshot as applied only when it is on disk.
     pub(super) installed: Option<u64>,
     /// It is on disk, or has nothing to write.
@@ -38,6 +39,9 @@ impl Member {
         self.add_checkpoint(&mut actions);
         self.release_persisted();
         actions.messages = self.take_messages();
+        while self.reads.front().is_some_and(|(_, index)| *index <= self.applied) {
+            actions.confirmed_read = self.reads.pop_front().map(|(number, _)| number);
+        }
         self.report_role(&mut actions);
         self.request_snapshot(&mut actions);
         self.fix_election_timeout();
@@ -66,20 +70,29 @@ impl Member {
         }
         persist.entries = ready.take_entries();
         self.node.mut_store().append(&persist.entries);
-        if let Some(hard_state) = ready.hs() {
-            self.node.mut_store().set_hard_state(hard_state.clone());
-            persist.hard_state = ready.must_sync().then(|| hard_state.clone());
-        }
-        self.sendable.extend(ready.take_messages());
+        let committed = ready.take_committed_entries();
+        let hard_state = self.node.raft.hard_state();
+        self.node.mut_store().set_hard_state(hard_state.clone());
+        // After a restart, the stored commit index tells which changes of the group are in effect.
+        let changes_group = committed.iter().any(|entry| entry.get_entry_type() == EntryType::EntryConfChange);
+        persist.hard_state = (ready.must_sync() || changes_group).then_some(hard_state);
+        let reads = ready.take_read_states().into_iter();
+        self.reads
+            .extend(reads.filter_map(|read| Some((u64::from_le_bytes(*read.request_ctx.first_chunk()?), read.index))));
+        // The response to a heartbeat promises only the term. If it waited for entries, a slow disk would cause an election.
+        let (at_once, messages): (Vec<_>, Vec<_>) = ready.take_persisted_messages().into_iter().partition(|message| {
+            message.get_msg_type() == MessageType::MsgHeartbeatResponse && message.term <= self.durable_term
+        });
+        self.sendable.extend(ready.take_messages().into_iter().chain(at_once));
         let durable = persist.install.is_none() && persist.hard_state.is_none() && persist.entries.is_empty();
         self.unpersisted.push_back(Unpersisted {
             number: persist.number,
             ready: ready.number(),
             installed: persist.install.as_ref().map(|snapshot| snapshot.get_metadata().index),
             durable,
-            messages: ready.take_persisted_messages(),
+            term: self.node.raft.term,
+            messages,
         });
-        let committed = ready.take_committed_entries();
         self.node.advance_append_async(ready);
         self.apply(committed, &mut actions.committed);
         if !durable {
@@ -90,9 +103,10 @@ impl Member {
     fn apply(&mut self, entries: Vec<Entry>, committed: &mut Vec<Committed>) {
         let Some(last) = entries.last().map(|entry| entry.index) else { return };
         for entry in entries {
-            if entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty() {
-                committed.push(Committed { index: entry.index, term: entry.term, command: entry.data.to_vec() });
+            if entry.get_entry_type() == EntryType::EntryConfChange {
+                self.apply_membership_change(&entry);
             }
+            committed.extend(Committed::of(&entry));
         }
         self.applied = last;
         self.node.advance_apply_to(last);
@@ -121,6 +135,7 @@ impl Member {
         while self.unpersisted.front().is_some_and(|batch| batch.durable) {
             let Some(batch) = self.unpersisted.pop_front() else { return };
             self.node.on_persist_ready(batch.ready);
+            self.durable_term = batch.term;
             if let Some(index) = batch.installed {
                 self.node.advance_apply_to(index);
             }
@@ -132,11 +147,12 @@ impl Member {
         let messages = std::mem::take(&mut self.sendable);
         let encode = |message: Message| {
             let to = MemberId(message.to);
-            if message.get_msg_type() == MessageType::MsgSnapshot {
+            let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
+            if is_snapshot {
                 self.snapshots_sent.insert(to, self.tick);
             }
             let bytes = message.write_to_bytes().expect("Raft's messages have no required fields");
-            RaftMessage { to, bytes }
+            RaftMessage { from: self.config.id, to, is_snapshot, bytes }
         };
         messages.into_iter().map(encode).collect()
     }
@@ -151,7 +167,7 @@ impl Member {
 
     fn request_snapshot(&mut self, actions: &mut Actions) {
         let since = self.snapshot_requested_at.max(self.node.store().snapshot_index());
-        if self.applied >= since + self.config.snapshot_after_entries {
+        if std::mem::take(&mut self.snapshot_outdated) || self.applied >= since + self.config.snapshot_after_entries {
             self.snapshot_requested_at = self.applied;
             actions.snapshot_wanted = true;
         }

@@ -98,7 +98,7 @@ impl Group {
             return;
         }
         if let Some(member) = self.member(to) {
-            if let Err(error) = member.step(&message.bytes) {
+            if let Err(error) = member.step(message.from, &message.bytes) {
                 writeln!(self.trace, "m{to} refuses: {error}").expect("into a string");
             }
             self.drain(to);

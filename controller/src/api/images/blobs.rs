@@ -11,6 +11,7 @@ use bellows_types::wire::{InvalidField, check_count};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt};
 use tonic::{Status, Streaming};
 use wire::put_blob_request::Body;
 
@@ -46,19 +47,29 @@ pub(crate) async fn put(store: Store, mut stream: Streaming<wire::PutBlobRequest
     let Some(Body::Digest(text)) = first else {
         return Err(InvalidField::new("digest", "is missing in the first message").into());
     };
-    let digest = parse_digest(&text)?;
+    let data = stream.map(|message| match message?.body {
+        Some(Body::Data(data)) => Ok(data),
+        _ => Err(InvalidField::new("data", "is missing in a message after the first").into()),
+    });
+    store_chunks(store, parse_digest(&text)?, data).await
+}
+
+pub(super) async fn store_chunks(
+    store: Store,
+    digest: Digest,
+    stream: impl Stream<Item = Result<Vec<u8>, Status>> + Unpin,
+) -> Result<(), Status> {
     let (chunks, receiver) = mpsc::channel(CHUNK_QUEUE);
     let mut reader = ChunkReader { chunks: receiver, current: Cursor::default() };
-    let (stored, relayed) =
-        tokio::join!(blocking(move || store.put_blob(&digest, &mut reader)), relay(&mut stream, chunks));
+    let (stored, relayed) = tokio::join!(blocking(move || store.put_blob(&digest, &mut reader)), relay(stream, chunks));
     relayed.and(stored.map(drop).map_err(status_of_store))
 }
 
-async fn relay(stream: &mut Streaming<wire::PutBlobRequest>, chunks: mpsc::Sender<Vec<u8>>) -> Result<(), Status> {
-    while let Some(message) = stream.message().await? {
-        let Some(Body::Data(data)) = message.body else {
-            return Err(InvalidField::new("data", "is missing in a message after the first").into());
-        };
+async fn relay(
+    mut stream: impl Stream<Item = Result<Vec<u8>, Status>> + Unpin,
+    chunks: mpsc::Sender<Vec<u8>>,
+) -> Result<(), Status> {
+    while let Some(data) = stream.try_next().await? {
         if !data.is_empty() && chunks.send(data).await.is_err() {
             break; // the store returns its own error
         }

@@ -1,6 +1,7 @@
 //! Completes, prunes and verifies the controller's store, and asks the nodes to do the same with theirs.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellows_core::Core;
@@ -19,6 +20,9 @@ use super::ImageService;
 use crate::api::calls::{CallBody, CallHub, ReplyBody};
 
 const INTERVAL: Duration = Duration::from_secs(60);
+const COPY_INTERVAL: Duration = Duration::from_millis(500);
+/// Complete images are checked again after ten minutes.
+const RECHECK_ROUNDS: u64 = 1_200;
 /// Replicas wait for the nodes' downloads, so these go first.
 const HEAD_START_OF_NODES: Duration = Duration::from_secs(3);
 /// Pulled images that no app uses are removed this long after their pull: seven days.
@@ -31,12 +35,40 @@ const UPLOAD_GRACE: Duration = Duration::from_secs(3_600);
 const NODE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 impl ImageService {
-    /// Runs until the controller stops.
-    pub(crate) async fn maintain(&self) {
+    pub(crate) async fn maintain(self: Arc<Self>) {
         tokio::select! {
-            () = self.driver.stopped() => {}
+            () = self.copy_regularly() => {}
             () = self.complete_regularly() => {}
             () = self.collect_regularly() => {}
+        }
+    }
+
+    /// Fetches images from other members. Only the leader asks registries.
+    async fn copy_regularly(&self) {
+        let mut complete = BTreeSet::new();
+        for round in 0_u64.. {
+            tokio::time::sleep(COPY_INTERVAL).await;
+            if round % RECHECK_ROUNDS == 0 {
+                complete.clear();
+            }
+            let read = |core: &Core| (needed_images(core), core.model().images.clone(), core.model().group.version);
+            if self.peers.group().members.len() > 1
+                && let Ok((needed, names, version)) = self.driver.read(read).await
+            {
+                complete.retain(|image| needed.contains(image));
+                for image in &needed - &complete {
+                    match self.copy_image(image).await {
+                        Ok(()) => drop(complete.insert(image)),
+                        Err(status) => {
+                            tracing::debug!(%image, cause = status.message(), "cannot copy an image; retrying")
+                        }
+                    }
+                }
+                let loaded =
+                    names.values().filter(|image| !image.is_pulled()).filter_map(|image| image.digest.parse().ok());
+                let missing = loaded.filter(|digest: &Digest| !complete.contains(digest)).count() as u32;
+                self.peers.update_own(|own| (own.missing_images, own.group_version) = (missing, version));
+            }
         }
     }
 
@@ -44,7 +76,8 @@ impl ImageService {
         loop {
             tokio::time::sleep(HEAD_START_OF_NODES).await;
             // A driver that does not answer is asked again in the next round.
-            for image in self.driver.read(needed_images).await.unwrap_or_default() {
+            for image in self.driver.read(needed_images).await.ok().filter(|_| self.driver.leads()).unwrap_or_default()
+            {
                 if let Err(status) = self.complete(image).await {
                     tracing::warn!(%image, error = status.message(), "cannot store an image on the controller; retrying later");
                 }
@@ -59,6 +92,10 @@ impl ImageService {
     async fn collect_regularly(&self) {
         loop {
             tokio::time::sleep(INTERVAL).await;
+            // Without a leader, this member's list of images may be old.
+            if self.driver.leader().borrow().is_none() {
+                continue;
+            }
             let collect = async {
                 let pressure = self.on_disk(|store| store.has_disk_pressure()).await?;
                 self.collect("garbage collection", if pressure { MIN_AGE } else { MAX_AGE }).await
@@ -77,7 +114,7 @@ impl ImageService {
         let _exclusive = self.gc_lock.write().await;
         let now = self.clock.now();
         let unused = self.driver.read(move |core| unused_names(core, |pulled| now - pulled >= age));
-        for name in unused.await? {
+        for name in unused.await?.into_iter().filter(|_| self.driver.leads()) {
             self.commit(by, Change::RemoveImage { name }).await?;
         }
         self.pin_needed().await?;
@@ -152,7 +189,7 @@ fn unused_names(core: &Core, is_old: impl Fn(bellows_types::Timestamp) -> bool) 
         .collect()
 }
 
-fn needed_images(core: &Core) -> BTreeSet<Digest> {
+pub(crate) fn needed_images(core: &Core) -> BTreeSet<Digest> {
     let named = core.model().images.values().map(|image| &image.digest);
     named.chain(core.model().used_images()).filter_map(|digest| digest.parse().ok()).collect()
 }

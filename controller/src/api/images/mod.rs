@@ -7,9 +7,11 @@ pub(super) mod blobs;
 mod maintenance;
 mod pull;
 mod registries;
+mod replicate;
 mod resolve;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Instant;
 
 use bellows_core::input::Request;
@@ -21,19 +23,24 @@ use bellows_proto::operator::InspectImageResponse;
 use bellows_registry::{RegistryClient, blocking};
 use bellows_types::Bytes;
 use bellows_types::wire::InvalidField;
+pub(super) use maintenance::needed_images;
 use tokio::sync::{Mutex, Notify, RwLock};
 use tonic::Status;
 
 use super::status::{accepted, status_of_refusal, status_of_store};
 use crate::clock::Clock;
-use crate::cluster_key::ClusterKey;
 use crate::convert::images::image_to_wire;
 use crate::driver::Handle;
+use crate::identity::MemberIdentity;
+use crate::peers::Peers;
 
 pub(crate) struct ImageService {
     pub(super) store: Store,
     pins: Pins,
-    key: ClusterKey,
+    identity: Arc<MemberIdentity>,
+    peers: Arc<Peers>,
+    /// Held while blobs are copied from other members, so that none is fetched twice.
+    copy_lock: Mutex<()>,
     driver: Handle,
     clock: Clock,
     client: RegistryClient,
@@ -48,11 +55,20 @@ pub(crate) struct ImageService {
 }
 
 impl ImageService {
-    pub(crate) fn new(store: Store, pins: Pins, key: ClusterKey, driver: Handle, clock: Clock) -> Self {
+    pub(crate) fn new(
+        store: Store,
+        pins: Pins,
+        identity: Arc<MemberIdentity>,
+        peers: Arc<Peers>,
+        driver: Handle,
+        clock: Clock,
+    ) -> Self {
         Self {
             store,
             pins,
-            key,
+            identity,
+            peers,
+            copy_lock: Mutex::default(),
             driver,
             clock,
             client: RegistryClient::default(),
@@ -107,6 +123,9 @@ impl ImageService {
     }
 
     async fn commit(&self, by: &str, change: Change) -> Result<(), Status> {
+        if let Change::RegisterImage { digest, .. } = &change {
+            self.replicate(parse_digest(digest)?).await?;
+        }
         accepted(self.driver.request(by, "", Request::Validated(change)).await?).map(drop)
     }
 

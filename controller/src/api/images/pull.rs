@@ -74,16 +74,18 @@ impl ImageService {
         }
     }
 
-    /// Stores the missing blobs of an image, if it has a registry.
-    pub(super) async fn complete(&self, digest: Digest) -> Result<(), Status> {
-        if self.on_disk(move |store| store.missing_blobs(&digest)).await?.is_empty() {
+    /// Stores the missing blobs of an image, from other members or from its registry.
+    pub(crate) async fn complete(&self, digest: Digest) -> Result<(), Status> {
+        if self.on_disk(move |store| store.missing_blobs(&digest)).await?.is_empty()
+            || self.copy_image(digest).await.is_ok()
+        {
             return Ok(());
         }
         let endpoints = self.endpoints_of(digest).await?;
         if endpoints.is_empty() {
-            return Err(Status::failed_precondition(
-                "blobs are missing, and no registry has them; load the image again",
-            ));
+            return Err(Status::failed_precondition(format!(
+                "blobs of image {digest} are missing, and no registry has them; load the image again"
+            )));
         }
         self.download(digest, &endpoints, &DownloadProgress::default()).await.map_err(status_of_registry)?;
         self.protect(digest).await

@@ -1,13 +1,14 @@
 //! Settings and credentials of registries.
 
 use bellows_core::model::command::Change;
+use bellows_core::model::secrets::registry_purpose;
 use bellows_core::model::{Model, RegistrySettings, SealedSecret};
 use bellows_proto::operator::update_registry_request::Update;
 use bellows_proto::operator::{Registry, RegistryLogin, UpdateRegistryRequest};
 use bellows_proto::types::{RegistryEndpoint, RegistryOptions};
 use bellows_registry::{ImageReference, check_certificates, registry_host};
 use bellows_types::NodeId;
-use bellows_types::wire::{InvalidField, check_count, check_text, required};
+use bellows_types::wire::{InvalidField, check_count, check_length, check_text, required};
 use tonic::Status;
 
 use super::ImageService;
@@ -56,8 +57,11 @@ impl ImageService {
         if username.is_empty() || username.contains(|c: char| c == ':' || c.is_control()) {
             return Err(InvalidField::new("username", "is empty, or has a colon or a control character").into());
         }
-        let settings =
-            RegistrySettings { username, password: self.key.seal(&purpose(host), password.as_bytes()), ..settings };
+        let settings = RegistrySettings {
+            username,
+            password: self.identity.cluster_key.seal(&registry_purpose(host), password.as_bytes()),
+            ..settings
+        };
         if !settings.blocked {
             self.client.check_login(self.endpoint(host, settings.clone())?).await.map_err(status_of_registry)?;
         }
@@ -97,7 +101,11 @@ impl ImageService {
     fn endpoint(&self, place: &str, settings: RegistrySettings) -> Result<RegistryEndpoint, Status> {
         let (host, repository) = split_host(place);
         let RegistrySettings { plain_http, ca_pem, username, password, .. } = settings;
-        let password = if username.is_empty() { Some(Vec::new()) } else { self.key.unseal(&purpose(host), &password) };
+        let password = if username.is_empty() {
+            Some(Vec::new())
+        } else {
+            self.identity.cluster_key.unseal(&registry_purpose(host), &password)
+        };
         let password = password.and_then(|bytes| String::from_utf8(bytes).ok()).ok_or_else(|| {
             Status::failed_precondition(format!("the password of {host} was sealed with another cluster.key; restore that file, or run `bellows registry login {host}`"))
         })?;
@@ -123,16 +131,6 @@ fn with_options(settings: RegistrySettings, options: RegistryOptions) -> Result<
     Ok(RegistrySettings { plain_http, ca_pem, mirrors, blocked, ..settings })
 }
 
-/// For text that may have several lines.
-fn check_length(field: &str, text: &str, max_bytes: usize) -> Result<(), InvalidField> {
-    match text.len() {
-        length if length > max_bytes => {
-            Err(InvalidField::new(field, format!("has {length} bytes; the limit is {max_bytes}")))
-        }
-        _ => Ok(()),
-    }
-}
-
 fn parse_mirror(text: &str) -> Result<String, Status> {
     check_text("mirrors", text, MAX_NAME_BYTES)?;
     let (host, prefix) = split_host(text.trim_start_matches("https://").trim_end_matches('/'));
@@ -154,8 +152,4 @@ fn settings_of(model: &Model, host: &str) -> RegistrySettings {
 
 pub(super) fn split_host(place: &str) -> (&str, &str) {
     place.split_once('/').unwrap_or((place, ""))
-}
-
-fn purpose(host: &str) -> String {
-    format!("registry/{host}")
 }

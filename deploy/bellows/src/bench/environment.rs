@@ -31,3 +31,13 @@ pub fn program(name: &str) -> Option<PathBuf> {
     let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
     path.split(':').map(|folder| Path::new(folder).join(name)).find(|file| file.is_file())
 }
+
+/// Runs a program that must succeed.
+pub fn run(command: &mut std::process::Command) -> Result<(), Failure> {
+    let cause = match command.output() {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => String::from_utf8_lossy(&output.stderr).into_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(Failure::failed(format!("{command:?} failed: {cause}")))
+}

@@ -4,10 +4,14 @@ mod adopt;
 mod after_idle;
 mod cgroups;
 mod cluster_processes;
+mod control;
+mod controller_group;
 mod crun;
 mod dev_cluster;
 mod endurance;
 mod environment;
+mod etcd;
+mod failover;
 mod flash_crowd;
 mod images;
 mod launch;
@@ -49,6 +53,8 @@ enum Benchmark {
         app: std::net::SocketAddr,
         threads: usize,
     },
+    Failover(failover::Arguments),
+    Control(control::Arguments),
     Thaw(thaw::Arguments),
     Endurance(endurance::Arguments),
     Place(place::Arguments),
@@ -62,6 +68,12 @@ pub fn run(arguments: Arguments, globals: &Globals) -> Result<(), Failure> {
         Benchmark::Endurance(arguments) => rows::print(&endurance::run(&arguments)?, globals),
         Benchmark::HyperProxy { listen, app, threads } => Ok(bellows_agent::hyper_baseline::run(listen, app, threads)?),
         Benchmark::Thaw(arguments) => rows::print(&thaw::run(&arguments)?, globals),
+        Benchmark::Failover(arguments) => {
+            crate::execution::client(async { rows::print(&failover::run(arguments, globals).await?, globals) })
+        }
+        Benchmark::Control(arguments) => {
+            crate::execution::client(async { rows::print(&control::run(arguments, globals).await?, globals) })
+        }
         Benchmark::Adopt(arguments) => {
             crate::execution::client(async { rows::print(&adopt::run(arguments, globals).await?, globals) })
         }

@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use bellows_controller::{Controller, ControllerConfig, PermittedOptions, Rules};
+use bellows_controller::{Controller, ControllerConfig, Rules};
 use bellows_core::rules::RetirementCost;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
@@ -56,18 +56,10 @@ impl Drop for NewestFirstController {
 }
 
 fn config(state: &Path) -> ControllerConfig {
-    let any = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
     ControllerConfig {
-        state: state.join("controller"),
-        listen: any,
-        dashboard: any,
-        store: state.join("images"),
         cluster: "rival".to_owned(),
-        advertise: Vec::new(),
-        permitted: PermittedOptions::default(),
-        range: None,
-        seed: rand::random(),
         rules: Rules { retirement_cost: |_| RetirementCost::NeverReady, park_first: false, ..Rules::default() },
+        ..ControllerConfig::new(state.join("controller"), state.join("images"))
     }
 }
 

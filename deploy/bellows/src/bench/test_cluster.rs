@@ -42,10 +42,7 @@ impl TestCluster {
 
     /// Registers an image with a single static program: `/bin/payload`.
     pub async fn tiny_image(&mut self, name: &str) -> Result<(), Failure> {
-        let folder = self.processes.state.path();
-        let program = super::environment::tiny_image(folder)?.join("bin/payload");
-        let file = FileSpec { path: "/bin/payload".into(), mode: 0o755, content: Content::File(program) };
-        self.image(name, |store| store.build(name, &[file], &BuildConfig::default())).await
+        register_tiny_image(&mut self.connection, &self.processes.state.path().join("images"), name).await
     }
 
     pub async fn image(
@@ -68,9 +65,7 @@ impl TestCluster {
 
     /// Parses an app file.
     pub fn app(&self, yaml: &str) -> Result<AppSpec, Failure> {
-        let wrong = |problems| Failure::failed("an app file of the benchmark is invalid").problems(problems);
-        let mut apps = appfile::parse("bench.yaml", yaml, &self.tenant).map_err(wrong)?;
-        apps.pop().ok_or_else(|| wrong(Vec::new()))
+        parse_app(yaml, &self.tenant)
     }
 
     /// Applies an app file and waits until the app has settled.
@@ -98,14 +93,7 @@ impl TestCluster {
 
     /// Changes the number of replicas and returns the new generation.
     pub async fn scale(&mut self, app: &str, replicas: u32) -> Result<u64, Failure> {
-        let request = wire::ScaleRequest {
-            tenant: self.tenant.clone(),
-            app: app.to_owned(),
-            replicas,
-            idempotency_key: connection::idempotency_key(),
-            ..Default::default()
-        };
-        Ok(self.connection.call(async |client| client.scale(request.clone()).await).await?.generation)
+        scale(&mut self.connection, &self.tenant, app, replicas).await
     }
 
     /// Waits until the app has settled at this generation.
@@ -180,4 +168,38 @@ pub async fn within<T>(
 ) -> Result<T, Failure> {
     let in_time = tokio::time::timeout(timeout, work).await;
     in_time.map_err(|_| Failure::failed(format!("timed out after {timeout:?} waiting for {what}")))?
+}
+
+pub fn parse_app(yaml: &str, tenant: &str) -> Result<AppSpec, Failure> {
+    let wrong = |problems| Failure::failed("an app file of the benchmark is invalid").problems(problems);
+    appfile::parse("bench.yaml", yaml, tenant).map_err(wrong)?.pop().ok_or_else(|| wrong(Vec::new()))
+}
+
+/// `store` is the leader's image store.
+pub async fn register_tiny_image(connection: &mut Connection, store: &Path, name: &str) -> Result<(), Failure> {
+    let folder = super::environment::folder()?;
+    let program = super::environment::tiny_image(folder.path())?.join("bin/payload");
+    let file = FileSpec { path: "/bin/payload".into(), mode: 0o755, content: Content::File(program) };
+    let digest = Store::open(store).and_then(|store| store.build(name, &[file], &BuildConfig::default()));
+    requests::register_image(connection, name, &digest.map_err(|error| Failure::from_error(&error))?.to_string()).await
+}
+
+/// Returns the new generation.
+pub async fn scale(connection: &mut Connection, tenant: &str, app: &str, replicas: u32) -> Result<u64, Failure> {
+    let (tenant, app, idempotency_key) = (tenant.to_owned(), app.to_owned(), connection::idempotency_key());
+    let request = wire::ScaleRequest { tenant, app, replicas, idempotency_key, expected_generation: None };
+    Ok(connection.call(async |client| client.scale(request.clone()).await).await?.generation)
+}
+
+/// Repeats `check` until it returns a value.
+pub async fn poll<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> Result<T, Failure> {
+    let repeat = async {
+        loop {
+            match check().await {
+                Some(value) => return Ok(value),
+                None => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        }
+    };
+    within(TIMEOUT, what, repeat).await
 }

@@ -1,5 +1,7 @@
 //! Finds and loads the credential file.
 
+use std::io;
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 use bellows_controller::{Credential, CredentialError};
@@ -62,7 +64,20 @@ fn none_found(paths: &[PathBuf]) -> Failure {
 }
 
 /// For a file with valid JSON whose address or keys are invalid.
-pub fn invalid(path: &Path, error: &tonic::transport::Error) -> Failure {
+pub fn invalid(path: &Path, error: &bellows_client::DialError) -> Failure {
     Failure::usage(format!("the credential {} is invalid: {}", path.display(), error_chain(error)))
         .hint("use the file as the controller wrote it")
+}
+
+/// Replaces the list of controllers in the file. Its other fields, its owner and its mode stay.
+pub fn store_members(path: &Path, members: &[String]) -> io::Result<()> {
+    let path = path.canonicalize()?;
+    let mut fields: serde_json::Map<_, _> = serde_json::from_slice(&std::fs::read(&path)?)?;
+    fields.insert("members".to_owned(), members.into());
+    let (old, new) = (path.metadata()?, tempfile::NamedTempFile::new_in(path.parent().unwrap_or(&path))?);
+    fchown(&new, Some(old.uid()), Some(old.gid()))?;
+    new.as_file().set_permissions(old.permissions())?;
+    serde_json::to_writer_pretty(&new, &fields)?;
+    new.as_file().sync_all()?;
+    Ok(new.persist(&path).map(drop)?)
 }

@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use bellows_agent::Agent;
-use bellows_controller::{Controller, ControllerConfig, PermittedOptions, Rules};
+use bellows_controller::{Controller, ControllerConfig};
 use bellows_image::Store;
+use bellows_proto::operator::CreateTokenRequest;
 use bellows_types::error_chain;
 
 use super::agents;
@@ -17,11 +17,12 @@ use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
 
-const TOKEN_LIFETIME: Duration = Duration::from_secs(600);
+const TOKEN_LIFETIME_MS: u64 = 600_000;
 
 #[derive(Debug)]
 pub struct DevConfig {
     pub folders: DevFolders,
+    pub controllers: u8,
     pub nodes: Vec<NodePlan>,
     /// Path of the running executable.
     pub program: PathBuf,
@@ -36,7 +37,7 @@ pub struct DevConfig {
 
 #[derive(Default)]
 pub struct DevCluster {
-    controller: Option<Controller>,
+    controllers: Vec<Controller>,
     agents: Vec<Agent>,
 }
 
@@ -44,19 +45,15 @@ impl DevCluster {
     /// Returns when all nodes are up. After an error, call `stop` for what was started.
     pub async fn start(&mut self, config: &DevConfig, globals: &Globals) -> Result<DevReady, Failure> {
         remove_other_nodes(config).await?;
-        let controller =
-            Controller::start(controller_config(config)).await.map_err(|error| Failure::from_error(&error))?;
-        let controller = self.controller.insert(controller);
-        link_credential(config, controller.credential_path())?;
-        let (address, page) = (controller.address(), controller.dashboard_address());
-        let token = controller.create_token(TOKEN_LIFETIME).await.map_err(|error| Failure::from_error(&error))?;
+        let mut connection = self.start_controllers(config, globals).await?;
+        let (address, page) = (self.controllers[0].address(), self.controllers[0].dashboard_address());
+        let request = CreateTokenRequest { valid_ms: TOKEN_LIFETIME_MS };
+        let token = connection.call(async |client| client.create_token(request).await).await?.token;
         let ingresses = addresses::ingress_addresses(&config.nodes);
         for (plan, ingress) in config.nodes.iter().zip(&ingresses) {
             self.agents.push(agents::start(plan, config, *ingress, address, &token).await?);
         }
         let names: Vec<_> = config.nodes.iter().map(|node| node.name.clone()).collect();
-        let globals = Globals { credential: Some(config.folders.credential()), ..globals.clone() };
-        let mut connection = Connection::open(&globals)?;
         requests::nodes_up(&mut connection, &names).await?;
         requests::remove_other_nodes(&mut connection, &names).await?;
         let demo = if config.demo { Some(start_demo(&mut connection, config, &globals.tenant).await?) } else { None };
@@ -74,14 +71,32 @@ impl DevCluster {
         })
     }
 
-    /// Waits until the controller or an agent fails, and returns the reason.
-    pub async fn failure(&mut self) -> String {
-        let controller = async {
-            match &mut self.controller {
-                Some(controller) => format!("the controller: {}", error_chain(&controller.stopped().await)),
-                None => std::future::pending().await,
+    /// Also starts the controllers of an earlier start with more of them, because the quorum needs them.
+    async fn start_controllers(&mut self, config: &DevConfig, globals: &Globals) -> Result<Connection, Failure> {
+        let start = async |config| Controller::start(config).await.map_err(|error| Failure::from_error(&error));
+        self.controllers.push(start(controller_config(config, 1)).await?);
+        link_credential(config, self.controllers[0].credential_path())?;
+        let mut connection =
+            Connection::open(&Globals { credential: Some(config.folders.credential()), ..globals.clone() })?;
+        for number in 2..=u8::MAX {
+            let mut next = ControllerConfig {
+                join: vec![self.controllers[0].address().to_string()],
+                ..controller_config(config, number)
+            };
+            match next.has_identity() {
+                true => {}
+                false if number > config.controllers => break,
+                false => next.token = Some(requests::member_token(&mut connection, Default::default()).await?.token),
             }
-        };
+            self.controllers.push(start(next).await?);
+        }
+        Ok(connection)
+    }
+
+    /// Waits until a controller or an agent fails, and returns the reason. The cluster must have started.
+    pub async fn failure(&mut self) -> String {
+        let stopped = futures_util::future::select_all(self.controllers.iter_mut().map(|one| Box::pin(one.stopped())));
+        let controller = async { format!("the controller: {}", error_chain(&stopped.await.0)) };
         tokio::select! {
             reason = agents::failure(&self.agents) => reason,
             reason = controller => reason,
@@ -102,7 +117,7 @@ impl DevCluster {
             };
             problems.extend(stop_without_agent(config, &name, problem).await);
         }
-        if let Some(controller) = self.controller {
+        for controller in self.controllers.into_iter().rev() {
             controller.shutdown().await;
         }
         if problems.is_empty() {
@@ -126,18 +141,17 @@ async fn stop_without_agent(config: &DevConfig, name: &str, problem: String) -> 
     }
 }
 
-fn controller_config(config: &DevConfig) -> ControllerConfig {
-    ControllerConfig {
-        state: config.folders.controller(),
-        listen: config.listen,
-        dashboard: config.dashboard,
-        store: config.folders.store(),
-        cluster: "dev".to_owned(),
-        advertise: Vec::new(),
-        permitted: PermittedOptions::default(),
-        range: None,
-        seed: rand::random(),
-        rules: Rules::default(),
+/// `number` counts from 1. The first controller has the configured addresses.
+fn controller_config(config: &DevConfig, number: u8) -> ControllerConfig {
+    let defaults = ControllerConfig::new(config.folders.controller(number), config.folders.store());
+    match number {
+        1 => ControllerConfig {
+            listen: config.listen,
+            dashboard: config.dashboard,
+            cluster: "dev".to_owned(),
+            ..defaults
+        },
+        _ => defaults,
     }
 }
 

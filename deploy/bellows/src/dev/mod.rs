@@ -64,6 +64,10 @@ pub struct DevArgs {
     /// Number of nodes, each an agent with its own share of this machine
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=i64::from(plan::MAX_NODES)), value_name = "N")]
     nodes: u32,
+    /// Number of controllers; those of an earlier start stay
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=7), value_name = "N")]
+    controllers: u8,
+
     /// Start a demo app that burns CPU, holds memory, hangs or crashes on request
     #[arg(long)]
     demo: bool,
@@ -109,7 +113,16 @@ fn config(arguments: &DevArgs, folders: DevFolders) -> Result<DevConfig, Failure
     // A controller on this machine has precedence.
     let export_credential = arguments.state != Path::new(DEFAULT_STATE)
         || Path::new("/var/lib/bellows/controller/credential.json").exists();
-    Ok(DevConfig { folders, nodes, program, demo, listen, dashboard, export_credential })
+    Ok(DevConfig {
+        controllers: arguments.controllers,
+        folders,
+        nodes,
+        program,
+        demo,
+        listen,
+        dashboard,
+        export_credential,
+    })
 }
 
 /// Starts the cluster, waits for a signal or a failure, and stops it. After a failed start, stops what was started.

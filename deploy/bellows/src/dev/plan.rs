@@ -34,8 +34,8 @@ pub struct DevFolders {
 }
 
 impl DevFolders {
-    pub fn controller(&self) -> PathBuf {
-        self.root.join("controller")
+    pub fn controller(&self, number: u8) -> PathBuf {
+        self.root.join(if number == 1 { "controller".to_owned() } else { format!("controller-{number}") })
     }
 
     /// Images, shared by the controller and all agents.

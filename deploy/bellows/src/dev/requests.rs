@@ -69,3 +69,10 @@ pub async fn ready_addresses(connection: &mut Connection, tenant: &str, app: &st
     let replicas = connection.call(async |client| client.list_replicas(request.clone()).await).await?.replicas;
     Ok(replicas.into_iter().filter(|replica| replica.ready).map(|replica| replica.address).collect())
 }
+
+pub async fn member_token(
+    connection: &mut Connection,
+    request: bellows_proto::operator::CreateMemberTokenRequest,
+) -> Result<bellows_proto::operator::CreateTokenResponse, Failure> {
+    connection.call(async |client| client.create_member_token(request).await).await
+}

@@ -17,6 +17,11 @@ pub fn json(value: &impl Serialize) -> Result<(), Failure> {
     line(&text)
 }
 
+/// Prints the result of a command in the selected format.
+pub fn result(globals: &crate::globals::Globals, value: &impl Serialize, text: &str) -> Result<(), Failure> {
+    if globals.json() { json(value) } else { line(text) }
+}
+
 /// Prints a JSON document on one line.
 pub fn json_line(value: &impl Serialize) -> Result<(), Failure> {
     line(&serde_json::to_string(value).map_err(|error| Failure::from_error(&error))?)
@@ -42,4 +47,16 @@ pub fn progress_bar(json: bool) -> indicatif::ProgressBar {
     } else {
         indicatif::ProgressBar::new(0)
     }
+}
+
+pub fn local_time(unix_ms: u64) -> String {
+    let timestamp = i64::try_from(unix_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    match timestamp {
+        Some(time) => time.to_zoned(jiff::tz::TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S%.3f").to_string(),
+        None => format!("{unix_ms}"),
+    }
+}
+
+pub fn now_unix_ms() -> u64 {
+    jiff::Timestamp::now().as_millisecond().unsigned_abs()
 }

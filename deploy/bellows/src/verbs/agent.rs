@@ -156,7 +156,7 @@ fn resolve_link_address(controllers: &[String]) -> Result<SocketAddr, Failure> {
 }
 
 /// Parses `HOST:PORT` to a URL.
-fn controller(text: &str) -> Result<String, String> {
+pub fn controller(text: &str) -> Result<String, String> {
     let invalid = || format!("\"{text}\" is not an address; expected HOST:PORT, for example 10.0.0.5:7400");
     let bare = text.strip_prefix("https://").unwrap_or(text);
     let (host, port) = bare.rsplit_once(':').ok_or_else(invalid)?;

@@ -5,8 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bellows_controller::{Controller, ControllerConfig, PermittedOption, PermittedOptions, Rules};
-use bellows_runtime::names;
+use bellows_controller::{Controller, ControllerConfig, FEATURE_LEVEL, Rules};
 use clap::Args;
 use serde_json::json;
 
@@ -21,12 +20,15 @@ the controller; kill -9 loses no acknowledged change either. Replicas keep runni
 
 Examples:
   bellows controller --advertise 10.0.0.5
+  bellows controller --join 10.0.0.5:7400 --token TOKEN       on two more servers, to survive the loss of one
   bellows controller --state ./state --listen 127.0.0.1:0     use a free port, for tests
   export BELLOWS_CREDENTIAL=/var/lib/bellows/controller/credential.json; bellows status
 
 Logs go to stderr. $BELLOWS_LOG sets the level, for example BELLOWS_LOG=debug.
 
-JSON: one line when it is ready: {controller, dashboard, credential, token}. token is null if there is no leader yet";
+JSON: one line when it is ready: {controller, dashboard, credential, token}. token is null unless it is the leader";
+
+pub const DEFAULT_STATE: &str = "/var/lib/bellows/controller";
 
 /// Validity of the printed token.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(60 * 60);
@@ -36,7 +38,7 @@ const TOKEN_LIFETIME: Duration = Duration::from_secs(60 * 60);
 #[command(after_help = AFTER)]
 pub struct ControllerArgs {
     /// Folder for the log, the certificate authority and the credential
-    #[arg(long, value_name = "FOLDER", default_value = "/var/lib/bellows/controller")]
+    #[arg(long, value_name = "FOLDER", default_value = DEFAULT_STATE)]
     state: PathBuf,
 
     /// Address for commands and agents, with mutual TLS; port 0 picks a free port
@@ -63,33 +65,20 @@ pub struct ControllerArgs {
     #[arg(long, value_name = "SUBNET")]
     range: Option<bellows_types::ClusterRange>,
 
-    /// Additional Linux capability that apps of one tenant, or of all, may request with `add_capabilities`; can be repeated
-    #[arg(long = "allow-capability", value_name = "[TENANT:]NAME", value_parser = allowed_capability)]
-    allowed_capabilities: Vec<PermittedOption>,
+    /// Join the cluster of the controller at this address instead of founding one; can be repeated
+    #[arg(long, value_name = "HOST:PORT", value_parser = super::agent::controller)]
+    join: Vec<String>,
 
-    /// Additional system call that apps of one tenant, or of all, may request with `add_calls`; can be repeated
-    #[arg(long = "allow-call", value_name = "[TENANT:]NAME", value_parser = allowed_call)]
-    allowed_calls: Vec<PermittedOption>,
-}
+    /// Token from `bellows token --controller`; only needed for the first start with --join
+    #[arg(long, env = "BELLOWS_TOKEN", hide_env_values = true)]
+    token: Option<String>,
 
-fn allowed_capability(text: &str) -> Result<PermittedOption, String> {
-    allowance(text, &names::grantable_capabilities().collect::<Vec<_>>())
-}
+    /// Keep the features of higher levels switched off, so that an upgrade can still be undone
+    #[arg(long, value_name = "LEVEL", default_value_t = FEATURE_LEVEL, value_parser = clap::value_parser!(u32).range(1..=i64::from(FEATURE_LEVEL)))]
+    feature_level: u32,
 
-fn allowed_call(text: &str) -> Result<PermittedOption, String> {
-    allowance(text, &names::grantable_syscalls().collect::<Vec<_>>())
-}
-
-/// `available` has the names that the runtime supports.
-fn allowance(text: &str, available: &[&str]) -> Result<PermittedOption, String> {
-    let (tenant, name) = match text.split_once(':') {
-        Some((tenant, name)) => (Some(tenant.to_owned()), name),
-        None => (None, text),
-    };
-    match available.contains(&name) {
-        true => Ok(PermittedOption { tenant, name: name.to_owned() }),
-        false => Err(format!("\"{name}\" cannot be allowed; available: {}", available.join(", "))),
-    }
+    #[command(flatten)]
+    allowed: super::settings::AllowFlags,
 }
 
 pub async fn run(arguments: ControllerArgs, globals: &Globals) -> Result<(), Failure> {
@@ -115,7 +104,10 @@ fn config(arguments: ControllerArgs) -> ControllerConfig {
         dashboard: arguments.dashboard,
         cluster: arguments.cluster,
         advertise: arguments.advertise,
-        permitted: PermittedOptions { capabilities: arguments.allowed_capabilities, calls: arguments.allowed_calls },
+        permitted: arguments.allowed.into(),
+        join: arguments.join,
+        token: arguments.token,
+        feature_level: arguments.feature_level,
         range: arguments.range,
         seed: rand::random(),
         rules: Rules::default(),
@@ -125,6 +117,7 @@ fn config(arguments: ControllerArgs) -> ControllerConfig {
 async fn print_ready(controller: &Controller, globals: &Globals) -> Result<(), Failure> {
     let token = match controller.create_token(TOKEN_LIFETIME).await {
         Ok(token) => Some(token),
+        Err(_) if !controller.leads() => None,
         Err(error) => {
             tracing::warn!(
                 error = &error as &dyn std::error::Error,

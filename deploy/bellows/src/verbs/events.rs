@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use bellows_proto::operator::EventsRequest;
 use clap::Args;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::output;
 use crate::output::views::{self, EventView};
+use crate::output::{local_time, now_unix_ms};
 
 const AFTER: &str = "\
 Examples:
@@ -35,6 +36,18 @@ pub struct EventsArgs {
     #[arg(long)]
     app: Option<String>,
 
+    /// Only events of this node
+    #[arg(long)]
+    node: Option<String>,
+
+    /// Only events of these kinds, for example node_lost,scaled
+    #[arg(long, value_delimiter = ',', value_parser = clap::builder::PossibleValuesParser::new(bellows_controller::event_kinds()), hide_possible_values = true)]
+    kind: Vec<String>,
+
+    /// Only events of the last DURATION, for example 2h
+    #[arg(long, value_name = "DURATION", value_parser = crate::units::duration_ms)]
+    since: Option<u64>,
+
     /// Only events after this sequence number
     #[arg(long, value_name = "SEQUENCE", default_value_t = 0)]
     after: u64,
@@ -43,8 +56,14 @@ pub struct EventsArgs {
 /// Resumes after the last printed event when the controller restarts.
 pub async fn run(arguments: EventsArgs, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
-    let mut request =
-        EventsRequest { follow: arguments.follow, after: arguments.after, app: arguments.app.unwrap_or_default() };
+    let mut request = EventsRequest {
+        follow: arguments.follow,
+        after: arguments.after,
+        app: arguments.app.unwrap_or_default(),
+        node: arguments.node.unwrap_or_default(),
+        kinds: arguments.kind,
+        since_unix_ms: arguments.since.map_or(0, |since| now_unix_ms().saturating_sub(since)),
+    };
     loop {
         let mut stream = connection.call(async |client| client.events(request.clone()).await).await?;
         loop {
@@ -61,7 +80,7 @@ pub async fn run(arguments: EventsArgs, globals: &Globals) -> Result<(), Failure
                 }
                 Ok(None) if !request.follow => return Ok(()),
                 Ok(None) => break,
-                Err(status) if request.follow && matches!(status.code(), Code::Unavailable | Code::Unknown) => break,
+                Err(status) if request.follow && bellows_client::is_unanswered(&status) => break,
                 Err(status) => return Err(connection.failure(&status, Duration::ZERO)),
             }
         }
@@ -81,12 +100,4 @@ fn print(event: EventView, globals: &Globals) -> Result<(), Failure> {
         views::reason_text(&event.reason)
     );
     output::line(&text.replace(|c: char| c.is_control(), " "))
-}
-
-fn local_time(unix_ms: u64) -> String {
-    let timestamp = i64::try_from(unix_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-    match timestamp {
-        Some(time) => time.to_zoned(jiff::tz::TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S%.3f").to_string(),
-        None => format!("{unix_ms}"),
-    }
 }

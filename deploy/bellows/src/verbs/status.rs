@@ -14,7 +14,7 @@ Example, for a script that waits for a cluster:
   until bellows status > /dev/null 2>&1; do sleep 0.2; done
 
 JSON: {cluster, controller, version, leading, observing, incarnation, term, nodes, nodes_up, apps, replicas_wanted, replicas_ready, \
-dashboard, replica_range, app_range}";
+dashboard, replica_range, app_range, leader, members, members_up}";
 
 /// Show a summary of the cluster
 #[derive(Args, Debug)]
@@ -47,6 +47,9 @@ fn as_json(status: &StatusResponse, controller: &str) -> serde_json::Value {
         "replicas_ready": status.replicas_ready,
         "dashboard": status.dashboard,
         "replica_range": status.replica_range,
+        "leader": status.leader,
+        "members": status.members,
+        "members_up": status.members_up,
         "app_range": status.app_range,
     })
 }
@@ -65,6 +68,12 @@ fn text(status: &StatusResponse, controller: &str) -> Vec<String> {
         format!("apps        {}", status.apps),
         format!("replicas    {} of {} ready", status.replicas_ready, status.replicas_wanted),
     ];
+    if status.members > 1 {
+        lines.insert(
+            2,
+            format!("members     {} of {} up, the leader is at {}", status.members_up, status.members, status.leader),
+        );
+    }
     if !status.dashboard.is_empty() {
         lines.push(format!("dashboard   {}", status.dashboard));
     }

@@ -140,6 +140,9 @@ pub fn some_events() -> Vec<Event> {
 
 pub fn some_status() -> StatusResponse {
     StatusResponse {
+        leader: "10.0.0.5:7400".to_owned(),
+        members: 1,
+        members_up: 1,
         replica_range: "10.70.0.0/20".to_owned(),
         app_range: "10.70.128.0/17".to_owned(),
         cluster: "home".to_owned(),

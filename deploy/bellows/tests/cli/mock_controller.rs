@@ -431,4 +431,30 @@ impl Operator for MockService {
         self.record("Status", request.get_ref())?;
         Ok(Response::new(crate::commands::some_status()))
     }
+
+    async fn list_members(&self, _: Request<ListMembersRequest>) -> RpcResult<ListMembersResponse> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn create_member_token(&self, _: Request<CreateMemberTokenRequest>) -> RpcResult<CreateTokenResponse> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn remove_member(&self, _: Request<RemoveMemberRequest>) -> RpcResult<RemoveMemberResponse> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn update_settings(&self, _: Request<UpdateSettingsRequest>) -> RpcResult<bellows_proto::types::Settings> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn rotate_key(&self, _: Request<RotateKeyRequest>) -> RpcResult<RotateKeyResponse> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    type BackupStream = tonic::codegen::BoxStream<bellows_proto::types::BlobChunk>;
+
+    async fn backup(&self, _: Request<BackupRequest>) -> RpcResult<Self::BackupStream> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
 }

@@ -15,6 +15,7 @@ mod health;
 mod kill;
 mod local;
 mod logs;
+mod members;
 mod not_ready;
 mod ordinary;
 mod parked;

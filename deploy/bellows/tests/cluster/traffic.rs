@@ -1,6 +1,6 @@
 //! Requests through the nodes' ingresses to an app with routes.
 
-mod faults;
+pub mod faults;
 
 use std::net::Ipv4Addr;
 

@@ -7,17 +7,31 @@ pub const PURE: [&str; 4] = ["bellows-types", "bellows-core", "bellows-member", 
 
 /// Each crate of the workspace and the crates of the workspace that it may use. `bellows-types` is allowed everywhere, and so is the crate itself, by which its tests
 /// enable features.
-const ALLOWED: [(&str, &[&str]); 14] = [
+const ALLOWED: [(&str, &[&str]); 15] = [
     ("bellows-types", &["bellows-proto"]),
     ("bellows-proto", &[]),
+    ("bellows-client", &[]),
     ("bellows-core", &[]),
     ("bellows-member", &[]),
     ("bellows-agent-core", &[]),
     ("bellows-image", &[]),
     ("bellows-registry", &["bellows-image", "bellows-proto"]),
     ("bellows-runtime", &["bellows-image"]),
-    ("bellows-controller", &["bellows-proto", "bellows-core", "bellows-member", "bellows-image", "bellows-registry"]),
-    ("bellows-agent", &["bellows-proto", "bellows-agent-core", "bellows-runtime", "bellows-image", "bellows-registry"]),
+    (
+        "bellows-controller",
+        &["bellows-client", "bellows-proto", "bellows-core", "bellows-member", "bellows-image", "bellows-registry"],
+    ),
+    (
+        "bellows-agent",
+        &[
+            "bellows-client",
+            "bellows-proto",
+            "bellows-agent-core",
+            "bellows-runtime",
+            "bellows-image",
+            "bellows-registry",
+        ],
+    ),
     ("bellows-vm", &[]),
     ("bellows-sim", &["bellows-core", "bellows-member", "bellows-agent-core"]),
     ("bellows-local", &[]),
@@ -25,6 +39,7 @@ const ALLOWED: [(&str, &[&str]); 14] = [
         "bellows",
         &[
             "bellows-proto",
+            "bellows-client",
             "bellows-core",
             "bellows-member",
             "bellows-agent-core",

@@ -20,6 +20,7 @@ use crate::globals::Globals;
 use cost::ProxyComparison;
 use cycles::{Rule, WorkloadApp};
 
+pub use background_load::{BackgroundLoad, TrafficKind};
 pub use http_client::HttpClient;
 
 const AFTER: &str = "\

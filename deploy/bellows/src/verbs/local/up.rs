@@ -40,6 +40,10 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Args, Debug)]
 #[command(after_help = AFTER)]
 pub struct UpArgs {
+    /// Number of controllers, named m1, m2, ...
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=7), value_name = "N")]
+    controllers: u8,
+
     /// Number of agents, named n1, n2, ... [default: 3, or 0 with --host]
     #[arg(long, value_name = "N")]
     agents: Option<u32>,
@@ -71,7 +75,8 @@ pub fn run(arguments: UpArgs, name: ClusterName, globals: &Globals) -> Result<()
     let hosts = hosts::plan_hosts(arguments.agents, arguments.hosts, arguments.cpu, arguments.memory)?;
     // A placeholder: `Cluster::make` picks the first free range if none was given.
     let range = arguments.range.or_else(|| Range::candidates().next()).expect("there are candidate ranges");
-    let plan = Plan::new(name, range, &hosts).map_err(|error| Failure::usage(error.to_string()))?;
+    let plan =
+        Plan::new(name, range, arguments.controllers, &hosts).map_err(|error| Failure::usage(error.to_string()))?;
     if cluster::exists(&plan.name) {
         return Err(failure(Error::Exists(plan.name)));
     }

@@ -1,7 +1,6 @@
 //! `bellows registry`.
 
 mod docker_config;
-mod password;
 
 use std::path::{Path, PathBuf};
 
@@ -136,7 +135,9 @@ pub async fn run(command: RegistryCommand, globals: &Globals) -> Result<(), Fail
 
 fn credentials(arguments: &LoginArgs) -> Result<RegistryLogin, Failure> {
     match arguments.username.clone() {
-        Some(username) => Ok(RegistryLogin { username, password: password::read(arguments.password_stdin)? }),
+        Some(username) => {
+            Ok(RegistryLogin { username, password: crate::password::read("password", arguments.password_stdin)? })
+        }
         None => docker_config::credentials(&arguments.registry.host),
     }
 }

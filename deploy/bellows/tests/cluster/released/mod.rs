@@ -2,7 +2,7 @@
 
 mod offered;
 mod stored;
-mod upgrade;
+pub mod upgrade;
 
 use std::path::{Path, PathBuf};
 

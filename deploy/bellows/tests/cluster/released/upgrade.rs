@@ -20,7 +20,7 @@ use super::read_json;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The released executable; the folder holds it when it had to be unpacked.
-fn released_executable(folder: &Path) -> Option<PathBuf> {
+pub fn released_executable(folder: &Path) -> Option<PathBuf> {
     if let Some(path) = std::env::var_os("BELLOWS_RELEASED") {
         return Some(path.into());
     }

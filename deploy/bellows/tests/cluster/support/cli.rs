@@ -40,6 +40,15 @@ impl Cli {
         serde_json::from_str(&message).unwrap_or_else(|e| panic!("bellows {}: {e}\n{message}", arguments.join(" ")))
     }
 
+    /// Runs a command that must fail with this message.
+    pub fn fails(&self, arguments: &[&str], message: &str) {
+        let output = self.run(arguments);
+        assert!(
+            !output.status.success() && text(&output.stderr).contains(message),
+            "bellows {arguments:?}: {output:?}"
+        );
+    }
+
     /// Runs a command that prints one JSON document per line.
     pub fn json_lines(&self, arguments: &[&str]) -> Vec<Value> {
         let output = self.run(arguments);

@@ -15,18 +15,18 @@ use super::*;
 const ASKERS: usize = 8;
 
 /// Duration of a request, so that some are always in progress.
-const APP: &str = "name: web\nimage: busybox\ncommand: [/bin/httpd, -f, -p, \"8080\", -h, /www]\nreplicas: 4\n\
+pub const APP: &str = "name: web\nimage: busybox\ncommand: [/bin/httpd, -f, -p, \"8080\", -h, /www]\nreplicas: 4\n\
     resources: {cpu: 100m, memory: 32MiB}\nspread: {by: node, max_skew: 1, when_full: refuse}\nconcurrency: {target: 1}\n\
     ports: [{name: web, port: 8080, protocol: http}]\nroutes: [{to: web}]\n";
 
 /// Sends requests to one ingress until it is stopped.
-struct Load {
+pub struct Load {
     stop: std::sync::Arc<AtomicBool>,
     askers: Vec<JoinHandle<(u64, Vec<String>)>>,
 }
 
 impl Load {
-    fn begin(ingress: SocketAddr) -> Self {
+    pub fn begin(ingress: SocketAddr) -> Self {
         let stop = std::sync::Arc::new(AtomicBool::new(false));
         let ask = |_| {
             let stop = stop.clone();
@@ -36,7 +36,7 @@ impl Load {
     }
 
     /// Returns the number of successes and the errors.
-    fn end(self) -> (u64, Vec<String>) {
+    pub fn end(self) -> (u64, Vec<String>) {
         self.stop.store(true, Ordering::Release);
         let sent = self.askers.into_iter().map(|asker| asker.join().expect("it only counts"));
         sent.fold((0, Vec::new()), |(served, mut failed), (more, wrong)| {
@@ -69,7 +69,7 @@ fn with_web() -> ClusterProcesses {
 }
 
 /// Waits until the ingress serves. Its port opens shortly after the app was applied or the agent has joined.
-fn served(ingress: SocketAddr) {
+pub fn served(ingress: SocketAddr) {
     let until = Instant::now() + TIMEOUT;
     while !http::get(ingress, "/").is_ok_and(|answer| answer.ends_with("busybox serves\n")) {
         assert!(Instant::now() < until, "{ingress} serves nobody");

@@ -5,9 +5,9 @@
 pub struct TokenError(&'static str);
 
 #[derive(PartialEq, Eq)]
-pub(super) struct JoinToken {
-    pub(super) secret: String,
-    pub(super) fingerprint: [u8; 32],
+pub struct JoinToken {
+    pub secret: String,
+    pub fingerprint: [u8; 32],
 }
 
 impl std::fmt::Debug for JoinToken {

@@ -1,4 +1,4 @@
-//! Verifies the controller during the join, when this node does not have the authority's certificate yet: the server's chain must contain the
+//! Verifies the controller during the join, when this server does not have the authority's certificate yet: the server's chain must contain the
 //! certificate whose fingerprint is in the token.
 
 use std::sync::Arc;
@@ -12,13 +12,13 @@ use sha2::{Digest, Sha256};
 
 /// Trusts only the authority with this SHA-256 fingerprint.
 #[derive(Debug)]
-pub(super) struct PinnedAuthority {
+pub struct PinnedAuthority {
     fingerprint: [u8; 32],
     provider: Arc<CryptoProvider>,
 }
 
 impl PinnedAuthority {
-    pub(super) fn new(fingerprint: [u8; 32]) -> Self {
+    pub fn new(fingerprint: [u8; 32]) -> Self {
         Self { fingerprint, provider: Arc::new(ring::default_provider()) }
     }
 

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::io;
 
 /// Returns whether the TLS handshake failed because one side rejected the other's certificate.
-pub(crate) fn is_certificate_error(error: &(dyn Error + 'static)) -> bool {
+pub fn is_certificate_error(error: &(dyn Error + 'static)) -> bool {
     let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
     let tls = inner.and_then(|inner| inner.downcast_ref()).or_else(|| error.downcast_ref());
     tls.is_some_and(concerns_certificates) || error.source().is_some_and(is_certificate_error)

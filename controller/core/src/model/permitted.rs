@@ -1,0 +1,58 @@
+//! What the administrator allows apps beyond the defaults.
+
+use bellows_types::AppSpec;
+use serde::{Deserialize, Serialize};
+
+/// Capabilities and system calls that apps may add to the default set.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PermittedOptions {
+    pub capabilities: Vec<PermittedOption>,
+    pub calls: Vec<PermittedOption>,
+    /// Folders of the nodes that apps may mount read-only, with everything below them.
+    pub host_folders: Vec<PermittedOption>,
+    pub writable_host_folders: Vec<PermittedOption>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PermittedOption {
+    /// Absent: every tenant.
+    pub tenant: Option<String>,
+    /// Name of a capability or system call, or path of a folder.
+    pub name: String,
+}
+
+/// An option of an app that its tenant may not use.
+pub struct ForbiddenOption {
+    /// Field in `security`.
+    pub field: &'static str,
+    /// The controller's flag that permits it.
+    pub flag: &'static str,
+    pub name: String,
+}
+
+impl PermittedOptions {
+    pub fn update(&mut self, mut add: Self, mut remove: Self) {
+        for ((list, add), remove) in self.lists().into_iter().zip(add.lists()).zip(remove.lists()) {
+            list.retain(|option| !add.contains(option) && !remove.contains(option));
+            list.append(add);
+        }
+    }
+
+    fn lists(&mut self) -> [&mut Vec<PermittedOption>; 4] {
+        [&mut self.capabilities, &mut self.calls, &mut self.host_folders, &mut self.writable_host_folders]
+    }
+
+    pub fn find_forbidden(&self, spec: &AppSpec) -> Option<ForbiddenOption> {
+        let security = &spec.security;
+        let lists = [
+            ("add_capabilities", "--allow-capability", &self.capabilities, &security.add_capabilities),
+            ("add_calls", "--allow-call", &self.calls, &security.add_calls),
+        ];
+        lists.into_iter().find_map(|(field, flag, permitted, requested)| {
+            let applies = |option: &PermittedOption| option.tenant.as_ref().is_none_or(|tenant| *tenant == spec.tenant);
+            let is_permitted = |name: &String| permitted.iter().any(|option| option.name == *name && applies(option));
+            let name = requested.iter().find(|name| !is_permitted(name))?.clone();
+            Some(ForbiddenOption { field, flag, name })
+        })
+    }
+}

@@ -1,0 +1,147 @@
+//! Changes the members and the settings of the cluster. The rules are in `bellows_core::model::group`.
+
+mod keys;
+mod list;
+mod upkeep;
+
+use std::sync::Arc;
+
+use bellows_core::input::Request;
+use bellows_core::model::command::Change;
+use bellows_core::model::group::{GroupError, GroupState, MemberRecord, MemberToken, ObservedMember, ObservedMembers};
+use bellows_proto::member::MemberStatus;
+use bellows_proto::node::{JoinMemberRequest, JoinMemberResponse};
+use bellows_registry::blocking;
+use bellows_types::error_chain;
+use bellows_types::wire::InvalidField;
+use tokio::sync::Mutex;
+use tonic::Status;
+
+use super::status::accepted;
+use crate::auth::{hash_secret, key_fingerprint};
+use crate::clock::Clock;
+use crate::config::PermittedOptions;
+use crate::driver::Handle;
+use crate::identity::MemberIdentity;
+use crate::peers::Peers;
+
+/// A member's position is half a second old, so under load it is always somewhat behind.
+const CAUGHT_UP_WITHIN_ENTRIES: u64 = 2_000;
+
+pub(crate) struct GroupService {
+    pub(crate) driver: Handle,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) identity: Arc<MemberIdentity>,
+    pub(crate) clock: Clock,
+    /// See `ControllerConfig::permitted`.
+    pub(crate) initial_settings: PermittedOptions,
+    /// Held while the group is read, changed and committed, and while keys are rotated.
+    pub(crate) changing: Mutex<()>,
+}
+
+impl GroupService {
+    /// Returns the stored group. While there is none, it consists of this controller and its flags.
+    pub(crate) async fn current(&self) -> Result<GroupState, Status> {
+        let mut group = self.driver.read(|core| core.model().group.clone()).await?;
+        if group.version == 0 {
+            let MemberStatus { id, address, feature_level, .. } = self.peers.own();
+            let key = key_fingerprint(&self.identity.key);
+            group.members.insert(id, MemberRecord { key, address, voter: true, replaces: None });
+            (group.last_member, group.feature_level) = (id, feature_level);
+            group.permitted = self.initial_settings.clone();
+        }
+        Ok(group)
+    }
+
+    /// Commits what `change` does to the group, with the description that it returns.
+    async fn update(
+        &self,
+        by: &str,
+        change: impl FnOnce(&mut GroupState) -> Result<String, GroupError>,
+    ) -> Result<GroupState, Status> {
+        let _one_at_a_time = self.changing.lock().await;
+        let before = self.current().await?;
+        let mut group = before.clone();
+        let description = match change(&mut group) {
+            Ok(_) if group == before => return Ok(group),
+            Ok(description) => description,
+            Err(error) => return Err(self.refuse(&error).await),
+        };
+        if group.version == 0 {
+            self.save_identity().await?;
+        }
+        group.version += 1;
+        let change = Change::SetGroup { group: Box::new(group.clone()), description };
+        accepted(self.driver.request(by, "", Request::Validated(change)).await?).map(|_| group)
+    }
+
+    async fn refuse(&self, error: &GroupError) -> Status {
+        match error {
+            GroupError::IsLeader(_) => {
+                self.hand_over().await;
+                Status::unavailable(error.to_string())
+            }
+            GroupError::UnknownMember(_) => Status::not_found(error.to_string()),
+            _ => Status::failed_precondition(error.to_string()),
+        }
+    }
+
+    async fn save_identity(&self) -> Result<(), Status> {
+        let identity = self.identity.clone();
+        blocking(move || identity.save()).await.map_err(|error| Status::failed_precondition(error_chain(&error)))
+    }
+
+    pub(super) async fn add_token(&self, by: &str, hash: String, token: MemberToken) -> Result<(), Status> {
+        let description = "a token for a controller was created".to_owned();
+        self.update(by, |group| group.add_token(hash, token, self.clock.now()).map(|()| description)).await.map(drop)
+    }
+
+    pub(super) async fn join(&self, request: JoinMemberRequest) -> Result<JoinMemberResponse, Status> {
+        let JoinMemberRequest { token, certificate_request_der, address, feature_level } = request;
+        if address.contains(',')
+            || !address.parse::<http::uri::Authority>().is_ok_and(|address| address.port().is_some())
+        {
+            return Err(InvalidField::new("address", "is not HOST:PORT; check --advertise").into());
+        }
+        let key = self.identity.authority.check_request(&certificate_request_der);
+        let key = key_fingerprint(&key.map_err(|error| Status::invalid_argument(error_chain(&error)))?.0);
+        let mut id = 0;
+        let join = |group: &mut GroupState| {
+            id = group.join(&hash_secret(&token), key, address.clone(), self.clock.now())?;
+            group.check_feature_level(feature_level).map(|()| format!("member m{id} at {address} joined"))
+        };
+        self.update("its token", join).await?;
+        let (sealed_authority, cluster_keys) = (self.identity.sealed_authority().0, self.identity.cluster_key.export());
+        Ok(JoinMemberResponse { id, group: self.identity.group, cluster_keys, sealed_authority })
+    }
+
+    pub(super) async fn remove(&self, by: &str, id: u64) -> Result<(), Status> {
+        let description = format!("member m{id} removed");
+        self.update(by, |group| group.remove(id, self.peers.id, &self.observed()).map(|()| description)).await.map(drop)
+    }
+
+    pub(super) async fn update_settings(
+        &self,
+        by: &str,
+        add: PermittedOptions,
+        remove: PermittedOptions,
+    ) -> Result<PermittedOptions, Status> {
+        let update = |group: &mut GroupState| {
+            group.permitted.update(add, remove);
+            Ok("the settings changed".to_owned())
+        };
+        Ok(self.update(by, update).await?.permitted)
+    }
+
+    fn observed(&self) -> ObservedMembers {
+        let own = self.peers.own();
+        let observe = |other: MemberStatus| ObservedMember {
+            caught_up: other.group_version == self.peers.group().version
+                && other.applied + CAUGHT_UP_WITHIN_ENTRIES >= own.applied
+                && other.missing_images <= own.missing_images,
+            address: other.address,
+            feature_level: other.feature_level,
+        };
+        self.peers.reachable().into_iter().map(|(id, status)| (id, observe(status))).collect()
+    }
+}

@@ -1,0 +1,124 @@
+//! The backup file: a tar archive of `backup.json`, the encrypted `state`, and `blobs/DIGEST` for the images.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read, Write};
+use std::path::Path;
+
+use argon2::{Algorithm, Argon2, Params, Version};
+use bellows_core::model::SealedSecret;
+use bellows_image::Store;
+use bellows_proto::log::BackupState;
+use bellows_types::Timestamp;
+use prost::Message;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::RecoveryError;
+use crate::cluster_key::{KeyBytes, seal, unseal};
+
+const FORMAT: u64 = 1;
+const PURPOSE: &str = "backup";
+const MAX_HEADER_BYTES: u64 = 4 << 10;
+
+#[derive(Serialize, Deserialize)]
+struct BackupHeader {
+    #[serde(rename = "format")]
+    format: u64,
+    #[serde(rename = "created_unix_ms")]
+    created_unix_ms: u64,
+    #[serde(rename = "salt")]
+    salt: [u8; 16],
+    /// Tells damage from a wrong passphrase.
+    #[serde(rename = "state_sha256")]
+    state_sha256: String,
+}
+
+pub(crate) fn write_archive(
+    out: impl Write,
+    state: &BackupState,
+    store: &Store,
+    passphrase: &str,
+    now: Timestamp,
+) -> io::Result<()> {
+    let salt = rand::random();
+    let sealed = seal(&derive_key(passphrase, &salt), PURPOSE, &state.encode_to_vec()).0;
+    let header = BackupHeader {
+        format: FORMAT,
+        created_unix_ms: now.0,
+        salt,
+        state_sha256: hex::encode(Sha256::digest(&sealed)),
+    };
+    let mut archive = tar::Builder::new(out);
+    for (name, bytes) in [("backup.json", serde_json::to_vec(&header)?), ("state", sealed)] {
+        let mut entry = tar::Header::new_gnu();
+        entry.set_size(bytes.len() as u64);
+        entry.set_mode(0o600);
+        archive.append_data(&mut entry, name, &bytes[..])?;
+    }
+    for digest in &state.blobs {
+        let mut blob = store.open_blob(&digest.parse().map_err(io::Error::other)?).map_err(io::Error::other)?;
+        archive.append_file(format!("blobs/{digest}"), &mut blob)?;
+    }
+    archive.into_inner()?.flush()
+}
+
+/// Checks the whole file, and returns its state and its time.
+pub(super) fn verify(path: &Path, passphrase: &str) -> Result<(BackupState, Timestamp), RecoveryError> {
+    let damaged = |source| RecoveryError::Damaged { path: path.to_owned(), source };
+    let mut archive = open(path)?;
+    let mut entries = archive.entries().map_err(damaged)?;
+    let mut next = || entries.next().unwrap_or_else(|| Err(io::Error::other("it ends too early")));
+    let header = next().and_then(|entry| Ok(serde_json::from_reader(entry.take(MAX_HEADER_BYTES))?));
+    let header: serde_json::Value =
+        header.map_err(|_| damaged(io::Error::other("it does not begin like a backup of Bellows")))?;
+    if header["format"].as_u64().is_some_and(|format| format > FORMAT) {
+        return Err(RecoveryError::Newer { path: path.to_owned() });
+    }
+    let header: BackupHeader = serde_json::from_value(header).map_err(|error| damaged(error.into()))?;
+    let mut sealed = Vec::new();
+    next().and_then(|mut entry| entry.read_to_end(&mut sealed)).map_err(damaged)?;
+    check_digest(&sealed[..], &header.state_sha256, "the state").map_err(damaged)?;
+    let state = unseal(&derive_key(passphrase, &header.salt), PURPOSE, &SealedSecret(sealed));
+    let state = state.ok_or_else(|| RecoveryError::Passphrase { path: path.to_owned() })?;
+    let state = BackupState::decode(&*state).map_err(|error| damaged(error.into()))?;
+    for digest in &state.blobs {
+        next().and_then(|blob| check_digest(blob, digest.trim_start_matches("sha256:"), digest)).map_err(damaged)?;
+    }
+    Ok((state, Timestamp(header.created_unix_ms)))
+}
+
+/// Copies the blobs of a verified file into the store.
+pub(super) fn unpack_blobs(path: &Path, state: &BackupState, store: &Store) -> Result<(), RecoveryError> {
+    let damaged = |source| RecoveryError::Damaged { path: path.to_owned(), source };
+    for (digest, entry) in state.blobs.iter().zip(open(path)?.entries().map_err(damaged)?.skip(2)) {
+        store.put_blob(&digest.parse().map_err(bellows_image::Error::from)?, &mut entry.map_err(damaged)?)?;
+    }
+    Ok(())
+}
+
+fn open(path: &Path) -> Result<tar::Archive<BufReader<File>>, RecoveryError> {
+    let file = File::open(path).map_err(|source| RecoveryError::Open { path: path.to_owned(), source })?;
+    Ok(tar::Archive::new(BufReader::new(file)))
+}
+
+fn check_digest(mut data: impl Read, expected: &str, what: &str) -> io::Result<()> {
+    let mut digest = Sha256::new();
+    io::copy(&mut data, &mut digest)?;
+    if hex::encode(digest.finalize()) == expected {
+        Ok(())
+    } else {
+        Err(io::Error::other(format!("the checksum of {what} is wrong")))
+    }
+}
+
+/// Uses Argon2id with the second recommendation of RFC 9106: 64 MiB, three passes, four lanes.
+fn derive_key(passphrase: &str, salt: &[u8; 16]) -> KeyBytes {
+    let (mut key, params) = (KeyBytes::default(), Params::new(64 << 10, 3, 4, None).expect("these are valid"));
+    let derived = Argon2::new(Algorithm::Argon2id, Version::V0x13, params).hash_password_into(
+        passphrase.as_bytes(),
+        salt,
+        &mut key,
+    );
+    derived.expect("salt and key have valid lengths");
+    key
+}

@@ -1,0 +1,193 @@
+//! Builds a controller's parts from its configuration and its state directory.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bellows_client::mutual_tls;
+use bellows_core::limits::Limits;
+use bellows_core::step::Config as CoreConfig;
+use bellows_image::{Error as StoreError, Pins, Store};
+use bellows_member::{Config as MemberConfig, Member, MemberId};
+use bellows_proto::member::MemberStatus;
+use bellows_proto::node::MemberAddresses;
+use prometheus::Registry;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tonic::transport::ServerTlsConfig;
+
+use crate::api::{self, CallHub, GroupService, ImageService, Services};
+use crate::clock::Clock;
+use crate::config::{ControllerConfig, host_and_port};
+use crate::dashboard::MetricsSource;
+use crate::driver::{self, ControllerError, DriverParts, Metrics, Writer};
+use crate::error::StartError;
+use crate::history::History;
+use crate::identity::{FOUNDER, MemberIdentity};
+use crate::join;
+use crate::origin::Origin;
+use crate::peers::{Peers, own_address_towards};
+use crate::state_dir::{HISTORY, RAFT, StateDir, UNFINISHED};
+use crate::storage::DiskLog;
+
+/// A controller whose driver runs, and that is not connected to anything yet.
+pub(crate) struct ControllerParts {
+    pub(crate) services: Services,
+    pub(crate) driver: JoinHandle<Result<(), ControllerError>>,
+    pub(crate) ports: ControllerPorts,
+    pub(crate) tls: ServerTlsConfig,
+    pub(crate) metrics: MetricsSource,
+    pub(crate) addresses: watch::Sender<MemberAddresses>,
+    /// The state directory is a copy.
+    pub(crate) restored: bool,
+    /// This start has joined the cluster.
+    pub(crate) joined: bool,
+}
+
+impl ControllerParts {
+    pub(crate) async fn build(config: &ControllerConfig, stopped: watch::Receiver<bool>) -> Result<Self, StartError> {
+        let (clock, state_dir) = (Clock::start(), StateDir::open(&config.state)?);
+        let restored = check_state(config)?;
+        let (store, pins) = open_store(config)?;
+        let ports = ControllerPorts::bind(config).await?;
+        let address = own_address(config, ports.address.port()).await;
+        let joined = !config.join.is_empty() && !config.has_identity();
+        if joined {
+            join::join(config, address.clone()).await?;
+        }
+        let identity = Arc::new(MemberIdentity::open(&config.state, &config.cluster, clock.now())?);
+        join::check_same_cluster(config, &identity.authority)?;
+        let (peers, tls) = peers_and_tls(config, &identity, &ports, address, clock)?;
+        let registry = Registry::new();
+        let metrics = Arc::new(Metrics::register(&registry).map_err(StartError::Metrics)?);
+        let history = Arc::new(History::open(&config.state.join(HISTORY)));
+        let (member, writer) = open_log(state_dir, identity.id, config)?;
+        let (cluster, leadership_id) = (config.cluster.clone(), rand::random::<u64>().max(1));
+        let parts = DriverParts {
+            core: CoreConfig { cluster, seed: config.seed, leadership_id, restored, limits: Limits::default() },
+            rules: config.rules,
+            member,
+            writer,
+            clock,
+            metrics: metrics.clone(),
+            peers: peers.clone(),
+            history: history.clone(),
+        };
+        let (handle, driver) = driver::start(parts, stopped);
+        let images = Arc::new(ImageService::new(store, pins, identity.clone(), peers.clone(), handle.clone(), clock));
+        let group = Arc::new(GroupService {
+            driver: handle.clone(),
+            peers: peers.clone(),
+            identity: identity.clone(),
+            clock,
+            initial_settings: config.permitted.clone(),
+            changing: Default::default(),
+        });
+        let (addresses, published) = watch::channel(MemberAddresses::default());
+        let (calls, range) = (CallHub::default(), config.range);
+        let services = Services {
+            driver: handle,
+            identity,
+            peers,
+            group,
+            history,
+            images,
+            clock,
+            calls,
+            addresses: published,
+            range,
+        };
+        Ok(Self {
+            services,
+            driver,
+            ports,
+            tls,
+            metrics: MetricsSource { registry, metrics },
+            addresses,
+            restored,
+            joined,
+        })
+    }
+}
+
+/// Returns whether the directory is a copy.
+fn check_state(config: &ControllerConfig) -> Result<bool, StartError> {
+    if let Ok(command) = std::fs::read_to_string(config.state.join(UNFINISHED)) {
+        return Err(StartError::Unfinished { path: config.state.clone(), command: format!("bellows {command}") });
+    }
+    let origin = Origin::new(&config.state);
+    origin.is_copy().map_err(|source| StartError::Unreadable { path: origin.path().to_owned(), source })
+}
+
+async fn own_address(config: &ControllerConfig, port: u16) -> String {
+    let found = match config.join.first().filter(|_| config.has_no_address()) {
+        Some(other) => own_address_towards(other, port).await,
+        None => None,
+    };
+    found.unwrap_or_else(|| host_and_port(&config.advertised_host(), port))
+}
+
+fn peers_and_tls(
+    config: &ControllerConfig,
+    identity: &MemberIdentity,
+    ports: &ControllerPorts,
+    address: String,
+    clock: Clock,
+) -> Result<(Arc<Peers>, ServerTlsConfig), StartError> {
+    let (authority, key) = (&identity.authority, identity.key.serialize_pem());
+    let certificate = authority.member(identity.id, &identity.key, &config.advertise, clock.now())?;
+    let own = MemberStatus {
+        id: identity.id,
+        group: identity.group,
+        address,
+        dashboard: format!("http://{}", ports.dashboard_address),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        feature_level: config.feature_level,
+        ..MemberStatus::default()
+    };
+    let client = mutual_tls(authority.certificate_pem(), &certificate, &key);
+    let peers = Peers::new(own, client, clock, config.has_no_address().then_some(ports.address.port()));
+    Ok((Arc::new(peers), api::tls_config(authority, &certificate, &key)))
+}
+
+/// Both listeners. They are bound before anything is started.
+pub(crate) struct ControllerPorts {
+    pub(crate) incoming: tonic::transport::server::TcpIncoming,
+    pub(crate) address: SocketAddr,
+    pub(crate) dashboard: TcpListener,
+    pub(crate) dashboard_address: SocketAddr,
+}
+
+impl ControllerPorts {
+    async fn bind(config: &ControllerConfig) -> Result<Self, StartError> {
+        let grpc = |source| StartError::Listen { address: config.listen, purpose: "gRPC", flag: "--listen", source };
+        let page =
+            |source| StartError::Listen { address: config.dashboard, purpose: "web page", flag: "--dashboard", source };
+        let incoming = api::bind(config.listen)?;
+        let dashboard = TcpListener::bind(config.dashboard).await.map_err(page)?;
+        Ok(Self {
+            address: incoming.local_addr().map_err(grpc)?,
+            incoming,
+            dashboard_address: dashboard.local_addr().map_err(page)?,
+            dashboard,
+        })
+    }
+}
+
+/// Opens the log and starts its writer, which keeps the state directory locked until the last batch is on disk.
+fn open_log(state_dir: StateDir, id: u64, config: &ControllerConfig) -> Result<(Member, Writer), StartError> {
+    let mut log = DiskLog::open(&config.state.join(RAFT))?;
+    let member = Member::new(MemberConfig::new(MemberId(id), vec![MemberId(FOUNDER)], config.seed), &mut log)
+        .map_err(|error| StartError::Member { path: config.state.join(RAFT), source: error.into() })?;
+    let writer = Writer::start(log, state_dir);
+    Ok((member, writer.map_err(|source| StartError::Thread { purpose: "the Raft log", source })?))
+}
+
+fn open_store(config: &ControllerConfig) -> Result<(Store, Pins), StartError> {
+    let opened = Store::open(&config.store).and_then(|store| Ok((store.clone(), store.pins(&config.state)?)));
+    opened.map_err(|error| match error {
+        StoreError::NewerStore { path, found, known } => StartError::NewerStore { path, found, known },
+        StoreError::Io { path, source, .. } => StartError::NotWritable { path, flag: "--store", source },
+        other => StartError::Store(other),
+    })
+}

@@ -1,0 +1,92 @@
+//! Three controller processes on the loopback address, and an app that serves as a register for writes.
+
+use std::path::Path;
+use std::process::Stdio;
+
+use bellows_proto::operator::{ListAppsRequest, Member, StatusRequest, StatusResponse};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::{Child, Command};
+
+use super::test_cluster::{parse_app, poll, register_tiny_image, scale};
+use crate::connection::Connection;
+use crate::dev::requests;
+use crate::failure::Failure;
+use crate::globals::Globals;
+use crate::verbs::member;
+
+/// No node has its label, so its number of replicas is only a stored value.
+const REGISTER: &str =
+    "name: register\nimage: tiny\ncommand: [/bin/payload]\nreplicas: 0\nconstraints: [{label: none, in: [none]}]\n";
+
+/// Kills its processes when dropped.
+pub struct ControllerGroup {
+    pub members: Vec<Child>,
+    pub connection: Connection,
+}
+
+impl ControllerGroup {
+    pub async fn start(folder: &Path, globals: &Globals) -> Result<Self, Failure> {
+        let mut members = vec![start_member(&folder.join("m1"), &[]).await?];
+        let mut connection =
+            Connection::open(&Globals { credential: Some(folder.join("m1/credential.json")), ..globals.clone() })?;
+        create_register(&mut connection, &folder.join("m1/images")).await?;
+        for name in ["m2", "m3"] {
+            let token = requests::member_token(&mut connection, Default::default()).await?.token;
+            members.push(start_member(&folder.join(name), &["--join", connection.address(), "--token", &token]).await?);
+        }
+        healthy_leader(&mut connection).await?;
+        Ok(Self { members, connection })
+    }
+
+    pub async fn status(&mut self) -> Result<StatusResponse, Failure> {
+        self.connection.call(async |client| client.status(StatusRequest {}).await).await
+    }
+
+    pub async fn term(&mut self) -> Result<u64, Failure> {
+        Ok(self.status().await?.fence.unwrap_or_default().term)
+    }
+
+    pub async fn end(self) -> Result<(), Failure> {
+        for mut member in self.members {
+            member.kill().await?;
+        }
+        Ok(())
+    }
+}
+
+async fn start_member(state: &Path, more: &[&str]) -> Result<Child, Failure> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(["controller", "-ojson", "--listen=127.0.0.1:0", "--dashboard=127.0.0.1:0", "--state"]).arg(state);
+    let mut child = command.args(more).env("BELLOWS_LOG", "error").stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
+    let ready = BufReader::new(child.stdout.take().expect("it is piped")).lines().next_line().await?;
+    ready
+        .map(|_| child)
+        .ok_or_else(|| Failure::failed("a controller of the benchmark did not start; see its message above"))
+}
+
+/// Waits until all members answer and vote, and returns the leader.
+pub async fn healthy_leader(connection: &mut Connection) -> Result<Member, Failure> {
+    poll("all controllers", async || {
+        let members = member::list(connection).await.ok()?.members;
+        let healthy = members.iter().all(|member| member.reachable && member.role != "learner");
+        members.into_iter().find(|member| healthy && member.role == "leader")
+    })
+    .await
+}
+
+/// Also registers the image `tiny`, through the leader's `store`.
+pub async fn create_register(connection: &mut Connection, store: &Path) -> Result<(), Failure> {
+    register_tiny_image(connection, store, "tiny").await?;
+    requests::apply_and_wait(connection, parse_app(REGISTER, "default")?).await
+}
+
+/// Returns the new generation.
+pub async fn write_register(connection: &mut Connection, value: u32) -> Result<u64, Failure> {
+    scale(connection, "default", "register", value).await
+}
+
+/// Returns value and generation.
+pub async fn read_register(connection: &mut Connection) -> Result<(u32, u64), Failure> {
+    let apps = connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await?.apps;
+    Ok(apps.iter().find(|app| app.name == "register").map_or((0, 0), |app| (app.wanted, app.generation)))
+}

@@ -1,0 +1,85 @@
+//! Backups, and the loss of the quorum.
+
+use super::*;
+use crate::support::cluster_processes::ClusterProcesses;
+use crate::support::machine;
+
+const PASSPHRASE: &str = "correct horse";
+
+#[test]
+fn a_survivor_recovers_and_new_members_get_its_snapshot() {
+    let Some(_machine) = machine(&["busybox"]) else { return };
+    let mut group = Controllers::three();
+    // Several chunks of a snapshot.
+    for number in 0..10 {
+        group.cli.apply(&format!("{}env: {{A: {}}}", sleeper(&format!("large-{number}"), 0), "a".repeat(20_000)), &[]);
+    }
+    group.kill(3);
+    group.cli.fails(&["member", "recover", "--state", path(&group.state(3))], "enough members");
+    group.cli.fails(&["member", "recover", "--state", path(&group.state(2))], "uses the state directory");
+    group.cli.json(&["scale", "app", "5"]);
+    group.kill(1);
+    group.kill(2);
+    let older = group.cli.json(&["member", "recover", "--dry-run", "--state", path(&group.state(3))]);
+    let recovered = group.cli.json(&["member", "recover", "--state", path(&group.state(2))]);
+    assert!(recovered["as_of_unix_ms"].as_u64() > older["as_of_unix_ms"].as_u64(), "{recovered} {older}");
+    group.start(2, &[]);
+    assert!(group.cli.json(&["status"])["incarnation"].as_u64() > Some(1));
+    group.refuses(1, &[], "recovered without member m1");
+    for server in [4, 5] {
+        group.join(server, &group.token());
+    }
+    group.leader(&[2, 4, 5]);
+    group.kill(2);
+    assert_eq!((group.wanted(), group.cli.rows(&["apps"]).len()), (5, 11));
+}
+
+#[test]
+fn a_restored_backup_adopts_the_running_replicas() {
+    let Some(_machine) = machine(&["busybox"]) else { return };
+    let mut cluster = ClusterProcesses::with_own_stores(1, &[]);
+    let (cli, [file, bad, state, store]) =
+        (cluster.cli.clone(), ["backup", "bad", "controller", "images"].map(|name| cluster.state().join(name)));
+    let work = tempfile::tempdir().expect("a temporary folder");
+    cli.json(&["image", "load", path(&images::busybox(work.path())), "--name", "busybox"]);
+    cli.apply(&sleeper("app", 2), &["--wait"]);
+    assert!(cli.run_with_input(&["backup", path(&file), "--passphrase-stdin"], PASSPHRASE).status.success());
+    let (before, bytes) = (cluster.replica_processes().programs, std::fs::read(&file).expect("written"));
+    assert!(!text(&bytes).contains("PRIVATE KEY"));
+    let restore = |bytes: &[u8], passphrase| {
+        std::fs::write(&bad, bytes).expect("writable");
+        text(
+            &cli.run_with_input(
+                &["restore", path(&bad), "--passphrase-stdin", "--state", path(&state), "--store", path(&store)],
+                passphrase,
+            )
+            .stderr,
+        )
+    };
+    cluster.controller.kill();
+    assert!(restore(&bytes, PASSPHRASE).contains("already has"));
+    [&state, &store].into_iter().for_each(|folder| std::fs::remove_dir_all(folder).expect("removable"));
+    let flipped = |at: usize| [&bytes[..at], &[bytes[at] ^ 2], &bytes[at + 1..]].concat();
+    let format = 512 + r#"{"format":"#.len();
+    for (bytes, message) in [
+        (flipped(1_600), "damaged"),
+        (flipped(bytes.len() / 2), "damaged"),
+        (bytes[..bytes.len() / 2].to_vec(), "damaged"),
+        (Vec::new(), "damaged"),
+        (flipped(format), "newer version"),
+    ] {
+        let refusal = restore(&bytes, PASSPHRASE);
+        assert!(refusal.contains(message) && !state.exists(), "{refusal}");
+    }
+    assert!(restore(&bytes, "another one").contains("is wrong"));
+    assert_eq!(restore(&bytes, PASSPHRASE), "");
+    assert!(cluster.controller.restart());
+    cluster.controller.wait_until_ready();
+    cluster.until_ready(1);
+    cli.json(&["scale", "app", "2", "--wait"]);
+    assert_eq!(cluster.replica_processes().programs, before);
+    assert!(cli.json(&["status"])["incarnation"].as_u64() > Some(1));
+    assert_eq!(cli.json(&["image", "inspect", "busybox"])["stored"], true);
+    cli.json(&["rm", "app", "--wait"]);
+    cluster.end();
+}

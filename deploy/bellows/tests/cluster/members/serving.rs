@@ -1,0 +1,117 @@
+//! Apps keep serving while controllers are added, upgraded, cut off and killed.
+
+use super::*;
+use crate::bench::rows;
+use crate::released::upgrade::released_executable;
+use crate::support::cli::BELLOWS;
+use crate::support::cluster_processes::ClusterProcesses;
+use crate::support::dev_cluster::DevCluster;
+use crate::support::local_cluster::Local;
+use crate::support::machine;
+use crate::traffic::faults::{APP, Load, served};
+
+#[test]
+fn a_released_cluster_grows_to_three_and_loses_its_founder_under_load() {
+    let Some(_machine) = machine(&["busybox"]) else { return };
+    let mut group = Controllers::new();
+    let released = released_executable(group.folder.path()).unwrap_or_else(|| {
+        println!("the released executable is missing; today's founds the cluster");
+        BELLOWS.into()
+    });
+    let mut cluster = ClusterProcesses::start_with(&released, 2);
+    group.cli = cluster.cli.clone();
+    group.cli.json(&["image", "load", path(&images::busybox(group.folder.path())), "--name", "busybox"]);
+    group.cli.apply(APP, &["--wait"]);
+    cluster.replace("node-1", Path::new(BELLOWS));
+    served(cluster.ingresses[0]);
+    let (load, before) = (Load::begin(cluster.ingresses[0]), cluster.replica_processes().programs);
+    for executable in [Path::new(BELLOWS), &released, Path::new(BELLOWS)] {
+        cluster.replace("controller", executable);
+        cluster.until_ready(2);
+    }
+    let founder = field(&group.cli.json(&["status"]), "leader");
+    for server in [2, 3] {
+        group.start(server, &["--join", &founder, "--token", &group.token()]);
+    }
+    // The released agent knows only the founder, which names the new leader.
+    cluster.replace("controller", Path::new(BELLOWS));
+    cluster.until_ready(2);
+    cluster.controller.kill();
+    eventually(|| {
+        (group.cli.rows(&["nodes"])[0]["ready"] == true).then_some(()).ok_or("node-1 is not ready".to_owned())
+    });
+    assert_eq!(load.end().1, Vec::<String>::new());
+    cluster.replace("node-1", Path::new(BELLOWS));
+    group.cli.json(&["scale", "web", "4", "--wait"]);
+    assert_eq!(cluster.replica_processes().programs, before);
+    group.cli.json(&["rm", "web", "--wait"]);
+    assert!(cluster.controller.restart());
+    cluster.controller.wait_until_ready();
+    cluster.end();
+}
+
+#[test]
+fn leaders_are_cut_off_completely_and_one_way() {
+    let Some(_machine) = machine(&["busybox", "nft"]) else { return };
+    let (local, work) =
+        (Local::up(&["--controllers", "3", "--agents", "1"]), tempfile::tempdir().expect("a temporary folder"));
+    let leader = || {
+        eventually(|| {
+            let members = local.cli.rows(&["member", "list"]);
+            let leader = members
+                .iter()
+                .find(|member| member["role"] == "leader" && members.iter().all(|all| all["reachable"] == true));
+            leader.map(|leader| field(leader, "id")).ok_or(format!("{members:?}"))
+        })
+    };
+    local.cli.json(&["image", "load", path(&images::busybox(work.path())), "--name", "busybox"]);
+    local.json("cut", &[&leader()]);
+    local.cli.apply(&sleeper("app", 1), &["--wait"]);
+    local.json("heal", &[]);
+    leader();
+    let replica = field(&local.cli.replicas("app")[0], "id");
+    assert_eq!(
+        text(&local.cli.run_with_input(&["exec", "-i", &replica, "--", "cat"], "forwarded").stdout),
+        "forwarded"
+    );
+    // Its own connections work, so its heartbeats arrive, but no answers to them.
+    let inbound = "add table inet t; add chain inet t i { type filter hook input priority 0; }; add rule inet t i tcp dport 7400 drop";
+    assert!(local.exec(&leader(), &["nft", inbound]).status.success());
+    eventually(|| {
+        local.cli.run(&["scale", "app", "2", "--wait"]).status.success().then_some(()).ok_or("no leader".to_owned())
+    });
+    assert_eq!(local.cli.json_lines(&["events", "--kind", "node_lost"]).len(), 0);
+    local.down();
+}
+
+#[test]
+fn dev_keeps_its_three_controllers() {
+    let Some(_machine) = machine(&[]) else { return };
+    let state = tempfile::tempdir().expect("a temporary folder");
+    for flags in [&["--nodes", "1", "--controllers", "3"][..], &["--nodes", "1"]] {
+        let mut dev = DevCluster::start(state.path(), flags);
+        eventually(|| {
+            (dev.cli.json(&["status"])["members_up"] == 3).then_some(()).ok_or("a member is missing".to_owned())
+        });
+        assert!(dev.interrupt().success());
+    }
+}
+
+#[test]
+fn nothing_is_lost_and_a_minute_of_faults_is_linearizable() {
+    let Some(_machine) = machine(&["nft"]) else { return };
+    let rows = rows(&["failover", "--only", "kills,histories", "--rounds", "4", "--duration", "1m"]);
+    let counted: Vec<_> = rows.iter().filter(|row| row["unit"] != "s").collect();
+    assert!(
+        counted.len() == 7
+            && counted.iter().all(|row| row["met"].as_bool().unwrap_or(row["value"].as_f64() > Some(4.0))),
+        "{rows:?}"
+    );
+}
+
+#[test]
+fn simulated_agents_get_replicas_and_a_lost_one_is_replaced() {
+    let Some(_machine) = machine(&[]) else { return };
+    let rows = rows(&["control", "--agents", "10", "--replicas", "100", "--resting-agents", "20", "--rest", "100ms"]);
+    assert!(rows.iter().any(|row| row["name"] == "nodes up at the end" && row["value"] == 19.0), "{rows:?}");
+}

@@ -1,0 +1,101 @@
+//! Connections to controllers, with timeouts so that a dead server is detected within 5 s.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tonic::Status;
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+
+use crate::pinned::PinnedAuthority;
+use crate::token::JoinToken;
+
+/// The name in the certificate of every controller, whatever its address.
+pub const SERVER_NAME: &str = "bellows-controller";
+
+#[derive(Debug, thiserror::Error)]
+pub enum DialError {
+    #[error("no controller address was given: pass one as https://HOST:PORT")]
+    NoAddress,
+    #[error("invalid controller address {address:?}: write it as https://10.0.0.1:7440")]
+    Address {
+        address: String,
+        #[source]
+        source: tonic::transport::Error,
+    },
+    #[error("cannot set up TLS for {address}")]
+    Tls {
+        address: String,
+        #[source]
+        source: tonic::transport::Error,
+    },
+}
+
+/// Interval and timeout of HTTP/2 pings: a dead server is detected after 4 s.
+const PING: Duration = Duration::from_secs(2);
+
+/// Limit of one attempt to connect. Three lost packets in a row take 3.0 s.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+/// The next controller is tried too when one has not answered for this long.
+const NEXT_AFTER: Duration = Duration::from_millis(250);
+
+fn plain_endpoint(address: &str) -> Result<Endpoint, DialError> {
+    let endpoint = Endpoint::from_shared(with_scheme(address))
+        .map_err(|source| DialError::Address { address: address.to_owned(), source })?;
+    Ok(endpoint
+        .connect_timeout(CONNECT_TIMEOUT)
+        .tcp_nodelay(true)
+        .http2_keep_alive_interval(PING)
+        .keep_alive_timeout(PING)
+        .keep_alive_while_idle(true))
+}
+
+/// Returns `https://HOST:PORT` for an address with or without a scheme.
+pub fn with_scheme(address: &str) -> String {
+    if address.contains("://") { address.to_owned() } else { format!("https://{address}") }
+}
+
+pub fn mutual_tls(authority_pem: &str, certificate_pem: &str, key_pem: &str) -> ClientTlsConfig {
+    ClientTlsConfig::new()
+        .domain_name(SERVER_NAME)
+        .ca_certificate(Certificate::from_pem(authority_pem))
+        .identity(Identity::from_pem(certificate_pem, key_pem))
+}
+
+pub fn endpoint(address: &str, tls: ClientTlsConfig) -> Result<Endpoint, DialError> {
+    plain_endpoint(address)?.tls_config(tls).map_err(|source| DialError::Tls { address: address.to_owned(), source })
+}
+
+/// Returns an endpoint for a server without a certificate. The token authenticates the controller.
+pub fn join_endpoint(address: &str, token: &JoinToken) -> Result<Endpoint, DialError> {
+    let tls = ClientTlsConfig::new().domain_name(SERVER_NAME);
+    plain_endpoint(address)?
+        .tls_config_with_verifier(tls, Arc::new(PinnedAuthority::new(token.fingerprint)))
+        .map_err(|source| DialError::Tls { address: address.to_owned(), source })
+}
+
+/// Connects within a time limit that includes the TLS handshake: a process that hangs still accepts connections.
+pub async fn connect(endpoint: &Endpoint) -> Result<Channel, Status> {
+    tokio::time::timeout(CONNECT_TIMEOUT, endpoint.connect())
+        .await
+        .map_err(|_| Status::unavailable("it is unreachable, or it accepts connections, but does not answer"))?
+        .map_err(|error| Status::from_error(Box::new(error)))
+}
+
+/// Returns the position and the channel of the first endpoint that answers, or the error of the first in the list.
+pub async fn connect_any(endpoints: &[Endpoint]) -> Result<(usize, Channel), Status> {
+    let (mut untried, mut attempts) = (0..endpoints.len(), FuturesUnordered::new());
+    let mut error = Status::unavailable(DialError::NoAddress.to_string());
+    loop {
+        if let Some(index) = untried.next() {
+            attempts.push(async move { (index, connect(&endpoints[index]).await) });
+        }
+        match tokio::time::timeout(NEXT_AFTER, attempts.next()).await {
+            Ok(Some((index, Ok(channel)))) => return Ok((index, channel)),
+            Ok(Some((0, Err(status)))) => error = status,
+            Ok(None) => return Err(error),
+            Ok(Some(_)) | Err(_) => {}
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! Connections to controllers, for agents, commands and other controllers.
+
+mod dial;
+mod pinned;
+mod token;
+mod trust;
+
+pub use dial::{DialError, SERVER_NAME, connect, connect_any, endpoint, join_endpoint, mutual_tls, with_scheme};
+pub use token::{JoinToken, TokenError};
+use tonic::{Code, Status};
+pub use trust::is_certificate_error;
+
+/// Response header with the leader's address.
+pub const LEADER_HEADER: &str = "bellows-leader";
+/// Response header with the addresses of all controllers, separated by commas.
+pub const MEMBERS_HEADER: &str = "bellows-members";
+
+/// Returns the leader's address if the error names one.
+pub fn leader_address(status: &Status) -> Option<String> {
+    let leader = status.metadata().get(LEADER_HEADER)?.to_str().ok()?;
+    (!leader.is_empty()).then(|| with_scheme(leader))
+}
+
+/// Returns whether there was no leader or no server, or the connection broke. A status that a controller sent has no source.
+pub fn is_unanswered(status: &Status) -> bool {
+    status.code() == Code::Unavailable || std::error::Error::source(status).is_some()
+}
+
+/// Returns the controller's message, or why the connection failed.
+pub fn cause(status: &Status) -> String {
+    std::error::Error::source(status).map_or_else(|| status.message().to_owned(), bellows_types::error_chain)
+}
