@@ -41,8 +41,7 @@ impl ImageService {
     /// A pulled image may have only its manifest and config so far.
     pub(crate) async fn stored_blobs(&self, image: Digest) -> Result<Vec<Digest>, Status> {
         self.on_disk(move |store| {
-            let missing: Vec<Digest> = store.missing_blobs(&image)?.iter().map(|blob| blob.digest).collect();
-            Ok(store.referenced_blobs(&image)?.into_iter().filter(|blob| !missing.contains(blob)).collect())
+            Ok(store.referenced_blobs(&image)?.into_iter().filter(|blob| store.blob_bytes(blob).is_ok()).collect())
         })
         .await
     }

@@ -294,9 +294,9 @@ fn folders_of_a_newer_version() {
 
     let version = state.join("version");
     let kept = fs::read(&version).expect("it is there");
-    fs::write(&version, "2\n").expect("a file of ours");
+    fs::write(&version, "9\n").expect("a file of ours");
     let before = content(&state);
-    check(&failed(controller(&state, &[])), 1, &[&newer[..], &["layout 2", "supports 1", "--state"]].concat());
+    check(&failed(controller(&state, &[])), 1, &[&newer[..], &["layout 9", "supports", "--state"]].concat());
     assert_eq!(content(&state), before);
     fs::write(&version, "one\n").expect("a file of ours");
     check(&failed(controller(&state, &[])), 1, &["is not a controller's", "`version` has no number", "--state"]);
@@ -340,9 +340,9 @@ fn a_nodes_folder_of_a_newer_version() {
     let at = [dev.join("controller/version"), dev.join("images/version"), dev.join("nodes/node-1/version")];
     for version in at {
         let kept = fs::read(&version).unwrap_or_else(|error| panic!("{}: {error}", version.display()));
-        fs::write(&version, "2\n").expect("a file of ours");
+        fs::write(&version, "9\n").expect("a file of ours");
         let error = failed(servers::start(dev_command(&dev, "10.196.0.0/16")));
-        check(&error, 1, &["version", "2", version.parent().and_then(Path::to_str).expect("UTF-8")]);
+        check(&error, 1, &["version", "9", version.parent().and_then(Path::to_str).expect("UTF-8")]);
         fs::write(&version, kept).expect("a file of ours");
     }
     assert_eq!(servers::start(dev_command(&dev, "10.196.0.0/16")).expect("it starts after the repair").stop().code, 0);

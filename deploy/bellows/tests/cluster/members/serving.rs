@@ -71,7 +71,7 @@ fn leaders_are_cut_off_completely_and_one_way() {
     leader();
     let replica = field(&local.cli.replicas("app")[0], "id");
     assert_eq!(
-        text(&local.cli.run_with_input(&["exec", "-i", &replica, "--", "cat"], "forwarded").stdout),
+        text(&local.cli.run_with_input(&["exec", "-i", &replica, "--", "sh", "-c", "cat"], "forwarded").stdout),
         "forwarded"
     );
     // Its own connections work, so its heartbeats arrive, but no answers to them.
