@@ -43,6 +43,8 @@ pub struct AgentConfig {
     pub ingress: Option<IngressConfig>,
     /// Address at which the ingresses of other nodes reach this one. `None`: they cannot.
     pub links: Option<SocketAddr>,
+    /// Where `/metrics` is served.
+    pub metrics: Option<SocketAddr>,
     /// Name servers for replicas with egress. `None`: those of the node.
     pub name_servers: Option<Vec<IpAddr>>,
     /// Starts a launcher: a program and arguments that call `bellows_runtime::launch::launcher_main`.

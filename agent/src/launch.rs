@@ -5,8 +5,10 @@ use std::path::PathBuf;
 
 use bellows_agent_core::ReplicaId;
 use bellows_image::{Image, ImageUser};
-use bellows_proto::types::{AppSpec, Confinement, ContainerOptions, DiskRates};
+use bellows_proto::types::{AppSpec, Confinement, ContainerOptions, DiskRates, EgressRule};
+use bellows_runtime::spec::EgressTarget;
 use bellows_runtime::{ContainerId, ContainerLimits, ContainerSpec, IoLimits, ResourceLimit, User, names};
+use bellows_types::app::access::parse_range;
 
 use crate::images::ImageError;
 
@@ -30,6 +32,7 @@ pub(crate) fn container_spec(
         user: User { uid: user.uid, gid: user.gid, groups: user.groups },
         limits: container_limits(app),
         egress: app.egress,
+        egress_to: app.egress_to.iter().filter_map(egress_target).collect(),
         drop_capabilities: numbers(app, |security| &security.drop_capabilities, names::capability),
         deny_calls: numbers(app, |security| &security.deny_calls, names::syscall),
         add_capabilities: numbers(app, |security| &security.add_capabilities, names::grantable_capability),
@@ -41,6 +44,15 @@ pub(crate) fn container_spec(
         ulimits: ulimits(&options),
         sysctls: options.sysctls.into_iter().collect(),
         ..ContainerSpec::new(id, image.root.clone(), &[])
+    })
+}
+
+fn egress_target(rule: &EgressRule) -> Option<EgressTarget> {
+    let (first, prefix) = parse_range(&rule.to)?;
+    Some(EgressTarget {
+        first,
+        prefix,
+        ports: rule.ports.iter().map(|port| u16::try_from(*port).ok()).collect::<Option<_>>()?,
     })
 }
 

@@ -11,6 +11,8 @@
 //! | `convert`, `traffic` | the wire protocol's types and the core's |
 //! | `job_queue`, `worker`, `containers`, `launch` | blocking calls of the container runtime |
 //! | `exit_watcher`, `port_watcher`, `health`, `node_meter`, `node_limits` | observing replicas and the node |
+//! | `mounts`, `secrets`, `volumes` | what replicas get besides their image |
+//! | `statistics` | request counts for the leader, and the agent's metrics |
 //! | `images` | pulls images and removes unused ones |
 //! | `calls`, `logs`, `log_attempts`, `pending_freezes` | what users request through the controller |
 //! | [`ingress`] | requests to apps |
@@ -43,17 +45,21 @@ mod journal;
 mod launch;
 mod log_attempts;
 mod logs;
+mod mounts;
 mod name_servers;
 mod node_limits;
 mod node_meter;
 mod pending_freezes;
 mod port_watcher;
+mod secrets;
 mod session;
 mod spec_store;
 mod startup;
 mod state_dir;
+mod statistics;
 mod subnet;
 mod traffic;
+mod volumes;
 mod worker;
 
 pub use agent::{Agent, StartError};

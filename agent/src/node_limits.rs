@@ -8,9 +8,9 @@ use bellows_types::report::KernelResource::{self, FileDescriptors, ProcessIds, T
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 /// Descriptors that the runtime and the agent hold for each replica: about 15, and a few connections of the ingress.
-const DESCRIPTORS_PER_REPLICA: u64 = 20;
+const DESCRIPTORS_PER_REPLICA: u64 = 23;
 /// The part of them that the runtime opens in advance.
-const DESCRIPTORS_PER_IDLE_SLOT: u64 = 12;
+const DESCRIPTORS_PER_IDLE_SLOT: u64 = 13;
 /// The init, the program and some threads.
 const THREADS_PER_REPLICA: u64 = 8;
 /// Entries in the connection table of the kernel's firewall, for a replica with some traffic.

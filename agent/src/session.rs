@@ -24,6 +24,7 @@ use crate::controllers::ControllerList;
 use crate::convert::InvalidMessage;
 use crate::event::{DriverClosed, DriverEvent, LeaderGreeting, SessionSender};
 use crate::identity::NodeIdentity;
+use crate::statistics::StatisticsSource;
 use crate::traffic;
 
 /// Reports that wait for the network. A burst of a thousand replicas makes a few thousand.
@@ -45,6 +46,7 @@ pub(crate) struct SessionClient {
     /// The channel to the leader during a session, for image blobs.
     pub(crate) channel: watch::Sender<Option<Channel>>,
     pub(crate) calls: Arc<CallServer>,
+    pub(crate) statistics: Arc<StatisticsSource>,
 }
 
 /// Why a session ended, or could not begin.
@@ -178,6 +180,9 @@ impl SessionClient {
         let mut tasks = JoinSet::new(); // aborts the calls when the session ends
         if greeting.wants_images {
             tasks.spawn(report_images(self.calls.images.report(), messages.clone()));
+        }
+        if greeting.wants_statistics {
+            tasks.spawn(self.statistics.clone().report(messages.clone()));
         }
         tasks.spawn(self.calls.clone().serve(channel.clone()));
         let end = tokio::select! {

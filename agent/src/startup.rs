@@ -33,13 +33,17 @@ use crate::ingress::{ContainerDialer, Ingress, IngressConfig, LinkConfig};
 use crate::job_queue::JobQueue;
 use crate::journal::Journal;
 use crate::log_attempts::{LogAttempt, LogAttempts};
+use crate::mounts::ReplicaMounts;
 use crate::node_meter::NodeMeter;
 use crate::pending_freezes::PendingFreezes;
 use crate::port_watcher::{self, PortWatcher};
+use crate::secrets::SecretCache;
 use crate::session::SessionClient;
 use crate::spec_store::SpecStore;
 use crate::state_dir::StateDir;
+use crate::statistics::StatisticsSource;
 use crate::traffic::{DataPlane, NoIngress};
+use crate::volumes::VolumeStore;
 use crate::worker::{self, Worker, core_exit};
 
 /// Events that wait for the driver. A burst of a thousand launches makes a few thousand.
@@ -132,9 +136,11 @@ impl Components {
         let (refused, refused_changes) = watch::channel(None);
         let (stopping, stopping_changes) = watch::channel(0);
         let (failure, failed_changes) = FailureSignal::new();
-        let images = Arc::new(Images::new(image_store, controller, events.clone()));
+        let images = Arc::new(Images::new(image_store, controller.clone(), events.clone()));
+        let mounts = self.start_mounts(images.clone(), controller.clone());
         tokio::spawn(failure.clone().watch_task("the maintenance of images", images.clone().maintain()));
         let data_plane = self.start_data_plane()?;
+        let statistics = self.start_statistics(data_plane.clone(), controller)?;
         let forward = forward_demand(data_plane.clone(), events.clone());
         tokio::spawn(failure.clone().watch_task("the forwarding of demand", forward));
         let driver = Driver {
@@ -147,11 +153,12 @@ impl Components {
             queue: self.queue.clone(),
             ports: self.ports.clone(),
             attempts: self.attempts.clone(),
-            images: images.clone(),
+            images,
+            mounts: mounts.clone(),
             data_plane: data_plane.clone(),
             containers: self.containers.clone(),
             freezes: PendingFreezes::default(),
-            health: Arc::new(self.health_checker(&images)),
+            health: Arc::new(self.health_checker(&mounts)),
             runtime: Handle::current(),
             leadership,
             events: events.clone(),
@@ -161,9 +168,9 @@ impl Components {
             refused,
             stopping,
         };
-        let mut threads = self.start_threads(&images, &events, &failure, capacity.cpu.0).map_err(StartError::Thread)?;
+        let mut threads = self.start_threads(&mounts, &events, &failure, capacity.cpu.0).map_err(StartError::Thread)?;
         threads.push(start_driver(driver, receiver, first, &failure).map_err(StartError::Thread)?);
-        let sessions = self.sessions(boot, leadership_changes, self.call_server(images, &events), channel);
+        let sessions = self.sessions(boot, leadership_changes, self.call_server(mounts, &events), statistics, channel);
         let sessions = tokio::spawn(failure.watch_task("the session with the controller", sessions));
         Ok(Agent {
             name: self.config.name,
@@ -184,6 +191,55 @@ impl Components {
         })
     }
 
+    fn start_mounts(&self, images: Arc<Images>, leader: watch::Receiver<Option<Channel>>) -> Arc<ReplicaMounts> {
+        let (secrets, volumes) = (SecretCache::new(leader), VolumeStore::open(self.state_dir.path().join("volumes")));
+        let mounts = Arc::new(ReplicaMounts {
+            secrets,
+            volumes,
+            images,
+            containers: self.containers.clone(),
+            running: Mutex::default(),
+        });
+        self.spawn_until_closing(mounts.clone().update_secrets());
+        mounts
+    }
+
+    fn start_statistics(
+        &self,
+        data_plane: Arc<dyn DataPlane>,
+        leader: watch::Receiver<Option<Channel>>,
+    ) -> Result<Arc<StatisticsSource>, StartError> {
+        let source = Arc::new(StatisticsSource {
+            data_plane,
+            containers: self.containers.clone(),
+            leader,
+            state: self.state_dir.path().to_owned(),
+            certificate_ends_unix_ms: bellows_client::certificate_end_unix_ms(
+                &self.identity.link_identity().certificate_pem,
+            )
+            .unwrap_or(0),
+            metrics_address: self.config.metrics,
+        });
+        if let Some(address) = self.config.metrics {
+            let listener = std::net::TcpListener::bind(address)
+                .and_then(|listener| listener.set_nonblocking(true).and_then(|()| listener.try_into()));
+            self.spawn_until_closing(
+                source.clone().serve(listener.map_err(|error| StartError::Metrics(address, error))?),
+            );
+        }
+        Ok(source)
+    }
+
+    fn spawn_until_closing(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let mut closing = self.closing.subscribe();
+        tokio::spawn(async move {
+            tokio::select! {
+                () = task => {}
+                _ = closing.wait_for(|closing| *closing) => {}
+            }
+        });
+    }
+
     fn node_info(&self, boot: &str, capacity: Resources) -> NodeInfo {
         let shared_ports = self.config.ingress.as_ref().map(IngressConfig::all_shared_ports);
         NodeInfo {
@@ -196,14 +252,14 @@ impl Components {
         }
     }
 
-    fn health_checker(&self, images: &Arc<Images>) -> HealthChecker {
+    fn health_checker(&self, mounts: &Arc<ReplicaMounts>) -> HealthChecker {
         let (node, containers) = (self.config.name.clone(), self.containers.clone());
-        HealthChecker { node, containers, images: images.clone() }
+        HealthChecker { node, containers, images: mounts.images.clone(), mounts: mounts.clone() }
     }
 
     fn start_threads(
         &self,
-        images: &Arc<Images>,
+        mounts: &Arc<ReplicaMounts>,
         events: &mpsc::Sender<DriverEvent>,
         failure: &FailureSignal,
         cpu_milli: u64,
@@ -212,7 +268,8 @@ impl Components {
             node: self.config.name.clone(),
             cpu_milli,
             containers: self.containers.clone(),
-            images: images.clone(),
+            images: mounts.images.clone(),
+            mounts: mounts.clone(),
             queue: self.queue.clone(),
             exits: self.exits.clone(),
             attempts: self.attempts.clone(),
@@ -229,16 +286,21 @@ impl Components {
         let Some(config) = &self.config.ingress else { return Ok(Arc::new(NoIngress)) };
         let identity = self.identity.link_identity();
         let link = self.config.links.map(|address| LinkConfig { address, identity });
-        let config = IngressConfig { link, ..config.clone() };
+        let config = IngressConfig {
+            link,
+            name_servers: self.config.name_servers.clone().unwrap_or_default(),
+            ..config.clone()
+        };
         Ok(Arc::new(Ingress::start(&config, Arc::new(ContainerDialer(self.containers.clone())))?))
     }
 
-    fn call_server(&self, images: Arc<Images>, events: &mpsc::Sender<DriverEvent>) -> CallServer {
+    fn call_server(&self, mounts: Arc<ReplicaMounts>, events: &mpsc::Sender<DriverEvent>) -> CallServer {
         CallServer {
             node: self.config.name.clone(),
             containers: self.containers.clone(),
             attempts: self.attempts.clone(),
-            images,
+            images: mounts.images.clone(),
+            mounts,
             events: events.clone(),
         }
     }
@@ -248,6 +310,7 @@ impl Components {
         boot: String,
         leadership: watch::Receiver<Leadership>,
         calls: CallServer,
+        statistics: Arc<StatisticsSource>,
         channel: watch::Sender<Option<Channel>>,
     ) -> impl Future<Output = ()> + Send + use<> {
         let sessions = SessionClient {
@@ -263,6 +326,7 @@ impl Components {
             events: calls.events.clone(),
             channel,
             calls: Arc::new(calls),
+            statistics,
         };
         sessions.run(self.closing.subscribe())
     }

@@ -44,6 +44,15 @@ pub(crate) fn choose(
     Ok(subnet)
 }
 
+/// Returns the range for the virtual addresses of apps. Nodes that joined a released version do not know the cluster's range.
+pub(crate) fn for_apps(cluster: Option<ClusterRange>, replicas: Ipv4Subnet) -> Option<Ipv4Subnet> {
+    let mut ranges = cluster
+        .into_iter()
+        .chain([ClusterRange(198, 19), ClusterRange(198, 18)])
+        .filter_map(|range| range.apps().parse().ok());
+    ranges.find(|apps: &Ipv4Subnet| !apps.contains(replicas.first()) && !replicas.contains(apps.first()))
+}
+
 pub(crate) fn remember(dir: &StateDir, subnet: Ipv4Subnet) -> Result<(), StateError> {
     match stored(dir)? == Some(subnet) {
         true => Ok(()),

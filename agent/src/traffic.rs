@@ -9,6 +9,7 @@ use bellows_agent_core::traffic::{
 };
 use bellows_agent_core::{Allowance, AppDemand, AppId, Bytes, Fence, Millis, ReplicaId, SessionId, SpecDigest};
 use bellows_proto::{node as wire, types};
+use bellows_runtime::CallSockets;
 use bellows_types::app::HoldLimits;
 use bellows_types::wire::{convert_all, convert_each, convert_required, port_number};
 
@@ -19,6 +20,11 @@ pub(crate) type DemandChanges<'a> = Pin<Box<dyn Future<Output = Vec<(AppId, Dema
 
 /// The ingress as the driver sees it. Only `demand_changes`, `drain` and `shut_down` wait. `Ingress` documents the methods.
 pub(crate) trait DataPlane: Send + Sync {
+    /// Serves a container's calls to other apps. Without sockets, it is reported as having no names.
+    fn add_caller(&self, identity: CallerIdentity, sockets: Option<CallSockets>);
+    fn remove_caller(&self, replica: ReplicaId);
+    /// Returns the counts since the previous call.
+    fn take_statistics(&self) -> Vec<wire::AppStatistics>;
     fn update_routes(&self, full: bool, changed: Vec<RoutedApp>, removed: &[AppId]);
     fn revoke_nodes(&self, nodes: &[u32]);
     fn update_backends(&self, app: AppId, update: BackendUpdate);
@@ -36,10 +42,27 @@ pub(crate) trait DataPlane: Send + Sync {
     fn demand_changes(&self) -> DemandChanges<'_>;
 }
 
+/// A replica as the caller of other apps.
+#[derive(Debug)]
+pub(crate) struct CallerIdentity {
+    pub(crate) replica: ReplicaId,
+    pub(crate) attempt: u32,
+    pub(crate) app: AppId,
+    pub(crate) name: String,
+    pub(crate) tenant: String,
+    /// It may look up names outside the cluster.
+    pub(crate) egress: bool,
+}
+
 /// For nodes without an ingress.
 pub(crate) struct NoIngress;
 
 impl DataPlane for NoIngress {
+    fn add_caller(&self, _: CallerIdentity, _: Option<CallSockets>) {}
+    fn remove_caller(&self, _: ReplicaId) {}
+    fn take_statistics(&self) -> Vec<wire::AppStatistics> {
+        Vec::new()
+    }
     fn update_routes(&self, _: bool, _: Vec<RoutedApp>, _: &[AppId]) {}
     fn revoke_nodes(&self, _: &[u32]) {}
     fn update_backends(&self, _: AppId, _: BackendUpdate) {}
@@ -142,7 +165,17 @@ pub(crate) fn entrance(entrance: wire::Entrance, shared: &[u16]) -> Result<Route
         routes.extend(ports.into_iter().map(route_on));
     }
     let drain_deadline = Millis(entrance.drain_deadline_ms);
-    Ok(RoutedApp { app: AppId(entrance.app), name: entrance.name, routes, elastic: entrance.elastic, drain_deadline })
+    Ok(RoutedApp {
+        app: AppId(entrance.app),
+        name: entrance.name,
+        routes,
+        elastic: entrance.elastic,
+        drain_deadline,
+        tenant: entrance.tenant,
+        address: entrance.address,
+        ports: convert_all("ports", entrance.ports)?,
+        allow: entrance.allow,
+    })
 }
 
 /// Converts the replicas of an app. `own` is the number of this node.
@@ -201,7 +234,7 @@ mod tests {
             port: 80,
             ..types::Route::default()
         };
-        let port = types::Port { name: String::new(), port: 80, protocol: protocol.into() };
+        let port = types::Port { name: String::new(), port: 80, protocol: protocol.into(), proxy_protocol: false };
         wire::Entrance { app: 3, routes: vec![route], ports: vec![port], ..wire::Entrance::default() }
     }
 

@@ -15,6 +15,8 @@ pub struct ControllerConfig {
     pub listen: SocketAddr,
     /// Address of the web page, `/metrics` and `/health`: plain HTTP and read-only, so it should be a loopback address.
     pub dashboard: SocketAddr,
+    /// PEM file with the dashboard's certificate chain and key. Absent: the cluster's authority issues one.
+    pub dashboard_certificate: Option<PathBuf>,
     /// Image store, with blobs in `blobs/sha256/<hex>`. An agent on the same machine can share it.
     pub store: PathBuf,
     /// The cluster's name. Used only when the state directory is new.
@@ -47,6 +49,7 @@ impl ControllerConfig {
             store,
             listen: any_port,
             dashboard: any_port,
+            dashboard_certificate: None,
             cluster: "bellows".to_owned(),
             advertise: Vec::new(),
             permitted: PermittedOptions::default(),

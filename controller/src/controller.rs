@@ -53,10 +53,11 @@ impl Controller {
         let (address, dashboard, credential) = (ports.address, ports.dashboard_address, config.state.join(CREDENTIAL));
         let mut controller =
             Self { address, dashboard, credential, services: services.clone(), stop, driver, servers: JoinSet::new() };
+        let page_listener = page_listener(ports.dashboard, &services, &config)?;
         controller.prepare(&config, restored).await?;
         let grpc = router.serve_with_incoming_shutdown(ports.incoming, until_stopped(stopped.clone()));
         controller.servers.spawn(async move { grpc.await.map_err(|error| server_error("the gRPC server", &error)) });
-        let page = dashboard::serve(ports.dashboard, services.clone(), metrics, until_stopped(stopped.clone()));
+        let page = dashboard::serve(page_listener, services.clone(), metrics, until_stopped(stopped.clone()));
         controller
             .servers
             .spawn(async move { page.await.map_err(|error| server_error("the web page's server", &error)) });
@@ -74,6 +75,7 @@ impl Controller {
         controller.spawn(services.group.clone().copy_history(services.history.clone()));
         controller.spawn(services.history.clone().save_regularly());
         controller.spawn(services.images.clone().maintain());
+        controller.spawn(api::record_samples(services.clone()));
         if joined {
             controller.wait_for_promotion(&config).await?;
         }
@@ -285,6 +287,27 @@ async fn report_health(health: HealthReporter, mut leader: watch::Receiver<Optio
             return;
         }
     }
+}
+
+fn page_listener(
+    tcp: tokio::net::TcpListener,
+    services: &Services,
+    config: &ControllerConfig,
+) -> Result<dashboard::PageListener, StartError> {
+    let pem = match &config.dashboard_certificate {
+        Some(path) => std::fs::read_to_string(path),
+        None => {
+            let own = ["localhost".to_owned(), config.advertised_host(), config.dashboard.ip().to_string()];
+            let identity =
+                services.identity.authority.dashboard([&own[..], &config.advertise].concat(), services.clock.now())?;
+            Ok(identity.certificate_pem + &*identity.key_pem)
+        }
+    };
+    let listener = pem.and_then(|pem| dashboard::PageListener::new(tcp, &pem));
+    listener.map_err(|source| StartError::Unreadable {
+        path: config.dashboard_certificate.clone().unwrap_or_default(),
+        source,
+    })
 }
 
 #[cfg(test)]

@@ -29,10 +29,14 @@ pub(crate) enum Series {
     /// Apart from the others, so that a burst of starts does not push out a lost node.
     ReplicaEvents = 0,
     OtherEvents = 1,
+    /// One hour, by time.
+    FineSamples = 2,
+    /// 25 hours, by time.
+    CoarseSamples = 3,
 }
 
 /// Most records and bytes of each series.
-const LIMITS: [(usize, usize); 2] = [(10_000, 4 << 20), (30_000, 8 << 20)];
+const LIMITS: [(usize, usize); 4] = [(10_000, 4 << 20), (30_000, 8 << 20), (720, 16 << 20), (750, 16 << 20)];
 
 pub(crate) struct History {
     path: PathBuf,
@@ -187,6 +191,33 @@ impl History {
         }
         *file_bytes = Some(kept.unwrap_or(0) + bytes.len());
         Ok(())
+    }
+
+    pub(crate) fn add_sample(&self, series: Series, at_unix_ms: u64, data: Vec<u8>) {
+        self.lock().insert(HistoryRecord { series: series as u32, key: at_unix_ms, data });
+    }
+
+    pub(crate) fn samples<T>(
+        &self,
+        series: Series,
+        since_unix_ms: u64,
+        decode: impl Fn(&[u8]) -> Option<T>,
+    ) -> Vec<(u64, T)> {
+        self.lock().series[series as usize]
+            .range(since_unix_ms..)
+            .filter_map(|(at, data)| Some((*at, decode(data)?)))
+            .collect()
+    }
+
+    /// Returns the newest events first, up to `limit` of each series. Only those that contain `text` are decoded and offered to `selected`.
+    pub(crate) fn latest_events(&self, text: &str, limit: usize, selected: impl Fn(&Event) -> bool) -> Vec<Event> {
+        let (records, finder, mut events) = (self.lock(), memchr::memmem::Finder::new(text), Vec::new());
+        for series in &records.series[..=Series::OtherEvents as usize] {
+            let found = series.values().rev().filter(|data| finder.find(data).is_some());
+            events.extend(found.filter_map(|data| Event::decode(&**data).ok()).filter(&selected).take(limit));
+        }
+        events.sort_by_key(|event| std::cmp::Reverse(event.sequence));
+        events
     }
 
     fn lock(&self) -> MutexGuard<'_, Records> {

@@ -15,6 +15,7 @@
 //! All decisions about nodes and replicas are made in the core.
 
 mod api;
+mod app_file;
 mod auth;
 mod clock;
 mod cluster_key;
@@ -32,9 +33,11 @@ mod peers;
 pub mod recovery;
 mod startup;
 mod state_dir;
+mod telemetry;
 
 pub mod storage;
 
+pub use app_file::to_app_file;
 pub use auth::{AuthorityError, Credential, CredentialError};
 pub use config::{ControllerConfig, FEATURE_LEVEL, PermittedOption, PermittedOptions, Rules};
 pub use controller::Controller;

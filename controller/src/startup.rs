@@ -29,6 +29,7 @@ use crate::origin::Origin;
 use crate::peers::{Peers, own_address_towards};
 use crate::state_dir::{HISTORY, RAFT, StateDir, UNFINISHED};
 use crate::storage::DiskLog;
+use crate::telemetry::Telemetry;
 
 /// A controller whose driver runs, and that is not connected to anything yet.
 pub(crate) struct ControllerParts {
@@ -63,6 +64,7 @@ impl ControllerParts {
         let history = Arc::new(History::open(&config.state.join(HISTORY)));
         let (member, writer) = open_log(state_dir, identity.id, config)?;
         let (cluster, leadership_id) = (config.cluster.clone(), rand::random::<u64>().max(1));
+        let telemetry = Arc::new(Telemetry::new());
         let parts = DriverParts {
             core: CoreConfig { cluster, seed: config.seed, leadership_id, restored, limits: Limits::default() },
             rules: config.rules,
@@ -72,6 +74,7 @@ impl ControllerParts {
             metrics: metrics.clone(),
             peers: peers.clone(),
             history: history.clone(),
+            telemetry: telemetry.clone(),
         };
         let (handle, driver) = driver::start(parts, stopped);
         let images = Arc::new(ImageService::new(store, pins, identity.clone(), peers.clone(), handle.clone(), clock));
@@ -94,19 +97,13 @@ impl ControllerParts {
             images,
             clock,
             calls,
+            telemetry,
+            locks: Arc::default(),
             addresses: published,
             range,
         };
-        Ok(Self {
-            services,
-            driver,
-            ports,
-            tls,
-            metrics: MetricsSource { registry, metrics },
-            addresses,
-            restored,
-            joined,
-        })
+        let metrics = MetricsSource { registry, metrics };
+        Ok(Self { services, driver, ports, tls, metrics, addresses, restored, joined })
     }
 }
 

@@ -117,7 +117,8 @@ async fn a_dry_run_changes_nothing() {
     assert!(!client.apply(dry.clone()).await.expect("checked").into_inner().changed);
     let with_way = |name| {
         let mut spec = spec(name, "web:1", 3);
-        spec.ports = vec![bellows_proto::types::Port { name: String::new(), port: 80, protocol: 1 }];
+        spec.ports =
+            vec![bellows_proto::types::Port { name: String::new(), port: 80, protocol: 1, proxy_protocol: false }];
         spec.routes =
             vec![bellows_proto::types::Route { host: "a.example".to_owned(), port: 80, ..Default::default() }];
         apply(spec)
@@ -142,7 +143,12 @@ async fn rejections_name_the_invalid_field() {
     assert_eq!(unknown.code(), Code::NotFound);
     assert!(unknown.message().contains("did you mean \"web:1\"?"), "{}", unknown.message());
     let mut bad = spec("web", "web:1", 1);
-    bad.ports.push(bellows_proto::types::Port { name: String::new(), port: 70_000, protocol: 1 });
+    bad.ports.push(bellows_proto::types::Port {
+        name: String::new(),
+        port: 70_000,
+        protocol: 1,
+        proxy_protocol: false,
+    });
     let bad_port = refusal(bad).await;
     assert_eq!(bad_port.code(), Code::InvalidArgument);
     assert!(bad_port.message().starts_with("spec.ports[0].port: 70000"), "{}", bad_port.message());

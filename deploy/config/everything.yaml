@@ -110,3 +110,14 @@ health:                   # health checks of each replica; default: none
     timeout: 500ms        # a check that takes longer has failed; default 1s
     success_threshold: 2  # successes in a row that count as passed; default 1, the only value for the other checks
     failure_threshold: 3  # failures in a row that count as failed; default 3
+labels: {team: shop}
+allow: [billing/api]                    # apps of other tenants that may call it
+files:
+  - {path: /etc/web.conf, content: "workers 2\nlog off\n", mode: "0440", owner: www-data}
+secrets:
+  - api-key                             # /run/secrets/api-key
+  - {name: tls-key, file: tls.key, signal: HUP}
+  - {name: db-password, env: DB_PASSWORD}
+volumes: [{name: cache, path: /var/cache/web, size: 1Gi, shared: true}]
+host_folders: [{source: /srv/media, path: /media, writable: false}]
+tmpfs: [{path: /tmp, size: 16Mi}]

@@ -51,3 +51,9 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/bellows
 
 /// Version in `Open` and `JoinRequest`. Agents and controllers with different versions reject each other.
 pub const PROTOCOL: u32 = 1;
+
+/// Upper bounds of the buckets of [`node::AppStatistics::latencies`], in microseconds.
+pub const LATENCY_BOUNDS_US: [u64; 14] = [
+    250, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000, 10_000_000,
+    60_000_000,
+];

@@ -7,6 +7,7 @@ pub mod bench;
 pub mod handle;
 mod kernel;
 pub mod launch;
+pub mod mount_spec;
 pub mod names;
 mod net;
 pub mod oci;
@@ -14,7 +15,8 @@ mod probe;
 pub mod resolver;
 pub mod spec;
 pub mod steps;
+pub mod volume;
 
 pub use handle::{Runtime, RuntimeConfig};
-pub use net::bytes_acknowledged;
+pub use net::{CallSockets, bytes_acknowledged};
 pub use spec::{ContainerId, ContainerLimits, ContainerSpec, IoLimits, ResourceLimit, User, is_container_sysctl};

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use crate::kernel::{capability, seccomp};
+use crate::mount_spec::ContainerMount;
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum SpecError {
@@ -99,6 +100,14 @@ pub struct IoLimits {
     pub write_bytes: u64,
     pub read_operations: u64,
     pub write_operations: u64,
+}
+
+/// An address range, with TCP and UDP ports. Without ports it stands for all traffic.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EgressTarget {
+    pub first: std::net::Ipv4Addr,
+    pub prefix: u8,
+    pub ports: Vec<u16>,
 }
 
 /// A resource limit (ulimit) of the container's programs.
@@ -237,6 +246,11 @@ pub struct ContainerSpec {
     pub add_calls: Vec<u32>,
     /// Allows connections to addresses beyond the node. Incoming connections from there are blocked in any case.
     pub egress: bool,
+    /// Destinations that are allowed without `egress`.
+    pub egress_to: Vec<EgressTarget>,
+    /// Attached in this order.
+    #[serde(skip)]
+    pub mounts: Vec<ContainerMount>,
     /// Makes the root file system read-only. `/dev/shm` stays writable.
     pub read_only: bool,
     /// Size of `/dev/shm`, which is charged to the container. 0: that of the writable layer.
@@ -270,6 +284,8 @@ impl ContainerSpec {
             add_capabilities: Vec::new(),
             add_calls: Vec::new(),
             egress: false,
+            egress_to: Vec::new(),
+            mounts: Vec::new(),
             read_only: false,
             shm_bytes: 0,
             ulimits: Vec::new(),

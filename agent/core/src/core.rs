@@ -129,6 +129,10 @@ impl AgentCore {
         self.specs.contains_key(digest)
     }
 
+    pub fn app_of(&self, replica: ReplicaId) -> Option<crate::ids::AppId> {
+        self.replicas.get(&replica).map(|replica| replica.app)
+    }
+
     pub fn spec_of(&self, replica: ReplicaId) -> Option<SpecDigest> {
         self.replicas.get(&replica).map(|replica| replica.digest)
     }

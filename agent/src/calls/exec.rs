@@ -109,11 +109,13 @@ impl CallServer {
         replica: ReplicaStatus,
     ) -> Result<(ContainerSpec, Arc<Image>), ExecError> {
         let app = replica.spec.ok_or(ExecError::NoSpec(id))?;
-        let (images, node) = (self.images.clone(), self.node.clone());
+        let (images, node, mounts) = (self.images.clone(), self.node.clone(), self.mounts.clone());
         let build = move || {
             let failed = |source| ExecError::Image { replica: id, source: Box::new(source) };
             let image = images.ready(&app.image_digest).map_err(failed)?;
-            let spec = container_spec(container_id(id, replica.attempt), id, &node, &app, &image).map_err(failed)?;
+            let mut spec =
+                container_spec(container_id(id, replica.attempt), id, &node, &app, &image).map_err(failed)?;
+            mounts.add_variables(&app, &mut spec).map_err(ExecError::Rejected)?;
             Ok((spec, image))
         };
         tokio::task::spawn_blocking(build).await.map_err(|_| ExecError::Interrupted)?

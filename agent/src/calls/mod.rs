@@ -10,6 +10,7 @@ mod logs;
 mod pipe;
 mod program;
 mod stats;
+mod volume;
 
 pub(crate) use self::pipe::{AsyncPipe, registered};
 
@@ -34,6 +35,7 @@ use crate::containers::ContainerRuntime;
 use crate::event::{DriverEvent, ReplicaStatus};
 use crate::images::{ImageError, Images};
 use crate::log_attempts::LogAttempts;
+use crate::mounts::ReplicaMounts;
 
 /// Replies of all calls that wait for the network.
 const MAX_QUEUED_REPLIES: usize = 16;
@@ -47,6 +49,7 @@ pub(crate) struct CallServer {
     pub(crate) containers: Arc<dyn ContainerRuntime>,
     pub(crate) attempts: Arc<LogAttempts>,
     pub(crate) images: Arc<Images>,
+    pub(crate) mounts: Arc<ReplicaMounts>,
     pub(crate) events: mpsc::Sender<DriverEvent>,
 }
 
@@ -60,6 +63,8 @@ pub(crate) enum CallError {
     Image(#[from] ImageError),
     #[error(transparent)]
     Disconnected(#[from] CallerDisconnected),
+    #[error(transparent)]
+    Volume(std::io::Error),
     #[error("this agent does not know the requested operation: upgrade it to the controller's version")]
     Unknown,
 }
@@ -167,6 +172,7 @@ impl CallServer {
             Some(Body::Copy(call)) => self.copy(call, caller).await.map_err(CallError::from),
             Some(Body::Freeze(call)) => self.freeze(call, caller.split().0).await.map_err(CallError::from),
             Some(Body::Stats(call)) => self.stats(call, caller.split().0).await.map_err(CallError::from),
+            Some(Body::Volume(call)) => self.volume(call, caller).await.map_err(CallError::Volume),
             Some(Body::Prune(_)) => send_report(self.images.collect(Duration::ZERO).await, caller).await,
             Some(Body::Verify(_)) => send_report(self.images.verify().await, caller).await,
             _ => Err(CallError::Unknown),

@@ -81,7 +81,7 @@ impl Driver {
         }
     }
 
-    fn spec_of(&self, replica: ReplicaId) -> Option<Arc<AppSpec>> {
+    pub(super) fn spec_of(&self, replica: ReplicaId) -> Option<Arc<AppSpec>> {
         self.core.spec_of(replica).and_then(|digest| self.specs.find(&digest)).cloned()
     }
 
@@ -186,6 +186,7 @@ impl Driver {
             inventory: reports(inventory),
             remembered: reports(remembered),
             ingress_address: self.info.ingress.clone(),
+            supports_mounts: true,
             allowances: allowances.iter().map(Into::into).collect(),
         };
         self.send(fence, session, from_agent::Body::Hello(hello));

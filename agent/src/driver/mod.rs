@@ -27,6 +27,7 @@ use crate::images::Images;
 use crate::job_queue::{Job, JobQueue};
 use crate::journal::{Journal, JournalError};
 use crate::log_attempts::LogAttempts;
+use crate::mounts::ReplicaMounts;
 use crate::node_meter::NodeMeter;
 use crate::pending_freezes::PendingFreezes;
 use crate::port_watcher::PortWatcher;
@@ -66,6 +67,7 @@ pub(crate) struct Driver {
     pub(crate) ports: Arc<PortWatcher>,
     pub(crate) attempts: Arc<LogAttempts>,
     pub(crate) images: Arc<Images>,
+    pub(crate) mounts: Arc<ReplicaMounts>,
     pub(crate) data_plane: Arc<dyn DataPlane>,
     pub(crate) health: Arc<HealthChecker>,
     pub(crate) containers: Arc<dyn ContainerRuntime>,
@@ -100,6 +102,7 @@ impl Driver {
     ) -> Result<(), JournalError> {
         // The first orders may arrive before the first measurement.
         self.step([first].into_iter().chain(crate::node_limits::headroom(0).map(Input::Headroom)).collect())?;
+        self.core.running_attempts().for_each(|(replica, attempt)| self.container_started(replica, attempt));
         self.journal.compact(&self.core.records(), &self.specs)?;
         self.schedule_measurement();
         let mut events = Vec::new();
@@ -136,6 +139,7 @@ impl Driver {
                 DriverEvent::Core(Input::Sampled { samples }) => self.add_samples(samples, &mut inputs),
                 DriverEvent::Core(input) => {
                     self.drop_closed_stream(&input);
+                    self.track_container(&input);
                     inputs.push(input);
                 }
                 DriverEvent::Greeting(greeting) => inputs.push(self.greeted(greeting)),

@@ -2,12 +2,13 @@
 
 use bellows_agent_core::input::ReplicaSample;
 use bellows_agent_core::traffic::LocalReplica;
-use bellows_agent_core::{AppId, Fence, Input, ReplicaEndpoint, SessionId};
+use bellows_agent_core::{AppId, Fence, Input, ReplicaEndpoint, ReplicaId, SessionId};
 use bellows_types::error_chain;
 
 use super::Driver;
+use crate::containers::container_id;
 use crate::convert::InvalidMessage;
-use crate::traffic::{AllowancePush, EntrancePush, RoutePush, entrance, update};
+use crate::traffic::{AllowancePush, CallerIdentity, EntrancePush, RoutePush, entrance, update};
 
 impl Driver {
     pub(super) fn update_entrances(&self, push: EntrancePush) {
@@ -40,7 +41,36 @@ impl Driver {
 
     pub(super) fn take_allowances(&mut self, push: AllowancePush) -> Input {
         let AllowancePush { fence, session, version, specs, allowances } = push;
-        Input::Allowances { fence, session, version, specs: self.store_specs(specs), allowances }
+        let specs = self.store_specs(specs);
+        // These replicas must be able to start without a leader.
+        allowances
+            .iter()
+            .filter_map(|allowance| self.specs.find(&allowance.digest))
+            .for_each(|spec| self.mounts.secrets.watch(spec));
+        Input::Allowances { fence, session, version, specs, allowances }
+    }
+
+    /// Tells the ingress and the mounts when a container starts or ends.
+    pub(super) fn track_container(&self, input: &Input) {
+        match *input {
+            Input::Launched { replica, attempt, .. } => self.container_started(replica, attempt),
+            Input::Exited { replica, .. } | Input::LaunchFailed { replica, .. } => {
+                self.data_plane.remove_caller(replica);
+                self.mounts.ended(replica);
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn container_started(&self, replica: ReplicaId, attempt: u32) {
+        let Some((app, spec)) = self.core.app_of(replica).zip(self.spec_of(replica)) else { return };
+        let (name, tenant, egress) =
+            (spec.name.clone(), spec.tenant.clone(), spec.egress || !spec.egress_to.is_empty());
+        // It fails only if the container has already ended.
+        if let Ok(sockets) = self.containers.take_call_sockets(&container_id(replica, attempt)) {
+            self.data_plane.add_caller(CallerIdentity { replica, attempt, app, name, tenant, egress }, sockets);
+        }
+        self.mounts.started(replica, attempt, spec);
     }
 
     pub(super) fn publish_endpoint(&self, endpoint: ReplicaEndpoint) {

@@ -15,11 +15,13 @@ use tokio::net::{TcpSocket, TcpStream};
 
 use crate::containers::{ContainerRuntime, container_id};
 use crate::images::Images;
+use crate::mounts::ReplicaMounts;
 
 pub(crate) struct HealthChecker {
     pub(crate) node: String,
     pub(crate) containers: Arc<dyn ContainerRuntime>,
     pub(crate) images: Arc<Images>,
+    pub(crate) mounts: Arc<ReplicaMounts>,
 }
 
 /// Why a check did not pass.

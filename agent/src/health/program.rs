@@ -30,12 +30,13 @@ impl HealthChecker {
         app: &Arc<AppSpec>,
     ) -> Result<ExecProcess, CheckError> {
         let (images, containers) = (self.images.clone(), self.containers.clone());
-        let (node, app) = (self.node.clone(), app.clone());
+        let (node, app, mounts) = (self.node.clone(), app.clone(), self.mounts.clone());
         let start = move || {
             let image = images.ready(&app.image_digest).map_err(|error| CheckError::NotRun(error_chain(&error)))?;
             let mut spec = container_spec(container_id(replica, attempt), replica, &node, &app, &image)
                 .map_err(|error| CheckError::NotRun(error_chain(&error)))?;
             spec.args = command;
+            mounts.add_variables(&app, &mut spec).map_err(CheckError::NotRun)?;
             containers.execute(&spec, ExecStdio::Pipes).map_err(|error| start_error(&error))
         };
         match tokio::time::timeout(START_TIMEOUT, tokio::task::spawn_blocking(start)).await {

@@ -1,6 +1,6 @@
 //! Determines the protocol of a new connection and serves it.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
 use bellows_agent_core::traffic::Protocol;
@@ -9,6 +9,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use super::callers::EntryPoint;
 use super::http1::client::ClientConnection;
 use super::http1::request::ClientInfo;
 use super::stream::Socket;
@@ -18,65 +19,81 @@ use super::worker::IngressWorker;
 use super::{http2, tcp};
 
 impl IngressWorker {
-    pub(super) fn serve(self: Rc<Self>, stream: TcpStream, client: IpAddr, listen: u16) {
+    pub(super) fn serve(self: Rc<Self>, stream: TcpStream, client: IpAddr, entry: EntryPoint) {
         let guard = ConnectionGuard::new(self.clone());
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "a connection was closed at once");
             return;
         }
-        let Some((protocol, tls)) = self.route_table.borrow().protocol(listen) else { return };
-        let shared_tls = || self.state.tls.as_ref().is_some_and(|tls| tls.shared_ports.contains(&listen));
-        let tls = tls || (protocol != Protocol::Tcp && shared_tls());
+        let Some((protocol, tls)) = self.protocol(&entry) else { return Socket::new(stream).reset_on_drop() };
         let client = ClientInfo { address: client.to_canonical(), tls, grpc: false };
         // Separate tasks: a task is as large as its largest branch, and most connections are idle HTTP ones.
         match (protocol, tls) {
             (Protocol::Tcp, _) => drop(tokio::task::spawn_local(async move {
+                let (Ok(from), Ok(to)) = (stream.peer_addr(), stream.local_addr()) else { return };
                 match tls {
-                    false => tcp::serve(self, Socket::new(stream), listen).await,
-                    true => self.serve_raw_tls(stream, listen).await,
+                    false => tcp::serve(self, Socket::new(stream), [from, to], entry).await,
+                    true => self.serve_raw_tls(stream, [from, to], entry).await,
                 }
                 drop(guard);
             })),
             (_, false) => drop(tokio::task::spawn_local(async move {
-                self.serve_http(stream, client, listen).await;
+                self.serve_http(stream, client, entry).await;
                 drop(guard);
             })),
             (_, true) => drop(tokio::task::spawn_local(async move {
-                self.serve_https(stream, client, listen).await;
+                self.serve_https(stream, client, entry).await;
                 drop(guard);
             })),
         }
     }
 
+    /// Returns the protocol of a connection, and whether it uses TLS.
+    fn protocol(&self, entry: &EntryPoint) -> Option<(Protocol, bool)> {
+        let listen = match entry {
+            EntryPoint::Port(listen) => listen,
+            EntryPoint::Call(call) => return Some((self.called_app(call)?.1, false)),
+        };
+        let (protocol, tls) = self.route_table.borrow().protocol(*listen)?;
+        let shared_tls = || self.state.tls.as_ref().is_some_and(|tls| tls.shared_ports.contains(listen));
+        Some((protocol, tls || (protocol != Protocol::Tcp && shared_tls())))
+    }
+
     /// Serves HTTP/1.1, or HTTP/2 if the client starts with its preface.
-    async fn serve_http(self: Rc<Self>, stream: TcpStream, client: ClientInfo, listen: u16) {
-        let connection = ClientConnection::new(Socket::new(stream), client, listen, self.clone());
+    async fn serve_http(self: Rc<Self>, stream: TcpStream, client: ClientInfo, entry: EntryPoint) {
+        let connection = ClientConnection::new(Socket::new(stream), client, entry.clone(), self.clone());
         if let Some((socket, received)) = connection.serve().await {
-            Box::pin(self.serve_h2_preface(socket, received, client, listen)).await;
+            Box::pin(self.serve_h2_preface(socket, received, client, entry)).await;
         }
     }
 
     /// Serves HTTP/2 on a connection of which some bytes were already received.
-    async fn serve_h2_preface(self: Rc<Self>, socket: Rc<Socket>, received: Vec<u8>, client: ClientInfo, listen: u16) {
+    async fn serve_h2_preface(
+        self: Rc<Self>,
+        socket: Rc<Socket>,
+        received: Vec<u8>,
+        client: ClientInfo,
+        entry: EntryPoint,
+    ) {
         let Some(stream) = Rc::into_inner(socket).map(Socket::into_stream) else { return };
         let (reader, writer) = stream.into_split();
         let stream = tokio::io::join(std::io::Cursor::new(received).chain(reader), writer);
-        http2::server::serve(self, stream, client, listen).await;
+        http2::server::serve(self, stream, client, entry).await;
     }
 
     /// Serves the version of HTTP that the TLS handshake selects.
-    async fn serve_https(self: Rc<Self>, stream: TcpStream, client: ClientInfo, listen: u16) {
-        let Some(stream) = self.accept_tls(stream, |tls| &tls.http, listen).await else { return };
+    async fn serve_https(self: Rc<Self>, stream: TcpStream, client: ClientInfo, entry: EntryPoint) {
+        let Some(stream) = self.accept_tls(stream, |tls| &tls.http, &entry).await else { return };
         if stream.get_ref().1.alpn_protocol() == Some(b"h2") {
-            Box::pin(http2::server::serve(self, stream, client, listen)).await;
+            Box::pin(http2::server::serve(self, stream, client, entry)).await;
         } else {
-            drop(ClientConnection::new(TlsConnection::new(stream), client, listen, self).serve().await);
+            drop(ClientConnection::new(TlsConnection::new(stream), client, entry, self).serve().await);
         }
     }
 
-    async fn serve_raw_tls(self: Rc<Self>, stream: TcpStream, listen: u16) {
-        let Some(stream) = self.accept_tls(stream, |tls| &tls.raw, listen).await else { return };
-        tcp::serve(self, TlsConnection::raw(stream), listen).await;
+    async fn serve_raw_tls(self: Rc<Self>, stream: TcpStream, ends: [SocketAddr; 2], entry: EntryPoint) {
+        let Some(stream) = self.accept_tls(stream, |tls| &tls.raw, &entry).await else { return };
+        tcp::serve(self, TlsConnection::raw(stream), ends, entry).await;
     }
 
     /// Performs the TLS handshake. Logs a failure and returns `None`.
@@ -84,19 +101,19 @@ impl IngressWorker {
         &self,
         stream: TcpStream,
         acceptor: impl Fn(&Tls) -> &TlsAcceptor,
-        listen: u16,
+        entry: &EntryPoint,
     ) -> Option<TlsStream<TcpStream>> {
         let Some(tls) = self.state.tls.clone() else {
             tracing::warn!(
-                listen,
+                ?entry,
                 "a route needs TLS, but this agent has no certificates: start it with --certificates FOLDER"
             );
             return None;
         };
         match tokio::time::timeout(self.state.timeouts.request_header, Box::pin(acceptor(&tls).accept(stream))).await {
             Ok(Ok(stream)) => return Some(stream),
-            Ok(Err(error)) => tracing::debug!(%error, listen, "a TLS handshake failed"),
-            Err(_) => tracing::debug!(listen, "a TLS handshake timed out"),
+            Ok(Err(error)) => tracing::debug!(%error, ?entry, "a TLS handshake failed"),
+            Err(_) => tracing::debug!(?entry, "a TLS handshake timed out"),
         }
         None
     }

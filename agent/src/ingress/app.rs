@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use super::clock::IngressClock;
 use super::demand::DemandNotifier;
 use super::permit::{HeldRequest, RequestPermit};
+use super::statistics::RequestStatistics;
 
 /// Where to connect for a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,6 +48,7 @@ pub(crate) struct AppIngress {
     reported: AtomicBool,
     demand: Arc<DemandNotifier>,
     pub(super) clock: IngressClock,
+    pub(super) statistics: RequestStatistics,
 }
 
 #[derive(Default)]
@@ -67,7 +69,7 @@ pub(crate) enum AdmissionResult {
 impl AppIngress {
     pub(crate) fn new(id: AppId, demand: Arc<DemandNotifier>, clock: IngressClock) -> Arc<Self> {
         let (state, reported) = (Mutex::default(), AtomicBool::new(false));
-        Arc::new(Self { id, state, reported, demand, clock })
+        Arc::new(Self { id, state, reported, demand, clock, statistics: RequestStatistics::default() })
     }
 
     /// Admits a new request. `bytes` is the memory that it occupies while it is held.

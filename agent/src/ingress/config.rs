@@ -25,6 +25,8 @@ pub struct IngressConfig {
     /// Connections from and to the ingresses of other nodes.
     pub link: Option<LinkConfig>,
     pub timeouts: Timeouts,
+    /// For names outside the cluster.
+    pub name_servers: Vec<IpAddr>,
 }
 
 /// Timeouts, with a precision of a quarter of a second.
@@ -85,6 +87,7 @@ impl Default for IngressConfig {
             tls: None,
             link: None,
             timeouts: Timeouts::default(),
+            name_servers: Vec::new(),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Connects the ingress to the agent's driver and to the container runtime.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -7,20 +8,51 @@ use std::time::Duration;
 
 use bellows_agent_core::traffic::{BackendUpdate, LocalReplica, RoutedApp};
 use bellows_agent_core::{AppId, ReplicaId};
+use bellows_proto::node::AppStatistics;
+use bellows_runtime::CallSockets;
 
 use super::{Dialer, Ingress};
 use crate::containers::{ContainerRuntime, container_id};
-use crate::traffic::{DataPlane, DemandChanges};
+use crate::traffic::{CallerIdentity, DataPlane, DemandChanges};
 
 pub(crate) struct ContainerDialer(pub(crate) Arc<dyn ContainerRuntime>);
 
 impl Dialer for ContainerDialer {
+    fn send_dns_reply(
+        &self,
+        replica: ReplicaId,
+        attempt: u32,
+        to: std::net::SocketAddrV4,
+        message: &[u8],
+    ) -> io::Result<()> {
+        self.0.send_dns_reply(&container_id(replica, attempt), to, message).map_err(io::Error::other)
+    }
+
     fn socket(&self, replica: ReplicaId, attempt: u32) -> io::Result<OwnedFd> {
         self.0.socket(&container_id(replica, attempt)).map_err(io::Error::other)
     }
 }
 
 impl DataPlane for Ingress {
+    fn add_caller(&self, identity: CallerIdentity, sockets: Option<CallSockets>) {
+        self.state.callers.add(identity, sockets);
+    }
+
+    fn remove_caller(&self, replica: ReplicaId) {
+        self.state.callers.remove(replica);
+    }
+
+    fn take_statistics(&self) -> Vec<AppStatistics> {
+        let counted = self.state.apps().into_iter().map(|app| (app.id, app.statistics.take()));
+        let mut apps: BTreeMap<_, _> = counted.filter(|(_, counts)| *counts != AppStatistics::default()).collect();
+        self.state
+            .callers
+            .without_names()
+            .into_iter()
+            .for_each(|app| apps.entry(app).or_default().replicas_without_names += 1);
+        apps.into_iter().map(|(app, counts)| AppStatistics { app: app.0, ..counts }).collect()
+    }
+
     fn update_routes(&self, full: bool, changed: Vec<RoutedApp>, removed: &[AppId]) {
         self.update_routes(full, changed, removed);
     }

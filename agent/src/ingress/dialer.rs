@@ -8,4 +8,15 @@ use bellows_agent_core::ReplicaId;
 pub trait Dialer: Send + Sync + 'static {
     /// Returns an unconnected, non-blocking TCP socket in the network of this attempt. Takes microseconds.
     fn socket(&self, replica: ReplicaId, attempt: u32) -> std::io::Result<OwnedFd>;
+
+    /// Sends a datagram from the name server's address into the network of this attempt.
+    fn send_dns_reply(
+        &self,
+        _replica: ReplicaId,
+        _attempt: u32,
+        _to: std::net::SocketAddrV4,
+        _message: &[u8],
+    ) -> std::io::Result<()> {
+        Err(std::io::ErrorKind::Unsupported.into())
+    }
 }

@@ -15,6 +15,15 @@ pub(crate) struct ErrorResponse {
 }
 
 impl ErrorResponse {
+    pub(crate) fn call_loop(hops: usize) -> Self {
+        Self::new(
+            508,
+            format!(
+                "X-Forwarded-For has more than {hops} entries: apps call each other in a loop; check where they send this request"
+            ),
+        )
+    }
+
     fn new(status: u16, reason: impl Into<String>) -> Self {
         Self { status, retry_after: None, reason: reason.into() }
     }
@@ -122,6 +131,7 @@ fn reason_phrase(status: u16) -> &'static str {
         503 => "Service Unavailable",
         504 => "Gateway Timeout",
         505 => "HTTP Version Not Supported",
+        508 => "Loop Detected",
         _ => "Error",
     }
 }

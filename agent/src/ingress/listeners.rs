@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
+use super::callers::EntryPoint;
 use super::keepalive::enable_keepalive;
 use super::link;
 use super::thread_balance::AcceptedConnection;
@@ -15,7 +16,7 @@ use super::worker::IngressWorker;
 /// Connections that may wait to be accepted, for each thread and port. The kernel's default limit is the same.
 const BACKLOG: u32 = 4096;
 /// Pause after a failed accept, which is usually a lack of file descriptors.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+pub(super) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl IngressWorker {
     /// Opens and closes ports after routes have changed. Also retries ports that another process used.
@@ -82,7 +83,7 @@ impl IngressWorker {
     async fn accept(self: Rc<Self>, listener: TcpListener, port: u16) {
         loop {
             match listener.accept().await {
-                Ok((stream, client)) => self.clone().assign(stream, client.ip(), port),
+                Ok((stream, client)) => self.clone().assign(stream, client.ip(), EntryPoint::Port(port)),
                 Err(error) => {
                     tracing::warn!(port, %error, "cannot accept a connection");
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
@@ -92,18 +93,18 @@ impl IngressWorker {
     }
 
     /// Serves a connection in this thread, or in one that has clearly fewer.
-    fn assign(self: Rc<Self>, stream: TcpStream, client: IpAddr, listen: u16) {
+    pub(super) fn assign(self: Rc<Self>, stream: TcpStream, client: IpAddr, entry: EntryPoint) {
         let Some(other) = self.state.thread_balance.less_busy_than(self.number) else {
-            return self.serve(stream, client, listen);
+            return self.serve(stream, client, entry);
         };
         match stream.into_std() {
             Ok(stream) => {
-                let connection = AcceptedConnection { stream, client, listen };
+                let connection = AcceptedConnection { stream, client, entry };
                 if let Err(connection) = self.state.thread_balance.pass_to(other, connection) {
                     self.serve_passed(connection);
                 }
             }
-            Err(error) => tracing::warn!(listen, %error, "cannot pass a connection to another thread"),
+            Err(error) => tracing::warn!(?entry, %error, "cannot pass a connection to another thread"),
         }
     }
 
@@ -115,10 +116,10 @@ impl IngressWorker {
         }
     }
 
-    fn serve_passed(self: Rc<Self>, AcceptedConnection { stream, client, listen }: AcceptedConnection) {
+    fn serve_passed(self: Rc<Self>, AcceptedConnection { stream, client, entry }: AcceptedConnection) {
         match TcpStream::from_std(stream) {
-            Ok(stream) => self.serve(stream, client, listen),
-            Err(error) => tracing::warn!(listen, %error, "cannot take a connection from another thread"),
+            Ok(stream) => self.serve(stream, client, entry),
+            Err(error) => tracing::warn!(?entry, %error, "cannot take a connection from another thread"),
         }
     }
 }

@@ -4,7 +4,8 @@
 //! listeners and connections. The threads share one short lock for each request, in `app`.
 //!
 //! Reading order: `state` and `worker` (what threads share, and what each has), `stream` and `buffer` (connections), `app` and `permit`
-//! (admission of requests), `http1` (the path of most requests), `http2` (translates to and from it), `link` (other nodes), `tcp`.
+//! (admission of requests), `http1` (the path of most requests), `http2` (translates to and from it), `link` (other nodes), `tcp`,
+//! `calls` and `dns` (between apps).
 //!
 //! Only this ingress connects to the replicas of its node, through sockets in their network namespaces ([`Dialer`]). Its request counts are
 //! therefore exact.
@@ -12,6 +13,8 @@
 mod accept;
 mod app;
 mod buffer;
+mod callers;
+mod calls;
 mod clock;
 mod config;
 mod data_plane;
@@ -19,6 +22,7 @@ mod date;
 mod deadline;
 mod demand;
 mod dialer;
+mod dns;
 mod error_response;
 mod http1;
 mod http2;
@@ -28,9 +32,11 @@ mod listeners;
 mod local_replicas;
 mod permit;
 mod ports;
+mod proxy_protocol;
 mod remote;
 mod routes;
 mod state;
+mod statistics;
 mod stream;
 mod tcp;
 mod thread_balance;
@@ -91,7 +97,8 @@ impl Ingress {
                     tokio::task::spawn_local(expire_held_requests(state.clone()));
                     state.tls.clone().map(|tls| tokio::task::spawn_local(tls.reload_certificates()));
                 }
-                IngressWorker::run(number, state, ConnectionPool::new(dialer, connections), shutdown).await;
+                IngressWorker::run(number, state, ConnectionPool::new(dialer.clone(), connections), dialer, shutdown)
+                    .await;
             };
             threads.push(start_thread(number, run).map_err(IngressError::Thread)?);
         }
@@ -172,7 +179,10 @@ impl Ingress {
 
     /// Returns the number of the ingress's own connections to a replica of this node, including idle ones.
     pub fn connections(&self, replica: ReplicaId) -> u32 {
-        u32::try_from(self.connections.count(replica)).unwrap_or(u32::MAX)
+        // Both ends of a call to another app are in the replica's network.
+        u32::try_from(self.connections.count(replica))
+            .unwrap_or(u32::MAX)
+            .saturating_add(2 * self.state.callers.connections(replica))
     }
 
     /// Waits until the demand for apps changes: reported at once when a request is held, otherwise in batches. Only one task may call it.

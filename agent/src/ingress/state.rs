@@ -8,6 +8,7 @@ use bellows_agent_core::AppId;
 use bellows_agent_core::traffic::RouteChange;
 
 use super::app::AppIngress;
+use super::callers::Callers;
 use super::clock::IngressClock;
 use super::config::{IngressConfig, IngressError, Timeouts};
 use super::demand::DemandNotifier;
@@ -31,6 +32,8 @@ pub(crate) struct IngressState {
     pub(crate) clock: IngressClock,
     pub(crate) ports: PortRegistry,
     pub(crate) local_replicas: LocalReplicas,
+    pub(crate) callers: Callers,
+    pub(crate) name_servers: Vec<IpAddr>,
     apps: Mutex<BTreeMap<AppId, Arc<AppIngress>>>,
 }
 
@@ -49,6 +52,8 @@ impl IngressState {
             clock: IngressClock::start(),
             ports: PortRegistry::default(),
             local_replicas: LocalReplicas::default(),
+            callers: Callers::default(),
+            name_servers: config.name_servers.clone(),
             apps: Mutex::default(),
         }))
     }

@@ -2,22 +2,24 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::net::Shutdown;
+use std::net::{Shutdown, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
-use bellows_agent_core::traffic::{DeclineReason, RequestOutcome};
+use bellows_agent_core::traffic::{DeclineReason, RequestOutcome, RoutedApp};
 use rustix::pipe::{PipeFlags, SpliceFlags, pipe_with, splice};
 use tokio::io::Interest;
 
 use super::app::{AdmissionResult, BackendAddress};
 use super::buffer::PooledBuffer;
+use super::callers::EntryPoint;
 use super::http1::upstream::ReplicaPort;
 use super::permit::RequestPermit;
-use super::stream::{ByteStream, Socket};
+use super::proxy_protocol;
+use super::stream::{ByteStream, Socket, send};
 use super::tls::TlsConnection;
 use super::tunnel::tunnel;
 use super::worker::{AppPort, IngressWorker};
@@ -46,21 +48,37 @@ impl TcpClient for Rc<TlsConnection> {
 }
 
 /// Serves one connection.
-pub(crate) async fn serve<C: TcpClient>(worker: Rc<IngressWorker>, client: C, listen: u16) {
-    let Some((app, port)) = worker.find_app(listen, "", "") else { return };
-    let _active = worker.begin_request();
+pub(crate) async fn serve<C: TcpClient>(
+    worker: Rc<IngressWorker>,
+    client: C,
+    ends: [SocketAddr; 2],
+    entry: EntryPoint,
+) {
+    let Some((app, port)) = worker.find_app(&entry, "", "") else { return };
+    let wants_header = |app: &RoutedApp| app.ports.iter().any(|one| one.port == port.number && one.proxy_protocol);
+    let header = worker
+        .route_table
+        .borrow()
+        .app(app.id)
+        .is_some_and(wants_header)
+        .then(|| proxy_protocol::header(ends, entry.caller()));
+    // A shutdown does not wait for the connection pools of replicas, which never end by themselves.
+    let _active = entry.caller().is_none().then(|| worker.begin_request());
     let mut admission = app.arrive(0);
     loop {
         let permit = match admission {
             Ok(AdmissionResult::Permitted(permit)) => Ok(permit),
-            Ok(AdmissionResult::Held(held)) => held.permit().await,
+            Ok(AdmissionResult::Held(held)) => {
+                worker.note_held(&entry, app.id);
+                held.permit().await
+            }
             Err(reason) => Err(reason),
         };
         let permit = match permit {
             Ok(permit) => permit,
-            Err(reason) => return tracing::debug!(%reason, listen, "a TCP connection was rejected"),
+            Err(reason) => return tracing::debug!(%reason, ?entry, "a TCP connection was rejected"),
         };
-        match forward(&worker, &client, permit, port).await {
+        match forward(&worker, &client, permit, port, header.as_deref().unwrap_or_default()).await {
             Ok(()) => return,
             Err((permit, reason)) => admission = permit.declined(reason),
         }
@@ -72,6 +90,7 @@ async fn forward<C: TcpClient>(
     client: &C,
     mut permit: RequestPermit,
     port: AppPort,
+    header: &[u8],
 ) -> Result<(), (RequestPermit, DeclineReason)> {
     let idle = worker.state.timeouts.for_route(port.timeouts, false).stream;
     match permit.address().clone() {
@@ -80,11 +99,18 @@ async fn forward<C: TcpClient>(
             let Ok(upstream) = worker.pool.connect(port).await else {
                 return Err((permit, DeclineReason::Unreachable));
             };
-            client.forward(&upstream.socket, idle).await;
+            if send(&upstream.socket, header, b"").await.is_ok() {
+                permit.app().statistics.count_connection(client.forward(&upstream.socket, idle)).await;
+            }
         }
         BackendAddress::Remote { .. } => match worker.remote_stream(&permit, port).await {
             Ok(stream) => {
-                tunnel((client, &mut PooledBuffer::new()), (&stream, PooledBuffer::new()), idle).await;
+                let forward = async {
+                    if send(&stream, header, b"").await.is_ok() {
+                        tunnel((client, &mut PooledBuffer::new()), (&stream, PooledBuffer::new()), idle).await;
+                    }
+                };
+                permit.app().statistics.count_connection(forward).await;
             }
             Err(reason) => return Err((permit, reason)),
         },

@@ -10,6 +10,7 @@ use std::sync::{Mutex, PoisonError};
 
 use tokio::sync::mpsc;
 
+use super::callers::EntryPoint;
 use super::worker::IngressWorker;
 
 /// Connections that may wait for another thread. The limit keeps a blocked thread from collecting the connections of others.
@@ -20,7 +21,7 @@ const MAX_PENDING: usize = 64;
 pub(crate) struct AcceptedConnection {
     pub(crate) stream: TcpStream,
     pub(crate) client: IpAddr,
-    pub(crate) listen: u16,
+    pub(crate) entry: EntryPoint,
 }
 
 #[derive(Debug)]
@@ -110,14 +111,18 @@ mod tests {
         let address = listener.local_addr().expect("bound");
         let connection = || {
             let stream = TcpStream::connect_timeout(&address, std::time::Duration::from_secs(10)).expect("connected");
-            AcceptedConnection { stream, client: address.ip(), listen: address.port() }
+            AcceptedConnection { stream, client: address.ip(), entry: EntryPoint::Port(address.port()) }
         };
         for _ in 0..MAX_PENDING {
             balance.pass_to(1, connection()).expect("the queue has room");
         }
-        assert_eq!(balance.pass_to(1, connection()).expect_err("the queue is full").listen, address.port());
+        assert!(
+            matches!(balance.pass_to(1, connection()).expect_err("the queue is full").entry, EntryPoint::Port(port) if port == address.port())
+        );
         let mut receiver = balance.take_receiver(1).expect("the first call returns it");
         assert!(balance.take_receiver(1).is_none());
-        assert_eq!(receiver.try_recv().expect("a connection").listen, address.port());
+        assert!(
+            matches!(receiver.try_recv().expect("a connection").entry, EntryPoint::Port(port) if port == address.port())
+        );
     }
 }

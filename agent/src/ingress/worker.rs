@@ -13,7 +13,9 @@ use tokio::task::AbortHandle;
 
 use super::Shutdown;
 use super::app::AppIngress;
+use super::callers::EntryPoint;
 use super::deadline::check_deadlines;
+use super::dialer::Dialer;
 use super::http1::upstream::{ConnectionPool, ReplicaPort};
 use super::http2::UpstreamH2Stream;
 use super::http2::pool::H2Pool;
@@ -43,6 +45,9 @@ pub(crate) struct IngressWorker {
     pub(crate) state: Arc<IngressState>,
     pub(crate) pool: ConnectionPool,
     h2_pool: H2Pool,
+    pub(super) dialer: Arc<dyn Dialer>,
+    /// The leader has sent its list of apps.
+    pub(super) has_routes: watch::Sender<bool>,
     pub(super) route_table: RefCell<RouteTable>,
     /// Apps that this thread has used, to avoid the shared lock.
     apps: RefCell<BTreeMap<AppId, Arc<AppIngress>>>,
@@ -72,6 +77,7 @@ impl IngressWorker {
         number: usize,
         state: Arc<IngressState>,
         pool: ConnectionPool,
+        dialer: Arc<dyn Dialer>,
         mut shutdown: watch::Receiver<Option<Shutdown>>,
     ) {
         let worker = Rc::new(Self {
@@ -79,6 +85,8 @@ impl IngressWorker {
             state: state.clone(),
             pool,
             h2_pool: H2Pool::default(),
+            dialer,
+            has_routes: watch::Sender::new(false),
             route_table: RefCell::default(),
             apps: RefCell::default(),
             listeners: RefCell::default(),
@@ -93,6 +101,7 @@ impl IngressWorker {
         tokio::task::spawn_local(worker.clone().close_idle_connections());
         tokio::task::spawn_local(worker.clone().receive_connections());
         worker.listen_for_links();
+        tokio::task::spawn_local(worker.clone().receive_callers());
         let mut routes = state.routes.subscribe();
         loop {
             worker.apply_routes(&routes.take());
@@ -108,13 +117,27 @@ impl IngressWorker {
         for change in changes {
             let affected = self.route_table.borrow_mut().update(change);
             ports.extend(affected.ports);
+            self.has_routes.send_replace(true);
             affected.removed_apps.iter().for_each(|app| drop(self.apps.borrow_mut().remove(app)));
         }
         self.update_listeners(ports);
     }
 
     /// Finds the app for a request, and the app's port.
-    pub(crate) fn find_app(&self, listen: u16, host: &str, path: &str) -> Option<(Arc<AppIngress>, AppPort)> {
+    pub(crate) fn find_app(&self, entry: &EntryPoint, host: &str, path: &str) -> Option<(Arc<AppIngress>, AppPort)> {
+        let listen = match entry {
+            EntryPoint::Port(listen) => *listen,
+            EntryPoint::Call(call) => {
+                let (app, protocol) = self.called_app(call)?;
+                let port = AppPort {
+                    number: call.port,
+                    http2: protocol == Protocol::Http2,
+                    max_body: u64::MAX,
+                    timeouts: RouteTimeouts::default(),
+                };
+                return Some((self.app(app), port));
+            }
+        };
         let table = self.route_table.borrow();
         let found = table.find(listen, host, path)?;
         let IngressRoute { port: number, protocol, max_body, timeouts, .. } = *found.route;
@@ -123,7 +146,7 @@ impl IngressWorker {
         Some((self.app(found.app), port))
     }
 
-    fn app(&self, app: AppId) -> Arc<AppIngress> {
+    pub(super) fn app(&self, app: AppId) -> Arc<AppIngress> {
         let mut apps = self.apps.borrow_mut();
         apps.entry(app).or_insert_with(|| self.state.app(app)).clone()
     }

@@ -22,6 +22,7 @@ use crate::images::Images;
 use crate::job_queue::{Job, JobQueue};
 use crate::launch::{SIGTERM, container_limits, container_spec, startup_limits};
 use crate::log_attempts::LogAttempts;
+use crate::mounts::ReplicaMounts;
 use crate::node_limits;
 
 /// Logs of this many acknowledged attempts stay readable.
@@ -33,6 +34,7 @@ pub(crate) struct Worker {
     pub(crate) cpu_milli: u64,
     pub(crate) containers: Arc<dyn ContainerRuntime>,
     pub(crate) images: Arc<Images>,
+    pub(crate) mounts: Arc<ReplicaMounts>,
     pub(crate) queue: Arc<JobQueue>,
     pub(crate) exits: Arc<ExitWatcher>,
     pub(crate) attempts: Arc<LogAttempts>,
@@ -116,12 +118,13 @@ impl Worker {
         startup_cpu: bool,
     ) -> Result<RunningContainer, LaunchFailure> {
         let image = self.images.ready(&spec.image_digest).map_err(|error| failure::of_image(&error))?;
-        let spec = container_spec(container_id(replica, attempt), replica, &self.node, spec, &image);
-        let mut spec = spec.map_err(|error| failure::of_image(&error))?;
+        let container = container_spec(container_id(replica, attempt), replica, &self.node, spec, &image);
+        let mut container = container.map_err(|error| failure::of_image(&error))?;
+        self.mounts.add_all(replica, spec, &image, &mut container).map_err(LaunchFailure::Transient)?;
         if startup_cpu {
-            spec.limits = startup_limits(spec.limits, self.cpu_milli);
+            container.limits = startup_limits(container.limits, self.cpu_milli);
         }
-        self.containers.launch(&spec).map_err(|error| failure::of_launch(&error))
+        self.containers.launch(&container).map_err(|error| failure::of_launch(&error))
     }
 
     fn stop(&self, replica: ReplicaId, attempt: u32, spec: Option<&AppSpec>) {

@@ -119,6 +119,7 @@ pub fn greeting(fence: Fence, session: u64) -> to_agent::Body {
         cluster: "test".to_owned(),
         heartbeat_ms: 50,
         leadership: 0,
+        wants_statistics: false,
     })
 }
 
@@ -261,6 +262,15 @@ impl Nodes for Service {
         &self,
         _: Request<bellows_proto::node::WatchMembersRequest>,
     ) -> Result<Response<Self::WatchMembersStream>, Status> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    type WatchSecretsStream = tonic::codegen::BoxStream<bellows_proto::node::AppSecrets>;
+
+    async fn watch_secrets(
+        &self,
+        _: Request<bellows_proto::node::WatchSecretsRequest>,
+    ) -> Result<Response<Self::WatchSecretsStream>, Status> {
         Err(Status::unimplemented("tested with a real controller"))
     }
 }

@@ -4,15 +4,19 @@
 use std::collections::BTreeMap;
 use std::io::{PipeReader, PipeWriter, Write};
 use std::net::Ipv4Addr;
+use std::net::SocketAddrV4;
 use std::os::fd::OwnedFd;
+use std::path::Path;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bellows_agent::ContainerRuntime;
+use bellows_runtime::CallSockets;
 use bellows_runtime::handle::{
     AdoptedContainer, ContainerExit, EndedContainer, Error, ExecProcess, ExecStdio, FileCopy, LaunchTimings, LogFiles,
     MachineUsage, RunningContainer, Stats, Usage,
 };
+use bellows_runtime::mount_spec::MountedFile;
 use bellows_runtime::{ContainerId, ContainerLimits, ContainerSpec};
 
 pub struct MemoryRuntime {
@@ -171,6 +175,18 @@ impl ContainerRuntime for MemoryRuntime {
     }
     fn leave(&self) {}
     fn socket(&self, id: &ContainerId) -> Result<OwnedFd, Error> {
+        Err(Error::NoSuchContainer(id.clone()))
+    }
+
+    fn take_call_sockets(&self, id: &ContainerId) -> Result<Option<CallSockets>, Error> {
+        Err(Error::NoSuchContainer(id.clone()))
+    }
+
+    fn send_dns_reply(&self, id: &ContainerId, _: SocketAddrV4, _: &[u8]) -> Result<(), Error> {
+        Err(Error::NoSuchContainer(id.clone()))
+    }
+
+    fn replace_secret(&self, id: &ContainerId, _: (&Path, &str), _: &MountedFile) -> Result<bool, Error> {
         Err(Error::NoSuchContainer(id.clone()))
     }
 

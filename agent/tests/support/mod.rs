@@ -37,6 +37,7 @@ pub fn config(dir: &Path, controllers: Vec<String>, token: Option<String>) -> Ag
         links: None,
         name_servers: None,
         launcher: LauncherCommand { program: "/proc/self/exe".into(), args: Vec::new() },
+        metrics: None,
     }
 }
 

@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use crate::effect::{Effect, Event, EventKind, Order, OrderAction};
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId, RevisionNumber};
 use crate::limits::Limits;
-use crate::model::Model;
 use crate::model::command::{Change, Command};
+use crate::model::{App, Model};
 use crate::rules::Rules;
 use crate::state::cluster::{ClusterState, Timer};
 use crate::state::outbox::PendingOrder;
@@ -105,6 +105,13 @@ impl LeaderContext<'_> {
 }
 
 impl<'a> ClusterView<'a> {
+    /// Returns whether an app is stopped because one of its volumes is being moved or restored.
+    pub fn is_paused(&self, app: &App) -> bool {
+        app.active_specs()
+            .flat_map(|spec| self.model.volumes_of(spec))
+            .any(|(_, volume)| volume.paused_by == Some(self.state.fence))
+    }
+
     /// Returns the node's name, also after its removal.
     pub fn node_name(&self, node: NodeId) -> Cow<'a, str> {
         match self.state.node_names.get(node) {
@@ -122,7 +129,7 @@ impl<'a> ClusterView<'a> {
 
     /// Returns the number of replicas that the app should have now.
     pub fn wanted(&self, app: AppId) -> u32 {
-        let Some(declared) = self.model.apps.get(&app) else {
+        let Some(declared) = self.model.apps.get(&app).filter(|declared| !self.is_paused(declared)) else {
             return 0;
         };
         match &declared.current.spec.scale {

@@ -181,6 +181,9 @@ pub struct NodeFacts {
     /// Unused allowances of an earlier leader.
     #[serde(default)]
     pub allowances: Vec<Allowance>,
+    /// The agent knows mounts and egress rules, and serves names.
+    #[serde(default)]
+    pub supports_mounts: bool,
 }
 
 /// Complete after a hello, later only what changed.

@@ -149,7 +149,7 @@ fn invalid_texts_are_rejected() {
         operator,
         values: values.iter().map(|value| (*value).to_owned()).collect(),
     };
-    let port = |name: &str, port| Port { name: name.to_owned(), port, protocol: Protocol::Http };
+    let port = |name: &str, port| Port { name: name.to_owned(), port, protocol: Protocol::Http, proxy_protocol: false };
     let cases: Vec<Case> = vec![
         ("name", Box::new(|spec| spec.name = "Web".to_owned())),
         ("name", Box::new(|spec| spec.name = "a".repeat(64))),

@@ -105,6 +105,7 @@ fn response_body(reply: agent::CallReply) -> Option<ResponseBody> {
         | ReplyBody::Taken(_)
         | ReplyBody::Stats(_)
         | ReplyBody::Frozen(_)
+        | ReplyBody::Volume(_)
         | ReplyBody::Store(_) => return None,
     })
 }

@@ -14,7 +14,7 @@ use crate::driver::Handle;
 /// Bounds the calls to agents for one list of apps.
 const MAX_APPS: usize = 50;
 /// An agent that does not answer must not delay the list.
-const TIMEOUT: Duration = Duration::from_millis(500);
+pub(super) const TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_CHARACTERS: usize = 200;
 
 /// Leaves a reason unchanged when the log cannot be read in time.
@@ -32,7 +32,7 @@ pub(crate) async fn add_last_log_lines(driver: &Handle, calls: &CallHub, apps: &
     join_all(reads).await;
 }
 
-async fn of_app(driver: &Handle, calls: &CallHub, app: AppId) -> Option<String> {
+pub(super) async fn of_app(driver: &Handle, calls: &CallHub, app: AppId) -> Option<String> {
     let (replica, node) = driver.read(move |core| core.view().failed_replica(app)).await.ok()??;
     // An attempt that has just started has not written anything yet.
     match of_attempt(calls, node, replica, false).await {

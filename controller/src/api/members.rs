@@ -87,6 +87,11 @@ impl Members for MemberService {
         Ok(Response::new(wire::Receipt {}))
     }
 
+    async fn page(&self, request: Request<wire::PageRequest>) -> Result<Response<wire::PageContent>, Status> {
+        self.member(&request)?;
+        super::pages::on_leader(&self.services, request.into_inner()).await.map(Response::new)
+    }
+
     async fn read_history(
         &self,
         request: Request<wire::HistoryPosition>,

@@ -1,5 +1,6 @@
 //! The gRPC services, all on one port. Handlers validate and convert requests, call the driver and convert its answers.
 
+mod arguments;
 mod backup;
 mod calls;
 mod executions;
@@ -8,22 +9,30 @@ mod group;
 mod images;
 mod join;
 mod last_log_line;
+mod login;
 mod logs;
 mod members;
 mod nodes;
 mod nodes_router;
 mod operator;
+pub(crate) mod pages;
+mod problems;
+mod releases;
+mod sampling;
+mod secrets;
 mod server;
 mod session;
 mod stats;
 mod status;
 mod streams;
 mod token;
+mod volumes;
 
 pub(crate) use calls::CallHub;
 pub(crate) use group::GroupService;
 pub(crate) use images::ImageService;
 pub(crate) use last_log_line::add_last_log_lines;
+pub(crate) use sampling::record_samples;
 pub(crate) use server::{Services, bind, router, tls_config};
 pub(crate) use status::status_of_refusal;
 pub(crate) use token::{TokenUse, create_token};

@@ -100,6 +100,15 @@ impl Nodes for NodeService {
         Ok(Response::new(wire::LocateImageResponse { endpoints }))
     }
 
+    type WatchSecretsStream = ResponseStream<wire::AppSecrets>;
+
+    async fn watch_secrets(
+        &self,
+        request: Request<wire::WatchSecretsRequest>,
+    ) -> Result<Response<Self::WatchSecretsStream>, Status> {
+        Ok(Response::new(self.0.watch_secrets(self.member(&request).await?, request.into_inner())))
+    }
+
     type FetchBlobStream = ResponseStream<BlobChunk>;
 
     async fn fetch_blob(

@@ -4,35 +4,32 @@ use std::time::Duration;
 
 use bellows_core::input::Request as Change;
 use bellows_core::model::command::{NodeState, Outcome};
-use bellows_core::model::permitted::ForbiddenOption;
+use bellows_core::model::split_key;
 use bellows_proto::types::{BlobChunk, Settings};
 use bellows_proto::{node, operator as proto};
-use bellows_types::app::{AppSpec, check_size};
 use bellows_types::wire::{InvalidField, check_text, convert_required, required};
-use bellows_types::{Bytes, Generation, Millis, ReplicaId};
+use bellows_types::{Generation, Millis, ReplicaId};
 use proto::operator_server::Operator;
 use tokio_stream::StreamExt;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::arguments::{check_name, checked_key, tenant_or_default};
 use super::calls::{CallBody, ReplyBody};
 use super::forward::FORWARDED_HEADER;
 use super::images::blobs;
 use super::status::accepted;
 use super::streams::{self, ResponseStream};
-use super::{Services, TokenUse, backup, executions, logs, stats, token};
+use super::{Services, TokenUse, backup, executions, logs, problems, releases, secrets, stats, token};
 use crate::auth::caller;
 use crate::convert::images::{image_to_wire, registry_to_wire};
 use crate::convert::{settings_from_wire, settings_to_wire};
 use crate::driver::Query;
 
 const MAX_KEY_BYTES: usize = 256;
-/// Limit of the names of apps, nodes and images. The core validates their characters.
-const MAX_NAME_BYTES: usize = 512;
 /// Enough to write the memory of a large replica to swap.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Ten minutes.
 const DEFAULT_DRAIN: Millis = Millis(600_000);
-const DEFAULT_MEMORY_LIMIT: Bytes = Bytes(512 << 20);
 
 pub(super) struct OperatorService(pub(super) Services);
 
@@ -49,18 +46,6 @@ fn no_freeze_answer() -> Status {
     ))
 }
 
-fn tenant_or_default(name: String) -> String {
-    if name.is_empty() { "default".to_owned() } else { name }
-}
-
-fn check_name(field: &str, text: String) -> Result<String, Status> {
-    if text.is_empty() {
-        return Err(InvalidField::new(field, "is empty").into());
-    }
-    check_text(field, &text, MAX_NAME_BYTES)?;
-    Ok(text)
-}
-
 impl OperatorService {
     async fn change<T>(&self, request: &Request<T>, key: &str, change: Change) -> Result<Outcome, Status> {
         check_text("idempotency_key", key, MAX_KEY_BYTES)?;
@@ -74,12 +59,7 @@ impl OperatorService {
         key: &str,
         change: Change,
     ) -> Result<proto::AppChanged, Status> {
-        match self.change(request, key, change).await? {
-            Outcome::App { app, generation, changed } => {
-                Ok(proto::AppChanged { id: app.0, generation: generation.0, changed, ..Default::default() })
-            }
-            other => Err(unexpected(&other)),
-        }
+        releases::app_changed(self.change(request, key, change).await?)
     }
 
     async fn node_changed<T>(&self, request: &Request<T>, key: &str, change: Change) -> Answer<proto::NodeChanged> {
@@ -88,16 +68,6 @@ impl OperatorService {
             Outcome::Done => Ok(Response::new(proto::NodeChanged { id: 0 })),
             other => Err(unexpected(&other)),
         }
-    }
-
-    /// Sets the limit of an app whose file declares no memory. Many ordinary programs need more than the default reservation. Apps from
-    /// before this default keep running unchanged.
-    async fn set_memory_limit(&self, spec: &mut AppSpec) -> Result<(), Status> {
-        let same = Box::new(spec.clone());
-        if !self.0.driver.query(|reply| Query::RunsSame { spec: same, reply }).await? {
-            spec.memory_limit = Some(DEFAULT_MEMORY_LIMIT.max(spec.resources.memory));
-        }
-        Ok(())
     }
 }
 
@@ -109,38 +79,9 @@ fn unexpected(outcome: &Outcome) -> Status {
 #[tonic::async_trait]
 impl Operator for OperatorService {
     async fn apply(&self, request: Request<proto::ApplyRequest>) -> Answer<proto::AppChanged> {
-        let message = request.get_ref().clone();
-        let spec = required("spec", message.spec)?;
-        check_size(&spec).map_err(|error| error.within("spec"))?;
-        let default_memory = spec.default_memory;
-        let mut spec: AppSpec = convert_required("spec", Some(spec))?;
-        spec.tenant = tenant_or_default(spec.tenant);
-        if let Some(ForbiddenOption { field, flag, name }) =
-            self.0.group.current().await?.permitted.find_forbidden(&spec)
-        {
-            let problem = format!(
-                "tenant {} may not add \"{name}\"; remove it, or run `bellows settings add {flag} {name}`",
-                spec.tenant
-            );
-            return Err(InvalidField::new(format!("spec.security.{field}"), problem).into());
-        }
-        check_name("spec.image", spec.image.clone())?;
-        let by = caller(&request)?.name();
-        let notice = self.0.images.resolve(&mut spec, message.pull, (!message.dry_run).then_some(&by)).await?;
-        if default_memory {
-            self.set_memory_limit(&mut spec).await?;
-        }
-        let (spec, expected) = (Box::new(spec), message.expected_generation);
-        if message.dry_run {
-            let changed = self.0.driver.query(|reply| Query::DryRun { spec, expected, reply }).await?;
-            return Ok(Response::new(proto::AppChanged { notice, ..changed }));
-        }
-        let _no_gc = self.0.images.gc_lock.read().await;
-        self.0.images.require_known(&spec).await?;
-        let (digest, image_digest) = (spec.digest(), spec.image_digest.clone());
-        let change = Change::Apply { spec, digest, expected: expected.map(Generation) };
-        let changed = self.app_changed(&request, &message.idempotency_key, change).await?;
-        Ok(Response::new(proto::AppChanged { image_digest, notice, ..changed }))
+        let (by, request) = with_caller(request)?;
+        check_text("idempotency_key", &request.idempotency_key, MAX_KEY_BYTES)?;
+        self.0.apply(&by, request).await.map(Response::new)
     }
 
     async fn scale(&self, request: Request<proto::ScaleRequest>) -> Answer<proto::AppChanged> {
@@ -166,6 +107,7 @@ impl Operator for OperatorService {
 
     async fn list_apps(&self, _: Request<proto::ListAppsRequest>) -> Answer<proto::ListAppsResponse> {
         let mut apps = self.0.driver.query(Query::Apps).await?;
+        problems::add_statistics(&self.0, &mut apps);
         super::add_last_log_lines(&self.0.driver, &self.0.calls, &mut apps).await;
         Ok(Response::new(proto::ListAppsResponse { apps }))
     }
@@ -200,8 +142,9 @@ impl Operator for OperatorService {
     async fn explain(&self, request: Request<proto::ExplainRequest>) -> Answer<proto::ExplainResponse> {
         let message = request.into_inner();
         let (tenant, subject) = (tenant_or_default(message.tenant), check_name("subject", message.subject)?);
-        let query = |reply| Query::Explain { tenant, subject: subject.clone(), reply };
-        let explanations = self.0.driver.query(query).await?;
+        let query = |reply| Query::Explain { tenant: tenant.clone(), subject: subject.clone(), reply };
+        let mut explanations = self.0.driver.query(query).await?;
+        explanations.extend(problems::explain_calls(&self.0, tenant, subject.clone()).await?);
         Ok(Response::new(proto::ExplainResponse { subject, explanations }))
     }
 
@@ -387,4 +330,95 @@ impl Operator for OperatorService {
     async fn backup(&self, request: Request<proto::BackupRequest>) -> Answer<Self::BackupStream> {
         backup::stream(self.0.clone(), request.into_inner().passphrase).await.map(Response::new)
     }
+
+    async fn list_revisions(
+        &self,
+        request: Request<proto::ListRevisionsRequest>,
+    ) -> Answer<proto::ListRevisionsResponse> {
+        let proto::ListRevisionsRequest { tenant, app } = request.into_inner();
+        Ok(Response::new(releases::revisions(&self.0.find_app(tenant, check_name("app", app)?).await?)))
+    }
+
+    async fn revise(&self, request: Request<proto::ReviseRequest>) -> Answer<proto::AppChanged> {
+        let (by, proto::ReviseRequest { tenant, app, idempotency_key, roll_back_to }) = with_caller(request)?;
+        check_text("idempotency_key", &idempotency_key, MAX_KEY_BYTES)?;
+        let app = self.0.find_app(tenant, check_name("app", app)?).await?;
+        self.0.revise(&by, &idempotency_key, app, roll_back_to).await.map(Response::new)
+    }
+
+    async fn set_secret(&self, request: Request<proto::SetSecretRequest>) -> Answer<proto::Secret> {
+        let (by, proto::SetSecretRequest { tenant, name, value }) = with_caller(request)?;
+        self.0.set_secret(&by, checked_key(tenant, &name)?, value).await.map(Response::new)
+    }
+
+    async fn list_secrets(&self, request: Request<proto::TenantRequest>) -> Answer<proto::ListSecretsResponse> {
+        let selected = in_tenant(request.into_inner().tenant);
+        let secrets = self.0.driver.read(move |core| {
+            core.model()
+                .secrets
+                .keys()
+                .filter(|key| selected(key))
+                .map(|key| secrets::describe(core.model(), key))
+                .collect()
+        });
+        Ok(Response::new(proto::ListSecretsResponse { secrets: secrets.await? }))
+    }
+
+    async fn remove_secret(&self, request: Request<proto::ObjectRequest>) -> Answer<proto::Removed> {
+        let (by, proto::ObjectRequest { tenant, name }) = with_caller(request)?;
+        self.0.remove_secret(&by, checked_key(tenant, &name)?).await.map(|()| Response::new(proto::Removed {}))
+    }
+
+    async fn list_volumes(&self, request: Request<proto::TenantRequest>) -> Answer<proto::VolumeList> {
+        self.0.list_volumes(in_tenant(request.into_inner().tenant)).await.map(Response::new)
+    }
+
+    async fn remove_volume(&self, request: Request<proto::ObjectRequest>) -> Answer<proto::Removed> {
+        let (by, proto::ObjectRequest { tenant, name }) = with_caller(request)?;
+        self.0.remove_volume(&by, checked_key(tenant, &name)?).await.map(|()| Response::new(proto::Removed {}))
+    }
+
+    type BackupVolumeStream = ResponseStream<BlobChunk>;
+
+    async fn backup_volume(&self, request: Request<proto::ObjectRequest>) -> Answer<Self::BackupVolumeStream> {
+        let proto::ObjectRequest { tenant, name } = request.into_inner();
+        let backup = self.0.export_volume(&checked_key(tenant, &name)?).await?;
+        Ok(Response::new(Box::pin(backup.map(|data| Ok(BlobChunk { data: data? })))))
+    }
+
+    async fn restore_volume(
+        &self,
+        request: Request<Streaming<proto::RestoreVolumeRequest>>,
+    ) -> Answer<proto::VolumeList> {
+        let (by, mut parts) = with_caller(request)?;
+        let first = parts.message().await?.unwrap_or_default();
+        let proto::VolumeTarget { tenant, name, node } = required("target", first.target)?;
+        let backup = tokio_stream::once(Ok(first.data)).chain(parts.map(|part| Ok(part?.data)));
+        self.0
+            .clone()
+            .transfer_volume(by, checked_key(tenant, &name)?, node, Some(Box::pin(backup)))
+            .await
+            .map(Response::new)
+    }
+
+    async fn move_volume(&self, request: Request<proto::VolumeTarget>) -> Answer<proto::VolumeList> {
+        let (by, proto::VolumeTarget { tenant, name, node }) = with_caller(request)?;
+        self.0.clone().transfer_volume(by, checked_key(tenant, &name)?, node, None).await.map(Response::new)
+    }
+
+    async fn create_login(&self, request: Request<proto::CreateLoginRequest>) -> Answer<proto::CreateLoginResponse> {
+        Ok(Response::new(proto::CreateLoginResponse { urls: self.0.login_urls(&caller(&request)?.name()) }))
+    }
+
+    async fn list_problems(&self, _: Request<proto::ListProblemsRequest>) -> Answer<proto::ListProblemsResponse> {
+        Ok(Response::new(proto::ListProblemsResponse {
+            problems: problems::list(&self.0).await?,
+            clock_unix_ms: self.0.clock.now().0,
+        }))
+    }
+}
+
+/// Selects keys of secrets or volumes. An empty tenant selects all.
+fn in_tenant(tenant: String) -> impl Fn(&str) -> bool {
+    move |key| tenant.is_empty() || split_key(key).0 == tenant
 }

@@ -8,7 +8,7 @@ use bellows_member::MAX_COMMAND_BYTES;
 use bellows_proto::member::members_server::MembersServer;
 use bellows_proto::node::MemberAddresses;
 use bellows_proto::operator::operator_server::OperatorServer;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, RwLock, watch};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::server::{Router, TcpIncoming};
 use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
@@ -27,6 +27,7 @@ use crate::error::StartError;
 use crate::history::History;
 use crate::identity::MemberIdentity;
 use crate::peers::Peers;
+use crate::telemetry::Telemetry;
 
 /// A client that does not finish its TLS handshake in this time is dropped.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,9 +47,18 @@ pub(crate) struct Services {
     pub(crate) images: Arc<ImageService>,
     pub(crate) clock: Clock,
     pub(crate) calls: CallHub,
+    pub(crate) telemetry: Arc<Telemetry>,
+    pub(crate) locks: Arc<ChangeLocks>,
     pub(crate) addresses: watch::Receiver<MemberAddresses>,
     /// See `ControllerConfig::range`.
     pub(crate) range: Option<bellows_types::ClusterRange>,
+}
+
+/// Keep what a release has checked true until it is committed.
+#[derive(Default)]
+pub(crate) struct ChangeLocks {
+    pub(super) secrets: RwLock<()>,
+    pub(super) volumes: Mutex<()>,
 }
 
 pub(crate) fn tls_config(authority: &Authority, certificate_pem: &str, key_pem: &str) -> ServerTlsConfig {

@@ -112,6 +112,7 @@ fn convert(node: NodeId, session: SessionId, message: wire::FromAgent) -> Result
             Ok(AgentMessage::Report { node, session, report })
         }
         Some(Body::Images(message)) => Ok(AgentMessage::Images { node, session, report: image_report(message) }),
+        Some(Body::Statistics(statistics)) => Ok(AgentMessage::Statistics { node, statistics }),
         Some(Body::Open(_)) => Err(InvalidField::new("body", "is a second Open")),
         Some(Body::Subscribe(message)) => {
             check_session("subscribe.session", session, message.session)?;

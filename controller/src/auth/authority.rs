@@ -79,6 +79,11 @@ pub(crate) struct Identity {
 pub(crate) struct NodeRequest(pub(crate) rcgen::PublicKey);
 
 impl Authority {
+    /// Issues a server certificate that has no role in the cluster.
+    pub(crate) fn dashboard(&self, names: Vec<String>, now: Timestamp) -> Result<Identity, AuthorityError> {
+        self.identity("dashboard", names, &[ExtendedKeyUsagePurpose::ServerAuth], now)
+    }
+
     /// Reads or creates the authority. Key and certificate are in one file, so that one never exists without the other.
     pub(crate) fn open(path: &Path, cluster: &str, now: Timestamp) -> Result<Self, AuthorityError> {
         match fs::read_to_string(path) {

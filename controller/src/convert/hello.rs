@@ -33,6 +33,7 @@ impl TryFrom<proto::Hello> for AgentHello {
             labels: hello.labels,
             version: hello.version,
             ingress: hello.ingress_address,
+            supports_mounts: hello.supports_mounts,
             allowances: convert_all("allowances", hello.allowances)?,
         };
         let inventory = ReplicaReport::list_from_wire("inventory", hello.inventory)?;

@@ -11,6 +11,7 @@ use bellows_types::{
 use super::Result;
 use super::group::{group_from_log, group_to_log};
 use super::images::{registry_from_log, registry_to_log};
+use super::mounts::{volume_from_log, volume_to_log};
 use super::rejection::{refusal_from_log, refusal_to_log};
 
 pub(crate) fn command_to_log(command: &Command) -> wire::Command {
@@ -79,6 +80,13 @@ fn change_to_log(change: &Change) -> wire::command::Change {
             description: description.clone(),
         }),
         Change::Reseal { old, new } => Wire::Reseal(wire::Reseal { old: old.0.clone(), new: new.0.clone() }),
+        Change::SetSecret { key, value } => {
+            Wire::SetSecret(wire::SetSecret { key: key.clone(), sealed: value.clone().map(|value| value.0) })
+        }
+        Change::SetVolumes { volumes, description } => Wire::SetVolumes(wire::SetVolumes {
+            volumes: volumes.iter().map(volume_to_log).collect(),
+            description: description.clone(),
+        }),
         Change::Resume => Wire::Resume(wire::Resume {}),
         Change::RecordEnded { ended } => {
             Wire::RecordEnded(wire::RecordEnded { ended: ended.iter().map(terminated_to_log).collect() })
@@ -138,6 +146,10 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
             Change::SetGroup { group: Box::new(group_from_log(required("group", group)?)), description }
         }
         Wire::Reseal(reseal) => Change::Reseal { old: SealedSecret(reseal.old), new: SealedSecret(reseal.new) },
+        Wire::SetSecret(set) => Change::SetSecret { key: set.key, value: set.sealed.map(SealedSecret) },
+        Wire::SetVolumes(wire::SetVolumes { volumes, description }) => {
+            Change::SetVolumes { volumes: volumes.into_iter().map(volume_from_log).collect(), description }
+        }
         Wire::ChooseRange(range) => Change::ChooseRange(range_from_log(&range)?),
         Wire::Resume(wire::Resume {}) => Change::Resume,
     })

@@ -6,6 +6,7 @@ mod group;
 mod hello;
 pub(crate) mod images;
 mod log;
+mod mounts;
 mod rejection;
 #[cfg(test)]
 mod released;

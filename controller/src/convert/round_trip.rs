@@ -85,7 +85,12 @@ fn scale() -> impl Strategy<Value = Scale> {
 
 fn port() -> impl Strategy<Value = Port> {
     let protocol = prop_oneof![Just(Protocol::Http), Just(Protocol::Tcp), Just(Protocol::Http2)];
-    (word(), any::<u16>(), protocol).prop_map(|(name, port, protocol)| Port { name, port, protocol })
+    (word(), any::<u16>(), protocol).prop_map(|(name, port, protocol)| Port {
+        name,
+        port,
+        protocol,
+        proxy_protocol: false,
+    })
 }
 
 fn constraint() -> impl Strategy<Value = Constraint> {
@@ -197,6 +202,7 @@ fn spec() -> impl Strategy<Value = Box<AppSpec>> {
             health,
             security,
             container,
+            ..Default::default()
         })
     })
 }
@@ -375,6 +381,8 @@ fn app() -> impl Strategy<Value = App> {
             last_good,
             wanted,
             counted,
+            address: 0,
+            earlier: Default::default(),
         },
     )
 }
@@ -464,6 +472,9 @@ fn model() -> impl Strategy<Value = Model> {
             registries: [("example.org".to_owned(), registry(observing))].into(),
             group: Default::default(),
             route_index: Default::default(),
+            last_secret_version: Default::default(),
+            secrets: Default::default(),
+            volumes: Default::default(),
         }
     })
 }

@@ -37,6 +37,8 @@ fn entrance_to_wire(entrance: &PublishedApp) -> proto::Entrance {
         tenant: entrance.tenant.clone(),
         routes: entrance.routes.iter().map(Into::into).collect(),
         elastic: entrance.elastic,
+        address: entrance.address,
+        allow: entrance.allow.clone(),
         ports: entrance.ports.iter().map(Into::into).collect(),
         drain_deadline_ms: entrance.drain_deadline.0,
     }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use bellows_core::model::{App, CountRecord, IdempotentReply, ImageRecord, Model, Node, RemovedNode, Revision};
+use bellows_core::model::{
+    App, CountRecord, IdempotentReply, ImageRecord, MAX_ADDRESS, Model, Node, RemovedNode, Revision,
+};
 use bellows_proto::log as wire;
 use bellows_types::wire::{InvalidField, convert_each, required};
 use bellows_types::{AppId, Bytes, Generation, NodeId, RevisionNumber, SpecDigest, Timestamp};
@@ -14,6 +16,7 @@ use super::log::{
     change_alone_from_log, change_alone_to_log, node_state_from_log, node_state_to_log, outcome_from_log,
     outcome_to_log, range_from_log, terminated_from_log, terminated_to_log,
 };
+use super::mounts::{secrets_from_log, secrets_to_log, volume_from_log, volume_to_log};
 
 /// Version of the stored form. Other versions are rejected.
 const FORMAT: u32 = 1;
@@ -34,6 +37,9 @@ pub(crate) fn model_to_log(model: &Model) -> wire::Snapshot {
         range: model.range.map(|range| range.to_string()).unwrap_or_default(),
         registries: model.registries.iter().map(|(host, settings)| registry_to_log(host, settings)).collect(),
         group: (model.group.version > 0).then(|| group_to_log(model.group.clone())),
+        secrets: secrets_to_log(&model.secrets),
+        last_secret_version: model.last_secret_version,
+        volumes: model.volumes.iter().map(|(key, volume)| volume_to_log((key, &Some(*volume)))).collect(),
         removed_nodes: model.removed.iter().map(removed_to_log).collect(),
         ended: model.ended.iter().map(terminated_to_log).collect(),
     }
@@ -67,6 +73,14 @@ pub(crate) fn model_from_log(snapshot: wire::Snapshot) -> Result<Model> {
         range: (!snapshot.range.is_empty()).then(|| range_from_log(&snapshot.range)).transpose()?,
         registries: snapshot.registries.into_iter().map(registry_from_log).collect(),
         group: snapshot.group.map(group_from_log).unwrap_or_default(),
+        secrets: secrets_from_log(snapshot.secrets),
+        last_secret_version: snapshot.last_secret_version,
+        volumes: snapshot
+            .volumes
+            .into_iter()
+            .map(volume_from_log)
+            .filter_map(|(key, volume)| Some((key, volume?)))
+            .collect(),
         route_index: Default::default(),
     })
 }
@@ -79,6 +93,8 @@ fn app_to_log(app: &App) -> wire::App {
         previous: app.previous.as_ref().map(revision_to_log),
         last_good: app.last_good.as_ref().map(revision_to_log),
         wanted: app.wanted,
+        address: Some(app.address),
+        earlier: app.earlier.iter().map(revision_to_log).collect(),
         counted: Some(counted_to_log(&app.counted)),
     }
 }
@@ -91,6 +107,8 @@ fn app_from_log(app: wire::App) -> Result<App> {
         previous: app.previous.map(revision_from_log).transpose()?,
         last_good: app.last_good.map(revision_from_log).transpose()?,
         wanted: app.wanted,
+        address: app.address.unwrap_or(if app.id <= MAX_ADDRESS { app.id } else { 0 }),
+        earlier: convert_each("earlier", app.earlier, revision_from_log)?,
         counted: app.counted.map(counted_from_log).unwrap_or_default(), // of a log from before it was kept
     })
 }

@@ -1,4 +1,4 @@
-//! `/live`: server-sent events. `state` carries a snapshot, `events` the events since the last message.
+//! `/live`, for programs: server-sent events. `state` carries a snapshot, `events` the events since the last message.
 //!
 //! One task creates the snapshots for all open pages, only after changes, and at most four per second.
 
@@ -83,9 +83,9 @@ pub(super) async fn live(State(state): State<PageState>) -> Response {
     }
     let (sender, receiver) = mpsc::channel(QUEUE);
     let reader = Reader {
-        history: state.history.clone(),
+        history: state.services.history.clone(),
         snapshots: state.live.snapshots.subscribe(),
-        driver: state.driver,
+        driver: state.services.driver,
         sender,
         sent: Arc::from(""),
         after: None,

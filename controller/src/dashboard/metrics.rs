@@ -9,13 +9,18 @@ use super::PageState;
 use crate::driver::{Gauges, Metrics, Query};
 
 pub(super) async fn metrics(State(state): State<PageState>) -> Response {
-    match state.driver.query(Query::Gauges).await {
+    match state.services.driver.query(Query::Gauges).await {
         Ok(gauges) => set(&state.metrics.metrics, &gauges),
+        Err(status) => return (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", status.message())).into_response(),
+    }
+    let mut families = state.metrics.registry.gather();
+    match super::object_metrics::gather(&state).await {
+        Ok(more) => families.extend(more),
         Err(status) => return (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", status.message())).into_response(),
     }
     let encoder = TextEncoder::new();
     let mut text = Vec::new();
-    match encoder.encode(&state.metrics.registry.gather(), &mut text) {
+    match encoder.encode(&families, &mut text) {
         Ok(()) => ([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
     }

@@ -1,28 +1,34 @@
-//! The web page, its live updates, `/metrics` and `/health`: plain HTTP and read-only.
+//! The web page, its live updates, `/metrics` and `/health`. The views themselves are in `api::pages`.
 //!
 //! Other sites must not read the page through a visitor's browser. Requests for it whose host is neither an address nor `localhost` are rejected
 //! (DNS rebinding), no cross-origin headers are sent, and the page loads nothing from elsewhere.
 
 mod data;
+mod listener;
 mod live;
 mod metrics;
+mod object_metrics;
 mod page;
+mod sessions;
+mod updates;
 
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{Request, State};
+use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{get, post};
+pub(crate) use listener::PageListener;
+use listener::Transport;
 use prometheus::Registry;
-use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
 
 use crate::api::Services;
-use crate::driver::{Handle, Metrics};
+use crate::driver::Metrics;
 
 pub(crate) struct MetricsSource {
     pub(crate) registry: Registry,
@@ -30,56 +36,82 @@ pub(crate) struct MetricsSource {
 }
 
 /// Shared by all handlers.
+const MAX_OPEN_PAGES: usize = 64;
+const MAX_RENDERS: usize = 4;
+
 #[derive(Clone)]
 struct PageState {
-    driver: Handle,
+    services: Services,
     metrics: Arc<MetricsSource>,
     live: live::Feed,
-    history: Arc<crate::history::History>,
+    sessions: Arc<sessions::PageSessions>,
+    open_pages: Arc<Semaphore>,
+    renders: Arc<Semaphore>,
+    /// Only this machine can connect.
+    is_local: bool,
+    certificate_ends_unix_ms: Option<u64>,
 }
 
 /// Allows scripts, styles and updates from this server only, and no frames.
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
-     img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+     img-src data:; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 
 /// Serves until `stopped` completes.
 pub(crate) async fn serve(
-    listener: TcpListener,
+    listener: PageListener,
     services: Services,
     metrics: MetricsSource,
     stopped: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
-    let Services { driver, calls, history, .. } = services;
-    // The page has no log-in, so apps' output must not leave this machine.
-    let logs = listener.local_addr()?.ip().is_loopback().then_some(calls);
-    let live = live::Feed::start(driver.clone(), logs);
-    let state = PageState { driver, history, metrics: Arc::new(metrics), live };
-    axum::serve(listener, router(state)).with_graceful_shutdown(stopped).await
+    let is_local = listener.tcp.local_addr()?.ip().is_loopback();
+    let state = PageState {
+        // Logs may contain secrets.
+        live: live::Feed::start(services.driver.clone(), is_local.then(|| services.calls.clone())),
+        services,
+        metrics: Arc::new(metrics),
+        sessions: Arc::default(),
+        open_pages: Arc::new(Semaphore::new(MAX_OPEN_PAGES)),
+        renders: Arc::new(Semaphore::new(MAX_RENDERS)),
+        is_local,
+        certificate_ends_unix_ms: listener.certificate_ends_unix_ms,
+    };
+    axum::serve(listener, router(state).into_make_service_with_connect_info::<Transport>())
+        .with_graceful_shutdown(stopped)
+        .await
 }
 
 fn router(state: PageState) -> Router {
     let page = Router::new()
-        .route("/", get(page::page))
+        .fallback(get(page::show))
+        .route("/action", get(page::show).post(page::act))
+        .route("/login", get(sessions::log_in))
+        .route("/logout", post(sessions::log_out))
+        .route("/updates/", get(updates::follow))
+        .route("/updates/{view}", get(updates::follow))
         .route("/page.css", get(page::style))
         .route("/page.js", get(page::script))
         .route("/live", get(live::live))
         .layer(middleware::from_fn(require_own_host));
     // Monitoring systems use host names. These pages have only numbers, so it does no harm if another site reads them.
-    let monitoring = Router::new().route("/metrics", get(metrics::metrics)).route("/health", get(health));
+    let monitoring = Router::new()
+        .route("/metrics", get(metrics::metrics))
+        .route("/targets", get(object_metrics::targets))
+        .route("/health", get(health));
     page.merge(monitoring).with_state(state).layer(middleware::from_fn(add_security_headers))
 }
 
 /// Returns 200 while this controller accepts calls.
 async fn health(State(state): State<PageState>) -> Response {
-    match state.driver.leader().borrow().is_some() {
+    match state.services.driver.leader().borrow().is_some() {
         true => (StatusCode::OK, "serving\n").into_response(),
         false => (StatusCode::SERVICE_UNAVAILABLE, "no leader\n").into_response(),
     }
 }
 
-async fn require_own_host(request: Request, next: Next) -> Response {
+async fn require_own_host(ConnectInfo(transport): ConnectInfo<Transport>, request: Request, next: Next) -> Response {
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    if names_this_server(host) {
+    // Over TLS the browser has checked the name.
+    if transport == Transport::Tls || names_this_server(host) {
         return next.run(request).await;
     }
     (StatusCode::MISDIRECTED_REQUEST, "use the address of this server or localhost in the URL\n").into_response()

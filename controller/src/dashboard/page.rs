@@ -1,17 +1,73 @@
-//! `/`: the frame of the page. Its script adds the rows from live updates. Both escape all data.
+//! Puts a view into the frame of the page.
+
+use std::time::Duration;
 
 use axum::extract::State;
-use axum::http::header;
-use axum::response::{Html, IntoResponse};
-use maud::{DOCTYPE, Markup, html};
+use axum::http::{StatusCode, Uri, header};
+use axum::response::{Html, IntoResponse, Response};
+use bellows_proto::member::{PageContent, PageRequest};
+use maud::{DOCTYPE, Markup, PreEscaped, html};
+use tonic::{Code, Status};
 
 use super::PageState;
-use crate::driver::Query;
+use super::sessions::{Visitor, parameters};
+use crate::api::pages;
 
-pub(super) async fn page(State(state): State<PageState>) -> Html<String> {
-    // The page also opens when the driver has stopped, and then reports that it has no connection.
-    let cluster = state.driver.query(Query::Status).await.map(|status| status.cluster).unwrap_or_default();
-    Html(frame(&cluster).into_string())
+const LISTS: [&str; 6] = ["apps", "nodes", "replicas", "events", "images", "controllers"];
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(super) async fn show(State(state): State<PageState>, visitor: Visitor, uri: Uri) -> Response {
+    respond(&state, &visitor, view_request(&state, &visitor, uri.path(), uri.query().unwrap_or_default())).await
+}
+
+pub(super) async fn act(State(state): State<PageState>, visitor: Visitor, form: String) -> Response {
+    match visitor.check_form(&form) {
+        Ok(()) => {
+            respond(
+                &state,
+                &visitor,
+                PageRequest { is_action: true, ..view_request(&state, &visitor, "/action", &form) },
+            )
+            .await
+        }
+        Err(refusal) => refusal.into_response(),
+    }
+}
+
+pub(super) fn view_request(state: &PageState, visitor: &Visitor, path: &str, query: &str) -> PageRequest {
+    let operator = visitor.session.as_ref().map(|session| session.operator.clone()).unwrap_or_default();
+    PageRequest {
+        path: path.to_owned(),
+        parameters: parameters(query),
+        operator,
+        is_local: state.is_local,
+        is_action: false,
+    }
+}
+
+/// An error is a view, too.
+pub(super) async fn render(state: &PageState, request: PageRequest) -> (StatusCode, PageContent) {
+    let rendered = async {
+        let _few_at_a_time = state.renders.acquire().await;
+        pages::request(&state.services, request).await
+    };
+    let status = match tokio::time::timeout(TIMEOUT, rendered).await {
+        Ok(Ok(content)) => return (StatusCode::OK, content),
+        Ok(Err(status)) => status,
+        Err(_) => Status::unavailable("the leader does not answer"),
+    };
+    let code = match status.code() {
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::InvalidArgument | Code::FailedPrecondition => StatusCode::BAD_REQUEST,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    (code, pages::content(code.canonical_reason().unwrap_or_default(), &html! { p.problem { (status.message()) } }))
+}
+
+async fn respond(state: &PageState, visitor: &Visitor, request: PageRequest) -> Response {
+    let (code, content) = render(state, request.clone()).await;
+    (code, Html(frame(&request, visitor, &content).into_string())).into_response()
 }
 
 pub(super) async fn style() -> impl IntoResponse {
@@ -22,57 +78,39 @@ pub(super) async fn script() -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "text/javascript; charset=utf-8")], include_str!("page.js"))
 }
 
-fn frame(cluster: &str) -> Markup {
+fn frame(request: &PageRequest, visitor: &Visitor, content: &PageContent) -> Markup {
+    let list = LISTS.into_iter().find(|list| request.path.strip_prefix('/') == Some(list));
+    let search = list.map_or("Search".to_owned(), |list| format!("Filter {list}"));
     html! {
         (DOCTYPE)
         html lang="en" {
             head {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
-                title { "Bellows: " (cluster) }
+                title { (content.title) " | Bellows" }
                 link rel="icon" href="data:,";
                 link rel="stylesheet" href="/page.css";
                 script src="/page.js" defer {}
             }
             body {
-                header {
-                    h1 { "Bellows " span id="cluster" { (cluster) } }
-                    p id="status" role="status" { "connecting" }
+                a.skip href="#main" { "Skip to the content" }
+                header.choices {
+                    nav.choices { a href="/" { strong { "Bellows" } } @for name in LISTS { a href={ "/" (name) } aria-current=(list == Some(name)) { (name) } } }
+                    form role="search" action={ "/" (list.unwrap_or("search")) } {
+                        input #search type="search" name="q" aria-label=(search) placeholder={ (search) " (/)" } value=[request.parameters.get("q")];
+                    }
+                    span #status.quiet role="status" {}
+                    button #pause aria-pressed="false" { "Pause" }
+                    button #theme { "Theme" }
+                    @if let Some(session) = &visitor.session {
+                        input type="hidden" form="confirm" name="token" value=(session.form_token);
+                        form method="post" action="/logout" { button name="token" value=(session.form_token) { "Log out " (session.operator) } }
+                    } @else {
+                        span.quiet { "Read-only; " code { "bellows dashboard" } " logs in" }
+                    }
                 }
-                noscript { p { "This page needs JavaScript. Without it, run " code { "bellows apps" } "." } }
-                main {
-                    (section("nodes", "Nodes", &["node", "load", "CPU", "memory", "replicas", "state"]))
-                    (section("apps", "Apps", &["app", "wanted", "ready", "starting", "stopping", "unplaced", "why"]))
-                    (section("replicas", "Replicas", &["replica", "app", "node", "state", "activity", "address", "why"]))
-                    (section("events", "Events", &["when", "what", "app", "replica", "node", "why"]))
-                }
+                main #main { (PreEscaped(&content.html)) }
             }
         }
-    }
-}
-
-fn section(id: &str, title: &str, columns: &[&str]) -> Markup {
-    html! {
-        section aria-labelledby={ (id) "-title" } {
-            h2 id={ (id) "-title" } { (title) " " small id={ (id) "-count" } {} }
-            div.scroll tabindex="0" role="region" aria-labelledby={ (id) "-title" } {
-                table id=(id) {
-                    thead { tr { @for column in columns { th scope="col" { (column) } } } }
-                    tbody {}
-                }
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::frame;
-
-    #[test]
-    fn names_are_escaped() {
-        let page = frame("<script>alert(1)</script>").into_string();
-        assert!(page.contains("&lt;script&gt;alert(1)"));
-        assert!(!page.contains("<script>alert"));
     }
 }

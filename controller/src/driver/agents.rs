@@ -30,6 +30,9 @@ impl Driver {
             }
             AgentMessage::Traffic { node, session, report } => self.input(Input::Traffic { node, session, report }),
             AgentMessage::Images { node, session, report } => self.input(Input::Images { node, session, report }),
+            AgentMessage::Statistics { node, statistics } => {
+                self.telemetry.add_report(node, statistics, self.clock.now().0)
+            }
             AgentMessage::Invalid { node, session, reason } => {
                 tracing::warn!(%node, %session, reason, "an agent sent an invalid message; its session ends");
                 self.sessions.close(session, reason, false, self.core.model());

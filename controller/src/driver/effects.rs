@@ -89,6 +89,7 @@ impl Driver {
             cluster: self.core.model().cluster.clone(),
             heartbeat_ms: self.core.config().limits.heartbeat.0,
             wants_images: true,
+            wants_statistics: true,
             leadership: self.core.config().leadership_id,
         };
         self.send(node, session, Body::Greeting(greeting));
@@ -112,7 +113,7 @@ impl Driver {
         if self.core.state().is_none() && !(is_single && event.at > self.history_until) {
             return;
         }
-        let message = event_to_wire(self.core.view(), event);
+        let message = event_to_wire(&self.core, event);
         tracing::debug!(
             kind = message.kind,
             app = message.app,
@@ -121,6 +122,7 @@ impl Driver {
             "event"
         );
         self.history.add_event(message);
+        self.telemetry.add_event(&self.core, event);
     }
 }
 

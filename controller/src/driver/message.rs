@@ -81,6 +81,10 @@ pub(crate) enum AgentMessage {
         session: SessionId,
         report: ImageReport,
     },
+    Statistics {
+        node: NodeId,
+        statistics: bellows_proto::node::NodeStatistics,
+    },
     /// The agent sent an invalid message. Ends the session.
     Invalid {
         node: NodeId,
@@ -121,11 +125,6 @@ pub(crate) enum Query {
     ConfirmLeadership(Reply<()>),
     /// Returns how long the oldest unwritten batch of the log has waited.
     WriteDelay(Reply<std::time::Duration>),
-    /// Whether replicas of the app's current revision are interchangeable with replicas of this spec.
-    RunsSame {
-        spec: Box<AppSpec>,
-        reply: Reply<bool>,
-    },
     /// Returns what applying this spec would do.
     DryRun {
         spec: Box<AppSpec>,

@@ -39,7 +39,6 @@ impl Driver {
             Query::Explain { tenant, subject, reply } => drop(reply.send(self.explain(&tenant, &subject))),
             Query::ConfirmLeadership(reply) => self.confirm_leadership(reply),
             Query::WriteDelay(reply) => drop(reply.send(Ok(self.writer.delay()))),
-            Query::RunsSame { spec, reply } => drop(reply.send(self.runs_same(&spec))),
             Query::DryRun { spec, expected, reply } => drop(reply.send(self.dry_run(&spec, expected))),
             Query::FindReplicas { tenant, subject, reply } => drop(reply.send(self.find_replicas(&tenant, &subject))),
             Query::NodeOf { replica, reply } => drop(reply.send(self.node_of(replica))),
@@ -130,18 +129,14 @@ impl Driver {
         }
     }
 
-    fn runs_same(&self, spec: &AppSpec) -> QueryResult<bool> {
-        self.require_leader()?;
-        let known = self.core.view().find_app(&spec.tenant, &spec.name);
-        Ok(known.is_some_and(|app| app.current.spec.runs_same(spec)))
-    }
-
     fn dry_run(&self, spec: &AppSpec, expected: Option<u64>) -> QueryResult<wire::AppChanged> {
         if let Err(faults) = spec.validate() {
             let texts: Vec<String> = faults.iter().map(ToString::to_string).collect();
             return Err(status_of_refusal(&Refusal::BadSpec(texts.join("\n"))));
         }
-        if let Some(taken) = self.core.model().find_route_conflict(spec) {
+        if let Some(taken) =
+            self.core.model().find_route_conflict(spec).or_else(|| self.core.model().find_volume_conflict(spec))
+        {
             return Err(status_of_refusal(&Refusal::BadSpec(taken)));
         }
         let known = self.core.view().find_app(&spec.tenant, &spec.name);
@@ -155,6 +150,7 @@ impl Driver {
             generation: actual.0,
             changed: known.is_none_or(|app| app.current.digest != spec.digest()),
             notice: String::new(),
+            spec: Some(spec.into()),
             image_digest: spec.image_digest.clone(),
         })
     }

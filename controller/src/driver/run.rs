@@ -24,6 +24,7 @@ use super::writer::Writer;
 use crate::clock::Clock;
 use crate::history::History;
 use crate::peers::{JOIN_AGAIN, Peers};
+use crate::telemetry::Telemetry;
 
 /// The member's default timing expects this tick: a heartbeat every 100 ms, and an election after 0.5 to 1 s.
 const MEMBER_TICK: Duration = Duration::from_millis(50);
@@ -46,6 +47,7 @@ pub(crate) struct DriverParts {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) history: Arc<History>,
+    pub(crate) telemetry: Arc<Telemetry>,
 }
 
 pub(super) struct Driver {
@@ -57,6 +59,7 @@ pub(super) struct Driver {
     pub(super) sessions: Sessions,
     pub(super) proposals: Proposals,
     pub(super) history: Arc<History>,
+    pub(super) telemetry: Arc<Telemetry>,
     /// Time of the last event that was stored before this start.
     pub(super) history_until: Timestamp,
     /// Reads that wait for the confirmation of the leadership, by ascending number.
@@ -98,6 +101,7 @@ pub(crate) fn start(
         proposals: Proposals::default(),
         history_until: Timestamp(parts.history.last_event_unix_ms()),
         history: parts.history,
+        telemetry: parts.telemetry,
         reads: VecDeque::new(),
         group_proposed_at: 0,
         waiting: BTreeMap::new(),

@@ -84,7 +84,8 @@ fn app_to_wire(core: &Core, row: AppRow) -> wire::App {
         policy: row.bounds.map(|(min, max)| format!("by policy, {min} to {max}")).unwrap_or_default(),
         reason: unplaced_reason.or(row.release).or(row.scaling).as_ref().map(Into::into),
         spec: known.map(|app| (&*app.current.spec).into()),
-        removing: false,
+        used: Some(row.used.into()),
+        ..Default::default()
     }
 }
 
@@ -159,10 +160,10 @@ fn ended_replica_to_wire(core: &Core, app: AppId, gone: &TerminatedReplica) -> w
 }
 
 pub(super) fn nodes(view: View<'_>) -> Vec<wire::Node> {
-    view.nodes().into_iter().map(node_to_wire).collect()
+    view.nodes().into_iter().map(|row| node_to_wire(view, row)).collect()
 }
 
-fn node_to_wire(row: NodeRow) -> wire::Node {
+fn node_to_wire(view: View<'_>, row: NodeRow) -> wire::Node {
     let liveness = match row.liveness {
         Liveness::Up => wire::node::Liveness::Up,
         Liveness::Unknown => wire::node::Liveness::Unknown,
@@ -172,6 +173,7 @@ fn node_to_wire(row: NodeRow) -> wire::Node {
         id: row.id.0,
         name: row.name,
         liveness: liveness.into(),
+        replicas_with_volumes: if row.state == "draining" { view.replicas_with_volumes(row.id) } else { 0 },
         state: row.state,
         capacity: Some(row.capacity.into()),
         used: Some(row.used.into()),
@@ -188,12 +190,14 @@ fn node_to_wire(row: NodeRow) -> wire::Node {
     }
 }
 
-pub(super) fn event_to_wire(view: View<'_>, event: &Event) -> wire::Event {
+pub(super) fn event_to_wire(core: &Core, event: &Event) -> wire::Event {
+    let view = core.view();
     wire::Event {
         sequence: 0, // set by the history
         at_unix_ms: event.at.0,
         kind: kind_name(event.kind).to_owned(),
         app: event.app.map(|app| view.app_name(app)).unwrap_or_default(),
+        tenant: event.app.map(|app| tenant_of(core, app)).unwrap_or_default(),
         replica: event.replica.map(Into::into),
         node: event.node.map(|node| view.node_name(node)).unwrap_or_default(),
         reason: Some((&event.reason).into()),

@@ -54,6 +54,7 @@ pub fn config(dir: &Path) -> ControllerConfig {
         range: None,
         seed: 1,
         rules: Rules::default(),
+        dashboard_certificate: None,
     }
 }
 

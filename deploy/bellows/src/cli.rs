@@ -54,6 +54,10 @@ enum Command {
     Agent(Box<verbs::agent::AgentArgs>),
     Apply(verbs::apply::ApplyArgs),
     Scale(verbs::scale::ScaleArgs),
+    Diff(verbs::apply::DiffArgs),
+    #[command(flatten)]
+    Revisions(verbs::revisions::RevisionCommand),
+    Top(verbs::top::TopArgs),
     Apps(verbs::apps::AppsArgs),
     Replicas(verbs::replicas::ReplicasArgs),
     Nodes(verbs::nodes::NodesArgs),
@@ -87,6 +91,18 @@ enum Command {
     Settings(verbs::settings::SettingsCommand),
     Backup(verbs::recovery::BackupArgs),
     Restore(verbs::recovery::RestoreArgs),
+    /// Store passwords and keys for apps
+    #[command(subcommand)]
+    Secret(verbs::secret::SecretCommand),
+    /// List, save, move and remove the data of apps
+    #[command(subcommand)]
+    Volume(verbs::volume::VolumeCommand),
+    /// Switch between clusters
+    #[command(subcommand)]
+    Context(verbs::context::ContextCommand),
+    Dashboard(verbs::dashboard::DashboardArgs),
+    Doctor(verbs::doctor::DoctorArgs),
+    Install(verbs::install::InstallArgs),
     Status(verbs::status::StatusArgs),
     /// Simulate a cluster in virtual time
     #[command(subcommand)]
@@ -104,6 +120,12 @@ enum Command {
         arguments: Vec<OsString>,
     },
     Completions(verbs::completions::CompletionsArgs),
+    /// Write the man pages of all commands
+    #[command(after_help = "Example:\n  bellows man /usr/local/share/man/man1")]
+    Man {
+        /// Folder for the pages
+        folder: std::path::PathBuf,
+    },
     Schema(verbs::schema::SchemaArgs),
     // The hidden commands are dispatched in `main` too.
     #[command(name = "runtime-launcher", hide = true)]
@@ -230,6 +252,18 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::Settings(command) => client(verbs::settings::run(command, globals)),
         Command::Backup(arguments) => client(verbs::recovery::backup(arguments, globals)),
         Command::Restore(arguments) => verbs::recovery::restore(arguments, globals),
+        Command::Secret(command) => client(verbs::secret::run(command, globals)),
+        Command::Volume(command) => client(verbs::volume::run(command, globals)),
+        Command::Revisions(command) => client(verbs::revisions::run(command, globals)),
+        Command::Top(arguments) => client(verbs::top::run(arguments, globals)),
+        Command::Doctor(arguments) => client(verbs::doctor::run(arguments, globals)),
+        Command::Diff(arguments) => client(verbs::apply::diff(arguments, globals)),
+        Command::Dashboard(_) => client(verbs::dashboard::run(globals)),
+        Command::Context(command) => verbs::context::run(command, globals),
+        Command::Install(arguments) => verbs::install::run(arguments, Cli::command(), globals),
+        Command::Man { folder } => {
+            Ok(std::fs::create_dir_all(&folder).and_then(|()| clap_mangen::generate_to(Cli::command(), folder))?)
+        }
         Command::Status(arguments) => client(verbs::status::run(arguments, globals)),
         Command::Sim(SimCommand::Chaos(arguments)) => verbs::sim_chaos::run(arguments, globals),
         Command::Bench(arguments) => bench::run(arguments, globals),

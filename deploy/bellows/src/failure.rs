@@ -121,6 +121,14 @@ impl Failure {
         self.kind
     }
 
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
+    pub fn hints(&self) -> &[String] {
+        &self.hints
+    }
+
     /// Prints the error to stderr and returns the exit code.
     pub fn report(&self, json: bool) -> ExitCode {
         if self.quiet {

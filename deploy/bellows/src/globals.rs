@@ -11,6 +11,17 @@ pub struct Globals {
     #[arg(long, global = true, env = "BELLOWS_CREDENTIAL", value_name = "FILE", help_heading = "Global options")]
     pub credential: Option<PathBuf>,
 
+    /// Cluster to use, by its name in `bellows context`
+    #[arg(
+        long,
+        global = true,
+        env = "BELLOWS_CONTEXT",
+        conflicts_with = "credential",
+        value_name = "NAME",
+        help_heading = "Global options"
+    )]
+    pub context: Option<String>,
+
     /// Output format. With json, results go to stdout and errors to stderr as JSON documents
     #[arg(
         long,

@@ -15,6 +15,7 @@ mod download;
 mod execution;
 mod failure;
 mod globals;
+mod listing;
 mod logging;
 mod node_fit;
 mod output;

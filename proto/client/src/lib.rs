@@ -30,3 +30,11 @@ pub fn is_unanswered(status: &Status) -> bool {
 pub fn cause(status: &Status) -> String {
     std::error::Error::source(status).map_or_else(|| status.message().to_owned(), bellows_types::error_chain)
 }
+
+/// Returns when the first certificate in a PEM text ends.
+pub fn certificate_end_unix_ms(pem: &str) -> Option<u64> {
+    let block = x509_parser::pem::Pem::iter_from_buffer(pem.as_bytes())
+        .map_while(Result::ok)
+        .find(|block| block.label == "CERTIFICATE")?;
+    u64::try_from(block.parse_x509().ok()?.validity().not_after.timestamp() * 1_000).ok()
+}

@@ -53,6 +53,8 @@ pub struct RuntimeConfig {
     pub pool: PoolSizes,
     /// Written to `/etc/resolv.conf` of containers with egress. All others get an empty file.
     pub nameservers: Vec<IpAddr>,
+    /// The virtual addresses of apps, see [`crate::CallSockets`]. Its name server replaces `nameservers`.
+    pub app_range: Option<Ipv4Subnet>,
 }
 
 impl RuntimeConfig {
@@ -68,6 +70,7 @@ impl RuntimeConfig {
             launchers: std::thread::available_parallelism().map_or(1, usize::from).min(4),
             pool: PoolSizes::default(),
             nameservers: Vec::new(),
+            app_range: None,
         }
     }
 }

@@ -54,6 +54,13 @@ pub enum Error {
         #[source]
         source: LauncherError,
     },
+    #[error("cannot provide {target} in container {id}")]
+    Mount {
+        id: ContainerId,
+        target: PathBuf,
+        #[source]
+        source: io::Error,
+    },
     #[error("cannot start the runtime")]
     Start(#[source] LauncherError),
     #[error("cannot prepare resources for a container")]

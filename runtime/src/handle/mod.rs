@@ -14,6 +14,7 @@ mod image_mount_cache;
 mod launchers;
 mod log;
 mod machine;
+mod mounts;
 mod process_identity;
 mod record;
 mod rootfs_reuse;
@@ -36,7 +37,7 @@ pub use types::{
 
 pub use crate::probe::Feature;
 
-use std::net::{Ipv4Addr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, TcpStream};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
@@ -78,7 +79,10 @@ impl Runtime {
         let base = recorded.cgroup_base(&config.cgroup_parent)?;
         let root = Path::new(CGROUP_ROOT);
         let cgroups = NodeCgroup::prepare(root, &config.cgroup_parent, config.capacity, base.as_deref())?;
-        let factory = SlotFactory::new(cgroups, config.subnet, config.uid_base)?;
+        let mut factory = SlotFactory::new(cgroups, config.subnet, config.uid_base)?;
+        if let Some(range) = config.app_range {
+            factory.networks.capture_calls(range);
+        }
         let launchers = Launchers::start(config.launcher.clone(), config.launchers, &factory.cgroups);
         let launchers = launchers.map_err(Error::Start)?;
         let adoption = adopt::adopt(&containers, &factory, recorded)?;
@@ -259,7 +263,23 @@ impl Runtime {
     /// Returns the addresses on which the container listens. Much slower than [`Self::listening`].
     pub fn listeners(&self, id: &ContainerId) -> Result<Vec<std::net::SocketAddr>, Error> {
         let host = self.slots.factory().networks.host_namespace();
-        self.containers.get(id)?.with_slot(id, |slot| Ok(net::listeners(&slot.network, host)?))
+        self.containers.get(id)?.with_slot(id, |slot| {
+            let is_own =
+                |ip| matches!((ip, self.config.app_range), (IpAddr::V4(ip), Some(range)) if range.contains(ip));
+            Ok(net::listeners(&slot.network, host)?.into_iter().filter(|address| !is_own(address.ip())).collect())
+        })
+    }
+
+    /// Returns, once, the sockets that receive a container's calls to other apps. Containers of released versions have none.
+    pub fn take_call_sockets(&self, id: &ContainerId) -> Result<Option<net::CallSockets>, Error> {
+        Ok(self.containers.get(id)?.lock_slot().as_mut().and_then(|slot| slot.network.calls.as_mut()?.sockets.take()))
+    }
+
+    /// Sends a datagram from the name server's address to a socket in the container.
+    pub fn send_dns_reply(&self, id: &ContainerId, to: SocketAddrV4, message: &[u8]) -> Result<(), Error> {
+        self.containers
+            .get(id)?
+            .with_slot(id, |slot| Ok(self.slots.factory().networks.send_dns_reply(&slot.network, to, message)?))
     }
 
     /// Returns a TCP socket in the container's network namespace, not connected and non-blocking. Takes 2 us.

@@ -25,7 +25,7 @@ impl Runtime {
         let _in_progress = self.slots.begin_launch();
         let mut slot = self.slots.acquire(&spec.tenant, key)?;
         let acquired_ns = now_ns();
-        let dir = match self.prepare(&slot, spec) {
+        let dir = match self.prepare(&mut slot, spec) {
             Ok(dir) => dir,
             Err(error) => {
                 self.slots.release(slot, &spec.tenant);
@@ -45,8 +45,9 @@ impl Runtime {
     }
 
     /// Sets the limits and takes a directory whose record names the container.
-    fn prepare(&self, slot: &Slot, spec: &ContainerSpec) -> Result<ContainerDir, Error> {
-        self.slots.factory().networks.set_egress(&slot.network, spec.egress)?;
+    fn prepare(&self, slot: &mut Slot, spec: &ContainerSpec) -> Result<ContainerDir, Error> {
+        self.slots.factory().networks.set_egress(&slot.network, spec.egress, &spec.egress_to)?;
+        self.slots.factory().networks.open_call_sockets(&mut slot.network)?;
         slot.group.set_startup_limits(&spec.limits)?;
         slot.group.set_io_limits(spec.limits.io, &self.config.state)?;
         let oom_kills_before = slot.group.oom_kills()?;
@@ -78,7 +79,8 @@ impl Runtime {
         let reusable = allows_rootfs_reuse(spec) && self.slots.rootfs_reuse().has_room();
         let (rootfs, _dropped_after_launch) = image.take_rootfs(&spec.tenant);
         let rootfs = rootfs.map(|rootfs| if reusable { rootfs } else { rootfs.for_single_use() });
-        let (running, pidfd) = self.request_launch(slot, rootfs.as_ref(), spec, dir)?;
+        let (running, pidfd) =
+            self.with_mounts(slot, spec, |mounts| self.request_launch(slot, rootfs.as_ref(), mounts, spec, dir))?;
         slot.group.set_limits(&spec.limits)?;
         let process = ProcessIdentity::of(running.pid, running.pidfd.as_fd())
             .map_err(|source| Error::Machine("the identity of a container's process", source))?;
@@ -94,6 +96,7 @@ impl Runtime {
         &self,
         slot: &Slot,
         rootfs: Option<&PreparedRootfs>,
+        mounts: &[OwnedFd],
         spec: &ContainerSpec,
         dir: &ContainerDir,
     ) -> Result<(RunningContainer, OwnedFd), Error> {
@@ -109,15 +112,22 @@ impl Runtime {
         ];
         fds.extend(slot.devices.as_ref().map(AsFd::as_fd));
         fds.extend(rootfs.into_iter().flat_map(|made| [made.rootfs.scratch.as_fd(), made.rootfs.overlay.as_fd()]));
+        fds.extend(mounts.iter().map(AsFd::as_fd));
         match &joining {
             JoinMethod::WriteProcs(procs) => fds.extend(procs.iter().map(|procs| procs.as_fd())),
             JoinMethod::CloneInto(dir) => fds.push(dir.as_fd()),
         }
+        let (nameservers, search_domain) = match &slot.network.calls {
+            Some(calls) => (vec![calls.name_server().into()], format!("{}.internal", spec.tenant)),
+            None if spec.egress => (self.config.nameservers.clone(), String::new()),
+            None => Default::default(),
+        };
         let request = LaunchRequestRef {
             spec,
             address: slot.network.address,
             first_id: slot.first_id,
-            nameservers: if spec.egress { &self.config.nameservers } else { &[] },
+            nameservers: &nameservers,
+            search_domain: &search_domain,
             layer_mode: self.slots.factory().layer_mode(),
             rootfs: rootfs.map_or(RootfsOrigin::MadeByLauncher, PreparedRootfs::origin),
             into_cgroup: matches!(joining, JoinMethod::CloneInto(_)),
@@ -155,7 +165,7 @@ fn started(
 /// Returns whether the root file system may serve another container afterwards. io_uring requests, for example, may outlive the process
 /// that made them.
 pub fn allows_rootfs_reuse(spec: &ContainerSpec) -> bool {
-    spec.add_capabilities.is_empty() && spec.add_calls.is_empty()
+    spec.add_capabilities.is_empty() && spec.add_calls.is_empty() && spec.mounts.is_empty()
 }
 
 /// Adds the runtime's own phases, sorts all by time, and makes the times relative to the call.

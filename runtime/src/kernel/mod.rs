@@ -1,12 +1,15 @@
 //! Thin, typed wrappers around kernel interfaces. Constants and structure layouts of the kernel appear only here.
 
 pub mod assembler;
+mod bpf;
 pub mod capability;
 pub mod cgroup;
 pub mod ids;
+pub mod loop_device;
 pub mod mount;
 pub mod namespace;
 pub mod process;
 pub mod seccomp;
+pub mod sk_lookup;
 pub mod sys;
 pub mod syscalls;

@@ -197,6 +197,7 @@ pub fn perform(shared: &ChildContext<'_>, step: &ChildStep) -> isize {
         ChildStep::CgroupNamespace => call(libc::SYS_unshare, [libc::CLONE_NEWCGROUP as usize, 0, 0, 0, 0, 0]),
         ChildStep::MountCgroups(controllers) => mount_cgroups(controllers),
         ChildStep::BecomeRoot => become_root(),
+        ChildStep::AttachTree(tree, target) => bundle::attach(*tree, target),
         ChildStep::ChownMounts => chown_mounts(),
         ChildStep::SetLimit { resource, value } => {
             let both = [*value, *value];

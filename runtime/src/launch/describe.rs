@@ -37,6 +37,9 @@ pub fn child(step: &ChildStep) -> String {
         ChildStep::CgroupNamespace => "create a cgroup namespace".to_owned(),
         ChildStep::MountCgroups(_) => "mount the container's cgroups on /sys/fs/cgroup".to_owned(),
         ChildStep::BecomeRoot => "become root of the user namespace".to_owned(),
+        ChildStep::AttachTree(_, target) => {
+            format!("mount {} (a file cannot replace a folder of the image, nor a folder a file)", inside(&target.path))
+        }
         ChildStep::ChownMounts => "change the owner of /dev/pts and /dev/shm".to_owned(),
         ChildStep::SetLimit { resource, value } => format!("set the resource limit {} to {value}", limit(*resource)),
         ChildStep::MakeRootReadOnly => "make the root file system read-only".to_owned(),

@@ -184,6 +184,8 @@ fn start_process(
         has_ipv6: false,
         max_open_files: context.max_open_files,
         bare: false,
+        mounts: Default::default(),
+        search_domain: Default::default(),
     };
     let plan = steps::plan(&request.spec, &node);
     let steps = match request.task {

@@ -8,8 +8,8 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 
-use super::NetError;
 use super::netlink::Netlink;
+use super::{CallCapture, NetError};
 use crate::kernel::{mount, namespace};
 
 /// Files of `/proc/net` opened inside the namespace keep showing its values, wherever they are read.
@@ -17,6 +17,8 @@ use crate::kernel::{mount, namespace};
 pub struct ContainerNetwork {
     pub address: Ipv4Addr,
     pub namespace: OwnedFd,
+    /// Absent if its containers cannot call other apps.
+    pub calls: Option<CallCapture>,
     /// `/proc/net/dev`.
     links: File,
     /// A detached, read-only `/sys` for containers. sysfs shows the network namespace of the process that mounts it. Mounting one for each container would
@@ -37,7 +39,7 @@ type OpenedLater<T> = OnceLock<T>;
 impl ContainerNetwork {
     pub(super) fn new(address: Ipv4Addr, namespace: OwnedFd, OpenedInside { links, sys }: OpenedInside) -> Self {
         let (snmp, sockstat, diag) = Default::default();
-        Self { address, namespace, links, sys, baseline: None, snmp, sockstat, diag }
+        Self { address, calls: None, namespace, links, sys, baseline: None, snmp, sockstat, diag }
     }
 
     /// Returns whether no packet was sent or received since the network was created, loopback included. Nothing outside then knows the address, and it can

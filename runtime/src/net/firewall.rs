@@ -6,7 +6,7 @@
 //! Other programs can remove the rules: `nft -f /etc/nftables.conf` and a restart of the firewall service usually begin with `flush ruleset`. A thread
 //! waits for changes and restores the table at once.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, OwnedFd};
@@ -23,6 +23,7 @@ use super::range_lock::RangeLock;
 use super::rules::{self, EgressRules};
 use super::subnet::Ipv4Subnet;
 use super::{NetError, forwarding, nft};
+use crate::spec::EgressTarget;
 
 /// Changes of rules are noticed at once. The regular check covers lost notifications and the sysctl for forwarding.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -60,6 +61,26 @@ impl Firewall {
     /// Allows or forbids egress for an address. The first permission turns on forwarding and connection tracking on the node.
     pub fn set_egress(&self, address: Ipv4Addr, allowed: bool) -> Result<(), NetError> {
         self.table.set_egress(address, allowed)
+    }
+
+    /// Sets the destinations that an address may reach without egress. A change loads the whole table.
+    pub fn set_egress_targets(&self, address: Ipv4Addr, targets: &[EgressTarget]) -> Result<(), NetError> {
+        let rules: Vec<_> = targets.iter().map(rules::target_rule).collect();
+        if self.table.state().egress.iter().filter_map(|egress| egress.targets.get(&address)).flatten().eq(&rules) {
+            return Ok(());
+        }
+        let mut state = self.table.settled_state();
+        let Some(egress) = &mut state.egress else {
+            return self
+                .table
+                .enable_egress(state, EgressRules { targets: [(address, rules)].into(), ..EgressRules::default() });
+        };
+        let before = egress.targets.insert(address, rules).unwrap_or_default();
+        let (mut state, loaded) = self.table.load(state);
+        if let (Err(_), Some(egress)) = (&loaded, &mut state.egress) {
+            egress.targets.insert(address, before);
+        }
+        loaded
     }
 
     /// Stops restoring the table, so that tests can remove rules.
@@ -140,7 +161,9 @@ impl Table {
             return Ok(());
         }
         let mut state = self.settled_state();
-        let Some(egress) = &mut state.egress else { return self.enable_egress(state, address) };
+        let Some(egress) = &mut state.egress else {
+            return self.enable_egress(state, EgressRules { addresses: [address].into(), ..EgressRules::default() });
+        };
         let changed = self.send(TableChange::Egress { address, allowed });
         let is_table_missing = matches!(&changed, Err(error) if error.raw_os_error() == Some(libc::ENOENT));
         if !is_table_missing {
@@ -151,9 +174,9 @@ impl Table {
         if is_table_missing { self.load(state).1 } else { Ok(()) }
     }
 
-    fn enable_egress(&self, mut state: MutexGuard<'_, TableState>, address: Ipv4Addr) -> Result<(), NetError> {
+    fn enable_egress(&self, mut state: MutexGuard<'_, TableState>, first: EgressRules) -> Result<(), NetError> {
         let forwarding_was_off = forwarding::turn_on(&self.socket())?;
-        state.egress = Some(EgressRules { addresses: BTreeSet::from([address]), forwarding_was_off });
+        state.egress = Some(EgressRules { forwarding_was_off, ..first });
         let (mut state, loaded) = self.load(state);
         if loaded.is_err() {
             state.egress = None;
@@ -295,7 +318,14 @@ fn parse_egress(listed: &str) -> Option<EgressRules> {
     let words = inside.map_or("", |(inside, _)| inside).split(|c: char| c == ',' || c.is_whitespace());
     let addresses = words.filter_map(|word| word.parse().ok()).collect();
     let forwarding_was_off = listed.contains(forwarding::MARKER_CHAIN);
-    listed.contains("masquerade").then_some(EgressRules { addresses, forwarding_was_off })
+    let mut targets = BTreeMap::<_, Vec<_>>::new();
+    // Only the rules for targets begin with a single address.
+    for (address, rule) in listed.lines().filter_map(|line| line.trim().strip_prefix("ip saddr ")?.split_once(' ')) {
+        if let Ok(address) = address.parse() {
+            targets.entry(address).or_default().push(rule.to_owned());
+        }
+    }
+    listed.contains("masquerade").then_some(EgressRules { addresses, targets, forwarding_was_off })
 }
 
 #[cfg(test)]

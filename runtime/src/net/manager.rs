@@ -1,7 +1,9 @@
 //! Creates container networks and holds the host's side of them.
 
-use std::net::Ipv4Addr;
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -9,6 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use netlink_sys::protocols::NETLINK_ROUTE;
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
+use super::calls::{self, CallCapture};
 use super::container::{ContainerNetwork, OpenedInside};
 use super::firewall::Firewall;
 use super::netlink::Netlink;
@@ -17,6 +20,7 @@ use super::subnet::Ipv4Subnet;
 use super::sysctl::Sysctls;
 use super::{NetError, messages};
 use crate::kernel::namespace;
+use crate::spec::EgressTarget;
 
 /// Allows IPv6 only on the loopback device, and allows all users low ports and ping. Containers have no capabilities over the namespace that could allow it
 /// otherwise. With `tcp_tw_reuse`, many short connections to one port stay fast: the default allows it on the loopback device only.
@@ -39,6 +43,10 @@ pub struct NetworkManager {
     firewall: Firewall,
     /// Part of link names, see [`link_name`].
     generation: AtomicU16,
+    /// The virtual addresses of apps.
+    app_range: Option<Ipv4Subnet>,
+    /// Pins of earlier processes, by the inode of their namespace.
+    earlier_pins: BTreeMap<u64, PathBuf>,
 }
 
 impl NetworkManager {
@@ -49,7 +57,54 @@ impl NetworkManager {
         let host = namespace::current_network().map_err(|source| NetError::Open { protocol: NETLINK_ROUTE, source })?;
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let generation = AtomicU16::new((since.as_millis() >> 4) as u16);
-        Ok(Self { routes, host, sysctls: Sysctls::default(), firewall, generation })
+        Ok(Self {
+            routes,
+            host,
+            sysctls: Sysctls::default(),
+            firewall,
+            generation,
+            app_range: None,
+            earlier_pins: BTreeMap::new(),
+        })
+    }
+
+    /// Lets containers call the virtual addresses of apps, if the kernel can do it.
+    pub fn capture_calls(&mut self, range: Ipv4Subnet) {
+        match calls::prepare_pins() {
+            Ok(pins) => self.earlier_pins = pins,
+            Err(error) => {
+                tracing::warn!(%error, "cannot use /sys/fs/bpf; while the agent is stopped, a replica that calls another app may reach itself")
+            }
+        }
+        let probe = self.new_namespace(range.first()).map_err(std::io::Error::other);
+        match probe.and_then(|(namespace, _)| CallCapture::attach(namespace.as_fd(), range)) {
+            Ok(_) => self.app_range = Some(range),
+            Err(error) => {
+                tracing::error!(%error, "replicas on this node cannot call other apps: the kernel needs BPF with sk_lookup and sockmap")
+            }
+        }
+    }
+
+    /// Opens new call sockets for the network's next container.
+    pub fn open_call_sockets(&self, network: &mut ContainerNetwork) -> Result<(), NetError> {
+        let Some(calls) = &mut network.calls else { return Ok(()) };
+        let opened = namespace::run_in_network(self.host.as_fd(), network.namespace.as_fd(), || calls.open_sockets());
+        opened.flatten().map_err(NetError::configure(network.address, "open the sockets for calls to other apps"))
+    }
+
+    pub fn send_dns_reply(&self, network: &ContainerNetwork, to: SocketAddrV4, message: &[u8]) -> Result<(), NetError> {
+        let Some(calls) = &network.calls else { return Ok(()) };
+        let sent = namespace::run_in_network(self.host.as_fd(), network.namespace.as_fd(), || {
+            calls.send_dns_reply(to, message)
+        });
+        sent.flatten().map_err(NetError::configure(network.address, "send a DNS reply"))
+    }
+
+    fn attach_capture(&self, network: &mut ContainerNetwork) -> Result<(), NetError> {
+        let capture = self.app_range.map(|range| CallCapture::attach(network.namespace.as_fd(), range)).transpose();
+        network.calls =
+            capture.map_err(NetError::configure(network.address, "attach the BPF program for calls to other apps"))?;
+        Ok(())
     }
 
     pub fn host_namespace(&self) -> BorrowedFd<'_> {
@@ -67,7 +122,13 @@ impl NetworkManager {
     }
 
     /// Allows or forbids a container to reach destinations beyond the node. Cheap if nothing changes.
-    pub fn set_egress(&self, network: &ContainerNetwork, allowed: bool) -> Result<(), NetError> {
+    pub fn set_egress(
+        &self,
+        network: &ContainerNetwork,
+        allowed: bool,
+        targets: &[EgressTarget],
+    ) -> Result<(), NetError> {
+        self.firewall.set_egress_targets(network.address, targets)?;
         self.firewall.set_egress(network.address, allowed)
     }
 
@@ -91,7 +152,13 @@ impl NetworkManager {
         configure_container_side(address, &inner_routes)?;
         self.configure_host_side(address, &link)?;
         let mut network = ContainerNetwork::new(address, namespace, opened);
-        self.set_egress(&network, false)?;
+        if let Some(range) = self.app_range {
+            inner_routes
+                .request(vec![messages::local_route(range, address)])
+                .map_err(NetError::configure(address, "add the route to other apps"))?;
+        }
+        self.attach_capture(&mut network)?;
+        self.set_egress(&network, false, &[])?;
         network.reset_traffic_baseline()?;
         Ok(network)
     }
@@ -100,7 +167,18 @@ impl NetworkManager {
     pub fn adopt(&self, address: Ipv4Addr, namespace: OwnedFd) -> Result<ContainerNetwork, NetError> {
         let opened = namespace::run_in_network(self.host.as_fd(), namespace.as_fd(), || OpenedInside::open(address));
         let opened = opened.map_err(NetError::namespace(address, "enter"))??;
-        Ok(ContainerNetwork::new(address, namespace, opened))
+        let earlier_pin = rustix::fs::fstat(&namespace).ok().and_then(|found| self.earlier_pins.get(&found.st_ino));
+        let mut network = ContainerNetwork::new(address, namespace, opened);
+        self.attach_capture(&mut network)?;
+        // The namespaces of released versions lack the route, so the sockets cannot be bound there.
+        match self.open_call_sockets(&mut network) {
+            Ok(()) => earlier_pin.into_iter().for_each(|path| calls::unpin(path)),
+            Err(error) => {
+                tracing::info!(error = &error as &dyn std::error::Error, "an adopted container cannot call other apps");
+                network.calls = None;
+            }
+        }
+        Ok(network)
     }
 
     fn new_namespace(&self, address: Ipv4Addr) -> Result<(OwnedFd, (Netlink, OpenedInside)), NetError> {

@@ -125,3 +125,14 @@ fn new_route(destination: Option<(Ipv4Addr, u8)>, gateway: Option<Ipv4Addr>, ind
     message.attributes.push(RouteAttribute::Oif(index));
     (RouteNetlinkMessage::NewRoute(message), NLM_F_CREATE | NLM_F_REPLACE)
 }
+
+/// Makes a range local. Connections to it come from the container's own address.
+pub fn local_route(range: super::Ipv4Subnet, source: Ipv4Addr) -> LinkRequest {
+    let mut request = new_route(Some((range.first(), range.prefix())), None, LOOPBACK_INDEX);
+    if let RouteNetlinkMessage::NewRoute(route) = &mut request.0 {
+        (route.header.table, route.header.kind, route.header.scope) =
+            (libc::RT_TABLE_LOCAL, RouteType::Local, RouteScope::Host);
+        route.attributes.push(RouteAttribute::PrefSource(RouteAddress::Inet(source)));
+    }
+    request
+}

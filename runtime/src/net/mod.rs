@@ -4,6 +4,7 @@
 //! that exists only as a permanent neighbour entry. This needs no ARP, no bridge (limited to 1,023 ports) and no change to other interfaces.
 //! The namespace belongs to the host's user namespace, so containers cannot change addresses or routes. `rules` defines which traffic is allowed.
 
+mod calls;
 mod container;
 mod diag;
 mod dial;
@@ -21,6 +22,7 @@ mod sockets;
 mod subnet;
 mod sysctl;
 
+pub use calls::{CallCapture, CallSockets};
 pub use container::ContainerNetwork;
 pub use diag::{is_listening, is_listening_here};
 pub use dial::{bytes_acknowledged, connect, established_connections, snmp_value, socket_in};

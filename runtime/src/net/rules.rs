@@ -9,16 +9,19 @@
 //! Apps with egress ([`EgressRules`]) have their addresses in the set `egress`. Connection tracking is used only then, because it costs time for
 //! every packet of the node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use super::forwarding::MARKER_CHAIN;
 use super::subnet::Ipv4Subnet;
+use crate::spec::EgressTarget;
 
 /// What apps with egress need in the table. Without any, the table needs neither address translation nor connection tracking.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EgressRules {
     pub addresses: BTreeSet<Ipv4Addr>,
+    /// Addresses that may reach only some destinations, each with its [`target_rule`]s.
+    pub targets: BTreeMap<Ipv4Addr, Vec<String>>,
     /// See [`MARKER_CHAIN`].
     pub forwarding_was_off: bool,
 }
@@ -59,7 +62,7 @@ pub fn script(subnet: Ipv4Subnet, links: &[String], egress: Option<&EgressRules>
         Some(_) => (
             "",
             "  ct state established,related accept\n",
-            "  ip saddr @egress accept\n",
+            "  ip saddr @egress accept\n  jump targets\n",
             format!(
                 " chain translate {{\n  type nat hook postrouting priority srcnat; policy accept;\n  \
                  ip saddr {subnet} oifname != \"bw*\" masquerade\n }}\n"
@@ -70,6 +73,10 @@ pub fn script(subnet: Ipv4Subnet, links: &[String], egress: Option<&EgressRules>
         egress.into_iter().flat_map(|egress| &egress.addresses).map(Ipv4Addr::to_string).collect();
     let elements =
         if addresses.is_empty() { String::new() } else { format!("elements = {{ {} }}", addresses.join(", ")) };
+    let targets = egress.into_iter().flat_map(|egress| &egress.targets);
+    let targets: String = targets
+        .flat_map(|(address, rules)| rules.iter().map(move |rule| format!("  ip saddr {address} {rule}\n")))
+        .collect();
     let marker = egress
         .filter(|egress| egress.forwarding_was_off)
         .map_or(String::new(), |_| format!(" chain {MARKER_CHAIN} {{ }}\n"));
@@ -107,6 +114,8 @@ table inet {table} {{
   ip saddr {subnet} iifname \"bw*\" jump outwards
   ip daddr {subnet} oifname \"bw*\" jump inwards
  }}
+ chain targets {{
+{targets} }}
  chain outwards {{
 {established}  oifname \"bw*\" jump refuse
   ip daddr {{ {FORBIDDEN} }} jump refuse
@@ -137,6 +146,14 @@ pub fn links(subnet: Ipv4Subnet) -> Vec<String> {
 /// address, which disappears only some milliseconds after its namespace was closed.
 pub fn link_name(address: Ipv4Addr, generation: u16) -> String {
     format!("bw{:08x}{generation:04x}", u32::from(address))
+}
+
+/// Returns the part of a rule after its source address.
+pub fn target_rule(EgressTarget { first, prefix, ports }: &EgressTarget) -> String {
+    match ports.iter().map(u16::to_string).collect::<Vec<_>>().join(", ").as_str() {
+        "" => format!("ip daddr {first}/{prefix} accept"),
+        ports => format!("ip daddr {first}/{prefix} meta l4proto {{ tcp, udp }} th dport {{ {ports} }} accept"),
+    }
 }
 
 #[cfg(test)]

@@ -19,6 +19,10 @@ pub struct Ipv4Subnet {
 pub struct SubnetError(String);
 
 impl Ipv4Subnet {
+    pub fn contains(self, address: Ipv4Addr) -> bool {
+        (u32::from(address) ^ u32::from(self.first)) >> (32 - self.prefix) == 0
+    }
+
     /// Returns the subnet of `prefix` bits that contains `address`.
     pub fn new(address: Ipv4Addr, prefix: u8) -> Result<Self, SubnetError> {
         if !(8..=30).contains(&prefix) {

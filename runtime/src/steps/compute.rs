@@ -2,12 +2,14 @@
 
 use std::ffi::{CStr, CString};
 use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 
 use super::{
     ChildStep, EnterStep, HIDDEN_DIRECTORIES, HIDDEN_FILES, HOSTNAME, HOSTS, HostStep, LaunchPlan, NodeParameters,
     ProgramStep, READ_ONLY, RESOLV_CONF,
 };
 use crate::kernel::capability;
+use crate::oci::Target;
 use crate::spec::ContainerSpec;
 
 const SAFE: u64 = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
@@ -67,6 +69,9 @@ fn host(spec: &ContainerSpec, node: &NodeParameters) -> Vec<HostStep> {
     for server in &node.nameservers {
         resolv.push_str(&format!("nameserver {server}\n"));
     }
+    if !node.search_domain.is_empty() {
+        resolv.push_str(&format!("search {}\n", node.search_domain));
+    }
     let ipv6 = if node.has_ipv6 { "::1\tlocalhost\n" } else { "" };
     let hosts = format!("127.0.0.1\tlocalhost\n{ipv6}{}\t{}\n", node.address, spec.hostname);
     let mut steps = vec![
@@ -117,6 +122,7 @@ fn child(spec: &ContainerSpec, node: &NodeParameters) -> Vec<ChildStep> {
     }
     steps.extend([ChildStep::CgroupNamespace, ChildStep::BecomeRoot, ChildStep::ChownMounts]);
     steps.push(ChildStep::MountCgroups(node.visible_controllers.clone()));
+    steps.extend(node.mounts.iter().map(|(tree, path)| ChildStep::AttachTree(*tree, mount_target(path))));
     steps.extend(default_limits(spec, node));
     steps.push(ChildStep::ConnectStdio);
     if spec.read_only {
@@ -211,6 +217,15 @@ fn prefixes(spec: &ContainerSpec) -> Vec<CString> {
     let mut all: Vec<CString> = spec.working_dir.ancestors().map(|dir| c_string(dir.as_os_str().as_bytes())).collect();
     all.reverse();
     all
+}
+
+fn mount_target(path: &Path) -> Target {
+    let path = path.strip_prefix("/").unwrap_or(path);
+    let prefix =
+        |part: &Path| Some((c_string(part.as_os_str().as_bytes()), part.as_os_str().len() - part.file_name()?.len()));
+    let mut prefixes: Vec<_> = path.ancestors().filter_map(prefix).collect();
+    prefixes.reverse();
+    Target { path: c_string(path.as_os_str().as_bytes()), prefixes }
 }
 
 /// The bytes were checked to hold no NUL; anything after one would be cut off.

@@ -14,11 +14,11 @@ use std::borrow::Cow;
 use std::ffi::{CStr, CString, OsStr};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::kernel::cgroup::VisibleController;
 use crate::launch::LaunchPhase;
-use crate::oci::BundleStep;
+use crate::oci::{BundleStep, Target};
 use crate::spec::ResourceLimit;
 
 /// Steps of the launcher, in this order.
@@ -93,6 +93,8 @@ pub enum ChildStep {
     /// Gives `/dev/pts` and `/dev/shm` to root. The owner of the first depends on whether ids were already mapped when it was mounted, which is a
     /// race. The second was mounted with a group of the host, and at a date that would differ between containers.
     ChownMounts,
+    /// Attaches a volume, a file or a folder. As root of the container and in its root, so that links in the image cannot lead to the host.
+    AttachTree(i32, Target),
     /// Sets a resource limit, soft and hard. Before capabilities are dropped: only root may raise some limits.
     SetLimit {
         resource: u32,
@@ -158,7 +160,7 @@ impl ChildStep {
             Self::UnmountHost | Self::Hostname(_) => LaunchPhase::HostUnmounted,
             Self::AwaitLauncher => LaunchPhase::Resumed,
             Self::CgroupNamespace | Self::BecomeRoot | Self::ChownMounts => LaunchPhase::LimitsSet,
-            Self::MountCgroups(_) | Self::SetLimit { .. } => LaunchPhase::LimitsSet,
+            Self::MountCgroups(_) | Self::AttachTree(..) | Self::SetLimit { .. } => LaunchPhase::LimitsSet,
             Self::ConnectStdio | Self::MakeRootReadOnly => LaunchPhase::StdioConnected,
             Self::Capabilities(_) | Self::NoNewPrivileges => LaunchPhase::CapabilitiesDropped,
             Self::InstallFilter | Self::StartProgram | Self::StartProgramAsInit | Self::BecomeInit => {
@@ -248,6 +250,9 @@ pub struct NodeParameters {
     pub address: Ipv4Addr,
     /// For resolv.conf.
     pub nameservers: Vec<IpAddr>,
+    pub search_domain: String,
+    /// Descriptors of detached trees, with their paths in the container.
+    pub mounts: Vec<(i32, PathBuf)>,
     /// Those of [`HIDDEN_FILES`], [`HIDDEN_DIRECTORIES`] and [`READ_ONLY`] that exist on this kernel.
     pub present: Vec<&'static CStr>,
     /// See [`ChildStep::MountCgroups`].

@@ -19,6 +19,8 @@ fn plan_in(bare: bool, change: impl FnOnce(&mut ContainerSpec)) -> LaunchPlan {
         has_ipv6: true,
         max_open_files: 4096,
         bare,
+        mounts: Default::default(),
+        search_domain: Default::default(),
     };
     plan(&spec, &node)
 }

@@ -135,7 +135,7 @@ pub(crate) fn spec_of(slot: usize, revision: u32, replicas: u32) -> AppSpec {
         log: Bytes(16 << 20),
         scale: if slot == ELASTIC_SLOT { elastic() } else { Scale::Fixed { replicas } },
         ports: if slot.is_multiple_of(2) {
-            vec![Port { name: "http".to_owned(), port: 80, protocol: Protocol::Http }]
+            vec![Port { name: "http".to_owned(), port: 80, protocol: Protocol::Http, proxy_protocol: false }]
         } else {
             Vec::new()
         },

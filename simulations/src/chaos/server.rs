@@ -112,6 +112,7 @@ impl SimulatedServer {
             version: "0.1.0".to_owned(),
             ingress: String::new(),
             allowances: Vec::new(),
+            supports_mounts: false,
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::ids::AppId;
 use crate::units::{Bytes, Millis};
 
-pub use bellows_types::app::{Protocol, RouteTimeouts};
+pub use bellows_types::app::{Port, Protocol, RouteTimeouts};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IngressRoute {
@@ -35,6 +35,28 @@ pub struct RoutedApp {
     pub elastic: bool,
     /// How long open requests may continue when the ingress shuts down.
     pub drain_deadline: Millis,
+    pub tenant: String,
+    /// Number of its virtual address; zero for none.
+    pub address: u32,
+    pub ports: Vec<Port>,
+    /// Apps of other tenants that may call it.
+    pub allow: Vec<String>,
+}
+
+impl RoutedApp {
+    /// Returns `APP.TENANT`.
+    pub fn full_name(&self) -> String {
+        format!("{}.{}", self.name, self.tenant)
+    }
+
+    pub fn allows(&self, tenant: &str, app: &str) -> bool {
+        self.tenant == tenant
+            || self
+                .allow
+                .iter()
+                .filter_map(|caller| caller.split_once('/'))
+                .any(|caller| caller == (tenant, app) || caller == (tenant, "*"))
+    }
 }
 
 /// The routes of all apps, indexed by port, host and path. An update costs only what it changes.
@@ -42,6 +64,9 @@ pub struct RoutedApp {
 pub struct RouteTable {
     apps: BTreeMap<AppId, Arc<RoutedApp>>,
     ports: BTreeMap<u16, PortRoutes>,
+    addresses: BTreeMap<u32, AppId>,
+    /// By `APP.TENANT`.
+    names: BTreeMap<String, AppId>,
 }
 
 /// The routes of a port by host name. The empty name stands for any host.
@@ -112,6 +137,10 @@ impl RouteTable {
     }
 
     fn add_routes(&mut self, app: &RoutedApp, ports: &mut BTreeSet<u16>) {
+        if app.address > 0 {
+            self.addresses.insert(app.address, app.app);
+            self.names.insert(app.full_name(), app.app);
+        }
         for (index, route) in app.routes.iter().enumerate() {
             let hosts = &mut self.ports.entry(route.listen).or_default().0;
             hosts.entry(route.host.clone()).or_default().insert(&route.path, RouteKey { app: app.app, index });
@@ -120,6 +149,8 @@ impl RouteTable {
     }
 
     fn remove_routes(&mut self, app: &RoutedApp, ports: &mut BTreeSet<u16>) {
+        self.addresses.remove(&app.address);
+        self.names.remove(&app.full_name());
         for (index, route) in app.routes.iter().enumerate() {
             let Some(PortRoutes(hosts)) = self.ports.get_mut(&route.listen) else { continue };
             if let Some(host) = hosts.get_mut(&route.host) {
@@ -149,6 +180,14 @@ impl RouteTable {
 
     pub fn app(&self, app: AppId) -> Option<&RoutedApp> {
         self.apps.get(&app).map(|app| &**app)
+    }
+
+    pub fn by_address(&self, address: u32) -> Option<&RoutedApp> {
+        self.app(*self.addresses.get(&address)?)
+    }
+
+    pub fn by_full_name(&self, name: &str) -> Option<&RoutedApp> {
+        self.app(*self.names.get(name)?)
     }
 
     pub fn has_port(&self, port: u16) -> bool {

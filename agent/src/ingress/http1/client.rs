@@ -3,20 +3,24 @@
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use super::exchange::{Exchange, ExchangeResult};
 use super::framing::BodyFraming;
 use super::request::{ClientInfo, InvalidRequest, MAX_HEADER_SIZE, MethodKind, RequestHeader};
-use crate::ingress::app::AdmissionResult;
+use crate::ingress::app::{AdmissionResult, AppIngress};
 use crate::ingress::buffer::PooledBuffer;
+use crate::ingress::callers::EntryPoint;
 use crate::ingress::error_response::ErrorResponse;
 use crate::ingress::http2;
 use crate::ingress::permit::{HeldRequest, RequestPermit};
 use crate::ingress::stream::{ByteStream, receive, send};
 use crate::ingress::worker::IngressWorker;
 
+/// A call between apps that has passed more proxies is taken for a loop.
+const MAX_HOPS: usize = 32;
 /// Time for sending a response of the ingress.
 const RESPOND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limits of the lingering close (the defaults of nginx): how long the client may send after the last response, in total and without a pause.
@@ -26,11 +30,12 @@ const LINGER_PAUSE: Duration = Duration::from_secs(5);
 pub(crate) struct ClientConnection<S> {
     pub(crate) stream: S,
     pub(crate) client: ClientInfo,
-    /// The port that the client connected to.
-    pub(crate) listen: u16,
+    pub(crate) entry: EntryPoint,
     pub(crate) worker: Rc<IngressWorker>,
     /// Until the next request. Set by the route of the previous one.
     keep_alive: Cell<Duration>,
+    /// The app and the arrival of a request whose response is not counted yet.
+    uncounted: Cell<Option<(Arc<AppIngress>, Instant)>>,
 }
 
 /// Start of each HTTP/2 connection, and of no HTTP/1.1 request.
@@ -54,9 +59,15 @@ pub(crate) enum AfterRequest {
 }
 
 impl<S: ByteStream> ClientConnection<S> {
-    pub(crate) fn new(stream: S, client: ClientInfo, listen: u16, worker: Rc<IngressWorker>) -> Self {
+    pub(crate) fn new(stream: S, client: ClientInfo, entry: EntryPoint, worker: Rc<IngressWorker>) -> Self {
         let keep_alive = Cell::new(worker.state.timeouts.keep_alive);
-        Self { stream, client, listen, worker, keep_alive }
+        Self { stream, client, entry, worker, keep_alive, uncounted: Cell::default() }
+    }
+
+    pub(super) fn count_response(&self, status: u16) {
+        if let Some((app, arrival)) = self.uncounted.take() {
+            app.statistics.add_response(status, arrival.elapsed());
+        }
     }
 
     /// Serves the connection until it ends. If the client speaks HTTP/2, returns the stream and the bytes that were received.
@@ -154,8 +165,12 @@ impl<S: ByteStream> ClientConnection<S> {
         request: RequestHeader,
     ) -> Result<AfterRequest, ErrorResponse> {
         let (host, path) = (request.host(inbound.filled()), request.path(inbound.filled()));
-        let found = self.worker.find_app(self.listen, host, path);
+        let found = self.worker.find_app(&self.entry, host, path);
         let (app, port) = found.ok_or_else(|| ErrorResponse::no_route(host, path))?;
+        self.uncounted.set(Some((app.clone(), Instant::now())));
+        if self.entry.caller().is_some() && request.hops(inbound.filled()) > MAX_HOPS {
+            return Err(ErrorResponse::call_loop(MAX_HOPS));
+        }
         if matches!(request.body, BodyFraming::Length(length) if length > port.max_body) {
             return Err(ErrorResponse::body_too_large(port.max_body));
         }
@@ -167,6 +182,9 @@ impl<S: ByteStream> ClientConnection<S> {
         let mut exchange = Exchange::new(self, request, port.max_body, timeouts);
         let mut admission = app.arrive(inbound.filled().len());
         loop {
+            if matches!(admission, Ok(AdmissionResult::Held(_))) {
+                self.worker.note_held(&self.entry, app.id);
+            }
             let permit = match admission.map_err(|reason| ErrorResponse::unavailable(&reason))? {
                 AdmissionResult::Permitted(permit) => permit,
                 AdmissionResult::Held(held) => match self.wait_for_permit(held, inbound, &mut exchange).await? {
@@ -205,6 +223,7 @@ impl<S: ByteStream> ClientConnection<S> {
 
     /// Sends a response of the ingress. The rest of the request is not read, so the connection is closed afterwards.
     async fn respond(&self, response: ErrorResponse, method: MethodKind) -> AfterRequest {
+        self.count_response(response.status);
         self.stream.deadline().set(RESPOND_TIMEOUT);
         let text = if self.client.grpc { response.to_grpc() } else { response.to_http1(method) };
         match send(&self.stream, &text, b"").await {

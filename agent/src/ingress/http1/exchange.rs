@@ -156,7 +156,12 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
     ) -> Result<AfterRequest, ExchangeError> {
         if self.header.is_empty() {
             self.header.reserve(HEADER_CAPACITY);
-            self.request.write(inbound.filled(), self.connection.client, &mut self.header);
+            self.request.write(
+                inbound.filled(),
+                self.connection.client,
+                self.connection.entry.caller(),
+                &mut self.header,
+            );
             inbound.consume(self.request.length);
         }
         let mut body = self.body;

@@ -39,6 +39,7 @@ impl<S: ByteStream> ResponseForwarder<'_, S> {
     pub(super) async fn run(self) -> Result<ForwardedResponse, ExchangeError> {
         let (mut buffer, mut header_text) = (PooledBuffer::new(), Vec::with_capacity(HEADER_CAPACITY));
         let (header, keep_alive) = self.read_header(&mut buffer, &mut header_text).await?;
+        self.connection.count_response(header.status);
         let mut body = header.body;
         let is_stream = !matches!(body, BodyFraming::Length(_));
         let timeout = if is_stream { self.timeouts.stream } else { Some(self.timeouts.body) };

@@ -10,6 +10,7 @@ use std::ops::Range;
 
 use super::framing::BodyFraming;
 use super::hop_by_hop::{ConnectionOptions, is_hop_by_hop};
+use crate::traffic::CallerIdentity;
 
 /// Largest header of a request or response.
 pub(crate) const MAX_HEADER_SIZE: usize = 32 << 10;
@@ -91,7 +92,7 @@ impl RequestHeader {
     }
 
     /// Appends the header as the app receives it: without the fields of the client's connection, and with the client's address.
-    pub(crate) fn write(&self, bytes: &[u8], client: ClientInfo, into: &mut Vec<u8>) {
+    pub(crate) fn write(&self, bytes: &[u8], client: ClientInfo, caller: Option<&CallerIdentity>, into: &mut Vec<u8>) {
         let at = |span: &Span| &bytes[span.start as usize..span.end as usize];
         let (method, path, host) = (at(&self.method), at(&self.target.span), at(&self.host));
         // An app responds to HTTP/1.0 without chunks, which such a client would not understand.
@@ -116,7 +117,7 @@ impl RequestHeader {
             }
         }
         self.write_forwarded_for(bytes, client, into);
-        write_forwarded(client, host, into);
+        write_forwarded(client, caller, host, into);
         into.extend_from_slice(b"\r\n");
     }
 
@@ -145,6 +146,15 @@ impl RequestHeader {
     pub(crate) fn is_http10(&self) -> bool {
         self.http10
     }
+
+    /// Returns how many proxies the request has passed, if the apps between them hand on `X-Forwarded-For`.
+    pub(crate) fn hops(&self, bytes: &[u8]) -> usize {
+        let lists = self
+            .fields
+            .iter()
+            .filter(|(name, _)| name.len() == 15 && text(bytes, name).eq_ignore_ascii_case("x-forwarded-for"));
+        lists.map(|(_, value)| text(bytes, value).split(',').count()).sum()
+    }
 }
 
 const TOO_LARGE: InvalidRequest =
@@ -172,14 +182,18 @@ fn is_replaced(name: &[u8]) -> bool {
 }
 
 /// Writes the client's address, protocol and host. What earlier proxies wrote into these fields is dropped.
-fn write_forwarded(client: ClientInfo, host: &[u8], into: &mut Vec<u8>) {
+fn write_forwarded(client: ClientInfo, caller: Option<&CallerIdentity>, host: &[u8], into: &mut Vec<u8>) {
     let proto: &[u8] = if client.tls { b"https" } else { b"http" };
     for part in [b"X-Forwarded-Proto: ", proto, b"\r\nX-Forwarded-Host: ", host, b"\r\nForwarded: for="] {
         into.extend_from_slice(part);
     }
-    match client.address {
-        IpAddr::V4(_) => write_address(client.address, into),
-        IpAddr::V6(_) => {
+    match (caller, client.address) {
+        // RFC 7239 allows names that begin with an underscore.
+        (Some(caller), _) => {
+            ["_", &caller.name, ".", &caller.tenant].iter().for_each(|part| into.extend_from_slice(part.as_bytes()))
+        }
+        (None, IpAddr::V4(_)) => write_address(client.address, into),
+        (None, IpAddr::V6(_)) => {
             into.extend_from_slice(b"\"[");
             write_address(client.address, into);
             into.extend_from_slice(b"]\"");

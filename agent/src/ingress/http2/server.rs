@@ -12,6 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::client_stream::ClientH2Stream;
 use super::{CONNECTION_WINDOW, MAX_HEADER_LIST, MAX_STREAMS, SEND_BUFFER, STREAM_WINDOW};
+use crate::ingress::callers::EntryPoint;
 use crate::ingress::http1::client::ClientConnection;
 use crate::ingress::http1::request::ClientInfo;
 use crate::ingress::worker::IngressWorker;
@@ -25,7 +26,7 @@ const MAX_CANCELLED: u32 = 5_000;
 const CANCEL_PERIOD: Duration = Duration::from_secs(10);
 
 /// Serves a connection until it ends.
-pub(crate) async fn serve<T>(worker: Rc<IngressWorker>, io: T, client: ClientInfo, listen: u16)
+pub(crate) async fn serve<T>(worker: Rc<IngressWorker>, io: T, client: ClientInfo, entry: EntryPoint)
 where
     T: AsyncRead + AsyncWrite + Unpin,
 {
@@ -39,7 +40,7 @@ where
         .max_concurrent_reset_streams(MAX_RESET_STREAMS)
         .max_pending_accept_reset_streams(MAX_PENDING_CANCELLED);
     match tokio::time::timeout(worker.state.timeouts.request_header, builder.handshake(io)).await {
-        Ok(Ok(connection)) => H2Server { worker, client, listen, streams: Rc::default() }.run(connection).await,
+        Ok(Ok(connection)) => H2Server { worker, client, entry, streams: Rc::default() }.run(connection).await,
         Ok(Err(error)) => tracing::debug!(%error, "an HTTP/2 handshake failed"),
         Err(_) => tracing::debug!("an HTTP/2 handshake timed out"),
     }
@@ -54,7 +55,7 @@ struct StreamStats {
 struct H2Server {
     worker: Rc<IngressWorker>,
     client: ClientInfo,
-    listen: u16,
+    entry: EntryPoint,
     streams: Rc<StreamStats>,
 }
 
@@ -101,7 +102,7 @@ impl H2Server {
         let streams = self.streams.clone();
         streams.open.set(streams.open.get() + 1);
         let client = ClientInfo { grpc: stream.is_grpc(), ..self.client };
-        let connection = ClientConnection::new(stream.clone(), client, self.listen, self.worker.clone());
+        let connection = ClientConnection::new(stream.clone(), client, self.entry.clone(), self.worker.clone());
         tokio::task::spawn_local(async move {
             connection.serve().await;
             streams.open.set(streams.open.get() - 1);

@@ -41,6 +41,10 @@ pub fn model_replaced(ctx: &mut LeaderContext<'_>) {
 
 /// Re-evaluates what a committed command concerns.
 pub fn committed(ctx: &mut LeaderContext<'_>, change: &Change, outcome: &Outcome) {
+    if let Change::SetVolumes { volumes, .. } = change {
+        let model = ctx.model;
+        volumes.keys().filter_map(|key| model.volume_user(key)).for_each(|app| app_changed(ctx, app.id));
+    }
     match outcome {
         // A new count changes the plan, but no replica's status.
         Outcome::App { app, .. } if matches!(change, Change::ScaleApp { .. }) => {
@@ -79,6 +83,10 @@ fn adopt_declaration(status: &mut AppStatus, declared: &App) {
     status.evicted_at = None;
     status.name.clone_from(&spec.name);
     (status.stop_grace, status.drain_deadline) = (spec.stop_grace, spec.drain_deadline);
+    if declared.stops_first() {
+        // New requests are held while the old replica drains. Most of their time is left for its stop and the next start.
+        status.drain_deadline.0 = spec.drain_deadline.0.min(spec.traffic.hold.time.0 / 4);
+    }
     match &spec.scale {
         Scale::Fixed { .. } => status.scaling = None,
         Scale::Auto(bounds) => {
@@ -119,7 +127,8 @@ pub fn classify(
 ) -> (OwnershipStatus, ReplicaRole) {
     let ownership = view.ownership(app, revision);
     let state = view.model.nodes.get(&node).map(|declared| declared.state);
-    let draining = matches!(state, Some(NodeState::Draining { .. }));
+    let draining =
+        matches!(state, Some(NodeState::Draining { .. })) && !view.model.apps.get(&app).is_some_and(App::has_volumes);
     let role = match view.model.apps.get(&app).filter(|_| ownership == OwnershipStatus::Declared && !draining) {
         Some(declared) if declared.serving().runs_like(revision) => ReplicaRole::Current,
         Some(declared) if declared.current.runs_like(revision) => ReplicaRole::Trial,

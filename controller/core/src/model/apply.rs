@@ -15,6 +15,8 @@ pub use super::name_match::nearest;
 
 /// `CountRecord::by` of a count that policies decided.
 pub const POLICIES: &str = "its policies";
+/// With the current and the previous one, ten revisions are kept.
+const MAX_EARLIER_REVISIONS: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
@@ -119,6 +121,19 @@ impl Application<'_> {
                 self.audit(EventKind::ClusterChanged, None, None, "cluster_changed", description.clone());
             }
             Change::Reseal { old, new } => self.model.reseal(old, new),
+            Change::SetSecret { key, value } => {
+                let text = self.model.set_secret(key, value.clone(), self.command.at);
+                self.audit(EventKind::ClusterChanged, None, None, "secret_changed", text);
+            }
+            Change::SetVolumes { volumes, description } => {
+                for (key, volume) in volumes {
+                    match volume {
+                        Some(volume) => self.model.volumes.insert(key.clone(), *volume),
+                        None => self.model.volumes.remove(key),
+                    };
+                }
+                self.audit(EventKind::ClusterChanged, None, None, "volume_changed", description.clone());
+            }
             Change::Resume => self.model.observing = false,
         }
         Ok(Outcome::Done)
@@ -177,7 +192,8 @@ impl Application<'_> {
         let (wanted, generation) = (next_wanted(&spec.scale, 0), Generation(1));
         let current = self.revision(spec, digest, RevisionNumber(1));
         let counted = self.count_record(count_reason(&spec.scale, None, wanted));
-        let app = App { id, generation, current, previous: None, last_good: None, wanted, counted };
+        let (address, earlier) = (self.model.free_address(id), Vec::new());
+        let app = App { id, generation, current, previous: None, last_good: None, wanted, counted, address, earlier };
         self.model.route_index.replace(id, None, Some(spec));
         self.model.apps.insert(id, app);
         self.model.app_names.insert((spec.tenant.clone(), spec.name.clone()), id);
@@ -232,7 +248,9 @@ impl Application<'_> {
         }
         let before = std::mem::replace(&mut app.current, next);
         self.model.route_index.replace(id, Some(&before.spec), Some(&spec));
-        self.app_mut(id).previous = Some(before);
+        let app = self.app_mut(id);
+        app.earlier.extend(app.previous.replace(before));
+        forget_oldest(&mut app.earlier, MAX_EARLIER_REVISIONS);
     }
 
     fn scale_app(
@@ -251,6 +269,11 @@ impl Application<'_> {
         }
         if replicas > MAX_REPLICAS {
             return Err(Refusal::BadSpec(format!("{replicas} replicas are too many; use at most {MAX_REPLICAS}")));
+        }
+        if replicas > 1 && app.current.spec.mounts.has_one_writer() {
+            return Err(Refusal::BadSpec(format!(
+                "app {name} has a volume with one writer; use 0 or 1 replicas, or set `shared: true` on the volume"
+            )));
         }
         if before == replicas {
             return Ok(Outcome::App { app: id, generation, changed: false });
@@ -300,8 +323,8 @@ impl Application<'_> {
     }
 
     fn roll_back(&mut self, id: AppId, revision: RevisionNumber) -> Result<(), Refusal> {
-        let on_trial = self.model.apps.get(&id).filter(|app| app.is_on_trial() && app.current.number == revision);
-        let Some(good) = on_trial.map(|app| app.serving().clone()) else {
+        let on_trial = self.model.apps.get(&id).filter(|app| app.current.number == revision);
+        let Some(good) = on_trial.and_then(App::fallback).cloned() else {
             return Ok(());
         };
         let text = format!("revision {revision} did not work in time; back to revision {}", good.number);

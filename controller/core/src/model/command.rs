@@ -125,6 +125,16 @@ pub enum Change {
     },
     /// Ignored if the cluster has a range.
     ChooseRange(bellows_types::ClusterRange),
+    /// Adds a version of a secret. Without a value it removes the secret.
+    SetSecret {
+        key: String,
+        value: Option<super::SealedSecret>,
+    },
+    /// Changes volumes together. Those without a record are removed.
+    SetVolumes {
+        volumes: BTreeMap<String, Option<super::volumes::VolumeRecord>>,
+        description: String,
+    },
 }
 
 /// A count that policies decided.

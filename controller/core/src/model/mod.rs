@@ -1,5 +1,6 @@
 //! What operators declared, replicated by Raft. The same on every member at the same log index.
 
+mod addresses;
 pub mod apply;
 pub mod command;
 pub mod group;
@@ -10,6 +11,7 @@ mod release;
 pub mod route_index;
 pub mod routes;
 pub mod secrets;
+pub mod volumes;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -17,6 +19,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{AppId, Generation, NodeId, ReplicaId, RevisionNumber, SpecDigest};
+pub use addresses::MAX_ADDRESS;
 use bellows_types::ExitStatus;
 use bellows_types::app::AppSpec;
 use bellows_types::reason::Reason;
@@ -59,6 +62,12 @@ pub struct Model {
     /// Chosen when the first node joins, and never changed.
     pub range: Option<bellows_types::ClusterRange>,
     pub group: group::GroupState,
+    /// By [`object_key`], oldest version first.
+    pub secrets: BTreeMap<String, Vec<secrets::SecretVersion>>,
+    /// Versions count through the cluster, so that an old revision never names a version of a secret that was removed and set again.
+    pub last_secret_version: u32,
+    /// By [`object_key`].
+    pub volumes: BTreeMap<String, volumes::VolumeRecord>,
     #[serde(skip)]
     pub route_index: RouteIndex,
 }
@@ -76,6 +85,10 @@ pub struct App {
     /// Declared, or the last recorded count of the policies.
     pub wanted: u32,
     pub counted: CountRecord,
+    /// Number of its virtual address, from 1. Zero if all were in use.
+    pub address: u32,
+    /// Revisions before `previous`, oldest first.
+    pub earlier: Vec<Revision>,
 }
 
 /// Why a wanted count is what it is.
@@ -162,6 +175,11 @@ pub struct IdempotentReply {
 }
 
 impl Model {
+    pub fn apps_of<'a>(&'a self, tenant: &str) -> impl Iterator<Item = &'a App> {
+        let names = self.app_names.range((tenant.to_owned(), String::new())..);
+        names.take_while(move |((of, _), _)| of == tenant).filter_map(|(_, id)| self.apps.get(id))
+    }
+
     /// Returns the node's name, also after its removal; its id when the name is forgotten.
     pub fn node_name(&self, id: NodeId) -> Cow<'_, str> {
         let declared = self.nodes.get(&id).map(|node| node.name.as_str());
@@ -172,4 +190,14 @@ impl Model {
     pub fn removed_node(&self, id: NodeId) -> Option<&RemovedNode> {
         self.removed.iter().rev().find(|node| node.id == id)
     }
+}
+
+/// Returns the key of a secret or a volume.
+pub fn object_key(tenant: &str, name: &str) -> String {
+    format!("{tenant}/{name}")
+}
+
+/// Returns the tenant and the name in a key.
+pub fn split_key(key: &str) -> (&str, &str) {
+    key.split_once('/').unwrap_or_default()
 }

@@ -1,6 +1,7 @@
 //! What the administrator allows apps beyond the defaults.
 
 use bellows_types::AppSpec;
+use bellows_types::app::mounts::is_within;
 use serde::{Deserialize, Serialize};
 
 /// Capabilities and system calls that apps may add to the default set.
@@ -43,14 +44,25 @@ impl PermittedOptions {
     }
 
     pub fn find_forbidden(&self, spec: &AppSpec) -> Option<ForbiddenOption> {
-        let security = &spec.security;
+        let folders = |writable| {
+            spec.mounts
+                .host_folders
+                .iter()
+                .filter(|folder| folder.writable == writable)
+                .map(|folder| folder.source.clone())
+                .collect()
+        };
+        let readable = [&self.host_folders[..], &self.writable_host_folders].concat();
         let lists = [
-            ("add_capabilities", "--allow-capability", &self.capabilities, &security.add_capabilities),
-            ("add_calls", "--allow-call", &self.calls, &security.add_calls),
+            ("security.add_capabilities", "--allow-capability", &self.capabilities, &spec.security.add_capabilities),
+            ("security.add_calls", "--allow-call", &self.calls, &spec.security.add_calls),
+            ("host_folders", "--allow-host-folder", &readable, &folders(false)),
+            ("host_folders", "--allow-writable-host-folder", &self.writable_host_folders, &folders(true)),
         ];
         lists.into_iter().find_map(|(field, flag, permitted, requested)| {
             let applies = |option: &PermittedOption| option.tenant.as_ref().is_none_or(|tenant| *tenant == spec.tenant);
-            let is_permitted = |name: &String| permitted.iter().any(|option| option.name == *name && applies(option));
+            let is_permitted =
+                |name: &String| permitted.iter().any(|option| is_within(name, &option.name) && applies(option));
             let name = requested.iter().find(|name| !is_permitted(name))?.clone();
             Some(ForbiddenOption { field, flag, name })
         })

@@ -3,7 +3,7 @@
 use super::apply::forget_oldest;
 use super::{App, Revision};
 use crate::ids::RevisionNumber;
-use bellows_types::app::Scale;
+use bellows_types::app::{AppSpec, Scale};
 
 /// Changes back and forth that are remembered. After more of them replicas may be replaced that could stay.
 const MAX_SAME_RANGES: usize = 16;
@@ -11,7 +11,34 @@ const MAX_SAME_RANGES: usize = 16;
 impl App {
     /// Returns the revision that replacements and growth use: while the newest one is on trial, the last one that worked.
     pub fn serving(&self) -> &Revision {
-        self.last_good.as_ref().filter(|good| !self.current.runs_like(good.number)).unwrap_or(&self.current)
+        self.fallback().filter(|_| !self.stops_first()).unwrap_or(&self.current)
+    }
+
+    /// Returns the last revision that worked, while the newest one is not known to work.
+    pub fn fallback(&self) -> Option<&Revision> {
+        self.last_good.as_ref().filter(|good| !self.current.runs_like(good.number))
+    }
+
+    /// Returns the specs from which replicas may start without another change by an operator.
+    pub fn active_specs(&self) -> impl Iterator<Item = &AppSpec> {
+        std::iter::once(&self.current).chain(self.fallback()).map(|revision| &*revision.spec)
+    }
+
+    /// With a volume for one writer, the old replica ends before the new one starts, and there is no trial.
+    pub fn stops_first(&self) -> bool {
+        self.active_specs().any(|spec| spec.mounts.has_one_writer())
+    }
+
+    pub fn has_volumes(&self) -> bool {
+        self.active_specs().any(|spec| !spec.mounts.volumes.is_empty())
+    }
+
+    /// Returns all kept revisions, newest first.
+    pub fn history(&self) -> Vec<&Revision> {
+        let mut all: Vec<_> = self.revisions().chain(&self.earlier).collect();
+        all.sort_by_key(|revision| std::cmp::Reverse(revision.number));
+        all.dedup_by_key(|revision| revision.number);
+        all
     }
 
     pub fn is_on_trial(&self) -> bool {

@@ -1,8 +1,21 @@
 //! Sealed secrets in the model.
 
+use std::collections::BTreeSet;
+
+use bellows_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::Model;
+use super::{App, Model, split_key};
+
+/// Older versions are kept only while a revision names them.
+const KEPT_VERSIONS: usize = 2;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecretVersion {
+    pub version: u32,
+    pub value: SealedSecret,
+    pub at: Timestamp,
+}
 
 /// A secret that is encrypted with the cluster key. The log and snapshots hold secrets only in this form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,16 +26,46 @@ pub fn registry_purpose(host: &str) -> String {
     format!("registry/{host}")
 }
 
+pub fn secret_purpose(key: &str) -> String {
+    format!("secret/{key}")
+}
+
 impl Model {
+    pub fn secret_users(&self, key: &str) -> impl Iterator<Item = &App> {
+        let (tenant, name) = split_key(key);
+        self.apps_of(tenant)
+            .filter(move |app| app.active_specs().flat_map(|spec| &spec.mounts.secrets).any(|mount| mount.name == name))
+    }
+
+    /// Adds a version, or removes the secret. Returns what happened.
+    pub(super) fn set_secret(&mut self, key: &str, value: Option<SealedSecret>, at: Timestamp) -> String {
+        let mut versions = self.secrets.remove(key).unwrap_or_default();
+        let Some(value) = value else { return format!("secret {key} removed") };
+        self.last_secret_version += 1;
+        versions.push(SecretVersion { version: self.last_secret_version, value, at });
+        let mounts =
+            self.apps_of(split_key(key).0).flat_map(App::history).flat_map(|revision| &revision.spec.mounts.secrets);
+        let newest = versions.iter().rev().take(KEPT_VERSIONS).map(|one| one.version);
+        let kept: BTreeSet<u32> = mounts.map(|mount| mount.version).chain(newest).collect();
+        versions.retain(|one| kept.contains(&one.version));
+        self.secrets.insert(key.to_owned(), versions);
+        format!("secret {key} set to version {}", self.last_secret_version)
+    }
+
     /// Returns every secret with its purpose.
     pub fn sealed_secrets(&self) -> Vec<(String, SealedSecret)> {
         let logins = self.registries.iter().filter(|(_, settings)| !settings.username.is_empty());
         let passwords = logins.map(|(host, settings)| (registry_purpose(host), settings.password.clone()));
-        passwords.collect()
+        let versions = self
+            .secrets
+            .iter()
+            .flat_map(|(key, versions)| versions.iter().map(|one| (secret_purpose(key), one.value.clone())));
+        passwords.chain(versions).collect()
     }
 
     pub(super) fn reseal(&mut self, old: &SealedSecret, new: &SealedSecret) {
         let passwords = self.registries.values_mut().map(|settings| &mut settings.password);
-        passwords.filter(|secret| *secret == old).for_each(|secret| secret.clone_from(new));
+        let versions = self.secrets.values_mut().flatten().map(|version| &mut version.value);
+        passwords.chain(versions).filter(|secret| *secret == old).for_each(|secret| secret.clone_from(new));
     }
 }

@@ -29,7 +29,13 @@ pub fn take_class<'a>(
     own: bool,
 ) -> ClassOf<'a> {
     let label = spec.spread.as_ref().map(|spread| &spread.by).filter(|by| *by != "node");
-    let key = ClassKey { constraints: spec.constraints.clone(), spread_label: label.cloned(), app: own.then_some(app) };
+    let key = ClassKey {
+        constraints: spec.constraints.clone(),
+        spread_label: label.cloned(),
+        app: own.then_some(app),
+        volume_node: view.model.volume_node(spec),
+        needs_mount_support: spec.needs_mount_support(),
+    };
     let class = cache.take(&key);
     let leaving = view.state.apps.get(&app).map(|status| status.leaving_per_node.clone()).unwrap_or_default();
     let mut taken = ClassOf { key, class, spec, leaving };

@@ -16,9 +16,13 @@ use bellows_types::app::{AppSpec, Constraint, ConstraintOperator};
 /// Why a node cannot take a replica. The first that applies is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Filter {
+    /// The app's volumes are on another node.
+    NoVolume,
     Cordoned,
     Draining,
     NotUp,
+    /// Its agent knows neither mounts nor egress rules.
+    OldAgent,
     /// Index of the constraint that its labels do not meet.
     Constraint(usize),
     Cpu,
@@ -53,13 +57,19 @@ pub fn out_of_service(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> O
     let (Some(status), Some(declared)) = (view.state.node(node), view.model.nodes.get(&node)) else {
         return Some(Filter::NotUp);
     };
+    let volume_node = view.model.volume_node(spec);
     match declared.state {
+        _ if volume_node == Some(node) => {}
+        _ if volume_node.is_some() => return Some(Filter::NoVolume),
         NodeState::Cordoned => return Some(Filter::Cordoned),
         NodeState::Draining { .. } => return Some(Filter::Draining),
         NodeState::Active => {}
     }
     if status.liveness != Liveness::Up || status.live_session().is_none() {
         return Some(Filter::NotUp);
+    }
+    if !status.facts.supports_mounts && spec.needs_mount_support() {
+        return Some(Filter::OldAgent);
     }
     let unmet = |constraint: &Constraint| !is_met(constraint, view.label(node, &constraint.label));
     spec.constraints.iter().position(unmet).map(Filter::Constraint)

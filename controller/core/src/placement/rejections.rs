@@ -93,6 +93,8 @@ impl RejectedNodes {
         let requested = spec.resources;
         let label = spec.spread.as_ref().map_or("", |spread| &spread.by);
         match filter {
+            Filter::NoVolume => "without the app's volumes".to_owned(),
+            Filter::OldAgent => "with an agent that is too old for mounts and egress rules".to_owned(),
             Filter::Cordoned => "cordoned".to_owned(),
             Filter::Draining => "draining".to_owned(),
             Filter::NotUp => "not connected".to_owned(),
@@ -117,6 +119,8 @@ impl RejectedNodes {
         let first = self.named.first().map(|node| view.node_name(*node)).unwrap_or_default();
         let others = if self.count > 1 { ", and the same for the others" } else { "" };
         match filter {
+            Filter::NoVolume => "`bellows volume move` moves them while their node runs".to_owned(),
+            Filter::OldAgent => format!("upgrade the agent of {first}{others}"),
             Filter::Cordoned => format!("run `bellows uncordon {first}`{others}"),
             Filter::Draining => format!("run `bellows uncordon {first}` to end the drain{others}"),
             Filter::NotUp => {
@@ -178,6 +182,8 @@ fn constraint_remedy(constraint: &Constraint) -> String {
 
 fn short_remedy(filter: Filter) -> &'static str {
     match filter {
+        Filter::NoVolume => "Check the node that `bellows volume ls` shows",
+        Filter::OldAgent => "Upgrade the agents",
         Filter::Cordoned | Filter::Draining => "Run `bellows uncordon NODE`",
         Filter::NotUp => "Check the servers that `bellows nodes` shows as not connected",
         Filter::Constraint(_) => "Add a node with that label, or change the constraint",

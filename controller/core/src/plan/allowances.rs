@@ -139,7 +139,7 @@ fn nodes_to_allow(view: &ClusterView<'_>, app: AppId) -> Vec<NodeId> {
         return Vec::new();
     };
     let idle = view.wanted(app) == 0 && status.counts.alive() - status.counts.trial + status.counts.held == 0;
-    if !idle || !bounds.policies.iter().any(ScalingPolicy::counts_requests) {
+    if !idle || declared.has_volumes() || !bounds.policies.iter().any(ScalingPolicy::counts_requests) {
         return Vec::new();
     }
     let fits = |node: &NodeId| {

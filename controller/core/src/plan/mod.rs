@@ -54,7 +54,9 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
     retire::advance_all(ctx, app);
     // Before the others, so that the room that was freed for the trial is left for it.
     trial::plan(ctx, app);
-    let plan = ReplicaPlan::compute(&plan_input(ctx, app));
+    let input = plan_input(ctx, app);
+    let stops_first = ctx.model.apps.get(&app).is_some_and(|declared| declared.stops_first());
+    let plan = if stops_first { ReplicaPlan::stopping_first(&input) } else { ReplicaPlan::compute(&input) };
     let not_unparked = plan.unpark - retire::unpark(ctx, app, plan.unpark);
     let limit = start_limit(&ctx.view(), app);
     let granted = failures::grant_replacements(ctx, app, plan.replace.min(limit));

@@ -34,6 +34,15 @@ pub struct ReplicaPlan {
 }
 
 impl ReplicaPlan {
+    /// Starts nothing until all other replicas have ended.
+    pub fn stopping_first(input: &PlanInput) -> Self {
+        let (plan, observed) = (Self::compute(input), input.observed);
+        match observed.outdated + observed.trial + observed.retiring + observed.stopping {
+            0 => plan,
+            _ => Self { replace: 0, start: 0, retire_outdated: observed.outdated, ..plan },
+        }
+    }
+
     /// Starts new replicas before it retires outdated ones, so that `wanted` replicas keep serving.
     pub fn compute(input: &PlanInput) -> Self {
         let PlanInput { wanted, observed, assumed, unparkable, backing_off, .. } = *input;

@@ -322,7 +322,8 @@ pub fn expire_drains(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(status) = ctx.state.apps.get(&app) else {
         return;
     };
-    if status.counts.outdated == 0 && status.retiring.is_empty() {
+    let stays = ctx.model.apps.get(&app).is_some_and(|declared| declared.has_volumes());
+    if stays || status.counts.outdated == 0 && status.retiring.is_empty() {
         return;
     }
     let view = ctx.view();

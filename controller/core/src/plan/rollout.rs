@@ -124,9 +124,14 @@ pub fn drain_progress(view: &ClusterView<'_>, node: NodeId, status: &NodeStatus)
     let number = |filter: fn(&Replica) -> bool| replicas().filter(|replica| filter(replica)).count();
     let orphans = number(|replica| replica.ownership == OwnershipStatus::Orphan);
     let stopping = number(|replica| replica.retirement.is_some() || replica.observed.lifecycle >= Lifecycle::Stopping);
-    let waiting = replicas().count() - orphans - stopping;
+    let stays = |replica: &&Replica| view.model.apps.get(&replica.app).is_some_and(|app| app.has_volumes());
+    let staying = replicas().filter(stays).count();
+    let waiting = replicas().count().saturating_sub(orphans + stopping + staying);
     let rest = match (replicas().count(), deadline > view.now) {
         (0, _) => return Some("drained: no replicas are left".to_owned()),
+        (all, _) if all == staying => {
+            return Some("drained: only replicas with volumes are left; `bellows volume move` moves them".to_owned());
+        }
         (_, true) => format!("the rest is stopped in {}", deadline - view.now),
         (_, false) => "the deadline has passed".to_owned(),
     };

@@ -27,7 +27,7 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(declared) = ctx.model.apps.get(&app) else {
         return;
     };
-    let wanted = u32::from(declared.needs_trial());
+    let wanted = u32::from(declared.needs_trial() && !ctx.view().is_paused(declared));
     // A node that did not report to this leader yet may run the trial.
     let unknown_nodes = ctx.view().may_miss_replicas();
     let Some(status) = ctx.state.apps.get_mut(&app) else {
@@ -186,7 +186,7 @@ pub fn failed(ctx: &mut LeaderContext<'_>, app: AppId, why: Reason) {
 
 /// Returns to the last good revision when the trial has lasted for `rollback_after`.
 pub fn roll_back_if_due(ctx: &mut LeaderContext<'_>, app: AppId) {
-    let Some(declared) = ctx.model.apps.get(&app).filter(|declared| declared.is_on_trial()) else {
+    let Some(declared) = ctx.model.apps.get(&app).filter(|declared| declared.fallback().is_some()) else {
         return;
     };
     let Some(timeout) = declared.current.spec.rollback_after else {

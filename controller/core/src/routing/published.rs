@@ -1,4 +1,4 @@
-//! The apps with routes, known to every ingress.
+//! The apps with ports, known to every ingress.
 
 use std::collections::BTreeSet;
 
@@ -69,7 +69,7 @@ fn published_app(declared: &App) -> Option<PublishedApp> {
     let (newest, serving) = (declared.current.spec.as_ref(), declared.serving().spec.as_ref());
     let reachable = newest.traffic.routes.iter().all(|route| route.protocol(&serving.ports).is_some());
     let routes = if reachable { &newest.traffic.routes } else { &serving.traffic.routes };
-    (!routes.is_empty()).then(|| PublishedApp {
+    (!serving.ports.is_empty()).then(|| PublishedApp {
         app: declared.id,
         name: newest.name.clone(),
         tenant: newest.tenant.clone(),
@@ -77,5 +77,7 @@ fn published_app(declared: &App) -> Option<PublishedApp> {
         ports: serving.ports.clone(),
         elastic: matches!(newest.scale, Scale::Auto(_)),
         drain_deadline: newest.drain_deadline,
+        address: declared.address,
+        allow: newest.allow.clone(),
     })
 }

@@ -18,6 +18,8 @@ pub struct ClassKey {
     pub spread_label: Option<String>,
     /// Set for the class of one app.
     pub app: Option<AppId>,
+    pub volume_node: Option<NodeId>,
+    pub needs_mount_support: bool,
 }
 
 impl ClassKey {

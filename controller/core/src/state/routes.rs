@@ -20,6 +20,10 @@ pub struct PublishedApp {
     pub elastic: bool,
     /// How long open requests may continue when the agent of an ingress stops.
     pub drain_deadline: Millis,
+    /// Number of its virtual address.
+    pub address: u32,
+    /// Apps of other tenants that may call it.
+    pub allow: Vec<String>,
 }
 
 /// A change of one app's replicas, sent to the ingresses that subscribed to it.

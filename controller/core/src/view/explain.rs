@@ -53,6 +53,7 @@ impl View<'_> {
             answers.extend(self.explain_refusals(status));
             answers.extend(self.explain_rollout(id, status));
         }
+        answers.extend(self.explain_volumes(declared));
         answers.extend(self.explain_image(declared));
         answers.extend(ends);
         answers

@@ -4,10 +4,12 @@ pub mod explain;
 mod explain_node;
 mod explain_replica;
 mod images;
+mod mounts;
 pub mod release;
 pub mod rows;
 mod scaling;
 pub mod settled;
+pub mod trouble;
 
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId, ReplicaId};

@@ -34,7 +34,8 @@ impl View<'_> {
         let role = if declared.is_on_trial() { ReplicaRole::Trial } else { ReplicaRole::Current };
         let running = self.replicas_with(status, role).find(|replica| failing_replica(replica).is_some());
         let ended = status.terminated.back().filter(|last| declared.current.runs_like(last.revision));
-        running.map(|replica| (replica.id, replica.node)).or(ended.map(|last| (last.id, last.node)))
+        let restarted = || self.replicas_with(status, role).find(|replica| replica.observed.attempt > 1);
+        running.or_else(restarted).map(|replica| (replica.id, replica.node)).or(ended.map(|last| (last.id, last.node)))
     }
 
     fn trial(&self, declared: &App, status: &AppStatus) -> Reason {

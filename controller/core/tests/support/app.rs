@@ -27,7 +27,7 @@ pub fn app(name: &str, replicas: u32) -> AppSpec {
         scratch: Bytes(1 << 20),
         log: Bytes(1 << 20),
         scale: Scale::Fixed { replicas },
-        ports: vec![Port { name: "http".to_owned(), port: 80, protocol: Protocol::Http }],
+        ports: vec![Port { name: "http".to_owned(), port: 80, protocol: Protocol::Http, proxy_protocol: false }],
         stop_grace: Millis(5_000),
         drain_deadline: Millis(10_000),
         constraints: Vec::new(),

@@ -355,7 +355,8 @@ impl TestCluster {
             other => panic!("{name} could not join: {other:?}"),
         };
         let (boot, version, ingress) = ("boot-1".to_owned(), "test".to_owned(), format!("{name}:7071"));
-        let facts = NodeFacts { boot, capacity, labels, version, ingress, allowances: Vec::new() };
+        let facts =
+            NodeFacts { boot, capacity, labels, version, ingress, allowances: Vec::new(), supports_mounts: false };
         let (name, start_takes) = (name.to_owned(), Millis(200));
         let agent = FakeAgent { name, machine, instance: 1, facts, start_takes, ..FakeAgent::default() };
         self.agents.insert(node, agent);

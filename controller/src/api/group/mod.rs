@@ -75,6 +75,18 @@ impl GroupService {
         accepted(self.driver.request(by, "", Request::Validated(change)).await?).map(|_| group)
     }
 
+    /// Fails while a member may still be a version without secrets, mounts and names.
+    pub(super) async fn use_feature_level_2(&self) -> Result<(), Status> {
+        match self.current().await? {
+            GroupState { feature_level: ..2, .. } => Err(Status::failed_precondition(
+                "this needs feature level 2; upgrade all controllers, and start them without --feature-level (`bellows member list`)",
+            )),
+            // Released versions then refuse the state directory, instead of dropping what they do not know.
+            GroupState { version: 0, .. } => self.save_identity().await,
+            _ => Ok(()),
+        }
+    }
+
     async fn refuse(&self, error: &GroupError) -> Status {
         match error {
             GroupError::IsLeader(_) => {

@@ -8,6 +8,7 @@ use bellows_core::model::command::Change;
 use bellows_image::Digest;
 use bellows_proto::types::RegistryEndpoint;
 use bellows_registry::{ImageReference, RegistryError};
+use bellows_types::app::mounts::is_within;
 use bellows_types::{AppSpec, Bytes, is_same_image};
 use tokio::time::timeout;
 use tonic::Status;
@@ -31,6 +32,22 @@ enum KnownImage {
 }
 
 impl ImageService {
+    /// Warns of each `VOLUME` of the image on which nothing is mounted.
+    pub(crate) async fn volume_notices(&self, spec: &AppSpec) -> Vec<String> {
+        let Ok(digest) = parse_digest(&spec.image_digest) else { return Vec::new() };
+        // An image that cannot be read is reported when it starts.
+        let config =
+            self.on_disk(move |store| store.read_metadata("config", &store.manifest_blobs(&digest)?[1].digest)).await;
+        let config: serde_json::Value = serde_json::from_slice(&config.unwrap_or_default()).unwrap_or_default();
+        let declared = config["config"]["Volumes"].as_object().into_iter().flat_map(|volumes| volumes.keys());
+        let bare = declared.filter(|path| !spec.mounts.paths().iter().any(|(_, mounted)| is_within(path, mounted)));
+        bare.take(8)
+            .map(|path| {
+                format!("the image keeps data in {path:?}, which is lost with each replica: add it to `volumes`")
+            })
+            .collect()
+    }
+
     /// Sets the spec's digest, and returns a notice for the operator. `by` is `None` for a dry run.
     pub(crate) async fn resolve(&self, spec: &mut AppSpec, pull: bool, by: Option<&str>) -> Result<String, Status> {
         let name = if spec.image_digest.is_empty() { spec.image.clone() } else { spec.image_digest.clone() };

@@ -7,6 +7,7 @@ use bellows_proto::types::{AppSpec, app_spec};
 use super::block::{Block, Field, Problems};
 use super::container::container_options;
 use super::health::health;
+use super::mounts::mounts;
 use super::placement::{constraints, spread, when_cut_off};
 use super::policy::policy;
 use super::ports::ports;
@@ -59,6 +60,8 @@ fn app(node: &YamlNode, tenant: &str, problems: &mut Problems<'_>) -> Option<App
         stop_after_cut_off_ms: block.optional("when_cut_off", problems, when_cut_off).flatten(),
         health: block.optional("health", problems, health),
         container: container_options(&mut block, problems),
+        mounts: mounts(&mut block, problems),
+        labels: block.optional("labels", problems, text_map).unwrap_or_default().into_iter().collect(),
         ..resources(&mut block, problems)
     };
     spec.scale = Some(scale(&mut block, problems));
@@ -93,12 +96,13 @@ pub mod schema {
 
     use super::super::container::schema::{SysctlSchema, UlimitSchema, UserSchema};
     use super::super::health::schema::HealthChecksSchema;
+    use super::super::mounts::schema::{FileSchema, HostFolderSchema, SecretSchema, TmpfsSchema, VolumeSchema};
     use super::super::placement::schema::{ConstraintSchema, CutOffSchema, SpreadSchema};
     use super::super::policy::schema::PolicySchema;
     use super::super::ports::schema::PortSchema;
     use super::super::resources::schema::ResourcesSchema;
     use super::super::schema::{DURATION, NAME, Optional, ScalarSchema, SizeSchema};
-    use super::super::security::schema::SecuritySchema;
+    use super::super::security::schema::{CallerSchema, EgressSchema, SecuritySchema};
     use super::super::traffic::schema::{ConcurrencySchema, HoldSchema, RouteSchema};
 
     /// A Bellows app. It has at most 256 KiB, each list and mapping at most 1,024 elements, an app file at most 4 MiB
@@ -106,7 +110,7 @@ pub mod schema {
     #[schemars(deny_unknown_fields, extend("not" = {"required": ["replicas", "policy"]}))]
     #[schemars(extend("if" = {"required": ["policy"], "properties": {"policy": {"type": "object", "anyOf": [
         {"required": ["concurrency"]}, {"required": ["requests_per_second"]}
-    ]}}}, "then" = {"required": ["routes"], "properties": {"routes": {"minItems": 1}}}))]
+    ]}}}, "then" = {"required": ["ports"], "properties": {"ports": {"minItems": 1}}}))]
     #[schemars(rename = "App")]
     pub struct AppSchema {
         /// Name of the app, unique within the tenant
@@ -180,9 +184,30 @@ pub mod schema {
         #[schemars(regex(pattern = DURATION))]
         #[schemars(default)]
         slow_start: Optional<String>,
-        /// Whether replicas can open connections to other machines [default: false]; other replicas and the node itself are never reachable
+        /// Whether replicas can open connections outside the cluster, or to which addresses [default: false]; the node itself is never reachable
         #[schemars(default)]
-        egress: Optional<bool>,
+        egress: Optional<EgressSchema>,
+        /// Apps of other tenants that may call this one
+        #[schemars(default)]
+        allow: Optional<Vec<CallerSchema>>,
+        /// Configuration files
+        #[schemars(default)]
+        files: Optional<Vec<FileSchema>>,
+        /// Secrets, as files in /run/secrets or as variables
+        #[schemars(default)]
+        secrets: Optional<Vec<SecretSchema>>,
+        /// Storage that outlives replicas
+        #[schemars(default)]
+        volumes: Optional<Vec<VolumeSchema>>,
+        /// Folders of the node
+        #[schemars(default)]
+        host_folders: Optional<Vec<HostFolderSchema>>,
+        /// Empty folders in memory
+        #[schemars(default)]
+        tmpfs: Optional<Vec<TmpfsSchema>>,
+        /// Labels for `--selector`
+        #[schemars(default)]
+        labels: Optional<BTreeMap<String, ScalarSchema>>,
         /// Capabilities and system calls to remove from replicas or to add
         #[schemars(default)]
         security: Optional<SecuritySchema>,

@@ -1,5 +1,7 @@
 //! Reads the fields of a YAML mapping. Fields that no reader asked for are reported as unknown, with the closest known name.
 
+use std::path::Path;
+
 use super::foreign;
 use super::yaml::{Position, YamlNode, YamlValue};
 use crate::failure::Problem;
@@ -13,6 +15,11 @@ pub struct Problems<'f> {
 impl<'f> Problems<'f> {
     pub fn new(file: &'f str) -> Self {
         Self { file, problems: Vec::new() }
+    }
+
+    /// Returns the folder of the app file.
+    pub fn folder(&self) -> &'f Path {
+        Path::new(self.file).parent().unwrap_or(Path::new(""))
     }
 
     pub fn add(&mut self, position: Position, field: &str, message: impl Into<String>) {

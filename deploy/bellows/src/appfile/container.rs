@@ -30,7 +30,7 @@ pub fn container_options(block: &mut Block<'_>, problems: &mut Problems<'_>) -> 
     (options != ContainerOptions::default()).then_some(options)
 }
 
-fn user(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<String> {
+pub fn user(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<String> {
     let user = text(field, problems)?;
     let valid_part = |part: &str| !part.is_empty() && !part.contains(|c: char| c.is_whitespace() || c == ':');
     let (name, group) = user.split_once(':').map_or((user.as_str(), None), |(name, group)| (name, Some(group)));

@@ -3,8 +3,7 @@
 use super::yaml::{Position, YamlNode, YamlValue};
 
 /// Fields of Docker Compose and Kubernetes, and what to use instead.
-const FIELDS: [(&str, &str); 24] = [
-    ("volumes", VOLUMES),
+const FIELDS: [(&str, &str); 22] = [
     ("volume_mounts", VOLUMES),
     ("mounts", VOLUMES),
     ("environment", "use `env`"),
@@ -14,12 +13,11 @@ const FIELDS: [(&str, &str); 24] = [
     ("container_name", "use `name`"),
     ("restart", "remove it: Bellows always restarts an app that exits"),
     ("depends_on", "remove it: apps start independently and must retry their connections"),
-    ("networks", "remove it: every replica has a network of its own; `routes` makes an app reachable"),
+    ("networks", "remove it: the apps of a tenant reach each other by name"),
     ("build", "build the image first, then load it with `bellows image load`"),
     ("deploy", "use `replicas`, `policy` and `resources`"),
     ("expose", "use `ports`"),
-    ("secrets", "use `env`"),
-    ("configs", "use `env`"),
+    ("configs", "use `files`"),
     ("limits", "use `resources: {cpu: 250m, memory: 64Mi}`; they are reserved and are also the limits"),
     ("requests", "use `resources: {cpu: 250m, memory: 64Mi}`; they are reserved and are also the limits"),
     ("mem_limit", "use `resources: {memory: 64Mi}`"),
@@ -29,8 +27,7 @@ const FIELDS: [(&str, &str); 24] = [
     ("count", "use `replicas`"),
     ("autoscaling", "use `policy`, for example `policy: {max: 10, cpu: {target: 60%}}`"),
 ];
-const VOLUMES: &str = "Bellows has no volumes: files of a replica are lost when it ends. Keep data in a database or an object store \
-                       outside, and set `resources.scratch` for temporary files";
+const VOLUMES: &str = "use `volumes`, `files`, `host_folders` or `tmpfs`";
 
 /// Returns what to use instead of another tool's field.
 pub fn field_advice(name: &str) -> Option<&'static str> {
@@ -84,7 +81,9 @@ fn kubernetes(document: &YamlNode) -> Option<(Position, String)> {
     let replacement = match kind {
         "Service" | "Ingress" => "add `ports` and `routes` to the app file instead".to_owned(),
         "HorizontalPodAutoscaler" => "add a `policy` to the app file instead".to_owned(),
-        "ConfigMap" | "Secret" => "add the values to `env` in the app file instead".to_owned(),
+        "ConfigMap" => "add the values to `env` or `files` in the app file instead".to_owned(),
+        "Secret" => "use `bellows secret set` and `secrets` in the app file instead".to_owned(),
+        "PersistentVolumeClaim" => "add `volumes` to the app file instead".to_owned(),
         _ => {
             let container = ["template", "jobTemplate"]
                 .iter()

@@ -56,3 +56,4 @@ pub const HOLD_TIME_MS: ValueRange = range(bounds::HOLD_TIME_MS, "10s");
 pub const SLOW_START_MS: ValueRange = range(bounds::SLOW_START_MS, "5s");
 pub const ROUTE_TIMEOUT_MS: ValueRange = range(bounds::ROUTE_TIMEOUT_MS, "30s");
 pub const RATE_PERIOD_MS: ValueRange = range(bounds::RATE_PERIOD_MS, "10s");
+pub const VOLUME_BYTES: ValueRange = range(bounds::VOLUME_BYTES, "10Gi");

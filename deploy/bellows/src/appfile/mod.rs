@@ -14,6 +14,7 @@ mod defaults;
 mod foreign;
 mod health;
 pub mod limits;
+mod mounts;
 mod placement;
 mod policy;
 mod ports;
@@ -44,7 +45,7 @@ pub fn load(path: &Path, tenant: &str) -> Result<Vec<AppSpec>, Failure> {
     parse(&name, &text, tenant).map_err(|problems| invalid_file(&name, problems))
 }
 
-/// Parses all apps of a text. `file` only appears in the problems.
+/// Parses all apps of a text. Paths in it are relative to `file`.
 pub fn parse(file: &str, text: &str, tenant: &str) -> Result<Vec<AppSpec>, Vec<Problem>> {
     let mut problems = block::Problems::new(file);
     let specs = match yaml::documents(text) {

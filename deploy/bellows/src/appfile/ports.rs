@@ -4,7 +4,7 @@ use bellows_proto::types::Port;
 use bellows_proto::types::port::Protocol;
 
 use super::block::{Block, Field, Problems};
-use super::scalars::{integer_32, keyword, list, name};
+use super::scalars::{boolean, integer_32, keyword, list, name};
 use super::yaml::YamlValue;
 use super::{defaults, limits};
 
@@ -29,7 +29,7 @@ pub fn ports(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<Vec<Port>
 fn port(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<Port> {
     if matches!(field.node.value, YamlValue::Plain(_)) {
         let port = integer_32(&limits::PORT)(field, problems)?;
-        return Some(Port { name: String::new(), port, protocol: defaults::PROTOCOL.into() });
+        return Some(Port { name: String::new(), port, protocol: defaults::PROTOCOL.into(), proxy_protocol: false });
     }
     let expected = "a port's number or fields, for example 8080 or {name: web, port: 8080}";
     let mut block = Block::open(field, expected, problems)?;
@@ -38,8 +38,9 @@ fn port(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<Port> {
     let protocol = block
         .optional("protocol", problems, |field, problems| keyword(field, PROTOCOLS, problems))
         .unwrap_or(defaults::PROTOCOL);
+    let proxy_protocol = block.optional("proxy_protocol", problems, boolean).unwrap_or(false);
     block.finish(problems);
-    Some(Port { name, port: port?, protocol: protocol.into() })
+    Some(Port { name, port: port?, protocol: protocol.into(), proxy_protocol })
 }
 
 #[allow(dead_code, reason = "only the derived schema is used")]
@@ -71,6 +72,9 @@ pub mod schema {
         /// Protocol of the port [default: http]
         #[schemars(default)]
         protocol: Optional<Protocol>,
+        /// Whether TCP connections begin with a PROXY protocol v2 header [default: false]
+        #[schemars(default)]
+        proxy_protocol: Optional<bool>,
     }
 
     /// `http` is HTTP/1.1, `http2` is HTTP/2 without TLS as used by gRPC servers, `tcp` is any other protocol

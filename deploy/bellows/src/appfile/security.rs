@@ -1,15 +1,45 @@
-//! `egress` and the block `security`. Capabilities and system calls have the kernel's names in lower case.
+//! `allow`, `egress` and the block `security`. Capabilities and system calls have the kernel's names in lower case.
 
-use bellows_proto::types::{AppSpec, Confinement};
+use bellows_proto::types::{AppSpec, Confinement, EgressRule};
 use bellows_runtime::names;
+use bellows_types::app::access::{is_caller, parse_range};
 
 use super::block::{Block, Field, Problems, closest};
-use super::scalars::{boolean, list, non_empty_text};
-use super::yaml::shorten;
+use super::limits;
+use super::scalars::{boolean, integer_32, list, non_empty_text};
+use super::yaml::{YamlValue, shorten};
 
 pub fn security(block: &mut Block<'_>, spec: &mut AppSpec, problems: &mut Problems<'_>) {
-    spec.egress = block.optional("egress", problems, boolean).unwrap_or(false);
+    (spec.egress, spec.egress_to) = block.optional("egress", problems, egress).unwrap_or_default();
+    spec.allow = block.optional("allow", problems, list("a list, for example [shop/api]", caller)).unwrap_or_default();
     spec.security = block.optional("security", problems, confinement);
+}
+
+fn caller(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<String> {
+    Some(non_empty_text(field, problems)?)
+        .filter(|text| is_caller(text))
+        .or_else(|| field.expected(problems, "TENANT/APP or TENANT/*"))
+}
+
+fn egress(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<(bool, Vec<EgressRule>)> {
+    match field.node.value {
+        YamlValue::Plain(_) => Some((boolean(field, problems)?, Vec::new())),
+        _ => Some((false, list("true or false, or a list of destinations", egress_rule)(field, problems)?)),
+    }
+}
+
+fn egress_rule(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<EgressRule> {
+    let mut block = Block::open(field, "fields, for example {to: 192.0.2.0/24, ports: [443]}", problems)?;
+    let to = block.required("to", "192.0.2.0/24", problems, |field, problems| {
+        Some(non_empty_text(field, problems)?)
+            .filter(|to| parse_range(to).is_some())
+            .or_else(|| field.expected(problems, "an IPv4 address or range, for example 192.0.2.0/24"))
+    });
+    let ports = block
+        .optional("ports", problems, list("a list, for example [443]", integer_32(&limits::PORT)))
+        .unwrap_or_default();
+    block.finish(problems);
+    Some(EgressRule { to: to?, ports })
 }
 
 fn confinement(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<Confinement> {
@@ -81,6 +111,31 @@ pub mod schema {
         /// System calls to allow; the controller must allow them with --allow-call
         #[schemars(default)]
         add_calls: Optional<Vec<AdditionalSystemCall>>,
+    }
+
+    /// TENANT/APP, or `*` as the app for all of the tenant
+    #[derive(JsonSchema)]
+    #[schemars(rename = "Caller")]
+    pub struct CallerSchema(#[schemars(regex(pattern = r"^[a-z0-9][a-z0-9-]*/([a-z0-9][a-z0-9-]*|\*)$"))] String);
+
+    /// All destinations, none, or a list
+    #[derive(JsonSchema)]
+    #[schemars(untagged, rename = "Egress")]
+    pub enum EgressSchema {
+        All(bool),
+        Some(Vec<DestinationSchema>),
+    }
+
+    /// Addresses outside the cluster
+    #[derive(JsonSchema)]
+    #[schemars(deny_unknown_fields, rename = "Destination")]
+    pub struct DestinationSchema {
+        /// IPv4 address or range
+        #[schemars(regex(pattern = r"^([0-9]{1,3}\.){3}[0-9]{1,3}(/[0-9]{1,2})?$"))]
+        to: String,
+        /// TCP and UDP ports [default: all traffic]
+        #[schemars(default)]
+        ports: Optional<Vec<std::num::NonZeroU16>>,
     }
 
     /// Defines a schema that accepts the names of an iterator.

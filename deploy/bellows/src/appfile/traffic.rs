@@ -16,15 +16,15 @@ pub fn traffic(block: &mut Block<'_>, spec: &mut AppSpec, problems: &mut Problem
     let read_route = |field: &Field<'_>, problems: &mut Problems<'_>| route(field, &ports, problems);
     let routes =
         block.optional("routes", problems, list("a list, for example `- {host: web.example.org}`", read_route));
-    let has_invalid_routes = block.has("routes") && routes.is_none();
     spec.routes = routes.unwrap_or_default();
     let concurrency = block.optional("concurrency", problems, concurrency);
     spec.concurrency = with_default_target(concurrency, spec);
     spec.hold = block.optional("hold", problems, hold);
     spec.slow_start_ms = block.optional("slow_start", problems, duration(&limits::SLOW_START_MS)).unwrap_or(0);
-    if spec.routes.is_empty() && request_target(spec).is_some() && !has_invalid_routes {
-        let message = "routes: the policy counts requests, but the app has no route; add for example `routes: [{host: web.example.org}]`";
-        problems.add(block.position_of("routes"), "routes", message);
+    if spec.ports.is_empty() && request_target(spec).is_some() {
+        let message =
+            "ports: the policy counts requests, but the app has no valid port; add for example `ports: [8080]`";
+        problems.add(block.position_of("ports"), "ports", message);
     }
     check_limit(block, spec, problems);
 }

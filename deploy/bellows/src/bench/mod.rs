@@ -54,6 +54,7 @@ enum Benchmark {
         threads: usize,
     },
     Failover(failover::Arguments),
+    Soak(failover::soak::SoakArgs),
     Control(control::Arguments),
     Thaw(thaw::Arguments),
     Endurance(endurance::Arguments),
@@ -63,6 +64,7 @@ enum Benchmark {
 /// Must be called outside of an async runtime.
 pub fn run(arguments: Arguments, globals: &Globals) -> Result<(), Failure> {
     match arguments.benchmark {
+        Benchmark::Soak(arguments) => crate::execution::client(failover::soak::run(arguments, globals)),
         Benchmark::Launch(arguments) => rows::print(&launch::run(&arguments)?, globals),
         Benchmark::Place(arguments) => rows::print(&place::run(&arguments)?, globals),
         Benchmark::Endurance(arguments) => rows::print(&endurance::run(&arguments)?, globals),

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use bellows_controller::{Credential, CredentialError};
 use bellows_types::error_chain;
 
+use super::contexts;
 use crate::failure::{Failure, FailureKind};
 use crate::globals::Globals;
 
@@ -15,7 +16,8 @@ const SERVER_FILES: [&str; 2] = ["/var/lib/bellows/controller/credential.json", 
 
 /// Loads the file given by `--credential`, else the first default file that exists.
 pub fn find(globals: &Globals) -> Result<(Credential, PathBuf), Failure> {
-    if let Some(path) = &globals.credential {
+    let context = || globals.context.clone().or_else(contexts::current).map(|name| contexts::existing(&name));
+    if let Some(path) = &globals.credential.clone().map(Ok).or_else(context).transpose()? {
         let credential = Credential::load(path).map_err(|error| not_loaded(path, &error))?;
         return Ok((credential, path.clone()));
     }
@@ -31,10 +33,8 @@ pub fn find(globals: &Globals) -> Result<(Credential, PathBuf), Failure> {
 }
 
 fn default_paths() -> Vec<PathBuf> {
-    let home = std::env::var_os("HOME").map(PathBuf::from);
-    let config = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).or(home.map(|home| home.join(".config")));
-    config
-        .map(|folder| folder.join("bellows/credential.json"))
+    contexts::config_folder()
+        .map(|folder| folder.join("credential.json"))
         .into_iter()
         .chain(SERVER_FILES.map(PathBuf::from))
         .collect()

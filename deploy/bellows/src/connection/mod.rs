@@ -2,6 +2,7 @@
 //!
 //! Every request can be retried: reads change nothing, and changes carry an idempotency key that is the same for all attempts.
 
+pub mod contexts;
 mod credential;
 mod status;
 

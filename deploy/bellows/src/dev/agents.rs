@@ -46,6 +46,7 @@ pub async fn start(
         links: Some(SocketAddr::from((link_address(plan), LINK_PORT))),
         name_servers: None,
         launcher: execution::launcher(),
+        metrics: None,
     };
     let started = Agent::start(config).await;
     started.map_err(|error| Failure::failed(format!("cannot start {}: {}", plan.name, error_chain(&error))))

@@ -128,6 +128,9 @@ pub struct ChangeView {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub notice: Option<String>,
     pub dry_run: bool,
+    /// After a dry run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub diff: Option<String>,
     #[serde(flatten)]
     pub waited: Option<WaitResult>,
 }
@@ -343,4 +346,19 @@ fn lifecycle(lifecycle: types::Lifecycle) -> &'static str {
 
 pub fn non_empty(text: String) -> Option<String> {
     (!text.is_empty()).then_some(text)
+}
+
+pub fn change(response: operator::AppChanged, tenant: &str, app: &str) -> ChangeView {
+    ChangeView {
+        id: AppId(response.id).to_string(),
+        app: app.to_owned(),
+        tenant: tenant.to_owned(),
+        generation: response.generation,
+        changed: response.changed,
+        image_digest: non_empty(response.image_digest),
+        notice: non_empty(response.notice),
+        dry_run: false,
+        diff: None,
+        waited: None,
+    }
 }

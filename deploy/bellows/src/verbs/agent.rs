@@ -18,6 +18,7 @@ use crate::signals::ShutdownSignals;
 use crate::{dev, execution, logging, output, units};
 
 const DEFAULT_TLS_PORT: u16 = 8443;
+const DEFAULT_METRICS_PORT: u16 = 7481;
 
 const AFTER: &str = "\
 Needs root. SIGTERM and Ctrl-C stop the agent only: its replicas keep running, and the next agent with the same --state adopts them. \
@@ -93,9 +94,13 @@ pub struct AgentArgs {
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0")]
     ingress: IpAddr,
 
-    /// Address on which other nodes forward requests to this node's replicas; they must be able to reach it. `auto` uses port 7443 on the address that reaches the controller. Without it, replicas only get requests that arrive at their own node
-    #[arg(long, value_name = "ADDRESS:PORT|auto", value_parser = link_address)]
+    /// Address on which other nodes reach this node's replicas. `auto` is port 7443 on the interface towards the controller [default: auto if that port is free]
+    #[arg(long, value_name = "ADDRESS:PORT|auto|off", value_parser = link_address)]
     links: Option<LinkAddress>,
+
+    /// Serve the agent's Prometheus metrics here. `auto` is port 7481 on the interface towards the controller
+    #[arg(long, value_name = "ADDRESS:PORT|auto|off", default_value = "off", value_parser = link_address)]
+    metrics: LinkAddress,
 
     /// Port for routes without `listen`; can be repeated
     #[arg(long = "ingress-port", value_name = "PORT", default_value = "8080")]
@@ -125,11 +130,13 @@ pub struct AgentArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LinkAddress {
     Auto,
+    Off,
     Fixed(SocketAddr),
 }
 
 fn link_address(text: &str) -> Result<LinkAddress, String> {
     match text {
+        "off" => Ok(LinkAddress::Off),
         "auto" => Ok(LinkAddress::Auto),
         _ => units::listen_address(text).map(LinkAddress::Fixed).map_err(|error| format!("{error}, or auto")),
     }
@@ -187,6 +194,7 @@ pub async fn run(arguments: AgentArgs, globals: &Globals) -> Result<(), Failure>
         () = signals.next() => return Ok(()),
     };
     print_ready(&agent, globals)?;
+    crate::service_manager::notify_ready();
     let failure = tokio::select! {
         error = agent.wait_for_failure() => Some(error),
         () = signals.next() => None,
@@ -224,7 +232,25 @@ fn config(arguments: AgentArgs) -> Result<AgentConfig, Failure> {
     let links = match arguments.links {
         Some(LinkAddress::Auto) => Some(resolve_link_address(&arguments.controllers)?),
         Some(LinkAddress::Fixed(address)) => Some(address),
-        None => None,
+        Some(LinkAddress::Off) => None,
+        None => resolve_link_address(&arguments.controllers)
+            .ok()
+            .filter(|address| std::net::TcpListener::bind(address).is_ok())
+            .or_else(|| {
+                tracing::warn!(
+                    "port 7443 is not available, so requests cannot cross between this node and others: set --links"
+                );
+                None
+            }),
+    };
+    let towards_controller =
+        |port| resolve_link_address(&arguments.controllers).map(|address| Some(SocketAddr::new(address.ip(), port)));
+    let metrics = match arguments.metrics {
+        LinkAddress::Auto => towards_controller(DEFAULT_METRICS_PORT)?,
+        // Prometheus is told this address, so it must be a real one.
+        LinkAddress::Fixed(address) if address.ip().is_unspecified() => towards_controller(address.port())?,
+        LinkAddress::Fixed(address) => Some(address),
+        LinkAddress::Off => None,
     };
     let tls_ports = if arguments.tls_ports.is_empty() { vec![DEFAULT_TLS_PORT] } else { arguments.tls_ports };
     let default = arguments.default_certificate;
@@ -248,6 +274,7 @@ fn config(arguments: AgentArgs) -> Result<AgentConfig, Failure> {
             ..IngressConfig::default()
         }),
         links,
+        metrics,
         name_servers: (!arguments.name_servers.is_empty())
             .then(|| arguments.name_servers.into_iter().map(IpAddr::V4).collect()),
         launcher: execution::launcher(),

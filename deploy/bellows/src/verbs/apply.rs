@@ -3,9 +3,8 @@
 use std::path::PathBuf;
 use std::time::Instant;
 
-use bellows_proto::operator::{AppChanged, ApplyRequest, ListNodesRequest};
+use bellows_proto::operator::{ApplyRequest, ListNodesRequest};
 use bellows_proto::types::{AppSpec, app_spec};
-use bellows_types::AppId;
 use clap::Args;
 
 use crate::appfile;
@@ -26,12 +25,12 @@ A complete app file (`bellows schema` describes every field):
 
 Examples:
   bellows apply -f web.yaml --wait
-  bellows apply -f web.yaml --dry-run        validate only
+  bellows apply -f web.yaml --dry-run        validate, and show the change
   bellows apply -f web.yaml --pull           release what the image's tag means now
   cat web.yaml | bellows apply -f -
   bellows apply -f web.yaml --expect 7       only if the app is still at generation 7; 0: only if it does not exist
 
-JSON: a list of {id, app, tenant, generation, changed, image_digest, dry_run}, with --wait also wanted, ready, waited_ms, and notice if a tag has moved";
+JSON: a list of {id, app, tenant, generation, changed, image_digest, dry_run}, with --wait also wanted, ready, waited_ms, with --dry-run diff, and notice for warnings";
 
 /// Create or update apps from YAML files
 ///
@@ -47,7 +46,7 @@ pub struct ApplyArgs {
     #[command(flatten)]
     waiting: waiting::WaitFlags,
 
-    /// Validate the files, also on the controller, and change nothing
+    /// Validate the files, also on the controller, and only show what would change
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
 
@@ -69,6 +68,7 @@ pub async fn run(arguments: ApplyArgs, globals: &Globals) -> Result<(), Failure>
         let change = apply(&mut connection, spec, &arguments, globals).await?;
         if !globals.json() {
             output::line(&text(&change, spec))?;
+            output::bytes(change.diff.as_deref().unwrap_or_default().as_bytes())?;
         }
         changes.push(change);
     }
@@ -76,6 +76,39 @@ pub async fn run(arguments: ApplyArgs, globals: &Globals) -> Result<(), Failure>
         check_nodes(&mut connection, &specs).await?;
     }
     if globals.json() { output::json(&changes) } else { Ok(()) }
+}
+
+/// Show what applying files would change
+#[derive(Args, Debug)]
+#[command(after_help = "Example:\n  bellows diff -f web.yaml\n\nJSON: as `bellows apply --dry-run`")]
+pub struct DiffArgs {
+    /// YAML file with one app for each document; `-` reads standard input
+    #[arg(short, long = "file", value_name = "FILE", required = true)]
+    files: Vec<PathBuf>,
+    /// Exit with 1 if there are differences
+    #[arg(long)]
+    exit_code: bool,
+}
+
+pub async fn diff(DiffArgs { files, exit_code }: DiffArgs, globals: &Globals) -> Result<(), Failure> {
+    let arguments = ApplyArgs {
+        files,
+        waiting: waiting::WaitFlags { wait: false, timeout: 0 },
+        dry_run: true,
+        pull: false,
+        expect: None,
+    };
+    let (specs, mut connection, mut changes) = (read(&arguments, globals)?, Connection::open(globals)?, Vec::new());
+    for spec in &specs {
+        changes.push(apply(&mut connection, spec, &arguments, globals).await?);
+    }
+    let text: String = changes.iter().filter_map(|change| change.diff.as_deref()).collect();
+    if globals.json() {
+        output::json(&changes)?
+    } else {
+        output::bytes(text.as_bytes())?
+    }
+    if exit_code && changes.iter().any(|change| change.changed) { Err(Failure::of_program(1)) } else { Ok(()) }
 }
 
 /// Fails if no node can ever run one of the apps.
@@ -125,21 +158,18 @@ async fn apply(
         true => Some(waiting::until_settled(connection, &target, &arguments.waiting, globals, started).await?),
         false => None,
     };
-    Ok(views::ChangeView { dry_run: arguments.dry_run, waited, ..change(response, &spec.tenant, &spec.name) })
-}
-
-pub fn change(response: AppChanged, tenant: &str, app: &str) -> views::ChangeView {
-    views::ChangeView {
-        id: AppId(response.id).to_string(),
-        app: app.to_owned(),
-        tenant: tenant.to_owned(),
-        generation: response.generation,
-        changed: response.changed,
-        image_digest: views::non_empty(response.image_digest),
-        notice: views::non_empty(response.notice),
-        dry_run: false,
-        waited: None,
-    }
+    let diff = match &response.spec {
+        Some(completed) => Some(super::revisions::difference(connection, completed, response.generation > 0).await?),
+        None => None,
+    };
+    let changed = response.changed || diff.as_ref().is_some_and(|diff| !diff.is_empty());
+    Ok(views::ChangeView {
+        dry_run: arguments.dry_run,
+        waited,
+        diff,
+        changed,
+        ..views::change(response, &spec.tenant, &spec.name)
+    })
 }
 
 fn text(change: &views::ChangeView, spec: &AppSpec) -> String {

@@ -6,8 +6,9 @@ use clap::Args;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
+use crate::listing::ListFlags;
+use crate::output::Table;
 use crate::output::views::{self, AppView};
-use crate::output::{self, Table};
 
 const AFTER: &str = "\
 Columns: READY is ready/wanted replicas. STATE is settled, settling, short (some replicas have no node) or removing. SCALED BY is \
@@ -27,15 +28,20 @@ pub struct AppsArgs {
     /// List the apps of all tenants
     #[arg(long)]
     all_tenants: bool,
+
+    #[command(flatten)]
+    list: ListFlags,
 }
 
 pub async fn run(arguments: AppsArgs, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
-    let response = connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await?;
-    let mut apps = response.apps;
-    apps.retain(|app| arguments.all_tenants || app.tenant == globals.tenant);
-    let apps: Vec<AppView> = apps.into_iter().map(AppView::from).collect();
-    if globals.json() { output::json(&apps) } else { table(&apps, arguments.all_tenants) }
+    let fetch = async || {
+        let mut apps = connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await?.apps;
+        apps.retain(|app| arguments.all_tenants || app.tenant == globals.tenant);
+        let labelled = apps.into_iter().map(|mut app| (app.spec.take().map(|spec| spec.labels), AppView::from(app)));
+        Ok(labelled.filter_map(|(labels, app)| arguments.list.selects(&app, labels.as_ref()).then_some(app)).collect())
+    };
+    arguments.list.print(globals, fetch, |apps| table(apps, arguments.all_tenants)).await
 }
 
 fn table(apps: &[AppView], with_tenant: bool) -> Result<(), Failure> {

@@ -49,6 +49,10 @@ pub struct ControllerArgs {
     #[arg(long, value_name = "ADDRESS", value_parser = units::listen_address, default_value = "127.0.0.1:7480")]
     dashboard: SocketAddr,
 
+    /// PEM file with the dashboard's certificate chain and key [default: one from the cluster's authority]
+    #[arg(long, value_name = "FILE")]
+    dashboard_certificate: Option<PathBuf>,
+
     /// Folder for images [default: `images` in the state folder]
     #[arg(long, value_name = "FOLDER")]
     store: Option<PathBuf>,
@@ -102,6 +106,7 @@ fn config(arguments: ControllerArgs) -> ControllerConfig {
         state: arguments.state,
         listen: arguments.listen,
         dashboard: arguments.dashboard,
+        dashboard_certificate: arguments.dashboard_certificate,
         cluster: arguments.cluster,
         advertise: arguments.advertise,
         permitted: arguments.allowed.into(),

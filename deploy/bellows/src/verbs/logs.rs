@@ -42,8 +42,8 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 #[command(after_help = AFTER)]
 pub struct LogsArgs {
     /// Replica id or app name
-    #[arg(value_name = "REPLICA|APP")]
-    subject: String,
+    #[arg(value_name = "REPLICA|APP", required = true)]
+    subjects: Vec<String>,
 
     /// Continue with new lines
     #[arg(short, long)]
@@ -64,7 +64,10 @@ pub struct LogsArgs {
 
 pub async fn run(arguments: LogsArgs, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
-    let sources = sources(&mut connection, &arguments, globals).await?;
+    let mut sources = Vec::new();
+    for subject in &arguments.subjects {
+        sources.extend(sources_of(&mut connection, subject, globals).await?);
+    }
     match <[LogSource; 1]>::try_from(sources) {
         Ok([source]) => {
             let (sender, chunks) = mpsc::channel(MAX_QUEUED_CHUNKS);
@@ -89,15 +92,11 @@ struct LogSource {
 }
 
 /// Returns the replica with this id, or the replicas of the app with this name.
-async fn sources(
-    connection: &mut Connection,
-    arguments: &LogsArgs,
-    globals: &Globals,
-) -> Result<Vec<LogSource>, Failure> {
-    if let Ok(id) = arguments.subject.parse::<ReplicaId>() {
+async fn sources_of(connection: &mut Connection, subject: &str, globals: &Globals) -> Result<Vec<LogSource>, Failure> {
+    if let Ok(id) = subject.parse::<ReplicaId>() {
         return Ok(vec![LogSource { id: views::wire_replica_id(id), node: String::new(), restarted: false }]);
     }
-    let app = arguments.subject.clone();
+    let app = subject.to_owned();
     let request = ListReplicasRequest { tenant: globals.tenant.clone(), app: app.clone(), ended: true };
     let response = connection.call(async |client| client.list_replicas(request.clone()).await).await?;
     let (mut ended, mut running): (Vec<_>, Vec<_>) =

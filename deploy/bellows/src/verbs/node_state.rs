@@ -64,6 +64,10 @@ pub struct DrainArgs {
     /// Wait until the node has no replicas
     #[arg(long)]
     wait: bool,
+
+    /// Also move its volumes, which stops each of their apps during its copy. Otherwise replicas with volumes stay
+    #[arg(long)]
+    move_volumes: bool,
 }
 
 pub async fn cordon(arguments: CordonArgs, globals: &Globals) -> Result<(), Failure> {
@@ -79,13 +83,19 @@ pub async fn drain(arguments: DrainArgs, globals: &Globals) -> Result<(), Failur
     let mut connection = Connection::open(globals)?;
     let node = &arguments.node;
     let id = set_state(&mut connection, node, State::Draining, arguments.deadline).await?;
+    if arguments.move_volumes {
+        super::volume::move_all_from(&mut connection, node).await?;
+    }
     if !arguments.wait {
         let message = "is draining; `bellows nodes` shows how many replicas are left";
         return print(id, node, "draining", message, globals);
     }
     let timeout = Duration::from_millis(arguments.deadline) + STOP_MARGIN;
     match tokio::time::timeout(timeout, until_empty(&mut connection, node, globals)).await {
-        Ok(emptied) => emptied.and_then(|()| print(id, node, "draining", "has no replicas left", globals)),
+        Ok(Ok(0)) => print(id, node, "draining", "has no replicas left", globals),
+        Ok(left) => left.and_then(|_| {
+            print(id, node, "draining", "has only replicas with volumes left; --move-volumes moves them", globals)
+        }),
         Err(_) => Err(not_empty(node)),
     }
 }
@@ -115,7 +125,8 @@ fn print(id: u32, node: &str, state: &str, message: &str, globals: &Globals) -> 
     }
 }
 
-async fn until_empty(connection: &mut Connection, name: &str, globals: &Globals) -> Result<(), Failure> {
+/// Returns the number of replicas that stay with their volumes.
+async fn until_empty(connection: &mut Connection, name: &str, globals: &Globals) -> Result<u32, Failure> {
     let mut interval = tokio::time::interval(POLL_INTERVAL);
     let mut next_report = Instant::now() + REPORT_INTERVAL;
     let mut reported = Vec::new();
@@ -124,7 +135,7 @@ async fn until_empty(connection: &mut Connection, name: &str, globals: &Globals)
         let response = connection.call(async |client| client.list_nodes(ListNodesRequest {}).await).await?;
         match response.nodes.iter().find(|node| node.name == name) {
             None => return Err(Failure::not_found(format!("node \"{name}\" was removed while it was draining"))),
-            Some(node) if node.replicas == 0 => return Ok(()),
+            Some(node) if node.replicas == node.replicas_with_volumes => return Ok(node.replicas),
             Some(_) => {}
         }
         if !globals.json() && Instant::now() >= next_report {

@@ -6,8 +6,9 @@ use clap::Args;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
+use crate::listing::ListFlags;
+use crate::output::Table;
 use crate::output::views::NodeView;
-use crate::output::{self, Table};
 use crate::units;
 
 const AFTER: &str = "\
@@ -25,13 +26,22 @@ pressure_permille, headroom, limited_by, capacity: {cpu_milli, memory_bytes}, us
 /// List nodes with their load
 #[derive(Args, Debug)]
 #[command(after_help = AFTER)]
-pub struct NodesArgs {}
+pub struct NodesArgs {
+    #[command(flatten)]
+    list: ListFlags,
+}
 
-pub async fn run(_arguments: NodesArgs, globals: &Globals) -> Result<(), Failure> {
+pub async fn run(arguments: NodesArgs, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
-    let response = connection.call(async |client| client.list_nodes(ListNodesRequest {}).await).await?;
-    let nodes: Vec<NodeView> = response.nodes.into_iter().map(NodeView::from).collect();
-    if globals.json() { output::json(&nodes) } else { table(&nodes) }
+    let fetch = async || {
+        let nodes = connection.call(async |client| client.list_nodes(ListNodesRequest {}).await).await?.nodes;
+        Ok(nodes
+            .into_iter()
+            .map(NodeView::from)
+            .filter(|node| arguments.list.selects(node, Some(&node.labels)))
+            .collect())
+    };
+    arguments.list.print(globals, fetch, table).await
 }
 
 fn table(nodes: &[NodeView]) -> Result<(), Failure> {

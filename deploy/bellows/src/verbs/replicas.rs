@@ -1,13 +1,16 @@
 //! `bellows replicas`.
 
-use bellows_proto::operator::ListReplicasRequest;
+use std::collections::BTreeMap;
+
+use bellows_proto::operator::{ListAppsRequest, ListReplicasRequest};
 use clap::Args;
 
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
+use crate::listing::ListFlags;
+use crate::output::Table;
 use crate::output::views::{self, ReplicaView, TerminationView};
-use crate::output::{self, Table};
 use crate::units;
 
 const AFTER: &str = "\
@@ -33,6 +36,9 @@ pub struct ReplicasArgs {
     /// Include replicas that ended recently
     #[arg(long)]
     ended: bool,
+
+    #[command(flatten)]
+    list: ListFlags,
 }
 
 pub async fn run(arguments: ReplicasArgs, globals: &Globals) -> Result<(), Failure> {
@@ -42,9 +48,20 @@ pub async fn run(arguments: ReplicasArgs, globals: &Globals) -> Result<(), Failu
         app: arguments.app.unwrap_or_default(),
         ended: arguments.ended,
     };
-    let response = connection.call(async |client| client.list_replicas(request.clone()).await).await?;
-    let replicas: Vec<ReplicaView> = response.replicas.into_iter().map(ReplicaView::from).collect();
-    if globals.json() { output::json(&replicas) } else { table(&replicas) }
+    let fetch = async || {
+        let mut labels = BTreeMap::new();
+        if arguments.list.has_selector() {
+            let apps = connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await?.apps;
+            labels.extend(apps.into_iter().filter_map(|app| Some(((app.tenant, app.name), app.spec?.labels))));
+        }
+        let replicas = connection.call(async |client| client.list_replicas(request.clone()).await).await?.replicas;
+        Ok(replicas
+            .into_iter()
+            .map(ReplicaView::from)
+            .filter(|one| arguments.list.selects(one, labels.get(&(one.tenant.clone(), one.app.clone()))))
+            .collect())
+    };
+    arguments.list.print(globals, fetch, table).await
 }
 
 fn table(replicas: &[ReplicaView]) -> Result<(), Failure> {

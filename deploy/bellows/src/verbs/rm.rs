@@ -8,8 +8,8 @@ use clap::Args;
 use crate::connection::{self, Connection};
 use crate::failure::{Failure, FailureKind};
 use crate::globals::Globals;
+use crate::output::views::change;
 use crate::output::{self, views};
-use crate::verbs::apply::change;
 use crate::waiting::{self, WaitTarget};
 
 const AFTER: &str = "\

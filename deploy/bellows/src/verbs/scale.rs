@@ -9,8 +9,8 @@ use crate::appfile::limits::REPLICAS;
 use crate::connection::{self, Connection};
 use crate::failure::Failure;
 use crate::globals::Globals;
+use crate::output::views::change;
 use crate::output::{self, views};
-use crate::verbs::apply::change;
 use crate::waiting::{self, WaitTarget};
 
 const AFTER: &str = "\

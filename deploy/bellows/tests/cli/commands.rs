@@ -112,6 +112,7 @@ pub fn some_nodes() -> Vec<Node> {
         replicas: 2,
         labels: [("zone".to_owned(), "a".to_owned())].into(),
         version: "0.1.0".to_owned(),
+        replicas_with_volumes: Default::default(),
     };
     let down = Node {
         id: 2,
@@ -134,6 +135,7 @@ pub fn some_events() -> Vec<Event> {
         replica,
         node: "n1".to_owned(),
         reason: Some(reason("scale_up", "wanted grew from 1 to 5")),
+        tenant: Default::default(),
     };
     vec![event(1, "app_scaled", None), event(2, "replica_ordered", id(57)), event(3, "replica_ready", id(57))]
 }

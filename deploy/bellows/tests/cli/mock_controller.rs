@@ -152,6 +152,7 @@ fn changed(generation: u64) -> AppChanged {
         generation,
         changed: true,
         image_digest: format!("sha256:{}", "ab".repeat(32)),
+        spec: Default::default(),
     }
 }
 
@@ -455,6 +456,56 @@ impl Operator for MockService {
     type BackupStream = tonic::codegen::BoxStream<bellows_proto::types::BlobChunk>;
 
     async fn backup(&self, _: Request<BackupRequest>) -> RpcResult<Self::BackupStream> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn list_revisions(&self, _: Request<ListRevisionsRequest>) -> RpcResult<ListRevisionsResponse> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn revise(&self, _: Request<ReviseRequest>) -> RpcResult<AppChanged> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn set_secret(&self, _: Request<SetSecretRequest>) -> RpcResult<Secret> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn list_secrets(&self, _: Request<TenantRequest>) -> RpcResult<ListSecretsResponse> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn remove_secret(&self, _: Request<ObjectRequest>) -> RpcResult<Removed> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn list_volumes(&self, _: Request<TenantRequest>) -> RpcResult<VolumeList> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn remove_volume(&self, _: Request<ObjectRequest>) -> RpcResult<Removed> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    type BackupVolumeStream = tonic::codegen::BoxStream<bellows_proto::types::BlobChunk>;
+
+    async fn backup_volume(&self, _: Request<ObjectRequest>) -> RpcResult<Self::BackupVolumeStream> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn restore_volume(&self, _: Request<tonic::Streaming<RestoreVolumeRequest>>) -> RpcResult<VolumeList> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn move_volume(&self, _: Request<VolumeTarget>) -> RpcResult<VolumeList> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn create_login(&self, _: Request<CreateLoginRequest>) -> RpcResult<CreateLoginResponse> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn list_problems(&self, _: Request<ListProblemsRequest>) -> RpcResult<ListProblemsResponse> {
         Err(Status::unimplemented("tested with a real controller"))
     }
 }

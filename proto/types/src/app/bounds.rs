@@ -48,6 +48,7 @@ pub const PROCESSES: Bounds = bounds(1, 1 << 22);
 pub const SCRATCH_BYTES: Bounds = bounds(64 * KIB, 64 * TIB);
 /// From one page to more than any server has.
 pub const SHM_BYTES: Bounds = bounds(4 * KIB, 64 * TIB);
+pub const VOLUME_BYTES: Bounds = Bounds { min: 16 << 20, max: 15 << 40 };
 /// A smaller log has no room for a stack trace.
 pub const LOG_BYTES: Bounds = bounds(64 * KIB, 64 * GIB);
 pub const PORT: Bounds = bounds(1, 65_535);

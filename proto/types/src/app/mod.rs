@@ -3,9 +3,11 @@
 //! Each file holds a part of the spec with its validation and its wire conversion. Adding a field to the app file means editing the part
 //! that it belongs to, the app file's parser, and the code that uses the field.
 
+pub mod access;
 pub mod bounds;
 pub mod container;
 pub mod health;
+pub mod mounts;
 pub mod placement;
 pub mod scale;
 pub mod security;
@@ -18,8 +20,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use access::EgressRule;
 pub use container::{ContainerOptions, Ulimit};
 pub use health::{CheckAction, HealthCheck, HealthChecks};
+pub use mounts::Mounts;
 pub use placement::{Constraint, ConstraintOperator, Spread, WhenFull};
 pub use scale::{Autoscaling, Scale, ScalingPolicy, ScalingRate};
 pub use security::SecurityOptions;
@@ -86,6 +90,18 @@ pub struct AppSpec {
     pub security: SecurityOptions,
     #[serde(default)]
     pub container: ContainerOptions,
+    #[serde(default)]
+    pub mounts: Mounts,
+    /// Apps of other tenants that may call this one.
+    #[serde(default)]
+    pub allow: Vec<String>,
+    #[serde(default)]
+    pub egress_to: Vec<EgressRule>,
+    /// Counts `bellows restart`, so that a restart is a release.
+    #[serde(default)]
+    pub restarts: u32,
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
 }
 
 /// Limits per second between a replica and the node's disks. Zero means no limit.
@@ -110,6 +126,23 @@ pub enum DisconnectPolicy {
 }
 
 impl AppSpec {
+    /// Released agents would silently run it without these fields.
+    pub fn needs_mount_support(&self) -> bool {
+        self.mounts != Mounts::default() || !self.egress_to.is_empty()
+    }
+
+    /// Returns whether controllers of feature level 1 would reject the spec, or lose a part of it.
+    pub fn needs_feature_level_2(&self) -> bool {
+        let counts_requests =
+            matches!(&self.scale, Scale::Auto(bounds) if bounds.policies.iter().any(ScalingPolicy::counts_requests));
+        self.needs_mount_support()
+            || !self.allow.is_empty()
+            || !self.labels.is_empty()
+            || self.restarts > 0
+            || self.ports.iter().any(|port| port.proxy_protocol)
+            || counts_requests && self.traffic.routes.is_empty()
+    }
+
     pub fn scales_to_zero(&self) -> bool {
         matches!(&self.scale, Scale::Auto(bounds) if bounds.min == 0)
     }
@@ -127,6 +160,17 @@ impl AppSpec {
         same_rules.min_ready = self.min_ready;
         same_rules.rollback_after = self.rollback_after;
         same_rules.traffic = self.traffic.clone();
+        same_rules.allow.clone_from(&self.allow);
+        same_rules.labels.clone_from(&self.labels);
+        // Volumes grow, and secrets with a signal change, while their replicas run.
+        for (other, own) in same_rules.mounts.volumes.iter_mut().zip(&self.mounts.volumes) {
+            other.size_bytes = own.size_bytes;
+        }
+        for (other, own) in same_rules.mounts.secrets.iter_mut().zip(&self.mounts.secrets) {
+            if !own.signal.is_empty() {
+                other.version = own.version;
+            }
+        }
         same_rules == *self
     }
 }

@@ -73,6 +73,9 @@ pub struct Port {
     pub name: String,
     pub port: u16,
     pub protocol: Protocol,
+    /// TCP connections begin with a PROXY protocol v2 header.
+    #[serde(default)]
+    pub proxy_protocol: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -182,10 +185,10 @@ impl AppSpec {
         }
         let counts_requests = autoscaling.policies.iter().any(ScalingPolicy::counts_requests);
         validator.require(
-            !counts_requests || !self.traffic.routes.is_empty(),
-            "routes",
+            !counts_requests || !self.ports.is_empty(),
+            "ports",
             "is empty, but a scaling policy counts requests",
-            "add a route, for example `- {host: web.example.org}`",
+            "add the port on which the app listens, for example `ports: [8080]`",
         );
     }
 }
@@ -324,7 +327,12 @@ mod wire {
                 Protocol::Tcp => proto::port::Protocol::Tcp,
                 Protocol::Http2 => proto::port::Protocol::Http2,
             };
-            Self { name: port.name.clone(), port: u32::from(port.port), protocol: protocol.into() }
+            Self {
+                name: port.name.clone(),
+                port: u32::from(port.port),
+                protocol: protocol.into(),
+                proxy_protocol: port.proxy_protocol,
+            }
         }
     }
 
@@ -340,7 +348,12 @@ mod wire {
                     return Err(InvalidField::unknown_value("protocol", port.protocol));
                 }
             };
-            Ok(Self { name: port.name, port: port_number("port", port.port)?, protocol })
+            Ok(Self {
+                name: port.name,
+                port: port_number("port", port.port)?,
+                protocol,
+                proxy_protocol: port.proxy_protocol,
+            })
         }
     }
 }

@@ -8,7 +8,7 @@ use super::bounds::{self, Bounds, is_name};
 use super::{AppSpec, DisconnectPolicy};
 use crate::units::{Bytes, CpuMilli, Millis};
 
-const NAME_RULE: &str = "use 1 to 63 of a-z, 0-9 and \"-\", beginning and ending with a letter or digit";
+pub(super) const NAME_RULE: &str = "use 1 to 63 of a-z, 0-9 and \"-\", beginning and ending with a letter or digit";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub struct FieldError {
@@ -93,6 +93,8 @@ impl AppSpec {
         self.validate_placement(&mut validator);
         self.validate_ports(&mut validator);
         self.validate_traffic(&mut validator);
+        self.validate_access(&mut validator);
+        self.validate_mounts(&mut validator);
         self.health.validate(&mut validator);
         self.security.validate(&mut validator);
         self.container.validate(&mut validator);

@@ -2,7 +2,7 @@ use bellows_proto::types as proto;
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
-use super::{AppSpec, DisconnectPolicy, DiskRates, SecurityOptions, Traffic};
+use super::{AppSpec, DisconnectPolicy, DiskRates, EgressRule, SecurityOptions, Traffic};
 use crate::ids::SpecDigest;
 use crate::units::{Bytes, CpuMilli, Millis};
 use crate::wire::{InvalidField, convert_all, required};
@@ -22,6 +22,9 @@ pub fn check_size(spec: &proto::AppSpec) -> Result<(), InvalidField> {
         ("ports", spec.ports.len()),
         ("constraints", spec.constraints.len()),
         ("routes", spec.routes.len()),
+        ("allow", spec.allow.len()),
+        ("egress", spec.egress_to.len()),
+        ("labels", spec.labels.len()),
         ("security.drop_capabilities", security.drop_capabilities.len()),
         ("security.deny_calls", security.deny_calls.len()),
         ("security.add_capabilities", security.add_capabilities.len()),
@@ -89,6 +92,16 @@ impl From<&AppSpec> for proto::AppSpec {
             egress: spec.security.egress,
             security: spec.security.to_wire(),
             container: spec.container.to_wire(),
+            mounts: spec.mounts.to_wire(),
+            allow: spec.allow.clone(),
+            egress_to: spec
+                .egress_to
+                .iter()
+                .cloned()
+                .map(|EgressRule { to, ports }| proto::EgressRule { to, ports })
+                .collect(),
+            restarts: spec.restarts,
+            labels: spec.labels.clone(),
         }
     }
 }
@@ -130,6 +143,15 @@ impl TryFrom<proto::AppSpec> for AppSpec {
             health: spec.health.unwrap_or_default().try_into()?,
             security: SecurityOptions::from_wire(spec.egress, spec.security.unwrap_or_default()),
             container: spec.container.unwrap_or_default().into(),
+            mounts: spec.mounts.unwrap_or_default().into(),
+            allow: spec.allow,
+            egress_to: spec
+                .egress_to
+                .into_iter()
+                .map(|proto::EgressRule { to, ports }| EgressRule { to, ports })
+                .collect(),
+            restarts: spec.restarts,
+            labels: spec.labels,
         })
     }
 }

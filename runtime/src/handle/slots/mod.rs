@@ -57,7 +57,7 @@ pub struct Slot {
     pub network: ContainerNetwork,
     /// The device layer with shifted owners. `None` with [`crate::launch::LayerMode::Attached`].
     pub devices: Option<OwnedFd>,
-    userns: OwnedFd,
+    pub userns: OwnedFd,
     /// Mounts of the last container's image.
     image: Option<ImageMountCache>,
     /// Mounts of the image before. Unmounting takes a while, so they stay until the slot is released.

@@ -175,6 +175,7 @@ impl SlotPool {
 
     /// Releases the slot of an ended container, after its mounts are gone.
     pub fn release(&self, mut slot: Slot, tenant: &str) {
+        slot.network.calls.iter_mut().for_each(crate::net::CallCapture::release);
         match slot.mounts.take() {
             Some(mounts) => self.deferred_unmount.push(mounts, (slot, tenant.to_owned())),
             None => self.shared.release(slot, tenant.to_owned()),

@@ -4,7 +4,11 @@
 
 use std::fmt;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+
+use crate::kernel::bpf::{
+    AND, COPY, EXIT, JUMP_IF, JUMP_IF_NOT, LOAD_WORD, MOVE, SHIFT_RIGHT, bpf, instruction, load_program,
+};
 
 /// Access bits as in BPF_DEVCG_ACC_*. Creating a device node.
 pub const MAKE: u32 = 1;
@@ -132,15 +136,6 @@ fn matching(rule: &DeviceRule) -> Vec<u64> {
     code
 }
 
-const LOAD_WORD: u8 = 0x61;
-const AND: u8 = 0x54;
-const MOVE: u8 = 0xb7;
-const COPY: u8 = 0xbc;
-const SHIFT_RIGHT: u8 = 0x74;
-const JUMP_IF: u8 = 0x15;
-const JUMP_IF_NOT: u8 = 0x55;
-const EXIT: u8 = 0x95;
-
 fn load(to: u8, from: u8, offset: i16) -> u64 {
     instruction(LOAD_WORD, to, from, offset, 0)
 }
@@ -153,39 +148,9 @@ fn return_value(allow: bool) -> [u64; 2] {
     [instruction(MOVE, RESULT, 0, 0, u32::from(allow)), instruction(EXIT, 0, 0, 0, 0)]
 }
 
-/// Encodes `struct bpf_insn`: code, two registers of 4 bits, offset, immediate value.
-fn instruction(code: u8, to: u8, from: u8, offset: i16, value: u32) -> u64 {
-    u64::from_ne_bytes({
-        let [o0, o1] = offset.to_ne_bytes();
-        let [v0, v1, v2, v3] = value.to_ne_bytes();
-        [code, registers(to, from), o0, o1, v0, v1, v2, v3]
-    })
-}
-
-/// The order of the bit fields depends on the byte order.
-fn registers(to: u8, from: u8) -> u8 {
-    if cfg!(target_endian = "little") { to | from << 4 } else { to << 4 | from }
-}
-
 /// A loaded program, which can be attached to any number of cgroups.
 #[derive(Debug)]
 pub struct DeviceProgram(OwnedFd);
-
-/// `union bpf_attr` for BPF_PROG_LOAD.
-#[repr(C)]
-#[derive(Default)]
-struct BpfLoadAttr {
-    kind: u32,
-    instructions: u32,
-    code: u64,
-    license: u64,
-    log_level: u32,
-    log_size: u32,
-    log: u64,
-    kernel_version: u32,
-    flags: u32,
-    name: [u8; 16],
-}
 
 /// `union bpf_attr` for BPF_PROG_ATTACH.
 #[repr(C)]
@@ -196,7 +161,6 @@ struct BpfAttachAttr {
     flags: u32,
 }
 
-const BPF_PROG_LOAD: libc::c_int = 5;
 const BPF_PROG_ATTACH: libc::c_int = 8;
 const BPF_PROG_TYPE_CGROUP_DEVICE: u32 = 15;
 const BPF_CGROUP_DEVICE: u32 = 6;
@@ -208,18 +172,7 @@ impl DeviceProgram {
     }
 
     pub fn load_rules(rules: &[DeviceRule]) -> io::Result<Self> {
-        let code = program(rules);
-        let load = BpfLoadAttr {
-            kind: BPF_PROG_TYPE_CGROUP_DEVICE,
-            instructions: code.len() as u32,
-            code: code.as_ptr() as u64,
-            license: c"Apache-2.0".as_ptr() as u64,
-            name: *b"bellows_devices\0",
-            ..BpfLoadAttr::default()
-        };
-        let fd = bpf(BPF_PROG_LOAD, &load)?;
-        // SAFETY: the kernel just created this descriptor for us.
-        Ok(Self(unsafe { OwnedFd::from_raw_fd(fd) }))
+        load_program(BPF_PROG_TYPE_CGROUP_DEVICE, 0, *b"bellows_devices\0", &program(rules)).map(Self)
     }
 
     /// Attaches the program to a cgroup, given by a descriptor of its directory, and replaces an attached one. It stays attached as long as the cgroup exists.
@@ -229,12 +182,6 @@ impl DeviceProgram {
             BpfAttachAttr { group: number(group), program: number(self.0.as_fd()), kind: BPF_CGROUP_DEVICE, flags: 0 };
         bpf(BPF_PROG_ATTACH, &attach).map(drop)
     }
-}
-
-fn bpf<T>(command: libc::c_int, attributes: &T) -> io::Result<i32> {
-    // SAFETY: the size matches the structure, and the memory that it points to outlives the call.
-    let result = unsafe { libc::syscall(libc::SYS_bpf, command, std::ptr::from_ref(attributes), size_of::<T>()) };
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result as i32) }
 }
 
 #[cfg(test)]

@@ -41,6 +41,7 @@ pub struct LaunchFds {
     devices: Option<OwnedFd>,
     /// Present if the root file system was made before.
     rootfs: Option<Rootfs>,
+    mounts: Vec<OwnedFd>,
     cgroups: Vec<OwnedFd>,
 }
 
@@ -60,6 +61,7 @@ impl LaunchFds {
                     Some(Rootfs { scratch: fds.next()?, overlay: fds.next()? })
                 }
             },
+            mounts: request.mount_targets.iter().map(|_| fds.next()).collect::<Option<_>>()?,
             cgroups: fds.collect(),
         })
     }
@@ -76,6 +78,8 @@ pub fn launch(
     let node = NodeParameters {
         address: request.address,
         nameservers: request.nameservers.clone(),
+        search_domain: request.search_domain.clone(),
+        mounts: fds.mounts.iter().map(AsRawFd::as_raw_fd).zip(request.mount_targets.iter().cloned()).collect(),
         present: context.present.clone(),
         visible_controllers: context.visible_controllers.clone(),
         has_ipv6: context.has_ipv6,

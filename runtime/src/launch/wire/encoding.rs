@@ -24,6 +24,8 @@ impl Encode for LaunchRequestRef<'_> {
         to.word(self.address.into());
         to.word(self.first_id);
         to.list(self.nameservers, PacketWriter::address);
+        to.bytes(self.search_domain.as_bytes());
+        to.list(&self.spec.mounts, |to, mount| to.bytes(mount.target.as_os_str().as_encoded_bytes()));
         to.byte((self.layer_mode == LayerMode::Attached).into());
         to.byte(self.rootfs as u8);
         to.byte(self.into_cgroup.into());
@@ -37,6 +39,8 @@ impl Decode for LaunchRequest {
             address: from.word()?.into(),
             first_id: from.word()?,
             nameservers: from.list(PacketReader::address)?,
+            search_domain: from.text()?,
+            mount_targets: from.list(PacketReader::path)?,
             layer_mode: if from.byte()? == 0 { LayerMode::Detached } else { LayerMode::Attached },
             rootfs: match from.byte()? {
                 0 => RootfsOrigin::MadeByLauncher,
@@ -172,6 +176,8 @@ fn read_spec(from: &mut PacketReader<'_>) -> io::Result<ContainerSpec> {
         add_capabilities: from.bytes()?.to_vec(),
         add_calls: from.list(PacketReader::word)?,
         egress: false,
+        egress_to: Vec::new(),
+        mounts: Vec::new(),
         read_only: from.byte()? != 0,
         shm_bytes: from.long()?,
         ulimits: from

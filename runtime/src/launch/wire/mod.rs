@@ -26,7 +26,7 @@ use crate::spec::ContainerSpec;
 /// The kernel limits a socket's buffer and thus a packet. Arguments and environment together must fit.
 pub const PACKET_BYTES: usize = 160 << 10;
 /// Nine, and one for each cgroup hierarchy.
-const MAX_DESCRIPTORS: usize = 24;
+const MAX_DESCRIPTORS: usize = 64;
 
 /// A type that can be written into a packet.
 pub trait Encode: Sized {
@@ -49,6 +49,8 @@ pub struct LaunchRequestRef<'a> {
     pub first_id: u32,
     /// For `/etc/resolv.conf`.
     pub nameservers: &'a [IpAddr],
+    /// Empty for none.
+    pub search_domain: &'a str,
     pub layer_mode: LayerMode,
     pub rootfs: RootfsOrigin,
     /// Whether the last descriptor is a cgroup directory for CLONE_INTO_CGROUP.
@@ -63,6 +65,8 @@ pub struct LaunchRequest {
     pub address: Ipv4Addr,
     pub first_id: u32,
     pub nameservers: Vec<IpAddr>,
+    pub search_domain: String,
+    pub mount_targets: Vec<PathBuf>,
     pub layer_mode: LayerMode,
     pub rootfs: RootfsOrigin,
     pub into_cgroup: bool,

@@ -47,6 +47,7 @@ fn launch_packet() -> Vec<u8> {
         layer_mode: LayerMode::Attached,
         rootfs: RootfsOrigin::Reused,
         into_cgroup: true,
+        search_domain: Default::default(),
     })
 }
 

@@ -3,6 +3,7 @@
 mod histories;
 pub(super) mod hosts;
 mod kills;
+pub mod soak;
 mod stalls;
 
 use std::time::{Duration, Instant};

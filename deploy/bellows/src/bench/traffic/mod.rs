@@ -6,6 +6,7 @@ mod cold_start;
 mod cost;
 mod cycles;
 mod http_client;
+mod internal;
 mod load_generator;
 mod proxies;
 mod step;
@@ -85,6 +86,8 @@ enum Part {
     Connections,
     /// Memory of idle connections compared with HAProxy and nginx
     Idle,
+    /// Calls between apps, a chain of sleeping apps, and a changed secret
+    Internal,
 }
 
 pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Failure> {
@@ -93,6 +96,9 @@ pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Fa
     let mut rows = Vec::new();
     if wanted(Part::ColdStart) {
         rows.extend(cold_start::rows(globals, arguments.count).await?);
+    }
+    if wanted(Part::Internal) {
+        rows.extend(internal::rows(globals, arguments.rounds).await?);
     }
     if wanted(Part::Step) {
         rows.extend(step::rows(globals, arguments.steps).await?);

@@ -1,0 +1,122 @@
+//! The replicas of this node as callers of other apps. The socket on which a call arrives identifies its caller.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bellows_agent_core::{AppId, ReplicaId};
+use bellows_runtime::CallSockets;
+use bellows_runtime::handle::Ipv4Subnet;
+use tokio::sync::Notify;
+
+pub(super) use crate::traffic::CallerIdentity;
+
+/// Limits the descriptors of the agent that one replica can occupy.
+const MAX_CONNECTIONS: u32 = 8_192;
+
+#[derive(Debug)]
+pub(crate) struct CallingReplica {
+    pub(crate) identity: CallerIdentity,
+    /// Absent if the replica cannot call other apps.
+    range: Option<Ipv4Subnet>,
+    connections: AtomicU32,
+    pub(super) ended: Notify,
+}
+
+impl CallingReplica {
+    /// Returns the virtual address with this number.
+    pub(super) fn address(&self, number: u32) -> Option<Ipv4Addr> {
+        self.range?.address(number)
+    }
+}
+
+/// A connection from a replica to a virtual address.
+#[derive(Debug)]
+pub(crate) struct AppCall {
+    pub(crate) caller: Arc<CallingReplica>,
+    /// Number of the address. Zero is the name server.
+    pub(crate) address: u32,
+    pub(crate) port: u16,
+}
+
+impl AppCall {
+    /// Returns `None` if the replica has too many connections.
+    pub(super) fn open(caller: Arc<CallingReplica>, address: Ipv4Addr, port: u16) -> Option<Self> {
+        let address = u32::from(address).checked_sub(caller.address(0)?.into())?;
+        let open = caller.connections.fetch_add(1, Ordering::Relaxed);
+        Some(Self { caller, address, port }).filter(|_| open < MAX_CONNECTIONS)
+    }
+}
+
+impl Drop for AppCall {
+    fn drop(&mut self) {
+        self.caller.connections.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Where a connection has entered the ingress.
+#[derive(Debug, Clone)]
+pub(crate) enum EntryPoint {
+    Port(u16),
+    Call(Arc<AppCall>),
+}
+
+impl EntryPoint {
+    pub(crate) fn caller(&self) -> Option<&CallerIdentity> {
+        match self {
+            Self::Port(_) => None,
+            Self::Call(call) => Some(&call.caller.identity),
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Callers {
+    state: Mutex<CallerTable>,
+    added: Notify,
+}
+
+#[derive(Default)]
+struct CallerTable {
+    all: BTreeMap<ReplicaId, Arc<CallingReplica>>,
+    /// No thread serves these yet.
+    new: Vec<(Arc<CallingReplica>, CallSockets)>,
+}
+
+impl Callers {
+    pub(super) fn add(&self, identity: CallerIdentity, sockets: Option<CallSockets>) {
+        self.remove(identity.replica);
+        let range = sockets.as_ref().map(|sockets| sockets.range);
+        let (caller, mut table) = (
+            Arc::new(CallingReplica { identity, range, connections: AtomicU32::new(0), ended: Notify::new() }),
+            self.lock(),
+        );
+        table.all.insert(caller.identity.replica, caller.clone());
+        table.new.extend(sockets.map(|sockets| (caller, sockets)));
+        self.added.notify_one();
+    }
+
+    pub(super) fn remove(&self, replica: ReplicaId) {
+        self.lock().all.remove(&replica).inspect(|caller| caller.ended.notify_one());
+    }
+
+    /// Waits for new callers. The threads get them in turn.
+    pub(super) async fn take_new(&self) -> Vec<(Arc<CallingReplica>, CallSockets)> {
+        self.added.notified().await;
+        std::mem::take(&mut self.lock().new)
+    }
+
+    pub(super) fn connections(&self, replica: ReplicaId) -> u32 {
+        self.lock().all.get(&replica).map_or(0, |caller| caller.connections.load(Ordering::Relaxed))
+    }
+
+    /// Returns the app of each replica that cannot call other apps.
+    pub(super) fn without_names(&self) -> Vec<AppId> {
+        self.lock().all.values().filter(|caller| caller.range.is_none()).map(|caller| caller.identity.app).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, CallerTable> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,162 @@
+//! Adds an app's files, secrets and volumes to its containers, and updates secrets while these run.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bellows_agent_core::ReplicaId;
+use bellows_image::Image;
+use bellows_proto::types::{AppSpec, SecretMount};
+use bellows_registry::blocking;
+use bellows_runtime::mount_spec::{ContainerMount, MountSource, MountedFile};
+use bellows_runtime::{ContainerId, ContainerSpec};
+use bellows_types::app::mounts::SECRETS_FOLDER;
+use bellows_types::error_chain;
+use nix::sys::signal::Signal;
+
+use crate::containers::{ContainerRuntime, container_id};
+use crate::images::Images;
+use crate::secrets::SecretCache;
+use crate::volumes::VolumeStore;
+
+/// Updates that failed are repeated at this interval.
+const UPDATE_INTERVAL: Duration = Duration::from_secs(30);
+/// Lets a burst of starts cause one update.
+const UPDATE_PAUSE: Duration = Duration::from_millis(200);
+
+pub(crate) struct ReplicaMounts {
+    pub(crate) secrets: Arc<SecretCache>,
+    pub(crate) volumes: VolumeStore,
+    pub(crate) images: Arc<Images>,
+    pub(crate) containers: Arc<dyn ContainerRuntime>,
+    /// Running attempts with mounts.
+    pub(crate) running: Mutex<BTreeMap<ReplicaId, (u32, Arc<AppSpec>)>>,
+}
+
+impl ReplicaMounts {
+    /// Completes a spec for a launch. Blocks. [`Self::ended`] must follow, also after a failure.
+    pub(crate) fn add_all(
+        &self,
+        replica: ReplicaId,
+        app: &AppSpec,
+        image: &Image,
+        spec: &mut ContainerSpec,
+    ) -> Result<(), String> {
+        let Some(mounts) = &app.mounts else { return Ok(()) };
+        self.add_variables(app, spec)?;
+        let mut add = |target: &str, source| spec.mounts.push(ContainerMount { target: target.into(), source });
+        for volume in &mounts.volumes {
+            add(&volume.path, MountSource::Volume(self.volumes.claim(replica, &app.tenant, volume)?));
+        }
+        for file in &mounts.files {
+            add(
+                &file.path,
+                MountSource::File(MountedFile {
+                    content: file.content.clone().into(),
+                    mode: file.mode,
+                    owner: owner(app, image, &file.owner)?,
+                }),
+            );
+        }
+        mounts.host_folders.iter().for_each(|folder| {
+            add(&folder.path, MountSource::HostFolder { path: (&folder.source).into(), writable: folder.writable })
+        });
+        mounts.tmpfs.iter().for_each(|tmpfs| add(&tmpfs.path, MountSource::Tmpfs { size_bytes: tmpfs.size_bytes }));
+        let mut files = Vec::new();
+        for secret in secrets(app).filter(|secret| secret.env.is_empty()) {
+            let (content, owner) = (self.secrets.wait_for(app, secret)?, owner(app, image, &secret.owner)?);
+            files.push((secret.file.clone(), MountedFile { content, mode: secret.mode, owner }));
+        }
+        if !files.is_empty() {
+            add(SECRETS_FOLDER, MountSource::Secrets(files));
+        }
+        // Folders come before what is mounted in them.
+        spec.mounts.sort_by(|a, b| a.target.cmp(&b.target));
+        Ok(())
+    }
+
+    /// Adds the secrets that are variables. Blocks.
+    pub(crate) fn add_variables(&self, app: &AppSpec, spec: &mut ContainerSpec) -> Result<(), String> {
+        for secret in secrets(app).filter(|secret| !secret.env.is_empty()) {
+            let (prefix, value) = (format!("{}=", secret.env), self.secrets.wait_for(app, secret)?);
+            spec.env.retain(|entry| !entry.starts_with(&prefix));
+            spec.env.push(prefix + &*String::from_utf8_lossy(&value));
+        }
+        Ok(())
+    }
+
+    /// A container was launched or adopted.
+    pub(crate) fn started(&self, replica: ReplicaId, attempt: u32, app: Arc<AppSpec>) {
+        let Some(mounts) = &app.mounts else { return };
+        for error in mounts.volumes.iter().filter_map(|volume| self.volumes.claim(replica, &app.tenant, volume).err()) {
+            tracing::error!(%replica, error, "the volume of a running replica is missing or in use");
+        }
+        self.running().insert(replica, (attempt, app));
+        self.secrets.changed.notify_one();
+    }
+
+    pub(crate) fn ended(&self, replica: ReplicaId) {
+        self.running().remove(&replica);
+        self.volumes.release(replica);
+    }
+
+    /// Replaces changed secrets in running replicas, and sends their signals.
+    pub(crate) async fn update_secrets(self: Arc<Self>) {
+        loop {
+            drop(tokio::time::timeout(UPDATE_INTERVAL, self.secrets.changed.notified()).await);
+            let (mounts, running) = (self.clone(), self.running().clone());
+            blocking(move || {
+                for (replica, (attempt, app)) in running {
+                    mounts.secrets.watch(&app);
+                    if let Err(error) = mounts.update(&container_id(replica, attempt), &app) {
+                        tracing::warn!(%replica, error = error_chain(&*error), "cannot update a secret; retrying");
+                    }
+                }
+            })
+            .await;
+            tokio::time::sleep(UPDATE_PAUSE).await;
+        }
+    }
+
+    fn update(&self, id: &ContainerId, app: &AppSpec) -> Result<(), Box<dyn std::error::Error>> {
+        for secret in secrets(app).filter(|secret| !secret.signal.is_empty()) {
+            let Some(content) = self.secrets.find(app, secret) else { continue };
+            let file = MountedFile {
+                content,
+                mode: secret.mode,
+                owner: owner(app, &*self.images.ready(&app.image_digest)?, &secret.owner)?,
+            };
+            if self.containers.replace_secret(id, (Path::new(SECRETS_FOLDER), &secret.file), &file)?
+                && secret.signal != "none"
+            {
+                self.containers.signal(id, format!("SIG{}", secret.signal).parse::<Signal>()? as i32)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn running(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, (u32, Arc<AppSpec>)>> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn secrets(app: &AppSpec) -> impl Iterator<Item = &SecretMount> {
+    app.mounts.iter().flat_map(|mounts| &mounts.secrets)
+}
+
+/// An empty name means the app's user.
+fn owner(app: &AppSpec, image: &Image, name: &str) -> Result<(u16, u16), String> {
+    let user = match [name, app.container.as_ref().map_or("", |options| &options.user)]
+        .into_iter()
+        .find(|name| !name.is_empty())
+    {
+        Some(name) => image.user(name).map_err(|error| format!("owner {name:?}: {}", error_chain(&error)))?,
+        None => image.config.user.clone(),
+    };
+    user.uid
+        .try_into()
+        .ok()
+        .zip(user.gid.try_into().ok())
+        .ok_or_else(|| format!("owner {name:?} has an id above 65535"))
+}

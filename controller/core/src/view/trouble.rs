@@ -1,0 +1,68 @@
+//! What is wrong with an app, for the dashboard and for alerts.
+
+use bellows_types::{AppId, Millis};
+
+use super::View;
+use crate::plan::rollout::blockers;
+
+/// A replica that was restarted counts as crashing until it has run for this long.
+const STABLE_AFTER: Millis = Millis(60_000);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TroubleKind {
+    CrashLoop,
+    FailingChecks,
+    NoCapacity,
+    StuckRelease,
+}
+
+impl TroubleKind {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::CrashLoop => "crash_loop",
+            Self::FailingChecks => "failing_checks",
+            Self::NoCapacity => "no_capacity",
+            Self::StuckRelease => "stuck_release",
+        }
+    }
+}
+
+impl View<'_> {
+    /// Returns each kind that applies with its cause, the most informative first.
+    pub fn troubles(&self, app: AppId) -> Vec<(TroubleKind, String)> {
+        let Some((cluster, status)) = self.cluster().zip(self.app_status(app)) else { return Vec::new() };
+        let replicas = || {
+            status
+                .replicas
+                .values()
+                .map(|slot| cluster.state.replicas.at(*slot))
+                .filter(|replica| replica.retirement.is_none())
+        };
+        let failed_trial =
+            self.release(app).filter(|release| release.code == "trial_failing").map(|release| release.text);
+        let stalled = || {
+            status
+                .rollout
+                .filter(|rollout| rollout.reported)
+                .map(|_| format!("the release makes no progress: {}", blockers(&cluster, app)))
+        };
+        let restarting = replicas()
+            .map(|replica| &replica.observed)
+            .find(|seen| seen.attempt > 2 && seen.running_for < STABLE_AFTER);
+        let backs_off =
+            [&status.backoff, &status.trial.backoff].iter().any(|backoff| backoff.next_retry(self.now()).is_some());
+        let exit = restarting.and_then(|seen| seen.last_exit).map(|exit| exit.to_string());
+        let exit = exit.or_else(|| {
+            status.terminated.back().filter(|_| backs_off).map(|last| format!("{}, {}", last.exit, last.why))
+        });
+        let unhealthy =
+            replicas().map(|replica| &replica.observed).find(|seen| !seen.ready && !seen.unhealthy.is_empty());
+        let all = [
+            (TroubleKind::StuckRelease, failed_trial.or_else(stalled)),
+            (TroubleKind::CrashLoop, exit.map(|exit| format!("replicas keep ending: {exit}"))),
+            (TroubleKind::FailingChecks, unhealthy.map(|seen| seen.unhealthy.clone())),
+            (TroubleKind::NoCapacity, status.unplaced.as_ref().map(|unplaced| unplaced.text.clone())),
+        ];
+        all.into_iter().filter_map(|(kind, cause)| Some((kind, cause?))).collect()
+    }
+}

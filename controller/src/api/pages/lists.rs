@@ -1,0 +1,209 @@
+//! The lists of apps, nodes, replicas, images and controllers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bellows_core::Core;
+use bellows_core::model::object_key;
+use bellows_core::state::node::Liveness;
+use bellows_core::view::rows::{AppRow, NodeRow, state_word};
+use bellows_proto::operator::{ClusterProblem, Image, Member};
+use bellows_types::{AppId, NodeId, ReplicaId, Resources};
+use maud::{Markup, html};
+use tonic::Status;
+
+use super::table::SortKey::{Number, Text};
+use super::table::{Column, text};
+use super::view::{PageView, bytes, cores, link, section, sentence, share, time};
+use crate::convert::images::image_to_wire;
+use crate::telemetry::samples::AppSample;
+
+struct ListedApp {
+    key: String,
+    state: String,
+    latest: AppSample,
+    row: AppRow,
+}
+
+/// Without texts of its own, because there may be 100,000.
+struct ListedReplica {
+    id: ReplicaId,
+    app: Arc<str>,
+    node: Arc<str>,
+    state: &'static str,
+    revision: u32,
+    attempt: u32,
+    used: Resources,
+}
+
+const TROUBLE: &str = "trouble: ";
+
+impl PageView<'_> {
+    pub(super) async fn search(&self) -> Result<Markup, Status> {
+        let lists = [
+            ("Apps", self.apps(&self.problems().await?).await?),
+            ("Nodes", self.nodes(self.node_rows().await?)),
+            ("Replicas", self.replicas(None, None).await?),
+            ("Images", self.images().await?),
+        ];
+        Ok(html! { @for (title, list) in lists { (section(title, list)) } })
+    }
+
+    pub(super) async fn apps(&self, problems: &[ClusterProblem]) -> Result<Markup, Status> {
+        let causes: BTreeMap<_, _> =
+            problems.iter().filter(|one| one.kind == "app").map(|one| (&one.name, &one.cause)).collect();
+        let rows = self.services.driver.read(|core| core.view().apps()).await?;
+        let listed = |row: AppRow| {
+            let key = object_key(&row.tenant, &row.name);
+            let state = match (causes.get(&key), &row.release) {
+                (Some(cause), _) => format!("{TROUBLE}{cause}"),
+                (None, Some(release)) => release.text.clone(),
+                _ if row.ready != row.wanted || row.starting + row.stopping > 0 => "settling".to_owned(),
+                _ => (if row.wanted == 0 { "at zero" } else { "running" }).to_owned(),
+            };
+            ListedApp {
+                key,
+                state,
+                latest: self.services.telemetry.lock().apps.get(&row.id).map(|one| one.latest).unwrap_or_default(),
+                row,
+            }
+        };
+        let mut apps: Vec<_> = rows.into_iter().map(listed).collect();
+        apps.sort_by_key(|app| (!app.state.starts_with(TROUBLE), app.row.wanted == 0));
+        let columns: [Column<ListedApp>; 6] = [
+            ("App", |app| text(&app.key)),
+            ("State", |app| text(&app.state)),
+            ("Ready", |app| Number(app.row.ready.into())),
+            ("Requests", |app| Number((app.latest.requests() * 10.0) as u64)),
+            ("p99", |app| Number((app.latest.p99_ms * 10.0) as u64)),
+            ("Image", |app| text(&app.row.image)),
+        ];
+        Ok(self.table("apps", apps, &columns, |ListedApp { key, state, latest, row }| {
+            html! {
+                td { (link("app", key)) }
+                td.wide.bad[state.starts_with(TROUBLE)] { (sentence(state)) }
+                td { (self.small_plot(row.id, |sample| sample.ready)) (row.ready) "/" (row.wanted) }
+                td { (self.small_plot(row.id, AppSample::requests)) (format!("{:.1}/s", latest.requests())) }
+                td { (format!("{:.1} ms", latest.p99_ms)) }
+                td { (link("image", &row.image)) }
+            }
+        }))
+    }
+
+    pub(super) async fn node_rows(&self) -> Result<Vec<NodeRow>, Status> {
+        self.services.driver.read(|core| core.view().nodes()).await
+    }
+
+    pub(super) fn nodes(&self, mut nodes: Vec<NodeRow>) -> Markup {
+        nodes.sort_by_key(|node| (node.liveness == Liveness::Up, node.state == "active"));
+        let columns: [Column<NodeRow>; 7] = [
+            ("Node", |node| text(&node.name)),
+            ("State", |node| text(node_state(node))),
+            ("Replicas", |node| Number(node.replicas.into())),
+            ("Load", |node| Number(node.load.0.into())),
+            ("CPU booked", |node| Number(node.reserved.cpu.0)),
+            ("Memory booked", |node| Number(node.reserved.memory.0)),
+            ("Labels", |node| Text(labels(node).into())),
+        ];
+        self.table("nodes", nodes, &columns, |node| {
+            html! {
+                td { (link("node", &node.name)) }
+                td.bad[node.liveness != Liveness::Up] { (node_state(node)) }
+                td { (node.replicas) }
+                td { (share("load", node.load.0.into(), 1_000)) }
+                td { (share("CPU booked", node.reserved.cpu.0, node.capacity.cpu.0)) }
+                td { (share("memory booked", node.reserved.memory.0, node.capacity.memory.0)) }
+                td.wide { (labels(node)) }
+            }
+        })
+    }
+
+    pub(super) async fn replicas(&self, app: Option<AppId>, node: Option<NodeId>) -> Result<Markup, Status> {
+        let mut replicas = self.services.driver.read(move |core| list_replicas(core, app, node)).await?;
+        replicas.sort_by_key(|replica| (replica.state == "ready", replica.id));
+        let columns: [Column<ListedReplica>; 8] = [
+            ("Replica", |one| Text(one.id.to_string().into())),
+            ("App", |one| text(&one.app)),
+            ("Node", |one| text(&one.node)),
+            ("State", |one| text(one.state)),
+            ("Revision", |one| Number(one.revision.into())),
+            ("Attempt", |one| Number(one.attempt.into())),
+            ("CPU", |one| Number(one.used.cpu.0)),
+            ("Memory", |one| Number(one.used.memory.0)),
+        ];
+        Ok(self.table("replicas", replicas, &columns, |one| html! {
+            td { (link("replica", &one.id.to_string())) } td { (link("app", &one.app)) } td { (link("node", &one.node)) }
+            td { (one.state) } td { (one.revision) } td.bad[one.attempt > 1] { (one.attempt) }
+            td { (cores(one.used.cpu.0)) } td { (bytes(one.used.memory.0)) }
+        }))
+    }
+
+    pub(super) async fn images(&self) -> Result<Markup, Status> {
+        let images = self.services.driver.read(|core| core.model().images.iter().map(image_to_wire).collect()).await?;
+        let columns: [Column<Image>; 5] = [
+            ("Image", |one| text(&one.name)),
+            ("Source", |one| text(&one.source)),
+            ("Size", |one| Number(one.size_bytes)),
+            ("Stored", |one| Number(one.at_unix_ms)),
+            ("Digest", |one| text(&one.digest)),
+        ];
+        Ok(self.table("images", images, &columns, |one| {
+            html! {
+                td { (link("image", &one.name)) } td { @if one.source.is_empty() { "loaded" } (one.source) }
+                td { (bytes(one.size_bytes)) } td { (time(one.at_unix_ms)) } td { code { (one.digest) } }
+            }
+        }))
+    }
+
+    pub(super) async fn controllers(&self) -> Result<Markup, Status> {
+        let columns: [Column<Member>; 6] = [
+            ("Member", |one| Text(format!("m{}", one.id).into())),
+            ("Role", |one| text(&one.role)),
+            ("Address", |one| text(&one.address)),
+            ("Version", |one| text(&one.version)),
+            ("Entries behind", |one| Number(one.behind)),
+            ("Problems", |one| Text(one.problems.concat().into())),
+        ];
+        Ok(self.table("controllers", self.services.group.list().await?.members, &columns, |one| {
+            html! {
+                td { (link("controller", &format!("m{}", one.id))) } td { (one.role) } td { (one.address) }
+                td { (one.version) } td { (one.behind) } td.wide.bad { (sentence(&one.problems.join(". "))) }
+            }
+        }))
+    }
+}
+
+pub(super) fn node_state(node: &NodeRow) -> &str {
+    match node.liveness {
+        Liveness::Up => &node.state,
+        Liveness::Unknown => "unknown",
+        Liveness::Lost => "lost",
+    }
+}
+
+pub(super) fn labels(node: &NodeRow) -> String {
+    node.labels.iter().map(|(key, value)| format!("{key}={value} ")).collect()
+}
+
+pub(super) fn app_key(core: &Core, app: AppId) -> String {
+    object_key(
+        core.model().apps.get(&app).map_or("default", |app| &app.current.spec.tenant),
+        &core.view().app_name(app),
+    )
+}
+
+fn list_replicas(core: &Core, app: Option<AppId>, node: Option<NodeId>) -> Vec<ListedReplica> {
+    let (mut apps, mut nodes) = (BTreeMap::new(), BTreeMap::new());
+    let all = core.state().into_iter().flat_map(|state| state.replicas.iter());
+    let selected = all.filter(|one| app.is_none_or(|app| app == one.app) && node.is_none_or(|node| node == one.node));
+    let listed = selected.map(|one| ListedReplica {
+        id: one.id,
+        app: Arc::clone(apps.entry(one.app).or_insert_with(|| app_key(core, one.app).into())),
+        node: Arc::clone(nodes.entry(one.node).or_insert_with(|| core.view().node_name(one.node).into())),
+        state: state_word(one),
+        revision: one.revision.0,
+        attempt: one.observed.attempt,
+        used: one.observed.used,
+    });
+    listed.collect()
+}

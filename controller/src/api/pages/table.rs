@@ -1,0 +1,77 @@
+//! A list that the parameters of its link filter, sort and page.
+
+use std::borrow::Cow;
+
+use maud::{Markup, html};
+
+use super::view::PageView;
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum SortKey<'a> {
+    Number(u64),
+    /// The search looks at these.
+    Text(Cow<'a, str>),
+}
+
+pub(super) fn text(text: &str) -> SortKey<'_> {
+    SortKey::Text(text.into())
+}
+
+pub(super) type Column<T> = (&'static str, fn(&T) -> SortKey<'_>);
+
+impl PageView<'_> {
+    /// `cells` is called only for the rows that are shown. The first column identifies a row.
+    pub(super) fn table<T>(
+        &self,
+        name: &str,
+        mut rows: Vec<T>,
+        columns: &[Column<T>],
+        cells: impl Fn(&T) -> Markup,
+    ) -> Markup {
+        let (sort_parameter, page_parameter) = (format!("{name}-sort"), format!("{name}-page"));
+        let (sort, size) = (self.get(&sort_parameter), if self.request.path.ends_with(name) { 50 } else { 15 });
+        for word in self.get("q").to_lowercase().split_whitespace().take(8) {
+            rows.retain(|row| {
+                columns
+                    .iter()
+                    .any(|(_, key)| matches!(key(row), SortKey::Text(text) if text.to_lowercase().contains(word)))
+            });
+        }
+        let mut rows: Vec<&T> = rows.iter().collect();
+        if let Some((_, key)) = columns.iter().find(|(heading, _)| *heading == sort.trim_start_matches('-')) {
+            rows.sort_by_cached_key(|row| key(row));
+        }
+        if sort.starts_with('-') {
+            rows.reverse();
+        }
+        let last_page = rows.len().saturating_sub(1) / size;
+        let page = self.get(&page_parameter).parse().unwrap_or(0).min(last_page);
+        let order = |heading| {
+            (sort.trim_start_matches('-') == heading).then_some(if sort == heading {
+                "ascending"
+            } else {
+                "descending"
+            })
+        };
+        let id = |row| match columns[0].1(row) {
+            SortKey::Text(text) => format!("{name}-{text}"),
+            SortKey::Number(number) => format!("{name}-{number}"),
+        };
+        html! {
+            div.scroll tabindex="0" role="region" aria-label=(name) {
+                table {
+                    thead { tr { @for (heading, _) in columns {
+                        @let next = if sort == *heading { format!("-{heading}") } else { heading.to_string() };
+                        th scope="col" aria-sort=[order(*heading)] { a href=(self.with(&sort_parameter, &next)) { (heading) } }
+                    } } }
+                    tbody { @for row in rows.iter().skip(page * size).take(size) { tr id=(id(row)) { (cells(row)) } } }
+                }
+            }
+            p.choices {
+                span.quiet { (rows.len()) " in all" @if last_page > 0 { ", page " (page + 1) " of " (last_page + 1) } }
+                @if page > 0 { a href=(self.with(&page_parameter, &(page - 1).to_string())) { "Previous" } }
+                @if page < last_page { a href=(self.with(&page_parameter, &(page + 1).to_string())) { "Next" } }
+            }
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! What needs attention, and what the agents' statistics add to the core's explanations.
+
+use bellows_core::Core;
+use bellows_core::state::node::Liveness;
+use bellows_core::view::trouble::TroubleKind;
+use bellows_proto::operator::{App, ClusterProblem, Explanation};
+use bellows_types::AppId;
+use bellows_types::reason::{Reason, count};
+use tonic::Status;
+
+use super::Services;
+use crate::telemetry::TelemetryState;
+
+const CERTIFICATE_WARNING_MS: u64 = 30 * 86_400_000;
+const MAX_CLOCK_DIFFERENCE_MS: u64 = 5_000;
+const BREAK_THE_LOOP: &str = "let one of these apps listen and become ready before it calls the next";
+
+pub(super) async fn list(services: &Services) -> Result<Vec<ClusterProblem>, Status> {
+    let mut problems = Vec::new();
+    for member in services.group.list().await?.members {
+        for text in &member.problems {
+            let (cause, next_step) = text.split_once("; ").unwrap_or((text, "wait"));
+            problems.push(problem("controller", &format!("m{}", member.id), (cause.to_owned(), next_step.to_owned())));
+        }
+    }
+    let telemetry = services.telemetry.clone();
+    let read = move |core: &Core| {
+        let telemetry = telemetry.lock();
+        problems.extend(of_nodes(core, &telemetry));
+        for app in core.model().apps.values() {
+            let spec = &app.current.spec;
+            problems.extend(
+                of_app(core, &telemetry, app.id)
+                    .map(|found| problem("app", &format!("{}/{}", spec.tenant, spec.name), found)),
+            );
+        }
+        problems
+    };
+    services.driver.read(read).await
+}
+
+fn problem(kind: &str, name: &str, (cause, next_step): (String, String)) -> ClusterProblem {
+    ClusterProblem { kind: kind.to_owned(), name: name.to_owned(), cause, next_step }
+}
+
+fn of_nodes(core: &Core, telemetry: &TelemetryState) -> Vec<ClusterProblem> {
+    let mut problems = Vec::new();
+    for (node, status) in core.state().into_iter().flat_map(|state| state.nodes()) {
+        let name = core.model().node_name(node);
+        let mut add = |cause, next_step: &str| problems.push(problem("node", &name, (cause, next_step.to_owned())));
+        if status.liveness == Liveness::Lost {
+            add(
+                format!("lost; last heard at {}", status.heard.utc()),
+                &format!("check the server and its agent, or run `bellows node rm {name}`"),
+            );
+            continue;
+        }
+        if let Some((limit, 0)) = status.measured.headroom {
+            add(format!("out of {}", limit.name()), &format!("`bellows explain {name}` names the limit to raise"));
+        }
+        let Some(server) = telemetry.servers.get(&node) else { continue };
+        if server.reported.disk_free_bytes < server.reported.disk_bytes / 20 {
+            add(
+                format!("its disk has only {} MiB free", server.reported.disk_free_bytes >> 20),
+                "make room, for example with `bellows image prune`",
+            );
+        }
+        if server.clock_difference_ms > MAX_CLOCK_DIFFERENCE_MS {
+            add(
+                format!("its clock differs from the leader's by {} s", server.clock_difference_ms / 1_000),
+                "turn on time synchronisation on both servers",
+            );
+        }
+        if server.reported.certificate_ends_unix_ms < core.now().0 + CERTIFICATE_WARNING_MS {
+            add(
+                "its certificate ends within 30 days".to_owned(),
+                "delete identity/certificate.pem in the agent's state folder, and restart it with a new token",
+            );
+        }
+    }
+    problems
+}
+
+fn of_app(core: &Core, telemetry: &TelemetryState, app: AppId) -> Option<(String, String)> {
+    if let Some(cause) = call_loop(core, telemetry, app) {
+        return Some((cause, BREAK_THE_LOOP.to_owned()));
+    }
+    let name = || core.view().app_name(app);
+    let Some((kind, cause)) = core.view().troubles(app).into_iter().next() else {
+        let latest = telemetry.apps.get(&app)?.latest;
+        let percent = 100.0 * latest.responses[4] / latest.requests();
+        return (percent >= 5.0).then(|| {
+            (
+                format!("{percent:.0} % of its responses have status 5xx"),
+                format!("see `bellows logs {0}` and `bellows explain {0}`", name()),
+            )
+        });
+    };
+    let next_step = match kind {
+        TroubleKind::StuckRelease => format!("apply a corrected version, or run `bellows rollback {}`", name()),
+        TroubleKind::CrashLoop => format!("read `bellows logs {} --previous`", name()),
+        TroubleKind::FailingChecks => format!("compare `health` and `ports` with `bellows logs {}`", name()),
+        TroubleKind::NoCapacity => format!("`bellows explain {}` shows what each node lacks", name()),
+    };
+    Some((cause, next_step))
+}
+
+fn call_loop(core: &Core, telemetry: &TelemetryState, app: AppId) -> Option<String> {
+    core.state()?.apps.get(&app).filter(|status| status.counts.current_ready == 0)?;
+    let names: Vec<_> = telemetry.call_loop(app)?.into_iter().map(|app| core.view().app_name(app)).collect();
+    Some(format!("apps wait for each other while they start: {}", names.join(" -> ")))
+}
+
+/// Adds request rates, and a reason for apps whose replicas have no names.
+pub(super) fn add_statistics(services: &Services, apps: &mut [App]) {
+    let telemetry = services.telemetry.lock();
+    for app in apps {
+        let Some(counters) = telemetry.apps.get(&AppId(app.id)) else { continue };
+        let latest = counters.latest;
+        (app.requests_per_second, app.errors_per_second, app.latency_p99_us) =
+            (latest.requests().into(), latest.responses[4].into(), (latest.p99_ms * 1e3) as u32);
+        if let replicas @ 1.. = counters.replicas_without_names() {
+            let text = format!(
+                "{} started without names and cannot call other apps: run `bellows restart {}`",
+                count(replicas, "replica was", "replicas were"),
+                app.name
+            );
+            match &mut app.reason {
+                Some(reason) => reason.text = format!("{}; {text}", reason.text),
+                None => app.reason = Some((&Reason::new("no_names", text)).into()),
+            }
+        }
+    }
+}
+
+pub(super) async fn explain_calls(
+    services: &Services,
+    tenant: String,
+    name: String,
+) -> Result<Vec<Explanation>, Status> {
+    let telemetry = services.telemetry.clone();
+    let read = move |core: &Core| {
+        let (app, telemetry) = (core.view().find_app(&tenant, &name)?.id, telemetry.lock());
+        let counters = telemetry.apps.get(&app)?;
+        let (refused, open) = (counters.refused_calls, counters.tcp_connections());
+        let answers = [
+            (
+                "Which calls from other apps were refused?",
+                (refused > 0).then(|| format!("{refused}; the last: {}", counters.last_refusal)),
+            ),
+            (
+                "What keeps replicas awake?",
+                (open > 0).then(|| {
+                    format!(
+                        "{}; each counts as a request until it is closed",
+                        count(open, "open TCP connection", "open TCP connections")
+                    )
+                }),
+            ),
+            (
+                "Why do calls time out?",
+                call_loop(core, &telemetry, app).map(|cause| format!("{cause}; {BREAK_THE_LOOP}")),
+            ),
+        ];
+        Some(
+            answers
+                .into_iter()
+                .filter_map(|(question, answer)| {
+                    Some(Explanation { question: question.to_owned(), answer: answer?, facts: Vec::new() })
+                })
+                .collect(),
+        )
+    };
+    Ok(services.driver.read(read).await?.unwrap_or_default())
+}

@@ -1,0 +1,201 @@
+//! Metrics of each app and node, and the targets for Prometheus. They are built at each scrape, so removed objects leave no series.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::IntoResponse;
+use bellows_core::Core;
+use bellows_core::state::node::Liveness;
+use bellows_core::view::rows::{AppRow, NodeRow};
+use bellows_core::view::trouble::TroubleKind;
+use bellows_proto::LATENCY_BOUNDS_US;
+use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};
+use serde_json::{Value, json};
+use tonic::Status;
+
+use super::PageState;
+use crate::telemetry::samples::ResponseCounts;
+use crate::telemetry::{AppCounters, ServerState};
+
+/// Apps in trouble come first, then those with replicas.
+const MAX_APPS: usize = 2_000;
+
+type Labels<'a> = &'a [(&'a str, &'a str)];
+
+#[derive(Default)]
+struct Families(BTreeMap<&'static str, MetricFamily>);
+
+pub(super) async fn gather(state: &PageState) -> Result<Vec<MetricFamily>, Status> {
+    let (services, mut families) = (&state.services, Families::default());
+    let read = |core: &Core| {
+        let (state, view) = (core.state()?, core.view());
+        let apps = view
+            .apps()
+            .into_iter()
+            .map(|app| (view.troubles(app.id), state.apps.get(&app.id).map_or(0, |status| status.requests.held), app));
+        Some((apps.collect::<Vec<_>>(), view.nodes()))
+    };
+    let (mut apps, nodes) = services.driver.read(read).await?.unwrap_or_default();
+    apps.sort_by_key(|(troubles, _, app)| (troubles.is_empty(), app.wanted == 0));
+    for (troubles, held, app) in apps.iter().take(MAX_APPS) {
+        let counters = services.telemetry.lock().apps.get(&app.id).cloned().unwrap_or_default();
+        families.add_app(app, troubles, *held, &counters);
+    }
+    for node in &nodes {
+        families.add_node(node, services.telemetry.lock().servers.get(&node.id));
+    }
+    families.add(
+        ("metrics_omitted_apps", "Apps beyond the limit, which have no metrics."),
+        &[],
+        apps.len().saturating_sub(MAX_APPS) as f64,
+    );
+    families.add(("controllers", "Members of the cluster."), &[], services.peers.group().members.len().max(1) as f64);
+    families.add(
+        ("controllers_reachable", "Members that this one reaches, with itself."),
+        &[],
+        services.peers.reachable().len() as f64,
+    );
+    if let Some(disk) = services.group.disk_space().await {
+        families.add_disk(&[], disk);
+    }
+    let authority = bellows_client::certificate_end_unix_ms(services.identity.authority.certificate_pem());
+    for (name, end) in [("authority", authority), ("dashboard", state.certificate_ends_unix_ms)] {
+        end.into_iter().for_each(|end| families.add_certificate(&[("certificate", name)], end));
+    }
+    Ok(families.0.into_values().collect())
+}
+
+impl Families {
+    fn add_app(&mut self, app: &AppRow, troubles: &[(TroubleKind, String)], held: u64, counters: &AppCounters) {
+        let [tenant, name] = [("tenant", &*app.tenant), ("app", &app.name)];
+        let values = [
+            ("app_replicas_wanted", "Replicas that the app should have.", app.wanted.into()),
+            ("app_replicas_ready", "Its ready replicas.", app.ready.into()),
+            ("app_requests_held", "Requests that wait for a replica.", held),
+            ("app_restarts_total", "Restarts after a crash or a failed check.", counters.restarts),
+            ("app_cold_starts_total", "Starts from zero replicas.", counters.cold_starts),
+            ("app_scaling_decisions_total", "Changes of the wanted number.", counters.scaling_decisions),
+            ("app_calls_refused_total", "Refused calls and name lookups from other apps.", counters.refused_calls),
+        ];
+        values.into_iter().for_each(|(metric, help, value)| self.add((metric, help), &[tenant, name], value as f64));
+        for (kind, _) in troubles {
+            self.add(
+                ("app_trouble", "1 while the app has this kind of trouble."),
+                &[tenant, name, ("kind", kind.name())],
+                1.0,
+            );
+        }
+        if counters.responses.by_class != [0; 5] {
+            for (class, count) in ["1xx", "2xx", "3xx", "4xx", "5xx"].into_iter().zip(counters.responses.by_class) {
+                self.add(
+                    ("app_requests_total", "HTTP responses by status class."),
+                    &[tenant, name, ("status", class)],
+                    count as f64,
+                );
+            }
+            self.add_latencies(&[tenant, name], &counters.responses);
+        }
+    }
+
+    fn add_node(&mut self, node: &NodeRow, server: Option<&ServerState>) {
+        let name = ("node", &*node.name);
+        self.add(("node_up", "0 while the node is lost."), &[name], (node.liveness != Liveness::Lost).into());
+        self.add(("node_replicas", "Replicas on the node."), &[name], node.replicas.into());
+        for (state, amount) in [("booked", node.reserved), ("used", node.used), ("capacity", node.capacity)] {
+            self.add(("node_cpu_cores", "CPU of the node."), &[name, ("state", state)], amount.cpu.0 as f64 / 1e3);
+            self.add(("node_memory_bytes", "Memory of the node."), &[name, ("state", state)], amount.memory.0 as f64);
+        }
+        if let Some(ServerState { reported, .. }) = server {
+            self.add_disk(&[name], (reported.disk_free_bytes, reported.disk_bytes));
+            self.add_certificate(&[name, ("certificate", "node")], reported.certificate_ends_unix_ms);
+        }
+    }
+
+    fn add_disk(&mut self, labels: Labels<'_>, (free, size): (u64, u64)) {
+        self.add(
+            ("disk_free_bytes", "Free space for the state of a node, or of this controller."),
+            labels,
+            free as f64,
+        );
+        self.add(("disk_size_bytes", "Size of that disk."), labels, size as f64);
+    }
+
+    fn add_certificate(&mut self, labels: Labels<'_>, ends_unix_ms: u64) {
+        self.add(
+            ("certificate_expiry_timestamp_seconds", "End of a certificate."),
+            labels,
+            (ends_unix_ms / 1_000) as f64,
+        );
+    }
+
+    fn add_latencies(&mut self, labels: Labels<'_>, counts: &ResponseCounts) {
+        let bucket = |(index, bound_us): (usize, &u64)| {
+            let mut bucket = Bucket::default();
+            bucket.set_upper_bound(*bound_us as f64 / 1e6);
+            bucket.set_cumulative_count(counts.by_latency[..=index].iter().sum());
+            bucket
+        };
+        let (mut histogram, mut metric) = (Histogram::default(), Metric::default());
+        histogram.set_bucket(LATENCY_BOUNDS_US.iter().enumerate().map(bucket).collect());
+        histogram.set_sample_count(counts.by_latency.iter().sum());
+        histogram.set_sample_sum(counts.latency_sum_us as f64 / 1e6);
+        metric.set_histogram(histogram);
+        self.push(
+            ("app_request_duration_seconds", "Time to the response's header, with the time held."),
+            MetricType::HISTOGRAM,
+            labels,
+            metric,
+        );
+    }
+
+    /// A name that ends in `_total` is a counter.
+    fn add(&mut self, family: (&'static str, &str), labels: Labels<'_>, value: f64) {
+        let (mut metric, mut counter, mut gauge) = (Metric::default(), Counter::default(), Gauge::default());
+        counter.set_value(value);
+        gauge.set_value(value);
+        metric.set_counter(counter);
+        metric.set_gauge(gauge);
+        self.push(
+            family,
+            if family.0.ends_with("_total") { MetricType::COUNTER } else { MetricType::GAUGE },
+            labels,
+            metric,
+        );
+    }
+
+    fn push(&mut self, (name, help): (&'static str, &str), kind: MetricType, labels: Labels<'_>, mut metric: Metric) {
+        let pair = |(name, value): &(&str, &str)| {
+            let mut pair = LabelPair::default();
+            pair.set_name(name.to_string());
+            pair.set_value(value.to_string());
+            pair
+        };
+        metric.set_label(labels.iter().map(pair).collect());
+        let family = self.0.entry(name).or_insert_with(|| {
+            let mut family = MetricFamily::default();
+            family.set_name(format!("bellows_{name}"));
+            family.set_help(help.to_owned());
+            family.set_field_type(kind);
+            family
+        });
+        family.mut_metric().push(metric);
+    }
+}
+
+/// `/targets`: the agents that serve metrics, for `http_sd_configs`. Only the leader knows them.
+pub(super) async fn targets(State(state): State<PageState>) -> Result<impl IntoResponse, StatusCode> {
+    let telemetry = state.services.telemetry.clone();
+    let read = move |core: &Core| {
+        let target = |(node, server): (&_, &ServerState)| {
+            let address: SocketAddr = server.reported.metrics_address.parse().ok()?;
+            Some(json!({ "targets": [address.to_string()], "labels": { "node": core.model().nodes.get(node)?.name } }))
+        };
+        telemetry.lock().servers.iter().filter_map(target).collect::<Value>().to_string()
+    };
+    Ok((
+        [(header::CONTENT_TYPE, "application/json")],
+        state.services.driver.read(read).await.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?,
+    ))
+}

@@ -1,0 +1,143 @@
+//! Log-ins. A session lives in the memory of one controller, and only on loopback or over TLS.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use axum::extract::{ConnectInfo, FromRequestParts, State};
+use axum::http::{StatusCode, Uri, header, request::Parts};
+use axum::response::{IntoResponse, Redirect};
+
+use super::PageState;
+use super::listener::Transport;
+use crate::auth::hash_secret;
+
+const LIFETIME: Duration = Duration::from_secs(8 * 3_600);
+
+type Forbidden = (StatusCode, &'static str);
+
+#[derive(Clone)]
+pub(super) struct PageSession {
+    pub(super) operator: String,
+    /// Other sites cannot read it, so they cannot send forms.
+    pub(super) form_token: String,
+    /// Stays known after a log-out, so that a link works only once.
+    login_token: Vec<u8>,
+    began: Instant,
+    logged_out: bool,
+}
+
+/// By the hash of their cookie.
+#[derive(Default)]
+pub(super) struct PageSessions(Mutex<BTreeMap<String, PageSession>>);
+
+impl PageSessions {
+    /// Looks up whether the visitor is still logged in.
+    pub(super) fn refresh(&self, visitor: &mut Visitor) {
+        visitor.session = self
+            .lock()
+            .get(&visitor.cookie_hash)
+            .filter(|session| !session.logged_out && visitor.transport != Transport::Plain)
+            .cloned();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, PageSession>> {
+        let mut sessions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        sessions.retain(|_, session| session.began.elapsed() < LIFETIME);
+        sessions
+    }
+}
+
+pub(super) struct Visitor {
+    pub(super) session: Option<PageSession>,
+    cookie_hash: String,
+    transport: Transport,
+}
+
+impl FromRequestParts<PageState> for Visitor {
+    type Rejection = StatusCode;
+
+    async fn from_request_parts(parts: &mut Parts, state: &PageState) -> Result<Self, StatusCode> {
+        let ConnectInfo(transport) = *parts.extensions.get().ok_or(StatusCode::INTERNAL_SERVER_ERROR)?;
+        let mut cookies = parts
+            .headers
+            .get_all(header::COOKIE)
+            .iter()
+            .filter_map(|list| list.to_str().ok())
+            .flat_map(|list| list.split("; "));
+        let cookie_hash =
+            cookies.find_map(|cookie| cookie.strip_prefix(&cookie_prefix(state))).map(hash_secret).unwrap_or_default();
+        let mut visitor = Self { session: None, cookie_hash, transport };
+        state.sessions.refresh(&mut visitor);
+        Ok(visitor)
+    }
+}
+
+impl Visitor {
+    pub(super) fn check_form(&self, form: &str) -> Result<(), Forbidden> {
+        match self.session.as_ref().zip(parameters(form).get("token")) {
+            Some((session, token)) if hash_secret(token) == hash_secret(&session.form_token) => Ok(()),
+            _ => Err((
+                StatusCode::FORBIDDEN,
+                "the session has ended, or the form is from another site; run `bellows dashboard`\n",
+            )),
+        }
+    }
+}
+
+pub(super) fn parameters(query: &str) -> BTreeMap<String, String> {
+    form_urlencoded::parse(query.as_bytes()).into_owned().collect()
+}
+
+/// Browsers share cookies between the ports of a host, so each controller has its own name.
+fn cookie_prefix(state: &PageState) -> String {
+    format!("bellows-{:.8}-{}=", state.services.identity.authority.fingerprint(), state.services.peers.id)
+}
+
+pub(super) async fn log_in(
+    State(state): State<PageState>,
+    visitor: Visitor,
+    uri: Uri,
+) -> Result<impl IntoResponse, Forbidden> {
+    let login_token = parameters(uri.query().unwrap_or_default())
+        .get("token")
+        .and_then(|token| hex::decode(token).ok())
+        .unwrap_or_default();
+    let mut sessions = state.sessions.lock();
+    let operator = state
+        .services
+        .check_login(&login_token)
+        .filter(|_| sessions.values().all(|session| session.login_token != login_token));
+    let operator = operator
+        .ok_or((StatusCode::FORBIDDEN, "this link was used or has expired; run `bellows dashboard` again\n"))?;
+    let [cookie, form_token] = rand::random::<[[u8; 24]; 2]>().map(hex::encode);
+    // A link that has travelled without TLS is used up, too.
+    sessions.insert(
+        hash_secret(&cookie),
+        PageSession { operator, form_token, login_token, began: Instant::now(), logged_out: false },
+    );
+    let secure = match visitor.transport {
+        Transport::Plain => {
+            return Err((
+                StatusCode::FORBIDDEN,
+                "a log-in from another machine needs https://; run `bellows dashboard` again\n",
+            ));
+        }
+        Transport::Loopback => "",
+        Transport::Tls => "; Secure",
+    };
+    Ok((
+        [(header::SET_COOKIE, format!("{}{cookie}; Path=/; HttpOnly; SameSite=Lax{secure}", cookie_prefix(&state)))],
+        Redirect::to("/"),
+    ))
+}
+
+pub(super) async fn log_out(
+    State(state): State<PageState>,
+    visitor: Visitor,
+    form: String,
+) -> Result<Redirect, Forbidden> {
+    visitor.check_form(&form)?;
+    state.sessions.lock().entry(visitor.cookie_hash).and_modify(|session| session.logged_out = true);
+    Ok(Redirect::to("/"))
+}

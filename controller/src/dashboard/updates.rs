@@ -1,0 +1,80 @@
+//! `/updates/VIEW`: renders a view again and again, and sends the differences as server-sent events.
+
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use axum::extract::State;
+use axum::http::{StatusCode, Uri};
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{IntoResponse, Response};
+use serde_json::{Value, json};
+use similar::{Algorithm, DiffTag, capture_diff_slices_deadline};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::PageState;
+use super::page::{render, view_request};
+use super::sessions::Visitor;
+
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_INTERVAL: Duration = Duration::from_secs(10);
+/// A page waits this many times as long as its view took, so open pages use a small share of the leader.
+const PAUSE_FACTOR: u32 = 30;
+const BYTES_PER_SECOND: f64 = 14_000.0;
+const DIFF_TIMEOUT: Duration = Duration::from_millis(20);
+
+pub(super) async fn follow(State(state): State<PageState>, mut visitor: Visitor, uri: Uri) -> Response {
+    let Ok(permit) = state.open_pages.clone().try_acquire_owned() else {
+        return (StatusCode::SERVICE_UNAVAILABLE, "too many pages are open; close some of them\n").into_response();
+    };
+    let (sender, receiver) = mpsc::channel(1);
+    tokio::spawn(async move {
+        let (_permit, mut sent) = (permit, String::new());
+        loop {
+            state.sessions.refresh(&mut visitor);
+            let request = view_request(
+                &state,
+                &visitor,
+                uri.path().trim_start_matches("/updates"),
+                uri.query().unwrap_or_default(),
+            );
+            let (started, html) = (Instant::now(), render(&state, request).await.1.html);
+            let edits = difference(&sent, &html).to_string();
+            let pause =
+                (started.elapsed() * PAUSE_FACTOR).max(Duration::from_secs_f64(edits.len() as f64 / BYTES_PER_SECOND));
+            if html != sent && sender.send(Ok::<_, Infallible>(Event::default().data(edits))).await.is_err() {
+                return;
+            }
+            sent = html;
+            tokio::select! {
+                () = tokio::time::sleep(pause.clamp(MIN_INTERVAL, MAX_INTERVAL)) => {}
+                () = sender.closed() => return,
+                () = state.services.driver.stopped() => return,
+            }
+        }
+    });
+    Sse::new(ReceiverStream::new(receiver)).keep_alive(KeepAlive::default()).into_response()
+}
+
+/// Describes `new` as a list of texts and of ranges `[start, end]` of the pieces of `old`. The script cuts pieces in the same way.
+fn difference(old: &str, new: &str) -> Value {
+    let [old, new] = [old, new].map(|html| html.split_inclusive(['>', '\n']).collect::<Vec<_>>());
+    let operations = capture_diff_slices_deadline(Algorithm::Patience, &old, &new, Some(Instant::now() + DIFF_TIMEOUT));
+    let edits = operations.iter().filter_map(|operation| match operation.as_tag_tuple() {
+        (DiffTag::Equal, kept, _) => Some(json!([kept.start, kept.end])),
+        (DiffTag::Delete, ..) => None,
+        (_, _, added) => Some(json!(new[added].concat())),
+    });
+    edits.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_changed_pieces_are_sent() {
+        assert_eq!(
+            super::difference("<p>ä</p><b>1</b><hr>", "<p>ä</p><b>2</b><hr>").to_string(),
+            r#"[[0,3],"2</b>",[4,5]]"#
+        );
+    }
+}

@@ -1,0 +1,135 @@
+//! Counts of requests and events, and the state of servers. Only people and monitoring systems read them, so they stay outside the core.
+
+pub(crate) mod samples;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use bellows_core::Core;
+use bellows_core::effect::{Event, EventKind};
+use bellows_proto::node::NodeStatistics;
+use bellows_types::wire::truncated;
+use bellows_types::{AppId, NodeId};
+use samples::{AppSample, ResponseCounts};
+use tokio::sync::broadcast;
+
+/// Agents repeat what still holds every second.
+const CURRENT_FOR: Duration = Duration::from_secs(3);
+const WAITING_FOR: Duration = Duration::from_secs(60);
+
+pub(crate) struct Telemetry {
+    state: Mutex<TelemetryState>,
+    /// Apps whose declaration has changed.
+    pub(crate) app_changes: broadcast::Sender<AppId>,
+}
+
+#[derive(Default)]
+pub(crate) struct TelemetryState {
+    pub(crate) apps: BTreeMap<AppId, AppCounters>,
+    pub(crate) servers: BTreeMap<NodeId, ServerState>,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct ServerState {
+    pub(crate) reported: NodeStatistics,
+    pub(crate) clock_difference_ms: u64,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct AppCounters {
+    pub(crate) responses: ResponseCounts,
+    pub(crate) latest: AppSample,
+    pub(crate) restarts: u64,
+    pub(crate) cold_starts: u64,
+    pub(crate) scaling_decisions: u64,
+    pub(crate) refused_calls: u64,
+    pub(crate) last_refusal: String,
+    /// Replicas without names, and TCP connections.
+    by_node: BTreeMap<NodeId, (Instant, [u32; 2])>,
+    starting_callers: BTreeMap<AppId, Instant>,
+}
+
+impl AppCounters {
+    pub(crate) fn replicas_without_names(&self) -> u64 {
+        self.current(0)
+    }
+
+    pub(crate) fn tcp_connections(&self) -> u64 {
+        self.current(1)
+    }
+
+    fn current(&self, index: usize) -> u64 {
+        self.by_node
+            .values()
+            .filter(|(at, _)| at.elapsed() < CURRENT_FOR)
+            .map(|(_, counts)| u64::from(counts[index]))
+            .sum()
+    }
+}
+
+impl Telemetry {
+    pub(crate) fn new() -> Self {
+        Self { state: Mutex::default(), app_changes: broadcast::Sender::new(256) }
+    }
+
+    pub(crate) fn add_report(&self, node: NodeId, mut reported: NodeStatistics, now_unix_ms: u64) {
+        let (mut state, now) = (self.lock(), Instant::now());
+        for app in std::mem::take(&mut reported.apps) {
+            let counters = state.apps.entry(AppId(app.app)).or_default();
+            counters.responses.add(&app.responses, &app.latencies, app.latency_sum_us);
+            counters.by_node.insert(node, (now, [app.replicas_without_names, app.tcp_connections]));
+            counters.starting_callers.retain(|_, at| at.elapsed() < WAITING_FOR);
+            counters.starting_callers.extend(app.starting_callers.iter().map(|caller| (AppId(*caller), now)));
+            if app.refused_calls > 0 {
+                (counters.refused_calls, counters.last_refusal) =
+                    (counters.refused_calls.saturating_add(app.refused_calls), truncated(app.last_refusal));
+            }
+        }
+        reported.metrics_address = truncated(reported.metrics_address);
+        state
+            .servers
+            .insert(node, ServerState { clock_difference_ms: now_unix_ms.abs_diff(reported.clock_unix_ms), reported });
+    }
+
+    pub(crate) fn add_event(&self, core: &Core, event: &Event) {
+        let Some(app) = event.app else { return };
+        let is_first = || {
+            let counts = core.state()?.apps.get(&app)?.counts;
+            Some(
+                counts.current_ready == 1
+                    && counts.outdated + counts.trial == 0
+                    && core.model().apps.get(&app)?.current.spec.scales_to_zero(),
+            )
+        };
+        match event.kind {
+            // It fails only without receivers.
+            EventKind::AppChanged => drop(self.app_changes.send(app)),
+            EventKind::Restarted => self.lock().apps.entry(app).or_default().restarts += 1,
+            EventKind::Scaled => self.lock().apps.entry(app).or_default().scaling_decisions += 1,
+            EventKind::Ready if is_first() == Some(true) => self.lock().apps.entry(app).or_default().cold_starts += 1,
+            _ => {}
+        }
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, TelemetryState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl TelemetryState {
+    /// Returns apps that each call the next one while they start, from `app` back to it.
+    pub(crate) fn call_loop(&self, app: AppId) -> Option<Vec<AppId>> {
+        let (mut paths, mut seen) = (vec![vec![app]], BTreeSet::new());
+        while let Some(path) = paths.pop() {
+            let callers = self.apps.get(&path[0]).into_iter().flat_map(|counters| &counters.starting_callers);
+            for (caller, _) in callers.filter(|(caller, at)| at.elapsed() < WAITING_FOR && seen.insert(**caller)) {
+                paths.push([&[*caller], &path[..]].concat());
+                if *caller == app {
+                    return paths.pop();
+                }
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,143 @@
+//! Samples for the dashboard's plots. A record of the history has one row of fixed size for each app, sorted, so that a plot decodes only its own.
+
+use std::collections::BTreeMap;
+
+use bellows_proto::LATENCY_BOUNDS_US;
+use bellows_types::AppId;
+
+/// Stands for all apps together.
+pub(crate) const CLUSTER: AppId = AppId(0);
+/// The busiest apps are recorded.
+const MAX_APPS: usize = 500;
+const ROW_WORDS: usize = 11;
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ResponseCounts {
+    pub(crate) by_class: [u64; 5],
+    pub(crate) by_latency: [u64; LATENCY_BOUNDS_US.len() + 1],
+    pub(crate) latency_sum_us: u64,
+}
+
+impl ResponseCounts {
+    pub(super) fn add(&mut self, by_class: &[u64], by_latency: &[u64], latency_sum_us: u64) {
+        let pairs = self.by_class.iter_mut().zip(by_class).chain(self.by_latency.iter_mut().zip(by_latency));
+        pairs.for_each(|(sum, count)| *sum = sum.saturating_add(*count));
+        self.latency_sum_us = self.latency_sum_us.saturating_add(latency_sum_us);
+    }
+
+    fn since(mut self, before: &Self) -> Self {
+        let pairs =
+            self.by_class.iter_mut().zip(before.by_class).chain(self.by_latency.iter_mut().zip(before.by_latency));
+        pairs.for_each(|(sum, count)| *sum = sum.saturating_sub(count));
+        self
+    }
+
+    /// Interpolates within a bucket, as Prometheus does.
+    fn quantile_ms(&self, quantile: f32) -> f32 {
+        let (mut rank, mut lower) = (quantile * self.by_latency.iter().map(|count| *count as f32).sum::<f32>(), 0.0);
+        for (count, upper) in
+            self.by_latency.map(|count| count as f32).into_iter().zip(LATENCY_BOUNDS_US.map(|bound| bound as f32 / 1e3))
+        {
+            if rank <= count {
+                return lower + (upper - lower) * rank / count.max(1.0);
+            }
+            (rank, lower) = (rank - count, upper);
+        }
+        lower
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct AppSample {
+    pub(crate) wanted: f32,
+    pub(crate) ready: f32,
+    pub(crate) held: f32,
+    pub(crate) p50_ms: f32,
+    pub(crate) p99_ms: f32,
+    /// Per second, by status class.
+    pub(crate) responses: [f32; 5],
+}
+
+impl AppSample {
+    fn new([wanted, ready, held]: [f32; 3], counts: &ResponseCounts, seconds: f32) -> Self {
+        Self {
+            wanted,
+            ready,
+            held,
+            p50_ms: counts.quantile_ms(0.5),
+            p99_ms: counts.quantile_ms(0.99),
+            responses: counts.by_class.map(|count| count as f32 / seconds),
+        }
+    }
+
+    pub(crate) fn requests(&self) -> f32 {
+        self.responses.iter().sum()
+    }
+
+    /// Returns `None` if the record is full and the app was not busy enough for it.
+    pub(crate) fn find(record: &[u8], app: AppId) -> Option<Self> {
+        let rows = record.as_chunks::<4>().0.as_chunks::<ROW_WORDS>().0;
+        let Ok(index) = rows.binary_search_by_key(&app.0, |row| u32::from_le_bytes(row[0])) else {
+            return (rows.len() <= MAX_APPS).then(Self::default);
+        };
+        let [_, wanted, ready, held, p50_ms, p99_ms, responses @ ..] = rows[index].map(f32::from_le_bytes);
+        Some(Self { wanted, ready, held, p50_ms, p99_ms, responses })
+    }
+}
+
+/// Turns running totals into samples.
+#[derive(Default)]
+pub(crate) struct Sampler(BTreeMap<AppId, ResponseCounts>);
+
+impl Sampler {
+    /// Each app comes with its wanted and ready replicas and its held requests. Returns the busiest first.
+    pub(crate) fn sample(
+        &mut self,
+        apps: &[(AppId, [f32; 3], ResponseCounts)],
+        seconds: f32,
+    ) -> Vec<(AppId, AppSample)> {
+        let before = std::mem::replace(&mut self.0, apps.iter().map(|(app, _, counts)| (*app, *counts)).collect());
+        let (mut samples, mut sums, mut all) = (Vec::new(), [0.0; 3], ResponseCounts::default());
+        for (app, gauges, counts) in apps {
+            let counts = before.get(app).map_or(*counts, |before| counts.since(before));
+            all.add(&counts.by_class, &counts.by_latency, 0);
+            sums.iter_mut().zip(gauges).for_each(|(sum, value)| *sum += value);
+            samples.push((*app, AppSample::new(*gauges, &counts, seconds)));
+        }
+        samples.sort_by(|(_, a), (_, b)| b.requests().total_cmp(&a.requests()).then(b.wanted.total_cmp(&a.wanted)));
+        samples.insert(0, (CLUSTER, AppSample::new(sums, &all, seconds)));
+        samples
+    }
+}
+
+pub(crate) fn encode(samples: &[(AppId, AppSample)]) -> Vec<u8> {
+    let rows: BTreeMap<_, _> =
+        samples.iter().copied().filter(|(_, sample)| *sample != AppSample::default()).take(MAX_APPS + 1).collect();
+    let row = |(app, AppSample { wanted, ready, held, p50_ms, p99_ms, responses }): (AppId, _)| {
+        app.0
+            .to_le_bytes()
+            .into_iter()
+            .chain([wanted, ready, held, p50_ms, p99_ms].into_iter().chain(responses).flat_map(f32::to_le_bytes))
+    };
+    rows.into_iter().flat_map(row).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_keeps_the_busiest_apps_and_the_sum_of_all() {
+        let app = |id: u32| {
+            let mut counts = ResponseCounts::default();
+            counts.add(&[0, id.into()], &[0, 0, 0, 0, id.into()], 0);
+            (AppId(id), [2.0, 1.0, 0.0], counts)
+        };
+        let (mut sampler, apps) = (Sampler::default(), (1..=600).map(app).collect::<Vec<_>>());
+        let record = encode(&sampler.sample(&apps, 5.0));
+        let found =
+            |id| AppSample::find(&record, AppId(id)).map(|sample| (sample.wanted, sample.requests(), sample.p50_ms));
+        assert_eq!([0, 600, 100].map(found), [Some((1_200.0, 36_060.0, 7.5)), Some((2.0, 120.0, 7.5)), None]);
+        assert_eq!(sampler.sample(&apps, 5.0)[0].1.requests(), 0.0);
+    }
+}

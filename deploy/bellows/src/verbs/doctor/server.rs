@@ -1,0 +1,114 @@
+//! Checks of the server on which the command runs.
+
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::Path;
+use std::process::Command;
+
+use bellows_runtime::Runtime;
+use serde_json::Value;
+
+use super::Finding;
+use crate::units::show_bytes;
+
+const PORTS: [(u16, &str); 4] =
+    [(7400, "--listen"), (7480, "--dashboard"), (7443, "--links"), (8080, "--ingress-port")];
+
+pub(super) fn check(state: &Path) -> Vec<Finding> {
+    let mut findings = match nix::unistd::geteuid().is_root() {
+        true => kernel(state).into_iter().chain([firewall()]).collect(),
+        false => vec![Finding::new("kernel", false, "not checked", "on a server, run it as root").at_worst_a_warning()],
+    };
+    if let Some(disk) = state.ancestors().find_map(|folder| rustix::fs::statvfs(folder).ok()) {
+        let (free, size) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
+        findings.push(Finding::new(
+            "disk",
+            free > size / 20,
+            format!("{} of {} free", show_bytes(free), show_bytes(size)),
+            "make room, for example with `bellows image prune`",
+        ));
+    }
+    let synchronised = stdout("timedatectl", &["show", "--property=NTPSynchronized", "--value"])
+        .is_some_and(|text| text.trim() == "yes");
+    findings.push(
+        Finding::new(
+            "clock",
+            synchronised,
+            if synchronised { "synchronised" } else { "not known to be synchronised" },
+            "install systemd-timesyncd or chrony",
+        )
+        .at_worst_a_warning(),
+    );
+    findings.extend(PORTS.map(|(number, flag)| port(number, flag)));
+    findings
+}
+
+fn kernel(state: &Path) -> Vec<Finding> {
+    let missing = Runtime::check(state).into_iter().filter(|feature| feature.required).filter_map(|one| {
+        Some(Finding::new("kernel", false, format!("{}: {}", one.feature, one.found.err()?), one.mend))
+    });
+    let mut findings: Vec<_> = missing.collect();
+    findings.extend(
+        findings
+            .is_empty()
+            .then(|| Finding::new("kernel", true, rustix::system::uname().release().to_string_lossy(), "")),
+    );
+    let possible = Path::new("/dev/loop-control").exists() && stdout("mkfs.ext4", &["-V"]).is_some();
+    findings.push(
+        Finding::new(
+            "volumes",
+            possible,
+            if possible { "possible" } else { "no loop devices or no mkfs.ext4" },
+            "run `modprobe loop`, and install e2fsprogs",
+        )
+        .at_worst_a_warning(),
+    );
+    findings
+}
+
+fn firewall() -> Finding {
+    let Some(listed) =
+        stdout("nft", &["--json", "list", "chains"]).and_then(|text| serde_json::from_str::<Value>(&text).ok())
+    else {
+        return Finding::new("firewall", false, "`nft` does not work", "install nftables");
+    };
+    let dropping = listed["nftables"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|entry| &entry["chain"])
+        .filter(|chain| chain["policy"] == "drop");
+    let names: Vec<_> = dropping.map(|chain| format!("chain {} of table {}", chain["name"], chain["table"])).collect();
+    let found =
+        format!("drops by default: {}", if names.is_empty() { "no chain".to_owned() } else { names.join(", ") });
+    Finding::new(
+        "firewall",
+        names.is_empty(),
+        found,
+        "accept TCP 7400 and 7443 from the cluster, and for egress forwarding from and to interfaces bw*",
+    )
+    .at_worst_a_warning()
+}
+
+fn port(number: u16, flag: &str) -> Finding {
+    let user = TcpListener::bind((Ipv4Addr::UNSPECIFIED, number)).is_err().then(|| {
+        let listed = stdout("ss", &["-Hltnp", &format!("sport = {number}")]).unwrap_or_default();
+        listed.split('"').nth(1).unwrap_or("an unknown process").to_owned()
+    });
+    let found = user.as_ref().map_or("free".to_owned(), |user| format!("used by {user}"));
+    Finding::new(
+        &format!("port {number}"),
+        user.is_none_or(|user| user == "bellows"),
+        found,
+        format!("stop it, or choose another port with {flag}"),
+    )
+    .at_worst_a_warning()
+}
+
+fn stdout(program: &str, arguments: &[&str]) -> Option<String> {
+    let output = Command::new(program)
+        .args(arguments)
+        .env("PATH", std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin")
+        .output()
+        .ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+}

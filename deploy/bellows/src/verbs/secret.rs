@@ -1,0 +1,128 @@
+//! `bellows secret`.
+
+use std::io::{IsTerminal, Read};
+use std::path::{Path, PathBuf};
+
+use bellows_proto::operator::{ObjectRequest, Secret, SetSecretRequest, TenantRequest};
+use bellows_types::app::mounts::MAX_SECRET_BYTES;
+use clap::Subcommand;
+use serde_json::{Value, json};
+
+use crate::connection::Connection;
+use crate::failure::Failure;
+use crate::globals::Globals;
+use crate::output::{self, Table};
+use crate::password;
+
+#[derive(Subcommand, Debug)]
+pub enum SecretCommand {
+    /// Store a secret from a prompt, a file or standard input, and release it to the apps that use it
+    ///
+    /// The line end after a single line of text is dropped. Everything else is stored as it is.
+    #[command(
+        after_help = "Examples:\n  bellows secret set db-password\n  bellows secret set tls-key --file tls.key\n\nJSON: {secret, tenant, version, at_unix_ms, apps}"
+    )]
+    Set {
+        /// Name within the tenant
+        name: String,
+        /// Read the value from this file
+        #[arg(short, long, value_name = "FILE")]
+        file: Option<PathBuf>,
+        /// Accept any bytes, and store them unchanged
+        #[arg(long)]
+        binary: bool,
+    },
+    /// List secrets, without their values
+    #[command(
+        after_help = "Example:\n  bellows secret ls\n\nJSON: a list of {secret, tenant, version, at_unix_ms, apps}"
+    )]
+    Ls,
+    /// Remove a secret that no app uses, with all its versions
+    #[command(after_help = "Example:\n  bellows secret rm db-password\n\nJSON: {secret}")]
+    Rm {
+        /// Name within the tenant
+        name: String,
+    },
+}
+
+pub async fn run(command: SecretCommand, globals: &Globals) -> Result<(), Failure> {
+    let (mut connection, tenant) = (Connection::open(globals)?, globals.tenant.clone());
+    match command {
+        SecretCommand::Set { name, file, binary } => {
+            let request = SetSecretRequest { tenant, name, value: read(file.as_deref(), binary)? };
+            let secret = connection.call(async |client| client.set_secret(request.clone()).await).await?;
+            let released = if secret.apps.is_empty() {
+                String::new()
+            } else {
+                format!("; released to {}", secret.apps.join(", "))
+            };
+            output::result(
+                globals,
+                &view(&secret),
+                &format!("{} is at version {}{released}", secret.name, secret.version),
+            )
+        }
+        SecretCommand::Ls => {
+            let secrets = connection
+                .call(async |client| client.list_secrets(TenantRequest { tenant: tenant.clone() }).await)
+                .await?
+                .secrets;
+            if globals.json() {
+                return output::json(&secrets.iter().map(view).collect::<Value>());
+            }
+            let mut table = Table::new(&["SECRET", ">VERSION", "SET", "APPS"]);
+            secrets.into_iter().for_each(|one| {
+                table.row(vec![
+                    one.name,
+                    one.version.to_string(),
+                    output::local_time(one.at_unix_ms),
+                    one.apps.join(","),
+                ])
+            });
+            table.print("There are no secrets. `bellows secret set NAME` stores one.")
+        }
+        SecretCommand::Rm { name } => {
+            connection
+                .call(async |client| {
+                    client.remove_secret(ObjectRequest { tenant: tenant.clone(), name: name.clone() }).await
+                })
+                .await?;
+            output::result(globals, &json!({ "secret": name }), &format!("{name} removed"))
+        }
+    }
+}
+
+fn view(one: &Secret) -> Value {
+    json!({ "secret": one.name, "tenant": one.tenant, "version": one.version, "at_unix_ms": one.at_unix_ms, "apps": one.apps })
+}
+
+fn read(file: Option<&Path>, binary: bool) -> Result<Vec<u8>, Failure> {
+    let source: Box<dyn Read> = match file.filter(|path| *path != Path::new("-")) {
+        Some(path) => Box::new(
+            std::fs::File::open(path)
+                .map_err(|error| Failure::not_found(format!("cannot read {}: {error}", path.display())))?,
+        ),
+        None if std::io::stdin().is_terminal() => return password::read("secret", false).map(String::into_bytes),
+        None => Box::new(std::io::stdin()),
+    };
+    let mut value = Vec::new();
+    if source.take(MAX_SECRET_BYTES as u64 + 1).read_to_end(&mut value)? > MAX_SECRET_BYTES {
+        return Err(Failure::usage("the value is larger than 512 KiB")
+            .hint("keep the data in a volume or an image, and only its key in a secret"));
+    }
+    if !binary {
+        let text = str::from_utf8(&value).ok().filter(|text| !text.contains('\0'));
+        let text = text.ok_or_else(|| {
+            Failure::usage("the value is binary, or text in another encoding than UTF-8")
+                .hint("convert it, or pass --binary")
+        })?;
+        if let [line] = text.lines().collect::<Vec<_>>()[..] {
+            value = line.into();
+        }
+    }
+    if value.is_empty() {
+        Err(Failure::usage("the value is empty").hint("check the file or the command before the pipe"))
+    } else {
+        Ok(value)
+    }
+}

@@ -1,0 +1,303 @@
+//! Files, secrets, volumes and folders that are added to an image's file system.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::bounds::{self, is_name};
+use super::validate::{NAME_RULE, Validator};
+use super::{AppSpec, Scale};
+use crate::units::Bytes;
+
+pub const SECRETS_FOLDER: &str = "/run/secrets";
+pub const SECRET_SIGNALS: [&str; 5] = ["HUP", "USR1", "USR2", "WINCH", "none"];
+pub const MAX_SECRET_BYTES: usize = 512 << 10;
+/// Each mount is a descriptor in the request to the launcher. Secrets have the same limit, counted separately.
+const MAX_MOUNTS: usize = 32;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mounts {
+    pub files: Vec<FileMount>,
+    pub secrets: Vec<SecretMount>,
+    pub volumes: Vec<VolumeMount>,
+    pub host_folders: Vec<HostFolder>,
+    pub tmpfs: Vec<TmpfsMount>,
+}
+
+/// A read-only file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileMount {
+    pub path: String,
+    pub content: String,
+    pub mode: u32,
+    /// `USER[:GROUP]` of the image. Empty: the app's user.
+    pub owner: String,
+}
+
+/// A secret as a file or as a variable.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecretMount {
+    pub name: String,
+    /// Set by the controller.
+    pub version: u32,
+    /// Name in [`SECRETS_FOLDER`]. Empty with `env`.
+    pub file: String,
+    pub env: String,
+    pub mode: u32,
+    /// `USER[:GROUP]` of the image. Empty: the app's user.
+    pub owner: String,
+    /// One of [`SECRET_SIGNALS`]. Empty: a change replaces the replicas.
+    pub signal: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeMount {
+    pub name: String,
+    pub path: String,
+    pub size_bytes: u64,
+    /// Several replicas may use it at once.
+    pub shared: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostFolder {
+    /// On the node.
+    pub source: String,
+    pub path: String,
+    pub writable: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TmpfsMount {
+    pub path: String,
+    pub size_bytes: u64,
+}
+
+/// Returns whether a path is absolute, not the root, and without empty parts, `.` and `..`.
+pub fn is_mount_path(path: &str) -> bool {
+    path.len() <= 1_024 && path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_file_name))
+}
+
+pub fn is_file_name(name: &str) -> bool {
+    !matches!(name, "" | "." | "..") && name.len() <= 255 && !name.contains(['/', '\0'])
+}
+
+/// Returns whether `path` is `folder` or lies below it.
+pub fn is_within(path: &str, folder: &str) -> bool {
+    path.strip_prefix(folder.trim_end_matches('/')).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+impl Mounts {
+    pub fn has_one_writer(&self) -> bool {
+        self.volumes.iter().any(|volume| !volume.shared)
+    }
+
+    /// Returns each path in the replica with the name of its field.
+    pub fn paths(&self) -> Vec<(String, &str)> {
+        let lists: [(_, Vec<&str>); 4] = [
+            ("volumes", self.volumes.iter().map(|mount| &*mount.path).collect()),
+            ("host_folders", self.host_folders.iter().map(|mount| &*mount.path).collect()),
+            ("tmpfs", self.tmpfs.iter().map(|mount| &*mount.path).collect()),
+            ("files", self.files.iter().map(|mount| &*mount.path).collect()),
+        ];
+        lists
+            .into_iter()
+            .flat_map(|(list, paths)| {
+                paths.into_iter().enumerate().map(move |(index, path)| (format!("{list}[{index}].path"), path))
+            })
+            .collect()
+    }
+
+    fn validate_paths(&self, validator: &mut Validator) {
+        let paths = self.paths();
+        if let Some((field, _)) = paths.get(MAX_MOUNTS) {
+            return validator.reject(
+                field,
+                format!("an app has at most {MAX_MOUNTS} mounts"),
+                "put some files into the image",
+            );
+        }
+        for (index, (field, path)) in paths.iter().enumerate() {
+            let reserved = ["/proc", "/sys", "/dev", SECRETS_FOLDER].into_iter().find(|folder| is_within(path, folder));
+            let problem = if !is_mount_path(path) {
+                "is not an absolute path without `.`, `..` and a final slash".to_owned()
+            } else if let Some(folder) = reserved {
+                format!("is in {folder}, which Bellows provides")
+            } else if let Some((other, _)) = paths[..index].iter().find(|(_, other)| other == path) {
+                format!("is also {other}")
+            } else if let Some(file) = self.files.iter().find(|file| file.path != *path && is_within(path, &file.path))
+            {
+                format!("is below the file {}", file.path)
+            } else {
+                continue;
+            };
+            validator.reject(field, format!("{path:?} {problem}"), "choose another path, for example /srv/data");
+        }
+    }
+}
+
+impl AppSpec {
+    pub(super) fn validate_mounts(&self, validator: &mut Validator) {
+        self.mounts.validate_paths(validator);
+        self.validate_secrets(validator);
+        let mut names = BTreeSet::new();
+        for (index, VolumeMount { name, size_bytes, .. }) in self.mounts.volumes.iter().enumerate() {
+            let field = format!("volumes[{index}]");
+            validator.require(is_name(name), &field, format!("{name:?} is not a valid name"), NAME_RULE);
+            validator.require(names.insert(name), &field, format!("volume {name} is mounted twice"), "remove one");
+            validator.require_range(bounds::VOLUME_BYTES, &field, *size_bytes, Bytes);
+        }
+        for (index, HostFolder { source, .. }) in self.mounts.host_folders.iter().enumerate() {
+            let problem = format!("{source:?} is not an absolute path without `.` and `..`");
+            validator.require(
+                is_mount_path(source),
+                &format!("host_folders[{index}].source"),
+                problem,
+                "use a path like /srv/media",
+            );
+        }
+        for (index, tmpfs) in self.mounts.tmpfs.iter().enumerate() {
+            validator.require_range(bounds::SHM_BYTES, &format!("tmpfs[{index}].size"), tmpfs.size_bytes, Bytes);
+        }
+        let (field, most) = match &self.scale {
+            Scale::Fixed { replicas } => ("replicas", *replicas),
+            Scale::Auto(bounds) => ("policy.max", bounds.max),
+        };
+        let problem = format!("{most} replicas cannot use a volume with one writer");
+        validator.require(
+            most <= 1 || !self.mounts.has_one_writer(),
+            field,
+            problem,
+            "use 1, or set `shared: true` on the volume",
+        );
+    }
+
+    fn validate_secrets(&self, validator: &mut Validator) {
+        validator.require(
+            self.mounts.secrets.len() <= MAX_MOUNTS,
+            "secrets",
+            format!("has more than {MAX_MOUNTS} elements"),
+            "combine some in one file",
+        );
+        let mut targets = BTreeSet::new();
+        for (index, SecretMount { name, file, env, signal, .. }) in self.mounts.secrets.iter().enumerate() {
+            let field = format!("secrets[{index}]");
+            validator.require(is_name(name), &field, format!("{name:?} is not a valid name"), NAME_RULE);
+            let is_valid = match env.is_empty() {
+                true => is_file_name(file) && (signal.is_empty() || SECRET_SIGNALS.contains(&signal.as_str())),
+                false => !env.contains(['=', '\0']) && file.is_empty() && signal.is_empty(),
+            };
+            validator.require(
+                is_valid,
+                &field,
+                "is neither a valid file nor a valid variable",
+                "set `env` alone, or `file` with an optional `signal`",
+            );
+            let is_unique = targets.insert((file, env)) && !self.env.contains_key(env);
+            validator.require(is_unique, &field, format!("{file}{env} is set twice"), "remove one");
+        }
+    }
+}
+
+#[cfg(feature = "wire")]
+mod wire {
+    use bellows_proto::types as proto;
+
+    use super::{FileMount, HostFolder, Mounts, SecretMount, TmpfsMount, VolumeMount};
+
+    impl Mounts {
+        /// Absent without mounts, so that specs from before the field existed keep their digest.
+        pub(in crate::app) fn to_wire(&self) -> Option<proto::Mounts> {
+            (*self != Self::default()).then(|| proto::Mounts {
+                files: self
+                    .files
+                    .iter()
+                    .cloned()
+                    .map(|FileMount { path, content, mode, owner }| proto::FileMount { path, content, mode, owner })
+                    .collect(),
+                secrets: self
+                    .secrets
+                    .iter()
+                    .cloned()
+                    .map(|SecretMount { name, version, file, env, mode, owner, signal }| proto::SecretMount {
+                        name,
+                        version,
+                        file,
+                        env,
+                        mode,
+                        owner,
+                        signal,
+                    })
+                    .collect(),
+                volumes: self
+                    .volumes
+                    .iter()
+                    .cloned()
+                    .map(|VolumeMount { name, path, size_bytes, shared }| proto::VolumeMount {
+                        name,
+                        path,
+                        size_bytes,
+                        shared,
+                    })
+                    .collect(),
+                host_folders: self
+                    .host_folders
+                    .iter()
+                    .cloned()
+                    .map(|HostFolder { source, path, writable }| proto::HostFolder { source, path, writable })
+                    .collect(),
+                tmpfs: self
+                    .tmpfs
+                    .iter()
+                    .cloned()
+                    .map(|TmpfsMount { path, size_bytes }| proto::TmpfsMount { path, size_bytes })
+                    .collect(),
+            })
+        }
+    }
+
+    impl From<proto::Mounts> for Mounts {
+        fn from(mounts: proto::Mounts) -> Self {
+            Self {
+                files: mounts
+                    .files
+                    .into_iter()
+                    .map(|proto::FileMount { path, content, mode, owner }| FileMount { path, content, mode, owner })
+                    .collect(),
+                secrets: mounts
+                    .secrets
+                    .into_iter()
+                    .map(|proto::SecretMount { name, version, file, env, mode, owner, signal }| SecretMount {
+                        name,
+                        version,
+                        file,
+                        env,
+                        mode,
+                        owner,
+                        signal,
+                    })
+                    .collect(),
+                volumes: mounts
+                    .volumes
+                    .into_iter()
+                    .map(|proto::VolumeMount { name, path, size_bytes, shared }| VolumeMount {
+                        name,
+                        path,
+                        size_bytes,
+                        shared,
+                    })
+                    .collect(),
+                host_folders: mounts
+                    .host_folders
+                    .into_iter()
+                    .map(|proto::HostFolder { source, path, writable }| HostFolder { source, path, writable })
+                    .collect(),
+                tmpfs: mounts
+                    .tmpfs
+                    .into_iter()
+                    .map(|proto::TmpfsMount { path, size_bytes }| TmpfsMount { path, size_bytes })
+                    .collect(),
+            }
+        }
+    }
+}

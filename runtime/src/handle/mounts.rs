@@ -1,0 +1,169 @@
+//! Creates a container's mounts as detached trees, which its first process attaches.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::fchown;
+use std::path::Path;
+
+use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, ResolveFlags, openat, openat2};
+use rustix::io::Errno;
+use rustix::mount::MountAttrFlags;
+
+use super::record::ContainerRecord;
+use super::slots::Slot;
+use super::{Error, Runtime};
+use crate::kernel::mount::{self, FsOption, MountAttributes};
+use crate::mount_spec::{MountSource, MountedFile};
+use crate::spec::{ContainerId, ContainerSpec};
+use crate::volume::OpenVolume;
+
+/// Folder in the state directory for files until they are attached. Before Linux 6.15, only a file with a path on the host can be mounted.
+const STAGING: &str = "files";
+/// A new version of a secret is written under this name, then renamed.
+const NEXT_SECRET: &str = "..next";
+const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
+
+impl Runtime {
+    /// Calls `launch` with one tree for each mount.
+    pub(super) fn with_mounts<T>(
+        &self,
+        slot: &Slot,
+        spec: &ContainerSpec,
+        launch: impl FnOnce(&[OwnedFd]) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        if spec.mounts.is_empty() {
+            return launch(&[]);
+        }
+        let staging = self.config.state.join(STAGING).join(slot.number.to_string());
+        let trees = spec.mounts.iter().enumerate().map(|(index, mount)| {
+            let tree = create(&mount.source, slot, spec, (&staging, &index.to_string()));
+            tree.map_err(|source| Error::Mount { id: spec.id.clone(), target: mount.target.clone(), source })
+        });
+        let launched = trees.collect::<Result<Vec<_>, _>>().and_then(|trees| launch(&trees));
+        if let Err(error) = fs::remove_dir_all(&staging)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(path = %staging.display(), %error, "cannot remove copies of configuration files");
+        }
+        launched
+    }
+
+    /// Atomically replaces a file of a [`MountSource::Secrets`]. Returns false if it already has this content.
+    pub fn replace_secret(
+        &self,
+        id: &ContainerId,
+        (folder, name): (&Path, &str),
+        file: &MountedFile,
+    ) -> Result<bool, Error> {
+        let container = self.containers.get(id)?;
+        let first_id = container.with_slot(id, |slot| Ok(slot.first_id))?;
+        let replace = || {
+            let pid = ContainerRecord::read(container.record())?.ok_or(io::ErrorKind::InvalidData)?.process.pid;
+            let folder = openat2(
+                File::open(format!("/proc/{pid}/root"))?,
+                folder,
+                FOLDER,
+                Mode::empty(),
+                ResolveFlags::IN_ROOT,
+            )?;
+            // The container cannot create a folder that belongs to the host's root.
+            let found = rustix::fs::fstat(&folder)?;
+            if (found.st_uid, found.st_gid) != (0, first_id) {
+                return Err(io::Error::other("the container has moved the folder"));
+            }
+            let mut old = Vec::new();
+            File::from(openat(&folder, name, OFlags::CLOEXEC | OFlags::NONBLOCK, Mode::empty())?)
+                .take(file.content.len() as u64 + 1)
+                .read_to_end(&mut old)?;
+            if old != file.content {
+                write_file(&folder, NEXT_SECRET, file, first_id)?;
+                rustix::fs::renameat(&folder, NEXT_SECRET, &folder, name)?;
+            }
+            Ok(old != file.content)
+        };
+        replace().map_err(|source| Error::Mount { id: id.clone(), target: folder.join(name), source })
+    }
+}
+
+fn create(
+    source: &MountSource,
+    slot: &Slot,
+    spec: &ContainerSpec,
+    (staging, name): (&Path, &str),
+) -> io::Result<OwnedFd> {
+    // A clone of a shared mount would otherwise show the mounts below it on the host.
+    let mut attributes = MountAttributes {
+        set: libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV,
+        propagation: libc::MS_PRIVATE,
+        ..Default::default()
+    };
+    let tree = match source {
+        MountSource::File(file) => {
+            fs::create_dir_all(staging)?;
+            write_file(&File::open(staging)?.into(), name, file, slot.first_id)?;
+            (attributes.set, attributes.clear) = (attributes.set | libc::MOUNT_ATTR_RDONLY, libc::MOUNT_ATTR_NOEXEC);
+            mount::clone_host_tree(&staging.join(name), false)?
+        }
+        MountSource::Secrets(files) => {
+            let folder = tmpfs((files.len() as u64 + 1) << 20, "755", (0, slot.first_id))?;
+            files.iter().try_for_each(|(name, file)| write_file(&folder, name, file, slot.first_id))?;
+            folder
+        }
+        MountSource::Tmpfs { size_bytes } => tmpfs(*size_bytes, "1777", (slot.first_id, slot.first_id))?,
+        MountSource::Volume(path) => {
+            let volume = OpenVolume::open(path)?;
+            // Only `.` and `..`.
+            if Dir::read_from(&volume.root)?.nth(2).is_none() {
+                fchown(&volume.root, Some(spec.user.uid), Some(spec.user.gid))?;
+            }
+            attributes.userns = Some(slot.userns.as_fd());
+            volume.mount
+        }
+        MountSource::HostFolder { path, writable } => {
+            attributes.set |= if *writable { 0 } else { libc::MOUNT_ATTR_RDONLY };
+            attributes.userns = Some(slot.userns.as_fd());
+            // A link could lead out of the folders that the administrator has allowed.
+            let folder = openat2(CWD, path, FOLDER, Mode::empty(), ResolveFlags::NO_SYMLINKS);
+            let folder = folder.map_err(|errno| {
+                io::Error::other(format!(
+                    "{} must be a folder on this node, without symbolic links in its path: {errno}",
+                    path.display()
+                ))
+            })?;
+            mount::clone_mount(folder.as_fd(), c"")?
+        }
+    };
+    let changed = mount::set_attributes(tree.as_fd(), false, attributes);
+    changed
+        .map(|()| tree)
+        .map_err(|error| io::Error::other(format!("{error}; its file system must support id-mapped mounts")))
+}
+
+fn tmpfs(size_bytes: u64, mode: &str, (uid, gid): (u32, u32)) -> io::Result<OwnedFd> {
+    let options = [
+        ("size", size_bytes.to_string()),
+        ("mode", mode.to_owned()),
+        ("uid", uid.to_string()),
+        ("gid", gid.to_string()),
+    ];
+    mount::create_detached(
+        "tmpfs",
+        &options.each_ref().map(|(key, value)| FsOption::Text(key, value)),
+        MountAttrFlags::empty(),
+    )
+}
+
+fn write_file(folder: &OwnedFd, name: &str, file: &MountedFile, first_id: u32) -> io::Result<()> {
+    rustix::fs::unlinkat(folder, name, AtFlags::empty())
+        .or_else(|errno| if errno == Errno::NOENT { Ok(()) } else { Err(errno) })?;
+    let mut new = File::from(openat(
+        folder,
+        name,
+        OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?);
+    new.write_all(&file.content)?;
+    fchown(&new, Some(first_id + u32::from(file.owner.0)), Some(first_id + u32::from(file.owner.1)))?;
+    Ok(rustix::fs::fchmod(&new, Mode::from_raw_mode(file.mode & 0o777))?)
+}

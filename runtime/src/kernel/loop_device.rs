@@ -1,0 +1,106 @@
+//! Loop devices, and requests to the ext4 file systems on them.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+const LOOP_GET_STATUS64: u32 = 0x4c05;
+const LOOP_SET_CAPACITY: u32 = 0x4c07;
+const LOOP_CONFIGURE: u32 = 0x4c0a;
+const LOOP_CTL_GET_FREE: u32 = 0x4c82;
+const LO_FLAGS_AUTOCLEAR: u32 = 4;
+/// Avoids a second copy in the page cache. The kernel ignores it where the file system cannot do it.
+const LO_FLAGS_DIRECT_IO: u32 = 16;
+const FIFREEZE: u32 = 0xc004_5877;
+const FITHAW: u32 = 0xc004_5878;
+const EXT4_IOC_RESIZE_FS: u32 = 0x4008_6610;
+pub const BLOCK_BYTES: u32 = 4096;
+
+/// The kernel detaches it when it is neither open nor mounted.
+pub struct LoopDevice {
+    device: File,
+    pub path: String,
+}
+
+impl LoopDevice {
+    /// Returns the device of a file. Two devices for one file would destroy its content, so each device keeps a lock on its file.
+    pub fn of(path: &Path) -> io::Result<Self> {
+        let (file, deadline) =
+            (File::options().read(true).write(true).open(path)?, Instant::now() + Duration::from_secs(5));
+        while Instant::now() < deadline {
+            let found = match file.try_lock() {
+                Ok(()) => Self::attach(&file)?,
+                Err(TryLockError::WouldBlock) => Self::find(&file)?,
+                Err(TryLockError::Error(error)) => return Err(error),
+            };
+            match found {
+                Some(device) => return Ok(device),
+                // The kernel has no event for the end of another attach or detach.
+                None => std::thread::park_timeout(Duration::from_millis(2)),
+            }
+        }
+        Err(io::Error::other("another process has locked the file"))
+    }
+
+    fn open(name: &str) -> io::Result<Self> {
+        let path = format!("/dev/{name}");
+        let device = File::options().read(true).write(true).open(&path);
+        Ok(Self {
+            device: device
+                .map_err(|error| io::Error::other(format!("cannot open {path}: {error}; run `modprobe loop`")))?,
+            path,
+        })
+    }
+
+    fn attach(file: &File) -> io::Result<Option<Self>> {
+        let free =
+            Self::open(&format!("loop{}", ioctl(&Self::open("loop-control")?.device, LOOP_CTL_GET_FREE, &mut 0_u64)?))?;
+        // `struct loop_config`: fd, block_size and info.lo_flags.
+        let mut config = [0_u32; 76];
+        (config[0], config[1], config[15]) =
+            (file.as_raw_fd().cast_unsigned(), BLOCK_BYTES, LO_FLAGS_AUTOCLEAR | LO_FLAGS_DIRECT_IO);
+        match ioctl(&free.device, LOOP_CONFIGURE, &mut config) {
+            Err(error) if error.raw_os_error() == Some(libc::EBUSY) => Ok(None),
+            result => result.map(|_| Some(free)),
+        }
+    }
+
+    fn find(file: &File) -> io::Result<Option<Self>> {
+        let wanted = file.metadata()?;
+        let attached = fs::read_dir("/sys/block")?.flatten().filter(|entry| entry.path().join("loop").exists());
+        Ok(attached.filter_map(|entry| Self::open(entry.file_name().to_str()?).ok()).find(|candidate| {
+            // `struct loop_info64` begins with the device and the inode of the file.
+            let mut info = [0_u64; 29];
+            ioctl(&candidate.device, LOOP_GET_STATUS64, &mut info).is_ok() && info[..2] == [wanted.dev(), wanted.ino()]
+        }))
+    }
+
+    /// Enlarges the device and its mounted file system after the file has grown.
+    pub fn grow(&self, root: &OwnedFd, bytes: u64) -> io::Result<()> {
+        ioctl(&self.device, LOOP_SET_CAPACITY, &mut 0_u64)?;
+        ioctl(root, EXT4_IOC_RESIZE_FS, &mut (bytes / u64::from(BLOCK_BYTES))).map(drop)
+    }
+}
+
+/// Writes everything to the disk, and makes further writes wait.
+pub fn freeze(root: &OwnedFd) -> io::Result<()> {
+    ioctl(root, FIFREEZE, &mut 0_u64).map(drop)
+}
+
+pub fn thaw(root: &OwnedFd) -> io::Result<()> {
+    match ioctl(root, FITHAW, &mut 0_u64) {
+        Err(error) if error.raw_os_error() != Some(libc::EINVAL) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+fn ioctl<T>(fd: &impl AsRawFd, request: u32, argument: &mut T) -> io::Result<i32> {
+    // SAFETY: each caller passes plain numbers of the size that its request reads or writes.
+    match unsafe { libc::ioctl(fd.as_raw_fd(), request as libc::Ioctl, std::ptr::from_mut(argument)) } {
+        -1 => Err(io::Error::last_os_error()),
+        result => Ok(result),
+    }
+}

@@ -1,0 +1,130 @@
+//! Gives what a container sends to the virtual addresses of apps to two sockets of this process.
+//!
+//! The range is local in the container's namespace, and an `sk_lookup` program selects the sockets. The program is pinned: without it, a
+//! container would reach its own listeners under any app's name while this process restarts.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, UdpSocket};
+use std::os::fd::{BorrowedFd, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, ipproto, socket_with, sockopt};
+
+use super::Ipv4Subnet;
+use crate::kernel::sk_lookup;
+
+const BPF_ROOT: &str = "/sys/fs/bpf";
+const PINS: &str = "/sys/fs/bpf/bellows";
+/// The sockets must be bound, and their port is then not available to the container.
+const PORT: u16 = 1;
+
+/// Both are non-blocking.
+#[derive(Debug)]
+pub struct CallSockets {
+    /// The local address of an accepted connection is the one that the container called.
+    pub connections: TcpListener,
+    pub dns: UdpSocket,
+    /// Its first usable address is the name server's.
+    pub range: Ipv4Subnet,
+}
+
+#[derive(Debug)]
+pub struct CallCapture {
+    pub range: Ipv4Subnet,
+    map: OwnedFd,
+    /// The pin, or the link itself where pinning is not possible.
+    link: Result<PathBuf, OwnedFd>,
+    generation: u32,
+    /// A container runs, and needs the pin after this process has ended.
+    in_use: bool,
+    /// Until the runtime's user takes them.
+    pub sockets: Option<CallSockets>,
+}
+
+impl CallCapture {
+    pub fn attach(namespace: BorrowedFd<'_>, range: Ipv4Subnet) -> io::Result<Self> {
+        let (map, link) = sk_lookup::attach(namespace, range.first().into(), u32::MAX << (32 - range.prefix()))?;
+        let path = Path::new(PINS).join(sk_lookup::id_and_namespace(&link)?.0.to_string());
+        let link = sk_lookup::pin(&link, &path).map(|()| path).map_err(|_| link);
+        Ok(Self { range, map, link, generation: 0, in_use: false, sockets: None })
+    }
+
+    /// Runs inside the namespace. The sockets of the previous container may still be open; they get nothing more.
+    pub fn open_sockets(&mut self) -> io::Result<()> {
+        self.generation = (self.generation + 1) % self.range.room();
+        let address =
+            SocketAddrV4::new(self.range.address(self.generation).ok_or(io::ErrorKind::AddrNotAvailable)?, PORT);
+        let bound = |kind| {
+            let socket = socket_with(AddressFamily::INET, kind, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
+            // Accepted connections inherit it, so the container can listen on a port number that it also calls.
+            sockopt::set_socket_reuseaddr(&socket, true)?;
+            rustix::net::bind(&socket, &address).map(|()| socket)
+        };
+        let (connections, dns) = (bound(SocketType::STREAM)?, bound(SocketType::DGRAM)?);
+        rustix::net::listen(&connections, 4096)?;
+        sk_lookup::set_sockets(&self.map, [&connections, &dns])?;
+        (self.sockets, self.in_use) =
+            (Some(CallSockets { connections: connections.into(), dns: dns.into(), range: self.range }), true);
+        Ok(())
+    }
+
+    pub fn release(&mut self) {
+        (self.sockets, self.in_use) = (None, false);
+    }
+
+    /// Runs inside the namespace. Uses a raw socket, so that port 53 stays free for the container.
+    pub fn send_dns_reply(&self, to: SocketAddrV4, message: &[u8]) -> io::Result<()> {
+        let length = u16::try_from(message.len() + 8).map_err(io::Error::other)?;
+        // Source port, destination port, length, no checksum.
+        let header = [53, to.port(), length, 0].map(u16::to_be_bytes);
+        let socket = socket_with(
+            AddressFamily::INET,
+            SocketType::RAW,
+            SocketFlags::CLOEXEC | SocketFlags::NONBLOCK,
+            Some(ipproto::UDP),
+        )?;
+        rustix::net::bind(&socket, &SocketAddrV4::new(self.name_server(), 0))?;
+        rustix::net::sendto(&socket, &[header.as_flattened(), message].concat(), SendFlags::empty(), &to)?;
+        Ok(())
+    }
+
+    pub fn name_server(&self) -> Ipv4Addr {
+        Ipv4Addr::from(u32::from(self.range.first()) + 1)
+    }
+}
+
+impl Drop for CallCapture {
+    fn drop(&mut self) {
+        self.link.iter().filter(|_| !self.in_use).for_each(|path| unpin(path));
+    }
+}
+
+pub fn unpin(path: &Path) {
+    if let Err(error) = fs::remove_file(path)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(path = %path.display(), %error, "cannot remove a pinned BPF link");
+    }
+}
+
+/// Removes the pins of namespaces that have ended, and returns the others by the inode of their namespace.
+pub fn prepare_pins() -> io::Result<BTreeMap<u64, PathBuf>> {
+    static MOUNTING: Mutex<()> = Mutex::new(());
+    let _one_at_a_time = MOUNTING.lock();
+    if rustix::fs::statfs(BPF_ROOT)?.f_type != libc::BPF_FS_MAGIC {
+        rustix::mount::mount("bpf", BPF_ROOT, "bpf", rustix::mount::MountFlags::empty(), c"mode=700")?;
+    }
+    fs::create_dir_all(PINS)?;
+    let mut pins = BTreeMap::new();
+    for path in fs::read_dir(PINS)?.flatten().map(|entry| entry.path()) {
+        match sk_lookup::open_pinned(&path).and_then(|link| sk_lookup::id_and_namespace(&link)) {
+            Ok((_, 0)) => unpin(&path),
+            Ok((_, namespace)) => drop(pins.insert(namespace.into(), path)),
+            Err(error) => tracing::debug!(%error, "another agent has just removed a pinned link"),
+        }
+    }
+    Ok(pins)
+}
