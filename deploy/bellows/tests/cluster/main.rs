@@ -24,6 +24,7 @@ mod registries;
 mod released;
 mod releases;
 mod scaling;
+mod together;
 mod traffic;
 
 use std::collections::BTreeSet;

@@ -1,0 +1,102 @@
+//! Apps that work together: calls by name, configuration files, secrets and volumes.
+
+use super::support::cli::{Cli, field, text};
+use super::support::machine;
+use super::{app, eventually, sleeper, with_busybox};
+
+const WAIT: &[&str] = &["--wait", "--timeout", "40s"];
+
+/// Runs a script in a ready replica and returns what it printed, errors included.
+pub fn shell(cli: &Cli, app: &str, script: &str) -> String {
+    let replicas = cli.replicas(app);
+    let Some(replica) = replicas.iter().find(|row| row["ready"] == true) else { return format!("{replicas:?}") };
+    let output = cli.run(&["exec", &field(replica, "replica"), "--", "/bin/sh", "-c", script]);
+    text(&output.stdout) + &text(&output.stderr)
+}
+
+pub fn until_prints(cli: &Cli, app: &str, script: &str, expected: &str) {
+    eventually(|| {
+        let printed = shell(cli, app, script);
+        if printed.contains(expected) { Ok(()) } else { Err(format!("`{script}` printed {printed}")) }
+    });
+}
+
+pub fn set_secret(cli: &Cli, name: &str, value: &str) {
+    let output = cli.run_with_input(&["secret", "set", name], value);
+    assert!(output.status.success(), "{}", text(&output.stderr));
+}
+
+fn server(more: &str) -> String {
+    let fields = format!("ports: [8080]\nfiles: [{{path: /site/index.html, content: welcome}}]\n{more}");
+    app("api", "[httpd, -f, -p, '8080', -h, /site]", &fields)
+}
+
+#[test]
+fn apps_call_each_other_by_name_and_other_tenants_need_permission() {
+    let Some(_machine) = machine(&["busybox"]) else { return };
+    let cluster = with_busybox(&["--nodes", "2"]);
+    let cli = &cluster.dev.cli;
+    cli.apply(&server(""), WAIT);
+    cli.apply(&sleeper("web", 1), WAIT);
+    for host in ["api", "api.default.internal"] {
+        until_prints(cli, "web", &format!("busybox wget -qO- http://{host}:8080/"), "welcome");
+    }
+    let call = "busybox wget -qO- http://api.shop.internal:8080/ || echo refused";
+    cli.apply(&server(""), &["--wait", "--tenant", "shop"]);
+    assert!(shell(cli, "web", call).contains("refused"));
+    cli.apply(&server("allow: [default/web]"), &["--wait", "--tenant", "shop"]);
+    until_prints(cli, "web", call, "welcome");
+    cluster.end();
+}
+
+#[test]
+fn secrets_reach_replicas_and_stay_out_of_listings() {
+    let Some(_machine) = machine(&["busybox"]) else { return };
+    let cluster = with_busybox(&["--nodes", "1"]);
+    let cli = &cluster.dev.cli;
+    let released = sleeper("released", 1) + "secrets: [{name: password, env: PASSWORD}]";
+    let refused = cli.run_with_input(&["apply", "-f", "-"], &released);
+    assert!(text(&refused.stderr).contains("bellows secret set"), "{refused:?}");
+    assert!(!cli.run(&["secret", "set", "large", "--file", "/dev/zero"]).status.success());
+    set_secret(cli, "password", "first-value");
+    cli.apply(&released, WAIT);
+    cli.apply(&(sleeper("live", 1) + "secrets: [{name: password, signal: none}]"), WAIT);
+    let read = "busybox cat /run/secrets/password";
+    assert_eq!(shell(cli, "live", read), "first-value");
+    let replica = field(&cli.replicas("live")[0], "replica");
+    set_secret(cli, "password", "second-value");
+    until_prints(cli, "live", read, "second-value");
+    assert_eq!(field(&cli.replicas("live")[0], "replica"), replica);
+    until_prints(cli, "released", "echo $PASSWORD", "second-value");
+    cli.json(&["rollback", "released"]);
+    until_prints(cli, "released", "echo $PASSWORD", "first-value");
+    for command in ["apps", "events", "explain released", "get released", "history released", "secret ls"] {
+        let output = cli.run(&command.split(' ').collect::<Vec<_>>());
+        assert!(output.status.success() && !text(&output.stdout).contains("-value"), "{output:?}");
+    }
+    cluster.end();
+}
+
+#[test]
+fn a_volume_keeps_its_size_and_its_data_through_restart_move_and_restore() {
+    let Some(_machine) = machine(&["busybox", "mkfs.ext4"]) else { return };
+    let cluster = with_busybox(&["--nodes", "2"]);
+    let cli = &cluster.dev.cli;
+    let file = |name| sleeper(name, 1).replace("16Mi", "96Mi") + "volumes: [{name: data, path: /data, size: 16Mi}]";
+    cli.apply(&file("db"), WAIT);
+    assert!(!cli.run_with_input(&["apply", "-f", "-"], &file("other")).status.success());
+    assert!(!cli.run(&["volume", "rm", "data"]).status.success());
+    let fill = "echo saved >/data/row; busybox dd if=/dev/zero of=/data/big bs=1M count=20; busybox rm /data/big";
+    until_prints(cli, "db", fill, "No space left");
+    let backup = cluster.state.path().join("backup").display().to_string();
+    cli.json(&["volume", "backup", "data", &backup]);
+    assert_eq!(shell(cli, "db", "echo changed >/data/row"), "");
+    cli.json(&["restart", "db", "--wait"]);
+    let node = field(&cli.replicas("db")[0], "node");
+    cli.json(&["volume", "move", "data"]);
+    until_prints(cli, "db", "busybox cat /data/row", "changed");
+    assert_ne!(field(&cli.replicas("db")[0], "node"), node);
+    cli.json(&["volume", "restore", "data", &backup]);
+    until_prints(cli, "db", "busybox cat /data/row", "saved");
+    cluster.end();
+}
