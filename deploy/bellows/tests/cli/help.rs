@@ -40,6 +40,18 @@ const COMMANDS: &[&[&str]] = &[
     &["local", "restart"],
     &["completions"],
     &["schema"],
+    &["secret", "set"],
+    &["volume", "move"],
+    &["get"],
+    &["history"],
+    &["rollback"],
+    &["restart"],
+    &["wait"],
+    &["diff"],
+    &["top"],
+    &["doctor"],
+    &["install"],
+    &["dashboard"],
 ];
 
 /// Leaves out the global flags, which every command has.

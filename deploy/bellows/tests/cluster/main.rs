@@ -17,6 +17,7 @@ mod local;
 mod logs;
 mod members;
 mod not_ready;
+mod operators;
 mod ordinary;
 mod parked;
 mod placement;
@@ -26,6 +27,7 @@ mod releases;
 mod scaling;
 mod together;
 mod traffic;
+mod tutorial;
 
 use std::collections::BTreeSet;
 use std::fs;

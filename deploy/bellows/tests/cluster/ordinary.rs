@@ -102,12 +102,12 @@ fn exchange(server: SocketAddr, request: &[u8]) -> std::io::Result<String> {
     Ok(text(&response))
 }
 
-fn installed(name: &str) -> PathBuf {
+pub fn installed(name: &str) -> PathBuf {
     images::program(name).expect("the test has checked it")
 }
 
 /// Returns a builder of an image with these files and folders of this machine, their libraries, and some texts.
-fn image_of(paths: &[&Path], texts: &[(&str, &str)]) -> impl FnOnce(&Path) -> PathBuf + use<> {
+pub fn image_of(paths: &[&Path], texts: &[(&str, &str)]) -> impl FnOnce(&Path) -> PathBuf + use<> {
     let mut found = BTreeSet::new();
     paths.iter().for_each(|path| collect(path, &mut found));
     let mut files: Vec<_> = found

@@ -10,7 +10,7 @@ const WAIT: &[&str] = &["--wait", "--timeout", "40s"];
 pub fn shell(cli: &Cli, app: &str, script: &str) -> String {
     let replicas = cli.replicas(app);
     let Some(replica) = replicas.iter().find(|row| row["ready"] == true) else { return format!("{replicas:?}") };
-    let output = cli.run(&["exec", &field(replica, "replica"), "--", "/bin/sh", "-c", script]);
+    let output = cli.run(&["exec", &field(replica, "id"), "--", "/bin/sh", "-c", script]);
     text(&output.stdout) + &text(&output.stderr)
 }
 
@@ -63,10 +63,10 @@ fn secrets_reach_replicas_and_stay_out_of_listings() {
     cli.apply(&(sleeper("live", 1) + "secrets: [{name: password, signal: none}]"), WAIT);
     let read = "busybox cat /run/secrets/password";
     assert_eq!(shell(cli, "live", read), "first-value");
-    let replica = field(&cli.replicas("live")[0], "replica");
+    let replica = field(&cli.replicas("live")[0], "id");
     set_secret(cli, "password", "second-value");
     until_prints(cli, "live", read, "second-value");
-    assert_eq!(field(&cli.replicas("live")[0], "replica"), replica);
+    assert_eq!(field(&cli.replicas("live")[0], "id"), replica);
     until_prints(cli, "released", "echo $PASSWORD", "second-value");
     cli.json(&["rollback", "released"]);
     until_prints(cli, "released", "echo $PASSWORD", "first-value");

@@ -1,0 +1,117 @@
+//! The stack of the manual's tutorial on three nodes, with images made of this machine's programs.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::mpsc::{TryRecvError, sync_channel};
+
+use super::ordinary::image_of;
+use super::support::cli::{Cli, field, text};
+use super::support::cluster_processes::ClusterProcesses;
+use super::support::machine;
+use super::together::{set_secret, shell};
+use super::{eventually, ready};
+
+const STACK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/tutorial/stack.yaml");
+const DRIVER: &str = "/usr/lib/python3/dist-packages/psycopg2";
+
+#[test]
+fn the_stack_serves_through_a_release_a_new_password_a_drain_and_a_lost_node() {
+    let Some(_machine) = machine(&["nginx", "pg_createcluster", "mkfs.ext4", "curl"]) else { return };
+    if !Path::new(DRIVER).exists() {
+        return eprintln!("skipped: python3-psycopg2 is not installed");
+    }
+    let mut cluster = ClusterProcesses::start(3);
+    let cli = &cluster.cli;
+    load_images(cli);
+    set_secret(cli, "db-login", "blue:first");
+    cli.json(&["apply", "-f", STACK, "--wait", "--timeout", "2m"]);
+    let home = field(&cli.replicas("db")[0], "node");
+    let index = home.rsplit('-').next().and_then(|number| number.parse::<usize>().ok()).expect("node-N") - 1;
+    let ingress = cluster.ingresses[index];
+    eventually(|| visit(ingress));
+    let failed = failures_during(ingress, || {
+        cli.json(&["restart", "api", "--wait"]);
+        alter_role(cli, "green password 'second'");
+        set_secret(cli, "db-login", "green:second");
+        cli.json(&["wait", "api"]);
+        alter_role(cli, "blue password null");
+        cli.json(&["drain", &home, "--wait"]);
+    });
+    assert!(failed.is_empty(), "{failed:?}");
+    assert_eq!(field(&cli.replicas("db")[0], "node"), home);
+    cli.json(&["uncordon", &home]);
+    let lost = (index + 1) % 3;
+    let failed = failures_during(ingress, || {
+        cluster.agents[lost].kill();
+        eventually(|| {
+            let mut replicas = [cli.replicas("api"), cli.replicas("web")].concat();
+            replicas.retain(|row| field(row, "node") != format!("node-{}", lost + 1));
+            if ready(&replicas) == 6 { Ok(()) } else { Err(format!("{replicas:?}")) }
+        });
+    });
+    assert!(failed.len() <= 1, "only one request was in progress: {failed:?}");
+
+    let before = eventually(|| visit(ingress));
+    assert!(cluster.agents[lost].restart());
+    cluster.agents[index].kill();
+    assert!(cluster.agents[index].restart());
+    cluster.until_ready(3);
+    cli.json(&["restart", "db", "--wait"]);
+    assert!(eventually(|| visit(ingress)) > before);
+    cluster.end();
+}
+
+fn alter_role(cli: &Cli, change: &str) {
+    let script = format!("set -- /usr/lib/postgresql/*/bin/psql; $1 -h /tmp -c \"alter role {change}\"");
+    assert_eq!(shell(cli, "db", &script), "ALTER ROLE\n");
+}
+
+/// Returns the number of visits that the stack has counted.
+fn visit(ingress: SocketAddr) -> Result<u64, String> {
+    let arguments = ["-sS", "-m", "30", "--noproxy", "*", "-H", "Host: shop.test", &ingress.to_string()];
+    let output = Command::new("curl").args(arguments).output().expect("curl is installed");
+    let count = text(&output.stdout).strip_suffix(" visits\n").and_then(|count| count.parse().ok());
+    count.ok_or_else(|| format!("{output:?}"))
+}
+
+/// Sends one request after the other while `change` runs.
+fn failures_during(ingress: SocketAddr, change: impl FnOnce()) -> Vec<String> {
+    let (running, ended) = sync_channel::<()>(0);
+    let client = std::thread::spawn(move || {
+        let next = || (ended.try_recv() == Err(TryRecvError::Empty)).then(|| visit(ingress));
+        std::iter::from_fn(next).filter_map(Result::err).collect()
+    });
+    change();
+    drop(running);
+    client.join().expect("it only counts")
+}
+
+fn load_images(cli: &Cli) {
+    let load = |name: &str, paths: Vec<PathBuf>| {
+        let texts = [
+            ("/etc/passwd", "root:x:0:0::/:/bin/sh\npostgres:x:999:999::/tmp:/bin/sh\n"),
+            ("/etc/group", "root:x:0:\n"),
+            ("/var/lib/nginx/empty", ""),
+        ];
+        let work = tempfile::tempdir().expect("a temporary folder");
+        let layout = image_of(&paths.iter().map(PathBuf::as_path).collect::<Vec<_>>(), &texts)(work.path());
+        cli.json(&["image", "load", &layout.to_string_lossy(), "--name", name]);
+    };
+    load("nginx:1.27", vec!["/usr/sbin/nginx".into()]);
+
+    let python = fs::canonicalize("/usr/bin/python3").expect("the driver depends on it");
+    let library = fs::read_dir(Path::new("/usr/lib").join(python.file_name().expect("a file"))).expect("installed");
+    let modules = library.flatten().filter(|entry| !entry.file_name().to_string_lossy().starts_with("config-"));
+    load(
+        "python-psycopg2",
+        modules.map(|entry| entry.path()).chain([DRIVER.into(), "/usr/bin/python3".into()]).collect(),
+    );
+
+    let versions = fs::read_dir("/usr/lib/postgresql").expect("it is installed").flatten().map(|entry| entry.path());
+    let home = versions.filter(|home| home.join("bin/initdb").exists()).max().expect("a server is installed");
+    let files = "bin/initdb bin/postgres bin/psql lib/plpgsql.so lib/dict_snowball.so /bin/sh /bin/cat /bin/rm /bin/mv \
+        /usr/share/postgresql /usr/share/zoneinfo/UTC /usr/bin/locale";
+    load("postgres:17", files.split(' ').map(|file| home.join(file)).collect());
+}
