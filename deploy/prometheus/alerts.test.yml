@@ -16,3 +16,22 @@ tests:
             exp_annotations:
               summary: Replicas have been starting for two minutes, and none became ready
               description: The image may still be downloading, or the app may crash. See `bellows replicas` and `bellows logs`.
+  - interval: 15s
+    input_series:
+      - {series: 'bellows_app_trouble{kind="stuck_release"}', values: '1x40'}
+      - {series: 'bellows_nodes{liveness="down"}', values: '1x40'}
+      - {series: 'bellows_leading', values: '0x40'}
+      - {series: 'up{job="bellows"}', values: '0x40'}
+      - {series: 'bellows_certificate_expiry_timestamp_seconds', values: '86400x40'}
+      - {series: 'bellows_disk_free_bytes', values: '5x40'}
+      - {series: 'bellows_disk_size_bytes', values: '100x40'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="BellowsStuckRelease"}', value: 1}
+          - {labels: '{alertname="BellowsNodesDown"}', value: 1}
+          - {labels: '{alertname="BellowsNobodyLeads"}', value: 1}
+          - {labels: '{alertname="BellowsNoControllerAnswers"}', value: 1}
+          - {labels: '{alertname="BellowsCertificateEnds"}', value: 1}
+          - {labels: '{alertname="BellowsDiskAlmostFull"}', value: 1}

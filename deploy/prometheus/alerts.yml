@@ -44,3 +44,52 @@ groups:
         annotations:
           summary: "{{ $value }} changes are waiting for the Raft log"
           description: The disk of a controller's state folder is slow, or too few controllers answer.
+      - alert: BellowsCrashLoop
+        expr: bellows_app_trouble{kind="crash_loop"} > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: Replicas of {{ $labels.tenant }}/{{ $labels.app }} keep crashing
+          description: "`bellows logs APP --previous` shows the last attempt, `bellows explain APP` the exit code. After a release, use `bellows rollback APP`."
+      - alert: BellowsFailingChecks
+        expr: bellows_app_trouble{kind="failing_checks"} > 0
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: Replicas of {{ $labels.tenant }}/{{ $labels.app }} fail their checks
+          description: "`bellows apps` names the check and its result. Check the port, the path and the apps that this one calls."
+      - alert: BellowsStuckRelease
+        expr: bellows_app_trouble{kind="stuck_release"} > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: The release of {{ $labels.tenant }}/{{ $labels.app }} does not finish
+          description: "`bellows explain APP` shows what the new replicas wait for. Apply a corrected file, or use `bellows rollback APP`."
+      - alert: BellowsNoCapacity
+        expr: bellows_app_trouble{kind="no_capacity"} > 0
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: No node has room for {{ $labels.tenant }}/{{ $labels.app }}
+          description: "`bellows explain APP` names what is missing. Add or uncordon a node, or lower the app's `resources`."
+      - alert: BellowsNoControllerAnswers
+        expr: absent(up{job="bellows"} == 1)
+        for: 30s
+        labels: {severity: page}
+        annotations:
+          summary: No controller answers
+          description: "Replicas keep serving. Check `journalctl -u bellows-controller` and the network between Prometheus and the controllers."
+      - alert: BellowsCertificateEnds
+        expr: bellows_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: A certificate ends within 30 days
+          description: "The label `certificate` says which. For a node, drain it, remove it and let it join again. For a controller, use `bellows member replace`."
+      - alert: BellowsDiskAlmostFull
+        expr: bellows_disk_free_bytes / bellows_disk_size_bytes < 0.1
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: A disk has less than a tenth free
+          description: "Make room with `bellows image prune`, `bellows volume rm` or `bellows volume move`. A controller stops when its disk is full."

@@ -1,9 +1,13 @@
-# Scrapes a controller. /metrics is on the same address as the dashboard (--dashboard).
+# List every controller: only the leader has the metrics of apps and nodes. /metrics is on the same address as the dashboard (--dashboard).
 #   prometheus --config.file=deploy/prometheus/prometheus.yml
 global:
   scrape_interval: 5s
+  evaluation_interval: 5s
 rule_files: [alerts.yml]
 scrape_configs:
   - job_name: bellows
     static_configs:
       - targets: ["127.0.0.1:7480"]
+  - job_name: bellows-agents
+    http_sd_configs:
+      - url: http://127.0.0.1:7480/targets

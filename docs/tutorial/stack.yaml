@@ -3,7 +3,6 @@ image: postgres:17
 user: postgres
 command: [/bin/sh, /app/db.sh]
 ports: [{port: 5432, protocol: tcp}]
-stop_signal: INT
 resources: {cpu: 250m, memory: 256Mi}
 files: [{path: /app/db.sh, from: db.sh}]
 secrets: [{name: db-login, signal: none}]
