@@ -41,6 +41,8 @@ with tempfile.TemporaryDirectory() as folder:
         try:
             for alert in ["CrashLoop", "FailingChecks", "NoCapacity"]:
                 until_answered(f'ALERTS{{alertname="Bellows{alert}",alertstate="firing"}}')
+            for metric in re.findall(r"bellows_\w+", Path(folder, "alerts.yml").read_text()):
+                until_answered(metric)
             for panel in json.loads((DEPLOY / "grafana/bellows.json").read_text())["panels"]:
                 for target in panel["targets"]:
                     until_answered(target["expr"].replace("$__rate_interval", "1m"))

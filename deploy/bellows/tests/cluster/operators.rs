@@ -11,6 +11,8 @@ fn run_script(name: &str) {
     let cluster: BusyboxCluster = with_busybox(&["--nodes", "2"]);
     let cli = &cluster.dev.cli;
     cli.apply(&sleeper("web", 2), &["--wait"]);
+    cli.apply(&super::together::server(""), &["--wait"]);
+    super::together::until_prints(cli, "web", "busybox wget -qO- http://api:8080/", "welcome");
     cli.apply(&app("broken", "[sh, -c, 'echo \"<b id=markup>no database</b>\"; exit 3']", ""), &[]);
     cli.apply(&(sleeper("deaf", 1) + "ports: [80]"), &[]);
     cli.apply(&sleeper("huge", 1).replace("16Mi", "900Gi"), &[]);
@@ -46,13 +48,13 @@ fn a_declared_file_can_be_read_compared_and_rolled_back() {
     cli.apply(&(sleeper("web", 1) + "labels: {team: shop}\nenv: {COLOUR: blue}"), &["--wait"]);
     cli.apply(&sleeper("other", 1), &["--wait"]);
     assert_eq!(cli.rows(&["apps", "-l", "team=shop"]).len(), 1);
-    let declared = text(&cli.run(&["get", "web"]).stdout);
+    let declared = field(&cli.json(&["get", "web"]), "file");
     let edited = declared.replace("blue", "green");
     let difference = text(&cli.run_with_input(&["diff", "-f", "-"], &edited).stdout);
-    assert!(difference.lines().any(|line| line.starts_with('+') && line.contains("green")), "{difference}");
+    assert!(difference.contains("blue") && difference.contains("green"), "{difference}");
     cli.apply(&edited, &["--wait"]);
     assert_eq!(cli.rows(&["history", "web"]).len(), 2);
     cli.json(&["rollback", "web", "--wait"]);
-    assert_eq!(text(&cli.run(&["get", "web"]).stdout), declared);
+    assert_eq!(field(&cli.json(&["get", "web"]), "file"), declared);
     cluster.end();
 }

@@ -26,7 +26,7 @@ pub fn set_secret(cli: &Cli, name: &str, value: &str) {
     assert!(output.status.success(), "{}", text(&output.stderr));
 }
 
-fn server(more: &str) -> String {
+pub fn server(more: &str) -> String {
     let fields = format!("ports: [8080]\nfiles: [{{path: /site/index.html, content: welcome}}]\n{more}");
     app("api", "[httpd, -f, -p, '8080', -h, /site]", &fields)
 }
