@@ -7,7 +7,7 @@ use bellows_agent_core::input::StartHeadroom;
 use bellows_types::report::KernelResource::{self, FileDescriptors, ProcessIds, TrackedConnections};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-/// Descriptors that the runtime and the agent hold for each replica: about 15, and a few connections of the ingress.
+/// Descriptors that the runtime and the agent hold for each replica: about 18, and a few connections of the ingress.
 const DESCRIPTORS_PER_REPLICA: u64 = 23;
 /// The part of them that the runtime opens in advance.
 const DESCRIPTORS_PER_IDLE_SLOT: u64 = 13;
@@ -127,7 +127,7 @@ mod tests {
             let limit = KernelLimit { resource: FileDescriptors, used, max: 1_000, per_replica: 20, advice: "" };
             scarcest(with_idle_slots(limit, idle_slots).into_iter()).expect("there are limits").replicas
         };
-        assert_eq!([headroom(900, 30), headroom(820, 30), headroom(500, 10)], [0, 10, 26]);
+        assert_eq!([headroom(900, 30), headroom(820, 30), headroom(500, 10)], [0, 8, 26]);
     }
 
     #[test]

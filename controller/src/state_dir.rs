@@ -134,8 +134,8 @@ mod tests {
     #[test]
     fn unknown_directories_are_rejected() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        fs::write(dir.path().join("version"), "2\n").expect("writable");
-        assert!(matches!(open_error(dir.path()), StartError::NewerVersion { found: 2, known: 1, .. }));
+        fs::write(dir.path().join("version"), "3\n").expect("writable");
+        assert!(matches!(open_error(dir.path()), StartError::NewerVersion { found: 3, known: 2, .. }));
         fs::write(dir.path().join("version"), "text").expect("writable");
         assert!(matches!(open_error(dir.path()), StartError::NotAStateDir { .. }));
         fs::remove_file(dir.path().join("version")).expect("removable");

@@ -38,8 +38,13 @@ fn the_snapshot_is_read_and_written_back_unchanged() {
     let lengths = [released.apps.len(), released.nodes.len(), released.images.len(), released.keys.len()];
     assert!(lengths.iter().all(|length| *length > 1), "{lengths:?}");
     let model = model_from_log(released.clone()).expect("today's code understands it");
-    assert_eq!(model_to_log(&model), released);
-    assert_eq!(model_to_log(&model).encode_to_vec(), snapshot.get_data(), "a field of the stored form is gone");
+    let mut written = model_to_log(&model);
+    // The only addition: each app gets a virtual address.
+    let addresses: std::collections::BTreeSet<_> =
+        written.apps.iter_mut().filter_map(|app| app.address.take()).collect();
+    assert_eq!(addresses.len(), released.apps.len());
+    assert_eq!(written, released);
+    assert_eq!(written.encode_to_vec(), snapshot.get_data(), "a field of the stored form is gone");
 }
 
 #[test]

@@ -27,6 +27,18 @@ pub struct EgressRules {
 }
 
 impl EgressRules {
+    fn elements(&self) -> String {
+        let addresses: Vec<String> = self.addresses.iter().map(Ipv4Addr::to_string).collect();
+        if addresses.is_empty() { String::new() } else { format!("elements = {{ {} }}", addresses.join(", ")) }
+    }
+
+    fn target_rules(&self) -> String {
+        self.targets
+            .iter()
+            .flat_map(|(address, rules)| rules.iter().map(move |rule| format!("  ip saddr {address} {rule}\n")))
+            .collect()
+    }
+
     pub fn set(&mut self, address: Ipv4Addr, allowed: bool) {
         if allowed {
             self.addresses.insert(address);
@@ -69,14 +81,8 @@ pub fn script(subnet: Ipv4Subnet, links: &[String], egress: Option<&EgressRules>
             ),
         ),
     };
-    let addresses: Vec<String> =
-        egress.into_iter().flat_map(|egress| &egress.addresses).map(Ipv4Addr::to_string).collect();
-    let elements =
-        if addresses.is_empty() { String::new() } else { format!("elements = {{ {} }}", addresses.join(", ")) };
-    let targets = egress.into_iter().flat_map(|egress| &egress.targets);
-    let targets: String = targets
-        .flat_map(|(address, rules)| rules.iter().map(move |rule| format!("  ip saddr {address} {rule}\n")))
-        .collect();
+    let elements = egress.map(EgressRules::elements).unwrap_or_default();
+    let targets = egress.map(EgressRules::target_rules).unwrap_or_default();
     let marker = egress
         .filter(|egress| egress.forwarding_was_off)
         .map_or(String::new(), |_| format!(" chain {MARKER_CHAIN} {{ }}\n"));

@@ -10,7 +10,7 @@ use super::{BundleStep, OciError, config};
 
 /// A mount that the launching process opens before the clone and the child attaches.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum MountSource {
+pub enum OciMountSource {
     BindSource(BindSource),
     /// A tmpfs that starts with the image's files at the same path (`tmpcopyup`).
     Copy {
@@ -48,7 +48,7 @@ pub struct HostCgroups {
 pub struct FilesystemSteps {
     pub steps: Vec<BundleStep>,
     /// Mounts by their index in [`BundleStep::Attach`].
-    pub trees: Vec<MountSource>,
+    pub trees: Vec<OciMountSource>,
     /// Cgroup mounts, in the order of their steps. They are opened after the clone, because the cgroups are created meanwhile.
     pub cgroup_mounts: Vec<BindSource>,
     /// Steps of the cgroup mount, and its path. They are postponed to the end, or until another mount is above or below that path. Paths are compared as
@@ -123,7 +123,7 @@ impl FilesystemSteps {
             let source = mount.source().as_ref().ok_or_else(|| refused(mount, "a bind mount needs a source"))?;
             let part =
                 BindSource { source: folder.join(source), recursive, ..part(&options, shift(mount, linux, &options)?) };
-            self.attach(MountSource::BindSource(part), mount.destination());
+            self.attach(OciMountSource::BindSource(part), mount.destination());
             return Ok(());
         }
         if options.shifted.is_some() {
@@ -139,7 +139,7 @@ impl FilesystemSteps {
                 done
             }
             "tmpfs" if options.copy_up => {
-                self.attach(MountSource::Copy { place: mount.destination().clone(), options }, mount.destination());
+                self.attach(OciMountSource::Copy { place: mount.destination().clone(), options }, mount.destination());
                 Ok(())
             }
             _ => {
@@ -149,7 +149,7 @@ impl FilesystemSteps {
         }
     }
 
-    fn attach(&mut self, tree: MountSource, at: &Path) {
+    fn attach(&mut self, tree: OciMountSource, at: &Path) {
         self.steps.push(BundleStep::Attach { tree: self.trees.len(), target: target(at) });
         self.trees.push(tree);
     }
@@ -242,7 +242,7 @@ impl FilesystemSteps {
         self.flush_cgroup_mount(path);
         if bound {
             let part = BindSource { source: path.to_owned(), recursive: false, ..part(&Options::default(), None) };
-            return self.attach(MountSource::BindSource(part), path);
+            return self.attach(OciMountSource::BindSource(part), path);
         }
         self.steps.push(BundleStep::Node { target: target(path), mode, device, uid, gid });
     }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use oci_spec::runtime::{Hook, Linux, LinuxNamespace, LinuxNamespaceType, Spec};
 
 use super::config::{self, Bundle};
-use super::filesystem::{self, BindSource, HostCgroups, MountSource};
+use super::filesystem::{self, BindSource, HostCgroups, OciMountSource};
 use super::process::{self, ProcessContext, c_string};
 use super::seccomp::{self, CompiledFilter};
 use super::{BundleStep, ChildHook, OciError, mounts, names};
@@ -37,7 +37,7 @@ pub struct BundlePlan {
     pub steps: LaunchPlan,
     pub root: Option<BindSource>,
     /// Mounts to open before the clone.
-    pub trees: Vec<MountSource>,
+    pub trees: Vec<OciMountSource>,
     /// Mounts to open after the cgroups were created.
     pub cgroup_mounts: Vec<BindSource>,
     /// Existing namespaces to enter, in order: path and CLONE_NEW*.

@@ -10,15 +10,15 @@ use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::mount::MountAttrFlags;
 
 use super::OciError;
-use super::filesystem::{BindSource, MountSource};
+use super::filesystem::{BindSource, OciMountSource};
 use super::mounts::Options;
 use crate::kernel::mount::{self, FsOption, MountAttributes};
 use crate::kernel::namespace;
 
-pub fn open(tree: &MountSource, rootfs: &Path) -> Result<OwnedFd, OciError> {
+pub fn open(tree: &OciMountSource, rootfs: &Path) -> Result<OwnedFd, OciError> {
     match tree {
-        MountSource::BindSource(part) => open_part(part),
-        MountSource::Copy { place, options } => {
+        OciMountSource::BindSource(part) => open_part(part),
+        OciMountSource::Copy { place, options } => {
             let what = format!("create the tmpfs for {} with the files of the image", place.display());
             copy(rootfs, place, options).map_err(OciError::kernel(what))
         }

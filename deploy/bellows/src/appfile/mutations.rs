@@ -150,13 +150,12 @@ fn parser_messages(document: &Value) -> Vec<String> {
 }
 
 /// Parts of messages about rules that a schema cannot express.
-const ONLY_THE_PARSER: [&str; 14] = [
+const ONLY_THE_PARSER: [&str; 13] = [
     // A schema checks the form of a quantity in a text, but not its amount.
     "expected an amount of CPU from",
     "expected a size from",
     "expected a duration from",
     "expected a percentage from",
-    "expected octal permissions",
     // Comparisons between fields.
     "is more than policy.max",
     "is less than resources.cpu",

@@ -69,11 +69,7 @@ const INVALID: &[(&str, &str, bool)] = &[
     ("per node nothing", "name: web\nimage: web\nmax_per_node: 0\n", true),
     ("cut off, unknown word", "name: web\nimage: web\nwhen_cut_off: panic\n", true),
     ("cut off, too short", "name: web\nimage: web\nwhen_cut_off: {stop_after: 10ms}\n", false),
-    (
-        "policy of requests without a route",
-        "name: web\nimage: web\nports: [80]\npolicy: {max: 4, concurrency: {target: 9}}\n",
-        true,
-    ),
+    ("policy of requests without a port", "name: web\nimage: web\npolicy: {max: 4, concurrency: {target: 9}}\n", true),
     (
         "targets that contradict",
         "name: web\nimage: web\nports: [80]\nroutes: [{}]\nconcurrency: {limit: 4, target: 0}\npolicy: {max: 4, concurrency: {target: 9}, cpu: {target: 0%}}\n",

@@ -106,7 +106,8 @@ fn commands(text: &str) -> Vec<String> {
 
 /// A command ends at the closing backtick, at shell syntax, or at the description beside an example.
 fn until_end(text: &str) -> String {
-    let ends = ["`", "\n", "  ", " | ", " > ", " && ", "; ", " #", " ─", ")", " -- ", "\""];
+    let ends =
+        ["`", "\n", "  ", " | ", " > ", " && ", "; ", " #", " ─", ")", " -- ", "\"", " $BELLOWS_FLAGS", " {flag}"];
     let end = ends.iter().filter_map(|end| text.find(end)).min().unwrap_or(text.len());
     text[..end].trim().trim_end_matches(['.', ',', ':', ';']).to_owned()
 }

@@ -21,7 +21,7 @@ fn files_of_other_tools() {
         (web("resources: {memory: 512m}"), "\"512m\"", "did you mean 512Mi?"),
         (web("resources: {memory: 1 GB}"), "\"1 GB\"", "did you mean 1Gi?"),
         (web("stop_grace: 30"), "found 30", "did you mean 30s?"),
-        (web("volumes: [data:/data]"), "unknown field \"volumes\"", "has no volumes"),
+        (web("volumes: [data:/data]"), "volumes[0]", "{name: data, path: /data"),
         (web("environment: {A: b}"), "unknown field \"environment\"", "use `env`"),
         (web("healthCheck: {}"), "unknown field \"healthCheck\"", "use `health`"),
         ("Name: web\nimage: web\n".to_owned(), "unknown field \"Name\"", "did you mean \"name\"?"),

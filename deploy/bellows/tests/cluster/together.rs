@@ -100,3 +100,18 @@ fn a_volume_keeps_its_size_and_its_data_through_restart_move_and_restore() {
     until_prints(cli, "db", "busybox cat /data/row", "saved");
     cluster.end();
 }
+
+#[test]
+fn a_call_wakes_an_app_and_names_the_caller() {
+    let Some(_machine) = machine(&["busybox"]) else { return };
+    let cluster = with_busybox(&["--nodes", "2"]);
+    let cli = &cluster.dev.cli;
+    cli.apply(&server("policy: {min: 0, max: 1, concurrency: {target: 9}}"), &[]);
+    let ports = "ports: [{port: 7, protocol: tcp, proxy_protocol: true}]";
+    cli.apply(&app("echo", "[busybox, nc, -ll, -p, '7', -e, /bin/busybox, cat]", ports), WAIT);
+    cli.apply(&sleeper("web", 1), WAIT);
+    until_prints(cli, "web", "echo hello | busybox nc echo 7", "default/webhello");
+    eventually(|| cli.replicas("api").first().map_or(Ok(()), |row| Err(row.to_string())));
+    assert_eq!(shell(cli, "web", "busybox wget -qO- http://api:8080/"), "welcome");
+    cluster.end();
+}

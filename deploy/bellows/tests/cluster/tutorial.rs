@@ -10,6 +10,7 @@ use super::ordinary::image_of;
 use super::support::cli::{Cli, field, text};
 use super::support::cluster_processes::ClusterProcesses;
 use super::support::machine;
+use super::support::replica_processes::kill_process;
 use super::together::{set_secret, shell};
 use super::{eventually, ready};
 
@@ -55,11 +56,15 @@ fn the_stack_serves_through_a_release_a_new_password_a_drain_and_a_lost_node() {
 
     let before = eventually(|| visit(ingress));
     assert!(cluster.agents[lost].restart());
-    cluster.agents[index].kill();
-    assert!(cluster.agents[index].restart());
     cluster.until_ready(3);
-    cli.json(&["restart", "db", "--wait"]);
-    assert!(eventually(|| visit(ingress)) > before);
+    cluster.all().for_each(|process| process.kill());
+    cluster.replica_processes().inits.into_iter().for_each(kill_process);
+    assert!(cluster.all().all(|process| process.restart()));
+    assert!(eventually(|| visit(ingress)) > before, "the data survives when every process is killed");
+    cluster.until_ready(3);
+    for app in ["web", "api", "db"] {
+        cluster.cli.json(&["rm", app, "--wait"]);
+    }
     cluster.end();
 }
 
