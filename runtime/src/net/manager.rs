@@ -167,7 +167,10 @@ impl NetworkManager {
     pub fn adopt(&self, address: Ipv4Addr, namespace: OwnedFd) -> Result<ContainerNetwork, NetError> {
         let opened = namespace::run_in_network(self.host.as_fd(), namespace.as_fd(), || OpenedInside::open(address));
         let opened = opened.map_err(NetError::namespace(address, "enter"))??;
-        let earlier_pin = rustix::fs::fstat(&namespace).ok().and_then(|found| self.earlier_pins.get(&found.st_ino));
+        let found = rustix::fs::fstat(&namespace)
+            .map_err(std::io::Error::from)
+            .map_err(NetError::namespace(address, "inspect"))?;
+        let earlier_pin = self.earlier_pins.get(&found.st_ino);
         let mut network = ContainerNetwork::new(address, namespace, opened);
         self.attach_capture(&mut network)?;
         // The namespaces of released versions lack the route, so the sockets cannot be bound there.
