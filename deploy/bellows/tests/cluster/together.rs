@@ -115,3 +115,22 @@ fn a_call_wakes_an_app_and_names_the_caller() {
     assert_eq!(shell(cli, "web", "busybox wget -qO- http://api:8080/"), "welcome");
     cluster.end();
 }
+
+#[test]
+fn host_folders_need_permission_and_tmpfs_keeps_its_size() {
+    let Some(_machine) = machine(&["busybox"]) else { return };
+    let cluster = with_busybox(&["--nodes", "1"]);
+    let cli = &cluster.dev.cli;
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    std::fs::write(folder.path().join("note"), "from the node").expect("writable");
+    let source = folder.path().display().to_string();
+    let mounts = format!("host_folders: [{{source: '{source}', path: /host}}]\ntmpfs: [{{path: /cache, size: 2Mi}}]");
+    let file = sleeper("web", 1) + &mounts;
+    assert!(text(&cli.run_with_input(&["apply", "-f", "-"], &file).stderr).contains("--allow-host-folder"));
+    cli.json(&["settings", "add", "--allow-host-folder", &source]);
+    cli.apply(&file, WAIT);
+    assert_eq!(shell(cli, "web", "busybox cat /host/note"), "from the node");
+    assert!(shell(cli, "web", "echo >/host/new").contains("Read-only"));
+    until_prints(cli, "web", "busybox dd if=/dev/zero of=/cache/big bs=1M count=3; busybox ls -l /cache", "2097152");
+    cluster.end();
+}
