@@ -247,7 +247,7 @@ fn config(arguments: AgentArgs) -> Result<AgentConfig, Failure> {
         |port| resolve_link_address(&arguments.controllers).map(|address| Some(SocketAddr::new(address.ip(), port)));
     let metrics = match arguments.metrics {
         LinkAddress::Auto => towards_controller(DEFAULT_METRICS_PORT)?,
-        // Prometheus is told this address, so it must be a real one.
+        // The controller lists this address at /targets, and Prometheus cannot connect to 0.0.0.0.
         LinkAddress::Fixed(address) if address.ip().is_unspecified() => towards_controller(address.port())?,
         LinkAddress::Fixed(address) => Some(address),
         LinkAddress::Off => None,

@@ -102,7 +102,7 @@ fn exchange(server: SocketAddr, request: &[u8]) -> std::io::Result<String> {
     Ok(text(&response))
 }
 
-pub fn installed(name: &str) -> PathBuf {
+fn installed(name: &str) -> PathBuf {
     images::program(name).expect("the test has checked it")
 }
 
