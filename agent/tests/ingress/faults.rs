@@ -7,7 +7,8 @@ use bellows_agent::ingress::{Ingress, IngressConfig, Timeouts};
 use bellows_agent_core::traffic::{IngressRoute, RoutedApp, TrafficPolicy};
 
 use crate::support::{
-    APP, LoopbackDialer, Server, TEST_TIMEOUT, TestNode, free_port, hold_policy, read_all, read_header, replica_id,
+    APP, LoopbackDialer, Server, TEST_TIMEOUT, TestNode, close, free_port, hold_policy, read_all, read_header,
+    replica_id,
 };
 
 /// Returns what a client receives when the replica sends these bytes.
@@ -192,7 +193,7 @@ fn a_reused_connection_that_the_app_closed_loses_no_request() {
     let server = Server::start(1, 0, move |mut stream| {
         if !read_header(&mut stream).is_empty() {
             stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").expect("sent");
-            drop(stream); // without `Connection: close`
+            close(stream); // without `Connection: close`
             closed.send(()).expect("sent");
         }
     });

@@ -8,7 +8,7 @@ use bellows_agent_core::traffic::{Protocol, TrafficPolicy};
 use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 
 use crate::http1::wait_until;
-use crate::support::{Server, TestNode, free_port, hold_policy, read_all, read_bytes, read_header, replica_id};
+use crate::support::{Server, TestNode, close, free_port, hold_policy, read_all, read_bytes, read_header, replica_id};
 
 /// A certificate authority of a cluster.
 struct Authority {
@@ -193,14 +193,14 @@ fn a_full_owner_reports_capacity_and_all_requests_complete() {
 fn the_owner_reuses_connections_and_loses_no_request() {
     let connections = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));
     let (count, closes) = (connections.clone(), std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false)));
-    let close = closes.clone();
+    let is_closing = closes.clone();
     let (closed, seen) = std::sync::mpsc::sync_channel(1);
     let server = Server::start(1, 0, move |mut stream| {
         count.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
         while !read_header(&mut stream).is_empty() {
             stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok").expect("sent");
-            if close.load(std::sync::atomic::Ordering::SeqCst) {
-                drop(stream); // without `Connection: close`
+            if is_closing.load(std::sync::atomic::Ordering::SeqCst) {
+                close(stream); // without `Connection: close`
                 return closed.send(()).expect("sent");
             }
         }

@@ -1,9 +1,10 @@
 //! An ingress on loopback, with servers that stand in for replicas.
 
 use std::io::{Read, Write};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -239,10 +240,21 @@ impl Server {
     }
 }
 
-/// Returns a port that was free a moment ago.
+/// Ends a connection at once. Dropping it may not: a program that another test starts holds copies of all descriptors until its `exec`.
+pub fn close(stream: TcpStream) {
+    stream.shutdown(Shutdown::Both).expect("it is connected");
+}
+
+/// Returns a free port that no other test gets. It is below the range from which the kernel assigns ports.
 pub fn free_port() -> u16 {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
-    listener.local_addr().expect("its address").port()
+    static TRIED: AtomicU32 = AtomicU32::new(0);
+    let next = || (10_000 + (std::process::id() * 200 + TRIED.fetch_add(1, Ordering::Relaxed)) % 10_000) as u16;
+    // Binds without listening, so that a copy of the socket (see `close`) does not block the port.
+    let is_free = |port: &u16| {
+        let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+        socket.set_reuseaddr(true).and_then(|()| socket.bind((Ipv4Addr::UNSPECIFIED, *port).into())).is_ok()
+    };
+    std::iter::repeat_with(next).take(10_000).find(is_free).expect("a free port")
 }
 
 pub fn hold_policy(requests: u32, ms: u64) -> TrafficPolicy {
