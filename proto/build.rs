@@ -7,7 +7,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(&files, ["."])?;
     let descriptor_path = PathBuf::from(std::env::var("OUT_DIR")?).join("bellows.bin");
     std::fs::write(&descriptor_path, prost_encode(&descriptors))?;
-    tonic_prost_build::configure().btree_map(".").compile_fds(descriptors)?;
+    tonic_prost_build::configure()
+        .btree_map(".")
+        .codec_path("crate::codec::SmallBufferCodec")
+        .compile_fds(descriptors)?;
     println!("cargo:rerun-if-changed=bellows");
     Ok(())
 }

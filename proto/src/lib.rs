@@ -1,6 +1,8 @@
 //! The messages and services of Bellows, generated from `bellows/*.proto`.
 #![deny(missing_docs)]
 
+mod codec;
+
 #[allow(clippy::all, clippy::pedantic, reason = "generated code")]
 mod bellows {
     pub mod types {
