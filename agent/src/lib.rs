@@ -4,7 +4,7 @@
 //!
 //! | module | purpose |
 //! | --- | --- |
-//! | `agent`, `startup`, `failure_signal` | start, failure and shutdown; building the parts |
+//! | `agent`, `startup`, `failure_signal`, `clean_up` | start, failure and shutdown; building the parts |
 //! | `driver`, `event` | the loop that owns the core, and the events that it handles |
 //! | `state_dir`, `journal`, `spec_store` | state that outlives the process |
 //! | `identity`, `controllers`, `session` | joining the cluster, and the session with the leader |
@@ -26,6 +26,7 @@
 mod agent;
 mod backoff;
 mod calls;
+mod clean_up;
 mod clock;
 mod config;
 mod containers;
@@ -63,6 +64,7 @@ mod volumes;
 mod worker;
 
 pub use agent::{Agent, StartError};
+pub use clean_up::clean_up;
 pub use config::{AgentConfig, DEFAULT_IMAGE_MAX_AGE, DEFAULT_JOIN_TIMEOUT, ReplicaShutdown};
 pub use containers::ContainerRuntime;
 pub use convert::InvalidMessage;

@@ -58,6 +58,7 @@ impl StatisticsSource {
             disk_free_bytes,
             disk_bytes,
             certificate_ends_unix_ms: self.certificate_ends_unix_ms,
+            ingress_certificate: self.data_plane.first_certificate_to_end(),
             clock_unix_ms: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
             metrics_address: self.metrics_address.map(|address| address.to_string()).unwrap_or_default(),
         }

@@ -25,6 +25,7 @@ pub(crate) trait DataPlane: Send + Sync {
     fn remove_caller(&self, replica: ReplicaId);
     /// Returns the counts since the previous call.
     fn take_statistics(&self) -> Vec<wire::AppStatistics>;
+    fn first_certificate_to_end(&self) -> Option<wire::IngressCertificate>;
     fn update_routes(&self, full: bool, changed: Vec<RoutedApp>, removed: &[AppId]);
     fn revoke_nodes(&self, nodes: &[u32]);
     fn update_backends(&self, app: AppId, update: BackendUpdate);
@@ -62,6 +63,9 @@ impl DataPlane for NoIngress {
     fn remove_caller(&self, _: ReplicaId) {}
     fn take_statistics(&self) -> Vec<wire::AppStatistics> {
         Vec::new()
+    }
+    fn first_certificate_to_end(&self) -> Option<wire::IngressCertificate> {
+        None
     }
     fn update_routes(&self, _: bool, _: Vec<RoutedApp>, _: &[AppId]) {}
     fn revoke_nodes(&self, _: &[u32]) {}

@@ -42,5 +42,5 @@ pub use auth::{AuthorityError, Credential, CredentialError};
 pub use config::{ControllerConfig, FEATURE_LEVEL, PermittedOption, PermittedOptions, Rules};
 pub use controller::Controller;
 pub use convert::settings_to_wire;
-pub use driver::{ControllerError, event_kinds};
+pub use driver::ControllerError;
 pub use error::{CreateTokenError, StartError};

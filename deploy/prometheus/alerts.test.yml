@@ -19,6 +19,7 @@ tests:
   - interval: 15s
     input_series:
       - {series: 'bellows_app_trouble{kind="stuck_release"}', values: '1x40'}
+      - {series: 'bellows_app_trouble{kind="crash_loop"}', values: '1x9 stale _ 1x9 stale _ 1x6 stale _ 1x9'}
       - {series: 'bellows_nodes{liveness="down"}', values: '1x40'}
       - {series: 'bellows_leading', values: '0x40'}
       - {series: 'up{job="bellows"}', values: '0x40'}
@@ -35,3 +36,4 @@ tests:
           - {labels: '{alertname="BellowsNoControllerAnswers"}', value: 1}
           - {labels: '{alertname="BellowsCertificateEnds"}', value: 1}
           - {labels: '{alertname="BellowsDiskAlmostFull"}', value: 1}
+          - {labels: '{alertname="BellowsCrashLoop"}', value: 1}

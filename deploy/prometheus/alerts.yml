@@ -44,22 +44,23 @@ groups:
         annotations:
           summary: "{{ $value }} changes are waiting for the Raft log"
           description: The disk of a controller's state folder is slow, or too few controllers answer.
+      # A replacement looks healthy until it fails too. The range bridges that time, and `without` a change of the leader.
       - alert: BellowsCrashLoop
-        expr: bellows_app_trouble{kind="crash_loop"} > 0
-        for: 1m
+        expr: max without (instance) (max_over_time(bellows_app_trouble{kind="crash_loop"}[90s]))
+        for: 3m
         labels: {severity: page}
         annotations:
           summary: Replicas of {{ $labels.tenant }}/{{ $labels.app }} keep crashing
           description: "`bellows logs APP --previous` shows the last attempt, `bellows explain APP` the exit code. After a release, use `bellows rollback APP`."
       - alert: BellowsFailingChecks
-        expr: bellows_app_trouble{kind="failing_checks"} > 0
-        for: 2m
+        expr: max without (instance) (max_over_time(bellows_app_trouble{kind="failing_checks"}[90s]))
+        for: 3m
         labels: {severity: page}
         annotations:
           summary: Replicas of {{ $labels.tenant }}/{{ $labels.app }} fail their checks
           description: "`bellows apps` names the check and its result. Check the port, the path and the apps that this one calls."
       - alert: BellowsStuckRelease
-        expr: bellows_app_trouble{kind="stuck_release"} > 0
+        expr: max without (instance) (max_over_time(bellows_app_trouble{kind="stuck_release"}[90s]))
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -80,12 +81,12 @@ groups:
           summary: No controller answers
           description: "Replicas keep serving. Check `journalctl -u bellows-controller` and the network between Prometheus and the controllers."
       - alert: BellowsCertificateEnds
-        expr: bellows_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        expr: bellows_certificate_expiry_timestamp_seconds - time() < 21 * 86400
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: A certificate ends within 30 days
-          description: "The label `certificate` says which. For a node, drain it, remove it and let it join again. For a controller, use `bellows member replace`."
+          summary: A certificate ends within 21 days
+          description: "The label `certificate` says which. `bellows doctor` and the manual's page on alerts name the remedy."
       - alert: BellowsDiskAlmostFull
         expr: bellows_disk_free_bytes / bellows_disk_size_bytes < 0.1
         for: 5m

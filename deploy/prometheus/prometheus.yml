@@ -1,4 +1,4 @@
-# List every controller: only the leader has the metrics of apps and nodes. /metrics is on the same address as the dashboard (--dashboard).
+# List every controller in both jobs: only the leader has the metrics of apps and nodes. /metrics is on the same address as the dashboard (--dashboard).
 #   prometheus --config.file=deploy/prometheus/prometheus.yml
 global:
   scrape_interval: 5s
@@ -8,6 +8,7 @@ scrape_configs:
   - job_name: bellows
     static_configs:
       - targets: ["127.0.0.1:7480"]
+  # Finds the agents that run with --metrics.
   - job_name: bellows-agents
     http_sd_configs:
       - url: http://127.0.0.1:7480/targets

@@ -41,6 +41,8 @@ impl IngressWorker {
                     Ok((stream, client)) => {
                         drop(tokio::task::spawn_local(self.clone().accept_call(caller.clone(), stream, client.ip())))
                     }
+                    // The replica has ended, and the runtime has closed all sockets in its network.
+                    Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Ok(()),
                     Err(error) => {
                         tracing::warn!(%error, "cannot accept a call to another app");
                         tokio::time::sleep(ACCEPT_RETRY_DELAY).await;

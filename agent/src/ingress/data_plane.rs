@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bellows_agent_core::traffic::{BackendUpdate, LocalReplica, RoutedApp};
 use bellows_agent_core::{AppId, ReplicaId};
-use bellows_proto::node::AppStatistics;
+use bellows_proto::node::{AppStatistics, IngressCertificate};
 use bellows_runtime::CallSockets;
 
 use super::{Dialer, Ingress};
@@ -40,6 +40,10 @@ impl DataPlane for Ingress {
 
     fn remove_caller(&self, replica: ReplicaId) {
         self.state.callers.remove(replica);
+    }
+
+    fn first_certificate_to_end(&self) -> Option<IngressCertificate> {
+        self.state.tls.as_ref()?.first_certificate_to_end()
     }
 
     fn take_statistics(&self) -> Vec<AppStatistics> {

@@ -111,7 +111,22 @@ pub struct Event {
     pub reason: Reason,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+/// Programs see these names in snake case, so they must not change.
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    strum::IntoStaticStr,
+    strum::VariantNames,
+)]
+#[strum(serialize_all = "snake_case")]
 pub enum EventKind {
     /// An app was declared, changed or removed.
     AppChanged,
@@ -149,4 +164,8 @@ pub enum EventKind {
     Brake,
     /// Members, settings, secrets or volumes changed.
     ClusterChanged,
+}
+
+impl EventKind {
+    pub const NAMES: &[&str] = <Self as strum::VariantNames>::VARIANTS;
 }

@@ -1,6 +1,7 @@
 //! What needs attention, and what the agents' statistics add to the core's explanations.
 
 use bellows_core::Core;
+use bellows_core::model::with_tenant_flag;
 use bellows_core::state::node::Liveness;
 use bellows_core::view::trouble::TroubleKind;
 use bellows_proto::operator::{App, ClusterProblem, Explanation};
@@ -11,7 +12,8 @@ use tonic::Status;
 use super::Services;
 use crate::telemetry::TelemetryState;
 
-const CERTIFICATE_WARNING_MS: u64 = 30 * 86_400_000;
+/// Less than the 30 days at which ACME clients usually renew.
+const CERTIFICATE_WARNING_MS: u64 = 21 * 86_400_000;
 const MAX_CLOCK_DIFFERENCE_MS: u64 = 5_000;
 const BREAK_THE_LOOP: &str = "let one of these apps listen and become ready before it calls the next";
 
@@ -71,9 +73,16 @@ fn of_nodes(core: &Core, telemetry: &TelemetryState) -> Vec<ClusterProblem> {
                 "turn on time synchronisation on both servers",
             );
         }
-        if server.reported.certificate_ends_unix_ms < core.now().0 + CERTIFICATE_WARNING_MS {
+        let soon = core.now().0 + CERTIFICATE_WARNING_MS;
+        if let Some(certificate) = server.reported.ingress_certificate.as_ref().filter(|one| one.ends_unix_ms < soon) {
             add(
-                "its certificate ends within 30 days".to_owned(),
+                format!("the certificate {} ends within 21 days", certificate.path),
+                "replace that file and its key; the agent loads them without a restart",
+            );
+        }
+        if server.reported.certificate_ends_unix_ms < soon {
+            add(
+                "its certificate ends within 21 days".to_owned(),
                 "delete identity/certificate.pem in the agent's state folder, and restart it with a new token",
             );
         }
@@ -85,7 +94,8 @@ fn of_app(core: &Core, telemetry: &TelemetryState, app: AppId) -> Option<(String
     if let Some(cause) = call_loop(core, telemetry, app) {
         return Some((cause, BREAK_THE_LOOP.to_owned()));
     }
-    let name = || core.view().app_name(app);
+    let spec = &core.model().apps.get(&app)?.current.spec;
+    let name = || with_tenant_flag(&spec.tenant, &spec.name);
     let Some((kind, cause)) = core.view().troubles(app).into_iter().next() else {
         let latest = telemetry.apps.get(&app)?.latest;
         let percent = 100.0 * latest.responses[4] / latest.requests();
@@ -123,7 +133,7 @@ pub(super) fn add_statistics(services: &Services, apps: &mut [App]) {
             let text = format!(
                 "{} started without names and cannot call other apps: run `bellows restart {}`",
                 count(replicas, "replica was", "replicas were"),
-                app.name
+                with_tenant_flag(&app.tenant, &app.name)
             );
             match &mut app.reason {
                 Some(reason) => reason.text = format!("{}; {text}", reason.text),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bellows_core::Core;
 use bellows_core::model::command::Change;
 use bellows_core::model::secrets::{SecretVersion, secret_purpose};
-use bellows_core::model::{App, Model, object_key, split_key};
+use bellows_core::model::{App, Model, object_key, split_key, with_tenant_flag};
 use bellows_proto::node::{AppSecrets, SecretValue, WatchSecretsRequest};
 use bellows_proto::operator::Secret;
 use bellows_types::app::mounts::MAX_SECRET_BYTES;
@@ -84,7 +84,10 @@ impl Services {
                     || match version {
                         0 => InvalidField::new(
                             &*field,
-                            format!("there is no secret {key}; run `bellows secret set {}`", mount.name),
+                            format!(
+                                "there is no secret {key}; run `bellows secret set {}`",
+                                with_tenant_flag(&spec.tenant, &mount.name)
+                            ),
                         ),
                         _ => InvalidField::new(
                             &*field,

@@ -35,10 +35,10 @@ pub(crate) struct MetricsSource {
     pub(crate) metrics: Arc<Metrics>,
 }
 
-/// Shared by all handlers.
 const MAX_OPEN_PAGES: usize = 64;
 const MAX_RENDERS: usize = 4;
 
+/// Shared by all handlers.
 #[derive(Clone)]
 struct PageState {
     services: Services,

@@ -110,6 +110,9 @@ impl Families {
         if let Some(ServerState { reported, .. }) = server {
             self.add_disk(&[name], (reported.disk_free_bytes, reported.disk_bytes));
             self.add_certificate(&[name, ("certificate", "node")], reported.certificate_ends_unix_ms);
+            if let Some(certificate) = &reported.ingress_certificate {
+                self.add_certificate(&[name, ("certificate", "ingress")], certificate.ends_unix_ms);
+            }
         }
     }
 

@@ -35,7 +35,7 @@ function updateChildren(parent, fresh) {
 // Hidden tabs disconnect, because a browser opens only six connections to a server.
 function connect() {
   updates?.close();
-  statusLine.textContent = "";
+  statusLine.textContent = pause.ariaPressed === "true" ? "paused" : "";
   if (document.hidden || pause.ariaPressed === "true" || location.pathname === "/action") return;
   let pieces = [];
   const source = (updates = new EventSource("/updates" + location.pathname + location.search));

@@ -30,7 +30,6 @@ pub(crate) use message::{AgentMessage, Query};
 pub(crate) use metrics::Metrics;
 pub(crate) use outbox::{Outbox, OutboxClosed, outbox};
 pub(crate) use run::{DriverParts, start};
-pub use view::event_kinds;
 pub(crate) use view::{Gauges, Overview};
 pub(crate) use writer::Writer;
 

@@ -1,6 +1,6 @@
 //! Converts the core's view to the messages of the operator API.
 
-use bellows_core::effect::{Event, EventKind};
+use bellows_core::effect::Event;
 use bellows_core::ids::AppId;
 use bellows_core::input::Termination;
 use bellows_core::model::TerminatedReplica;
@@ -195,71 +195,11 @@ pub(super) fn event_to_wire(core: &Core, event: &Event) -> wire::Event {
     wire::Event {
         sequence: 0, // set by the history
         at_unix_ms: event.at.0,
-        kind: kind_name(event.kind).to_owned(),
+        kind: <&str>::from(event.kind).to_owned(),
         app: event.app.map(|app| view.app_name(app)).unwrap_or_default(),
         tenant: event.app.map(|app| tenant_of(core, app)).unwrap_or_default(),
         replica: event.replica.map(Into::into),
         node: event.node.map(|node| view.node_name(node)).unwrap_or_default(),
         reason: Some((&event.reason).into()),
     }
-}
-
-/// Returns the kind for programs. These names must not change.
-fn kind_name(kind: EventKind) -> &'static str {
-    match kind {
-        EventKind::AppChanged => "app_changed",
-        EventKind::Scaled => "scaled",
-        EventKind::Placed => "placed",
-        EventKind::Unplaced => "unplaced",
-        EventKind::Started => "started",
-        EventKind::Ready => "ready",
-        EventKind::Unready => "unready",
-        EventKind::Unhealthy => "unhealthy",
-        EventKind::Restarted => "restarted",
-        EventKind::Parked => "parked",
-        EventKind::Unparked => "unparked",
-        EventKind::Stopping => "stopping",
-        EventKind::Ended => "ended",
-        EventKind::Refused => "refused",
-        EventKind::NodeChanged => "node_changed",
-        EventKind::NodeLost => "node_lost",
-        EventKind::NodeReturned => "node_returned",
-        EventKind::Orphan => "orphan",
-        EventKind::Leader => "leader",
-        EventKind::ImageChanged => "image_changed",
-        EventKind::Rollout => "rollout",
-        EventKind::Brake => "brake",
-        EventKind::ClusterChanged => "cluster_changed",
-    }
-}
-
-pub fn event_kinds() -> impl Iterator<Item = &'static str> {
-    use EventKind::*;
-    [
-        AppChanged,
-        Scaled,
-        Placed,
-        Unplaced,
-        Started,
-        Ready,
-        Unready,
-        Unhealthy,
-        Restarted,
-        Parked,
-        Unparked,
-        Stopping,
-        Ended,
-        Refused,
-        NodeChanged,
-        NodeLost,
-        NodeReturned,
-        Orphan,
-        Leader,
-        ImageChanged,
-        Rollout,
-        Brake,
-        ClusterChanged,
-    ]
-    .into_iter()
-    .map(kind_name)
 }

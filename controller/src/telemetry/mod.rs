@@ -87,6 +87,9 @@ impl Telemetry {
             }
         }
         reported.metrics_address = truncated(reported.metrics_address);
+        if let Some(certificate) = &mut reported.ingress_certificate {
+            certificate.path = truncated(std::mem::take(&mut certificate.path));
+        }
         state
             .servers
             .insert(node, ServerState { clock_difference_ms: now_unix_ms.abs_diff(reported.clock_unix_ms), reported });

@@ -9,7 +9,9 @@ use bellows_types::AppId;
 pub(crate) const CLUSTER: AppId = AppId(0);
 /// The busiest apps are recorded.
 const MAX_APPS: usize = 500;
-const ROW_WORDS: usize = 11;
+
+/// The id of an app and the numbers of its sample.
+type EncodedRow = [[u8; 4]; 11];
 
 #[derive(Clone, Copy, Default)]
 pub(crate) struct ResponseCounts {
@@ -76,13 +78,46 @@ impl AppSample {
 
     /// Returns `None` if the record is full and the app was not busy enough for it.
     pub(crate) fn find(record: &[u8], app: AppId) -> Option<Self> {
-        let rows = record.as_chunks::<4>().0.as_chunks::<ROW_WORDS>().0;
+        let rows = rows(record);
         let Ok(index) = rows.binary_search_by_key(&app.0, |row| u32::from_le_bytes(row[0])) else {
             return (rows.len() <= MAX_APPS).then(Self::default);
         };
-        let [_, wanted, ready, held, p50_ms, p99_ms, responses @ ..] = rows[index].map(f32::from_le_bytes);
-        Some(Self { wanted, ready, held, p50_ms, p99_ms, responses })
+        Some(decode(&rows[index]).1)
     }
+}
+
+fn rows(record: &[u8]) -> &[EncodedRow] {
+    record.as_chunks().0.as_chunks().0
+}
+
+fn decode(row: &EncodedRow) -> (AppId, AppSample) {
+    let [_, wanted, ready, held, p50_ms, p99_ms, responses @ ..] = row.map(f32::from_le_bytes);
+    (AppId(u32::from_le_bytes(row[0])), AppSample { wanted, ready, held, p50_ms, p99_ms, responses })
+}
+
+/// Merges records into one. It has the mean of the request rates and the peak of everything else, so that a short burst stays visible.
+pub(crate) fn merge(records: &[&[u8]]) -> Vec<u8> {
+    let mut apps = BTreeMap::<AppId, AppSample>::new();
+    for (app, sample) in records.iter().flat_map(|record| rows(record)).map(decode) {
+        let merged = apps.entry(app).or_default();
+        *merged = AppSample {
+            wanted: merged.wanted.max(sample.wanted),
+            ready: merged.ready.max(sample.ready),
+            held: merged.held.max(sample.held),
+            p50_ms: merged.p50_ms.max(sample.p50_ms),
+            p99_ms: merged.p99_ms.max(sample.p99_ms),
+            responses: std::array::from_fn(|class| {
+                merged.responses[class] + sample.responses[class] / records.len() as f32
+            }),
+        };
+    }
+    let mut samples = Vec::from_iter(apps);
+    sort_busiest_first(&mut samples);
+    encode(&samples)
+}
+
+fn sort_busiest_first(samples: &mut [(AppId, AppSample)]) {
+    samples.sort_by(|(_, a), (_, b)| b.requests().total_cmp(&a.requests()).then(b.wanted.total_cmp(&a.wanted)));
 }
 
 /// Turns running totals into samples.
@@ -104,7 +139,7 @@ impl Sampler {
             sums.iter_mut().zip(gauges).for_each(|(sum, value)| *sum += value);
             samples.push((*app, AppSample::new(*gauges, &counts, seconds)));
         }
-        samples.sort_by(|(_, a), (_, b)| b.requests().total_cmp(&a.requests()).then(b.wanted.total_cmp(&a.wanted)));
+        sort_busiest_first(&mut samples);
         samples.insert(0, (CLUSTER, AppSample::new(sums, &all, seconds)));
         samples
     }

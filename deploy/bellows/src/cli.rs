@@ -103,6 +103,7 @@ enum Command {
     Dashboard(verbs::dashboard::DashboardArgs),
     Doctor(verbs::doctor::DoctorArgs),
     Install(verbs::install::InstallArgs),
+    Uninstall(verbs::install::uninstall::UninstallArgs),
     Status(verbs::status::StatusArgs),
     /// Simulate a cluster in virtual time
     #[command(subcommand)]
@@ -261,6 +262,7 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::Dashboard(_) => client(verbs::dashboard::run(globals)),
         Command::Context(command) => verbs::context::run(command, globals),
         Command::Install(arguments) => verbs::install::run(arguments, Cli::command(), globals),
+        Command::Uninstall(arguments) => verbs::install::uninstall::run(arguments, globals),
         Command::Man { folder } => {
             Ok(std::fs::create_dir_all(&folder).and_then(|()| clap_mangen::generate_to(Cli::command(), folder))?)
         }

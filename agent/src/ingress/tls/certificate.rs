@@ -63,6 +63,7 @@ pub(super) struct Certificate {
     pub(super) key: Arc<CertifiedKey>,
     /// Hosts in lower case. May contain wildcards (`*.example`).
     pub(super) names: Vec<String>,
+    pub(super) ends_unix_ms: u64,
 }
 
 impl Certificate {
@@ -83,7 +84,8 @@ impl Certificate {
         if key.keys_match().is_err() {
             return Err(TlsError::KeyMismatch { certificate: path.to_owned(), key: key_path });
         }
-        Ok(Self { key: Arc::new(key), names })
+        let ends_unix_ms = parsed.validity().not_after.timestamp().unsigned_abs() * 1_000;
+        Ok(Self { key: Arc::new(key), names, ends_unix_ms })
     }
 }
 

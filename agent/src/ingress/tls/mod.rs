@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellows_proto::node::IngressCertificate;
 use rustls::ServerConfig;
 use tokio_rustls::TlsAcceptor;
 
@@ -54,6 +55,10 @@ impl Tls {
         server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let http = TlsAcceptor::from(Arc::new(server));
         Ok(Self { http, raw, shared_ports: config.shared_ports.clone(), certificates })
+    }
+
+    pub(super) fn first_certificate_to_end(&self) -> Option<IngressCertificate> {
+        self.certificates.first_to_end()
     }
 
     /// Applies changes of the files for as long as the ingress runs. Open connections keep their certificate.

@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
+use bellows_proto::node::IngressCertificate;
 use bellows_types::error_chain;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -92,6 +93,12 @@ impl CertificateStore {
             by_path.extend(certificate.map(|certificate| (path.clone(), certificate)));
         }
         by_path
+    }
+
+    pub(super) fn first_to_end(&self) -> Option<IngressCertificate> {
+        let index = self.certificates.read().unwrap_or_else(PoisonError::into_inner);
+        let (path, certificate) = index.by_path.iter().min_by_key(|(_, certificate)| certificate.ends_unix_ms)?;
+        Some(IngressCertificate { path: path.display().to_string(), ends_unix_ms: certificate.ends_unix_ms })
     }
 
     fn find(&self, host: Option<&str>) -> Option<Arc<CertifiedKey>> {

@@ -197,6 +197,11 @@ pub fn object_key(tenant: &str, name: &str) -> String {
     format!("{tenant}/{name}")
 }
 
+/// Names an object in a command that people copy. Without the flag, the command could change another tenant's object of that name.
+pub fn with_tenant_flag(tenant: &str, name: &str) -> String {
+    if tenant == "default" { name.to_owned() } else { format!("{name} --tenant {tenant}") }
+}
+
 /// Returns the tenant and the name in a key.
 pub fn split_key(key: &str) -> (&str, &str) {
     key.split_once('/').unwrap_or_default()

@@ -3,7 +3,7 @@
 use bellows_types::{AppSpec, Bytes, Fence, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::{App, Model, object_key, split_key};
+use super::{App, Model, object_key, split_key, with_tenant_flag};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeRecord {
@@ -40,7 +40,7 @@ impl Model {
                 return Some(format!("volumes[{index}].name: app {other} uses volume {name}; choose another name, or remove it from that app"));
             }
             let (other, node) = (self.node_name(self.volumes.get(&key).filter(|volume| volume.node != node)?.node), self.node_name(node));
-            Some(format!("volumes[{index}].name: volume {name} is on {other}, the app's others are on {node}; run `bellows volume move {name} {node}`"))
+            Some(format!("volumes[{index}].name: volume {name} is on {other}, the app's others are on {node}; run `bellows volume move {} {node}`", with_tenant_flag(&spec.tenant, name)))
         })
     }
 }

@@ -1,6 +1,7 @@
 //! Why an app does not run its newest revision yet, or not in full.
 
 use super::View;
+use super::trouble::exit_with_reason;
 use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::model::App;
 use crate::state::app::AppStatus;
@@ -73,7 +74,7 @@ impl View<'_> {
 
     fn last_crash(&self, status: &AppStatus, backoff: &CrashBackoff, trial: bool) -> Option<String> {
         let retry = backoff.next_retry(self.now())?;
-        let last = status.terminated.back().map(|last| format!("{}: {}", last.exit, last.why));
+        let last = status.terminated.back().map(|last| exit_with_reason(last.exit, &last.why));
         let why = status.trial.failure.as_ref().filter(|_| trial).map(ToString::to_string).or(last)?;
         Some(format!("{why}; the next replica starts in {}", retry - self.now()))
     }

@@ -53,7 +53,7 @@ impl View<'_> {
             [&status.backoff, &status.trial.backoff].iter().any(|backoff| backoff.next_retry(self.now()).is_some());
         let exit = restarting.and_then(|seen| seen.last_exit).map(|exit| exit.to_string());
         let exit = exit.or_else(|| {
-            status.terminated.back().filter(|_| backs_off).map(|last| format!("{}, {}", last.exit, last.why))
+            status.terminated.back().filter(|_| backs_off).map(|last| exit_with_reason(last.exit, &last.why))
         });
         let unhealthy =
             replicas().map(|replica| &replica.observed).find(|seen| !seen.ready && !seen.unhealthy.is_empty());
@@ -65,4 +65,10 @@ impl View<'_> {
         ];
         all.into_iter().filter_map(|(kind, cause)| Some((kind, cause?))).collect()
     }
+}
+
+/// Leaves out the exit if the reason already names it.
+pub(super) fn exit_with_reason(exit: impl ToString, reason: impl ToString) -> String {
+    let (exit, reason) = (exit.to_string(), reason.to_string());
+    if reason.contains(&exit) { reason } else { format!("{exit}: {reason}") }
 }

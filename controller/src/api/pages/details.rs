@@ -61,8 +61,14 @@ impl PageView<'_> {
         };
         Ok(html! {
             (facts(&state))
-            p.choices { @if row.bounds.is_none() { (self.action("scale", row.wanted)) } (self.action("restart", 0)) (self.action("roll back", 0)) }
-            (attention) (self.plots(id, &decisions)) (why)
+            p.choices {
+                @if row.bounds.is_none() { (self.action("scale", row.wanted)) }
+                (self.action("restart", 0))
+                @if app.current.number.0 > 1 { (self.action("roll back", 0)) }
+            }
+            (attention)
+            div.columns { (self.plots(id, &decisions)) (section("Decisions", grouped(&decisions, 8))) }
+            (why)
             (section("Replicas", replicas))
             (section("Release", self.revisions(&app)))
             (section("Responses under this leader", facts(&by_status)))
@@ -142,6 +148,7 @@ impl PageView<'_> {
         };
         html! {
             p.choices { @for name in ["current", "previous"] { a href=(self.with("attempt", name)) aria-current=(previous == (name == "previous")) { (name) " attempt" } } }
+            @if data.is_empty() { p.quiet { "The log is empty." } }
             div.log tabindex="0" role="region" aria-label="log" { pre { (String::from_utf8_lossy(&data[data.len().saturating_sub(MAX_LOG_BYTES)..])) } }
         }
     }

@@ -1,6 +1,6 @@
 //! Events in groups: a cause, with the counts of what followed from it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use bellows_core::model::object_key;
 use bellows_proto::operator::Event;
@@ -59,7 +59,10 @@ fn groups(events: &[Event]) -> Vec<Vec<&Event>> {
 
 fn summary(group: &[&Event]) -> String {
     let mut counts = BTreeMap::<_, u64>::new();
-    for event in &group[1..] {
+    let mut seen = HashSet::new();
+    // A replica that restarts has several events of one kind.
+    let is_first = |event: &&&Event| event.replica.is_none_or(|id| seen.insert((event.kind.clone(), id)));
+    for event in group[1..].iter().filter(is_first) {
         // One event reports all replicas that were placed together, and begins with their number.
         let replicas =
             reason(event).split(' ').next().filter(|_| event.replica.is_none()).and_then(|number| number.parse().ok());

@@ -29,11 +29,13 @@ impl PageView<'_> {
         let capacity =
             html! { (capacity(booked, sum(|node| node.used), sum(|node| node.capacity))) (room(&nodes, average)) };
         let (attention, apps) = (self.attention(&problems).await, self.apps(&problems).await?);
+        let marks = ["node_lost", ", by "].map(|text| history.latest_events(text, 100, is_landmark)).concat();
+        let events = grouped(&history.latest_events("", 1_000, |_| true), 6);
         Ok(html! {
+            p { "Nodes up: " strong { (up().count()) " of " (nodes.len()) } ". Replicas on them: " strong { (replicas) } "." }
             (attention)
             (section("Capacity", capacity))
-            (self.plots(CLUSTER, &["node_lost", ", by "].map(|text| history.latest_events(text, 100, is_landmark)).concat()))
-            (section("Events", grouped(&history.latest_events("", 1_000, |_| true), 8)))
+            div.columns { (self.plots(CLUSTER, &marks)) (section("Events", events)) }
             (section("Apps", apps))
             (section("Nodes", self.nodes(nodes)))
         })

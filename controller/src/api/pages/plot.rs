@@ -11,7 +11,8 @@ use crate::history::Series;
 use crate::telemetry::samples::{AppSample, CLUSTER};
 
 const HOUR_MS: u64 = 3_600_000;
-const RANGES: [(&str, u64); 4] = [("15m", HOUR_MS / 4), ("1h", HOUR_MS), ("6h", 6 * HOUR_MS), ("24h", 24 * HOUR_MS)];
+const RANGES: [(&str, u64); 5] =
+    [("3m", HOUR_MS / 20), ("15m", HOUR_MS / 4), ("1h", HOUR_MS), ("6h", 6 * HOUR_MS), ("24h", 24 * HOUR_MS)];
 const WIDTH: u64 = 720;
 
 type Line = (&'static str, fn(&AppSample) -> f32);
@@ -61,21 +62,36 @@ impl PageView<'_> {
             (Series::CoarseSamples, COARSE_INTERVAL)
         };
         // The axis moves rarely, because each move changes every point.
-        let from = self.services.clock.now().0.next_multiple_of(length / 15).saturating_sub(length);
+        let (end, length) = (self.services.clock.now().0.next_multiple_of(length / 24), length + length / 24);
+        let from = end.saturating_sub(length);
         (
             TimeAxis { from, length, step: step.as_millis() as u64 },
             self.services.history.samples(series, from, |record| AppSample::find(record, app)),
         )
     }
 
+    /// The default is 15 minutes, or less in a new cluster.
+    fn range(&self) -> (&'static str, u64) {
+        RANGES.into_iter().find(|(name, _)| *name == self.get("range")).unwrap_or_else(|| {
+            let samples = self.services.history.samples(Series::FineSamples, 0, |_| Some(()));
+            let is_new = samples.first().is_none_or(|(at, ())| at + RANGES[0].1 > self.services.clock.now().0);
+            if is_new { RANGES[0] } else { RANGES[1] }
+        })
+    }
+
     pub(super) fn plots(&self, app: AppId, marks: &[Event]) -> Markup {
-        let (range, length) = RANGES.into_iter().find(|(name, _)| *name == self.get("range")).unwrap_or(RANGES[0]);
+        let (range, length) = self.range();
         let (axis, samples) = self.samples(app, length);
         let latest = samples.last().copied().unwrap_or_default().1;
+        let marks: Vec<_> = marks.iter().filter(|mark| mark.at_unix_ms >= axis.from).collect();
+        let [changes, losses] = [false, true].map(|lost| {
+            let marks = marks.iter().filter(|mark| (mark.kind == "node_lost") == lost);
+            marks.map(|mark| format!("M{} 0v100", axis.x(mark.at_unix_ms))).collect::<String>()
+        });
         let body = html! {
             p.choices { @for (name, _) in RANGES { a href=(self.with("range", name)) aria-current=(name == range) { (name) } } }
             svg.marks viewBox={ "0 0 " (WIDTH) " 10" } preserveAspectRatio="none" role="img" aria-label="changes and lost nodes; see the events" {
-                @for mark in marks.iter().filter(|mark| mark.at_unix_ms >= axis.from) {
+                @for mark in &marks {
                     path.lost[mark.kind == "node_lost"] d={ "M" (axis.x(mark.at_unix_ms)) " 0v10" } { title { (Timestamp(mark.at_unix_ms).utc()) ": " (reason(mark)) } }
                 }
             }
@@ -84,15 +100,17 @@ impl PageView<'_> {
                 figure {
                     figcaption.choices {
                         strong { (title) }
-                        @for (name, value) in *lines { span.key { (name) " " ((value(&latest) * 10.0).round() / 10.0) } }
+                        @for (name, value) in *lines { span.key { (name) ": " ((value(&latest) * 10.0).round() / 10.0) } }
                         small.quiet { "0 to " (top) }
                     }
                     svg.plot viewBox={ "0 0 " (WIDTH) " 100" } preserveAspectRatio="none" role="img" aria-label=(title) {
                         @for (_, value) in *lines { path d=(axis.path(&samples, *value, top)) {} }
+                        g { path.change d=(changes) {} path.lost d=(losses) {} }
                     }
                 }
             }
-            p.axis { @for part in 0..3 { (time(axis.from + part * length / 2)) } }
+            p.axis { @for part in 0..3 { (time(axis.from + part * axis.length / 2)) } }
+            @if !marks.is_empty() { p.quiet { "Thin marks are changes, thick red ones lost nodes. Point at the top of one for its reason." } }
         };
         section("History", body)
     }

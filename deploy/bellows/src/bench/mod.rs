@@ -56,6 +56,7 @@ enum Benchmark {
     Failover(failover::Arguments),
     Soak(failover::soak::SoakArgs),
     Control(control::Arguments),
+    Dashboard(control::dashboard::DashboardBenchArgs),
     Thaw(thaw::Arguments),
     Endurance(endurance::Arguments),
     Place(place::Arguments),
@@ -70,26 +71,17 @@ pub fn run(arguments: Arguments, globals: &Globals) -> Result<(), Failure> {
         Benchmark::Endurance(arguments) => rows::print(&endurance::run(&arguments)?, globals),
         Benchmark::HyperProxy { listen, app, threads } => Ok(bellows_agent::hyper_baseline::run(listen, app, threads)?),
         Benchmark::Thaw(arguments) => rows::print(&thaw::run(&arguments)?, globals),
-        Benchmark::Failover(arguments) => {
-            crate::execution::client(async { rows::print(&failover::run(arguments, globals).await?, globals) })
-        }
-        Benchmark::Control(arguments) => {
-            crate::execution::client(async { rows::print(&control::run(arguments, globals).await?, globals) })
-        }
-        Benchmark::Adopt(arguments) => {
-            crate::execution::client(async { rows::print(&adopt::run(arguments, globals).await?, globals) })
-        }
-        Benchmark::Scale(arguments) => {
-            crate::execution::client(async { rows::print(&scale::run(arguments, globals).await?, globals) })
-        }
-        Benchmark::FlashCrowd(arguments) => {
-            crate::execution::client(async { rows::print(&flash_crowd::run(arguments, globals).await?, globals) })
-        }
-        Benchmark::Images(arguments) => {
-            crate::execution::client(async { rows::print(&images::run(arguments, globals).await?, globals) })
-        }
-        Benchmark::Traffic(arguments) => {
-            crate::execution::client(async { rows::print(&traffic::run(arguments, globals).await?, globals) })
-        }
+        Benchmark::Failover(arguments) => print_async(failover::run(arguments, globals), globals),
+        Benchmark::Control(arguments) => print_async(control::run(arguments, globals), globals),
+        Benchmark::Dashboard(arguments) => print_async(control::dashboard::run(arguments, globals), globals),
+        Benchmark::Adopt(arguments) => print_async(adopt::run(arguments, globals), globals),
+        Benchmark::Scale(arguments) => print_async(scale::run(arguments, globals), globals),
+        Benchmark::FlashCrowd(arguments) => print_async(flash_crowd::run(arguments, globals), globals),
+        Benchmark::Images(arguments) => print_async(images::run(arguments, globals), globals),
+        Benchmark::Traffic(arguments) => print_async(traffic::run(arguments, globals), globals),
     }
+}
+
+fn print_async(rows: impl Future<Output = Result<Vec<rows::Row>, Failure>>, globals: &Globals) -> Result<(), Failure> {
+    crate::execution::client(async { rows::print(&rows.await?, globals) })
 }

@@ -32,7 +32,7 @@ Examples:
 
 Logs go to stderr. $BELLOWS_LOG sets the level, for example BELLOWS_LOG=debug.
 
-JSON: one line when the node has joined: {id, node, state, pid}. With --check: a list of {feature, found, how, why, needed_for, without, mend, required}";
+JSON: one line when the node has joined: {id, node, state, pid}. With --clean-up: {ended_replicas}. With --check: a list of {feature, found, how, why, needed_for, without, mend, required}";
 
 /// Run an agent, which runs replicas on this server
 #[derive(Args, Debug)]
@@ -43,7 +43,7 @@ pub struct AgentArgs {
     name: Option<String>,
 
     /// Address of a controller; can be repeated, the first that answers is used
-    #[arg(long = "controller", value_name = "HOST:PORT", required_unless_present = "check", value_parser = controller)]
+    #[arg(long = "controller", value_name = "HOST:PORT", required_unless_present_any = ["check", "clean_up"], value_parser = controller)]
     controllers: Vec<String>,
 
     /// Token from `bellows token`; needed for the first start only
@@ -125,6 +125,10 @@ pub struct AgentArgs {
     /// Check this server's kernel and exit; exit code 1 if a required feature is missing
     #[arg(long)]
     check: bool,
+
+    /// End the replicas that a stopped agent with these flags has left, remove their networks and cgroups, and exit
+    #[arg(long, conflicts_with = "check")]
+    clean_up: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -185,6 +189,10 @@ pub async fn run(arguments: AgentArgs, globals: &Globals) -> Result<(), Failure>
         return print_check(&Runtime::check(store_path(&arguments)), globals);
     }
     dev::require_root("`bellows agent`")?;
+    if arguments.clean_up {
+        let ended = clean_up(arguments)?;
+        return output::result(globals, &json!({ "ended_replicas": ended }), &format!("replicas ended: {ended}"));
+    }
     dev::require_kernel(&Runtime::check(store_path(&arguments)))?;
     logging::start();
     let mut signals = ShutdownSignals::install()?;
@@ -201,6 +209,12 @@ pub async fn run(arguments: AgentArgs, globals: &Globals) -> Result<(), Failure>
     };
     stop(agent, &mut signals).await?;
     failure.map_or(Ok(()), |error| Err(Failure::failed(error)))
+}
+
+/// Returns the number of ended replicas.
+pub fn clean_up(arguments: AgentArgs) -> Result<usize, Failure> {
+    let config = config(AgentArgs { links: Some(LinkAddress::Off), metrics: LinkAddress::Off, ..arguments })?;
+    bellows_agent::clean_up(config).map_err(|error| Failure::from_error(&error))
 }
 
 /// The default store, `images` in the state folder, is on the same file system as the state folder.

@@ -45,7 +45,7 @@ pub struct ControllerArgs {
     #[arg(long, value_name = "ADDRESS", value_parser = units::listen_address, default_value = "0.0.0.0:7400")]
     listen: SocketAddr,
 
-    /// Address for the dashboard and /metrics, read-only and without TLS
+    /// Address for the dashboard and /metrics, over HTTP and HTTPS
     #[arg(long, value_name = "ADDRESS", value_parser = units::listen_address, default_value = "127.0.0.1:7480")]
     dashboard: SocketAddr,
 

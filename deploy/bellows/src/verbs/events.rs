@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use bellows_core::effect::EventKind;
 use bellows_proto::operator::EventsRequest;
 use clap::Args;
+use clap::builder::PossibleValuesParser;
 use tonic::Status;
 
 use crate::connection::Connection;
@@ -17,7 +19,7 @@ const AFTER: &str = "\
 Examples:
   bellows events                         the events that the controller still has
   bellows events -f --app web            and new ones as they happen, until Ctrl-C
-  bellows events -f -o json | jq -c 'select(.kind == \"replica_ended\")'
+  bellows events -f -o json | jq -c 'select(.kind == \"ended\")'
 
 JSON: one event per line: {sequence, at_unix_ms, kind, app, replica, node, reason: {code, text}}";
 
@@ -41,7 +43,7 @@ pub struct EventsArgs {
     node: Option<String>,
 
     /// Only events of these kinds, for example node_lost,scaled
-    #[arg(long, value_delimiter = ',', value_parser = clap::builder::PossibleValuesParser::new(bellows_controller::event_kinds()), hide_possible_values = true)]
+    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(EventKind::NAMES), hide_possible_values = true)]
     kind: Vec<String>,
 
     /// Only events of the last DURATION, for example 2h

@@ -57,7 +57,7 @@ const ALLOWED: [(&str, &[&str]); 15] = [
 
 /// Other crates that pure crates may use outside tests. The raft crate draws its election timeouts from the thread's random source;
 /// `bellows-member` overrides each draw.
-const PURE_MAY_USE: [&str; 5] = ["serde", "thiserror", "raft", "protobuf", "slog"];
+const PURE_MAY_USE: [&str; 6] = ["serde", "strum", "thiserror", "raft", "protobuf", "slog"];
 
 pub struct Crate {
     name: String,

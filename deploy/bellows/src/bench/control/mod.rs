@@ -1,6 +1,8 @@
 //! `bellows bench control`: three controllers with thousands of simulated agents.
 
 mod agent;
+mod chromium;
+pub mod dashboard;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,8 +21,7 @@ use crate::dev::requests;
 use crate::failure::Failure;
 use crate::globals::Globals;
 
-const APP: &str =
-    "name: many\nimage: tiny\ncommand: [/bin/payload]\nreplicas: 0\nresources: {cpu: 100m, memory: 64MiB}\n";
+const APP: &str = "image: tiny\ncommand: [/bin/payload]\nresources: {cpu: 100m, memory: 64MiB}\n";
 const JOINS_AT_ONCE: usize = 32;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -51,11 +52,10 @@ pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Fa
     let mut group = ControllerGroup::start(folder.path(), globals).await?;
     let (leader, first_term) = (healthy_leader(&mut group.connection).await?, group.term().await?);
     let pid = group.members[leader.id as usize - 1].id().unwrap_or_default();
-    let token =
-        group.connection.call(async |client| client.create_token(CreateTokenRequest::default()).await).await?.token;
-    let agents = Arc::new(SimulatedAgents::new(leader.address, &token)?);
+    let agents = simulated_agents(&mut group, leader.address).await?;
     let first = add_agents(&mut group, &agents, 0..arguments.agents).await?;
-    requests::apply_and_wait(&mut group.connection, parse_app(APP, "default")?).await?;
+    let app = parse_app(&format!("name: many\nreplicas: 0\n{APP}"), "default")?;
+    requests::apply_and_wait(&mut group.connection, app).await?;
     let started = Instant::now();
     let generation = scale(&mut group.connection, "default", "many", arguments.replicas).await?;
     within(
@@ -83,6 +83,12 @@ pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Fa
             .at_least((arguments.agents.max(arguments.resting_agents) - 1).into()),
     ];
     group.end().await.map(|()| rows)
+}
+
+async fn simulated_agents(group: &mut ControllerGroup, leader: String) -> Result<Arc<SimulatedAgents>, Failure> {
+    let created =
+        group.connection.call(async |client| client.create_token(CreateTokenRequest::default()).await).await?;
+    SimulatedAgents::new(leader, &created.token).map(Arc::new)
 }
 
 async fn add_agents(

@@ -23,7 +23,7 @@ pub(super) async fn check(globals: &Globals) -> Vec<Finding> {
     ];
     let mut findings = Vec::from(certificates.map(|(name, pem, remedy)| {
         let days = bellows_client::certificate_end_unix_ms(pem).unwrap_or(0).saturating_sub(now_unix_ms()) / 86_400_000;
-        Finding::new(name, days >= 30, format!("its certificate is valid for {days} more days"), remedy)
+        Finding::new(name, days >= 21, format!("its certificate is valid for {days} more days"), remedy)
     }));
     findings.extend(ask(&mut connection).await.unwrap_or_else(|failure| vec![failed(failure)]));
     findings

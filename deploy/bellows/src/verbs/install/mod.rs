@@ -1,12 +1,15 @@
 //! `bellows install`: the executable, a systemd unit and its settings.
 
+mod service;
+pub mod uninstall;
+
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use bellows_image::files::replace_file;
-use clap::{Args, ValueEnum};
+use clap::Args;
 
+use self::service::{EXECUTABLE, FLAGS_SETTING, ServiceRole, file_failure, require_systemd};
 use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::output;
@@ -41,52 +44,40 @@ pub struct InstallArgs {
     flags: Vec<String>,
 }
 
-#[derive(ValueEnum, Clone, Copy, Debug)]
-enum ServiceRole {
-    Controller,
-    Agent,
-}
-
 /// `commands` checks the flags before anything is written.
 pub fn run(arguments: InstallArgs, commands: clap::Command, globals: &Globals) -> Result<(), Failure> {
-    let (start, unit): (&[&str], _) = match arguments.role {
-        ServiceRole::Controller => {
-            (&["bellows", "controller", "--state=."], include_str!("../../../systemd/bellows-controller.service"))
-        }
-        ServiceRole::Agent => {
-            (&["bellows", "agent", "--state=.", "--check"], include_str!("../../../systemd/bellows-agent.service"))
-        }
-    };
-    let checked =
-        commands.try_get_matches_from(start.iter().copied().chain(arguments.flags.iter().map(String::as_str)));
-    checked.map_err(|error| Failure::usage(error.to_string().trim().trim_start_matches("error: ")))?;
-    let (service, root, started) =
-        (start[..2].join("-"), arguments.root.as_deref().unwrap_or(Path::new("/")), arguments.root.is_none());
-    if started && !Path::new("/run/systemd/system").exists() {
-        return Err(Failure::failed("this server does not run systemd")
-            .hint(format!("let its init system run `bellows {}`", start[1])));
+    check_flags(&arguments, commands)?;
+    let (role, service) = (arguments.role, arguments.role.service());
+    let root = arguments.root.as_deref().unwrap_or(Path::new("/"));
+    let starts = arguments.root.is_none();
+    if starts {
+        require_systemd(format!("let its init system run `bellows {}`", role.command()))?;
     }
-    let path = root.join(format!("etc/{service}.env"));
-    write(
-        &path,
-        settings(&arguments, &if path.exists() { fs::read_to_string(&path)? } else { String::new() })?.as_bytes(),
-        0o600,
-    )?;
-    if !root.join(format!("usr/lib/systemd/system/{service}.service")).exists() {
-        write(&root.join("usr/local/bin/bellows"), &fs::read("/proc/self/exe")?, 0o755)?;
-        write(&root.join(format!("etc/systemd/system/{service}.service")), unit.as_bytes(), 0o644)?;
+    let settings = settings(&arguments, &role.read_settings(root)?)?;
+    write(&root.join(role.settings_path()), settings.as_bytes(), 0o600)?;
+    if !role.is_packaged(root) {
+        write(&root.join(EXECUTABLE), &fs::read("/proc/self/exe")?, 0o755)?;
+        write(&root.join(role.unit_path()), role.unit().as_bytes(), 0o644)?;
     }
-    for step in [&["daemon-reload"][..], &["enable", "--quiet", &service], &["restart", &service]] {
-        if started && !Command::new("systemctl").args(step).status()?.success() {
-            return Err(Failure::failed(format!("`systemctl {}` failed", step.join(" ")))
-                .hint(format!("see `journalctl -u {service}`")));
-        }
+    if starts {
+        role.systemctl(&["daemon-reload"])?;
+        role.systemctl(&["enable", &service])?;
+        role.systemctl(&["restart", &service])?;
     }
-    output::result(
-        globals,
-        &serde_json::json!({ "service": service, "started": started }),
-        &format!("{service} is installed"),
-    )
+    let result = serde_json::json!({ "service": service, "started": starts });
+    output::result(globals, &result, &format!("{service} is installed"))
+}
+
+fn check_flags(arguments: &InstallArgs, commands: clap::Command) -> Result<(), Failure> {
+    // The unit sets these flags itself.
+    let mut words = vec!["bellows", arguments.role.command(), "--state=."];
+    words.extend((arguments.role == ServiceRole::Agent).then_some("--controller=localhost:7400"));
+    words.extend(arguments.flags.iter().map(String::as_str));
+    commands.try_get_matches_from(words).map(drop).map_err(|error| usage_failure(&error))
+}
+
+fn usage_failure(error: &clap::Error) -> Failure {
+    Failure::usage(error.to_string().trim().trim_start_matches("error: "))
 }
 
 fn settings(arguments: &InstallArgs, before: &str) -> Result<String, Failure> {
@@ -102,11 +93,9 @@ fn settings(arguments: &InstallArgs, before: &str) -> Result<String, Failure> {
     }
     let flags = Some(arguments.flags.join(" ")).filter(|flags| !flags.is_empty());
     let mut lines: Vec<String> = before.lines().map(str::to_owned).collect();
-    for (name, value) in [
-        ("BELLOWS_CONTROLLER=", &arguments.controller),
-        ("BELLOWS_TOKEN=", &arguments.token),
-        ("BELLOWS_FLAGS=", &flags),
-    ] {
+    for (name, value) in
+        [("BELLOWS_CONTROLLER=", &arguments.controller), ("BELLOWS_TOKEN=", &arguments.token), (FLAGS_SETTING, &flags)]
+    {
         lines.retain(|line| value.is_none() || !line.starts_with(name));
         lines.extend(value.iter().map(|value| format!("{name}{value}")));
     }
@@ -121,5 +110,5 @@ fn settings(arguments: &InstallArgs, before: &str) -> Result<String, Failure> {
 
 fn write(path: &Path, content: &[u8], mode: u32) -> Result<(), Failure> {
     let written = fs::create_dir_all(path.parent().unwrap_or(path)).and_then(|()| replace_file(path, content, mode));
-    written.map_err(|error| Failure::failed(format!("cannot write {}: {error}", path.display())).hint("run it as root"))
+    written.map_err(|error| file_failure("write", path, &error))
 }

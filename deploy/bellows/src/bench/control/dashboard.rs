@@ -1,0 +1,104 @@
+//! `bellows bench dashboard`: the pages of a large cluster in Chromium, while replicas start every second.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use super::chromium::Chromium;
+use super::{APP, TIMEOUT, add_agents, simulated_agents};
+use crate::bench::controller_group::{ControllerGroup, healthy_leader};
+use crate::bench::environment;
+use crate::bench::rows::Row;
+use crate::bench::test_cluster::{parse_app, scale, within};
+use crate::connection::Connection;
+use crate::dev::requests;
+use crate::failure::Failure;
+use crate::globals::Globals;
+
+const VIEWS: [&str; 5] = ["/", "/apps", "/nodes", "/replicas", "/app?name=default/app-0"];
+/// The first paint is the median of this many loads.
+const LOADS: usize = 5;
+const STARTS_PER_SECOND: u32 = 10;
+
+/// Measure the dashboard of a large cluster in Chromium, with simulated agents
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Needs chromium.\n\nExample:\n  bellows bench dashboard")]
+pub struct DashboardBenchArgs {
+    /// Simulated agents
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(2..=20_000))]
+    nodes: u32,
+    /// Replicas of all apps together
+    #[arg(long, default_value_t = 100_000)]
+    replicas: u32,
+    /// Apps among which the replicas are divided
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    apps: u32,
+    /// How long each page stays open
+    #[arg(long, default_value = "30s", value_parser = crate::units::duration_ms)]
+    watch: u64,
+}
+
+pub async fn run(arguments: DashboardBenchArgs, globals: &Globals) -> Result<Vec<Row>, Failure> {
+    let chromium = environment::program("chromium");
+    let chromium = chromium.ok_or_else(|| Failure::failed("chromium is not in PATH").hint("install it"))?;
+    bellows_agent::raise_descriptor_limit();
+    let folder = environment::folder()?;
+    let mut group = ControllerGroup::start(folder.path(), globals).await?;
+    let leader = healthy_leader(&mut group.connection).await?;
+    let agents = simulated_agents(&mut group, leader.address).await?;
+    add_agents(&mut group, &agents, 0..arguments.nodes).await?;
+    let each = (arguments.replicas / arguments.apps).max(1);
+    for number in 0..arguments.apps {
+        let app = parse_app(&format!("name: app-{number}\nreplicas: {each}\n{APP}"), "default")?;
+        within(TIMEOUT, "the replicas", requests::apply_and_wait(&mut group.connection, app)).await?;
+    }
+    eprintln!("note: measuring the dashboard at {}", leader.dashboard);
+    let watch = Duration::from_millis(arguments.watch);
+    let measured = measure_views(chromium, folder.path().join("chromium"), &leader.dashboard, watch);
+    let rows = tokio::select! {
+        rows = measured => rows.map_err(|error| Failure::failed(format!("Chromium failed: {error:#}")))?,
+        failure = keep_growing(&mut group.connection, each) => return Err(failure),
+    };
+    let nodes = Row::new("nodes up at the end", group.status().await?.nodes_up.into(), "nodes");
+    group.end().await?;
+    Ok(rows.into_iter().chain([nodes.at_least(arguments.nodes.into())]).collect())
+}
+
+async fn keep_growing(connection: &mut Connection, mut replicas: u32) -> Failure {
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        replicas += STARTS_PER_SECOND;
+        if let Err(failure) = scale(connection, "default", "app-0", replicas).await {
+            return failure;
+        }
+    }
+}
+
+async fn measure_views(program: PathBuf, profile: PathBuf, origin: &str, watch: Duration) -> anyhow::Result<Vec<Row>> {
+    let mut browser = Chromium::start(&program, &profile).await?;
+    let mut rows = Vec::new();
+    for view in VIEWS {
+        rows.extend(tokio::time::timeout(TIMEOUT + watch, measure(&mut browser, origin, view, watch)).await??);
+    }
+    Ok(rows)
+}
+
+async fn measure(browser: &mut Chromium, origin: &str, view: &str, watch: Duration) -> anyhow::Result<[Row; 3]> {
+    let mut paints = Vec::new();
+    for _ in 0..LOADS {
+        // A person does not reload at once, while the browser is still busy with the previous load.
+        tokio::time::sleep(watch / 15).await;
+        paints.push(browser.open(&format!("{origin}{view}")).await?);
+    }
+    paints.sort_by(f64::total_cmp);
+    let (cpu_before, bytes_before, started) = (browser.cpu_seconds().await?, browser.received_bytes, Instant::now());
+    tokio::time::sleep(watch).await;
+    let (cpu, seconds) = (browser.cpu_seconds().await? - cpu_before, started.elapsed().as_secs_f64());
+    let status = browser.evaluate("document.getElementById('status').textContent").await?;
+    anyhow::ensure!(!status.to_string().contains("no connection"), "{view} gets no updates: {status}");
+    let megabytes = (browser.received_bytes - bytes_before) as f64 / 1e6;
+    Ok([
+        Row::new(format!("{view}: first paint"), paints[LOADS / 2], "ms").at_most(300.0),
+        Row::new(format!("{view}: updates"), megabytes * 60.0 / seconds, "MB/min").at_most(1.0),
+        Row::new(format!("{view}: browser's CPU"), cpu / seconds, "cores").at_most(0.1),
+    ])
+}
