@@ -39,7 +39,7 @@ pub(super) async fn join(services: &Services, request: wire::JoinRequest) -> Res
     };
     let certificate = services.identity.authority.node(node, &key, services.clock.now());
     let certificate_pem = certificate.map_err(|error| Status::internal(error_chain(&error)))?;
-    let cluster = services.driver.query(|reply| Query::Membership { node, reply }).await?;
+    let cluster = services.driver.membership(node).await?;
     tracing::info!(%node, name = request.name, "a node joined");
     let authority_pem = services.identity.authority.certificate_pem().to_owned();
     let range = cluster_range(services, &by, &request.used_ranges).await?;

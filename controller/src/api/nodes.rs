@@ -11,7 +11,6 @@ use super::forward::find_leader;
 use super::streams::ResponseStream;
 use super::{GroupService, Services, join, session};
 use crate::auth::{Caller, caller};
-use crate::driver::Query;
 
 #[derive(Clone)]
 pub(super) struct NodeService(pub(super) Services);
@@ -30,7 +29,7 @@ impl NodeService {
     /// Also rejects removed nodes, whose certificates are still valid.
     async fn member<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let node = Self::node(request)?;
-        self.0.driver.query(|reply| Query::Membership { node, reply }).await?;
+        self.0.driver.membership(node).await?;
         Ok(node)
     }
 }

@@ -3,7 +3,7 @@
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use prometheus::{Encoder, IntGaugeVec, TextEncoder};
+use prometheus::{IntGaugeVec, TextEncoder};
 
 use super::PageState;
 use crate::driver::{Gauges, Metrics, Query};
@@ -18,10 +18,9 @@ pub(super) async fn metrics(State(state): State<PageState>) -> Response {
         Ok(more) => families.extend(more),
         Err(status) => return (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", status.message())).into_response(),
     }
-    let encoder = TextEncoder::new();
-    let mut text = Vec::new();
-    match encoder.encode(&families, &mut text) {
-        Ok(()) => ([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], text).into_response(),
+    // 10,000 nodes have 100,000 series.
+    match bellows_registry::blocking(move || TextEncoder::new().encode_to_string(&families)).await {
+        Ok(text) => ([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
     }
 }

@@ -45,6 +45,7 @@ pub(super) async fn gather(state: &PageState) -> Result<Vec<MetricFamily>, Statu
     }
     for node in &nodes {
         families.add_node(node, services.telemetry.lock().servers.get(&node.id));
+        tokio::task::coop::consume_budget().await;
     }
     families.add(
         ("metrics_omitted_apps", "Apps beyond the limit, which have no metrics."),

@@ -1,11 +1,12 @@
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellows_core::Core;
 use bellows_core::input::Request;
 use bellows_core::model::command::Outcome;
 use bellows_member::MemberId;
-use bellows_types::Fence;
-use tokio::sync::{mpsc, oneshot, watch};
+use bellows_types::{Fence, NodeId};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tonic::Status;
 
 use super::message::{AgentMessage, ChangeResult, DriverMessage, Query};
@@ -22,6 +23,9 @@ pub(crate) struct KnownLeader {
 #[derive(Clone)]
 pub(crate) struct Handle {
     pub(super) inbox: mpsc::Sender<DriverMessage>,
+    /// The agents' part of the inbox. Without this limit, each Raft message would wait behind all agents of a busy leader, which then
+    /// loses its quorum.
+    pub(super) agents_share: Arc<Semaphore>,
     pub(super) changes: watch::Receiver<u64>,
     pub(super) leader: watch::Receiver<Option<KnownLeader>>,
     /// Limit of requests and queries.
@@ -80,7 +84,17 @@ impl Handle {
 
     /// Waits while the driver is busy, so that an agent that sends too much slows down only its own connection.
     pub(crate) async fn agent(&self, message: AgentMessage) -> Result<(), Status> {
-        self.send(DriverMessage::Agent(message)).await
+        self.send(DriverMessage::Agent(message, self.agents_turn().await?)).await
+    }
+
+    /// Returns the cluster's name if the node belongs to it. All agents ask at once when they connect to a new leader.
+    pub(crate) async fn membership(&self, node: NodeId) -> Result<String, Status> {
+        let _turn = self.agents_turn().await?;
+        self.query(|reply| Query::Membership { node, reply }).await
+    }
+
+    async fn agents_turn(&self) -> Result<OwnedSemaphorePermit, Status> {
+        self.agents_share.clone().acquire_owned().await.map_err(|_| stopping())
     }
 
     pub(crate) async fn raft(&self, from: MemberId, bytes: Vec<u8>) -> Result<(), Status> {
@@ -127,14 +141,30 @@ fn stopping() -> Status {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
+
+    fn handle_without_a_driver() -> (Handle, mpsc::Receiver<DriverMessage>) {
+        let (inbox, unread) = mpsc::channel(2);
+        let (changes, leader) = (watch::channel(0).1, watch::channel(None).1);
+        let agents_share = Arc::new(Semaphore::new(1));
+        (Handle { inbox, agents_share, changes, leader, answer_timeout: Duration::from_millis(5) }, unread)
+    }
+
+    #[tokio::test]
+    async fn raft_messages_do_not_wait_behind_agents() {
+        let (handle, _unread) = handle_without_a_driver();
+        let report = || handle.agent(AgentMessage::Statistics { node: NodeId(1), statistics: Default::default() });
+        assert!(report().now_or_never().is_some());
+        let mut waiting = Box::pin(report());
+        assert!(waiting.as_mut().now_or_never().is_none());
+        assert!(handle.raft(MemberId(2), Vec::new()).now_or_never().is_some());
+    }
 
     #[tokio::test]
     async fn a_silent_driver_is_reported_in_time() {
-        let (inbox, _unread) = mpsc::channel(2);
-        let (_, changes) = watch::channel(0);
-        let (_, leader) = watch::channel(None);
-        let handle = Handle { inbox, changes, leader, answer_timeout: Duration::from_millis(5) };
+        let (handle, _unread) = handle_without_a_driver();
         for _ in 0..3 {
             let status = handle.query(Query::Nodes).await.expect_err("no answer");
             assert_eq!(status.code(), tonic::Code::Unavailable);

@@ -20,7 +20,8 @@ pub(crate) enum DriverMessage {
         reply: oneshot::Sender<ChangeResult>,
     },
     Query(Query),
-    Agent(AgentMessage),
+    /// The permit is from `Handle::agents_share`.
+    Agent(AgentMessage, tokio::sync::OwnedSemaphorePermit),
     /// A Raft message from another member.
     Raft {
         from: MemberId,

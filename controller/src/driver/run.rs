@@ -11,7 +11,7 @@ use bellows_core::step::{Config, Core};
 use bellows_member::{Member, Role, StepError};
 use bellows_types::error_chain;
 use bellows_types::{Fence, Timestamp};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
 use super::ControllerError;
@@ -116,7 +116,9 @@ pub(crate) fn start(
         changes,
         leader,
     };
-    let handle = Handle { inbox, changes: changes_seen, leader: leader_seen, answer_timeout: ANSWER_TIMEOUT };
+    let agents_share = Arc::new(Semaphore::new(MESSAGES_PER_ITERATION));
+    let handle =
+        Handle { inbox, agents_share, changes: changes_seen, leader: leader_seen, answer_timeout: ANSWER_TIMEOUT };
     (handle, tokio::spawn(driver.run(messages, stop)))
 }
 
@@ -181,7 +183,7 @@ impl Driver {
                 self.input(Input::Request { token, by, key, request });
             }
             DriverMessage::Query(query) => self.answer(query),
-            DriverMessage::Agent(message) => self.handle_agent(message),
+            DriverMessage::Agent(message, _permit) => self.handle_agent(message),
             DriverMessage::TransferLeadership(to) => self.member.transfer_leadership(to),
             DriverMessage::Raft { from, bytes } => match self.member.step(from, &bytes) {
                 Ok(()) => {}

@@ -18,7 +18,8 @@ const MAX_PROBLEMS: usize = 10;
 
 impl PageView<'_> {
     pub(super) async fn overview(&self) -> Result<Markup, Status> {
-        let (problems, nodes, history) = (self.problems().await?, self.node_rows().await?, &self.services.history);
+        let (problems, nodes) = tokio::try_join!(self.problems(), self.node_rows())?;
+        let history = &self.services.history;
         let up = || nodes.iter().filter(|node| node.liveness == Liveness::Up);
         let sum = |part: fn(&NodeRow) -> Resources| up().map(part).fold(Resources::default(), |sum, one| sum + one);
         let (booked, replicas) = (sum(|node| node.reserved), up().map(|node| u64::from(node.replicas)).sum::<u64>());

@@ -17,6 +17,11 @@ pub(super) fn text(text: &str) -> SortKey<'_> {
     SortKey::Text(text.into())
 }
 
+/// `word` is in lower case. Most texts are too, and need no copy.
+fn contains(text: &str, word: &str) -> bool {
+    text.contains(word) || (text.contains(char::is_uppercase) && text.to_lowercase().contains(word))
+}
+
 pub(super) type Column<T> = (&'static str, fn(&T) -> SortKey<'_>);
 
 impl PageView<'_> {
@@ -32,9 +37,7 @@ impl PageView<'_> {
         let (sort, size) = (self.get(&sort_parameter), if self.request.path.ends_with(name) { 50 } else { 15 });
         for word in self.get("q").to_lowercase().split_whitespace().take(8) {
             rows.retain(|row| {
-                columns
-                    .iter()
-                    .any(|(_, key)| matches!(key(row), SortKey::Text(text) if text.to_lowercase().contains(word)))
+                columns.iter().any(|(_, key)| matches!(key(row), SortKey::Text(text) if contains(&text, word)))
             });
         }
         let mut rows: Vec<&T> = rows.iter().collect();

@@ -75,6 +75,8 @@ async fn keep_growing(connection: &mut Connection, mut replicas: u32) -> Failure
 
 async fn measure_views(program: PathBuf, profile: PathBuf, origin: &str, watch: Duration) -> anyhow::Result<Vec<Row>> {
     let mut browser = Chromium::start(&program, &profile).await?;
+    // Chromium is busy with its own start for several seconds.
+    tokio::time::sleep(watch / 3).await;
     let mut rows = Vec::new();
     for view in VIEWS {
         rows.extend(tokio::time::timeout(TIMEOUT + watch, measure(&mut browser, origin, view, watch)).await??);
