@@ -8,6 +8,7 @@ mod full_disk;
 mod help;
 #[path = "../../../../runtime/image/tests/image_support/mod.rs"]
 mod image_support;
+mod install;
 mod invalid_app_files;
 mod invalid_images;
 mod mock_controller;

@@ -79,3 +79,10 @@ fn a_flash_crowd_is_measured_beside_the_hpa_rule() {
     assert!(rows.len() == 6 && compared.count() == 3, "{rows:#?}");
     assert_eq!(rows[1]["value"], 0.0, "no request fails: {rows:#?}");
 }
+
+#[test]
+fn the_dashboard_is_measured_in_a_browser() {
+    let Some(_machine) = machine(&["chromium"]) else { return };
+    let rows = rows(&["dashboard", "--nodes=20", "--replicas=100", "--apps=2", "--watch=1s"]);
+    assert_eq!(rows.iter().filter(|row| row["unit"] == "ms" && row["value"].as_f64() > Some(0.0)).count(), 5);
+}

@@ -3,8 +3,10 @@
 
 mod support;
 
+mod alerts;
 mod bench;
 mod cp;
+mod dashboard;
 mod debian;
 mod demo;
 mod dev;
@@ -52,10 +54,14 @@ struct BusyboxCluster {
 fn with_busybox(more: &[&str]) -> BusyboxCluster {
     let state = tempfile::tempdir().expect("a temporary folder");
     let dev = DevCluster::start(state.path(), more);
+    load_busybox(&dev.cli);
+    BusyboxCluster { dev, state }
+}
+
+fn load_busybox(cli: &support::cli::Cli) {
     let work = tempfile::tempdir().expect("a temporary folder");
     let layout = images::busybox(work.path());
-    dev.cli.json(&["image", "load", layout.to_str().expect("temporary paths are text"), "--name", "busybox"]);
-    BusyboxCluster { dev, state }
+    cli.json(&["image", "load", layout.to_str().expect("temporary paths are text"), "--name", "busybox"]);
 }
 
 impl BusyboxCluster {

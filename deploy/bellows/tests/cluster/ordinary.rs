@@ -58,8 +58,7 @@ fn postgres_serves() {
     /// Start-up message, a query, and the end of the session.
     const SESSION: &[u8] = b"\0\0\0\x17\0\x03\0\0user\0postgres\0\0Q\0\0\0\x15select 1111*1111\0X\0\0\0\x04";
     let Some(_machine) = machine(&["pg_createcluster"]) else { return };
-    let version = fs::read_dir("/usr/lib/postgresql").expect("it is installed").flatten().map(|entry| entry.path());
-    let home = version.filter(|home| home.join("bin/initdb").exists()).max().expect("a server is installed");
+    let home = super::images::postgres_home();
     let files = ["bin/initdb", "bin/postgres", "lib/plpgsql.so", "lib/dict_snowball.so"].map(|file| home.join(file));
     let mut paths: Vec<&Path> = files.iter().map(PathBuf::as_path).collect();
     paths.extend(["/bin/sh", "/usr/share/postgresql", "/usr/share/zoneinfo/UTC", "/usr/bin/locale"].map(Path::new));

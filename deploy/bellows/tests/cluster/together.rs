@@ -1,8 +1,10 @@
 //! Apps that work together: calls by name, configuration files, secrets and volumes.
 
+use super::ordinary::image_of;
 use super::support::cli::{Cli, field, text};
+use super::support::local_cluster::Local;
 use super::support::machine;
-use super::{app, eventually, sleeper, with_busybox};
+use super::{app, eventually, load_busybox, sleeper, with_busybox};
 
 const WAIT: &[&str] = &["--wait", "--timeout", "40s"];
 
@@ -22,7 +24,7 @@ pub fn until_prints(cli: &Cli, app: &str, script: &str, expected: &str) {
 }
 
 pub fn set_secret(cli: &Cli, name: &str, value: &str) {
-    let output = cli.run_with_input(&["secret", "set", name], value);
+    let output = cli.run_with_input(&["secret", "set", name, "--binary"], value);
     assert!(output.status.success(), "{}", text(&output.stderr));
 }
 
@@ -132,5 +134,86 @@ fn host_folders_need_permission_and_tmpfs_keeps_its_size() {
     assert_eq!(shell(cli, "web", "busybox cat /host/note"), "from the node");
     assert!(shell(cli, "web", "echo >/host/new").contains("Read-only"));
     until_prints(cli, "web", "busybox dd if=/dev/zero of=/cache/big bs=1M count=3; busybox ls -l /cache", "2097152");
+    cluster.end();
+}
+
+#[test]
+fn a_changed_secret_is_in_place_when_its_signal_arrives() {
+    let Some(_machine) = machine(&["busybox"]) else { return };
+    let cluster = with_busybox(&["--nodes", "1"]);
+    let cli = &cluster.dev.cli;
+    set_secret(cli, "key", "first");
+    let script = "[sh, -c, 'trap \"cat /run/secrets/key >/seen\" HUP; echo none >/seen; while :; do sleep 1; done']";
+    cli.apply(&app("web", script, "secrets: [{name: key, signal: HUP}]"), WAIT);
+    until_prints(cli, "web", "cat /seen", "none");
+    set_secret(cli, "key", "with\0zero");
+    until_prints(cli, "web", "cat /seen", "with\0zero");
+    cluster.end();
+}
+
+#[test]
+fn wrong_mounts_are_refused_and_change_nothing() {
+    let Some(_machine) = machine(&["busybox", "mkfs.ext4"]) else { return };
+    let cluster = with_busybox(&["--nodes", "1"]);
+    let cli = &cluster.dev.cli;
+    set_secret(cli, "binary", "a\0b");
+    let cases = [
+        ("secrets: [{name: binary, env: KEY}]", "secrets"),
+        ("volumes: [{name: data, path: /data, size: 15Ti}]", "room"),
+        ("files: [{path: etc/a, content: a}]", "files"),
+        ("files: [{path: /etc/../a, content: a}]", "files"),
+        ("files: [{path: /proc/a, content: a}]", "files"),
+        ("files: [{path: /a, from: /missing}]", "/missing"),
+        ("files: [{path: /a, content: a}]\ntmpfs: [{path: /a, size: 1Mi}]", "/a"),
+    ];
+    for (fields, message) in cases {
+        let output = cli.run_with_input(&["apply", "-f", "-"], &(sleeper("web", 1) + fields));
+        println!("{}", text(&output.stderr));
+        assert!(!output.status.success() && text(&output.stderr).contains(message), "{fields}: {output:?}");
+    }
+    assert!(cli.rows(&["apps"]).is_empty() && cli.rows(&["volume", "ls"]).is_empty());
+    cluster.end();
+}
+
+#[test]
+fn egress_opens_only_the_named_addresses_and_ports() {
+    let Some(_machine) = machine(&["busybox", "nft"]) else { return };
+    let cluster = Local::up(&["--agents", "1"]);
+    let (cli, host) = (&cluster.cli, field(&cluster.host("m1"), "address"));
+    load_busybox(cli);
+    let call = format!("busybox timeout 3 busybox wget -qO- http://{host}:7480/health || echo blocked");
+    let cases =
+        [("open", &*host, 7480, "serving"), ("port", &host, 80, "blocked"), ("range", "192.0.2.1", 7480, "blocked")];
+    for (name, to, port, expected) in cases {
+        cli.apply(&format!("{}egress: [{{to: {to}/32, ports: [{port}]}}]", sleeper(name, 1)), WAIT);
+        let printed = shell(cli, name, &call);
+        assert!(printed.contains(expected), "{name}: {printed}");
+    }
+    cluster.down();
+}
+
+#[test]
+fn http2_calls_are_balanced_across_nodes_and_name_the_caller() {
+    let Some(_machine) = machine(&["busybox", "nginx", "nghttp"]) else { return };
+    let cluster = with_busybox(&["--nodes", "2"]);
+    let cli = &cluster.dev.cli;
+    let config = "daemon off; master_process off; pid /pid; user root; error_log stderr; events {} \
+        http { access_log off; server { listen 80 http2; return 200 '$hostname $http_forwarded\\n'; } }";
+    let texts = [
+        ("/etc/nginx/nginx.conf", config),
+        ("/etc/passwd", "root:x:0:0::/:/bin/sh\n"),
+        ("/etc/group", "root:x:0:\n"),
+        ("/var/lib/nginx/empty", ""),
+    ];
+    let programs = ["/usr/sbin/nginx", "/usr/bin/nghttp", "/bin/sh"].map(std::path::Path::new);
+    let work = tempfile::tempdir().expect("a temporary folder");
+    cli.json(&["image", "load", &image_of(&programs, &texts)(work.path()).to_string_lossy(), "--name", "h2"]);
+    cli.apply("{name: api, image: h2, command: [/usr/sbin/nginx], replicas: 2, max_per_node: 1, ports: [{port: 80, protocol: http2}]}", WAIT);
+    eventually(|| {
+        let printed = shell(cli, "api", "nghttp -m 40 http://api/");
+        let answers: Vec<_> = printed.lines().filter(|line| line.contains("for=_api.default")).collect();
+        let is_shared = answers.len() == 40 && answers.iter().any(|answer| *answer != answers[0]);
+        if is_shared { Ok(()) } else { Err(printed) }
+    });
     cluster.end();
 }

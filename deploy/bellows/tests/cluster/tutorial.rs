@@ -3,12 +3,12 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::mpsc::{TryRecvError, sync_channel};
 
 use super::ordinary::image_of;
-use super::support::cli::{Cli, field, text};
+use super::support::cli::{Cli, field};
 use super::support::cluster_processes::ClusterProcesses;
+use super::support::http::curl;
 use super::support::machine;
 use super::support::replica_processes::kill_process;
 use super::together::{set_secret, shell};
@@ -75,10 +75,14 @@ fn alter_role(cli: &Cli, change: &str) {
 
 /// Returns the number of visits that the stack has counted.
 fn visit(ingress: SocketAddr) -> Result<u64, String> {
-    let arguments = ["-sS", "-m", "30", "--noproxy", "*", "-H", "Host: shop.test", &ingress.to_string()];
-    let output = Command::new("curl").args(arguments).output().expect("curl is installed");
-    let count = text(&output.stdout).strip_suffix(" visits\n").and_then(|count| count.parse().ok());
-    count.ok_or_else(|| format!("{output:?}"))
+    let output = curl(&["-H", "Host: shop.test", &ingress.to_string()]);
+    output
+        .strip_suffix(
+            " visits
+",
+        )
+        .and_then(|count| count.parse().ok())
+        .ok_or(output)
 }
 
 /// Sends one request after the other while `change` runs.
@@ -114,8 +118,7 @@ fn load_images(cli: &Cli) {
         modules.map(|entry| entry.path()).chain([DRIVER.into(), "/usr/bin/python3".into()]).collect(),
     );
 
-    let versions = fs::read_dir("/usr/lib/postgresql").expect("it is installed").flatten().map(|entry| entry.path());
-    let home = versions.filter(|home| home.join("bin/initdb").exists()).max().expect("a server is installed");
+    let home = super::images::postgres_home();
     let files = "bin/initdb bin/postgres bin/psql lib/plpgsql.so lib/dict_snowball.so /bin/sh /bin/cat /bin/rm /bin/mv \
         /usr/share/postgresql /usr/share/zoneinfo/UTC /usr/bin/locale";
     load("postgres:17", files.split(' ').map(|file| home.join(file)).collect());

@@ -82,6 +82,21 @@ impl Cli {
     }
 }
 
+/// A process that is killed when dropped.
+pub struct BackgroundProcess(pub std::process::Child);
+
+impl BackgroundProcess {
+    pub fn start(command: &mut Command) -> Self {
+        Self(command.spawn().expect("it is installed"))
+    }
+}
+
+impl Drop for BackgroundProcess {
+    fn drop(&mut self) {
+        self.0.kill().and_then(|()| self.0.wait()).expect("it is our child");
+    }
+}
+
 pub fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }

@@ -7,6 +7,7 @@ use std::fs::{File, OpenOptions};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
@@ -30,6 +31,8 @@ pub struct ClusterProcess {
     /// The stderr of all its starts.
     log: PathBuf,
     child: Child,
+    /// The ready message of its latest start.
+    pub ready: Value,
 }
 
 impl ClusterProcess {
@@ -39,7 +42,14 @@ impl ClusterProcess {
 
     fn start_with(executable: &Path, name: &str, arguments: Vec<OsString>, log: PathBuf) -> (Self, Value) {
         let child = spawn(executable, &arguments, &log);
-        let mut part = Self { name: name.to_owned(), executable: executable.to_owned(), child, arguments, log };
+        let mut part = Self {
+            name: name.to_owned(),
+            executable: executable.to_owned(),
+            child,
+            arguments,
+            log,
+            ready: Value::Null,
+        };
         let line = part.wait_until_ready();
         (part, line)
     }
@@ -93,7 +103,14 @@ impl ClusterProcess {
             arguments[at + 1] = value.into();
         }
         let child = spawn(&self.executable, &arguments, log);
-        Self { name: name.to_owned(), executable: self.executable.clone(), child, arguments, log: log.to_owned() }
+        Self {
+            name: name.to_owned(),
+            executable: self.executable.clone(),
+            child,
+            arguments,
+            log: log.to_owned(),
+            ready: Value::Null,
+        }
     }
 
     /// Waits until the process exits. Returns `None` for a signal.
@@ -104,10 +121,9 @@ impl ClusterProcess {
 
     /// Waits for the ready message.
     pub fn wait_until_ready(&mut self) -> Value {
-        match first_line(&mut self.child) {
-            Some(line) => line,
-            None => panic!("{} printed no ready message: {}", self.name, self.log_tail()),
-        }
+        let line = first_line(&mut self.child);
+        self.ready = line.unwrap_or_else(|| panic!("{} printed no ready message: {}", self.name, self.log_tail()));
+        self.ready.clone()
     }
 
     /// Sends SIGTERM and waits for the end.
@@ -115,6 +131,10 @@ impl ClusterProcess {
         let pid = Pid::from_raw(self.pid().try_into().expect("process ids are small"));
         kill(pid, Signal::SIGTERM).expect("it runs");
         self.child.wait().expect("it is our child")
+    }
+
+    pub fn clean_up(&self) -> std::process::Output {
+        Command::new(BELLOWS).args(&self.arguments).arg("--clean-up").output().expect("the executable was built")
     }
 
     /// Returns the end of its log.
@@ -269,6 +289,20 @@ impl ClusterProcesses {
             let status = part.end();
             assert!(status.success(), "{} ended with {status}: {}", part.name, part.log_tail());
         }
+        self.check_that_nothing_is_left();
+    }
+
+    /// Kills all processes, lets `bellows agent --clean-up` end the replicas, and checks that nothing is left on the machine.
+    pub fn clean_up(mut self) {
+        self.all().for_each(ClusterProcess::kill_if_it_runs);
+        for agent in &self.agents {
+            let output = agent.clean_up();
+            assert!(output.status.success(), "{output:?}");
+        }
+        self.check_that_nothing_is_left();
+    }
+
+    fn check_that_nothing_is_left(&self) {
         // The kernel keeps a network namespace for up to two minutes while a closed connection is not acknowledged.
         let left = MachineState::when_empty(self.state.path(), &self.range, Duration::from_secs(150));
         assert!(left.is_empty(), "left behind: {left:#?}");
@@ -292,10 +326,12 @@ impl Drop for ClusterProcesses {
     }
 }
 
-/// Returns a port that is free at this moment.
+/// Returns a free port that no other test gets. The kernel assigns only higher ones, so it stays free while its server restarts.
 pub fn free_port() -> u16 {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
-    listener.local_addr().expect("its address").port()
+    static TRIED: AtomicU32 = AtomicU32::new(0);
+    let next = || (20_000 + (std::process::id() * 200 + TRIED.fetch_add(1, Ordering::Relaxed)) % 10_000) as u16;
+    let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
+    std::iter::repeat_with(next).take(10_000).find(is_free).expect("a free port")
 }
 
 fn words(words: &[&str]) -> Vec<OsString> {

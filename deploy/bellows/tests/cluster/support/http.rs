@@ -2,7 +2,10 @@
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::process::Command;
 use std::time::Duration;
+
+use super::cli::text;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -22,4 +25,11 @@ pub fn body(address: SocketAddr, path: &str) -> String {
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
     assert!(head.lines().next().is_some_and(|status| status.contains(" 200")), "GET http://{address}{path}: {answer}");
     body.to_owned()
+}
+
+/// Runs curl without a proxy, and returns its output and its errors.
+pub fn curl(arguments: &[&str]) -> String {
+    let output = Command::new("curl").args(["-sS", "-m", "30", "--noproxy", "*"]).args(arguments).output();
+    let output = output.expect("curl is installed");
+    text(&output.stdout) + &text(&output.stderr)
 }

@@ -130,3 +130,9 @@ fn the_store_reads_all_layouts() {
         assert_eq!(std::fs::read(image.root.join("hello")).expect("unpacked"), b"hello", "{name}");
     }
 }
+
+/// Returns the folder of the newest PostgreSQL server.
+pub fn postgres_home() -> PathBuf {
+    let homes = std::fs::read_dir("/usr/lib/postgresql").expect("it is installed").flatten().map(|entry| entry.path());
+    homes.filter(|home| home.join("bin/initdb").exists()).max().expect("a server is installed")
+}
