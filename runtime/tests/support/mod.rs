@@ -196,7 +196,11 @@ impl TestNode {
         let text = fs::read_to_string(format!("/proc/{pid}/uid_map")).unwrap_or_default();
         let first = text.split_whitespace().nth(1).and_then(|n| n.parse::<u32>().ok()).unwrap_or(0);
         let base = self.config.uid_base;
+        // A cluster on this machine may use the same ids.
+        let is_foreign =
+            |cgroups: String| cgroups.contains("/bellows-") && !cgroups.contains(&self.config.cgroup_parent);
         (base..base + self.ids).contains(&first)
+            && !fs::read_to_string(format!("/proc/{pid}/cgroup")).is_ok_and(is_foreign)
     }
 }
 
