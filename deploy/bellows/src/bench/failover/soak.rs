@@ -66,12 +66,14 @@ async fn soak(SoakArgs { duration, agents }: SoakArgs, globals: &Globals) -> Res
         (Instant::now(), hosts.ingresses()[0], (1..=agents).map(|number| format!("n{number}")).collect::<Vec<_>>());
     let (mut served, mut failed, mut usage) = (0, [0, 0], Vec::new());
     while usage.is_empty() || started.elapsed() < Duration::from_millis(duration) {
-        let (round, node) = (usage.len() + 1, &nodes[1 + usage.len() % (nodes.len() - 1)]);
+        let round = usage.len() + 1;
         for step in [Release, ChangeSecret, KillController, CutLeader, KillNode, CutNode] {
             eprintln!("note: {} s, round {round}: {step:?}", started.elapsed().as_secs());
             let failed = &mut failed[usize::from(matches!(step, KillNode | CutNode))];
             let loads = ["steady.bench", "data.bench"].map(|host| BackgroundLoad::begin(&[LOAD], &[ingress], host));
             *failed += u64::from(HttpClient::new(ingress, "cold.bench").get("/").await.is_err());
+            // The cut hits another node than the kill, whose node has no replicas afterwards.
+            let node = &nodes[1 + (round + usize::from(matches!(step, CutNode))) % (nodes.len() - 1)];
             perform(&mut hosts, step, round, node).await?;
             converge(&mut hosts, &nodes).await?;
             for load in loads {
