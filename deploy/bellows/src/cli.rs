@@ -203,8 +203,7 @@ fn report_parse_error(error: &clap::Error) -> ExitCode {
     if !error.use_stderr() || !wants_json() {
         error.exit();
     }
-    let text = error.to_string();
-    Failure::usage(text.trim().trim_start_matches("error: ")).report(true)
+    Failure::from_clap(error).report(true)
 }
 
 /// Searches the arguments for `--output json`, for a command line that cannot be parsed.

@@ -72,6 +72,10 @@ impl Failure {
         Self::new(FailureKind::Usage, message)
     }
 
+    pub fn from_clap(error: &clap::Error) -> Self {
+        Self::usage(error.to_string().trim().trim_start_matches("error: "))
+    }
+
     pub fn not_found(message: impl Into<String>) -> Self {
         Self::new(FailureKind::NotFound, message)
     }

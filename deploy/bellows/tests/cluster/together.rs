@@ -168,7 +168,6 @@ fn wrong_mounts_are_refused_and_change_nothing() {
     ];
     for (fields, message) in cases {
         let output = cli.run_with_input(&["apply", "-f", "-"], &(sleeper("web", 1) + fields));
-        println!("{}", text(&output.stderr));
         assert!(!output.status.success() && text(&output.stderr).contains(message), "{fields}: {output:?}");
     }
     assert!(cli.rows(&["apps"]).is_empty() && cli.rows(&["volume", "ls"]).is_empty());

@@ -7,7 +7,7 @@ use super::chromium::Chromium;
 use super::{APP, TIMEOUT, add_agents, simulated_agents};
 use crate::bench::controller_group::{ControllerGroup, healthy_leader};
 use crate::bench::environment;
-use crate::bench::rows::Row;
+use crate::bench::rows::{Row, quantile};
 use crate::bench::test_cluster::{parse_app, scale, within};
 use crate::connection::Connection;
 use crate::dev::requests;
@@ -91,7 +91,6 @@ async fn measure(browser: &mut Chromium, origin: &str, view: &str, watch: Durati
         tokio::time::sleep(watch / 15).await;
         paints.push(browser.open(&format!("{origin}{view}")).await?);
     }
-    paints.sort_by(f64::total_cmp);
     let (cpu_before, bytes_before, started) = (browser.cpu_seconds().await?, browser.received_bytes, Instant::now());
     tokio::time::sleep(watch).await;
     let (cpu, seconds) = (browser.cpu_seconds().await? - cpu_before, started.elapsed().as_secs_f64());
@@ -99,7 +98,7 @@ async fn measure(browser: &mut Chromium, origin: &str, view: &str, watch: Durati
     anyhow::ensure!(!status.to_string().contains("no connection"), "{view} gets no updates: {status}");
     let megabytes = (browser.received_bytes - bytes_before) as f64 / 1e6;
     Ok([
-        Row::new(format!("{view}: first paint"), paints[LOADS / 2], "ms").at_most(300.0),
+        Row::new(format!("{view}: first paint"), quantile(&mut paints, 500), "ms").at_most(300.0),
         Row::new(format!("{view}: updates"), megabytes * 60.0 / seconds, "MB/min").at_most(1.0),
         Row::new(format!("{view}: browser's CPU"), cpu / seconds, "cores").at_most(0.1),
     ])

@@ -73,11 +73,7 @@ fn check_flags(arguments: &InstallArgs, commands: clap::Command) -> Result<(), F
     let mut words = vec!["bellows", arguments.role.command(), "--state=."];
     words.extend((arguments.role == ServiceRole::Agent).then_some("--controller=localhost:7400"));
     words.extend(arguments.flags.iter().map(String::as_str));
-    commands.try_get_matches_from(words).map(drop).map_err(|error| usage_failure(&error))
-}
-
-fn usage_failure(error: &clap::Error) -> Failure {
-    Failure::usage(error.to_string().trim().trim_start_matches("error: "))
+    commands.try_get_matches_from(words).map(drop).map_err(|error| Failure::from_clap(&error))
 }
 
 fn settings(arguments: &InstallArgs, before: &str) -> Result<String, Failure> {

@@ -5,7 +5,6 @@ use std::path::Path;
 use clap::{Args, FromArgMatches, ValueEnum};
 
 use super::service::{EXECUTABLE, FLAGS_SETTING, ServiceRole, file_failure, require_systemd};
-use super::usage_failure;
 use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::output;
@@ -58,7 +57,7 @@ fn agent_arguments(settings: &str) -> Result<AgentArgs, Failure> {
     AgentArgs::augment_args(clap::Command::new("agent"))
         .try_get_matches_from(words)
         .and_then(|matches| AgentArgs::from_arg_matches(&matches))
-        .map_err(|error| usage_failure(&error).context(&format!("/{}", ServiceRole::Agent.settings_path())))
+        .map_err(|error| Failure::from_clap(&error).context(&format!("/{}", ServiceRole::Agent.settings_path())))
 }
 
 fn remove(path: &Path) -> Result<(), Failure> {
