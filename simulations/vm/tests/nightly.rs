@@ -1,5 +1,5 @@
 //! Tests the executable with cgroup v2 only: a cluster of `bellows dev`, podman with `bellows oci`, and the OCI
-//! validation cases. `deploy/vm/nightly` builds the prerequisites and runs it, because it needs podman and several
+//! validation cases. `simulations/vm/nightly` builds the prerequisites and runs it, because it needs podman and several
 //! minutes.
 
 mod built;
@@ -78,7 +78,7 @@ echo \"left: $(ls -d /sys/fs/cgroup/bellows-* 2>/dev/null | grep -c .) cgroups, 
 ";
 
 #[test]
-#[ignore = "needs the executable: deploy/vm/nightly runs it"]
+#[ignore = "needs the executable: simulations/vm/nightly runs it"]
 fn a_cluster_works_with_cgroup_v2() {
     let bellows = bellows();
     let folder = bellows.parent().unwrap_or(Path::new("/")).display().to_string();
@@ -91,7 +91,7 @@ fn a_cluster_works_with_cgroup_v2() {
 }
 
 #[test]
-#[ignore = "needs podman and minutes: deploy/vm/nightly runs it"]
+#[ignore = "needs podman and minutes: simulations/vm/nightly runs it"]
 fn podman_works_over_bellows() {
     let bellows = bellows();
     let runtime = RUNTIME.replace("BELLOWS", &bellows.display().to_string());
@@ -104,7 +104,7 @@ fn podman_works_over_bellows() {
 }
 
 #[test]
-#[ignore = "needs minutes: deploy/vm/nightly runs it"]
+#[ignore = "needs minutes: simulations/vm/nightly runs it"]
 fn the_validation_cases_hold_over_cgroup_v2() {
     let built = built::built(&["oci"]);
     let cases = built.iter().find(|one| one.name == "oci").expect("cargo builds the cases");
@@ -115,7 +115,7 @@ fn the_validation_cases_hold_over_cgroup_v2() {
 }
 
 fn bellows() -> PathBuf {
-    std::env::var_os("BELLOWS").expect("deploy/vm/nightly names the executable").into()
+    std::env::var_os("BELLOWS").expect("simulations/vm/nightly names the executable").into()
 }
 
 fn guest() -> Guest {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// `deploy/vm/kernel` unpacks Debian's cloud kernel here. Installing the package would add it to this machine's boot
+/// `simulations/vm/kernel` unpacks Debian's cloud kernel here. Installing the package would add it to this machine's boot
 /// loader.
 const OWN: &str = "/var/cache/bellows/vm/boot";
 
@@ -13,7 +13,7 @@ const VARIABLE: &str = "BELLOWS_VM_KERNEL";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Missing {
     #[error(
-        "install qemu-system-x86 and linux-image-cloud-amd64 (`deploy/vm/kernel` fetches the latter without installing it)"
+        "install qemu-system-x86 and linux-image-cloud-amd64 (`simulations/vm/kernel` fetches the latter without installing it)"
     )]
     Packages,
     #[error("install busybox-static")]
