@@ -15,7 +15,6 @@
 //! All decisions about nodes and replicas are made in the core.
 
 mod api;
-mod app_file;
 mod auth;
 mod clock;
 mod cluster_key;
@@ -37,7 +36,6 @@ mod telemetry;
 
 pub mod storage;
 
-pub use app_file::to_app_file;
 pub use auth::{AuthorityError, Credential, CredentialError};
 pub use config::{ControllerConfig, FEATURE_LEVEL, PermittedOption, PermittedOptions, Rules};
 pub use controller::Controller;

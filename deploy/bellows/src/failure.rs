@@ -4,6 +4,7 @@ use std::error::Error;
 use std::fmt;
 use std::process::ExitCode;
 
+pub use bellows_appfile::Problem;
 use bellows_types::error_chain;
 
 /// The class of an error. Its number is the exit code.
@@ -43,20 +44,6 @@ pub struct Failure {
     quiet: bool,
     /// Replaces the kind's exit code.
     exit_code: Option<u8>,
-}
-
-/// A mistake in an input file.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
-pub struct Problem {
-    /// The path as given on the command line, or "stdin".
-    pub file: String,
-    /// Counted from 1.
-    pub line: u64,
-    /// Counted from 1.
-    pub column: u64,
-    /// Path inside the document, for example `policy.cpu.target`.
-    pub field: String,
-    pub message: String,
 }
 
 impl Failure {

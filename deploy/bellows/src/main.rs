@@ -1,6 +1,6 @@
 //! The `bellows` executable: command-line client, controller, agent and container runtime in one.
 //!
-//! Reading order: [`cli`] (all commands), [`verbs`] (one module for each command), [`appfile`] (parses app files), [`connection`] (client of
+//! Reading order: [`cli`] (all commands), [`verbs`] (one module for each command), [`appfile`] (loads app files), [`connection`] (client of
 //! the controller), [`output`] (tables and JSON), [`failure`] (exit codes and error messages).
 //!
 //! Hidden commands and the OCI runtime are dispatched first: they fork or enter namespaces, which needs a process without threads.
@@ -22,12 +22,13 @@ mod output;
 mod password;
 mod service_manager;
 mod signals;
-mod units;
 mod verbs;
 mod waiting;
 
 use std::ffi::{OsStr, OsString};
 use std::process::ExitCode;
+
+use bellows_appfile::units;
 
 /// Hidden command: the demo app, started inside its containers.
 const DEMO: &str = "demo-app";

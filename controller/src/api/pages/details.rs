@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bellows_appfile::to_app_file;
 use bellows_core::Core;
 use bellows_core::model::App;
 use bellows_proto::node::{LogsCall, StatsCall};
@@ -16,7 +17,6 @@ use super::lists::{app_key, labels, node_state};
 use super::view::{PageView, bytes, capacity, cores, facts, link, needs_login, section, sentence, time};
 use crate::api::calls::{CallBody, ReplyBody};
 use crate::api::problems;
-use crate::app_file::to_app_file;
 use crate::driver::Query;
 
 const LOG_LINES: u32 = 200;

@@ -9,7 +9,6 @@ use bellows_proto::operator as wire;
 use bellows_proto::types::{AppSpec, ReplicaId};
 
 use super::cluster_processes::{ClusterOptions, ClusterProcesses};
-use crate::appfile;
 use crate::connection::{self, Connection};
 use crate::dev::{demo, requests};
 use crate::failure::Failure;
@@ -172,7 +171,7 @@ pub async fn within<T>(
 
 pub fn parse_app(yaml: &str, tenant: &str) -> Result<AppSpec, Failure> {
     let wrong = |problems| Failure::failed("an app file of the benchmark is invalid").problems(problems);
-    appfile::parse("bench.yaml", yaml, tenant).map_err(wrong)?.pop().ok_or_else(|| wrong(Vec::new()))
+    bellows_appfile::parse("bench.yaml", yaml, tenant).map_err(wrong)?.pop().ok_or_else(|| wrong(Vec::new()))
 }
 
 /// `store` is the leader's image store.

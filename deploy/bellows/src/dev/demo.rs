@@ -6,7 +6,6 @@ use bellows_image::build::{BuildConfig, executable_with_libraries};
 use bellows_image::{Digest, Store};
 use bellows_proto::types::AppSpec;
 
-use crate::appfile;
 use crate::failure::Failure;
 
 /// Name of the app and its image.
@@ -32,7 +31,7 @@ pub fn build_image(store: &Store, program: &Path) -> bellows_image::Result<Diges
 }
 
 pub fn app(tenant: &str) -> Result<AppSpec, Failure> {
-    let apps = appfile::parse("demo.yaml", FILE, tenant);
+    let apps = bellows_appfile::parse("demo.yaml", FILE, tenant);
     let one = apps.map(|mut apps| apps.pop());
     let invalid = |problems| Failure::failed("the built-in app file of the demo is invalid").problems(problems);
     one.map_err(invalid)?.ok_or_else(|| invalid(Vec::new()))

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use bellows_controller::to_app_file;
+use bellows_appfile::to_app_file;
 use bellows_proto::operator::{AppRevision, ListRevisionsRequest, ListRevisionsResponse, ReviseRequest};
 use bellows_proto::types::{AppSpec, app_spec::Scale};
 use clap::Subcommand;

@@ -2,10 +2,10 @@
 
 use std::time::Instant;
 
+use bellows_appfile::limits::REPLICAS;
 use bellows_proto::operator::ScaleRequest;
 use clap::Args;
 
-use crate::appfile::limits::REPLICAS;
 use crate::connection::{self, Connection};
 use crate::failure::Failure;
 use crate::globals::Globals;

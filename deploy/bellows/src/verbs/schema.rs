@@ -2,9 +2,9 @@
 
 use std::io::Write;
 
+use bellows_appfile::schema;
 use clap::Args;
 
-use crate::appfile::schema;
 use crate::failure::Failure;
 use crate::globals::Globals;
 

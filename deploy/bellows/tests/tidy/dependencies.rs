@@ -7,10 +7,11 @@ pub const PURE: [&str; 4] = ["bellows-types", "bellows-core", "bellows-member", 
 
 /// Each crate of the workspace and the crates of the workspace that it may use. `bellows-types` is allowed everywhere, and so is the crate itself, by which its tests
 /// enable features.
-const ALLOWED: [(&str, &[&str]); 15] = [
+const ALLOWED: [(&str, &[&str]); 16] = [
     ("bellows-types", &["bellows-proto"]),
     ("bellows-proto", &[]),
     ("bellows-client", &[]),
+    ("bellows-appfile", &["bellows-proto", "bellows-runtime"]),
     ("bellows-core", &[]),
     ("bellows-member", &[]),
     ("bellows-agent-core", &[]),
@@ -19,7 +20,15 @@ const ALLOWED: [(&str, &[&str]); 15] = [
     ("bellows-runtime", &["bellows-image"]),
     (
         "bellows-controller",
-        &["bellows-client", "bellows-proto", "bellows-core", "bellows-member", "bellows-image", "bellows-registry"],
+        &[
+            "bellows-appfile",
+            "bellows-client",
+            "bellows-proto",
+            "bellows-core",
+            "bellows-member",
+            "bellows-image",
+            "bellows-registry",
+        ],
     ),
     (
         "bellows-agent",
@@ -40,6 +49,7 @@ const ALLOWED: [(&str, &[&str]); 15] = [
         &[
             "bellows-proto",
             "bellows-client",
+            "bellows-appfile",
             "bellows-core",
             "bellows-member",
             "bellows-agent-core",

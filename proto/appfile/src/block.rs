@@ -4,7 +4,20 @@ use std::path::Path;
 
 use super::foreign;
 use super::yaml::{Position, YamlNode, YamlValue};
-use crate::failure::Problem;
+
+/// A mistake in an input file.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+pub struct Problem {
+    /// The path as given on the command line, or "stdin".
+    pub file: String,
+    /// Counted from 1.
+    pub line: u64,
+    /// Counted from 1.
+    pub column: u64,
+    /// Path inside the document, for example `policy.cpu.target`.
+    pub field: String,
+    pub message: String,
+}
 
 /// Collects the problems of a file.
 pub struct Problems<'f> {

@@ -213,7 +213,7 @@ fn schema_and_parser_agree_on_every_change() {
 
 /// A typical file, and one that uses most of the YAML syntax.
 const TEXTS: [&str; 2] = [
-    include_str!("../../../config/everything.yaml"),
+    include_str!("../../../deploy/config/everything.yaml"),
     "# c\n--- # d\nname: &n web\nimage: \"we\\x62\"\nenv: {A: *n, 'B': |-\n    x\n    y\n  , C: >\n    z\n}\ncommand:\n- a\n-  - b\n...\n---\n? name\n: x\n",
 ];
 

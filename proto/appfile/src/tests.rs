@@ -237,7 +237,7 @@ fn validator() -> jsonschema::Validator {
 }
 
 fn config() -> PathBuf {
-    PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../config"))
+    PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/config"))
 }
 
 fn example_files() -> impl Iterator<Item = PathBuf> {
@@ -258,9 +258,9 @@ fn a_no_break_space_is_named_where_it_breaks_the_syntax() {
 fn a_printed_spec_means_the_same() {
     let awkward = r#"{name: "null", image: "a:1", args: ["", "no", "1e3", "a: b # c"], env: {"1": " x\n"}, egress: [{to: 192.0.2.0/24, ports: [1, 2]}],
   files: [{path: /a, content: " a\n\n"}, {path: /b, content: "a\n\n\tb\n"}], resources: {memory: 5000001}}"#;
-    for text in [include_str!("../../../config/everything.yaml"), awkward] {
+    for text in [include_str!("../../../deploy/config/everything.yaml"), awkward] {
         let specs = super::parse("app.yaml", text, "default").expect("it is valid");
-        let printed = bellows_controller::to_app_file(&specs[0]);
+        let printed = super::to_app_file(&specs[0]);
         assert_eq!(super::parse("app.yaml", &printed, "other"), Ok(specs), "{printed}");
     }
 }
