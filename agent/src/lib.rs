@@ -15,7 +15,7 @@
 //! | `statistics` | request counts for the leader, and the agent's metrics |
 //! | `images` | pulls images and removes unused ones |
 //! | `calls`, `logs`, `log_attempts`, `pending_freezes` | what users request through the controller |
-//! | [`ingress`] | requests to apps |
+//! | `data_plane` | connects the ingress, which carries the requests to apps |
 //!
 //! ```text
 //!   session ──▶ ┐                           ┌──▶ journal (first) ──▶ session
@@ -32,6 +32,7 @@ mod config;
 mod containers;
 mod controllers;
 mod convert;
+mod data_plane;
 mod driver;
 mod event;
 mod exit_watcher;

@@ -14,16 +14,15 @@ use bellows_types::app::HoldLimits;
 use bellows_types::wire::{convert_all, convert_each, convert_required, port_number};
 
 use crate::convert::{self, InvalidMessage};
+use crate::ingress::CallerIdentity;
 
 /// Resolves to the apps whose demand has changed.
 pub(crate) type DemandChanges<'a> = Pin<Box<dyn Future<Output = Vec<(AppId, Demand)>> + Send + 'a>>;
 
 /// The ingress as the driver sees it. Only `demand_changes`, `drain` and `shut_down` wait. `Ingress` documents the methods.
 pub(crate) trait DataPlane: Send + Sync {
-    /// Serves a container's calls to other apps. Without sockets, it is reported as having no names.
     fn add_caller(&self, identity: CallerIdentity, sockets: Option<CallSockets>);
     fn remove_caller(&self, replica: ReplicaId);
-    /// Returns the counts since the previous call.
     fn take_statistics(&self) -> Vec<wire::AppStatistics>;
     fn first_certificate_to_end(&self) -> Option<wire::IngressCertificate>;
     fn update_routes(&self, full: bool, changed: Vec<RoutedApp>, removed: &[AppId]);
@@ -41,18 +40,6 @@ pub(crate) trait DataPlane: Send + Sync {
     /// Blocks until all requests have ended, at most for `within`.
     fn shut_down(&self, within: Duration);
     fn demand_changes(&self) -> DemandChanges<'_>;
-}
-
-/// A replica as the caller of other apps.
-#[derive(Debug)]
-pub(crate) struct CallerIdentity {
-    pub(crate) replica: ReplicaId,
-    pub(crate) attempt: u32,
-    pub(crate) app: AppId,
-    pub(crate) name: String,
-    pub(crate) tenant: String,
-    /// It may look up names outside the cluster.
-    pub(crate) egress: bool,
 }
 
 /// For nodes without an ingress.

@@ -8,7 +8,8 @@ use bellows_types::error_chain;
 use super::Driver;
 use crate::containers::container_id;
 use crate::convert::InvalidMessage;
-use crate::traffic::{AllowancePush, CallerIdentity, EntrancePush, RoutePush, entrance, update};
+use crate::ingress::CallerIdentity;
+use crate::traffic::{AllowancePush, EntrancePush, RoutePush, entrance, update};
 
 impl Driver {
     pub(super) fn update_entrances(&self, push: EntrancePush) {

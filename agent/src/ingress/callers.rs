@@ -10,10 +10,20 @@ use bellows_runtime::CallSockets;
 use bellows_runtime::handle::Ipv4Subnet;
 use tokio::sync::Notify;
 
-pub(super) use crate::traffic::CallerIdentity;
-
 /// Limits the descriptors of the agent that one replica can occupy.
 const MAX_CONNECTIONS: u32 = 8_192;
+
+/// A replica as the caller of other apps.
+#[derive(Debug)]
+pub struct CallerIdentity {
+    pub replica: ReplicaId,
+    pub attempt: u32,
+    pub app: AppId,
+    pub name: String,
+    pub tenant: String,
+    /// It may look up names outside the cluster.
+    pub egress: bool,
+}
 
 #[derive(Debug)]
 pub(crate) struct CallingReplica {

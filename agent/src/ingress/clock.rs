@@ -1,10 +1,8 @@
-//! The agent's clock at the start of the ingress, plus the time since then. The agent computes ages from these times.
+//! The Unix time at the start of the ingress, plus the time since then. The agent computes ages from these times.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bellows_agent_core::{Millis, Timestamp};
-
-use crate::clock::Clock;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct IngressClock {
@@ -14,7 +12,9 @@ pub(crate) struct IngressClock {
 
 impl IngressClock {
     pub(crate) fn start() -> Self {
-        Self { started: std::time::Instant::now(), started_at: Clock::start().now() }
+        let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let started_at = Timestamp(u64::try_from(unix.as_millis()).unwrap_or(u64::MAX));
+        Self { started: std::time::Instant::now(), started_at }
     }
 
     pub(crate) fn now(&self) -> Timestamp {
@@ -30,9 +30,11 @@ impl IngressClock {
 mod tests {
     use super::*;
 
+    /// The agent's clock starts from the wall clock, too.
     #[test]
-    fn its_times_have_a_small_age_on_the_agents_clock() {
-        let (agent, refused_at) = (Clock::start(), IngressClock::start().now());
-        assert!(agent.now() - refused_at < Millis(60_000));
+    fn its_times_have_a_small_age_on_the_wall_clock() {
+        let refused_at = IngressClock::start().now();
+        let unix = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock after 1970").as_millis();
+        assert!(unix.abs_diff(refused_at.0.into()) < 60_000);
     }
 }

@@ -17,7 +17,6 @@ mod callers;
 mod calls;
 mod clock;
 mod config;
-mod data_plane;
 mod date;
 mod deadline;
 mod demand;
@@ -52,10 +51,12 @@ use std::time::Duration;
 
 use bellows_agent_core::traffic::{BackendUpdate, Demand, LocalReplica, RouteChange, RoutedApp};
 use bellows_agent_core::{AppId, ReplicaId, Timestamp};
+use bellows_proto::node::{AppStatistics, IngressCertificate};
+use bellows_runtime::CallSockets;
 use tokio::sync::watch;
 
+pub use callers::CallerIdentity;
 pub use config::{IngressConfig, IngressError, Timeouts};
-pub(crate) use data_plane::ContainerDialer;
 pub use dialer::Dialer;
 pub use link::{LinkConfig, LinkError, LinkIdentity};
 pub use tls::{TlsConfig, TlsError};
@@ -170,6 +171,33 @@ impl Ingress {
         if let Some(app) = self.state.local_replicas.remove(replica) {
             self.state.app(app).remove_local(replica);
         }
+    }
+
+    /// Serves a container's calls to other apps. Without sockets, it is reported as having no names.
+    pub fn add_caller(&self, identity: CallerIdentity, sockets: Option<CallSockets>) {
+        self.state.callers.add(identity, sockets);
+    }
+
+    /// Stops serving a container's calls to other apps.
+    pub fn remove_caller(&self, replica: ReplicaId) {
+        self.state.callers.remove(replica);
+    }
+
+    /// Returns the certificate that expires first.
+    pub fn first_certificate_to_end(&self) -> Option<IngressCertificate> {
+        self.state.tls.as_ref()?.first_certificate_to_end()
+    }
+
+    /// Returns the counts since the previous call.
+    pub fn take_statistics(&self) -> Vec<AppStatistics> {
+        let counted = self.state.apps().into_iter().map(|app| (app.id, app.statistics.take()));
+        let mut apps: BTreeMap<_, _> = counted.filter(|(_, counts)| *counts != AppStatistics::default()).collect();
+        self.state
+            .callers
+            .without_names()
+            .into_iter()
+            .for_each(|app| apps.entry(app).or_default().replicas_without_names += 1);
+        apps.into_iter().map(|(app, counts)| AppStatistics { app: app.0, ..counts }).collect()
     }
 
     /// Returns the exact number of requests in a replica of this node.

@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use super::framing::BodyFraming;
 use super::hop_by_hop::{ConnectionOptions, is_hop_by_hop};
-use crate::traffic::CallerIdentity;
+use crate::ingress::callers::CallerIdentity;
 
 /// Largest header of a request or response.
 pub(crate) const MAX_HEADER_SIZE: usize = 32 << 10;

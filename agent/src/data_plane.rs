@@ -1,6 +1,5 @@
 //! Connects the ingress to the agent's driver and to the container runtime.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -11,9 +10,9 @@ use bellows_agent_core::{AppId, ReplicaId};
 use bellows_proto::node::{AppStatistics, IngressCertificate};
 use bellows_runtime::CallSockets;
 
-use super::{Dialer, Ingress};
 use crate::containers::{ContainerRuntime, container_id};
-use crate::traffic::{CallerIdentity, DataPlane, DemandChanges};
+use crate::ingress::{CallerIdentity, Dialer, Ingress};
+use crate::traffic::{DataPlane, DemandChanges};
 
 pub(crate) struct ContainerDialer(pub(crate) Arc<dyn ContainerRuntime>);
 
@@ -35,28 +34,17 @@ impl Dialer for ContainerDialer {
 
 impl DataPlane for Ingress {
     fn add_caller(&self, identity: CallerIdentity, sockets: Option<CallSockets>) {
-        self.state.callers.add(identity, sockets);
+        self.add_caller(identity, sockets);
     }
-
     fn remove_caller(&self, replica: ReplicaId) {
-        self.state.callers.remove(replica);
+        self.remove_caller(replica);
     }
-
     fn first_certificate_to_end(&self) -> Option<IngressCertificate> {
-        self.state.tls.as_ref()?.first_certificate_to_end()
+        self.first_certificate_to_end()
     }
-
     fn take_statistics(&self) -> Vec<AppStatistics> {
-        let counted = self.state.apps().into_iter().map(|app| (app.id, app.statistics.take()));
-        let mut apps: BTreeMap<_, _> = counted.filter(|(_, counts)| *counts != AppStatistics::default()).collect();
-        self.state
-            .callers
-            .without_names()
-            .into_iter()
-            .for_each(|app| apps.entry(app).or_default().replicas_without_names += 1);
-        apps.into_iter().map(|(app, counts)| AppStatistics { app: app.0, ..counts }).collect()
+        self.take_statistics()
     }
-
     fn update_routes(&self, full: bool, changed: Vec<RoutedApp>, removed: &[AppId]) {
         self.update_routes(full, changed, removed);
     }
