@@ -6,6 +6,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bellows_image::Error as StoreError;
+use bellows_ingress::IngressError;
 use bellows_runtime::handle::{Error as RuntimeError, Runtime, RuntimeConfig};
 use tokio::sync::{mpsc, watch};
 
@@ -14,7 +15,6 @@ use crate::containers::{ContainerRuntime, SharedRuntime};
 use crate::event::DriverEvent;
 use crate::exit_watcher::ExitWatcher;
 use crate::identity::{JoinError, join};
-use crate::ingress::IngressError;
 use crate::job_queue::JobQueue;
 use crate::journal::JournalError;
 use crate::name_servers;

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::ingress::IngressConfig;
+use bellows_ingress::IngressConfig;
 use bellows_runtime::handle::{Capacity, Ipv4Subnet, LauncherCommand};
 
 /// Default of `join_timeout`. A cluster that starts together with this agent is ready within seconds.

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use bellows_agent_core::traffic::{BackendUpdate, LocalReplica, RoutedApp};
 use bellows_agent_core::{AppId, ReplicaId};
+use bellows_ingress::{CallerIdentity, Dialer, Ingress};
 use bellows_proto::node::{AppStatistics, IngressCertificate};
 use bellows_runtime::CallSockets;
 
 use crate::containers::{ContainerRuntime, container_id};
-use crate::ingress::{CallerIdentity, Dialer, Ingress};
 use crate::traffic::{DataPlane, DemandChanges};
 
 pub(crate) struct ContainerDialer(pub(crate) Arc<dyn ContainerRuntime>);

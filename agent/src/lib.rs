@@ -15,7 +15,7 @@
 //! | `statistics` | request counts for the leader, and the agent's metrics |
 //! | `images` | pulls images and removes unused ones |
 //! | `calls`, `logs`, `log_attempts`, `pending_freezes` | what users request through the controller |
-//! | `data_plane` | connects the ingress, which carries the requests to apps |
+//! | `data_plane` | connects [`bellows_ingress`], which carries the requests to apps |
 //!
 //! ```text
 //!   session ──▶ ┐                           ┌──▶ journal (first) ──▶ session
@@ -38,10 +38,8 @@ mod event;
 mod exit_watcher;
 mod failure_signal;
 mod health;
-pub mod hyper_baseline;
 mod identity;
 mod images;
-pub mod ingress;
 mod job_queue;
 mod journal;
 mod launch;

@@ -9,6 +9,7 @@ use bellows_agent_core::{
     AgentCore, AgentCoreConfig, Bytes, CpuMilli, Input, Leadership, Record, ReplicaId, Resources, units,
 };
 use bellows_image::Store;
+use bellows_ingress::{Ingress, IngressConfig, LinkConfig};
 use bellows_runtime::ContainerId;
 use bellows_runtime::handle::AdoptedContainer;
 use bellows_types::error_chain;
@@ -30,7 +31,6 @@ use crate::failure_signal::FailureSignal;
 use crate::health::HealthChecker;
 use crate::identity::NodeIdentity;
 use crate::images::{Images, NodeStore};
-use crate::ingress::{Ingress, IngressConfig, LinkConfig};
 use crate::job_queue::JobQueue;
 use crate::journal::Journal;
 use crate::log_attempts::{LogAttempt, LogAttempts};

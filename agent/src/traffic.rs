@@ -8,13 +8,13 @@ use bellows_agent_core::traffic::{
     BackendUpdate, Demand, LocalReplica, Owner, RoutedApp, RoutedReplica, TrafficPolicy,
 };
 use bellows_agent_core::{Allowance, AppDemand, AppId, Bytes, Fence, Millis, ReplicaId, SessionId, SpecDigest};
+use bellows_ingress::CallerIdentity;
 use bellows_proto::{node as wire, types};
 use bellows_runtime::CallSockets;
 use bellows_types::app::HoldLimits;
 use bellows_types::wire::{convert_all, convert_each, convert_required, port_number};
 
 use crate::convert::{self, InvalidMessage};
-use crate::ingress::CallerIdentity;
 
 /// Resolves to the apps whose demand has changed.
 pub(crate) type DemandChanges<'a> = Pin<Box<dyn Future<Output = Vec<(AppId, Demand)>> + Send + 'a>>;

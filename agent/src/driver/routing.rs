@@ -3,12 +3,12 @@
 use bellows_agent_core::input::ReplicaSample;
 use bellows_agent_core::traffic::LocalReplica;
 use bellows_agent_core::{AppId, Fence, Input, ReplicaEndpoint, ReplicaId, SessionId};
+use bellows_ingress::CallerIdentity;
 use bellows_types::error_chain;
 
 use super::Driver;
 use crate::containers::container_id;
 use crate::convert::InvalidMessage;
-use crate::ingress::CallerIdentity;
 use crate::traffic::{AllowancePush, EntrancePush, RoutePush, entrance, update};
 
 impl Driver {

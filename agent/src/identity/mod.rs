@@ -8,12 +8,12 @@ mod join;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bellows_ingress::LinkIdentity;
 use tonic::transport::ClientTlsConfig;
 
 pub use join::JoinError;
 pub(crate) use join::join;
 
-use crate::ingress::LinkIdentity;
 use crate::state_dir::{StateError, file_error, read_if_exists, replace_file};
 
 /// A node that has joined the cluster.

@@ -4,8 +4,7 @@ use std::io::IsTerminal;
 
 use tracing_subscriber::EnvFilter;
 
-const SERVER_FILTER: &str =
-    "warn,bellows=info,bellows_controller=info,bellows_agent=info,bellows_member=info,bellows_runtime=info";
+const SERVER_FILTER: &str = "warn,bellows=info,bellows_controller=info,bellows_agent=info,bellows_ingress=info,bellows_member=info,bellows_runtime=info";
 
 /// Starts logging for a server process.
 pub fn start() {

@@ -69,7 +69,9 @@ pub fn run(arguments: Arguments, globals: &Globals) -> Result<(), Failure> {
         Benchmark::Launch(arguments) => rows::print(&launch::run(&arguments)?, globals),
         Benchmark::Place(arguments) => rows::print(&place::run(&arguments)?, globals),
         Benchmark::Endurance(arguments) => rows::print(&endurance::run(&arguments)?, globals),
-        Benchmark::HyperProxy { listen, app, threads } => Ok(bellows_agent::hyper_baseline::run(listen, app, threads)?),
+        Benchmark::HyperProxy { listen, app, threads } => {
+            Ok(bellows_ingress::hyper_baseline::run(listen, app, threads)?)
+        }
         Benchmark::Thaw(arguments) => rows::print(&thaw::run(&arguments)?, globals),
         Benchmark::Failover(arguments) => print_async(failover::run(arguments, globals), globals),
         Benchmark::Control(arguments) => print_async(control::run(arguments, globals), globals),

@@ -5,8 +5,8 @@ use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
 use std::task::Poll;
 
-use bellows_agent::ingress::IngressConfig;
 use bellows_agent::{Agent, AgentConfig, ReplicaShutdown};
+use bellows_ingress::IngressConfig;
 use bellows_types::error_chain;
 
 use super::addresses::{INGRESS_PORT, LINK_PORT, link_address};

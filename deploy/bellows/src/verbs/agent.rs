@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bellows_agent::ingress::{IngressConfig, TlsConfig};
 use bellows_agent::{Agent, AgentConfig, ReplicaShutdown};
+use bellows_ingress::{IngressConfig, TlsConfig};
 use bellows_runtime::Runtime;
 use bellows_runtime::handle::{Capacity, Feature, Ipv4Subnet};
 use clap::Args;

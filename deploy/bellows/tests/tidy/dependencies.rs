@@ -7,7 +7,7 @@ pub const PURE: [&str; 4] = ["bellows-types", "bellows-core", "bellows-member", 
 
 /// Each crate of the workspace and the crates of the workspace that it may use. `bellows-types` is allowed everywhere, and so is the crate itself, by which its tests
 /// enable features.
-const ALLOWED: [(&str, &[&str]); 16] = [
+const ALLOWED: [(&str, &[&str]); 17] = [
     ("bellows-types", &["bellows-proto"]),
     ("bellows-proto", &[]),
     ("bellows-client", &[]),
@@ -30,6 +30,7 @@ const ALLOWED: [(&str, &[&str]); 16] = [
             "bellows-registry",
         ],
     ),
+    ("bellows-ingress", &["bellows-proto", "bellows-agent-core", "bellows-runtime"]),
     (
         "bellows-agent",
         &[
@@ -39,6 +40,7 @@ const ALLOWED: [(&str, &[&str]); 16] = [
             "bellows-runtime",
             "bellows-image",
             "bellows-registry",
+            "bellows-ingress",
         ],
     ),
     ("bellows-vm", &[]),
@@ -61,6 +63,7 @@ const ALLOWED: [(&str, &[&str]); 16] = [
             "bellows-sim",
             "bellows-local",
             "bellows-vm",
+            "bellows-ingress",
         ],
     ),
 ];

@@ -1,0 +1,311 @@
+//! One request and its response, between a client's connection and a replica.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::io;
+use std::pin::pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bellows_agent_core::traffic::{DeclineReason, RequestOutcome};
+
+use super::client::{AfterRequest, ClientConnection};
+use super::forward::{ForwardedResponse, ResponseForwarder};
+use super::framing::{BodyFraming, InvalidChunk};
+use super::request::{InvalidRequest, RequestHeader};
+use super::response::ResponseContext;
+use super::upstream::ReplicaPort;
+use super::upstream_stream::UpstreamStream;
+use crate::app::BackendAddress;
+use crate::buffer::PooledBuffer;
+use crate::config::ExchangeTimeouts;
+use crate::error_response::ErrorResponse;
+use crate::permit::RequestPermit;
+use crate::stream::{ByteStream, receive, send};
+use crate::tunnel::tunnel;
+use crate::worker::AppPort;
+
+/// Time that a client has in addition to the replica's, to read a response or to send a body.
+const CLIENT_EXTRA_TIME: Duration = Duration::from_secs(60);
+
+/// Most headers fit into this capacity.
+pub(super) const HEADER_CAPACITY: usize = 1000;
+
+pub(crate) struct Exchange<'c, S> {
+    connection: &'c ClientConnection<S>,
+    request: RequestHeader,
+    /// The part of the body that is not read yet.
+    body: BodyFraming,
+    max_body: u64,
+    /// Bytes of `max_body` that are left.
+    body_allowance: u64,
+    /// The header as it is sent to the replica. Empty until the first attempt.
+    header: Vec<u8>,
+    timeouts: ExchangeTimeouts,
+    /// The client has ended its sending direction. It may still read.
+    half_closed: bool,
+}
+
+pub(crate) enum ExchangeResult {
+    Done(AfterRequest),
+    /// The client has received nothing yet and gets this response.
+    Failed(ErrorResponse),
+    /// The replica received no byte of the request.
+    Declined(RequestPermit, DeclineReason),
+}
+
+pub(super) enum ExchangeError {
+    /// The replica failed before any byte of its response was forwarded.
+    Replica(ErrorResponse),
+    /// The replica received no byte of the request.
+    Unreachable,
+    /// The request is invalid or too slow.
+    Client(ErrorResponse),
+    /// The client is gone, or must notice that the response is incomplete.
+    Abort(RequestOutcome),
+}
+
+impl<'c, S: ByteStream> Exchange<'c, S> {
+    pub(crate) fn new(
+        connection: &'c ClientConnection<S>,
+        request: RequestHeader,
+        max_body: u64,
+        timeouts: ExchangeTimeouts,
+    ) -> Self {
+        let (body, header) = (request.body, Vec::new());
+        Self { connection, body, request, max_body, body_allowance: max_body, header, timeouts, half_closed: false }
+    }
+
+    /// Counts forwarded bytes of the body against its limit, including chunk headers.
+    fn charge(&mut self, count: usize) -> Result<(), ExchangeError> {
+        let left = self.body_allowance.checked_sub(count as u64);
+        let too_large = || ExchangeError::Client(ErrorResponse::body_too_large(self.max_body));
+        self.body_allowance = left.ok_or_else(too_large)?;
+        Ok(())
+    }
+
+    /// Buffers what the client sends, as far as there is space. Fails when the client has disconnected.
+    pub(crate) fn poll_client(&mut self, cx: &mut Context<'_>, inbound: &mut PooledBuffer) -> io::Result<()> {
+        while !self.half_closed && !inbound.spare().is_empty() {
+            match self.connection.stream.poll_recv(cx, inbound.spare()) {
+                Poll::Pending => return Ok(()),
+                Poll::Ready(Err(error)) => return Err(error),
+                Poll::Ready(Ok(0)) => self.half_closed = true,
+                Poll::Ready(Ok(count)) => inbound.advance(count),
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the request to a replica and its response to the client.
+    pub(crate) async fn run(
+        &mut self,
+        inbound: &mut PooledBuffer,
+        mut permit: RequestPermit,
+        port: AppPort,
+    ) -> ExchangeResult {
+        let replica = permit.address().replica();
+        let upstream = match self.connect(&permit, port).await {
+            Ok(upstream) => upstream,
+            Err(reason) => return ExchangeResult::Declined(permit, reason),
+        };
+        match self.forward(inbound, upstream).await {
+            Ok(after) => {
+                permit.set_outcome(RequestOutcome::Answered);
+                ExchangeResult::Done(after)
+            }
+            Err(ExchangeError::Unreachable) => ExchangeResult::Declined(permit, DeclineReason::Unreachable),
+            Err(ExchangeError::Client(response)) => ExchangeResult::Failed(response),
+            Err(ExchangeError::Replica(response)) => {
+                tracing::debug!(%replica, reason = response.reason, "a replica failed a request");
+                permit.set_outcome(RequestOutcome::Failed);
+                ExchangeResult::Failed(response)
+            }
+            Err(ExchangeError::Abort(outcome)) => {
+                permit.set_outcome(outcome);
+                ExchangeResult::Done(AfterRequest::Abort)
+            }
+        }
+    }
+
+    /// Less common connections are boxed: without this, the future of each local request would be five times as large.
+    async fn connect(&self, permit: &RequestPermit, port: AppPort) -> Result<UpstreamStream, DeclineReason> {
+        let worker = &self.connection.worker;
+        match *permit.address() {
+            BackendAddress::Remote { .. } => {
+                Box::pin(worker.remote_stream(permit, port)).await.map(UpstreamStream::Remote)
+            }
+            BackendAddress::Local { replica, attempt, address } => {
+                let to = ReplicaPort { replica, attempt, address, port: port.number };
+                let upstream = match port.http2 {
+                    false => worker.pool.take(to).await.map(UpstreamStream::Local),
+                    true => Box::pin(worker.h2_stream(to)).await.map(UpstreamStream::LocalH2),
+                };
+                upstream.map_err(|error| {
+                    tracing::debug!(%replica, %error, "cannot connect to a replica");
+                    DeclineReason::Unreachable
+                })
+            }
+        }
+    }
+
+    async fn forward(
+        &mut self,
+        inbound: &mut PooledBuffer,
+        upstream: UpstreamStream,
+    ) -> Result<AfterRequest, ExchangeError> {
+        if self.header.is_empty() {
+            self.header.reserve(HEADER_CAPACITY);
+            self.request.write(
+                inbound.filled(),
+                self.connection.client,
+                self.connection.entry.caller(),
+                &mut self.header,
+            );
+            inbound.consume(self.request.length);
+        }
+        let mut body = self.body;
+        let first = body.take(inbound.filled()).map_err(invalid_body)?;
+        let complete = body.is_complete();
+        let allowance = self.body_allowance;
+        self.charge(first)?;
+        self.connection.set_deadlines(&upstream, self.timeouts.response);
+        let sent = send(&upstream, &self.header, &inbound.filled()[..first]).await;
+        let retry = RetryCheck { complete, sent_before: upstream.count_sent(self.header.len() + first) };
+        if sent.is_err() && retry.is_safe(&upstream) {
+            return Err(ExchangeError::Unreachable);
+        }
+        self.body = body;
+        if !complete {
+            inbound.consume(first); // a complete request stays in the buffer for a retry
+        }
+        let response = self.exchange_bodies(inbound, &upstream, retry, sent.is_ok()).await;
+        if let Err(ExchangeError::Unreachable) = response {
+            self.body_allowance = allowance;
+            self.body = BodyFraming::Length(first as u64);
+        } else if complete {
+            inbound.consume(first);
+        }
+        self.finish(inbound, upstream, response?).await
+    }
+
+    /// Returns the replica's connection to the pool, or tunnels an upgraded protocol.
+    async fn finish(
+        &mut self,
+        inbound: &mut PooledBuffer,
+        upstream: UpstreamStream,
+        response: ForwardedResponse,
+    ) -> Result<AfterRequest, ExchangeError> {
+        let ForwardedResponse { header, keep_alive, rest } = response;
+        if header.status == 101 {
+            Box::pin(tunnel((&self.connection.stream, inbound), (&upstream, rest), self.timeouts.stream)).await;
+            return Ok(AfterRequest::Abort);
+        }
+        let complete = self.body.is_complete();
+        let reusable = header.persistent && complete && rest.is_empty();
+        match upstream {
+            UpstreamStream::Local(upstream) if reusable => self.connection.worker.pool.put_back(upstream),
+            UpstreamStream::Remote(stream) if reusable => stream.end_keeping_connection(),
+            upstream => upstream.abort(),
+        }
+        let keep_alive = keep_alive && complete && !self.half_closed;
+        Ok(if keep_alive { AfterRequest::KeepAlive } else { AfterRequest::Close })
+    }
+
+    /// Forwards the response while the rest of the request is still being sent.
+    async fn exchange_bodies(
+        &mut self,
+        inbound: &mut PooledBuffer,
+        upstream: &UpstreamStream,
+        retry: RetryCheck,
+        mut sending: bool,
+    ) -> Result<ForwardedResponse, ExchangeError> {
+        let request_complete = Cell::new(self.body.is_complete());
+        let response_started = Cell::new(false);
+        let context = ResponseContext {
+            method: self.request.method_kind,
+            http10: self.request.is_http10(),
+            keep_alive: self.request.persistent,
+            upgrade: self.request.upgrade.is_some(),
+        };
+        let forwarder = ResponseForwarder {
+            connection: self.connection,
+            upstream,
+            retry,
+            request_complete: &request_complete,
+            response_started: &response_started,
+            context,
+            timeouts: self.timeouts,
+        };
+        let mut response = pin!(forwarder.run());
+        let mut request = pin!(self.send_body(inbound, upstream, &request_complete));
+        poll_fn(|cx| {
+            if sending && let Poll::Ready(sent) = request.as_mut().poll(cx) {
+                sending = false;
+                // Once a response has started, no error response can be sent.
+                let abort = |error| {
+                    if response_started.get() { ExchangeError::Abort(RequestOutcome::ClientGone) } else { error }
+                };
+                sent.map_err(abort)?;
+            }
+            response.as_mut().poll(cx)
+        })
+        .await
+    }
+
+    /// Sends the rest of the body. Afterwards it buffers what the client sends, and notices when the client disconnects.
+    async fn send_body(
+        &mut self,
+        inbound: &mut PooledBuffer,
+        upstream: &UpstreamStream,
+        request_complete: &Cell<bool>,
+    ) -> Result<(), ExchangeError> {
+        while !self.body.is_complete() {
+            if inbound.is_empty() {
+                match receive(&self.connection.stream, inbound.spare()).await {
+                    Ok(0) | Err(_) => return Err(ExchangeError::Abort(RequestOutcome::ClientGone)),
+                    Ok(count) => inbound.advance(count),
+                }
+            }
+            let count = self.body.take(inbound.filled()).map_err(invalid_body)?;
+            self.charge(count)?;
+            self.connection.set_deadlines(upstream, self.timeouts.response);
+            if send(upstream, &inbound.filled()[..count], b"").await.is_err() {
+                return Ok(()); // the replica may have responded before it closed the connection
+            }
+            inbound.consume(count);
+        }
+        request_complete.set(true);
+        poll_fn(|cx| match self.poll_client(cx, inbound) {
+            Ok(()) => Poll::Pending,
+            Err(_) => Poll::Ready(Err(ExchangeError::Abort(RequestOutcome::ClientGone))),
+        })
+        .await
+    }
+}
+
+impl<S: ByteStream> ClientConnection<S> {
+    /// Restarts the timeouts of both sides. The client gets more time, so that it still receives the response about the replica's timeout.
+    pub(super) fn set_deadlines(&self, upstream: &UpstreamStream, timeout: Option<Duration>) {
+        upstream.deadline().set_or_clear(timeout);
+        self.stream.deadline().set_or_clear(timeout.map(|timeout| timeout + CLIENT_EXTRA_TIME));
+    }
+}
+
+/// Decides whether a request may be sent to another replica: the buffer must still hold all of it, and no byte may have reached the app.
+#[derive(Clone, Copy)]
+pub(super) struct RetryCheck {
+    complete: bool,
+    sent_before: u64,
+}
+
+impl RetryCheck {
+    pub(super) fn is_safe(self, upstream: &UpstreamStream) -> bool {
+        self.complete && upstream.received_nothing(self.sent_before)
+    }
+}
+
+fn invalid_body(_: InvalidChunk) -> ExchangeError {
+    let error = InvalidRequest { status: 400, reason: "the chunked encoding of the body is malformed" };
+    ExchangeError::Client(ErrorResponse::invalid(error))
+}

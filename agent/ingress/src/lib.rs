@@ -1,0 +1,264 @@
+//! The ingress of a node: forwards requests to the node's replicas, and to the ingresses of other nodes for theirs.
+//!
+//! [`bellows_agent_core::traffic`] decides where a request goes; this crate does the I/O. It runs one event loop for each core, with its own
+//! listeners and connections. The threads share one short lock for each request, in `app`.
+//!
+//! Reading order: `state` and `worker` (what threads share, and what each has), `stream` and `buffer` (connections), `app` and `permit`
+//! (admission of requests), `http1` (the path of most requests), `http2` (translates to and from it), `link` (other nodes), `tcp`,
+//! `calls` and `dns` (between apps).
+//!
+//! Only this ingress connects to the replicas of its node, through sockets in their network namespaces ([`Dialer`]). Its request counts are
+//! therefore exact.
+
+mod accept;
+mod app;
+mod buffer;
+mod callers;
+mod calls;
+mod clock;
+mod config;
+mod date;
+mod deadline;
+mod demand;
+mod dialer;
+mod dns;
+mod error_response;
+mod http1;
+mod http2;
+pub mod hyper_baseline;
+mod keepalive;
+mod link;
+mod listeners;
+mod local_replicas;
+mod permit;
+mod ports;
+mod proxy_protocol;
+mod remote;
+mod routes;
+mod state;
+mod statistics;
+mod stream;
+mod tcp;
+mod thread_balance;
+mod tls;
+mod tunnel;
+mod worker;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use bellows_agent_core::traffic::{BackendUpdate, Demand, LocalReplica, RouteChange, RoutedApp};
+use bellows_agent_core::{AppId, ReplicaId, Timestamp};
+use bellows_proto::node::{AppStatistics, IngressCertificate};
+use bellows_runtime::CallSockets;
+use tokio::sync::watch;
+
+pub use callers::CallerIdentity;
+pub use config::{IngressConfig, IngressError, Timeouts};
+pub use dialer::Dialer;
+pub use link::{LinkConfig, LinkError, LinkIdentity};
+pub use tls::{TlsConfig, TlsError};
+
+use http1::upstream::{ConnectionCounts, ConnectionPool};
+use state::IngressState;
+use worker::IngressWorker;
+
+/// A running ingress. Dropping it stops it.
+pub struct Ingress {
+    state: Arc<IngressState>,
+    connections: Arc<ConnectionCounts>,
+    shutdown: watch::Sender<Option<Shutdown>>,
+    threads: Mutex<Vec<JoinHandle<()>>>,
+}
+
+/// Set when a shutdown begins.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Shutdown {
+    /// When all requests must have ended.
+    deadline: std::time::Instant,
+    /// Requests of an app may also continue until its drain deadline, counted from this time.
+    drain_since: Option<std::time::Instant>,
+}
+
+impl Ingress {
+    /// Starts the threads. Ports are opened when routes need them.
+    pub fn start(config: &IngressConfig, dialer: Arc<dyn Dialer>) -> Result<Self, IngressError> {
+        let state = IngressState::new(config)?;
+        config.check_ports()?;
+        let connections = Arc::<ConnectionCounts>::default();
+        let (shutdown, shutdown_seen) = watch::channel(None);
+        let mut threads = Vec::new();
+        for number in 0..config.threads.max(1) {
+            let (state, shutdown) = (state.clone(), shutdown_seen.clone());
+            let (dialer, connections) = (dialer.clone(), connections.clone());
+            let run = move || async move {
+                if number == 0 {
+                    tokio::task::spawn_local(expire_held_requests(state.clone()));
+                    state.tls.clone().map(|tls| tokio::task::spawn_local(tls.reload_certificates()));
+                }
+                IngressWorker::run(number, state, ConnectionPool::new(dialer.clone(), connections), dialer, shutdown)
+                    .await;
+            };
+            threads.push(start_thread(number, run).map_err(IngressError::Thread)?);
+        }
+        Ok(Self { state, connections, shutdown, threads: Mutex::new(threads) })
+    }
+
+    /// Stops accepting connections and waits until all requests have ended: at most for `within`, or for the drain deadline of their app if
+    /// that is longer.
+    pub fn drain(&self, within: Duration) {
+        let now = std::time::Instant::now();
+        self.stop(Shutdown { deadline: now + within, drain_since: Some(now) });
+    }
+
+    /// Stops accepting connections and waits until all requests have ended, at most for `within`.
+    ///
+    /// HTTP/1.1 clients get `Connection: close` with their next response, HTTP/2 clients a GOAWAY. Upgraded and raw connections continue
+    /// until the deadline.
+    pub fn shut_down(&self, within: Duration) {
+        self.stop(Shutdown { deadline: std::time::Instant::now() + within, drain_since: None });
+    }
+
+    fn stop(&self, new: Shutdown) {
+        self.shutdown.send_if_modified(|shutdown| {
+            let earlier = shutdown.is_none_or(|current| new.deadline < current.deadline);
+            if earlier {
+                *shutdown = Some(new);
+            }
+            earlier
+        });
+        let threads = std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
+        for thread in threads {
+            if thread.join().is_err() {
+                tracing::error!("a thread of the ingress panicked");
+            }
+        }
+    }
+
+    /// Applies changed routes. With `full`, apps that are not in `changed` are removed.
+    pub fn update_routes(&self, full: bool, changed: Vec<RoutedApp>, removed: &[AppId]) {
+        let changed = changed.into_iter().map(Arc::new).collect();
+        self.state.update_routes(RouteChange { full, changed, removed: removed.to_vec() });
+    }
+
+    /// Closes the links with removed nodes and rejects their certificates from now on.
+    pub fn revoke_nodes(&self, nodes: &[u32]) {
+        if let Some(link_tls) = &self.state.link_tls {
+            link_tls.revoke(nodes);
+        }
+    }
+
+    /// Applies the leader's report about an app's replicas.
+    pub fn update_backends(&self, app: AppId, update: BackendUpdate) {
+        self.state.app(app).update(update);
+    }
+
+    /// Forgets an app's replicas on other nodes until the leader reports them again.
+    pub fn forget_remote_replicas(&self, app: AppId) {
+        self.state.app(app).forget_remote();
+    }
+
+    /// Applies this agent's report about a replica of this node. Once it returns, no new request reaches a parked replica.
+    pub fn update_local_replica(&self, app: AppId, replica: LocalReplica) {
+        self.state.local_replicas.set(replica.replica, app, replica.ready && !replica.parked);
+        self.state.app(app).update_local(replica);
+    }
+
+    /// Removes a replica of this node that has ended.
+    pub fn remove_local_replica(&self, replica: ReplicaId) {
+        if let Some(app) = self.state.local_replicas.remove(replica) {
+            self.state.app(app).remove_local(replica);
+        }
+    }
+
+    /// Serves a container's calls to other apps. Without sockets, it is reported as having no names.
+    pub fn add_caller(&self, identity: CallerIdentity, sockets: Option<CallSockets>) {
+        self.state.callers.add(identity, sockets);
+    }
+
+    /// Stops serving a container's calls to other apps.
+    pub fn remove_caller(&self, replica: ReplicaId) {
+        self.state.callers.remove(replica);
+    }
+
+    /// Returns the certificate that expires first.
+    pub fn first_certificate_to_end(&self) -> Option<IngressCertificate> {
+        self.state.tls.as_ref()?.first_certificate_to_end()
+    }
+
+    /// Returns the counts since the previous call.
+    pub fn take_statistics(&self) -> Vec<AppStatistics> {
+        let counted = self.state.apps().into_iter().map(|app| (app.id, app.statistics.take()));
+        let mut apps: BTreeMap<_, _> = counted.filter(|(_, counts)| *counts != AppStatistics::default()).collect();
+        self.state
+            .callers
+            .without_names()
+            .into_iter()
+            .for_each(|app| apps.entry(app).or_default().replicas_without_names += 1);
+        apps.into_iter().map(|(app, counts)| AppStatistics { app: app.0, ..counts }).collect()
+    }
+
+    /// Returns the exact number of requests in a replica of this node.
+    pub fn in_flight(&self, replica: ReplicaId) -> u32 {
+        self.state.local_replicas.app_of(replica).map_or(0, |app| self.state.app(app).in_flight(replica))
+    }
+
+    /// Returns the number of the ingress's own connections to a replica of this node, including idle ones.
+    pub fn connections(&self, replica: ReplicaId) -> u32 {
+        // Both ends of a call to another app are in the replica's network.
+        u32::try_from(self.connections.count(replica))
+            .unwrap_or(u32::MAX)
+            .saturating_add(2 * self.state.callers.connections(replica))
+    }
+
+    /// Waits until the demand for apps changes: reported at once when a request is held, otherwise in batches. Only one task may call it.
+    pub async fn demand_changes(&self) -> Vec<(AppId, Demand)> {
+        let apps = self.state.demand.next().await;
+        apps.into_iter().map(|app| (app, self.state.app(app).take_demand())).collect()
+    }
+
+    /// Returns the demand for all apps.
+    pub fn demand(&self) -> Vec<(AppId, Demand)> {
+        self.state.apps().into_iter().map(|app| (app.id, app.take_demand())).collect()
+    }
+}
+
+impl Drop for Ingress {
+    fn drop(&mut self) {
+        self.shut_down(Duration::ZERO);
+    }
+}
+
+impl std::fmt::Debug for Ingress {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Ingress").finish_non_exhaustive()
+    }
+}
+
+fn start_thread<F: Future<Output = ()>>(
+    number: usize,
+    run: impl FnOnce() -> F + Send + 'static,
+) -> io::Result<JoinHandle<()>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let run = move || tokio::task::LocalSet::new().block_on(&runtime, run());
+    std::thread::Builder::new().name(format!("ingress-{number}")).spawn(run)
+}
+
+/// Rejects requests that were held too long, and retries replicas that declined one. Looks only at apps that hold requests.
+async fn expire_held_requests(state: Arc<IngressState>) {
+    const MAX_SLEEP: Duration = Duration::from_secs(3600);
+    let mut holding = BTreeSet::new();
+    loop {
+        holding.append(&mut state.demand.take_holding());
+        let due: BTreeMap<AppId, Timestamp> =
+            holding.iter().filter_map(|app| Some((*app, state.existing_app(*app)?.tick()?))).collect();
+        holding.retain(|app| due.contains_key(app));
+        let wake = due.into_values().min();
+        let sleep = wake.map_or(MAX_SLEEP, |at| state.clock.until(at));
+        // A newly held request and the end of the sleep are both reasons to look again.
+        drop(tokio::time::timeout(sleep, state.demand.queued.notified()).await);
+    }
+}

@@ -1,0 +1,50 @@
+//! Raw TCP.
+
+use std::io::{Read, Write};
+use std::net::Shutdown;
+
+use bellows_agent_core::traffic::{Protocol, TrafficPolicy};
+use bellows_ingress::IngressConfig;
+
+use crate::http1::wait_until;
+use crate::support::{Server, TestNode, read_all, read_bytes, replica_id};
+
+fn node(server: &Server, policy: TrafficPolicy) -> TestNode {
+    TestNode::with_config(server.port, policy, Protocol::Tcp, IngressConfig::default())
+}
+
+#[test]
+fn tcp_bytes_are_forwarded_both_ways_with_half_close() {
+    let server = Server::start(1, 0, |mut stream| {
+        let mut all = Vec::new();
+        stream.read_to_end(&mut all).expect("until the other side's end");
+        stream.write_all(&all).expect("sent");
+    });
+    let node = node(&server, TrafficPolicy::default());
+    node.set_replica(1, false);
+    let sent: Vec<u8> = (0..5_000_000_u32).map(|n| (n % 253) as u8).collect();
+    let mut stream = node.connect();
+    stream.write_all(&sent).expect("sent");
+    stream.shutdown(Shutdown::Write).expect("our end");
+    let mut back = Vec::new();
+    stream.read_to_end(&mut back).expect("until its end");
+    assert!(back == sent, "{} of {} bytes", back.len(), sent.len());
+    wait_until(|| node.ingress.in_flight(replica_id(1)) == 0);
+}
+
+#[test]
+fn a_tcp_connection_is_held_until_a_replica_is_ready() {
+    let server = Server::start(1, 0, |mut stream| {
+        stream.write_all(b"hello").expect("sent");
+        let mut byte = [0];
+        while stream.read(&mut byte).is_ok_and(|count| count > 0) {}
+    });
+    let node = node(&server, TrafficPolicy::default());
+    let mut stream = node.connect();
+    wait_until(|| node.ingress.demand().iter().any(|(_, demand)| demand.held >= 1));
+    node.set_replica(1, false);
+    assert_eq!(read_bytes(&mut stream, 5), b"hello");
+    assert!(node.ingress.in_flight(replica_id(1)) >= 1);
+    stream.shutdown(Shutdown::Write).expect("our end");
+    assert_eq!(read_all(&mut stream), "");
+}
