@@ -16,6 +16,7 @@
 
 mod api;
 mod auth;
+mod calls;
 mod clock;
 mod cluster_key;
 mod config;
@@ -32,6 +33,7 @@ mod peers;
 pub mod recovery;
 mod startup;
 mod state_dir;
+mod status;
 mod telemetry;
 
 pub mod storage;

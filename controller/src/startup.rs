@@ -16,7 +16,8 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tonic::transport::ServerTlsConfig;
 
-use crate::api::{self, CallHub, GroupService, ImageService, Services};
+use crate::api::{self, GroupService, ImageService, Services};
+use crate::calls::CallHub;
 use crate::clock::Clock;
 use crate::config::{ControllerConfig, host_and_port};
 use crate::dashboard::MetricsSource;

@@ -12,9 +12,9 @@ use tonic::Status;
 
 use super::Services;
 use super::images::needed_images;
-use super::streams::ResponseStream;
 use crate::convert::model_to_log;
 use crate::recovery::write_archive;
+use crate::status::ResponseStream;
 
 const MIN_PASSPHRASE_CHARACTERS: usize = 8;
 const CHUNK_BYTES: usize = 256 << 10;

@@ -12,9 +12,9 @@ use wire::exec_request::Body as RequestBody;
 use wire::exec_response::Body as ResponseBody;
 
 use super::Services;
-use super::calls::{CallBody, CallInput, ReplyBody};
-use super::streams::ResponseStream;
+use crate::calls::{CallBody, CallInput, ReplyBody};
 use crate::driver::Query;
+use crate::status::ResponseStream;
 
 /// Limit of one input message.
 pub(super) const MAX_INPUT_BYTES: usize = 32 << 10;

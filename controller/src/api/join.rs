@@ -8,10 +8,10 @@ use bellows_types::{ClusterRange, error_chain};
 use tonic::Status;
 
 use super::Services;
-use super::status::accepted;
 use crate::auth::hash_secret;
 use crate::convert::check_labels;
 use crate::driver::Query;
+use crate::status::accepted;
 
 /// Length limit of a DNS label.
 const MAX_NAME_BYTES: usize = 63;

@@ -8,7 +8,7 @@ use bellows_types::{AppId, NodeId, ReplicaId};
 use futures_util::future::join_all;
 use tokio_stream::StreamExt;
 
-use super::calls::{CallBody, CallHub, ReplyBody};
+use crate::calls::{CallBody, CallHub, ReplyBody};
 use crate::driver::Handle;
 
 /// Bounds the calls to agents for one list of apps.

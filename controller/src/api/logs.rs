@@ -8,8 +8,8 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::calls::{CallBody, CallHub, OpenCall, ReplyBody};
-use super::streams::ResponseStream;
+use crate::calls::{CallBody, CallHub, OpenCall, ReplyBody};
+use crate::status::ResponseStream;
 
 type ChunkSender = mpsc::Sender<Result<LogChunk, Status>>;
 

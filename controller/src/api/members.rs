@@ -10,9 +10,9 @@ use wire::members_server::Members;
 
 use super::Services;
 use super::images::blobs;
-use super::streams::ResponseStream;
 use crate::auth::member_of;
 use crate::peers::SnapshotReceiver;
+use crate::status::ResponseStream;
 
 pub(super) struct MemberService {
     services: Services,

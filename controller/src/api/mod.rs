@@ -2,7 +2,6 @@
 
 mod arguments;
 mod backup;
-mod calls;
 mod executions;
 mod forward;
 mod group;
@@ -23,16 +22,13 @@ mod secrets;
 mod server;
 mod session;
 mod stats;
-mod status;
 mod streams;
 mod token;
 mod volumes;
 
-pub(crate) use calls::CallHub;
 pub(crate) use group::GroupService;
 pub(crate) use images::ImageService;
 pub(crate) use last_log_line::add_last_log_lines;
 pub(crate) use sampling::record_samples;
 pub(crate) use server::{Services, bind, router, tls_config};
-pub(crate) use status::status_of_refusal;
 pub(crate) use token::{TokenUse, create_token};

@@ -8,9 +8,9 @@ use tonic::{Request, Response, Status, Streaming};
 use wire::nodes_server::Nodes;
 
 use super::forward::find_leader;
-use super::streams::ResponseStream;
 use super::{GroupService, Services, join, session};
 use crate::auth::{Caller, caller};
+use crate::status::ResponseStream;
 
 #[derive(Clone)]
 pub(super) struct NodeService(pub(super) Services);

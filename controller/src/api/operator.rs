@@ -14,16 +14,16 @@ use tokio_stream::StreamExt;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::arguments::{check_name, checked_key, tenant_or_default};
-use super::calls::{CallBody, ReplyBody};
 use super::forward::FORWARDED_HEADER;
 use super::images::blobs;
-use super::status::accepted;
-use super::streams::{self, ResponseStream};
+use super::streams;
 use super::{Services, TokenUse, backup, executions, logs, problems, releases, secrets, stats, token};
 use crate::auth::caller;
+use crate::calls::{CallBody, ReplyBody};
 use crate::convert::images::{image_to_wire, registry_to_wire};
 use crate::convert::{settings_from_wire, settings_to_wire};
 use crate::driver::Query;
+use crate::status::{ResponseStream, accepted};
 
 const MAX_KEY_BYTES: usize = 256;
 /// Enough to write the memory of a large replica to swap.

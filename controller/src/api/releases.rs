@@ -13,8 +13,8 @@ use tonic::Status;
 
 use super::Services;
 use super::arguments::{check_name, tenant_or_default};
-use super::status::{accepted, status_of_refusal};
 use crate::driver::Query;
+use crate::status::{accepted, status_of_refusal};
 
 /// For apps that declare no memory.
 const DEFAULT_MEMORY_LIMIT: Bytes = Bytes(512 << 20);

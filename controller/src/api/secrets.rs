@@ -16,7 +16,7 @@ use tonic::Status;
 
 use super::Services;
 use super::releases::with_wanted;
-use super::streams::ResponseStream;
+use crate::status::ResponseStream;
 
 const MAX_VARIABLE_BYTES: usize = 32 << 10;
 /// A node forgets an app's secrets at most this long after its last replica.

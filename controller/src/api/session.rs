@@ -17,9 +17,9 @@ use tonic::{Status, Streaming};
 use wire::from_agent::Body;
 
 use super::join::check_protocol;
-use super::streams::ResponseStream;
 use crate::convert::{AgentHello, subscription_from_wire, traffic_report_from_wire};
 use crate::driver::{AgentMessage, Handle, Outbox, OutboxClosed, outbox};
+use crate::status::ResponseStream;
 
 /// Time limit for the agent's first message.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);

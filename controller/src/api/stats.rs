@@ -12,7 +12,7 @@ use tokio_stream::StreamExt;
 use tonic::Status;
 
 use super::Services;
-use super::calls::{CallBody, ReplyBody};
+use crate::calls::{CallBody, ReplyBody};
 use crate::driver::Query;
 
 /// An agent measures some hundred replicas within a few milliseconds.

@@ -1,19 +1,16 @@
 //! Response streams that follow the driver's changes. Each has a task that ends when its client disconnects.
 
-use std::pin::Pin;
 use std::time::Duration;
 
 use bellows_proto::operator as wire;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
-use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
 use super::Services;
 use crate::driver::{Handle, Query};
-
-pub(super) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+use crate::status::ResponseStream;
 
 /// Messages that can wait for a slow client. When the queue is full, the task waits and skips intermediate states.
 const QUEUE: usize = 64;

@@ -43,6 +43,6 @@ pub(crate) async fn create_token(
         return Ok((token.to_string(), expires));
     }
     let request = Request::CreateToken { hash: token.hash(), expires };
-    super::status::accepted(services.driver.request(by, "", request).await?)?;
+    crate::status::accepted(services.driver.request(by, "", request).await?)?;
     Ok((token.to_string(), expires))
 }

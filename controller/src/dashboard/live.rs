@@ -16,7 +16,8 @@ use tonic::Status;
 
 use super::PageState;
 use super::data::{self, Snapshot};
-use crate::api::{CallHub, add_last_log_lines};
+use crate::api::add_last_log_lines;
+use crate::calls::CallHub;
 use crate::driver::{Handle, Query};
 
 const MIN_INTERVAL: Duration = Duration::from_millis(250);

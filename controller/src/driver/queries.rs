@@ -16,7 +16,7 @@ use tonic::Status;
 use super::message::Query;
 use super::run::Driver;
 use super::view::{self, Gauges, Overview};
-use crate::api::status_of_refusal;
+use crate::status::status_of_refusal;
 
 /// Interval of the invariant check. With 100,000 replicas, a check takes about 0.1 s.
 const CHECK_INTERVAL: Millis = Millis(10_000);

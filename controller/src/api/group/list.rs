@@ -11,7 +11,7 @@ use tokio_stream::wrappers::WatchStream;
 use tonic::Status;
 
 use super::GroupService;
-use crate::api::streams::ResponseStream;
+use crate::status::ResponseStream;
 
 /// More than the age of a member's status.
 const MAX_CLOCK_DIFFERENCE_S: u64 = 5;

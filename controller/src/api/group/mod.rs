@@ -17,13 +17,13 @@ use bellows_types::wire::InvalidField;
 use tokio::sync::Mutex;
 use tonic::Status;
 
-use super::status::accepted;
 use crate::auth::{hash_secret, key_fingerprint};
 use crate::clock::Clock;
 use crate::config::PermittedOptions;
 use crate::driver::Handle;
 use crate::identity::MemberIdentity;
 use crate::peers::Peers;
+use crate::status::accepted;
 
 /// A member's position is half a second old, so under load it is always somewhat behind.
 const CAUGHT_UP_WITHIN_ENTRIES: u64 = 2_000;

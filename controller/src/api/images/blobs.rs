@@ -16,8 +16,7 @@ use tonic::{Status, Streaming};
 use wire::put_blob_request::Body;
 
 use super::parse_digest;
-use crate::api::status::status_of_store;
-use crate::api::streams::ResponseStream;
+use crate::status::{ResponseStream, status_of_store};
 
 /// Digests in one request. An image has at most 129 blobs.
 const MAX_DIGESTS: usize = 1_024;

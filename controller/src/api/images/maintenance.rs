@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use tonic::Status;
 
 use super::ImageService;
-use crate::api::calls::{CallBody, CallHub, ReplyBody};
+use crate::calls::{CallBody, CallHub, ReplyBody};
 
 const INTERVAL: Duration = Duration::from_secs(60);
 const COPY_INTERVAL: Duration = Duration::from_millis(500);

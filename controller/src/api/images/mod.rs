@@ -27,12 +27,12 @@ pub(super) use maintenance::needed_images;
 use tokio::sync::{Mutex, Notify, RwLock};
 use tonic::Status;
 
-use super::status::{accepted, status_of_refusal, status_of_store};
 use crate::clock::Clock;
 use crate::convert::images::image_to_wire;
 use crate::driver::Handle;
 use crate::identity::MemberIdentity;
 use crate::peers::Peers;
+use crate::status::{accepted, status_of_refusal, status_of_store};
 
 pub(crate) struct ImageService {
     pub(super) store: Store,

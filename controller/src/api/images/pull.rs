@@ -12,8 +12,7 @@ use tokio_stream::wrappers::WatchStream;
 use tonic::Status;
 
 use super::ImageService;
-use crate::api::status::status_of_registry;
-use crate::api::streams::ResponseStream;
+use crate::status::{ResponseStream, status_of_registry};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// A client waits for rate limits this long in total. After that the controller continues in the background.

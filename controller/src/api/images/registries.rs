@@ -12,8 +12,8 @@ use bellows_types::wire::{InvalidField, check_count, check_length, check_text, r
 use tonic::Status;
 
 use super::ImageService;
-use crate::api::status::status_of_registry;
 use crate::convert::images::registry_to_wire;
+use crate::status::status_of_registry;
 
 const MAX_MIRRORS: usize = 8;
 const MAX_CA_BYTES: usize = 64 << 10;

@@ -8,7 +8,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use tonic::{Code, Status};
 
 use super::{ImageService, blobs, parse_digest};
-use crate::api::streams::ResponseStream;
+use crate::status::ResponseStream;
 
 impl ImageService {
     /// Waits until a majority of the voters has the blobs that this member has of an image.

@@ -15,7 +15,7 @@ use tonic::Status;
 
 use super::registries::split_host;
 use super::{ImageService, parse_digest, unknown_image};
-use crate::api::status::status_of_registry;
+use crate::status::status_of_registry;
 
 /// Clients wait 30 s for an answer.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(25);

@@ -10,7 +10,7 @@ use tonic::Status;
 
 use super::view::{PageView, link, url};
 use crate::api::arguments::check_name;
-use crate::api::status::accepted;
+use crate::status::accepted;
 
 const DRAIN_DEADLINE: Millis = Millis(300_000);
 

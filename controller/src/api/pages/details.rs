@@ -15,8 +15,8 @@ use tonic::Status;
 use super::events::{grouped, is_landmark};
 use super::lists::{app_key, labels, node_state};
 use super::view::{PageView, bytes, capacity, cores, facts, link, needs_login, section, sentence, time};
-use crate::api::calls::{CallBody, ReplyBody};
 use crate::api::problems;
+use crate::calls::{CallBody, ReplyBody};
 use crate::driver::Query;
 
 const LOG_LINES: u32 = 200;

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::Services;
-use super::calls::{CallBody, OpenCall, ReplyBody};
+use crate::calls::{CallBody, OpenCall, ReplyBody};
 
 const MAX_TRIED_NODES: usize = 8;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);

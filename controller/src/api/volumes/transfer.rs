@@ -11,8 +11,8 @@ use tonic::Status;
 
 use super::{Volumes, record, result_of, unknown};
 use crate::api::Services;
-use crate::api::calls::ReplyBody;
-use crate::api::streams::ResponseStream;
+use crate::calls::ReplyBody;
+use crate::status::ResponseStream;
 
 type Backup = ResponseStream<Vec<u8>>;
 

@@ -1,10 +1,15 @@
-//! Converts errors to gRPC statuses.
+//! Results of gRPC calls: converts errors to statuses, and names the type of streamed responses.
+
+use std::pin::Pin;
 
 use bellows_core::model::command::{Outcome, Refusal};
 use bellows_image::Error as StoreError;
 use bellows_registry::RegistryError;
 use bellows_types::error_chain;
+use tokio_stream::Stream;
 use tonic::Status;
+
+pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Converts a rejected change to an error.
 pub(crate) fn accepted(outcome: Outcome) -> Result<Outcome, Status> {
@@ -28,7 +33,7 @@ pub(crate) fn status_of_refusal(refusal: &Refusal) -> Status {
     }
 }
 
-pub(super) fn status_of_store(error: StoreError) -> Status {
+pub(crate) fn status_of_store(error: StoreError) -> Status {
     let text = error_chain(&error);
     match error {
         StoreError::MissingBlob { .. } => Status::failed_precondition(text),
@@ -42,7 +47,7 @@ pub(super) fn status_of_store(error: StoreError) -> Status {
 }
 
 /// Never returns UNAVAILABLE, which clients take for a failure of the controller.
-pub(super) fn status_of_registry(error: RegistryError) -> Status {
+pub(crate) fn status_of_registry(error: RegistryError) -> Status {
     match error {
         RegistryError::Store(error) => status_of_store(error),
         RegistryError::InvalidName { .. } | RegistryError::InvalidHost(_) | RegistryError::InvalidCertificates => {

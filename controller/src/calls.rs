@@ -13,8 +13,8 @@ use std::task::{Context, Poll};
 use bellows_proto::node as proto;
 use bellows_proto::types::Input;
 use bellows_types::NodeId;
-pub(super) use proto::call::Body as CallBody;
-pub(super) use proto::call_reply::Body as ReplyBody;
+pub(crate) use proto::call::Body as CallBody;
+pub(crate) use proto::call_reply::Body as ReplyBody;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::Stream;
@@ -71,7 +71,7 @@ impl AgentStream {
 
 impl CallHub {
     /// Registers an agent's stream, and closes an older one of the same node.
-    pub(super) fn connect(&self, node: NodeId) -> (u64, mpsc::UnboundedReceiver<Result<proto::Call, Status>>) {
+    pub(crate) fn connect(&self, node: NodeId) -> (u64, mpsc::UnboundedReceiver<Result<proto::Call, Status>>) {
         #[expect(clippy::disallowed_methods, reason = "bounded by MAX_CALLS, each with WINDOW messages")]
         let (calls, receiver) = mpsc::unbounded_channel();
         let mut state = self.lock();
@@ -82,7 +82,7 @@ impl CallHub {
     }
 
     /// Ends all calls of a stream that has closed.
-    pub(super) fn disconnect(&self, node: NodeId, stream: u64) {
+    pub(crate) fn disconnect(&self, node: NodeId, stream: u64) {
         let mut state = self.lock();
         if state.agents.get(&node).is_some_and(|agent| agent.id == stream) {
             state.agents.remove(&node);
@@ -95,7 +95,7 @@ impl CallHub {
     }
 
     /// Sends a call to the agent of this node.
-    pub(super) fn open(&self, node: NodeId, body: CallBody) -> Result<OpenCall, Status> {
+    pub(crate) fn open(&self, node: NodeId, body: CallBody) -> Result<OpenCall, Status> {
         let mut state = self.lock();
         state.last_id += 1;
         let id = state.last_id;
@@ -117,7 +117,7 @@ impl CallHub {
     }
 
     /// Queues an agent's reply for the reader of its call, without waiting.
-    pub(super) fn reply(&self, node: NodeId, stream: u64, reply: proto::CallReply) {
+    pub(crate) fn reply(&self, node: NodeId, stream: u64, reply: proto::CallReply) {
         let id = reply.id;
         let mut state = self.lock();
         let Some(agent) = state.agents.get_mut(&node).filter(|agent| agent.id == stream) else { return };
@@ -162,7 +162,7 @@ fn is_last(reply: &proto::CallReply) -> bool {
 
 /// Sends input to an open call.
 #[derive(Clone)]
-pub(super) struct CallInput {
+pub(crate) struct CallInput {
     hub: CallHub,
     node: NodeId,
     id: u64,
@@ -171,20 +171,20 @@ pub(super) struct CallInput {
 
 impl CallInput {
     /// Waits for room in the window. Returns false when the call has ended.
-    pub(super) async fn send(&self, input: Input) -> bool {
+    pub(crate) async fn send(&self, input: Input) -> bool {
         let Ok(permit) = self.window.acquire().await else { return false };
         permit.forget();
         self.hub.send(self.node, self.id, CallBody::Input(input))
     }
 
     /// Cancels the call because of invalid input.
-    pub(super) fn cancel(&self) {
+    pub(crate) fn cancel(&self) {
         self.hub.cancel(self.node, self.id);
     }
 }
 
 /// The replies of a call. Dropping it cancels the call.
-pub(super) struct OpenCall {
+pub(crate) struct OpenCall {
     input: CallInput,
     replies: mpsc::Receiver<proto::CallReply>,
     /// The call was cancelled because its queue was full.
@@ -193,12 +193,12 @@ pub(super) struct OpenCall {
 }
 
 impl OpenCall {
-    pub(super) fn input(&self) -> CallInput {
+    pub(crate) fn input(&self) -> CallInput {
         self.input.clone()
     }
 
     /// Returns whether replies are missing because this reader was too slow.
-    pub(super) fn overflowed(&self) -> bool {
+    pub(crate) fn overflowed(&self) -> bool {
         self.overflowed.load(Ordering::Relaxed)
     }
 
