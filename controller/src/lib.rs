@@ -11,6 +11,7 @@
 //! ```
 //!
 //! `peers/` connects the members, `api/forward` sends calls to the leader, and `api/group` changes the members.
+//! `images/` resolves, stores and replicates images. `calls` reaches the agents.
 //!
 //! All decisions about nodes and replicas are made in the core.
 
@@ -27,6 +28,7 @@ mod driver;
 mod error;
 mod history;
 mod identity;
+mod images;
 mod join;
 mod origin;
 mod peers;

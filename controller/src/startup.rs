@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tonic::transport::ServerTlsConfig;
 
-use crate::api::{self, GroupService, ImageService, Services};
+use crate::api::{self, GroupService, Services};
 use crate::calls::CallHub;
 use crate::clock::Clock;
 use crate::config::{ControllerConfig, host_and_port};
@@ -25,6 +25,7 @@ use crate::driver::{self, ControllerError, DriverParts, Metrics, Writer};
 use crate::error::StartError;
 use crate::history::History;
 use crate::identity::{FOUNDER, MemberIdentity};
+use crate::images::ImageService;
 use crate::join;
 use crate::origin::Origin;
 use crate::peers::{Peers, own_address_towards};

@@ -11,8 +11,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::Services;
-use super::images::needed_images;
 use crate::convert::model_to_log;
+use crate::images::needed_images;
 use crate::recovery::write_archive;
 use crate::status::ResponseStream;
 

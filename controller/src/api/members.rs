@@ -9,8 +9,8 @@ use tonic::{Request, Response, Status, Streaming};
 use wire::members_server::Members;
 
 use super::Services;
-use super::images::blobs;
 use crate::auth::member_of;
+use crate::images::blobs;
 use crate::peers::SnapshotReceiver;
 use crate::status::ResponseStream;
 

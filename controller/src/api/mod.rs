@@ -5,7 +5,6 @@ mod backup;
 mod executions;
 mod forward;
 mod group;
-mod images;
 mod join;
 mod last_log_line;
 mod login;
@@ -27,7 +26,6 @@ mod token;
 mod volumes;
 
 pub(crate) use group::GroupService;
-pub(crate) use images::ImageService;
 pub(crate) use last_log_line::add_last_log_lines;
 pub(crate) use sampling::record_samples;
 pub(crate) use server::{Services, bind, router, tls_config};

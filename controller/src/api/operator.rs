@@ -15,7 +15,6 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::arguments::{check_name, checked_key, tenant_or_default};
 use super::forward::FORWARDED_HEADER;
-use super::images::blobs;
 use super::streams;
 use super::{Services, TokenUse, backup, executions, logs, problems, releases, secrets, stats, token};
 use crate::auth::caller;
@@ -23,6 +22,7 @@ use crate::calls::{CallBody, ReplyBody};
 use crate::convert::images::{image_to_wire, registry_to_wire};
 use crate::convert::{settings_from_wire, settings_to_wire};
 use crate::driver::Query;
+use crate::images::blobs;
 use crate::status::{ResponseStream, accepted};
 
 const MAX_KEY_BYTES: usize = 256;

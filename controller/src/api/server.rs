@@ -14,12 +14,12 @@ use tonic::transport::server::{Router, TcpIncoming};
 use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
 use tonic_health::server::HealthReporter;
 
+use super::GroupService;
 use super::forward::ToLeader;
 use super::members::MemberService;
 use super::nodes::NodeService;
 use super::nodes_router::NodesRouter;
 use super::operator::OperatorService;
-use super::{GroupService, ImageService};
 use crate::auth::{Authority, require_any, require_member};
 use crate::calls::CallHub;
 use crate::clock::Clock;
@@ -27,6 +27,7 @@ use crate::driver::Handle;
 use crate::error::StartError;
 use crate::history::History;
 use crate::identity::MemberIdentity;
+use crate::images::ImageService;
 use crate::peers::Peers;
 use crate::telemetry::Telemetry;
 

@@ -3,7 +3,7 @@
 //! `apply` only resolves a name (`resolve`), and nodes pull the layers from the registry themselves. The controller then stores them too (`pull`),
 //! so that a revision still starts when its registry is down or its tag is deleted.
 
-pub(super) mod blobs;
+pub(crate) mod blobs;
 mod maintenance;
 mod pull;
 mod registries;
@@ -23,7 +23,7 @@ use bellows_proto::operator::InspectImageResponse;
 use bellows_registry::{RegistryClient, blocking};
 use bellows_types::Bytes;
 use bellows_types::wire::InvalidField;
-pub(super) use maintenance::needed_images;
+pub(crate) use maintenance::needed_images;
 use tokio::sync::{Mutex, Notify, RwLock};
 use tonic::Status;
 
@@ -35,7 +35,7 @@ use crate::peers::Peers;
 use crate::status::{accepted, status_of_refusal, status_of_store};
 
 pub(crate) struct ImageService {
-    pub(super) store: Store,
+    pub(crate) store: Store,
     pins: Pins,
     identity: Arc<MemberIdentity>,
     peers: Arc<Peers>,
@@ -45,7 +45,7 @@ pub(crate) struct ImageService {
     clock: Clock,
     client: RegistryClient,
     /// Shared from finding an image until the change that uses it is committed. Garbage collection holds it exclusively.
-    pub(super) gc_lock: RwLock<()>,
+    pub(crate) gc_lock: RwLock<()>,
     /// Held while a registry's settings are read, changed and committed.
     settings_lock: Mutex<()>,
     /// When a registry last failed to answer whether a tag has moved.
@@ -80,7 +80,7 @@ impl ImageService {
     }
 
     /// Names an uploaded image. Fails if one of its blobs is missing.
-    pub(super) async fn register(&self, by: &str, name: String, digest: &str) -> Result<(), Status> {
+    pub(crate) async fn register(&self, by: &str, name: String, digest: &str) -> Result<(), Status> {
         let digest = parse_digest(digest)?;
         let _no_gc = self.gc_lock.read().await;
         let size = self
@@ -94,7 +94,7 @@ impl ImageService {
         .await
     }
 
-    pub(super) async fn inspect(&self, name: String) -> Result<InspectImageResponse, Status> {
+    pub(crate) async fn inspect(&self, name: String) -> Result<InspectImageResponse, Status> {
         let described = self.driver.read(move |core| {
             let image =
                 core.model().find_image(&name).map(image_to_wire).ok_or_else(|| unknown_image(core.model(), &name))?;
