@@ -20,6 +20,7 @@ use crate::dashboard;
 use crate::driver::{ControllerError, KnownLeader};
 use crate::error::{CreateTokenError, StartError, not_writable};
 use crate::identity::FOUNDER;
+use crate::monitoring;
 use crate::origin::Origin;
 use crate::startup::ControllerParts;
 use crate::state_dir::CREDENTIAL;
@@ -53,11 +54,12 @@ impl Controller {
         let (address, dashboard, credential) = (ports.address, ports.dashboard_address, config.state.join(CREDENTIAL));
         let mut controller =
             Self { address, dashboard, credential, services: services.clone(), stop, driver, servers: JoinSet::new() };
-        let page_listener = page_listener(ports.dashboard, &services, &config)?;
+        let (page_listener, certificate_ends_unix_ms) = page_listener(ports.dashboard, &services, &config)?;
         controller.prepare(&config, restored).await?;
         let grpc = router.serve_with_incoming_shutdown(ports.incoming, until_stopped(stopped.clone()));
         controller.servers.spawn(async move { grpc.await.map_err(|error| server_error("the gRPC server", &error)) });
-        let page = dashboard::serve(page_listener, services.clone(), metrics, until_stopped(stopped.clone()));
+        let monitoring = monitoring::router(services.clone(), metrics, certificate_ends_unix_ms);
+        let page = dashboard::serve(page_listener, services.clone(), monitoring, until_stopped(stopped.clone()));
         controller
             .servers
             .spawn(async move { page.await.map_err(|error| server_error("the web page's server", &error)) });
@@ -289,11 +291,12 @@ async fn report_health(health: HealthReporter, mut leader: watch::Receiver<Optio
     }
 }
 
+/// Also returns the end of its certificate, as Unix time in milliseconds.
 fn page_listener(
     tcp: tokio::net::TcpListener,
     services: &Services,
     config: &ControllerConfig,
-) -> Result<dashboard::PageListener, StartError> {
+) -> Result<(dashboard::PageListener, Option<u64>), StartError> {
     let pem = match &config.dashboard_certificate {
         Some(path) => std::fs::read_to_string(path),
         None => {
@@ -303,7 +306,8 @@ fn page_listener(
             Ok(identity.certificate_pem + &*identity.key_pem)
         }
     };
-    let listener = pem.and_then(|pem| dashboard::PageListener::new(tcp, &pem));
+    let listener = pem
+        .and_then(|pem| Ok((dashboard::PageListener::new(tcp, &pem)?, bellows_client::certificate_end_unix_ms(&pem))));
     listener.map_err(|source| StartError::Unreadable {
         path: config.dashboard_certificate.clone().unwrap_or_default(),
         source,

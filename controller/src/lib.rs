@@ -1,7 +1,7 @@
 //! The live controller: clock, sockets and disk around the pure core (`bellows-core`) and the Raft member (`bellows-member`).
 //!
 //! ```text
-//!   api/ (gRPC: operator, nodes, members)  dashboard/ (page, live, metrics)
+//!   api/ (gRPC: operator, nodes, members)  dashboard/, monitoring/
 //!              |  Message, Question (bounded)       |
 //!              v                                    v
 //!   driver/  one loop, one writer: owns Core and Member
@@ -30,6 +30,7 @@ mod history;
 mod identity;
 mod images;
 mod join;
+mod monitoring;
 mod origin;
 mod peers;
 pub mod recovery;

@@ -30,7 +30,6 @@ type Accepted = (Box<dyn PageStream>, Transport);
 
 pub(crate) struct PageListener {
     pub(super) tcp: TcpListener,
-    pub(super) certificate_ends_unix_ms: Option<u64>,
     tls: TlsAcceptor,
     handshakes: JoinSet<io::Result<Accepted>>,
 }
@@ -46,12 +45,7 @@ impl PageListener {
             .with_no_client_auth()
             .with_single_cert(chain, key)
             .map_err(io::Error::other)?;
-        Ok(Self {
-            tcp,
-            certificate_ends_unix_ms: bellows_client::certificate_end_unix_ms(pem),
-            tls: Arc::new(config).into(),
-            handshakes: JoinSet::new(),
-        })
+        Ok(Self { tcp, tls: Arc::new(config).into(), handshakes: JoinSet::new() })
     }
 }
 

@@ -1,4 +1,4 @@
-//! The web page, its live updates, `/metrics` and `/health`. The views themselves are in `api::pages`.
+//! The web page and its live updates. The views themselves are in `api::pages`.
 //!
 //! Other sites must not read the page through a visitor's browser. Requests for it whose host is neither an address nor `localhost` are rejected
 //! (DNS rebinding), no cross-origin headers are sent, and the page loads nothing from elsewhere.
@@ -6,8 +6,6 @@
 mod data;
 mod listener;
 mod live;
-mod metrics;
-mod object_metrics;
 mod page;
 mod sessions;
 mod updates;
@@ -17,23 +15,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{ConnectInfo, Request, State};
+use axum::extract::{ConnectInfo, Request};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 pub(crate) use listener::PageListener;
 use listener::Transport;
-use prometheus::Registry;
 use tokio::sync::Semaphore;
 
 use crate::api::Services;
-use crate::driver::Metrics;
-
-pub(crate) struct MetricsSource {
-    pub(crate) registry: Registry,
-    pub(crate) metrics: Arc<Metrics>,
-}
 
 const MAX_OPEN_PAGES: usize = 64;
 const MAX_RENDERS: usize = 4;
@@ -42,25 +33,23 @@ const MAX_RENDERS: usize = 4;
 #[derive(Clone)]
 struct PageState {
     services: Services,
-    metrics: Arc<MetricsSource>,
     live: live::Feed,
     sessions: Arc<sessions::PageSessions>,
     open_pages: Arc<Semaphore>,
     renders: Arc<Semaphore>,
     /// Only this machine can connect.
     is_local: bool,
-    certificate_ends_unix_ms: Option<u64>,
 }
 
 /// Allows scripts, styles and updates from this server only, and no frames.
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
      img-src data:; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 
-/// Serves until `stopped` completes.
+/// Serves the dashboard and the routes of `monitoring` until `stopped` completes.
 pub(crate) async fn serve(
     listener: PageListener,
     services: Services,
-    metrics: MetricsSource,
+    monitoring: Router,
     stopped: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
     let is_local = listener.tcp.local_addr()?.ip().is_loopback();
@@ -68,19 +57,17 @@ pub(crate) async fn serve(
         // Logs may contain secrets.
         live: live::Feed::start(services.driver.clone(), is_local.then(|| services.calls.clone())),
         services,
-        metrics: Arc::new(metrics),
         sessions: Arc::default(),
         open_pages: Arc::new(Semaphore::new(MAX_OPEN_PAGES)),
         renders: Arc::new(Semaphore::new(MAX_RENDERS)),
         is_local,
-        certificate_ends_unix_ms: listener.certificate_ends_unix_ms,
     };
-    axum::serve(listener, router(state).into_make_service_with_connect_info::<Transport>())
+    axum::serve(listener, router(state, monitoring).into_make_service_with_connect_info::<Transport>())
         .with_graceful_shutdown(stopped)
         .await
 }
 
-fn router(state: PageState) -> Router {
+fn router(state: PageState, monitoring: Router) -> Router {
     let page = Router::new()
         .fallback(get(page::show))
         .route("/action", get(page::show).post(page::act))
@@ -92,20 +79,8 @@ fn router(state: PageState) -> Router {
         .route("/page.js", get(page::script))
         .route("/live", get(live::live))
         .layer(middleware::from_fn(require_own_host));
-    // Monitoring systems use host names. These pages have only numbers, so it does no harm if another site reads them.
-    let monitoring = Router::new()
-        .route("/metrics", get(metrics::metrics))
-        .route("/targets", get(object_metrics::targets))
-        .route("/health", get(health));
-    page.merge(monitoring).with_state(state).layer(middleware::from_fn(add_security_headers))
-}
-
-/// Returns 200 while this controller accepts calls.
-async fn health(State(state): State<PageState>) -> Response {
-    match state.services.driver.leader().borrow().is_some() {
-        true => (StatusCode::OK, "serving\n").into_response(),
-        false => (StatusCode::SERVICE_UNAVAILABLE, "no leader\n").into_response(),
-    }
+    // Monitoring systems use host names. Their pages have only numbers, so it does no harm if another site reads them.
+    page.with_state(state).merge(monitoring).layer(middleware::from_fn(add_security_headers))
 }
 
 async fn require_own_host(ConnectInfo(transport): ConnectInfo<Transport>, request: Request, next: Next) -> Response {

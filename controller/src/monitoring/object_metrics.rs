@@ -15,7 +15,7 @@ use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, Me
 use serde_json::{Value, json};
 use tonic::Status;
 
-use super::PageState;
+use super::MonitoringState;
 use crate::telemetry::samples::ResponseCounts;
 use crate::telemetry::{AppCounters, ServerState};
 
@@ -27,7 +27,7 @@ type Labels<'a> = &'a [(&'a str, &'a str)];
 #[derive(Default)]
 struct Families(BTreeMap<&'static str, MetricFamily>);
 
-pub(super) async fn gather(state: &PageState) -> Result<Vec<MetricFamily>, Status> {
+pub(super) async fn gather(state: &MonitoringState) -> Result<Vec<MetricFamily>, Status> {
     let (services, mut families) = (&state.services, Families::default());
     let read = |core: &Core| {
         let (state, view) = (core.state()?, core.view());
@@ -189,7 +189,7 @@ impl Families {
 }
 
 /// `/targets`: the agents that serve metrics, for `http_sd_configs`. Only the leader knows them.
-pub(super) async fn targets(State(state): State<PageState>) -> Result<impl IntoResponse, StatusCode> {
+pub(super) async fn targets(State(state): State<MonitoringState>) -> Result<impl IntoResponse, StatusCode> {
     let telemetry = state.services.telemetry.clone();
     let read = move |core: &Core| {
         let target = |(node, server): (&_, &ServerState)| {

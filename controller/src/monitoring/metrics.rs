@@ -5,10 +5,10 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use prometheus::{IntGaugeVec, TextEncoder};
 
-use super::PageState;
+use super::MonitoringState;
 use crate::driver::{Gauges, Metrics, Query};
 
-pub(super) async fn metrics(State(state): State<PageState>) -> Response {
+pub(super) async fn metrics(State(state): State<MonitoringState>) -> Response {
     match state.services.driver.query(Query::Gauges).await {
         Ok(gauges) => set(&state.metrics.metrics, &gauges),
         Err(status) => return (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", status.message())).into_response(),
