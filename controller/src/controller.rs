@@ -2,9 +2,11 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellows_core::model::group::GroupState;
+use bellows_dashboard::PageListener;
 use bellows_registry::blocking;
 use bellows_types::error_chain;
 use bellows_types::units::Millis;
@@ -16,7 +18,6 @@ use tonic_health::server::HealthReporter;
 use crate::api::{self, Services, TokenUse};
 use crate::auth::Credential;
 use crate::config::{ControllerConfig, PermittedOptions, host_and_port};
-use crate::dashboard;
 use crate::driver::{ControllerError, KnownLeader};
 use crate::error::{CreateTokenError, StartError, not_writable};
 use crate::identity::FOUNDER;
@@ -59,7 +60,12 @@ impl Controller {
         let grpc = router.serve_with_incoming_shutdown(ports.incoming, until_stopped(stopped.clone()));
         controller.servers.spawn(async move { grpc.await.map_err(|error| server_error("the gRPC server", &error)) });
         let monitoring = monitoring::router(services.clone(), metrics, certificate_ends_unix_ms);
-        let page = dashboard::serve(page_listener, services.clone(), monitoring, until_stopped(stopped.clone()));
+        let page = bellows_dashboard::serve(
+            page_listener,
+            Arc::new(services.clone()),
+            monitoring,
+            until_stopped(stopped.clone()),
+        );
         controller
             .servers
             .spawn(async move { page.await.map_err(|error| server_error("the web page's server", &error)) });
@@ -296,7 +302,7 @@ fn page_listener(
     tcp: tokio::net::TcpListener,
     services: &Services,
     config: &ControllerConfig,
-) -> Result<(dashboard::PageListener, Option<u64>), StartError> {
+) -> Result<(PageListener, Option<u64>), StartError> {
     let pem = match &config.dashboard_certificate {
         Some(path) => std::fs::read_to_string(path),
         None => {
@@ -306,8 +312,8 @@ fn page_listener(
             Ok(identity.certificate_pem + &*identity.key_pem)
         }
     };
-    let listener = pem
-        .and_then(|pem| Ok((dashboard::PageListener::new(tcp, &pem)?, bellows_client::certificate_end_unix_ms(&pem))));
+    let listener =
+        pem.and_then(|pem| Ok((PageListener::new(tcp, &pem)?, bellows_client::certificate_end_unix_ms(&pem))));
     listener.map_err(|source| StartError::Unreadable {
         path: config.dashboard_certificate.clone().unwrap_or_default(),
         source,

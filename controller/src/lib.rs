@@ -1,7 +1,7 @@
 //! The live controller: clock, sockets and disk around the pure core (`bellows-core`) and the Raft member (`bellows-member`).
 //!
 //! ```text
-//!   api/ (gRPC: operator, nodes, members)  dashboard/, monitoring/
+//!   api/ (gRPC: operator, nodes, members)  bellows-dashboard, monitoring/
 //!              |  Message, Question (bounded)       |
 //!              v                                    v
 //!   driver/  one loop, one writer: owns Core and Member
@@ -11,7 +11,7 @@
 //! ```
 //!
 //! `peers/` connects the members, `api/forward` sends calls to the leader, and `api/group` changes the members.
-//! `images/` resolves, stores and replicates images. `calls` reaches the agents.
+//! `images/` resolves, stores and replicates images. `calls` reaches the agents. `api/pages` provides the dashboard with its data.
 //!
 //! All decisions about nodes and replicas are made in the core.
 
@@ -23,7 +23,6 @@ mod cluster_key;
 mod config;
 mod controller;
 mod convert;
-mod dashboard;
 mod driver;
 mod error;
 mod history;

@@ -30,7 +30,7 @@ impl Services {
     }
 
     /// Returns the operator of a token that has not expired.
-    pub(crate) fn check_login(&self, token: &[u8]) -> Option<String> {
+    pub(super) fn check_login(&self, token: &[u8]) -> Option<String> {
         let text = self.identity.cluster_key.unseal(&purpose(self.peers.id), &SealedSecret(token.to_vec()))?;
         let (expires, operator) = str::from_utf8(&text).ok()?.split_once(' ')?;
         (self.peers.own().clock_unix_ms < expires.parse().ok()?).then(|| operator.to_owned())

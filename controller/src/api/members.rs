@@ -89,7 +89,7 @@ impl Members for MemberService {
 
     async fn page(&self, request: Request<wire::PageRequest>) -> Result<Response<wire::PageContent>, Status> {
         self.member(&request)?;
-        super::pages::on_leader(&self.services, request.into_inner()).await.map(Response::new)
+        bellows_dashboard::render_on_leader(&self.services, request.into_inner()).await.map(Response::new)
     }
 
     async fn read_history(

@@ -13,7 +13,7 @@ mod members;
 mod nodes;
 mod nodes_router;
 mod operator;
-pub(crate) mod pages;
+mod pages;
 mod problems;
 mod releases;
 mod sampling;
@@ -26,7 +26,6 @@ mod token;
 mod volumes;
 
 pub(crate) use group::GroupService;
-pub(crate) use last_log_line::add_last_log_lines;
 pub(crate) use sampling::record_samples;
 pub(crate) use server::{Services, bind, router, tls_config};
 pub(crate) use token::{TokenUse, create_token};

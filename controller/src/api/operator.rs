@@ -108,7 +108,7 @@ impl Operator for OperatorService {
     async fn list_apps(&self, _: Request<proto::ListAppsRequest>) -> Answer<proto::ListAppsResponse> {
         let mut apps = self.0.driver.query(Query::Apps).await?;
         problems::add_statistics(&self.0, &mut apps);
-        super::add_last_log_lines(&self.0.driver, &self.0.calls, &mut apps).await;
+        super::last_log_line::add_last_log_lines(&self.0.driver, &self.0.calls, &mut apps).await;
         Ok(Response::new(proto::ListAppsResponse { apps }))
     }
 

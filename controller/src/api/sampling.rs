@@ -61,8 +61,10 @@ fn read(core: &Core) -> (Vec<(AppId, [f32; 3])>, BTreeSet<NodeId>) {
 
 #[cfg(test)]
 mod tests {
+    use bellows_dashboard::AppSample;
+
     use super::*;
-    use crate::telemetry::samples::AppSample;
+    use crate::telemetry::samples::find_sample;
 
     #[test]
     fn a_short_burst_is_visible_a_day_later_despite_a_restart_right_after_it() {
@@ -76,7 +78,7 @@ mod tests {
         before.save().expect("writable");
         let after = open();
         (2..=24 * 720).for_each(|tick| add_record(&after, tick * 5_000, record(1.0, 0.0)));
-        let day = after.samples(Series::CoarseSamples, 0, |record| AppSample::find(record, AppId(1)));
+        let day = after.samples(Series::CoarseSamples, 0, |record| find_sample(record, AppId(1)));
         let day: Vec<_> = day.iter().map(|(at, sample)| (*at, sample.ready, sample.requests())).collect();
         assert_eq!((day.len(), day[0], day[1]), (720, (120_000, 40.0, 100.0), (240_000, 1.0, 0.0)));
     }

@@ -2,6 +2,7 @@
 
 use bellows_core::input::{AgentIdentity, ImageReport, NodeFacts, Request, TrafficReport};
 use bellows_core::model::command::Outcome;
+use bellows_dashboard::Overview;
 use bellows_member::MemberId;
 use bellows_proto::operator as proto;
 use bellows_types::{AgentReport, AppId, AppSpec, Leadership, NodeId, ReplicaId, ReplicaReport, SessionId};
@@ -9,7 +10,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::outbox::Outbox;
-use super::view::{Gauges, Overview};
+use super::view::Gauges;
 
 pub(crate) enum DriverMessage {
     /// Requests a change of the declared state.

@@ -30,7 +30,7 @@ pub(crate) use message::{AgentMessage, Query};
 pub(crate) use metrics::Metrics;
 pub(crate) use outbox::{Outbox, OutboxClosed, outbox};
 pub(crate) use run::{DriverParts, start};
-pub(crate) use view::{Gauges, Overview};
+pub(crate) use view::Gauges;
 pub(crate) use writer::Writer;
 
 /// Why the controller stopped by itself.

@@ -7,6 +7,7 @@ use bellows_core::model::command::Refusal;
 use bellows_core::state::node::Liveness;
 use bellows_core::view::explain::Answer;
 use bellows_core::view::settled::Settled;
+use bellows_dashboard::Overview;
 use bellows_proto::operator as wire;
 use bellows_types::ClusterRange;
 use bellows_types::app::AppSpec;
@@ -15,7 +16,7 @@ use tonic::Status;
 
 use super::message::Query;
 use super::run::Driver;
-use super::view::{self, Gauges, Overview};
+use super::view::{self, Gauges};
 use crate::status::status_of_refusal;
 
 /// Interval of the invariant check. With 100,000 replicas, a check takes about 0.1 s.

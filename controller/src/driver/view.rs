@@ -12,14 +12,6 @@ use bellows_core::view::rows::{AppRow, NodeRow, ReplicaRow};
 use bellows_proto::{operator as wire, types};
 use bellows_types::reason::Reason;
 
-/// Data of the web page.
-pub(crate) struct Overview {
-    pub(crate) status: wire::StatusResponse,
-    pub(crate) apps: Vec<wire::App>,
-    pub(crate) nodes: Vec<wire::Node>,
-    pub(crate) replicas: Vec<wire::Replica>,
-}
-
 /// Values for `/metrics`.
 pub(crate) struct Gauges {
     pub(crate) leading: bool,

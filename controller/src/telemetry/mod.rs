@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 
 use bellows_core::Core;
 use bellows_core::effect::{Event, EventKind};
+use bellows_dashboard::AppSample;
 use bellows_proto::node::NodeStatistics;
 use bellows_types::wire::truncated;
 use bellows_types::{AppId, NodeId};
-use samples::{AppSample, ResponseCounts};
+use samples::ResponseCounts;
 use tokio::sync::broadcast;
 
 /// Agents repeat what still holds every second.

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use bellows_dashboard::{AppSample, CLUSTER};
 use bellows_proto::LATENCY_BOUNDS_US;
 use bellows_types::AppId;
 
-/// Stands for all apps together.
-pub(crate) const CLUSTER: AppId = AppId(0);
 /// The busiest apps are recorded.
 const MAX_APPS: usize = 500;
 
@@ -49,41 +48,24 @@ impl ResponseCounts {
     }
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct AppSample {
-    pub(crate) wanted: f32,
-    pub(crate) ready: f32,
-    pub(crate) held: f32,
-    pub(crate) p50_ms: f32,
-    pub(crate) p99_ms: f32,
-    /// Per second, by status class.
-    pub(crate) responses: [f32; 5],
+fn sample_of([wanted, ready, held]: [f32; 3], counts: &ResponseCounts, seconds: f32) -> AppSample {
+    AppSample {
+        wanted,
+        ready,
+        held,
+        p50_ms: counts.quantile_ms(0.5),
+        p99_ms: counts.quantile_ms(0.99),
+        responses: counts.by_class.map(|count| count as f32 / seconds),
+    }
 }
 
-impl AppSample {
-    fn new([wanted, ready, held]: [f32; 3], counts: &ResponseCounts, seconds: f32) -> Self {
-        Self {
-            wanted,
-            ready,
-            held,
-            p50_ms: counts.quantile_ms(0.5),
-            p99_ms: counts.quantile_ms(0.99),
-            responses: counts.by_class.map(|count| count as f32 / seconds),
-        }
-    }
-
-    pub(crate) fn requests(&self) -> f32 {
-        self.responses.iter().sum()
-    }
-
-    /// Returns `None` if the record is full and the app was not busy enough for it.
-    pub(crate) fn find(record: &[u8], app: AppId) -> Option<Self> {
-        let rows = rows(record);
-        let Ok(index) = rows.binary_search_by_key(&app.0, |row| u32::from_le_bytes(row[0])) else {
-            return (rows.len() <= MAX_APPS).then(Self::default);
-        };
-        Some(decode(&rows[index]).1)
-    }
+/// Returns `None` if the record is full and the app was not busy enough for it.
+pub(crate) fn find_sample(record: &[u8], app: AppId) -> Option<AppSample> {
+    let rows = rows(record);
+    let Ok(index) = rows.binary_search_by_key(&app.0, |row| u32::from_le_bytes(row[0])) else {
+        return (rows.len() <= MAX_APPS).then(AppSample::default);
+    };
+    Some(decode(&rows[index]).1)
 }
 
 fn rows(record: &[u8]) -> &[EncodedRow] {
@@ -137,10 +119,10 @@ impl Sampler {
             let counts = before.get(app).map_or(*counts, |before| counts.since(before));
             all.add(&counts.by_class, &counts.by_latency, 0);
             sums.iter_mut().zip(gauges).for_each(|(sum, value)| *sum += value);
-            samples.push((*app, AppSample::new(*gauges, &counts, seconds)));
+            samples.push((*app, sample_of(*gauges, &counts, seconds)));
         }
         sort_busiest_first(&mut samples);
-        samples.insert(0, (CLUSTER, AppSample::new(sums, &all, seconds)));
+        samples.insert(0, (CLUSTER, sample_of(sums, &all, seconds)));
         samples
     }
 }
@@ -171,7 +153,7 @@ mod tests {
         let (mut sampler, apps) = (Sampler::default(), (1..=600).map(app).collect::<Vec<_>>());
         let record = encode(&sampler.sample(&apps, 5.0));
         let found =
-            |id| AppSample::find(&record, AppId(id)).map(|sample| (sample.wanted, sample.requests(), sample.p50_ms));
+            |id| find_sample(&record, AppId(id)).map(|sample| (sample.wanted, sample.requests(), sample.p50_ms));
         assert_eq!([0, 600, 100].map(found), [Some((1_200.0, 36_060.0, 7.5)), Some((2.0, 120.0, 7.5)), None]);
         assert_eq!(sampler.sample(&apps, 5.0)[0].1.requests(), 0.0);
     }

@@ -7,7 +7,7 @@ pub const PURE: [&str; 4] = ["bellows-types", "bellows-core", "bellows-member", 
 
 /// Each crate of the workspace and the crates of the workspace that it may use. `bellows-types` is allowed everywhere, and so is the crate itself, by which its tests
 /// enable features.
-const ALLOWED: [(&str, &[&str]); 17] = [
+const ALLOWED: [(&str, &[&str]); 18] = [
     ("bellows-types", &["bellows-proto"]),
     ("bellows-proto", &[]),
     ("bellows-client", &[]),
@@ -18,16 +18,17 @@ const ALLOWED: [(&str, &[&str]); 17] = [
     ("bellows-image", &[]),
     ("bellows-registry", &["bellows-image", "bellows-proto"]),
     ("bellows-runtime", &["bellows-image"]),
+    ("bellows-dashboard", &["bellows-proto", "bellows-appfile", "bellows-core"]),
     (
         "bellows-controller",
         &[
-            "bellows-appfile",
             "bellows-client",
             "bellows-proto",
             "bellows-core",
             "bellows-member",
             "bellows-image",
             "bellows-registry",
+            "bellows-dashboard",
         ],
     ),
     ("bellows-ingress", &["bellows-proto", "bellows-agent-core", "bellows-runtime"]),

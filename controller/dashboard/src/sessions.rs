@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use axum::extract::{ConnectInfo, FromRequestParts, State};
 use axum::http::{StatusCode, Uri, header, request::Parts};
 use axum::response::{IntoResponse, Redirect};
+use sha2::{Digest, Sha256};
 
 use super::PageState;
 use super::listener::Transport;
-use crate::auth::hash_secret;
 
 const LIFETIME: Duration = Duration::from_secs(8 * 3_600);
 
@@ -89,9 +89,13 @@ pub(super) fn parameters(query: &str) -> BTreeMap<String, String> {
     form_urlencoded::parse(query.as_bytes()).into_owned().collect()
 }
 
+fn hash_secret(secret: &str) -> String {
+    hex::encode(Sha256::digest(secret))
+}
+
 /// Browsers share cookies between the ports of a host, so each controller has its own name.
 fn cookie_prefix(state: &PageState) -> String {
-    format!("bellows-{:.8}-{}=", state.services.identity.authority.fingerprint(), state.services.peers.id)
+    format!("bellows-{}=", state.host.unique_name())
 }
 
 pub(super) async fn log_in(
@@ -105,8 +109,8 @@ pub(super) async fn log_in(
         .unwrap_or_default();
     let mut sessions = state.sessions.lock();
     let operator = state
-        .services
-        .check_login(&login_token)
+        .host
+        .operator_of_login(&login_token)
         .filter(|_| sessions.values().all(|session| session.login_token != login_token));
     let operator = operator
         .ok_or((StatusCode::FORBIDDEN, "this link was used or has expired; run `bellows dashboard` again\n"))?;

@@ -5,19 +5,17 @@ use std::time::Duration;
 use bellows_appfile::to_app_file;
 use bellows_core::Core;
 use bellows_core::model::App;
+use bellows_proto::node::call::Body as CallBody;
+use bellows_proto::node::call_reply::Body as ReplyBody;
 use bellows_proto::node::{LogsCall, StatsCall};
 use bellows_proto::operator::Event;
 use bellows_types::{NodeId, ReplicaId};
 use maud::{Markup, html};
-use tokio_stream::StreamExt;
 use tonic::Status;
 
 use super::events::{grouped, is_landmark};
 use super::lists::{app_key, labels, node_state};
 use super::view::{PageView, bytes, capacity, cores, facts, link, needs_login, section, sentence, time};
-use crate::api::problems;
-use crate::calls::{CallBody, ReplyBody};
-use crate::driver::Query;
 
 const LOG_LINES: u32 = 200;
 const MAX_LOG_BYTES: usize = 32 << 10;
@@ -28,18 +26,14 @@ impl PageView<'_> {
         let app = self.named_app().await?;
         let (id, spec) = (app.id, &app.current.spec);
         let row = self
-            .services
-            .driver
             .read(move |core| core.view().app(id))
             .await?
             .ok_or_else(|| Status::not_found("the app was removed"))?;
-        let events = self
-            .services
-            .history
-            .latest_events(&spec.name, 500, |event| event.app == spec.name && event.tenant == spec.tenant);
+        let events =
+            self.source.latest_events(&spec.name, 500, &|event| event.app == spec.name && event.tenant == spec.tenant);
         let decisions: Vec<Event> =
             events.iter().filter(|event| event.kind == "scaled" || is_landmark(event)).cloned().collect();
-        let counts = self.services.telemetry.lock().apps.get(&id).map(|one| one.responses.by_class).unwrap_or_default();
+        let counts = self.source.traffic(id).responses;
         let by_status: Vec<_> =
             ["1xx", "2xx", "3xx", "4xx", "5xx"].into_iter().zip(counts.map(|count| count.to_string())).collect();
         let scaling = row.bounds.map_or("fixed".to_owned(), |(min, max)| format!("{min} to {max}"));
@@ -89,10 +83,9 @@ impl PageView<'_> {
 
     pub(super) async fn node(&self) -> Result<Markup, Status> {
         let name = self.get("name").to_owned();
-        let node = self.services.driver.read(move |core| core.view().node(core.view().find_node(&name)?)).await?;
+        let node = self.read(move |core| core.view().node(core.view().find_node(&name)?)).await?;
         let node = node.ok_or_else(|| Status::not_found("there is no such node"))?;
-        let disk =
-            self.services.telemetry.lock().servers.get(&node.id).map(|server| bytes(server.reported.disk_free_bytes));
+        let disk = self.source.disk_free_bytes(node.id).map(bytes);
         let (attention, why, replicas) = (
             self.own_problems("node").await?,
             self.explain("", &node.name).await?,
@@ -103,18 +96,15 @@ impl PageView<'_> {
             p.choices { (self.action(if node.state == "active" { "drain" } else { "uncordon" }, 0)) }
             (attention) (section("Capacity", capacity(node.reserved, node.used, node.capacity))) (why)
             (section("Replicas", replicas))
-            (section("Events", grouped(&self.services.history.latest_events(&node.name, 500, |event| event.node == node.name), 30)))
+            (section("Events", grouped(&self.source.latest_events(&node.name, 500, &|event| event.node == node.name), 30)))
         })
     }
 
     pub(super) async fn replica(&self) -> Result<Markup, Status> {
         let id: ReplicaId = self.get("name").parse().map_err(|_| Status::not_found("there is no such replica"))?;
-        let node = self.services.driver.query(|reply| Query::NodeOf { replica: id, reply }).await?;
-        let row = self
-            .services
-            .driver
-            .read(move |core: &Core| core.view().replica(id).map(|row| (app_key(core, row.app), row)))
-            .await?;
+        let node = self.source.node_of(id).await?;
+        let row =
+            self.read(move |core: &Core| core.view().replica(id).map(|row| (app_key(core, row.app), row))).await?;
         let stats = self.ask(node, CallBody::Stats(StatsCall { replicas: vec![id.into()] })).await;
         let usage = stats
             .into_iter()
@@ -154,9 +144,7 @@ impl PageView<'_> {
     }
 
     async fn ask(&self, node: NodeId, call: CallBody) -> Result<Vec<ReplyBody>, Status> {
-        let replies =
-            self.services.calls.open(node, call)?.filter_map(|reply| reply.map(|reply| reply.body).transpose());
-        tokio::time::timeout(AGENT_TIMEOUT, replies.collect())
+        tokio::time::timeout(AGENT_TIMEOUT, self.source.call_agent(node, call))
             .await
             .map_err(|_| Status::unavailable("the node does not answer"))?
     }
@@ -172,12 +160,7 @@ impl PageView<'_> {
     }
 
     async fn explain(&self, tenant: &str, subject: &str) -> Result<Markup, Status> {
-        let mut all = self
-            .services
-            .driver
-            .query(|reply| Query::Explain { tenant: tenant.to_owned(), subject: subject.to_owned(), reply })
-            .await?;
-        all.extend(problems::explain_calls(self.services, tenant.to_owned(), subject.to_owned()).await?);
+        let all = self.source.explain(tenant, subject).await?;
         Ok(section(
             "Explanation",
             html! {

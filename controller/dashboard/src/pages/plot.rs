@@ -6,9 +6,7 @@ use maud::{Markup, html};
 
 use super::events::reason;
 use super::view::{PageView, section, time};
-use crate::api::sampling::{COARSE_INTERVAL, FINE_INTERVAL};
-use crate::history::Series;
-use crate::telemetry::samples::{AppSample, CLUSTER};
+use crate::source::{AppSample, CLUSTER, SampleResolution, SampleSeries};
 
 const HOUR_MS: u64 = 3_600_000;
 const RANGES: [(&str, u64); 5] =
@@ -56,25 +54,19 @@ impl TimeAxis {
 
 impl PageView<'_> {
     fn samples(&self, app: AppId, length: u64) -> (TimeAxis, Vec<(u64, AppSample)>) {
-        let (series, step) = if length <= HOUR_MS {
-            (Series::FineSamples, FINE_INTERVAL)
-        } else {
-            (Series::CoarseSamples, COARSE_INTERVAL)
-        };
+        let resolution = if length <= HOUR_MS { SampleResolution::Fine } else { SampleResolution::Coarse };
         // The axis moves rarely, because each move changes every point.
-        let (end, length) = (self.services.clock.now().0.next_multiple_of(length / 24), length + length / 24);
+        let (end, length) = (self.source.now().0.next_multiple_of(length / 24), length + length / 24);
         let from = end.saturating_sub(length);
-        (
-            TimeAxis { from, length, step: step.as_millis() as u64 },
-            self.services.history.samples(series, from, |record| AppSample::find(record, app)),
-        )
+        let SampleSeries { interval, samples } = self.source.samples(app, resolution, from);
+        (TimeAxis { from, length, step: interval.as_millis() as u64 }, samples)
     }
 
     /// The default is 15 minutes, or less in a new cluster.
     fn range(&self) -> (&'static str, u64) {
         RANGES.into_iter().find(|(name, _)| *name == self.get("range")).unwrap_or_else(|| {
-            let samples = self.services.history.samples(Series::FineSamples, 0, |_| Some(()));
-            let is_new = samples.first().is_none_or(|(at, ())| at + RANGES[0].1 > self.services.clock.now().0);
+            let samples = self.source.samples(CLUSTER, SampleResolution::Fine, 0).samples;
+            let is_new = samples.first().is_none_or(|(at, _)| at + RANGES[0].1 > self.source.now().0);
             if is_new { RANGES[0] } else { RANGES[1] }
         })
     }

@@ -4,7 +4,7 @@ use bellows_proto::{operator as wire, types};
 use bellows_types::{Fence, ReplicaId};
 use serde::Serialize;
 
-use crate::driver::Overview;
+use crate::source::Overview;
 
 /// Rows in the table of replicas. The page also shows the total number.
 const MAX_REPLICAS: usize = 500;

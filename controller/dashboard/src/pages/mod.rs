@@ -10,44 +10,38 @@ mod plot;
 mod table;
 mod view;
 
-use bellows_proto::member::members_client::MembersClient;
 use bellows_proto::member::{PageContent, PageRequest};
 use maud::{Markup, html};
 use tonic::Status;
 use view::PageView;
 
-use super::Services;
-use super::forward::find_leader;
+use crate::source::ViewSource;
 
-/// Renders a view or performs an action, through the leader.
-pub(crate) async fn request(services: &Services, request: PageRequest) -> Result<PageContent, Status> {
-    match find_leader(services).await {
-        Ok(None) => on_leader(services, request).await,
-        Ok(Some((_, leader))) => Ok(MembersClient::new(leader).page(request).await?.into_inner()),
-        Err(status) if request.is_action => Err(status),
-        Err(status) => {
-            let members = PageView { services, request }.controllers().await?;
-            Ok(content("No leader", &html! { p.problem { (status.message()) } (members) }))
-        }
-    }
+/// Shows why there is no leader, and the members as this controller sees them.
+pub async fn render_without_leader(
+    source: &dyn ViewSource,
+    request: PageRequest,
+    cause: &str,
+) -> Result<PageContent, Status> {
+    let members = PageView { source, request }.controllers().await?;
+    Ok(content("No leader", &html! { p.problem { (cause) } (members) }))
 }
 
-pub(super) async fn on_leader(services: &Services, request: PageRequest) -> Result<PageContent, Status> {
-    let page = PageView { services, request };
+/// Renders a view or performs an action.
+pub async fn render_on_leader(source: &dyn ViewSource, request: PageRequest) -> Result<PageContent, Status> {
+    let page = PageView { source, request };
     let name = page.get("name");
     let (title, body) = match page.request.path.as_str() {
         "/action" if page.request.is_action => ("Done".to_owned(), page.perform().await?),
         "/action" => (format!("Confirm: {} {name}", page.get("action")), page.confirmation()?),
-        "/" => {
-            (services.driver.read(|core| format!("Cluster {}", core.model().cluster)).await?, page.overview().await?)
-        }
+        "/" => (page.read(|core| format!("Cluster {}", core.model().cluster)).await?, page.overview().await?),
         "/apps" => ("Apps".to_owned(), page.apps(&page.problems().await?).await?),
         "/nodes" => ("Nodes".to_owned(), page.nodes(page.node_rows().await?)),
         "/replicas" => ("Replicas".to_owned(), page.replicas(None, None).await?),
         "/images" => ("Images".to_owned(), page.images().await?),
         "/controllers" => ("Controllers".to_owned(), page.controllers().await?),
         "/events" => {
-            ("Events".to_owned(), events::grouped(&services.history.latest_events(page.get("q"), 2_000, |_| true), 100))
+            ("Events".to_owned(), events::grouped(&source.latest_events(page.get("q"), 2_000, &|_| true), 100))
         }
         "/search" => (format!("Search: {}", page.get("q")), page.search().await?),
         "/app" => (format!("App {name}"), page.app().await?),

@@ -1,4 +1,7 @@
-//! The web page and its live updates. The views themselves are in `api::pages`.
+//! The dashboard: the web page, its views and its live updates.
+//!
+//! Reading order: `source` (what a controller provides), `page` and `sessions` (requests and log-ins, on any controller), `pages` (the views,
+//! which the leader renders), `updates` (keeps open pages current), `live` and `data` (JSON for programs).
 //!
 //! Other sites must not read the page through a visitor's browser. Requests for it whose host is neither an address nor `localhost` are rejected
 //! (DNS rebinding), no cross-origin headers are sent, and the page loads nothing from elsewhere.
@@ -7,7 +10,9 @@ mod data;
 mod listener;
 mod live;
 mod page;
+mod pages;
 mod sessions;
+mod source;
 mod updates;
 
 use std::io;
@@ -20,11 +25,16 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-pub(crate) use listener::PageListener;
-use listener::Transport;
 use tokio::sync::Semaphore;
 
-use crate::api::Services;
+pub use listener::PageListener;
+pub use pages::{render_on_leader, render_without_leader};
+pub use source::{
+    AppSample, CLUSTER, CoreReader, Overview, PageAction, PageHost, SampleResolution, SampleSeries, TrafficSummary,
+    ViewSource,
+};
+
+use listener::Transport;
 
 const MAX_OPEN_PAGES: usize = 64;
 const MAX_RENDERS: usize = 4;
@@ -32,7 +42,7 @@ const MAX_RENDERS: usize = 4;
 /// Shared by all handlers.
 #[derive(Clone)]
 struct PageState {
-    services: Services,
+    host: Arc<dyn PageHost>,
     live: live::Feed,
     sessions: Arc<sessions::PageSessions>,
     open_pages: Arc<Semaphore>,
@@ -46,17 +56,17 @@ const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src '
      img-src data:; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 
 /// Serves the dashboard and the routes of `monitoring` until `stopped` completes.
-pub(crate) async fn serve(
+pub async fn serve(
     listener: PageListener,
-    services: Services,
+    host: Arc<dyn PageHost>,
     monitoring: Router,
     stopped: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
     let is_local = listener.tcp.local_addr()?.ip().is_loopback();
     let state = PageState {
         // Logs may contain secrets.
-        live: live::Feed::start(services.driver.clone(), is_local.then(|| services.calls.clone())),
-        services,
+        live: live::Feed::start(host.clone(), is_local),
+        host,
         sessions: Arc::default(),
         open_pages: Arc::new(Semaphore::new(MAX_OPEN_PAGES)),
         renders: Arc::new(Semaphore::new(MAX_RENDERS)),

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bellows_core::Core;
-use bellows_core::model::object_key;
+use bellows_core::model::{ImageRecord, object_key};
 use bellows_core::state::node::Liveness;
 use bellows_core::view::rows::{AppRow, NodeRow, state_word};
-use bellows_proto::operator::{ClusterProblem, Image, Member};
+use bellows_proto::operator::{ClusterProblem, Member};
 use bellows_types::{AppId, NodeId, ReplicaId, Resources};
 use maud::{Markup, html};
 use tonic::Status;
@@ -15,8 +15,7 @@ use tonic::Status;
 use super::table::SortKey::{Number, Text};
 use super::table::{Column, text};
 use super::view::{PageView, bytes, cores, link, section, sentence, share, time};
-use crate::convert::images::image_to_wire;
-use crate::telemetry::samples::AppSample;
+use crate::source::AppSample;
 
 struct ListedApp {
     key: String,
@@ -52,7 +51,7 @@ impl PageView<'_> {
     pub(super) async fn apps(&self, problems: &[ClusterProblem]) -> Result<Markup, Status> {
         let causes: BTreeMap<_, _> =
             problems.iter().filter(|one| one.kind == "app").map(|one| (&one.name, &one.cause)).collect();
-        let rows = self.services.driver.read(|core| core.view().apps()).await?;
+        let rows = self.read(|core| core.view().apps()).await?;
         let listed = |row: AppRow| {
             let key = object_key(&row.tenant, &row.name);
             let state = match (causes.get(&key), &row.release) {
@@ -61,12 +60,7 @@ impl PageView<'_> {
                 _ if row.ready != row.wanted || row.starting + row.stopping > 0 => "settling".to_owned(),
                 _ => (if row.wanted == 0 { "at zero" } else { "running" }).to_owned(),
             };
-            ListedApp {
-                key,
-                state,
-                latest: self.services.telemetry.lock().apps.get(&row.id).map(|one| one.latest).unwrap_or_default(),
-                row,
-            }
+            ListedApp { key, state, latest: self.source.traffic(row.id).latest, row }
         };
         let mut apps: Vec<_> = rows.into_iter().map(listed).collect();
         apps.sort_by_key(|app| (!app.state.starts_with(TROUBLE), app.row.wanted == 0));
@@ -91,7 +85,7 @@ impl PageView<'_> {
     }
 
     pub(super) async fn node_rows(&self) -> Result<Vec<NodeRow>, Status> {
-        self.services.driver.read(|core| core.view().nodes()).await
+        self.read(|core| core.view().nodes()).await
     }
 
     pub(super) fn nodes(&self, mut nodes: Vec<NodeRow>) -> Markup {
@@ -119,7 +113,7 @@ impl PageView<'_> {
     }
 
     pub(super) async fn replicas(&self, app: Option<AppId>, node: Option<NodeId>) -> Result<Markup, Status> {
-        let mut replicas = self.services.driver.read(move |core| list_replicas(core, app, node)).await?;
+        let mut replicas = self.read(move |core| list_replicas(core, app, node)).await?;
         replicas.sort_by_key(|replica| (replica.state == "ready", replica.id));
         let columns: [Column<ListedReplica>; 8] = [
             ("Replica", |one| Text(one.id.to_string().into())),
@@ -139,18 +133,18 @@ impl PageView<'_> {
     }
 
     pub(super) async fn images(&self) -> Result<Markup, Status> {
-        let images = self.services.driver.read(|core| core.model().images.iter().map(image_to_wire).collect()).await?;
-        let columns: [Column<Image>; 5] = [
-            ("Image", |one| text(&one.name)),
-            ("Source", |one| text(&one.source)),
-            ("Size", |one| Number(one.size_bytes)),
-            ("Stored", |one| Number(one.at_unix_ms)),
-            ("Digest", |one| text(&one.digest)),
+        let images = self.read(|core| core.model().images.clone().into_iter().collect()).await?;
+        let columns: [Column<(String, ImageRecord)>; 5] = [
+            ("Image", |(name, _)| text(name)),
+            ("Source", |(_, one)| text(&one.source)),
+            ("Size", |(_, one)| Number(one.size.0)),
+            ("Stored", |(_, one)| Number(one.at.0)),
+            ("Digest", |(_, one)| text(&one.digest)),
         ];
-        Ok(self.table("images", images, &columns, |one| {
+        Ok(self.table("images", images, &columns, |(name, one)| {
             html! {
-                td { (link("image", &one.name)) } td { @if one.source.is_empty() { "loaded" } (one.source) }
-                td { (bytes(one.size_bytes)) } td { (time(one.at_unix_ms)) } td { code { (one.digest) } }
+                td { (link("image", name)) } td { @if one.source.is_empty() { "loaded" } (one.source) }
+                td { (bytes(one.size.0)) } td { (time(one.at.0)) } td { code { (one.digest) } }
             }
         }))
     }
@@ -164,7 +158,7 @@ impl PageView<'_> {
             ("Entries behind", |one| Number(one.behind)),
             ("Problems", |one| Text(one.problems.concat().into())),
         ];
-        Ok(self.table("controllers", self.services.group.list().await?.members, &columns, |one| {
+        Ok(self.table("controllers", self.source.members().await?, &columns, |one| {
             html! {
                 td { (link("controller", &format!("m{}", one.id))) } td { (one.role) } td { (one.address) }
                 td { (one.version) } td { (one.behind) } td.wide.bad { (sentence(&one.problems.join(". "))) }

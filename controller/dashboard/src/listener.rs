@@ -17,18 +17,18 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_HANDSHAKES: usize = 1_024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Transport {
+pub enum Transport {
     Plain,
     Loopback,
     Tls,
 }
 
-pub(crate) trait PageStream: AsyncRead + AsyncWrite + Unpin + Send {}
+pub trait PageStream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> PageStream for T {}
 
 type Accepted = (Box<dyn PageStream>, Transport);
 
-pub(crate) struct PageListener {
+pub struct PageListener {
     pub(super) tcp: TcpListener,
     tls: TlsAcceptor,
     handshakes: JoinSet<io::Result<Accepted>>,
@@ -36,7 +36,7 @@ pub(crate) struct PageListener {
 
 impl PageListener {
     /// `pem` has the certificate chain and its key.
-    pub(crate) fn new(tcp: TcpListener, pem: &str) -> io::Result<Self> {
+    pub fn new(tcp: TcpListener, pem: &str) -> io::Result<Self> {
         let chain =
             CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(io::Error::other)?;
         let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())

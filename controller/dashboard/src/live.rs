@@ -16,9 +16,7 @@ use tonic::Status;
 
 use super::PageState;
 use super::data::{self, Snapshot};
-use crate::api::add_last_log_lines;
-use crate::calls::CallHub;
-use crate::driver::{Handle, Query};
+use crate::source::PageHost;
 
 const MIN_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -40,13 +38,13 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    /// Starts the task that creates snapshots. It ends with the driver or with the last clone of the feed.
-    pub(super) fn start(driver: Handle, logs: Option<CallHub>) -> Self {
+    /// Starts the task that creates snapshots. It ends with the controller or with the last clone of the feed.
+    pub(super) fn start(host: Arc<dyn PageHost>, with_logs: bool) -> Self {
         let snapshots = Arc::new(watch::Sender::new(Arc::from("")));
         let (request, requests) = mpsc::channel(1);
         let publish = snapshots.clone();
         tokio::spawn(async move {
-            if let Err(status) = publish_all(&driver, logs, &publish, requests).await {
+            if let Err(status) = publish_all(&*host, with_logs, &publish, requests).await {
                 tracing::debug!(status = status.message(), "live updates stopped");
             }
         });
@@ -55,22 +53,19 @@ impl Feed {
 }
 
 async fn publish_all(
-    driver: &Handle,
-    logs: Option<CallHub>,
+    host: &dyn PageHost,
+    with_logs: bool,
     publish: &watch::Sender<Arc<str>>,
     mut requests: mpsc::Receiver<()>,
 ) -> Result<(), Status> {
-    let mut changes = driver.changes();
+    let mut changes = host.changes();
     loop {
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return Ok(()) },
             request = requests.recv() => if request.is_none() { return Ok(()) },
         }
         if publish.receiver_count() > 0 {
-            let mut overview = driver.query(Query::Overview).await?;
-            if let Some(calls) = &logs {
-                add_last_log_lines(driver, calls, &mut overview.apps).await;
-            }
+            let overview = host.overview(with_logs).await?;
             let text = serde_json::to_string(&Snapshot::new(overview)).expect("strings and numbers can be serialized");
             publish.send_replace(Arc::from(text));
             tokio::time::sleep(MIN_INTERVAL).await;
@@ -84,14 +79,13 @@ pub(super) async fn live(State(state): State<PageState>) -> Response {
     }
     let (sender, receiver) = mpsc::channel(QUEUE);
     let reader = Reader {
-        history: state.services.history.clone(),
         snapshots: state.live.snapshots.subscribe(),
-        driver: state.services.driver,
+        host: state.host,
         sender,
         sent: Arc::from(""),
         after: None,
     };
-    // A full channel already has a request. A closed one means that the driver has stopped, which ends the reader.
+    // A full channel already has a request. A closed one means that the controller has stopped, which ends the reader.
     let _ = state.live.request.try_send(());
     tokio::spawn(reader.run());
     Sse::new(ReceiverStream::new(receiver)).keep_alive(KeepAlive::default()).into_response()
@@ -100,9 +94,8 @@ pub(super) async fn live(State(state): State<PageState>) -> Response {
 /// Sends updates to one open page.
 struct Reader {
     snapshots: watch::Receiver<Arc<str>>,
-    driver: Handle,
+    host: Arc<dyn PageHost>,
     sender: mpsc::Sender<Result<Event, Infallible>>,
-    history: Arc<crate::history::History>,
     /// The last snapshot that was sent.
     sent: Arc<str>,
     /// Sequence of the last event that was sent.
@@ -111,10 +104,10 @@ struct Reader {
 
 impl Reader {
     async fn run(mut self) {
-        let driver = self.driver.clone();
+        let host = self.host.clone();
         // The page reconnects by itself when the stream ends.
         tokio::select! {
-            () = driver.stopped() => {}
+            () = host.stopped() => {}
             () = async { while self.update().await.is_some() {} } => {}
         }
     }
@@ -139,7 +132,7 @@ impl Reader {
 
     async fn new_events(&mut self) -> Option<Vec<data::PageEvent>> {
         let after = self.after.unwrap_or(0);
-        let mut events = self.history.events(after);
+        let mut events = self.host.events_after(after);
         if self.after.is_none() {
             events.drain(..events.len().saturating_sub(RECENT_EVENTS));
         }

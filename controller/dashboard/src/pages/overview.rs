@@ -11,15 +11,13 @@ use tonic::Status;
 
 use super::events::{grouped, is_landmark};
 use super::view::{PageView, bytes, capacity, cores, link, section, sentence};
-use crate::api::{last_log_line, problems};
-use crate::telemetry::samples::CLUSTER;
+use crate::source::CLUSTER;
 
 const MAX_PROBLEMS: usize = 10;
 
 impl PageView<'_> {
     pub(super) async fn overview(&self) -> Result<Markup, Status> {
         let (problems, nodes) = tokio::try_join!(self.problems(), self.node_rows())?;
-        let history = &self.services.history;
         let up = || nodes.iter().filter(|node| node.liveness == Liveness::Up);
         let sum = |part: fn(&NodeRow) -> Resources| up().map(part).fold(Resources::default(), |sum, one| sum + one);
         let (booked, replicas) = (sum(|node| node.reserved), up().map(|node| u64::from(node.replicas)).sum::<u64>());
@@ -30,8 +28,8 @@ impl PageView<'_> {
         let capacity =
             html! { (capacity(booked, sum(|node| node.used), sum(|node| node.capacity))) (room(&nodes, average)) };
         let (attention, apps) = (self.attention(&problems).await, self.apps(&problems).await?);
-        let marks = ["node_lost", ", by "].map(|text| history.latest_events(text, 100, is_landmark)).concat();
-        let events = grouped(&history.latest_events("", 1_000, |_| true), 6);
+        let marks = ["node_lost", ", by "].map(|text| self.source.latest_events(text, 100, &is_landmark)).concat();
+        let events = grouped(&self.source.latest_events("", 1_000, &|_| true), 6);
         Ok(html! {
             p { "Nodes up: " strong { (up().count()) " of " (nodes.len()) } ". Replicas on them: " strong { (replicas) } "." }
             (attention)
@@ -43,7 +41,7 @@ impl PageView<'_> {
     }
 
     pub(super) async fn problems(&self) -> Result<Vec<ClusterProblem>, Status> {
-        problems::list(self.services).await
+        self.source.problems().await
     }
 
     pub(super) async fn attention(&self, problems: &[ClusterProblem]) -> Markup {
@@ -67,13 +65,8 @@ impl PageView<'_> {
     async fn last_log_line(&self, problem: &ClusterProblem) -> Option<String> {
         let (tenant, name) = (problem.kind == "app" && (self.is_logged_in() || self.request.is_local))
             .then(|| split_key(&problem.name))?;
-        let app = self.services.find_app(tenant.to_owned(), name.to_owned()).await.ok()?.id;
-        tokio::time::timeout(
-            last_log_line::TIMEOUT,
-            last_log_line::of_app(&self.services.driver, &self.services.calls, app),
-        )
-        .await
-        .ok()?
+        let app = self.source.app(tenant, name).await.ok()?.id;
+        self.source.last_log_line(app).await
     }
 }
 

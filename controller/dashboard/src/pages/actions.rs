@@ -1,7 +1,5 @@
 //! Changes from the dashboard. Each has a page that asks for confirmation.
 
-use bellows_core::input::Request;
-use bellows_core::model::command::NodeState;
 use bellows_core::model::{App, split_key};
 use bellows_types::Millis;
 use bellows_types::wire::check_text;
@@ -9,8 +7,7 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use super::view::{PageView, link, url};
-use crate::api::arguments::check_name;
-use crate::status::accepted;
+use crate::source::PageAction;
 
 const DRAIN_DEADLINE: Millis = Millis(300_000);
 
@@ -26,7 +23,7 @@ const ACTIONS: [(&str, &str, &str); 5] = [
 impl PageView<'_> {
     pub(super) async fn named_app(&self) -> Result<App, Status> {
         let (tenant, name) = split_key(self.get("name"));
-        self.services.find_app(tenant.to_owned(), check_name("name", name.to_owned())?).await
+        self.source.app(tenant, name).await
     }
 
     pub(super) fn action(&self, action: &str, number: u32) -> Markup {
@@ -62,29 +59,18 @@ impl PageView<'_> {
 
     pub(super) async fn perform(&self) -> Result<Markup, Status> {
         let (action, kind, _) = self.requested_action()?;
-        let (by, key, services) =
-            (format!("{} in the dashboard", self.request.operator), self.get("key"), self.services);
+        let (by, key) = (format!("{} in the dashboard", self.request.operator), self.get("key"));
         check_text("key", key, 64)?;
         let number =
             self.get("number").parse().map_err(|_| Status::invalid_argument("expected a whole number from 0"))?;
-        let (node, (tenant, name)) = (check_name("name", self.get("name").to_owned())?, split_key(self.get("name")));
-        let done = html! { p { "Accepted: " (action) " " (link(kind, &node)) } };
-        let request = match action {
-            "scale" => {
-                Request::Scale { tenant: tenant.to_owned(), name: name.to_owned(), replicas: number, expected: None }
-            }
-            "drain" => Request::SetNodeState {
-                node,
-                state: NodeState::Draining { deadline: services.clock.now() + DRAIN_DEADLINE },
-            },
-            "uncordon" => Request::SetNodeState { node, state: NodeState::Active },
-            _ => {
-                return services
-                    .revise(&by, key, self.named_app().await?, (action == "roll back").then_some(number))
-                    .await
-                    .map(|_| done);
-            }
+        let change = match action {
+            "scale" => PageAction::Scale { replicas: number },
+            "drain" => PageAction::Drain { within: DRAIN_DEADLINE },
+            "uncordon" => PageAction::Uncordon,
+            "roll back" => PageAction::RollBack { revision: number },
+            _ => PageAction::Restart,
         };
-        accepted(services.driver.request(&by, key, request).await?).map(|_| done)
+        self.source.perform(&by, key, self.get("name"), change).await?;
+        Ok(html! { p { "Accepted: " (action) " " (link(kind, self.get("name"))) } })
     }
 }

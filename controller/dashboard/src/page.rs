@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 
 use super::PageState;
 use super::sessions::{Visitor, parameters};
-use crate::api::pages;
+use crate::pages;
 
 const LISTS: [&str; 6] = ["apps", "nodes", "replicas", "events", "images", "controllers"];
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -49,7 +49,7 @@ pub(super) fn view_request(state: &PageState, visitor: &Visitor, path: &str, que
 pub(super) async fn render(state: &PageState, request: PageRequest) -> (StatusCode, PageContent) {
     let rendered = async {
         let _few_at_a_time = state.renders.acquire().await;
-        pages::request(&state.services, request).await
+        state.host.page(request).await
     };
     let status = match tokio::time::timeout(TIMEOUT, rendered).await {
         Ok(Ok(content)) => return (StatusCode::OK, content),

@@ -1,13 +1,16 @@
 //! A requested view, and the small parts that all views use.
 
+use bellows_core::Core;
 use bellows_proto::member::PageRequest;
 use bellows_types::{Resources, Timestamp};
 use maud::{Markup, html};
+use tokio::sync::oneshot;
+use tonic::Status;
 
-use crate::api::Services;
+use crate::source::ViewSource;
 
 pub(super) struct PageView<'a> {
-    pub(super) services: &'a Services,
+    pub(super) source: &'a dyn ViewSource,
     pub(super) request: PageRequest,
 }
 
@@ -18,6 +21,16 @@ impl PageView<'_> {
 
     pub(super) fn is_logged_in(&self) -> bool {
         !self.request.operator.is_empty()
+    }
+
+    pub(super) async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Core) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let (reply, result) = oneshot::channel();
+        // The visitor may have disconnected.
+        self.source.read_core(Box::new(move |core| drop(reply.send(read(core))))).await?;
+        result.await.map_err(|_| Status::internal("the controller did not read its state"))
     }
 
     /// Returns the link to this view with one parameter changed.

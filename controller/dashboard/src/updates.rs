@@ -49,7 +49,7 @@ pub(super) async fn follow(State(state): State<PageState>, mut visitor: Visitor,
             tokio::select! {
                 () = tokio::time::sleep(pause.clamp(MIN_INTERVAL, MAX_INTERVAL)) => {}
                 () = sender.closed() => return,
-                () = state.services.driver.stopped() => return,
+                () = state.host.stopped() => return,
             }
         }
     });

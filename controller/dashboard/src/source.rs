@@ -1,0 +1,146 @@
+//! What the dashboard needs from a controller.
+
+use std::time::Duration;
+
+use bellows_core::Core;
+use bellows_core::model::App;
+use bellows_proto::member::{PageContent, PageRequest};
+use bellows_proto::node::call::Body as CallBody;
+use bellows_proto::node::call_reply::Body as ReplyBody;
+use bellows_proto::operator::{self as wire, ClusterProblem, Event, Explanation, Member};
+use bellows_types::{AppId, Millis, NodeId, ReplicaId, Timestamp};
+use tokio::sync::watch;
+use tonic::Status;
+
+/// Stands for all apps together.
+pub const CLUSTER: AppId = AppId(0);
+
+/// The controller that a visitor is connected to. It need not be the leader.
+#[tonic::async_trait]
+pub trait PageHost: Send + Sync {
+    /// Renders a view or performs an action, through the leader.
+    async fn page(&self, request: PageRequest) -> Result<PageContent, Status>;
+
+    /// Returns a name that no other controller of any cluster has.
+    fn unique_name(&self) -> String;
+
+    /// Returns the operator of a log-in token that has not expired.
+    fn operator_of_login(&self, token: &[u8]) -> Option<String>;
+
+    /// Returns the state for `/live`. `with_logs` adds the last log line to the reasons of failing apps.
+    async fn overview(&self, with_logs: bool) -> Result<Overview, Status>;
+
+    /// Returns the events after this sequence number, the oldest first.
+    fn events_after(&self, sequence: u64) -> Vec<Event>;
+
+    /// Returns a counter that rises when visible state may have changed. Its current value counts as unseen.
+    fn changes(&self) -> watch::Receiver<u64>;
+
+    /// Waits until the controller has stopped.
+    async fn stopped(&self);
+}
+
+/// Reads the leader's state. The leader decides nothing meanwhile, so it must be quick.
+pub type CoreReader = Box<dyn FnOnce(&Core) + Send>;
+
+/// The controller that renders a view. Except for `members`, only the leader's answers are complete.
+#[tonic::async_trait]
+pub trait ViewSource: Send + Sync {
+    fn now(&self) -> Timestamp;
+
+    /// Returns after `reader` has run.
+    async fn read_core(&self, reader: CoreReader) -> Result<(), Status>;
+
+    /// Finds an app. The error suggests a similar name.
+    async fn app(&self, tenant: &str, name: &str) -> Result<App, Status>;
+
+    async fn node_of(&self, replica: ReplicaId) -> Result<NodeId, Status>;
+
+    async fn members(&self) -> Result<Vec<Member>, Status>;
+
+    /// Returns what `bellows doctor` lists.
+    async fn problems(&self) -> Result<Vec<ClusterProblem>, Status>;
+
+    /// Returns what `bellows explain` shows for an app, a node or a replica.
+    async fn explain(&self, tenant: &str, subject: &str) -> Result<Vec<Explanation>, Status>;
+
+    /// Returns the newest events that contain `text` and are selected: up to `limit` about replicas, and as many others.
+    fn latest_events(&self, text: &str, limit: usize, selected: &dyn Fn(&Event) -> bool) -> Vec<Event>;
+
+    fn samples(&self, app: AppId, resolution: SampleResolution, since_unix_ms: u64) -> SampleSeries;
+
+    fn traffic(&self, app: AppId) -> TrafficSummary;
+
+    fn disk_free_bytes(&self, node: NodeId) -> Option<u64>;
+
+    /// Returns the last log line of a failing replica of the app, if its agent answers in time.
+    async fn last_log_line(&self, app: AppId) -> Option<String>;
+
+    /// Returns all replies of an agent to a call. It has no timeout.
+    async fn call_agent(&self, node: NodeId, call: CallBody) -> Result<Vec<ReplyBody>, Status>;
+
+    /// Changes an app (`TENANT/APP`) or a node. Repeating it with the same `key` changes nothing more.
+    async fn perform(&self, by: &str, key: &str, name: &str, action: PageAction) -> Result<(), Status>;
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum PageAction {
+    Scale {
+        replicas: u32,
+    },
+    Restart,
+    /// Revision 0 means the latest earlier one, preferably one that worked.
+    RollBack {
+        revision: u32,
+    },
+    Drain {
+        within: Millis,
+    },
+    Uncordon,
+}
+
+/// Data of the web page.
+pub struct Overview {
+    pub status: wire::StatusResponse,
+    pub apps: Vec<wire::App>,
+    pub nodes: Vec<wire::Node>,
+    pub replicas: Vec<wire::Replica>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TrafficSummary {
+    pub latest: AppSample,
+    /// Responses under this leader, by status class.
+    pub responses: [u64; 5],
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum SampleResolution {
+    /// Kept for one hour.
+    Fine,
+    /// Kept for 25 hours.
+    Coarse,
+}
+
+pub struct SampleSeries {
+    pub interval: Duration,
+    /// With their Unix times in milliseconds, the oldest first.
+    pub samples: Vec<(u64, AppSample)>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct AppSample {
+    pub wanted: f32,
+    pub ready: f32,
+    pub held: f32,
+    pub p50_ms: f32,
+    pub p99_ms: f32,
+    /// Per second, by status class.
+    pub responses: [f32; 5],
+}
+
+impl AppSample {
+    pub fn requests(&self) -> f32 {
+        self.responses.iter().sum()
+    }
+}
