@@ -1,27 +1,21 @@
 //! The `bellows` executable: command-line client, controller, agent and container runtime in one.
 //!
-//! Reading order: [`cli`] (all commands), [`verbs`] (one module for each command), [`appfile`] (loads app files), [`connection`] (client of
-//! the controller), [`output`] (tables and JSON), [`failure`] (exit codes and error messages).
+//! Reading order: [`cli`] (all commands), [`verbs`] (one module for each command), [`appfile`] (loads app files). [`bellows_cli`] has
+//! what they share: the client of the controller, output and errors.
 //!
 //! Hidden commands and the OCI runtime are dispatched first: they fork or enter namespaces, which needs a process without threads.
 
 mod appfile;
 mod bench;
 mod cli;
-mod connection;
 mod demo;
 mod dev;
 mod download;
-mod execution;
-mod failure;
-mod globals;
 mod listing;
 mod logging;
 mod node_fit;
-mod output;
 mod password;
 mod service_manager;
-mod signals;
 mod verbs;
 mod waiting;
 
@@ -29,6 +23,7 @@ use std::ffi::{OsStr, OsString};
 use std::process::ExitCode;
 
 use bellows_appfile::units;
+use bellows_cli::{connection, execution, failure, globals, output, signals};
 
 /// Hidden command: the demo app, started inside its containers.
 const DEMO: &str = "demo-app";

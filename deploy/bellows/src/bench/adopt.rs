@@ -7,6 +7,9 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
+use bellows_cli::output::views;
 use bellows_local::processes;
 use bellows_proto::operator as wire;
 use bellows_proto::types::{ReplicaId, ended};
@@ -15,9 +18,6 @@ use clap::Args;
 use super::cluster_processes::ClusterOptions;
 use super::rows::Row;
 use super::test_cluster::TestCluster;
-use crate::failure::Failure;
-use crate::globals::Globals;
-use crate::output::views;
 
 /// Name of the app and its image.
 const NAME: &str = "bench-adopt";
@@ -44,7 +44,7 @@ pub struct Arguments {
 }
 
 pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Failure> {
-    crate::dev::require_root("`bellows bench adopt`")?;
+    bellows_cli::execution::require_root("`bellows bench adopt`")?;
     let replicas = arguments.replicas;
     let cluster =
         TestCluster::start(globals, ClusterOptions::one_node(u64::from(replicas + 1) * CPU_MILLI + 1000)).await?;

@@ -5,11 +5,11 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use bellows_cli::failure::Failure;
 use bellows_runtime::{ContainerId, ContainerSpec, Runtime};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
 use super::rows::{Row, quantile};
-use crate::failure::Failure;
 
 /// After this long caches are cold, CPUs sleep, and the kernel has left the state in which it moves processes between
 /// cgroups quickly.

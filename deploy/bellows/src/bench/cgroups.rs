@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::failure::Failure;
+use bellows_cli::failure::Failure;
 
 const ROOT: &str = "/sys/fs/cgroup";
 

@@ -9,6 +9,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use bellows_cli::failure::Failure;
 use bellows_local::cgroup;
 use bellows_local::processes::{Pid as Number, ProcessSelector};
 use bellows_runtime::handle::Capacity;
@@ -21,7 +22,6 @@ use tempfile::TempDir;
 
 use super::newest_first::NewestFirstController;
 use super::{cgroups, environment};
-use crate::failure::Failure;
 
 /// Each node gets a /20 of this range, which is reserved for these benchmarks.
 const RANGE: &str = "10.214";
@@ -162,7 +162,7 @@ impl ClusterProcesses {
     fn end_replicas(&self, number: u8) -> Result<(), bellows_runtime::handle::Error> {
         let state = self.state.path().join(node(number)).join("runtime");
         let subnet = subnet(number).parse().expect("the subnet is valid");
-        let mut config = RuntimeConfig::new(state, self.cgroup(number), subnet, crate::execution::launcher());
+        let mut config = RuntimeConfig::new(state, self.cgroup(number), subnet, bellows_cli::execution::launcher());
         config.uid_base = uid_base(number);
         let memory_bytes = self.options.memory_mib << 20;
         config.capacity = Some(Capacity { cpu_milli: self.options.cpu_milli, memory_bytes });

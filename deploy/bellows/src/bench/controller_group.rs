@@ -3,16 +3,15 @@
 use std::path::Path;
 use std::process::Stdio;
 
+use bellows_cli::connection::Connection;
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
+use bellows_cli::requests;
 use bellows_proto::operator::{ListAppsRequest, Member, StatusRequest, StatusResponse};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
 use super::test_cluster::{parse_app, poll, register_tiny_image, scale};
-use crate::connection::Connection;
-use crate::dev::requests;
-use crate::failure::Failure;
-use crate::globals::Globals;
-use crate::verbs::member;
 
 /// No node has its label, so its number of replicas is only a stored value.
 const REGISTER: &str =
@@ -67,7 +66,7 @@ async fn start_member(state: &Path, more: &[&str]) -> Result<Child, Failure> {
 /// Waits until all members answer and vote, and returns the leader.
 pub async fn healthy_leader(connection: &mut Connection) -> Result<Member, Failure> {
     poll("all controllers", async || {
-        let members = member::list(connection).await.ok()?.members;
+        let members = requests::list_members(connection).await.ok()?.members;
         let healthy = members.iter().all(|member| member.reachable && member.role != "learner");
         members.into_iter().find(|member| healthy && member.role == "leader")
     })

@@ -7,9 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
+use bellows_cli::failure::Failure;
 use serde_json::{Value, json};
-
-use crate::failure::Failure;
 
 /// crun refuses hosts with v1 controllers and an empty v2 tree beside them. Run this only in a new mount namespace.
 pub const HIDE_UNUSED_CGROUP_V2: &str =

@@ -4,12 +4,11 @@ use std::io::BufRead;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
+use bellows_cli::failure::Failure;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::Deserialize;
 use tempfile::TempDir;
-
-use crate::failure::Failure;
 
 /// Reserved for this benchmark. Not the default range of `bellows dev`.
 const RANGE: &str = "10.212.0.0/16";

@@ -6,6 +6,7 @@
 use std::fs;
 use std::path::Path;
 
+use bellows_cli::failure::Failure;
 use bellows_runtime::bench;
 use bellows_runtime::handle::ContainerExit;
 use bellows_runtime::{ContainerId, ContainerSpec, Runtime};
@@ -13,7 +14,6 @@ use clap::Args;
 
 use super::environment;
 use super::rows::Row;
-use crate::failure::Failure;
 
 /// Reserved for this benchmark.
 const RANGE: &str = "10.211.48.0/20";
@@ -51,7 +51,7 @@ struct ResourceSnapshot {
 }
 
 pub fn run(arguments: &Arguments) -> Result<Vec<Row>, Failure> {
-    crate::dev::require_root("`bellows bench endurance`")?;
+    bellows_cli::execution::require_root("`bellows bench endurance`")?;
     let folder = environment::folder()?;
     let tree = environment::tiny_image(folder.path())?;
     let config = environment::config(folder.path(), RANGE);

@@ -2,12 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use bellows_cli::execution;
+use bellows_cli::failure::Failure;
 use bellows_runtime::handle::Ipv4Subnet;
 use bellows_runtime::{RuntimeConfig, bench};
 use tempfile::TempDir;
-
-use crate::execution;
-use crate::failure::Failure;
 
 pub fn folder() -> Result<TempDir, Failure> {
     let folder = tempfile::Builder::new().prefix("bellows-bench-").tempdir();

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use bellows_cli::failure::Failure;
 use http::uri::PathAndQuery;
 use tokio::process::{Child, Command};
 use tonic::transport::{Channel, Endpoint};
@@ -11,7 +12,6 @@ use tonic::transport::{Channel, Endpoint};
 use super::cluster_processes::free_port;
 use super::environment;
 use super::test_cluster::poll;
-use crate::failure::Failure;
 
 /// A follower sends a write to its dead leader and then waits for seconds, so a quick client retries instead.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(50);

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
+use bellows_cli::failure::Failure;
 use bellows_image::Store;
 use bellows_runtime::bench::{self, LaunchRun};
 use bellows_runtime::handle::ContainerExit;
@@ -17,7 +18,6 @@ use clap::Args;
 
 use super::rows::{Reference, Row, quantile};
 use super::{after_idle, crun, environment, many_alive, payload};
-use crate::failure::Failure;
 
 /// busybox exits immediately.
 const TRUE: &str = "/bin/true";
@@ -86,7 +86,7 @@ const P99_OF_MEDIAN: f64 = 3.0;
 
 /// Measures the kernel's minimum first, while this process is single-threaded.
 pub fn run(arguments: &Arguments) -> Result<Vec<Row>, Failure> {
-    crate::dev::require_root("`bellows bench launch`")?;
+    bellows_cli::execution::require_root("`bellows bench launch`")?;
     let folder = environment::folder()?;
     let count = arguments.count as usize;
     let floor = bench::floor(folder.path(), count)

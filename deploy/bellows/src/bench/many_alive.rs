@@ -7,12 +7,12 @@ use std::sync::PoisonError;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
+use bellows_cli::failure::Failure;
 use bellows_runtime::{ContainerId, Runtime};
 
 use super::after_idle::{end, one, spec};
 use super::memory::{self, Kernel};
 use super::rows::{Row, quantile};
-use crate::failure::Failure;
 
 /// Too few to slow a launch down.
 const FEW: usize = 10;

@@ -2,9 +2,8 @@
 
 use std::{fs, io};
 
+use bellows_cli::failure::Failure;
 use rustix::io::Errno;
-
-use crate::failure::Failure;
 
 /// The parts of the kernel's memory that grow with containers.
 const KERNEL: [&str; 4] = ["Slab", "KernelStack", "PageTables", "Percpu"];

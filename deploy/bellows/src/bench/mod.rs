@@ -27,10 +27,9 @@ mod thaw;
 mod traffic;
 mod vm;
 
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
 use clap::{Args, Subcommand};
-
-use crate::failure::Failure;
-use crate::globals::Globals;
 
 /// Measure performance on this machine
 #[derive(Args, Debug)]
@@ -65,7 +64,7 @@ enum Benchmark {
 /// Must be called outside of an async runtime.
 pub fn run(arguments: Arguments, globals: &Globals) -> Result<(), Failure> {
     match arguments.benchmark {
-        Benchmark::Soak(arguments) => crate::execution::client(failover::soak::run(arguments, globals)),
+        Benchmark::Soak(arguments) => bellows_cli::execution::client(failover::soak::run(arguments, globals)),
         Benchmark::Launch(arguments) => rows::print(&launch::run(&arguments)?, globals),
         Benchmark::Place(arguments) => rows::print(&place::run(&arguments)?, globals),
         Benchmark::Endurance(arguments) => rows::print(&endurance::run(&arguments)?, globals),
@@ -85,5 +84,5 @@ pub fn run(arguments: Arguments, globals: &Globals) -> Result<(), Failure> {
 }
 
 fn print_async(rows: impl Future<Output = Result<Vec<rows::Row>, Failure>>, globals: &Globals) -> Result<(), Failure> {
-    crate::execution::client(async { rows::print(&rows.await?, globals) })
+    bellows_cli::execution::client(async { rows::print(&rows.await?, globals) })
 }

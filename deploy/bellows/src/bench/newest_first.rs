@@ -6,12 +6,11 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use bellows_cli::failure::Failure;
 use bellows_controller::{Controller, ControllerConfig, Rules};
 use bellows_core::rules::RetirementCost;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
-
-use crate::failure::Failure;
 
 const TOKEN_LIFE: Duration = Duration::from_secs(600);
 
@@ -28,7 +27,7 @@ impl NewestFirstController {
         let config = config(state);
         let (stop, stopped) = oneshot::channel();
         let (tell, reported) = mpsc::sync_channel(1);
-        let life = move || crate::execution::server(live(config, tell, stopped));
+        let life = move || bellows_cli::execution::server(live(config, tell, stopped));
         let thread = std::thread::Builder::new().name("rival".to_owned()).spawn(life);
         let thread =
             thread.map_err(|error| Failure::failed(format!("cannot start the controller for comparison: {error}")))?;

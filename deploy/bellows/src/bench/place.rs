@@ -7,6 +7,7 @@
 use std::hint::black_box;
 use std::time::Duration;
 
+use bellows_cli::failure::Failure;
 use bellows_core::effect::{Effect, OrderAction};
 use bellows_core::invariants::check;
 use bellows_core::workload::{BEGIN, PlacementRule, ReportedState, Workload};
@@ -17,7 +18,6 @@ use clap::Args;
 use nix::time::{ClockId, clock_gettime};
 
 use super::rows::Row;
-use crate::failure::Failure;
 
 /// Measure the scheduler's decisions per second
 ///

@@ -1,10 +1,9 @@
 //! The output format of all benchmarks.
 
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
+use bellows_cli::output::{self, Table};
 use serde::Serialize;
-
-use crate::failure::Failure;
-use crate::globals::Globals;
-use crate::output::{self, Table};
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Row {

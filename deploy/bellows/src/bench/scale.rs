@@ -4,6 +4,10 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use bellows_cli::connection::{self, Connection};
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
+use bellows_cli::requests;
 use bellows_image::Store;
 use bellows_proto::operator as wire;
 use bellows_proto::types::{AppSpec, Resources, app_spec::Scale};
@@ -14,10 +18,6 @@ use super::dev_cluster::DevProcess;
 use super::rows::Row;
 use super::test_cluster::TestCluster;
 use super::{memory, payload};
-use crate::connection::{self, Connection};
-use crate::dev::requests;
-use crate::failure::Failure;
-use crate::globals::Globals;
 
 /// Name of the app and its image.
 const NAME: &str = "bench-scale";
@@ -61,7 +61,7 @@ pub struct Arguments {
 
 /// Returns two rows for each run, then those of the large scale-up with the memory of the agents.
 pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Failure> {
-    crate::dev::require_root("`bellows bench scale`")?;
+    bellows_cli::execution::require_root("`bellows bench scale`")?;
     let most = u64::from(arguments.replicas.max(arguments.many));
     let cpu_milli = most * CPU_MILLI / u64::from(arguments.nodes) + 1000;
     let cluster = DevProcess::start(arguments.nodes, cpu_milli)?;

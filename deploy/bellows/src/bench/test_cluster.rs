@@ -3,17 +3,17 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use bellows_cli::connection::{self, Connection};
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
+use bellows_cli::log_stream::LogStream;
+use bellows_cli::{demo_image, requests};
 use bellows_image::Store;
 use bellows_image::build::{BuildConfig, Content, FileSpec};
 use bellows_proto::operator as wire;
 use bellows_proto::types::{AppSpec, ReplicaId};
 
 use super::cluster_processes::{ClusterOptions, ClusterProcesses};
-use crate::connection::{self, Connection};
-use crate::dev::{demo, requests};
-use crate::failure::Failure;
-use crate::globals::Globals;
-use crate::verbs::logs::LogStream;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -59,7 +59,7 @@ impl TestCluster {
         let program = std::env::current_exe();
         let program =
             program.map_err(|error| Failure::failed(format!("cannot find this executable's path: {error}")))?;
-        self.image(OWN, |store| demo::build_image(&store, &program)).await
+        self.image(OWN, |store| demo_image::build_image(&store, &program)).await
     }
 
     /// Parses an app file.

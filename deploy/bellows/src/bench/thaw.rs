@@ -4,13 +4,13 @@
 use std::path::Path;
 use std::time::Instant;
 
+use bellows_cli::failure::Failure;
 use bellows_runtime::handle::{ExecProcess, ExecStdio};
 use bellows_runtime::{ContainerId, ContainerSpec, Runtime};
 use clap::Args;
 
 use super::environment;
 use super::rows::{Row, quantile};
-use crate::failure::Failure;
 
 /// Reserved for this benchmark.
 const RANGE: &str = "10.211.32.0/24";
@@ -43,7 +43,7 @@ const CASES: [Case; 4] = [
 ];
 
 pub fn run(arguments: &Arguments) -> Result<Vec<Row>, Failure> {
-    crate::dev::require_root("`bellows bench thaw`")?;
+    bellows_cli::execution::require_root("`bellows bench thaw`")?;
     let folder = environment::folder()?;
     let tree = environment::tiny_image(folder.path())?;
     let runtime =

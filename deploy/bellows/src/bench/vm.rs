@@ -4,10 +4,10 @@
 use std::path::Path;
 use std::time::Duration;
 
+use bellows_cli::failure::Failure;
 use bellows_vm::{Acceleration, Initramfs, Machine, Missing, kernel, qemu};
 
 use super::rows::{Row, quantile};
-use crate::failure::Failure;
 
 /// The output of the test program.
 const WORD: &str = "last words";

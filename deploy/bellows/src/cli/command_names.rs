@@ -12,7 +12,7 @@ const MISSING: [&str; 2] = ["controller restore", "resume"];
 const OTHER_TEXTS: [&str; 3] = ["authority of ", "launcher:", "--test "];
 
 /// Folders and files with texts that users read, below the workspace. Tests are left out: they run invalid commands on purpose.
-const SOURCES: [&str; 12] = [
+const SOURCES: [&str; 13] = [
     "README.md",
     "docs",
     "proto",
@@ -21,6 +21,7 @@ const SOURCES: [&str; 12] = [
     "runtime",
     "simulations",
     "deploy/bellows/src",
+    "deploy/cli/src",
     "deploy/config",
     "deploy/systemd",
     "deploy/prometheus",

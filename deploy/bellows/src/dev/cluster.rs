@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use bellows_agent::Agent;
+use bellows_cli::{demo_image, requests};
 use bellows_controller::{Controller, ControllerConfig};
 use bellows_image::Store;
 use bellows_proto::operator::CreateTokenRequest;
@@ -12,7 +13,7 @@ use bellows_types::error_chain;
 use super::agents;
 use super::announce::{self, DevReady};
 use super::plan::{self, DevFolders, NodePlan};
-use super::{addresses, demo, leftovers, requests};
+use super::{addresses, demo, leftovers};
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -182,15 +183,15 @@ async fn remove_other_nodes(config: &DevConfig) -> Result<(), Failure> {
 /// Builds the image, applies the app, and returns the URL of its first replica.
 async fn start_demo(connection: &mut Connection, config: &DevConfig, tenant: &str) -> Result<String, Failure> {
     let (store, program) = (config.folders.store(), config.program.clone());
-    let build = move || Store::open(store).and_then(|store| demo::build_image(&store, &program));
+    let build = move || Store::open(store).and_then(|store| demo_image::build_image(&store, &program));
     let digest = blocking(move || build().map_err(|error| Failure::from_error(&error))).await?;
-    requests::register_image(connection, demo::NAME, &digest.to_string()).await?;
+    requests::register_image(connection, demo_image::NAME, &digest.to_string()).await?;
     requests::apply_and_wait(connection, demo::app(tenant)?).await?;
-    let addresses = requests::ready_addresses(connection, tenant, demo::NAME).await?;
+    let addresses = requests::ready_addresses(connection, tenant, demo_image::NAME).await?;
     let first = addresses
         .first()
         .ok_or_else(|| Failure::failed("the demo app has no ready replica; `bellows explain demo` shows why"))?;
-    Ok(format!("http://{first}:{}", demo::PORT))
+    Ok(format!("http://{first}:{}", demo_image::PORT))
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Failure> + Send + 'static) -> Result<T, Failure> {

@@ -10,11 +10,10 @@ mod addresses;
 mod agents;
 mod announce;
 mod cluster;
-pub mod demo;
+mod demo;
 mod leftovers;
 mod lock;
 mod plan;
-pub mod requests;
 mod requirements;
 mod signals;
 
@@ -28,6 +27,7 @@ use bellows_runtime::Runtime;
 use bellows_runtime::handle::Ipv4Subnet;
 use clap::Args;
 
+use crate::execution::require_root;
 use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::units;
@@ -36,7 +36,7 @@ use lock::{FolderLock, LockError};
 use plan::DevFolders;
 use signals::DevSignals;
 
-pub use requirements::{capacity, require_kernel, require_root};
+pub use requirements::{capacity, require_kernel};
 
 /// Commands look here for a credential by default.
 const DEFAULT_STATE: &str = "/var/lib/bellows/dev";

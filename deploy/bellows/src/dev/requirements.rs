@@ -1,4 +1,4 @@
-//! Checks root permission, kernel features and memory before anything is created.
+//! Checks kernel features and memory before anything is created.
 
 use std::path::Path;
 
@@ -11,16 +11,6 @@ use crate::units::show_bytes;
 const MEMORY_SHARE_PERCENT: u64 = 80;
 
 const MIN_NODE_BYTES: u64 = 64 << 20;
-
-pub fn require_root(command: &str) -> Result<(), Failure> {
-    if nix::unistd::geteuid().is_root() {
-        return Ok(());
-    }
-    Err(Failure::failed(format!(
-        "{command} must run as root, because it creates namespaces, cgroups and network interfaces"
-    ))
-    .hint("run it with sudo"))
-}
 
 /// The error lists every missing feature that is required, and how to enable it.
 pub fn require_kernel(features: &[Feature]) -> Result<(), Failure> {

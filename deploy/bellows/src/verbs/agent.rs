@@ -188,7 +188,7 @@ pub async fn run(arguments: AgentArgs, globals: &Globals) -> Result<(), Failure>
     if arguments.check {
         return print_check(&Runtime::check(store_path(&arguments)), globals);
     }
-    dev::require_root("`bellows agent`")?;
+    execution::require_root("`bellows agent`")?;
     if arguments.clean_up {
         let ended = clean_up(arguments)?;
         return output::result(globals, &json!({ "ended_replicas": ended }), &format!("replicas ended: {ended}"));

@@ -1,9 +1,8 @@
 //! `bellows logs`.
 
-mod stream;
-
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use bellows_cli::log_stream::LogStream;
 use bellows_proto::operator::{ListReplicasRequest, LogsRequest, Replica};
 use bellows_proto::types;
 use bellows_types::ReplicaId;
@@ -11,7 +10,6 @@ use clap::Args;
 use tokio::sync::mpsc;
 use tokio::task::LocalSet;
 
-pub use self::stream::LogStream;
 use crate::connection::Connection;
 use crate::failure::{Failure, FailureKind};
 use crate::globals::Globals;

@@ -1,6 +1,7 @@
 //! `bellows member`.
 
-use bellows_proto::operator::{ListMembersRequest, ListMembersResponse, Member, RemoveMemberRequest, RotateKeyRequest};
+use bellows_cli::requests;
+use bellows_proto::operator::{ListMembersResponse, Member, RemoveMemberRequest, RotateKeyRequest};
 use clap::Subcommand;
 use serde_json::json;
 
@@ -55,7 +56,7 @@ pub async fn run(command: MemberCommand, globals: &Globals) -> Result<(), Failur
         MemberCommand::Replace { member } => {
             token::for_controller(token::DEFAULT_VALID_MS, Some(member), globals).await
         }
-        MemberCommand::List => print(list(&mut Connection::open(globals)?).await?, globals),
+        MemberCommand::List => print(requests::list_members(&mut Connection::open(globals)?).await?, globals),
         MemberCommand::Remove { member: id } => {
             Connection::open(globals)?
                 .call(async |client| client.remove_member(RemoveMemberRequest { id }).await)
@@ -74,10 +75,6 @@ pub async fn run(command: MemberCommand, globals: &Globals) -> Result<(), Failur
             )
         }
     }
-}
-
-pub async fn list(connection: &mut Connection) -> Result<ListMembersResponse, Failure> {
-    connection.call(async |client| client.list_members(ListMembersRequest {}).await).await
 }
 
 fn print(list: ListMembersResponse, globals: &Globals) -> Result<(), Failure> {

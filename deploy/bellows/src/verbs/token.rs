@@ -50,7 +50,7 @@ pub async fn run(arguments: TokenArgs, globals: &Globals) -> Result<(), Failure>
 pub async fn for_controller(valid_ms: u64, replaces: Option<u64>, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
     let response =
-        crate::dev::requests::member_token(&mut connection, CreateMemberTokenRequest { valid_ms, replaces }).await?;
+        bellows_cli::requests::member_token(&mut connection, CreateMemberTokenRequest { valid_ms, replaces }).await?;
     print(&response, &connection, valid_ms, "bellows controller --join", globals)
 }
 

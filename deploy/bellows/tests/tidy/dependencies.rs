@@ -7,7 +7,7 @@ pub const PURE: [&str; 4] = ["bellows-types", "bellows-core", "bellows-member", 
 
 /// Each crate of the workspace and the crates of the workspace that it may use. `bellows-types` is allowed everywhere, and so is the crate itself, by which its tests
 /// enable features.
-const ALLOWED: [(&str, &[&str]); 18] = [
+const ALLOWED: [(&str, &[&str]); 19] = [
     ("bellows-types", &["bellows-proto"]),
     ("bellows-proto", &[]),
     ("bellows-client", &[]),
@@ -48,6 +48,17 @@ const ALLOWED: [(&str, &[&str]); 18] = [
     ("bellows-sim", &["bellows-core", "bellows-member", "bellows-agent-core"]),
     ("bellows-local", &[]),
     (
+        "bellows-cli",
+        &[
+            "bellows-proto",
+            "bellows-appfile",
+            "bellows-client",
+            "bellows-controller",
+            "bellows-image",
+            "bellows-runtime",
+        ],
+    ),
+    (
         "bellows",
         &[
             "bellows-proto",
@@ -65,6 +76,7 @@ const ALLOWED: [(&str, &[&str]); 18] = [
             "bellows-local",
             "bellows-vm",
             "bellows-ingress",
+            "bellows-cli",
         ],
     ),
 ];

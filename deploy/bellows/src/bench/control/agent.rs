@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use bellows_cli::failure::Failure;
 use bellows_client::{JoinToken, connect, endpoint, join_endpoint, mutual_tls};
 use bellows_proto::node::nodes_client::NodesClient;
 use bellows_proto::node::{self as wire, FromAgent, ToAgent, from_agent, order, to_agent};
@@ -13,8 +14,6 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
-
-use crate::failure::Failure;
 
 const CAPACITY: Resources = Resources { cpu_milli: 32_000, memory_bytes: 128 << 30 };
 

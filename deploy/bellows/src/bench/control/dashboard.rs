@@ -3,16 +3,17 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use bellows_cli::connection::Connection;
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
+use bellows_cli::requests;
+
 use super::chromium::Chromium;
 use super::{APP, TIMEOUT, add_agents, simulated_agents};
 use crate::bench::controller_group::{ControllerGroup, healthy_leader};
 use crate::bench::environment;
 use crate::bench::rows::{Row, quantile};
 use crate::bench::test_cluster::{parse_app, scale, within};
-use crate::connection::Connection;
-use crate::dev::requests;
-use crate::failure::Failure;
-use crate::globals::Globals;
 
 const VIEWS: [&str; 5] = ["/", "/apps", "/nodes", "/replicas", "/app?name=default/app-0"];
 /// The first paint is the median of this many loads.
@@ -33,7 +34,7 @@ pub struct DashboardBenchArgs {
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     apps: u32,
     /// How long each page stays open
-    #[arg(long, default_value = "30s", value_parser = crate::units::duration_ms)]
+    #[arg(long, default_value = "30s", value_parser = bellows_appfile::units::duration_ms)]
     watch: u64,
 }
 

@@ -7,6 +7,9 @@ pub mod dashboard;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
+use bellows_cli::requests;
 use bellows_proto::operator::CreateTokenRequest;
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -17,9 +20,6 @@ use super::controller_group::{ControllerGroup, healthy_leader};
 use super::rows::Row;
 use super::test_cluster::{parse_app, poll, scale, within};
 use super::{environment, memory};
-use crate::dev::requests;
-use crate::failure::Failure;
-use crate::globals::Globals;
 
 const APP: &str = "image: tiny\ncommand: [/bin/payload]\nresources: {cpu: 100m, memory: 64MiB}\n";
 const JOINS_AT_ONCE: usize = 32;
@@ -42,7 +42,7 @@ pub struct Arguments {
     resting_agents: u32,
 
     /// How long the leader is measured at rest
-    #[arg(long, default_value = "20s", value_parser = crate::units::duration_ms)]
+    #[arg(long, default_value = "20s", value_parser = bellows_appfile::units::duration_ms)]
     rest: u64,
 }
 

@@ -7,6 +7,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use bellows_cli::connection::Connection;
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
 use bellows_local::Cluster;
 use bellows_local::processes::ProcessSelector;
 use futures_util::future::try_join_all;
@@ -15,9 +18,6 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::hosts::LocalHosts;
 use crate::bench::controller_group::{read_register, write_register};
 use crate::bench::rows::Row;
-use crate::connection::Connection;
-use crate::failure::Failure;
-use crate::globals::Globals;
 
 const CLIENTS: u32 = 6;
 const PAUSE: Duration = Duration::from_millis(20);

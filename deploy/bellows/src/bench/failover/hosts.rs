@@ -4,6 +4,11 @@ use std::net::SocketAddr;
 use std::process::Command;
 use std::sync::Arc;
 
+use bellows_cli::connection::Connection;
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
+use bellows_cli::requests;
+use bellows_cli::signals::ShutdownSignals;
 use bellows_local::processes::ProcessSelector;
 use bellows_local::{Cluster, HostRole};
 use rustix::process::Signal;
@@ -11,11 +16,6 @@ use rustix::process::Signal;
 use crate::bench::controller_group::{create_register, healthy_leader};
 use crate::bench::environment;
 use crate::bench::test_cluster::parse_app;
-use crate::connection::Connection;
-use crate::dev::requests;
-use crate::failure::Failure;
-use crate::globals::Globals;
-use crate::signals::ShutdownSignals;
 
 /// Removes the cluster when dropped.
 pub struct LocalHosts {

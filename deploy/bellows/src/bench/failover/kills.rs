@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
 use bellows_local::Cluster;
 use bellows_proto::operator::ListAppsRequest;
 
@@ -12,8 +14,6 @@ use crate::bench::etcd::EtcdGroup;
 use crate::bench::rows::{Row, quantile};
 use crate::bench::test_cluster::poll;
 use crate::bench::traffic::{BackgroundLoad, HttpClient, TrafficKind};
-use crate::failure::Failure;
-use crate::globals::Globals;
 
 /// Apps that take turns at being woken. A leader must stay for some seconds to put them back to sleep.
 const SLEEPERS: u32 = 20;
@@ -72,7 +72,7 @@ pub async fn run(rounds: u32, globals: &Globals) -> Result<Vec<Row>, Failure> {
 
 /// A new leader knows of no replica until the nodes have reported, so those must be up first.
 async fn wait_until_asleep(hosts: &mut LocalHosts, name: &str) -> Result<(), Failure> {
-    crate::dev::requests::nodes_up(&mut hosts.connection, &["n1".to_owned(), "n2".to_owned()]).await?;
+    bellows_cli::requests::nodes_up(&mut hosts.connection, &["n1".to_owned(), "n2".to_owned()]).await?;
     poll("an app to sleep", async || {
         let apps = hosts.connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await.ok()?.apps;
         apps.iter()

@@ -8,15 +8,15 @@ mod stalls;
 
 use std::time::{Duration, Instant};
 
+use bellows_appfile::units;
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
 use clap::{Args, ValueEnum};
 
 use super::controller_group::{ControllerGroup, write_register};
 use super::environment;
 use super::etcd::EtcdGroup;
 use super::rows::{Row, quantile};
-use crate::failure::Failure;
-use crate::globals::Globals;
-use crate::units;
 
 const WRITES: u32 = 1_000;
 
@@ -52,7 +52,7 @@ enum FailoverPart {
 }
 
 pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Failure> {
-    crate::dev::require_root("`bellows bench failover`")?;
+    bellows_cli::execution::require_root("`bellows bench failover`")?;
     let (mut rows, duration) = (Vec::new(), Duration::from_millis(arguments.duration));
     for part in arguments.only {
         let measure = async {

@@ -2,6 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use bellows_appfile::units;
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
+use bellows_cli::requests;
 use bellows_local::processes::ProcessSelector;
 use bellows_local::{Cluster, HostRole};
 use bellows_proto::operator::{ListAppsRequest, SetSecretRequest};
@@ -11,10 +15,6 @@ use crate::bench::memory;
 use crate::bench::rows::{self, Row};
 use crate::bench::test_cluster::poll;
 use crate::bench::traffic::{BackgroundLoad, HttpClient, TrafficKind};
-use crate::dev::requests;
-use crate::failure::Failure;
-use crate::globals::Globals;
-use crate::units;
 
 const LOAD: TrafficKind =
     TrafficKind { name: "requests", clients: 2, path: "/", bytes: None, messages: 0, pause: Duration::from_millis(50) };
@@ -46,7 +46,7 @@ enum SoakStep {
 }
 
 pub async fn run(arguments: SoakArgs, globals: &Globals) -> Result<(), Failure> {
-    crate::dev::require_root("`bellows bench soak`")?;
+    bellows_cli::execution::require_root("`bellows bench soak`")?;
     let rows = until_interrupted(soak(arguments, globals)).await?;
     rows::print(&rows, globals)?;
     rows.iter()

@@ -6,13 +6,13 @@ mod hpa;
 
 use std::time::{Duration, Instant};
 
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
 use clap::Args;
 
 use super::cluster_processes::ClusterOptions;
 use super::rows::{Row, quantile};
 use super::test_cluster::{OWN, TestCluster};
-use crate::failure::Failure;
-use crate::globals::Globals;
 use client::Response;
 use hpa::HpaResult;
 
@@ -38,7 +38,7 @@ pub struct Arguments {
 }
 
 pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Failure> {
-    crate::dev::require_root("`bellows bench flash-crowd`")?;
+    bellows_cli::execution::require_root("`bellows bench flash-crowd`")?;
     let arrivals = arrivals::until(Duration::from_secs(arguments.seconds.into()));
     let options = ClusterOptions { cpu_milli: 40_000, ..ClusterOptions::one_node(0) };
     let mut cluster = TestCluster::start(globals, options).await?;

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use bellows_cli::failure::Failure;
 use bellows_image::build::executable_with_libraries;
 
 use crate::bench::cluster_processes::free_port;
 use crate::bench::test_cluster::within;
-use crate::failure::Failure;
 
 /// Every image has this program.
 pub const SLEEP: &str = "/bin/sleep";

@@ -6,6 +6,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
+use bellows_appfile::units;
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
 use bellows_image::Store;
 use bellows_proto::operator::UpdateRegistryRequest;
 use bellows_proto::operator::update_registry_request::Update;
@@ -17,9 +20,6 @@ use super::crun::HIDE_UNUSED_CGROUP_V2;
 use super::rows::{Row, quantile};
 use super::test_cluster::TestCluster;
 use super::{environment, memory};
-use crate::failure::Failure;
-use crate::globals::Globals;
-use crate::units;
 use fixtures::{LocalRegistry, SLEEP, execute};
 
 /// Target: time relative to the other tool.
@@ -44,7 +44,7 @@ pub struct Arguments {
 }
 
 pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Failure> {
-    crate::dev::require_root("`bellows bench images`")?;
+    bellows_cli::execution::require_root("`bellows bench images`")?;
     if let Some(tool) = TOOLS.iter().find(|tool| environment::program(tool).is_none()) {
         return Err(
             Failure::failed(format!("{tool} is not installed")).hint(format!("install {}", TOOLS[1..].join(", ")))

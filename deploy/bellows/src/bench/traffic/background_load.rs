@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bellows_cli::failure::Failure;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::http_client::{HttpClient, converse};
-use crate::failure::Failure;
 
 #[derive(Debug, Clone, Copy)]
 pub struct TrafficKind {

@@ -5,14 +5,14 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::bench::cluster_processes::ClusterOptions;
 use crate::bench::rows::{Row, quantile};
 use crate::bench::test_cluster::TestCluster;
-use crate::failure::Failure;
-use crate::globals::Globals;
 
 /// Targets for the first byte in milliseconds: median and p99.
 const BARS_MS: [f64; 2] = [10.0, 30.0];

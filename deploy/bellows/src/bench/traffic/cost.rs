@@ -3,6 +3,8 @@
 
 use std::time::{Duration, Instant};
 
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -13,8 +15,6 @@ use crate::bench::cluster_processes::{self, ClusterOptions};
 use crate::bench::memory::Kernel;
 use crate::bench::rows::{Row, quantile};
 use crate::bench::test_cluster::TestCluster;
-use crate::failure::Failure;
-use crate::globals::Globals;
 
 const NAME: &str = "cost";
 const HOST: &str = "cost.bench";

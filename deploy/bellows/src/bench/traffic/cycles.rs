@@ -3,13 +3,14 @@
 
 use std::time::{Duration, Instant};
 
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
+
 use super::background_load::{BackgroundLoad, TrafficKind};
 use super::{apps, victim_audit};
 use crate::bench::cluster_processes::ClusterOptions;
 use crate::bench::rows::Row;
 use crate::bench::test_cluster::{self, TestCluster};
-use crate::failure::Failure;
-use crate::globals::Globals;
 
 const MANY: u32 = 20;
 const FEW: u32 = 2;

@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
 use bellows_proto::operator::{SetSecretRequest, StatusRequest};
 use bellows_runtime::handle::Ipv4Subnet;
 use nix::sched::{CloneFlags, setns};
@@ -17,8 +19,6 @@ use crate::bench::cluster_processes::ClusterOptions;
 use crate::bench::rows::{Row, quantile};
 use crate::bench::test_cluster::{TestCluster, poll};
 use crate::bench::{cgroups, environment};
-use crate::failure::Failure;
-use crate::globals::Globals;
 
 const WAKE_UPS: u32 = 9;
 

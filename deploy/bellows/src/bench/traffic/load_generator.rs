@@ -4,10 +4,9 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use bellows_cli::failure::Failure;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-
-use crate::failure::Failure;
 
 #[derive(Debug, Clone, Copy)]
 pub struct LoadPlan<'a> {

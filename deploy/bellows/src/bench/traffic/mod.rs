@@ -13,11 +13,11 @@ mod step;
 mod throughput;
 mod victim_audit;
 
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
 use clap::{Args, ValueEnum};
 
 use super::rows::Row;
-use crate::failure::Failure;
-use crate::globals::Globals;
 use cost::ProxyComparison;
 use cycles::{Rule, WorkloadApp};
 
@@ -91,7 +91,7 @@ enum Part {
 }
 
 pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Failure> {
-    crate::dev::require_root("`bellows bench traffic`")?;
+    bellows_cli::execution::require_root("`bellows bench traffic`")?;
     let wanted = |part| arguments.only.is_empty() || arguments.only.contains(&part);
     let mut rows = Vec::new();
     if wanted(Part::ColdStart) {

@@ -6,11 +6,11 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use bellows_cli::failure::Failure;
 use bellows_local::cgroup;
 
 use crate::bench::environment::program;
 use crate::bench::{cgroups, cluster_processes, memory};
-use crate::failure::Failure;
 
 /// More than any part of the benchmark opens.
 const CONNECTIONS: u32 = 16_384;

@@ -3,12 +3,13 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
+
 use super::http_client::HttpClient;
 use crate::bench::cluster_processes::ClusterOptions;
 use crate::bench::rows::{Row, quantile};
 use crate::bench::test_cluster::{self, TestCluster};
-use crate::failure::Failure;
-use crate::globals::Globals;
 
 /// Together the replicas accept as many requests as there are clients.
 const LIMIT: usize = 10;

@@ -3,12 +3,13 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use bellows_cli::failure::Failure;
+use bellows_cli::globals::Globals;
+
 use super::http_client::HttpClient;
 use crate::bench::cluster_processes::ClusterOptions;
 use crate::bench::rows::Row;
 use crate::bench::test_cluster::{self, TestCluster};
-use crate::failure::Failure;
-use crate::globals::Globals;
 
 const HOST: &str = "throughput.bench";
 const REPLICAS: u32 = 3;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use crate::failure::Failure;
+use bellows_cli::failure::Failure;
 
 /// Agents write these lines at level `debug`.
 pub const LOG: &str = "warn,bellows_agent::witness=debug";

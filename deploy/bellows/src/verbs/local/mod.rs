@@ -13,7 +13,7 @@ use bellows_local::{Cluster, ClusterName, Error};
 use bellows_types::error_chain;
 use clap::{Args, Subcommand};
 
-use crate::dev::require_root;
+use crate::execution::require_root;
 use crate::failure::{Failure, FailureKind};
 use crate::globals::Globals;
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use bellows_cli::requests;
 use bellows_local::cluster;
 use bellows_local::plan::{Plan, RangeError};
 use bellows_local::{Cluster, ClusterName, Error, HostRole, Range};
@@ -15,7 +16,7 @@ use serde_json::json;
 
 use super::{failure, hosts, program};
 use crate::connection::Connection;
-use crate::dev::{requests, require_kernel};
+use crate::dev::require_kernel;
 use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::output::{self, Table};

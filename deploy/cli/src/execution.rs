@@ -1,4 +1,4 @@
-//! Async runtimes, created by the command that needs one: commands that fork must not have threads.
+//! How commands run. Each creates its async runtime only if it needs one: commands that fork must not have threads.
 
 use std::future::Future;
 
@@ -8,6 +8,16 @@ use crate::failure::Failure;
 
 /// Hidden command: a launcher process of the container runtime, started by an agent.
 pub const LAUNCHER: &str = "runtime-launcher";
+
+pub fn require_root(command: &str) -> Result<(), Failure> {
+    if nix::unistd::geteuid().is_root() {
+        return Ok(());
+    }
+    Err(Failure::failed(format!(
+        "{command} must run as root, because it creates namespaces, cgroups and network interfaces"
+    ))
+    .hint("run it with sudo"))
+}
 
 /// Runs a client command on one thread, which starts faster.
 pub fn client<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {

@@ -9,6 +9,7 @@ mod status;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use bellows_appfile::units;
 use bellows_client::{
     DialError, MEMBERS_HEADER, cause, connect_any, endpoint, is_certificate_error, is_unanswered, leader_address,
     mutual_tls, with_scheme,
@@ -167,7 +168,7 @@ impl Connection {
     }
 
     fn no_response(&self) -> Failure {
-        let timeout = crate::units::show_ms(self.response_timeout.as_millis() as u64);
+        let timeout = units::show_ms(self.response_timeout.as_millis() as u64);
         let message =
             format!("the controller at {} accepted the request, but did not answer within {timeout}", self.address());
         Failure::new(FailureKind::TimedOut, message).hint(
@@ -200,11 +201,8 @@ impl Connection {
                 .hint("if the cluster was created again, the old credential is no longer valid: use the new one");
         }
         let tried_ms = tried_for.as_millis() as u64;
-        let message = format!(
-            "no controller answers at {} (tried for {}): {cause}",
-            self.address(),
-            crate::units::show_ms(tried_ms)
-        );
+        let message =
+            format!("no controller answers at {} (tried for {}): {cause}", self.address(), units::show_ms(tried_ms));
         Failure::new(FailureKind::Unreachable, message)
             .hint("is it running? Start it with `bellows dev` or `bellows controller`, or check the firewall and the address in the credential file")
     }

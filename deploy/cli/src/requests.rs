@@ -1,4 +1,4 @@
-//! Requests of `dev` to its controller, through the public API.
+//! Requests to a controller that several commands make, through the public API.
 
 use std::time::Duration;
 
@@ -75,4 +75,8 @@ pub async fn member_token(
     request: bellows_proto::operator::CreateMemberTokenRequest,
 ) -> Result<bellows_proto::operator::CreateTokenResponse, Failure> {
     connection.call(async |client| client.create_member_token(request).await).await
+}
+
+pub async fn list_members(connection: &mut Connection) -> Result<wire::ListMembersResponse, Failure> {
+    connection.call(async |client| client.list_members(wire::ListMembersRequest {}).await).await
 }

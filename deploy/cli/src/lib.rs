@@ -1,0 +1,14 @@
+//! What the commands of the executable and its benchmarks share.
+//!
+//! Reading order: [`failure`] (exit codes and error messages), [`globals`] (flags of every command), [`connection`] (client of the
+//! controller), [`requests`] and [`log_stream`] (use it), [`output`] (tables and JSON), [`execution`] and [`signals`] (the process).
+
+pub mod connection;
+pub mod demo_image;
+pub mod execution;
+pub mod failure;
+pub mod globals;
+pub mod log_stream;
+pub mod output;
+pub mod requests;
+pub mod signals;
