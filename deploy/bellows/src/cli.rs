@@ -12,7 +12,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::failure::Failure;
 use crate::globals::Globals;
-use crate::{bench, demo, dev, execution, verbs};
+use crate::{demo, dev, execution, verbs};
 
 const ABOUT: &str = "Bellows runs as many replicas of your apps as the load needs. It starts them within milliseconds on the least \
                      loaded servers and stops idle ones first.";
@@ -108,7 +108,7 @@ enum Command {
     /// Simulate a cluster in virtual time
     #[command(subcommand)]
     Sim(SimCommand),
-    Bench(bench::Arguments),
+    Bench(bellows_bench::Arguments),
     Local(verbs::local::LocalArgs),
     /// OCI runtime for podman and containerd (see `bellows oci --help`)
     ///
@@ -267,7 +267,7 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         }
         Command::Status(arguments) => client(verbs::status::run(arguments, globals)),
         Command::Sim(SimCommand::Chaos(arguments)) => verbs::sim_chaos::run(arguments, globals),
-        Command::Bench(arguments) => bench::run(arguments, globals),
+        Command::Bench(arguments) => bellows_bench::run(arguments, globals),
         Command::Local(arguments) => verbs::local::run(arguments, globals),
         Command::Completions(arguments) => verbs::completions::run(arguments, &mut Cli::command()),
         Command::Schema(arguments) => verbs::schema::run(arguments, globals),

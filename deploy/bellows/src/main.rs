@@ -6,7 +6,6 @@
 //! Hidden commands and the OCI runtime are dispatched first: they fork or enter namespaces, which needs a process without threads.
 
 mod appfile;
-mod bench;
 mod cli;
 mod demo;
 mod dev;

@@ -7,7 +7,7 @@ pub const PURE: [&str; 4] = ["bellows-types", "bellows-core", "bellows-member", 
 
 /// Each crate of the workspace and the crates of the workspace that it may use. `bellows-types` is allowed everywhere, and so is the crate itself, by which its tests
 /// enable features.
-const ALLOWED: [(&str, &[&str]); 19] = [
+const ALLOWED: [(&str, &[&str]); 20] = [
     ("bellows-types", &["bellows-proto"]),
     ("bellows-proto", &[]),
     ("bellows-client", &[]),
@@ -59,6 +59,24 @@ const ALLOWED: [(&str, &[&str]); 19] = [
         ],
     ),
     (
+        "bellows-bench",
+        &[
+            "bellows-proto",
+            "bellows-appfile",
+            "bellows-client",
+            "bellows-core",
+            "bellows-controller",
+            "bellows-ingress",
+            "bellows-agent",
+            "bellows-runtime",
+            "bellows-image",
+            "bellows-registry",
+            "bellows-cli",
+            "bellows-local",
+            "bellows-vm",
+        ],
+    ),
+    (
         "bellows",
         &[
             "bellows-proto",
@@ -74,9 +92,9 @@ const ALLOWED: [(&str, &[&str]); 19] = [
             "bellows-agent",
             "bellows-sim",
             "bellows-local",
-            "bellows-vm",
             "bellows-ingress",
             "bellows-cli",
+            "bellows-bench",
         ],
     ),
 ];

@@ -9,8 +9,8 @@ use std::time::Duration;
 use bellows_cli::failure::Failure;
 use bellows_local::cgroup;
 
-use crate::bench::environment::program;
-use crate::bench::{cgroups, cluster_processes, memory};
+use crate::environment::program;
+use crate::{cgroups, cluster_processes, memory};
 
 /// More than any part of the benchmark opens.
 const CONNECTIONS: u32 = 16_384;

@@ -16,8 +16,8 @@ use futures_util::future::try_join_all;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::hosts::LocalHosts;
-use crate::bench::controller_group::{read_register, write_register};
-use crate::bench::rows::Row;
+use crate::controller_group::{read_register, write_register};
+use crate::rows::Row;
 
 const CLIENTS: u32 = 6;
 const PAUSE: Duration = Duration::from_millis(20);

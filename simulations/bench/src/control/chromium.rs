@@ -10,7 +10,7 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::process::{Child, Command};
 use tokio_tungstenite::WebSocketStream;
 
-use crate::bench::test_cluster::poll;
+use crate::test_cluster::poll;
 
 const FLAGS: &str = "--headless --disable-gpu --disable-dev-shm-usage --no-first-run --no-proxy-server --disable-sync \
     --disable-background-networking --disable-component-update --remote-debugging-port=0 --window-size=1280,1500";

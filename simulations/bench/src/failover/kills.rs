@@ -8,12 +8,12 @@ use bellows_local::Cluster;
 use bellows_proto::operator::ListAppsRequest;
 
 use super::hosts::LocalHosts;
-use crate::bench::controller_group::write_register;
-use crate::bench::environment;
-use crate::bench::etcd::EtcdGroup;
-use crate::bench::rows::{Row, quantile};
-use crate::bench::test_cluster::poll;
-use crate::bench::traffic::{BackgroundLoad, HttpClient, TrafficKind};
+use crate::controller_group::write_register;
+use crate::environment;
+use crate::etcd::EtcdGroup;
+use crate::rows::{Row, quantile};
+use crate::test_cluster::poll;
+use crate::traffic::{BackgroundLoad, HttpClient, TrafficKind};
 
 /// Apps that take turns at being woken. A leader must stay for some seconds to put them back to sleep.
 const SLEEPERS: u32 = 20;

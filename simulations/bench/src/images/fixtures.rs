@@ -10,8 +10,8 @@ use std::time::Duration;
 use bellows_cli::failure::Failure;
 use bellows_image::build::executable_with_libraries;
 
-use crate::bench::cluster_processes::free_port;
-use crate::bench::test_cluster::within;
+use crate::cluster_processes::free_port;
+use crate::test_cluster::within;
 
 /// Every image has this program.
 pub const SLEEP: &str = "/bin/sleep";

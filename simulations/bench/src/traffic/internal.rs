@@ -15,10 +15,10 @@ use super::apps;
 use super::http_client::HttpClient;
 use super::load_generator::{LoadPlan, drive};
 use super::proxies::Proxy;
-use crate::bench::cluster_processes::ClusterOptions;
-use crate::bench::rows::{Row, quantile};
-use crate::bench::test_cluster::{TestCluster, poll};
-use crate::bench::{cgroups, environment};
+use crate::cluster_processes::ClusterOptions;
+use crate::rows::{Row, quantile};
+use crate::test_cluster::{TestCluster, poll};
+use crate::{cgroups, environment};
 
 const WAKE_UPS: u32 = 9;
 

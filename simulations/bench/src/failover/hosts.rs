@@ -13,9 +13,9 @@ use bellows_local::processes::ProcessSelector;
 use bellows_local::{Cluster, HostRole};
 use rustix::process::Signal;
 
-use crate::bench::controller_group::{create_register, healthy_leader};
-use crate::bench::environment;
-use crate::bench::test_cluster::parse_app;
+use crate::controller_group::{create_register, healthy_leader};
+use crate::environment;
+use crate::test_cluster::parse_app;
 
 /// Removes the cluster when dropped.
 pub struct LocalHosts {

@@ -10,9 +10,9 @@ use bellows_cli::globals::Globals;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::bench::cluster_processes::ClusterOptions;
-use crate::bench::rows::{Row, quantile};
-use crate::bench::test_cluster::TestCluster;
+use crate::cluster_processes::ClusterOptions;
+use crate::rows::{Row, quantile};
+use crate::test_cluster::TestCluster;
 
 /// Targets for the first byte in milliseconds: median and p99.
 const BARS_MS: [f64; 2] = [10.0, 30.0];

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::bench::traffic::HttpClient;
+use crate::traffic::HttpClient;
 
 /// The result of one request.
 #[derive(Debug, Clone, Copy)]

@@ -8,9 +8,9 @@ use bellows_cli::globals::Globals;
 
 use super::background_load::{BackgroundLoad, TrafficKind};
 use super::{apps, victim_audit};
-use crate::bench::cluster_processes::ClusterOptions;
-use crate::bench::rows::Row;
-use crate::bench::test_cluster::{self, TestCluster};
+use crate::cluster_processes::ClusterOptions;
+use crate::rows::Row;
+use crate::test_cluster::{self, TestCluster};
 
 const MANY: u32 = 20;
 const FEW: u32 = 2;
@@ -57,7 +57,7 @@ impl WorkloadApp {
         let (image, command, port) = match self {
             Self::Careless => (test_cluster::OWN, "[/bellows, demo-app, --abrupt]".to_owned(), 8080),
             Self::Nginx => {
-                let program = crate::bench::environment::program("nginx").unwrap_or_default();
+                let program = crate::environment::program("nginx").unwrap_or_default();
                 (apps::NGINX, format!("[{}]", program.display()), apps::NGINX_PORT)
             }
         };
@@ -100,7 +100,7 @@ pub async fn rows(globals: &Globals, rule: Rule, app: WorkloadApp, cycles: u32) 
         Rule::NewestFirst => format!("{MANY} -> {FEW} -> {MANY} by the rivals' rule, {}", app.name()),
     };
     let name = |what: &str| format!("{title}: {what}");
-    if app == WorkloadApp::Nginx && crate::bench::environment::program("nginx").is_none() {
+    if app == WorkloadApp::Nginx && crate::environment::program("nginx").is_none() {
         return Ok(vec![Row::new(
             name("requests failed or cut: not measured: nginx is not installed"),
             f64::NAN,
@@ -108,7 +108,7 @@ pub async fn rows(globals: &Globals, rule: Rule, app: WorkloadApp, cycles: u32) 
         )]);
     }
     let mut cluster = TestCluster::start(globals, options(rule)).await?;
-    match (app, crate::bench::environment::program("nginx")) {
+    match (app, crate::environment::program("nginx")) {
         (WorkloadApp::Nginx, Some(program)) => {
             cluster.image(apps::NGINX, |store| apps::nginx(&store, &program)).await?
         }

@@ -7,9 +7,9 @@ use bellows_cli::failure::Failure;
 use bellows_cli::globals::Globals;
 
 use super::http_client::HttpClient;
-use crate::bench::cluster_processes::ClusterOptions;
-use crate::bench::rows::Row;
-use crate::bench::test_cluster::{self, TestCluster};
+use crate::cluster_processes::ClusterOptions;
+use crate::rows::Row;
+use crate::test_cluster::{self, TestCluster};
 
 const HOST: &str = "throughput.bench";
 const REPLICAS: u32 = 3;

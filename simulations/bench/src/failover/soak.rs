@@ -11,10 +11,10 @@ use bellows_local::{Cluster, HostRole};
 use bellows_proto::operator::{ListAppsRequest, SetSecretRequest};
 
 use super::hosts::{LocalHosts, until_interrupted};
-use crate::bench::memory;
-use crate::bench::rows::{self, Row};
-use crate::bench::test_cluster::poll;
-use crate::bench::traffic::{BackgroundLoad, HttpClient, TrafficKind};
+use crate::memory;
+use crate::rows::{self, Row};
+use crate::test_cluster::poll;
+use crate::traffic::{BackgroundLoad, HttpClient, TrafficKind};
 
 const LOAD: TrafficKind =
     TrafficKind { name: "requests", clients: 2, path: "/", bytes: None, messages: 0, pause: Duration::from_millis(50) };

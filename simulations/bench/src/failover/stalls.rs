@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use bellows_cli::failure::Failure;
 use bellows_cli::globals::Globals;
 
-use crate::bench::controller_group::{ControllerGroup, write_register};
-use crate::bench::environment;
-use crate::bench::rows::Row;
+use crate::controller_group::{ControllerGroup, write_register};
+use crate::environment;
+use crate::rows::Row;
 
 /// A shell thaws the file system even if this process is killed.
 const STALL: &str = r#"trap '' INT TERM; fsfreeze --freeze "$0" && sleep 0.5 && fsfreeze --unfreeze "$0""#;

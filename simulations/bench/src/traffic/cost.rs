@@ -11,10 +11,10 @@ use tokio::net::TcpStream;
 use super::apps;
 use super::load_generator::{LoadPlan, RawConnection, drive};
 use super::proxies::Proxy;
-use crate::bench::cluster_processes::{self, ClusterOptions};
-use crate::bench::memory::Kernel;
-use crate::bench::rows::{Row, quantile};
-use crate::bench::test_cluster::TestCluster;
+use crate::cluster_processes::{self, ClusterOptions};
+use crate::memory::Kernel;
+use crate::rows::{Row, quantile};
+use crate::test_cluster::TestCluster;
 
 const NAME: &str = "cost";
 const HOST: &str = "cost.bench";
@@ -46,7 +46,7 @@ pub struct ProxyComparison {
 impl ProxyComparison {
     /// Returns `None` without nginx, which is the app.
     pub async fn start(globals: &Globals) -> Result<Option<Self>, Failure> {
-        let Some(program) = crate::bench::environment::program("nginx") else { return Ok(None) };
+        let Some(program) = crate::environment::program("nginx") else { return Ok(None) };
         allow_descriptors()?;
         let options = ClusterOptions { nodes: 2, cpu_milli: 4_000, memory_mib: 1_024, log: "warn", rival: false };
         let mut cluster = TestCluster::start(globals, options).await?;

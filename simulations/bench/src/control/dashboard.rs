@@ -10,10 +10,10 @@ use bellows_cli::requests;
 
 use super::chromium::Chromium;
 use super::{APP, TIMEOUT, add_agents, simulated_agents};
-use crate::bench::controller_group::{ControllerGroup, healthy_leader};
-use crate::bench::environment;
-use crate::bench::rows::{Row, quantile};
-use crate::bench::test_cluster::{parse_app, scale, within};
+use crate::controller_group::{ControllerGroup, healthy_leader};
+use crate::environment;
+use crate::rows::{Row, quantile};
+use crate::test_cluster::{parse_app, scale, within};
 
 const VIEWS: [&str; 5] = ["/", "/apps", "/nodes", "/replicas", "/app?name=default/app-0"];
 /// The first paint is the median of this many loads.
