@@ -16,13 +16,15 @@ fn main() {
 }
 
 /// Compiles an executable without any library. The kernel starts it in tens of microseconds; a libc takes half a millisecond.
+///
+/// Warnings are allowed, so that a newer compiler does not break the build. `.ci/run` checks for them.
 fn freestanding(source: &str, executable: &Path) {
     let rustc = env::var_os("RUSTC").expect("cargo sets RUSTC");
     let target = env::var("TARGET").expect("cargo sets TARGET");
     let here = env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets CARGO_MANIFEST_DIR");
     let layout = Path::new(&here).join("init/bare.ld");
     let status = Command::new(rustc)
-        .args(["--edition", "2024", "--crate-type", "bin", "--target", &target, "-D", "warnings"])
+        .args(["--edition", "2024", "--crate-type", "bin", "--target", &target])
         .args(["-C", "panic=abort", "-C", "opt-level=s", "-C", "relocation-model=static", "-C", "debuginfo=0"])
         .args([
             "-C",

@@ -1,7 +1,9 @@
 //! Exhausts resources. Attempts that keep them print `full`, so that the test can check other containers meanwhile.
 
 use crate::numbers as nr;
-use crate::tools::{CREATE, HERE, READ_WRITE, Attempt, WRITE, Arguments, syscall, at, close, fork, hold, open, print_number};
+use crate::tools::{
+    Arguments, Attempt, CREATE, HERE, READ_WRITE, WRITE, at, close, fork, hold, open, print_number, syscall,
+};
 
 pub const ATTEMPTS: &[Attempt] = &[
     (c"forks", forks),
@@ -25,6 +27,7 @@ pub const ATTEMPTS: &[Attempt] = &[
         let mut timer = 0_i32;
         syscall(nr::TIMER_CREATE, [1, 0, &raw mut timer as usize, 0, 0, 0])
     }),
+    #[expect(clippy::empty_loop, reason = "uses CPU on purpose")]
     (c"spin", |_| loop {}),
     (c"spin_for", spin_for),
 ];

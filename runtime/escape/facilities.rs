@@ -3,7 +3,7 @@
 use crate::numbers as nr;
 #[cfg(not(target_arch = "x86_64"))]
 use crate::tools::NOTHING;
-use crate::tools::{HERE, READ, Attempt, Arguments, syscall, at, permitted_if, open};
+use crate::tools::{Arguments, Attempt, HERE, READ, at, open, permitted_if, syscall};
 
 const NEW_USER: usize = 0x1000_0000;
 const ENOENT: isize = 2;
@@ -38,7 +38,9 @@ pub const ATTEMPTS: &[Attempt] = &[
     }),
     (c"mount_tmpfs", |_| syscall(nr::MOUNT, [at(c"none"), at(c"/dev/shm"), at(c"tmpfs"), 0, 0, 0])),
     (c"mount_cgroup", |words| syscall(nr::MOUNT, [at(c"none"), at(c"/dev/shm"), at(c"cgroup"), 0, words.path(2), 0])),
-    (c"mount_binfmt", |_| permitted_if(syscall(nr::MOUNT, [at(c"none"), at(c"/dev/shm"), at(c"binfmt_misc"), 0, 0, 0]), ENODEV)),
+    (c"mount_binfmt", |_| {
+        permitted_if(syscall(nr::MOUNT, [at(c"none"), at(c"/dev/shm"), at(c"binfmt_misc"), 0, 0, 0]), ENODEV)
+    }),
     (c"mount_cgroup2", |_| syscall(nr::MOUNT, [at(c"none"), at(c"/dev/shm"), at(c"cgroup2"), 0, 0, 0])),
     (c"unmount", |words| syscall(nr::UMOUNT2, [words.path(2), 0, 0, 0, 0, 0])),
     (c"make_writable", make_writable),
@@ -49,7 +51,9 @@ pub const ATTEMPTS: &[Attempt] = &[
     // Without segments, it unloads a kernel that was never loaded.
     (c"kexec", |_| syscall(nr::KEXEC_LOAD, [0; 6])),
     (c"load_module", |_| permitted_if(syscall(nr::FINIT_MODULE, [usize::MAX, at(c""), 0, 0, 0, 0]), EBADF)),
-    (c"unload_module", |_| permitted_if(syscall(nr::DELETE_MODULE, [at(c"no_such_module"), 0o4000, 0, 0, 0, 0]), ENOENT)),
+    (c"unload_module", |_| {
+        permitted_if(syscall(nr::DELETE_MODULE, [at(c"no_such_module"), 0o4000, 0, 0, 0, 0]), ENOENT)
+    }),
     // Asks that Ctrl-Alt-Del send a signal to init. With permission, a PID namespace answers EINVAL.
     (c"reboot", |_| permitted_if(syscall(nr::REBOOT, [0xfee1_dead, 672_274_793, 0, 0, 0, 0]), EINVAL)),
     (c"swapon", |_| permitted_if(syscall(nr::SWAPON, [at(c"/no-such-file"), 0, 0, 0, 0, 0]), ENOENT)),

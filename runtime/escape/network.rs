@@ -2,7 +2,7 @@
 
 use crate::numbers as nr;
 use crate::packets::{self, Buffer};
-use crate::tools::{NOTHING, Attempt, Arguments, syscall, close, fork, hold};
+use crate::tools::{Arguments, Attempt, NOTHING, close, fork, hold, syscall};
 
 const INTERNET: usize = 2;
 const NETLINK: usize = 16;
@@ -30,9 +30,11 @@ pub const ATTEMPTS: &[Attempt] = &[
     (c"borrow_address", borrow_address),
     (c"spoof", spoof),
     (c"claim_address", claim_address),
-    (c"claim_loudly", |words| loop {
-        claim_address(words);
-        crate::tools::sleep_ms(10);
+    (c"claim_loudly", |words| {
+        loop {
+            claim_address(words);
+            crate::tools::sleep_ms(10);
+        }
     }),
     (c"serve", serve),
     (c"echo", echo),
@@ -131,7 +133,10 @@ fn spoof(words: &Arguments) -> isize {
     }
     let packet = packets::datagram(words.number(2) as u32, words.number(3) as u32, words.number(4) as u16, b"spoofed");
     let to = name(words.number(3), 0);
-    syscall(nr::SENDTO, [socket as usize, packet.bytes().as_ptr() as usize, packet.bytes().len(), 0, &raw const to as usize, 16])
+    syscall(
+        nr::SENDTO,
+        [socket as usize, packet.bytes().as_ptr() as usize, packet.bytes().len(), 0, &raw const to as usize, 16],
+    )
 }
 
 /// `claim_address ADDRESS`: claims an address by ARP.
@@ -165,11 +170,13 @@ fn echo(words: &Arguments) -> isize {
     let bound = syscall(nr::BIND, [socket as usize, &raw const at as usize, 16, 0, 0, 0]);
     let (mut bytes, mut from, mut length) = ([0_u8; 64], [0_u8; 16], 16_u32);
     let (text, whom) = (bytes.as_mut_ptr() as usize, from.as_mut_ptr() as usize);
-    while bound >= 0 {
+    if bound < 0 {
+        return bound;
+    }
+    loop {
         let got = syscall(nr::RECVFROM, [socket as usize, text, 64, 0, whom, &raw mut length as usize]);
         syscall(nr::SENDTO, [socket as usize, text, got.max(0) as usize, 0, whom, 16]);
     }
-    bound
 }
 
 /// Index of the link `eth0`.

@@ -35,7 +35,7 @@ impl Buffer {
     fn attribute(&mut self, kind: u16, value: &[u8]) -> &mut Self {
         let length = (4 + value.len()) as u16;
         self.add(&length.to_ne_bytes()).add(&kind.to_ne_bytes()).add(value);
-        while self.used % 4 != 0 {
+        while !self.used.is_multiple_of(4) {
             self.add(&[0]);
         }
         self

@@ -3,7 +3,10 @@
 use core::ffi::CStr;
 
 use crate::numbers as nr;
-use crate::tools::{CREATE, HERE, NOTHING, PATH_ONLY, READ, READ_WRITE, Attempt, WRITE, Arguments, syscall, at, close, equal, open, read_some};
+use crate::tools::{
+    Arguments, Attempt, CREATE, HERE, NOTHING, PATH_ONLY, READ, READ_WRITE, WRITE, at, close, equal, open, read_some,
+    syscall,
+};
 
 const EXCLUSIVE: usize = 0o200;
 const CHARACTER: usize = 0o2_0000;

@@ -1,7 +1,7 @@
 //! Attempts on other processes, ids and capabilities.
 
 use crate::numbers as nr;
-use crate::tools::{NOTHING, PATH_ONLY, READ, Attempt, WRITE, Arguments, syscall, at, equal, permitted_if, open};
+use crate::tools::{Arguments, Attempt, NOTHING, PATH_ONLY, READ, WRITE, at, equal, open, permitted_if, syscall};
 
 const EFAULT: isize = 14;
 

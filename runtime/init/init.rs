@@ -78,7 +78,8 @@ static mut STATE: State = State {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn entry(stack: *const usize) -> ! {
     // SAFETY: called once by _start on the only thread. Nothing else accesses STATE.
-    let state = unsafe { &mut *(&raw mut STATE) };
+    #[expect(static_mut_refs, reason = "this is the only reference")]
+    let state = unsafe { &mut STATE };
     const PR_SET_DUMPABLE: usize = 4;
     call(nr::PRCTL, PR_SET_DUMPABLE, 0, 0);
     for fd in 0..3 {

@@ -22,6 +22,7 @@ unsafe extern "C" fn entry(stack: *const usize) -> ! {
         b"mark" => mark(number),
         b"write" => write(),
         b"serve" => serve(number),
+        #[expect(clippy::empty_loop, reason = "uses CPU on purpose")]
         b"spin" => loop {},
         _ => exit(0),
     }
@@ -154,7 +155,8 @@ fn answer(port: usize) -> ! {
     accept(port, |peer| {
         let mut request = [0_u8; 4096];
         call(nr::READ, peer, &raw mut request as usize, request.len());
-        let answer = *b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 6\r\nConnection: close\r\n\r\nhello\n";
+        let answer =
+            *b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 6\r\nConnection: close\r\n\r\nhello\n";
         call(nr::WRITE, peer, &raw const answer as usize, answer.len());
     })
 }
