@@ -5,9 +5,9 @@ use cargo_metadata::{Dependency, DependencyKind, Package};
 /// Crates without I/O, clocks and randomness.
 pub const PURE: [&str; 4] = ["bellows-types", "bellows-core", "bellows-member", "bellows-agent-core"];
 
-/// Each crate of the workspace and the crates of the workspace that it may use. `bellows-types` is allowed everywhere, and so is the crate itself, by which its tests
+/// Each crate of the workspace and the crates of the workspace that it may use. `EVERYWHERE` is allowed too, and so is the crate itself, by which its tests
 /// enable features.
-const ALLOWED: [(&str, &[&str]); 20] = [
+const ALLOWED: &[(&str, &[&str])] = &[
     ("bellows-types", &["bellows-proto"]),
     ("bellows-proto", &[]),
     ("bellows-client", &[]),
@@ -45,6 +45,8 @@ const ALLOWED: [(&str, &[&str]); 20] = [
         ],
     ),
     ("bellows-vm", &[]),
+    ("bellows-testkit", &["bellows-testkit-macros"]),
+    ("bellows-testkit-macros", &[]),
     ("bellows-sim", &["bellows-core", "bellows-member", "bellows-agent-core"]),
     ("bellows-local", &[]),
     (
@@ -99,6 +101,8 @@ const ALLOWED: [(&str, &[&str]); 20] = [
     ),
 ];
 
+const EVERYWHERE: [&str; 2] = ["bellows-types", "bellows-testkit"];
+
 /// Other crates that pure crates may use outside tests. The raft crate draws its election timeouts from the thread's random source;
 /// `bellows-member` overrides each draw.
 const PURE_MAY_USE: [&str; 6] = ["serde", "strum", "thiserror", "raft", "protobuf", "slog"];
@@ -135,7 +139,7 @@ fn crate_violations(package: &Crate, workspace: &[&str]) -> Vec<String> {
     let Some((_, allowed)) = ALLOWED.iter().find(|(name, _)| *name == package.name) else {
         return vec![format!("{} is missing in the list of allowed dependencies", package.name)];
     };
-    let is_allowed = |name: &str| name == "bellows-types" || name == package.name || allowed.contains(&name);
+    let is_allowed = |name: &str| EVERYWHERE.contains(&name) || name == package.name || allowed.contains(&name);
     let names = package.dependencies.iter().map(|(name, _)| name.as_str());
     let forbidden = names.filter(|name| workspace.contains(name) && !is_allowed(name));
     let mut found: Vec<_> = forbidden.map(|name| format!("{} must not depend on {name}", package.name)).collect();

@@ -1,0 +1,87 @@
+//! Separates tests that run at the same time.
+
+use std::fs::{File, OpenOptions, TryLockError};
+use std::sync::{Once, OnceLock};
+
+use netlink_packet_core::{NLM_F_ACK, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::link::{LinkFlags, LinkMessage};
+use netlink_sys::Socket;
+use netlink_sys::protocols::NETLINK_ROUTE;
+use nix::sched::{CloneFlags, unshare};
+
+use crate::needs;
+
+/// How many values [`machine_wide_number`] has.
+pub const NUMBERS: u32 = 16;
+
+/// The loopback link has this index in every network namespace.
+const LOOPBACK_INDEX: u32 = 1;
+
+/// Moves the test into a new network namespace that has only the loopback link. Later calls do nothing.
+///
+/// Call it on the test's own thread. Threads and processes that it starts afterwards are in that namespace too. The namespace ends with the last
+/// of them, together with its links, routes and firewall rules.
+#[track_caller]
+pub fn own_network() {
+    static ENTERED: Once = Once::new();
+    needs::root();
+    ENTERED.call_once(|| {
+        unshare(CloneFlags::CLONE_NEWNET).expect("root can create a network namespace");
+        enable_loopback();
+    });
+}
+
+/// Returns the names of the links in the calling thread's network namespace. `/sys/class/net` shows those of the namespace that mounted it.
+pub fn link_names() -> Vec<String> {
+    let links = nix::net::if_::if_nameindex().expect("links can be listed");
+    links.iter().map(|link| link.name().to_string_lossy().into_owned()).collect()
+}
+
+fn enable_loopback() {
+    let mut link = LinkMessage::default();
+    link.header.index = LOOPBACK_INDEX;
+    link.header.flags = LinkFlags::Up;
+    link.header.change_mask = LinkFlags::Up;
+    let mut request = NetlinkMessage::from(RouteNetlinkMessage::SetLink(link));
+    request.header.flags = NLM_F_REQUEST | NLM_F_ACK;
+    request.finalize();
+    let mut bytes = vec![0; request.buffer_len()];
+    request.serialize(&mut bytes);
+    let socket = Socket::new(NETLINK_ROUTE).expect("a netlink socket");
+    socket.send(&bytes, 0).expect("the kernel takes the request");
+    let (bytes, _) = socket.recv_from_full().expect("the kernel answers");
+    let answer = NetlinkMessage::<RouteNetlinkMessage>::deserialize(&bytes).expect("a netlink message");
+    assert!(matches!(&answer.payload, NetlinkPayload::Error(ack) if ack.code.is_none()), "lo stays down: {answer:?}");
+}
+
+/// Returns a number below [`NUMBERS`] that no other running test has, for what no namespace separates, such as ranges of user ids. Waits while all
+/// are taken.
+pub fn machine_wide_number() -> u32 {
+    static HELD: OnceLock<(u32, File)> = OnceLock::new();
+    let (number, _) = HELD.get_or_init(|| {
+        let first = std::process::id() % NUMBERS;
+        let mut numbers = (first..first + NUMBERS).map(|number| number % NUMBERS);
+        numbers.find_map(|number| Some((number, try_lock(number)?))).unwrap_or_else(|| {
+            let file = lock_file(first);
+            file.lock().expect("files can be locked");
+            (first, file)
+        })
+    });
+    *number
+}
+
+fn try_lock(number: u32) -> Option<File> {
+    let file = lock_file(number);
+    match file.try_lock() {
+        Ok(()) => Some(file),
+        Err(TryLockError::WouldBlock) => None,
+        Err(TryLockError::Error(error)) => panic!("cannot lock {file:?}: {error}"),
+    }
+}
+
+fn lock_file(number: u32) -> File {
+    let path = std::env::temp_dir().join(format!("bellows-test-{number}.lock"));
+    let file = OpenOptions::new().create(true).append(true).open(&path);
+    file.unwrap_or_else(|error| panic!("cannot open {}: {error}", path.display()))
+}
