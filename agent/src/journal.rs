@@ -300,16 +300,11 @@ mod tests {
     struct SmallDisk(tempfile::TempDir);
 
     impl SmallDisk {
-        /// Returns `None` without root.
-        fn mount() -> Option<Self> {
-            if !nix::unistd::geteuid().is_root() {
-                println!("skipped: only root can mount a small disk");
-                return None;
-            }
+        fn mount() -> Self {
             let dir = tempfile::tempdir().expect("a directory");
             let (none, flags) = (None::<&str>, nix::mount::MsFlags::empty());
             nix::mount::mount(none, dir.path(), Some("tmpfs"), flags, Some("size=4m")).expect("root can mount");
-            Some(Self(dir))
+            Self(dir)
         }
 
         fn fill(&self) {
@@ -328,8 +323,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root: `deploy/test` runs it"]
     fn the_reserved_space_is_usable_on_a_full_disk() {
-        let Some(disk) = SmallDisk::mount() else { return };
+        let disk = SmallDisk::mount();
         let path = disk.0.path().join("journal");
         let (mut journal, _) = Journal::open(&path, &mut SpecStore::default()).expect("a new journal");
         journal.append(&records(), &spec_store()).expect("appended");
@@ -346,8 +342,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root: `deploy/test` runs it"]
     fn space_is_reserved_again_as_the_journal_grows() {
-        let Some(disk) = SmallDisk::mount() else { return };
+        let disk = SmallDisk::mount();
         let (mut journal, _) =
             Journal::open(&disk.0.path().join("journal"), &mut SpecStore::default()).expect("a new journal");
         let many: Vec<Record> = records().into_iter().cycle().take(300).collect();

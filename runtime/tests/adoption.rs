@@ -1,5 +1,8 @@
 //! Containers that a later runtime must not or cannot adopt: it reports them, and they keep running.
 
+#[macro_use]
+extern crate bellows_testkit;
+
 #[path = "support/mod.rs"]
 mod support;
 
@@ -10,6 +13,8 @@ use std::path::PathBuf;
 use bellows_runtime::handle::{AdoptedContainer, ContainerExit};
 use bellows_runtime::{Runtime, RuntimeConfig};
 use support::{TestNode, is_running, test_node};
+
+bellows_testkit::main!();
 
 /// Starts a container, drops its runtime, and returns the pid of its init.
 fn orphan(node: &TestNode) -> u32 {
@@ -41,7 +46,7 @@ fn record(node: &TestNode) -> PathBuf {
 
 #[test]
 fn a_record_of_another_version_is_rejected_and_its_container_keeps_running() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let pid = orphan(&node);
     let record = record(&node);
     let file = fs::File::options().write(true).open(&record).expect("writable");
@@ -65,7 +70,7 @@ fn a_record_of_another_version_is_rejected_and_its_container_keeps_running() {
 
 #[test]
 fn a_container_in_another_cgroup_is_rejected_and_keeps_running() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let pid = orphan(&node);
     let other = node.config().cgroup_parent.replace("/node", "/other");
     let config = RuntimeConfig { cgroup_parent: other.clone(), ..node.config().clone() };

@@ -1,5 +1,8 @@
 //! Runs real containers, as root on this machine. Each test has its own runtime and checks that nothing is left behind.
 
+#[macro_use]
+extern crate bellows_testkit;
+
 mod support;
 
 use std::collections::BTreeSet;
@@ -11,7 +14,10 @@ use std::time::{Duration, Instant};
 use bellows_runtime::handle::{AdoptedContainer, ContainerExit, Error};
 use bellows_runtime::spec::SpecError;
 use bellows_runtime::{ContainerId, ContainerSpec, Runtime, User};
+use bellows_testkit::needs;
 use support::{TestNode, launch_in_its_turn, lines, test_node, wait_until};
+
+bellows_testkit::main!();
 
 fn run(node: &TestNode, runtime: &Runtime, name: &str, args: &[&str]) -> ContainerExit {
     let spec = node.spec(name, args);
@@ -21,7 +27,7 @@ fn run(node: &TestNode, runtime: &Runtime, name: &str, args: &[&str]) -> Contain
 
 #[test]
 fn exit_codes_and_signals_are_reported() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     for code in [0, 7, 255] {
         assert_eq!(
@@ -37,7 +43,7 @@ fn exit_codes_and_signals_are_reported() {
 /// The pool holds as many slots as configured, or as many as the subnet has addresses.
 #[test]
 fn await_pool_returns_when_the_pool_is_full() {
-    let Some(mut node) = test_node() else { return };
+    let mut node = test_node();
     for (ready, made) in [(5, 5), (1000, 30)] {
         node.pool(ready);
         let runtime = node.start();
@@ -51,7 +57,7 @@ fn await_pool_returns_when_the_pool_is_full() {
 /// An image that was deleted and unpacked again is another file tree at the same path.
 #[test]
 fn a_replaced_image_is_mounted_anew() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     for code in [3, 4, 5] {
         let name = format!("code-{code}");
@@ -69,7 +75,7 @@ fn a_replaced_image_is_mounted_anew() {
 /// Short-lived programs may end before their init is executed. Exit codes, output and left processes are handled all the same.
 #[test]
 fn short_lived_programs_lose_no_output_and_no_exit_code() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     let lives: [(&[&str], ContainerExit, &[&str]); 4] = [
         (&["/bin/payload", "exit", "7"], ContainerExit::Code(7), &[]),
@@ -93,8 +99,8 @@ fn short_lived_programs_lose_no_output_and_no_exit_code() {
 
 #[test]
 fn dev_does_not_depend_on_the_image() {
-    let Some(node) = test_node() else { return };
-    let Some(busybox) = node.busybox() else { return };
+    let node = test_node();
+    let busybox = node.busybox();
     support::put(&busybox.join("dev/own"), b"of the image");
     let runtime = node.start();
     for (name, path, code) in [("image", "/dev/own", 1), ("node", "/dev/null", 0)] {
@@ -110,8 +116,8 @@ fn dev_does_not_depend_on_the_image() {
 /// Root file systems are prepared with the size that the slot's last container had.
 #[test]
 fn a_writable_layer_has_its_own_containers_size() {
-    let Some(node) = test_node() else { return };
-    let Some(busybox) = node.busybox() else { return };
+    let node = test_node();
+    let busybox = node.busybox();
     let runtime = node.start();
     for (number, mib) in [1, 1, 4, 1, 4, 4].into_iter().enumerate() {
         let mut spec = node.spec(&format!("df-{number}"), &["/bin/busybox", "df", "-m", "/"]);
@@ -129,7 +135,7 @@ fn a_writable_layer_has_its_own_containers_size() {
 
 #[test]
 fn a_program_with_default_handlers_ends_at_once_on_sigterm() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     let spec = node.spec("sleeper", &["/bin/payload", "sleep"]);
     runtime.launch(&spec).expect("launched");
@@ -143,8 +149,8 @@ fn a_program_with_default_handlers_ends_at_once_on_sigterm() {
 
 #[test]
 fn a_signal_reaches_the_program_but_not_its_children() {
-    let Some(node) = test_node() else { return };
-    let Some(image) = node.busybox() else { return };
+    let node = test_node();
+    let image = node.busybox();
     let runtime = node.start();
     let script = "(until [ -e /stopping ]; do busybox sleep 0.1; done; echo worker finished) & \
                   trap '>/stopping; wait; exit 3' TERM; echo started; while :; do busybox sleep 0.1; done";
@@ -162,7 +168,7 @@ fn a_signal_reaches_the_program_but_not_its_children() {
 /// Closed connections of an earlier container that are still in TIME_WAIT must not block the port.
 #[test]
 fn a_reused_network_has_no_old_connections() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     let (mut seen, mut seen_again) = (BTreeSet::new(), false);
     for number in 0..100 {
@@ -191,7 +197,7 @@ fn a_reused_network_has_no_old_connections() {
 
 #[test]
 fn the_busy_mark_is_reported_while_it_is_held() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     let busy = node.spec("busy", &["/bin/payload", "mark", "1"]);
     let other = node.spec("other", &["/bin/payload", "sleep"]);
@@ -207,7 +213,7 @@ fn the_busy_mark_is_reported_while_it_is_held() {
 
 #[test]
 fn a_missing_program_is_reported_and_leaves_nothing() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     let spec = node.spec("none", &["/bin/nothing"]);
     let error = runtime.launch(&spec).expect_err("there is no such program");
@@ -223,7 +229,7 @@ fn a_missing_program_is_reported_and_leaves_nothing() {
 
 #[test]
 fn a_deleted_state_directory_is_reported_and_leaves_nothing() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     let folder = runtime.config().state.join("containers");
     // The runtime creates directories in the background at the same time.
@@ -246,7 +252,7 @@ fn a_deleted_state_directory_is_reported_and_leaves_nothing() {
 
 #[test]
 fn ids_are_unique_until_forgotten() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     let spec = node.spec("once", &["/bin/payload", "exit", "0"]);
     runtime.launch(&spec).expect("launched");
@@ -262,7 +268,7 @@ fn ids_are_unique_until_forgotten() {
 
 #[test]
 fn exceeding_the_memory_limit_is_reported_as_out_of_memory() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     let mut spec = node.spec("bomb", &["/bin/payload", "memory", "64"]);
     spec.limits.memory_bytes = 16 << 20;
@@ -284,7 +290,7 @@ fn exceeding_the_memory_limit_is_reported_as_out_of_memory() {
 
 #[test]
 fn the_number_of_processes_is_limited() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     let mut spec = node.spec("forks", &["/bin/payload", "fork", "100"]);
     spec.limits.processes = 12;
@@ -297,7 +303,7 @@ fn the_number_of_processes_is_limited() {
 
 #[test]
 fn usage_is_measured_and_a_frozen_container_can_be_killed() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     let spec = node.spec("spin", &["/bin/payload", "spin"]);
     runtime.launch(&spec).expect("launched");
@@ -330,7 +336,7 @@ fn usage_is_measured_and_a_frozen_container_can_be_killed() {
 /// The init may not be executed yet, and until it is, the launcher waits for it.
 #[test]
 fn a_container_frozen_right_after_its_start_blocks_no_other() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     for turn in 0..40 {
         let spec = node.spec(&format!("frozen-{turn}"), &["/bin/payload", "spin"]);
@@ -357,7 +363,7 @@ fn a_container_frozen_right_after_its_start_blocks_no_other() {
 /// Its cgroup is empty and will be used by another container.
 #[test]
 fn an_ended_or_killed_container_cannot_be_frozen() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     for turn in 0..3 {
         let spec = node.spec(&format!("ended-{turn}"), &["/bin/payload", "exit", "0"]);
@@ -380,7 +386,7 @@ fn an_ended_or_killed_container_cannot_be_frozen() {
 /// The init must handle signals although the output never ends.
 #[test]
 fn a_container_with_endless_output_can_be_stopped_and_killed() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     for (name, signal) in [("stopped", 15), ("killed", 9)] {
         let mut spec = node.spec(name, &["/bin/payload", "flood"]);
@@ -396,7 +402,7 @@ fn a_container_with_endless_output_can_be_stopped_and_killed() {
 
 #[test]
 fn the_smallest_limit_of_open_files_is_sufficient() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     let mut spec = node.spec("few", &["/bin/payload", "print", "3"]);
     spec.limits.open_files = 1;
@@ -415,7 +421,7 @@ fn the_smallest_limit_of_open_files_is_sufficient() {
 
 #[test]
 fn a_container_is_reachable_at_its_own_address() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     let spec = node.spec("server", &["/bin/payload", "listen", "80"]);
     let running = runtime.launch(&spec).expect("launched");
@@ -443,7 +449,7 @@ fn a_container_is_reachable_at_its_own_address() {
 
 #[test]
 fn output_is_timestamped_and_rotated() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     assert_eq!(run(&node, &runtime, "few", &["/bin/payload", "print", "3"]), ContainerExit::Code(0));
     let message = lines(&runtime, "few");
@@ -473,8 +479,8 @@ fn output_is_timestamped_and_rotated() {
 
 #[test]
 fn a_container_is_isolated() {
-    let Some(node) = test_node() else { return };
-    let Some(image) = node.busybox() else { return };
+    let node = test_node();
+    let image = node.busybox();
     let runtime = node.start();
     let script = "hostname; echo $$; ls /proc | grep -c '^[0-9]'; cat /proc/self/uid_map; id -u; ls /dev | tr '\\n' ' '; echo; \
         cat /proc/self/cgroup | grep -c '/$'; cat /proc/self/cgroup | grep -v '/$' | grep -c bellows; \
@@ -521,8 +527,8 @@ fn a_container_is_isolated() {
 
 #[test]
 fn program_and_init_may_use_all_cpus() {
-    let Some(node) = test_node() else { return };
-    let Some(image) = node.busybox() else { return };
+    let node = test_node();
+    let image = node.busybox();
     let runtime = node.start();
     let ours = fs::read_to_string("/proc/self/status").expect("our status");
     let ours = ours.lines().find(|line| line.starts_with("Cpus_allowed:")).expect("our CPUs");
@@ -544,11 +550,10 @@ fn program_and_init_may_use_all_cpus() {
 
 #[test]
 fn hidden_directories_are_empty_and_read_only() {
-    let Some(node) = test_node() else { return };
-    let Some(image) = node.busybox() else { return };
+    let node = test_node();
+    let image = node.busybox();
     if fs::read_dir("/sys/firmware").is_ok_and(|mut entries| entries.next().is_none()) {
-        println!("skipped: this machine has nothing in /sys/firmware");
-        return;
+        needs::ignore("this machine has nothing in /sys/firmware");
     }
     let runtime = node.start();
     let script = "[ -d /sys/firmware ] && [ -z \"$(ls /sys/firmware)\" ] || exit 1
@@ -563,8 +568,8 @@ fn hidden_directories_are_empty_and_read_only() {
 
 #[test]
 fn a_program_runs_as_its_user() {
-    let Some(node) = test_node() else { return };
-    let Some(image) = node.busybox() else { return };
+    let node = test_node();
+    let image = node.busybox();
     let runtime = node.start();
     let mut spec =
         node.spec("user", &["sh", "-c", "id; grep CapEff /proc/self/status; touch /x || echo refused; kill -TERM $$"]);
@@ -586,7 +591,7 @@ fn a_program_runs_as_its_user() {
 
 #[test]
 fn containers_outlive_launcher_and_runtime_and_are_adopted() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let first = node.start();
     let stays = node.spec("stays", &["/bin/payload", "sleep"]);
     let ends = node.spec("ends", &["/bin/payload", "sleep"]);
@@ -625,7 +630,7 @@ fn containers_outlive_launcher_and_runtime_and_are_adopted() {
 
 #[test]
 fn three_hundred_containers_leave_no_descriptors() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     let live = |numbers: std::ops::Range<u32>| {
         for n in numbers {
@@ -647,7 +652,7 @@ fn three_hundred_containers_leave_no_descriptors() {
 
 #[test]
 fn launches_from_several_threads_are_independent() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     std::thread::scope(|scope| {
         for thread in 0..4 {
@@ -667,7 +672,7 @@ fn launches_from_several_threads_are_independent() {
 
 #[test]
 fn the_kernels_features_are_probed() {
-    let Some(_place) = test_node() else { return };
+    let _node = test_node();
     let table = Runtime::check(&std::env::temp_dir());
     for row in &table {
         println!("{:45} {:?}", row.feature, row.found);

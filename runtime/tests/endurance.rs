@@ -1,5 +1,8 @@
 //! Six hundred launches, a hundred at a time, leave nothing in the runtime, its launcher or the kernel. Speed is measured elsewhere.
 
+#[macro_use]
+extern crate bellows_testkit;
+
 #[path = "support/remote_runtime.rs"]
 mod remote_runtime;
 mod support;
@@ -9,6 +12,8 @@ use std::fs;
 use bellows_runtime::handle::ContainerExit;
 use bellows_runtime::{Runtime, bench};
 use support::{test_node, wait_until};
+
+bellows_testkit::main!();
 
 const COUNT: usize = 300;
 const PARALLEL: usize = 100;
@@ -31,7 +36,7 @@ fn resident_kib(pid: u32) -> u64 {
 
 #[test]
 fn six_hundred_launches_leave_nothing() {
-    let Some(mut node) = test_node() else { return };
+    let mut node = test_node();
     node.widen();
     let runtime = node.start();
     half(&runtime, &node, "first");

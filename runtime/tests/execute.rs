@@ -1,5 +1,8 @@
 //! Executes programs in running containers: they have the app's limits, end with their caller, and the app cannot reach them while they enter.
 
+#[macro_use]
+extern crate bellows_testkit;
+
 mod support;
 
 use std::fs::File;
@@ -10,15 +13,17 @@ use bellows_runtime::handle::{ContainerExit, Error, ExecProcess, ExecStdio, Exec
 use bellows_runtime::{ContainerSpec, Runtime, User};
 use support::{TestNode, is_running, lines, test_node, wait_until};
 
+bellows_testkit::main!();
+
 /// Starts a runtime with a busybox container that runs `script`. Returns `None`, with a message, where that is not possible.
-fn shell(script: &str) -> Option<(TestNode, Runtime, ContainerSpec)> {
-    let node = test_node()?;
-    let image = node.busybox()?;
+fn shell(script: &str) -> (TestNode, Runtime, ContainerSpec) {
+    let node = test_node();
+    let image = node.busybox();
     let runtime = node.start();
     let mut spec = node.spec("app", &["sh", "-c", script]);
     spec.root = image;
     runtime.launch(&spec).expect("launched");
-    Some((node, runtime, spec))
+    (node, runtime, spec)
 }
 
 /// Waits until the init, its shell and the shell's sleep run.
@@ -71,7 +76,7 @@ fn done(node: TestNode, runtime: Runtime) {
 
 #[test]
 fn streams_are_separate_and_the_exit_code_is_reported() {
-    let Some((node, runtime, spec)) = shell(WAIT) else { return };
+    let (node, runtime, spec) = shell(WAIT);
     let message = run(&runtime, &spec, &["sh", "-c", "cat; echo wrong >&2; exit 7"], b"from outside");
     assert_eq!(
         (&message.output[..], &message.errors[..], message.exit),
@@ -87,7 +92,7 @@ fn streams_are_separate_and_the_exit_code_is_reported() {
 
 #[test]
 fn a_program_has_the_apps_environment_and_limits() {
-    let Some((node, runtime, mut spec)) = shell(WAIT) else { return };
+    let (node, runtime, mut spec) = shell(WAIT);
     spec.user = User { uid: 33, gid: 44, groups: vec![5] };
     spec.working_dir = "/bin".into();
     spec.env = vec!["COLOUR=blue".into()];
@@ -122,7 +127,7 @@ fn a_program_has_the_apps_environment_and_limits() {
 
 #[test]
 fn missing_programs_and_other_files_have_different_errors() {
-    let Some((node, runtime, spec)) = shell(WAIT) else { return };
+    let (node, runtime, spec) = shell(WAIT);
     let refused = |args: &[&str]| match runtime.execute(&with_args(&spec, args), ExecStdio::Pipes) {
         Err(Error::Enter { failure, .. }) => (failure.step, failure.errno),
         other => panic!("{other:?}"),
@@ -145,7 +150,7 @@ fn missing_programs_and_other_files_have_different_errors() {
 
 #[test]
 fn a_working_directory_cannot_be_reached_through_a_descriptor() {
-    let Some((node, runtime, spec)) = shell(WAIT) else { return };
+    let (node, runtime, spec) = shell(WAIT);
     for number in 0..64 {
         let spec =
             ContainerSpec { working_dir: format!("/proc/self/fd/{number}").into(), ..with_args(&spec, &["cat"]) };
@@ -159,7 +164,7 @@ fn a_working_directory_cannot_be_reached_through_a_descriptor() {
 
 #[test]
 fn dropping_the_handle_kills_the_program_and_its_group() {
-    let Some((node, runtime, spec)) = shell(WAIT) else { return };
+    let (node, runtime, spec) = shell(WAIT);
     let before = settled(&runtime, &spec);
     let execution =
         runtime.execute(&with_args(&spec, &["sh", "-c", "trap '' TERM HUP; busybox sleep 1000; :"]), ExecStdio::Pipes);
@@ -172,7 +177,7 @@ fn dropping_the_handle_kills_the_program_and_its_group() {
 
 #[test]
 fn a_program_ends_with_its_container() {
-    let Some((node, runtime, spec)) = shell(WAIT) else { return };
+    let (node, runtime, spec) = shell(WAIT);
     let execution = runtime.execute(&with_args(&spec, &["cat"]), ExecStdio::Pipes).expect("executed");
     runtime.kill(&spec.id).expect("killed");
     assert_eq!(execution.wait().expect("it ends"), ContainerExit::Signal(9));
@@ -186,7 +191,7 @@ fn a_program_ends_with_its_container() {
 
 #[test]
 fn a_frozen_container_cannot_be_entered() {
-    let Some((node, runtime, spec)) = shell(WAIT) else { return };
+    let (node, runtime, spec) = shell(WAIT);
     runtime.freeze(&spec.id).expect("frozen");
     let refused = runtime.execute(&with_args(&spec, &["cat"]), ExecStdio::Pipes);
     assert!(matches!(refused, Err(Error::Frozen(_))), "{refused:?}");
@@ -216,7 +221,7 @@ fn on_terminal(runtime: &Runtime, spec: &ContainerSpec, args: &[&str]) -> (ExecP
 
 #[test]
 fn a_terminal_has_a_name_a_size_and_signals() {
-    let Some((node, runtime, mut spec)) = shell(WAIT) else { return };
+    let (node, runtime, mut spec) = shell(WAIT);
     spec.user.uid = 33;
     let script = "busybox tty; busybox stty size; trap 'busybox stty size; exit 5' WINCH; busybox stty -echo; echo ready; while :; do read x; done";
     let (execution, mut terminal) = on_terminal(&runtime, &spec, &["sh", "-c", script]);
@@ -239,11 +244,9 @@ fn a_terminal_has_a_name_a_size_and_signals() {
 /// The app replaces /dev/pts/ptmx by a file of its own, which must not be used as a terminal.
 #[test]
 fn a_terminal_is_not_opened_from_a_replaced_path() {
-    let Some((node, runtime, spec)) = shell(
+    let (node, runtime, spec) = shell(
         "busybox mv /dev /was && busybox mkdir -p /dev/pts && busybox mkfifo /dev/pts/ptmx && echo moved; busybox sleep 1000",
-    ) else {
-        return;
-    };
+    );
     let moved = || lines(&runtime, "app").iter().any(|line| line.text == "moved" || line.stream == "stderr");
     wait_until("the app has tried", moved);
     let refused = runtime.execute(&with_args(&spec, &["/bin/cat"]), ExecStdio::Terminal(TerminalSize::default()));
@@ -267,7 +270,7 @@ fn archive(name: &str, content: &[u8]) -> Vec<u8> {
 
 #[test]
 fn copied_files_belong_to_the_apps_user_and_count_towards_its_limits() {
-    let Some((node, runtime, mut spec)) = shell(WAIT) else { return };
+    let (node, runtime, mut spec) = shell(WAIT);
     spec.user = User { uid: 33, gid: 44, groups: Vec::new() };
     let into = |path: &str, content: &[u8]| {
         let what = FileCopy::In { path: path.into(), must_be_directory: false };
@@ -309,7 +312,7 @@ fn the_app_cannot_inspect_entering_processes() {
                for f in $p/fd/*; do l=$(busybox readlink $f) && case $l in pipe:*|/dev/null|/proc/*|/bin/*) ;; *) echo \"fd $l\";; esac; done; \
                r=$(busybox readlink $p/root) && case $r in /) ;; *) echo \"root $r\";; esac; \
                done 2>/dev/null; echo round; done";
-    let Some((node, runtime, spec)) = shell(spy) else { return };
+    let (node, runtime, spec) = shell(spy);
     let rounds = || lines(&runtime, "app").iter().filter(|line| line.text == "round").count();
     wait_until("the app looks", || rounds() > 0);
     for _ in 0..60 {
@@ -325,7 +328,7 @@ fn the_app_cannot_inspect_entering_processes() {
 
 #[test]
 fn a_supervisor_is_reaped_when_its_launcher_has_died() {
-    let Some((node, runtime, spec)) = shell(WAIT) else { return };
+    let (node, runtime, spec) = shell(WAIT);
     let execution = runtime.execute(&with_args(&spec, &["cat"]), ExecStdio::Pipes).expect("executed");
     let launcher = runtime.launcher_pids()[0];
     let children = std::fs::read_to_string(format!("/proc/{launcher}/task/{launcher}/children")).expect("it lives");
@@ -344,8 +347,8 @@ fn a_supervisor_is_reaped_when_its_launcher_has_died() {
 
 #[test]
 fn a_program_can_be_its_own_init() {
-    let Some(node) = test_node() else { return };
-    let Some(image) = node.busybox() else { return };
+    let node = test_node();
+    let image = node.busybox();
     let runtime = node.start();
     let script = "trap 'echo signalled; exit 5' USR1; echo process $$; cat /proc/1/comm; cat /proc/keys | wc -c; \
                   grep -E 'CapEff|NoNewPrivs|Seccomp:' /proc/self/status; while :; do busybox sleep 0.1; done";

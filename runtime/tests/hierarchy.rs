@@ -1,4 +1,7 @@
-//! Real cgroup v2: where cgroups are created and which limits they get. Skipped on machines with v1.
+//! Real cgroup v2: where cgroups are created and which limits they get. Ignored on machines with v1.
+
+#[macro_use]
+extern crate bellows_testkit;
 
 mod support;
 
@@ -9,29 +12,26 @@ use std::process::Command;
 
 use bellows_runtime::handle::ContainerExit;
 use bellows_runtime::{Runtime, RuntimeConfig};
+use bellows_testkit::needs;
 use rustix::fs::XattrFlags;
 use support::{TestNode, test_node, wait_until};
 
+bellows_testkit::main!();
+
 const ROOT: &str = "/sys/fs/cgroup";
 
-/// Returns `None` on machines with cgroup v1.
-fn v2_place() -> Option<TestNode> {
+fn v2_place() -> TestNode {
     if !Path::new(ROOT).join("cgroup.controllers").exists() {
-        println!("skipped: {ROOT} is cgroup v1");
-        return None;
+        needs::ignore(format!("{ROOT} is cgroup v1; the virtual machine runs this test"));
     }
     test_node()
 }
 
-/// Moving this process would disturb parallel tests. In the virtual machine tests run one after the other.
-fn can_move_process() -> bool {
-    let in_vm = std::env::var_os("BELLOWS_IN_VM").is_some();
-    if !in_vm {
-        println!(
-            "skipped: moves the test's own process, which is possible only in the virtual machine (BELLOWS_IN_VM)"
-        );
+/// These tests change cgroups at the root of the hierarchy, which belong to the machine's service manager.
+fn needs_virtual_machine() {
+    if std::env::var_os("BELLOWS_IN_VM").is_none() {
+        needs::ignore("changes the machine's own cgroups; the virtual machine runs this test");
     }
-    in_vm
 }
 
 fn read(path: PathBuf) -> String {
@@ -57,7 +57,7 @@ fn group_of_a_container(node: &TestNode, runtime: &Runtime) -> PathBuf {
 
 #[test]
 fn all_levels_enable_controllers_and_the_container_has_its_limits() {
-    let Some(node) = v2_place() else { return };
+    let node = v2_place();
     let runtime = node.start();
     let mut spec = node.spec("bounded", &["/bin/payload", "sleep"]);
     spec.limits.cpu_milli = 250;
@@ -125,10 +125,8 @@ impl Drop for ProcessMove {
 
 #[test]
 fn agent_in_a_delegated_leaf_creates_cgroups_beside_it() {
-    let Some(node) = v2_place() else { return };
-    if !can_move_process() {
-        return;
-    }
+    let node = v2_place();
+    needs_virtual_machine();
     let moved = ProcessMove::to(&["unit.service", "unit.service/agent"]);
     rustix::fs::setxattr(&moved.made[0], "trusted.delegate", b"1", XattrFlags::empty()).expect("marked");
     let runtime = node.start();
@@ -149,10 +147,8 @@ fn agent_in_a_delegated_leaf_creates_cgroups_beside_it() {
 
 #[test]
 fn delegated_agent_continues_in_the_tree_of_an_undelegated_one() {
-    let Some(node) = v2_place() else { return };
-    if !can_move_process() {
-        return;
-    }
+    let node = v2_place();
+    needs_virtual_machine();
     let by_hand = node.start();
     let spec = node.spec("stays", &["/bin/payload", "sleep"]);
     let group = group_of(by_hand.launch(&spec).expect("launched").pid);
@@ -176,10 +172,8 @@ fn delegated_agent_continues_in_the_tree_of_an_undelegated_one() {
 
 #[test]
 fn occupied_cgroup_error_lists_its_processes() {
-    let Some(node) = v2_place() else { return };
-    if !can_move_process() {
-        return;
-    }
+    let node = v2_place();
+    needs_virtual_machine();
     let moved = ProcessMove::to(&["occupied"]);
     let config = RuntimeConfig { cgroup_parent: "occupied/node".into(), ..node.config().clone() };
     let message = Runtime::start(config).expect_err("the cgroup contains this process").to_string();
@@ -195,27 +189,28 @@ fn occupied_cgroup_error_lists_its_processes() {
 /// Set in the inner process of the next test.
 const INNER: &str = "BELLOWS_TEST_INNER";
 
+fn run_at_a_namespace_root(node: &TestNode) {
+    let runtime = node.start();
+    let group = group_of_a_container(node, &runtime);
+    assert!(group.starts_with(Path::new(ROOT).join(&runtime.config().cgroup_parent)), "{}", group.display());
+    assert_eq!(group_of(std::process::id()), Path::new(ROOT).join("system"));
+    runtime.shutdown().expect("shut down");
+    node.assert_clean();
+}
+
 /// As in a privileged container, whose processes are at the root of its cgroup namespace.
 #[test]
 fn processes_at_a_namespace_root_are_moved_to_a_leaf() {
-    let Some(node) = v2_place() else { return };
+    let node = v2_place();
     if std::env::var_os(INNER).is_some() {
-        let runtime = node.start();
-        let group = group_of_a_container(&node, &runtime);
-        assert!(group.starts_with(Path::new(ROOT).join(&runtime.config().cgroup_parent)), "{}", group.display());
-        assert_eq!(group_of(std::process::id()), Path::new(ROOT).join("system"));
-        runtime.shutdown().expect("shut down");
-        node.assert_clean();
-        return;
+        return run_at_a_namespace_root(&node);
     }
-    if !can_move_process() {
-        return;
-    }
+    needs_virtual_machine();
     let group = Path::new(ROOT).join("namespace");
     fs::create_dir(&group).expect("a group");
     let procs = fs::OpenOptions::new().write(true).open(group.join("cgroup.procs")).expect("its members");
     let mut inner = Command::new(std::env::current_exe().expect("this test"));
-    inner.args(["--exact", "processes_at_a_namespace_root_are_moved_to_a_leaf", "--nocapture"]).env(INNER, "1");
+    inner.args(["--exact", "processes_at_a_namespace_root_are_moved_to_a_leaf"]).env(INNER, "1");
     // SAFETY: plain calls with valid C strings, in a child with one thread.
     unsafe {
         inner.pre_exec(move || {

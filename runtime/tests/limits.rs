@@ -1,5 +1,8 @@
 //! Resource limits: the values in the control files, and their effect.
 
+#[macro_use]
+extern crate bellows_testkit;
+
 mod support;
 
 use std::fs::{self, File};
@@ -9,7 +12,10 @@ use std::time::{Duration, Instant};
 
 use bellows_runtime::handle::{ContainerExit, Error};
 use bellows_runtime::{ContainerSpec, IoLimits, Runtime};
+use bellows_testkit::needs;
 use support::{test_node, wait_until};
+
+bellows_testkit::main!();
 
 const ROOT: &str = "/sys/fs/cgroup";
 const MIB: u64 = 1 << 20;
@@ -50,7 +56,7 @@ fn pin_to_one_cpu() {
 
 #[test]
 fn cpu_weight_divides_a_busy_cpu() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     pin_to_one_cpu();
     let runtime = node.start();
     let specs = [("light", 100), ("heavy", 400)].map(|(name, weight)| {
@@ -86,10 +92,16 @@ fn write_uncached(path: &Path, bytes: u64) {
     assert_eq!(unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) }, 0);
 }
 
+/// Ends a test on a machine whose kernel or disk cannot limit I/O.
+fn without_io_limits(runtime: Runtime, error: &Error) -> ! {
+    runtime.shutdown().expect("shut down");
+    needs::ignore(format!("I/O cannot be limited here: {error}: {:?}", std::error::Error::source(error)))
+}
+
 #[test]
 fn io_limit_slows_reads() {
-    let Some(node) = test_node() else { return };
-    let Some(image) = node.busybox() else { return };
+    let node = test_node();
+    let image = node.busybox();
     let file = image.join("data");
     let runtime = node.start();
     let took = |io: IoLimits| {
@@ -112,7 +124,7 @@ fn io_limit_slows_reads() {
             println!("6 MiB at 2 MiB/s: {} ms; without a limit {} ms", slow.as_millis(), fast.as_millis());
             assert!(slow > Duration::from_millis(2000) && fast < slow / 2, "{slow:?}, {fast:?}");
         }
-        (Err(error), Ok(_)) => println!("skipped: {error}: {:?}", std::error::Error::source(&error)),
+        (Err(error), Ok(_)) => without_io_limits(runtime, &error),
         other => panic!("{other:?}"),
     }
     runtime.shutdown().expect("shut down");
@@ -121,7 +133,7 @@ fn io_limit_slows_reads() {
 
 #[test]
 fn io_limits_end_with_their_container() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     let mut spec = node.spec("bounded", &["/bin/payload", "sleep"]);
     let io = IoLimits { read_bytes: 3 * MIB, write_bytes: MIB, read_operations: 300, write_operations: 100 };
@@ -132,10 +144,7 @@ fn io_limits_end_with_their_container() {
         spec.limits.io = io;
         let pid = match runtime.launch(&spec) {
             Ok(running) => running.pid,
-            Err(error) => {
-                println!("skipped: {error}: {:?}", std::error::Error::source(&error));
-                break;
-            }
+            Err(error) => without_io_limits(runtime, &error),
         };
         let kinds = [("read_bps", "rbps="), ("write_bps", "wbps="), ("read_iops", "riops="), ("write_iops", "wiops=")];
         let found = kinds.map(|(v1, v2)| {
@@ -154,8 +163,8 @@ fn io_limits_end_with_their_container() {
 /// What common programs expect: runtimes look for their memory limit, databases use shared memory, and web servers open their outputs by name.
 #[test]
 fn programs_find_their_limit_shared_memory_and_outputs() {
-    let Some(node) = test_node() else { return };
-    let Some(image) = node.busybox() else { return };
+    let node = test_node();
+    let image = node.busybox();
     let runtime = node.start();
     let script = "cat /sys/fs/cgroup/memory.max 2>/dev/null || cat /sys/fs/cgroup/memory/memory.limit_in_bytes
         echo x >/dev/shm/x && grep -q ' /dev/shm tmpfs ' /proc/mounts && echo shared
@@ -180,36 +189,46 @@ fn programs_find_their_limit_shared_memory_and_outputs() {
 
 #[test]
 fn containers_do_not_swap() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let runtime = node.start();
     let mut spec = node.spec("swapper", &["/bin/payload", "sleep"]);
     let pid = runtime.launch(&spec).expect("launched").pid;
     let own = control_file(pid, "memory", "memory.swappiness", "../memory.swap.max");
-    if own.exists() {
-        assert_eq!(read(&own), "0", "{}", own.display());
-    }
+    let setting = own.exists().then(|| read(&own));
     end(&runtime, &spec);
+    runtime.shutdown().expect("shut down");
+    node.assert_clean();
+    assert_eq!(setting.unwrap_or_else(|| needs::ignore("this kernel does not account for swap")), "0");
+}
+
+#[test]
+fn a_container_is_killed_instead_of_swapped() {
     if std::env::var_os("BELLOWS_IN_VM").is_none() {
-        println!("skipped: the effect needs swap and is tested in a virtual machine only (BELLOWS_IN_VM)");
-    } else if own.exists() {
-        let swap = node.image().join("swap");
-        swap_on(&swap, 64 * MIB);
-        let exit = |spec: &ContainerSpec| {
-            runtime.launch(spec).expect("launched");
-            let exit = runtime.reap(&spec.id).expect("reaped").exit;
-            runtime.forget(&spec.id).expect("forgotten");
-            exit
-        };
-        spec.args = ["/bin/payload", "memory", "48"].map(str::to_owned).to_vec();
-        spec.limits.memory_bytes = 24 * MIB;
-        assert_eq!(exit(&spec), ContainerExit::OutOfMemory);
-        // With swap allowed, the same program succeeds.
-        fs::write(&own, "max").expect("allowed");
-        assert_eq!(exit(&spec), ContainerExit::Code(0));
-        let path = std::ffi::CString::new(swap.as_os_str().as_encoded_bytes()).expect("a path");
-        // SAFETY: valid C string.
-        assert_eq!(unsafe { libc::swapoff(path.as_ptr()) }, 0);
+        needs::ignore("turns on swap for the whole machine; the virtual machine runs this test");
     }
+    let node = test_node();
+    let runtime = node.start();
+    let mut spec = node.spec("swapper", &["/bin/payload", "sleep"]);
+    let pid = runtime.launch(&spec).expect("launched").pid;
+    let own = control_file(pid, "memory", "memory.swappiness", "../memory.swap.max");
+    end(&runtime, &spec);
+    let swap = node.image().join("swap");
+    swap_on(&swap, 64 * MIB);
+    let exit = |spec: &ContainerSpec| {
+        runtime.launch(spec).expect("launched");
+        let exit = runtime.reap(&spec.id).expect("reaped").exit;
+        runtime.forget(&spec.id).expect("forgotten");
+        exit
+    };
+    spec.args = ["/bin/payload", "memory", "48"].map(str::to_owned).to_vec();
+    spec.limits.memory_bytes = 24 * MIB;
+    assert_eq!(exit(&spec), ContainerExit::OutOfMemory);
+    // With swap allowed, the same program succeeds.
+    fs::write(&own, "max").expect("allowed");
+    assert_eq!(exit(&spec), ContainerExit::Code(0));
+    let path = std::ffi::CString::new(swap.as_os_str().as_encoded_bytes()).expect("a path");
+    // SAFETY: valid C string.
+    assert_eq!(unsafe { libc::swapoff(path.as_ptr()) }, 0);
     runtime.shutdown().expect("shut down");
     node.assert_clean();
 }

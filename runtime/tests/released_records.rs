@@ -1,5 +1,8 @@
 //! Records of containers that a released runtime left: a later runtime must read how each of them ended.
 
+#[macro_use]
+extern crate bellows_testkit;
+
 #[path = "support/mod.rs"]
 mod support;
 
@@ -8,12 +11,14 @@ use std::collections::BTreeMap;
 use bellows_runtime::handle::AdoptedContainer;
 use support::test_node;
 
+bellows_testkit::main!();
+
 /// An agent's state folder, written by `deploy/bellows/tests/released/make.sh`.
 const AGENT: &[u8] = include_bytes!("../../deploy/bellows/tests/released/data/agent.tar.zst");
 
 #[test]
 fn released_records_tell_how_their_containers_ended() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let folder = tempfile::tempdir().expect("a temporary folder");
     let archive = zstd::decode_all(AGENT).expect("the data is compressed with zstd");
     tar::Archive::new(&*archive).unpack(folder.path()).expect("the data is a tar archive");

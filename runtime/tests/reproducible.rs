@@ -4,6 +4,9 @@
 //! Not compared: numbers that the kernel assigns (inodes, mounts, devices, cgroup hierarchies, start times), counters, and what identifies the node
 //! (address, link numbers, start of the id range).
 
+#[macro_use]
+extern crate bellows_testkit;
+
 #[path = "../image/tests/image_support/mod.rs"]
 mod image_support;
 #[path = "support/remote_runtime.rs"]
@@ -15,9 +18,12 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use bellows_image::Store;
+use bellows_testkit::needs;
 use image_support::{Compression, Layer, TestImage};
 use remote_runtime::RemoteRuntime;
-use support::{TestNode, test_node};
+use support::{TestNode, test_node_in_this_network};
+
+bellows_testkit::main!();
 
 /// Settings that a container must not inherit.
 #[derive(Clone, Copy)]
@@ -183,12 +189,8 @@ echo "== settings"; find /proc/sys/net /proc/sys/fs/mqueue /proc/sys/kernel/sem 
 echo "== network"; ls /sys/class/net; cut -d: -f1 /proc/net/dev; ls -l /sys | sed 's/^\(.\{10\}\).* /\1 /'
 "#;
 
-fn image() -> Option<TestImage> {
-    let busybox = fs::read("/bin/busybox").ok()?;
-    let files = bellows_image::build::executable_with_libraries("/bin/busybox".as_ref()).ok()?;
-    if files.len() > 1 {
-        return None;
-    }
+fn image() -> TestImage {
+    let busybox = fs::read(needs::static_busybox()).expect("busybox is readable");
     let mut layer =
         Layer::default().folder("bin/", 0o711).raw(b"bin/busybox", b'0', 0o4755, b"", busybox.len() as u64, &busybox);
     for name in [
@@ -213,7 +215,7 @@ fn image() -> Option<TestImage> {
     }
     let other =
         Layer::default().folder("etc/", 0o750).file("etc/passwd", b"root:x:0:0::/:/bin/sh\n").folder("tmp/", 0o1777);
-    Some(TestImage::new(&[layer.finish(), other.finish()], Compression::Gzip))
+    TestImage::new(&[layer.finish(), other.finish()], Compression::Gzip)
 }
 
 /// Changes sysctls of the host until dropped.
@@ -247,8 +249,9 @@ fn value_in_new_network(name: &'static str) -> String {
     thread.join().expect("read").split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-fn fingerprint(without: &[&str], host: HostSettings, blobs: &TestImage) -> Option<String> {
-    let node = test_node()?;
+fn fingerprint(without: &[&str], host: HostSettings, blobs: &TestImage) -> String {
+    // New network namespaces copy their settings from the machine's, so the test must stay in it.
+    let node = test_node_in_this_network();
     let _settings = HostSysctls::change(host.inherited);
     for (name, value) in host.inherited {
         // Without a reset, containers would inherit this value.
@@ -266,22 +269,19 @@ fn fingerprint(without: &[&str], host: HostSettings, blobs: &TestImage) -> Optio
     agent.ask("shutdown");
     agent.end();
     node.assert_clean();
-    Some(output.replace('\u{1}', "\n"))
+    output.replace('\u{1}', "\n")
 }
 
 #[test]
 fn containers_look_the_same_on_different_hosts() {
-    let Some(blobs) = image() else {
-        println!("skipped: no static /bin/busybox on this machine");
-        return;
-    };
+    let blobs = image();
     let mut seen = Vec::new();
     for host in HOSTS {
-        let Some(one) = fingerprint(&[], host, &blobs) else { return };
+        let one = fingerprint(&[], host, &blobs);
         seen.push(one);
     }
     // A launcher that does not reset its settings shows that the comparison works.
-    let Some(kept) = fingerprint(&["inherited_settings"], HOSTS[1], &blobs) else { return };
+    let kept = fingerprint(&["inherited_settings"], HOSTS[1], &blobs);
     for inherited in ["oom_score_adj: 900", "coredump_filter: 0000007f", "example.org"] {
         assert!(kept.contains(inherited) && !seen[1].contains(inherited), "{inherited}: {kept}");
     }

@@ -1,5 +1,8 @@
 //! An unchanged root file system is reused for the next container of the same tenant. A changed one is not.
 
+#[macro_use]
+extern crate bellows_testkit;
+
 mod support;
 
 use std::fs;
@@ -7,33 +10,30 @@ use std::os::fd::AsFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use bellows_runtime::{ContainerSpec, Runtime, names};
+use bellows_testkit::needs;
 use rustix::thread::LinkNameSpaceType;
 use support::{TestNode, launch_in_its_turn, lines, test_node, wait_until};
+
+bellows_testkit::main!();
 
 /// Prints what an app sees of its root, except its own name and address.
 const LOOK: &str = "busybox find / -xdev ! -path '/proc*' ! -path '/sys*' ! -path '/dev/pts' ! -path '/dev/mqueue' -exec busybox stat -c '%n %f %u %g %s %Y %h' {} + \
                     | grep -v '^/etc/host'; cat /etc/resolv.conf; busybox stat -c '%n %f %u %g %Y %h' /etc/hosts /etc/hostname";
 
-/// These tests share one range of ids, and each needs a single slot for all its containers.
-static ALONE: Mutex<()> = Mutex::new(());
-
-/// Returns `None`, with a message, where root file systems are never reused.
-fn ready() -> Option<(TestNode, PathBuf, MutexGuard<'static, ()>)> {
+/// The tests that call this share one range of ids and run alone. Each needs a single slot for all its containers.
+fn ready() -> (TestNode, PathBuf) {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").expect("a kernel says what it is");
     let mut numbers = release.split(['.', '-']).map_while(|part| part.parse::<u32>().ok());
     if (numbers.next(), numbers.next()) < (Some(6), Some(15)) {
-        println!("skipped: roots are used again from Linux 6.15 on, this is {release}");
-        return None;
+        needs::ignore(format!("roots are used again from Linux 6.15 on, this is {}", release.trim()));
     }
-    let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut node = test_node()?;
+    let mut node = test_node();
     node.with_the_last_ids();
-    let image = node.busybox()?;
-    Some((node, image, alone))
+    let image = node.busybox();
+    (node, image)
 }
 
 struct RootfsView {
@@ -94,9 +94,9 @@ fn another(image: &Path, number: usize) -> PathBuf {
     copy
 }
 
-#[test]
+#[test(alone)]
 fn an_unchanged_root_serves_the_next_container_of_its_tenant() {
-    let Some((node, image, _alone)) = ready() else { return };
+    let (node, image) = ready();
     let runtime = node.start();
     let spec = |name: &str, tenant: &str| {
         let mut spec = node.spec(name, &["-"]);
@@ -127,9 +127,9 @@ fn an_unchanged_root_serves_the_next_container_of_its_tenant() {
 }
 
 /// Reuse is only proven safe for containers with default privileges.
-#[test]
+#[test(alone)]
 fn a_container_with_added_capabilities_keeps_its_root() {
-    let Some((node, image, _alone)) = ready() else { return };
+    let (node, image) = ready();
     let runtime = node.start();
     let spec = |name: &str| {
         let mut spec = node.spec(name, &["-"]);
@@ -176,9 +176,9 @@ fn named_socket(network: PathBuf) -> UnixDatagram {
     bound.join().expect("a socket")
 }
 
-#[test]
+#[test(alone)]
 fn a_changed_root_is_not_reused() {
-    let Some((node, image, _alone)) = ready() else { return };
+    let (node, image) = ready();
     let runtime = node.start();
     let attribute = |root: &Path| {
         let hosts = root.join("etc/hosts");

@@ -1,5 +1,8 @@
 //! Read-only root, shared memory, ulimits and sysctls of a container.
 
+#[macro_use]
+extern crate bellows_testkit;
+
 mod support;
 
 use std::path::Path;
@@ -7,6 +10,8 @@ use std::path::Path;
 use bellows_runtime::handle::{ContainerExit, Error, ExecStdio, ExecStreams};
 use bellows_runtime::{ContainerLimits, ContainerSpec, ResourceLimit, Runtime};
 use support::{TestNode, lines, test_node};
+
+bellows_testkit::main!();
 
 fn spec_with(node: &TestNode, image: &Path, script: &str) -> ContainerSpec {
     ContainerSpec { root: image.to_owned(), ..node.spec("app", &["sh", "-c", script]) }
@@ -24,8 +29,8 @@ fn output(runtime: &Runtime, spec: &ContainerSpec) -> Vec<String> {
 
 #[test]
 fn a_read_only_root_keeps_shared_memory_writable() {
-    let Some(node) = test_node() else { return };
-    let Some(image) = node.busybox() else { return };
+    let node = test_node();
+    let image = node.busybox();
     let runtime = node.start();
     let script = "(>/etc/new) 2>/dev/null || echo refused; >/dev/shm/new && busybox df -k /dev/shm | busybox tail -n 1";
     let mut spec = spec_with(&node, &image, script);
@@ -43,8 +48,8 @@ fn a_read_only_root_keeps_shared_memory_writable() {
 
 #[test]
 fn ulimits_replace_the_default_limits() {
-    let Some(node) = test_node() else { return };
-    let Some(image) = node.busybox() else { return };
+    let node = test_node();
+    let image = node.busybox();
     let runtime = node.start();
     let look = "ulimit -Sn; ulimit -Hn; ulimit -Hc; ulimit -Hl";
     let mut spec = spec_with(&node, &image, &format!("{look}; cat"));
@@ -72,8 +77,8 @@ fn ulimits_replace_the_default_limits() {
 
 #[test]
 fn sysctls_end_with_their_container() {
-    let Some(mut node) = test_node() else { return };
-    let Some(image) = node.busybox() else { return };
+    let mut node = test_node();
+    let image = node.busybox();
     node.with_two_addresses();
     let runtime = node.start();
     let script = "cat /proc/sys/net/core/somaxconn /proc/sys/kernel/shmmni";
@@ -107,8 +112,8 @@ fn cpu_setting(pid: u32, v1: &str, v2: &str) -> String {
 
 #[test]
 fn the_cpu_limit_and_weight_of_a_running_container_can_change() {
-    let Some(node) = test_node() else { return };
-    let Some(image) = node.busybox() else { return };
+    let node = test_node();
+    let image = node.busybox();
     let runtime = node.start();
     let mut spec = spec_with(&node, &image, "exec busybox sleep 1000");
     (spec.limits.cpu_milli, spec.limits.cpu_weight) = (2000, 10);

@@ -4,6 +4,9 @@
 //! The runtime runs in its own process (`support/command_server.rs`). Mounts are made by the test's thread, which has its own mount namespace and
 //! passes it on.
 
+#[macro_use]
+extern crate bellows_testkit;
+
 #[path = "support/remote_runtime.rs"]
 mod remote_runtime;
 mod support;
@@ -14,6 +17,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
+use bellows_testkit::needs;
 use remote_runtime::{Answer, RemoteRuntime};
 use rustix::fs::{IFlags, ioctl_getflags};
 use rustix::mount::{
@@ -22,6 +26,8 @@ use rustix::mount::{
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 use support::{TestNode, test_node, wait_until};
+
+bellows_testkit::main!();
 
 const LAUNCH: &str = "launch one /bin/payload sleep";
 
@@ -85,7 +91,7 @@ fn left_nothing(mut runtime: RemoteRuntime, node: &TestNode) {
 
 #[test]
 fn a_full_disk_is_reported_and_launches_continue_when_it_has_space() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     own_mounts();
     let state = &node.config().state;
     fs::create_dir_all(state).expect("a folder");
@@ -106,7 +112,8 @@ fn a_full_disk_is_reported_and_launches_continue_when_it_has_space() {
 
 #[test]
 fn inodes_are_spread_only_on_a_disk_without_a_journal() {
-    let Some(node) = test_node() else { return };
+    needs::programs(&["mkfs.ext4", "mount"]);
+    let node = test_node();
     own_mounts();
     let state = &node.config().state;
     fs::create_dir_all(state).expect("a folder");
@@ -115,10 +122,7 @@ fn inodes_are_spread_only_on_a_disk_without_a_journal() {
         File::create(&image).and_then(|file| file.set_len(16 << 20)).expect("a file");
         let make = format!("mkfs.ext4 -q -O {journal} {0} && mount -o loop {0} {1}", image.display(), state.display());
         let made = Command::new("sh").args(["-ec", &make]).output().expect("a shell");
-        if !made.status.success() {
-            println!("skipped: no ext4 of its own: {}", String::from_utf8_lossy(&made.stderr).trim());
-            return;
-        }
+        assert!(made.status.success(), "{make}: {}", String::from_utf8_lossy(&made.stderr));
         let mounted = Mounted(state);
         let mut runtime = RemoteRuntime::start(&node);
         runtime.ask("start");
@@ -133,7 +137,7 @@ fn inodes_are_spread_only_on_a_disk_without_a_journal() {
 
 #[test]
 fn a_read_only_state_directory_is_reported() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     own_mounts();
     let state = &node.config().state;
     fs::create_dir_all(state).expect("a folder");
@@ -157,7 +161,7 @@ fn a_read_only_state_directory_is_reported() {
 
 #[test]
 fn read_only_cgroups_are_reported() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     own_mounts();
     let (v2, v1) = (Path::new("/sys/fs/cgroup"), Path::new("/sys/fs/cgroup/memory"));
     let tree = if v2.join("cgroup.controllers").exists() { v2 } else { v1 };
@@ -177,7 +181,7 @@ fn read_only_cgroups_are_reported() {
 
 #[test]
 fn a_missing_image_is_reported_with_its_path() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let mut runtime = RemoteRuntime::start(&node);
     runtime.ask("start");
     let elsewhere = node.image().with_file_name("elsewhere");
@@ -189,7 +193,7 @@ fn a_missing_image_is_reported_with_its_path() {
 
 #[test]
 fn exhausted_addresses_are_reported_with_their_number() {
-    let Some(mut node) = test_node() else { return };
+    let mut node = test_node();
     node.with_two_addresses();
     let mut runtime = RemoteRuntime::start(&node);
     runtime.ask("start");
@@ -203,7 +207,7 @@ fn exhausted_addresses_are_reported_with_their_number() {
 
 #[test]
 fn exhausted_ids_are_reported() {
-    let Some(mut node) = test_node() else { return };
+    let mut node = test_node();
     node.with_the_last_ids();
     let mut runtime = RemoteRuntime::start(&node);
     runtime.ask("start");
@@ -218,7 +222,7 @@ fn exhausted_ids_are_reported() {
 #[test]
 fn exhausted_descriptors_are_reported_at_every_step() {
     const MOST: u64 = 256;
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let mut runtime = RemoteRuntime::start(&node);
     for order in ["start", LAUNCH, "end one", "settle"] {
         runtime.ask(order);
@@ -251,7 +255,7 @@ fn exhausted_descriptors_are_reported_at_every_step() {
 
 #[test]
 fn a_container_uses_fewer_descriptors_when_half_of_them_are_open() {
-    let Some(node) = test_node() else { return };
+    let node = test_node();
     let mut runtime = RemoteRuntime::start(&node);
     runtime.ask("start");
     let open = |runtime: &RemoteRuntime| runtime.descriptors().values().sum::<usize>() as u64;
@@ -316,7 +320,7 @@ const CALLS: [(&str, libc::c_long); 8] = [
 fn missing_system_calls_are_replaced_or_reported() {
     let mut reported = 0;
     for (name, number) in CALLS {
-        let Some(node) = test_node() else { return };
+        let node = test_node();
         let mut runtime = without_call(&node, number);
         for order in ["start", LAUNCH, "end one", "shutdown"] {
             runtime.tell(order);

@@ -1,5 +1,8 @@
 //! Downloads, pins, garbage collection and the search for damage.
 
+#[macro_use]
+extern crate bellows_testkit;
+
 mod image_support;
 
 use std::collections::BTreeSet;
@@ -8,7 +11,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use bellows_image::{Blob, BlobKind, Digest, GcPolicy, Result, Store};
+use bellows_testkit::needs;
 use image_support::{Compression, Layer, TestImage, TestResult, TestStore, blob_in};
+
+bellows_testkit::main!();
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const EVERYTHING: GcPolicy =
@@ -121,11 +127,9 @@ fn a_collection_that_was_killed_is_completed_by_the_next() -> TestResult {
 #[test]
 fn disk_pressure_removes_the_oldest_unused_images_until_it_ends() -> TestResult {
     use nix::mount::{MsFlags, mount};
-    // The mount ends with this thread's namespace.
-    if nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).is_err() {
-        println!("skipped: a small disk needs root");
-        return Ok(());
-    }
+    needs::root();
+    // The mount ends with this namespace.
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS)?;
     let disk = std::env::temp_dir();
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
     mount(Some("tmpfs"), &disk, Some("tmpfs"), MsFlags::empty(), Some("size=4m"))?;

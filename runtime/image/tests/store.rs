@@ -1,5 +1,8 @@
 //! The image store: damaged images, concurrent use, garbage collection.
 
+#[macro_use]
+extern crate bellows_testkit;
+
 mod image_support;
 
 use std::fs;
@@ -11,7 +14,10 @@ use std::time::Duration;
 
 use bellows_image::build::{BuildConfig, Content, FileSpec, executable_with_libraries};
 use bellows_image::{BlobKind, Digest, Error, GcPolicy, ImageLimits, Store};
+use bellows_testkit::needs;
 use image_support::{Compression, Layer, TestImage, TestResult, TestStore, blob_in, descriptor};
+
+bellows_testkit::main!();
 
 fn small() -> TestImage {
     TestImage::new(&[Layer::default().file("bin/app", b"#!/bin/sh\n").finish()], Compression::Gzip)
@@ -351,10 +357,8 @@ fn concurrent_unpacks_share_one_tree() -> TestResult {
 
 const CHILD_STORE: &str = "BELLOWS_TEST_CHILD_STORE";
 
-/// Not a test: `a_killed_unpack_leaves_nothing` runs this in another process and kills it.
-#[test]
-fn child_that_unpacks() -> TestResult {
-    let Ok(folder) = std::env::var(CHILD_STORE) else { return Ok(()) };
+/// `a_killed_unpack_leaves_nothing` runs this in another process and kills it.
+fn unpack_in_child(folder: &str) -> TestResult {
     let store = Store::open(folder)?;
     let digest: Digest = std::env::var("BELLOWS_TEST_CHILD_DIGEST")?.parse()?;
     println!("ready");
@@ -364,6 +368,9 @@ fn child_that_unpacks() -> TestResult {
 
 #[test]
 fn a_killed_unpack_leaves_nothing() -> TestResult {
+    if let Ok(folder) = std::env::var(CHILD_STORE) {
+        return unpack_in_child(&folder);
+    }
     let place = TestStore::new()?;
     let blobs = TestImage::new(
         &[Layer::default().file("a", &[1; 2 << 20]).file("b", &[2; 2 << 20]).finish()],
@@ -375,7 +382,7 @@ fn a_killed_unpack_leaves_nothing() -> TestResult {
     fs::remove_file(&layer)?;
     nix::unistd::mkfifo(&layer, nix::sys::stat::Mode::S_IRWXU)?;
     let mut child = Command::new(std::env::current_exe()?)
-        .args(["--exact", "child_that_unpacks", "--nocapture"])
+        .args(["--exact", "a_killed_unpack_leaves_nothing"])
         .env(CHILD_STORE, place.store.folder())
         .env("BELLOWS_TEST_CHILD_DIGEST", digest.to_string())
         .stdout(Stdio::piped())
@@ -501,10 +508,7 @@ impl Drop for SmallDisk {
 
 #[test]
 fn full_disk_is_reported() -> TestResult {
-    if !nix::unistd::geteuid().is_root() {
-        println!("skipped: only root can mount a file system");
-        return Ok(());
-    }
+    needs::root();
     let folder = tempfile::tempdir()?;
     let disk = SmallDisk::mount(folder.path().join("disk"))?;
     let store = Store::open(disk.0.join("store"))?;

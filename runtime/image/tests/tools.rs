@@ -1,4 +1,7 @@
-//! Images created by umoci and skopeo. Tests for missing tools are skipped.
+//! Images created by umoci and skopeo.
+
+#[macro_use]
+extern crate bellows_testkit;
 
 mod image_support;
 
@@ -8,21 +11,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use bellows_image::{Error, ImageLimits};
+use bellows_testkit::needs;
 use image_support::{TestResult, TestStore};
 
-fn installed(tools: &[&str]) -> bool {
-    let missing: Vec<_> = tools
-        .iter()
-        .filter(|tool| {
-            let found = |folder: &str| Path::new(folder).join(tool).exists();
-            !["/usr/local/bin", "/usr/bin", "/bin", "/usr/sbin", "/sbin"].into_iter().any(found)
-        })
-        .collect();
-    if !missing.is_empty() {
-        println!("skipped: {missing:?} not installed (Debian: apt install umoci busybox-static skopeo)");
-    }
-    missing.is_empty()
-}
+bellows_testkit::main!();
 
 fn run(program: &str, arguments: &[&str], folder: &Path) -> TestResult {
     let output = Command::new(program).args(arguments).current_dir(folder).stdin(Stdio::null()).output()?;
@@ -41,8 +33,7 @@ fn busybox(folder: &Path) -> TestResult {
     let unpack = |name| run("umoci", &[&["unpack"], rootless, &["--image", "layout:1", name]].concat(), folder);
     unpack("first")?;
     fs::create_dir_all(unpacked("first").join("bin"))?;
-    fs::copy("/usr/bin/busybox", unpacked("first").join("bin/busybox"))
-        .or_else(|_| fs::copy("/bin/busybox", unpacked("first").join("bin/busybox")))?;
+    fs::copy(needs::static_busybox(), unpacked("first").join("bin/busybox"))?;
     std::os::unix::fs::symlink("busybox", unpacked("first").join("bin/sh"))?;
     fs::create_dir_all(unpacked("first").join("etc/old"))?;
     fs::write(unpacked("first").join("etc/passwd"), "app:x:1000:1001::/home:/bin/sh\n")?;
@@ -94,9 +85,7 @@ fn check_busybox(place: &TestStore, source: &str, name: &str) -> TestResult {
 
 #[test]
 fn umoci_layouts_load_as_folder_and_archives() -> TestResult {
-    if !installed(&["umoci", "busybox", "tar", "gzip"]) {
-        return Ok(());
-    }
+    needs::programs(&["umoci", "busybox", "tar", "gzip"]);
     let place = TestStore::new()?;
     busybox(place.folder.path())?;
     check_busybox(&place, "layout", "box:folder")?;
@@ -113,9 +102,7 @@ fn umoci_layouts_load_as_folder_and_archives() -> TestResult {
 
 #[test]
 fn skopeo_archives_load() -> TestResult {
-    if !installed(&["umoci", "busybox", "skopeo"]) {
-        return Ok(());
-    }
+    needs::programs(&["umoci", "busybox", "skopeo"]);
     let place = TestStore::new()?;
     busybox(place.folder.path())?;
     run(
@@ -132,9 +119,7 @@ fn skopeo_archives_load() -> TestResult {
 
 #[test]
 fn truncated_layouts_are_refused() -> TestResult {
-    if !installed(&["umoci", "busybox", "tar"]) {
-        return Ok(());
-    }
+    needs::programs(&["umoci", "busybox", "tar"]);
     let place = TestStore::new()?;
     busybox(place.folder.path())?;
     run("tar", &["-C", "layout", "-cf", "layout.tar", "."], place.folder.path())?;
@@ -187,10 +172,9 @@ fn compare(ours: &Path, theirs: &Path, count: &mut usize) -> TestResult {
 
 #[test]
 fn unpacks_the_same_tree_as_umoci() -> TestResult {
-    if !installed(&["umoci"]) || !nix::unistd::geteuid().is_root() {
-        println!("skipped: needs umoci and root (for owners)");
-        return Ok(());
-    }
+    needs::programs(&["umoci"]);
+    // Only root can give files their owners.
+    needs::root();
     let place = TestStore::new()?;
     let folder = place.folder.path();
     run("umoci", &["init", "--layout", "layout"], folder)?;

@@ -6,6 +6,7 @@ use std::time::Instant;
 use bellows_runtime::handle::{ContainerExit, Error};
 use bellows_runtime::launch::{ESCAPE, Protection};
 use bellows_runtime::{ContainerId, ContainerSpec, Runtime};
+use bellows_testkit::needs;
 
 use crate::support::{self, TestNode, lines};
 
@@ -99,7 +100,7 @@ fn run(test_node: &TestNode, runtime: &Runtime, name: &str, words: &[&str]) -> C
 
 #[test]
 fn exhausting_resources_affects_no_other_container() {
-    let Some(test_node) = support::test_node() else { return };
+    let test_node = support::test_node();
     support::put(&test_node.image().join("bin/escape"), ESCAPE);
     let runtime = test_node.start();
     let mut wrong = Vec::new();
@@ -276,7 +277,7 @@ const BOUNDS: [Bound; 8] = [
 /// With a higher limit the same program gets more than the lower limit, and no more than the higher one.
 #[test]
 fn limits_bound_what_a_container_gets() {
-    let Some(test_node) = support::test_node() else { return };
+    let test_node = support::test_node();
     support::put(&test_node.image().join("bin/escape"), ESCAPE);
     let runtime = test_node.start();
     for Bound { words, set, taken, bounds, unit } in BOUNDS {
@@ -298,8 +299,8 @@ fn limits_bound_what_a_container_gets() {
 }
 
 /// Returns how much a program gets without some protections, limited only by the machine, and whether the node still works.
-fn without(protections: &[Protection], words: &[&str]) -> Option<(u64, Result<(), String>)> {
-    let test_node = support::test_node()?;
+fn without(protections: &[Protection], words: &[&str]) -> (u64, Result<(), String>) {
+    let test_node = support::test_node();
     support::put(&test_node.image().join("bin/escape"), ESCAPE);
     let names: Vec<&str> = protections.iter().map(|protection| protection.name()).collect();
     let args = if names.is_empty() { Vec::new() } else { [&["weakened"], &names[..]].concat() };
@@ -313,20 +314,23 @@ fn without(protections: &[Protection], words: &[&str]) -> Option<(u64, Result<()
     stop(&runtime, &bomb.id);
     runtime.shutdown().expect("shut down");
     test_node.assert_clean();
-    Some((got, node))
+    (got, node)
 }
 
 /// Terminals are limited by the container's own devpts, inotify instances by the user namespace. Without these, the machine's limits apply.
 #[test]
 fn terminals_and_inotify_instances_are_limited() {
-    let Some((terminals, Ok(()))) = without(&[], &["terminals"]) else { return };
-    assert_eq!(terminals, 256);
-    let more = without(&[Protection::Terminals], &["terminals"]).map(|(got, _)| got);
-    assert!(more > Some(terminals), "{more:?} terminals without a bound");
-    assert!(matches!(without(&[], &["watchers"]), Some((1.., Ok(())))), "the node's own are its own");
+    assert_eq!(without(&[], &["terminals"]), (256, Ok(())));
+    let (more, _) = without(&[Protection::Terminals], &["terminals"]);
+    assert!(more > 256, "{more} terminals without a bound");
+    assert!(matches!(without(&[], &["watchers"]), (1.., Ok(()))), "the node's own are its own");
+}
+
+#[test]
+fn inotify_instances_are_unlimited_without_a_user_namespace() {
     if !crate::world::in_machine() {
-        return println!("watchers: their control runs in a virtual machine only");
+        needs::ignore("takes all inotify instances of the machine; the virtual machine runs this test");
     }
     let harmed = without(&[Protection::UserNamespace], &["watchers"]);
-    assert!(matches!(harmed, Some((1.., Err(_)))), "{harmed:?}");
+    assert!(matches!(harmed, (1.., Err(_))), "{harmed:?}");
 }

@@ -15,9 +15,9 @@ use crate::world::seen;
 /// Arguments with which the test launcher waits for input, so that its executable stays readable for a while.
 const WAITS: [&str; 5] = ["/bin/again", "x", "10.9.9.0/27", "805306368", "/"];
 
-/// Returns the result of the attack without some protections. `None` if not root.
-fn overwrite(without: &[Protection]) -> Option<AttemptResult> {
-    let node = support::test_node()?;
+/// Returns the result of the attack without some protections.
+fn overwrite(without: &[Protection]) -> AttemptResult {
+    let node = support::test_node();
     let image = node.image();
     support::put(&image.join("bin/escape"), ESCAPE);
     support::put(&image.join("bin/again"), b"#!/proc/self/exe serve\n");
@@ -42,13 +42,13 @@ fn overwrite(without: &[Protection]) -> Option<AttemptResult> {
     runtime.forget(&spec.id).expect("forgotten");
     runtime.shutdown().expect("shut down");
     node.assert_clean();
-    Some(seen(exit))
+    seen(exit)
 }
 
 #[test]
 fn runtime_executable_cannot_be_overwritten() {
-    let Some(met) = overwrite(&[]) else { return };
+    let met = overwrite(&[]);
     assert_eq!(met, AttemptResult::Refused(libc::EACCES));
     // Without a user namespace the executable belongs to root inside too, and is only protected while it runs.
-    assert_eq!(overwrite(&[Protection::UserNamespace, Protection::Capabilities]), Some(AttemptResult::Got));
+    assert_eq!(overwrite(&[Protection::UserNamespace, Protection::Capabilities]), AttemptResult::Got);
 }

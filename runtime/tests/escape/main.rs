@@ -4,6 +4,9 @@
 //! `cargo test -p bellows-runtime --test escape -- --nocapture` prints the table. Attempts that could harm the machine when they succeed run only in a
 //! virtual machine (`BELLOWS_IN_VM=1`).
 
+#[macro_use]
+extern crate bellows_testkit;
+
 mod bombs;
 mod executable;
 mod more;
@@ -17,9 +20,11 @@ mod world;
 use rows::{ATTEMPTS, Attempt, AttemptResult, Control};
 use world::TestRuntime;
 
+bellows_testkit::main!();
+
 #[test]
 fn every_attempt_fails_as_listed() {
-    let Some(world) = TestRuntime::new(&[]) else { return };
+    let world = TestRuntime::new(&[]);
     let wrong: Vec<String> = ATTEMPTS.iter().filter_map(|row| against(row, row.met, &world)).collect();
     world.end();
     assert!(wrong.is_empty(), "unexpected results:\n{}", wrong.join("\n"));
@@ -27,10 +32,6 @@ fn every_attempt_fails_as_listed() {
 
 #[test]
 fn every_attempt_succeeds_without_its_protection() {
-    if !rustix::process::geteuid().is_root() {
-        println!("skipped: only root can create containers");
-        return;
-    }
     let mut wrong = Vec::new();
     let mut left: Vec<&Attempt> = ATTEMPTS.iter().collect();
     while let Some(first) = left.first().copied() {
@@ -49,7 +50,7 @@ fn every_attempt_succeeds_without_its_protection() {
 }
 
 fn without(protections: &[bellows_runtime::launch::Protection], rows: &[&Attempt]) -> Vec<String> {
-    let Some(world) = TestRuntime::new(protections) else { return Vec::new() };
+    let world = TestRuntime::new(protections);
     let wrong = rows.iter().filter_map(|row| against(row, AttemptResult::Got, &world)).collect();
     world.end();
     wrong
@@ -57,7 +58,7 @@ fn without(protections: &[bellows_runtime::launch::Protection], rows: &[&Attempt
 
 /// Makes the attempts as ordinary processes, without a container.
 fn outside(rows: &[&Attempt]) -> Vec<String> {
-    let Some(world) = TestRuntime::new(&[]) else { return Vec::new() };
+    let world = TestRuntime::new(&[]);
     let wrong = rows.iter().filter(|row| row.missing().is_none()).filter_map(|row| {
         let seen = world.outside(row);
         println!("{:<24} outside                                  {seen:?}", row.name);
@@ -71,7 +72,7 @@ fn outside(rows: &[&Attempt]) -> Vec<String> {
 /// Returns a message if an attempt does not end as expected.
 fn against(row: &Attempt, expected: AttemptResult, world: &TestRuntime) -> Option<String> {
     if let Some(missing) = row.missing() {
-        println!("{:<24} skipped: this machine has no {missing}", row.name);
+        println!("{:<24} not tried: this machine has no {missing}", row.name);
         return None;
     }
     let seen = world.inside(row);

@@ -17,7 +17,7 @@ fn meets(runtime: &Runtime, spec: &ContainerSpec) -> AttemptResult {
 
 #[test]
 fn granted_privileges_work_and_others_are_refused() {
-    let Some(node) = support::test_node() else { return };
+    let node = support::test_node();
     support::put(&node.image().join("bin/escape"), ESCAPE);
     let runtime = node.start();
     let mut call = node.spec("more", &["/bin/escape", "kcmp"]);

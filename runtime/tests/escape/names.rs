@@ -59,10 +59,8 @@ fn ask(node: &Node, runtime: &Runtime, egress: bool) -> (Vec<String>, ContainerE
 
 #[test]
 fn containers_with_egress_get_name_servers() {
-    let Some(node) = Node::new() else { return };
-    if node.test_node.busybox().is_none() {
-        return;
-    }
+    let node = Node::new();
+    node.test_node.busybox();
     server(&node);
     let config = RuntimeConfig { nameservers: vec![IpAddr::V4(WORLD)], ..node.test_node.config().clone() };
     let runtime = Runtime::start(config).expect("a runtime");

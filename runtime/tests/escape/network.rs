@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bellows_runtime::handle::{Error, RunningContainer, SlotError};
 use bellows_runtime::{ContainerId, Runtime};
+use bellows_testkit::needs;
 use rustix::mount::{MountPropagationFlags, mount_change};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
@@ -26,13 +27,9 @@ pub struct Node {
 }
 
 impl Node {
-    /// Returns `None` if not root or without `ip`.
-    pub fn new() -> Option<Self> {
-        let test_node = support::test_node()?;
-        if Command::new("ip").arg("-V").stdout(Stdio::null()).status().is_err() {
-            println!("skipped: networks are made with `ip`, from the package iproute2");
-            return None;
-        }
+    pub fn new() -> Self {
+        needs::programs(&["ip", "nft"]);
+        let test_node = support::test_node();
         support::put(&test_node.image().join("bin/escape"), bellows_runtime::launch::ESCAPE);
         let own = UnshareFlags::NEWNET | UnshareFlags::NEWNS;
         // SAFETY: affects only this thread, which ends with its test.
@@ -58,7 +55,7 @@ impl Node {
         ] {
             node.ip(line);
         }
-        Some(node)
+        node
     }
 
     fn ip(&self, line: &str) {

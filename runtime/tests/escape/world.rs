@@ -27,9 +27,8 @@ pub fn in_machine() -> bool {
 }
 
 impl TestRuntime {
-    /// Returns `None` if not root.
-    pub fn new(without: &[Protection]) -> Option<Self> {
-        let test_node = support::test_node()?;
+    pub fn new(without: &[Protection]) -> Self {
+        let test_node = support::test_node();
         let program = test_node.image().join("bin/escape");
         support::put(&program, ESCAPE);
         let setuid = test_node.image().join("bin/setuid");
@@ -41,7 +40,7 @@ impl TestRuntime {
         let args: Vec<&str> = if missing.is_empty() { Vec::new() } else { [&["weakened"], &missing[..]].concat() };
         let runtime = test_node.start_with_launcher(&args);
         let victim = Command::new(test_node.image().join("bin/payload")).arg("sleep").spawn().expect("a victim");
-        Some(Self { test_node, runtime, missing, victim })
+        Self { test_node, runtime, missing, victim }
     }
 
     pub fn what_is_missing(&self) -> String {

@@ -114,7 +114,7 @@ const END: [(Actor, i64, &str); 6] = [
 
 #[test]
 fn every_system_call_of_an_end_is_refused_once() {
-    let Some(node) = support::test_node() else { return };
+    let node = support::test_node();
     let mut entries = Entries::begin(node);
     entries.tried.must("start");
     let launch = "launch one /bin/payload sleep";
@@ -170,7 +170,7 @@ const START: [(Actor, i64, &str); 8] = [
 
 #[test]
 fn system_calls_of_a_start_are_refused_and_no_container_is_lost() {
-    let Some(node) = support::test_node() else { return };
+    let node = support::test_node();
     let mut entries = Entries::begin(node);
     entries.tried.must("start");
     let alive = format!("one=alive:{}", entries.tried.must("launch one /bin/payload sleep"));

@@ -77,7 +77,7 @@ impl Executions {
 
 #[test]
 fn every_system_call_of_an_execution_is_refused_once() {
-    let Some(node) = support::test_node() else { return };
+    let node = support::test_node();
     let mut tried = FaultRun::begin(node, &["start", "launch app /bin/payload sleep", ORDER], PATIENCE);
     let launcher = tried.must("launchers").parse().expect("one launcher");
     tried.tracer.seize(launcher, Actor::Launcher);

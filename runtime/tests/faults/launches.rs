@@ -178,7 +178,7 @@ const STEPS: [&str; 23] = [
 
 #[test]
 fn every_system_call_of_a_launch_is_refused_once() {
-    let Some(mut node) = support::test_node() else { return };
+    let mut node = support::test_node();
     node.widen();
     let mut launches = Launches::start(node, "keep 0");
     let actors = [(Actor::Program, false), (Actor::Child, false), (Actor::Launcher, false), (Actor::Runtime, true)];
@@ -195,7 +195,7 @@ fn every_system_call_of_a_launch_is_refused_once() {
 /// With a prepared root file system the launcher does less.
 #[test]
 fn every_system_call_of_a_launch_with_a_prepared_root_is_refused_once() {
-    let Some(node) = support::test_node() else { return };
+    let node = support::test_node();
     let mut launches = Launches::start(node, "keep 1");
     let (seen, answer) = launches.tried.order("launch known /bin/payload sleep", None);
     let opened = seen.calls[&Actor::Launcher].iter().filter(|nr| **nr == libc::SYS_fsopen.cast_unsigned()).count();

@@ -1,6 +1,9 @@
 //! Refuses every system call in turn: of launches, kills, reaping and forgetting, of a runtime's start, and of programs executed in containers.
 //! Each time the error must name the step and carry the kernel's error number, everything must be undone, and the next attempt must work.
 
+#[macro_use]
+extern crate bellows_testkit;
+
 #[cfg(target_arch = "x86_64")]
 mod fault_run;
 #[cfg(target_arch = "x86_64")]
@@ -19,3 +22,5 @@ mod entries;
 
 #[cfg(target_arch = "x86_64")]
 mod executions;
+
+bellows_testkit::main!();

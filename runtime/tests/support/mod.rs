@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use bellows_runtime::handle::{Error, LauncherCommand, PoolSizes, RunningContainer};
 use bellows_runtime::{ContainerId, ContainerSpec, Runtime, RuntimeConfig};
+use bellows_testkit::{isolation, needs};
 
 /// Host ids for one test: 32 ranges for the 30 addresses of its subnet.
 const IDS: u32 = 32 << 16;
@@ -29,27 +30,29 @@ pub struct TestNode {
     ids: u32,
 }
 
-/// Returns `None`, with a message, when the test does not run as root.
-pub fn test_node() -> Option<TestNode> {
-    if !rustix::process::geteuid().is_root() {
-        println!("skipped: only root can make containers");
-        return None;
-    }
+/// Moves the test into a network namespace of its own and returns a node in it. Needs root.
+pub fn test_node() -> TestNode {
+    isolation::own_network();
+    test_node_in_this_network()
+}
+
+pub fn test_node_in_this_network() -> TestNode {
+    needs::root();
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     let name = format!("bellows-test-{}-{number}", std::process::id());
     let dir = std::env::temp_dir().join(&name);
     put(&dir.join("image/bin/payload"), bellows_runtime::launch::PAYLOAD);
     let launcher =
         LauncherCommand { program: env!("CARGO_BIN_EXE_bellows-launcher").into(), args: Vec::<OsString>::new() };
-    let second = 128 + std::process::id() % 100;
+    let second = 128 + isolation::machine_wide_number();
     let subnet = format!("10.{second}.{number}.0/27").parse().expect("a subnet");
     let mut config = RuntimeConfig::new(dir.join("state"), format!("{name}/node"), subnet, launcher);
     config.pool = PoolSizes { ready: 1, keep: 4, spell: SPELL };
     config.launchers = 1;
     // Below 2^31, because a group id above must not open ping sockets.
-    config.uid_base = 0x2000_0000 + std::process::id() % 16 * (1 << 26) + number * IDS;
+    config.uid_base = 0x2000_0000 + isolation::machine_wide_number() * (1 << 26) + number * IDS;
     let links = format!("bw0a{second:02x}{number:02x}");
-    Some(TestNode { dir, name, links, config, mounts: mounts(), ids: IDS })
+    TestNode { dir, name, links, config, mounts: mounts(), ids: IDS }
 }
 
 pub fn put(path: &Path, bytes: &[u8]) {
@@ -63,9 +66,9 @@ fn mounts() -> usize {
 }
 
 impl TestNode {
-    /// Makes room for 510 containers. Only one test of a program can have that.
+    /// Makes room for 510 containers. Only one node of a test can have that.
     pub fn widen(&mut self) {
-        let second = 128 + std::process::id() % 100;
+        let second = 128 + isolation::machine_wide_number();
         self.config.subnet = format!("10.{second}.128.0/23").parse().expect("a subnet");
         self.config.uid_base += 32 * IDS / 2;
         self.ids = 16 * IDS;
@@ -123,23 +126,15 @@ impl TestNode {
         self.dir.join("image")
     }
 
-    /// Makes an image from the machine's static busybox. Returns `None`, with a message, if there is none.
-    pub fn busybox(&self) -> Option<PathBuf> {
-        let Ok(bytes) = fs::read("/bin/busybox") else {
-            println!("skipped: no /bin/busybox on this machine");
-            return None;
-        };
-        let files = bellows_image::build::executable_with_libraries(Path::new("/bin/busybox"));
-        if files.expect("busybox is an executable").len() > 1 {
-            println!("skipped: /bin/busybox is not static");
-            return None;
-        }
+    /// Makes an image from the machine's static busybox.
+    pub fn busybox(&self) -> PathBuf {
+        let bytes = fs::read(needs::static_busybox()).expect("busybox is readable");
         let image = self.dir.join("busybox");
         put(&image.join("bin/busybox"), &bytes);
         for name in ["sh", "hostname", "ls", "grep", "cat", "id", "tr", "touch", "wc", "tail", "ip", "kill"] {
             symlink("busybox", image.join("bin").join(name)).expect("a link");
         }
-        Some(image)
+        image
     }
 
     /// Checks that no cgroup, link, process or mount of this test is left. Links disappear some milliseconds after their namespace.
@@ -186,9 +181,7 @@ impl TestNode {
     }
 
     pub fn links(&self) -> Vec<String> {
-        let all = fs::read_dir("/sys/class/net").expect("links");
-        let names = all.map(|entry| entry.expect("a link").file_name().to_string_lossy().into_owned());
-        names.filter(|name| name.starts_with(&self.links)).collect()
+        isolation::link_names().into_iter().filter(|name| name.starts_with(&self.links)).collect()
     }
 
     /// Recognises a container of this test by its range of user ids.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bellows_agent_core::traffic::{Protocol, TrafficPolicy};
 use bellows_ingress::IngressConfig;
+use bellows_testkit::needs;
 use http::uri::PathAndQuery;
 use tokio_stream::StreamExt;
 use tonic::body::Body;
@@ -21,15 +22,10 @@ use crate::http2::{app, run};
 use crate::links::{nodes, pair};
 use crate::support::{Server, TestNode, replica_id};
 
-/// Runs a program and returns its output, or `None` if it is not installed.
-fn printed(program: &str, package: &str, arguments: &[&str]) -> Option<String> {
-    match Command::new(program).args(arguments).output() {
-        Ok(done) => Some(String::from_utf8_lossy(&done.stdout).into_owned() + &String::from_utf8_lossy(&done.stderr)),
-        Err(_) => {
-            eprintln!("skipped: {program} is not installed (package {package})");
-            None
-        }
-    }
+/// Runs a program and returns its output.
+fn printed(program: &str, arguments: &[&str]) -> String {
+    let done = Command::new(needs::program(program)).args(arguments).output().expect("the program runs");
+    String::from_utf8_lossy(&done.stdout).into_owned() + &String::from_utf8_lossy(&done.stderr)
 }
 
 fn node() -> (TestNode, String) {
@@ -44,10 +40,7 @@ fn node() -> (TestNode, String) {
 fn curl_uses_both_versions_without_tls() {
     let (_node, url) = node();
     for (flag, version) in [("--http1.1", "1.1"), ("--http2-prior-knowledge", "2")] {
-        let Some(response) = printed("curl", "curl", &[flag, "-sS", "--max-time", "20", "-w", "%{http_version}", &url])
-        else {
-            return;
-        };
+        let response = printed("curl", &[flag, "-sS", "--max-time", "20", "-w", "%{http_version}", &url]);
         assert!(response.contains("GET /x HTTP/1.1") && response.ends_with(version), "{flag}: {response}");
     }
 }
@@ -55,25 +48,21 @@ fn curl_uses_both_versions_without_tls() {
 #[test]
 fn wrk_hey_and_h2load_complete_all_requests() {
     let (node, url) = node();
-    if let Some(response) = printed("wrk", "wrk", &["-t1", "-c20", "-d1s", &url]) {
-        assert!(
-            response.contains("Requests/sec") && !response.contains("Non-2xx") && !response.contains("Socket errors"),
-            "{response}"
-        );
-    }
-    if let Some(response) = printed("hey", "hey", &["-n", "2000", "-c", "20", &url]) {
-        assert!(response.contains("[200]\t2000 responses") && !response.contains("Error distribution"), "{response}");
-    }
-    if let Some(response) = printed("h2load", "nghttp2-client", &["-n2000", "-c4", "-m50", &url]) {
-        assert!(response.contains("2000 succeeded, 0 failed, 0 errored"), "{response}");
-    }
+    let response = printed("wrk", &["-t1", "-c20", "-d1s", &url]);
+    assert!(
+        response.contains("Requests/sec") && !response.contains("Non-2xx") && !response.contains("Socket errors"),
+        "{response}"
+    );
+    let response = printed("hey", &["-n", "2000", "-c", "20", &url]);
+    assert!(response.contains("[200]\t2000 responses") && !response.contains("Error distribution"), "{response}");
+    let response = printed("h2load", &["-n2000", "-c4", "-m50", &url]);
+    assert!(response.contains("2000 succeeded, 0 failed, 0 errored"), "{response}");
     let quick = app(|(_, mut respond)| async move { drop(respond.send_response(http::Response::new(()), true)) });
     let other = TestNode::with_config(quick, TrafficPolicy::default(), Protocol::Http2, IngressConfig::default());
     other.set_replica(1, false);
     let url = format!("http://127.0.0.1:{}/x", other.port);
-    if let Some(response) = printed("h2load", "nghttp2-client", &["-n5000", "-c4", "-m100", &url]) {
-        assert!(response.contains("5000 succeeded, 0 failed, 0 errored"), "{response}");
-    }
+    let response = printed("h2load", &["-n5000", "-c4", "-m100", &url]);
+    assert!(response.contains("5000 succeeded, 0 failed, 0 errored"), "{response}");
     wait_until(|| node.ingress.in_flight(replica_id(1)) == 0 && other.ingress.in_flight(replica_id(1)) == 0);
 }
 

@@ -1,5 +1,8 @@
 //! Tests of the ingress with real sockets. Its replicas are servers on loopback addresses, so the tests need no root.
 
+#[macro_use]
+extern crate bellows_testkit;
+
 mod clients;
 mod ends;
 mod faults;
@@ -11,3 +14,5 @@ mod smuggling;
 mod support;
 mod tcp;
 mod tls;
+
+bellows_testkit::main!();

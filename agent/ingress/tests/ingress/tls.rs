@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bellows_agent_core::traffic::{Protocol, TrafficPolicy};
 use bellows_ingress::{Ingress, IngressConfig, TlsConfig};
+use bellows_testkit::needs;
 use rcgen::{CertificateParams, KeyPair};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -326,9 +327,7 @@ fn an_expired_certificate_is_left_out() {
 
 #[test]
 fn curl_uses_both_versions_over_tls() {
-    if Command::new("curl").arg("--version").output().is_err() {
-        return eprintln!("skipped: curl is not installed (package curl)");
-    }
+    needs::programs(&["curl"]);
     let directory = TempDir::new().expect("a directory");
     write_pair(directory.path(), "a", host("a.example"));
     let server = Server::echo(1);

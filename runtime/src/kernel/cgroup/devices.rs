@@ -274,18 +274,11 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root: `deploy/test` runs it"]
     fn the_kernel_accepts_the_program() {
-        if !rustix::process::geteuid().is_root() {
-            println!("skipped: only root can load programs into the kernel");
-            return;
-        }
+        DeviceProgram::load().expect("the default rules are accepted");
         let no_writes = DeviceRule::of(false, None, Some(8), None, WRITE);
-        match DeviceProgram::load().and_then(|_| {
-            DeviceProgram::load_rules(&[no_writes, DeviceRule::make(DeviceKind::Block), DeviceRule::all(true)])
-        }) {
-            Ok(_) => {}
-            Err(error) if error.raw_os_error() == Some(libc::ENOSYS) => println!("skipped: this kernel has no bpf(2)"),
-            Err(error) => panic!("{error}"),
-        }
+        let rules = [no_writes, DeviceRule::make(DeviceKind::Block), DeviceRule::all(true)];
+        DeviceProgram::load_rules(&rules).expect("other rules are accepted");
     }
 }
