@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::process::Command;
 use std::sync::Arc;
 
+use bellows_testkit::isolation;
 use tonic::{Code, Status};
 
 use crate::commands::key;
@@ -59,9 +60,7 @@ fn a_controller_that_accepts_a_request_and_does_not_answer() {
 
 #[test]
 fn host_names_resolve_with_unsupported_nss_modules() {
-    if !is_root() {
-        return;
-    }
+    isolation::own_network();
     let home = tempfile::tempdir().expect("a temporary folder");
     let (_held, address) = refusing_address();
     TestAuthority::new().write_credential(home.path(), address);

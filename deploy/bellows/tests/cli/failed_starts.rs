@@ -8,8 +8,10 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use bellows_testkit::isolation;
+
 use crate::executable::{Outcome, command, outcome};
-use crate::servers::{self, Disk, ServerProcess, check, controller, controller_command, dev_command, is_root};
+use crate::servers::{self, Disk, ServerProcess, check, controller, controller_command, dev_command};
 
 /// Returns the outcome of a start that must fail.
 fn failed(started: Result<ServerProcess, Outcome>) -> Outcome {
@@ -82,9 +84,7 @@ fn two_controllers_in_one_folder() {
 
 #[test]
 fn not_root() {
-    if !is_root() {
-        return;
-    }
+    isolation::own_network();
     let home = tempfile::tempdir().expect("a temporary folder");
     let state = home.path().join("state");
     let text = state.to_str().expect("a temporary path is UTF-8");
@@ -121,9 +121,7 @@ fn as_unprivileged_user(words: &[&str]) -> Outcome {
 /// Hides the cgroup file systems.
 #[test]
 fn missing_kernel_features() {
-    if !is_root() {
-        return;
-    }
+    isolation::own_network();
     let home = tempfile::tempdir().expect("a temporary folder");
     let state = home.path().join("state");
     let text = state.to_str().expect("a temporary path is UTF-8");
@@ -145,9 +143,7 @@ fn missing_kernel_features() {
 
 #[test]
 fn two_devs_in_one_folder() {
-    if !is_root() {
-        return;
-    }
+    isolation::own_network();
     let home = tempfile::tempdir().expect("a temporary folder");
     let first = servers::start(dev_command(home.path(), "10.198.0.0/16")).expect("it starts");
     let second = failed(servers::start(dev_command(home.path(), "10.197.0.0/16")));
@@ -172,9 +168,7 @@ fn two_devs_in_one_folder() {
 
 #[test]
 fn joining_a_cluster() {
-    if !is_root() {
-        return;
-    }
+    isolation::own_network();
     let home = tempfile::tempdir().expect("a temporary folder");
     let controller = controller(&home.path().join("controller"), &[]).expect("it starts");
     let (address, good) = (address(&controller), controller.field("token"));
@@ -318,9 +312,7 @@ fn folders_of_a_newer_version() {
 
 #[test]
 fn a_nodes_folder_of_a_newer_version() {
-    if !is_root() {
-        return;
-    }
+    isolation::own_network();
     let home = tempfile::tempdir().expect("a temporary folder");
     let state = home.path().join("agent");
     let store = state.join("images");
@@ -350,9 +342,7 @@ fn a_nodes_folder_of_a_newer_version() {
 
 #[test]
 fn a_read_only_disk() {
-    if !is_root() {
-        return;
-    }
+    isolation::own_network();
     let home = tempfile::tempdir().expect("a temporary folder");
     let disk = Disk::mount(home.path().join("disk"), 64 << 20);
     let state = disk.0.join("controller");

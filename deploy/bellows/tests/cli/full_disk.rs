@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use bellows_testkit::{isolation, needs};
 use serde_json::Value;
 
 use crate::executable::{Outcome, command, outcome};
 use crate::image_support::{Compression, Layer, TestImage};
-use crate::servers::{self, Disk, ServerProcess, TIMEOUT, check, controller, is_root};
+use crate::servers::{self, Disk, ServerProcess, TIMEOUT, check, controller};
 
 const MIB: u64 = 1 << 20;
 
@@ -44,9 +45,7 @@ fn load(controller: &ServerProcess, layout: &Path, temporary: &Path) -> Outcome 
 
 #[test]
 fn while_an_image_is_loaded() {
-    if !is_root() {
-        return;
-    }
+    isolation::own_network();
     let home = tempfile::tempdir().expect("a temporary folder");
     let layout = image(home.path());
     let client_disk = Disk::mount(home.path().join("ours"), 8 * MIB);
@@ -95,9 +94,7 @@ fn generation(controller: &ServerProcess) -> u64 {
 
 #[test]
 fn while_the_log_is_written() {
-    if !is_root() {
-        return;
-    }
+    isolation::own_network();
     let home = tempfile::tempdir().expect("a temporary folder");
     let disk = Disk::mount(home.path().join("disk"), 64 * MIB);
     let (state, layout) = (disk.0.join("state"), image(home.path()));
@@ -144,25 +141,14 @@ fn while_the_log_is_written() {
 }
 
 /// Creates an image with busybox.
-fn busybox(folder: &Path) -> Option<PathBuf> {
-    let path = ["/bin/busybox", "/usr/bin/busybox"].into_iter().map(Path::new).find(|path| path.is_file());
-    let Some(path) = path else {
-        println!("skipped: busybox is not installed");
-        return None;
-    };
-    let program = fs::read(path).expect("a program");
-    let mut files = bellows_image::build::executable_with_libraries(path).expect("busybox is an executable");
-    files.remove(0);
-    if !files.is_empty() {
-        println!("skipped: {} is not static", path.display());
-        return None;
-    }
+fn busybox(folder: &Path) -> PathBuf {
+    let program = fs::read(needs::static_busybox()).expect("a program");
     let layer = Layer::default().folder("bin", 0o755);
     let mut layer = layer.raw(b"bin/busybox", b'0', 0o755, b"", program.len() as u64, &program);
     layer = layer.symlink("bin/sleep", "busybox");
     let layout = folder.join("layout");
     TestImage::new(&[layer.finish()], Compression::Gzip).write_layout(&layout, "1").expect("a temporary folder");
-    Some(layout)
+    layout
 }
 
 fn agent(controller: &ServerProcess, state: &Path, store: &Path) -> Command {
@@ -203,11 +189,9 @@ fn check_reason(reason: &str, folder: &Path, remedy: &str) {
 
 #[test]
 fn while_a_replica_starts() {
-    if !is_root() {
-        return;
-    }
+    isolation::own_network();
     let home = tempfile::tempdir().expect("a temporary folder");
-    let Some(layout) = busybox(home.path()) else { return };
+    let layout = busybox(home.path());
     let disk = Disk::mount(home.path().join("disk"), 16 * MIB);
     let images = Disk::mount(home.path().join("images"), 16 * MIB);
     let controller = controller(&home.path().join("controller"), &[]).expect("it starts");

@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use bellows_testkit::needs;
+
 use crate::executable::bellows;
 
 const COMMANDS: &[&[&str]] = &[
@@ -80,25 +82,35 @@ fn without_globals(help: &str, keep: bool) -> String {
 }
 
 #[test]
-fn completions_are_accepted_by_their_shells() {
-    for (shell, check) in [("bash", &["-n"][..]), ("zsh", &["-n"]), ("fish", &["--no-execute"])] {
-        let script = bellows(Path::new("/nonexistent"), &["completions", shell]);
-        assert_eq!(script.code, 0, "{shell}");
-        assert!(script.out.contains("uncordon") && !script.out.is_empty(), "{shell} lacks commands");
-        check_syntax(shell, check, &script.out);
-    }
+fn bash_accepts_its_completions() {
+    check_completions("bash", "-n");
+}
+
+#[test]
+fn zsh_accepts_its_completions() {
+    check_completions("zsh", "-n");
+}
+
+#[test]
+fn fish_accepts_its_completions() {
+    check_completions("fish", "--no-execute");
+}
+
+#[test]
+fn other_shells_have_no_completions() {
     assert_eq!(bellows(Path::new("/nonexistent"), &["completions", "tcsh"]).code, 2);
 }
 
-/// Does nothing if the shell is not installed.
-fn check_syntax(shell: &str, check: &[&str], script: &str) {
+/// `parse_only` is the flag with which the shell checks a script without running it.
+fn check_completions(shell: &str, parse_only: &str) {
+    let script = bellows(Path::new("/nonexistent"), &["completions", shell]);
+    assert!(script.code == 0 && script.out.contains("uncordon"), "{script:?}");
     let folder = tempfile::tempdir().expect("a temporary folder");
     let file = folder.path().join("script");
-    std::fs::write(&file, script).expect("a temporary file");
-    match Command::new(shell).args(check).arg(&file).stdin(Stdio::null()).output() {
-        Ok(output) => assert!(output.status.success(), "{shell}: {}", String::from_utf8_lossy(&output.stderr)),
-        Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "{shell}"),
-    }
+    std::fs::write(&file, script.out).expect("a temporary file");
+    let output = Command::new(needs::program(shell)).arg(parse_only).arg(&file).stdin(Stdio::null()).output();
+    let output = output.expect("the shell runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]

@@ -1,5 +1,8 @@
 //! Runs the `bellows` executable against a mock controller or a real one, and checks exit codes, messages and JSON.
 
+#[macro_use]
+extern crate bellows_testkit;
+
 mod commands;
 mod connection;
 mod executable;
@@ -16,3 +19,5 @@ mod monitoring;
 mod newcomers;
 mod servers;
 mod usage_errors;
+
+bellows_testkit::main!(tests_per_cpu = 2);

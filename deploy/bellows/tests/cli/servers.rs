@@ -170,15 +170,6 @@ pub fn check(outcome: &Outcome, code: i32, texts: &[&str]) {
     assert!(!error.contains("panicked"), "{error}");
 }
 
-/// Returns whether the test runs as is_root, and prints that it is skipped otherwise.
-pub fn is_root() -> bool {
-    let root = nix::unistd::geteuid().is_root();
-    if !root {
-        println!("skipped: this test needs root");
-    }
-    root
-}
-
 /// A small file system, unmounted when dropped.
 pub struct Disk(pub PathBuf);
 

@@ -20,7 +20,7 @@ const BOARD: &str = include_str!("../../../grafana/bellows.json");
 
 #[test]
 fn alerts_fire_and_the_grafana_board_has_data() {
-    let Some(_machine) = machine(&["busybox", "prometheus", "curl", "unshare"]) else { return };
+    machine(&["busybox", "prometheus", "curl", "unshare"]);
     let folder = tempfile::tempdir().expect("a temporary folder");
     write_certificate(folder.path(), 90);
     let [metrics, second_dashboard] = [(); 2].map(|()| free_address());

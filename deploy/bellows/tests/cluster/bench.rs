@@ -17,9 +17,9 @@ pub fn rows(arguments: &[&str]) -> Vec<Value> {
     rows
 }
 
-#[test]
+#[test(slow)]
 fn launches_are_measured_beside_the_floor() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let rows = rows(&["launch", "--count", "20", "--vm-runs", "1", "--alive", "20"]);
     assert!(rows.iter().any(|row| row["reference"]["name"] == "kernel floor" && row["ratio"].is_number()), "{rows:?}");
     let barred = ["first byte in its log, p99", "PSS of init and launchers", "crun run", "p99", "at once"];
@@ -33,18 +33,18 @@ fn launches_are_measured_beside_the_floor() {
     assert_eq!(machine.count(), 1, "measured, or why not: {rows:?}");
 }
 
-#[test]
+#[test(slow)]
 fn scaling_is_measured_up_and_down() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let rows = rows(&["scale", "--copies", "10", "--runs", "1", "--many", "20"]);
     assert_eq!(distinct(&rows, "unit").into_iter().collect::<Vec<_>>(), ["MiB", "s"]);
     assert!(rows.len() == 6 && rows.iter().filter(|row| row["met"].is_boolean()).count() == 4, "{rows:?}");
 }
 
 /// Checks only the counted rows: on a loaded machine the times may miss their targets.
-#[test]
+#[test(slow)]
 fn replicas_outlive_their_agent_its_launchers_and_its_upgrade() {
-    let Some(_machine) = machine(&[]) else { return };
+    machine(&[]);
     let rows = rows(&["adopt", "--copies", "30"]);
     for blow in ["agent killed", "agent upgraded", "launchers killed"] {
         let of_blow = |row: &&Value| row["name"].as_str().is_some_and(|name| name.starts_with(blow));
@@ -54,35 +54,35 @@ fn replicas_outlive_their_agent_its_launchers_and_its_upgrade() {
     assert!(counted.len() == 9 && counted.iter().all(|row| row["met"] == true), "{rows:#?}");
 }
 
-#[test]
+#[test(slow)]
 fn first_bytes_from_nothing_are_measured_with_and_without_a_controller() {
-    let Some(_machine) = machine(&[]) else { return };
+    machine(&[]);
     let rows = rows(&["traffic", "--only", "cold-start", "--count", "5"]);
     let barred = rows.iter().filter(|row| row["met"].is_boolean());
     assert!(rows.len() == 9 && barred.count() == 4, "{rows:?}");
 }
 
-#[test]
+#[test(slow)]
 fn other_proxies_are_measured_beside_ours_where_they_are_installed() {
-    let Some(_machine) = machine(&["nginx"]) else { return };
+    machine(&["nginx"]);
     let rows = rows(&["traffic", "--only", "tcp,idle", "--rounds", "1", "--connections", "50"]);
     for part in ["raw TCP", "bellows: memory each", "nginx: memory each"] {
         assert!(rows.iter().any(|row| row["name"].as_str().is_some_and(|name| name.contains(part))), "{rows:?}");
     }
 }
 
-#[test]
+#[test(slow)]
 fn a_flash_crowd_is_measured_beside_the_hpa_rule() {
-    let Some(_machine) = machine(&[]) else { return };
+    machine(&[]);
     let rows = rows(&["flash-crowd", "--seconds", "10"]);
     let compared = rows.iter().filter(|row| row["reference"]["name"].as_str().is_some_and(|name| name.contains("HPA")));
     assert!(rows.len() == 6 && compared.count() == 3, "{rows:#?}");
     assert_eq!(rows[1]["value"], 0.0, "no request fails: {rows:#?}");
 }
 
-#[test]
+#[test(slow)]
 fn the_dashboard_is_measured_in_a_browser() {
-    let Some(_machine) = machine(&["chromium"]) else { return };
+    machine(&["chromium"]);
     let rows = rows(&["dashboard", "--nodes=20", "--replicas=100", "--apps=2", "--watch=1s"]);
     assert_eq!(rows.iter().filter(|row| row["unit"] == "ms" && row["value"].as_f64() > Some(0.0)).count(), 5);
 }

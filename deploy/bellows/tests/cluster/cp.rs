@@ -36,7 +36,7 @@ fn path(path: &Path) -> &str {
 
 #[test]
 fn files_and_folders_are_copied_in_and_out() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let bench = with_busybox(&["--nodes", "1"]);
     let cli = &bench.dev.cli;
     cli.apply(&sleeper("app", 1), &["--wait"]);
@@ -70,7 +70,7 @@ fn files_and_folders_are_copied_in_and_out() {
 
 #[test]
 fn impossible_copies_are_rejected_and_change_nothing() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let bench = with_busybox(&["--nodes", "1"]);
     let cli = &bench.dev.cli;
     cli.apply(&sleeper("app", 1), &["--wait"]);
@@ -97,7 +97,7 @@ fn impossible_copies_are_rejected_and_change_nothing() {
 /// The app creates links to a folder and to a secret file of this machine.
 #[test]
 fn links_in_a_replica_never_lead_to_this_machine() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let bench = with_busybox(&["--nodes", "1"]);
     let cli = &bench.dev.cli;
     cli.apply(&sleeper("app", 1), &["--wait"]);

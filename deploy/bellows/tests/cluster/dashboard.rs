@@ -11,7 +11,7 @@ use super::{load_busybox, sleeper, with_busybox};
 
 #[test]
 fn every_view_and_action_works_in_chromium() {
-    let Some(_machine) = machine(&["busybox", "python3", "chromedriver"]) else { return };
+    machine(&["busybox", "python3", "chromedriver"]);
     let cluster = with_busybox(&["--nodes", "2"]);
     declare_apps_in_trouble(&cluster.dev.cli);
     let output = Command::new("python3")
@@ -28,7 +28,7 @@ fn every_view_and_action_works_in_chromium() {
 
 #[test]
 fn changes_from_another_machine_need_tls_a_session_and_its_form() {
-    let Some(_machine) = machine(&["busybox", "nft", "curl"]) else { return };
+    machine(&["busybox", "nft", "curl"]);
     let cluster = Local::up(&["--agents", "1"]);
     let cli = &cluster.cli;
     load_busybox(cli);

@@ -8,6 +8,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::time::Instant;
 
+use bellows_testkit::needs;
+
 use super::support::machine;
 use super::*;
 
@@ -58,13 +60,14 @@ const XATTR: (&str, &str) = if cfg!(target_arch = "aarch64") { ("5", "8") } else
 
 #[test]
 fn a_debian_system_is_complete_in_a_container() {
-    let Some(_machine) = machine(&["debootstrap", "umoci", "unshare", "apt-get"]) else { return };
-    let Some((codename, mirror)) = mirror() else { return };
+    needs::root();
+    needs::programs(&["debootstrap", "umoci", "unshare", "apt-get"]);
+    let (codename, mirror) = mirror();
     let work = tempfile::tempdir().expect("a temporary folder");
     let layout = work.path().join("layout");
-    if !image(work.path(), &layout, &codename, &mirror) {
-        return;
-    }
+    // The download needs the machine's network.
+    image(work.path(), &layout, &codename, &mirror);
+    machine(&[]);
     let state = tempfile::tempdir().expect("a temporary folder");
     let dev = DevCluster::start(state.path(), &["--nodes", "1"]);
     dev.cli.json(&["image", "load", layout.to_str().expect("temporary paths are text"), "--name", "debian"]);
@@ -75,7 +78,7 @@ fn a_debian_system_is_complete_in_a_container() {
 }
 
 /// Returns the Debian mirror of this machine's apt.
-fn mirror() -> Option<(String, String)> {
+fn mirror() -> (String, String) {
     let format = "$(CODENAME) $(REPO_URI)";
     let output = Command::new("apt-get").args(["indextargets", "--format", format, "Created-By: Packages"]).output();
     let message = super::support::cli::text(&output.expect("it was found").stdout);
@@ -83,31 +86,28 @@ fn mirror() -> Option<(String, String)> {
     let fetchable = |uri: &str| ["http://", "https://"].iter().any(|scheme| uri.starts_with(scheme));
     let mut sources = message.lines().filter_map(|line| line.split_once(' '));
     let found = sources.find(|(codename, uri)| known(codename) && fetchable(uri) && !uri.contains("security"));
-    if found.is_none() {
-        println!("skipped: apt's sources contain no Debian release that debootstrap can fetch over HTTP");
-    }
-    found.map(|(codename, uri)| (codename.to_owned(), uri.to_owned()))
+    let Some((codename, uri)) = found else {
+        needs::ignore("apt's sources contain no Debian release that debootstrap can fetch over HTTP")
+    };
+    (codename.to_owned(), uri.to_owned())
 }
 
-/// Returns false and prints the reason when packages cannot be downloaded.
-fn image(work: &Path, layout: &Path, codename: &str, mirror: &str) -> bool {
+/// Ignores the test when packages cannot be downloaded.
+fn image(work: &Path, layout: &Path, codename: &str, mirror: &str) {
     let script = work.join("debian.sh");
     let memory = work.join("memory");
     fs::write(&script, include_str!("debian.sh")).expect("writable");
     fs::create_dir(&memory).expect("writable");
-    let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
     let mut command = Command::new("unshare");
     command.args(["--mount", "sh"]).arg(&script).arg(&memory).arg(layout).args([codename, mirror, XATTR.0]);
     let began = Instant::now();
-    let output = command.env("PATH", path).stdin(Stdio::null()).output().expect("it was found");
+    let output = command.stdin(Stdio::null()).output().expect("it was found");
     let stderr = super::support::cli::text(&output.stderr);
     if output.status.code() == Some(NO_NETWORK) {
-        println!("skipped: debootstrap could not fetch packages from this machine's sources:\n{stderr}");
-        return false;
+        needs::ignore(format!("debootstrap could not fetch packages from this machine's sources: {}", stderr.trim()));
     }
     assert!(output.status.success(), "debian.sh: {}\n{stderr}", output.status);
     println!("debootstrap and umoci took {} s", began.elapsed().as_secs());
-    true
 }
 
 fn debian() -> String {

@@ -9,7 +9,7 @@ const SHRINK: Duration = Duration::from_secs(150);
 
 #[test]
 fn the_demo_grows_under_load_and_shrinks_again() {
-    let Some(_machine) = machine(&[]) else { return };
+    machine(&[]);
     let state = tempfile::tempdir().expect("a temporary folder");
     let dev = DevCluster::start(state.path(), &["--nodes", "3", "--demo"]);
     let cli = &dev.cli;

@@ -9,7 +9,7 @@ use super::*;
 
 #[test]
 fn declared_apps_return_after_a_kill() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let mut bench = with_busybox(&["--nodes", "2"]);
     bench.dev.cli.apply(&sleeper("web", 6), &["--wait"]);
     bench.dev.cli.json(&["scale", "web", "8", "--wait"]);
@@ -36,7 +36,7 @@ fn sleepers(bench: &BusyboxCluster) -> std::collections::BTreeSet<String> {
 
 #[test]
 fn a_start_with_fewer_nodes_cleans_up_the_others() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let mut bench = with_busybox(&["--nodes", "3"]);
     bench.dev.cli.apply(&sleeper("web", 6), &["--wait"]);
     bench.dev.kill();
@@ -50,7 +50,7 @@ fn a_start_with_fewer_nodes_cleans_up_the_others() {
 
 #[test]
 fn replicas_end_even_after_a_failed_shutdown() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let mut bench = with_busybox(&["--nodes", "1"]);
     bench.dev.cli.apply(&sleeper("web", 3), &["--wait"]);
     let cgroups = bench.machine_state().cgroups;
@@ -74,7 +74,7 @@ fn is_node(cgroup: &std::path::Path) -> bool {
 
 #[test]
 fn a_second_dev_in_the_same_folder_is_rejected() {
-    let Some(_machine) = machine(&[]) else { return };
+    machine(&[]);
     let state = tempfile::tempdir().expect("a temporary folder");
     let dev = DevCluster::start(state.path(), &["--nodes", "1"]);
     let second = Command::new(BELLOWS).args(["dev", "--state"]).arg(state.path()).stdin(Stdio::null()).output();
@@ -87,17 +87,15 @@ fn a_second_dev_in_the_same_folder_is_rejected() {
 
 #[test]
 fn without_root_the_error_names_the_solution() {
+    use std::os::fd::AsRawFd;
     use std::os::unix::process::CommandExt;
-    let Some(_machine) = machine(&[]) else { return };
+    machine(&[]);
     let state = tempfile::tempdir().expect("a temporary folder");
-    let started = Command::new(BELLOWS).args(["dev", "--state"]).arg(state.path()).uid(65534).gid(65534).output();
-    let output = match started {
-        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
-            println!("skipped: the user nobody cannot execute {BELLOWS}");
-            return;
-        }
-        output => output.expect("the executable was built"),
-    };
+    // The user may be unable to read the folder of the executable, but can run an inherited descriptor of it.
+    let executable = nix::unistd::dup(std::fs::File::open(BELLOWS).expect("it was built")).expect("a descriptor");
+    let mut command = Command::new(format!("/proc/self/fd/{}", executable.as_raw_fd()));
+    command.args(["dev", "--state"]).arg(state.path()).current_dir("/").uid(65534).gid(65534);
+    let output = command.output().expect("the executable was built");
     let message = text(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{message}");
     assert!(message.contains("root") && message.contains("sudo"), "{message}");

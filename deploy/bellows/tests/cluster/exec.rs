@@ -53,7 +53,7 @@ fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
 
 #[test]
 fn programs_run_beside_the_app_and_their_codes_come_back() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let bench = with_busybox(&["--nodes", "1"]);
     let cli = &bench.dev.cli;
     cli.apply(&sleeper("app", 1), &["--wait"]);
@@ -101,7 +101,7 @@ fn programs_run_beside_the_app_and_their_codes_come_back() {
 
 #[test]
 fn a_program_ends_with_its_caller() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let bench = with_busybox(&["--nodes", "1"]);
     let cli = &bench.dev.cli;
     cli.apply(&sleeper("app", 1), &["--wait"]);
@@ -148,7 +148,7 @@ impl Terminal {
 
 #[test]
 fn a_terminal_works() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let bench = with_busybox(&["--nodes", "1"]);
     let cli = &bench.dev.cli;
     cli.apply(&sleeper("app", 1), &["--wait"]);

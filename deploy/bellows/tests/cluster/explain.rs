@@ -68,7 +68,7 @@ fn remembered(cli: &Cli, ids: &[String]) -> Vec<String> {
 
 #[test]
 fn explanations_outlive_a_killed_controller() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let mut parts = with_busybox_on(2);
     let cli = parts.cli.clone();
     cli.apply(&sleeper("web", 2), &["--wait"]);
@@ -122,7 +122,7 @@ fn refused(part: &mut ClusterProcess, words: &[&str]) {
 
 #[test]
 fn a_drain_waits_for_busy_copies_until_its_deadline() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let parts = with_busybox_on(2);
     let cli = parts.cli.clone();
     // The CPU limit is far above the idle threshold.
@@ -158,7 +158,7 @@ fn a_drain_waits_for_busy_copies_until_its_deadline() {
 
 #[test]
 fn a_removed_node_can_join_again_as_a_new_one() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let mut parts = with_busybox_on(2);
     let cli = parts.cli.clone();
     cli.apply(&sleeper("web", 4), &["--wait"]);
@@ -198,7 +198,7 @@ fn copy_folder(from: &Path, to: &Path) {
 
 #[test]
 fn a_cloned_node_is_rejected_but_a_restarted_one_is_not() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let mut parts = with_busybox_on(1);
     let cli = parts.cli.clone();
     cli.apply(&sleeper("web", 3), &["--wait"]);
@@ -233,7 +233,7 @@ fn a_cloned_node_is_rejected_but_a_restarted_one_is_not() {
 
 #[test]
 fn after_a_reboot_lost_replicas_are_replaced() {
-    let Some(_machine) = machine(&["busybox", "unshare"]) else { return };
+    machine(&["busybox", "unshare"]);
     let mut parts = with_busybox_on(2);
     let cli = parts.cli.clone();
     cli.apply(&sleeper("web", 4), &["--wait"]);

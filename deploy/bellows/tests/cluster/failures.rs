@@ -12,7 +12,7 @@ fn reasons<'e>(events: &'e [Value], app: &'e str, kind: &'e str) -> impl Iterato
 
 #[test]
 fn an_out_of_memory_kill_is_reported() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let bench = with_busybox(&["--nodes", "1"]);
     // The shell must hold 64 MiB of text but may use only 16 MiB.
     let yaml = "name: eater\nimage: busybox\nresources: {cpu: 500m, memory: 16Mi}\n\
@@ -30,7 +30,7 @@ fn an_out_of_memory_kill_is_reported() {
 
 #[test]
 fn a_crash_loop_backs_off_with_its_exit_code() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let bench = with_busybox(&["--nodes", "1"]);
     bench.dev.cli.apply(&app("crasher", "[sh, -c, \"exit 7\"]", "replicas: 1"), &[]);
     let mut events = Events::follow(&bench.dev.cli);
@@ -50,7 +50,7 @@ fn a_crash_loop_backs_off_with_its_exit_code() {
 
 #[test]
 fn a_drained_node_ends_without_replicas() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let bench = with_busybox(&["--nodes", "3"]);
     let cli = &bench.dev.cli;
     cli.apply(&sleeper("web", 9), &["--wait"]);

@@ -47,7 +47,7 @@ fn explained(cli: &Cli) -> String {
 
 #[test]
 fn an_http_check_decides_readiness() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let bench = with_busybox(&["--nodes", "1"]);
     let cli = &bench.dev.cli;
     let check = "readiness: {http: {port: 8080, path: /ok}, period: 100ms, failure_threshold: 2}";
@@ -73,7 +73,7 @@ fn an_http_check_decides_readiness() {
 
 #[test]
 fn a_failed_liveness_check_restarts_the_replica() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let bench = with_busybox(&["--nodes", "1"]);
     let cli = &bench.dev.cli;
     let check = "startup: {tcp: 8080, period: 100ms}\n\
@@ -93,7 +93,7 @@ fn a_failed_liveness_check_restarts_the_replica() {
 /// A check that hangs fails after its timeout and does not delay the others.
 #[test]
 fn a_hanging_check_times_out() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let bench = with_busybox(&["--nodes", "1"]);
     let cli = &bench.dev.cli;
     let check = "startup: {exec: [sleep, \"1000\"], period: 100ms, timeout: 50ms, failure_threshold: 2}";

@@ -67,7 +67,7 @@ fn everything_is_killed() {
 }
 
 fn rounds(variant: Variant) {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a whole number"));
     let rounds = number("BELLOWS_KILL_ROUNDS").unwrap_or(5);
     let seed = number("BELLOWS_KILL_SEED").unwrap_or_else(|| u64::from(rand::random::<u32>()));

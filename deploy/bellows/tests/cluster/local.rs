@@ -46,7 +46,7 @@ fn until_settled(local: &Local, what: &str, running: usize) -> Vec<Value> {
 
 #[test]
 fn hosts_have_addresses_programs_and_replicas_of_their_own() {
-    let Some(_machine) = machine(&["busybox", "nft"]) else { return };
+    machine(&["busybox", "nft"]);
     let local = with_copies(6);
     let replicas = local.cli.replicas("web");
     assert_eq!(distinct(&replicas, "node").len(), 3, "{replicas:#?}");
@@ -88,7 +88,7 @@ fn invalid_commands_are_rejected(local: &Local) {
 
 #[test]
 fn a_disconnected_node_is_replaced_and_its_surplus_ends_on_return() {
-    let Some(_machine) = machine(&["busybox", "nft"]) else { return };
+    machine(&["busybox", "nft"]);
     let local = with_copies(6);
     assert_eq!(local.replica_processes("n2").len(), 4, "two copies, each a program and its init");
     local.json("cut", &["n2", "m1"]);
@@ -114,7 +114,7 @@ fn a_disconnected_node_is_replaced_and_its_surplus_ends_on_return() {
 
 #[test]
 fn a_slow_lossy_link_only_delays() {
-    let Some(_machine) = machine(&["busybox", "nft"]) else { return };
+    machine(&["busybox", "nft"]);
     let local = Local::up(&["--agents", "2"]);
     load_busybox(&local.cli);
     local.json("slow", &["n1", "--rate", "2mbit", "--loss", "5%"]);
@@ -134,7 +134,7 @@ fn a_slow_lossy_link_only_delays() {
 
 #[test]
 fn a_killed_agent_adopts_and_a_killed_host_starts_again() {
-    let Some(_machine) = machine(&["busybox", "nft"]) else { return };
+    machine(&["busybox", "nft"]);
     let local = with_copies(6);
     let before = local.replica_processes("n1");
     assert_eq!(before.len(), 4, "{before:?}");
@@ -191,7 +191,7 @@ fn lose_folder(name: &str) -> PathBuf {
 
 #[test]
 fn down_cleans_up_after_a_kill_at_any_moment() {
-    let Some(_machine) = machine(&["nft"]) else { return };
+    machine(&["nft"]);
     for moment in MOMENTS {
         let name = local_cluster::Name::fresh();
         let mut up = up_until(&name, moment);
@@ -209,7 +209,7 @@ fn down_cleans_up_after_a_kill_at_any_moment() {
 
 #[test]
 fn an_interrupted_up_cleans_up() {
-    let Some(_machine) = machine(&["nft"]) else { return };
+    machine(&["nft"]);
     let mut interrupted = 0;
     // `up` takes a few hundred milliseconds. Some of these signals arrive before it handles them, some after its end.
     for moment_ms in (10..400).step_by(10) {
@@ -235,7 +235,7 @@ fn an_interrupted_up_cleans_up() {
 
 #[test]
 fn two_clusters_side_by_side_share_nothing() {
-    let Some(_machine) = machine(&["nft"]) else { return };
+    machine(&["nft"]);
     let starts: Vec<_> = (0..2).map(|_| std::thread::spawn(|| Local::up(&["--agents", "1"]))).collect();
     let clusters: Vec<Local> = starts.into_iter().map(|start| start.join().expect("both come up")).collect();
     let ranges: BTreeSet<String> = clusters.iter().map(|local| local.up["range"].to_string()).collect();
@@ -250,7 +250,7 @@ fn two_clusters_side_by_side_share_nothing() {
 
 #[test]
 fn only_one_of_two_clusters_with_the_same_name_starts() {
-    let Some(_machine) = machine(&["nft"]) else { return };
+    machine(&["nft"]);
     let name = local_cluster::Name::fresh();
     let start = || local_cluster::command(&name, "up", &["--agents", "1"]).spawn().expect("the executable was built");
     let ups = [start(), start()].map(|up| up.wait_with_output().expect("it is our child"));

@@ -120,7 +120,7 @@ fn write(at: SocketAddr, from: u64, count: u64) {
 
 #[test]
 fn a_follower_has_every_line_once_across_rotations_and_a_crash() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let bench = with_busybox(&["--nodes", "1"]);
     let cli = &bench.dev.cli;
     cli.apply(&server(), &["--wait"]);
@@ -150,7 +150,7 @@ fn a_follower_has_every_line_once_across_rotations_and_a_crash() {
 
 #[test]
 fn a_slow_follower_learns_how_much_it_missed() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let bench = with_busybox(&["--nodes", "1"]);
     let cli = &bench.dev.cli;
     cli.apply(&server(), &["--wait"]);
@@ -183,7 +183,7 @@ fn a_slow_follower_learns_how_much_it_missed() {
 
 #[test]
 fn a_follower_goes_on_after_the_controller_and_the_agent_were_killed() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let mut parts = ClusterProcesses::start(1);
     let layout = images::busybox(parts.state());
     parts.cli.json(&["image", "load", layout.to_str().expect("temporary paths are text"), "--name", "busybox"]);

@@ -1,5 +1,8 @@
-//! Tests of whole clusters: the real executable with real containers, and requests from this machine. They need root
-//! and print why they skip.
+//! Tests of whole clusters: the real executable with real containers, and requests from this machine. They need root.
+//! Each has a network namespace of its own, and several run at once, because they mostly wait for timers.
+
+#[macro_use]
+extern crate bellows_testkit;
 
 mod support;
 
@@ -42,6 +45,8 @@ use support::cli::field;
 use support::dev_cluster::DevCluster;
 use support::images;
 use support::machine_state::MachineState;
+
+bellows_testkit::main!(tests_per_cpu = 2);
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -17,7 +17,7 @@ const CASES: [(&str, &str, &str); 3] = [
 
 #[test]
 fn the_cause_is_shown_with_the_last_log_line() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let cluster = with_busybox(&["--nodes", "1"]);
     let cli = &cluster.dev.cli;
     for (name, script, _) in CASES {
@@ -42,7 +42,7 @@ fn the_cause_is_shown_with_the_last_log_line() {
 
 #[test]
 fn a_program_that_returns_at_once_is_neither_ready_nor_crashed() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let cluster = with_busybox(&["--nodes", "1"]);
     let cli = &cluster.dev.cli;
     let file = "name: once\nimage: busybox\ncommand: ['true']\nresources: {cpu: 200m}\n";
@@ -57,7 +57,7 @@ fn a_program_that_returns_at_once_is_neither_ready_nor_crashed() {
 
 #[test]
 fn a_child_that_ran_out_of_memory_is_reported() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let cluster = with_busybox(&["--nodes", "1"]);
     let cli = &cluster.dev.cli;
     for (name, afterwards) in [("survives", "sleep 1000"), ("fails", "exit 1")] {
@@ -79,7 +79,7 @@ fn a_child_that_ran_out_of_memory_is_reported() {
 
 #[test]
 fn a_node_without_file_descriptors_says_so_and_still_scales_down() {
-    let Some(_machine) = machine(&["busybox", "prlimit", "setpriv"]) else { return };
+    machine(&["busybox", "prlimit", "setpriv"]);
     let (mut cluster, work) = (ClusterProcesses::start(1), tempfile::tempdir().expect("a temporary folder"));
     assert!(cluster.agents[0].end().success());
     cluster.agents[0].restart_through(&["prlimit", "--nofile=1024:1024", "setpriv", "--bounding-set=-sys_resource"]);

@@ -22,7 +22,7 @@ pub fn declare_apps_in_trouble(cli: &Cli) {
 
 #[test]
 fn a_declared_file_can_be_read_compared_and_rolled_back() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let cluster = with_busybox(&["--nodes", "1"]);
     let cli = &cluster.dev.cli;
     cli.apply(&(sleeper("web", 1) + "labels: {team: shop}\nenv: {COLOUR: blue}"), &["--wait"]);
@@ -41,7 +41,7 @@ fn a_declared_file_can_be_read_compared_and_rolled_back() {
 
 #[test]
 fn lists_logs_and_events_can_be_sorted_filtered_and_watched() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let cluster = with_busybox(&["--nodes", "2"]);
     let cli = &cluster.dev.cli;
     cli.apply(&app("idle", "[sh, -c, 'echo waiting; exec sleep 1000']", "replicas: 2"), &["--wait"]);
@@ -73,7 +73,7 @@ fn lists_logs_and_events_can_be_sorted_filtered_and_watched() {
 
 #[test]
 fn doctor_names_the_remedy_and_its_bundle_has_no_secrets() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let cluster = with_busybox(&["--nodes", "1"]);
     let cli = &cluster.dev.cli;
     set_secret(cli, "password", "private-1");
@@ -98,7 +98,7 @@ fn doctor_names_the_remedy_and_its_bundle_has_no_secrets() {
 
 #[test]
 fn contexts_switch_between_clusters() {
-    let Some(_machine) = machine(&[]) else { return };
+    machine(&[]);
     let clusters = [ClusterProcesses::start(0), ClusterProcesses::start(0)];
     let run = |arguments: &[&str]| {
         let mut command = clusters[0].cli.command(arguments);
@@ -119,7 +119,7 @@ fn contexts_switch_between_clusters() {
 
 #[test]
 fn a_node_renews_its_certificate_without_losing_replicas_and_cleans_up_when_it_leaves() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let mut cluster = ClusterProcesses::start(1);
     load_busybox(&cluster.cli);
     cluster.cli.apply(&sleeper("web", 2), &["--wait"]);

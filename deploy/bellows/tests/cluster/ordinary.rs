@@ -15,14 +15,14 @@ const GET: &[u8] = b"GET / HTTP/1.0\r\n\r\n";
 
 #[test]
 fn nginx_serves() {
-    let Some(_machine) = machine(&["nginx"]) else { return };
+    machine(&["nginx"]);
     let command = format!("command: [{}]", installed("nginx").display());
     check(images::nginx, &command, 80, GET, "Welcome to nginx");
 }
 
 #[test]
 fn redis_serves() {
-    let Some(_machine) = machine(&["redis-server"]) else { return };
+    machine(&["redis-server"]);
     let redis = installed("redis-server");
     let command = format!("command: [{}, --protected-mode, 'no']", redis.display());
     check(image_of(&[&redis], &[]), &command, 6379, b"PING\r\nQUIT\r\n", "+PONG");
@@ -30,7 +30,7 @@ fn redis_serves() {
 
 #[test]
 fn node_serves() {
-    let Some(_machine) = machine(&["node"]) else { return };
+    machine(&["node"]);
     let node = installed("node");
     // Debian's build loads some built-in modules from files.
     let modules = ["acorn", "acorn-walk", "cjs-module-lexer", "undici", "minimatch"]
@@ -46,7 +46,7 @@ fn a_jvm_serves() {
         var server = com.sun.net.httpserver.HttpServer.create(new java.net.InetSocketAddress(8000), 0);
         server.createContext("/", call -> { call.sendResponseHeaders(200, 9); call.getResponseBody().write("from java".getBytes()); call.close(); });
         server.start(); } }"#;
-    let Some(_machine) = machine(&["java"]) else { return };
+    machine(&["java"]);
     let java = installed("java").canonicalize().expect("it is installed");
     let home = java.ancestors().nth(2).expect("it is in bin");
     let image = image_of(&[&java, &home.join("lib"), &home.join("conf")], &[("/App.java", SOURCE)]);
@@ -57,7 +57,7 @@ fn a_jvm_serves() {
 fn postgres_serves() {
     /// Start-up message, a query, and the end of the session.
     const SESSION: &[u8] = b"\0\0\0\x17\0\x03\0\0user\0postgres\0\0Q\0\0\0\x15select 1111*1111\0X\0\0\0\x04";
-    let Some(_machine) = machine(&["pg_createcluster"]) else { return };
+    machine(&["pg_createcluster"]);
     let home = super::images::postgres_home();
     let files = ["bin/initdb", "bin/postgres", "lib/plpgsql.so", "lib/dict_snowball.so"].map(|file| home.join(file));
     let mut paths: Vec<&Path> = files.iter().map(PathBuf::as_path).collect();
@@ -102,7 +102,7 @@ fn exchange(server: SocketAddr, request: &[u8]) -> std::io::Result<String> {
 }
 
 fn installed(name: &str) -> PathBuf {
-    images::program(name).expect("the test has checked it")
+    bellows_testkit::needs::program(name)
 }
 
 /// Returns a builder of an image with these files and folders of this machine, their libraries, and some texts.

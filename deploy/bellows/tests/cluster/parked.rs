@@ -22,7 +22,7 @@ fn number(row: &Value, name: &str) -> u64 {
 
 #[test]
 fn usage_is_measured_between_two_readings() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let bench = with_busybox(&["--nodes", "2"]);
     let cli = &bench.dev.cli;
     cli.apply(&app("app", "[sh, -c, \"while :; do :; done\"]", "replicas: 1"), &["--wait"]);
@@ -48,7 +48,7 @@ fn usage_is_measured_between_two_readings() {
 /// Parked by a scale-down. An open connection keeps it alive until its drain deadline.
 #[test]
 fn parked_replicas_are_frozen_and_thawed_when_needed() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let bench = with_busybox(&["--nodes", "1"]);
     let cli = &bench.dev.cli;
     let busy = "name: app\nimage: busybox\nreplicas: 1\nports: [8080]\ndrain_deadline: 10m\n\
@@ -89,7 +89,7 @@ fn parked_replicas_are_frozen_and_thawed_when_needed() {
 /// An idle replica with a busy mark is not stopped until it removes the mark.
 #[test]
 fn a_busy_mark_prevents_a_stop_until_the_drain_deadline() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let bench = with_busybox(&["--nodes", "1"]);
     let cli = &bench.dev.cli;
     let hold = "[sh, -c, \"exec 9>/dev/bellows/busy; while ! [ -e /tmp/done ]; do sleep 1; done; exec 9>&-; exec sleep 100000\"]";

@@ -167,9 +167,9 @@ fn one_heartbeat(decisions: &[Decision]) {
     assert!(ages.values().all(|ages| ages.len() == 1), "{ages:?}");
 }
 
-#[test]
+#[test(alone)]
 fn replicas_are_placed_on_lightly_loaded_nodes() {
-    let Some(_machine) = machine(&["busybox", "nft"]) else { return };
+    machine(&["busybox", "nft"]);
     let local = steady_cluster();
     equal_nodes_share(&local);
     let burns = [Burn::memory(&local, "full", 600), Burn::memory(&local, "half", 200), Burn::cpu(&local, "busy", 400)];
@@ -277,6 +277,10 @@ mod judged {
         judge(&[decision], &[readings.clone(), readings])[node]
     }
 
+    fn complaint(judge: fn() -> u64) -> String {
+        *std::panic::catch_unwind(judge).expect_err("the placement is wrong").downcast().expect("a message")
+    }
+
     #[test]
     fn the_lighter_node_is_right_and_the_heavier_when_the_lighter_is_full() {
         assert_eq!(judge_one("light", 100, reading(100)), 1);
@@ -285,14 +289,12 @@ mod judged {
     }
 
     #[test]
-    #[should_panic(expected = "light had 299")]
     fn a_replica_on_the_heavier_node_is_detected() {
-        judge_one("heavy", 400, reading(299));
+        assert!(complaint(|| judge_one("heavy", 400, reading(299))).contains("light had 299"));
     }
 
     #[test]
-    #[should_panic(expected = "the load it saw was not so low")]
     fn a_wrong_load_in_the_reason_is_detected() {
-        judge_one("heavy", 150, reading(100));
+        assert!(complaint(|| judge_one("heavy", 150, reading(100))).contains("the load it saw was not so low"));
     }
 }

@@ -50,7 +50,7 @@ fn assert_fails(output: Output, message: &str) {
 
 #[test]
 fn a_revision_keeps_its_image_when_the_tag_moves_and_the_registry_fails() {
-    let Some(_machine) = machine(&TOOLS) else { return };
+    machine(&TOOLS);
     let registry = TestRegistry::plain();
     let image = registry.push("team/web:1.4", "one", &["--format=v2s2"]);
     let cluster = start(&registry, 2, &[]);
@@ -89,7 +89,7 @@ fn a_revision_keeps_its_image_when_the_tag_moves_and_the_registry_fails() {
 
 #[test]
 fn a_private_registry_needs_its_authority_and_a_password_that_stays_secret() {
-    let Some(_machine) = machine(&TOOLS) else { return };
+    machine(&TOOLS);
     let registry = TestRegistry::private();
     let (host, image) = (&*registry.host, registry.push("web:1", "one", &[]));
     let mut cluster = ClusterProcesses::with_own_stores(1, &[]);
@@ -136,7 +136,7 @@ fn a_private_registry_needs_its_authority_and_a_password_that_stays_secret() {
 
 #[test]
 fn short_names_use_mirrors_and_loaded_images_win() {
-    let Some(_machine) = machine(&TOOLS) else { return };
+    machine(&TOOLS);
     let origin = TestRegistry::plain();
     let image = origin.push("library/web:latest", "one", &[]);
     let mirror = TestRegistry::mirror_of(&origin);
@@ -161,7 +161,7 @@ fn short_names_use_mirrors_and_loaded_images_win() {
 
 #[test]
 fn pulls_use_the_proxy_of_the_environment() {
-    let Some(_machine) = machine(&TOOLS) else { return };
+    machine(&TOOLS);
     let (registry, direct) = (TestRegistry::private(), TestRegistry::private());
     registry.push("web:1", "one", &[]);
     // Nothing listens there: only the proxy leads to the registry.
@@ -203,7 +203,7 @@ fn tunnel_to(target: SocketAddr) -> SocketAddr {
 
 #[test]
 fn a_sleeping_app_keeps_its_image_on_two_nodes() {
-    let Some(_machine) = machine(&TOOLS) else { return };
+    machine(&TOOLS);
     let registry = TestRegistry::plain();
     let (image, cluster) = (registry.push("web:1", "one", &[]), start(&registry, 3, &[]));
     cluster.cli.apply(&web(&image, "policy: {min: 0, max: 2, concurrency: {target: 5}}"), &WAIT);
@@ -221,7 +221,7 @@ fn a_sleeping_app_keeps_its_image_on_two_nodes() {
 
 #[test]
 fn unused_images_go_and_damage_is_found() {
-    let Some(_machine) = machine(&TOOLS) else { return };
+    machine(&TOOLS);
     let registry = TestRegistry::plain();
     let (image, mut cluster) = (registry.push("web:1", "one", &[]), start(&registry, 1, &["--image-max-age", "1s"]));
     let (cli, state) = (cluster.cli.clone(), cluster.state().to_owned());

@@ -11,7 +11,7 @@ fn web(version: &str, port: u16, min_ready: &str) -> String {
 
 #[test]
 fn only_a_revision_that_has_passed_its_trial_gets_requests() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let (cluster, work) = (ClusterProcesses::start(2), tempfile::tempdir().expect("a temporary folder"));
     let cli = &cluster.cli;
     cli.json(&["image", "load", &images::busybox(work.path()).to_string_lossy(), "--name", "busybox"]);

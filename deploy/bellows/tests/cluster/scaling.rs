@@ -8,7 +8,7 @@ const HTTPD: &str = "[httpd, -f, -p, \"8080\", -h, /www]";
 
 #[test]
 fn twenty_replicas_serve_and_end() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let bench = with_busybox(&["--nodes", "3"]);
     let cli = &bench.dev.cli;
     cli.apply(&app("web", HTTPD, "replicas: 0\nports: [8080]"), &["--wait"]);
@@ -48,7 +48,7 @@ fn explained(cli: &super::support::cli::Cli) {
 
 #[test]
 fn nginx_of_debian_serves_its_page() {
-    let Some(_machine) = machine(&["nginx", "umoci"]) else { return };
+    machine(&["nginx", "umoci"]);
     let state = tempfile::tempdir().expect("a temporary folder");
     let dev = DevCluster::start(state.path(), &["--nodes", "1"]);
     let work = tempfile::tempdir().expect("a temporary folder");

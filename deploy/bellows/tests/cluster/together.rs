@@ -35,7 +35,7 @@ pub fn server(more: &str) -> String {
 
 #[test]
 fn apps_call_each_other_by_name_and_other_tenants_need_permission() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let cluster = with_busybox(&["--nodes", "2"]);
     let cli = &cluster.dev.cli;
     cli.apply(&server(""), WAIT);
@@ -53,7 +53,7 @@ fn apps_call_each_other_by_name_and_other_tenants_need_permission() {
 
 #[test]
 fn secrets_reach_replicas_and_stay_out_of_listings() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let cluster = with_busybox(&["--nodes", "1"]);
     let cli = &cluster.dev.cli;
     let released = sleeper("released", 1) + "secrets: [{name: password, env: PASSWORD}]";
@@ -81,7 +81,7 @@ fn secrets_reach_replicas_and_stay_out_of_listings() {
 
 #[test]
 fn a_volume_keeps_its_size_and_its_data_through_restart_move_and_restore() {
-    let Some(_machine) = machine(&["busybox", "mkfs.ext4"]) else { return };
+    machine(&["busybox", "mkfs.ext4"]);
     let cluster = with_busybox(&["--nodes", "2"]);
     let cli = &cluster.dev.cli;
     let file = |name| sleeper(name, 1).replace("16Mi", "96Mi") + "volumes: [{name: data, path: /data, size: 16Mi}]";
@@ -105,7 +105,7 @@ fn a_volume_keeps_its_size_and_its_data_through_restart_move_and_restore() {
 
 #[test]
 fn a_call_wakes_an_app_and_names_the_caller() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let cluster = with_busybox(&["--nodes", "2"]);
     let cli = &cluster.dev.cli;
     cli.apply(&server("policy: {min: 0, max: 1, concurrency: {target: 9}}"), &[]);
@@ -120,7 +120,7 @@ fn a_call_wakes_an_app_and_names_the_caller() {
 
 #[test]
 fn host_folders_need_permission_and_tmpfs_keeps_its_size() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let cluster = with_busybox(&["--nodes", "1"]);
     let cli = &cluster.dev.cli;
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -139,7 +139,7 @@ fn host_folders_need_permission_and_tmpfs_keeps_its_size() {
 
 #[test]
 fn a_changed_secret_is_in_place_when_its_signal_arrives() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let cluster = with_busybox(&["--nodes", "1"]);
     let cli = &cluster.dev.cli;
     set_secret(cli, "key", "first");
@@ -153,7 +153,7 @@ fn a_changed_secret_is_in_place_when_its_signal_arrives() {
 
 #[test]
 fn wrong_mounts_are_refused_and_change_nothing() {
-    let Some(_machine) = machine(&["busybox", "mkfs.ext4"]) else { return };
+    machine(&["busybox", "mkfs.ext4"]);
     let cluster = with_busybox(&["--nodes", "1"]);
     let cli = &cluster.dev.cli;
     set_secret(cli, "binary", "a\0b");
@@ -176,7 +176,7 @@ fn wrong_mounts_are_refused_and_change_nothing() {
 
 #[test]
 fn egress_opens_only_the_named_addresses_and_ports() {
-    let Some(_machine) = machine(&["busybox", "nft"]) else { return };
+    machine(&["busybox", "nft"]);
     let cluster = Local::up(&["--agents", "1"]);
     let (cli, host) = (&cluster.cli, field(&cluster.host("m1"), "address"));
     load_busybox(cli);
@@ -193,7 +193,7 @@ fn egress_opens_only_the_named_addresses_and_ports() {
 
 #[test]
 fn http2_calls_are_balanced_across_nodes_and_name_the_caller() {
-    let Some(_machine) = machine(&["busybox", "nginx", "nghttp"]) else { return };
+    machine(&["busybox", "nginx", "nghttp"]);
     let cluster = with_busybox(&["--nodes", "2"]);
     let cli = &cluster.dev.cli;
     let config = "daemon off; master_process off; pid /pid; user root; error_log stderr; events {} \

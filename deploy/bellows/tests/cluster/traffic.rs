@@ -20,7 +20,7 @@ fn web(listen: u16) -> String {
 
 #[test]
 fn a_request_to_any_node_starts_an_app_from_zero() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let bench = with_busybox(&["--nodes", "2"]);
     let listen = free_port();
     bench.dev.cli.apply(&web(listen), &[]);
@@ -40,7 +40,7 @@ fn a_request_to_any_node_starts_an_app_from_zero() {
 /// Callers and the operator see why a request was rejected. The replica has more time to start than a request waits.
 #[test]
 fn an_app_that_never_listens_is_explained() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let bench = with_busybox(&["--nodes", "1"]);
     let cli = &bench.dev.cli;
     let listen = free_port();
@@ -77,7 +77,7 @@ fn an_app_that_never_listens_is_explained() {
 /// `bellows bench traffic --only cycles` runs a hundred.
 #[test]
 fn no_request_fails_in_five_scaling_cycles() {
-    let Some(_machine) = machine(&[]) else { return };
+    machine(&[]);
     let rows = super::bench::rows(&["traffic", "--only", "cycles", "--cycles", "5"]);
     let judged: Vec<&Value> = rows.iter().filter(|row| row["met"].is_boolean()).collect();
     assert!(judged.len() == 3 && judged.iter().all(|row| row["met"] == true), "{rows:#?}");

@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{TryRecvError, sync_channel};
 
+use bellows_testkit::needs;
+
 use super::ordinary::image_of;
 use super::support::cli::{Cli, field};
 use super::support::cluster_processes::ClusterProcesses;
@@ -19,9 +21,9 @@ const DRIVER: &str = "/usr/lib/python3/dist-packages/psycopg2";
 
 #[test]
 fn the_stack_serves_through_a_release_a_new_password_a_drain_and_a_lost_node() {
-    let Some(_machine) = machine(&["nginx", "pg_createcluster", "mkfs.ext4", "curl"]) else { return };
+    machine(&["nginx", "pg_createcluster", "mkfs.ext4", "curl"]);
     if !Path::new(DRIVER).exists() {
-        return eprintln!("skipped: python3-psycopg2 is not installed");
+        needs::missing("not installed: python3-psycopg2");
     }
     let mut cluster = ClusterProcesses::start(3);
     let cli = &cluster.cli;

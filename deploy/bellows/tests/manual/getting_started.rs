@@ -7,6 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use bellows_testkit::needs;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
@@ -17,10 +18,7 @@ const EXPECTED: [&str; 5] = ["busybox", "hello", "20", "hello", "it runs as proc
 
 #[test]
 fn the_commands_of_getting_started_work() {
-    if let Some(reason) = missing() {
-        println!("skipped: {reason}");
-        return;
-    }
+    check_requirements();
     let dir = tempfile::tempdir().expect("a temporary folder");
     prepare(dir.path());
     let page = read(&root().join("docs/getting-started.md"));
@@ -36,19 +34,13 @@ fn the_commands_of_getting_started_work() {
     }
 }
 
-/// Why the test cannot run here.
-fn missing() -> Option<String> {
-    if !nix::unistd::geteuid().is_root() {
-        return Some("containers need root".to_owned());
-    }
-    let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
-    let installed = |program: &&&str| !path.split(':').any(|dir| Path::new(dir).join(program).exists());
-    if let Some(program) = ["umoci", "busybox", "nft", "curl", "unshare", "nsenter", "ip"].iter().find(installed) {
-        return Some(format!("{program} is not installed"));
-    }
+fn check_requirements() {
+    needs::root();
+    needs::programs(&["umoci", "busybox", "curl", "unshare", "nsenter", "ip"]);
     // Control groups are named after the state folder, and there is no namespace that would separate them.
-    let lock = File::open("/var/lib/bellows/dev/lock").ok()?;
-    lock.try_lock().is_err().then(|| "a `bellows dev` is running on this machine".to_owned())
+    if File::open("/var/lib/bellows/dev/lock").is_ok_and(|lock| lock.try_lock().is_err()) {
+        needs::ignore("a `bellows dev` is running on this machine");
+    }
 }
 
 /// The page begins in a checkout: `target/release/bellows` is the tested executable.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use bellows_testkit::needs;
 use serde_json::{Value, json};
 
 static NEXT: AtomicU32 = AtomicU32::new(0);
@@ -30,20 +31,10 @@ pub struct CommandOutput {
     pub err: String,
 }
 
-/// Returns `None` and prints why, without root or without a static busybox.
-pub fn fixture() -> Option<Fixture> {
-    if !nix::unistd::geteuid().is_root() {
-        println!("skipped: containers need root");
-        return None;
-    }
-    let busybox = Path::new("/bin/busybox");
-    let found = fs::read(busybox)
-        .ok()
-        .filter(|_| bellows_image::build::executable_with_libraries(busybox).is_ok_and(|files| files.len() == 1));
-    let Some(bytes) = found else {
-        println!("skipped: no static /bin/busybox");
-        return None;
-    };
+/// Returns a bundle with busybox. Needs root.
+pub fn fixture() -> Fixture {
+    needs::root();
+    let bytes = fs::read(needs::static_busybox()).expect("busybox is readable");
     let dir = tempfile::Builder::new().prefix("bellows-oci-").tempdir().expect("a temporary folder");
     let root = dir.path().join("bundle/rootfs");
     for folder in ["bin", "proc", "sys", "dev", "etc", "tmp"] {
@@ -56,7 +47,7 @@ pub fn fixture() -> Option<Fixture> {
         symlink("busybox", root.join("bin").join(applet)).expect("a link");
     }
     let name = format!("bwoci-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-    Some(Fixture { dir, name })
+    Fixture { dir, name }
 }
 
 impl Fixture {

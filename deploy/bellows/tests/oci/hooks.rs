@@ -21,7 +21,7 @@ fn recorded(fixture: &Fixture) -> Vec<String> {
 
 #[test]
 fn hooks_run_in_order_and_receive_the_state() {
-    let Some(fixture) = fixture::fixture() else { return };
+    let fixture = fixture::fixture();
     let mut config = fixture.config("echo started");
     for phase in ["prestart", "createRuntime", "createContainer", "poststart", "poststop"] {
         config["hooks"][phase] = json!([recording(&fixture, phase)]);
@@ -45,7 +45,7 @@ fn hooks_run_in_order_and_receive_the_state() {
 
 #[test]
 fn a_hook_that_fails_or_takes_too_long_undoes_the_creation() {
-    let Some(fixture) = fixture::fixture() else { return };
+    let fixture = fixture::fixture();
     for phase in ["prestart", "createRuntime", "createContainer"] {
         let cases = [
             (json!({"path": "/bin/busybox", "args": ["sh", "-c", "exit 3"]}), "3"),
@@ -65,7 +65,7 @@ fn a_hook_that_fails_or_takes_too_long_undoes_the_creation() {
 
 #[test]
 fn a_start_container_hook_that_fails_fails_the_start() {
-    let Some(fixture) = fixture::fixture() else { return };
+    let fixture = fixture::fixture();
     let mut config = fixture.config("echo started");
     config["hooks"] = json!({"startContainer": [{"path": "/bin/busybox", "args": ["sh", "-c", "exit 3"]}]});
     assert_eq!(fixture.create(&config).code, 0);
@@ -77,7 +77,7 @@ fn a_start_container_hook_that_fails_fails_the_start() {
 
 #[test]
 fn a_failed_poststop_hook_is_a_warning() {
-    let Some(fixture) = fixture::fixture() else { return };
+    let fixture = fixture::fixture();
     let mut config = fixture.config("echo started; exit 4");
     config["hooks"]["poststop"] = json!([{"path": "/bin/busybox", "args": ["false"]}, recording(&fixture, "poststop")]);
     let output = fixture.run(&config);
@@ -89,7 +89,7 @@ fn a_failed_poststop_hook_is_a_warning() {
 
 #[test]
 fn a_failed_poststart_hook_stops_the_container() {
-    let Some(fixture) = fixture::fixture() else { return };
+    let fixture = fixture::fixture();
     let mut config = fixture.config("sleep 1000");
     config["hooks"]["poststart"] =
         json!([{"path": "/bin/busybox", "args": ["false"]}, recording(&fixture, "poststart")]);
@@ -110,7 +110,7 @@ fn a_failed_poststart_hook_stops_the_container() {
 
 #[test]
 fn poststop_hooks_run_after_a_failed_creation() {
-    let Some(fixture) = fixture::fixture() else { return };
+    let fixture = fixture::fixture();
     let failures = [
         ("prestart", json!({"path": "/bin/busybox", "args": ["false"]}), "/bin/busybox"),
         ("", json!({}), "/no/such/program"),
@@ -131,7 +131,7 @@ fn poststop_hooks_run_after_a_failed_creation() {
 
 #[test]
 fn invalid_hooks_are_rejected_first() {
-    let Some(fixture) = fixture::fixture() else { return };
+    let fixture = fixture::fixture();
     for (hook, want) in [
         (json!({"path": "relative"}), "must be absolute"),
         (json!({"path": "/bin/true", "timeout": 0}), "greater than 0"),

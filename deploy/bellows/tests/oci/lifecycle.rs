@@ -27,7 +27,7 @@ fn stopped(fixture: &Fixture) {
 
 #[test]
 fn a_container_goes_from_created_over_running_to_stopped_and_away() {
-    let Some(fixture) = fixture::fixture() else { return };
+    let fixture = fixture::fixture();
     let mut config = sleeper(&fixture);
     config["annotations"] = json!({"org.example": "a value"});
     assert_eq!(fixture.create(&config).code, 0);
@@ -56,7 +56,7 @@ fn a_container_goes_from_created_over_running_to_stopped_and_away() {
 
 #[test]
 fn unknown_and_invalid_ids_are_rejected() {
-    let Some(fixture) = fixture::fixture() else { return };
+    let fixture = fixture::fixture();
     for verb in ["state", "start", "kill", "delete", "pause", "resume", "ps"] {
         let printed = fixture.oci(&[verb, "none-such"]);
         assert!(printed.code == 1 && printed.err.contains("does not exist"), "{verb}: {printed:?}");
@@ -70,7 +70,7 @@ fn unknown_and_invalid_ids_are_rejected() {
 
 #[test]
 fn exit_codes_and_signals_are_passed_on() {
-    let Some(fixture) = fixture::fixture() else { return };
+    let fixture = fixture::fixture();
     for (script, code) in
         [("exit 0", 0), ("exit 7", 7), ("kill -9 $$ ; echo survived; exit 5", 5), ("sh -c 'kill -9 $$'; exit $?", 137)]
     {
@@ -81,7 +81,7 @@ fn exit_codes_and_signals_are_passed_on() {
 
 #[test]
 fn programs_are_executed_beside_the_first() {
-    let Some(fixture) = fixture::fixture() else { return };
+    let fixture = fixture::fixture();
     assert_eq!(fixture.create(&sleeper(&fixture)).code, 0);
     assert_eq!(fixture.oci(&["start", fixture.id()]).code, 0);
     let printed = fixture.oci(&[
@@ -125,7 +125,7 @@ fn programs_are_executed_beside_the_first() {
 
 #[test]
 fn all_processes_are_killed_without_a_pid_namespace() {
-    let Some(fixture) = fixture::fixture() else { return };
+    let fixture = fixture::fixture();
     let mut config = fixture.config("sleep 1000 & sleep 1000 & wait");
     config["linux"]["namespaces"].as_array_mut().expect("a list").retain(|named| named["type"] != "pid");
     assert_eq!(fixture.create(&config).code, 0);
@@ -141,7 +141,7 @@ fn all_processes_are_killed_without_a_pid_namespace() {
 
 #[test]
 fn a_paused_container_does_nothing_until_it_is_resumed() {
-    let Some(fixture) = fixture::fixture() else { return };
+    let fixture = fixture::fixture();
     assert_eq!(fixture.create(&sleeper(&fixture)).code, 0);
     assert_ne!(fixture.oci(&["pause", fixture.id()]).code, 0, "only a running one is paused");
     assert_eq!(fixture.oci(&["start", fixture.id()]).code, 0);
@@ -158,7 +158,7 @@ fn a_paused_container_does_nothing_until_it_is_resumed() {
 /// The console socket receives the program's terminal, with the configured size.
 #[test]
 fn the_console_socket_receives_the_terminal() {
-    let Some(fixture) = fixture::fixture() else { return };
+    let fixture = fixture::fixture();
     let mut config = fixture.config("tty; stty size; test -t 0 && stat -c %t /dev/console > /dev/null && echo console");
     config["process"]["terminal"] = json!(true);
     config["process"]["consoleSize"] = json!({"height": 33, "width": 77});
@@ -208,7 +208,7 @@ fn receive(stream: &std::os::unix::net::UnixStream) -> fs::File {
 /// A container can write neither to the runtime's executable nor to its descriptors.
 #[test]
 fn nothing_of_the_runtime_can_be_written_from_inside() {
-    let Some(fixture) = fixture::fixture() else { return };
+    let fixture = fixture::fixture();
     let mut config = fixture.config("ls /proc/self/fd | tr '\\n' ' '");
     config["process"]["cwd"] = json!("/proc/self/fd/3");
     let printed = fixture.run(&config);
@@ -240,7 +240,7 @@ fn nothing_of_the_runtime_can_be_written_from_inside() {
 /// The runtime's own descriptors must not be passed instead.
 #[test]
 fn a_descriptor_to_be_passed_on_that_is_not_there_is_refused() {
-    let Some(fixture) = fixture::fixture() else { return };
+    let fixture = fixture::fixture();
     fixture.write(&fixture.config("true"));
     let bundle = fixture.bundle();
     let bundle = bundle.to_str().expect("a path");
@@ -251,7 +251,7 @@ fn a_descriptor_to_be_passed_on_that_is_not_there_is_refused() {
 
 #[test]
 fn errors_are_written_to_the_log_file() {
-    let Some(fixture) = fixture::fixture() else { return };
+    let fixture = fixture::fixture();
     let log = fixture.dir.path().join("log");
     let file = log.to_str().expect("a path");
     assert_eq!(fixture.oci(&["--log", file, "--log-format", "json", "start", "none-such"]).code, 1);
@@ -264,7 +264,7 @@ fn errors_are_written_to_the_log_file() {
 
 #[test]
 fn the_executable_is_the_runtime_under_its_name() {
-    let Some(fixture) = fixture::fixture() else { return };
+    let fixture = fixture::fixture();
     let link = fixture.dir.path().join("bellows-oci");
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_bellows"), &link).expect("a link");
     let version = run(std::process::Command::new(&link).arg("--version"));
@@ -281,7 +281,7 @@ fn the_executable_is_the_runtime_under_its_name() {
 
 #[test]
 fn limits_are_changed_while_it_runs() {
-    let Some(fixture) = fixture::fixture() else { return };
+    let fixture = fixture::fixture();
     assert_eq!(fixture.create(&sleeper(&fixture)).code, 0);
     assert_eq!(fixture.oci(&["start", fixture.id()]).code, 0);
     let file = fixture.dir.path().join("limits");

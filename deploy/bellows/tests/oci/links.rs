@@ -16,7 +16,7 @@ const ROUNDS: usize = 60;
 
 #[test]
 fn a_mount_lands_inside_whatever_is_exchanged_meanwhile() {
-    let Some(fixture) = fixture::fixture() else { return };
+    let fixture = fixture::fixture();
     let shared = fixture.dir.path().join("shared");
     let outside = fixture.dir.path().join("outside");
     for folder in [&shared.join("target"), &outside] {

@@ -1,4 +1,7 @@
-//! Tests of the OCI runtime with the real executable, bundles, and podman if installed. They need root and print why they skip.
+//! Tests of the OCI runtime with the real executable, bundles, and podman. They need root.
+
+#[macro_use]
+extern crate bellows_testkit;
 
 mod cases;
 mod fixture;
@@ -7,3 +10,5 @@ mod lifecycle;
 mod links;
 mod podman;
 mod validation;
+
+bellows_testkit::main!();

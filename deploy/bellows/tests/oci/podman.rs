@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+use bellows_testkit::needs;
+
 use crate::fixture::{self, CommandOutput, Fixture, run};
 
 /// Private podman directories, configured with this runtime.
@@ -46,11 +48,8 @@ impl Drop for Podman<'_> {
     }
 }
 
-fn podman(fixture: &Fixture) -> Option<Podman<'_>> {
-    if Command::new("podman").arg("--version").stdout(Stdio::null()).status().is_err() {
-        println!("skipped: podman is not installed");
-        return None;
-    }
+fn podman(fixture: &Fixture) -> Podman<'_> {
+    needs::programs(&["podman", "tar"]);
     let runtime = fixture.dir.path().join("bellows-oci");
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_bellows"), &runtime).expect("a link");
     let archive = fixture.dir.path().join("image.tar");
@@ -65,13 +64,13 @@ fn podman(fixture: &Fixture) -> Option<Podman<'_>> {
     let podman = Podman { fixture, runtime };
     let imported = podman.execute(&["import", archive.to_str().expect("a path"), "busybox"]);
     assert_eq!(imported.code, 0, "{imported:?}");
-    Some(podman)
+    podman
 }
 
 #[test]
 fn podman_runs_containers_with_it() {
-    let Some(fixture) = fixture::fixture() else { return };
-    let Some(podman) = podman(&fixture) else { return };
+    let fixture = fixture::fixture();
+    let podman = podman(&fixture);
     let output = podman.launch(&["--rm", "busybox", "sh", "-c", "echo out; echo err >&2; exit 3"]);
     assert_eq!((output.code, output.out.as_str()), (3, "out\n"), "{output:?}");
     assert!(output.err.contains("err"), "{output:?}");
@@ -108,8 +107,8 @@ fn podman_runs_containers_with_it() {
 
 #[test]
 fn podman_manages_a_running_container() {
-    let Some(fixture) = fixture::fixture() else { return };
-    let Some(podman) = podman(&fixture) else { return };
+    let fixture = fixture::fixture();
+    let podman = podman(&fixture);
     let name = fixture.id();
     let output = podman.launch(&[
         "-d",

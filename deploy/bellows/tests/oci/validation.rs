@@ -9,7 +9,7 @@ use crate::fixture::{self, Fixture};
 /// All cases share one bundle.
 #[test]
 fn the_inside_shows_what_the_configuration_says() {
-    let Some(fixture) = fixture::fixture() else { return };
+    let fixture = fixture::fixture();
     let failed: Vec<String> = CASES.iter().filter_map(|case| fails(&fixture, case)).collect();
     assert!(failed.is_empty(), "{} of {} cases fail:\n{}", failed.len(), CASES.len(), failed.join("\n"));
 }

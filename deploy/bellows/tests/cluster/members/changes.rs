@@ -5,7 +5,7 @@ use crate::support::machine;
 
 #[test]
 fn images_settings_keys_and_events_outlive_the_founder() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let mut group = Controllers::new().with_three(&["--allow-capability", "sys_ptrace"]);
     group.cli.json(&["registry", "set", "registry.test", "--blocked"]);
     assert!(
@@ -55,7 +55,7 @@ fn images_settings_keys_and_events_outlive_the_founder() {
 
 #[test]
 fn a_replaced_member_cannot_return_and_tokens_work_once() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let mut group = Controllers::three();
     group.kill(3);
     let (token, first) = (field(&group.cli.json(&["member", "replace", "m3"]), "token"), group.address(1));
@@ -77,7 +77,7 @@ fn a_replaced_member_cannot_return_and_tokens_work_once() {
 
 #[test]
 fn the_group_survives_a_restart_at_new_addresses() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let mut group = Controllers::three();
     for server in 1..=3 {
         group.kill(server);
@@ -96,7 +96,7 @@ fn the_group_survives_a_restart_at_new_addresses() {
 
 #[test]
 fn features_switch_on_when_the_last_member_offers_them() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let (old, level) =
         (["--feature-level", "1"], |group: &Controllers| group.cli.json(&["member", "list"])["feature_level"].clone());
     let mut group = Controllers::new().with_three(&old);

@@ -5,7 +5,7 @@ use crate::support::machine;
 
 #[test]
 fn copies_of_a_member_are_refused() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let mut group = Controllers::three();
     group.kill(3);
     run("cp", &["-a", path(&group.state(3)), path(&group.state(4))]);
@@ -43,7 +43,7 @@ impl Drop for MemberDisk {
 
 #[test]
 fn a_leader_with_a_full_or_stalled_disk_hands_over() {
-    let Some(_machine) = machine(&["busybox", "mkfs.ext4", "fsfreeze"]) else { return };
+    machine(&["busybox", "mkfs.ext4", "fsfreeze"]);
     for (fault, problem) in
         [("fallocate -l 150M \"$0/fill\"", "128 MiB free"), ("fsfreeze --freeze \"$0\"", "for a write")]
     {

@@ -8,7 +8,7 @@ use crate::support::{http, machine};
 
 #[test]
 fn plots_and_events_survive_a_new_leader_and_a_restart_of_all() {
-    let Some(_machine) = machine(&["busybox", "curl"]) else { return };
+    machine(&["busybox", "curl"]);
     let mut group = Controllers::three();
     // The axis of the plot reaches 50 as long as there is a sample from this time.
     group.cli.json(&["scale", "app", "47"]);

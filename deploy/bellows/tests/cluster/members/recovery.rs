@@ -8,7 +8,7 @@ const PASSPHRASE: &str = "correct horse";
 
 #[test]
 fn a_survivor_recovers_and_new_members_get_its_snapshot() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let mut group = Controllers::three();
     // Several chunks of a snapshot.
     for number in 0..10 {
@@ -36,7 +36,7 @@ fn a_survivor_recovers_and_new_members_get_its_snapshot() {
 
 #[test]
 fn a_restored_backup_adopts_the_running_replicas() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let mut cluster = ClusterProcesses::with_own_stores(1, &[]);
     let (cli, [file, bad, state, store]) =
         (cluster.cli.clone(), ["backup", "bad", "controller", "images"].map(|name| cluster.state().join(name)));

@@ -12,7 +12,7 @@ use crate::traffic::faults::{APP, Load, served};
 
 #[test]
 fn a_released_cluster_grows_to_three_and_loses_its_founder_under_load() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let mut group = Controllers::new();
     let released = released_executable(group.folder.path()).unwrap_or_else(|| {
         println!("the released executable is missing; today's founds the cluster");
@@ -52,7 +52,7 @@ fn a_released_cluster_grows_to_three_and_loses_its_founder_under_load() {
 
 #[test]
 fn leaders_are_cut_off_completely_and_one_way() {
-    let Some(_machine) = machine(&["busybox", "nft"]) else { return };
+    machine(&["busybox", "nft"]);
     let (local, work) =
         (Local::up(&["--controllers", "3", "--agents", "1"]), tempfile::tempdir().expect("a temporary folder"));
     let leader = || {
@@ -86,7 +86,7 @@ fn leaders_are_cut_off_completely_and_one_way() {
 
 #[test]
 fn dev_keeps_its_three_controllers() {
-    let Some(_machine) = machine(&[]) else { return };
+    machine(&[]);
     let state = tempfile::tempdir().expect("a temporary folder");
     for flags in [&["--nodes", "1", "--controllers", "3"][..], &["--nodes", "1"]] {
         let mut dev = DevCluster::start(state.path(), flags);
@@ -99,7 +99,7 @@ fn dev_keeps_its_three_controllers() {
 
 #[test]
 fn nothing_is_lost_and_a_minute_of_faults_is_linearizable() {
-    let Some(_machine) = machine(&["nft"]) else { return };
+    machine(&["nft"]);
     let rows = rows(&["failover", "--only", "kills,histories", "--rounds", "4", "--duration", "1m"]);
     let counted: Vec<_> = rows.iter().filter(|row| row["unit"] != "s").collect();
     assert!(
@@ -109,9 +109,9 @@ fn nothing_is_lost_and_a_minute_of_faults_is_linearizable() {
     );
 }
 
-#[test]
+#[test(slow)]
 fn simulated_agents_get_replicas_and_a_lost_one_is_replaced() {
-    let Some(_machine) = machine(&[]) else { return };
+    machine(&[]);
     let rows = rows(&["control", "--agents", "10", "--replicas", "100", "--resting-agents", "20", "--rest", "100ms"]);
     assert!(rows.iter().any(|row| row["name"] == "nodes up at the end" && row["value"] == 19.0), "{rows:?}");
 }

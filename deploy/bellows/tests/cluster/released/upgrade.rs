@@ -55,11 +55,10 @@ fn assert_same_fields(released: &Value, today: &Value) {
 
 #[test]
 fn an_upgrade_from_a_release_keeps_every_process() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let folder = tempfile::tempdir().expect("a temporary folder");
     let Some(released) = released_executable(folder.path()) else {
-        println!("skipped: no released executable; name one with BELLOWS_RELEASED");
-        return;
+        bellows_testkit::needs::ignore("no released executable; name one with BELLOWS_RELEASED");
     };
     let mut parts = ClusterProcesses::start_with(&released, 2);
     let layout = images::busybox(folder.path());

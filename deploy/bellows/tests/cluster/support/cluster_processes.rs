@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
@@ -326,12 +326,10 @@ impl Drop for ClusterProcesses {
     }
 }
 
-/// Returns a free port that no other test gets. The kernel assigns only higher ones, so it stays free while its server restarts.
+/// Returns a port that is free in the test's network namespace. The kernel assigns only higher ones, so it stays free while its server restarts.
 pub fn free_port() -> u16 {
-    static TRIED: AtomicU32 = AtomicU32::new(0);
-    let next = || (20_000 + (std::process::id() * 200 + TRIED.fetch_add(1, Ordering::Relaxed)) % 10_000) as u16;
-    let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
-    std::iter::repeat_with(next).take(10_000).find(is_free).expect("a free port")
+    static NEXT: AtomicU16 = AtomicU16::new(20_000);
+    NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
 fn words(words: &[&str]) -> Vec<OsString> {

@@ -1,12 +1,10 @@
 //! Runs a `bellows dev` cluster with its own folder, ports and addresses.
 
-use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::mpsc;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
@@ -17,31 +15,10 @@ use super::cli::{BELLOWS, Cli};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Each cluster gets its own addresses, so that leftovers of one test do not affect the next.
-static NEXT_RANGE: AtomicU8 = AtomicU8::new(FIRST_RANGE);
-
-/// 10.140 to 10.249 without the ranges of other tests and benchmarks.
-const FIRST_RANGE: u8 = 140;
-const LAST_RANGE: u8 = 249;
-const TAKEN: [u8; 10] = [194, 195, 196, 197, 198, 199, 211, 212, 213, 214];
-
-/// Locked until this process ends, so that other test runs on this machine use other addresses.
-static LOCKS: Mutex<Vec<File>> = Mutex::new(Vec::new());
-
-/// Returns the first address of a free /16.
+/// Returns the first address of a /16 that no other cluster of this test has.
 pub fn next_range() -> String {
-    let candidates = std::iter::from_fn(|| Some(NEXT_RANGE.fetch_add(1, Ordering::Relaxed)));
-    let mut candidates = candidates.take_while(|number| *number <= LAST_RANGE).filter(|number| !TAKEN.contains(number));
-    let number = candidates.find(|number| lock(*number)).expect("fewer clusters than ranges on this machine");
-    format!("10.{number}.0.0")
-}
-
-fn lock(number: u8) -> bool {
-    let path = std::env::temp_dir().join(format!("bellows-test-range-{number}"));
-    let file = OpenOptions::new().create(true).append(true).open(path).expect("writable");
-    let free = file.try_lock().is_ok();
-    LOCKS.lock().unwrap_or_else(PoisonError::into_inner).push(file);
-    free
+    static NEXT: AtomicU8 = AtomicU8::new(140);
+    format!("10.{}.0.0", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 /// Stops the cluster when dropped.

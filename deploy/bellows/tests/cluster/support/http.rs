@@ -5,6 +5,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 use std::time::Duration;
 
+use bellows_testkit::needs;
+
 use super::cli::text;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,7 +31,8 @@ pub fn body(address: SocketAddr, path: &str) -> String {
 
 /// Runs curl without a proxy, and returns its output and its errors.
 pub fn curl(arguments: &[&str]) -> String {
-    let output = Command::new("curl").args(["-sS", "-m", "30", "--noproxy", "*"]).args(arguments).output();
+    let output =
+        Command::new(needs::program("curl")).args(["-sS", "-m", "30", "--noproxy", "*"]).args(arguments).output();
     let output = output.expect("curl is installed");
     text(&output.stdout) + &text(&output.stderr)
 }

@@ -7,16 +7,11 @@ use std::process::Command;
 
 use bellows_image::build::{BuildConfig, Content, FileSpec, executable_with_libraries};
 use bellows_image::{Digest, Store};
-
-/// Finds a program, also in system folders outside an ordinary user's PATH.
-pub fn program(name: &str) -> Option<PathBuf> {
-    let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
-    path.split(':').map(|folder| Path::new(folder).join(name)).find(|file| file.is_file())
-}
+use bellows_testkit::needs;
 
 /// Creates an OCI layout with busybox and links for its tools.
 pub fn busybox(folder: &Path) -> PathBuf {
-    let program = program("busybox").expect("asked for by the test");
+    let program = needs::program("busybox");
     let mut files = executable_with_libraries(&program).expect("busybox is an executable");
     files[0].path = "/bin/busybox".into();
     let tools = ["sh", "sleep", "httpd", "echo", "cat", "true", "false", "dd", "hostname", "tail", "mkdir", "tr"];
@@ -40,7 +35,7 @@ pub fn nginx(folder: &Path) -> PathBuf {
         events { worker_connections 64; }\n\
         http { access_log off; client_body_temp_path /tmp/b; proxy_temp_path /tmp/p; fastcgi_temp_path /tmp/f;\n\
         uwsgi_temp_path /tmp/u; scgi_temp_path /tmp/s; server { listen 80; root /usr/share/nginx/html; } }\n";
-    let program = program("nginx").expect("asked for by the test");
+    let program = needs::program("nginx");
     let mut files = executable_with_libraries(&program).expect("nginx is an executable");
     let bytes =
         |path: &str, text: &str| FileSpec { path: path.into(), mode: 0o644, content: Content::Bytes(text.into()) };
@@ -59,7 +54,7 @@ pub fn nginx(folder: &Path) -> PathBuf {
 
 pub fn layout(folder: &Path, files: &[FileSpec]) -> PathBuf {
     let layout = folder.join("layout");
-    if program("umoci").is_some() {
+    if needs::is_installed("umoci") {
         println!("image built by umoci");
         by_umoci(folder, &layout, files);
     } else {
@@ -114,13 +109,12 @@ fn index(digest: &Digest, store: &Store) -> String {
 /// The store can read the layouts of both builders.
 #[test]
 fn the_store_reads_all_layouts() {
-    let Some(_machine) = super::machine(&["busybox"]) else { return };
+    super::machine(&["umoci"]);
     let files = [FileSpec { path: "/hello".into(), mode: 0o644, content: Content::Bytes(b"hello".to_vec()) }];
     let folder = tempfile::tempdir().expect("a temporary folder");
     let layouts = ["umoci", "bellows"].map(|name| (name, folder.path().join(name)));
     for (name, layout) in &layouts {
         match *name {
-            "umoci" if program("umoci").is_none() => continue,
             "umoci" => by_umoci(folder.path(), layout, &files),
             _ => by_us(layout, &files),
         }

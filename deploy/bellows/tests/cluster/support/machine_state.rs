@@ -6,6 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use bellows_testkit::isolation::link_names;
+
 /// Listed by name, so that a failed test shows what is left.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct MachineState {
@@ -42,7 +44,7 @@ impl MachineState {
             processes: processes(name, name),
             mounts: mounts(&folder.display().to_string()),
             cgroups: cgroups(&format!("bellows-local-{name}")),
-            links: link_names().filter(|link| *link == uplink).collect(),
+            links: link_names().into_iter().filter(|link| *link == uplink).collect(),
             folder: folder.exists().then_some(folder),
         }
     }
@@ -129,9 +131,5 @@ fn cgroups(tag: &str) -> BTreeSet<PathBuf> {
 fn links(range: &str) -> BTreeSet<String> {
     let octets: Vec<u8> = range.split('.').take(2).filter_map(|octet| octet.parse().ok()).collect();
     let prefix = format!("bw{:02x}{:02x}", octets[0], octets[1]);
-    link_names().filter(|name| name.starts_with(&prefix)).collect()
-}
-
-fn link_names() -> impl Iterator<Item = String> {
-    entries("/sys/class/net").into_iter().filter_map(|link| Some(link.file_name()?.to_string_lossy().into_owned()))
+    link_names().into_iter().filter(|name| name.starts_with(&prefix)).collect()
 }

@@ -12,21 +12,12 @@ pub mod machine_state;
 pub mod registry;
 pub mod replica_processes;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use bellows_testkit::{isolation, needs};
 
-/// One cluster at a time, because they share the machine's CPUs.
-static MACHINE: Mutex<()> = Mutex::new(());
-
-/// Locks the machine for one test, or prints why the test skips.
-pub fn machine(needs: &[&str]) -> Option<MutexGuard<'static, ()>> {
-    let missing = |program: &&&str| images::program(program).is_none();
-    let reason = if !nix::unistd::geteuid().is_root() {
-        "containers need root".to_owned()
-    } else if let Some(program) = needs.iter().find(missing) {
-        format!("{program} is not installed")
-    } else {
-        return Some(MACHINE.lock().unwrap_or_else(PoisonError::into_inner));
-    };
-    println!("skipped: {reason}");
-    None
+/// Moves the test into a network namespace of its own, with all its ports and addresses free. Ignores the test without root or these programs.
+#[track_caller]
+pub fn machine(programs: &[&str]) {
+    needs::root();
+    needs::programs(programs);
+    isolation::own_network();
 }

@@ -93,7 +93,7 @@ fn end(parts: ClusterProcesses) {
 /// Only requests at the killed agent fail. The next agent adopts its replicas.
 #[test]
 fn a_killed_agent_fails_only_its_own_requests() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let mut parts = with_web();
     let running = parts.replica_processes();
     let load = Load::begin(parts.ingresses[0]);
@@ -115,7 +115,7 @@ fn a_killed_agent_fails_only_its_own_requests() {
 /// The agents know the routes, so no request fails.
 #[test]
 fn a_killed_controller_fails_no_request() {
-    let Some(_machine) = machine(&["busybox"]) else { return };
+    machine(&["busybox"]);
     let mut parts = with_web();
     let loads = [0, 1].map(|node| Load::begin(parts.ingresses[node]));
     go_on(Duration::from_secs(1));
@@ -135,7 +135,7 @@ fn a_killed_controller_fails_no_request() {
 /// An ingress without a leader keeps serving with the last routes, from replicas of its own and of other nodes.
 #[test]
 fn a_disconnected_node_keeps_serving() {
-    let Some(_machine) = machine(&["busybox", "nft"]) else { return };
+    machine(&["busybox", "nft"]);
     let local = Local::up(&["--agents", "2"]);
     let work = tempfile::tempdir().expect("a temporary folder");
     let layout = images::busybox(work.path());
