@@ -154,13 +154,10 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs cpio: `deploy/test` runs it"]
     fn cpio_reads_it() {
-        let Ok(mut cpio) =
-            Command::new("cpio").args(["-itv", "--quiet"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()
-        else {
-            println!("skipped: cpio is not installed");
-            return;
-        };
+        let cpio = Command::new("cpio").args(["-itv", "--quiet"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut cpio = cpio.expect("cpio is installed");
         cpio.stdin.take().expect("stdin is piped").write_all(&sample()).expect("it reads to the end");
         let output = cpio.wait_with_output().expect("it ends");
         let printed = String::from_utf8(output.stdout).expect("text");

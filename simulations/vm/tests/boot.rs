@@ -1,9 +1,14 @@
 //! Boots a real machine in which busybox reports what it finds.
 
-use std::path::Path;
+#[macro_use]
+extern crate bellows_testkit;
+
 use std::time::Duration;
 
+use bellows_testkit::needs;
 use bellows_vm::{Acceleration, Error, Initramfs, Machine, kernel, qemu};
+
+bellows_testkit::main!();
 
 /// Emulation takes 3 s on an idle machine and up to a minute under load.
 const LIMIT: Duration = Duration::from_secs(300);
@@ -19,38 +24,21 @@ echo that is all
 /bin/busybox poweroff -f
 ";
 
-fn machine(init: &str) -> Option<Machine> {
-    let busybox = ["/bin/busybox", "/usr/bin/busybox"].into_iter().map(Path::new).find(|path| path.is_file());
-    let found = qemu().and_then(|qemu| Ok((qemu, kernel()?)));
-    let (busybox, (qemu, kernel)) = match (busybox, found) {
-        (Some(busybox), Ok(found)) => (busybox, found),
-        (None, _) => {
-            println!("skipped: busybox-static is not installed");
-            return None;
-        }
-        (_, Err(missing)) => {
-            println!("skipped: {missing}");
-            return None;
-        }
-    };
-    let path = busybox.display();
-    let busybox = std::fs::read(busybox).expect("it was found");
-    // A dynamic program has the name of its loader near the beginning. The guest has no loader.
-    if busybox.iter().take(4096).copied().collect::<Vec<_>>().windows(9).any(|bytes| bytes == b"ld-linux-") {
-        println!("skipped: {path} is not static");
-        return None;
-    }
+fn machine(init: &str) -> Machine {
+    let busybox = std::fs::read(needs::static_busybox()).expect("it was found");
+    let qemu = qemu().unwrap_or_else(|missing| needs::missing(missing));
+    let kernel = kernel().unwrap_or_else(|missing| needs::missing(missing));
     let initramfs = Initramfs::new().file("bin/busybox", 0o755, &busybox).file("init", 0o755, init.as_bytes());
     let initramfs = initramfs.folder("proc", 0o555).folder("cgroup", 0o755).link("etc/alias", "deep/secret");
     let initramfs = initramfs.file("etc/deep/secret", 0o640, b"hush").finish();
     let command_line = "bellows.word=7".to_owned();
     let acceleration = Acceleration::Software;
-    Some(Machine { qemu, kernel, initramfs, acceleration, memory_mib: 256, cpus: 1, command_line })
+    Machine { qemu, kernel, initramfs, acceleration, memory_mib: 256, cpus: 1, command_line }
 }
 
 #[test]
 fn busybox_boots_and_finds_what_was_packed() {
-    let Some(machine) = machine(INIT) else { return };
+    let machine = machine(INIT);
     let printed = machine.run("that is all", LIMIT).unwrap_or_else(|error| panic!("{error}"));
     let console = printed.console.join("\n");
     assert!(console.contains("kernel: ") && console.contains("cloud"), "{console}");
@@ -61,7 +49,7 @@ fn busybox_boots_and_finds_what_was_packed() {
 
 #[test]
 fn a_machine_that_ends_early_says_what_it_said() {
-    let Some(machine) = machine("#!/bin/busybox sh\necho not this\n/bin/busybox poweroff -f\n") else { return };
+    let machine = machine("#!/bin/busybox sh\necho not this\n/bin/busybox poweroff -f\n");
     let error = machine.run("that is all", LIMIT).expect_err("it never says so");
     assert!(matches!(&error, Error::Ended { last, .. } if last.contains("not this")), "{error}");
 }

@@ -1,7 +1,10 @@
-//! Builds test binaries for a guest.
+//! Builds test binaries and packs them into a guest.
 
 use std::path::PathBuf;
 use std::process::Command;
+
+use bellows_testkit::needs;
+use bellows_vm::{Guest, PackError};
 
 #[derive(Debug)]
 pub struct TestExecutable {
@@ -24,4 +27,17 @@ pub fn built(tests: &[&str]) -> Vec<TestExecutable> {
         Some(TestExecutable { name, executable: message["executable"].as_str()?.into() })
     };
     messages.filter_map(executable).collect()
+}
+
+pub fn guest() -> Guest {
+    packed(Guest::new())
+}
+
+/// Ignores the test when qemu, the kernel or busybox is missing.
+pub fn packed(guest: Result<Guest, PackError>) -> Guest {
+    match guest {
+        Ok(guest) => guest,
+        Err(PackError::Missing(missing)) => needs::missing(missing),
+        Err(error) => panic!("{error}: {:?}", std::error::Error::source(&error)),
+    }
 }

@@ -1,18 +1,23 @@
 //! Tests the executable with cgroup v2 only: a cluster of `bellows dev`, podman with `bellows oci`, and the OCI
-//! validation cases. `simulations/vm/nightly` builds the prerequisites and runs it, because it needs podman and several
-//! minutes.
+//! validation cases.
+
+#[macro_use]
+extern crate bellows_testkit;
 
 mod built;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bellows_vm::{Guest, PackError};
+use bellows_testkit::needs;
+use bellows_vm::Guest;
+use built::{built, guest, packed};
+
+bellows_testkit::main!();
 
 const LIMIT: Duration = Duration::from_secs(1200);
 
-/// Debian installs some programs that podman needs here.
-const PROGRAMS: [&str; 2] = ["/usr/bin/podman", "/usr/bin/conmon"];
+const PROGRAMS: [&str; 2] = ["podman", "conmon"];
 
 /// podman calls its runtime without the word `oci`.
 const RUNTIME: &str = "#!/bin/sh\nexec BELLOWS oci \"$@\"\n";
@@ -77,12 +82,11 @@ for look in $(seq 50); do ls /sys/class/net | grep -q ^bw || break; usleep 10000
 echo \"left: $(ls -d /sys/fs/cgroup/bellows-* 2>/dev/null | grep -c .) cgroups, $(ls /sys/class/net | grep -c ^bw) links\"
 ";
 
-#[test]
-#[ignore = "needs the executable: simulations/vm/nightly runs it"]
+#[test(slow)]
 fn a_cluster_works_with_cgroup_v2() {
     let bellows = bellows();
     let folder = bellows.parent().unwrap_or(Path::new("/")).display().to_string();
-    let guest = taken([bellows.as_path(), Path::new("/usr/sbin/nft")].into_iter().try_fold(guest(), Guest::program));
+    let guest = packed(guest().program(&bellows));
     expect(
         guest,
         &CLUSTER.replace("BIN", &folder),
@@ -90,8 +94,7 @@ fn a_cluster_works_with_cgroup_v2() {
     );
 }
 
-#[test]
-#[ignore = "needs podman and minutes: simulations/vm/nightly runs it"]
+#[test(slow)]
 fn podman_works_over_bellows() {
     let bellows = bellows();
     let runtime = RUNTIME.replace("BELLOWS", &bellows.display().to_string());
@@ -99,31 +102,24 @@ fn podman_works_over_bellows() {
     let guest = file(guest(), "/usr/local/bin/bellows-oci", 0o755, &runtime);
     let guest = file(guest, "/etc/containers/containers.conf", 0o644, CONTAINERS);
     let guest = file(guest, "/etc/containers/storage.conf", 0o644, STORAGE);
-    let programs = PROGRAMS.iter().map(Path::new).chain([bellows.as_path()]);
-    expect(taken(programs.into_iter().try_fold(guest, Guest::program)), SCRIPT, &EXPECTED);
+    let mut programs = PROGRAMS.map(needs::program).into_iter().chain([bellows]);
+    expect(packed(programs.try_fold(guest, |guest, path| guest.program(&path))), SCRIPT, &EXPECTED);
 }
 
-#[test]
-#[ignore = "needs minutes: simulations/vm/nightly runs it"]
+#[test(slow)]
 fn the_validation_cases_hold_over_cgroup_v2() {
-    let built = built::built(&["oci"]);
+    let built = built(&["oci"]);
     let cases = built.iter().find(|one| one.name == "oci").expect("cargo builds the cases");
     let parts = built.iter().map(|one| one.executable.clone()).chain([bellows()]);
-    let guest = taken(parts.into_iter().try_fold(guest(), |guest, part| guest.program(&part)));
+    let guest = packed(parts.into_iter().try_fold(guest(), |guest, part| guest.program(&part)));
     let cases = cases.executable.display();
-    expect(guest, &format!("{cases} --test-threads=1 2>&1\necho \"cases: $?\"\n"), &["cases: 0"]);
+    expect(guest, &format!("{cases} --test-threads=1 --color=never 2>&1\necho \"cases: $?\"\n"), &["cases: 0"]);
 }
 
+/// Cargo builds the executable for any test binary of its package.
 fn bellows() -> PathBuf {
-    std::env::var_os("BELLOWS").expect("simulations/vm/nightly names the executable").into()
-}
-
-fn guest() -> Guest {
-    taken(Guest::new())
-}
-
-fn taken(guest: Result<Guest, PackError>) -> Guest {
-    guest.unwrap_or_else(|error| panic!("{error}: {:?}", std::error::Error::source(&error)))
+    let executable = built(&["oci"]).into_iter().find(|one| one.name == "bellows");
+    executable.expect("cargo builds the executable").executable
 }
 
 fn expect(guest: Guest, script: &str, lines: &[&str]) {
