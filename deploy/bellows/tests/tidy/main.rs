@@ -2,7 +2,7 @@
 //!
 //! Each rule is a function from source code to a list of violations, with tests of its own: `dependencies` (between crates), `imports`
 //! (between modules), `purity` (no clocks, randomness or I/O in pure crates), `sizes` (of functions and files), `type_names` (no
-//! duplicates), `workspace` (lints and top-level entries). `exceptions` lists the violations that still exist.
+//! duplicates), `unrun_tests` (none passes or vanishes without running), `workspace` (lints and top-level entries). `exceptions` lists the violations that still exist.
 
 mod dependencies;
 mod exceptions;
@@ -11,6 +11,7 @@ mod purity;
 mod sizes;
 mod source;
 mod type_names;
+mod unrun_tests;
 mod workspace;
 
 use std::path::{Path, PathBuf};
@@ -87,6 +88,24 @@ fn public_types_have_unique_names() {
     duplicates.retain(|name, _| !exceptions::PAIRS.contains(&name.as_str()));
     let violations: Vec<_> = duplicates.iter().map(|(name, files)| format!("{name}: {files:?}")).collect();
     check("public types with the same name: rename one", &violations);
+}
+
+#[test]
+fn no_test_passes_or_vanishes_without_running() {
+    let mut violations = Vec::new();
+    for package in &metadata().packages {
+        for target in package.targets.iter().filter(|target| target.test) {
+            let main = Source::read(target.src_path.as_std_path());
+            let own_harness = unrun_tests::uses_testkit(&main);
+            // Any other root file shares its folder with other targets.
+            let has_folder = matches!(target.src_path.file_name(), Some("main.rs" | "lib.rs"));
+            let folder = target.src_path.parent().expect("a file is in a folder").as_std_path();
+            let files = if has_folder { source::all_files(folder) } else { vec![main] };
+            let of_file = |file: &Source| unrun_tests::violations(&file.name(&root()), file, own_harness);
+            violations.extend(files.iter().flat_map(of_file));
+        }
+    }
+    check("tests that do not run: see simulations/testkit", &violations);
 }
 
 #[test]

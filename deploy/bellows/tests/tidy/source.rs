@@ -25,6 +25,11 @@ impl Source {
         Self { path: path.to_owned(), text, file, tests: found.lines }
     }
 
+    pub fn read(path: &Path) -> Self {
+        let text = std::fs::read_to_string(path).unwrap_or_else(|e| panic!("reading {}: {e}", path.display()));
+        Self::new(path, text)
+    }
+
     /// Returns the path relative to the workspace.
     pub fn name(&self, root: &Path) -> String {
         self.path.strip_prefix(root).unwrap_or(&self.path).display().to_string()
@@ -106,15 +111,16 @@ impl<'ast> Visit<'ast> for TestItems {
     }
 }
 
-/// Returns all files below a `src` folder except test modules.
-pub fn files(folder: &Path) -> Vec<Source> {
+/// Returns all files below a folder.
+pub fn all_files(folder: &Path) -> Vec<Source> {
     let mut paths = Vec::new();
     collect(folder, &mut paths);
-    let sources = paths.iter().map(|path| {
-        let text = std::fs::read_to_string(path).unwrap_or_else(|e| panic!("reading {}: {e}", path.display()));
-        Source::new(path, text)
-    });
-    let sources: Vec<_> = sources.collect();
+    paths.iter().map(|path| Source::read(path)).collect()
+}
+
+/// Returns all files below a `src` folder except test modules.
+pub fn files(folder: &Path) -> Vec<Source> {
+    let sources = all_files(folder);
     let tests: BTreeSet<PathBuf> = sources.iter().flat_map(test_modules).collect();
     let of_tests = |path: &Path| tests.iter().any(|t| path == t.with_extension("rs") || path.starts_with(t));
     sources.into_iter().filter(|s| !of_tests(&s.path)).collect()
