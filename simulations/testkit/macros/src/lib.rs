@@ -24,16 +24,12 @@ fn registration(option: &str, function: TokenStream) -> Result<String, &'static 
         return Err("this harness has no #[ignore] and no #[should_panic]: use `needs::ignore` or `catch_unwind`");
     }
     let name = tokens.next().ok_or("#[test] belongs on a function")?;
-    // `submit!` names operating systems that older compilers do not know.
     Ok(format!(
-        "#[allow(unexpected_cfgs)]
-        const _: () = {{
-            ::bellows_testkit::inventory::submit! {{ ::bellows_testkit::RegisteredTest {{
-                path: ::core::concat!(::core::module_path!(), \"::{name}\"),
-                kind: ::bellows_testkit::TestKind::{kind},
-                run: || ::std::process::Termination::report({name}()),
-            }} }}
-        }};"
+        "::bellows_testkit::inventory::submit! {{ ::bellows_testkit::RegisteredTest {{
+            path: ::core::concat!(::core::module_path!(), \"::{name}\"),
+            kind: ::bellows_testkit::TestKind::{kind},
+            run: || ::std::process::Termination::report({name}()),
+        }} }}"
     ))
 }
 
