@@ -1,7 +1,5 @@
 //! Idempotency keys: a repeated request changes nothing and gets the first answer.
 
-mod support;
-
 use std::collections::BTreeMap;
 
 use bellows_core::Config;
@@ -10,8 +8,9 @@ use bellows_core::input::Request;
 use bellows_core::limits::MAX_IDEMPOTENCY_KEYS;
 use bellows_core::model::command::{NodeState, Outcome, Refusal};
 use bellows_types::units::Millis;
-use support::TestCluster;
-use support::app::{app, apply, resources, scale};
+
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, resources, scale};
 
 fn with_web() -> TestCluster {
     let mut cluster = TestCluster::new(Config::default());

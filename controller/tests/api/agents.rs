@@ -1,15 +1,14 @@
 //! The service for agents: handshake, orders, blobs and calls.
 
-mod support;
-
 use bellows_proto::node::nodes_client::NodesClient;
 use bellows_proto::node::{self as node};
 use bellows_proto::operator as wire;
 use bellows_proto::types;
-use support::{Agent, TestController, apply, first_response, open_message, scale, spec, within_timeout};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
+
+use crate::support::{self, Agent, TestController, apply, first_response, open_message, scale, spec, within_timeout};
 
 fn expect_refusal(answer: Option<node::to_agent::Body>) -> node::Refusal {
     match answer {

@@ -1,7 +1,5 @@
 //! Random apps, load, failures and leaders: when everything works again, exactly what was declared runs.
 
-mod support;
-
 use std::collections::BTreeMap;
 
 use bellows_core::Config;
@@ -13,9 +11,10 @@ use bellows_core::view::settled::Settled;
 use bellows_types::app::{AppSpec, DisconnectPolicy, Scale, ScalingPolicy, WhenFull};
 use bellows_types::units::{CpuMilli, Millis, Permille};
 use proptest::prelude::*;
-use support::TestCluster;
-use support::agent::FakeReplica;
-use support::app::{app, elastic, remove, resources, scale, spread};
+
+use crate::support::TestCluster;
+use crate::support::agent::FakeReplica;
+use crate::support::app::{app, elastic, remove, resources, scale, spread};
 
 const NODES: u32 = 5;
 

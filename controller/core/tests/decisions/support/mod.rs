@@ -1,6 +1,5 @@
 //! A small cluster for tests: one core, fake agents, a log that always commits, and virtual time. The invariants are checked after every
 //! step.
-#![allow(dead_code)]
 
 pub mod agent;
 pub mod app;
@@ -363,11 +362,6 @@ impl TestCluster {
         self.connect(node);
         self.run(Millis(20));
         node
-    }
-
-    pub fn propose(&mut self, change: Change) {
-        let command = Command { at: self.now, by: "ann".to_owned(), key: String::new(), change };
-        self.perform(Effect::Propose { token: None, command });
     }
 
     pub fn app(&self, name: &str) -> AppId {

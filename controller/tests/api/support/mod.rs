@@ -1,5 +1,4 @@
 //! A controller in a temporary directory, an operator's client and a simulated agent.
-#![allow(dead_code)] // each test program uses its own part
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};

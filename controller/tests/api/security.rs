@@ -1,7 +1,5 @@
 //! Tokens, certificates and roles.
 
-mod support;
-
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
@@ -11,7 +9,6 @@ use bellows_proto::node::{self as node};
 use bellows_proto::operator::operator_client::OperatorClient;
 use bellows_proto::operator::{self as operator};
 use sha2::Digest as _;
-use support::{TestController, config, within_timeout};
 use tonic::Code;
 use tonic::transport::Identity;
 use tonic_health::pb::HealthCheckRequest;
@@ -20,6 +17,8 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
+
+use crate::support::{self, TestController, config, within_timeout};
 
 #[tokio::test]
 async fn tokens_have_the_documented_format() {

@@ -1,7 +1,5 @@
 //! A release never costs the revision that works: each event at each step of a release, for one that works and for one that crashes.
 
-mod support;
-
 use std::collections::BTreeMap;
 
 use bellows_core::Config;
@@ -11,8 +9,9 @@ use bellows_core::model::command::NodeState;
 use bellows_core::view::settled::Settled;
 use bellows_types::app::AppSpec;
 use bellows_types::units::Millis;
-use support::TestCluster;
-use support::app::{app, apply, digest, resources, scale};
+
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, digest, resources, scale};
 
 /// Replicas wanted before the event.
 const WANTED: u32 = 3;

@@ -1,10 +1,9 @@
 //! Controllers whose state directory was restored from a backup.
 
-mod support;
-
 use bellows_proto::node::to_agent::Body;
 use bellows_proto::node::{Greeting, Refusal};
-use support::{Joined, TestController, first_response, open_message_after};
+
+use crate::support::{Joined, TestController, first_response, open_message_after};
 
 /// Connects as an agent that has obeyed an earlier leader, again after each temporary refusal.
 async fn greeting(test: &TestController, joined: &Joined, obeyed: &Greeting) -> Greeting {

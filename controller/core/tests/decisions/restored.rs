@@ -1,7 +1,5 @@
 //! A controller can start from an older copy of its state. It must never use the id of a replica again, however often that happens.
 
-mod support;
-
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_core::ids::{LogIndex, ReplicaId};
@@ -9,8 +7,9 @@ use bellows_core::input::Input;
 use bellows_core::model::Model;
 use bellows_core::{Config, Core};
 use bellows_types::units::Millis;
-use support::TestCluster;
-use support::app::{app, apply, resources};
+
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, resources};
 
 const NODES: usize = 3;
 const ADDED: u32 = 3;

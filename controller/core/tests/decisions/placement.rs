@@ -1,8 +1,6 @@
 //! Compares every placement with a naive search over all nodes. The planner's choice has to be among the best, and where it placed
 //! nothing, nothing fits.
 
-mod support;
-
 use std::collections::BTreeMap;
 
 use bellows_core::effect::{Effect, OrderAction};
@@ -16,7 +14,8 @@ use bellows_types::app::{AppSpec, Constraint, ConstraintOperator, Spread, WhenFu
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Bytes, CpuMilli, Millis, Resources};
 use proptest::prelude::*;
-use support::app::{app, resources, spread};
+
+use crate::support::app::{app, resources, spread};
 
 /// A node as the naive search sees it.
 struct Candidate {

@@ -1,7 +1,5 @@
 //! Placement prefers nodes that have the image, and apps that scale to zero keep theirs on some nodes.
 
-mod support;
-
 use std::collections::BTreeMap;
 
 use bellows_core::Config;
@@ -9,8 +7,9 @@ use bellows_core::input::{ImageReport, Input, Request};
 use bellows_core::model::command::NodeState;
 use bellows_types::app::{Scale, ScalingPolicy};
 use bellows_types::{AppSpec, Millis, NodeId};
-use support::TestCluster;
-use support::app::{app, apply, elastic, resources, route};
+
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, elastic, resources, route};
 
 const NODES: u32 = 5;
 

@@ -1,14 +1,13 @@
 //! Demand under faults: without requests nothing runs, and a later request is served, whatever failed before.
 
-mod support;
-
 use bellows_core::Config;
 use bellows_core::ids::NodeId;
 use bellows_types::app::{AppSpec, Scale, ScalingPolicy};
 use bellows_types::units::Millis;
 use proptest::prelude::*;
-use support::TestCluster;
-use support::app::{app, apply, elastic, resources, route};
+
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, elastic, resources, route};
 
 const NODES: u32 = 3;
 

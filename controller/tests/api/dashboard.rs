@@ -1,12 +1,11 @@
 //! The web page, its live updates, `/metrics` and `/health`.
 
-mod support;
-
 use std::net::SocketAddr;
 
-use support::{Agent, TestController, apply, spec, within_timeout};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+
+use crate::support::{Agent, TestController, apply, spec, within_timeout};
 
 async fn ask(address: SocketAddr, path: &str, host: &str) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.expect("connected");

@@ -2,8 +2,6 @@
 //!
 //! `BELLOWS_UPDATE=1 cargo test -p bellows-core --test scenarios` rewrites the results. Review the difference before you commit it.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -18,9 +16,10 @@ use bellows_types::app::{
 };
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Bytes, CpuMilli, Millis, Permille, Resources};
-use support::TestCluster;
-use support::agent::{FakeAgent, FakeReplica};
-use support::app::{app, elastic, remove, resources, route, scale, spread};
+
+use crate::support::TestCluster;
+use crate::support::agent::{FakeAgent, FakeReplica};
+use crate::support::app::{app, elastic, remove, resources, route, scale, spread};
 
 #[test]
 fn scenarios() {

@@ -1,11 +1,10 @@
 //! The API for operators.
 
-mod support;
-
 use bellows_proto::operator as wire;
 use bellows_proto::types::{AppSpec, Confinement};
-use support::{Agent, TestController, apply, put_blob, scale, spec, try_put_blob, within_timeout};
 use tonic::Code;
+
+use crate::support::{self, Agent, TestController, apply, put_blob, scale, spec, try_put_blob, within_timeout};
 
 #[tokio::test]
 async fn declared_apps_survive_a_kill() {

@@ -1,0 +1,12 @@
+//! The leader's decisions, without any I/O. These tests are one binary, because each binary would compile the generic code of the crate again.
+
+mod convergence;
+mod demand;
+mod idempotency;
+mod images;
+mod placement;
+mod releases;
+mod restored;
+mod scenarios;
+mod support;
+mod validation;
