@@ -76,7 +76,7 @@ impl Field<'_> {
 
 /// A YAML mapping, and the names of the fields that were read from it.
 pub struct Block<'n> {
-    position: Position,
+    node: &'n YamlNode,
     path: String,
     entries: &'n [(YamlNode, YamlNode)],
     known: Vec<&'static str>,
@@ -87,7 +87,7 @@ impl<'n> Block<'n> {
     pub fn open(field: &Field<'n>, expected: &str, problems: &mut Problems<'_>) -> Option<Self> {
         match &field.node.value {
             YamlValue::Map(entries) => {
-                Some(Self { position: field.node.position, path: field.path.clone(), entries, known: Vec::new() })
+                Some(Self { node: field.node, path: field.path.clone(), entries, known: Vec::new() })
             }
             _ => field.expected(problems, expected),
         }
@@ -122,7 +122,7 @@ impl<'n> Block<'n> {
             self.entries.iter().filter_map(|(key, _)| key_text(key)).any(|key| closest(key, &[name]).is_some());
         if !self.has(name) && !is_misspelled {
             let path = join(&self.path, name);
-            problems.add(self.position, &path, format!("{path} is missing; add for example `{name}: {example}`"));
+            problems.add(self.node.position, &path, format!("{path} is missing; add for example `{name}: {example}`"));
         }
         self.optional(name, problems, read)
     }
@@ -131,18 +131,33 @@ impl<'n> Block<'n> {
         self.entries.iter().any(|(key, _)| key_text(key) == Some(name))
     }
 
+    /// Returns how many of these fields the block has.
+    pub fn count(&self, names: &[&str]) -> usize {
+        names.iter().filter(|name| self.has(name)).count()
+    }
+
     /// Returns the position of a field's name, or of the block if the field is absent.
     pub fn position_of(&self, name: &str) -> Position {
         let key = self.entries.iter().map(|(key, _)| key).find(|key| key_text(key) == Some(name));
-        key.map_or(self.position, |key| key.position)
+        key.map_or(self.node.position, |key| key.position)
     }
 
     pub fn path_of(&self, name: &str) -> String {
         join(&self.path, name)
     }
 
+    /// Reports a problem with the whole block. Returns `None` for the caller to return.
+    pub fn reject<T>(&self, problems: &mut Problems<'_>, message: impl Into<String>) -> Option<T> {
+        Field { node: self.node, path: self.path.clone() }.reject(problems, message)
+    }
+
+    /// Returns an empty block at the same position.
+    pub fn without_fields(&self) -> Self {
+        Self { node: self.node, path: self.path.clone(), entries: &[], known: Vec::new() }
+    }
+
     /// Reports all fields that were not read.
-    pub fn finish(self, problems: &mut Problems<'_>) {
+    pub fn report_unknown_fields(&self, problems: &mut Problems<'_>) {
         for (key, _) in self.entries {
             match key_text(key) {
                 Some(name) if self.known.contains(&name) => {}

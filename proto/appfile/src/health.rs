@@ -1,176 +1,133 @@
-//! The block `health`.
+//! The block `health`. Its defaults are those of Kubernetes.
 
 use bellows_proto::types::check::How;
-use bellows_proto::types::{Check, ExecCheck, Header, Health, HttpCheck, TcpCheck};
+use bellows_proto::types::{AppSpec, Check, ExecCheck, Header, Health, HttpCheck, TcpCheck};
+use bellows_types::app::bounds::{self, Bounds};
 use bellows_types::app::health::{is_header, is_request_path};
+use serde_json::json;
 
-use super::block::{Block, Field, Problems};
-use super::defaults;
-use super::limits::{self, ValueRange};
-use super::scalars::{duration, integer_32, list, text, text_map, word};
-use super::yaml::{YamlValue, shorten};
+use super::block_format::BlockFormat;
+use super::collections::{TextMap, VARIABLES, words};
+use super::scalars::{duration, integer, port_number, text};
+use super::value_format::ValueFormat;
+use super::yaml::shorten;
+use super::{print, schema};
 
-pub fn health(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<Health> {
-    let mut block =
-        Block::open(field, "fields, for example `readiness: {http: {port: 8080, path: /healthz}}`", problems)?;
-    let single_success =
-        |field: &Field<'_>, problems: &mut Problems<'_>| check(field, &limits::SINGLE_SUCCESS, problems);
-    let startup = block.optional("startup", problems, single_success);
-    let liveness = block.optional("liveness", problems, single_success);
-    let readiness =
-        block.optional("readiness", problems, |field, problems| check(field, &limits::CHECK_THRESHOLD, problems));
-    block.finish(problems);
-    if startup.is_none() && liveness.is_none() && readiness.is_none() {
-        return None;
-    }
-    Some(Health { startup, liveness, readiness })
+pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
+    app.field("health", health().optional(), |app| &mut app.health).describe("Health checks of each replica");
+    app.rule(|app, _, _| app.health = app.health.take().filter(|health| *health != Health::default()));
 }
 
-fn check(field: &Field<'_>, successes: &'static ValueRange, problems: &mut Problems<'_>) -> Option<Check> {
-    let mut block = Block::open(field, "a check, for example {tcp: 8080, period: 5s}", problems)?;
-    let methods = ["exec", "http", "tcp"].into_iter().filter(|method| block.has(method)).count();
-    let exec = block.optional("exec", problems, command).map(|command| How::Exec(ExecCheck { command }));
-    let http = block.optional("http", problems, http).map(How::Http);
-    let tcp = block.optional("tcp", problems, integer_32(&limits::PORT)).map(|port| How::Tcp(TcpCheck { port }));
-    let mut time = |name, range, default| block.optional(name, problems, duration(range)).unwrap_or(default);
-    let initial_delay_ms = time("initial_delay", &limits::CHECK_DELAY_MS, defaults::CHECK_DELAY_MS);
-    let period_ms = time("period", &limits::CHECK_PERIOD_MS, defaults::CHECK_PERIOD_MS);
-    let timeout_ms = time("timeout", &limits::CHECK_TIMEOUT_MS, defaults::CHECK_TIMEOUT_MS);
-    let success_threshold = block.optional("success_threshold", problems, integer_32(successes));
-    let failure_threshold = block.optional("failure_threshold", problems, integer_32(&limits::CHECK_THRESHOLD));
-    block.finish(problems);
-    if methods != 1 {
-        return field.reject(problems, "needs exactly one of exec, http, tcp; for example {tcp: 8080}");
-    }
-    Some(Check {
-        how: Some(exec.or(http).or(tcp)?),
-        initial_delay_ms,
-        period_ms,
-        timeout_ms,
-        success_threshold: success_threshold.unwrap_or(defaults::CHECK_SUCCESSES),
-        failure_threshold: failure_threshold.unwrap_or(defaults::CHECK_FAILURES),
-    })
+fn health() -> ValueFormat<Health> {
+    // All three checks have the same schema, so only the parser limits two of them to one success.
+    let one_success = || integer(Bounds { min: 1, max: 1 }, "1").with_schema(threshold().schema());
+    let mut block = BlockFormat::<Health>::new("fields, for example `readiness: {http: {port: 8080, path: /healthz}}`");
+    block.field("startup", check(one_success()).optional(), |health| &mut health.startup).describe(
+        "Has the app started? The other checks start when this one has passed. If it fails, the app is restarted in place",
+    );
+    block
+        .field("liveness", check(one_success()).optional(), |health| &mut health.liveness)
+        .describe("Is the app working? If this check fails, the app is restarted in place");
+    block.field("readiness", check(threshold()).optional(), |health| &mut health.readiness).describe(
+        "Can the app take requests? If this check fails, the replica gets none [default: the first port accepts connections]",
+    );
+    block.print_style(print::LINES);
+    block.build().named("HealthChecks", "Health checks of each replica")
 }
 
-fn command(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<Vec<String>> {
-    let words = list("a program and its arguments, for example [test, -f, /ready]", word)(field, problems)?;
-    match words.first().is_some_and(|program| !program.is_empty()) {
-        true => Some(words),
-        false => field.reject(problems, "has no program; write for example [test, -f, /ready]"),
-    }
+fn threshold() -> ValueFormat<u32> {
+    integer(bounds::CHECK_THRESHOLD, "3")
 }
 
-fn http(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<HttpCheck> {
-    let mut block = Block::open(field, "fields, for example {port: 8080, path: /healthz}", problems)?;
-    let port = block.required("port", "8080", problems, integer_32(&limits::PORT));
-    let path = block.optional("path", problems, path);
-    let headers = block.optional("headers", problems, headers);
-    block.finish(problems);
-    Some(HttpCheck { port: port?, path: path.unwrap_or_else(|| "/".to_owned()), headers: headers.unwrap_or_default() })
+fn check(successes: ValueFormat<u32>) -> ValueFormat<Check> {
+    const METHODS: [&str; 3] = ["exec", "http", "tcp"];
+    let mut block = BlockFormat::new("a check, for example {tcp: 8080, period: 5s}");
+    add_methods(&mut block);
+    block
+        .field("initial_delay", duration(bounds::CHECK_DELAY_MS, "5s"), |check| &mut check.initial_delay_ms)
+        .describe("Time from the start of the app to the first check [default: 0s]");
+    block
+        .field("period", duration(bounds::CHECK_PERIOD_MS, "10s"), |check| &mut check.period_ms)
+        .default(10_000)
+        .describe("Time between checks [default: {}]");
+    block
+        .field("timeout", duration(bounds::CHECK_TIMEOUT_MS, "1s"), |check| &mut check.timeout_ms)
+        .default(1_000)
+        .describe("A check that takes longer has failed [default: {}]");
+    block
+        .field("success_threshold", successes, |check| &mut check.success_threshold)
+        .default(1)
+        .describe("Successes in a row that count as passed [default: {}]; more than 1 only for readiness");
+    block
+        .field("failure_threshold", threshold(), |check| &mut check.failure_threshold)
+        .default(3)
+        .describe("Failures in a row that count as failed [default: {}]");
+    block.final_rule(|_, block, problems| match block.count(&METHODS) {
+        1 => Some(()),
+        _ => block.reject(problems, "needs exactly one of exec, http, tcp; for example {tcp: 8080}"),
+    });
+    block
+        .build()
+        .with_schema(json!({ "oneOf": schema::each_required(&METHODS) }))
+        .named("HealthCheck", "A health check with exactly one of exec, http, tcp")
 }
 
-fn path(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<String> {
-    let path = text(field, problems)?;
-    if is_request_path(&path) {
-        return Some(path);
-    }
-    let path = shorten(&path);
-    field.reject(problems, format!("\"{path}\" is not a valid path; start it with \"/\", for example /healthz"))
+fn add_methods(block: &mut BlockFormat<Check>) {
+    block
+        .mapped_field(
+            "exec",
+            command(),
+            |check| if let Some(How::Exec(exec)) = &check.how { Some(exec.command.clone()) } else { None },
+            |check, command| check.how = Some(How::Exec(ExecCheck { command })),
+        )
+        .describe("Program that runs in the replica; passes with exit code 0");
+    block
+        .mapped_field(
+            "http",
+            http(),
+            |check| if let Some(How::Http(http)) = &check.how { Some(http.clone()) } else { None },
+            |check, http| check.how = Some(How::Http(http)),
+        )
+        .describe("HTTP request; passes with status 200 to 399");
+    block
+        .mapped_field(
+            "tcp",
+            port_number(),
+            |check| if let Some(How::Tcp(tcp)) = &check.how { Some(tcp.port) } else { None },
+            |check, port| check.how = Some(How::Tcp(TcpCheck { port })),
+        )
+        .describe("Port; passes when it accepts a connection");
 }
 
-fn headers(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<Vec<Header>> {
-    if !matches!(field.node.value, YamlValue::Map(_)) {
-        return field.expected(problems, "names and values, for example {X-Probe: bellows}");
-    }
-    let pairs = text_map(field, problems)?;
-    match pairs.iter().find(|(name, value)| !is_header(name, value)) {
-        Some((name, _)) => {
-            let name = shorten(name);
-            let message = format!(
-                "\"{name}\" is not a valid header; a name has letters, digits and dashes, a value has visible ASCII characters"
-            );
-            field.reject(problems, message)
-        }
-        None => Some(pairs.into_iter().map(|(name, value)| Header { name, value }).collect()),
-    }
+fn command() -> ValueFormat<Vec<String>> {
+    words("a program and its arguments, for example [test, -f, /ready]")
+        .check(|words, field, problems| match words.first().is_some_and(|program| !program.is_empty()) {
+            true => Some(words),
+            false => field.reject(problems, "has no program; write for example [test, -f, /ready]"),
+        })
+        .with_schema(json!({ "minItems": 1 }))
 }
 
-#[allow(dead_code, reason = "only the derived schema is used")]
-pub mod schema {
-    use std::collections::BTreeMap;
+fn http() -> ValueFormat<HttpCheck> {
+    let path = text(r"^/[A-Za-z0-9._~:/?\[\]@!$&'()*+,;=%-]{0,2047}$")
+        .only(is_request_path, "is not a valid path; start it with \"/\", for example /healthz");
+    let mut block = BlockFormat::<HttpCheck>::new("fields, for example {port: 8080, path: /healthz}");
+    block.field("port", port_number(), |http| &mut http.port).required("8080").describe("Port of the replica");
+    block.field("path", path, |http| &mut http.path).default("/".to_owned()).describe("Path and query [default: {}]");
+    block.field("headers", headers(), |http| &mut http.headers).describe("Additional headers");
+    block.build().named("HttpRequest", "An HTTP request to the replica")
+}
 
-    use schemars::JsonSchema;
-
-    use super::super::schema::{DURATION, Optional, ScalarSchema};
-
-    const REQUEST_PATH: &str = r"^/[A-Za-z0-9._~:/?\[\]@!$&'()*+,;=%-]{0,2047}$";
-
-    /// Health checks of each replica
-    #[derive(JsonSchema)]
-    #[schemars(deny_unknown_fields)]
-    #[schemars(rename = "HealthChecks")]
-    pub struct HealthChecksSchema {
-        /// Has the app started? The other checks start when this one has passed. If it fails, the app is restarted in place
-        #[schemars(default)]
-        startup: Optional<HealthCheck>,
-        /// Is the app working? If this check fails, the app is restarted in place
-        #[schemars(default)]
-        liveness: Optional<HealthCheck>,
-        /// Can the app take requests? If this check fails, the replica gets none [default: the first port accepts connections]
-        #[schemars(default)]
-        readiness: Optional<HealthCheck>,
-    }
-
-    /// A health check with exactly one of exec, http, tcp
-    #[derive(JsonSchema)]
-    #[schemars(deny_unknown_fields, extend("oneOf" = [{"required": ["exec"]}, {"required": ["http"]}, {"required": ["tcp"]}]))]
-    struct HealthCheck {
-        /// Program that runs in the replica; passes with exit code 0
-        #[schemars(length(min = 1))]
-        #[schemars(default)]
-        exec: Optional<Vec<ScalarSchema>>,
-        /// HTTP request; passes with status 200 to 399
-        #[schemars(default)]
-        http: Optional<HttpRequest>,
-        /// Port; passes when it accepts a connection
-        #[schemars(range(min = 1, max = 65_535))]
-        #[schemars(default)]
-        tcp: Optional<u16>,
-        /// Time from the start of the app to the first check [default: 0s]
-        #[schemars(regex(pattern = DURATION))]
-        #[schemars(default)]
-        initial_delay: Optional<String>,
-        /// Time between checks [default: 10s]
-        #[schemars(regex(pattern = DURATION))]
-        #[schemars(default)]
-        period: Optional<String>,
-        /// A check that takes longer has failed [default: 1s]
-        #[schemars(regex(pattern = DURATION))]
-        #[schemars(default)]
-        timeout: Optional<String>,
-        /// Successes in a row that count as passed [default: 1]; more than 1 only for readiness
-        #[schemars(range(min = 1, max = 1_000))]
-        #[schemars(default)]
-        success_threshold: Optional<u32>,
-        /// Failures in a row that count as failed [default: 3]
-        #[schemars(range(min = 1, max = 1_000))]
-        #[schemars(default)]
-        failure_threshold: Optional<u32>,
-    }
-
-    /// An HTTP request to the replica
-    #[derive(JsonSchema)]
-    #[schemars(deny_unknown_fields)]
-    struct HttpRequest {
-        /// Port of the replica
-        #[schemars(range(min = 1, max = 65_535))]
-        port: u16,
-        /// Path and query [default: /]
-        #[schemars(regex(pattern = REQUEST_PATH))]
-        #[schemars(default)]
-        path: Optional<String>,
-        /// Additional headers
-        #[schemars(default)]
-        headers: Optional<BTreeMap<String, ScalarSchema>>,
-    }
+fn headers() -> ValueFormat<Vec<Header>> {
+    const RULE: &str = "a name has letters, digits and dashes, a value has visible ASCII characters";
+    TextMap { expected: "names and values, for example {X-Probe: bellows}", ..VARIABLES }
+        .pairs()
+        .check(|pairs, field, problems| match pairs.iter().find(|(name, value)| !is_header(name, value)) {
+            Some((name, _)) => field.reject(problems, format!("\"{}\" is not a valid header; {RULE}", shorten(name))),
+            None => Some(pairs),
+        })
+        .convert(
+            |pairs| pairs.into_iter().map(|(name, value)| Header { name, value }).collect(),
+            |headers: &Vec<Header>| headers.iter().map(|header| (header.name.clone(), header.value.clone())).collect(),
+        )
 }

@@ -1,31 +1,57 @@
-//! App files: YAML documents that describe apps. Parsing reports all mistakes at once, each with its line and column.
+//! App files: YAML documents that describe apps. This crate parses them, prints them, and provides their JSON Schema.
+//! Parsing reports all mistakes at once, each with its line and column.
 //!
-//! ```text
-//! text ──yaml──▶ values with positions ──app──▶ AppSpec, or a list of problems
-//! ```
+//! Each field is described once. [`parse`], [`to_app_file`] and [`schema()`] all work from these descriptions.
 //!
-//! To add a field: add it to the shared spec, then to the parser and the schema of its block, which are in one file (for example `policy`).
-//! Tests compare the parser with the JSON Schema on thousands of changed files.
+//! | modules | content |
+//! | --- | --- |
+//! | `app`, and one module for each part, such as `resources` | the descriptions of the fields |
+//! | `block_format`, `value_format` | the types of these descriptions |
+//! | `scalars`, `collections` | formats for texts, numbers, quantities, lists and mappings |
+//! | `yaml`, `block`, `print`, `schema` | reading YAML with positions, writing YAML, assembling the schema |
+//! | `foreign`, `syntax_hints` | advice for files of other tools and for syntax errors |
+//!
+//! # Adding a field
+//!
+//! 1. Add it to its message in `proto/bellows/types.proto`. Its default must encode to nothing, so that existing apps keep their digest.
+//! 2. Add it to its part in `proto/types/src/app`. The part's file has the type, its validation and its wire conversion.
+//! 3. Describe it here, in the module of its block:
+//!
+//!    ```text
+//!    block
+//!        .field("processes", integer(bounds::PROCESSES, "256"), |app| &mut app.processes)
+//!        .default(256)
+//!        .describe("Number of processes and threads [default: {}]");
+//!    ```
+//!
+//!    The arguments are its name, its format with bounds and an example for error messages, and its place in the spec.
+//!    Use `.optional()` on the format for an `Option`, `.required(..)` for a field without a default, and `rule` to compare fields.
+//! 4. Use it, in the agent or the controller.
+//! 5. Add it to `deploy/config/everything.yaml`; the tests fail for a field that no example has.
+//!    Update the snapshots with `INSTA_UPDATE=always cargo test -p bellows-appfile`.
+//!    Update `docs/app-file.md` with `BELLOWS_UPDATE=1 cargo test -p bellows --test manual`.
 
 mod app;
-mod app_file;
 mod block;
+mod block_format;
+mod collections;
 mod container;
-mod defaults;
 mod foreign;
 mod health;
-pub mod limits;
 mod mounts;
 mod placement;
 mod policy;
 mod ports;
+mod print;
 mod resources;
+mod routes;
 mod scalars;
-pub mod schema;
+mod schema;
 mod security;
 mod syntax_hints;
 mod traffic;
 pub mod units;
+mod value_format;
 mod yaml;
 
 #[cfg(test)]
@@ -35,8 +61,8 @@ mod tests;
 
 use bellows_proto::types::AppSpec;
 
-pub use app_file::to_app_file;
 pub use block::Problem;
+pub use schema::AppSchema;
 
 /// Parses all apps of a text. Paths in it are relative to `file`.
 pub fn parse(file: &str, text: &str, tenant: &str) -> Result<Vec<AppSpec>, Vec<Problem>> {
@@ -59,4 +85,14 @@ pub fn parse(file: &str, text: &str, tenant: &str) -> Result<Vec<AppSpec>, Vec<P
         }
     };
     problems.finish().map(|()| specs)
+}
+
+/// Prints a spec as an app file that means the same. What the controller has added is in comments.
+pub fn to_app_file(spec: &AppSpec) -> String {
+    app::FORMAT.with(|format| format.print(spec))
+}
+
+/// Returns the JSON Schema of one document of an app file.
+pub fn schema() -> AppSchema {
+    AppSchema::new(app::FORMAT.with(|format| format.schema()))
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::{parse, schema};
 
 /// Valid documents with every field in each of its forms.
-fn valid_documents() -> Vec<Value> {
+pub fn valid_documents() -> Vec<Value> {
     let full = json!({
         "name": "web", "tenant": "acme", "image": "web:1.2",
         "command": ["/bin/server", 8080, true], "args": ["-v"],
@@ -92,7 +92,7 @@ fn replacements() -> Vec<Value> {
 }
 
 /// Returns the JSON pointers of all values, starting with the document itself.
-fn pointers(document: &Value) -> Vec<String> {
+pub fn pointers(document: &Value) -> Vec<String> {
     let mut found = vec![String::new()];
     let below: Vec<(String, &Value)> = match document {
         Value::Object(fields) => fields.iter().map(|(name, value)| (name.clone(), value)).collect(),
@@ -106,7 +106,7 @@ fn pointers(document: &Value) -> Vec<String> {
 }
 
 /// Returns copies of the document with one change at `pointer`: another value, no value, an additional field, or a renamed field.
-fn variants(document: &Value, pointer: &str) -> Vec<Value> {
+pub fn variants(document: &Value, pointer: &str) -> Vec<Value> {
     let mut all = Vec::new();
     let mut with = |change: &dyn Fn(&mut Value)| {
         let mut copy = document.clone();
@@ -269,7 +269,7 @@ proptest! {
 
 fn validator() -> &'static jsonschema::Validator {
     static VALIDATOR: std::sync::LazyLock<jsonschema::Validator> = std::sync::LazyLock::new(|| {
-        let schema = serde_json::to_value(schema::schema()).expect("a schema is JSON");
+        let schema = serde_json::to_value(schema()).expect("a schema is JSON");
         jsonschema::validator_for(&schema).expect("the schema is sound")
     });
     &VALIDATOR

@@ -1,165 +1,127 @@
-//! Where replicas may run: `constraints`, `spread` and `when_cut_off`.
+//! Where replicas may run: `constraints`, `spread`, `max_per_node` and `when_cut_off`.
 
 use bellows_proto::types::constraint::Operator;
 use bellows_proto::types::spread::WhenFull;
-use bellows_proto::types::{Constraint, Spread};
+use bellows_proto::types::{AppSpec, Constraint, Spread};
+use bellows_types::app::bounds;
+use serde_json::{Value, json};
 
-use super::block::{Block, Field, Problems};
-use super::scalars::{boolean, duration, integer_32, keyword, label_key, list, text};
+use super::block_format::BlockFormat;
+use super::collections::{list, long_list};
+use super::scalars::{boolean, described_keyword, duration, integer, keyword_schema, label_key, scalar};
+use super::schema;
+use super::value_format::ValueFormat;
 use super::yaml::YamlValue;
-use super::{defaults, limits};
 
-pub fn constraints(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<Vec<Constraint>> {
-    list("a list of conditions, for example `- {label: zone, in: [a, b]}`", constraint)(field, problems)
+const SPREAD: &str = "Spreads replicas evenly over the values of a node label";
+
+pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
+    let constraints = long_list("a list of conditions, for example `- {label: zone, in: [a, b]}`", constraint());
+    app.field("constraints", constraints, |app| &mut app.constraints)
+        .describe("Conditions on the labels of nodes; all must hold");
+    app.field("spread", spread().optional(), |app| &mut app.spread).describe(SPREAD);
+    app.field("max_per_node", integer(bounds::PER_NODE, "2").optional(), |app| &mut app.max_per_node)
+        .describe("Maximum number of replicas on one node");
+    app.field("when_cut_off", when_cut_off(), |app| &mut app.stop_after_cut_off_ms)
+        .describe("What an agent does when it loses all controllers [default: keep_running]");
 }
 
-fn constraint(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<Constraint> {
-    let mut block = Block::open(field, "a condition, for example {label: zone, in: [a, b]}", problems)?;
-    let label = block.required("label", "zone", problems, label_key);
-    let operators = ["in", "not_in", "exists"].into_iter().filter(|operator| block.has(operator)).count();
-    let within = block.optional("in", problems, values).map(|values| (Operator::In, values));
-    let without = block.optional("not_in", problems, values).map(|values| (Operator::NotIn, values));
-    let exists = block.optional("exists", problems, boolean).map(|exists| match exists {
-        true => (Operator::Exists, Vec::new()),
-        false => (Operator::NotExists, Vec::new()),
+/// The field of each operator, and the name and description of its schema.
+const OPERATORS: [(&str, &str, &str); 3] = [
+    ("in", "LabelIn", "The label has one of the values"),
+    ("not_in", "LabelNotIn", "The node lacks the label, or has another value"),
+    ("exists", "LabelExists", "The node has the label, or lacks it"),
+];
+
+fn constraint() -> ValueFormat<Constraint> {
+    let mut block = BlockFormat::<Constraint>::new("a condition, for example {label: zone, in: [a, b]}");
+    block.field("label", label_key(), |constraint| &mut constraint.label).required("zone").describe("");
+    for (name, operator) in [("in", Operator::In), ("not_in", Operator::NotIn)] {
+        let get = move |constraint: &Constraint| (constraint.operator() == operator).then(|| constraint.values.clone());
+        let set = move |constraint: &mut Constraint, values| {
+            constraint.set_operator(operator);
+            constraint.values = values;
+        };
+        block.mapped_field(name, values(), get, set).describe("");
+    }
+    let get = |constraint: &Constraint| match constraint.operator() {
+        Operator::In | Operator::NotIn => None,
+        other => Some(other == Operator::Exists),
+    };
+    let set = |constraint: &mut Constraint, exists| {
+        constraint.set_operator(if exists { Operator::Exists } else { Operator::NotExists });
+    };
+    block.mapped_field("exists", boolean(), get, set).describe("");
+    block.final_rule(|_, block, problems| match block.count(&OPERATORS.map(|(field, ..)| field)) {
+        1 => Some(()),
+        _ => block.reject(problems, "needs exactly one of in, not_in, exists; for example {label: zone, in: [a, b]}"),
     });
-    block.finish(problems);
-    if operators != 1 {
-        return field
-            .reject(problems, "needs exactly one of in, not_in, exists; for example {label: zone, in: [a, b]}");
-    }
-    let (operator, values) = within.or(without).or(exists)?;
-    Some(Constraint { label: label?, operator: operator.into(), values })
+    block
+        .build()
+        .map_schema(one_schema_for_each_operator)
+        .named("Constraint", "A condition on a node label, with exactly one of in, not_in, exists")
 }
 
-fn values(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<Vec<String>> {
-    let values = list("a list of values, for example [a, b]", text)(field, problems)?;
-    if values.is_empty() {
-        field.reject(problems, "is empty; add at least one value, for example [a, b]")
-    } else {
-        Some(values)
-    }
-}
-
-const WHEN_FULL: &[(&str, WhenFull)] = &[("relax", WhenFull::Relax), ("refuse", WhenFull::Refuse)];
-
-pub fn spread(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<Spread> {
-    let mut block = Block::open(field, "fields, for example {by: zone, max_skew: 1, when_full: relax}", problems)?;
-    let by = block.required("by", "zone", problems, label_key);
-    let max_skew = block.optional("max_skew", problems, integer_32(&limits::SKEW));
-    let when_full = block.optional("when_full", problems, |field, problems| keyword(field, WHEN_FULL, problems));
-    block.finish(problems);
-    Some(Spread {
-        by: by?,
-        max_skew: max_skew.unwrap_or(defaults::MAX_SKEW),
-        when_full: when_full.unwrap_or(defaults::WHEN_FULL).into(),
-    })
-}
-
-/// Returns the milliseconds after which replicas are stopped, or `Some(None)` to keep them running.
-pub fn when_cut_off(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<Option<u64>> {
-    const EXPECTED: &str = "keep_running or {stop_after: 5m}";
-    match &field.node.value {
-        YamlValue::Text(text) if text == "keep_running" => Some(None),
-        YamlValue::Map(_) => {
-            let mut block = Block::open(field, EXPECTED, problems)?;
-            let after = block.required("stop_after", "5m", problems, duration(&limits::STOP_AFTER_MS));
-            block.finish(problems);
-            Some(Some(after?))
+fn one_schema_for_each_operator(all_fields: Value) -> Value {
+    let forms = OPERATORS.map(|(operator, name, description)| {
+        let mut form = schema::merge(all_fields.clone(), json!({ "required": ["label", operator] }));
+        if let Some(fields) = form["properties"].as_object_mut() {
+            fields.retain(|field, _| field == operator || OPERATORS.iter().all(|(other, ..)| field != other));
         }
-        _ => field.expected(problems, EXPECTED),
-    }
+        schema::definition(name, description, form)
+    });
+    json!({ "anyOf": forms })
 }
 
-#[allow(dead_code, reason = "only the derived schema is used")]
-pub mod schema {
-    use schemars::JsonSchema;
+fn values() -> ValueFormat<Vec<String>> {
+    list("a list of values, for example [a, b]", scalar())
+        .check(|values, field, problems| match values.is_empty() {
+            true => field.reject(problems, "is empty; add at least one value, for example [a, b]"),
+            false => Some(values),
+        })
+        .with_schema(json!({ "minItems": 1 }))
+}
 
-    use super::super::schema::{DURATION, LABEL, Optional, ScalarSchema};
+fn spread() -> ValueFormat<Spread> {
+    let when_full = described_keyword(&[
+        ("relax", WhenFull::Relax.into(), "Exceed `max_skew` and report it"),
+        ("refuse", WhenFull::Refuse.into(), "Leave the replica unplaced and report it"),
+    ])
+    .named("WhenFull", "What to do when no suitable node has room");
+    let mut block = BlockFormat::<Spread>::new("fields, for example {by: zone, max_skew: 1, when_full: relax}");
+    block
+        .field("by", label_key(), |spread| &mut spread.by)
+        .required("zone")
+        .describe("Key of the label, or `node` to spread over all nodes");
+    block
+        .field("max_skew", integer(bounds::SKEW, "1"), |spread| &mut spread.max_skew)
+        .default(1)
+        .describe("Maximum difference between the numbers of replicas of two values [default: {}]");
+    block
+        .field("when_full", when_full, |spread| &mut spread.when_full)
+        .default(WhenFull::Relax.into())
+        .describe("What to do when no suitable node has room [default: {}]");
+    block.build().named("Spread", SPREAD)
+}
 
-    /// A condition on a node label, with exactly one of in, not_in, exists
-    #[derive(JsonSchema)]
-    #[schemars(untagged)]
-    #[schemars(rename = "Constraint")]
-    pub enum ConstraintSchema {
-        In(LabelIn),
-        NotIn(LabelNotIn),
-        Exists(LabelExists),
-    }
-
-    /// The label has one of the values
-    #[derive(JsonSchema)]
-    #[schemars(deny_unknown_fields)]
-    pub struct LabelIn {
-        #[schemars(regex(pattern = LABEL))]
-        label: String,
-        #[schemars(length(min = 1))]
-        r#in: Vec<ScalarSchema>,
-    }
-
-    /// The node lacks the label, or has another value
-    #[derive(JsonSchema)]
-    #[schemars(deny_unknown_fields)]
-    pub struct LabelNotIn {
-        #[schemars(regex(pattern = LABEL))]
-        label: String,
-        #[schemars(length(min = 1))]
-        not_in: Vec<ScalarSchema>,
-    }
-
-    /// The node has the label, or lacks it
-    #[derive(JsonSchema)]
-    #[schemars(deny_unknown_fields)]
-    pub struct LabelExists {
-        #[schemars(regex(pattern = LABEL))]
-        label: String,
-        exists: bool,
-    }
-
-    /// Spreads replicas evenly over the values of a node label
-    #[derive(JsonSchema)]
-    #[schemars(deny_unknown_fields)]
-    #[schemars(rename = "Spread")]
-    pub struct SpreadSchema {
-        /// Key of the label, or `node` to spread over all nodes
-        #[schemars(regex(pattern = LABEL))]
-        by: String,
-        /// Maximum difference between the numbers of replicas of two values [default: 1]
-        #[schemars(range(min = 1, max = 1_000_000))]
-        #[schemars(default)]
-        max_skew: Optional<u32>,
-        /// What to do when no suitable node has room [default: relax]
-        #[schemars(default)]
-        when_full: Optional<WhenFull>,
-    }
-
-    /// What to do when no suitable node has room
-    #[derive(JsonSchema)]
-    #[schemars(rename_all = "snake_case")]
-    enum WhenFull {
-        /// Exceed `max_skew` and report it
-        Relax,
-        /// Leave the replica unplaced and report it
-        Refuse,
-    }
-
-    /// What an agent does when it loses all controllers
-    #[derive(JsonSchema)]
-    #[schemars(rename_all = "snake_case")]
-    #[schemars(rename = "CutOff")]
-    pub enum CutOffSchema {
-        /// Keep the replicas running; the cluster may run more than wanted for a while
-        KeepRunning,
-        /// Stop the replicas after this time; they are replaced only after that
-        #[schemars(untagged)]
-        Stop(StopAfter),
-    }
-
-    /// Stop the replicas after this time
-    #[derive(JsonSchema)]
-    #[schemars(deny_unknown_fields)]
-    pub struct StopAfter {
-        #[schemars(regex(pattern = DURATION))]
-        stop_after: String,
-    }
+/// The milliseconds after which replicas are stopped, or `None` to keep them running.
+fn when_cut_off() -> ValueFormat<Option<u64>> {
+    const KEEP: &str = "keep_running";
+    const EXPECTED: &str = "keep_running or {stop_after: 5m}";
+    let keep = ValueFormat::new(
+        |field, problems| match &field.node.value {
+            YamlValue::Text(text) if text == KEEP => Some(None),
+            _ => field.expected(problems, EXPECTED),
+        },
+        |_| KEEP.to_owned(),
+        keyword_schema(KEEP, "Keep the replicas running; the cluster may run more than wanted for a while"),
+    );
+    let mut stop = BlockFormat::<u64>::new(EXPECTED);
+    stop.field("stop_after", duration(bounds::STOP_AFTER_MS, "5m"), |after| after).required("5m").describe("");
+    stop.build()
+        .named("StopAfter", "Stop the replicas after this time")
+        .with_schema(json!({ "description": "Stop the replicas after this time; they are replaced only after that" }))
+        .optional()
+        .or_short(|value| !matches!(value, YamlValue::Map(_)), keep)
+        .named("CutOff", "What an agent does when it loses all controllers")
 }

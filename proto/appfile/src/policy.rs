@@ -1,87 +1,179 @@
-//! The block `policy`: limits of the number of replicas, and the targets that decide between them.
+//! `replicas` and the block `policy`: limits of the number of replicas, and the targets that decide between them.
 
+use bellows_proto::types::app_spec::Scale;
 use bellows_proto::types::policy::Reading;
-use bellows_proto::types::{ConcurrencyPolicy, CpuPolicy, Elastic, MemoryPolicy, Policy, Rate, RequestRatePolicy};
+use bellows_proto::types::{
+    AppSpec, ConcurrencyPolicy, CpuPolicy, Elastic, MemoryPolicy, Policy, Rate, RequestRatePolicy,
+};
+use bellows_types::app::bounds::{self, Bounds};
+use serde_json::{Value, json};
 
-use super::block::{Block, Field, Problems};
-use super::defaults;
-use super::limits::{self, ValueRange};
-use super::scalars::{duration, integer_32, percent};
+use super::block::{Block, Problems};
+use super::block_format::BlockFormat;
+use super::scalars::{duration, integer, percent};
+use super::schema::each_required;
+use super::value_format::ValueFormat;
 
-/// At least one of these targets is required.
-const TARGETS: [&str; 4] = ["concurrency", "requests_per_second", "cpu", "memory"];
+/// Targets that can start the first replica.
+const REQUEST_TARGETS: [&str; 2] = ["concurrency", "requests_per_second"];
+const USAGE_TARGETS: [&str; 2] = ["cpu", "memory"];
 
-pub fn policy(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<Elastic> {
-    let mut block = Block::open(field, "fields, for example `{min: 1, max: 20, cpu: {target: 60%}}`", problems)?;
-    let elastic = Elastic {
-        min: block.optional("min", problems, integer_32(&limits::REPLICAS)).unwrap_or(defaults::MIN_REPLICAS),
-        max: block.required("max", "20", problems, integer_32(&limits::MAX_REPLICAS)).unwrap_or(u32::MAX),
-        idle_grace_ms: block
-            .optional("idle_grace", problems, duration(&limits::IDLE_GRACE_MS))
-            .unwrap_or(defaults::IDLE_GRACE_MS),
-        spare: block.optional("spare", problems, integer_32(&limits::REPLICAS)).unwrap_or(defaults::SPARE),
-        up: block.optional("up", problems, rate),
-        down: block.optional("down", problems, rate),
-        policies: targets(&mut block, problems),
-    };
-    if !TARGETS.iter().any(|target| block.has(target)) {
-        let message = "policy: has no target; add for example `concurrency: {target: 10}` or `cpu: {target: 60%}`";
-        problems.add(field.node.position, &block.path_of("cpu"), message);
-    }
-    check_consistency(&elastic, &block, problems);
-    block.finish(problems);
-    Some(elastic)
-}
-
-fn targets(block: &mut Block<'_>, problems: &mut Problems<'_>) -> Vec<Policy> {
-    let count =
-        |range| move |field: &Field<'_>, problems: &mut Problems<'_>| target(field, "10", integer_32(range), problems);
-    let share = |range: &'static ValueRange| {
-        move |field: &Field<'_>, problems: &mut Problems<'_>| {
-            u32::try_from(target(field, "60%", percent(range), problems)?).ok()
+pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
+    app.mapped_field(
+        "replicas",
+        replicas(),
+        |app| if let Some(Scale::Replicas(replicas)) = app.scale { Some(replicas) } else { None },
+        |app, replicas| app.scale = Some(Scale::Replicas(replicas)),
+    )
+    .default(1)
+    .describe("Fixed number of replicas [default: {}]; use `policy` to scale with the load");
+    app.mapped_field(
+        "policy",
+        policy(),
+        |app| if let Some(Scale::Elastic(elastic)) = &app.scale { Some(elastic.clone()) } else { None },
+        |app, elastic| app.scale = Some(Scale::Elastic(elastic)),
+    )
+    .describe("Scales the app with its load, instead of `replicas`");
+    app.rule(|_, block, problems| {
+        if block.has("replicas") && block.has("policy") {
+            let message = "use either `replicas`, a fixed number, or `policy`, which scales with the load";
+            problems.add(block.position_of("policy"), "policy", message);
         }
+    });
+}
+
+/// Returns keywords for the app's schema: `policy` excludes `replicas`, and needs a port to count requests.
+pub fn app_schema_rules() -> Value {
+    let counts_requests = json!({ "type": "object", "anyOf": each_required(&REQUEST_TARGETS) });
+    json!({
+        "not": { "required": ["replicas", "policy"] },
+        "if": { "required": ["policy"], "properties": { "policy": counts_requests } },
+        "then": { "required": ["ports"], "properties": { "ports": { "minItems": 1 } } },
+    })
+}
+
+fn replicas() -> ValueFormat<u32> {
+    integer(bounds::REPLICAS, "3")
+}
+
+fn at_least_one_replica() -> ValueFormat<u32> {
+    integer(bounds::MAX_REPLICAS, "20")
+}
+
+fn policy() -> ValueFormat<Elastic> {
+    let mut block = BlockFormat::<Elastic>::new("fields, for example `{min: 1, max: 20, cpu: {target: 60%}}`");
+    block
+        .field("min", replicas(), |policy| &mut policy.min)
+        .default(1)
+        .describe("Minimum number of replicas [default: {}]; 0 needs a target for concurrency or requests_per_second");
+    block
+        .field("max", at_least_one_replica(), |policy| &mut policy.max)
+        .required_or("20", u32::MAX)
+        .describe("Maximum number of replicas");
+    block
+        .field("idle_grace", duration(bounds::IDLE_GRACE_MS, "30s"), |policy| &mut policy.idle_grace_ms)
+        .default(30_000)
+        .describe("How long fewer replicas must be enough before surplus ones are stopped [default: {}]");
+    block
+        .field("spare", replicas(), |policy| &mut policy.spare)
+        .describe("Additional ready replicas for sudden load [default: 0]");
+    block
+        .field("up", rate().optional(), |policy| &mut policy.up)
+        .describe("Maximum rate of scaling up [default: no limit]");
+    block
+        .field("down", rate().optional(), |policy| &mut policy.down)
+        .describe("Maximum rate of scaling down [default: no limit]");
+    add_targets(&mut block);
+    block.rule(check_consistency);
+    // Clients of the API can store the targets in any order.
+    block.print_order(|policy| targets(policy).map(|(name, _)| name).collect());
+
+    let usage = json!({ "anyOf": each_required(&USAGE_TARGETS), "properties": { "min": { "minimum": 1 } } });
+    let mut valid_targets = each_required(&REQUEST_TARGETS);
+    valid_targets.push(usage);
+    block
+        .build()
+        .with_schema(json!({ "anyOf": valid_targets }))
+        .named("Policy", "Scales an app with its load. The target that needs the most replicas decides")
+}
+
+fn add_targets(block: &mut BlockFormat<Elastic>) {
+    let mut add = |name, format, reading: fn(u32) -> Reading, description| {
+        let get = move |policy: &Elastic| targets(policy).find(|(known, _)| *known == name).map(|(_, target)| target);
+        let set = move |policy: &mut Elastic, target| policy.policies.push(Policy { reading: Some(reading(target)) });
+        block.mapped_field(name, format, get, set).describe(description);
     };
-    let concurrency = block.optional("concurrency", problems, count(&limits::CONCURRENCY));
-    let rate = block.optional("requests_per_second", problems, count(&limits::REQUEST_RATE));
-    let cpu = block.optional("cpu", problems, share(&limits::CPU_TARGET_PERMILLE));
-    let memory = block.optional("memory", problems, share(&limits::MEMORY_TARGET_PERMILLE));
-    let readings = [
-        concurrency.map(|target| Reading::Concurrency(ConcurrencyPolicy { target })),
-        rate.map(|target| Reading::RequestsPerSecond(RequestRatePolicy { target })),
-        cpu.map(|target_permille| Reading::Cpu(CpuPolicy { target_permille })),
-        memory.map(|target_permille| Reading::Memory(MemoryPolicy { target_permille })),
-    ];
-    readings.into_iter().flatten().map(|reading| Policy { reading: Some(reading) }).collect()
+    add(
+        "concurrency",
+        target(integer(bounds::CONCURRENCY, "10"), "10", "")
+            .named("ConcurrencyTarget", "Concurrent requests for each replica"),
+        |target| Reading::Concurrency(ConcurrencyPolicy { target }),
+        "Concurrent requests for each replica, including waiting ones",
+    );
+    add(
+        "requests_per_second",
+        target(integer(bounds::REQUEST_RATE, "50"), "10", "")
+            .named("RequestRateTarget", "Requests per second for each replica"),
+        |target| Reading::RequestsPerSecond(RequestRatePolicy { target }),
+        "Requests per second for each replica",
+    );
+    add(
+        "cpu",
+        usage_target(bounds::CPU_TARGET_PERMILLE, "60%"),
+        |target_permille| Reading::Cpu(CpuPolicy { target_permille }),
+        "CPU use of each replica, as a share of `resources.cpu`",
+    );
+    add(
+        "memory",
+        usage_target(bounds::MEMORY_TARGET_PERMILLE, "80%"),
+        |target_permille| Reading::Memory(MemoryPolicy { target_permille }),
+        "Memory use of each replica, as a share of `resources.memory`",
+    );
 }
 
-/// Reads a block whose only field is `target`.
-fn target<T>(
-    field: &Field<'_>,
-    example: &str,
-    read: impl FnOnce(&Field<'_>, &mut Problems<'_>) -> Option<T>,
-    problems: &mut Problems<'_>,
-) -> Option<T> {
-    let mut block = Block::open(field, &format!("fields, for example `{{target: {example}}}`"), problems)?;
-    let target = block.required("target", example, problems, read);
-    block.finish(problems);
-    target
+/// Returns the field name and the value of each target.
+fn targets(policy: &Elastic) -> impl Iterator<Item = (&'static str, u32)> {
+    policy.policies.iter().filter_map(|policy| policy.reading).map(|reading| match reading {
+        Reading::Concurrency(policy) => ("concurrency", policy.target),
+        Reading::RequestsPerSecond(policy) => ("requests_per_second", policy.target),
+        Reading::Cpu(policy) => ("cpu", policy.target_permille),
+        Reading::Memory(policy) => ("memory", policy.target_permille),
+    })
 }
 
-fn rate(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<Rate> {
-    let mut block = Block::open(field, "fields, for example `{copies: 5, per: 10s}`", problems)?;
-    let copies = block.required("copies", "5", problems, integer_32(&limits::MAX_REPLICAS));
-    let per_ms = block.required("per", "10s", problems, duration(&limits::RATE_PERIOD_MS));
-    block.finish(problems);
-    Some(Rate { copies: copies?, per_ms: per_ms? })
+/// A block whose only field is `target`.
+fn target(value: ValueFormat<u32>, example: &'static str, description: &str) -> ValueFormat<u32> {
+    let mut block = BlockFormat::<u32>::new(format!("fields, for example `{{target: {example}}}`"));
+    block.field("target", value, |target| target).required(example).describe(description);
+    block.build()
 }
 
-fn check_consistency(elastic: &Elastic, block: &Block<'_>, problems: &mut Problems<'_>) {
-    let Elastic { min, max, spare, .. } = elastic;
+fn usage_target(bounds: Bounds, example: &'static str) -> ValueFormat<u32> {
+    target(percent(bounds, example), "60%", "Share of the declared resource, for example 60%")
+        .named("UsageTarget", "Resource use of each replica")
+}
+
+fn rate() -> ValueFormat<Rate> {
+    let mut block = BlockFormat::<Rate>::new("fields, for example `{copies: 5, per: 10s}`");
+    block.field("copies", at_least_one_replica(), |rate| &mut rate.copies).required("5").describe("Number of replicas");
+    block
+        .field("per", duration(bounds::RATE_PERIOD_MS, "10s"), |rate| &mut rate.per_ms)
+        .required("10s")
+        .describe("Length of the period");
+    block.build().named("Rate", "A number of replicas in a period")
+}
+
+fn check_consistency(policy: &mut Elastic, block: &Block<'_>, problems: &mut Problems<'_>) {
+    let Elastic { min, max, spare, .. } = *policy;
     let mut reject = |field: &'static str, message: String| {
         problems.add(block.position_of(field), &block.path_of(field), message);
     };
-    let counts_requests = block.has("concurrency") || block.has("requests_per_second");
-    if *min == 0 && !elastic.policies.is_empty() && !counts_requests {
+    let counts_requests = block.count(&REQUEST_TARGETS) > 0;
+    if !counts_requests && block.count(&USAGE_TARGETS) == 0 {
+        let message = "policy: has no target; add for example `concurrency: {target: 10}` or `cpu: {target: 60%}`";
+        reject("cpu", message.to_owned());
+    }
+    if min == 0 && !policy.policies.is_empty() && !counts_requests {
         let message = "policy.min: 0 needs a target for concurrency or requests_per_second: without replicas there is no CPU or memory use that \
                        could start one";
         reject("min", message.to_owned());
@@ -91,93 +183,5 @@ fn check_consistency(elastic: &Elastic, block: &Block<'_>, problems: &mut Proble
     }
     if spare > max {
         reject("spare", format!("policy.spare: {spare} is more than policy.max, which is {max}"));
-    }
-}
-
-#[allow(dead_code, reason = "only the derived schema is used")]
-pub mod schema {
-    use schemars::JsonSchema;
-
-    use super::super::schema::{DURATION, Optional};
-
-    /// Scales an app with its load. The target that needs the most replicas decides
-    #[derive(JsonSchema)]
-    #[schemars(deny_unknown_fields)]
-    #[schemars(extend("anyOf" = [
-        {"required": ["concurrency"]}, {"required": ["requests_per_second"]},
-        {"anyOf": [{"required": ["cpu"]}, {"required": ["memory"]}], "properties": {"min": {"minimum": 1}}}
-    ]))]
-    #[schemars(rename = "Policy")]
-    pub struct PolicySchema {
-        /// Minimum number of replicas [default: 1]; 0 needs a target for concurrency or requests_per_second
-        #[schemars(range(min = 0, max = 1_000_000))]
-        #[schemars(default)]
-        min: Optional<u32>,
-        /// Maximum number of replicas
-        #[schemars(range(min = 1, max = 1_000_000))]
-        max: u32,
-        /// How long fewer replicas must be enough before surplus ones are stopped [default: 30s]
-        #[schemars(regex(pattern = DURATION))]
-        #[schemars(default)]
-        idle_grace: Optional<String>,
-        /// Additional ready replicas for sudden load [default: 0]
-        #[schemars(range(min = 0, max = 1_000_000))]
-        #[schemars(default)]
-        spare: Optional<u32>,
-        /// Maximum rate of scaling up [default: no limit]
-        #[schemars(default)]
-        up: Optional<Rate>,
-        /// Maximum rate of scaling down [default: no limit]
-        #[schemars(default)]
-        down: Optional<Rate>,
-        /// Concurrent requests for each replica, including waiting ones
-        #[schemars(default)]
-        concurrency: Optional<ConcurrencyTarget>,
-        /// Requests per second for each replica
-        #[schemars(default)]
-        requests_per_second: Optional<RequestRateTarget>,
-        /// CPU use of each replica, as a share of `resources.cpu`
-        #[schemars(default)]
-        cpu: Optional<UsageTarget>,
-        /// Memory use of each replica, as a share of `resources.memory`
-        #[schemars(default)]
-        memory: Optional<UsageTarget>,
-    }
-
-    /// A number of replicas in a period
-    #[derive(JsonSchema)]
-    #[schemars(deny_unknown_fields)]
-    struct Rate {
-        /// Number of replicas
-        #[schemars(range(min = 1, max = 1_000_000))]
-        copies: u32,
-        /// Length of the period
-        #[schemars(regex(pattern = DURATION))]
-        per: String,
-    }
-
-    /// Concurrent requests for each replica
-    #[derive(JsonSchema)]
-    #[schemars(deny_unknown_fields)]
-    struct ConcurrencyTarget {
-        #[schemars(range(min = 1, max = 1_048_576))]
-        target: u32,
-    }
-
-    /// Requests per second for each replica
-    #[derive(JsonSchema)]
-    #[schemars(deny_unknown_fields)]
-    struct RequestRateTarget {
-        #[schemars(range(min = 1, max = 10_000_000))]
-        target: u32,
-    }
-
-    /// Resource use of each replica
-    #[derive(JsonSchema)]
-    #[schemars(deny_unknown_fields)]
-    struct UsageTarget {
-        /// Share of the declared resource, for example 60%
-        #[schemars(regex(pattern = r"^[0-9]+(\.[0-9]+)?%$"))]
-        target: String,
     }
 }

@@ -1,136 +1,102 @@
 //! The block `resources`.
 
 use bellows_proto::types::{AppSpec, DiskRates, Resources};
+use bellows_types::app::bounds;
 
-use super::block::{Block, Field, Problems};
-use super::scalars::{cpu, integer, integer_32, size};
-use super::{defaults, limits};
+use super::block_format::BlockFormat;
+use super::scalars::{cpu, integer, size};
+use super::schema;
+use super::value_format::ValueFormat;
 
-/// Returns a spec with only the resources set.
-pub fn resources(block: &mut Block<'_>, problems: &mut Problems<'_>) -> AppSpec {
-    block.optional("resources", problems, resource_fields).unwrap_or_else(|| AppSpec {
-        resources: Some(Resources { cpu_milli: defaults::CPU_MILLI, memory_bytes: defaults::MEMORY_BYTES }),
-        processes: defaults::PROCESSES,
-        scratch_bytes: defaults::SCRATCH_BYTES,
-        log_bytes: defaults::LOG_BYTES,
-        default_memory: true,
-        ..AppSpec::default()
-    })
+pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
+    let mut block = BlockFormat::new("fields, for example `cpu: 250m`");
+    add_cpu_and_memory(&mut block);
+    // The default is enough for a server with many threads, and small enough to stop a fork bomb.
+    block
+        .field("processes", integer(bounds::PROCESSES, "256"), |app| &mut app.processes)
+        .default(256)
+        .describe("Number of processes and threads [default: {}]");
+    // Clients of the API can set these two sizes to zero, which means the node's default. A file cannot.
+    block
+        .field("scratch", size(bounds::SCRATCH_BYTES, "64Mi"), |app| &mut app.scratch_bytes)
+        .default(64 << 20)
+        .omit_zero()
+        .describe("Size of the files that a replica writes [default: {}]");
+    block
+        .field("log", size(bounds::LOG_BYTES, "16Mi"), |app| &mut app.log_bytes)
+        .default(16 << 20)
+        .omit_zero()
+        .describe("Size of the stored log [default: {}]");
+    block
+        .field("cpu_weight", integer(bounds::CPU_WEIGHT, "100").optional(), |app| &mut app.cpu_weight)
+        .describe("Priority when the CPU is overloaded; 100 is normal [default: in proportion to `cpu`]");
+    block
+        .field("io", disk_rates().optional(), |app| &mut app.disk_rates)
+        .describe("Limits of disk access per second [default: no limits]");
+    block.print_order(|_| {
+        vec!["cpu", "cpu_limit", "cpu_weight", "memory", "memory_limit", "processes", "scratch", "log"]
+    });
+    app.group("resources", block, |fields| {
+        schema::described(
+            "Resources that are reserved for each replica; they are also its limits",
+            schema::definition("Resources", "Resources that are reserved for each replica, and its limits", fields),
+        )
+    });
 }
 
-fn resource_fields(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<AppSpec> {
-    let mut block = Block::open(field, "fields, for example `cpu: 250m`", problems)?;
-    let cpu_milli = block.optional("cpu", problems, cpu(&limits::CPU_MILLI)).unwrap_or(defaults::CPU_MILLI);
-    let cpu_limit = |field: &Field<'_>, problems: &mut Problems<'_>| match cpu(&limits::CPU_MILLI)(field, problems)? {
-        limit if limit < cpu_milli => field.reject(problems, "is less than resources.cpu, which is reserved"),
-        limit => Some(limit),
-    };
-    let memory = block.optional("memory", problems, size(&limits::MEMORY_BYTES));
-    let memory_bytes = memory.unwrap_or(defaults::MEMORY_BYTES);
-    let memory_limit =
-        |field: &Field<'_>, problems: &mut Problems<'_>| match size(&limits::MEMORY_BYTES)(field, problems)? {
-            limit if limit < memory_bytes => field.reject(problems, "is less than resources.memory, which is reserved"),
-            limit => Some(limit),
-        };
-    let memory_limit_bytes = block.optional("memory_limit", problems, memory_limit);
-    let spec = AppSpec {
-        default_memory: memory.is_none() && memory_limit_bytes.is_none(),
-        memory_limit_bytes,
-        cpu_limit_milli: block.optional("cpu_limit", problems, cpu_limit),
-        resources: Some(Resources { cpu_milli, memory_bytes }),
-        processes: block.optional("processes", problems, integer_32(&limits::PROCESSES)).unwrap_or(defaults::PROCESSES),
-        scratch_bytes: block
-            .optional("scratch", problems, size(&limits::SCRATCH_BYTES))
-            .unwrap_or(defaults::SCRATCH_BYTES),
-        log_bytes: block.optional("log", problems, size(&limits::LOG_BYTES)).unwrap_or(defaults::LOG_BYTES),
-        cpu_weight: block.optional("cpu_weight", problems, integer_32(&limits::CPU_WEIGHT)),
-        disk_rates: block.optional("io", problems, disk_rates),
-        ..AppSpec::default()
-    };
-    block.finish(problems);
-    Some(spec)
+fn add_cpu_and_memory(block: &mut BlockFormat<AppSpec>) {
+    block
+        .field("cpu", cpu(), |app| &mut reserved(app).cpu_milli)
+        .default(100)
+        .describe("CPUs: 250m, 0.5, 2 [default: {}]");
+    block
+        .field("memory", memory(), |app| &mut reserved(app).memory_bytes)
+        .default(64 << 20)
+        .describe("Memory: 64Mi, 1G [default: {}]");
+    block.dependent_field("memory_limit", memory_limit, |app| &mut app.memory_limit_bytes).describe(
+        "Memory that a replica may use while the node has some left [default: `memory`, or 512Mi without `memory`]",
+    );
+    block
+        .dependent_field("cpu_limit", cpu_limit, |app| &mut app.cpu_limit_milli)
+        .describe("CPUs that a replica may use while others leave them idle [default: `cpu`]");
+    block.rule(|app, block, _| app.default_memory = !block.has("memory") && !block.has("memory_limit"));
 }
 
-fn disk_rates(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<DiskRates> {
-    let mut block = Block::open(field, "fields, for example `read: 10Mi`", problems)?;
-    let operations = || integer(&limits::DISK_OPERATIONS);
-    let rates = DiskRates {
-        read_bytes: block.optional("read", problems, size(&limits::DISK_BYTES)).unwrap_or(0),
-        write_bytes: block.optional("write", problems, size(&limits::DISK_BYTES)).unwrap_or(0),
-        read_operations: block.optional("read_operations", problems, operations()).unwrap_or(0),
-        write_operations: block.optional("write_operations", problems, operations()).unwrap_or(0),
-    };
-    block.finish(problems);
-    Some(rates)
+fn reserved(app: &mut AppSpec) -> &mut Resources {
+    app.resources.get_or_insert_default()
 }
 
-#[allow(dead_code, reason = "only the derived schema is used")]
-pub mod schema {
-    use schemars::JsonSchema;
+fn memory() -> ValueFormat<u64> {
+    size(bounds::MEMORY_BYTES, "64Mi")
+}
 
-    use super::super::schema::{Optional, SizeSchema};
+fn memory_limit(app: &AppSpec) -> ValueFormat<Option<u64>> {
+    limit(memory(), "memory", app.resources.unwrap_or_default().memory_bytes)
+}
 
-    /// Resources that are reserved for each replica, and its limits
-    #[derive(JsonSchema)]
-    #[schemars(deny_unknown_fields)]
-    #[schemars(rename = "Resources")]
-    pub struct ResourcesSchema {
-        /// CPUs: 250m, 0.5, 2 [default: 100m]
-        #[schemars(default)]
-        cpu: Optional<Cpu>,
-        /// CPUs that a replica may use while others leave them idle [default: `cpu`]
-        #[schemars(default)]
-        cpu_limit: Optional<Cpu>,
-        /// Memory: 64Mi, 1G [default: 64Mi]
-        #[schemars(default)]
-        memory: Optional<SizeSchema>,
-        /// Memory that a replica may use while the node has some left [default: `memory`, or 512Mi without `memory`]
-        #[schemars(default)]
-        memory_limit: Optional<SizeSchema>,
-        /// Number of processes and threads [default: 256]
-        #[schemars(range(min = 1, max = 4_194_304))]
-        #[schemars(default)]
-        processes: Optional<u32>,
-        /// Size of the files that a replica writes [default: 64Mi]
-        #[schemars(default)]
-        scratch: Optional<SizeSchema>,
-        /// Size of the stored log [default: 16Mi]
-        #[schemars(default)]
-        log: Optional<SizeSchema>,
-        /// Priority when the CPU is overloaded; 100 is normal [default: in proportion to `cpu`]
-        #[schemars(range(min = 1, max = 10_000))]
-        #[schemars(default)]
-        cpu_weight: Optional<u32>,
-        /// Limits of disk access per second [default: no limits]
-        #[schemars(default)]
-        io: Optional<DiskRates>,
-    }
+fn cpu_limit(app: &AppSpec) -> ValueFormat<Option<u64>> {
+    limit(cpu(), "cpu", app.resources.unwrap_or_default().cpu_milli)
+}
 
-    /// Limits of disk access per second
-    #[derive(JsonSchema)]
-    #[schemars(deny_unknown_fields)]
-    struct DiskRates {
-        /// Bytes read [default: no limit]
-        #[schemars(default)]
-        read: Optional<SizeSchema>,
-        /// Bytes written [default: no limit]
-        #[schemars(default)]
-        write: Optional<SizeSchema>,
-        /// Read operations [default: no limit]
-        #[schemars(range(min = 10, max = 100_000_000))]
-        #[schemars(default)]
-        read_operations: Optional<u64>,
-        /// Write operations [default: no limit]
-        #[schemars(range(min = 10, max = 100_000_000))]
-        #[schemars(default)]
-        write_operations: Optional<u64>,
-    }
+fn limit(amount: ValueFormat<u64>, resource: &'static str, reserved: u64) -> ValueFormat<Option<u64>> {
+    let limit = amount.check(move |limit, field, problems| match limit < reserved {
+        true => field.reject(problems, format!("is less than resources.{resource}, which is reserved")),
+        false => Some(limit),
+    });
+    limit.optional()
+}
 
-    /// An amount of CPU
-    #[derive(JsonSchema)]
-    #[schemars(untagged)]
-    enum Cpu {
-        Text(#[schemars(regex(pattern = r"^([0-9]+m|[0-9]+(\.[0-9]+)?)$"))] String),
-        Number(#[schemars(range(min = 0.010, max = 4096))] f64),
-    }
+fn disk_rates() -> ValueFormat<DiskRates> {
+    let bytes = || size(bounds::DISK_BYTES, "10Mi");
+    let operations = || integer(bounds::DISK_OPERATIONS, "500");
+    let mut block = BlockFormat::<DiskRates>::new("fields, for example `read: 10Mi`");
+    block.field("read", bytes(), |rates| &mut rates.read_bytes).describe("Bytes read [default: no limit]");
+    block.field("write", bytes(), |rates| &mut rates.write_bytes).describe("Bytes written [default: no limit]");
+    block
+        .field("read_operations", operations(), |rates| &mut rates.read_operations)
+        .describe("Read operations [default: no limit]");
+    block
+        .field("write_operations", operations(), |rates| &mut rates.write_operations)
+        .describe("Write operations [default: no limit]");
+    block.build().named("DiskRates", "Limits of disk access per second")
 }

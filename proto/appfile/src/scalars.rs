@@ -1,18 +1,15 @@
-//! Reads single values: texts, names, numbers and quantities. An invalid value is reported and returns `None`.
+//! Formats of single values: texts, names, keywords, numbers and quantities.
 
-use bellows_types::app::bounds::{is_label_key, is_name};
+use bellows_types::app::bounds::{self, Bounds, is_label_key, is_name};
+use serde_json::{Value, json};
 
-use super::block::{Field, Problems, join};
-use super::limits::{MAX_ITEMS, MAX_WORD_BYTES, ValueRange};
-use super::yaml::{YamlNode, YamlValue, shorten};
-use crate::units::{self, suggestions};
+use super::block::{Field, Problems};
+use super::units::{self, suggestions};
+use super::value_format::ValueFormat;
+use super::yaml::{YamlValue, shorten};
+use super::{print, schema};
 
-/// Names of apps, tenants and ports.
-const NAME: &str = "lower-case letters, digits and dashes, at most 63, starting and ending with a letter or digit";
-const LABEL: &str = "letters, digits, dashes, dots, underscores and slashes, at most 63";
-
-/// Accepts numbers and booleans too, as written.
-pub fn text(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<String> {
+pub fn read_text(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<String> {
     match &field.node.value {
         YamlValue::Text(text) | YamlValue::Plain(text) if text.contains('\0') => {
             field.reject(problems, "contains a NUL character")
@@ -22,203 +19,257 @@ pub fn text(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<String> {
     }
 }
 
-/// Rejects unquoted numbers and booleans, which are rarely meant as names.
-fn text_not_number(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<String> {
-    match &field.node.value {
-        YamlValue::Plain(written) => {
-            let written = shorten(written);
+/// Accepts numbers and booleans too, as written.
+pub fn scalar() -> ValueFormat<String> {
+    ValueFormat::new(read_text, |text| print::text(text), scalar_schema(json!({ "type": "string" })))
+        .named("Scalar", "Text, a number or a boolean, used as written")
+}
+
+/// Returns a schema that accepts numbers, booleans, and the texts of `text`.
+pub fn scalar_schema(text: Value) -> Value {
+    json!({ "anyOf": [text, { "type": "number", "format": "double" }, { "type": "boolean" }] })
+}
+
+/// Accepts any text. `pattern` is only for the schema: the caller adds a check that is as strict and has a helpful message.
+pub fn text(pattern: &str) -> ValueFormat<String> {
+    ValueFormat::new(read_text, |text| print::text(text), json!({ "type": "string", "pattern": pattern }))
+}
+
+/// As [`text`], but rejects unquoted numbers and booleans, which are rarely meant as names.
+fn text_not_number(pattern: &str) -> ValueFormat<String> {
+    text(pattern).check(|text, field, problems| match &field.node.value {
+        YamlValue::Plain(_) => {
+            let written = shorten(&text);
             field.reject(
                 problems,
                 format!("expected text, found {written}; if that is the name, write it in quotes: \"{written}\""),
             )
         }
-        _ => text(field, problems),
+        _ => Some(text),
+    })
+}
+
+/// The pattern of a [`non_empty_text`] without further checks.
+pub const NOT_BLANK: &str = r"\S";
+
+/// As [`text`], but rejects blank texts, unquoted numbers and booleans.
+pub fn non_empty_text(pattern: &str) -> ValueFormat<String> {
+    text_not_number(pattern).check(|text, field, problems| match text.trim().is_empty() {
+        true => field.reject(problems, "is empty"),
+        false => Some(text),
+    })
+}
+
+impl ValueFormat<String> {
+    /// Rejects other texts with the message `"TEXT" {complaint}`.
+    pub fn only(self, is_valid: fn(&str) -> bool, complaint: &'static str) -> Self {
+        self.check(move |text, field, problems| match is_valid(&text) {
+            true => Some(text),
+            false => field.reject(problems, format!("\"{}\" {complaint}", shorten(&text))),
+        })
     }
 }
 
-pub fn non_empty_text(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<String> {
-    let text = text_not_number(field, problems)?;
-    if text.trim().is_empty() { field.reject(problems, "is empty") } else { Some(text) }
+/// The name of an app, tenant or port.
+pub fn name() -> ValueFormat<String> {
+    text_not_number("^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$").only(
+        is_name,
+        "is not a valid name; expected lower-case letters, digits and dashes, at most 63, starting and ending with a letter or digit, \
+         for example web",
+    )
 }
 
-/// Reads the name of an app, tenant or port.
-pub fn name(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<String> {
-    let text = text_not_number(field, problems)?;
-    if is_name(&text) {
-        Some(text)
-    } else {
-        field.reject(problems, format!("\"{}\" is not a valid name; expected {NAME}, for example web", shorten(&text)))
-    }
+/// The key of a node label.
+pub fn label_key() -> ValueFormat<String> {
+    text_not_number("^[A-Za-z0-9._/-]{1,63}$").only(
+        is_label_key,
+        "is not a valid label; expected letters, digits, dashes, dots, underscores and slashes, at most 63, for example zone",
+    )
 }
 
-/// Reads the key of a node label.
-pub fn label_key(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<String> {
-    let text = text_not_number(field, problems)?;
-    if is_label_key(&text) {
-        Some(text)
-    } else {
-        field.reject(
-            problems,
-            format!("\"{}\" is not a valid label; expected {LABEL}, for example zone", shorten(&text)),
-        )
-    }
+/// Returns a check for [`ValueFormat::check`] that rejects other texts with the message `expected {expected}, found ...`.
+pub fn expect(
+    is_valid: fn(&str) -> bool,
+    expected: &'static str,
+) -> impl Fn(String, &Field<'_>, &mut Problems<'_>) -> Option<String> {
+    move |text, field, problems| if is_valid(&text) { Some(text) } else { field.expected(problems, expected) }
 }
 
-pub fn boolean(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<bool> {
-    match &field.node.value {
-        YamlValue::Plain(text) if text.eq_ignore_ascii_case("true") => Some(true),
-        YamlValue::Plain(text) if text.eq_ignore_ascii_case("false") => Some(false),
-        _ => field.expected(problems, "true or false"),
-    }
+pub fn boolean() -> ValueFormat<bool> {
+    ValueFormat::new(
+        |field, problems| match &field.node.value {
+            YamlValue::Plain(text) if text.eq_ignore_ascii_case("true") => Some(true),
+            YamlValue::Plain(text) if text.eq_ignore_ascii_case("false") => Some(false),
+            _ => field.expected(problems, "true or false"),
+        },
+        bool::to_string,
+        json!({ "type": "boolean" }),
+    )
 }
 
-/// Reads one of several keywords.
-pub fn keyword<T: Copy>(field: &Field<'_>, keywords: &[(&str, T)], problems: &mut Problems<'_>) -> Option<T> {
-    let text = match &field.node.value {
-        YamlValue::Text(text) | YamlValue::Plain(text) => Some(text.as_str()),
-        _ => None,
+/// One of several keywords, each with the value that it stands for.
+pub fn keyword<V: Clone + PartialEq + 'static>(keywords: &[(&'static str, V)]) -> ValueFormat<V> {
+    let names: Vec<&str> = keywords.iter().map(|(name, _)| *name).collect();
+    let expected = names.join(" or ");
+    let readable = keywords.to_vec();
+    let printable = keywords.to_vec();
+    ValueFormat::new(
+        move |field, problems| {
+            let found = match &field.node.value {
+                YamlValue::Text(text) | YamlValue::Plain(text) => readable.iter().find(|(name, _)| name == text),
+                _ => None,
+            };
+            found.map(|(_, value)| value.clone()).or_else(|| field.expected(problems, &expected))
+        },
+        move |value| {
+            printable.iter().find(|(_, known)| known == value).map_or("unspecified", |(name, _)| name).to_owned()
+        },
+        json!({ "type": "string", "enum": names }),
+    )
+}
+
+/// As [`keyword`], with a description of each keyword for the schema.
+pub fn described_keyword<V: Clone + PartialEq + 'static>(keywords: &[(&'static str, V, &str)]) -> ValueFormat<V> {
+    let values: Vec<_> = keywords.iter().map(|(name, value, _)| (*name, value.clone())).collect();
+    let forms: Vec<_> = keywords.iter().map(|(name, _, description)| keyword_schema(name, description)).collect();
+    keyword(&values).map_schema(|_| json!({ "oneOf": forms }))
+}
+
+pub fn keyword_schema(keyword: &str, description: &str) -> Value {
+    schema::described(description, json!({ "type": "string", "const": keyword }))
+}
+
+/// `u32` or `u64`.
+pub trait Unsigned: Copy + Into<u64> + TryFrom<u64> + 'static {}
+
+impl Unsigned for u32 {}
+impl Unsigned for u64 {}
+
+/// A whole number. `example` is for error messages, as in all formats with bounds.
+pub fn integer<V: Unsigned>(bounds: Bounds, example: &'static str) -> ValueFormat<V> {
+    let Bounds { min, max } = bounds;
+    ValueFormat::new(
+        move |field, problems| {
+            let number = match &field.node.value {
+                YamlValue::Plain(text) => text.replace('_', "").parse().ok(),
+                _ => None,
+            };
+            number.and_then(|number| within(bounds, number)).or_else(|| {
+                field.expected(problems, &format!("a whole number from {min} to {max}, for example {example}"))
+            })
+        },
+        |number: &V| (*number).into().to_string(),
+        json!({ "type": "integer", "format": format!("uint{}", size_of::<V>() * 8), "minimum": min, "maximum": max }),
+    )
+}
+
+fn within<V: Unsigned>(bounds: Bounds, number: u64) -> Option<V> {
+    V::try_from(number).ok().filter(|_| bounds.contains(number))
+}
+
+pub fn port_number() -> ValueFormat<u32> {
+    integer(bounds::PORT, "8080").with_schema(json!({ "format": "uint16" }))
+}
+
+/// A duration in milliseconds.
+pub fn duration(bounds: Bounds, example: &'static str) -> ValueFormat<u64> {
+    const DURATION: Quantity = Quantity {
+        kind: "a duration",
+        parse: units::duration_ms,
+        suggest: suggestions::duration,
+        show: units::show_ms,
+        print: print::duration,
     };
-    let known: Vec<&str> = keywords.iter().map(|(keyword, _)| *keyword).collect();
-    match keywords.iter().find(|(keyword, _)| text == Some(keyword)) {
-        Some((_, value)) => Some(*value),
-        None => field.expected(problems, &known.join(" or ")),
-    }
+    DURATION.format(bounds, example, json!({ "type": "string", "pattern": "^([0-9]+(ms|s|m|min|h|d))+$" }))
 }
 
-/// Reads a whole number.
-pub fn integer(range: &'static ValueRange) -> impl Fn(&Field<'_>, &mut Problems<'_>) -> Option<u64> {
-    move |field, problems| {
-        let expected = || format!("a whole number from {} to {}, for example {}", range.min, range.max, range.example);
-        let YamlValue::Plain(text) = &field.node.value else { return field.expected(problems, &expected()) };
-        match text.replace('_', "").parse::<u64>() {
-            Ok(number) if (range.min..=range.max).contains(&number) => Some(number),
-            _ => field.expected(problems, &expected()),
-        }
-    }
+/// A size in bytes.
+pub fn size(bounds: Bounds, example: &'static str) -> ValueFormat<u64> {
+    const SIZE: Quantity = Quantity {
+        kind: "a size",
+        parse: units::bytes,
+        suggest: suggestions::size,
+        show: units::show_bytes,
+        print: print::size,
+    };
+    let text = json!({ "type": "string", "pattern": r"^[0-9]+(\.[0-9]+)?(B|[kKMGT]B?|[KMGT]iB?)?$" });
+    let number = json!({ "type": "integer", "format": "uint64", "minimum": 0 });
+    SIZE.format(bounds, example, json!({ "anyOf": [text, number] })).named("Size", "A size in bytes")
 }
 
-/// Reads a whole number whose limit is below 2^32.
-pub fn integer_32(range: &'static ValueRange) -> impl Fn(&Field<'_>, &mut Problems<'_>) -> Option<u32> {
-    move |field, problems| u32::try_from(integer(range)(field, problems)?).ok()
+/// An amount of CPU in thousandths.
+pub fn cpu() -> ValueFormat<u64> {
+    const CPU: Quantity = Quantity {
+        kind: "an amount of CPU",
+        parse: units::cpu_milli,
+        suggest: suggestions::cpu,
+        show: units::show_cpu,
+        print: |milli| format!("{milli}m"),
+    };
+    let Bounds { min, max } = bounds::CPU_MILLI;
+    let text = json!({ "type": "string", "pattern": r"^([0-9]+m|[0-9]+(\.[0-9]+)?)$" });
+    let number =
+        json!({ "type": "number", "format": "double", "minimum": min as f64 / 1_000.0, "maximum": max / 1_000 });
+    CPU.format(bounds::CPU_MILLI, "250m", json!({ "anyOf": [text, number] })).named("Cpu", "An amount of CPU")
 }
 
-/// Reads a duration in milliseconds.
-pub fn duration(range: &'static ValueRange) -> impl Fn(&Field<'_>, &mut Problems<'_>) -> Option<u64> {
-    quantity(range, "a duration", units::duration_ms, units::show_ms, suggestions::duration)
+/// A percentage in permille.
+pub fn percent(bounds: Bounds, example: &'static str) -> ValueFormat<u32> {
+    const PERCENTAGE: Quantity = Quantity {
+        kind: "a percentage",
+        parse: units::permille,
+        suggest: suggestions::percentage,
+        show: units::show_permille,
+        print: units::show_permille,
+    };
+    PERCENTAGE.format(bounds, example, json!({ "type": "string", "pattern": r"^[0-9]+(\.[0-9]+)?%$" }))
 }
 
-/// Reads a size in bytes.
-pub fn size(range: &'static ValueRange) -> impl Fn(&Field<'_>, &mut Problems<'_>) -> Option<u64> {
-    quantity(range, "a size", units::bytes, units::show_bytes, suggestions::size)
-}
-
-/// Reads an amount of CPU in thousandths.
-pub fn cpu(range: &'static ValueRange) -> impl Fn(&Field<'_>, &mut Problems<'_>) -> Option<u64> {
-    quantity(range, "an amount of CPU", units::cpu_milli, units::show_cpu, suggestions::cpu)
-}
-
-/// Reads a percentage in permille.
-pub fn percent(range: &'static ValueRange) -> impl Fn(&Field<'_>, &mut Problems<'_>) -> Option<u64> {
-    quantity(range, "a percentage", units::permille, units::show_permille, suggestions::percentage)
-}
-
-fn quantity(
-    range: &'static ValueRange,
+/// A number with a unit.
+#[derive(Clone, Copy)]
+struct Quantity {
     kind: &'static str,
     parse: fn(&str) -> Result<u64, String>,
-    show: fn(u64) -> String,
+    /// Corrects a text that `parse` rejects.
     suggest: fn(&str) -> Option<String>,
-) -> impl Fn(&Field<'_>, &mut Problems<'_>) -> Option<u64> {
-    move |field, problems| {
+    /// Formats for messages, and may round.
+    show: fn(u64) -> String,
+    /// Formats exactly.
+    print: fn(u64) -> String,
+}
+
+impl Quantity {
+    fn format<V: Unsigned>(self, bounds: Bounds, example: &'static str, schema: Value) -> ValueFormat<V> {
+        ValueFormat::new(
+            move |field, problems| self.read(bounds, example, field, problems),
+            move |amount: &V| (self.print)((*amount).into()),
+            schema,
+        )
+    }
+
+    fn read<V: Unsigned>(
+        self,
+        bounds: Bounds,
+        example: &str,
+        field: &Field<'_>,
+        problems: &mut Problems<'_>,
+    ) -> Option<V> {
+        let Self { kind, parse, suggest, show, .. } = self;
         let text = match &field.node.value {
             YamlValue::Text(text) | YamlValue::Plain(text) => text.as_str(),
             _ => "",
         };
-        let is_valid = |amount: &u64| (range.min..=range.max).contains(amount);
-        if let Some(amount) = parse(text).ok().filter(is_valid) {
+        let valid_amount = |text: &str| within::<V>(bounds, parse(text).ok()?);
+        if let Some(amount) = valid_amount(text) {
             return Some(amount);
         }
-        let expected = format!("{kind} from {} to {}, for example {}", show(range.min), show(range.max), range.example);
-        let suggestion = suggest(text).filter(|text| parse(text).is_ok_and(|amount| is_valid(&amount)));
-        match suggestion {
+        let expected = format!("{kind} from {} to {}, for example {example}", show(bounds.min), show(bounds.max));
+        match suggest(text).filter(|text| valid_amount(text).is_some()) {
             Some(suggestion) => {
                 let found = field.node.description();
                 field.reject(problems, format!("expected {expected}, found {found}; did you mean {suggestion}?"))
             }
             None => field.expected(problems, &expected),
         }
-    }
-}
-
-/// Reads a list whose items `read` accepts.
-pub fn list<'n, T>(
-    expected: &'static str,
-    read: impl Fn(&Field<'n>, &mut Problems<'_>) -> Option<T>,
-) -> impl FnOnce(&Field<'n>, &mut Problems<'_>) -> Option<Vec<T>> {
-    move |field, problems| {
-        let YamlValue::List(items) = &field.node.value else { return field.expected(problems, expected) };
-        check_count(field, items.len(), problems)?;
-        let item = |(index, node): (usize, &'n YamlNode)| {
-            read(&Field { node, path: format!("{}[{index}]", field.path) }, problems)
-        };
-        // Reads all items before it returns `None`, so that all mistakes are reported.
-        let read: Vec<Option<T>> = items.iter().enumerate().map(item).collect();
-        read.into_iter().collect()
-    }
-}
-
-pub fn check_count(field: &Field<'_>, count: usize, problems: &mut Problems<'_>) -> Option<()> {
-    match count <= MAX_ITEMS {
-        true => Some(()),
-        false => field.reject(problems, format!("has {count} elements; the limit is {MAX_ITEMS}")),
-    }
-}
-
-/// Reads an argument of a program.
-pub fn word(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<String> {
-    let text = text(field, problems)?;
-    check_length(field, text.len(), problems);
-    Some(text)
-}
-
-/// Linux does not start a program with a longer argument or variable.
-fn check_length(field: &Field<'_>, bytes: usize, problems: &mut Problems<'_>) {
-    if bytes > MAX_WORD_BYTES {
-        let message = format!(
-            "has {bytes} bytes; the limit of Linux is {MAX_WORD_BYTES}. Put long values into a file of the image"
-        );
-        field.reject::<()>(problems, message);
-    }
-}
-
-/// Reads a mapping from names to texts.
-pub fn text_map<'n>(field: &Field<'n>, problems: &mut Problems<'_>) -> Option<Vec<(String, String)>> {
-    let YamlValue::Map(entries) = &field.node.value else {
-        return field.expected(problems, "names and values, for example `LOG_LEVEL: debug`");
-    };
-    check_count(field, entries.len(), problems)?;
-    let mut pairs = Vec::new();
-    for (key, value) in entries {
-        let key_field = Field { node: key, path: field.path.clone() };
-        let Some(name) = text(&key_field, problems) else { continue };
-        if name.is_empty() || name.contains('=') {
-            key_field.reject::<()>(
-                problems,
-                format!("\"{name}\" is not a valid variable name: it must not be empty or contain `=`"),
-            );
-        }
-        let value = Field { node: value, path: join(&field.path, &name) };
-        if let Some(text) = map_value(&value, problems) {
-            check_length(&value, name.len() + 1 + text.len(), problems);
-            pairs.push((name, text));
-        }
-    }
-    Some(pairs)
-}
-
-pub fn map_value(value: &Field<'_>, problems: &mut Problems<'_>) -> Option<String> {
-    match value.node.value {
-        YamlValue::Null => value.reject(problems, "has no value; write \"\" for an empty text"),
-        _ => text(value, problems),
     }
 }

@@ -1,58 +1,86 @@
-//! The JSON Schema of app files, printed by `bellows schema`. Each block's schema is defined beside its parser.
+//! Assembles the JSON Schema from the schemas of single values.
 
-use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::{Serialize, Serializer};
+use serde_json::{Map, Value, json};
 
-/// Returns the schema of one document of an app file.
-pub fn schema() -> Schema {
-    schemars::schema_for!(super::app::schema::AppSchema)
-}
+const DEFINITIONS: &str = "$defs";
 
-pub const NAME: &str = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$";
-pub const LABEL: &str = "^[A-Za-z0-9._/-]{1,63}$";
-pub const DURATION: &str = "^([0-9]+(ms|s|m|min|h|d))+$";
-const SIZE: &str = "^[0-9]+(\\.[0-9]+)?(B|[kKMGT]B?|[KMGT]iB?)?$";
+/// A JSON Schema. It is serialized with its most informative keywords first.
+pub struct AppSchema(Value);
 
-/// A field that may be absent but not null. Needs `#[schemars(default)]` too, which makes it optional.
-pub struct Optional<T>(std::marker::PhantomData<T>);
-
-impl<T> Default for Optional<T> {
-    fn default() -> Self {
-        Self(std::marker::PhantomData)
+impl AppSchema {
+    pub(crate) fn new(mut root: Value) -> Self {
+        let mut definitions = Map::new();
+        take_definitions(&mut root, &mut definitions);
+        root["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
+        root[DEFINITIONS] = definitions.into();
+        Self(root)
     }
 }
 
-impl<T: JsonSchema> JsonSchema for Optional<T> {
-    fn inline_schema() -> bool {
-        T::inline_schema()
+/// Returns a reference to `schema`. The reference holds the definition until [`AppSchema::new`] moves it to the root.
+pub fn definition(name: &str, description: &str, schema: Value) -> Value {
+    let mut reference = json!({ "$ref": format!("#/{DEFINITIONS}/{name}") });
+    reference[DEFINITIONS][name] = described(description, schema);
+    reference
+}
+
+/// Adds the description unless it is empty.
+pub fn described(description: &str, mut schema: Value) -> Value {
+    if !description.is_empty() {
+        schema["description"] = description.into();
     }
-    fn schema_name() -> std::borrow::Cow<'static, str> {
-        T::schema_name()
+    schema
+}
+
+/// Returns one schema for each field, which requires that field. For `oneOf` and `anyOf`.
+pub fn each_required(fields: &[&str]) -> Vec<Value> {
+    fields.iter().map(|field| json!({ "required": [field] })).collect()
+}
+
+pub fn merge(mut schema: Value, keywords: Value) -> Value {
+    for (keyword, value) in keywords.as_object().into_iter().flatten() {
+        schema[keyword] = value.clone();
     }
-    fn schema_id() -> std::borrow::Cow<'static, str> {
-        T::schema_id()
-    }
-    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        T::json_schema(generator)
+    schema
+}
+
+fn take_definitions(schema: &mut Value, all: &mut Map<String, Value>) {
+    match schema {
+        Value::Array(items) => items.iter_mut().for_each(|item| take_definitions(item, all)),
+        Value::Object(keywords) => {
+            keywords.values_mut().for_each(|value| take_definitions(value, all));
+            let Some(Value::Object(definitions)) = keywords.remove(DEFINITIONS) else { return };
+            for (name, definition) in definitions {
+                debug_assert!(all.get(&name).is_none_or(|known| *known == definition), "two schemas are named {name}");
+                all.insert(name, definition);
+            }
+        }
+        _ => {}
     }
 }
 
-/// Text, a number or a boolean, used as written
-#[derive(JsonSchema)]
-#[schemars(untagged)]
-#[allow(dead_code, reason = "only the derived schema is used")]
-#[schemars(rename = "Scalar")]
-pub enum ScalarSchema {
-    Text(String),
-    Number(f64),
-    Boolean(bool),
+impl Serialize for AppSchema {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Sorted(&self.0).serialize(serializer)
+    }
 }
 
-/// A size in bytes
-#[derive(JsonSchema)]
-#[schemars(untagged)]
-#[allow(dead_code, reason = "only the derived schema is used")]
-#[schemars(rename = "Size")]
-pub enum SizeSchema {
-    Text(#[schemars(regex(pattern = SIZE))] String),
-    Number(u64),
+struct Sorted<'v>(&'v Value);
+
+impl Serialize for Sorted<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        const FIRST: [&str; 6] = ["$schema", "title", "description", "type", "format", "properties"];
+        match self.0 {
+            Value::Array(items) => serializer.collect_seq(items.iter().map(Sorted)),
+            Value::Object(keywords) => {
+                let mut keywords: Vec<_> =
+                    keywords.iter().map(|(name, value)| (name.as_str(), Sorted(value))).collect();
+                let rank = |name| FIRST.iter().position(|first| *first == name).unwrap_or(FIRST.len());
+                keywords.sort_by_key(|(name, _)| (*name == DEFINITIONS, rank(*name), *name));
+                serializer.collect_map(keywords)
+            }
+            other => other.serialize(serializer),
+        }
+    }
 }

@@ -1,162 +1,108 @@
-//! `allow`, `egress` and the block `security`. Capabilities and system calls have the kernel's names in lower case.
+//! `egress`, `allow` and the block `security`. Capabilities and system calls have the kernel's names in lower case.
 
 use bellows_proto::types::{AppSpec, Confinement, EgressRule};
 use bellows_runtime::names;
 use bellows_types::app::access::{is_caller, parse_range};
+use serde_json::json;
 
-use super::block::{Block, Field, Problems, closest};
-use super::limits;
-use super::scalars::{boolean, integer_32, list, non_empty_text};
+use super::block::closest;
+use super::block_format::BlockFormat;
+use super::collections::{list, long_list};
+use super::scalars::{NOT_BLANK, boolean, expect, non_empty_text, port_number};
+use super::value_format::ValueFormat;
 use super::yaml::{YamlValue, shorten};
 
-pub fn security(block: &mut Block<'_>, spec: &mut AppSpec, problems: &mut Problems<'_>) {
-    (spec.egress, spec.egress_to) = block.optional("egress", problems, egress).unwrap_or_default();
-    spec.allow = block.optional("allow", problems, list("a list, for example [shop/api]", caller)).unwrap_or_default();
-    spec.security = block.optional("security", problems, confinement);
+const SECURITY: &str = "Capabilities and system calls to remove from replicas or to add";
+
+/// The value of `egress`.
+#[derive(Clone)]
+struct Destinations {
+    all: bool,
+    /// Empty if `all` is set.
+    rules: Vec<EgressRule>,
 }
 
-fn caller(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<String> {
-    Some(non_empty_text(field, problems)?)
-        .filter(|text| is_caller(text))
-        .or_else(|| field.expected(problems, "TENANT/APP or TENANT/*"))
-}
-
-fn egress(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<(bool, Vec<EgressRule>)> {
-    match field.node.value {
-        YamlValue::Plain(_) => Some((boolean(field, problems)?, Vec::new())),
-        _ => Some((false, list("true or false, or a list of destinations", egress_rule)(field, problems)?)),
-    }
-}
-
-fn egress_rule(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<EgressRule> {
-    let mut block = Block::open(field, "fields, for example {to: 192.0.2.0/24, ports: [443]}", problems)?;
-    let to = block.required("to", "192.0.2.0/24", problems, |field, problems| {
-        Some(non_empty_text(field, problems)?)
-            .filter(|to| parse_range(to).is_some())
-            .or_else(|| field.expected(problems, "an IPv4 address or range, for example 192.0.2.0/24"))
-    });
-    let ports = block
-        .optional("ports", problems, list("a list, for example [443]", integer_32(&limits::PORT)))
-        .unwrap_or_default();
-    block.finish(problems);
-    Some(EgressRule { to: to?, ports })
-}
-
-fn confinement(field: &Field<'_>, problems: &mut Problems<'_>) -> Option<Confinement> {
-    let mut block = Block::open(field, "fields, for example {drop_capabilities: [net_raw]}", problems)?;
-    let mut read = |name, expected, known: Vec<&str>, kind| {
-        let item = |field: &Field<'_>, problems: &mut Problems<'_>| one_of(field, &known, kind, problems);
-        block.optional(name, problems, list(expected, item)).unwrap_or_default()
+pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
+    let get = |app: &AppSpec| match app.egress {
+        true => Some(Destinations { all: true, rules: Vec::new() }),
+        false => (!app.egress_to.is_empty()).then(|| Destinations { all: false, rules: app.egress_to.clone() }),
     };
-    let confinement = Confinement {
-        drop_capabilities: read(
-            "drop_capabilities",
-            "a list, for example [net_raw]",
-            names::capabilities().collect(),
-            "a capability that replicas have",
-        ),
-        deny_calls: read(
-            "deny_calls",
-            "a list of system calls, for example [ptrace]",
-            names::syscalls().collect(),
-            "a system call that can be denied",
-        ),
-        add_capabilities: read(
-            "add_capabilities",
-            "a list, for example [sys_ptrace]",
-            names::grantable_capabilities().collect(),
-            "a capability that can be added",
-        ),
-        add_calls: read(
-            "add_calls",
-            "a list, for example [io_uring_setup]",
-            names::grantable_syscalls().collect(),
-            "a system call that can be added",
-        ),
+    let set = |app: &mut AppSpec, Destinations { all, rules }| {
+        app.egress = all;
+        app.egress_to = rules;
     };
-    block.finish(problems);
-    Some(confinement)
+    app.mapped_field("egress", egress(), get, set).describe(
+        "Whether replicas can open connections outside the cluster, or to which addresses [default: false]; \
+         the node itself is never reachable",
+    );
+    app.field("allow", list("a list, for example [shop/api]", caller()), |app| &mut app.allow)
+        .describe("Apps of other tenants that may call this one");
+    app.field("security", confinement().optional(), |app| &mut app.security).describe(SECURITY);
 }
 
-fn one_of(field: &Field<'_>, known: &[&str], kind: &str, problems: &mut Problems<'_>) -> Option<String> {
-    let name = non_empty_text(field, problems)?;
-    if known.contains(&name.as_str()) {
-        return Some(name);
-    }
-    let suggestion = closest(&name, known).map_or(String::new(), |known| format!("; did you mean \"{known}\"?"));
-    field.reject(problems, format!("\"{}\" is not {kind}{suggestion}", shorten(&name)))
+fn caller() -> ValueFormat<String> {
+    non_empty_text(r"^[a-z0-9][a-z0-9-]*/([a-z0-9][a-z0-9-]*|\*)$")
+        .check(expect(is_caller, "TENANT/APP or TENANT/*"))
+        .named("Caller", "TENANT/APP, or `*` as the app for all of the tenant")
 }
 
-#[allow(dead_code, reason = "only the derived schema is used")]
-pub mod schema {
-    use bellows_runtime::names;
-    use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+fn egress() -> ValueFormat<Destinations> {
+    let all = boolean().convert(|all| Destinations { all, rules: Vec::new() }, |egress| egress.all);
+    long_list("true or false, or a list of destinations", egress_rule())
+        .convert(|rules| Destinations { all: false, rules }, |egress| egress.rules.clone())
+        .or_short(|value| matches!(value, YamlValue::Plain(_)), all)
+        .named("Egress", "All destinations, none, or a list")
+}
 
-    use super::super::schema::Optional;
+fn egress_rule() -> ValueFormat<EgressRule> {
+    let range = non_empty_text(r"^([0-9]{1,3}\.){3}[0-9]{1,3}(/[0-9]{1,2})?$")
+        .check(expect(|to| parse_range(to).is_some(), "an IPv4 address or range, for example 192.0.2.0/24"));
+    let mut block = BlockFormat::<EgressRule>::new("fields, for example {to: 192.0.2.0/24, ports: [443]}");
+    block.field("to", range, |rule| &mut rule.to).required("192.0.2.0/24").describe("IPv4 address or range");
+    block
+        .field("ports", list("a list, for example [443]", port_number()), |rule| &mut rule.ports)
+        .describe("TCP and UDP ports [default: all traffic]");
+    block.build().named("Destination", "Addresses outside the cluster")
+}
 
-    /// Capabilities and system calls to remove from replicas or to add
-    #[derive(JsonSchema)]
-    #[schemars(deny_unknown_fields)]
-    #[schemars(rename = "Security")]
-    pub struct SecuritySchema {
-        /// Capabilities to remove
-        #[schemars(default)]
-        drop_capabilities: Optional<Vec<Capability>>,
-        /// System calls to deny; they fail with EPERM
-        #[schemars(default)]
-        deny_calls: Optional<Vec<SystemCall>>,
-        /// Capabilities to add; the controller must allow them with --allow-capability
-        #[schemars(default)]
-        add_capabilities: Optional<Vec<AdditionalCapability>>,
-        /// System calls to allow; the controller must allow them with --allow-call
-        #[schemars(default)]
-        add_calls: Optional<Vec<AdditionalSystemCall>>,
-    }
+fn confinement() -> ValueFormat<Confinement> {
+    let mut block = BlockFormat::<Confinement>::new("fields, for example {drop_capabilities: [net_raw]}");
 
-    /// TENANT/APP, or `*` as the app for all of the tenant
-    #[derive(JsonSchema)]
-    #[schemars(rename = "Caller")]
-    pub struct CallerSchema(#[schemars(regex(pattern = r"^[a-z0-9][a-z0-9-]*/([a-z0-9][a-z0-9-]*|\*)$"))] String);
+    let item = one_of(names::capabilities(), "Capability", "capability that replicas have");
+    block
+        .field("drop_capabilities", list("a list, for example [net_raw]", item), |all| &mut all.drop_capabilities)
+        .describe("Capabilities to remove");
 
-    /// All destinations, none, or a list
-    #[derive(JsonSchema)]
-    #[schemars(untagged, rename = "Egress")]
-    pub enum EgressSchema {
-        All(bool),
-        Some(Vec<DestinationSchema>),
-    }
+    let item = one_of(names::syscalls(), "SystemCall", "system call that can be denied");
+    block
+        .field("deny_calls", list("a list of system calls, for example [ptrace]", item), |all| &mut all.deny_calls)
+        .describe("System calls to deny; they fail with EPERM");
 
-    /// Addresses outside the cluster
-    #[derive(JsonSchema)]
-    #[schemars(deny_unknown_fields, rename = "Destination")]
-    pub struct DestinationSchema {
-        /// IPv4 address or range
-        #[schemars(regex(pattern = r"^([0-9]{1,3}\.){3}[0-9]{1,3}(/[0-9]{1,2})?$"))]
-        to: String,
-        /// TCP and UDP ports [default: all traffic]
-        #[schemars(default)]
-        ports: Optional<Vec<std::num::NonZeroU16>>,
-    }
+    let item = one_of(names::grantable_capabilities(), "AdditionalCapability", "capability that can be added");
+    block
+        .field("add_capabilities", list("a list, for example [sys_ptrace]", item), |all| &mut all.add_capabilities)
+        .describe("Capabilities to add; the controller must allow them with --allow-capability");
 
-    /// Defines a schema that accepts the names of an iterator.
-    macro_rules! name_schema {
-        ($name:ident, $names:path, $description:literal) => {
-            struct $name;
+    let item = one_of(names::grantable_syscalls(), "AdditionalSystemCall", "system call that can be added");
+    block
+        .field("add_calls", list("a list, for example [io_uring_setup]", item), |all| &mut all.add_calls)
+        .describe("System calls to allow; the controller must allow them with --allow-call");
 
-            impl JsonSchema for $name {
-                fn schema_name() -> std::borrow::Cow<'static, str> {
-                    stringify!($name).into()
-                }
-                fn json_schema(_: &mut SchemaGenerator) -> Schema {
-                    let names: Vec<&str> = $names().collect();
-                    json_schema!({ "description": $description, "type": "string", "enum": names })
-                }
+    block.build().named("Security", SECURITY)
+}
+
+/// One of many names. Unlike a keyword, an unknown one is reported with the closest name instead of all.
+fn one_of(known: impl Iterator<Item = &'static str>, schema_name: &str, kind: &'static str) -> ValueFormat<String> {
+    let known: Vec<&str> = known.collect();
+    non_empty_text(NOT_BLANK)
+        .map_schema(|_| json!({ "type": "string", "enum": known }))
+        .named(schema_name, &format!("A {kind}"))
+        .check(move |name, field, problems| {
+            if known.contains(&name.as_str()) {
+                return Some(name);
             }
-        };
-    }
-
-    name_schema!(Capability, names::capabilities, "A capability that replicas have");
-    name_schema!(SystemCall, names::syscalls, "A system call that can be denied");
-    name_schema!(AdditionalCapability, names::grantable_capabilities, "A capability that can be added");
-    name_schema!(AdditionalSystemCall, names::grantable_syscalls, "A system call that can be added");
+            let suggestion =
+                closest(&name, &known).map_or(String::new(), |known| format!("; did you mean \"{known}\"?"));
+            field.reject(problems, format!("\"{}\" is not a {kind}{suggestion}", shorten(&name)))
+        })
 }

@@ -3,8 +3,7 @@
 use std::fmt::Write;
 use std::path::PathBuf;
 
-use super::parse;
-use super::schema;
+use super::{parse, schema};
 
 /// Title, file, and whether the schema rejects it too. A schema cannot compare fields or limit quantities in texts.
 const INVALID: &[(&str, &str, bool)] = &[
@@ -220,7 +219,7 @@ fn exponential_aliases_are_rejected() {
 
 #[test]
 fn schema_and_parser_have_the_same_fields() {
-    let schema = serde_json::to_value(schema::schema()).expect("a schema is JSON");
+    let schema = serde_json::to_value(schema()).expect("a schema is JSON");
     let mut names: Vec<&String> = schema["properties"].as_object().expect("an object has properties").keys().collect();
     names.sort();
     let problems =
@@ -232,7 +231,7 @@ fn schema_and_parser_have_the_same_fields() {
 }
 
 fn validator() -> jsonschema::Validator {
-    let schema = serde_json::to_value(schema::schema()).expect("a schema is JSON");
+    let schema = serde_json::to_value(schema()).expect("a schema is JSON");
     jsonschema::validator_for(&schema).expect("the schema is sound")
 }
 

@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
-use bellows_appfile::limits::REPLICAS;
 use bellows_proto::operator::ScaleRequest;
+use bellows_types::app::bounds::REPLICAS;
 use clap::Args;
 
 use crate::connection::{self, Connection};
@@ -43,10 +43,11 @@ pub struct ScaleArgs {
 }
 
 fn replicas(text: &str) -> Result<u32, String> {
-    let possible = |count: &u32| (REPLICAS.min..=REPLICAS.max).contains(&u64::from(*count));
-    text.parse().ok().filter(possible).ok_or_else(|| {
-        format!("expected a whole number from {} to {}, for example {}", REPLICAS.min, REPLICAS.max, REPLICAS.example)
-    })
+    let possible = |count: &u32| REPLICAS.contains(*count);
+    text.parse()
+        .ok()
+        .filter(possible)
+        .ok_or_else(|| format!("expected a whole number from {} to {}, for example 3", REPLICAS.min, REPLICAS.max))
 }
 
 pub async fn run(arguments: ScaleArgs, globals: &Globals) -> Result<(), Failure> {

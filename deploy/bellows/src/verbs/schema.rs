@@ -2,7 +2,6 @@
 
 use std::io::Write;
 
-use bellows_appfile::schema;
 use clap::Args;
 
 use crate::failure::Failure;
@@ -21,6 +20,6 @@ Example, for editors with a YAML language server:
 pub struct SchemaArgs {}
 
 pub fn run(_arguments: SchemaArgs, _globals: &Globals) -> Result<(), Failure> {
-    let text = serde_json::to_string_pretty(&schema::schema()).map_err(|error| Failure::from_error(&error))?;
+    let text = serde_json::to_string_pretty(&bellows_appfile::schema()).map_err(|error| Failure::from_error(&error))?;
     Ok(writeln!(std::io::stdout(), "{text}")?)
 }

@@ -1,0 +1,132 @@
+//! The list `routes`.
+
+use bellows_proto::types::port::Protocol;
+use bellows_proto::types::{Port, Route, RouteTimeouts};
+use bellows_types::app::bounds::{self, is_host, is_path_prefix};
+use serde_json::json;
+
+use super::block::{Block, Field, Problems};
+use super::block_format::BlockFormat;
+use super::collections::long_list;
+use super::scalars::{boolean, duration, non_empty_text, port_number, size};
+use super::value_format::ValueFormat;
+use super::yaml::{YamlValue, shorten};
+
+/// A route while it is read. Its rules need the destination's protocol, but a route stores only the number.
+#[derive(Clone, Default)]
+struct RouteFields {
+    route: Route,
+    to: Option<Port>,
+}
+
+/// Returns the format of the routes of an app with these ports.
+pub fn routes(ports: &[Port]) -> ValueFormat<Vec<Route>> {
+    long_list("a list, for example `- {host: web.example.org}`", route(ports))
+}
+
+fn route(ports: &[Port]) -> ValueFormat<Route> {
+    let mut block = BlockFormat::<RouteFields>::new("fields, for example {host: web.example.org, path: /api}");
+    block
+        .field("listen", port_number(), |fields| &mut fields.route.listen)
+        .describe("Port of the nodes [default: the HTTP ports that all apps share]; a TCP port needs its own");
+    block.field("host", host(), |fields| &mut fields.route.host).describe("Host name of the requests [default: any]");
+    block
+        .field("path", path(), |fields| &mut fields.route.path)
+        .describe("Path prefix of the requests, in complete segments [default: any]");
+    block
+        .field("to", port_reference(ports.to_vec()).optional(), |fields| &mut fields.to)
+        .describe("Name or number of the app's port [default: the first]");
+    block
+        .field("tls", boolean(), |fields| &mut fields.route.tls)
+        .describe("Whether `listen` uses TLS with the nodes' certificates [default: false]");
+    block
+        .field("max_body", size(bounds::MAX_BODY, "10Mi"), |fields| &mut fields.route.max_body)
+        .describe("Maximum size of a request body; larger requests get status 413 [default: no limit]");
+    block
+        .field("timeouts", timeouts().optional(), |fields| &mut fields.route.timeouts)
+        .describe("When the nodes close slow or idle connections");
+    let first_port = ports.first().cloned();
+    block.final_rule(move |fields, block, problems| set_destination(fields, first_port.as_ref(), block, problems));
+    block
+        .build()
+        .convert(
+            |fields| fields.route,
+            |route| RouteFields { route: route.clone(), to: Some(Port { port: route.port, ..Port::default() }) },
+        )
+        .with_schema(json!({ "dependentRequired": { "tls": ["listen"] } }))
+        .named("Route", "Selects requests by port, host and path, and sends them to a port of the app")
+}
+
+/// Sets the route's port, and checks that the other fields fit it.
+fn set_destination(
+    RouteFields { route, to }: &mut RouteFields,
+    first_port: Option<&Port>,
+    block: &Block<'_>,
+    problems: &mut Problems<'_>,
+) -> Option<()> {
+    // An invalid `to` has been reported.
+    let port = if block.has("to") { Some(to.as_ref()?) } else { first_port };
+    let Some(port) = port else {
+        return block.reject(problems, "has no destination: the app has no ports; add for example `ports: [8080]`");
+    };
+    if port.protocol() == Protocol::Tcp && (route.listen == 0 || !route.host.is_empty() || !route.path.is_empty()) {
+        let message = "has a TCP port as its destination, which needs `listen` and cannot have `host` or `path`; set `listen` alone, or change the port's protocol to http";
+        return block.reject(problems, message);
+    }
+    if block.has("tls") && !block.has("listen") {
+        let message = "has `tls` without `listen`; add `listen`, or remove `tls`: the shared ports use TLS if the nodes have certificates";
+        return block.reject(problems, message);
+    }
+    route.port = port.port;
+    Some(())
+}
+
+fn port_reference(ports: Vec<Port>) -> ValueFormat<Port> {
+    let number = port_number();
+    let schema = json!({ "anyOf": [number.schema(), { "type": "string", "minLength": 1 }] });
+    let read = move |field: &Field<'_>, problems: &mut Problems<'_>| {
+        let (port, wanted) = match &field.node.value {
+            YamlValue::Text(name) if !name.is_empty() => (ports.iter().find(|port| port.name == *name), shorten(name)),
+            YamlValue::Plain(_) => {
+                let number = number.read(field, problems)?;
+                (ports.iter().find(|port| port.port == number), number.to_string())
+            }
+            _ => return field.expected(problems, "the name or number of one of the app's ports, for example 8080"),
+        };
+        port.cloned().or_else(|| field.reject(problems, format!("the app has no port {wanted}; add it to `ports`")))
+    };
+    ValueFormat::new(read, |port| port.port.to_string(), schema)
+        .named("PortReference", "Name or number of one of the app's ports")
+}
+
+fn host() -> ValueFormat<String> {
+    const COMPLAINT: &str =
+        "is not a valid host name; expected lower-case letters, digits, dashes and dots, for example web.example.org";
+    non_empty_text(r"^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?(\.[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?)*$")
+        .only(is_host, COMPLAINT)
+        .with_schema(json!({ "maxLength": 253 }))
+}
+
+fn path() -> ValueFormat<String> {
+    const COMPLAINT: &str = "is not a valid path prefix; expected a slash, then visible ASCII characters without ?, #, %, `//`, `.` and \
+                             `..`, for example /api";
+    non_empty_text(r"^/((?!\.{0,2}/)[!$&-.0-;=@-\[\]-~]+/)*((?!\.{1,2}$)[!$&-.0-;=@-\[\]-~]+)?$")
+        .only(is_path_prefix, COMPLAINT)
+        .with_schema(json!({ "maxLength": bounds::MAX_PATH_BYTES }))
+}
+
+fn timeouts() -> ValueFormat<RouteTimeouts> {
+    let timeout = || duration(bounds::ROUTE_TIMEOUT_MS, "30s");
+    let mut block = BlockFormat::<RouteTimeouts>::new("fields, for example {request: 30s, idle: 10m}");
+    block.field("request", timeout(), |timeouts| &mut timeouts.request).describe(
+        "Time until the replica starts its response; then the client gets status 504 [default: 2m, none for gRPC]",
+    );
+    block.field("idle", timeout(), |timeouts| &mut timeouts.idle).describe(
+        "Time without transferred data in a response, a WebSocket or a TCP connection \
+         [default: 2m for responses with a length, else none]",
+    );
+    block
+        .field("keep_alive", timeout(), |timeouts| &mut timeouts.keep_alive)
+        .describe("Time until the next request on a client's connection [default: 75s]");
+    block.build().named("RouteTimeouts", "Timeouts of a route")
+}
