@@ -57,6 +57,8 @@ mod yaml;
 #[cfg(test)]
 mod mutations;
 #[cfg(test)]
+mod round_trip;
+#[cfg(test)]
 mod tests;
 
 use bellows_proto::types::AppSpec;
