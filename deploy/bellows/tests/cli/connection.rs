@@ -11,7 +11,6 @@ use tonic::{Code, Status};
 use crate::commands::key;
 use crate::executable::{bellows, outcome};
 use crate::mock_controller::{MockController, TestAuthority};
-use crate::servers::is_root;
 
 /// Returns an address that refuses connections. The socket keeps other programs from using the port.
 pub fn refusing_address() -> (std::os::fd::OwnedFd, SocketAddr) {
