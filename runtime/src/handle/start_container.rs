@@ -105,7 +105,7 @@ impl Runtime {
         let mut fds: Vec<BorrowedFd<'_>> = vec![
             image,
             slot.network.namespace.as_fd(),
-            slot.network.sys.as_fd(),
+            slot.network.sys(self.slots.factory().networks.host_namespace())?,
             dir.logs[0].as_fd(),
             dir.logs[1].as_fd(),
             dir.record.as_fd(),

@@ -30,6 +30,11 @@ impl UnusedSlots {
         self.removable = self.removable.min(ready);
     }
 
+    /// Returns how many more slots will be removed unless a launch needs them.
+    pub fn removable(&self) -> usize {
+        self.removable
+    }
+
     /// Returns `Ok` if one of the `ready` slots is to be removed now, else the time until the next decision.
     pub fn try_remove(&mut self, ready: usize, keep: usize) -> Result<(), Duration> {
         let left = self.period.saturating_sub(self.period_start.elapsed());

@@ -23,7 +23,7 @@ pub struct ContainerNetwork {
     links: File,
     /// A detached, read-only `/sys` for containers. sysfs shows the network namespace of the process that mounts it. Mounting one for each container would
     /// cost more than everything else of its network.
-    pub sys: OwnedFd,
+    sys: OpenedLater<OwnedFd>,
     /// Contents of `links` before the first use.
     baseline: Option<String>,
     /// `/proc/net/snmp`.
@@ -39,7 +39,7 @@ type OpenedLater<T> = OnceLock<T>;
 impl ContainerNetwork {
     pub(super) fn new(address: Ipv4Addr, namespace: OwnedFd, OpenedInside { links, sys }: OpenedInside) -> Self {
         let (snmp, sockstat, diag) = Default::default();
-        Self { address, calls: None, namespace, links, sys, baseline: None, snmp, sockstat, diag }
+        Self { address, calls: None, namespace, links, sys: sys.into(), baseline: None, snmp, sockstat, diag }
     }
 
     /// Returns whether no packet was sent or received since the network was created, loopback included. Nothing outside then knows the address, and it can
@@ -70,6 +70,19 @@ impl ContainerNetwork {
 
     pub fn sockstat(&self, host: BorrowedFd<'_>) -> Result<&File, NetError> {
         self.open_inside(&self.sockstat, host, || open_proc_net(self.address, "sockstat"))
+    }
+
+    /// Returns the mount for a container's `/sys`.
+    pub fn sys(&self, host: BorrowedFd<'_>) -> Result<BorrowedFd<'_>, NetError> {
+        self.open_inside(&self.sys, host, || mount_sys(self.address)).map(AsFd::as_fd)
+    }
+
+    /// Takes the mount of `/sys`, so that the caller can drop it. [`Self::sys`] mounts it again.
+    ///
+    /// When the kernel deletes a link, it looks for each of the link's files in every mounted sysfs. Deleting a thousand networks takes twelve seconds
+    /// of CPU time that way, during which no link can be created. So unmount the sysfs of all networks before deleting the first.
+    pub fn take_sys(&mut self) -> Option<OwnedFd> {
+        self.sys.take()
     }
 
     /// A socket for socket diagnosis.
@@ -108,9 +121,13 @@ pub(super) struct OpenedInside {
 impl OpenedInside {
     /// To be called inside the namespace.
     pub fn open(address: Ipv4Addr) -> Result<Self, NetError> {
-        let sys = mount::sysfs().map_err(NetError::configure(address, "create /sys"))?;
+        let sys = mount_sys(address)?;
         Ok(Self { links: open_proc_net(address, "dev")?, sys })
     }
+}
+
+fn mount_sys(address: Ipv4Addr) -> Result<OwnedFd, NetError> {
+    mount::sysfs().map_err(NetError::configure(address, "create /sys"))
 }
 
 fn open_proc_net(address: Ipv4Addr, name: &str) -> Result<File, NetError> {

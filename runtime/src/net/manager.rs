@@ -236,3 +236,29 @@ fn configure_container_side(address: Ipv4Addr, routes: &Netlink) -> Result<(), N
     let requests = messages::container_side(address, index);
     routes.request(requests).map_err(NetError::configure(address, "configure eth0"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root: `deploy/test` runs it"]
+    fn sys_is_mounted_again_for_the_same_network() {
+        let thread = std::thread::spawn(|| {
+            // SAFETY: affects only this thread.
+            unsafe { unshare_unsafe(UnshareFlags::NEWNET) }.expect("a network for the host");
+            let manager = NetworkManager::open("10.1.0.0/24".parse().expect("a subnet")).expect("opened");
+            let mut network = manager.create(Ipv4Addr::new(10, 1, 0, 2)).expect("created");
+            let link_address = |network: &ContainerNetwork| {
+                let sys = network.sys(manager.host_namespace()).expect("mounted");
+                let path =
+                    format!("/proc/thread-self/fd/{}/class/net/eth0/address", std::os::fd::AsRawFd::as_raw_fd(&sys));
+                std::fs::read_to_string(path).expect("the container's link")
+            };
+            let before = link_address(&network);
+            assert!(network.take_sys().is_some() && network.take_sys().is_none());
+            assert_eq!(link_address(&network), before);
+        });
+        thread.join().expect("done");
+    }
+}

@@ -199,7 +199,8 @@ impl SlotPool {
         }
         let mut state = self.shared.lock();
         let resting: Vec<Slot> = state.resting.drain(..).map(|(_, slot)| slot).collect();
-        let all: Vec<Slot> = state.ready.drain(..).chain(resting).collect();
+        let mut all: Vec<Slot> = state.ready.drain(..).chain(resting).collect();
+        all.iter_mut().for_each(|slot| drop(slot.network.take_sys()));
         all.into_iter().map(|slot| self.shared.remove(slot)).fold(Ok(()), Result::and)
     }
 }

@@ -80,7 +80,11 @@ impl SharedSlotPool {
             return self.wait(state, left.min(RETRY_DELAY));
         }
         let Some(slot) = state.ready.pop() else { return state };
+        let next_to_remove = state.unused.removable();
+        let later = state.ready.iter_mut().rev().take(next_to_remove);
+        let sys_mounts: Vec<_> = later.map_while(|slot| slot.network.take_sys()).collect();
         drop(state);
+        drop(sys_mounts);
         let number = slot.number;
         if let Err(error) = self.remove(slot) {
             let error = &error as &dyn std::error::Error;
