@@ -6,7 +6,10 @@ use std::{env, fs, io};
 
 fn main() -> io::Result<()> {
     println!("cargo:rerun-if-changed=build.rs");
-    println!("cargo:rustc-check-cfg=cfg(whole)");
+    println!("cargo:rustc-check-cfg=cfg(whole, unoptimised)");
+    if env::var_os("OPT_LEVEL").is_some_and(|level| level == "0") {
+        println!("cargo:rustc-cfg=unoptimised");
+    }
     // A fixed address: a position-independent executable corrects 50,000 pointers at each start, which takes longer than the rest of a start,
     // and cannot share a megabyte of its memory. Stack, heap and mappings still get random addresses.
     println!("cargo:rustc-link-arg-bins=-no-pie");

@@ -267,7 +267,14 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         }
         Command::Status(arguments) => client(verbs::status::run(arguments, globals)),
         Command::Sim(SimCommand::Chaos(arguments)) => verbs::sim_chaos::run(arguments, globals),
-        Command::Bench(arguments) => bellows_bench::run(arguments, globals),
+        Command::Bench(arguments) => {
+            if cfg!(unoptimised) {
+                eprintln!(
+                    "warning: this executable is not optimised, so its figures say nothing about Bellows. Measure one from `cargo build --release`."
+                );
+            }
+            bellows_bench::run(arguments, globals)
+        }
         Command::Local(arguments) => verbs::local::run(arguments, globals),
         Command::Completions(arguments) => verbs::completions::run(arguments, &mut Cli::command()),
         Command::Schema(arguments) => verbs::schema::run(arguments, globals),
