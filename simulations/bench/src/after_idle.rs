@@ -15,11 +15,11 @@ use super::rows::{Row, quantile};
 /// cgroups quickly.
 const IDLE: Duration = Duration::from_millis(200);
 
-/// Targets for the first byte in milliseconds: median and p99.
+/// Targets for the first byte in multiples of the kernel floor: median and p99.
 const BARS: [f64; 2] = [2.0, 5.0];
 
 #[expect(clippy::disallowed_methods, reason = "the benchmark needs an idle node")]
-pub fn after_idleness(runtime: &Runtime, tree: &Path, count: usize) -> Result<Vec<Row>, Failure> {
+pub fn after_idleness(runtime: &Runtime, tree: &Path, count: usize, floor_ms: f64) -> Result<Vec<Row>, Failure> {
     let (mut executed, mut spoken) = (Vec::with_capacity(count), Vec::with_capacity(count));
     for number in 0..count {
         std::thread::sleep(IDLE);
@@ -30,8 +30,16 @@ pub fn after_idleness(runtime: &Runtime, tree: &Path, count: usize) -> Result<Ve
     let name = |what: &str| format!("tiny: {what} after {} ms of idleness", IDLE.as_millis());
     Ok(vec![
         Row::new(name("order to exec, median,"), quantile(&mut executed, 500), "ms"),
-        Row::new(name("order to first byte in its log, median,"), quantile(&mut spoken, 500), "ms").at_most(BARS[0]),
-        Row::new(name("order to first byte in its log, p99,"), quantile(&mut spoken, 990), "ms").at_most(BARS[1]),
+        Row::new(name("order to first byte in its log, median,"), quantile(&mut spoken, 500), "ms").at_most_times(
+            "kernel floor",
+            floor_ms,
+            BARS[0],
+        ),
+        Row::new(name("order to first byte in its log, p99,"), quantile(&mut spoken, 990), "ms").at_most_times(
+            "kernel floor",
+            floor_ms,
+            BARS[1],
+        ),
     ])
 }
 

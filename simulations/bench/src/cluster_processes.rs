@@ -81,11 +81,11 @@ pub struct ClusterProcesses {
 }
 
 impl ClusterProcesses {
-    /// Starts all processes and waits until every agent is ready.
-    pub fn start(options: ClusterOptions) -> Result<Self, Failure> {
+    /// Starts all processes from this executable of Bellows and waits until every agent is ready.
+    pub fn start(program: &Path, options: ClusterOptions) -> Result<Self, Failure> {
         let state = environment::folder()?;
         let tag = format!("bellows-bench-{}", std::process::id());
-        let (leader, ready) = ControllerProcess::start(options, state.path(), &tag)?;
+        let (leader, ready) = ControllerProcess::start(program, options, state.path(), &tag)?;
         let listen = field(&ready, "controller")?.trim_start_matches("https://").to_owned();
         let (token, port) = (field(&ready, "token")?, free_port()?);
         let ingresses = (1..=options.nodes).map(|number| SocketAddr::from((Ipv4Addr::new(127, 0, 0, number), port)));
@@ -94,7 +94,8 @@ impl ClusterProcesses {
         let mut cluster = Self { leader, agents: Vec::new(), credential, ingresses, options, tag, state };
         for number in 1..=options.nodes {
             let arguments = cluster.arguments(number, [&listen, &token])?;
-            let (part, _) = Part::start(&node(number), arguments, (cluster.state.path(), &cluster.tag), options.log)?;
+            let (part, _) =
+                Part::start(program, &node(number), arguments, (cluster.state.path(), &cluster.tag), options.log)?;
             cluster.agents.push(part);
         }
         Ok(cluster)
@@ -174,12 +175,12 @@ impl ClusterProcesses {
 
 impl ControllerProcess {
     /// Starts a controller and returns its ready message.
-    fn start(options: ClusterOptions, state: &Path, tag: &str) -> Result<(Self, Value), Failure> {
+    fn start(program: &Path, options: ClusterOptions, state: &Path, tag: &str) -> Result<(Self, Value), Failure> {
         if options.rival {
             return NewestFirstController::start(state)
                 .map(|(rival, ready)| (Self::NewestFirstController(rival), ready));
         }
-        let (mut part, ready) = Part::start("controller", controller(state), (state, tag), "warn")?;
+        let (mut part, ready) = Part::start(program, "controller", controller(state), (state, tag), "warn")?;
         let listen = field(&ready, "controller")?.trim_start_matches("https://").to_owned();
         // Later starts use the same address, because the agents know no other.
         for argument in part.arguments.iter_mut().filter(|argument| *argument == "127.0.0.1:0").take(1) {
@@ -211,6 +212,7 @@ impl Drop for ClusterProcesses {
 
 impl Part {
     fn start(
+        program: &Path,
         name: &str,
         arguments: Vec<OsString>,
         (state, tag): (&Path, &str),
@@ -218,9 +220,8 @@ impl Part {
     ) -> Result<(Self, Value), Failure> {
         let (log, cgroup) = (state.join(format!("{name}.log")), format!("{tag}/{name}"));
         cgroup::make(&cgroup).map_err(|error| Failure::from_error(&error))?;
-        let program = std::env::current_exe().map_err(failed("find the executable for"))?;
-        let child = spawn(&program, &arguments, &log, logs, &cgroup)?;
-        let mut part = Self { name: name.to_owned(), program, arguments, log, logs, cgroup, child };
+        let child = spawn(program, &arguments, &log, logs, &cgroup)?;
+        let mut part = Self { name: name.to_owned(), program: program.to_owned(), arguments, log, logs, cgroup, child };
         let line = part.first_line()?;
         Ok((part, line))
     }

@@ -71,8 +71,10 @@ impl Payload {
 }
 
 struct Targets {
-    cleaned_ms: f64,
-    per_second: f64,
+    /// The longest median time, in multiples of the kernel floor.
+    cleaned: f64,
+    /// The lowest parallel rate, in multiples of the rate of the kernel floor on one CPU.
+    rate: f64,
 }
 
 /// Target relative to `crun run`.
@@ -89,9 +91,7 @@ pub fn run(arguments: &Arguments) -> Result<Vec<Row>, Failure> {
     bellows_cli::execution::require_root("`bellows bench launch`")?;
     let folder = environment::folder()?;
     let count = arguments.count as usize;
-    let floor = bench::floor(folder.path(), count)
-        .map_err(|error| Failure::failed(format!("cannot measure the kernel's minimum: {error}")))?;
-    let floor = quantile(&mut floor.into_iter().map(milliseconds).collect::<Vec<_>>(), 500);
+    let floor = environment::kernel_floor_ms(count)?;
     let payloads = payloads(folder.path(), count)?;
     let runtime =
         Runtime::start(environment::config(folder.path(), RANGE)).map_err(|error| Failure::from_error(&error))?;
@@ -110,7 +110,7 @@ fn all(runtime: &Runtime, payloads: &[Payload], arguments: &Arguments, floor: f6
         rows.extend(measure(runtime, payload, arguments, floor)?);
     }
     rows.extend(measure_writing(runtime, tree, count, arguments.parallel as usize)?);
-    rows.extend(after_idle::after_idleness(runtime, tree, (count / 20).clamp(1, 100))?);
+    rows.extend(after_idle::after_idleness(runtime, tree, (count / 20).clamp(1, 100), floor)?);
     if arguments.alive > 0 {
         rows.extend(many_alive::rows(
             runtime,
@@ -118,6 +118,7 @@ fn all(runtime: &Runtime, payloads: &[Payload], arguments: &Arguments, floor: f6
             arguments.alive as usize,
             arguments.parallel as usize,
             count.min(200),
+            floor,
         )?);
     }
     Ok(rows)
@@ -136,7 +137,7 @@ fn payloads(folder: &Path, count: usize) -> Result<Vec<Payload>, Failure> {
     let tree = environment::tiny_image(folder)?;
     let tiny = Payload {
         name: "tiny",
-        bars: Targets { cleaned_ms: 0.9, per_second: 1500.0 },
+        bars: Targets { cleaned: 1.0, rate: 1.5 },
         plain: plain(&tree.join("bin/payload"), &["payload", "exit", "0"], count)?,
         tree,
         args: ["/bin/payload", "exit", "0"],
@@ -144,7 +145,7 @@ fn payloads(folder: &Path, count: usize) -> Result<Vec<Payload>, Failure> {
     let build = |store: Store| store.unpack(&payload::image(&store, "bench-launch", Path::new(TRUE))?);
     let image = Store::open(folder.join("images")).and_then(build).map_err(|error| Failure::from_error(&error))?;
     let plain = plain(&payload::program(Path::new(TRUE)), &[TRUE], count)?;
-    let bars = Targets { cleaned_ms: 1.5, per_second: 1000.0 };
+    let bars = Targets { cleaned: 1.4, rate: 1.1 };
     Ok(vec![tiny, Payload { name: "busybox true", bars, tree: image.root, args: [TRUE, "", ""], plain }])
 }
 
@@ -190,11 +191,18 @@ fn measure(runtime: &Runtime, payload: &Payload, arguments: &Arguments, floor: f
     let mut rows = vec![
         Row::new("plain process, median", payload.plain, "ms"),
         Row::new("order to exec, in a row, median", quantile(&mut launched, 500), "ms"),
-        Row::new("order to cleaned up, in a row, median", median, "ms").at_most(payload.bars.cleaned_ms),
+        Row::new("order to cleaned up, in a row, median", median, "ms").at_most_times(
+            "kernel floor",
+            floor,
+            payload.bars.cleaned,
+        ),
         Row::new("order to cleaned up, in a row, median beside the floor", median, "ms").beside("kernel floor", floor),
         Row::new("order to cleaned up, in a row, p99", p99, "ms").at_most_times("median", median, P99_OF_MEDIAN),
-        Row::new(format!("containers, {parallel} at once"), per_second(&burst), "1/s")
-            .at_least(payload.bars.per_second),
+        Row::new(format!("containers, {parallel} at once"), per_second(&burst), "1/s").at_least_times(
+            "kernel floor, in a row",
+            1e3 / floor,
+            payload.bars.rate,
+        ),
     ];
     rows.extend(compare_with_crun(payload, arguments, median)?);
     // The kernel counts in hundredths of a second and may miss a few containers.

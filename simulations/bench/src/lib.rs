@@ -76,7 +76,7 @@ pub fn run(arguments: Arguments, globals: &Globals) -> Result<(), Failure> {
         Benchmark::Control(arguments) => print_async(control::run(arguments, globals), globals),
         Benchmark::Dashboard(arguments) => print_async(control::dashboard::run(arguments, globals), globals),
         Benchmark::Adopt(arguments) => print_async(adopt::run(arguments, globals), globals),
-        Benchmark::Scale(arguments) => print_async(scale::run(arguments, globals), globals),
+        Benchmark::Scale(arguments) => scale::run(arguments, globals),
         Benchmark::FlashCrowd(arguments) => print_async(flash_crowd::run(arguments, globals), globals),
         Benchmark::Images(arguments) => print_async(images::run(arguments, globals), globals),
         Benchmark::Traffic(arguments) => print_async(traffic::run(arguments, globals), globals),

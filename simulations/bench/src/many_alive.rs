@@ -17,8 +17,8 @@ use super::rows::{Row, quantile};
 /// Too few to slow a launch down.
 const FEW: usize = 10;
 
-/// Target in seconds for starting 1,000 containers.
-const SECONDS_PER_THOUSAND: f64 = 2.5;
+/// Target for starting many containers, each with a new network and cgroups, in multiples of the kernel floor.
+pub const GROWTH_OF_FLOOR: f64 = 2.5;
 
 /// Target for a launch beside many containers, relative to one beside [`FEW`].
 const SLOWER: f64 = 1.5;
@@ -27,10 +27,17 @@ const SLOWER: f64 = 1.5;
 const OWN_KIB: f64 = 128.0;
 
 /// Starts `many` containers from `at_once` threads. Measures `count` launches beside a few and beside all of them.
-pub fn rows(runtime: &Runtime, tree: &Path, many: usize, at_once: usize, count: usize) -> Result<Vec<Row>, Failure> {
+pub fn rows(
+    runtime: &Runtime,
+    tree: &Path,
+    many: usize,
+    at_once: usize,
+    count: usize,
+    floor_ms: f64,
+) -> Result<Vec<Row>, Failure> {
     let alive = Mutex::new(Vec::with_capacity(many));
     let crowd = ManyAlive { runtime, tree, at_once, alive: &alive };
-    let measured = crowd.measure(many, count);
+    let measured = crowd.measure(many, count, floor_ms);
     let ids: Vec<(ContainerId, u32)> = alive.into_inner().unwrap_or_else(PoisonError::into_inner);
     let ended = ids.iter().map(|(id, _)| end(runtime, id)).fold(Ok(()), Result::and);
     let rows = measured?;
@@ -46,7 +53,7 @@ struct ManyAlive<'a> {
 }
 
 impl ManyAlive<'_> {
-    fn measure(&self, many: usize, count: usize) -> Result<Vec<Row>, Failure> {
+    fn measure(&self, many: usize, count: usize, floor_ms: f64) -> Result<Vec<Row>, Failure> {
         self.grow(FEW)?;
         let few = self.median(count)?;
         let before = Kernel::read()?;
@@ -58,8 +65,11 @@ impl ManyAlive<'_> {
         let beside = self.median(count)?;
         let at_once = self.at_once;
         Ok(vec![
-            Row::new(format!("tiny: {FEW} -> {many} alive, {at_once} at once"), seconds, "s")
-                .at_most(SECONDS_PER_THOUSAND * many as f64 / 1e3),
+            Row::new(format!("tiny: {FEW} -> {many} alive, {at_once} at once"), seconds, "s").at_most_times(
+                "kernel floor for as many",
+                floor_ms * (many - FEW) as f64 / 1e3,
+                GROWTH_OF_FLOOR,
+            ),
             Row::new(format!("tiny: order to exec beside {many} alive, median"), beside, "ms").at_most_times(
                 format!("beside {FEW}"),
                 few,

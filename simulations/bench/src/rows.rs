@@ -53,6 +53,12 @@ impl Row {
         Self { met: Some(met), ..self.beside(format!("{name}; bar: at most {times} times it"), value) }
     }
 
+    /// Compares with another value; the minimum is `times` that value.
+    pub fn at_least_times(self, name: impl std::fmt::Display, value: f64, times: f64) -> Self {
+        let met = self.value >= value * times;
+        Self { met: Some(met), ..self.beside(format!("{name}; bar: at least {times} times it"), value) }
+    }
+
     /// Compares with another value without a target.
     pub fn beside(mut self, name: impl Into<String>, value: f64) -> Self {
         self.ratio = (value > 0.0).then(|| self.value / value);
@@ -117,6 +123,8 @@ mod tests {
         assert_eq!(met(Row::new("a", 1.0, "ms").at_least(1.5)), Some(false));
         assert_eq!(met(Row::new("a", 1.0, "ms").at_most_times("peer", 5.0, 0.2)), Some(true));
         assert_eq!(met(Row::new("a", 1.1, "ms").at_most_times("peer", 5.0, 0.2)), Some(false));
+        assert_eq!(met(Row::new("a", 7.5, "1/s").at_least_times("peer", 5.0, 1.5)), Some(true));
+        assert_eq!(met(Row::new("a", 7.4, "1/s").at_least_times("peer", 5.0, 1.5)), Some(false));
         assert_eq!(met(Row::new("a", 1.0, "ms").beside("peer", 2.0)), None);
     }
 

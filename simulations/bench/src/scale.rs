@@ -1,7 +1,7 @@
 //! Scales an app of `sleep` processes, each with its own network, from 0 to N replicas and back to 1. After the clock
 //! has stopped, the result is checked against the machine's processes.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bellows_cli::connection::{self, Connection};
@@ -15,9 +15,10 @@ use clap::Args;
 
 use super::cluster_processes::ClusterOptions;
 use super::dev_cluster::DevProcess;
-use super::rows::Row;
+use super::many_alive::GROWTH_OF_FLOOR;
+use super::rows::{Row, quantile};
 use super::test_cluster::TestCluster;
-use super::{memory, payload};
+use super::{environment, memory, payload};
 
 /// Name of the app and its image.
 const NAME: &str = "bench-scale";
@@ -26,11 +27,13 @@ const SLEEP: &str = "/bin/sleep";
 
 const CPU_MILLI: u64 = 10;
 
-/// Target in seconds for 0 to 100 replicas and for 100 to 1.
-const HUNDRED_S: f64 = 0.25;
+/// Target relative to the executable of `--beside`.
+const OF_OTHER_EXECUTABLE: f64 = 1.1;
 
-/// Target in seconds for 0 to 1,000 replicas.
-const THOUSAND_S: f64 = 2.5;
+const FLOOR_SAMPLES: usize = 300;
+
+/// How the names of links start in the ranges of the two clusters, 10.212.0.0/16 and 10.214.0.0/16.
+const LINKS: [&str; 2] = ["bw0ad4", "bw0ad6"];
 
 /// Target in MiB for the resident memory of an agent with 1,000 replicas.
 const AGENT_MIB: f64 = 40.0;
@@ -57,11 +60,45 @@ pub struct Arguments {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=14))]
     nodes: u32,
+    /// Also scale to `--many` on one node with this other executable of Bellows, in turns, `--runs` times
+    #[arg(long, value_name = "EXECUTABLE")]
+    beside: Option<PathBuf>,
+}
+
+/// Measures the kernel's minimum first, while this process is single-threaded.
+pub fn run(arguments: Arguments, globals: &Globals) -> Result<(), Failure> {
+    bellows_cli::execution::require_root("`bellows bench scale`")?;
+    if let Some(other) = &arguments.beside {
+        check_other_executable(other, arguments.many)?;
+    }
+    let floor = Floor { ms: environment::kernel_floor_ms(FLOOR_SAMPLES)? };
+    super::print_async(measure(arguments, floor, globals), globals)
+}
+
+fn check_other_executable(other: &Path, many: u32) -> Result<(), Failure> {
+    if many == 0 {
+        return Err(Failure::usage("--beside has nothing to compare with --many 0").hint("leave out one of them"));
+    }
+    environment::run(std::process::Command::new(other).arg("--version"))
+        .map_err(|failure| failure.hint("give --beside the path of a `bellows` executable"))
+}
+
+/// The kernel's minimum for one container.
+#[derive(Clone, Copy)]
+struct Floor {
+    ms: f64,
+}
+
+impl Floor {
+    /// Returns a row for starting or ending this many replicas, with its target.
+    fn row(self, name: String, seconds: f64, replicas: u32) -> Row {
+        let floor_s = self.ms * f64::from(replicas) / 1e3;
+        Row::new(name, seconds, "s").at_most_times("kernel floor for as many", floor_s, GROWTH_OF_FLOOR)
+    }
 }
 
 /// Returns two rows for each run, then those of the large scale-up with the memory of the agents.
-pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Failure> {
-    bellows_cli::execution::require_root("`bellows bench scale`")?;
+async fn measure(arguments: Arguments, floor: Floor, globals: &Globals) -> Result<Vec<Row>, Failure> {
     let most = u64::from(arguments.replicas.max(arguments.many));
     let cpu_milli = most * CPU_MILLI / u64::from(arguments.nodes) + 1000;
     let cluster = DevProcess::start(arguments.nodes, cpu_milli)?;
@@ -71,13 +108,16 @@ pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Fa
     sleeper.declare(&mut connection, cluster.state.path()).await?;
     let mut rows = Vec::new();
     for _ in 0..arguments.runs {
-        rows.extend(up_and_down(&sleeper, &mut connection, arguments.replicas, HUNDRED_S / 100.0).await?);
+        rows.extend(up_and_down(&sleeper, &mut connection, arguments.replicas, floor).await?);
         sleeper.scale(&mut connection, 0).await?;
     }
     if arguments.many > 0 {
-        rows.extend(many(&sleeper, &mut connection, &cluster, &arguments).await?);
+        rows.extend(many(&sleeper, &mut connection, &cluster, &arguments, floor).await?);
         drop(cluster);
-        rows.extend(on_one(&sleeper, arguments.many, &globals).await?);
+        rows.extend(on_one(&sleeper, arguments.many, floor, &globals).await?);
+    }
+    if let Some(other) = &arguments.beside {
+        rows.push(beside(other, &sleeper, &arguments, &globals).await?);
     }
     Ok(rows)
 }
@@ -86,12 +126,14 @@ async fn up_and_down(
     sleeper: &SleepApp,
     connection: &mut Connection,
     replicas: u32,
-    bar_s: f64,
+    floor: Floor,
 ) -> Result<[Row; 2], Failure> {
-    let bar_s = bar_s * f64::from(replicas);
-    let up = Row::new(format!("scale 0 -> {replicas}: all ready"), sleeper.scale(connection, replicas).await?, "s");
-    let down = Row::new(format!("scale {replicas} -> 1: all ended"), sleeper.scale(connection, 1).await?, "s");
-    Ok([up.at_most(bar_s), down.at_most(bar_s)])
+    let up = sleeper.scale(connection, replicas).await?;
+    let down = sleeper.scale(connection, 1).await?;
+    Ok([
+        floor.row(format!("scale 0 -> {replicas}: all ready"), up, replicas),
+        floor.row(format!("scale {replicas} -> 1: all ended"), down, replicas),
+    ])
 }
 
 async fn many(
@@ -99,13 +141,14 @@ async fn many(
     connection: &mut Connection,
     cluster: &DevProcess,
     arguments: &Arguments,
+    floor: Floor,
 ) -> Result<[Row; 2], Failure> {
     let (many, nodes) = (arguments.many, arguments.nodes);
     let seconds = sleeper.scale(connection, many).await?;
     let mib = memory::rss_kib(cluster.pid())? / 1024.0;
     sleeper.scale(connection, 0).await?;
     Ok([
-        Row::new(format!("scale 0 -> {many}: all ready"), seconds, "s").at_most(THOUSAND_S * f64::from(many) / 1e3),
+        floor.row(format!("scale 0 -> {many}: all ready"), seconds, many),
         Row::new(
             format!("resident memory of the controller and {nodes} agents in one process, {many} alive"),
             mib,
@@ -114,16 +157,41 @@ async fn many(
     ])
 }
 
+async fn on_one(sleeper: &SleepApp, many: u32, floor: Floor, globals: &Globals) -> Result<[Row; 2], Failure> {
+    let growth = grow_on_one(&environment::this_executable()?, sleeper, many, globals).await?;
+    let memory = Row::new(format!("resident memory of the agent, {many} alive on its node"), growth.agent_mib, "MiB");
+    Ok([
+        floor.row(format!("scale 0 -> {many} on one node: all ready"), growth.seconds, many),
+        memory.at_most(AGENT_MIB),
+    ])
+}
+
+/// Measures both executables in turns, so that a change in the machine's speed affects both.
+async fn beside(other: &Path, sleeper: &SleepApp, arguments: &Arguments, globals: &Globals) -> Result<Row, Failure> {
+    let (this, many) = (environment::this_executable()?, arguments.many);
+    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    for _ in 0..arguments.runs {
+        theirs.push(grow_on_one(other, sleeper, many, globals).await?.seconds);
+        ours.push(grow_on_one(&this, sleeper, many, globals).await?.seconds);
+    }
+    let name = format!("scale 0 -> {many} on one node: all ready, median beside another executable");
+    let row = Row::new(name, quantile(&mut ours, 500), "s");
+    Ok(row.at_most_times(other.display(), quantile(&mut theirs, 500), OF_OTHER_EXECUTABLE))
+}
+
+struct Growth {
+    seconds: f64,
+    agent_mib: f64,
+}
+
 /// Uses one node whose agent is a separate process, as on a real server.
-async fn on_one(sleeper: &SleepApp, many: u32, globals: &Globals) -> Result<[Row; 2], Failure> {
-    let mut cluster = TestCluster::start(globals, ClusterOptions::one_node(u64::from(many) * CPU_MILLI + 1000)).await?;
+async fn grow_on_one(program: &Path, sleeper: &SleepApp, many: u32, globals: &Globals) -> Result<Growth, Failure> {
+    environment::wait_until_links_are_gone(&LINKS).await?;
+    let options = ClusterOptions::one_node(u64::from(many) * CPU_MILLI + 1000);
+    let mut cluster = TestCluster::start_with(program, globals, options).await?;
     sleeper.declare(&mut cluster.connection, cluster.processes.state.path()).await?;
     let seconds = sleeper.scale(&mut cluster.connection, many).await?;
-    let mib = memory::rss_kib(cluster.processes.agents[0].pid())? / 1024.0;
-    Ok([
-        Row::new(format!("scale 0 -> {many} on one node: all ready"), seconds, "s"),
-        Row::new(format!("resident memory of the agent, {many} alive on its node"), mib, "MiB").at_most(AGENT_MIB),
-    ])
+    Ok(Growth { seconds, agent_mib: memory::rss_kib(cluster.processes.agents[0].pid())? / 1024.0 })
 }
 
 /// The duration of its `sleep` distinguishes its processes from all others on the machine.

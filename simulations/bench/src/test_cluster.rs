@@ -14,6 +14,7 @@ use bellows_proto::operator as wire;
 use bellows_proto::types::{AppSpec, ReplicaId};
 
 use super::cluster_processes::{ClusterOptions, ClusterProcesses};
+use super::environment;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -31,7 +32,12 @@ pub struct TestCluster {
 
 impl TestCluster {
     pub async fn start(globals: &Globals, options: ClusterOptions) -> Result<Self, Failure> {
-        let processes = ClusterProcesses::start(options)?;
+        Self::start_with(&environment::this_executable()?, globals, options).await
+    }
+
+    /// The same with another executable of Bellows.
+    pub async fn start_with(program: &Path, globals: &Globals, options: ClusterOptions) -> Result<Self, Failure> {
+        let processes = ClusterProcesses::start(program, options)?;
         let globals = Globals { credential: Some(processes.credential.clone()), ..globals.clone() };
         let mut connection = Connection::open(&globals)?;
         let names: Vec<String> = (1..=options.nodes).map(|number| format!("node-{number}")).collect();
@@ -56,9 +62,7 @@ impl TestCluster {
 
     /// Registers an image with this executable, which contains the demo app.
     pub async fn own_image(&mut self) -> Result<(), Failure> {
-        let program = std::env::current_exe();
-        let program =
-            program.map_err(|error| Failure::failed(format!("cannot find this executable's path: {error}")))?;
+        let program = environment::this_executable()?;
         self.image(OWN, |store| demo_image::build_image(&store, &program)).await
     }
 

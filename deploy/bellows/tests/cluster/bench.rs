@@ -8,6 +8,7 @@ pub fn rows(arguments: &[&str]) -> Vec<Value> {
     let output = std::process::Command::new(BELLOWS).args(["bench", "--output", "json"]).args(arguments).output();
     let output = output.expect("the executable was built");
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+    assert_eq!(text(&output.stderr).contains("not optimised"), cfg!(unoptimised), "{}", text(&output.stderr));
     let rows: Vec<Value> = serde_json::from_slice(&output.stdout).expect("a list of rows");
     for row in &rows {
         let missing = row["name"].as_str().is_some_and(|name| name.contains("not measured")) && row["value"].is_null();
@@ -38,7 +39,16 @@ fn scaling_is_measured_up_and_down() {
     machine(&["busybox"]);
     let rows = rows(&["scale", "--copies", "10", "--runs", "1", "--many", "20"]);
     assert_eq!(distinct(&rows, "unit").into_iter().collect::<Vec<_>>(), ["MiB", "s"]);
-    assert!(rows.len() == 6 && rows.iter().filter(|row| row["met"].is_boolean()).count() == 4, "{rows:?}");
+    assert!(rows.len() == 6 && rows.iter().filter(|row| row["met"].is_boolean()).count() == 5, "{rows:?}");
+    let timed = |row: &&Value| row["unit"] == "s";
+    assert!(rows.iter().filter(timed).all(|row| field(&row["reference"], "name").contains("kernel floor")), "{rows:?}");
+}
+
+#[test(slow)]
+fn scaling_is_measured_beside_another_executable() {
+    machine(&["busybox"]);
+    let rows = rows(&["scale", "--replicas", "10", "--runs", "1", "--many", "20", "--beside", BELLOWS]);
+    assert!(field(&rows[6]["reference"], "name").starts_with(BELLOWS) && rows[6]["met"].is_boolean(), "{rows:?}");
 }
 
 /// Checks only the counted rows: on a loaded machine the times may miss their targets.
