@@ -11,7 +11,7 @@ use crate::launch::codec::{PacketReader, PacketWriter};
 use crate::launch::overlay::LayerMode;
 use crate::launch::phases::LaunchPhase;
 use crate::launch::rootfs::RootfsOrigin;
-use crate::spec::{ContainerId, ContainerLimits, ContainerSpec, IoLimits, ResourceLimit, User};
+use crate::spec::{ContainerId, ContainerLimits, ContainerSpec, ResourceLimit, User};
 
 /// First byte of a request.
 const LAUNCH: u8 = 0;
@@ -162,14 +162,13 @@ fn read_spec(from: &mut PacketReader<'_>) -> io::Result<ContainerSpec> {
         user: User { uid: from.word()?, gid: from.word()?, groups: from.list(PacketReader::word)? },
         limits: ContainerLimits {
             cpu_milli: from.long()?,
-            cpu_weight: 0,
             memory_bytes: from.long()?,
             processes: from.long()?,
             scratch_bytes: from.long()?,
             log_bytes: from.long()?,
             open_files: from.long()?,
-            // Set by the runtime, because the launcher does not set cgroup limits.
-            io: IoLimits::default(),
+            // The other limits are not sent: the runtime sets them in the cgroup, not the launcher.
+            ..ContainerLimits::default()
         },
         drop_capabilities: from.bytes()?.to_vec(),
         deny_calls: from.list(PacketReader::word)?,
