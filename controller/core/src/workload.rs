@@ -7,7 +7,7 @@ use crate::input::{AgentIdentity, AgentReport, Input, Lifecycle, NodeFacts, Node
 use crate::model::command::{Change, Command};
 use crate::state::replica::ReplicaSlot;
 use crate::step::Core;
-use bellows_types::app::{AppSpec, DisconnectPolicy, Scale, Spread, WhenFull};
+use bellows_types::app::{AppSpec, DisconnectPolicy, ReplicaLimits, Scale, Spread, WhenFull};
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Bytes, CpuMilli, Millis, Resources};
 
@@ -135,9 +135,12 @@ impl Workload {
             args: Vec::new(),
             env: BTreeMap::new(),
             resources: Resources { cpu: CpuMilli(100), memory: Bytes(64 << 20) },
-            processes: 100,
-            scratch: Bytes(1 << 20),
-            log: Bytes(1 << 20),
+            limits: ReplicaLimits {
+                processes: 100,
+                scratch: Bytes(1 << 20),
+                log: Bytes(1 << 20),
+                ..ReplicaLimits::default()
+            },
             scale: Scale::Fixed { replicas: 0 },
             ports: Vec::new(),
             stop_grace: Millis(10_000),

@@ -46,7 +46,7 @@ impl Services {
         self.resolve_secrets(&mut spec).await?;
         // An app from before the default existed keeps its limit, so that applying its unchanged file replaces no replica.
         if default_memory && !current.is_some_and(|current| current.runs_same(&spec)) {
-            spec.memory_limit = Some(DEFAULT_MEMORY_LIMIT.max(spec.resources.memory));
+            spec.limits.memory_limit = Some(DEFAULT_MEMORY_LIMIT.max(spec.resources.memory));
         }
         let notices: Vec<_> = [notice]
             .into_iter()

@@ -126,6 +126,19 @@ fn printed_examples_mean_the_same() {
     example_specs().into_iter().for_each(assert_round_trip);
 }
 
+/// The controller converts a spec to the domain type and back before it stores the spec or sends it to an agent.
+#[test]
+fn the_domain_type_keeps_every_field() {
+    for mut spec in example_specs() {
+        // The conversion leaves out a `hold` with the default values.
+        if let Some(hold) = &mut spec.hold {
+            hold.requests += 1;
+        }
+        let domain = bellows_types::AppSpec::try_from(spec.clone()).expect("the example is valid");
+        assert_eq!(AppSpec::from(&domain), normalized(spec));
+    }
+}
+
 /// Numbers, quantities, and texts that YAML may read as something else.
 fn values() -> impl Strategy<Value = Value> {
     let texts = prop_oneof![

@@ -9,8 +9,8 @@ use bellows_core::ids::{AppId, Generation, SpecDigest};
 use bellows_core::input::Request;
 use bellows_core::model::command::{NodeState, Outcome};
 use bellows_types::app::{
-    AppSpec, Autoscaling, Constraint, ConstraintOperator, DisconnectPolicy, Port, Protocol, Scale, ScalingPolicy,
-    Spread, WhenFull,
+    AppSpec, Autoscaling, Constraint, ConstraintOperator, DisconnectPolicy, Port, Protocol, ReplicaLimits, Scale,
+    ScalingPolicy, Spread, WhenFull,
 };
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Bytes, CpuMilli, Millis, Permille, Resources};
@@ -130,9 +130,12 @@ pub(crate) fn spec_of(slot: usize, revision: u32, replicas: u32) -> AppSpec {
         args: Vec::new(),
         env: BTreeMap::new(),
         resources: Resources { cpu: CpuMilli(cpu), memory: Bytes(cpu << 20) },
-        processes: 100,
-        scratch: Bytes(64 << 20),
-        log: Bytes(16 << 20),
+        limits: ReplicaLimits {
+            processes: 100,
+            scratch: Bytes(64 << 20),
+            log: Bytes(16 << 20),
+            ..ReplicaLimits::default()
+        },
         scale: if slot == ELASTIC_SLOT { elastic() } else { Scale::Fixed { replicas } },
         ports: if slot.is_multiple_of(2) {
             vec![Port { name: "http".to_owned(), port: 80, protocol: Protocol::Http, proxy_protocol: false }]

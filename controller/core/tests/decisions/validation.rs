@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bellows_types::app::bounds::{self, Bounds};
 use bellows_types::app::health::{CheckAction, HealthCheck, HealthChecks};
 use bellows_types::app::{
-    AppSpec, Autoscaling, Constraint, ConstraintOperator, DisconnectPolicy, Port, Protocol, Scale, ScalingPolicy,
-    Spread, WhenFull,
+    AppSpec, Autoscaling, Constraint, ConstraintOperator, DisconnectPolicy, Port, Protocol, ReplicaLimits, Scale,
+    ScalingPolicy, Spread, WhenFull,
 };
 use bellows_types::units::{Bytes, CpuMilli, Millis, Permille, Resources};
 
@@ -20,9 +20,12 @@ fn spec() -> AppSpec {
         args: Vec::new(),
         env: BTreeMap::new(),
         resources: Resources { cpu: CpuMilli(100), memory: Bytes(64 << 20) },
-        processes: 10,
-        scratch: Bytes(1 << 20),
-        log: Bytes(1 << 20),
+        limits: ReplicaLimits {
+            processes: 10,
+            scratch: Bytes(1 << 20),
+            log: Bytes(1 << 20),
+            ..ReplicaLimits::default()
+        },
         scale: Scale::Fixed { replicas: 1 },
         ports: Vec::new(),
         stop_grace: Millis(1_000),
@@ -81,9 +84,9 @@ const VALUES: [(&str, Bounds, Put); 20] = [
     ("replicas", bounds::REPLICAS, |spec, value| spec.scale = Scale::Fixed { replicas: narrow(value) }),
     ("resources.cpu", bounds::CPU_MILLI, |spec, value| spec.resources.cpu = CpuMilli(value)),
     ("resources.memory", bounds::MEMORY_BYTES, |spec, value| spec.resources.memory = Bytes(value)),
-    ("resources.processes", bounds::PROCESSES, |spec, value| spec.processes = narrow(value)),
-    ("resources.scratch", bounds::SCRATCH_BYTES, |spec, value| spec.scratch = Bytes(value)),
-    ("resources.log", bounds::LOG_BYTES, |spec, value| spec.log = Bytes(value)),
+    ("resources.processes", bounds::PROCESSES, |spec, value| spec.limits.processes = narrow(value)),
+    ("resources.scratch", bounds::SCRATCH_BYTES, |spec, value| spec.limits.scratch = Bytes(value)),
+    ("resources.log", bounds::LOG_BYTES, |spec, value| spec.limits.log = Bytes(value)),
     ("stop_grace", bounds::STOP_GRACE_MS, |spec, value| spec.stop_grace = Millis(value)),
     ("drain_deadline", bounds::DRAIN_DEADLINE_MS, |spec, value| spec.drain_deadline = Millis(value)),
     ("when_cut_off.stop_after", bounds::STOP_AFTER_MS, |spec, value| {

@@ -1,12 +1,13 @@
 //! The app spec: what a tenant declares about an app. [`AppSpec::validate`] checks it before it is proposed to Raft.
 //!
-//! Each file holds a part of the spec with its validation and its wire conversion. Adding a field to the app file means editing the part
-//! that it belongs to, the app file's parser, and the code that uses the field.
+//! Each file holds a part of the spec with its validation and its wire conversion. Add a new field to a part, not to [`AppSpec`]
+//! itself, whose own fields are spread over three files. The crate `bellows-appfile` lists all steps.
 
 pub mod access;
 pub mod bounds;
 pub mod container;
 pub mod health;
+pub mod limits;
 pub mod mounts;
 pub mod placement;
 pub mod scale;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 pub use access::EgressRule;
 pub use container::{ContainerOptions, Ulimit};
 pub use health::{CheckAction, HealthCheck, HealthChecks};
+pub use limits::{DiskRates, ReplicaLimits};
 pub use mounts::Mounts;
 pub use placement::{Constraint, ConstraintOperator, Spread, WhenFull};
 pub use scale::{Autoscaling, Scale, ScalingPolicy, ScalingRate};
@@ -32,7 +34,7 @@ pub use validate::FieldError;
 #[cfg(feature = "wire")]
 pub use wire::check_size;
 
-use crate::units::{Bytes, CpuMilli, Millis, Resources};
+use crate::units::{Millis, Resources};
 
 /// One revision of an app, as declared.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,22 +52,10 @@ pub struct AppSpec {
     pub args: Vec<String>,
     /// Added to the image's environment.
     pub env: BTreeMap<String, String>,
-    /// Reserved on the node for each replica. Also its limits, unless `cpu_limit` or `memory_limit` are set.
+    /// Reserved on the node for each replica. Also its limits, unless `limits` has higher ones.
     pub resources: Resources,
-    #[serde(default)]
-    pub cpu_limit: Option<CpuMilli>,
-    #[serde(default)]
-    pub memory_limit: Option<Bytes>,
-    /// Weight for CPU time when the node has too little; 100 is the usual value. Absent: derived from the declared CPU.
-    pub cpu_weight: Option<u32>,
-    /// Limit of processes and threads.
-    pub processes: u32,
-    /// Size limit of the writable part of the file system. Zero: the node's default.
-    pub scratch: Bytes,
-    /// Size limit of the stored log. Zero: the node's default.
-    pub log: Bytes,
-    #[serde(default)]
-    pub disk_rates: DiskRates,
+    #[serde(flatten)]
+    pub limits: ReplicaLimits,
     pub scale: Scale,
     /// Without a readiness check, a replica is ready when it listens on the first port.
     pub ports: Vec<Port>,
@@ -102,15 +92,6 @@ pub struct AppSpec {
     pub restarts: u32,
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-}
-
-/// Limits per second between a replica and the node's disks. Zero means no limit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DiskRates {
-    pub read: Bytes,
-    pub write: Bytes,
-    pub read_operations: u64,
-    pub write_operations: u64,
 }
 
 /// What an agent does with an app's replicas while it has no connection to a leader.

@@ -55,7 +55,7 @@ impl Validator {
     }
 
     /// As [`Self::require_range`], but accepts zero, which means "not set".
-    fn require_range_or_zero<T: fmt::Display>(
+    pub(super) fn require_range_or_zero<T: fmt::Display>(
         &mut self,
         range: Bounds,
         field: &str,
@@ -127,47 +127,7 @@ impl AppSpec {
     fn validate_resources(&self, validator: &mut Validator) {
         validator.require_range(bounds::CPU_MILLI, "resources.cpu", self.resources.cpu.0, CpuMilli);
         validator.require_range(bounds::MEMORY_BYTES, "resources.memory", self.resources.memory.0, Bytes);
-        validator.require_range(bounds::PROCESSES, "resources.processes", self.processes.into(), number);
-        if let Some(weight) = self.cpu_weight {
-            validator.require_range(bounds::CPU_WEIGHT, "resources.cpu_weight", weight.into(), number);
-        }
-        if let Some(limit) = self.cpu_limit {
-            validator.require_range(bounds::CPU_MILLI, "resources.cpu_limit", limit.0, CpuMilli);
-            let problem = format!("{limit} is less than the reserved {}", self.resources.cpu);
-            validator.require(
-                limit >= self.resources.cpu,
-                "resources.cpu_limit",
-                problem,
-                "raise it, or lower resources.cpu",
-            );
-        }
-        if let Some(limit) = self.memory_limit {
-            validator.require_range(bounds::MEMORY_BYTES, "resources.memory_limit", limit.0, Bytes);
-            let problem = format!("{limit} is less than the reserved {}", self.resources.memory);
-            validator.require(
-                limit >= self.resources.memory,
-                "resources.memory_limit",
-                problem,
-                "raise it, or lower resources.memory",
-            );
-        }
-        let rates = self.disk_rates;
-        let sizes = [
-            ("resources.scratch", bounds::SCRATCH_BYTES, self.scratch),
-            ("resources.log", bounds::LOG_BYTES, self.log),
-            ("resources.io.read", bounds::DISK_BYTES, rates.read),
-            ("resources.io.write", bounds::DISK_BYTES, rates.write),
-        ];
-        for (field, range, size) in sizes {
-            validator.require_range_or_zero(range, field, size.0, Bytes);
-        }
-        let operations = [
-            ("resources.io.read_operations", rates.read_operations),
-            ("resources.io.write_operations", rates.write_operations),
-        ];
-        for (field, count) in operations {
-            validator.require_range_or_zero(bounds::DISK_OPERATIONS, field, count, number);
-        }
+        self.limits.validate(self.resources, validator);
     }
 
     fn validate_times(&self, validator: &mut Validator) {

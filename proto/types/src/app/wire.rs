@@ -2,9 +2,9 @@ use bellows_proto::types as proto;
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
-use super::{AppSpec, DisconnectPolicy, DiskRates, EgressRule, SecurityOptions, Traffic};
+use super::{AppSpec, DisconnectPolicy, EgressRule, ReplicaLimits, SecurityOptions, Traffic};
 use crate::ids::SpecDigest;
-use crate::units::{Bytes, CpuMilli, Millis};
+use crate::units::Millis;
 use crate::wire::{InvalidField, convert_all, required};
 
 /// Limit of an encoded spec. It is kept in the Raft log, in every snapshot and in memory.
@@ -63,14 +63,6 @@ impl From<&AppSpec> for proto::AppSpec {
             args: spec.args.clone(),
             env: spec.env.clone(),
             resources: Some(spec.resources.into()),
-            cpu_weight: spec.cpu_weight,
-            cpu_limit_milli: spec.cpu_limit.map(|limit| limit.0),
-            memory_limit_bytes: spec.memory_limit.map(|limit| limit.0),
-            default_memory: false,
-            processes: spec.processes,
-            scratch_bytes: spec.scratch.0,
-            log_bytes: spec.log.0,
-            disk_rates: spec.disk_rates.to_wire(),
             scale: Some((&spec.scale).into()),
             ports: spec.ports.iter().map(Into::into).collect(),
             stop_grace_ms: spec.stop_grace.0,
@@ -102,6 +94,7 @@ impl From<&AppSpec> for proto::AppSpec {
                 .collect(),
             restarts: spec.restarts,
             labels: spec.labels.clone(),
+            ..spec.limits.to_wire()
         }
     }
 }
@@ -110,6 +103,7 @@ impl TryFrom<proto::AppSpec> for AppSpec {
     type Error = InvalidField;
 
     fn try_from(spec: proto::AppSpec) -> Result<Self, InvalidField> {
+        let limits = ReplicaLimits::from_wire(&spec);
         Ok(Self {
             name: spec.name,
             tenant: spec.tenant,
@@ -119,13 +113,7 @@ impl TryFrom<proto::AppSpec> for AppSpec {
             args: spec.args,
             env: spec.env,
             resources: spec.resources.into(),
-            cpu_weight: spec.cpu_weight,
-            cpu_limit: spec.cpu_limit_milli.map(CpuMilli),
-            memory_limit: spec.memory_limit_bytes.map(Bytes),
-            processes: spec.processes,
-            scratch: Bytes(spec.scratch_bytes),
-            log: Bytes(spec.log_bytes),
-            disk_rates: spec.disk_rates.unwrap_or_default().into(),
+            limits,
             scale: required("scale", spec.scale)?.try_into()?,
             ports: convert_all("ports", spec.ports)?,
             stop_grace: Millis(spec.stop_grace_ms),
@@ -153,28 +141,5 @@ impl TryFrom<proto::AppSpec> for AppSpec {
             restarts: spec.restarts,
             labels: spec.labels,
         })
-    }
-}
-
-impl DiskRates {
-    /// Absent without limits, so that specs from before the field existed keep their digest.
-    fn to_wire(self) -> Option<proto::DiskRates> {
-        (self != Self::default()).then_some(proto::DiskRates {
-            read_bytes: self.read.0,
-            write_bytes: self.write.0,
-            read_operations: self.read_operations,
-            write_operations: self.write_operations,
-        })
-    }
-}
-
-impl From<proto::DiskRates> for DiskRates {
-    fn from(rates: proto::DiskRates) -> Self {
-        Self {
-            read: Bytes(rates.read_bytes),
-            write: Bytes(rates.write_bytes),
-            read_operations: rates.read_operations,
-            write_operations: rates.write_operations,
-        }
     }
 }

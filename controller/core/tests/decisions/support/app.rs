@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use bellows_core::ids::SpecDigest;
 use bellows_core::input::Request;
 use bellows_types::app::{
-    AppSpec, Autoscaling, DisconnectPolicy, Port, Protocol, Route, Scale, ScalingPolicy, Spread, WhenFull,
+    AppSpec, Autoscaling, DisconnectPolicy, Port, Protocol, ReplicaLimits, Route, Scale, ScalingPolicy, Spread,
+    WhenFull,
 };
 use bellows_types::units::{Bytes, CpuMilli, Millis, Resources};
 
@@ -23,9 +24,12 @@ pub fn app(name: &str, replicas: u32) -> AppSpec {
         args: Vec::new(),
         env: BTreeMap::new(),
         resources: resources(500, 128),
-        processes: 100,
-        scratch: Bytes(1 << 20),
-        log: Bytes(1 << 20),
+        limits: ReplicaLimits {
+            processes: 100,
+            scratch: Bytes(1 << 20),
+            log: Bytes(1 << 20),
+            ..ReplicaLimits::default()
+        },
         scale: Scale::Fixed { replicas },
         ports: vec![Port { name: "http".to_owned(), port: 80, protocol: Protocol::Http, proxy_protocol: false }],
         stop_grace: Millis(5_000),
