@@ -12,6 +12,7 @@
 
 mod accept;
 mod app;
+mod app_port;
 mod buffer;
 mod callers;
 mod calls;

@@ -8,9 +8,10 @@ use bellows_agent_core::ReplicaId;
 use bellows_agent_core::traffic::DeclineReason;
 
 use super::app::{AppIngress, BackendAddress};
+use super::app_port::AppPort;
 use super::link::LinkStream;
 use super::permit::RequestPermit;
-use super::worker::{AppPort, IngressWorker};
+use super::worker::IngressWorker;
 
 /// Longest wait for an owner's report of capacity. After it, held requests are retried without one.
 const MAX_CAPACITY_WAIT: Duration = Duration::from_secs(60);

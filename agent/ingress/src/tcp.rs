@@ -14,6 +14,7 @@ use rustix::pipe::{PipeFlags, SpliceFlags, pipe_with, splice};
 use tokio::io::Interest;
 
 use super::app::{AdmissionResult, BackendAddress};
+use super::app_port::AppPort;
 use super::buffer::PooledBuffer;
 use super::callers::EntryPoint;
 use super::http1::upstream::ReplicaPort;
@@ -22,7 +23,7 @@ use super::proxy_protocol;
 use super::stream::{ByteStream, Socket, send};
 use super::tls::TlsConnection;
 use super::tunnel::tunnel;
-use super::worker::{AppPort, IngressWorker};
+use super::worker::IngressWorker;
 
 /// Default capacity of a pipe.
 const SPLICE_SIZE: usize = 64 << 10;

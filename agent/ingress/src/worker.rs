@@ -13,6 +13,7 @@ use tokio::task::AbortHandle;
 
 use super::Shutdown;
 use super::app::AppIngress;
+use super::app_port::AppPort;
 use super::callers::EntryPoint;
 use super::deadline::check_deadlines;
 use super::dialer::Dialer;
@@ -28,17 +29,6 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 const SHUTDOWN_POLL: Duration = Duration::from_millis(5);
 /// During a shutdown, idle connections stay open for this long: their client may just be sending a request.
 const SHUTDOWN_IDLE_TIME: Duration = Duration::from_millis(200);
-
-/// The port of an app that a route leads to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct AppPort {
-    pub(crate) number: u16,
-    /// The app speaks HTTP/2 on this port.
-    pub(crate) http2: bool,
-    /// Largest request body in bytes.
-    pub(crate) max_body: u64,
-    pub(crate) timeouts: RouteTimeouts,
-}
 
 pub(crate) struct IngressWorker {
     pub(crate) number: usize,

@@ -17,13 +17,13 @@ use super::response::ResponseContext;
 use super::upstream::ReplicaPort;
 use super::upstream_stream::UpstreamStream;
 use crate::app::BackendAddress;
+use crate::app_port::AppPort;
 use crate::buffer::PooledBuffer;
 use crate::config::ExchangeTimeouts;
 use crate::error_response::ErrorResponse;
 use crate::permit::RequestPermit;
 use crate::stream::{ByteStream, receive, send};
 use crate::tunnel::tunnel;
-use crate::worker::AppPort;
 
 /// Time that a client has in addition to the replica's, to read a response or to send a body.
 const CLIENT_EXTRA_TIME: Duration = Duration::from_secs(60);

@@ -19,8 +19,8 @@ use super::ping::until_unresponsive;
 use super::stream::LinkStream;
 use super::tls::{LinkTls, to_owned};
 use super::{APP, CAPACITY, CONNECT_TIMEOUT, HTTP2, IN_FLIGHT, LINK_WINDOW, PORT, REPLICA, STREAM_WINDOW};
+use crate::app_port::AppPort;
 use crate::keepalive::enable_keepalive;
-use crate::worker::AppPort;
 
 /// A thread's links to other ingresses, by their address.
 #[derive(Default)]

@@ -1,0 +1,13 @@
+//! The port of an app that a route leads to.
+
+use bellows_agent_core::traffic::RouteTimeouts;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct AppPort {
+    pub(crate) number: u16,
+    /// The app speaks HTTP/2 on this port.
+    pub(crate) http2: bool,
+    /// Largest request body in bytes.
+    pub(crate) max_body: u64,
+    pub(crate) timeouts: RouteTimeouts,
+}
