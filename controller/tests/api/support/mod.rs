@@ -410,9 +410,5 @@ fn changed(mut report: node::ReplicaReport, action: &node::order::Action) -> nod
     report
 }
 
-pub fn request<T>(message: T) -> Request<T> {
-    Request::new(message)
-}
-
 /// Every joining server reports routes into this range.
 pub const USED_RANGE: &str = "10.70.0.0/16";
