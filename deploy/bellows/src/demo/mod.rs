@@ -1,7 +1,8 @@
 //! The demo app of `bellows dev --demo`: an HTTP server that burns CPU, holds memory, hangs or crashes on request.
 //!
-//! Reading order: [`run`], `routes` (the requests), `load` (CPU and memory use), `page`.
+//! Reading order: [`run`], `routes` (the requests), `load` (CPU and memory use), `page`, `client`.
 
+mod client;
 mod load;
 mod page;
 mod routes;
@@ -26,6 +27,9 @@ pub struct DemoAppArgs {
     /// Exit on SIGTERM at once, like a program without a handler
     #[arg(long)]
     abrupt: bool,
+    /// Send a request to a running demo app and print the answer, for machines without curl
+    #[arg(long, value_name = "URL", conflicts_with = "abrupt")]
+    get: Option<axum::http::Uri>,
 }
 
 const DEFAULT_PORT: u16 = 8080;
@@ -49,8 +53,11 @@ pub enum DemoError {
     Serve(#[source] io::Error),
 }
 
-/// Serves until SIGTERM or SIGINT.
+/// Serves until SIGTERM or SIGINT, or sends one request.
 pub fn run(arguments: DemoAppArgs) -> Result<(), Failure> {
+    if let Some(url) = &arguments.get {
+        return client::get(url)?.lines().try_for_each(crate::output::line);
+    }
     run_server(arguments.abrupt).map_err(|error| Failure::from_error(&error))
 }
 

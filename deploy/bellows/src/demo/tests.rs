@@ -49,6 +49,23 @@ async fn every_answer_has_its_status_and_text() {
 }
 
 #[tokio::test]
+async fn the_client_returns_the_body_or_the_failure() {
+    let (address, end, server) = start().await;
+    let get = async |url: String| {
+        let answer = tokio::task::spawn_blocking(move || client::get(&url.parse().expect("a URL")));
+        answer.await.expect("no panic").map_err(|failure| failure.to_string())
+    };
+    let body = get(format!("http://{address}/burn?seconds=0")).await.expect("an answer");
+    assert!(body.contains("burns 100%"), "{body}");
+    let refused = get(format!("http://{address}/burn")).await.expect_err("no duration");
+    assert!(refused.contains("400 Bad Request: set ms=N"), "{refused}");
+    assert!(get(format!("https://{address}/")).await.expect_err("no TLS").contains("http://HOST"));
+    end.send(()).expect("the server waits for this");
+    server.await.expect("no panic").expect("served to the end");
+    assert!(get(format!("http://{address}/")).await.expect_err("stopped").contains("no answer"));
+}
+
+#[tokio::test]
 async fn the_busy_mark_is_held_open() {
     let (address, _end, _server) = start().await;
     let folder = tempfile::tempdir().expect("a temporary folder");

@@ -1,7 +1,8 @@
 //! What `dev` prints when the cluster is ready: a JSON line or text.
 
+use std::ffi::OsStr;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
@@ -33,12 +34,44 @@ pub struct SuggestedCommand {
     pub does: String,
 }
 
-pub fn commands(demo: Option<&str>) -> Vec<SuggestedCommand> {
-    let command = |command: &str, does: &str| SuggestedCommand { command: command.to_owned(), does: does.to_owned() };
+/// What the suggested commands can use on this machine.
+#[derive(Debug)]
+pub struct Programs {
+    /// How a shell starts this executable. After `cargo run` it is not in the `PATH`.
+    bellows: String,
+    has_curl: bool,
+}
+
+impl Programs {
+    /// `search_path` has the format of `PATH`.
+    pub fn find(executable: &Path, search_path: &OsStr) -> Self {
+        let find = |name| std::env::split_paths(search_path).find_map(|folder| folder.join(name).canonicalize().ok());
+        let is_installed = find("bellows").is_some_and(|found| found == executable);
+        let bellows = if is_installed { "bellows".to_owned() } else { shell_word(&executable.to_string_lossy()) };
+        Self { bellows, has_curl: find("curl").is_some() }
+    }
+}
+
+fn shell_word(text: &str) -> String {
+    match text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
+pub fn commands(demo: Option<&str>, programs: &Programs) -> Vec<SuggestedCommand> {
+    let command = |command: &str, does: &str| SuggestedCommand {
+        command: match command.strip_prefix("bellows ") {
+            Some(arguments) => format!("{} {arguments}", programs.bellows),
+            None => command.to_owned(),
+        },
+        does: does.to_owned(),
+    };
+    let get = if programs.has_curl { "curl" } else { "bellows demo-app --get" };
     match demo {
         Some(address) => vec![
             command(
-                &format!("curl '{address}/burn?seconds=60'"),
+                &format!("{get} '{address}/burn?seconds=60'"),
                 "burn CPU for a minute: the app scales from 1 replica to 5, and back afterwards",
             ),
             command("bellows explain demo", "why the app has this many replicas"),
@@ -81,6 +114,10 @@ fn text(ready: &DevReady, export: bool) -> String {
 mod tests {
     use super::*;
 
+    fn installed() -> Programs {
+        Programs { bellows: "bellows".to_owned(), has_curl: true }
+    }
+
     fn ready(demo: Option<&str>) -> DevReady {
         DevReady {
             ready: true,
@@ -92,7 +129,7 @@ mod tests {
             ingress: vec!["http://127.0.0.1:8080".to_owned()],
             nodes: vec!["node-1".to_owned()],
             demo: demo.map(str::to_owned),
-            commands: commands(demo),
+            commands: commands(demo, &installed()),
         }
     }
 
@@ -112,6 +149,26 @@ mod tests {
 
     #[test]
     fn both_variants_have_three_commands() {
-        assert_eq!((commands(None).len(), commands(Some("http://a")).len()), (3, 3));
+        assert_eq!((commands(None, &installed()).len(), commands(Some("http://a"), &installed()).len()), (3, 3));
+    }
+
+    #[test]
+    fn commands_use_only_programs_that_a_shell_finds() {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let bin = folder.path().canonicalize().expect("it exists");
+        let first_two = |executable: &Path| {
+            let commands = commands(Some("http://a"), &Programs::find(executable, bin.as_os_str()));
+            [commands[0].command.clone(), commands[1].command.clone()]
+        };
+        let built = Path::new("/src/bellows");
+        assert_eq!(
+            first_two(built),
+            ["/src/bellows demo-app --get 'http://a/burn?seconds=60'", "/src/bellows explain demo"]
+        );
+        for name in ["bellows", "curl"] {
+            std::fs::write(bin.join(name), "").expect("a file");
+        }
+        assert_eq!(first_two(&bin.join("bellows")), ["curl 'http://a/burn?seconds=60'", "bellows explain demo"]);
+        assert_eq!(first_two(Path::new("/Jo's src/bellows"))[1], r"'/Jo'\''s src/bellows' explain demo");
     }
 }

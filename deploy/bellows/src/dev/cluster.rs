@@ -11,7 +11,7 @@ use bellows_proto::operator::CreateTokenRequest;
 use bellows_types::error_chain;
 
 use super::agents;
-use super::announce::{self, DevReady};
+use super::announce::{self, DevReady, Programs};
 use super::plan::{self, DevFolders, NodePlan};
 use super::{addresses, demo, leftovers};
 use crate::connection::Connection;
@@ -58,6 +58,7 @@ impl DevCluster {
         requests::nodes_up(&mut connection, &names).await?;
         requests::remove_other_nodes(&mut connection, &names).await?;
         let demo = if config.demo { Some(start_demo(&mut connection, config, &globals.tenant).await?) } else { None };
+        let programs = Programs::find(&config.program, &std::env::var_os("PATH").unwrap_or_default());
         Ok(DevReady {
             ready: true,
             pid: std::process::id(),
@@ -67,7 +68,7 @@ impl DevCluster {
             dashboard: format!("http://{page}/"),
             ingress: ingresses.iter().map(|address| format!("http://{address}:{}", addresses::INGRESS_PORT)).collect(),
             nodes: names,
-            commands: announce::commands(demo.as_deref()),
+            commands: announce::commands(demo.as_deref(), &programs),
             demo,
         })
     }
