@@ -34,18 +34,24 @@ pub enum NetError {
         #[source]
         source: io::Error,
     },
-    #[error("`nft` not found, which isolates replicas in the network: install the package nftables")]
-    NftMissing,
-    #[error("cannot run `nft`")]
-    StartNft(#[source] io::Error),
-    #[error("`nft` did not finish within {seconds} s: another program may be changing the firewall rules")]
-    NftTimeout { seconds: u64 },
     #[error("cannot read the firewall rules")]
     ReadRules(#[source] io::Error),
+    #[error("cannot load the firewall rules that isolate replicas")]
+    LoadRules(#[source] io::Error),
     #[error(
-        "`nft` rejects the rules that isolate replicas. The kernel needs nf_tables with inet, fib and reject, and for egress also conntrack and masquerade: {0}"
+        "the firewall rules that isolate replicas need the capability CAP_NET_ADMIN: run as root, and if this is a container or a service, give it that capability"
     )]
-    RulesRejected(String),
+    RulesNotPermitted(#[source] io::Error),
+    #[error(
+        "the firewall rules that isolate replicas need the kernel module {name}: run `modprobe {name}`, or use a kernel built with {option}",
+        name = module.name,
+        option = module.option
+    )]
+    ModuleMissing {
+        module: KernelModule,
+        #[source]
+        source: io::Error,
+    },
     #[error("cannot remove the firewall table")]
     RemoveRules(#[source] io::Error),
     #[error("the addresses {subnet} are already used by {user} on this machine: choose another range")]
@@ -73,7 +79,42 @@ pub enum NetError {
     },
 }
 
+/// A part of nf_tables that a kernel can lack. The kernel loads an installed module by itself when a rule needs it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KernelModule {
+    name: &'static str,
+    option: &'static str,
+}
+
+impl KernelModule {
+    pub(super) const TABLES: Self = Self { name: "nf_tables", option: "CONFIG_NF_TABLES_INET" };
+    pub(super) const ROUTES: Self = Self { name: "nft_fib_inet", option: "CONFIG_NFT_FIB_INET" };
+    pub(super) const REJECT: Self = Self { name: "nft_reject_inet", option: "CONFIG_NFT_REJECT" };
+    pub(super) const CONNECTIONS: Self = Self { name: "nft_ct", option: "CONFIG_NFT_CT" };
+    pub(super) const NAT: Self = Self { name: "nft_chain_nat", option: "CONFIG_NFT_NAT" };
+    pub(super) const MASQUERADE: Self = Self { name: "nft_masq", option: "CONFIG_NFT_MASQ" };
+}
+
 impl NetError {
+    /// Explains why the kernel rejected a request that needs `module`.
+    pub(super) fn rules_rejected(module: KernelModule, source: io::Error) -> Self {
+        match source.raw_os_error() {
+            Some(libc::EPERM) => Self::RulesNotPermitted(source),
+            Some(libc::ENOENT | libc::EOPNOTSUPP | libc::EAFNOSUPPORT | libc::EPROTONOSUPPORT) => {
+                Self::ModuleMissing { module, source }
+            }
+            _ => Self::LoadRules(source),
+        }
+    }
+
+    /// Explains why the first request to nf_tables failed. Without that module, netfilter answers a query with EINVAL.
+    pub(super) fn no_tables(source: io::Error) -> Self {
+        match source.raw_os_error() {
+            Some(libc::EINVAL) => Self::ModuleMissing { module: KernelModule::TABLES, source },
+            _ => Self::rules_rejected(KernelModule::TABLES, source),
+        }
+    }
+
     pub(super) fn namespace(address: Ipv4Addr, action: &'static str) -> impl Fn(io::Error) -> Self {
         move |source| Self::Namespace { address, action, source }
     }

@@ -1,12 +1,11 @@
 //! The firewall table in the kernel.
 //!
-//! `nft` loads the whole table when the agent starts and when the first app gets egress. Later changes of the egress set are single netlink messages. Each
-//! makes the kernel wait for 15 ms until no packet uses the old set, so only real changes are sent.
+//! The whole table is loaded when the agent starts, when the first app gets egress, and when targets change. Other changes add an address to the egress
+//! set or remove one. Each change makes the kernel wait for 15 ms until no packet uses the old rules, so only real changes are sent.
 //!
 //! Other programs can remove the rules: `nft -f /etc/nftables.conf` and a restart of the firewall service usually begin with `flush ruleset`. A thread
 //! waits for changes and restores the table at once.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, OwnedFd};
@@ -18,11 +17,11 @@ use netlink_sys::protocols::NETLINK_NETFILTER;
 use rustix::event::{EventfdFlags, eventfd};
 
 use super::netlink::Netlink;
-use super::nftables::{self, Chain, RuleChanges, TableChange, transaction};
+use super::nftables::{self, Chain, FailedTransaction, RuleChanges, Transaction};
 use super::range_lock::RangeLock;
-use super::rules::{self, EgressRules};
+use super::rules::{self, EGRESS, EgressRules};
 use super::subnet::Ipv4Subnet;
-use super::{NetError, forwarding, nft};
+use super::{NetError, forwarding, takeover};
 use crate::spec::EgressTarget;
 
 /// Changes of rules are noticed at once. The regular check covers lost notifications and the sysctl for forwarding.
@@ -41,18 +40,16 @@ impl Firewall {
     pub fn open(subnet: Ipv4Subnet) -> Result<Self, NetError> {
         let name = rules::table(subnet);
         let range = RangeLock::acquire(subnet, &name)?;
-        let existing = match nft::run(&["list", "table", "inet", &name], "") {
-            // The table does not exist.
-            Err(NetError::RulesRejected(_)) => String::new(),
-            other => other?,
-        };
-        let state = TableState { egress: parse_egress(&existing), ..TableState::default() };
-        let socket = Mutex::new(Netlink::open(NETLINK_NETFILTER)?);
+        let socket = open_socket()?;
+        let existed = nftables::has_table(&socket, &name).map_err(NetError::no_tables)?;
+        let egress = takeover::read_egress(&socket, &name).map_err(NetError::ReadRules)?;
+        let state = TableState { egress, ..TableState::default() };
+        let socket = Mutex::new(socket);
         let table = Arc::new(Table { subnet, name, socket, state: Mutex::new(state), loaded: Condvar::new() });
         let loaded = table.load(table.state()).1;
         match loaded.and_then(|()| Watcher::start(Arc::clone(&table))) {
             Ok(watcher) => Ok(Self { table, watcher, _range: range }),
-            Err(error) if existing.is_empty() => Err(table.remove().err().unwrap_or(error)),
+            Err(error) if !existed => Err(table.remove().err().unwrap_or(error)),
             // Keep the rules of an earlier process for its replicas.
             Err(error) => Err(error),
         }
@@ -65,17 +62,15 @@ impl Firewall {
 
     /// Sets the destinations that an address may reach without egress. A change loads the whole table.
     pub fn set_egress_targets(&self, address: Ipv4Addr, targets: &[EgressTarget]) -> Result<(), NetError> {
-        let rules: Vec<_> = targets.iter().map(rules::target_rule).collect();
-        if self.table.state().egress.iter().filter_map(|egress| egress.targets.get(&address)).flatten().eq(&rules) {
+        if self.table.state().egress.iter().filter_map(|egress| egress.targets.get(&address)).flatten().eq(targets) {
             return Ok(());
         }
         let mut state = self.table.settled_state();
         let Some(egress) = &mut state.egress else {
-            return self
-                .table
-                .enable_egress(state, EgressRules { targets: [(address, rules)].into(), ..EgressRules::default() });
+            let first = EgressRules { targets: [(address, targets.to_vec())].into(), ..EgressRules::default() };
+            return self.table.enable_egress(state, first);
         };
-        let before = egress.targets.insert(address, rules).unwrap_or_default();
+        let before = egress.targets.insert(address, targets.to_vec()).unwrap_or_default();
         let (mut state, loaded) = self.table.load(state);
         if let (Err(_), Some(egress)) = (&loaded, &mut state.egress) {
             egress.targets.insert(address, before);
@@ -96,6 +91,30 @@ impl Firewall {
     }
 }
 
+/// Loads the rules for replicas without egress, to find out whether the kernel has all that they need. Call it in a temporary network namespace.
+pub fn try_rules(subnet: Ipv4Subnet) -> Result<(), NetError> {
+    rules::replace_table(&rules::table(subnet), subnet, None).commit(&open_socket()?).map_err(rejected)
+}
+
+/// Returns the base chains of all programs that drop packets unless a rule accepts them.
+pub fn chains_that_drop_by_default() -> Result<Vec<Chain>, NetError> {
+    let chains = nftables::chains(&open_socket()?).map_err(NetError::no_tables)?;
+    Ok(chains.into_iter().filter(|chain| chain.drops_by_default).collect())
+}
+
+pub fn open_socket() -> Result<Netlink, NetError> {
+    Netlink::open(NETLINK_NETFILTER).map_err(|error| match error {
+        NetError::Open { source, .. } if source.raw_os_error() == Some(libc::EPROTONOSUPPORT) => {
+            NetError::no_tables(source)
+        }
+        other => other,
+    })
+}
+
+fn rejected(FailedTransaction { needs, error }: FailedTransaction) -> NetError {
+    NetError::rules_rejected(needs, error)
+}
+
 #[derive(Debug)]
 struct Table {
     subnet: Ipv4Subnet,
@@ -110,7 +129,7 @@ struct Table {
 struct TableState {
     /// `None` until the first app gets egress.
     egress: Option<EgressRules>,
-    /// A thread runs `nft`, without holding the lock. Nothing else may change the table meanwhile.
+    /// A thread loads the table, without holding the lock. Nothing else may change the table meanwhile.
     is_loading: bool,
     /// The kernel's rules after the last load.
     rules: Vec<u8>,
@@ -138,12 +157,13 @@ impl Table {
         self.loaded.wait_while(self.state(), |state| state.is_loading).unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Loads the table for the current state. Releases the lock while `nft` runs.
+    /// Loads the table for the current state. Releases the lock while the kernel works.
     fn load<'a>(&'a self, mut state: MutexGuard<'a, TableState>) -> (MutexGuard<'a, TableState>, Result<(), NetError>) {
         state.is_loading = true;
-        let script = rules::script(self.subnet, &rules::links(self.subnet), state.egress.as_ref());
+        let transaction = rules::replace_table(&self.name, self.subnet, state.egress.as_ref());
         drop(state);
-        let loaded = nft::run(&["-f", "-"], &script).and_then(|_| self.kernel_rules().map_err(NetError::ReadRules));
+        let committed = transaction.commit(&self.socket()).map_err(rejected);
+        let loaded = committed.and_then(|()| self.kernel_rules().map_err(NetError::ReadRules));
         let mut state = self.state();
         state.is_loading = false;
         self.loaded.notify_all();
@@ -152,11 +172,11 @@ impl Table {
     }
 
     fn kernel_rules(&self) -> io::Result<Vec<u8>> {
-        nftables::rules_of(&self.socket(), &self.name)
+        nftables::encoded_rules(&self.socket(), &self.name)
     }
 
     fn set_egress(&self, address: Ipv4Addr, allowed: bool) -> Result<(), NetError> {
-        // Most launches change nothing and must not wait for `nft`.
+        // Most launches change nothing and must not wait for a load.
         if self.state().has_egress(address) == allowed {
             return Ok(());
         }
@@ -164,7 +184,10 @@ impl Table {
         let Some(egress) = &mut state.egress else {
             return self.enable_egress(state, EgressRules { addresses: [address].into(), ..EgressRules::default() });
         };
-        let changed = self.send(TableChange::Egress { address, allowed });
+        let changed = self.change(|transaction| match allowed {
+            true => transaction.add_addresses(EGRESS, [address]),
+            false => transaction.delete_address(EGRESS, address),
+        });
         let is_table_missing = matches!(&changed, Err(error) if error.raw_os_error() == Some(libc::ENOENT));
         if !is_table_missing {
             changed.map_err(NetError::configure(address, "change the firewall's egress set"))?;
@@ -187,13 +210,15 @@ impl Table {
         self.report_dropping_chains().map_err(NetError::ReadRules)
     }
 
-    fn send(&self, change: TableChange) -> io::Result<()> {
-        self.socket().acknowledged(&transaction(&self.name, change))
+    fn change(&self, describe: impl FnOnce(&mut Transaction<'_>)) -> io::Result<()> {
+        let mut transaction = Transaction::new(&self.name);
+        describe(&mut transaction);
+        transaction.commit(&self.socket()).map_err(|failed| failed.error)
     }
 
     fn remove(&self) -> Result<(), NetError> {
         let mut state = self.settled_state();
-        match self.send(TableChange::RemoveTable) {
+        match self.change(|transaction| transaction.delete_table()) {
             Err(error) if error.raw_os_error() != Some(libc::ENOENT) => return Err(NetError::RemoveRules(error)),
             _ => {}
         }
@@ -245,7 +270,8 @@ impl Table {
         let dropping = forwarding::dropping_chains(&chains);
         let before = std::mem::replace(&mut self.state().reported, dropping.clone());
         for chain in dropping.iter().filter(|chain| !before.contains(chain)) {
-            match forwarding::advice(chain, &chains) {
+            let advice = forwarding::advice(&self.socket(), chain, &chains);
+            match advice {
                 Ok(None) => {}
                 Ok(Some(advice)) => tracing::warn!(
                     "apps with egress cannot reach other machines, because the firewall chain {} of table {} drops forwarded packets: {advice}",
@@ -311,22 +337,3 @@ fn watch(table: &Table, changes: &RuleChanges, stop: &OwnedFd) {
         }
     }
 }
-
-/// Reads the egress rules from a listed table.
-fn parse_egress(listed: &str) -> Option<EgressRules> {
-    let inside = listed.split_once("elements = {").and_then(|(_, rest)| rest.split_once('}'));
-    let words = inside.map_or("", |(inside, _)| inside).split(|c: char| c == ',' || c.is_whitespace());
-    let addresses = words.filter_map(|word| word.parse().ok()).collect();
-    let forwarding_was_off = listed.contains(forwarding::MARKER_CHAIN);
-    let mut targets = BTreeMap::<_, Vec<_>>::new();
-    // Only the rules for targets begin with a single address.
-    for (address, rule) in listed.lines().filter_map(|line| line.trim().strip_prefix("ip saddr ")?.split_once(' ')) {
-        if let Ok(address) = address.parse() {
-            targets.entry(address).or_default().push(rule.to_owned());
-        }
-    }
-    listed.contains("masquerade").then_some(EgressRules { addresses, targets, forwarding_was_off })
-}
-
-#[cfg(test)]
-mod tests;

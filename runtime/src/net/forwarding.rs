@@ -2,10 +2,10 @@
 
 use std::io;
 
+use super::NetError;
 use super::netlink::Netlink;
-use super::nftables::{self, Chain};
-use super::rules::TABLE_PREFIX;
-use super::{NetError, nft};
+use super::nftables::{self, Chain, Expression, INET, IPV4, KernelRule, MetaKey};
+use super::rules::{LINK_PREFIX, TABLE_PREFIX};
 
 const IP_FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
 /// An empty chain with this name in a Bellows table records that forwarding was off before. So the last agent can turn it off again, even if it was
@@ -44,17 +44,16 @@ fn is_marker(chain: &Chain) -> bool {
     chain.name == MARKER_CHAIN && chain.table.starts_with(TABLE_PREFIX)
 }
 
-/// Returns the base chains of other programs that drop forwarded packets by default.
+/// Returns the base chains of other programs that drop forwarded IPv4 packets by default.
 pub fn dropping_chains(chains: &[Chain]) -> Vec<Chain> {
     let is_foreign = |chain: &&Chain| chain.drops_forwarded && !chain.table.starts_with(TABLE_PREFIX);
-    chains.iter().filter(is_foreign).cloned().collect()
+    chains.iter().filter(is_foreign).filter(|chain| [INET, IPV4].contains(&chain.family)).cloned().collect()
 }
 
 /// Describes how to allow egress in a chain that drops forwarded packets. Returns `None` if its table already has a rule for Bellows' links.
-pub fn advice(chain: &Chain, chains: &[Chain]) -> Result<Option<String>, NetError> {
-    let family = if chain.family == 1 { "inet" } else { "ip" };
-    let rules = nft::run(&["list", "table", family, &chain.table], "")?;
-    if rules.contains("iifname \"bw") {
+pub fn advice(socket: &Netlink, chain: &Chain, chains: &[Chain]) -> io::Result<Option<String>> {
+    let family = if chain.family == INET { "inet" } else { "ip" };
+    if nftables::rules_of(socket, chain.family, &chain.table)?.iter().any(is_for_replicas) {
         return Ok(None);
     }
     let has = |name: &str| chains.iter().any(|other| other.table == chain.table && other.name == name);
@@ -70,6 +69,14 @@ pub fn advice(chain: &Chain, chains: &[Chain]) -> Result<Option<String>, NetErro
             "run `{insert} iifname \"bw*\" accept` and `{insert} oifname \"bw*\" ct state established,related accept`"
         )
     }))
+}
+
+/// Recognizes `iifname "bw*"`, and `-i bw+` of iptables.
+fn is_for_replicas(rule: &KernelRule) -> bool {
+    rule.expressions.windows(2).any(|pair| {
+        matches!(pair, [Some(Expression::Meta(MetaKey::InputLink)), Some(Expression::Equal(name))]
+            if name.starts_with(LINK_PREFIX.as_bytes()))
+    })
 }
 
 fn iptables_rules(chain: &str) -> String {

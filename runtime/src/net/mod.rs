@@ -14,21 +14,31 @@ mod forwarding;
 mod manager;
 mod messages;
 mod netlink;
-mod nft;
 mod nftables;
 mod range_lock;
 mod rules;
 mod sockets;
 mod subnet;
 mod sysctl;
+mod takeover;
 
 pub use calls::{CallCapture, CallSockets};
 pub use container::ContainerNetwork;
 pub use diag::{is_listening, is_listening_here};
 pub use dial::{bytes_acknowledged, connect, established_connections, snmp_value, socket_in};
 pub use error::NetError;
+pub use firewall::{chains_that_drop_by_default, try_rules};
 pub use manager::NetworkManager;
 pub use netlink::Netlink;
-pub use nft::version as nft_version;
 pub use sockets::listeners;
 pub use subnet::{Ipv4Subnet, SubnetError};
+
+/// What the tests in `tests/firewall` use without a runtime.
+#[cfg(feature = "weakened-launcher")]
+pub mod for_tests {
+    pub use super::error::NetError;
+    pub use super::firewall::{Firewall, open_socket};
+    pub use super::forwarding::{advice, dropping_chains, is_on as is_forwarding};
+    pub use super::nftables::chains;
+    pub use super::sysctl::Sysctls;
+}

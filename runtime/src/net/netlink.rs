@@ -7,6 +7,8 @@ use netlink_packet_core::{
     NLM_F_ACK, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload, NetlinkSerializable,
 };
 use netlink_sys::{Socket, SocketAddr};
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, recv, sockopt};
 
 use super::NetError;
 
@@ -46,7 +48,7 @@ impl Netlink {
         let mut result = Ok(());
         loop {
             let (answer, _) = self.socket.recv_from_full()?;
-            let number = answer.get(NUMBER).map_or(u32::MAX, |b| u32::from_ne_bytes([b[0], b[1], b[2], b[3]]));
+            let number = number_of(&answer);
             // Answers to earlier requests have an index beyond `count`.
             let index = number.wrapping_sub(first);
             if index < count {
@@ -90,7 +92,7 @@ impl Netlink {
                 rest = following.get(length.next_multiple_of(4) - length..).unwrap_or_default();
                 match u16::from_ne_bytes([kind, kind_high]) {
                     _ if message[NUMBER] != number => {}
-                    DONE => return Ok(messages),
+                    DONE => return status_of(message).unwrap_or(Ok(())).map(|()| messages),
                     ERROR => parse_acknowledgement(message)?,
                     _ => messages.push(message.to_vec()),
                 }
@@ -103,24 +105,91 @@ impl Netlink {
         parse_acknowledgement(&self.exchange(packet)?)
     }
 
+    /// Sends a request for one object, and returns whether the kernel has it.
+    pub fn exists(&self, request: &[u8]) -> io::Result<bool> {
+        let answer = self.exchange(request)?;
+        match is_status(&answer).then(|| parse_acknowledgement(&answer)).transpose() {
+            Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(false),
+            other => other.map(|_| true),
+        }
+    }
+
+    /// Sends netfilter messages in one packet. One of them must request an acknowledgement. Returns the first error, with the index of its message.
+    /// An error of the whole batch has the index 0.
+    ///
+    /// The kernel has queued all answers when `send` returns. Waiting for the acknowledgement could take forever, because some errors end the batch.
+    pub fn batch(&self, messages: &[Vec<u8>]) -> Result<(), (usize, io::Error)> {
+        let first = self.reserve_numbers(messages.len() as u32);
+        let numbered =
+            (0..).zip(messages).map(|(index, one)| with_number(one, first.wrapping_add(index).to_ne_bytes()));
+        self.send_large(&numbered.collect::<Vec<_>>().concat()).map_err(|error| (0, error))?;
+        let mut first_error = None;
+        let mut is_acknowledged = false;
+        loop {
+            // An error ends with a copy of its request, which is cut off.
+            let mut answer = [0; STATUS.end];
+            match recv(&self.socket, &mut answer[..], RecvFlags::DONTWAIT) {
+                Ok(_) => {}
+                // With many errors, the kernel drops the later ones.
+                Err(Errno::NOBUFS | Errno::INTR) => continue,
+                Err(Errno::AGAIN) => break,
+                Err(errno) => return Err((0, errno.into())),
+            }
+            let index = number_of(&answer).wrapping_sub(first) as usize;
+            match parse_acknowledgement(&answer) {
+                _ if index >= messages.len() => {}
+                Ok(()) => is_acknowledged = true,
+                Err(error) => first_error = first_error.or(Some((index, error))),
+            }
+        }
+        match first_error {
+            None if is_acknowledged => Ok(()),
+            None => Err((0, io::Error::other("the kernel did not acknowledge the request"))),
+            Some(error) => Err(error),
+        }
+    }
+
+    /// The kernel rejects a packet that is larger than the socket's buffer.
+    fn send_large(&self, packet: &[u8]) -> io::Result<()> {
+        match self.socket.send(packet, 0) {
+            Err(error) if error.raw_os_error() == Some(libc::EMSGSIZE) => {
+                // Only root of the initial user namespace may exceed net.core.wmem_max.
+                sockopt::set_socket_send_buffer_size_force(&self.socket, packet.len())
+                    .or_else(|_| sockopt::set_socket_send_buffer_size(&self.socket, packet.len()))?;
+                self.socket.send(packet, 0).map(drop)
+            }
+            sent => sent.map(drop),
+        }
+    }
+
     fn reserve_numbers(&self, count: u32) -> u32 {
         self.next_number.fetch_add(count, Ordering::Relaxed)
     }
 }
 
 fn parse_acknowledgement(message: &[u8]) -> io::Result<()> {
-    let kind = message.get(4..6).map(|b| u16::from_ne_bytes([b[0], b[1]]));
-    match message.get(16..20).map(|b| i32::from_ne_bytes([b[0], b[1], b[2], b[3]])) {
-        Some(0) if kind == Some(ERROR) => Ok(()),
-        Some(code) if kind == Some(ERROR) => Err(io::Error::from_raw_os_error(-code)),
-        _ => Err(io::ErrorKind::InvalidData.into()),
-    }
+    status_of(message).filter(|_| is_status(message)).unwrap_or_else(|| Err(io::ErrorKind::InvalidData.into()))
+}
+
+fn is_status(message: &[u8]) -> bool {
+    message.get(4..6) == Some(&ERROR.to_ne_bytes())
+}
+
+fn status_of(message: &[u8]) -> Option<io::Result<()>> {
+    let code = i32::from_ne_bytes(message.get(STATUS)?.try_into().ok()?);
+    Some(if code == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(-code)) })
+}
+
+fn number_of(message: &[u8]) -> u32 {
+    message.get(NUMBER).map_or(u32::MAX, |b| u32::from_ne_bytes([b[0], b[1], b[2], b[3]]))
 }
 
 /// Message type of both errors and acknowledgements (error 0).
 const ERROR: u16 = 2;
 /// Position of the sequence number in the header.
 const NUMBER: std::ops::Range<usize> = 8..12;
+/// Position of the negative error number in an acknowledgement, and in the last message of a dump.
+const STATUS: std::ops::Range<usize> = 16..20;
 
 /// Sets the sequence number of all messages in a packet.
 fn with_number(packet: &[u8], number: [u8; 4]) -> Vec<u8> {

@@ -49,21 +49,3 @@ fn new_socket() -> io::Result<OwnedFd> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     Ok(socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?)
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_range_has_one_user_at_a_time() {
-        let subnet: Ipv4Subnet = "10.77.3.0/30".parse().expect("a subnet");
-        let name = format!("bellows-test-{}", std::process::id());
-        let first = RangeLock::acquire(subnet, &name).expect("free");
-        let second = RangeLock::acquire(subnet, &name).expect_err("taken").to_string();
-        if rustix::process::geteuid().is_root() {
-            assert!(second.contains("10.77.3.0/30") && second.contains(&std::process::id().to_string()), "{second}");
-        }
-        drop(first);
-        RangeLock::acquire(subnet, &name).expect("free again");
-    }
-}

@@ -1,4 +1,4 @@
-//! The node's firewall as text for `nft`. Each runtime has a table of its own, named after its subnet, so that several runtimes on a machine do not disturb
+//! The rules of the node's firewall. Each runtime has a table of its own, named after its subnet, so that several runtimes on a machine do not disturb
 //! each other. Launches change no rule.
 //!
 //! A replica may only answer connections from its own node. It cannot reach the node's ports, other replicas (not even of its own app: their traffic goes
@@ -8,11 +8,18 @@
 //!
 //! Apps with egress ([`EgressRules`]) have their addresses in the set `egress`. Connection tracking is used only then, because it costs time for
 //! every packet of the node.
+//!
+//! `tests/firewall/released` has the same rules in the syntax of `nft`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use super::forwarding::MARKER_CHAIN;
+use super::nftables::Expression::{
+    Accept, ConnectionState, DestinationType, Drop, Equal, HasReturnRoute, InConstants, InSet, Jump, Load, Mask,
+    Masquerade, Meta, NotEqual, RejectAsProhibited, RejectWithReset,
+};
+use super::nftables::{ConstantSet, Expression, HeaderField, Hook, IPV4, KeyType, MetaKey, Transaction};
 use super::subnet::Ipv4Subnet;
 use crate::spec::EgressTarget;
 
@@ -20,25 +27,13 @@ use crate::spec::EgressTarget;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EgressRules {
     pub addresses: BTreeSet<Ipv4Addr>,
-    /// Addresses that may reach only some destinations, each with its [`target_rule`]s.
-    pub targets: BTreeMap<Ipv4Addr, Vec<String>>,
+    /// Addresses that may reach only some destinations.
+    pub targets: BTreeMap<Ipv4Addr, Vec<EgressTarget>>,
     /// See [`MARKER_CHAIN`].
     pub forwarding_was_off: bool,
 }
 
 impl EgressRules {
-    fn elements(&self) -> String {
-        let addresses: Vec<String> = self.addresses.iter().map(Ipv4Addr::to_string).collect();
-        if addresses.is_empty() { String::new() } else { format!("elements = {{ {} }}", addresses.join(", ")) }
-    }
-
-    fn target_rules(&self) -> String {
-        self.targets
-            .iter()
-            .flat_map(|(address, rules)| rules.iter().map(move |rule| format!("  ip saddr {address} {rule}\n")))
-            .collect()
-    }
-
     pub fn set(&mut self, address: Ipv4Addr, allowed: bool) {
         if allowed {
             self.addresses.insert(address);
@@ -52,11 +47,36 @@ impl EgressRules {
 pub const TABLE_PREFIX: &str = "bellows_";
 /// Name of the set of addresses with egress.
 pub const EGRESS: &str = "egress";
+/// Name of the chain with the rules for [`EgressRules::targets`].
+pub const TARGETS: &str = "targets";
+/// The names of all links to replicas begin with this.
+pub const LINK_PREFIX: &str = "bw";
+
+/// Positions of the addresses in the IPv4 header.
+pub const SOURCE_OFFSET: u32 = 12;
+const DESTINATION_OFFSET: u32 = 16;
+/// TCP and UDP have it at the same position.
+pub const DESTINATION_PORT: HeaderField = HeaderField::Transport { offset: 2, bytes: 2 };
+const TCP: u8 = libc::IPPROTO_TCP as u8;
+const UDP: u8 = libc::IPPROTO_UDP as u8;
+const ICMP: u8 = libc::IPPROTO_ICMP as u8;
 
 /// Forbidden even with egress: this network, loopback, link-local (cloud metadata services offer credentials there), multicast, reserved.
-const FORBIDDEN: &str = "0.0.0.0/8, 127.0.0.0/8, 169.254.0.0/16, 224.0.0.0/3";
-const RESET: &str = "reject with tcp reset";
-const REFUSE: &str = "reject with icmpx type admin-prohibited";
+const FORBIDDEN: [(Ipv4Addr, u8); 4] = [
+    (Ipv4Addr::new(0, 0, 0, 0), 8),
+    (Ipv4Addr::new(127, 0, 0, 0), 8),
+    (Ipv4Addr::new(169, 254, 0, 0), 16),
+    (Ipv4Addr::new(224, 0, 0, 0), 3),
+];
+
+type Rule = Vec<Expression>;
+
+#[derive(Debug)]
+struct ChainRules {
+    name: &'static str,
+    hook: Option<Hook>,
+    rules: Vec<Rule>,
+}
 
 /// Returns the name of a runtime's table.
 pub fn table(subnet: Ipv4Subnet) -> String {
@@ -64,86 +84,175 @@ pub fn table(subnet: Ipv4Subnet) -> String {
     format!("{TABLE_PREFIX}{}", text.replace(['.', '/'], "_"))
 }
 
-/// Returns the whole table. It replaces an existing one in a single transaction.
-pub fn script(subnet: Ipv4Subnet, links: &[String], egress: Option<&EgressRules>) -> String {
-    let table = table(subnet);
-    let sources: String = links.iter().map(|link| format!("  iifname \"{link}*\" jump check_source\n")).collect();
-    let (beyond, established, outwards, masquerade) = match egress {
+/// Returns a transaction that creates the table, or replaces all rules and addresses in it.
+///
+/// Existing chains stay on their hooks, so each packet passes a chain with either its old rules or its new ones.
+pub fn replace_table<'a>(table: &'a str, subnet: Ipv4Subnet, egress: Option<&EgressRules>) -> Transaction<'a> {
+    let mut transaction = Transaction::new(table);
+    transaction.add_table();
+    transaction.flush_rules();
+    transaction.add_address_set(EGRESS);
+    transaction.flush_set(EGRESS);
+    transaction.add_addresses(EGRESS, egress.iter().flat_map(|egress| egress.addresses.iter().copied()));
+    let chains = chains(subnet, egress);
+    // A rule can only jump to a chain that exists.
+    for chain in &chains {
+        transaction.add_chain(chain.name, chain.hook);
+    }
+    for chain in &chains {
+        chain.rules.iter().for_each(|rule| transaction.add_rule(chain.name, rule));
+    }
+    transaction
+}
+
+fn chains(subnet: Ipv4Subnet, egress: Option<&EgressRules>) -> Vec<ChainRules> {
+    let chain = |name, hook, rules| ChainRules { name, hook, rules };
+    let in_subnet = |offset| [ipv4(), in_range(offset, subnet.first(), subnet.prefix(), Equal)].concat();
+    let from_replica = [in_subnet(SOURCE_OFFSET), link(MetaKey::InputLink, LINK_PREFIX, Equal)].concat();
+    let to_replica = [in_subnet(DESTINATION_OFFSET), link(MetaKey::OutputLink, LINK_PREFIX, Equal)].concat();
+    let forward = vec![rule([from_replica.clone()], Jump("outwards")), rule([to_replica], Jump("inwards"))];
+    let targets = egress.iter().flat_map(|egress| &egress.targets);
+    let targets = targets.flat_map(|(source, targets)| targets.iter().map(|target| target_rule(*source, target)));
+    let has_egress = egress.is_some();
+    let mut chains = vec![
+        chain("arriving", Some(Hook::RawPrerouting), arriving(subnet)),
+        chain("check_source", None, check_source(subnet, has_egress)),
+        chain("refuse", None, vec![rule([protocol(TCP)], RejectWithReset), vec![RejectAsProhibited]]),
+        chain("input", Some(Hook::Input), vec![rule([from_replica], Jump("node"))]),
+        chain("node", None, to_node()),
+        chain("forward", Some(Hook::Forward), forward),
+        chain(TARGETS, None, targets.collect()),
+        chain("outwards", None, outwards(has_egress)),
+        chain("inwards", None, has_egress.then(accept_established).into_iter().chain([vec![Drop]]).collect()),
+    ];
+    if let Some(egress) = egress {
+        let leaving = [in_subnet(SOURCE_OFFSET), link(MetaKey::OutputLink, LINK_PREFIX, NotEqual)];
+        chains.push(chain("translate", Some(Hook::SourceNat), vec![rule(leaving, Masquerade)]));
+        chains.extend(egress.forwarding_was_off.then(|| chain(MARKER_CHAIN, None, Vec::new())));
+    }
+    chains
+}
+
+fn arriving(subnet: Ipv4Subnet) -> Vec<Rule> {
+    links(subnet).iter().map(|name| rule([link(MetaKey::InputLink, name, Equal)], Jump("check_source"))).collect()
+}
+
+fn check_source(subnet: Ipv4Subnet, has_egress: bool) -> Vec<Rule> {
+    let mut rules = vec![
+        vec![Meta(MetaKey::Family), NotEqual(vec![IPV4]), Drop],
+        rule([ipv4(), in_range(SOURCE_OFFSET, subnet.first(), subnet.prefix(), NotEqual)], Drop),
+        vec![HasReturnRoute, Equal(vec![0; 4]), Drop],
+    ];
+    if !has_egress {
         // Refuse it here: a node that does not forward would drop such packets silently later.
-        None => ("  fib daddr type != local jump refuse\n", "", "", String::new()),
-        Some(_) => (
-            "",
-            "  ct state established,related accept\n",
-            "  ip saddr @egress accept\n  jump targets\n",
-            format!(
-                " chain translate {{\n  type nat hook postrouting priority srcnat; policy accept;\n  \
-                 ip saddr {subnet} oifname != \"bw*\" masquerade\n }}\n"
-            ),
-        ),
+        let local = u32::from(libc::RTN_LOCAL).to_ne_bytes();
+        rules.push(vec![DestinationType, NotEqual(local.into()), Jump("refuse")]);
+    }
+    rules
+}
+
+/// Accepts only answers to what the node sent.
+fn to_node() -> Vec<Rule> {
+    const TCP_FLAGS: HeaderField = HeaderField::Transport { offset: 13, bytes: 1 };
+    const SYN: u8 = 0x02;
+    const ACK: u8 = 0x10;
+    const ICMP_TYPE: HeaderField = HeaderField::Transport { offset: 0, bytes: 1 };
+    const ECHO_REPLY: u8 = 0;
+    const DESTINATION_UNREACHABLE: u8 = 3;
+    const TIME_EXCEEDED: u8 = 11;
+    let opens_connection = vec![Load(TCP_FLAGS), Mask(vec![SYN | ACK]), Equal(vec![SYN])];
+    let answers = vec![vec![ECHO_REPLY], vec![DESTINATION_UNREACHABLE], vec![TIME_EXCEEDED]];
+    let is_answer = vec![Load(ICMP_TYPE), InConstants(ConstantSet::Values(KeyType::IcmpType, answers))];
+    vec![
+        rule([protocol(TCP), opens_connection], RejectWithReset),
+        rule([protocol(TCP)], Accept),
+        rule([ipv4(), protocol(ICMP), is_answer], Accept),
+        vec![RejectAsProhibited],
+    ]
+}
+
+fn outwards(has_egress: bool) -> Vec<Rule> {
+    let ranges = FORBIDDEN.map(|(first, prefix)| u32::from(first)..=u32::from(first) | !netmask(prefix));
+    let is_forbidden = vec![address(DESTINATION_OFFSET), InConstants(ConstantSet::AddressRanges(ranges.into()))];
+    let mut rules = Vec::from_iter(has_egress.then(accept_established));
+    rules.push(rule([link(MetaKey::OutputLink, LINK_PREFIX, Equal)], Jump("refuse")));
+    rules.push(rule([ipv4(), is_forbidden], Jump("refuse")));
+    if has_egress {
+        rules.push(rule([ipv4(), vec![address(SOURCE_OFFSET), InSet(EGRESS.to_owned())]], Accept));
+        rules.push(vec![Jump(TARGETS)]);
+    }
+    rules.push(vec![Jump("refuse")]);
+    rules
+}
+
+fn accept_established() -> Rule {
+    const ESTABLISHED: u32 = 1 << 1;
+    const RELATED: u32 = 1 << 2;
+    vec![ConnectionState, Mask((ESTABLISHED | RELATED).to_ne_bytes().into()), NotEqual(vec![0; 4]), Accept]
+}
+
+/// Returns the rule that lets `source` reach a target.
+pub fn target_rule(source: Ipv4Addr, EgressTarget { first, prefix, ports }: &EgressTarget) -> Rule {
+    let from = in_range(SOURCE_OFFSET, source, 32, Equal);
+    let to = in_range(DESTINATION_OFFSET, *first, *prefix, Equal);
+    let is_port = match ports.as_slice() {
+        [] => return rule([ipv4(), from, to], Accept),
+        [port] => Equal(port.to_be_bytes().into()),
+        _ => {
+            let distinct = BTreeSet::from_iter(ports).into_iter().map(|port| port.to_be_bytes().into());
+            InConstants(ConstantSet::Values(KeyType::Port, distinct.collect()))
+        }
     };
-    let elements = egress.map(EgressRules::elements).unwrap_or_default();
-    let targets = egress.map(EgressRules::target_rules).unwrap_or_default();
-    let marker = egress
-        .filter(|egress| egress.forwarding_was_off)
-        .map_or(String::new(), |_| format!(" chain {MARKER_CHAIN} {{ }}\n"));
-    format!(
-        "add table inet {table}
-add set inet {table} {EGRESS} {{ type ipv4_addr; }}
-flush set inet {table} {EGRESS}
-flush table inet {table}
-table inet {table} {{
- set {EGRESS} {{ type ipv4_addr; {elements} }}
-{marker} chain arriving {{
-  type filter hook prerouting priority raw; policy accept;
-{sources} }}
- chain check_source {{
-  meta nfproto != ipv4 drop
-  ip saddr != {subnet} drop
-  fib saddr . iif oif missing drop
-{beyond} }}
- chain refuse {{
-  meta l4proto tcp {RESET}
-  {REFUSE}
- }}
- chain input {{
-  type filter hook input priority filter; policy accept;
-  ip saddr {subnet} iifname \"bw*\" jump node
- }}
- chain node {{
-  tcp flags & (syn | ack) == syn {RESET}
-  meta l4proto tcp accept
-  icmp type {{ echo-reply, destination-unreachable, time-exceeded }} accept
-  {REFUSE}
- }}
- chain forward {{
-  type filter hook forward priority filter; policy accept;
-  ip saddr {subnet} iifname \"bw*\" jump outwards
-  ip daddr {subnet} oifname \"bw*\" jump inwards
- }}
- chain targets {{
-{targets} }}
- chain outwards {{
-{established}  oifname \"bw*\" jump refuse
-  ip daddr {{ {FORBIDDEN} }} jump refuse
-{outwards}  jump refuse
- }}
- chain inwards {{
-{established}  drop
- }}
-{masquerade}}}
-"
-    )
+    let has_ports = InConstants(ConstantSet::Values(KeyType::Protocol, vec![vec![TCP], vec![UDP]]));
+    rule([ipv4(), from, to, vec![Meta(MetaKey::Protocol), has_ports, Load(DESTINATION_PORT), is_port]], Accept)
+}
+
+fn rule<const COUNT: usize>(tests: [Vec<Expression>; COUNT], action: Expression) -> Rule {
+    tests.into_iter().flatten().chain([action]).collect()
+}
+
+/// Must come before a test of the IPv4 header, because the table also receives IPv6.
+fn ipv4() -> Vec<Expression> {
+    vec![Meta(MetaKey::Family), Equal(vec![IPV4])]
+}
+
+fn protocol(number: u8) -> Vec<Expression> {
+    vec![Meta(MetaKey::Protocol), Equal(vec![number])]
+}
+
+fn link(direction: MetaKey, name_prefix: &str, compare: fn(Vec<u8>) -> Expression) -> Vec<Expression> {
+    vec![Meta(direction), compare(name_prefix.into())]
+}
+
+fn address(offset: u32) -> Expression {
+    Load(HeaderField::Network { offset, bytes: 4 })
+}
+
+/// A prefix of whole bytes needs no mask.
+fn in_range(offset: u32, first: Ipv4Addr, prefix: u8, compare: fn(Vec<u8>) -> Expression) -> Vec<Expression> {
+    let mask = netmask(prefix);
+    let first = (u32::from(first) & mask).to_be_bytes();
+    match first.get(..usize::from(prefix / 8)) {
+        Some(bytes) if prefix.is_multiple_of(8) && !bytes.is_empty() => {
+            vec![Load(HeaderField::Network { offset, bytes: bytes.len() as u32 }), compare(bytes.into())]
+        }
+        _ => vec![address(offset), Mask(mask.to_be_bytes().into()), compare(first.into())],
+    }
+}
+
+fn netmask(prefix: u8) -> u32 {
+    !u32::MAX.checked_shr(prefix.into()).unwrap_or(0)
 }
 
 /// Returns prefixes that match the host's link names for all addresses in the subnet. Names contain the address in hexadecimal, four bits a digit.
-pub fn links(subnet: Ipv4Subnet) -> Vec<String> {
+fn links(subnet: Ipv4Subnet) -> Vec<String> {
     let (first, prefix) = (u32::from(subnet.first()), u32::from(subnet.prefix()));
     let digits = prefix.div_ceil(4);
     let unit = 32 - digits * 4;
     let count = 1_u32 << (digits * 4 - prefix);
     let name = |number: u32| {
         let text = format!("{:08x}", first + (number << unit));
-        format!("bw{}", text.get(..digits as usize).unwrap_or_default())
+        format!("{LINK_PREFIX}{}", text.get(..digits as usize).unwrap_or_default())
     };
     (0..count).map(name).collect()
 }
@@ -151,15 +260,7 @@ pub fn links(subnet: Ipv4Subnet) -> Vec<String> {
 /// Returns the name of a link's host end. The address makes it unique on the machine. The generation distinguishes it from an earlier link of the same
 /// address, which disappears only some milliseconds after its namespace was closed.
 pub fn link_name(address: Ipv4Addr, generation: u16) -> String {
-    format!("bw{:08x}{generation:04x}", u32::from(address))
-}
-
-/// Returns the part of a rule after its source address.
-pub fn target_rule(EgressTarget { first, prefix, ports }: &EgressTarget) -> String {
-    match ports.iter().map(u16::to_string).collect::<Vec<_>>().join(", ").as_str() {
-        "" => format!("ip daddr {first}/{prefix} accept"),
-        ports => format!("ip daddr {first}/{prefix} meta l4proto {{ tcp, udp }} th dport {{ {ports} }} accept"),
-    }
+    format!("{LINK_PREFIX}{:08x}{generation:04x}", u32::from(address))
 }
 
 #[cfg(test)]
@@ -187,12 +288,14 @@ mod tests {
 
     #[test]
     fn connection_tracking_is_used_only_with_egress() {
-        let links = links(subnet("10.1.0.0/22"));
-        let of = |egress| script(subnet("10.1.0.0/22"), &links, egress);
-        assert!(!of(None).contains(" ct ") && !of(None).contains("type nat"));
+        let uses = |egress, expression| {
+            let chains = chains(subnet("10.1.0.0/22"), egress);
+            chains.iter().flat_map(|chain| &chain.rules).any(|rule| rule.contains(&expression))
+        };
+        assert!(!uses(None, ConnectionState));
+        assert!(chains(subnet("10.1.0.0/22"), None).iter().all(|chain| chain.hook != Some(Hook::SourceNat)));
         let egress = EgressRules::default();
-        let enabled = of(Some(&egress));
-        assert!(enabled.contains("ip saddr @egress accept") && enabled.contains("masquerade"));
+        assert!(uses(Some(&egress), InSet(EGRESS.to_owned())) && uses(Some(&egress), Masquerade));
     }
 
     #[test]

@@ -6,11 +6,11 @@ use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage};
-use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
+use netlink_sys::protocols::NETLINK_ROUTE;
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
 use super::{Probed, required, yes};
-use crate::net::{self, Netlink};
+use crate::net::{self, Ipv4Subnet, Netlink};
 
 pub fn rows() -> Vec<Probed> {
     vec![
@@ -34,13 +34,9 @@ pub fn rows() -> Vec<Probed> {
             required(
                 "nf_tables",
                 "isolating replicas in the network",
-                "modprobe nf_tables; a kernel built with CONFIG_NF_TABLES_INET and CONFIG_NFT_FIB_INET",
+                "modprobe -a nf_tables nft_fib_inet nft_reject_inet; a kernel built with CONFIG_NF_TABLES_INET, CONFIG_NFT_FIB_INET and CONFIG_NFT_REJECT",
             ),
             in_new_network(nf_tables),
-        ),
-        (
-            required("the program nft", "loading the firewall rules", "install nftables"),
-            net::nft_version().map_err(io::Error::other),
         ),
     ]
 }
@@ -64,20 +60,9 @@ fn veth() -> io::Result<String> {
     yes(netlink.request(vec![(RouteNetlinkMessage::NewLink(link), NLM_F_CREATE | NLM_F_EXCL)]))
 }
 
-/// Requests the generation number of the rules (NFT_MSG_GETGEN): `struct nlmsghdr` and `struct nfgenmsg`.
 fn nf_tables() -> io::Result<String> {
-    const BYTES: usize = 20;
-    const GET_GENERATION: u16 = 10 << 8 | 16;
-    const NEW_GENERATION: u16 = 10 << 8 | 15;
-    let mut request = [0_u8; BYTES];
-    request[0..4].copy_from_slice(&(BYTES as u32).to_ne_bytes());
-    request[4..6].copy_from_slice(&GET_GENERATION.to_ne_bytes());
-    request[6..8].copy_from_slice(&netlink_packet_core::NLM_F_REQUEST.to_ne_bytes());
-    let answer = Netlink::open(NETLINK_NETFILTER).map_err(io::Error::other)?.exchange(&request)?;
-    match answer.get(4..6).map(|kind| u16::from_ne_bytes([kind[0], kind[1]])) {
-        Some(NEW_GENERATION) => Ok("yes".to_owned()),
-        _ => Err(io::Error::other("unexpected answer from the kernel")),
-    }
+    let subnet = Ipv4Subnet::new(Ipv4Addr::new(10, 0, 0, 0), 24).map_err(io::Error::other)?;
+    yes(net::try_rules(subnet).map_err(io::Error::other))
 }
 
 /// Looks up a listener of this process.

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use bellows_runtime::Runtime;
-use serde_json::Value;
+use bellows_types::error_chain;
 
 use super::Finding;
 use crate::units::show_bytes;
@@ -66,18 +66,12 @@ fn kernel(state: &Path) -> Vec<Finding> {
 }
 
 fn firewall() -> Finding {
-    let Some(listed) =
-        stdout("nft", &["--json", "list", "chains"]).and_then(|text| serde_json::from_str::<Value>(&text).ok())
-    else {
-        return Finding::new("firewall", false, "`nft` does not work", "install nftables");
+    let dropping = match bellows_runtime::chains_that_drop_by_default() {
+        Ok(dropping) => dropping,
+        Err(error) => return Finding::new("firewall", false, error_chain(&error), "run `bellows agent --check`"),
     };
-    let dropping = listed["nftables"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(|entry| &entry["chain"])
-        .filter(|chain| chain["policy"] == "drop");
-    let names: Vec<_> = dropping.map(|chain| format!("chain {} of table {}", chain["name"], chain["table"])).collect();
+    let names: Vec<_> =
+        dropping.iter().map(|chain| format!("chain {:?} of table {:?}", chain.name, chain.table)).collect();
     let found =
         format!("drops by default: {}", if names.is_empty() { "no chain".to_owned() } else { names.join(", ") });
     Finding::new(

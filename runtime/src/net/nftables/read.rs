@@ -1,0 +1,135 @@
+//! Reads tables, chains, rules and sets from the kernel.
+
+use std::ffi::CStr;
+use std::io;
+
+use netlink_bindings::nftables::{
+    ChainAttrs, PushChainAttrs, PushRuleAttrs, PushSetelemListAttrs, PushTableAttrs, RuleAttrs, SetelemListAttrs,
+    VerdictCode,
+};
+use netlink_packet_core::NLM_F_DUMP;
+
+use super::expression::Expression;
+use super::{HEADER_BYTES, INET, request};
+use crate::net::netlink::Netlink;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Chain {
+    /// `NFPROTO_*`.
+    pub family: u8,
+    pub table: String,
+    pub name: String,
+    /// A base chain that drops packets unless a rule accepts them.
+    pub drops_by_default: bool,
+    /// Such a chain for forwarded packets.
+    pub drops_forwarded: bool,
+    /// A base chain that translates the source addresses of leaving packets, as programs with containers or virtual machines use.
+    pub translates_sources: bool,
+}
+
+#[derive(Debug)]
+pub struct KernelRule {
+    pub chain: String,
+    /// `None` stands for an expression that [`Expression::decode`] does not know.
+    pub expressions: Vec<Option<Expression>>,
+}
+
+pub fn has_table(socket: &Netlink, table: &str) -> io::Result<bool> {
+    let name = PushTableAttrs::new(Vec::new()).push_name_bytes(table.as_bytes());
+    socket.exists(&request(libc::NFT_MSG_GETTABLE, 0, INET, &name.end_nested()))
+}
+
+pub fn has_chain(socket: &Netlink, table: &str, chain: &str) -> io::Result<bool> {
+    let name = PushChainAttrs::new(Vec::new()).push_table_bytes(table.as_bytes()).push_name_bytes(chain.as_bytes());
+    socket.exists(&request(libc::NFT_MSG_GETCHAIN, 0, INET, &name.end_nested()))
+}
+
+/// Returns the chains of all tables.
+pub fn chains(socket: &Netlink) -> io::Result<Vec<Chain>> {
+    let all = request(libc::NFT_MSG_GETCHAIN, NLM_F_DUMP, libc::NFPROTO_UNSPEC as u8, &[]);
+    Ok(socket.dump(&all)?.iter().map(|chain| parse_chain(chain)).collect())
+}
+
+/// Returns all rules of a table in the kernel's encoding, for comparisons. Includes the rules' handles, so rules that were loaded again differ.
+pub fn encoded_rules(socket: &Netlink, table: &str) -> io::Result<Vec<u8>> {
+    // The header contains the generation, which every change increases.
+    Ok(dump_rules(socket, INET, table)?.iter().flat_map(|rule| attributes(rule)).copied().collect())
+}
+
+pub fn rules_of(socket: &Netlink, family: u8, table: &str) -> io::Result<Vec<KernelRule>> {
+    Ok(dump_rules(socket, family, table)?.iter().map(|rule| parse_rule(rule)).collect())
+}
+
+/// Returns the values in a set, in no particular order.
+pub fn keys_of<const BYTES: usize>(socket: &Netlink, table: &str, set: &str) -> io::Result<Vec<[u8; BYTES]>> {
+    let name = PushSetelemListAttrs::new(Vec::new()).push_table_bytes(table.as_bytes()).push_set_bytes(set.as_bytes());
+    let mut keys = Vec::new();
+    for message in socket.dump(&request(libc::NFT_MSG_GETSETELEM, NLM_F_DUMP, INET, &name.end_nested()))? {
+        let elements = SetelemListAttrs::new(attributes(&message)).get_elements().map_err(invalid)?;
+        for element in elements.get_elem() {
+            let key = element.get_key().and_then(|key| key.get_value()).map_err(invalid)?;
+            keys.push(key.try_into().map_err(invalid)?);
+        }
+    }
+    Ok(keys)
+}
+
+fn dump_rules(socket: &Netlink, family: u8, table: &str) -> io::Result<Vec<Vec<u8>>> {
+    let filter = PushRuleAttrs::new(Vec::new()).push_table_bytes(table.as_bytes());
+    socket.dump(&request(libc::NFT_MSG_GETRULE, NLM_F_DUMP, family, &filter.end_nested()))
+}
+
+fn parse_rule(message: &[u8]) -> KernelRule {
+    let rule = RuleAttrs::new(attributes(message));
+    let expressions = rule.get_expressions().into_iter().flat_map(|list| list.get_elem());
+    KernelRule {
+        chain: text(rule.get_chain().ok()),
+        expressions: expressions.map(|one| Expression::decode(&one)).collect(),
+    }
+}
+
+fn parse_chain(message: &[u8]) -> Chain {
+    const FAMILY: usize = 16;
+    let chain = ChainAttrs::new(attributes(message));
+    let is_at = |hook: i32| chain.get_hook().and_then(|hook| hook.get_num()).is_ok_and(|number| number == hook as u32);
+    let drops_by_default = chain.get_policy().is_ok_and(|policy| policy == VerdictCode::Drop as u32);
+    Chain {
+        family: message.get(FAMILY).copied().unwrap_or_default(),
+        table: text(chain.get_table().ok()),
+        name: text(chain.get_name().ok()),
+        drops_by_default,
+        drops_forwarded: drops_by_default && is_at(libc::NF_INET_FORWARD),
+        translates_sources: is_at(libc::NF_INET_POST_ROUTING) && chain.get_type().is_ok_and(|kind| kind == c"nat"),
+    }
+}
+
+fn attributes(message: &[u8]) -> &[u8] {
+    message.get(HEADER_BYTES..).unwrap_or_default()
+}
+
+fn text(value: Option<&CStr>) -> String {
+    value.unwrap_or_default().to_string_lossy().into_owned()
+}
+
+fn invalid(error: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn base_chain(policy: u32) -> Vec<u8> {
+        let chain = PushChainAttrs::new(Vec::new()).push_table(c"filter").push_handle(7).push_name(c"FORWARD");
+        let chain = chain.nested_hook().push_num(2).push_priority(0).end_nested().push_policy(policy);
+        request(libc::NFT_MSG_NEWCHAIN, 0, 2, &chain.end_nested())
+    }
+
+    #[test]
+    fn recognizes_chains_that_drop_forwarded_packets() {
+        let chain = parse_chain(&base_chain(0));
+        assert_eq!((chain.family, chain.table.as_str(), chain.name.as_str()), (2, "filter", "FORWARD"));
+        assert!(chain.drops_forwarded && !parse_chain(&base_chain(1)).drops_forwarded);
+        assert_eq!(parse_chain(&[]), Chain::default());
+    }
+}

@@ -1,0 +1,146 @@
+//! Loading, restoring and removing the table, beside other agents and other firewalls.
+
+use bellows_runtime::net_for_tests::{NetError, advice, chains, dropping_chains, is_forwarding, open_socket};
+use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
+
+use super::support::wait_until;
+use super::*;
+
+#[test]
+fn removed_rules_are_restored() {
+    own_network_with_nft();
+    let firewall = open(SUBNET);
+    firewall.set_egress(replica(4), true).expect("allowed");
+    firewall.set_egress_targets(replica(5), &[target([192, 0, 2, 0], 24, &[80, 443])]).expect("allowed");
+    let before = listed();
+    assert!(before.contains("chain forward") && before.contains("10.77.16.4"), "{before}");
+    for change in ["flush ruleset", "flush chain inet bellows_10_77_16_0_20 forward"] {
+        nft(change);
+        wait_until(change, || blocks(&listed()) == blocks(&before));
+    }
+    firewall.remove().expect("removed");
+    assert_eq!(listed(), "");
+}
+
+#[test]
+fn a_second_process_cannot_use_the_same_addresses() {
+    own_network_with_nft();
+    let firewall = open(SUBNET);
+    let before = listed();
+    let error = Firewall::open(SUBNET.parse().expect("a subnet")).expect_err("in use");
+    assert!(matches!(error, NetError::RangeInUse { .. }), "{error}");
+    let message = error.to_string();
+    assert!(message.contains(SUBNET) && message.contains(&std::process::id().to_string()), "{message}");
+    assert_eq!(listed(), before);
+    drop(firewall);
+    open(SUBNET).remove().expect("removed");
+}
+
+#[test]
+fn rules_and_egress_outlive_the_process() {
+    own_network_with_nft();
+    let first = open(SUBNET);
+    first.set_egress(replica(4), true).expect("allowed");
+    drop(first);
+    assert!(listed().contains("10.77.16.4"));
+    let second = open(SUBNET);
+    assert!(listed().contains("10.77.16.4"));
+    second.set_egress(replica(4), false).expect("forbidden");
+    assert!(!listed().contains("10.77.16.4"), "the later process knows that the address had egress");
+    second.remove().expect("removed");
+    assert!(!is_forwarding(), "turned off by the later process");
+}
+
+/// The addresses need several messages, and the rules are larger than a socket's buffer.
+#[test]
+fn a_large_table_is_taken_over() {
+    own_network_with_nft();
+    let first = open(SUBNET);
+    let targets: Vec<_> = (0..400).map(|port| target([192, 0, 2, 0], 24, &[1000 + port, 2000 + port])).collect();
+    first.set_egress_targets(replica(1), &targets).expect("allowed");
+    drop(first);
+    let addresses: Vec<_> =
+        (0..4095).map(|number| Ipv4Addr::from(u32::from(replica(1)) + number).to_string()).collect();
+    // Few enough for the buffer that `nft` gets in a user namespace.
+    for some in addresses.chunks(1000) {
+        nft(&format!("add element inet bellows_10_77_16_0_20 egress {{ {} }}", some.join(", ")));
+    }
+    let before = listed();
+    assert_eq!(before.matches("th dport").count(), targets.len());
+    let _second = open(SUBNET);
+    assert!(listed() == before, "the table has changed");
+}
+
+#[test]
+fn a_rejected_load_changes_nothing() {
+    own_network_with_nft();
+    // The chain is on another hook than the firewall needs.
+    nft("table inet bellows_10_77_16_0_20 { chain input { type filter hook output priority 0; tcp dport 1 drop; }\n}");
+    let before = listed();
+    Firewall::open(SUBNET.parse().expect("a subnet")).expect_err("rejected");
+    assert_eq!(listed(), before);
+}
+
+#[test]
+fn a_missing_capability_is_named() {
+    isolation::own_network();
+    let mut own = capabilities(None).expect("this thread's capabilities");
+    own.effective.remove(CapabilitySet::NET_ADMIN);
+    set_capabilities(None, own).expect("a thread may drop capabilities");
+    let message = Firewall::open(SUBNET.parse().expect("a subnet")).expect_err("not permitted").to_string();
+    assert!(message.contains("CAP_NET_ADMIN: run as root"), "{message}");
+}
+
+#[test]
+fn the_last_agent_with_egress_turns_forwarding_off() {
+    isolation::own_network();
+    set_forwarding(false);
+    let firewalls = [SUBNET, "10.77.5.0/24"].map(open);
+    assert!(!is_forwarding());
+    firewalls[0].set_egress(replica(1), true).expect("allowed");
+    firewalls[1].set_egress(Ipv4Addr::new(10, 77, 5, 1), true).expect("allowed");
+    firewalls[0].remove().expect("removed");
+    assert!(is_forwarding(), "the other agent needs it");
+    firewalls[1].remove().expect("removed");
+    assert!(!is_forwarding());
+}
+
+#[test]
+fn chains_that_drop_egress_come_with_a_rule() {
+    own_network_with_nft();
+    let socket = open_socket().expect("a socket");
+    let current_advice = || {
+        let chains = chains(&socket).expect("chains");
+        dropping_chains(&chains).first().and_then(|chain| advice(&socket, chain, &chains).expect("readable"))
+    };
+    let advice = |rules: &str| {
+        nft(&format!("flush ruleset\n{rules}"));
+        current_advice()
+    };
+    let forward = |more: &str, rule: &str| {
+        advice(&format!(
+            "table ip filter {{ {more}\n chain FORWARD {{ type filter hook forward priority 0; policy drop; {rule} }}\n}}"
+        ))
+    };
+    let docker = forward("chain DOCKER-USER {}", "").expect("blocked");
+    assert!(docker.contains("iptables -I DOCKER-USER -i bw+ -j ACCEPT"), "{docker}");
+    let ufw = forward("chain ufw-before-forward {}", "").expect("blocked");
+    assert!(ufw.contains("/etc/ufw/before.rules"), "{ufw}");
+    assert!(forward("", "").expect("blocked").contains("iptables -I FORWARD"));
+    assert_eq!(forward("", "iifname \"bw*\" accept;"), None, "already allowed");
+    assert!(forward("", "iifname != \"bw*\" accept;").is_some());
+    let own = advice("table inet own { chain fw { type filter hook forward priority 0; policy drop; }\n}");
+    nft(own.expect("blocked").split('`').nth(1).expect("a command").strip_prefix("nft ").expect("for nft"));
+    assert_eq!(current_advice(), None, "the offered rule allows it");
+    assert_eq!(advice("table inet open { chain fw { type filter hook forward priority 0; policy accept; }\n}"), None);
+    assert_eq!(advice("table ip6 six { chain fw { type filter hook forward priority 0; policy drop; }\n}"), None);
+}
+
+#[test]
+fn chains_that_drop_by_default_are_listed() {
+    own_network_with_nft();
+    let _firewall = open(SUBNET);
+    nft("table ip host { chain in { type filter hook input priority 0; policy drop; }\n chain plain {}\n}");
+    let found = bellows_runtime::chains_that_drop_by_default().expect("chains");
+    assert_eq!(found.iter().map(|chain| (&*chain.table, &*chain.name)).collect::<Vec<_>>(), [("host", "in")]);
+}

@@ -1,0 +1,76 @@
+//! The firewall against the kernel. Each test has a network namespace of its own, and looks at the rules with `nft`, as an operator would.
+
+#[macro_use]
+extern crate bellows_testkit;
+
+mod bare;
+mod lifecycle;
+mod released;
+#[path = "../support/mod.rs"]
+mod support;
+mod sysctls;
+mod upgrade;
+
+use std::io::Write;
+use std::net::Ipv4Addr;
+use std::process::{Command, Stdio};
+
+use bellows_runtime::net_for_tests::Firewall;
+use bellows_runtime::spec::EgressTarget;
+use bellows_testkit::{isolation, needs};
+
+bellows_testkit::main!();
+
+/// The subnet of the recorded rules with egress.
+const SUBNET: &str = "10.77.16.0/20";
+
+fn own_network_with_nft() {
+    needs::programs(&["nft"]);
+    isolation::own_network();
+    // A new namespace copies this from the machine.
+    set_forwarding(false);
+}
+
+fn set_forwarding(on: bool) {
+    std::fs::write("/proc/sys/net/ipv4/ip_forward", if on { "1" } else { "0" }).expect("the sysctl");
+}
+
+fn open(subnet: &str) -> Firewall {
+    Firewall::open(subnet.parse().expect("a subnet")).expect("a firewall")
+}
+
+/// Returns an address of [`SUBNET`].
+fn replica(last_byte: u8) -> Ipv4Addr {
+    Ipv4Addr::new(10, 77, 16, last_byte)
+}
+
+fn target(first: [u8; 4], prefix: u8, ports: &[u16]) -> EgressTarget {
+    EgressTarget { first: first.into(), prefix, ports: ports.to_vec() }
+}
+
+/// Runs a program that must succeed, and returns its output.
+fn run(program: &str, arguments: &[&str], input: &str) -> String {
+    let mut command = Command::new(program);
+    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().expect(program);
+    child.stdin.take().expect("a pipe").write_all(input.as_bytes()).expect("it reads its input");
+    let output = child.wait_with_output().expect("it exits");
+    assert!(output.status.success(), "{program} {arguments:?} {input}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).expect("text")
+}
+
+fn nft(script: &str) {
+    run("nft", &["-f", "/dev/stdin"], script);
+}
+
+fn listed() -> String {
+    run("nft", &["list", "ruleset"], "")
+}
+
+/// Returns the sets and chains of one listed table. Chains are listed in the order of their creation, which has no effect, so they are sorted.
+fn blocks(listed: &str) -> Vec<String> {
+    let inside = listed.split_once('\n').map_or("", |(_, rest)| rest.trim_end().trim_end_matches('}'));
+    let mut blocks: Vec<_> = inside.split("\n\n").map(|block| block.trim().to_owned()).collect();
+    blocks.sort_unstable();
+    blocks
+}

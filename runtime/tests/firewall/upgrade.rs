@@ -1,0 +1,93 @@
+//! Sends packets through the node while agents take over the table. The replica and the other machine are network namespaces of the test.
+
+use std::fs::File;
+use std::io::ErrorKind;
+use std::net::UdpSocket;
+use std::os::fd::{AsFd, AsRawFd};
+use std::sync::mpsc::{self, TryRecvError};
+use std::thread;
+
+use rustix::thread::{UnshareFlags, move_into_link_name_space, unshare_unsafe};
+
+use super::released::TARGETS;
+use super::*;
+
+const TAKEOVERS: usize = 30;
+/// The recorded rules let 10.77.16.34 reach this port, and no other port of the machine.
+const ALLOWED: &str = "192.0.2.7:443";
+const FORBIDDEN: &str = "192.0.2.7:444";
+
+/// Returns a new network namespace with this address, whose only link leads to the node.
+fn neighbour(link: &str, address: &str) -> File {
+    let create = || {
+        // SAFETY: changes only this thread's network namespace.
+        unsafe { unshare_unsafe(UnshareFlags::NEWNET) }.expect("a network namespace");
+        File::open("/proc/thread-self/ns/net").expect("the namespace")
+    };
+    let namespace = thread::spawn(create).join().expect("created");
+    let path = format!("/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd());
+    ip(&format!(
+        "link add {link} up type veth peer name eth0 netns {path}
+        address add 198.51.100.1/32 dev {link}"
+    ));
+    inside(&namespace, || {
+        ip(&format!(
+            "link set eth0 up
+            address add {address}/32 dev eth0
+            route add default via 198.51.100.1 dev eth0 onlink"
+        ));
+    });
+    ip(&format!("route add {address}/32 dev {link}"));
+    namespace
+}
+
+fn ip(commands: &str) {
+    run("ip", &["-batch", "-"], commands);
+}
+
+fn inside<T: Send>(namespace: &File, work: impl FnOnce() -> T + Send) -> T {
+    let entered = || {
+        move_into_link_name_space(namespace.as_fd(), None).expect("root can enter");
+        work()
+    };
+    thread::scope(|scope| scope.spawn(entered).join().expect("no panic"))
+}
+
+fn bind(address: &str) -> UdpSocket {
+    let socket = UdpSocket::bind(address).expect("a free port");
+    socket.set_read_timeout(Some(support::test_timeout())).expect("a timeout");
+    socket
+}
+
+#[test]
+fn a_takeover_neither_opens_nor_cuts_traffic() {
+    needs::programs(&["ip"]);
+    own_network_with_nft();
+    set_forwarding(true);
+    nft(TARGETS.listed);
+    let replica = neighbour("bw0a4d10220000", "10.77.16.34");
+    let machine = neighbour("uplink", "192.0.2.7");
+    let [allowed, forbidden] = inside(&machine, || [ALLOWED, FORBIDDEN].map(bind));
+    let sender = inside(&replica, || bind("10.77.16.34:0"));
+    // The machine never answers, so no connection is established and every packet passes all rules.
+    let exchange = || {
+        sender.send_to(b"?", FORBIDDEN).expect("sent");
+        sender.send_to(b"?", ALLOWED).expect("sent");
+        let (_, from) = allowed.recv_from(&mut [0]).expect("every allowed packet arrives");
+        assert_eq!(from.ip().to_string(), "198.51.100.1", "the source is translated");
+    };
+    exchange();
+    let (running, ended) = mpsc::channel::<()>();
+    thread::scope(|scope| {
+        scope.spawn(move || {
+            (0..TAKEOVERS).for_each(|_| drop(open(SUBNET)));
+            drop(running);
+        });
+        while ended.try_recv() == Err(TryRecvError::Empty) {
+            exchange();
+        }
+    });
+    exchange();
+    forbidden.set_nonblocking(true).expect("a socket");
+    assert_eq!(forbidden.recv(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
+}
