@@ -2,12 +2,12 @@
 //! make the difference, each attempt is repeated without them.
 
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, Output};
 use std::time::Duration;
 
 use bellows_runtime::handle::{Error, RunningContainer, SlotError};
 use bellows_runtime::{ContainerId, Runtime};
-use bellows_testkit::needs;
+use bellows_testkit::{isolation, needs};
 use rustix::mount::{MountPropagationFlags, mount_change};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
@@ -29,20 +29,20 @@ pub struct Node {
 impl Node {
     pub fn new() -> Self {
         needs::programs(&["ip", "nft"]);
-        let test_node = support::test_node();
-        support::put(&test_node.image().join("bin/escape"), bellows_runtime::launch::ESCAPE);
-        let own = UnshareFlags::NEWNET | UnshareFlags::NEWNS;
+        isolation::own_network();
         // SAFETY: affects only this thread, which ends with its test.
-        unsafe { unshare_unsafe(own) }
-            .expect("a network of its own, and mounts, as `ip` keeps namespaces by mounting them");
+        unsafe { unshare_unsafe(UnshareFlags::NEWNS) }
+            .expect("mounts of its own, as `ip` keeps namespaces by mounting them");
         let apart = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
         mount_change("/", apart).expect("mounts that nobody else sees");
-        // Unique, because several tests run in this process.
-        let world = format!("bellows-world-{}-{}", std::process::id(), test_node.subnet().replace(['/', '.'], "-"));
+        let world = format!("bellows-world-{}", std::process::id());
+        // The test node counts the mounts, to check later that none is left. So those of `ip` come first.
+        let added = Command::new("ip").args(["netns", "add", &world]).status().expect("ip runs");
+        assert!(added.success(), "ip netns add {world}");
+        let test_node = support::test_node();
+        support::put(&test_node.image().join("bin/escape"), bellows_runtime::launch::ESCAPE);
         let node = Self { test_node, world };
         for line in [
-            "link set lo up",
-            "netns add WORLD",
             "link add uplink type veth peer name eth0 netns WORLD",
             "addr add 198.51.100.1/24 dev uplink",
             "link set uplink up",
@@ -160,14 +160,8 @@ fn tries(neighbours: &[Ipv4Addr; 2]) -> Vec<Try> {
     all
 }
 
-/// Runs `work` on its own thread, because network namespaces belong to threads.
 fn on_a_node(work: fn(&Node)) {
-    let done = std::thread::spawn(move || {
-        if let Some(node) = Node::new() {
-            work(&node);
-        }
-    });
-    done.join().expect("the test on the node passes");
+    work(&Node::new());
 }
 
 /// Answers TCP connections and datagrams on the port.
