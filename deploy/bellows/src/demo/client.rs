@@ -1,11 +1,15 @@
 //! Sends one request to the demo app.
 
 use std::io::{self, Read, Write};
-use std::net::TcpStream;
+use std::net::{TcpStream, ToSocketAddrs};
+use std::time::Duration;
 
 use axum::http::Uri;
 
 use crate::failure::Failure;
+
+/// The answer has no time limit, because the app can be asked to answer slowly.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the body of a successful answer.
 pub fn get(url: &Uri) -> Result<String, Failure> {
@@ -26,7 +30,8 @@ pub fn get(url: &Uri) -> Result<String, Failure> {
 
 /// With HTTP/1.0, the body has no chunks and ends with the connection.
 fn exchange(host: &str, url: &Uri) -> io::Result<String> {
-    let mut stream = TcpStream::connect((host, url.port_u16().unwrap_or(80)))?;
+    let address = (host, url.port_u16().unwrap_or(80)).to_socket_addrs()?.next().ok_or(io::ErrorKind::NotFound)?;
+    let mut stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
     let path = url.path_and_query().map_or("/", |path| path.as_str());
     stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {host}\r\n\r\n").as_bytes())?;
     let mut answer = String::new();
