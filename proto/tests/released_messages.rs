@@ -42,9 +42,14 @@ fn calls(service: &ServiceDescriptor) -> Vec<String> {
 #[test]
 fn released_messages_are_still_understood() {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let released = definitions(&here.join("../deploy/bellows/tests/released/offered/proto"));
     let today = definitions(here);
-    assert!(released.len() > 400, "the released files define {} things", released.len());
-    let missing: Vec<&String> = released.difference(&today).collect();
-    assert!(missing.is_empty(), "changed or removed: {missing:#?}");
+    let entries = std::fs::read_dir(here.join("../deploy/bellows/tests/released")).expect("the data is there");
+    let releases: Vec<_> = entries.map(|entry| entry.expect("readable").path()).filter(|path| path.is_dir()).collect();
+    assert!(releases.len() >= 2, "{releases:?}");
+    for release in releases {
+        let released = definitions(&release.join("offered/proto"));
+        assert!(released.len() > 400, "{} defines {} things", release.display(), released.len());
+        let missing: Vec<&String> = released.difference(&today).collect();
+        assert!(missing.is_empty(), "changed or removed since {}: {missing:#?}", release.display());
+    }
 }

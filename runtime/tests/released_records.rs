@@ -7,20 +7,29 @@ extern crate bellows_testkit;
 mod support;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use bellows_runtime::handle::AdoptedContainer;
 use support::test_node;
 
 bellows_testkit::main!();
 
-/// An agent's state folder, written by `deploy/bellows/tests/released/make.sh`.
-const AGENT: &[u8] = include_bytes!("../../deploy/bellows/tests/released/data/agent.tar.zst");
-
 #[test]
 fn released_records_tell_how_their_containers_ended() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/bellows/tests/released");
+    let entries = std::fs::read_dir(folder).expect("the data is there");
+    let releases: Vec<_> = entries.map(|entry| entry.expect("readable").path()).filter(|path| path.is_dir()).collect();
+    assert!(releases.len() >= 2, "{releases:?}");
+    releases.iter().for_each(|release| check_records(&release.join("data/agent.tar.zst")));
+}
+
+/// Adopts the containers in the archive of an agent's state folder.
+fn check_records(agent: &Path) {
+    println!("{}", agent.display());
     let node = test_node();
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let archive = zstd::decode_all(AGENT).expect("the data is compressed with zstd");
+    let compressed = std::fs::File::open(agent).expect("the data is there");
+    let archive = zstd::decode_all(compressed).expect("the data is compressed with zstd");
     tar::Archive::new(&*archive).unpack(folder.path()).expect("the data is a tar archive");
     std::fs::create_dir_all(&node.config().state).expect("a folder");
     let containers = node.config().state.join("containers");

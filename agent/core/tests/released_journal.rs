@@ -2,28 +2,41 @@
 //! variant its old name with `#[serde(rename = "...")]`; never change the data.
 
 use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use bellows_agent_core::Record;
 use serde_json::Value;
 
-/// Written by `deploy/bellows/tests/released/make.sh`. Each line is `CHECKSUM NUMBER JSON`.
-const JOURNALS: [&str; 2] = [
-    include_str!("../../../deploy/bellows/tests/released/data/journal"),
-    include_str!("../../../deploy/bellows/tests/released/data/journal-after-reboot"),
-];
+fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(folder).expect("the data is there").map(|entry| entry.expect("readable").path())
+}
 
-/// The `record` of each line, as stored.
-fn stored_records() -> impl Iterator<Item = Value> {
-    JOURNALS.iter().flat_map(|journal| journal.lines()).map(|line| {
+/// Returns the folder of each release.
+fn releases() -> Vec<PathBuf> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/bellows/tests/released");
+    let releases: Vec<PathBuf> = entries(&folder).filter(|path| path.is_dir()).collect();
+    assert!(releases.len() >= 2, "{releases:?}");
+    releases
+}
+
+/// Returns the `record` of each line in the release's journals, as stored. Each line is `CHECKSUM NUMBER JSON`.
+fn stored_records(release: &Path) -> Vec<Value> {
+    let is_journal =
+        |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("journal"));
+    let journals = entries(&release.join("data")).filter(is_journal);
+    let text: String = journals.map(|path| fs::read_to_string(path).expect("a journal is text")).collect();
+    let record = |line: &str| {
         let json = line.splitn(3, ' ').nth(2).expect("a line has three parts");
         let mut entry: Value = serde_json::from_str(json).expect("a line ends with JSON");
         entry["record"].take()
-    })
+    };
+    text.lines().map(record).collect()
 }
 
 #[test]
 fn released_records_are_read_and_written_back_unchanged() {
-    for stored in stored_records() {
+    for stored in releases().iter().flat_map(|release| stored_records(release)) {
         let record: Record = serde_json::from_value(stored.clone()).unwrap_or_else(|error| panic!("{error}: {stored}"));
         assert_eq!(serde_json::to_value(record).expect("records are JSON"), stored);
     }
@@ -31,8 +44,10 @@ fn released_records_are_read_and_written_back_unchanged() {
 
 #[test]
 fn the_data_has_every_kind_of_record() {
-    let kinds: BTreeSet<String> =
-        stored_records().filter_map(|record| record.as_object()?.keys().next().cloned()).collect();
-    let all = ["Attempt", "Boot", "Ended", "Fence", "Forgotten", "Ordered", "Parked", "Spec", "Stop"];
-    assert_eq!(kinds.into_iter().collect::<Vec<_>>(), all);
+    for release in releases() {
+        let records = stored_records(&release);
+        let kinds: BTreeSet<&String> = records.iter().filter_map(|record| record.as_object()?.keys().next()).collect();
+        let all = ["Attempt", "Boot", "Ended", "Fence", "Forgotten", "Ordered", "Parked", "Spec", "Stop"];
+        assert_eq!(Vec::from_iter(kinds), all, "{}", release.display());
+    }
 }

@@ -1,28 +1,68 @@
-//! The state folder that a released controller wrote: everything in it must still be read, and mean the same.
+//! The state folders that released controllers wrote: everything in them must still be read, and mean the same.
+//!
+//! `deploy/bellows/tests/released` has the data and the scripts that made it.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
 
+use bellows_core::model::Model;
+use bellows_dashboard::{AppSample, CLUSTER};
 use bellows_member::{LogStorage as _, Recovered};
 use bellows_proto::log as stored;
 use prost::Message as _;
+use tempfile::TempDir;
 
 use super::{command_from_log, command_to_log, model_from_log, model_to_log};
+use crate::cluster_key::ClusterKey;
+use crate::history::{History, Series};
+use crate::state_dir::{CLUSTER_KEY, HISTORY, RAFT};
 use crate::storage::DiskLog;
+use crate::telemetry::samples::find_sample;
 
-/// Written by `deploy/bellows/tests/released/make.sh`.
-const CONTROLLER: &[u8] = include_bytes!("../../../deploy/bellows/tests/released/data/controller.tar.zst");
+const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/bellows/tests/released");
 
-fn recovered() -> Recovered {
+fn unpack(archive: &Path) -> TempDir {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let archive = zstd::decode_all(CONTROLLER).expect("the data is compressed with zstd");
+    let compressed = File::open(archive).expect("the data is there");
+    let archive = zstd::decode_all(compressed).expect("the data is compressed with zstd");
     tar::Archive::new(archive.as_slice()).unpack(folder.path()).expect("the data is a tar archive");
-    recover(&folder.path().join("raft"))
+    folder
 }
 
-fn recover(folder: &Path) -> Recovered {
-    let mut log = DiskLog::open(folder).expect("a released log can be opened");
+/// Returns the state folder of the first release, which had one controller.
+fn first_release() -> TempDir {
+    unpack(&Path::new(RELEASES).join("1fe3d60/data/controller.tar.zst"))
+}
+
+/// Calls `check` with the state folder of each controller of each later release.
+fn for_each_member(check: impl Fn(&Path)) {
+    let entries = fs::read_dir(RELEASES).expect("the data is there");
+    let archives = entries.map(|entry| entry.expect("readable").path().join("data/controllers.tar.zst"));
+    let archives: Vec<PathBuf> = archives.filter(|archive| archive.exists()).collect();
+    assert!(!archives.is_empty());
+    for archive in archives {
+        let folder = unpack(&archive);
+        for member in ["m1", "m2", "m3"] {
+            println!("{member} in {}", archive.display());
+            check(&folder.path().join(member));
+        }
+    }
+}
+
+fn recover(state: &Path) -> Recovered {
+    let mut log = DiskLog::open(&state.join(RAFT)).expect("a released log can be opened");
     log.recover().expect("a released log can be read")
+}
+
+/// Returns the snapshot's bytes, its message and its model.
+fn snapshot(state: &Path) -> (Vec<u8>, stored::Snapshot, Model) {
+    let bytes = recover(state).snapshot.expect("the data has a snapshot").get_data().to_vec();
+    let released = stored::Snapshot::decode(&*bytes).expect("a snapshot");
+    let lengths = [released.apps.len(), released.nodes.len(), released.images.len(), released.keys.len()];
+    assert!(lengths.iter().all(|length| *length > 1), "{lengths:?}");
+    let model = model_from_log(released.clone()).expect("today's code understands it");
+    (bytes, released, model)
 }
 
 /// The variant's name: a command's kind.
@@ -31,30 +71,83 @@ fn kind(command: &stored::Command) -> String {
     change.split('(').next().unwrap_or_default().to_owned()
 }
 
-#[test]
-fn the_snapshot_is_read_and_written_back_unchanged() {
-    let snapshot = recovered().snapshot.expect("the data has a snapshot");
-    let released = stored::Snapshot::decode(snapshot.get_data()).expect("a snapshot");
-    let lengths = [released.apps.len(), released.nodes.len(), released.images.len(), released.keys.len()];
-    assert!(lengths.iter().all(|length| *length > 1), "{lengths:?}");
-    let model = model_from_log(released.clone()).expect("today's code understands it");
-    let mut written = model_to_log(&model);
-    // The only addition: each app gets a virtual address.
-    let addresses: std::collections::BTreeSet<_> =
-        written.apps.iter_mut().filter_map(|app| app.address.take()).collect();
-    assert_eq!(addresses.len(), released.apps.len());
-    assert_eq!(written, released);
-    assert_eq!(written.encode_to_vec(), snapshot.get_data(), "a field of the stored form is gone");
-}
-
-#[test]
-fn every_log_entry_is_read_and_written_back_unchanged() {
+/// Checks that each command is written back unchanged, and returns their kinds.
+fn check_log(state: &Path) -> BTreeSet<String> {
     let mut kinds = BTreeSet::new();
-    for entry in recovered().entries.iter().filter(|entry| !entry.data.is_empty()) {
+    for entry in recover(state).entries.iter().filter(|entry| !entry.data.is_empty()) {
         let released = stored::Command::decode(&*entry.data).expect("a command");
         kinds.insert(kind(&released));
         let command = command_from_log(released.clone()).expect("today's code understands it");
         assert_eq!(command_to_log(&command).encode_to_vec(), &*entry.data, "entry {}: {released:?}", entry.index);
     }
-    println!("{kinds:?}");
+    kinds
+}
+
+#[test]
+fn the_first_snapshot_gains_only_addresses() {
+    let (bytes, released, model) = snapshot(first_release().path());
+    let mut written = model_to_log(&model);
+    let addresses: BTreeSet<_> = written.apps.iter_mut().filter_map(|app| app.address.take()).collect();
+    assert_eq!(addresses.len(), released.apps.len());
+    assert_eq!(written, released);
+    assert_eq!(written.encode_to_vec(), bytes, "a field of the stored form is gone");
+}
+
+#[test]
+fn later_snapshots_are_read_and_written_back_unchanged() {
+    for_each_member(|state| {
+        let (bytes, released, model) = snapshot(state);
+        let members = released.group.as_ref().map_or(0, |group| group.members.len());
+        let lengths = [members, released.secrets.len(), released.volumes.len(), released.registries.len()];
+        assert!(!lengths.contains(&0), "{lengths:?}");
+        let written = model_to_log(&model);
+        assert_eq!(written, released);
+        assert_eq!(written.encode_to_vec(), bytes, "a field of the stored form is gone");
+    });
+}
+
+#[test]
+fn every_log_entry_is_read_and_written_back_unchanged() {
+    assert!(check_log(first_release().path()).contains("ApplyApp"));
+    for_each_member(|state| {
+        let kinds = check_log(state);
+        for kind in ["ApplyApp", "Reseal", "RollBack", "SetGroup", "SetRegistry", "SetSecret", "SetVolumes"] {
+            assert!(kinds.contains(kind), "the data has no {kind}: {kinds:?}");
+        }
+    });
+}
+
+/// The cluster key was rotated after the snapshot, so these values need one of the older keys.
+#[test]
+fn the_secrets_and_passwords_of_a_snapshot_open() {
+    for_each_member(|state| {
+        let key = ClusterKey::open(&state.join(CLUSTER_KEY)).expect("a released key file can be read");
+        let (_, _, model) = snapshot(state);
+        let sealed = model.sealed_secrets();
+        let opened = sealed.iter().map(|(purpose, sealed)| key.unseal(purpose, sealed).expect("it opens"));
+        let values: Vec<String> = opened.map(|value| String::from_utf8(value).expect("it is text")).collect();
+        assert_eq!(values, ["registry password", "the key", "password 0", "password 1"]);
+    });
+}
+
+/// The dashboard plots only the last day, so a running controller cannot show that old samples are read.
+#[test]
+fn the_history_is_read_to_its_last_byte() {
+    for_each_member(|state| {
+        let path = state.join(HISTORY);
+        let history = History::open(&path);
+        let records = history.page(&History::start_position());
+        let bytes: usize = records.iter().map(|record| record.encode_length_delimited_to_vec().len()).sum();
+        assert_eq!(bytes, fs::read(&path).expect("readable").len());
+
+        let events = records.iter().filter(|record| record.series <= Series::OtherEvents as u32).count();
+        assert!(events > 100);
+        assert_eq!(history.events(0).len(), events, "an event cannot be decoded");
+        for series in [Series::FineSamples, Series::CoarseSamples] {
+            let samples = history.samples(series, 0, |record| find_sample(record, CLUSTER));
+            let is_plausible = |sample: &AppSample| sample.wanted > sample.ready && sample.ready >= 5.0;
+            let has_successes = |sample: &AppSample| sample.responses[1] > 0.0 && sample.p99_ms > 0.0;
+            assert!(samples.iter().any(|(_, sample)| is_plausible(sample) && has_successes(sample)), "{samples:?}");
+        }
+    });
 }

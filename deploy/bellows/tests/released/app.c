@@ -1,9 +1,12 @@
-// The app in the test image: a static program of about 1 KiB without a C library.
-//   app run            waits until a signal ends it
-//   app exit CODE      exits at once
-//   app crash          ends with SIGSEGV
-//   app eat            allocates memory until the kernel kills it
-//   app serve PORT     answers HTTP requests; "GET /exit" makes it exit with code 9
+// The app in the test image: a static program of about 2 KiB without a C library.
+//   app run              waits until a signal ends it
+//   app exit CODE        exits at once
+//   app crash            ends with SIGSEGV
+//   app eat              allocates memory until the kernel kills it
+//   app serve PORT       answers HTTP requests; "GET /exit" makes it exit with code 9
+//   app write FILE TEXT  stores the text and syncs the file
+//   app print FILE       prints the first KiB of a file
+//   app variables        prints its environment
 #include <stddef.h>
 #include <stdint.h>
 
@@ -19,12 +22,38 @@ static long call(long number, long a, long b, long c, long d, long e, long f) {
     return result;
 }
 
-enum { READ = 0, WRITE = 1, CLOSE = 3, MMAP = 9, PAUSE = 34, SOCKET = 41, ACCEPT = 43, BIND = 49, LISTEN = 50, EXIT = 231 };
+enum { READ = 0, WRITE = 1, OPEN = 2, CLOSE = 3, MMAP = 9, PAUSE = 34, SOCKET = 41, ACCEPT = 43, BIND = 49, LISTEN = 50 };
+enum { FSYNC = 74, EXIT = 231 };
+enum { WRITE_CREATE_TRUNCATE = 01101 };
 
 static int number(const char *text) {
     int value = 0;
     while (*text >= '0' && *text <= '9') value = value * 10 + (*text++ - '0');
     return value;
+}
+
+static long length(const char *text) {
+    const volatile char *end = text; // Without `volatile`, the compiler calls strlen.
+    while (*end) end++;
+    return end - text;
+}
+
+// The next three functions return an exit code.
+static int write_file(const char *path, const char *text) {
+    long file = call(OPEN, (long)path, WRITE_CREATE_TRUNCATE, 0600, 0, 0, 0);
+    return call(WRITE, file, (long)text, length(text), 0, 0, 0) != length(text) || call(FSYNC, file, 0, 0, 0, 0, 0) != 0;
+}
+
+static int print_file(const char *path) {
+    char text[1024];
+    long size = call(READ, call(OPEN, (long)path, 0, 0, 0, 0, 0), (long)text, sizeof text, 0, 0, 0);
+    return size < 0 || call(WRITE, 1, (long)text, size, 0, 0, 0) != size;
+}
+
+static int print_lines(char **lines) {
+    for (; *lines; lines++)
+        if (call(WRITE, 1, (long)*lines, length(*lines), 0, 0, 0) < 0 || call(WRITE, 1, (long)"\n", 1, 0, 0, 0) < 0) return 1;
+    return 0;
 }
 
 static void eat(void) {
@@ -56,6 +85,9 @@ __attribute__((used)) static void start(long *stack) {
     char **words = (char **)(stack + 1);
     char what = count > 1 ? words[1][0] : 'r';
     int value = count > 2 ? number(words[2]) : 0;
+    if (what == 'w') call(EXIT, write_file(words[2], words[3]), 0, 0, 0, 0, 0);
+    if (what == 'p') call(EXIT, print_file(words[2]), 0, 0, 0, 0, 0);
+    if (what == 'v') call(EXIT, print_lines(words + count + 1), 0, 0, 0, 0, 0);
     call(WRITE, 1, (long)"started\n", 8, 0, 0, 0);
     if (what == 'e' && words[1][1] == 'x') call(EXIT, value, 0, 0, 0, 0, 0);
     if (what == 'e') eat();

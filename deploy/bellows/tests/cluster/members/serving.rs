@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::bench::rows;
+use crate::released::Release;
 use crate::released::upgrade::released_executable;
 use crate::support::cli::BELLOWS;
 use crate::support::cluster_processes::ClusterProcesses;
@@ -12,12 +13,9 @@ use crate::traffic::faults::{APP, Load, served};
 
 #[test]
 fn a_released_cluster_grows_to_three_and_loses_its_founder_under_load() {
-    machine(&["busybox"]);
+    machine(&["busybox", "nft"]);
     let mut group = Controllers::new();
-    let released = released_executable(group.folder.path()).unwrap_or_else(|| {
-        println!("the released executable is missing; today's founds the cluster");
-        BELLOWS.into()
-    });
+    let released = released_executable(Release::FIRST, group.folder.path());
     let mut cluster = ClusterProcesses::start_with(&released, 2);
     group.cli = cluster.cli.clone();
     group.cli.json(&["image", "load", path(&images::busybox(group.folder.path())), "--name", "busybox"]);

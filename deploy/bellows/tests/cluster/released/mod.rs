@@ -1,31 +1,100 @@
-//! What earlier releases offered and stored still works. `tests/released` has the data and the script that made it.
+//! What earlier releases offered and stored still works. `tests/released` has the data and the scripts that made it.
 
+mod cluster;
+mod first_state;
+mod json;
 mod offered;
+mod served;
 mod stored;
 pub mod upgrade;
 
+use std::collections::BTreeSet;
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-/// A file or folder of the released data.
-fn data(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(path)
+/// Declares a module with the tests of one release.
+macro_rules! release {
+    ($module:ident, $release:expr) => {
+        release!($module, $release, with [
+            stored::three_controllers_form_a_quorum_and_give_the_same_answers,
+            stored::replicas_get_their_secrets_and_volumes_and_a_volume_backup_restores,
+            stored::a_backup_restores_the_cluster,
+            served::json_fields_metrics_and_routes_are_still_there
+        ]);
+    };
+    ($module:ident, $release:expr, with [$($part:ident::$test:ident),*]) => {
+        mod $module {
+            use super::*;
+
+            release!(@tests $release,
+                offered::commands_and_flags_are_still_there,
+                offered::app_file_fields_are_still_there,
+                upgrade::an_upgrade_keeps_every_process
+                $(, $part::$test)*
+            );
+        }
+    };
+    (@tests $release:expr, $($part:ident::$test:ident),*) => {
+        $(
+            #[test]
+            fn $test() {
+                $part::$test($release);
+            }
+        )*
+    };
 }
 
-fn read(path: &str) -> String {
-    let path = data(path);
-    std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+// The first release had one controller and no secrets, volumes or backups. `first_state` tests its state.
+release!(commit_1fe3d60, Release::FIRST, with []);
+release!(commit_5684883, Release("5684883"));
+
+/// A released commit. Its data is in the folder of this name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Release(&'static str);
+
+impl Release {
+    pub const FIRST: Self = Self("1fe3d60");
+
+    fn path(self, path: &str) -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(self.0).join(path)
+    }
+
+    /// Decompresses a file whose name ends with `.zst`.
+    fn bytes(self, path: &str) -> Vec<u8> {
+        let bytes = fs::read(self.path(path)).unwrap_or_else(|error| panic!("{}/{path}: {error}", self.0));
+        if path.ends_with(".zst") { zstd::decode_all(&*bytes).expect("it is compressed with zstd") } else { bytes }
+    }
+
+    fn text(self, path: &str) -> String {
+        String::from_utf8(self.bytes(path)).expect("it is text")
+    }
+
+    fn json(self, path: &str) -> Value {
+        serde_json::from_str(&self.text(path)).unwrap_or_else(|error| panic!("{}/{path}: {error}", self.0))
+    }
+
+    /// Returns the commands whose output is in `folder`, with that output. `image-ls.json` is that of `image ls`.
+    fn outputs(self, folder: &str) -> Vec<(String, Value)> {
+        let files = fs::read_dir(self.path(folder)).expect("the data is there");
+        let names = files.map(|file| file.expect("readable").file_name().to_string_lossy().into_owned());
+        let output =
+            |name: String| (name.trim_end_matches(".json").replace('-', " "), self.json(&format!("{folder}/{name}")));
+        BTreeSet::from_iter(names).into_iter().map(output).collect()
+    }
+
+    /// Unpacks `data/NAME.tar.zst` into `folder`.
+    fn unpack(self, name: &str, folder: &Path) {
+        let archive = self.bytes(&format!("data/{name}.tar.zst"));
+        tar::Archive::new(&*archive).unpack(folder).expect("the data is a tar archive");
+    }
 }
 
-fn read_json(path: &str) -> Value {
-    serde_json::from_str(&read(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+fn words(command: &str) -> Vec<&str> {
+    command.split(' ').collect()
 }
 
-/// Unpacks `data/NAME.tar.zst` into `folder`.
-fn unpack(name: &str, folder: &Path) {
-    let path = data(&format!("data/{name}.tar.zst"));
-    let compressed = std::fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    let archive = zstd::decode_all(&*compressed).expect("the data is compressed with zstd");
-    tar::Archive::new(&*archive).unpack(folder).expect("the data is a tar archive");
+fn utf8(path: &Path) -> &str {
+    path.to_str().expect("the paths of tests are text")
 }

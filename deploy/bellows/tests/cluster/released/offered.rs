@@ -6,7 +6,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::super::support::cli::{BELLOWS, text};
-use super::{read, read_json};
+use super::Release;
 
 fn output_of(arguments: &[&str]) -> String {
     let output = Command::new(BELLOWS).args(arguments).output().expect("the executable was built");
@@ -50,9 +50,9 @@ fn offers(path: &str, rest: &str) -> Vec<String> {
     offers.map(|offer| offer.trim().to_owned()).collect()
 }
 
-#[test]
-fn released_commands_and_flags_are_still_there() {
-    let released: BTreeSet<String> = read("offered/commands.txt").lines().map(str::to_owned).collect();
+pub fn commands_and_flags_are_still_there(release: Release) {
+    let released = commands(&release.text("offered/cli.fish.zst"));
+    assert!(released.len() >= 550 && released.contains("image load --name VALUE"), "{released:#?}");
     assert_all_there(&released, &commands(&output_of(&["completions", "fish"])));
 }
 
@@ -88,9 +88,8 @@ fn collect_if_object(root: &Value, part: &Value, path: &str, found: &mut BTreeSe
     }
 }
 
-#[test]
-fn released_app_file_fields_are_still_there() {
-    let released = fields(&read_json("offered/app.schema.json"));
+pub fn app_file_fields_are_still_there(release: Release) {
+    let released = fields(&release.json("offered/app.schema.json"));
     assert!(released.len() > 100, "{released:#?}");
     let today = serde_json::from_str(&output_of(&["schema"])).expect("a schema is JSON");
     assert_all_there(&released, &fields(&today));

@@ -1,104 +1,111 @@
-//! State folders of a released controller and a released agent, opened by today's executable.
-
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
-use std::path::Path;
+//! State folders and backups of a release, opened by today's executable. Its `make.sh` stored the expected values.
 
 use serde_json::Value;
 
-use super::super::support::cli::{Cli, field};
-use super::super::support::cluster_processes::ClusterProcess;
-use super::super::support::http;
-use super::{data, read, read_json, unpack};
+use super::super::support::cli::{field, text};
+use super::cluster::ReleasedCluster;
+use super::json::changed_values;
+use super::{Release, utf8, words};
+use crate::eventually;
 
-/// Sentences may be worded anew, and these figures depend on the moment or on the place.
-const VARIES: [&str; 10] = [
-    "explanations",
-    "text",
-    "question",
-    "answer",
-    "facts",
-    "load_age_ms",
+/// These fields depend on which controller leads, or on how long the node has been silent. `file` may be formatted anew.
+const VARIES: [&str; 12] = [
     "controller",
     "dashboard",
-    "version",
+    "leader",
+    "leading",
+    "role",
     "term",
+    "behind",
+    "feature_level",
+    "liveness",
+    "load_age_ms",
+    "unplaced",
+    "file",
 ];
 
-/// Adds a line for each value of `released` that `today` lacks or changes. Fields may be added.
-fn compare(path: &str, released: &Value, today: &Value, differences: &mut Vec<String>) {
-    match (released, today) {
-        (Value::Object(fields), Value::Object(_)) => {
-            for (name, value) in fields {
-                let path = format!("{path}.{name}");
-                match today.get(name) {
-                    None => differences.push(format!("{path} is missing")),
-                    Some(_) if VARIES.contains(&name.as_str()) => {}
-                    Some(found) => compare(&path, value, found, differences),
-                }
-            }
-        }
-        (Value::Array(rows), Value::Array(found)) if rows.len() == found.len() => {
-            let pairs = rows.iter().zip(found).enumerate();
-            pairs.for_each(|(at, (row, found))| compare(&format!("{path}[{at}]"), row, found, differences));
-        }
-        // A reason that earlier versions did not give.
-        (Value::Null, _) => {}
-        _ if released == today => {}
-        _ => differences.push(format!("{path} was {released} and is {today}")),
-    }
+/// A restore starts a new incarnation with one member.
+const CHANGED_BY_A_RESTORE: [&str; 3] = ["incarnation", "members", "members_up"];
+
+pub fn three_controllers_form_a_quorum_and_give_the_same_answers(release: Release) {
+    let cluster = ReleasedCluster::from_state(release);
+    check_answers(&cluster, &VARIES);
+    let level = |members: &Value| members["feature_level"].as_u64().expect("a number");
+    assert!(level(&cluster.cli.json(&["member", "list"])) >= level(&release.json("data/answers/member-list.json")));
+    check_events(&cluster);
+    check_that_applying_changes_nothing(&cluster);
+
+    // This needs every member to answer, and the leader to open every secret.
+    cluster.cli.json(&["member", "rotate-key"]);
+    cluster.end();
 }
 
-/// Today's controller on the released state folder.
-fn controller(state: &Path) -> (ClusterProcess, Cli, Value) {
-    unpack("controller", &state.join("controller"));
-    let folder = state.join("controller").into_os_string();
-    let mut arguments: Vec<_> = ["controller", "--output", "json", "--listen", "127.0.0.1:0"].map(Into::into).into();
-    arguments.extend(["--dashboard", "127.0.0.1:0", "--allow-capability", "sys_nice"].map(Into::into));
-    arguments.extend(["--allow-call", "io_uring_setup", "--state"].map(Into::into));
-    arguments.push(folder);
-    let (controller, ready) = ClusterProcess::start("controller", arguments, state.join("log"));
-    let cli = Cli::new(Path::new(&field(&ready, "credential")));
-    (controller, cli, ready)
+pub fn replicas_get_their_secrets_and_volumes_and_a_volume_backup_restores(release: Release) {
+    let mut cluster = ReleasedCluster::from_state(release);
+    cluster.start_agent();
+    check_mounts(&cluster);
+
+    cluster.cli.json(&["volume", "restore", "data", utf8(&release.path("data/volume.ext4.zst"))]);
+    until_store_prints(&cluster, "print /data/row", "in the backup");
+    cluster.end();
 }
 
-#[test]
-fn a_released_controller_state_gives_the_same_answers() {
-    let state = tempfile::tempdir().expect("a temporary folder");
-    let (_controller, cli, _) = controller(state.path());
+pub fn a_backup_restores_the_cluster(release: Release) {
+    let mut cluster = ReleasedCluster::from_backup(release);
+    check_answers(&cluster, &[&VARIES[..], &CHANGED_BY_A_RESTORE].concat());
+    assert_eq!(cluster.cli.json(&["image", "inspect", "app"])["stored"], true);
+    check_that_applying_changes_nothing(&cluster);
+
+    // The node's certificate is accepted only if the backup had the cluster's authority.
+    cluster.start_agent();
+    check_mounts(&cluster);
+    cluster.end();
+}
+
+fn check_answers(cluster: &ReleasedCluster, ignored: &[&str]) {
     let mut differences = Vec::new();
-    for file in std::fs::read_dir(data("data/answers")).expect("the data is there") {
-        let name = file.expect("readable").file_name().to_string_lossy().into_owned();
-        let words: Vec<&str> = name.trim_end_matches(".json").split('-').collect();
-        let released = read_json(&format!("data/answers/{name}"));
-        compare(&name, &released, &cli.json(&words), &mut differences);
+    for (command, released) in cluster.release.outputs("data/answers") {
+        differences.extend(changed_values(&command, &released, &cluster.cli.json(&words(&command)), ignored));
     }
     assert!(differences.is_empty(), "{differences:#?}");
 }
 
-/// The digest of a spec decides whether replicas are replaced: one that changes with an upgrade would restart every app.
-#[test]
-fn a_released_app_file_changes_nothing_when_it_is_applied_again() {
-    let state = tempfile::tempdir().expect("a temporary folder");
-    let (_controller, cli, _) = controller(state.path());
-    let file = data("apps.yaml");
-    let rows = cli.json(&["apply", "-f", file.to_str().expect("paths in the repository are text")]);
-    let changed: BTreeMap<String, bool> =
-        rows.as_array().expect("a list").iter().map(|row| (field(row, "app"), row["changed"] == true)).collect();
-    let again: BTreeSet<&str> = changed.iter().filter(|(_, changed)| **changed).map(|(app, _)| app.as_str()).collect();
-    // `exits` had been removed.
-    assert_eq!(again, BTreeSet::from(["exits"]), "{rows}");
+/// The history is bounded by the number of events, not by their age.
+fn check_events(cluster: &ReleasedCluster) {
+    let lines = cluster.release.text("data/events.jsonl.zst");
+    let released: Vec<Value> = lines.lines().map(|line| serde_json::from_str(line).expect("a line is JSON")).collect();
+    assert!(released.len() > 100);
+    let mut today = cluster.cli.json_lines(&["events"]);
+    today.truncate(released.len());
+    assert_eq!(changed_values("events", &released.into(), &today.into(), &[]), Vec::<String>::new());
 }
 
-#[test]
-fn released_metrics_are_still_there() {
-    let state = tempfile::tempdir().expect("a temporary folder");
-    let (_controller, _, ready) = controller(state.path());
-    let page: SocketAddr =
-        field(&ready, "dashboard").trim_start_matches("http://").parse().expect("the page has an address");
-    let metrics = http::body(page, "/metrics");
-    let today: BTreeSet<&str> = metrics.lines().filter_map(|line| Some(line.rsplit_once(' ')?.0)).collect();
-    let released = read("offered/metrics.txt");
-    let missing: Vec<&str> = released.lines().filter(|name| !today.contains(name)).collect();
-    assert!(missing.is_empty(), "renamed or removed: {missing:#?}");
+/// The digest of a spec decides whether replicas are replaced: one that changes with an upgrade would restart every app.
+fn check_that_applying_changes_nothing(cluster: &ReleasedCluster) {
+    let printed =
+        cluster.release.outputs("data/answers").into_iter().filter(|(command, _)| command.starts_with("get "));
+    let files = printed.map(|(_, output)| field(&output, "file")).chain([cluster.release.text("apps.yaml")]);
+    for file in files {
+        let applied = cluster.cli.apply(&file, &[]);
+        let rows = applied.as_array().expect("a list");
+        assert!(!rows.is_empty() && rows.iter().all(|row| row["changed"] == false), "{applied}");
+    }
+}
+
+fn check_mounts(cluster: &ReleasedCluster) {
+    until_store_prints(cluster, "print /data/row", "on the node");
+    until_store_prints(cluster, "print /run/secrets/key", "the key");
+    until_store_prints(cluster, "variables", "PASSWORD=password 2");
+    until_store_prints(cluster, "print /etc/store.conf", "size = 3");
+}
+
+/// Runs the program of `app.c` in a replica of the app `store`, until it prints this line.
+fn until_store_prints(cluster: &ReleasedCluster, arguments: &str, expected: &str) {
+    eventually(|| {
+        let replicas = cluster.cli.replicas("store");
+        let replica = replicas.iter().find(|row| row["ready"] == true).ok_or(format!("{replicas:?}"))?;
+        let output = cluster.cli.run(&words(&format!("exec {} -- /app {arguments}", field(replica, "id"))));
+        let is_printed = text(&output.stdout).lines().any(|line| line == expected);
+        if is_printed { Ok(()) } else { Err(format!("`{arguments}` did not print {expected}: {output:?}")) }
+    });
 }

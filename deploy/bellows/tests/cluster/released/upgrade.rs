@@ -1,11 +1,12 @@
 //! A running cluster of the released executable is upgraded to today's: every replica keeps its process.
 //!
-//! The released executable is named by `BELLOWS_RELEASED`, or found in `../shared/released` beside the repository; without it the test skips.
+//! The executables are too large for the repository. `tests/released/README.md` says where the test looks for them.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bellows_testkit::needs;
 use serde_json::Value;
 
 use super::super::support::cli::BELLOWS;
@@ -14,23 +15,26 @@ use super::super::support::events::Events;
 use super::super::support::images;
 use super::super::support::machine;
 use super::super::support::replica_processes::{Process, lives};
-use super::super::{app, ready};
-use super::read_json;
+use super::super::together::{set_secret, shell};
+use super::super::{app, ready, sleeper};
+use super::json::changed_fields;
+use super::{Release, utf8};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The released executable; the folder holds it when it had to be unpacked.
-pub fn released_executable(folder: &Path) -> Option<PathBuf> {
-    if let Some(path) = std::env::var_os("BELLOWS_RELEASED") {
-        return Some(path.into());
+/// Unpacks the executable of a release into `folder`. Without it, the test ends as ignored.
+pub fn released_executable(release: Release, folder: &Path) -> PathBuf {
+    let beside_repository = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/released");
+    let releases = std::env::var_os("BELLOWS_RELEASED").map_or_else(beside_repository, PathBuf::from);
+    let packed = releases.join(release.0).join("bellows.zst");
+    if !packed.exists() {
+        needs::ignore(format!("no {}/bellows.zst in ../shared/released or in $BELLOWS_RELEASED", release.0));
     }
-    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/released");
-    let mut packed = std::fs::read_dir(&releases).ok()?.flatten().map(|release| release.path().join("bellows.zst"));
-    let packed = std::fs::read(packed.find(|path| path.exists())?).expect("readable");
+    let packed = std::fs::read(packed).expect("readable");
     let path = folder.join("bellows-released");
     std::fs::write(&path, zstd::decode_all(&*packed).expect("it is compressed with zstd")).expect("writable");
     std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o755)).expect("our own file");
-    Some(path)
+    path
 }
 
 fn processes(parts: &ClusterProcesses) -> BTreeSet<Process> {
@@ -44,27 +48,22 @@ fn until_ready(parts: &ClusterProcesses, count: usize) -> Vec<Value> {
     })
 }
 
-/// Names of fields with the type of their values; null may stand for any type.
-fn assert_same_fields(released: &Value, today: &Value) {
-    for (name, value) in released.as_object().expect("a row has fields") {
-        let found = today.get(name).unwrap_or_else(|| panic!("no field {name} in {today}"));
-        let same = std::mem::discriminant(value) == std::mem::discriminant(found);
-        assert!(same || value.is_null() || found.is_null(), "{name} was {value} and is {found}");
-    }
-}
-
-#[test]
-fn an_upgrade_from_a_release_keeps_every_process() {
-    machine(&["busybox"]);
+pub fn an_upgrade_keeps_every_process(release: Release) {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let Some(released) = released_executable(folder.path()) else {
-        bellows_testkit::needs::ignore("no released executable; name one with BELLOWS_RELEASED");
-    };
+    let released = released_executable(release, folder.path());
+    // Released agents load their firewall rules with nft.
+    machine(&["busybox", "mkfs.ext4", "nft"]);
     let mut parts = ClusterProcesses::start_with(&released, 2);
     let layout = images::busybox(folder.path());
-    parts.cli.json(&["image", "load", layout.to_str().expect("temporary paths are text"), "--name", "busybox"]);
+    parts.cli.json(&["image", "load", utf8(&layout), "--name", "busybox"]);
     parts.cli.apply(&app("web", "[httpd, -f, -p, \"8080\", -h, /www]", "replicas: 5\nports: [8080]"), &["--wait"]);
-    parts.cli.apply(&super::super::sleeper("sleeper", 3), &["--wait"]);
+    parts.cli.apply(&sleeper("sleeper", 2), &["--wait"]);
+    let has_mounts = release != Release::FIRST;
+    if has_mounts {
+        start_store(&parts);
+    } else {
+        parts.cli.apply(&sleeper("store", 1), &["--wait"]);
+    }
     let before = processes(&parts);
     assert_eq!(before.len(), 8);
 
@@ -75,22 +74,32 @@ fn an_upgrade_from_a_release_keeps_every_process() {
         assert!(before.iter().all(|process| lives(*process)), "upgrading {part} ended a replica");
     }
     assert_eq!(processes(&parts), before);
-    check_rows(&parts);
+    check_rows(release, &parts);
+    if has_mounts {
+        assert_eq!(shell(&parts.cli, "store", "cat /run/secrets/key /data/row"), "secret-saved");
+    }
 
     // The adopted replicas obey today's controller.
     parts.cli.json(&["scale", "web", "1", "--wait"]);
     parts.cli.json(&["scale", "sleeper", "5", "--wait"]);
-    until_ready(&parts, 6);
-    for name in ["web", "sleeper"] {
+    until_ready(&parts, 7);
+    for name in ["web", "sleeper", "store"] {
         parts.cli.json(&["rm", name, "--wait"]);
     }
     parts.end();
 }
 
-fn check_rows(parts: &ClusterProcesses) {
+/// Starts a replica with a secret and a volume.
+fn start_store(parts: &ClusterProcesses) {
+    set_secret(&parts.cli, "key", "secret-");
+    let mounts = "secrets: [key]\nvolumes: [{name: data, path: /data, size: 16Mi}]";
+    parts.cli.apply(&(sleeper("store", 1) + mounts), &["--wait"]);
+    assert_eq!(shell(&parts.cli, "store", "echo -n saved >/data/row"), "");
+}
+
+fn check_rows(release: Release, parts: &ClusterProcesses) {
     for listing in ["apps", "nodes", "replicas"] {
-        let released = read_json(&format!("offered/{listing}.json"));
-        let today = parts.cli.rows(&[listing]);
-        assert_same_fields(&released[0], &today[0]);
+        let released = release.json(&format!("offered/json/{listing}.json"));
+        assert_eq!(changed_fields(listing, &released, &parts.cli.json(&[listing])), BTreeSet::new());
     }
 }

@@ -16,19 +16,8 @@ export BELLOWS_CREDENTIAL=$work/controller/credential.json
 pids=()
 rm -rf "$data"
 mkdir -p "$data"
-
-b() { "$bellows" "$@"; }
-log() { echo "make.sh: $*" >&2; }
-
-wait_for() { # DESCRIPTION COMMAND...
-  local what=$1 tries=0
-  shift
-  until "$@" >/dev/null 2>&1; do
-    tries=$((tries + 1))
-    [ $tries -lt 300 ] || { log "gave up waiting for: $what"; exit 1; }
-    sleep 0.1
-  done
-}
+# shellcheck source=../common.sh
+. "$here/../common.sh"
 
 controller() {
   "$bellows" controller --state "$work/controller" --listen $address:7400 --dashboard $address:7480 --cluster released \
@@ -45,11 +34,6 @@ agent() { # NAME NUMBER [WRAPPER...]: the wrapper runs the agent
     --uid-base $((1500000000 + $2 * 100000000)) --ingress "127.61.0.1$2" >>"$work/$1.log" 2>&1 &
   agent_pid=$!
   pids+=("$agent_pid")
-}
-
-end() { # PID SIGNAL
-  kill "-$2" "$1" 2>/dev/null || true
-  wait "$1" 2>/dev/null || true
 }
 
 # Kills the replicas of a node whose agent is gone, and removes what the kernel holds for them.
@@ -84,30 +68,6 @@ has_record() { # KIND: the journal of east has a record of this kind
   grep -q "{\"record\":{\"$1\"" "$work/east/journal"
 }
 
-# An OCI layout with one layer that holds one program.
-image() { # FOLDER LABEL
-  local blobs=$1/blobs/sha256 root=$work/root layer config manifest diff
-  mkdir -p "$blobs" "$root"
-  cc -Os -static -nostdlib -ffreestanding -fno-stack-protector -fno-asynchronous-unwind-tables -fno-pic -no-pie \
-    -Wl,-z,noseparate-code,--build-id=none -s -o "$root/app" "$here/app.c"
-  tar --create --mtime=@0 --owner=0 --group=0 --numeric-owner --sort=name -C "$root" -f "$work/layer.tar" app
-  diff=$(sha256sum <"$work/layer.tar" | cut -d' ' -f1)
-  gzip -9nf "$work/layer.tar"
-  blob() { # FILE: stores it and prints its descriptor's digest and size
-    local digest
-    digest=$(sha256sum <"$1" | cut -d' ' -f1)
-    cp "$1" "$blobs/$digest"
-    echo "\"digest\":\"sha256:$digest\",\"size\":$(stat -c %s "$1")"
-  }
-  layer=$(blob "$work/layer.tar.gz")
-  echo "{\"architecture\":\"amd64\",\"os\":\"linux\",\"config\":{\"Entrypoint\":[\"/app\"],\"Env\":[\"FROM=image\"],\"WorkingDir\":\"/\",\"Labels\":{\"made\":\"$2\"}},\"rootfs\":{\"type\":\"layers\",\"diff_ids\":[\"sha256:$diff\"]}}" >"$work/config"
-  config=$(blob "$work/config")
-  echo "{\"schemaVersion\":2,\"config\":{\"mediaType\":\"application/vnd.oci.image.config.v1+json\",$config},\"layers\":[{\"mediaType\":\"application/vnd.oci.image.layer.v1.tar+gzip\",$layer}]}" >"$work/manifest"
-  manifest=$(blob "$work/manifest")
-  echo "{\"schemaVersion\":2,\"manifests\":[{\"mediaType\":\"application/vnd.oci.image.manifest.v1+json\",$manifest}]}" >"$1/index.json"
-  echo '{"imageLayoutVersion":"1.0.0"}' >"$1/oci-layout"
-}
-
 # One gRPC request to the operator API, sent many times. It has no idempotency key, so that the log compresses well.
 calls() { # TIMES METHOD MESSAGE-FILE
   local part
@@ -124,10 +84,6 @@ up() { # COUNT: so many nodes are up
 kinds_complete() {
   local kind
   for kind in Fence Boot Spec Ordered Parked Stop Attempt Ended Forgotten; do has_record $kind || return 1; done
-}
-
-save() { # NAME FOLDER: as data/NAME.tar.zst
-  tar --create --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner -C "$2" . | zstd -19 --quiet -o "$data/$1.tar.zst"
 }
 
 controller
