@@ -11,6 +11,7 @@ use rustix::thread::{UnshareFlags, unshare_unsafe};
 use super::*;
 
 /// Also hides the usual folders of programs, because a program can be started by its path.
+#[allow(clippy::disallowed_methods, reason = "the runtime must find the PATH empty")]
 fn remove_all_programs() {
     // SAFETY: changes only this thread's mount namespace.
     unsafe { unshare_unsafe(UnshareFlags::NEWNS) }.expect("a mount namespace");

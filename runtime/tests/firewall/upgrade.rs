@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::net::UdpSocket;
 use std::os::fd::{AsFd, AsRawFd};
-use std::sync::mpsc::{self, TryRecvError};
 use std::thread;
 
 use rustix::thread::{UnshareFlags, move_into_link_name_space, unshare_unsafe};
@@ -77,13 +76,9 @@ fn a_takeover_neither_opens_nor_cuts_traffic() {
         assert_eq!(from.ip().to_string(), "198.51.100.1", "the source is translated");
     };
     exchange();
-    let (running, ended) = mpsc::channel::<()>();
     thread::scope(|scope| {
-        scope.spawn(move || {
-            (0..TAKEOVERS).for_each(|_| drop(open(SUBNET)));
-            drop(running);
-        });
-        while ended.try_recv() == Err(TryRecvError::Empty) {
+        let takeovers = scope.spawn(|| (0..TAKEOVERS).for_each(|_| drop(open(SUBNET))));
+        while !takeovers.is_finished() {
             exchange();
         }
     });
