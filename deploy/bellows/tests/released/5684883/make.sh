@@ -211,6 +211,8 @@ for route in "GET "{/,/apps,/nodes,/replicas,/images,/controllers,/events,/searc
 done >"$offered/http/routes.txt"
 
 log "a backup, and containers that end while no agent watches"
+# The agent keeps only the latest records, and one of them must tell of a SIGTERM.
+for count in 4 3; do b scale many $count --wait --timeout 30s; done
 printf "released passphrase" | b backup "$data/cluster.backup" --passphrase-stdin
 b events --output json | zstd -19 --quiet -o "$data/events.jsonl.zst"
 many=$(ready_replica many address)
