@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
-use tonic::{Request, Status, Streaming};
+use tonic::{Status, Streaming};
 
 /// Time limit of each step. A test that reaches it has failed.
 const TIMEOUT: Duration = Duration::from_secs(20);
