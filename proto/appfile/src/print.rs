@@ -62,14 +62,20 @@ pub fn text(text: &str) -> String {
     if is_word && !KEYWORDS.contains(&&*text.to_lowercase()) {
         text.to_owned()
     } else {
-        serde_json::Value::from(text).to_string()
+        let quoted = serde_json::Value::from(text).to_string();
+        quoted.chars().map(|c| if needs_escape(c) { format!("\\u{:04x}", u32::from(c)) } else { c.into() }).collect()
     }
+}
+
+/// YAML allows these characters only as escapes. JSON allows some of them as they are.
+fn needs_escape(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}')
 }
 
 /// Writes a text line by line if YAML reads that as the same text. Only for a field of [`ITEM_LINES`].
 pub fn text_lines(content: &str) -> String {
     match content.strip_suffix('\n').filter(|lines| {
-        lines.trim() == *lines && !lines.is_empty() && !lines.contains(|c: char| c.is_control() && !"\n\t".contains(c))
+        lines.trim() == *lines && !lines.is_empty() && !lines.contains(|c: char| needs_escape(c) && !"\n\t".contains(c))
     }) {
         Some(lines) => format!("|\n{lines}").replace('\n', "\n      "),
         None => text(content),

@@ -126,6 +126,17 @@ fn printed_examples_mean_the_same() {
     example_specs().into_iter().for_each(assert_round_trip);
 }
 
+#[test]
+fn characters_that_yaml_allows_only_as_escapes_are_escaped() {
+    for c in ['\u{7f}', '\u{85}', '\u{9f}', '\u{fffe}', '\u{ffff}'] {
+        let mut spec =
+            spec_of(&json!({"name": "a", "image": "a", "files": [{"path": "/f", "content": "x"}]})).expect("valid");
+        spec.command = vec![format!("a{c}b")];
+        spec.files[0].content = format!("a{c}b\n");
+        assert_round_trip(spec);
+    }
+}
+
 /// The controller converts a spec to the domain type and back before it stores the spec or sends it to an agent.
 #[test]
 fn the_domain_type_keeps_every_field() {
