@@ -1,11 +1,13 @@
 //! Separates tests that run at the same time.
 
 use std::fs::{File, OpenOptions, TryLockError};
+use std::net::Ipv4Addr;
 use std::sync::{Once, OnceLock};
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
-use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::address::{AddressAttribute, AddressMessage};
 use netlink_packet_route::link::{LinkFlags, LinkMessage};
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::sched::{CloneFlags, unshare};
@@ -18,6 +20,9 @@ pub const NUMBERS: u32 = 16;
 /// The loopback link has this index in every network namespace.
 const LOOPBACK_INDEX: u32 = 1;
 
+/// A host needs an address outside of 127.0.0.0/8 as the source of its connections to containers. This one is reserved for documentation.
+const HOST_ADDRESS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
+
 /// Moves the test into a new network namespace that has only the loopback link. Later calls do nothing.
 ///
 /// Call it on the test's own thread. Threads and processes that it starts afterwards are in that namespace too. The namespace ends with the last
@@ -28,7 +33,8 @@ pub fn own_network() {
     needs::root();
     ENTERED.call_once(|| {
         unshare(CloneFlags::CLONE_NEWNET).expect("root can create a network namespace");
-        enable_loopback();
+        configure(loopback_up());
+        configure(host_address());
     });
 }
 
@@ -38,12 +44,25 @@ pub fn link_names() -> Vec<String> {
     links.iter().map(|link| link.name().to_string_lossy().into_owned()).collect()
 }
 
-fn enable_loopback() {
+fn loopback_up() -> RouteNetlinkMessage {
     let mut link = LinkMessage::default();
     link.header.index = LOOPBACK_INDEX;
     link.header.flags = LinkFlags::Up;
     link.header.change_mask = LinkFlags::Up;
-    let mut request = NetlinkMessage::from(RouteNetlinkMessage::SetLink(link));
+    RouteNetlinkMessage::SetLink(link)
+}
+
+fn host_address() -> RouteNetlinkMessage {
+    let mut address = AddressMessage::default();
+    address.header.family = AddressFamily::Inet;
+    address.header.index = LOOPBACK_INDEX;
+    address.header.prefix_len = 32;
+    address.attributes.push(AddressAttribute::Local(HOST_ADDRESS.into()));
+    RouteNetlinkMessage::NewAddress(address)
+}
+
+fn configure(change: RouteNetlinkMessage) {
+    let mut request = NetlinkMessage::from(change);
     request.header.flags = NLM_F_REQUEST | NLM_F_ACK;
     request.finalize();
     let mut bytes = vec![0; request.buffer_len()];
@@ -52,7 +71,7 @@ fn enable_loopback() {
     socket.send(&bytes, 0).expect("the kernel takes the request");
     let (bytes, _) = socket.recv_from_full().expect("the kernel answers");
     let answer = NetlinkMessage::<RouteNetlinkMessage>::deserialize(&bytes).expect("a netlink message");
-    assert!(matches!(&answer.payload, NetlinkPayload::Error(ack) if ack.code.is_none()), "lo stays down: {answer:?}");
+    assert!(matches!(&answer.payload, NetlinkPayload::Error(ack) if ack.code.is_none()), "{request:?}: {answer:?}");
 }
 
 /// Returns a number below [`NUMBERS`] that no other running test has, for what no namespace separates, such as ranges of user ids. Waits while all
