@@ -25,7 +25,8 @@ done < /lib/m/order
 mount -t cgroup2 cgroup2 /sys/fs/cgroup
 # Images need a file system that supports id-mapped mounts, which the initramfs does not.
 insmod /lib/m/brd.ko rd_nr=1 rd_size=1048576
-mke2fs /dev/ram0 > /dev/null && mount -t ext4 /dev/ram0 /tmp && chmod 1777 /tmp || echo "no disk in memory"
+# Programs keep their paths from the host, which may be below /tmp.
+mke2fs /dev/ram0 > /dev/null && mount -t ext4 /dev/ram0 /mnt && cp -a /tmp/. /mnt && mount -o move /mnt /tmp && chmod 1777 /tmp || echo "no disk in memory"
 ip link set lo up
 # Packets to containers have this source address.
 ip addr add 192.0.2.1/24 dev dummy0
