@@ -191,7 +191,7 @@ fn programs_find_their_limit_shared_memory_and_outputs() {
 fn containers_do_not_swap() {
     let node = test_node();
     let runtime = node.start();
-    let mut spec = node.spec("swapper", &["/bin/payload", "sleep"]);
+    let spec = node.spec("swapper", &["/bin/payload", "sleep"]);
     let pid = runtime.launch(&spec).expect("launched").pid;
     let own = control_file(pid, "memory", "memory.swappiness", "../memory.swap.max");
     let setting = own.exists().then(|| read(&own));

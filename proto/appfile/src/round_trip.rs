@@ -132,7 +132,7 @@ fn characters_that_yaml_allows_only_as_escapes_are_escaped() {
         let mut spec =
             spec_of(&json!({"name": "a", "image": "a", "files": [{"path": "/f", "content": "x"}]})).expect("valid");
         spec.command = vec![format!("a{c}b")];
-        spec.files[0].content = format!("a{c}b\n");
+        spec.mounts.as_mut().expect("it has a file").files[0].content = format!("a{c}b\n");
         assert_round_trip(spec);
     }
 }

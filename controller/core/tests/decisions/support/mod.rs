@@ -13,7 +13,7 @@ use bellows_core::ids::{
 };
 use bellows_core::input::{AppTraffic, Input, NodeFacts, Request, TrafficReport};
 use bellows_core::invariants::check;
-use bellows_core::model::command::{Change, Command, Outcome};
+use bellows_core::model::command::{Command, Outcome};
 use bellows_core::{Config, Core, Rules};
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Millis, Resources};
