@@ -43,6 +43,8 @@ impl Node {
         support::put(&test_node.image().join("bin/escape"), bellows_runtime::launch::ESCAPE);
         let node = Self { test_node, world };
         for line in [
+            // The node answers datagrams from its first address, which must be that of the uplink.
+            "addr flush dev lo scope global",
             "link add uplink type veth peer name eth0 netns WORLD",
             "addr add 198.51.100.1/24 dev uplink",
             "link set uplink up",
