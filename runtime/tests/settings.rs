@@ -72,6 +72,8 @@ fn ulimits_replace_the_default_limits() {
     runtime.kill(&spec.id).expect("killed");
     runtime.reap(&spec.id).expect("reaped");
     runtime.shutdown().expect("shut down");
+    // Reaps the program's supervisor, if the launcher ended before it could.
+    drop(execution);
     node.assert_clean();
 }
 

@@ -52,7 +52,7 @@ pub fn test_node_in_this_network() -> TestNode {
     // Below 2^31, because a group id above must not open ping sockets.
     config.uid_base = 0x2000_0000 + isolation::machine_wide_number() * (1 << 26) + number * IDS;
     let links = format!("bw0a{second:02x}{number:02x}");
-    TestNode { dir, name, links, config, mounts: mounts(), ids: IDS }
+    TestNode { dir, name, links, mounts: mounts(&config.state), config, ids: IDS }
 }
 
 pub fn put(path: &Path, bytes: &[u8]) {
@@ -61,8 +61,10 @@ pub fn put(path: &Path, bytes: &[u8]) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).expect("executable");
 }
 
-fn mounts() -> usize {
-    fs::read_to_string("/proc/self/mountinfo").expect("mounts").lines().count()
+/// Counts the mounts, except a disk that the test itself has mounted as the state folder.
+fn mounts(state: &Path) -> usize {
+    let table = fs::read_to_string("/proc/self/mountinfo").expect("mounts");
+    table.lines().filter(|line| line.split(' ').nth(4).map(Path::new) != Some(state)).count()
 }
 
 impl TestNode {
@@ -144,7 +146,7 @@ impl TestNode {
             assert!(!path.exists(), "{} is left", path.display());
         }
         wait_until("all links are gone", || self.links().is_empty());
-        assert_eq!(mounts(), self.mounts, "mounts are left");
+        assert_eq!(mounts(&self.config.state), self.mounts, "mounts are left");
         // The supervisor of a program that ended with its container notices that a little later.
         let ended = Instant::now() + test_timeout();
         loop {
