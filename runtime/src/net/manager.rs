@@ -144,7 +144,7 @@ impl NetworkManager {
 
     /// Creates a namespace with loopback, address and routes, reachable from the host.
     pub fn create(&self, address: Ipv4Addr) -> Result<ContainerNetwork, NetError> {
-        let _guard = CREATING.lock().unwrap_or_else(PoisonError::into_inner);
+        let one_at_a_time = CREATING.lock().unwrap_or_else(PoisonError::into_inner);
         let (namespace, (inner_routes, opened)) = self.new_namespace(address)?;
         let link = link_name(address, self.generation.fetch_add(1, Ordering::Relaxed));
         let new_link = messages::new_link(address, link.clone(), namespace.as_fd());
@@ -157,6 +157,8 @@ impl NetworkManager {
                 .request(vec![messages::local_route(range, address)])
                 .map_err(NetError::configure(address, "add the route to other apps"))?;
         }
+        // Loading a BPF program takes a fifth of the time, and does not need the kernel's lock for networks.
+        drop(one_at_a_time);
         self.attach_capture(&mut network)?;
         self.set_egress(&network, false, &[])?;
         network.reset_traffic_baseline()?;
