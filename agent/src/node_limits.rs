@@ -7,8 +7,10 @@ use bellows_agent_core::input::StartHeadroom;
 use bellows_types::report::KernelResource::{self, FileDescriptors, ProcessIds, TrackedConnections};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-/// Descriptors that the runtime and the agent hold for each replica: about 18, and a few connections of the ingress.
-const DESCRIPTORS_PER_REPLICA: u64 = 23;
+/// Descriptors that the runtime and the agent hold for each replica, on average over a full node: 17, and a connection of the ingress.
+///
+/// A higher estimate makes the agent refuse the last replicas of a large burst, and they wait seconds for the next attempt.
+const DESCRIPTORS_PER_REPLICA: u64 = 18;
 /// The part of them that the runtime opens in advance.
 const DESCRIPTORS_PER_IDLE_SLOT: u64 = 13;
 /// The init, the program and some threads.
@@ -127,7 +129,14 @@ mod tests {
             let limit = KernelLimit { resource: FileDescriptors, used, max: 1_000, per_replica: 20, advice: "" };
             scarcest(with_idle_slots(limit, idle_slots).into_iter()).expect("there are limits").replicas
         };
-        assert_eq!([headroom(900, 30), headroom(820, 30), headroom(500, 10)], [0, 8, 26]);
+        assert_eq!([headroom(900, 30), headroom(820, 30), headroom(500, 10)], [0, 16, 26]);
+    }
+
+    #[test]
+    fn a_thousand_replicas_start_at_once_with_20_000_descriptors() {
+        let per_replica = DESCRIPTORS_PER_REPLICA;
+        let fresh_agent = KernelLimit { resource: FileDescriptors, used: 550, max: 20_000, per_replica, advice: "" };
+        assert!(scarcest(with_idle_slots(fresh_agent, 32).into_iter()).expect("there are limits").replicas >= 1_000);
     }
 
     #[test]

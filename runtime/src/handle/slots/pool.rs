@@ -155,10 +155,10 @@ impl SlotPool {
         }
     }
 
-    /// Closes those descriptors of a running container's slot that can be opened again, once half of this process's descriptors are in
+    /// Closes those descriptors of a running container's slot that can be opened again, once a quarter of this process's descriptors are in
     /// use. The number of the `newest` one is a good estimate of that and costs nothing.
     pub fn close_optional_fds(&self, slot: &mut Slot, newest: BorrowedFd<'_>) {
-        if newest.as_raw_fd() as u64 > open_files_limit() / 2 {
+        if newest.as_raw_fd() as u64 > open_files_limit() / 4 {
             slot.group.close_idle_files();
             slot.network.close_idle_files();
         }
