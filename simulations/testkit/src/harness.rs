@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use std::{env, fs, panic, thread};
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::needs::{self, CannotRun};
 
@@ -58,12 +59,19 @@ pub fn run(tests_per_cpu: usize) -> ExitCode {
         let test = tests.iter().find(|test| test.name() == name).unwrap_or_else(|| panic!("no test is named {name}"));
         return run_here(test, Path::new(&reason_file));
     }
+    raise_descriptor_limit();
     tests.sort_by_key(|test| (test.kind, test.path));
     let from_environment = || env::var("RUST_TEST_THREADS").ok()?.parse().ok();
     let default = tests_per_cpu * thread::available_parallelism().map_or(1, NonZero::get);
     arguments.test_threads = arguments.test_threads.or_else(from_environment).or(Some(default));
     let trials = tests.into_iter().map(|test| trial(test, !arguments.nocapture)).collect();
     libtest_mimic::run(&arguments, trials).exit_code()
+}
+
+/// Tests run parts of the agent in their own process. The agent raises this limit too, which is 1,024 in most shells.
+fn raise_descriptor_limit() {
+    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("a process can read its limits");
+    setrlimit(Resource::RLIMIT_NOFILE, hard, hard).expect("a process can raise its soft limit to the hard one");
 }
 
 fn trial(test: &'static RegisteredTest, capture: bool) -> Trial {
