@@ -100,7 +100,7 @@ fn text(ready: &DevReady, export: bool) -> String {
     if let Some(demo) = &ready.demo {
         text.push_str(&format!("  demo       {demo}\n"));
     }
-    text.push_str("\nTry in another terminal, as root:\n\n");
+    text.push_str("\nTry in another terminal, as root (`sudo -i`):\n\n");
     if export {
         text.push_str(&format!("  export BELLOWS_CREDENTIAL={}\n\n", ready.credential.display()));
     }
