@@ -117,6 +117,10 @@ impl Member {
         if message.get_msg_type() == MessageType::MsgHeartbeat && term >= self.term() && message.commit > last {
             return Err(StepError::LogLost { acknowledged: message.commit, last });
         }
+        // Raft would send the lost entries again, and the sender would never notice. Without an answer, the next heartbeat tells it.
+        if self.shows_lost_log(&message) {
+            return Ok(());
+        }
         let result = match self.node.step(message) {
             // A late response of a removed member.
             Err(raft::Error::StepPeerNotFound) => Ok(()),
@@ -125,6 +129,15 @@ impl Member {
         self.record_contact(from, term);
         self.fix_election_timeout();
         result
+    }
+
+    /// Returns whether a follower rejects an append because it lacks committed entries that it has acknowledged.
+    fn shows_lost_log(&self, message: &Message) -> bool {
+        let raft = &self.node.raft;
+        let is_rejection =
+            message.get_msg_type() == MessageType::MsgAppendResponse && message.reject && message.term == raft.term;
+        let acknowledged = raft.prs().get(message.from).map_or(0, |follower| follower.matched);
+        is_rejection && message.reject_hint < acknowledged.min(raft.raft_log.committed)
     }
 
     /// Appends a command to the log. Only the leader accepts proposals.

@@ -72,3 +72,36 @@ fn snapshots_ahead_of_the_log_and_old_ones_are_rejected() {
     assert_eq!(sole.compact(applied, vec![1]), Ok(()));
     assert!(matches!(sole.compact(applied, vec![1]), Err(CompactError::Old { .. })));
 }
+
+/// Delivers all messages between the members 1, 2 and 3 until none is left, or one is rejected.
+fn exchange(members: &mut [Member; 3]) -> Result<(), StepError> {
+    let mut is_busy = true;
+    while std::mem::take(&mut is_busy) {
+        for from in 0..3 {
+            let actions = members[from].ready();
+            is_busy |= !actions.is_empty();
+            if let Some(batch) = actions.persist {
+                members[from].persisted(batch.number);
+            }
+            for message in actions.messages {
+                members[message.to.0 as usize - 1].step(MemberId(from as u64 + 1), &message.bytes)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_member_that_lost_its_log_notices_although_an_append_arrives_before_a_heartbeat() {
+    let mut members = [1, 2, 3].map(|id| member(id, &[1, 2, 3]));
+    members[0].campaign();
+    exchange(&mut members).expect("the first is elected");
+    members[2] = member(3, &[1, 2, 3]);
+    members[0].propose(vec![1]).expect("it leads");
+    let rejected = (0..20).find_map(|_| {
+        let rejected = exchange(&mut members).err();
+        members[0].tick();
+        rejected
+    });
+    assert!(matches!(rejected, Some(StepError::LogLost { .. })), "{rejected:?}");
+}
