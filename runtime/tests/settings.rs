@@ -9,6 +9,8 @@ use std::path::Path;
 
 use bellows_runtime::handle::{ContainerExit, Error, ExecStdio, ExecStreams};
 use bellows_runtime::{ContainerLimits, ContainerSpec, ResourceLimit, Runtime};
+use bellows_testkit::needs;
+use rustix::process::{Resource, Rlimit, setrlimit};
 use support::{TestNode, lines, test_node};
 
 bellows_testkit::main!();
@@ -49,6 +51,9 @@ fn a_read_only_root_keeps_shared_memory_writable() {
 #[test]
 fn ulimits_replace_the_default_limits() {
     let node = test_node();
+    if setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(512) }).is_err() {
+        needs::ignore("the hard limit for core files is 0, as under sudo, and root lacks CAP_SYS_RESOURCE");
+    }
     let image = node.busybox();
     let runtime = node.start();
     let look = "ulimit -Sn; ulimit -Hn; ulimit -Hc; ulimit -Hl";

@@ -139,9 +139,9 @@ pub const CASES: &[Case] = &[
         "config: POSIX process (rlimits)",
         "soft and hard limits",
         |c| {
-            c["process"]["rlimits"] = json!([{"type": "RLIMIT_CORE", "soft": 7, "hard": 9}, {"type": "RLIMIT_NOFILE", "soft": 33, "hard": 44}]);
+            c["process"]["rlimits"] = json!([{"type": "RLIMIT_RSS", "soft": 7, "hard": 9}, {"type": "RLIMIT_NOFILE", "soft": 33, "hard": 44}]);
         },
-        "grep -E 'core|open files' /proc/self/limits | tr -s ' ' | sed -E 's/[^0-9]*([0-9]+) ([0-9]+).*/\\1 \\2/'",
+        "grep -E 'resident set|open files' /proc/self/limits | tr -s ' ' | sed -E 's/[^0-9]*([0-9]+) ([0-9]+).*/\\1 \\2/'",
         "7 9\n33 44",
     ),
     case(
