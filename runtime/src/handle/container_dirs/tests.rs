@@ -2,6 +2,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write;
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
 use super::files::{FILES, clean, create, dir_numbers};
 use super::worker::{MAX_CLOSED, MAX_OPEN, READY_TARGET};
 use super::*;
@@ -18,6 +20,9 @@ fn numbers_in(root: &Path) -> Vec<u64> {
 #[test]
 fn acquired_directories_are_distinct_and_released_ones_are_removed() {
     const MANY: usize = MAX_OPEN + MAX_CLOSED + 50;
+    // Each directory has three open files, and most shells allow 1,024.
+    let hard = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: hard, maximum: hard }).expect("the soft limit can be raised");
     let root = temp_root();
     let pool = ContainerDirPool::start(root.path()).expect("started");
     let mut acquired: Vec<ContainerDir> = (0..MANY).map(|_| pool.acquire().expect("a directory")).collect();
