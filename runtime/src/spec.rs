@@ -103,7 +103,7 @@ pub struct IoLimits {
 }
 
 /// An address range, with TCP and UDP ports. Without ports it stands for all traffic.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct EgressTarget {
     pub first: std::net::Ipv4Addr,
     pub prefix: u8,

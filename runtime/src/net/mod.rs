@@ -20,7 +20,9 @@ mod rules;
 mod sockets;
 mod subnet;
 mod sysctl;
+mod table;
 mod takeover;
+mod targets;
 
 pub use calls::{CallCapture, CallSockets};
 pub use container::ContainerNetwork;

@@ -7,7 +7,7 @@ use netlink_packet_core::{
     NLM_F_ACK, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload, NetlinkSerializable,
 };
 use netlink_sys::{Socket, SocketAddr};
-use rustix::io::Errno;
+use rustix::io::{Errno, retry_on_intr};
 use rustix::net::{RecvFlags, recv, sockopt};
 
 use super::NetError;
@@ -83,9 +83,13 @@ impl Netlink {
         let number = self.reserve_numbers(1).to_ne_bytes();
         self.socket.send(&with_number(packet, number), 0)?;
         let mut messages = Vec::new();
+        let mut answer = vec![0; DUMP_BUFFER_BYTES];
         loop {
-            let (answer, _) = self.socket.recv_from_full()?;
-            let mut rest = &answer[..];
+            let (length, sent) = retry_on_intr(|| recv(&self.socket, &mut answer[..], RecvFlags::TRUNC))?;
+            if sent > length {
+                return Err(Errno::MSGSIZE.into());
+            }
+            let mut rest = &answer[..length];
             while let Some(&[a, b, c, d, kind, kind_high, ..]) = rest.get(..NUMBER.end) {
                 let length = (u32::from_ne_bytes([a, b, c, d]) as usize).clamp(NUMBER.end, rest.len());
                 let (message, following) = rest.split_at(length);
@@ -184,6 +188,8 @@ fn number_of(message: &[u8]) -> u32 {
     message.get(NUMBER).map_or(u32::MAX, |b| u32::from_ne_bytes([b[0], b[1], b[2], b[3]]))
 }
 
+/// The kernel fills packets up to the size of the reader's buffer, but not beyond 32 KiB. It walks its list from the start for each packet.
+const DUMP_BUFFER_BYTES: usize = 64 << 10;
 /// Message type of both errors and acknowledgements (error 0).
 const ERROR: u16 = 2;
 /// Position of the sequence number in the header.

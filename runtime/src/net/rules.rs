@@ -1,5 +1,5 @@
 //! The rules of the node's firewall. Each runtime has a table of its own, named after its subnet, so that several runtimes on a machine do not disturb
-//! each other. Launches change no rule.
+//! each other. Only the launch of a replica with [`Targets`] changes rules.
 //!
 //! A replica may only answer connections from its own node. It cannot reach the node's ports, other replicas (not even of its own app: their traffic goes
 //! through the ingress, as between nodes) or other machines. Packets must arrive on the link that belongs to their source address. Refused connections
@@ -9,9 +9,9 @@
 //! Apps with egress ([`EgressRules`]) have their addresses in the set `egress`. Connection tracking is used only then, because it costs time for
 //! every packet of the node.
 //!
-//! `tests/firewall/released` has the same rules in the syntax of `nft`.
+//! `tests/firewall/released` has the same rules in the syntax of `nft`, except those for [`Targets`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use super::forwarding::MARKER_CHAIN;
@@ -19,8 +19,11 @@ use super::nftables::Expression::{
     Accept, ConnectionState, DestinationType, Drop, Equal, HasReturnRoute, InConstants, InSet, Jump, Load, Mask,
     Masquerade, Meta, NotEqual, RejectAsProhibited, RejectWithReset,
 };
-use super::nftables::{ConstantSet, Expression, HeaderField, Hook, IPV4, KeyType, MetaKey, Transaction};
+use super::nftables::{
+    Chain, ConstantSet, EncodedRules, Expression, HeaderField, Hook, IPV4, KeyType, MetaKey, Transaction,
+};
 use super::subnet::Ipv4Subnet;
+use super::targets::{self, Destinations, Targets, netmask};
 use crate::spec::EgressTarget;
 
 /// What apps with egress need in the table. Without any, the table needs neither address translation nor connection tracking.
@@ -28,7 +31,7 @@ use crate::spec::EgressTarget;
 pub struct EgressRules {
     pub addresses: BTreeSet<Ipv4Addr>,
     /// Addresses that may reach only some destinations.
-    pub targets: BTreeMap<Ipv4Addr, Vec<EgressTarget>>,
+    pub targets: Targets,
     /// See [`MARKER_CHAIN`].
     pub forwarding_was_off: bool,
 }
@@ -47,7 +50,7 @@ impl EgressRules {
 pub const TABLE_PREFIX: &str = "bellows_";
 /// Name of the set of addresses with egress.
 pub const EGRESS: &str = "egress";
-/// Name of the chain with the rules for [`EgressRules::targets`].
+/// Name of the chain that sends each source in [`EgressRules::targets`] to the chain with its destinations.
 pub const TARGETS: &str = "targets";
 /// The names of all links to replicas begin with this.
 pub const LINK_PREFIX: &str = "bw";
@@ -72,10 +75,10 @@ const FORBIDDEN: [(Ipv4Addr, u8); 4] = [
 type Rule = Vec<Expression>;
 
 #[derive(Debug)]
-struct ChainRules {
-    name: &'static str,
+pub struct ChainRules {
+    pub name: String,
     hook: Option<Hook>,
-    rules: Vec<Rule>,
+    pub rules: Vec<Rule>,
 }
 
 /// Returns the name of a runtime's table.
@@ -86,39 +89,55 @@ pub fn table(subnet: Ipv4Subnet) -> String {
 
 /// Returns a transaction that creates the table, or replaces all rules and addresses in it.
 ///
-/// Existing chains stay on their hooks, so each packet passes a chain with either its old rules or its new ones.
-pub fn replace_table<'a>(table: &'a str, subnet: Ipv4Subnet, egress: Option<&EgressRules>) -> Transaction<'a> {
+/// Existing chains stay on their hooks, so each packet passes a chain with either its old rules or its new ones. `existing` chains that are not needed are
+/// emptied, and deleted if they were for targets. The `kept` chains already have the right rules.
+pub fn replace_table<'a>(
+    table: &'a str,
+    chains: &[ChainRules],
+    egress_addresses: impl IntoIterator<Item = Ipv4Addr>,
+    existing: &[Chain],
+    kept: &EncodedRules,
+) -> Transaction<'a> {
     let mut transaction = Transaction::new(table);
     transaction.add_table();
-    transaction.flush_rules();
     transaction.add_address_set(EGRESS);
     transaction.flush_set(EGRESS);
-    transaction.add_addresses(EGRESS, egress.iter().flat_map(|egress| egress.addresses.iter().copied()));
-    let chains = chains(subnet, egress);
+    transaction.add_addresses(EGRESS, egress_addresses);
     // A rule can only jump to a chain that exists.
-    for chain in &chains {
-        transaction.add_chain(chain.name, chain.hook);
+    for chain in chains {
+        transaction.add_chain(&chain.name, chain.hook);
     }
-    for chain in &chains {
-        chain.rules.iter().for_each(|rule| transaction.add_rule(chain.name, rule));
+    for chain in chains.iter().filter(|chain| !kept.contains_key(&chain.name)) {
+        transaction.flush_chain(&chain.name);
+        chain.rules.iter().for_each(|rule| transaction.add_rule(&chain.name, rule));
+    }
+    let needed: BTreeSet<_> = chains.iter().map(|chain| &chain.name).collect();
+    let unneeded: Vec<_> = existing.iter().map(|chain| &chain.name).filter(|name| !needed.contains(name)).collect();
+    for name in &unneeded {
+        // Flushing fails if another program has removed the chain meanwhile.
+        transaction.add_chain(name, None);
+        transaction.flush_chain(name);
+    }
+    for name in unneeded.iter().filter(|name| name.starts_with(targets::CHAIN_PREFIX)) {
+        transaction.delete_chain(name);
     }
     transaction
 }
 
-fn chains(subnet: Ipv4Subnet, egress: Option<&EgressRules>) -> Vec<ChainRules> {
-    let chain = |name, hook, rules| ChainRules { name, hook, rules };
+pub fn chains(subnet: Ipv4Subnet, egress: Option<&EgressRules>) -> Vec<ChainRules> {
+    let chain = |name: &str, hook, rules| ChainRules { name: name.to_owned(), hook, rules };
     let in_subnet = |offset| [ipv4(), in_range(offset, subnet.first(), subnet.prefix(), Equal)].concat();
     let from_replica = [in_subnet(SOURCE_OFFSET), link(MetaKey::InputLink, LINK_PREFIX, Equal)].concat();
     let to_replica = [in_subnet(DESTINATION_OFFSET), link(MetaKey::OutputLink, LINK_PREFIX, Equal)].concat();
-    let forward = vec![rule([from_replica.clone()], Jump("outwards")), rule([to_replica], Jump("inwards"))];
-    let targets = egress.iter().flat_map(|egress| &egress.targets);
-    let targets = targets.flat_map(|(source, targets)| targets.iter().map(|target| target_rule(*source, target)));
+    let forward = vec![rule([from_replica.clone()], jump("outwards")), rule([to_replica], jump("inwards"))];
+    let sources = egress.iter().flat_map(|egress| egress.targets.sources());
+    let targets = sources.map(|(source, chain)| source_rule(*source, chain));
     let has_egress = egress.is_some();
     let mut chains = vec![
         chain("arriving", Some(Hook::RawPrerouting), arriving(subnet)),
         chain("check_source", None, check_source(subnet, has_egress)),
         chain("refuse", None, vec![rule([protocol(TCP)], RejectWithReset), vec![RejectAsProhibited]]),
-        chain("input", Some(Hook::Input), vec![rule([from_replica], Jump("node"))]),
+        chain("input", Some(Hook::Input), vec![rule([from_replica], jump("node"))]),
         chain("node", None, to_node()),
         chain("forward", Some(Hook::Forward), forward),
         chain(TARGETS, None, targets.collect()),
@@ -129,12 +148,13 @@ fn chains(subnet: Ipv4Subnet, egress: Option<&EgressRules>) -> Vec<ChainRules> {
         let leaving = [in_subnet(SOURCE_OFFSET), link(MetaKey::OutputLink, LINK_PREFIX, NotEqual)];
         chains.push(chain("translate", Some(Hook::SourceNat), vec![rule(leaving, Masquerade)]));
         chains.extend(egress.forwarding_was_off.then(|| chain(MARKER_CHAIN, None, Vec::new())));
+        chains.extend(egress.targets.chains().iter().map(|(name, all)| chain(name, None, destination_rules(all))));
     }
     chains
 }
 
 fn arriving(subnet: Ipv4Subnet) -> Vec<Rule> {
-    links(subnet).iter().map(|name| rule([link(MetaKey::InputLink, name, Equal)], Jump("check_source"))).collect()
+    links(subnet).iter().map(|name| rule([link(MetaKey::InputLink, name, Equal)], jump("check_source"))).collect()
 }
 
 fn check_source(subnet: Ipv4Subnet, has_egress: bool) -> Vec<Rule> {
@@ -146,7 +166,7 @@ fn check_source(subnet: Ipv4Subnet, has_egress: bool) -> Vec<Rule> {
     if !has_egress {
         // Refuse it here: a node that does not forward would drop such packets silently later.
         let local = u32::from(libc::RTN_LOCAL).to_ne_bytes();
-        rules.push(vec![DestinationType, NotEqual(local.into()), Jump("refuse")]);
+        rules.push(vec![DestinationType, NotEqual(local.into()), jump("refuse")]);
     }
     rules
 }
@@ -175,13 +195,13 @@ fn outwards(has_egress: bool) -> Vec<Rule> {
     let ranges = FORBIDDEN.map(|(first, prefix)| u32::from(first)..=u32::from(first) | !netmask(prefix));
     let is_forbidden = vec![address(DESTINATION_OFFSET), InConstants(ConstantSet::AddressRanges(ranges.into()))];
     let mut rules = Vec::from_iter(has_egress.then(accept_established));
-    rules.push(rule([link(MetaKey::OutputLink, LINK_PREFIX, Equal)], Jump("refuse")));
-    rules.push(rule([ipv4(), is_forbidden], Jump("refuse")));
+    rules.push(rule([link(MetaKey::OutputLink, LINK_PREFIX, Equal)], jump("refuse")));
+    rules.push(rule([ipv4(), is_forbidden], jump("refuse")));
     if has_egress {
         rules.push(rule([ipv4(), vec![address(SOURCE_OFFSET), InSet(EGRESS.to_owned())]], Accept));
-        rules.push(vec![Jump(TARGETS)]);
+        rules.push(vec![jump(TARGETS)]);
     }
-    rules.push(vec![Jump("refuse")]);
+    rules.push(vec![jump("refuse")]);
     rules
 }
 
@@ -191,20 +211,37 @@ fn accept_established() -> Rule {
     vec![ConnectionState, Mask((ESTABLISHED | RELATED).to_ne_bytes().into()), NotEqual(vec![0; 4]), Accept]
 }
 
-/// Returns the rule that lets `source` reach a target.
-pub fn target_rule(source: Ipv4Addr, EgressTarget { first, prefix, ports }: &EgressTarget) -> Rule {
-    let from = in_range(SOURCE_OFFSET, source, 32, Equal);
-    let to = in_range(DESTINATION_OFFSET, *first, *prefix, Equal);
+pub fn source_rule(source: Ipv4Addr, chain: &str) -> Rule {
+    rule([ipv4(), in_range(SOURCE_OFFSET, source, 32, Equal)], jump(chain))
+}
+
+fn destination_rules(destinations: &Destinations) -> Vec<Rule> {
+    let (without, with_ports): (Vec<_>, Vec<_>) = destinations.iter().partition(|one| one.ports.is_empty());
+    let mut rules: Vec<_> = without.into_iter().map(destination_rule).collect();
+    rules.push(refuse_protocols_without_ports());
+    rules.extend(with_ports.into_iter().map(destination_rule));
+    rules
+}
+
+/// The ports must be distinct.
+pub fn destination_rule(EgressTarget { first, prefix, ports }: &EgressTarget) -> Rule {
     let is_port = match ports.as_slice() {
-        [] => return rule([ipv4(), from, to], Accept),
-        [port] => Equal(port.to_be_bytes().into()),
+        [] => Vec::new(),
+        [port] => vec![Load(DESTINATION_PORT), Equal(port.to_be_bytes().into())],
         _ => {
-            let distinct = BTreeSet::from_iter(ports).into_iter().map(|port| port.to_be_bytes().into());
-            InConstants(ConstantSet::Values(KeyType::Port, distinct.collect()))
+            let values = ports.iter().map(|port| port.to_be_bytes().into()).collect();
+            vec![Load(DESTINATION_PORT), InConstants(ConstantSet::Values(KeyType::Port, values))]
         }
     };
-    let has_ports = InConstants(ConstantSet::Values(KeyType::Protocol, vec![vec![TCP], vec![UDP]]));
-    rule([ipv4(), from, to, vec![Meta(MetaKey::Protocol), has_ports, Load(DESTINATION_PORT), is_port]], Accept)
+    rule([ipv4(), in_range(DESTINATION_OFFSET, *first, *prefix, Equal), is_port], Accept)
+}
+
+pub fn refuse_protocols_without_ports() -> Rule {
+    rule([TCP, UDP].map(|number| vec![Meta(MetaKey::Protocol), NotEqual(vec![number])]), jump("refuse"))
+}
+
+fn jump(chain: &str) -> Expression {
+    Jump(chain.to_owned())
 }
 
 fn rule<const COUNT: usize>(tests: [Vec<Expression>; COUNT], action: Expression) -> Rule {
@@ -238,10 +275,6 @@ fn in_range(offset: u32, first: Ipv4Addr, prefix: u8, compare: fn(Vec<u8>) -> Ex
         }
         _ => vec![address(offset), Mask(mask.to_be_bytes().into()), compare(first.into())],
     }
-}
-
-fn netmask(prefix: u8) -> u32 {
-    !u32::MAX.checked_shr(prefix.into()).unwrap_or(0)
 }
 
 /// Returns prefixes that match the host's link names for all addresses in the subnet. Names contain the address in hexadecimal, four bits a digit.

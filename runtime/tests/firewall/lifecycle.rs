@@ -7,19 +7,56 @@ use super::support::wait_until;
 use super::*;
 
 #[test]
-fn removed_rules_are_restored() {
+fn what_other_programs_change_is_restored() {
     own_network_with_nft();
     let firewall = open(SUBNET);
     firewall.set_egress(replica(4), true).expect("allowed");
     firewall.set_egress_targets(replica(5), &[target([192, 0, 2, 0], 24, &[80, 443])]).expect("allowed");
     let before = listed();
     assert!(before.contains("chain forward") && before.contains("10.77.16.4"), "{before}");
-    for change in ["flush ruleset", "flush chain inet bellows_10_77_16_0_20 forward"] {
-        nft(change);
+    let shared = before.split_whitespace().find(|word| word.starts_with("targets_")).expect("a shared chain");
+    for change in [
+        "flush ruleset",
+        "flush chain TABLE forward",
+        "insert rule TABLE outwards accept",
+        &format!("flush chain TABLE {shared}"),
+        "add chain TABLE forward { policy drop; }",
+        "flush set TABLE egress",
+        "add element TABLE egress { 10.77.16.9 }",
+        "add table TABLE { flags dormant; }",
+    ] {
+        nft(&change.replace("TABLE", "inet bellows_10_77_16_0_20"));
         wait_until(change, || blocks(&listed()) == blocks(&before));
     }
     firewall.remove().expect("removed");
     assert_eq!(listed(), "");
+}
+
+#[test]
+fn a_change_during_launches_is_restored() {
+    own_network_with_nft();
+    let firewall = open(SUBNET);
+    let targets = [target([192, 0, 2, 0], 24, &[80])];
+    firewall.set_egress_targets(replica(1), &targets).expect("allowed");
+    let before = listed();
+    for _ in 0..10 {
+        std::thread::scope(|scope| {
+            let other_program = scope.spawn(|| nft("flush table inet bellows_10_77_16_0_20"));
+            while !other_program.is_finished() {
+                firewall.set_egress_targets(replica(2), &targets).expect("allowed");
+                firewall.set_egress_targets(replica(2), &[]).expect("forbidden");
+            }
+        });
+        wait_until("the rules are back", || listed() == before);
+    }
+}
+
+#[test]
+fn a_dormant_table_without_its_chains_is_taken_over() {
+    own_network_with_nft();
+    nft("add table inet bellows_10_77_16_0_20 { flags dormant; }");
+    let _firewall = open(SUBNET);
+    assert!(listed().contains("chain forward") && !listed().contains("dormant"), "{}", listed());
 }
 
 #[test]
@@ -66,7 +103,7 @@ fn a_large_table_is_taken_over() {
         nft(&format!("add element inet bellows_10_77_16_0_20 egress {{ {} }}", some.join(", ")));
     }
     let before = listed();
-    assert_eq!(before.matches("th dport").count(), targets.len());
+    assert_eq!(before.matches("th dport").count(), 2 * targets.len());
     let _second = open(SUBNET);
     assert!(listed() == before, "the table has changed");
 }

@@ -5,10 +5,12 @@ extern crate bellows_testkit;
 
 mod bare;
 mod lifecycle;
+mod neighbours;
 mod released;
 #[path = "../support/mod.rs"]
 mod support;
 mod sysctls;
+mod targets;
 mod upgrade;
 
 use std::io::Write;

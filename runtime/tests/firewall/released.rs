@@ -1,4 +1,6 @@
 //! Compares the kernel's rules with those that released versions loaded. `released/make.sh` recorded them.
+//!
+//! The chains for targets are left out. `targets.rs` compares their effect.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +46,7 @@ fn allow_all(firewall: &Firewall) {
     firewall.set_egress(replica(34), true).expect("allowed");
 }
 
-fn allow_targets(firewall: &Firewall) {
+pub fn allow_targets(firewall: &Firewall) {
     set_forwarding(true);
     let ranges = [
         target([192, 0, 2, 7], 32, &[]),
@@ -64,10 +66,14 @@ fn allow_targets(firewall: &Firewall) {
     firewall.set_egress(replica(35), true).expect("allowed");
 }
 
+fn compared_blocks() -> Vec<String> {
+    blocks(&listed()).into_iter().filter(|block| !block.starts_with("chain targets")).collect()
+}
+
 /// Returns the sets and chains of a listing as the installed `nft` prints them, because its syntax differs between versions.
 fn printed_again(listing: &str) -> Vec<String> {
     nft(&format!("flush ruleset\n{listing}"));
-    let printed = blocks(&listed());
+    let printed = compared_blocks();
     nft("flush ruleset");
     printed
 }
@@ -116,6 +122,7 @@ fn expressions_by_chain(dump: &str) -> BTreeMap<&str, Vec<Vec<String>>> {
             }
         }
     }
+    chains.retain(|name, _| !name.starts_with("targets"));
     chains
 }
 
@@ -123,7 +130,6 @@ fn expressions_by_chain(dump: &str) -> BTreeMap<&str, Vec<Vec<String>>> {
 fn nft_lists_the_same_rules_as_for_the_release() {
     own_network_with_nft();
     for recording in &RECORDINGS {
-        // Both take the same way through `nft`, which reads a set of one port as that port.
         let today = printed_again(&with_todays_rules(recording, listed));
         assert_eq!(today, printed_again(recording.listed), "{}", recording.name);
     }
@@ -153,20 +159,18 @@ fn a_table_of_the_release_is_taken_over_unchanged() {
     own_network_with_nft();
     for recording in &RECORDINGS {
         nft(recording.listed);
-        let before = listed();
+        let before = compared_blocks();
         let firewall = open(recording.subnet);
-        assert_eq!(listed(), before, "{}", recording.name);
+        assert_eq!(compared_blocks(), before, "{}", recording.name);
         firewall.remove().expect("removed");
     }
 }
 
-/// These rules have the encoding that the release uses until its first restart.
 #[test]
 fn todays_table_is_taken_over_unchanged() {
     own_network_with_nft();
     allow_targets(&open(SUBNET));
-    // A set of one port becomes a comparison.
-    let before = listed().replace("{ 53 }", "53");
+    let before = listed();
     let _firewall = open(SUBNET);
     assert_eq!(listed(), before);
 }
@@ -184,19 +188,7 @@ fn a_table_of_the_first_release_gets_todays_rules() {
         expected.sort_unstable();
         nft(first_release);
         let firewall = open(SUBNET);
-        assert_eq!(blocks(&listed()), expected, "{}", today.name);
+        assert_eq!(compared_blocks(), expected, "{}", today.name);
         firewall.remove().expect("removed");
     }
-}
-
-#[test]
-fn a_rule_of_another_program_is_not_taken_for_a_target() {
-    own_network_with_nft();
-    nft(TARGETS.listed);
-    let before = listed();
-    for test in ["ip daddr != 192.0.2.0/24", "ip daddr 192.0.2.9 tcp dport 80", "ip daddr { 192.0.2.9, 192.0.2.11 }"] {
-        nft(&format!("add rule inet bellows_10_77_16_0_20 targets ip saddr 10.77.16.40 {test} accept"));
-    }
-    let _firewall = open(SUBNET);
-    assert_eq!(listed(), before);
 }

@@ -39,7 +39,7 @@ pub enum Expression {
     InConstants(ConstantSet),
     Accept,
     Drop,
-    Jump(&'static str),
+    Jump(String),
     RejectWithReset,
     RejectAsProhibited,
     Masquerade,
@@ -74,7 +74,6 @@ pub enum ConstantSet {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyType {
     Address = 7,
-    Protocol = 12,
     Port = 13,
     IcmpType = 14,
 }
@@ -84,7 +83,7 @@ impl KeyType {
         match self {
             Self::Address => 4,
             Self::Port => 2,
-            Self::Protocol | Self::IcmpType => 1,
+            Self::IcmpType => 1,
         }
     }
 }
@@ -150,7 +149,11 @@ impl Expression {
             }
             ExprOps::Cmp(comparison) => {
                 let value = comparison.get_data().ok()?.get_value().ok()?;
-                (comparison.get_op().ok()? == CmpOps::Eq as u32).then(|| Self::Equal(value.to_vec()))
+                match CmpOps::from_value(comparison.get_op().ok()?.into())? {
+                    CmpOps::Eq => Some(Self::Equal(value.to_vec())),
+                    CmpOps::Neq => Some(Self::NotEqual(value.to_vec())),
+                    _ => None,
+                }
             }
             ExprOps::Lookup(lookup) => {
                 let is_inverted = lookup.get_flags().is_ok_and(|flags| flags != 0);
@@ -158,8 +161,14 @@ impl Expression {
                 (!is_inverted).then(|| Self::InSet(name.to_owned()))
             }
             ExprOps::Immediate(immediate) => {
-                let code = immediate.get_data().ok()?.get_verdict().ok()?.get_code().ok()?;
-                (code == VerdictCode::Accept as u32).then_some(Self::Accept)
+                let verdict = immediate.get_data().ok()?.get_verdict().ok()?;
+                match verdict.get_code().ok()? {
+                    code if code == VerdictCode::Accept as u32 => Some(Self::Accept),
+                    code if code == VerdictCode::Jump as u32 => {
+                        Some(Self::Jump(verdict.get_chain().ok()?.to_str().ok()?.to_owned()))
+                    }
+                    _ => None,
+                }
             }
             _ => None,
         }

@@ -13,7 +13,10 @@ use netlink_packet_core::NLM_F_REQUEST;
 
 pub use changes::RuleChanges;
 pub use expression::{ConstantSet, Expression, HeaderField, KeyType, MetaKey};
-pub use read::{Chain, KernelRule, chains, encoded_rules, has_chain, has_table, keys_of, rules_of};
+pub use read::{
+    Chain, EncodedRules, KernelRule, chains, chains_of, encoded_rules, has_chain, has_table, is_dormant, keys_of,
+    rules_of,
+};
 pub use transaction::{FailedTransaction, Hook, Transaction};
 
 /// The family of tables for IPv4 and IPv6 together.

@@ -1,11 +1,12 @@
 //! Reads tables, chains, rules and sets from the kernel.
 
+use std::collections::BTreeMap;
 use std::ffi::CStr;
 use std::io;
 
 use netlink_bindings::nftables::{
     ChainAttrs, PushChainAttrs, PushRuleAttrs, PushSetelemListAttrs, PushTableAttrs, RuleAttrs, SetelemListAttrs,
-    VerdictCode,
+    TableAttrs, TableFlags, VerdictCode,
 };
 use netlink_packet_core::NLM_F_DUMP;
 
@@ -34,9 +35,20 @@ pub struct KernelRule {
     pub expressions: Vec<Option<Expression>>,
 }
 
+/// The expressions of each rule in the kernel's encoding, by chain. For comparisons.
+pub type EncodedRules = BTreeMap<String, Vec<Vec<u8>>>;
+
 pub fn has_table(socket: &Netlink, table: &str) -> io::Result<bool> {
     let name = PushTableAttrs::new(Vec::new()).push_name_bytes(table.as_bytes());
     socket.exists(&request(libc::NFT_MSG_GETTABLE, 0, INET, &name.end_nested()))
+}
+
+/// Returns whether the table exists but is turned off, so that no packet passes its chains.
+pub fn is_dormant(socket: &Netlink, table: &str) -> io::Result<bool> {
+    let all = socket.dump(&request(libc::NFT_MSG_GETTABLE, NLM_F_DUMP, INET, &[]))?;
+    let mut all = all.iter().map(|message| TableAttrs::new(attributes(message)));
+    let found = all.find(|one| text(one.get_name().ok()) == table);
+    Ok(found.is_some_and(|one| one.get_flags().is_ok_and(|flags| flags & TableFlags::Dormant as u32 != 0)))
 }
 
 pub fn has_chain(socket: &Netlink, table: &str, chain: &str) -> io::Result<bool> {
@@ -50,10 +62,20 @@ pub fn chains(socket: &Netlink) -> io::Result<Vec<Chain>> {
     Ok(socket.dump(&all)?.iter().map(|chain| parse_chain(chain)).collect())
 }
 
-/// Returns all rules of a table in the kernel's encoding, for comparisons. Includes the rules' handles, so rules that were loaded again differ.
-pub fn encoded_rules(socket: &Netlink, table: &str) -> io::Result<Vec<u8>> {
-    // The header contains the generation, which every change increases.
-    Ok(dump_rules(socket, INET, table)?.iter().flat_map(|rule| attributes(rule)).copied().collect())
+pub fn chains_of(socket: &Netlink, table: &str) -> io::Result<Vec<Chain>> {
+    // The kernel can only filter by family.
+    let all = socket.dump(&request(libc::NFT_MSG_GETCHAIN, NLM_F_DUMP, INET, &[]))?;
+    Ok(all.iter().map(|chain| parse_chain(chain)).filter(|chain| chain.table == table).collect())
+}
+
+pub fn encoded_rules(socket: &Netlink, table: &str) -> io::Result<EncodedRules> {
+    let mut rules = EncodedRules::new();
+    for message in dump_rules(socket, INET, table)? {
+        let rule = RuleAttrs::new(attributes(&message));
+        let expressions = rule.get_expressions().map(|list| list.get_buf().to_vec()).unwrap_or_default();
+        rules.entry(text(rule.get_chain().ok())).or_default().push(expressions);
+    }
+    Ok(rules)
 }
 
 pub fn rules_of(socket: &Netlink, family: u8, table: &str) -> io::Result<Vec<KernelRule>> {

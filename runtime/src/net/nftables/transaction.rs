@@ -78,9 +78,10 @@ impl<'a> Transaction<'a> {
         self.push(libc::NFT_MSG_DELTABLE, 0, table.end_nested(), KernelModule::TABLES);
     }
 
-    /// Removes the rules of all chains.
-    pub fn flush_rules(&mut self) {
-        let all = PushRuleAttrs::new(Vec::new()).push_table_bytes(self.table.as_bytes());
+    /// Removes the rules of a chain.
+    pub fn flush_chain(&mut self, name: &str) {
+        let all =
+            PushRuleAttrs::new(Vec::new()).push_table_bytes(self.table.as_bytes()).push_chain_bytes(name.as_bytes());
         self.push(libc::NFT_MSG_DELRULE, 0, all.end_nested(), KernelModule::TABLES);
     }
 
@@ -100,6 +101,13 @@ impl<'a> Transaction<'a> {
         }
         let needs = if hook == Some(Hook::SourceNat) { KernelModule::NAT } else { KernelModule::TABLES };
         self.push(libc::NFT_MSG_NEWCHAIN, NLM_F_CREATE, chain.end_nested(), needs);
+    }
+
+    /// The chain must be empty, and no rule may jump to it.
+    pub fn delete_chain(&mut self, name: &str) {
+        let chain =
+            PushChainAttrs::new(Vec::new()).push_table_bytes(self.table.as_bytes()).push_name_bytes(name.as_bytes());
+        self.push(libc::NFT_MSG_DELCHAIN, 0, chain.end_nested(), KernelModule::TABLES);
     }
 
     /// Appends a rule to a chain. The chains and named sets that it refers to must have been added before.
