@@ -19,7 +19,7 @@ bellows_testkit::main!();
 /// Integration tests of `bellows-runtime` about cgroups. They run with every change, because users have cgroup v2.
 const SHORT_SUITES: [&str; 3] = ["hierarchy", "limits", "settings"];
 
-const LONG_SUITES: [&str; 4] = ["shortages", "execute", "containers", "escape"];
+const LONG_SUITES: [&str; 5] = ["firewall", "shortages", "execute", "containers", "escape"];
 
 const INSIDE: &str = "BELLOWS_IN_VM=1";
 
