@@ -3,6 +3,7 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use bellows_core::model::SealedSecret;
 use bellows_image::files::{remove_if_exists, replace_file};
@@ -74,6 +75,9 @@ impl MemberIdentity {
 
     /// Stores the identity with the newest cluster key.
     pub(crate) fn save(&self) -> Result<(), StartError> {
+        // Requests call this at the same time, and would write to the same temporary files.
+        static SAVING: Mutex<()> = Mutex::new(());
+        let _one_at_a_time = SAVING.lock().unwrap_or_else(PoisonError::into_inner);
         save(&self.dir, self.id, self.group, &self.sealed_authority())
     }
 }
@@ -97,5 +101,23 @@ pub(crate) fn member_key(dir: &Path) -> Result<KeyPair, StartError> {
             KeyPair::generate().map_err(io::Error::other).and_then(store).map_err(not_writable(&path))
         }
         read => read.map_err(|source| StartError::Unreadable { path, source }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_can_save_it_at_the_same_time() {
+        let dir = tempfile::tempdir().expect("a temporary folder");
+        let open = || MemberIdentity::open(dir.path(), "test", Timestamp(0)).expect("an identity");
+        let identity = open();
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| (0..10).for_each(|_| identity.save().expect("saved")));
+            }
+        });
+        assert_eq!(open().authority.fingerprint(), identity.authority.fingerprint());
     }
 }

@@ -10,7 +10,7 @@ pub fn create_private_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Replaces a file atomically and durably.
+/// Replaces a file atomically and durably. Calls for the same path must not overlap.
 pub fn replace_file(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     replace_file_with(path, mode, |_| Ok(bytes.to_vec()))
 }
