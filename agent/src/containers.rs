@@ -12,6 +12,7 @@ use bellows_runtime::handle::{
     RunningContainer, Runtime, Stats, Usage,
 };
 use bellows_runtime::mount_spec::MountedFile;
+use bellows_runtime::spec::EgressTarget;
 use bellows_runtime::{CallSockets, ContainerId, ContainerLimits, ContainerSpec};
 
 /// The operations of [`bellows_runtime::Runtime`], which documents them.
@@ -29,6 +30,7 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     fn adopt(&self) -> Result<Vec<AdoptedContainer>, Error>;
     /// Changes the CPU, memory and process limits of a running container.
     fn set_limits(&self, id: &ContainerId, limits: &ContainerLimits) -> Result<(), Error>;
+    fn set_egress(&self, id: &ContainerId, allowed: bool, targets: &[EgressTarget]) -> Result<(), Error>;
     fn usage(&self, id: &ContainerId) -> Result<Usage, Error>;
     fn node_usage(&self) -> Result<MachineUsage, Error>;
     fn log(&self, id: &ContainerId) -> Result<LogFiles, Error>;
@@ -97,6 +99,9 @@ impl ContainerRuntime for SharedRuntime {
     }
     fn set_limits(&self, id: &ContainerId, limits: &ContainerLimits) -> Result<(), Error> {
         self.with(|runtime| runtime.set_limits(id, limits))
+    }
+    fn set_egress(&self, id: &ContainerId, allowed: bool, targets: &[EgressTarget]) -> Result<(), Error> {
+        self.with(|runtime| runtime.set_egress(id, allowed, targets))
     }
     fn usage(&self, id: &ContainerId) -> Result<Usage, Error> {
         self.with(|runtime| runtime.usage(id))

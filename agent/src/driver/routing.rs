@@ -9,6 +9,7 @@ use bellows_types::error_chain;
 use super::Driver;
 use crate::containers::container_id;
 use crate::convert::InvalidMessage;
+use crate::launch::egress_targets;
 use crate::traffic::{AllowancePush, EntrancePush, RoutePush, entrance, update};
 
 impl Driver {
@@ -63,7 +64,18 @@ impl Driver {
         }
     }
 
-    pub(super) fn container_started(&self, replica: ReplicaId, attempt: u32) {
+    /// Also sets its egress again, because another program may have removed or replaced the firewall rules while no agent ran.
+    pub(super) fn container_adopted(&self, replica: ReplicaId, attempt: u32) {
+        if let Some(spec) = self.spec_of(replica)
+            && let Err(error) =
+                self.containers.set_egress(&container_id(replica, attempt), spec.egress, &egress_targets(&spec))
+        {
+            tracing::error!(%replica, error = error_chain(&error), "cannot set the egress of an adopted replica");
+        }
+        self.container_started(replica, attempt);
+    }
+
+    fn container_started(&self, replica: ReplicaId, attempt: u32) {
         let Some((app, spec)) = self.core.app_of(replica).zip(self.spec_of(replica)) else { return };
         let (name, tenant, egress) =
             (spec.name.clone(), spec.tenant.clone(), spec.egress || !spec.egress_to.is_empty());

@@ -17,6 +17,7 @@ use bellows_runtime::handle::{
     MachineUsage, RunningContainer, Stats, Usage,
 };
 use bellows_runtime::mount_spec::MountedFile;
+use bellows_runtime::spec::EgressTarget;
 use bellows_runtime::{ContainerId, ContainerLimits, ContainerSpec};
 
 pub struct MemoryRuntime {
@@ -176,6 +177,10 @@ impl ContainerRuntime for MemoryRuntime {
     fn leave(&self) {}
     fn socket(&self, id: &ContainerId) -> Result<OwnedFd, Error> {
         Err(Error::NoSuchContainer(id.clone()))
+    }
+
+    fn set_egress(&self, _: &ContainerId, _: bool, _: &[EgressTarget]) -> Result<(), Error> {
+        Ok(())
     }
 
     fn take_call_sockets(&self, id: &ContainerId) -> Result<Option<CallSockets>, Error> {

@@ -50,7 +50,7 @@ use self::slots::{SlotFactory, SlotPool};
 use crate::kernel::cgroup::NodeCgroup;
 use crate::launch::CGROUP_ROOT;
 use crate::net;
-use crate::spec::{ContainerId, ContainerLimits, ContainerSpec};
+use crate::spec::{ContainerId, ContainerLimits, ContainerSpec, EgressTarget};
 
 /// Runs containers under one cgroup, with one subnet and one state directory. Dropping it leaves the containers running. When none runs,
 /// only logs and records remain.
@@ -268,6 +268,12 @@ impl Runtime {
                 |ip| matches!((ip, self.config.app_range), (IpAddr::V4(ip), Some(range)) if range.contains(ip));
             Ok(net::listeners(&slot.network, host)?.into_iter().filter(|address| !is_own(address.ip())).collect())
         })
+    }
+
+    /// Sets what a running container may reach, as [`ContainerSpec`] does for a new one. An adopted container has what the firewall table allowed.
+    pub fn set_egress(&self, id: &ContainerId, allowed: bool, targets: &[EgressTarget]) -> Result<(), Error> {
+        let networks = &self.slots.factory().networks;
+        self.containers.get(id)?.with_slot(id, |slot| Ok(networks.set_egress(&slot.network, allowed, targets)?))
     }
 
     /// Returns, once, the sockets that receive a container's calls to other apps. Containers of released versions have none.

@@ -188,6 +188,13 @@ fn egress_opens_only_the_named_addresses_and_ports() {
         let printed = shell(cli, name, &call);
         assert!(printed.contains(expected), "{name}: {printed}");
     }
+    // The next agent gives each replica the egress of its app, whatever became of the rules.
+    cluster.json("kill", &["n1", "-9", "--what", "agent"]);
+    assert!(cluster.exec("n1", &["nft", "flush", "ruleset"]).status.success());
+    cluster.json("restart", &["n1"]);
+    for (name, _, _, expected) in cases {
+        until_prints(cli, name, &call, expected);
+    }
     cluster.down();
 }
 
