@@ -13,10 +13,10 @@ use netlink_sys::protocols::NETLINK_NETFILTER;
 use rustix::event::{EventfdFlags, eventfd};
 
 use super::netlink::Netlink;
-use super::nftables::{self, Chain, EncodedRules, RuleChanges};
+use super::nftables::{self, Chain, RuleChanges};
 use super::range_lock::RangeLock;
 use super::subnet::Ipv4Subnet;
-use super::table::{Table, rejected};
+use super::table::Table;
 use super::{NetError, rules, takeover, targets};
 use crate::spec::EgressTarget;
 
@@ -73,10 +73,7 @@ impl Firewall {
 
 /// Loads the rules for replicas without egress, to find out whether the kernel has all that they need. Call it in a temporary network namespace.
 pub fn try_rules(subnet: Ipv4Subnet) -> Result<(), NetError> {
-    let chains = rules::chains(subnet, None);
-    rules::replace_table(&rules::table(subnet), &chains, [], &[], &EncodedRules::new())
-        .commit(&open_socket()?)
-        .map_err(rejected)
+    Table::new(open_socket()?, subnet, None).load()
 }
 
 /// Returns the base chains of all programs that drop packets unless a rule accepts them.

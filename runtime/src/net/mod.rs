@@ -5,6 +5,7 @@
 //! The namespace belongs to the host's user namespace, so containers cannot change addresses or routes. `rules` defines which traffic is allowed.
 
 mod calls;
+mod conntrack;
 mod container;
 mod diag;
 mod dial;

@@ -19,11 +19,9 @@ use super::nftables::Expression::{
     Accept, ConnectionState, DestinationType, Drop, Equal, HasReturnRoute, InConstants, InSet, Jump, Load, Mask,
     Masquerade, Meta, NotEqual, RejectAsProhibited, RejectWithReset,
 };
-use super::nftables::{
-    Chain, ConstantSet, EncodedRules, Expression, HeaderField, Hook, IPV4, KeyType, MetaKey, Transaction,
-};
+use super::nftables::{ConstantSet, EncodedRules, Expression, HeaderField, Hook, IPV4, KeyType, MetaKey, Transaction};
 use super::subnet::Ipv4Subnet;
-use super::targets::{self, Destinations, Targets, netmask};
+use super::targets::{Destinations, Targets, netmask};
 use crate::spec::EgressTarget;
 
 /// What apps with egress need in the table. Without any, the table needs neither address translation nor connection tracking.
@@ -87,22 +85,21 @@ pub fn table(subnet: Ipv4Subnet) -> String {
     format!("{TABLE_PREFIX}{}", text.replace(['.', '/'], "_"))
 }
 
-/// Returns a transaction that creates the table, or replaces all rules and addresses in it.
+/// Adds the changes that create the table, or replace all rules and addresses in it.
 ///
 /// Existing chains stay on their hooks, so each packet passes a chain with either its old rules or its new ones. `existing` chains that are not needed are
-/// emptied, and deleted if they were for targets. The `kept` chains already have the right rules.
-pub fn replace_table<'a>(
-    table: &'a str,
+/// deleted. The `kept` chains already have the right rules.
+pub fn replace_table(
+    transaction: &mut Transaction<'_>,
     chains: &[ChainRules],
-    egress_addresses: impl IntoIterator<Item = Ipv4Addr>,
-    existing: &[Chain],
+    egress_addresses: &BTreeSet<Ipv4Addr>,
+    existing: &BTreeSet<String>,
     kept: &EncodedRules,
-) -> Transaction<'a> {
-    let mut transaction = Transaction::new(table);
+) {
     transaction.add_table();
     transaction.add_address_set(EGRESS);
     transaction.flush_set(EGRESS);
-    transaction.add_addresses(EGRESS, egress_addresses);
+    transaction.add_addresses(EGRESS, egress_addresses.iter().copied());
     // A rule can only jump to a chain that exists.
     for chain in chains {
         transaction.add_chain(&chain.name, chain.hook);
@@ -112,22 +109,21 @@ pub fn replace_table<'a>(
         chain.rules.iter().for_each(|rule| transaction.add_rule(&chain.name, rule));
     }
     let needed: BTreeSet<_> = chains.iter().map(|chain| &chain.name).collect();
-    let unneeded: Vec<_> = existing.iter().map(|chain| &chain.name).filter(|name| !needed.contains(name)).collect();
+    let unneeded: Vec<_> = existing.iter().filter(|name| !needed.contains(name)).collect();
     for name in &unneeded {
         // Flushing fails if another program has removed the chain meanwhile.
         transaction.add_chain(name, None);
         transaction.flush_chain(name);
     }
-    for name in unneeded.iter().filter(|name| name.starts_with(targets::CHAIN_PREFIX)) {
+    for name in unneeded.into_iter().filter(|name| *name != MARKER_CHAIN) {
         transaction.delete_chain(name);
     }
-    transaction
 }
 
 pub fn chains(subnet: Ipv4Subnet, egress: Option<&EgressRules>) -> Vec<ChainRules> {
     let chain = |name: &str, hook, rules| ChainRules { name: name.to_owned(), hook, rules };
     let in_subnet = |offset| [ipv4(), in_range(offset, subnet.first(), subnet.prefix(), Equal)].concat();
-    let from_replica = [in_subnet(SOURCE_OFFSET), link(MetaKey::InputLink, LINK_PREFIX, Equal)].concat();
+    let from_replica = [in_subnet(SOURCE_OFFSET), from_replica_link()].concat();
     let to_replica = [in_subnet(DESTINATION_OFFSET), link(MetaKey::OutputLink, LINK_PREFIX, Equal)].concat();
     let forward = vec![rule([from_replica.clone()], jump("outwards")), rule([to_replica], jump("inwards"))];
     let sources = egress.iter().flat_map(|egress| egress.targets.sources());
@@ -211,8 +207,14 @@ fn accept_established() -> Rule {
     vec![ConnectionState, Mask((ESTABLISHED | RELATED).to_ne_bytes().into()), NotEqual(vec![0; 4]), Accept]
 }
 
+/// The test of the link is for going back to release 5684883. That release keeps every rule that begins with a source address. It would keep this one
+/// without its chain, and could never load its table again after a `flush ruleset`.
 pub fn source_rule(source: Ipv4Addr, chain: &str) -> Rule {
-    rule([ipv4(), in_range(SOURCE_OFFSET, source, 32, Equal)], jump(chain))
+    rule([from_replica_link(), ipv4(), in_range(SOURCE_OFFSET, source, 32, Equal)], jump(chain))
+}
+
+pub fn from_replica_link() -> Vec<Expression> {
+    link(MetaKey::InputLink, LINK_PREFIX, Equal)
 }
 
 fn destination_rules(destinations: &Destinations) -> Vec<Rule> {

@@ -13,7 +13,7 @@ use super::nftables::{self, Chain, EncodedRules, FailedTransaction, Transaction}
 use super::rules::{self, ChainRules, EGRESS, EgressRules};
 use super::subnet::Ipv4Subnet;
 use super::targets::{self, Destinations};
-use super::{NetError, forwarding};
+use super::{NetError, conntrack, forwarding};
 
 #[derive(Debug)]
 pub struct Table {
@@ -41,19 +41,31 @@ impl Table {
             return Ok(());
         }
         let mut kernel = self.kernel();
-        if self.egress().is_some() {
-            let changed = kernel.change(|transaction| match allowed {
-                true => transaction.add_addresses(EGRESS, [address]),
-                false => transaction.delete_address(EGRESS, address),
-            });
-            // ENOENT: another program just removed the table or the address.
-            if !is_missing(&changed) {
-                changed.map_err(NetError::configure(address, "change the firewall's egress set"))?;
-                self.egress().iter_mut().for_each(|egress| egress.set(address, allowed));
-                return Ok(());
-            }
+        if !self.change_egress_set(&kernel, address, allowed)? {
+            self.load_changed(&mut kernel, |egress| egress.set(address, allowed))?;
         }
-        self.load_changed(&mut kernel, |egress| egress.set(address, allowed))
+        if !allowed {
+            kernel.end_connections(address);
+        }
+        Ok(())
+    }
+
+    /// Returns false if the table must be loaded instead: no app had egress yet, or another program just removed the table or the address.
+    fn change_egress_set(&self, kernel: &KernelTable, address: Ipv4Addr, allowed: bool) -> Result<bool, NetError> {
+        if self.egress().is_none() {
+            return Ok(false);
+        }
+        let changed = kernel.change(|transaction| match allowed {
+            true => transaction.add_addresses(EGRESS, [address]),
+            false => transaction.delete_address(EGRESS, address),
+        });
+        let changed = changed.map_err(|failed| failed.error);
+        if is_missing(&changed) {
+            return Ok(false);
+        }
+        changed.map_err(NetError::configure(address, "change the firewall's egress set"))?;
+        self.egress().iter_mut().for_each(|egress| egress.set(address, allowed));
+        Ok(true)
     }
 
     pub fn set_destinations(&self, address: Ipv4Addr, destinations: Destinations) -> Result<(), NetError> {
@@ -61,12 +73,18 @@ impl Table {
         if self.egress().as_ref().map_or(destinations.is_empty(), is_current) {
             return Ok(());
         }
-        self.load_changed(&mut self.kernel(), |egress| egress.targets.set(&[address], destinations))
+        let mut kernel = self.kernel();
+        let had_others = self.egress().as_ref().is_some_and(|egress| egress.targets.sources().contains_key(&address));
+        self.load_changed(&mut kernel, |egress| egress.targets.set(&[address], destinations))?;
+        if had_others {
+            kernel.end_connections(address);
+        }
+        Ok(())
     }
 
     pub fn remove(&self) -> Result<(), NetError> {
         let kernel = self.kernel();
-        let removed = kernel.change(|transaction| transaction.delete_table());
+        let removed = kernel.change(|transaction| transaction.delete_table()).map_err(|failed| failed.error);
         if !is_missing(&removed) {
             removed.map_err(NetError::RemoveRules)?;
         }
@@ -133,56 +151,71 @@ struct KernelTable {
     subnet: Ipv4Subnet,
     name: String,
     socket: Netlink,
-    /// What the kernel had after the last load. `None` if that failed, or if another program had already changed the table.
-    loaded: Option<Contents>,
+    /// The kernel's rules after the last load. `None` if that failed, or if another program had already changed the table.
+    loaded: Option<EncodedRules>,
     /// Chains of other programs that were reported, because they drop packets of apps with egress.
     reported: Vec<Chain>,
 }
 
 impl KernelTable {
     fn load(&mut self, egress: Option<&EgressRules>) -> Result<(), NetError> {
-        // The kernel refuses to add a base chain in the transaction that activates its table.
-        if nftables::is_dormant(&self.socket, &self.name).map_err(NetError::ReadRules)? {
-            let mut activation = Transaction::new(&self.name);
-            activation.add_table();
-            activation.commit(&self.socket).map_err(rejected)?;
-        }
-        let existing = nftables::chains_of(&self.socket, &self.name).map_err(NetError::ReadRules)?;
         let chains = rules::chains(self.subnet, egress);
-        let addresses = egress.iter().flat_map(|egress| egress.addresses.iter().copied());
+        let addresses = egress.map(|egress| egress.addresses.clone()).unwrap_or_default();
+        let (existing, mut kept) = match self.loaded.take() {
+            Some(loaded) => (loaded.keys().cloned().collect(), loaded),
+            None => (self.chain_names().map_err(NetError::ReadRules)?, EncodedRules::new()),
+        };
         // A shared chain is named after its rules, so those never change.
         let planned: BTreeSet<_> = chains.iter().map(|chain| &chain.name).collect();
-        let mut kept = self.loaded.take().map(|contents| contents.rules).unwrap_or_default();
         kept.retain(|name, _| name.starts_with(targets::CHAIN_PREFIX) && planned.contains(name));
-        rules::replace_table(&self.name, &chains, addresses, &existing, &kept)
-            .commit(&self.socket)
-            .map_err(rejected)?;
-        let contents = self.contents().map_err(NetError::ReadRules)?;
-        self.loaded = contents.can_result_from(&chains, &kept).then_some(contents);
+        if self.change(|changes| rules::replace_table(changes, &chains, &addresses, &existing, &kept)).is_err() {
+            // Another program may have given a chain or the set another definition, which cannot be changed.
+            kept.clear();
+            let recreated = self.change(|changes| {
+                changes.add_table();
+                changes.delete_table();
+                rules::replace_table(changes, &chains, &addresses, &BTreeSet::new(), &kept);
+            });
+            recreated.map_err(|FailedTransaction { needs, error }| NetError::rules_rejected(needs, error))?;
+        }
+        let found = nftables::encoded_rules(&self.socket, &self.name).map_err(NetError::ReadRules)?;
+        self.loaded = can_result_from(&found, &chains, &kept).then_some(found);
         Ok(())
     }
 
-    fn change(&self, describe: impl FnOnce(&mut Transaction<'_>)) -> io::Result<()> {
+    fn change(&self, describe: impl FnOnce(&mut Transaction<'_>)) -> Result<(), FailedTransaction> {
         let mut transaction = Transaction::new(&self.name);
         describe(&mut transaction);
-        transaction.commit(&self.socket).map_err(|failed| failed.error)
+        transaction.commit(&self.socket)
     }
 
-    fn contents(&self) -> io::Result<Contents> {
-        Ok(Contents {
-            is_dormant: nftables::is_dormant(&self.socket, &self.name)?,
-            chains: nftables::chains_of(&self.socket, &self.name)?,
-            rules: nftables::encoded_rules(&self.socket, &self.name)?,
-        })
+    fn chain_names(&self) -> io::Result<BTreeSet<String>> {
+        Ok(nftables::chains_of(&self.socket, &self.name)?.into_iter().map(|chain| chain.name).collect())
     }
 
+    /// Changes of other tables can make the kernel list a chain twice or not at all, so the chains are not compared with an earlier list.
     fn is_changed(&self, egress_addresses: &BTreeSet<Ipv4Addr>) -> io::Result<bool> {
         let addresses = nftables::keys_of::<4>(&self.socket, &self.name, EGRESS);
         if is_missing(&addresses) {
             return Ok(true);
         }
         let addresses: BTreeSet<_> = addresses?.into_iter().map(Ipv4Addr::from).collect();
-        Ok(addresses != *egress_addresses || self.loaded != Some(self.contents()?))
+        Ok(addresses != *egress_addresses
+            || nftables::is_dormant(&self.socket, &self.name)?
+            || nftables::chains_of(&self.socket, &self.name)?.iter().any(|chain| chain.drops_by_default)
+            || self.loaded != Some(nftables::encoded_rules(&self.socket, &self.name)?))
+    }
+
+    /// Packets of an established connection pass without a look at the permissions, also if a later replica with the same address sends them.
+    fn end_connections(&self, address: Ipv4Addr) {
+        if let Err(error) = conntrack::delete_connections_from(&self.socket, address) {
+            tracing::error!(
+                error = &error as &dyn std::error::Error,
+                %address,
+                "cannot delete the tracked connections of an earlier replica, so the next one with its address can continue them; \
+                 this needs the kernel module nf_conntrack_netlink"
+            );
+        }
     }
 
     /// Reports once which chains of other programs drop packets of apps with egress, and which rule allows them.
@@ -208,28 +241,12 @@ impl KernelTable {
     }
 }
 
-/// All that decides about packets in a table, except the egress set.
-#[derive(Debug, PartialEq, Eq)]
-struct Contents {
-    is_dormant: bool,
-    chains: Vec<Chain>,
-    rules: EncodedRules,
-}
-
-impl Contents {
-    /// Notices what another program changed before the result of a load was read.
-    fn can_result_from(&self, planned: &[ChainRules], kept: &EncodedRules) -> bool {
-        let planned: BTreeMap<_, _> = planned.iter().map(|chain| (&chain.name, chain.rules.len())).collect();
-        let counts = self.rules.iter().map(|(chain, rules)| (chain, rules.len()));
-        !self.is_dormant
-            && !self.chains.iter().any(|chain| chain.drops_by_default && planned.contains_key(&chain.name))
-            && kept.iter().all(|(chain, rules)| self.rules.get(chain) == Some(rules))
-            && counts.eq(planned.into_iter().filter(|(_, count)| *count > 0))
-    }
-}
-
-pub fn rejected(FailedTransaction { needs, error }: FailedTransaction) -> NetError {
-    NetError::rules_rejected(needs, error)
+/// Notices what another program changed before the result of a load was read.
+fn can_result_from(found: &EncodedRules, planned: &[ChainRules], kept: &EncodedRules) -> bool {
+    let planned: BTreeMap<_, _> = planned.iter().map(|chain| (&chain.name, chain.rules.len())).collect();
+    let counts = found.iter().map(|(chain, rules)| (chain, rules.len()));
+    counts.eq(planned.into_iter().filter(|(_, count)| *count > 0))
+        && kept.iter().all(|(chain, rules)| found.get(chain) == Some(rules))
 }
 
 fn is_missing<T>(result: &io::Result<T>) -> bool {

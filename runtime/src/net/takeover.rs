@@ -83,6 +83,7 @@ struct Addresses {
 }
 
 fn parse(rule: &[Expression]) -> Option<TargetRule<'_>> {
+    let rule = rule.strip_prefix(rules::from_replica_link().as_slice()).unwrap_or(rule);
     let (Addresses { source, first, prefix }, rest) = parse_addresses(rule)?;
     let (ports, port_set) = match (source, rest) {
         (Some(source), [Jump(chain)]) if prefix == 0 => return Some(TargetRule::Jump { source, chain }),

@@ -24,6 +24,9 @@ fn what_other_programs_change_is_restored() {
         "flush set TABLE egress",
         "add element TABLE egress { 10.77.16.9 }",
         "add table TABLE { flags dormant; }",
+        "add chain TABLE foreign { type filter hook forward priority -5; policy drop; }",
+        "flush chain TABLE input; delete chain TABLE input; add chain TABLE input { type filter hook input priority 9; }",
+        "flush chain TABLE outwards; delete set TABLE egress; add set TABLE egress { type ipv6_addr; }",
     ] {
         nft(&change.replace("TABLE", "inet bellows_10_77_16_0_20"));
         wait_until(change, || blocks(&listed()) == blocks(&before));
@@ -109,13 +112,39 @@ fn a_large_table_is_taken_over() {
 }
 
 #[test]
-fn a_rejected_load_changes_nothing() {
+fn a_table_with_other_definitions_is_replaced() {
     own_network_with_nft();
-    // The chain is on another hook than the firewall needs.
-    nft("table inet bellows_10_77_16_0_20 { chain input { type filter hook output priority 0; tcp dport 1 drop; }\n}");
-    let before = listed();
-    Firewall::open(SUBNET.parse().expect("a subnet")).expect_err("rejected");
-    assert_eq!(listed(), before);
+    drop(open(SUBNET));
+    let expected = listed();
+    nft("flush ruleset; table inet bellows_10_77_16_0_20 { chain input { type filter hook output priority 0; tcp dport 1 drop; }
+}");
+    let _firewall = open(SUBNET);
+    assert_eq!(listed(), expected);
+}
+
+/// A restore loads all rules again, which gives them new handles.
+#[test]
+fn changes_of_other_tables_cause_no_restore() {
+    own_network_with_nft();
+    let others = ["10.77.1.0/24", "10.77.2.0/24"].map(open);
+    let firewall = open(SUBNET);
+    let churn = |firewall: &Firewall, address| {
+        for port in 1..60 {
+            firewall.set_egress_targets(address, &[target([192, 0, 2, 0], 24, &[port])]).expect("allowed");
+        }
+    };
+    firewall.set_egress_targets(replica(1), &[target([198, 51, 100, 0], 24, &[80])]).expect("allowed");
+    let handle = || {
+        let listed = run("nft", &["--handle", "list", "ruleset"], "");
+        listed.lines().find(|line| line.contains("198.51.100.0")).expect("the rule").to_owned()
+    };
+    let before = handle();
+    std::thread::scope(|scope| {
+        scope.spawn(|| churn(&others[0], Ipv4Addr::new(10, 77, 1, 1)));
+        scope.spawn(|| churn(&others[1], Ipv4Addr::new(10, 77, 2, 1)));
+        churn(&firewall, replica(2));
+    });
+    assert_eq!(handle(), before);
 }
 
 #[test]

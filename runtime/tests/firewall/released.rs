@@ -175,6 +175,17 @@ fn todays_table_is_taken_over_unchanged() {
     assert_eq!(listed(), before);
 }
 
+/// Release 5684883 takes the first set with elements for its egress set, and keeps each listed rule that begins with one source address.
+#[test]
+fn the_release_takes_nothing_over_from_todays_targets() {
+    own_network_with_nft();
+    let firewall = open(SUBNET);
+    firewall.set_egress_targets(replica(1), &[target([192, 0, 2, 0], 24, &Vec::from_iter(1..50))]).expect("allowed");
+    let listed = listed();
+    let mut sources = listed.lines().filter_map(|line| line.trim().strip_prefix("ip saddr ")?.split(' ').next());
+    assert!(sources.all(|source| source.parse::<Ipv4Addr>().is_err()) && !listed.contains("elements = {"), "{listed}");
+}
+
 #[test]
 fn a_table_of_the_first_release_gets_todays_rules() {
     own_network_with_nft();
@@ -182,10 +193,8 @@ fn a_table_of_the_first_release_gets_todays_rules() {
         [(include_str!("released/1fe3d60/plain-20.nft"), PLAIN), (include_str!("released/1fe3d60/egress.nft"), EGRESS)]
     {
         let mut expected = printed_again(today.listed);
-        // That release did not record whether forwarding was off, and had another name for the chain `check_source`.
+        // That release did not record whether forwarding was off.
         expected.retain(|block| !block.starts_with("chain forwarding_was_off"));
-        expected.push("chain honest {\n\t}".to_owned());
-        expected.sort_unstable();
         nft(first_release);
         let firewall = open(SUBNET);
         assert_eq!(compared_blocks(), expected, "{}", today.name);

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::net::SocketAddrV4;
+use std::io::ErrorKind;
+use std::net::{SocketAddrV4, UdpSocket};
 use std::num::NonZero;
 use std::os::fd::OwnedFd;
 
@@ -121,6 +122,48 @@ fn the_same_packets_pass_as_with_the_release() {
     firewall.set_egress_targets(replica(34), &[target([192, 0, 2, 7], 32, &MANY_PORTS)]).expect("allowed");
     let allowed = [80, 443].map(|port| SocketAddrV4::new(*ALWAYS_ALLOWED.ip(), port));
     assert_eq!(senders[1].reach(), allowed.into_iter().flat_map(|to| [(TCP, to), (UDP, to)]).collect());
+}
+
+#[test]
+fn connections_end_with_the_permission_and_others_continue() {
+    needs::programs(&["ip"]);
+    isolation::own_network();
+    stay_on_this_cpu();
+    let firewall = open(SUBNET);
+    let bind = |namespace: &File, address: (Ipv4Addr, u16)| {
+        let socket = inside(namespace, || UdpSocket::bind(address).expect("a free port"));
+        socket.set_read_timeout(Some(support::test_timeout())).expect("a timeout");
+        socket
+    };
+    let server = bind(&neighbour("uplink", "192.0.2.7"), (*ALWAYS_ALLOWED.ip(), ALWAYS_ALLOWED.port()));
+    let [with_list, with_all, staying] = [1, 2, 3].map(|last_byte| {
+        let namespace = neighbour(&format!("bw0a4d10{last_byte:02x}0000"), &replica(last_byte).to_string());
+        bind(&namespace, (replica(last_byte), 5000 + u16::from(last_byte)))
+    });
+    firewall.set_egress_targets(replica(1), &[target([192, 0, 2, 7], 32, &[443])]).expect("allowed");
+    firewall.set_egress(replica(2), true).expect("allowed");
+    firewall.set_egress(replica(3), true).expect("allowed");
+    let clients = [&with_list, &with_all, &staying];
+    let translated = clients.map(|client| {
+        client.send_to(b"?", ALWAYS_ALLOWED).expect("sent");
+        let (_, from) = server.recv_from(&mut [0]).expect("allowed");
+        server.send_to(b"!", from).expect("sent");
+        client.recv(&mut [0]).expect("an answer");
+        from
+    });
+
+    firewall.set_egress_targets(replica(1), &[target([192, 0, 2, 7], 32, &[80])]).expect("changed");
+    firewall.set_egress(replica(2), false).expect("forbidden");
+
+    // The packets of one CPU keep their order, so those of the last client arrive last.
+    translated.iter().for_each(|to| _ = server.send_to(b"!", to).expect("sent"));
+    staying.recv(&mut [0]).expect("its connection is still known");
+    for client in [&with_list, &with_all] {
+        client.set_nonblocking(true).expect("a socket");
+        assert_eq!(client.recv(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
+    }
+    clients.iter().for_each(|client| _ = client.send_to(b"?", ALWAYS_ALLOWED).expect("sent"));
+    assert_eq!(server.recv_from(&mut [0]).expect("one is allowed").1, translated[2]);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::{Acceleration, ConsoleOutput, Error, Initramfs, Machine, Missing, kernel, modules, qemu};
 
 /// Modules that containers need, unless they are built in. `brd` is the disk in memory.
-const MODULES: [&str; 33] = [
+const MODULES: [&str; 34] = [
     "overlay",
     "veth",
     "bridge",
@@ -23,6 +23,7 @@ const MODULES: [&str; 33] = [
     "unix_diag",
     "nf_tables",
     "nf_conntrack",
+    "nf_conntrack_netlink",
     "nf_nat",
     "nft_chain_nat",
     "nft_masq",

@@ -36,12 +36,18 @@ fn push_number<T: Pusher>(mut to: T, kind: u16, value: u32) -> T {
     to
 }
 
+/// Returns a message without its headers.
+pub(super) fn attributes(message: &[u8]) -> &[u8] {
+    message.get(HEADER_BYTES..).unwrap_or_default()
+}
+
 /// Encodes a request of the kind `NFT_MSG_*`. `Netlink` sets its sequence number.
 fn request(kind: i32, flags: u16, family: u8, attributes: &[u8]) -> Vec<u8> {
     message(libc::NFNL_SUBSYS_NFTABLES << 8 | kind, flags, family, 0, attributes)
 }
 
-fn message(kind: i32, flags: u16, family: u8, resource: u16, attributes: &[u8]) -> Vec<u8> {
+/// Encodes a message for any subsystem of netfilter.
+pub(super) fn message(kind: i32, flags: u16, family: u8, resource: u16, attributes: &[u8]) -> Vec<u8> {
     const SEQUENCE_AND_PORT: [u8; 8] = [0; 8];
     // The last attribute can lack its padding.
     let length = (HEADER_BYTES + attributes.len()).next_multiple_of(4);

@@ -11,7 +11,7 @@ use netlink_bindings::nftables::{
 use netlink_packet_core::NLM_F_DUMP;
 
 use super::expression::Expression;
-use super::{HEADER_BYTES, INET, request};
+use super::{INET, attributes, request};
 use crate::net::netlink::Netlink;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -35,8 +35,8 @@ pub struct KernelRule {
     pub expressions: Vec<Option<Expression>>,
 }
 
-/// The expressions of each rule in the kernel's encoding, by chain. For comparisons.
-pub type EncodedRules = BTreeMap<String, Vec<Vec<u8>>>;
+/// The handle of each rule and its expressions in the kernel's encoding, by chain. For comparisons: rules that were loaded again have other handles.
+pub type EncodedRules = BTreeMap<String, Vec<(u64, Vec<u8>)>>;
 
 pub fn has_table(socket: &Netlink, table: &str) -> io::Result<bool> {
     let name = PushTableAttrs::new(Vec::new()).push_name_bytes(table.as_bytes());
@@ -73,7 +73,7 @@ pub fn encoded_rules(socket: &Netlink, table: &str) -> io::Result<EncodedRules> 
     for message in dump_rules(socket, INET, table)? {
         let rule = RuleAttrs::new(attributes(&message));
         let expressions = rule.get_expressions().map(|list| list.get_buf().to_vec()).unwrap_or_default();
-        rules.entry(text(rule.get_chain().ok())).or_default().push(expressions);
+        rules.entry(text(rule.get_chain().ok())).or_default().push((rule.get_handle().map_err(invalid)?, expressions));
     }
     Ok(rules)
 }
@@ -123,10 +123,6 @@ fn parse_chain(message: &[u8]) -> Chain {
         drops_forwarded: drops_by_default && is_at(libc::NF_INET_FORWARD),
         translates_sources: is_at(libc::NF_INET_POST_ROUTING) && chain.get_type().is_ok_and(|kind| kind == c"nat"),
     }
-}
-
-fn attributes(message: &[u8]) -> &[u8] {
-    message.get(HEADER_BYTES..).unwrap_or_default()
 }
 
 fn text(value: Option<&CStr>) -> String {
