@@ -16,7 +16,7 @@ use super::netlink::Netlink;
 use super::nftables::{self, Chain, RuleChanges};
 use super::range_lock::RangeLock;
 use super::subnet::Ipv4Subnet;
-use super::table::Table;
+use super::table::FirewallTable;
 use super::{NetError, rules, takeover, targets};
 use crate::spec::EgressTarget;
 
@@ -26,7 +26,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// One runtime's table, in the network namespace of the thread that opened it.
 #[derive(Debug)]
 pub struct Firewall {
-    table: Arc<Table>,
+    table: Arc<FirewallTable>,
     watcher: Watcher,
     _range: RangeLock,
 }
@@ -39,7 +39,7 @@ impl Firewall {
         let socket = open_socket()?;
         let existed = nftables::has_table(&socket, &name).map_err(NetError::no_tables)?;
         let egress = takeover::read_egress(&socket, &name).map_err(NetError::ReadRules)?;
-        let table = Arc::new(Table::new(socket, subnet, egress));
+        let table = Arc::new(FirewallTable::new(socket, subnet, egress));
         match table.load().and_then(|()| Watcher::start(Arc::clone(&table), name)) {
             Ok(watcher) => Ok(Self { table, watcher, _range: range }),
             Err(error) if !existed => Err(table.remove().err().unwrap_or(error)),
@@ -73,7 +73,7 @@ impl Firewall {
 
 /// Loads the rules for replicas without egress, to find out whether the kernel has all that they need. Call it in a temporary network namespace.
 pub fn try_rules(subnet: Ipv4Subnet) -> Result<(), NetError> {
-    Table::new(open_socket()?, subnet, None).load()
+    FirewallTable::new(open_socket()?, subnet, None).load()
 }
 
 /// Returns the base chains of all programs that drop packets unless a rule accepts them.
@@ -99,7 +99,7 @@ struct Watcher {
 }
 
 impl Watcher {
-    fn start(table: Arc<Table>, name: String) -> Result<Self, NetError> {
+    fn start(table: Arc<FirewallTable>, name: String) -> Result<Self, NetError> {
         let changes = RuleChanges::subscribe().map_err(NetError::ReadRules)?;
         let stop = Arc::new(eventfd(0, EventfdFlags::CLOEXEC).map_err(|errno| NetError::ReadRules(errno.into()))?);
         let stopped = Arc::clone(&stop);
@@ -124,7 +124,7 @@ impl Drop for Watcher {
     }
 }
 
-fn watch(table: &Table, name: &str, changes: &RuleChanges, stop: &OwnedFd) {
+fn watch(table: &FirewallTable, name: &str, changes: &RuleChanges, stop: &OwnedFd) {
     loop {
         match changes.wait(stop.as_fd(), CHECK_INTERVAL) {
             Ok(true) => {}

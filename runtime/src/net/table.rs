@@ -16,14 +16,14 @@ use super::targets::{self, Destinations};
 use super::{NetError, conntrack, forwarding};
 
 #[derive(Debug)]
-pub struct Table {
+pub struct FirewallTable {
     /// Locked for the whole time of a change or a check, and before `egress`.
     kernel: Mutex<KernelTable>,
     /// `None` until the first app gets egress. Never locked while the kernel works: most launches change nothing, and must not wait.
     egress: Mutex<Option<EgressRules>>,
 }
 
-impl Table {
+impl FirewallTable {
     /// Changes nothing in the kernel yet.
     pub fn new(socket: Netlink, subnet: Ipv4Subnet, egress: Option<EgressRules>) -> Self {
         let kernel = KernelTable { subnet, name: rules::table(subnet), socket, loaded: None, reported: Vec::new() };
@@ -168,16 +168,16 @@ impl KernelTable {
         // A shared chain is named after its rules, so those never change.
         let planned: BTreeSet<_> = chains.iter().map(|chain| &chain.name).collect();
         kept.retain(|name, _| name.starts_with(targets::CHAIN_PREFIX) && planned.contains(name));
-        if self.change(|changes| rules::replace_table(changes, &chains, &addresses, &existing, &kept)).is_err() {
-            // Another program may have given a chain or the set another definition, which cannot be changed.
+        let mut result = self.change(|changes| rules::replace_table(changes, &chains, &addresses, &existing, &kept));
+        if result.as_ref().is_err_and(|failed| is_conflict(&failed.error)) {
             kept.clear();
-            let recreated = self.change(|changes| {
+            result = self.change(|changes| {
                 changes.add_table();
                 changes.delete_table();
                 rules::replace_table(changes, &chains, &addresses, &BTreeSet::new(), &kept);
             });
-            recreated.map_err(|FailedTransaction { needs, error }| NetError::rules_rejected(needs, error))?;
         }
+        result.map_err(|FailedTransaction { needs, error }| NetError::rules_rejected(needs, error))?;
         let found = nftables::encoded_rules(&self.socket, &self.name).map_err(NetError::ReadRules)?;
         self.loaded = can_result_from(&found, &chains, &kept).then_some(found);
         Ok(())
@@ -247,6 +247,12 @@ fn can_result_from(found: &EncodedRules, planned: &[ChainRules], kept: &EncodedR
     let counts = found.iter().map(|(chain, rules)| (chain, rules.len()));
     counts.eq(planned.into_iter().filter(|(_, count)| *count > 0))
         && kept.iter().all(|(chain, rules)| found.get(chain) == Some(rules))
+}
+
+/// Returns whether the kernel may have refused a load because of what another program did to the table. A chain or set with another definition cannot
+/// be changed, a chain that a map refers to cannot be deleted, and a dormant table cannot get base chains while it is activated.
+fn is_conflict(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EEXIST | libc::EOPNOTSUPP | libc::EBUSY | libc::EINVAL))
 }
 
 fn is_missing<T>(result: &io::Result<T>) -> bool {
