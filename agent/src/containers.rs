@@ -30,7 +30,7 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     fn adopt(&self) -> Result<Vec<AdoptedContainer>, Error>;
     /// Changes the CPU, memory and process limits of a running container.
     fn set_limits(&self, id: &ContainerId, limits: &ContainerLimits) -> Result<(), Error>;
-    fn set_egress(&self, id: &ContainerId, allowed: bool, targets: &[EgressTarget]) -> Result<(), Error>;
+    fn restore_egress(&self, ids: &[ContainerId], allowed: bool, targets: &[EgressTarget]) -> Result<(), Error>;
     fn usage(&self, id: &ContainerId) -> Result<Usage, Error>;
     fn node_usage(&self) -> Result<MachineUsage, Error>;
     fn log(&self, id: &ContainerId) -> Result<LogFiles, Error>;
@@ -100,8 +100,8 @@ impl ContainerRuntime for SharedRuntime {
     fn set_limits(&self, id: &ContainerId, limits: &ContainerLimits) -> Result<(), Error> {
         self.with(|runtime| runtime.set_limits(id, limits))
     }
-    fn set_egress(&self, id: &ContainerId, allowed: bool, targets: &[EgressTarget]) -> Result<(), Error> {
-        self.with(|runtime| runtime.set_egress(id, allowed, targets))
+    fn restore_egress(&self, ids: &[ContainerId], allowed: bool, targets: &[EgressTarget]) -> Result<(), Error> {
+        self.with(|runtime| runtime.restore_egress(ids, allowed, targets))
     }
     fn usage(&self, id: &ContainerId) -> Result<Usage, Error> {
         self.with(|runtime| runtime.usage(id))

@@ -102,7 +102,8 @@ impl Driver {
     ) -> Result<(), JournalError> {
         // The first orders may arrive before the first measurement.
         self.step([first].into_iter().chain(crate::node_limits::headroom(0).map(Input::Headroom)).collect())?;
-        self.core.running_attempts().for_each(|(replica, attempt)| self.container_adopted(replica, attempt));
+        self.restore_egress();
+        self.core.running_attempts().for_each(|(replica, attempt)| self.container_started(replica, attempt));
         self.journal.compact(&self.core.records(), &self.specs)?;
         self.schedule_measurement();
         let mut events = Vec::new();

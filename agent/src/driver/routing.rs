@@ -1,5 +1,7 @@
 //! The driver's part in request routing: passes the leader's updates to the data plane, and the data plane's counts to the core.
 
+use std::collections::BTreeMap;
+
 use bellows_agent_core::input::ReplicaSample;
 use bellows_agent_core::traffic::LocalReplica;
 use bellows_agent_core::{AppId, Fence, Input, ReplicaEndpoint, ReplicaId, SessionId};
@@ -64,18 +66,25 @@ impl Driver {
         }
     }
 
-    /// Also sets its egress again, because another program may have removed or replaced the firewall rules while no agent ran.
-    pub(super) fn container_adopted(&self, replica: ReplicaId, attempt: u32) {
-        if let Some(spec) = self.spec_of(replica)
-            && let Err(error) =
-                self.containers.set_egress(&container_id(replica, attempt), spec.egress, &egress_targets(&spec))
-        {
-            tracing::error!(%replica, error = error_chain(&error), "cannot set the egress of an adopted replica");
+    /// Gives adopted replicas the egress of their apps, because another program may have removed or replaced the firewall rules while no agent ran.
+    pub(super) fn restore_egress(&self) {
+        let mut by_spec = BTreeMap::<_, Vec<_>>::new();
+        for (replica, attempt) in self.core.running_attempts() {
+            by_spec.entry(self.core.spec_of(replica)).or_default().push(container_id(replica, attempt));
         }
-        self.container_started(replica, attempt);
+        for (digest, ids) in by_spec {
+            let Some(spec) = digest.and_then(|digest| self.specs.find(&digest)) else { continue };
+            if let Err(error) = self.containers.restore_egress(&ids, spec.egress, &egress_targets(spec)) {
+                tracing::error!(
+                    app = spec.name,
+                    error = error_chain(&error),
+                    "cannot set the egress of adopted replicas"
+                );
+            }
+        }
     }
 
-    fn container_started(&self, replica: ReplicaId, attempt: u32) {
+    pub(super) fn container_started(&self, replica: ReplicaId, attempt: u32) {
         let Some((app, spec)) = self.core.app_of(replica).zip(self.spec_of(replica)) else { return };
         let (name, tenant, egress) =
             (spec.name.clone(), spec.tenant.clone(), spec.egress || !spec.egress_to.is_empty());

@@ -179,7 +179,7 @@ impl ContainerRuntime for MemoryRuntime {
         Err(Error::NoSuchContainer(id.clone()))
     }
 
-    fn set_egress(&self, _: &ContainerId, _: bool, _: &[EgressTarget]) -> Result<(), Error> {
+    fn restore_egress(&self, _: &[ContainerId], _: bool, _: &[EgressTarget]) -> Result<(), Error> {
         Ok(())
     }
 

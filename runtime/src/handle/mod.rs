@@ -270,10 +270,12 @@ impl Runtime {
         })
     }
 
-    /// Sets what a running container may reach, as [`ContainerSpec`] does for a new one. An adopted container has what the firewall table allowed.
-    pub fn set_egress(&self, id: &ContainerId, allowed: bool, targets: &[EgressTarget]) -> Result<(), Error> {
-        let networks = &self.slots.factory().networks;
-        self.containers.get(id)?.with_slot(id, |slot| Ok(networks.set_egress(&slot.network, allowed, targets)?))
+    /// Sets what adopted containers may reach, as [`ContainerSpec`] does for a new one. Until then they have what the firewall table allowed.
+    pub fn restore_egress(&self, ids: &[ContainerId], allowed: bool, targets: &[EgressTarget]) -> Result<(), Error> {
+        // A container that was reaped has no slot.
+        let address = |id| self.containers.get(id).ok()?.lock_slot().as_ref().map(|slot| slot.network.address);
+        let addresses: Vec<_> = ids.iter().filter_map(address).collect();
+        Ok(self.slots.factory().networks.restore_egress(&addresses, allowed, targets)?)
     }
 
     /// Returns, once, the sockets that receive a container's calls to other apps. Containers of released versions have none.

@@ -3,6 +3,7 @@
 //! Other programs can remove the rules: `nft -f /etc/nftables.conf` and a restart of the firewall service usually begin with `flush ruleset`. A thread
 //! waits for changes and restores the table at once.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,12 +13,13 @@ use std::time::Duration;
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use rustix::event::{EventfdFlags, eventfd};
 
+use super::conntrack::NEEDS_MODULE;
 use super::netlink::Netlink;
 use super::nftables::{self, Chain, RuleChanges};
 use super::range_lock::RangeLock;
 use super::subnet::Ipv4Subnet;
 use super::table::FirewallTable;
-use super::{NetError, rules, takeover, targets};
+use super::{NetError, conntrack, rules, takeover, targets};
 use crate::spec::EgressTarget;
 
 /// Changes of rules are noticed at once. The regular check covers lost notifications and the sysctl for forwarding.
@@ -28,6 +30,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 pub struct Firewall {
     table: Arc<FirewallTable>,
     watcher: Watcher,
+    /// Addresses from which replicas of earlier processes have opened connections that the kernel still tracks.
+    earlier_sources: Mutex<BTreeSet<Ipv4Addr>>,
     _range: RangeLock,
 }
 
@@ -39,9 +43,13 @@ impl Firewall {
         let socket = open_socket()?;
         let existed = nftables::has_table(&socket, &name).map_err(NetError::no_tables)?;
         let egress = takeover::read_egress(&socket, &name).map_err(NetError::ReadRules)?;
+        let earlier_sources = Mutex::new(conntrack::sources_in(&socket, subnet).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot list tracked connections, so new replicas may continue those of earlier ones; {NEEDS_MODULE}");
+            BTreeSet::new()
+        }));
         let table = Arc::new(FirewallTable::new(socket, subnet, egress));
         match table.load().and_then(|()| Watcher::start(Arc::clone(&table), name)) {
-            Ok(watcher) => Ok(Self { table, watcher, _range: range }),
+            Ok(watcher) => Ok(Self { table, watcher, earlier_sources, _range: range }),
             Err(error) if !existed => Err(table.remove().err().unwrap_or(error)),
             // Keep the rules of an earlier process for its replicas.
             Err(error) => Err(error),
@@ -56,6 +64,23 @@ impl Firewall {
     /// Sets the destinations that an address may reach without egress.
     pub fn set_egress_targets(&self, address: Ipv4Addr, targets: &[EgressTarget]) -> Result<(), NetError> {
         self.table.set_destinations(address, targets::destinations(targets))
+    }
+
+    /// Sets both kinds of egress for many addresses in one transaction.
+    pub fn set_egress_of_all(
+        &self,
+        addresses: &[Ipv4Addr],
+        allowed: bool,
+        targets: &[EgressTarget],
+    ) -> Result<(), NetError> {
+        self.table.set_for_all(addresses, allowed, targets::destinations(targets))
+    }
+
+    /// Deletes the connections from this address that were tracked before this process started.
+    pub fn end_earlier_connections(&self, address: Ipv4Addr) {
+        if self.earlier_sources.lock().unwrap_or_else(PoisonError::into_inner).remove(&address) {
+            self.table.end_connections(address);
+        }
     }
 
     /// Stops restoring the table, so that tests can remove rules.

@@ -132,6 +132,20 @@ impl NetworkManager {
         self.firewall.set_egress(network.address, allowed)
     }
 
+    /// As [`Self::set_egress`], for the addresses of adopted containers.
+    pub fn restore_egress(
+        &self,
+        addresses: &[Ipv4Addr],
+        allowed: bool,
+        targets: &[EgressTarget],
+    ) -> Result<(), NetError> {
+        self.firewall.set_egress_of_all(addresses, allowed, targets)?;
+        if !allowed && targets.is_empty() {
+            addresses.iter().for_each(|address| self.firewall.end_earlier_connections(*address));
+        }
+        Ok(())
+    }
+
     /// Closes all TCP connections in a network without a container.
     pub fn close_connections(&self, network: &ContainerNetwork) -> Result<(), NetError> {
         super::sockets::close_all(network, self.host_namespace())
@@ -161,6 +175,7 @@ impl NetworkManager {
         drop(one_at_a_time);
         self.attach_capture(&mut network)?;
         self.set_egress(&network, false, &[])?;
+        self.firewall.end_earlier_connections(address);
         network.reset_traffic_baseline()?;
         Ok(network)
     }

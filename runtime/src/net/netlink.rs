@@ -109,12 +109,12 @@ impl Netlink {
         parse_acknowledgement(&self.exchange(packet)?)
     }
 
-    /// Sends a request for one object, and returns whether the kernel has it.
-    pub fn exists(&self, request: &[u8]) -> io::Result<bool> {
+    /// Sends a request for one object, and returns the answer if the kernel has that object.
+    pub fn get(&self, request: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let answer = self.exchange(request)?;
         match is_status(&answer).then(|| parse_acknowledgement(&answer)).transpose() {
-            Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(false),
-            other => other.map(|_| true),
+            Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(None),
+            other => other.map(|_| Some(answer)),
         }
     }
 

@@ -8,6 +8,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use super::conntrack::NEEDS_MODULE;
 use super::netlink::Netlink;
 use super::nftables::{self, Chain, EncodedRules, FailedTransaction, Transaction};
 use super::rules::{self, ChainRules, EGRESS, EgressRules};
@@ -26,7 +27,8 @@ pub struct FirewallTable {
 impl FirewallTable {
     /// Changes nothing in the kernel yet.
     pub fn new(socket: Netlink, subnet: Ipv4Subnet, egress: Option<EgressRules>) -> Self {
-        let kernel = KernelTable { subnet, name: rules::table(subnet), socket, loaded: None, reported: Vec::new() };
+        let kernel =
+            KernelTable { subnet, name: rules::table(subnet), socket, loaded: None, handle: 0, reported: Vec::new() };
         Self { kernel: Mutex::new(kernel), egress: Mutex::new(egress) }
     }
 
@@ -80,6 +82,34 @@ impl FirewallTable {
             kernel.end_connections(address);
         }
         Ok(())
+    }
+
+    pub fn set_for_all(
+        &self,
+        addresses: &[Ipv4Addr],
+        allowed: bool,
+        destinations: Destinations,
+    ) -> Result<(), NetError> {
+        let mut kernel = self.kernel();
+        let before = self.egress().clone().unwrap_or_default();
+        let mut after = before.clone();
+        addresses.iter().for_each(|address| after.set(*address, allowed));
+        after.targets.set(addresses, destinations);
+        if after == before {
+            return Ok(());
+        }
+        let has_lost = |address: &&Ipv4Addr| {
+            let chains = [&before, &after].map(|egress| egress.targets.sources().get(address));
+            !allowed && before.addresses.contains(address) || chains[0].is_some() && chains[0] != chains[1]
+        };
+        let reduced: Vec<_> = addresses.iter().filter(has_lost).collect();
+        self.load_changed(&mut kernel, |egress| (egress.addresses, egress.targets) = (after.addresses, after.targets))?;
+        reduced.into_iter().for_each(|address| kernel.end_connections(*address));
+        Ok(())
+    }
+
+    pub fn end_connections(&self, address: Ipv4Addr) {
+        self.kernel().end_connections(address);
     }
 
     pub fn remove(&self) -> Result<(), NetError> {
@@ -153,6 +183,8 @@ struct KernelTable {
     socket: Netlink,
     /// The kernel's rules after the last load. `None` if that failed, or if another program had already changed the table.
     loaded: Option<EncodedRules>,
+    /// The table's handle after the last load. It differs if another program has created the table again.
+    handle: u64,
     /// Chains of other programs that were reported, because they drop packets of apps with egress.
     reported: Vec<Chain>,
 }
@@ -178,6 +210,8 @@ impl KernelTable {
             });
         }
         result.map_err(|FailedTransaction { needs, error }| NetError::rules_rejected(needs, error))?;
+        let handle = nftables::active_table_handle(&self.socket, &self.name).map_err(NetError::ReadRules)?;
+        self.handle = handle.unwrap_or(0);
         let found = nftables::encoded_rules(&self.socket, &self.name).map_err(NetError::ReadRules)?;
         self.loaded = can_result_from(&found, &chains, &kept).then_some(found);
         Ok(())
@@ -196,12 +230,12 @@ impl KernelTable {
     /// Changes of other tables can make the kernel list a chain twice or not at all, so the chains are not compared with an earlier list.
     fn is_changed(&self, egress_addresses: &BTreeSet<Ipv4Addr>) -> io::Result<bool> {
         let addresses = nftables::keys_of::<4>(&self.socket, &self.name, EGRESS);
-        if is_missing(&addresses) {
+        if is_missing(&addresses) || addresses.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData) {
             return Ok(true);
         }
         let addresses: BTreeSet<_> = addresses?.into_iter().map(Ipv4Addr::from).collect();
         Ok(addresses != *egress_addresses
-            || nftables::is_dormant(&self.socket, &self.name)?
+            || nftables::active_table_handle(&self.socket, &self.name)?.is_none_or(|handle| handle != self.handle)
             || nftables::chains_of(&self.socket, &self.name)?.iter().any(|chain| chain.drops_by_default)
             || self.loaded != Some(nftables::encoded_rules(&self.socket, &self.name)?))
     }
@@ -213,7 +247,7 @@ impl KernelTable {
                 error = &error as &dyn std::error::Error,
                 %address,
                 "cannot delete the tracked connections of an earlier replica, so the next one with its address can continue them; \
-                 this needs the kernel module nf_conntrack_netlink"
+                 {NEEDS_MODULE}"
             );
         }
     }

@@ -21,8 +21,15 @@ pub fn read_egress(socket: &Netlink, table: &str) -> io::Result<Option<EgressRul
     if !rules.iter().any(|rule| rule.expressions.contains(&Some(Masquerade))) {
         return Ok(None);
     }
+    let addresses = match nftables::keys_of::<4>(socket, table, EGRESS) {
+        Err(error) if [io::ErrorKind::InvalidData, io::ErrorKind::NotFound].contains(&error.kind()) => {
+            tracing::warn!(table, %error, "replacing an egress set that another program changed");
+            Vec::new()
+        }
+        other => other?,
+    };
     Ok(Some(EgressRules {
-        addresses: nftables::keys_of::<4>(socket, table, EGRESS)?.into_iter().map(Ipv4Addr::from).collect(),
+        addresses: addresses.into_iter().map(Ipv4Addr::from).collect(),
         targets: read_targets(socket, table, rules)?,
         forwarding_was_off: nftables::has_chain(socket, table, MARKER_CHAIN)?,
     }))

@@ -23,6 +23,7 @@ fn what_other_programs_change_is_restored() {
         "add chain TABLE forward { policy drop; }",
         "flush set TABLE egress",
         "add element TABLE egress { 10.77.16.9 }",
+        "add element TABLE egress { * }",
         "add table TABLE { flags dormant; }",
         "add chain TABLE foreign { type filter hook forward priority -5; policy drop; }",
         "flush chain TABLE input; delete chain TABLE input; add chain TABLE input { type filter hook input priority 9; }",
@@ -31,6 +32,9 @@ fn what_other_programs_change_is_restored() {
         nft(&change.replace("TABLE", "inet bellows_10_77_16_0_20"));
         wait_until(change, || blocks(&listed()) == blocks(&before));
     }
+    // The last repair has created the table again, so these rules get the same handles.
+    nft(&format!("flush ruleset\n{}", listed().replace("hook forward", "hook output")));
+    wait_until("another hook", || blocks(&listed()) == blocks(&before));
     firewall.remove().expect("removed");
     assert_eq!(listed(), "");
 }
@@ -52,6 +56,17 @@ fn a_change_during_launches_is_restored() {
         });
         wait_until("the rules are back", || listed() == before);
     }
+}
+
+#[test]
+fn an_egress_set_for_all_addresses_is_not_taken_over() {
+    own_network_with_nft();
+    open(SUBNET).set_egress(replica(1), true).expect("allowed");
+    let before = listed();
+    nft("add element inet bellows_10_77_16_0_20 egress { * }");
+    let firewall = open(SUBNET);
+    firewall.set_egress_of_all(&[replica(1)], true, &[]).expect("allowed");
+    assert_eq!(listed(), before);
 }
 
 #[test]

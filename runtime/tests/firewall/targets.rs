@@ -125,9 +125,43 @@ fn the_same_packets_pass_as_with_the_release() {
 }
 
 #[test]
-fn connections_end_with_the_permission_and_others_continue() {
+fn connections_end_with_the_permission() {
+    only_the_third_replica_keeps_its_connection(|firewall| {
+        firewall.set_egress_targets(replica(1), &[target([192, 0, 2, 7], 32, &[80])]).expect("changed");
+        firewall.set_egress(replica(2), false).expect("forbidden");
+        firewall
+    });
+}
+
+#[test]
+fn connections_end_with_the_permission_of_many() {
+    only_the_third_replica_keeps_its_connection(|firewall| {
+        let other_port = [target([192, 0, 2, 7], 32, &[80])];
+        firewall.set_egress_of_all(&[replica(1), replica(2)], false, &other_port).expect("changed");
+        firewall.set_egress_of_all(&[replica(3)], true, &[]).expect("unchanged");
+        firewall
+    });
+}
+
+#[test]
+fn connections_of_an_earlier_process_end_although_its_table_is_gone() {
+    only_the_third_replica_keeps_its_connection(|earlier| {
+        // Keeps connection tracking on, as Docker's rules do.
+        nft("table ip other { chain out { type nat hook postrouting priority 200; oifname none masquerade; }\n}");
+        earlier.remove().expect("removed");
+        drop(earlier);
+        let firewall = open(SUBNET);
+        firewall.set_egress(replica(3), true).expect("allowed");
+        firewall.end_earlier_connections(replica(1));
+        firewall.end_earlier_connections(replica(2));
+        firewall
+    });
+}
+
+/// Three replicas exchange UDP packets with another machine before and after `change`. The first has a list, the others may reach everything.
+fn only_the_third_replica_keeps_its_connection(change: fn(Firewall) -> Firewall) {
     needs::programs(&["ip"]);
-    isolation::own_network();
+    own_network_with_nft();
     stay_on_this_cpu();
     let firewall = open(SUBNET);
     let bind = |namespace: &File, address: (Ipv4Addr, u16)| {
@@ -152,8 +186,7 @@ fn connections_end_with_the_permission_and_others_continue() {
         from
     });
 
-    firewall.set_egress_targets(replica(1), &[target([192, 0, 2, 7], 32, &[80])]).expect("changed");
-    firewall.set_egress(replica(2), false).expect("forbidden");
+    let _firewall = change(firewall);
 
     // The packets of one CPU keep their order, so those of the last client arrive last.
     translated.iter().for_each(|to| _ = server.send_to(b"!", to).expect("sent"));

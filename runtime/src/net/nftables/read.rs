@@ -39,21 +39,25 @@ pub struct KernelRule {
 pub type EncodedRules = BTreeMap<String, Vec<(u64, Vec<u8>)>>;
 
 pub fn has_table(socket: &Netlink, table: &str) -> io::Result<bool> {
-    let name = PushTableAttrs::new(Vec::new()).push_name_bytes(table.as_bytes());
-    socket.exists(&request(libc::NFT_MSG_GETTABLE, 0, INET, &name.end_nested()))
+    Ok(get_table(socket, table)?.is_some())
 }
 
-/// Returns whether the table exists but is turned off, so that no packet passes its chains.
-pub fn is_dormant(socket: &Netlink, table: &str) -> io::Result<bool> {
-    let all = socket.dump(&request(libc::NFT_MSG_GETTABLE, NLM_F_DUMP, INET, &[]))?;
-    let mut all = all.iter().map(|message| TableAttrs::new(attributes(message)));
-    let found = all.find(|one| text(one.get_name().ok()) == table);
-    Ok(found.is_some_and(|one| one.get_flags().is_ok_and(|flags| flags & TableFlags::Dormant as u32 != 0)))
+/// Returns `None` if the table is missing, or dormant so that no packet passes its chains.
+pub fn active_table_handle(socket: &Netlink, table: &str) -> io::Result<Option<u64>> {
+    let Some(message) = get_table(socket, table)? else { return Ok(None) };
+    let found = TableAttrs::new(attributes(&message));
+    let is_dormant = found.get_flags().map_err(invalid)? & TableFlags::Dormant as u32 != 0;
+    Ok((!is_dormant).then_some(found.get_handle().map_err(invalid)?))
+}
+
+fn get_table(socket: &Netlink, table: &str) -> io::Result<Option<Vec<u8>>> {
+    let name = PushTableAttrs::new(Vec::new()).push_name_bytes(table.as_bytes());
+    socket.get(&request(libc::NFT_MSG_GETTABLE, 0, INET, &name.end_nested()))
 }
 
 pub fn has_chain(socket: &Netlink, table: &str, chain: &str) -> io::Result<bool> {
     let name = PushChainAttrs::new(Vec::new()).push_table_bytes(table.as_bytes()).push_name_bytes(chain.as_bytes());
-    socket.exists(&request(libc::NFT_MSG_GETCHAIN, 0, INET, &name.end_nested()))
+    Ok(socket.get(&request(libc::NFT_MSG_GETCHAIN, 0, INET, &name.end_nested()))?.is_some())
 }
 
 /// Returns the chains of all tables.
@@ -82,7 +86,7 @@ pub fn rules_of(socket: &Netlink, family: u8, table: &str) -> io::Result<Vec<Ker
     Ok(dump_rules(socket, family, table)?.iter().map(|rule| parse_rule(rule)).collect())
 }
 
-/// Returns the values in a set, in no particular order.
+/// Returns the values in a set, in no particular order. Fails with `InvalidData` for an element of another kind.
 pub fn keys_of<const BYTES: usize>(socket: &Netlink, table: &str, set: &str) -> io::Result<Vec<[u8; BYTES]>> {
     let name = PushSetelemListAttrs::new(Vec::new()).push_table_bytes(table.as_bytes()).push_set_bytes(set.as_bytes());
     let mut keys = Vec::new();
