@@ -13,7 +13,7 @@ use std::sync::Mutex;
 
 use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, ipproto, socket_with, sockopt};
 
-use super::Ipv4Subnet;
+use super::subnet::{Ipv4Subnet, netmask};
 use crate::kernel::sk_lookup;
 
 const BPF_ROOT: &str = "/sys/fs/bpf";
@@ -46,7 +46,7 @@ pub struct CallCapture {
 
 impl CallCapture {
     pub fn attach(namespace: BorrowedFd<'_>, range: Ipv4Subnet) -> io::Result<Self> {
-        let (map, link) = sk_lookup::attach(namespace, range.first().into(), u32::MAX << (32 - range.prefix()))?;
+        let (map, link) = sk_lookup::attach(namespace, range.first().into(), netmask(range.prefix()))?;
         let path = Path::new(PINS).join(sk_lookup::id_and_namespace(&link)?.0.to_string());
         let link = sk_lookup::pin(&link, &path).map(|()| path).map_err(|_| link);
         Ok(Self { range, map, link, generation: 0, in_use: false, sockets: None })

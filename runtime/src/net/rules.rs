@@ -20,8 +20,8 @@ use super::nftables::Expression::{
     Masquerade, Meta, NotEqual, RejectAsProhibited, RejectWithReset,
 };
 use super::nftables::{ConstantSet, EncodedRules, Expression, HeaderField, Hook, IPV4, KeyType, MetaKey, Transaction};
-use super::subnet::Ipv4Subnet;
-use super::targets::{Destinations, Targets, netmask};
+use super::subnet::{Ipv4Subnet, netmask};
+use super::targets::{Destinations, Targets};
 use crate::spec::EgressTarget;
 
 /// What apps with egress need in the table. Without any, the table needs neither address translation nor connection tracking.
@@ -41,6 +41,13 @@ impl EgressRules {
         } else {
             self.addresses.remove(&address);
         }
+    }
+
+    /// Returns the addresses that have no longer all egress in `next`, or no longer the same targets.
+    pub fn reduced_by(&self, next: &Self) -> BTreeSet<Ipv4Addr> {
+        let sources = self.targets.sources().iter();
+        let changed = sources.filter(|(source, chain)| next.targets.sources().get(source) != Some(chain));
+        self.addresses.difference(&next.addresses).chain(changed.map(|(source, _)| source)).copied().collect()
     }
 }
 

@@ -18,6 +18,10 @@ pub struct Ipv4Subnet {
 #[error("{0:?} is not an IPv4 subnet: write it as 10.1.0.0/22, with a prefix of 8 to 30")]
 pub struct SubnetError(String);
 
+pub fn netmask(prefix: u8) -> u32 {
+    !u32::MAX.checked_shr(prefix.into()).unwrap_or(0)
+}
+
 impl Ipv4Subnet {
     pub fn contains(self, address: Ipv4Addr) -> bool {
         (u32::from(address) ^ u32::from(self.first)) >> (32 - self.prefix) == 0
@@ -28,8 +32,7 @@ impl Ipv4Subnet {
         if !(8..=30).contains(&prefix) {
             return Err(SubnetError(format!("{address}/{prefix}")));
         }
-        let mask = u32::MAX << (32 - u32::from(prefix));
-        Ok(Self { first: Ipv4Addr::from(u32::from(address) & mask), prefix })
+        Ok(Self { first: Ipv4Addr::from(u32::from(address) & netmask(prefix)), prefix })
     }
 
     /// The network address, which no container gets.

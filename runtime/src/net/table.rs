@@ -44,7 +44,7 @@ impl FirewallTable {
         }
         let mut kernel = self.kernel();
         if !self.change_egress_set(&kernel, address, allowed)? {
-            self.load_changed(&mut kernel, |egress| egress.set(address, allowed))?;
+            return self.load_changed(&mut kernel, |egress| egress.set(address, allowed));
         }
         if !allowed {
             kernel.end_connections(address);
@@ -75,13 +75,7 @@ impl FirewallTable {
         if self.egress().as_ref().map_or(destinations.is_empty(), is_current) {
             return Ok(());
         }
-        let mut kernel = self.kernel();
-        let had_others = self.egress().as_ref().is_some_and(|egress| egress.targets.sources().contains_key(&address));
-        self.load_changed(&mut kernel, |egress| egress.targets.set(&[address], destinations))?;
-        if had_others {
-            kernel.end_connections(address);
-        }
-        Ok(())
+        self.load_changed(&mut self.kernel(), |egress| egress.targets.set(&[address], destinations))
     }
 
     pub fn set_for_all(
@@ -98,14 +92,7 @@ impl FirewallTable {
         if after == before {
             return Ok(());
         }
-        let has_lost = |address: &&Ipv4Addr| {
-            let chains = [&before, &after].map(|egress| egress.targets.sources().get(address));
-            !allowed && before.addresses.contains(address) || chains[0].is_some() && chains[0] != chains[1]
-        };
-        let reduced: Vec<_> = addresses.iter().filter(has_lost).collect();
-        self.load_changed(&mut kernel, |egress| (egress.addresses, egress.targets) = (after.addresses, after.targets))?;
-        reduced.into_iter().for_each(|address| kernel.end_connections(*address));
-        Ok(())
+        self.load_changed(&mut kernel, |egress| (egress.addresses, egress.targets) = (after.addresses, after.targets))
     }
 
     pub fn end_connections(&self, address: Ipv4Addr) {
@@ -149,7 +136,8 @@ impl FirewallTable {
         Ok(())
     }
 
-    /// Loads the table with a change, and turns forwarding on for the first app with egress. A change that fails is not kept.
+    /// Loads the table with a change, and ends the connections of addresses that lose a permission by it. Turns forwarding on for the first app with
+    /// egress. A change that fails is not kept.
     fn load_changed(&self, kernel: &mut KernelTable, change: impl FnOnce(&mut EgressRules)) -> Result<(), NetError> {
         let current = self.egress().clone();
         let is_first = current.is_none();
@@ -163,7 +151,9 @@ impl FirewallTable {
             return loaded.and(forwarding::turn_off(&kernel.socket));
         }
         loaded?;
+        let reduced = self.egress().as_ref().map(|before| before.reduced_by(&egress)).unwrap_or_default();
         *self.egress() = Some(egress);
+        reduced.into_iter().for_each(|address| kernel.end_connections(address));
         if is_first { kernel.report_dropping_chains().map_err(NetError::ReadRules) } else { Ok(()) }
     }
 

@@ -12,6 +12,7 @@ use super::netlink::Netlink;
 use super::nftables::Expression::{Accept, Equal, InSet, Jump, Load, Mask, Masquerade, Meta};
 use super::nftables::{self, Expression, HeaderField, INET, IPV4, KernelRule, MetaKey};
 use super::rules::{self, DESTINATION_PORT, EGRESS, EgressRules, SOURCE_OFFSET, TARGETS};
+use super::subnet::netmask;
 use super::targets::{self, CHAIN_PREFIX, Targets};
 use crate::spec::EgressTarget;
 
@@ -132,7 +133,7 @@ fn parse_addresses(rule: &[Expression]) -> Option<(Addresses, &[Expression])> {
     };
     let prefix = (masks as u32).leading_ones() as u8;
     let first = Ipv4Addr::from(addresses as u32);
-    (masks as u32 == targets::netmask(prefix)).then_some((Addresses { source, first, prefix }, rest))
+    (masks as u32 == netmask(prefix)).then_some((Addresses { source, first, prefix }, rest))
 }
 
 #[cfg(test)]
@@ -147,7 +148,7 @@ mod tests {
         assert_eq!(parse(&rule), Some(TargetRule::Jump { source: SOURCE, chain: "targets_1" }));
         for prefix in 0..=32 {
             for ports in [vec![], vec![443]] {
-                let target = EgressTarget { first: (0xc633_64ab & targets::netmask(prefix)).into(), prefix, ports };
+                let target = EgressTarget { first: (0xc633_64ab & netmask(prefix)).into(), prefix, ports };
                 let rule = rules::destination_rule(&target);
                 assert_eq!(parse(&rule), Some(TargetRule::Accept { source: None, target, port_set: None }));
             }

@@ -8,6 +8,7 @@ use std::net::Ipv4Addr;
 
 use sha2::{Digest, Sha256};
 
+use super::subnet::netmask;
 use crate::spec::EgressTarget;
 
 /// The names of the shared chains begin with this.
@@ -71,10 +72,6 @@ pub fn destinations(targets: &[EgressTarget]) -> Destinations {
         }
     }
     all
-}
-
-pub fn netmask(prefix: u8) -> u32 {
-    !u32::MAX.checked_shr(prefix.into()).unwrap_or(0)
 }
 
 /// The digest is long enough that no tenant can find other destinations with the name of another tenant's chain.
