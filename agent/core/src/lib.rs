@@ -11,6 +11,7 @@
 //! | `activity` | whether a replica is busy |
 //! | `demand`, `allowances` | what the leader learns of requests, and which replicas start without it |
 //! | `adopt`, `compact` | the state after a restart, and the journal's shortest form |
+//! | [`volumes`] | what a call of the leader changes in the node's volume files |
 //! | [`traffic`] | which replica takes a request |
 //!
 //! The lifecycle of an attempt only advances. A crash begins the next attempt:
@@ -47,6 +48,7 @@ mod runtime_events;
 mod session;
 pub mod traffic;
 pub mod units;
+pub mod volumes;
 
 pub use bellows_types::app::DisconnectPolicy;
 pub use bellows_types::{Allowance, Order, OrderAction};

@@ -43,6 +43,18 @@ number_id!(
     /// Counts the orders of a session from 1.
     OrderSequence(u64), ""
 );
+number_id!(
+    /// Assigned when the volume is created, never reused. 0: a release without ids has created it.
+    VolumeId(u64), "v"
+);
+number_id!(
+    /// Rises with every move and restore of a volume. Counts through the cluster, so that no two volumes or copies of their data share one.
+    VolumeGeneration(u64), ""
+);
+number_id!(
+    /// Assigned when the operation starts, never reused.
+    OperationId(u64), ""
+);
 
 // The agents' journals store these types: a renamed field needs `#[serde(rename)]` with its old name.
 

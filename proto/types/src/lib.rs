@@ -5,6 +5,7 @@
 mod address_range;
 pub mod allowance;
 pub mod app;
+pub mod capability;
 mod error_chain;
 pub mod ids;
 pub mod image_name;
@@ -13,6 +14,7 @@ pub mod reason;
 pub mod report;
 pub mod time;
 pub mod units;
+pub mod volume;
 #[cfg(feature = "wire")]
 pub mod wire;
 
@@ -21,8 +23,8 @@ pub use allowance::Allowance;
 pub use app::AppSpec;
 pub use error_chain::error_chain;
 pub use ids::{
-    AppId, Fence, Generation, LastOrder, Leadership, NodeId, OrderSequence, ReplicaId, RevisionNumber, SessionId,
-    SpecDigest,
+    AppId, Fence, Generation, LastOrder, Leadership, NodeId, OperationId, OrderSequence, ReplicaId, RevisionNumber,
+    SessionId, SpecDigest, VolumeGeneration, VolumeId,
 };
 pub use image_name::is_same_image;
 pub use order::{Order, OrderAction, RejectedOrder, RejectionCause};

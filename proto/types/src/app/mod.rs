@@ -107,16 +107,12 @@ pub enum DisconnectPolicy {
 }
 
 impl AppSpec {
-    /// Released agents would silently run it without these fields.
-    pub fn needs_mount_support(&self) -> bool {
-        self.mounts != Mounts::default() || !self.egress_to.is_empty()
-    }
-
     /// Returns whether controllers of feature level 1 would reject the spec, or lose a part of it.
     pub fn needs_feature_level_2(&self) -> bool {
         let counts_requests =
             matches!(&self.scale, Scale::Auto(bounds) if bounds.policies.iter().any(ScalingPolicy::counts_requests));
-        self.needs_mount_support()
+        self.mounts != Mounts::default()
+            || !self.egress_to.is_empty()
             || !self.allow.is_empty()
             || !self.labels.is_empty()
             || self.restarts > 0

@@ -1,0 +1,105 @@
+//! Names for what a client, a controller or an agent understands.
+//!
+//! Protobuf drops unknown fields silently, so the sender checks that the receiver names the capability of each field that it sets. A
+//! new field of the spec gets a name here and a line in [`AppSpec::required_capabilities`].
+
+use std::collections::BTreeSet;
+
+use crate::app::{AppSpec, ContainerOptions, Mounts, RouteTimeouts};
+
+pub const CALLERS: &str = "allow";
+pub const CONTAINER_OPTIONS: &str = "container-options";
+pub const CPU_LIMIT: &str = "cpu-limit";
+pub const EGRESS_RULES: &str = "egress-rules";
+pub const LABELS: &str = "labels";
+pub const MEMORY_LIMIT: &str = "memory-limit";
+pub const MOUNTS: &str = "mounts";
+pub const PROXY_PROTOCOL: &str = "proxy-protocol";
+pub const RELEASE_TIMES: &str = "release-times";
+pub const ROUTE_TIMEOUTS: &str = "route-timeouts";
+/// `ApplyRequest.pull`.
+pub const REGISTRIES: &str = "registries";
+pub const ATOMIC_APPLY: &str = "atomic-apply";
+pub const OPERATIONS: &str = "operations";
+pub const ORPHANS: &str = "orphans";
+pub const VOLUME_GENERATIONS: &str = "volume-generations";
+
+/// What the last release without named capabilities understands. The one before it understands none of them.
+pub const BEFORE_NAMES: [&str; 11] = [
+    CALLERS,
+    CONTAINER_OPTIONS,
+    CPU_LIMIT,
+    EGRESS_RULES,
+    LABELS,
+    MEMORY_LIMIT,
+    MOUNTS,
+    PROXY_PROTOCOL,
+    REGISTRIES,
+    RELEASE_TIMES,
+    ROUTE_TIMEOUTS,
+];
+
+const SINCE_NAMES: [&str; 4] = [ATOMIC_APPLY, OPERATIONS, ORPHANS, VOLUME_GENERATIONS];
+
+/// Fields that change how a replica runs. The leader or the ingresses carry out the others.
+const OF_REPLICAS: [&str; 6] = [CONTAINER_OPTIONS, CPU_LIMIT, EGRESS_RULES, MEMORY_LIMIT, MOUNTS, PROXY_PROTOCOL];
+
+/// Returns the capabilities of this version.
+pub fn all() -> BTreeSet<String> {
+    BEFORE_NAMES.iter().chain(&SINCE_NAMES).map(|name| (*name).to_owned()).collect()
+}
+
+/// Returns the capabilities of a peer. `is_second_release` tells apart the two releases that name none.
+pub fn of_peer(named: Vec<String>, is_second_release: bool) -> BTreeSet<String> {
+    match named.is_empty() && is_second_release {
+        true => BEFORE_NAMES.iter().map(|name| (*name).to_owned()).collect(),
+        false => named.into_iter().collect(),
+    }
+}
+
+impl AppSpec {
+    /// Returns the capabilities without which a controller would drop a part of this spec.
+    pub fn required_capabilities(&self) -> impl Iterator<Item = &'static str> + use<> {
+        let used = [
+            (CALLERS, !self.allow.is_empty()),
+            (CONTAINER_OPTIONS, self.container != ContainerOptions::default()),
+            (CPU_LIMIT, self.limits.cpu_limit.is_some()),
+            (EGRESS_RULES, !self.egress_to.is_empty()),
+            (LABELS, !self.labels.is_empty()),
+            (MEMORY_LIMIT, self.limits.memory_limit.is_some()),
+            (MOUNTS, self.mounts != Mounts::default()),
+            (PROXY_PROTOCOL, self.ports.iter().any(|port| port.proxy_protocol)),
+            (RELEASE_TIMES, self.min_ready.is_some() || self.rollback_after.is_some()),
+            (ROUTE_TIMEOUTS, self.traffic.routes.iter().any(|route| route.timeouts != RouteTimeouts::default())),
+        ];
+        used.into_iter().filter_map(|(name, is_used)| is_used.then_some(name))
+    }
+
+    /// Returns the capabilities without which an agent would run a replica differently.
+    pub fn agent_capabilities(&self) -> impl Iterator<Item = &'static str> + use<> {
+        self.required_capabilities().filter(|name| OF_REPLICAS.contains(name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn releases_without_names_are_told_apart() {
+        assert_eq!(of_peer(Vec::new(), false), BTreeSet::new());
+        let second = of_peer(Vec::new(), true);
+        assert!(second.contains(MOUNTS) && !second.contains(VOLUME_GENERATIONS));
+        assert_eq!(of_peer(all().into_iter().collect(), true), all());
+    }
+
+    #[test]
+    fn agents_need_only_what_changes_a_replica() {
+        let mut spec = AppSpec::default();
+        assert_eq!(spec.required_capabilities().count(), 0);
+        spec.labels.insert("team".to_owned(), "a".to_owned());
+        spec.container.read_only = true;
+        assert_eq!(spec.required_capabilities().collect::<Vec<_>>(), [CONTAINER_OPTIONS, LABELS]);
+        assert_eq!(spec.agent_capabilities().collect::<Vec<_>>(), [CONTAINER_OPTIONS]);
+    }
+}

@@ -1,0 +1,234 @@
+//! The volume files on a node, and what the leader asks an agent to do with them.
+//!
+//! A file holds one generation of a volume. Its label is stored with it, and changes only together with its state.
+//!
+//! ```text
+//!   received ──▶ staged ──activate──▶ active ──set aside──▶ set aside ──▶ deleted
+//!                            created ──▲  ▲─────activate, under a new generation──┘
+//! ```
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{VolumeGeneration, VolumeId};
+use crate::units::Bytes;
+
+/// Says whose data a file holds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct VolumeLabel {
+    /// `TENANT/NAME`.
+    pub key: String,
+    pub id: VolumeId,
+    pub generation: VolumeGeneration,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum VolumeFileState {
+    /// Replicas mount it. A node has at most one for each key.
+    Active,
+    /// Received completely, and never mounted by a replica.
+    Staged,
+    /// Replaced by a newer generation.
+    SetAside,
+}
+
+/// A file on a node's disk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldVolume {
+    pub label: VolumeLabel,
+    pub state: VolumeFileState,
+    pub size: Bytes,
+    pub usage: Option<VolumeUsage>,
+    /// Why it is read-only or cannot be used, and what to do.
+    pub problem: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeUsage {
+    pub used: Bytes,
+    /// What apps can still write. With `used` less than the size, because the file system needs room too.
+    pub available: Bytes,
+    pub used_inodes: u64,
+    pub available_inodes: u64,
+}
+
+/// All volume files of a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeReport {
+    pub files: Vec<HeldVolume>,
+    /// Room for further files.
+    pub room: Bytes,
+    /// Why the node cannot create volumes.
+    pub problem: Option<String>,
+}
+
+/// What an agent does with the file of a label. Repeating an action changes nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VolumeAction {
+    Create {
+        size: Bytes,
+    },
+    Grow {
+        size: Bytes,
+    },
+    /// Gives the label to the file with generation `from`, and makes it the active one.
+    Activate {
+        from: VolumeGeneration,
+    },
+    SetAside,
+    /// The file is kept if it has another state by now.
+    Delete {
+        state: VolumeFileState,
+    },
+}
+
+#[cfg(feature = "wire")]
+mod wire {
+    use bellows_proto::node as proto;
+    use proto::VolumeOperation;
+
+    use super::{HeldVolume, VolumeAction, VolumeFileState, VolumeLabel, VolumeReport, VolumeUsage};
+    use crate::app::bounds::is_name;
+    use crate::ids::{VolumeGeneration, VolumeId};
+    use crate::units::Bytes;
+    use crate::wire::{InvalidField, convert_all, truncated};
+
+    fn label(tenant: &str, name: &str, id: u64, generation: u64) -> Result<VolumeLabel, InvalidField> {
+        if !is_name(tenant) || !is_name(name) {
+            return Err(InvalidField::new("name", "is not a valid name of a tenant and a volume"));
+        }
+        Ok(VolumeLabel { key: format!("{tenant}/{name}"), id: VolumeId(id), generation: VolumeGeneration(generation) })
+    }
+
+    fn problem(text: String) -> Option<String> {
+        (!text.is_empty()).then(|| truncated(text))
+    }
+
+    impl VolumeLabel {
+        /// Returns a call for the file with this label.
+        pub fn call(&self, operation: VolumeOperation, size: Bytes) -> proto::VolumeCall {
+            let (tenant, name) = self.key.split_once('/').unwrap_or_default();
+            proto::VolumeCall {
+                tenant: tenant.to_owned(),
+                name: name.to_owned(),
+                operation: operation.into(),
+                size_bytes: size.0,
+                id: self.id.0,
+                generation: self.generation.0,
+                ..Default::default()
+            }
+        }
+
+        pub fn of_call(call: &proto::VolumeCall) -> Result<Self, InvalidField> {
+            label(&call.tenant, &call.name, call.id, call.generation)
+        }
+    }
+
+    impl VolumeAction {
+        pub fn call(self, label: &VolumeLabel) -> proto::VolumeCall {
+            let call = |operation| label.call(operation, Bytes(0));
+            match self {
+                Self::Create { size } => label.call(VolumeOperation::Create, size),
+                Self::Grow { size } => label.call(VolumeOperation::Grow, size),
+                Self::Activate { from } => {
+                    proto::VolumeCall { from_generation: from.0, ..call(VolumeOperation::Activate) }
+                }
+                Self::SetAside => call(VolumeOperation::SetAside),
+                Self::Delete { state } => proto::VolumeCall {
+                    state: proto::VolumeFileState::from(state).into(),
+                    ..call(VolumeOperation::Delete)
+                },
+            }
+        }
+
+        /// Returns `None` for transfers, and for the calls of leaders without generations.
+        pub fn of_call(call: &proto::VolumeCall) -> Result<Option<Self>, InvalidField> {
+            let size = Bytes(call.size_bytes);
+            Ok(Some(match call.operation() {
+                VolumeOperation::Create => Self::Create { size },
+                VolumeOperation::Grow => Self::Grow { size },
+                VolumeOperation::Activate => Self::Activate { from: VolumeGeneration(call.from_generation) },
+                VolumeOperation::SetAside => Self::SetAside,
+                VolumeOperation::Delete => Self::Delete { state: state(call.state)? },
+                _ => return Ok(None),
+            }))
+        }
+    }
+
+    impl From<VolumeFileState> for proto::VolumeFileState {
+        fn from(state: VolumeFileState) -> Self {
+            match state {
+                VolumeFileState::Active => Self::Active,
+                VolumeFileState::Staged => Self::Staged,
+                VolumeFileState::SetAside => Self::SetAside,
+            }
+        }
+    }
+
+    fn state(number: i32) -> Result<VolumeFileState, InvalidField> {
+        match proto::VolumeFileState::try_from(number) {
+            Ok(proto::VolumeFileState::Active) => Ok(VolumeFileState::Active),
+            Ok(proto::VolumeFileState::Staged) => Ok(VolumeFileState::Staged),
+            Ok(proto::VolumeFileState::SetAside) => Ok(VolumeFileState::SetAside),
+            Ok(proto::VolumeFileState::Unspecified) | Err(_) => Err(InvalidField::unknown_value("state", number)),
+        }
+    }
+
+    impl From<&HeldVolume> for proto::HeldVolume {
+        fn from(file: &HeldVolume) -> Self {
+            let (tenant, name) = file.label.key.split_once('/').unwrap_or_default();
+            Self {
+                tenant: tenant.to_owned(),
+                name: name.to_owned(),
+                id: file.label.id.0,
+                generation: file.label.generation.0,
+                state: proto::VolumeFileState::from(file.state).into(),
+                size_bytes: file.size.0,
+                usage: file.usage.map(|usage| proto::VolumeUsage {
+                    used_bytes: usage.used.0,
+                    available_bytes: usage.available.0,
+                    used_inodes: usage.used_inodes,
+                    available_inodes: usage.available_inodes,
+                }),
+                problem: file.problem.clone().unwrap_or_default(),
+            }
+        }
+    }
+
+    impl TryFrom<proto::HeldVolume> for HeldVolume {
+        type Error = InvalidField;
+
+        fn try_from(file: proto::HeldVolume) -> Result<Self, InvalidField> {
+            Ok(Self {
+                label: label(&file.tenant, &file.name, file.id, file.generation)?,
+                state: state(file.state)?,
+                size: Bytes(file.size_bytes),
+                usage: file.usage.map(|usage| VolumeUsage {
+                    used: Bytes(usage.used_bytes),
+                    available: Bytes(usage.available_bytes),
+                    used_inodes: usage.used_inodes,
+                    available_inodes: usage.available_inodes,
+                }),
+                problem: problem(file.problem),
+            })
+        }
+    }
+
+    impl From<&VolumeReport> for proto::NodeVolumes {
+        fn from(report: &VolumeReport) -> Self {
+            Self {
+                files: report.files.iter().map(Into::into).collect(),
+                room_bytes: report.room.0,
+                problem: report.problem.clone().unwrap_or_default(),
+            }
+        }
+    }
+
+    impl TryFrom<proto::NodeVolumes> for VolumeReport {
+        type Error = InvalidField;
+
+        fn try_from(report: proto::NodeVolumes) -> Result<Self, InvalidField> {
+            let files = convert_all("files", report.files)?;
+            Ok(Self { files, room: Bytes(report.room_bytes), problem: problem(report.problem) })
+        }
+    }
+}
