@@ -3,18 +3,21 @@
 use std::borrow::Cow;
 
 use crate::effect::{Effect, Event, EventKind, Order, OrderAction};
-use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId, RevisionNumber};
+use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId};
 use crate::limits::Limits;
 use crate::model::command::{Change, Command};
 use crate::model::{App, Model};
 use crate::rules::Rules;
 use crate::state::cluster::{ClusterState, Timer};
 use crate::state::outbox::PendingOrder;
-use crate::state::replica::OwnershipStatus;
+use crate::task::{Task, TaskId};
 use bellows_types::app::Scale;
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
+
+/// `Command::by` of the leader's own records.
+pub const LEADER: &str = "leader";
 
 /// One step of the leader.
 pub struct LeaderContext<'a> {
@@ -99,17 +102,26 @@ impl LeaderContext<'_> {
 
     /// Proposes a record of the leader itself to Raft.
     pub fn propose(&mut self, change: Change) {
-        let command = Command { at: self.now, by: "leader".to_owned(), key: String::new(), change };
+        self.propose_as(LEADER, change);
+    }
+
+    pub fn propose_as(&mut self, by: &str, change: Change) {
+        let command = Command { at: self.now, by: by.to_owned(), key: String::new(), change };
         self.effects.push(Effect::Propose { token: None, command });
+    }
+
+    pub fn start_task(&mut self, task: Task) -> TaskId {
+        self.state.last_task += 1;
+        let id = TaskId { fence: self.state.fence, counter: self.state.last_task };
+        self.effects.push(Effect::StartTask { id, task });
+        id
     }
 }
 
 impl<'a> ClusterView<'a> {
     /// Returns whether an app is stopped because one of its volumes is being moved or restored.
     pub fn is_paused(&self, app: &App) -> bool {
-        app.active_specs()
-            .flat_map(|spec| self.model.volumes_of(spec))
-            .any(|(_, volume)| volume.paused_by == Some(self.state.fence))
+        !self.model.operations.is_empty() && app.volume_keys().any(|key| self.model.is_volume_paused(&key))
     }
 
     /// Returns the node's name, also after its removal.
@@ -159,11 +171,17 @@ impl<'a> ClusterView<'a> {
         self.state.apps.get(&app).and_then(|status| status.per_node.get(&node)).copied().unwrap_or(0)
     }
 
-    pub fn ownership(&self, app: AppId, revision: RevisionNumber) -> OwnershipStatus {
-        match self.model.apps.get(&app) {
-            Some(declared) if revision <= declared.current.number => OwnershipStatus::Declared,
-            None if app <= self.model.last_app => OwnershipStatus::AppRemoved,
-            _ => OwnershipStatus::Orphan,
+    /// Returns what may be stored. A single controller needs no agreement, so its own level counts at once.
+    pub fn feature_level(&self) -> u32 {
+        if self.model.group.members.len() > 1 {
+            self.model.group.feature_level
+        } else {
+            self.state.offered_feature_level
         }
+    }
+
+    /// Returns whether nothing may get an id, because the skip after a restore is not committed yet.
+    pub fn waits_for_id_skip(&self) -> bool {
+        self.model.has_ids_to_skip() && self.feature_level() >= 3 && self.rules.distrust_restored_ids
     }
 }

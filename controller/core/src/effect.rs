@@ -7,6 +7,7 @@ use crate::ids::{AppId, Fence, NodeId, ReplicaId, SessionId, Token};
 use crate::input::Allowance;
 use crate::model::command::{Command, Outcome};
 use crate::state::routes::{PublishedApp, RouteUpdate};
+use crate::task::{Task, TaskId};
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 
@@ -97,6 +98,14 @@ pub enum Effect {
         session: SessionId,
         digests: Vec<String>,
     },
+    /// Run slow work. `Input::TaskEnded` must follow, unless the task is cancelled or this member steps down.
+    StartTask {
+        id: TaskId,
+        task: Task,
+    },
+    CancelTask {
+        id: TaskId,
+    },
     Event(Event),
 }
 
@@ -162,7 +171,7 @@ pub enum EventKind {
     Rollout,
     /// Replacements are limited.
     Brake,
-    /// Members, settings, secrets or volumes changed.
+    /// Members, settings, secrets or volumes changed, or an operation started or ended.
     ClusterChanged,
 }
 

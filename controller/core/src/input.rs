@@ -7,12 +7,14 @@ pub use bellows_types::report::*;
 pub use bellows_types::{Allowance, LastOrder};
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{AppId, Generation, Leadership, LogIndex, NodeId, ReplicaId, SessionId, SpecDigest, Token};
+use crate::ids::{AppId, Leadership, LogIndex, NodeId, ReplicaId, SessionId, SpecDigest, Token};
 use crate::model::Model;
-use crate::model::command::{Change, Command, NodeState};
+use crate::model::command::Command;
+pub use crate::request::{AppRequest, Request, Requester};
+use crate::task::{TaskId, TaskResult};
 use bellows_types::app::AppSpec;
-use bellows_types::time::Timestamp;
 use bellows_types::units::{Bytes, Millis, Resources};
+use bellows_types::volume::VolumeReport;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Input {
@@ -46,8 +48,7 @@ pub enum Input {
     Request {
         /// Returned in `Effect::Reply`.
         token: Token,
-        /// Name of the client's credential.
-        by: String,
+        by: Requester,
         /// Idempotency key, or empty.
         key: String,
         request: Request,
@@ -93,65 +94,14 @@ pub enum Input {
     Traffic { node: NodeId, session: SessionId, report: TrafficReport },
     /// The images on a node. May arrive before `Hello`.
     Images { node: NodeId, session: SessionId, report: ImageReport },
+    /// The volume files on a node have changed.
+    Volumes { node: NodeId, session: SessionId, report: VolumeReport },
+    /// A task has transferred this much so far.
+    TaskProgress { id: TaskId, transferred: Bytes },
+    /// Answers `Effect::StartTask`.
+    TaskEnded { id: TaskId, result: TaskResult },
     /// A stream ended. Another session of the node may be live already.
     Disconnected { node: NodeId, session: SessionId },
-}
-
-/// What clients request. Answered by one `Effect::Reply` with the same token.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Request {
-    Apply {
-        spec: Box<AppSpec>,
-        /// Of the spec's canonical encoding.
-        digest: SpecDigest,
-        /// Refused when the app is at another generation. The same for `Scale` and `Remove`.
-        expected: Option<Generation>,
-    },
-    Scale {
-        tenant: String,
-        name: String,
-        replicas: u32,
-        expected: Option<Generation>,
-    },
-    Remove {
-        tenant: String,
-        name: String,
-        expected: Option<Generation>,
-    },
-    SetNodeState {
-        /// The node's name.
-        node: String,
-        state: NodeState,
-    },
-    RemoveNode {
-        /// The node's name.
-        node: String,
-    },
-    /// The caller has checked the join token.
-    Join {
-        name: String,
-        /// The server's random identity.
-        machine: String,
-        labels: BTreeMap<String, String>,
-    },
-    RegisterImage {
-        name: String,
-        /// Of the manifest.
-        digest: String,
-        size: Bytes,
-    },
-    RemoveImage {
-        name: String,
-    },
-    CreateToken {
-        /// SHA-256 of the secret, in hex.
-        hash: String,
-        expires: Timestamp,
-    },
-    /// Ends the observe mode after a restored backup.
-    Resume,
-    /// A change that the caller has validated.
-    Validated(Change),
 }
 
 /// Identifies one agent among all that may show the same node certificate.
@@ -163,6 +113,9 @@ pub struct AgentIdentity {
     pub boot: String,
     /// Random, changes at every start of the agent.
     pub instance: String,
+    /// With which the node joined. Empty from agents of earlier releases.
+    #[serde(default)]
+    pub name: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -181,9 +134,21 @@ pub struct NodeFacts {
     /// Unused allowances of an earlier leader.
     #[serde(default)]
     pub allowances: Vec<Allowance>,
-    /// The agent knows mounts and egress rules, and serves names.
+    /// See `bellows_types::capability`.
     #[serde(default)]
-    pub supports_mounts: bool,
+    pub capabilities: BTreeSet<String>,
+    /// `None` from an agent without generations. The leader moves it, and the specs, into its own tables.
+    #[serde(default)]
+    pub volumes: Option<VolumeReport>,
+    /// Of the replicas that another incarnation has started.
+    #[serde(default)]
+    pub specs: Vec<(SpecDigest, AppSpec)>,
+}
+
+impl NodeFacts {
+    pub fn has(&self, capability: &str) -> bool {
+        self.capabilities.contains(capability)
+    }
 }
 
 /// Complete after a hello, later only what changed.

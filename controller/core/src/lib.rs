@@ -7,12 +7,15 @@
 //! | `model` | what operators declared; replicated by Raft |
 //! | `state` | what the leader knows of nodes and replicas |
 //! | `context`, `rules`, `limits` | what a decision reads and writes |
+//! | `ownership`, `volumes`, `orphans` | whom a replica belongs to, which files it may use, what the declared state lacks |
 //! | `placement` | which node takes a replica |
 //! | `autoscale`, `plan`, `routing` | how many replicas, which ones end, what ingresses know |
+//! | `admission`, `operations` | which requests are accepted, and the phases of work of several steps |
 //! | `events` | reactions to agents and to committed changes |
 //! | `step` | `Core` |
 //! | `view`, `invariants` | what people see, and what must always hold |
 
+pub mod admission;
 pub mod autoscale;
 pub mod context;
 pub mod effect;
@@ -22,15 +25,20 @@ pub mod input;
 pub mod invariants;
 pub mod limits;
 pub mod model;
+mod operations;
+pub mod orphans;
+mod ownership;
 mod pairs;
 pub mod placement;
 pub mod plan;
-mod requests;
+mod request;
 pub mod routing;
 pub mod rules;
 pub mod state;
 pub mod step;
+pub mod task;
 pub mod view;
+mod volumes;
 pub mod workload;
 
 pub use rules::Rules;

@@ -7,6 +7,12 @@ use bellows_types::units::{Millis, Permille};
 /// Stored replies for repeated idempotency keys. Searching 1,000 takes microseconds, and clients retry within seconds.
 pub const MAX_IDEMPOTENCY_KEYS: usize = 1_000;
 
+/// Apps in the stored replies of requests with several apps. 16 bytes each are 1.6 MB of a snapshot.
+pub const MAX_REMEMBERED_APP_OUTCOMES: usize = 100_000;
+/// Operations that are listed after their end. A client that waits for one asks several times a second.
+pub const MAX_ENDED_OPERATIONS: usize = 200;
+/// A restore raises the incarnation by at least this much, and so skips at least 100,000 ids of each kind and 1,000 of nodes.
+pub const MIN_INCARNATION_STEP: u64 = 100;
 /// Removed nodes whose names are remembered. 60 bytes each are 60 KiB of a snapshot.
 pub const MAX_REMOVED_NODES: usize = 1_000;
 

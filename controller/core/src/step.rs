@@ -9,22 +9,27 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::admission::{Admission, AdmissionContext, AdmittedAction, admit};
 use crate::autoscale;
 use crate::context::LeaderContext;
 use crate::effect::Effect;
 use crate::events::inventory::{self, Hello};
-use crate::events::{changes, run_timers, sessions, terminated, traffic};
+use crate::events::{changes, run_timers, sessions, terminated, traffic, volumes};
 use crate::ids::{Fence, LogIndex, Token};
-use crate::input::{Input, Request};
-use crate::limits::Limits;
+use crate::input::{Input, Request, Requester};
+use crate::limits::{Limits, MIN_INCARNATION_STEP};
 use crate::model::Model;
 use crate::model::apply::apply;
-use crate::model::command::{Change, Command, Outcome};
+use crate::model::command::{Change, Command, Outcome, Refusal};
+use crate::model::group::FEATURE_LEVEL;
+use crate::model::permitted::PermittedOptions;
+use crate::model::volumes::VolumeRecord;
+use crate::operations;
 use crate::plan::{self, allowances, orders, prefetch};
-use crate::requests::to_change;
 use crate::routing;
 use crate::rules::Rules;
 use crate::state::cluster::ClusterState;
+use bellows_types::Millis;
 use bellows_types::time::Timestamp;
 
 /// A restored copy draws its incarnation from this many numbers, because the same copy may have been restored before. If it draws the same one,
@@ -42,11 +47,23 @@ pub struct Config {
     pub leadership_id: u64,
     /// The declared state comes from a copy, so other leaders may have continued it: a new incarnation starts before anything else.
     pub restored: bool,
+    /// The highest feature level that this controller uses.
+    pub feature_level: u32,
+    /// What apps may use while the cluster has stored no settings.
+    pub permitted: PermittedOptions,
 }
 
 impl Default for Config {
     fn default() -> Self {
-        Self { cluster: "bellows".to_owned(), limits: Limits::default(), seed: 0, leadership_id: 0, restored: false }
+        Self {
+            cluster: "bellows".to_owned(),
+            limits: Limits::default(),
+            seed: 0,
+            leadership_id: 0,
+            restored: false,
+            feature_level: FEATURE_LEVEL,
+            permitted: PermittedOptions::default(),
+        }
     }
 }
 
@@ -88,7 +105,8 @@ impl Core {
             }
             other => self.as_leader(&mut effects, |ctx| handle(ctx, other)),
         }
-        self.as_leader(&mut effects, decide);
+        let restored = self.config.restored;
+        self.as_leader(&mut effects, |ctx| decide(ctx, restored));
         effects
     }
 
@@ -103,7 +121,9 @@ impl Core {
 
     /// Returns whether this member leads a cluster that agents and clients may use.
     pub fn is_ready(&self) -> bool {
-        self.state.is_some() && self.model.incarnation > 0 && !self.config.restored
+        self.model.incarnation > 0
+            && !self.config.restored
+            && self.view().cluster().is_some_and(|view| !view.waits_for_id_skip())
     }
 
     /// Returns `None` on a follower.
@@ -148,11 +168,16 @@ impl Core {
         }
         self.applied = index;
         let previous = self.model.incarnation;
+        let removed = removed_volumes(&self.model, &command.change);
         let applied = apply(&mut self.model, index, command);
         effects.extend(applied.events.into_iter().map(Effect::Event));
         match previous != 0 && previous != self.model.incarnation {
             true => self.lead_new_incarnation(effects),
-            false => self.as_leader(effects, |ctx| changes::committed(ctx, &command.change, &applied.outcome)),
+            false => self.as_leader(effects, |ctx| {
+                let gone = removed.iter().filter(|(key, _)| !ctx.model.volumes.contains_key(key));
+                gone.for_each(|(key, record)| volumes::removed(ctx, key, record));
+                changes::committed(ctx, command, &applied.outcome);
+            }),
         }
         if let Some(token) = token {
             effects.push(Effect::Reply { token, outcome: applied.outcome });
@@ -169,13 +194,14 @@ impl Core {
         let fence = Fence { incarnation: self.model.incarnation, term };
         let mut state = ClusterState::new(fence, self.now, self.config.limits.measured_after);
         state.leadership_id = self.config.leadership_id;
+        state.offered_feature_level = self.config.feature_level;
         self.state = Some(state);
         let (cluster, restored) = (self.config.cluster.clone(), self.config.restored);
         self.as_leader(effects, |ctx| {
             match ctx.model.incarnation {
                 0 => ctx.propose(Change::FoundCluster { cluster, incarnation: 1 }),
                 copied if restored => {
-                    let incarnation = copied + 1 + ctx.state.leadership_id % RESTORED_INCARNATIONS;
+                    let incarnation = copied + MIN_INCARNATION_STEP + ctx.state.leadership_id % RESTORED_INCARNATIONS;
                     ctx.propose(Change::FoundCluster { cluster: ctx.model.cluster.clone(), incarnation });
                 }
                 _ => {}
@@ -201,11 +227,14 @@ impl Core {
         }
     }
 
-    fn request(&mut self, token: Token, by: String, key: String, request: Request, effects: &mut Vec<Effect>) {
+    fn request(&mut self, token: Token, by: Requester, key: String, request: Request, effects: &mut Vec<Effect>) {
         let why = match &self.state {
             None => Some("this controller is not the leader; ask another one"),
             Some(state) if !state.has_quorum => {
                 Some("no quorum: nothing was changed. Check the other controllers (`bellows member list`), then retry")
+            }
+            Some(_) if self.model.incarnation > 0 && !self.is_ready() => {
+                Some("the cluster was restored and is starting; retry in a moment")
             }
             Some(_) => None,
         };
@@ -213,17 +242,53 @@ impl Core {
             effects.push(Effect::Unanswered { token, why: why.to_owned() });
             return;
         }
-        match to_change(&self.model, request, &key) {
-            Ok(change) => {
-                if let Change::ApplyApp { spec, .. } = &change {
-                    self.as_leader(effects, |ctx| plan::trial::before_apply(ctx, spec));
-                }
-                let command = Command { at: self.now, by, key, change };
-                effects.push(Effect::Propose { token: Some(token), command });
-            }
+        match self.preview(&by, &key, request) {
+            Ok(admission) => self.as_leader(effects, |ctx| carry_out(ctx, token, by.name(), key, admission.action)),
             Err(refusal) => effects.push(Effect::Reply { token, outcome: Outcome::Refused(refusal) }),
         }
     }
+
+    /// Returns what a request would do now. Changes nothing.
+    pub fn preview(&self, requester: &Requester, key: &str, request: Request) -> Result<Admission, Refusal> {
+        let not_leading = || Refusal::Conflict("this controller has just lost its leadership; retry".to_owned());
+        let view = self.view().cluster().ok_or_else(not_leading)?;
+        let permitted = if self.model.group.version > 0 { &self.model.group.permitted } else { &self.config.permitted };
+        admit(&AdmissionContext { view, permitted, requester, key }, request)
+    }
+}
+
+fn carry_out(ctx: &mut LeaderContext<'_>, token: Token, by: &str, key: String, action: AdmittedAction) {
+    let outcome = match action {
+        AdmittedAction::Answer(outcome) => outcome,
+        AdmittedAction::Propose(mut changes) => {
+            changes.iter().for_each(|change| plan::trial::before_change(ctx, change));
+            let last = changes.pop().map(|change| Command { at: ctx.now, by: by.to_owned(), key, change });
+            changes.into_iter().for_each(|change| ctx.propose_as(by, change));
+            return ctx.effects.extend(last.map(|command| Effect::Propose { token: Some(token), command }));
+        }
+        AdmittedAction::StopReplicas(ids) => {
+            let slots: Vec<_> = ids.into_iter().filter_map(|id| ctx.state.replicas.find(id)).collect();
+            slots.into_iter().for_each(|slot| changes::discard(ctx, slot));
+            Outcome::Done
+        }
+        AdmittedAction::DeleteFile(node, label, state) => {
+            ctx.state.volumes.delete(node, label, state);
+            Outcome::Done
+        }
+    };
+    ctx.effects.push(Effect::Reply { token, outcome });
+}
+
+/// Returns the volumes that a command is about to remove. Afterwards the model no longer says where their files are.
+fn removed_volumes(model: &Model, change: &Change) -> Vec<(String, VolumeRecord)> {
+    let keys: Vec<&String> = match change {
+        Change::RemoveVolume { key } => vec![key],
+        Change::SetVolumes { volumes, .. } => {
+            volumes.iter().filter(|(_, next)| next.is_none()).map(|(key, _)| key).collect()
+        }
+        _ => Vec::new(),
+    };
+    keys.into_iter().filter_map(|key| Some((key.clone(), *model.volumes.get(key)?))).collect()
 }
 
 /// Takes in what only a leader receives.
@@ -234,6 +299,8 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
             autoscale::evaluate::record_counts(ctx);
             terminated::record(ctx);
             prefetch::plan(ctx);
+            plan::volumes::mark_waiting(ctx);
+            ctx.state.operations.due = true;
         }
         Input::Quorum { heard } => {
             let regained = heard && !ctx.state.has_quorum;
@@ -251,6 +318,17 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
         Input::Subscribe { node, session, apps, dropped } => traffic::subscribe(ctx, node, session, apps, dropped),
         Input::Traffic { node, session, report } => traffic::report(ctx, node, session, report),
         Input::Images { node, session, report } => prefetch::reported(ctx, node, session, report),
+        Input::Volumes { node, session, report } if sessions::is_live(ctx, node, session) => {
+            volumes::reported(ctx, node, Some(report))
+        }
+        Input::Volumes { .. } => {}
+        Input::TaskProgress { id, transferred } => {
+            ctx.state.operations.of_task(id).into_iter().for_each(|progress| progress.transferred = transferred);
+        }
+        Input::TaskEnded { id, result } => {
+            plan::volumes::task_ended(ctx, id, &result);
+            operations::task_ended(ctx, id, result);
+        }
         Input::Disconnected { node, session } => sessions::disconnected(ctx, node, session),
         // `Core::step` handles these.
         Input::Committed { .. }
@@ -263,11 +341,24 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
 }
 
 /// Decides what follows from the new state, and sends it.
-fn decide(ctx: &mut LeaderContext<'_>) {
+fn decide(ctx: &mut LeaderContext<'_>, restored: bool) {
     run_timers(ctx);
+    // The operations of a restored state are outdated. The skip ends them.
+    match ctx.view().waits_for_id_skip() {
+        true => propose_id_skip(ctx),
+        false if restored => {}
+        false => operations::advance_all(ctx),
+    }
     autoscale::evaluate::evaluate_changed(ctx);
     plan::plan_changed_apps(ctx);
     orders::send(ctx);
     routing::send_changes(ctx);
     allowances::send(ctx);
+}
+
+fn propose_id_skip(ctx: &mut LeaderContext<'_>) {
+    if ctx.now >= ctx.state.skip_proposed_until {
+        ctx.state.skip_proposed_until = ctx.now + Millis(1_000);
+        ctx.propose(Change::SkipIds { incarnation: ctx.model.incarnation });
+    }
 }

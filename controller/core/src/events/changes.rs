@@ -1,15 +1,17 @@
 //! Applies a change of the declared state to the replicas and nodes that it concerns.
 
-use crate::context::{ClusterView, EventSubject, LeaderContext};
+use crate::context::{EventSubject, LeaderContext};
 use crate::effect::{Effect, EventKind, OrderAction};
-use crate::events::{liveness, sessions, terminated, traffic};
-use crate::ids::{AppId, NodeId, RevisionNumber};
+use crate::events::{liveness, sessions, terminated, traffic, volumes};
+use crate::ids::{AppId, NodeId};
 use crate::input::{ExitStatus, Lifecycle};
 use crate::model::App;
-use crate::model::command::{Change, NodeState, Outcome};
-use crate::plan::{allowances, orders};
+use crate::model::command::{Change, Command, NodeState, Outcome};
+use crate::model::operations::Operation;
+use crate::operations::{self, secret_rollout};
+use crate::plan::{allowances, orders, trial};
 use crate::state::app::AppStatus;
-use crate::state::replica::{OwnershipStatus, ReplicaRole, ReplicaSlot};
+use crate::state::replica::{OwnershipStatus, ReplicaRole, ReplicaSlot, RetirementStage};
 use crate::state::scaling::ScalingState;
 use bellows_types::app::Scale;
 use bellows_types::reason::Reason;
@@ -31,6 +33,7 @@ pub fn model_replaced(ctx: &mut LeaderContext<'_>) {
         node_changed(ctx, node);
     }
     let apps: Vec<AppId> = ctx.model.apps.keys().chain(ctx.state.apps.keys()).copied().collect();
+    ctx.state.operations.due = true;
     for app in apps {
         app_changed(ctx, app);
         if let (Some(declared), Some(status)) = (ctx.model.apps.get(&app), ctx.state.apps.get_mut(&app)) {
@@ -40,17 +43,58 @@ pub fn model_replaced(ctx: &mut LeaderContext<'_>) {
 }
 
 /// Re-evaluates what a committed command concerns.
-pub fn committed(ctx: &mut LeaderContext<'_>, change: &Change, outcome: &Outcome) {
-    if let Change::SetVolumes { volumes, .. } = change {
-        let model = ctx.model;
-        volumes.keys().filter_map(|key| model.volume_user(key)).for_each(|app| app_changed(ctx, app.id));
+pub fn committed(ctx: &mut LeaderContext<'_>, command: &Command, outcome: &Outcome) {
+    let change = &command.change;
+    if matches!(outcome, Outcome::Refused(_)) {
+        return;
     }
+    apps_and_nodes_changed(ctx, change, outcome);
+    volumes_of_change(ctx, change, outcome).iter().for_each(|key| volumes::changed(ctx, key));
+    match change {
+        Change::SkipIds { .. } => model_replaced(ctx),
+        Change::RejectNode(node) => drop(ctx.state.unknown_nodes.remove(&node.id)),
+        Change::StartOperation(start) => start.with.iter().for_each(|with| {
+            if let Change::SetNodeState { node, .. } = with {
+                node_changed(ctx, *node);
+            }
+        }),
+        // There is no operation below feature level 3, and none if the secret had no app when the request arrived.
+        Change::SetSecret { key, value: Some(_) } => {
+            for release in secret_rollout::releases(&ctx.view(), key) {
+                trial::before_change(ctx, &release);
+                ctx.propose_as(&command.by, release);
+            }
+        }
+        _ => {}
+    }
+    operations::resume(ctx);
+}
+
+/// Returns the keys of the volumes that a command has changed, paused or released.
+fn volumes_of_change(ctx: &LeaderContext<'_>, change: &Change, outcome: &Outcome) -> Vec<String> {
+    let id = match (change, outcome) {
+        (Change::SetVolumes { volumes, .. }, _) => return volumes.keys().cloned().collect(),
+        (Change::Adopt { volumes, .. }, _) => return volumes.keys().cloned().collect(),
+        (Change::ApplyApps { new_volumes, .. }, _) => return new_volumes.keys().cloned().collect(),
+        (Change::RecordVolume { key, .. } | Change::RemoveVolume { key }, _) => return vec![key.clone()],
+        (Change::RemoveNode { node }, _) => return ctx.model.volumes_on(*node).cloned().collect(),
+        (Change::AdvanceOperation(step), _) => step.id,
+        (_, Outcome::Operation { id }) => *id,
+        _ => return Vec::new(),
+    };
+    let all = ctx.model.operations.values().chain(ctx.model.ended_operations.iter().rev().take(2));
+    let transfers = all.filter(|one| one.id == id || one.parent == Some(id)).filter_map(Operation::transfer);
+    transfers.flat_map(|transfer| transfer.volumes.keys().cloned()).collect()
+}
+
+fn apps_and_nodes_changed(ctx: &mut LeaderContext<'_>, change: &Change, outcome: &Outcome) {
     match outcome {
         // A new count changes the plan, but no replica's status.
         Outcome::App { app, .. } if matches!(change, Change::ScaleApp { .. }) => {
             ctx.state.to_plan.insert(*app);
         }
         Outcome::App { app, changed, .. } if *changed => app_changed(ctx, *app),
+        Outcome::Apps { changed } => changed.iter().for_each(|(app, _)| app_changed(ctx, *app)),
         Outcome::Node { node } => node_changed(ctx, *node),
         Outcome::Done if matches!(change, Change::RecordGood { .. } | Change::RollBack { .. }) => {
             if let Change::RecordGood { app, .. } | Change::RollBack { app, .. } = change {
@@ -61,13 +105,14 @@ pub fn committed(ctx: &mut LeaderContext<'_>, change: &Change, outcome: &Outcome
             ctx.state.fence.incarnation = ctx.model.incarnation;
             ctx.plan_all();
         }
-        Outcome::App { .. } | Outcome::Done | Outcome::Refused(_) => {}
+        Outcome::App { .. } | Outcome::Operation { .. } | Outcome::Done | Outcome::Refused(_) => {}
     }
 }
 
 /// An app was declared, changed or removed.
 fn app_changed(ctx: &mut LeaderContext<'_>, app: AppId) {
     ctx.state.classes.remove_app(app);
+    volumes::app_changed(ctx, app, ctx.model.apps.get(&app));
     let status = ctx.state.apps.entry(app).or_default();
     if let Some(declared) = ctx.model.apps.get(&app) {
         adopt_declaration(status, declared);
@@ -111,30 +156,26 @@ fn adopt_declaration(status: &mut AppStatus, declared: &App) {
     }
 }
 
-fn re_evaluate_replica(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
+pub(super) fn re_evaluate_replica(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
     let replica = ctx.state.replicas.at(slot);
-    let (app, revision, node) = (replica.app, replica.revision, replica.node);
-    let (ownership, role) = classify(&ctx.view(), app, revision, node);
-    ctx.state.change(slot, |replica| (replica.ownership, replica.role) = (ownership, role));
+    match ctx.view().classify(&replica.origin()) {
+        _ if replica.ownership == OwnershipStatus::Discarded => {}
+        (OwnershipStatus::Discarded, _) => discard(ctx, slot),
+        // Its stop was ordered while it belonged to an app.
+        (OwnershipStatus::Orphan, _) if replica.retirement.is_some() => {}
+        (ownership, role) => ctx.state.change(slot, |replica| (replica.ownership, replica.role) = (ownership, role)),
+    }
 }
 
-/// Returns whom a replica belongs to and what it is for.
-pub fn classify(
-    view: &ClusterView<'_>,
-    app: AppId,
-    revision: RevisionNumber,
-    node: NodeId,
-) -> (OwnershipStatus, ReplicaRole) {
-    let ownership = view.ownership(app, revision);
-    let state = view.model.nodes.get(&node).map(|declared| declared.state);
-    let draining =
-        matches!(state, Some(NodeState::Draining { .. })) && !view.model.apps.get(&app).is_some_and(App::has_volumes);
-    let role = match view.model.apps.get(&app).filter(|_| ownership == OwnershipStatus::Declared && !draining) {
-        Some(declared) if declared.serving().runs_like(revision) => ReplicaRole::Current,
-        Some(declared) if declared.current.runs_like(revision) => ReplicaRole::Trial,
-        _ => ReplicaRole::Outdated,
-    };
-    (ownership, role)
+/// Takes a replica out of its app for good. The plan stops it.
+pub fn discard(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
+    let app = ctx.state.replicas.at(slot).app;
+    ctx.state.change(slot, |replica| {
+        (replica.ownership, replica.role) = (OwnershipStatus::Discarded, ReplicaRole::Outdated);
+        replica.retirement.take_if(|retirement| retirement.stage != RetirementStage::Stopping);
+    });
+    ctx.state.apps.entry(app).or_default().has_discarded = true;
+    ctx.state.to_plan.insert(app);
 }
 
 /// A node joined, changed or left.
@@ -143,6 +184,7 @@ pub fn node_changed(ctx: &mut LeaderContext<'_>, node: NodeId) {
         return node_removed(ctx, node);
     };
     if ctx.state.node(node).is_none() {
+        ctx.state.unknown_nodes.remove(&node);
         liveness::add_node(ctx, node);
     }
     for slot in ctx.state.replicas_on(node) {
@@ -171,6 +213,7 @@ fn node_removed(ctx: &mut LeaderContext<'_>, node: NodeId) {
         terminated::end_unreported(ctx, slot, ExitStatus::Unknown, reason.clone(), false);
     }
     ctx.state.remove_node(node);
+    volumes::reported(ctx, node, None);
     let why = sessions::not_a_member(&ctx.view(), node);
     for session in open.into_iter().chain(rival) {
         ctx.effects.push(Effect::CloseSession { node, session, why: why.clone(), retry: false });

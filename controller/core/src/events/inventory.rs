@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use crate::context::{EventSubject, LeaderContext};
 use crate::effect::{Effect, EventKind};
-use crate::events::{changes, liveness, replica_report, sessions, terminated, traffic};
+use crate::events::{changes, liveness, replica_report, sessions, terminated, traffic, volumes};
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId, SessionId};
 use crate::input::{
     Activity, AgentReport, ExitStatus, NodeFacts, NodeUsage, RejectedOrder, RejectionCause, ReplicaReport,
@@ -26,7 +26,8 @@ pub struct Hello {
 }
 
 pub fn hello(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, hello: Hello) {
-    let Hello { facts, inventory, remembered } = hello;
+    let Hello { mut facts, inventory, remembered } = hello;
+    let (files, specs) = (facts.volumes.take(), std::mem::take(&mut facts.specs));
     let now = ctx.now;
     let Some(status) = ctx.state.node_mut(node) else {
         return;
@@ -42,6 +43,10 @@ pub fn hello(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, hell
     status.measured =
         NodeUsage { used: used.fold(Resources::default(), |sum, next| sum + next), ..NodeUsage::default() };
     status.measured_at = Some(now);
+    // Before the replicas and the routes, which depend on both.
+    ctx.state.reported_specs.extend(specs);
+    volumes::reported(ctx, node, files);
+    volumes::node_connected(ctx, node);
     liveness::node_up(ctx, node);
     traffic::session_started(ctx, node, session);
     let accounted_before = ctx.state.all_accounted;

@@ -7,6 +7,7 @@ pub mod replica_report;
 pub mod sessions;
 pub mod terminated;
 pub mod traffic;
+pub mod volumes;
 
 use crate::context::LeaderContext;
 use crate::state::cluster::Timer;

@@ -3,14 +3,13 @@
 use crate::autoscale::evaluate::accept_started;
 use crate::context::{EventSubject, LeaderContext};
 use crate::effect::EventKind;
-use crate::events::changes::classify;
 use crate::events::terminated;
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId};
 use crate::input::{Activity, ExitStatus, Lifecycle, ReplicaReport, Termination};
 use crate::state::allowance::ALLOWANCE;
 use crate::state::replica::{
-    ObservedReplica, OwnershipStatus, PlacementRecord, Reachability, Replica, ReplicaSlot, Retirement, RetirementCause,
-    RetirementStage,
+    ObservedReplica, OwnershipStatus, PlacementRecord, Reachability, Replica, ReplicaOrigin, ReplicaSlot, Retirement,
+    RetirementCause, RetirementStage,
 };
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
@@ -144,7 +143,8 @@ fn emit_transition(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, transition: T
 /// Adds a replica that this leader did not order, or had given up.
 fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId, mut report: ReplicaReport) {
     let (id, app, lifecycle) = (report.id, report.app, report.lifecycle);
-    let (ownership, role) = classify(&ctx.view(), app, report.revision, node);
+    let (ownership, role) =
+        ctx.view().classify(&ReplicaOrigin { id, app, revision: report.revision, digest: report.digest, node });
     let reason = std::mem::take(&mut report.reason);
     let by_allowance = reason.code == ALLOWANCE && !report.parked;
     let mut replica = Replica {
@@ -167,11 +167,16 @@ fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId, mut report: ReplicaReport) {
     write_observed(&mut replica.observed, report, lifecycle, ctx.now);
     ctx.state.insert(replica);
     ctx.state.to_plan.insert(app);
+    if ownership == OwnershipStatus::Discarded {
+        ctx.state.apps.entry(app).or_default().has_discarded = true;
+    }
     if by_allowance && ownership == OwnershipStatus::Declared {
         accept_started(ctx, app);
     }
     if ownership == OwnershipStatus::Orphan {
-        let text = format!("{id} belongs to no app or revision of this cluster; it is counted and keeps running");
+        let text = format!(
+            "{id} belongs to no app or revision of this cluster; it keeps running, and `bellows orphan ls` lists it"
+        );
         ctx.emit(EventKind::Orphan, EventSubject::replica(app, id, node), Reason::new("orphan", text));
     }
 }
@@ -181,7 +186,7 @@ pub fn resume_retirements(ctx: &mut LeaderContext<'_>, node: NodeId) {
     for slot in ctx.state.replicas_on(node) {
         let replica = ctx.state.replicas.at(slot);
         let stopping = replica.observed.lifecycle >= Lifecycle::Stopping;
-        let orphan = replica.ownership == OwnershipStatus::Orphan;
+        let orphan = !replica.ownership.counts();
         if !replica.observed.parked || replica.retirement.is_some() || stopping || orphan {
             continue;
         }

@@ -19,7 +19,8 @@ use crate::effect::{Effect, EventKind};
 use crate::events::liveness;
 use crate::ids::{Fence, Leadership, NodeId, OrderSequence, SessionId};
 use crate::input::AgentIdentity;
-use crate::model::command::Change;
+use crate::limits::MIN_INCARNATION_STEP;
+use crate::model::command::{Change, UnknownNode};
 use crate::state::cluster::Timer;
 use crate::state::node::{AgentSession, RivalAgent};
 use bellows_types::reason::Reason;
@@ -57,6 +58,9 @@ pub fn connecting(
     agent: AgentIdentity,
     obeyed: Leadership,
 ) {
+    if let Some(rejection) = note_unknown_node(ctx, node, &agent) {
+        return reject(ctx, node, session, rejection);
+    }
     let view = ctx.view();
     let checked = check_identity(&view, node, &agent).and_then(|()| check_boot(&view, node, &agent));
     if let Err(rejection) = checked {
@@ -72,6 +76,23 @@ pub fn connecting(
         Some(connected) => probe(ctx, node, connected, session, agent),
         None => open(ctx, node, session, agent),
     }
+}
+
+/// A node that joined after the restored backup keeps trying until an operator has decided.
+fn note_unknown_node(ctx: &mut LeaderContext<'_>, id: NodeId, agent: &AgentIdentity) -> Option<Rejection> {
+    let model = ctx.model;
+    let is_known = model.nodes.contains_key(&id) || model.removed_node(id).is_some();
+    if is_known || id <= model.last_node && model.incarnation == 1 {
+        return None;
+    }
+    let name = if agent.name.is_empty() { format!("node-{}", id.0) } else { agent.name.clone() };
+    let why = format!(
+        "node {name} ({id}) is not in the cluster's state, which may come from an older backup; `bellows orphan adopt node/{name}` adds it"
+    );
+    if ctx.state.unknown_nodes.insert(id, UnknownNode { id, name, machine: agent.machine.clone() }).is_none() {
+        ctx.emit(EventKind::Orphan, EventSubject::default(), Reason::new("unknown_node", why.clone()));
+    }
+    Some(Rejection::temporary(why))
 }
 
 /// An agent has obeyed another leader with this or a higher fence. If this controller was replaced, it cannot commit the new incarnation. If it
@@ -90,7 +111,7 @@ fn start_incarnation(ctx: &mut LeaderContext<'_>, node: NodeId, session: Session
         return reject(ctx, node, session, Rejection::temporary(why));
     }
     let cluster = ctx.model.cluster.clone();
-    ctx.propose(Change::FoundCluster { cluster, incarnation: highest + 1 });
+    ctx.propose(Change::FoundCluster { cluster, incarnation: highest + MIN_INCARNATION_STEP });
     let why = format!(
         "node {name} has obeyed another leader (fence {obeyed}) than this one (fence {own}): this controller was replaced, or its state comes from an older copy and it starts a new incarnation"
     );
@@ -247,7 +268,7 @@ pub fn not_a_member(view: &ClusterView<'_>, node: NodeId) -> String {
     };
     let (name, by, at) = (&removed.name, &removed.by, removed.at.utc());
     format!(
-        "node {name} ({node}) was removed from this cluster by {by} at {at}. To add the server again, {JOIN_AGAIN}: it becomes a new node, which adopts or stops the replicas that still run there"
+        "node {name} ({node}) was removed from this cluster by {by} at {at}. To add the server again, {JOIN_AGAIN}: it becomes a new node, which adopts or stops the replicas that still run there, and brings its volumes back"
     )
 }
 

@@ -13,9 +13,9 @@ use crate::state::scaling::ScalingState;
 use bellows_types::app::{Autoscaling, Scale, ScalingPolicy};
 use bellows_types::units::CpuMilli;
 
-/// Neither lost nor an orphan.
+/// Neither lost, nor an orphan, nor discarded.
 fn counts(replica: &Replica) -> bool {
-    replica.ownership != OwnershipStatus::Orphan
+    !matches!(replica.ownership, OwnershipStatus::Orphan | OwnershipStatus::Discarded)
         && matches!(replica.reachability, Reachability::Reachable | Reachability::Silent)
 }
 
@@ -58,7 +58,7 @@ impl Checker<'_> {
         let count = |filter: &dyn Fn(&Replica) -> bool| replicas.iter().filter(|one| filter(one)).count() as u32;
         let supply = |one: &Replica| counts(one) && !is_stopping(one) && one.retirement.is_none();
         let ready = |one: &Replica| one.observed.ready && !one.observed.parked;
-        let known = |one: &Replica| one.ownership != OwnershipStatus::Orphan;
+        let known = |one: &Replica| !matches!(one.ownership, OwnershipStatus::Orphan | OwnershipStatus::Discarded);
         let held = |one: &Replica| matches!(one.reachability, Reachability::PresumedRunning(_));
         let rows = [
             ("current", stored.current, count(&|one| supply(one) && one.role == ReplicaRole::Current)),
@@ -141,6 +141,8 @@ impl Checker<'_> {
             }
             _ => declared.wanted,
         };
+        let is_paused = declared.volume_keys().any(|key| self.model.is_volume_paused(&key));
+        let wanted = if is_paused { 0 } else { wanted };
         if self.state.has_quorum && !self.model.observing && self.model.incarnation > 0 {
             self.check_surplus(id, wanted, replicas);
             self.check_missing(id, wanted, status, replicas);

@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::TerminatedReplica;
-use crate::ids::{AppId, Generation, NodeId, RevisionNumber, SpecDigest};
+use super::operations::{OperationPhase, Work};
+use super::volumes::{VolumeFile, VolumeRecord};
+use super::{TerminatedReplica, with_tenant_flag};
+use crate::ids::{AppId, Generation, NodeId, OperationId, RevisionNumber, SpecDigest, VolumeGeneration};
 use bellows_types::app::AppSpec;
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
@@ -132,9 +134,132 @@ pub enum Change {
     },
     /// Changes volumes together. Those without a record are removed.
     SetVolumes {
-        volumes: BTreeMap<String, Option<super::volumes::VolumeRecord>>,
+        volumes: BTreeMap<String, Option<VolumeRecord>>,
         description: String,
     },
+    /// Declares or changes all of these apps, or none. This and the following changes need feature level 3.
+    ApplyApps {
+        apps: Vec<AppDeclaration>,
+        /// By key. They get their ids now, and their files when the leader has asked the node.
+        new_volumes: BTreeMap<String, NodeId>,
+        /// Of the request, to recognise a repetition without keeping the specs.
+        fingerprint: u64,
+    },
+    /// Skips the ids that may have been given out between the restored state and this incarnation.
+    SkipIds {
+        incarnation: u64,
+    },
+    /// A node has this generation of a volume with this size.
+    RecordVolume {
+        key: String,
+        generation: VolumeGeneration,
+        node: NodeId,
+        size: Bytes,
+    },
+    /// Refused while an app or an operation uses it.
+    RemoveVolume {
+        key: String,
+    },
+    /// Refused while an app uses it.
+    RemoveSecret {
+        key: String,
+    },
+    /// Replaced data no longer exists.
+    ForgetReplaced(VolumeFile),
+    StartOperation(Box<OperationStart>),
+    AdvanceOperation(OperationStep),
+    CancelOperation {
+        id: OperationId,
+    },
+    /// Adds what nodes have and a restored state lacks. All of it keeps its ids, so that replicas keep running.
+    Adopt {
+        revision: Option<AdoptedRevision>,
+        volumes: BTreeMap<String, VolumeRecord>,
+    },
+    AdoptNode(UnknownNode),
+    /// Treats a node as removed.
+    RejectNode(UnknownNode),
+}
+
+impl Change {
+    /// Returns whether controllers below feature level 3 cannot read it.
+    pub fn needs_feature_level_3(&self) -> bool {
+        matches!(
+            self,
+            Self::ApplyApps { .. }
+                | Self::SkipIds { .. }
+                | Self::RecordVolume { .. }
+                | Self::RemoveVolume { .. }
+                | Self::RemoveSecret { .. }
+                | Self::ForgetReplaced(_)
+                | Self::StartOperation(_)
+                | Self::AdvanceOperation(_)
+                | Self::CancelOperation { .. }
+                | Self::Adopt { .. }
+                | Self::AdoptNode(_)
+                | Self::RejectNode(_)
+        )
+    }
+
+    /// Returns the specs that it declares.
+    pub fn specs(&self) -> Vec<&AppSpec> {
+        match self {
+            Self::ApplyApp { spec, .. } => vec![spec],
+            Self::ApplyApps { apps, .. } => apps.iter().map(|app| &*app.spec).collect(),
+            Self::Adopt { revision, .. } => revision.iter().map(|revision| &*revision.declaration.spec).collect(),
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// The fields of [`Change::ApplyApp`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppDeclaration {
+    pub spec: Box<AppSpec>,
+    pub digest: SpecDigest,
+    pub expected: Option<Generation>,
+}
+
+impl From<AppDeclaration> for Change {
+    fn from(AppDeclaration { spec, digest, expected }: AppDeclaration) -> Self {
+        Self::ApplyApp { spec, digest, expected }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OperationStart {
+    pub work: Work,
+    pub parent: Option<OperationId>,
+    pub deadline: Timestamp,
+    pub warning: Option<String>,
+    /// Applied together with the start: a secret's new version, or the node's new state.
+    pub with: Option<Change>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OperationStep {
+    pub id: OperationId,
+    pub from: OperationPhase,
+    pub to: OperationPhase,
+    pub failure: Option<String>,
+    /// See `Transfer::keep_replaced`.
+    pub keep_replaced: bool,
+}
+
+/// A revision that replicas run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdoptedRevision {
+    pub app: AppId,
+    pub number: RevisionNumber,
+    pub declaration: AppDeclaration,
+}
+
+/// A node that joined after the restored backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnknownNode {
+    pub id: NodeId,
+    pub name: String,
+    pub machine: String,
 }
 
 /// A count that policies decided.
@@ -165,8 +290,16 @@ pub enum Outcome {
         /// False when the app already was as requested.
         changed: bool,
     },
+    /// Several apps were applied together.
+    Apps {
+        changed: Vec<(AppId, Generation)>,
+    },
     Node {
         node: NodeId,
+    },
+    /// It was started or cancelled.
+    Operation {
+        id: OperationId,
     },
     Done,
     /// Nothing was changed.
@@ -200,6 +333,32 @@ pub enum Refusal {
     KeyReused { key: String },
     #[error("{0}")]
     BadSpec(String),
+    /// The request is valid, but the state does not allow it now.
+    #[error("{0}")]
+    Conflict(String),
+    /// A volume, a secret, a revision, an operation or an orphan does not exist.
+    #[error("{0}")]
+    NotFound(String),
+}
+
+impl Refusal {
+    pub fn unknown_volume(key: &str) -> Self {
+        Self::NotFound(format!("there is no volume {key}; `bellows volume ls` lists them"))
+    }
+
+    pub fn unknown_operation(id: OperationId) -> Self {
+        Self::NotFound(format!("there is no operation {id}; `bellows operation ls` lists them"))
+    }
+
+    /// Names the app if the request has several.
+    pub fn of_app(self, spec: &AppSpec, apps_in_request: usize) -> Self {
+        let named = |text| format!("app {}: {text}", with_tenant_flag(&spec.tenant, &spec.name));
+        match self {
+            Self::BadSpec(text) if apps_in_request > 1 => Self::BadSpec(named(text)),
+            Self::Conflict(text) if apps_in_request > 1 => Self::Conflict(named(text)),
+            other => other,
+        }
+    }
 }
 
 fn suggestion(nearest: &Option<String>) -> String {

@@ -11,8 +11,9 @@ use super::permitted::PermittedOptions;
 
 /// Rises with each release that stores something which earlier controllers cannot read.
 ///
-/// 1: several controllers. 2: calls between apps, files, secrets and volumes.
-pub const FEATURE_LEVEL: u32 = 2;
+/// 1: several controllers. 2: calls between apps, files, secrets and volumes. 3: generations of volumes, operations, several
+/// apps in one entry, and skipped ids.
+pub const FEATURE_LEVEL: u32 = 3;
 /// Seven voters and two replacements. Each further one only slows down changes.
 const MAX_MEMBERS: usize = 9;
 

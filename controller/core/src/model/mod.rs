@@ -2,10 +2,13 @@
 
 mod addresses;
 pub mod apply;
+pub mod checks;
 pub mod command;
+mod derived;
 pub mod group;
 mod images;
 mod name_match;
+pub mod operations;
 pub mod permitted;
 mod release;
 pub mod route_index;
@@ -18,7 +21,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{AppId, Generation, NodeId, ReplicaId, RevisionNumber, SpecDigest};
+use crate::ids::{AppId, Generation, NodeId, OperationId, ReplicaId, RevisionNumber, SpecDigest, VolumeGeneration};
 pub use addresses::MAX_ADDRESS;
 use bellows_types::ExitStatus;
 use bellows_types::app::AppSpec;
@@ -68,8 +71,24 @@ pub struct Model {
     pub last_secret_version: u32,
     /// By [`object_key`].
     pub volumes: BTreeMap<String, volumes::VolumeRecord>,
+    /// The highest generation of any volume. The first generation of a volume is also its id.
+    pub last_volume_generation: VolumeGeneration,
+    /// When the data expires that moves and restores have replaced. Files that are not listed here are never deleted unasked.
+    #[serde(with = "crate::pairs")]
+    pub replaced: BTreeMap<volumes::VolumeFile, Timestamp>,
+    pub last_operation: OperationId,
+    /// Those that have not ended.
+    pub operations: BTreeMap<OperationId, operations::Operation>,
+    /// Oldest end first, at most `limits::MAX_ENDED_OPERATIONS`.
+    pub ended_operations: Vec<operations::Operation>,
+    /// The incarnation for which ids were last skipped; 0 if none were.
+    pub ids_skipped_for: u64,
+    /// App ids that this state has not given out, from the first to the last of each range.
+    pub skipped_apps: Vec<(AppId, AppId)>,
     #[serde(skip)]
     pub route_index: RouteIndex,
+    #[serde(skip)]
+    pub used_addresses: addresses::UsedAddresses,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,6 +108,8 @@ pub struct App {
     pub address: u32,
     /// Revisions before `previous`, oldest first.
     pub earlier: Vec<Revision>,
+    /// Its next revision has a higher number, because those up to this one may have been used before a restore.
+    pub skipped_revision: RevisionNumber,
 }
 
 /// Why a wanted count is what it is.
@@ -178,6 +199,26 @@ impl Model {
     pub fn apps_of<'a>(&'a self, tenant: &str) -> impl Iterator<Item = &'a App> {
         let names = self.app_names.range((tenant.to_owned(), String::new())..);
         names.take_while(move |((of, _), _)| of == tenant).filter_map(|(_, id)| self.apps.get(id))
+    }
+
+    /// Returns the app with the spec's tenant and name.
+    pub fn app_named(&self, spec: &AppSpec) -> Option<&App> {
+        self.apps.get(self.app_names.get(&(spec.tenant.clone(), spec.name.clone()))?)
+    }
+
+    /// Returns the stored reply to a request with this idempotency key.
+    pub fn reply_to(&self, key: &str) -> Option<&IdempotentReply> {
+        self.keys.iter().find(|reply| !key.is_empty() && reply.key == key)
+    }
+
+    /// Returns whether this state has given out an app id. If it has not, the app was declared after the backup that was restored.
+    pub fn has_given_out(&self, app: AppId) -> bool {
+        app <= self.last_app && !self.skipped_apps.iter().any(|(first, last)| (*first..=*last).contains(&app))
+    }
+
+    /// Returns whether ids would be used again that were given out after the restored backup.
+    pub fn has_ids_to_skip(&self) -> bool {
+        self.incarnation > self.ids_skipped_for.max(1)
     }
 
     /// Returns the node's name, also after its removal; its id when the name is forgotten.

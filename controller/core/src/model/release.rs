@@ -41,6 +41,28 @@ impl App {
         all
     }
 
+    /// Returns a kept revision.
+    pub fn revision(&self, number: RevisionNumber) -> Option<&Revision> {
+        self.revisions().chain(&self.earlier).find(|revision| revision.number == number)
+    }
+
+    pub fn next_revision(&self) -> RevisionNumber {
+        RevisionNumber(self.current.number.max(self.skipped_revision).0 + 1)
+    }
+
+    /// Returns whether applying this spec would change nothing.
+    pub fn is_as_declared(&self, spec: &AppSpec) -> bool {
+        *self.current.spec == *spec && next_wanted(&spec.scale, self.wanted) == self.wanted
+    }
+
+    /// Keeps the present number of replicas in a spec with a fixed number.
+    pub fn with_wanted(&self, mut spec: AppSpec) -> AppSpec {
+        if let (Scale::Fixed { replicas }, Scale::Fixed { .. }) = (&mut spec.scale, &self.current.spec.scale) {
+            *replicas = self.wanted;
+        }
+        spec
+    }
+
     pub fn is_on_trial(&self) -> bool {
         self.serving().number != self.current.number
     }
@@ -75,5 +97,13 @@ impl Revision {
     pub fn runs_like(&self, number: RevisionNumber) -> bool {
         let same = |(first, last): &(RevisionNumber, RevisionNumber)| (*first..=*last).contains(&number);
         (self.runs_since..=self.number).contains(&number) || self.same_as.iter().any(same)
+    }
+}
+
+/// With policies the count stays, within the new bounds.
+pub(super) fn next_wanted(scale: &Scale, before: u32) -> u32 {
+    match scale {
+        Scale::Fixed { replicas } => *replicas,
+        Scale::Auto(bounds) => before.clamp(bounds.min, bounds.max),
     }
 }

@@ -1,9 +1,8 @@
 //! Finds the app that takes the requests of a route. Comparing with every app took most of the time with 10,000 apps.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
 
-use super::App;
+use super::derived::Derived;
 use crate::ids::AppId;
 use bellows_types::app::{AppSpec, Protocol, Route};
 
@@ -18,18 +17,11 @@ enum Kind {
 /// Port of the nodes, kind, host and path.
 type Key = (Option<u16>, Kind, String, String);
 
-/// Derived from the apps: built when it is first used, then kept up to date.
+pub type RouteIndex = Derived<RouteOwners<AppId>>;
+
+/// The owner of each route.
 #[derive(Clone, Debug, Default)]
-pub struct RouteIndex(OnceLock<BTreeMap<Key, AppId>>);
-
-/// The index says nothing that the apps do not say.
-impl PartialEq for RouteIndex {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl Eq for RouteIndex {}
+pub struct RouteOwners<T>(BTreeMap<Key, T>);
 
 fn key(spec: &AppSpec, route: &Route) -> Key {
     let kind = match route.protocol(&spec.ports) {
@@ -40,47 +32,37 @@ fn key(spec: &AppSpec, route: &Route) -> Key {
     (route.listen, kind, route.host.clone(), route.path_prefix().to_owned())
 }
 
-impl RouteIndex {
-    /// Replaces the routes of an app by those of its new spec.
-    pub fn replace(&mut self, app: AppId, before: Option<&AppSpec>, after: Option<&AppSpec>) {
-        let Some(routes) = self.0.get_mut() else { return };
-        let keys = |spec: &AppSpec| spec.traffic.routes.iter().map(|route| key(spec, route)).collect::<Vec<_>>();
-        for key in before.map(keys).into_iter().flatten() {
-            routes.remove(&key);
-        }
-        routes.extend(after.map(keys).into_iter().flatten().map(|key| (key, app)));
+impl<T: Copy + PartialEq> RouteOwners<T> {
+    pub fn add(&mut self, owner: T, spec: &AppSpec) {
+        self.0.extend(spec.traffic.routes.iter().map(|route| (key(spec, route), owner)));
     }
 
-    /// Returns another app than `own` whose routes conflict with one of the spec's, and the index of that route.
-    pub fn find_conflict(
-        &self,
-        apps: &BTreeMap<AppId, App>,
-        own: Option<AppId>,
-        spec: &AppSpec,
-    ) -> Option<(usize, AppId)> {
-        let routes = self.0.get_or_init(|| {
-            let all = apps.values().flat_map(|app| {
-                let spec = &app.current.spec;
-                spec.traffic.routes.iter().map(|route| (key(spec, route), app.id))
-            });
-            all.collect()
-        });
+    /// Keeps the routes that another app of the same command has taken over.
+    pub fn remove(&mut self, owner: T, spec: &AppSpec) {
+        for key in spec.traffic.routes.iter().map(|route| key(spec, route)) {
+            if self.0.get(&key) == Some(&owner) {
+                self.0.remove(&key);
+            }
+        }
+    }
+
+    /// Returns the index of a route of the spec that conflicts with those of an owner, and that owner.
+    pub fn find_conflict(&self, spec: &AppSpec, is_ignored: impl Fn(T) -> bool) -> Option<(usize, T)> {
         spec.traffic.routes.iter().enumerate().find_map(|(at, route)| {
             let key = key(spec, route);
-            let same = if key.1 == Kind::Tcp { None } else { routes.get(&key).copied() };
-            let other = same.filter(|app| Some(*app) != own).or_else(|| other_kind(routes, own, &key));
-            other.map(|app| (at, app))
+            let same = if key.1 == Kind::Tcp { None } else { self.0.get(&key).copied() };
+            let other = same.into_iter().chain(self.of_other_kinds(&key)).find(|owner| !is_ignored(*owner));
+            other.map(|owner| (at, owner))
         })
     }
-}
 
-/// Returns an app that uses the port in a way that excludes this route.
-fn other_kind(routes: &BTreeMap<Key, AppId>, own: Option<AppId>, (port, kind, ..): &Key) -> Option<AppId> {
-    port.as_ref()?;
-    let excluded = [Kind::Http, Kind::Tls, Kind::Tcp].into_iter().filter(|other| other != kind || *kind == Kind::Tcp);
-    excluded.into_iter().find_map(|other| {
-        let from = (*port, other, String::new(), String::new());
-        let on_port = routes.range(from..).take_while(|((at, kind, ..), _)| (at, *kind) == (port, other));
-        on_port.map(|(_, app)| *app).find(|app| Some(*app) != own)
-    })
+    /// Returns the owners that use the port in a way that excludes this route.
+    fn of_other_kinds(&self, &(port, kind, ..): &Key) -> impl Iterator<Item = T> {
+        let excluded = move |other: &Kind| port.is_some() && (*other != kind || kind == Kind::Tcp);
+        [Kind::Http, Kind::Tls, Kind::Tcp].into_iter().filter(excluded).flat_map(move |other| {
+            let from = (port, other, String::new(), String::new());
+            let on_port = self.0.range(from..).take_while(move |((at, kind, ..), _)| (*at, *kind) == (port, other));
+            on_port.map(|(_, owner)| *owner)
+        })
+    }
 }

@@ -1,27 +1,65 @@
 //! Detects routes of different apps that would match the same requests.
 
+use std::collections::BTreeSet;
+
 use super::Model;
+use super::route_index::RouteOwners;
+use crate::ids::AppId;
 use bellows_types::app::traffic::conflict;
 use bellows_types::app::{AppSpec, Route};
 
 impl Model {
     /// Returns why the spec's routes cannot be used: another app has one of them.
     pub fn find_route_conflict(&self, spec: &AppSpec) -> Option<String> {
+        self.route_conflict(spec, &self.app_named(spec).map(|app| app.id).into_iter().collect())
+    }
+
+    /// Returns the first of these specs whose routes cannot be used, and why.
+    ///
+    /// If they are not applied `together`, a route is free only when an earlier spec has given it up.
+    pub fn find_route_conflict_among(&self, specs: &[&AppSpec], together: bool) -> Option<(usize, String)> {
+        let id = |spec: &&AppSpec| self.app_named(spec).map(|app| app.id);
+        let mut replaced: BTreeSet<AppId> = specs.iter().filter(|_| together).filter_map(id).collect();
+        let mut earlier = RouteOwners::default();
+        specs.iter().enumerate().find_map(|(index, spec)| {
+            replaced.extend(id(spec));
+            let among = earlier.find_conflict(spec, |_| false).and_then(|(at, other)| taken(spec, at, specs[other]));
+            earlier.add(index, spec);
+            Some((index, among.or_else(|| self.route_conflict(spec, &replaced))?))
+        })
+    }
+
+    fn route_conflict(&self, spec: &AppSpec, replaced: &BTreeSet<AppId>) -> Option<String> {
         if spec.traffic.routes.is_empty() {
             return None;
         }
-        let own = self.app_names.get(&(spec.tenant.clone(), spec.name.clone())).copied();
-        let (at, other) = self.route_index.find_conflict(&self.apps, own, spec)?;
-        let (ours, theirs) = (&spec.traffic.routes[at], self.apps.get(&other)?.current.spec.as_ref());
-        let conflicts =
-            |route: &&Route| conflict((ours, ours.protocol(&spec.ports)), (route, route.protocol(&theirs.ports)));
-        let route = theirs.traffic.routes.iter().find(conflicts)?;
-        Some(format!(
-            "routes[{at}]: {} is taken: {} leads to app {} of tenant {}. Choose another host, path or port, or remove that route first",
-            ours.describe(),
-            route.describe(),
-            theirs.name,
-            theirs.tenant
-        ))
+        let owners = self.route_index.get_or_init(|| {
+            let mut owners = RouteOwners::default();
+            self.apps.values().for_each(|app| owners.add(app.id, &app.current.spec));
+            owners
+        });
+        let (at, other) = owners.find_conflict(spec, |app| replaced.contains(&app))?;
+        taken(spec, at, &self.apps.get(&other)?.current.spec)
     }
+
+    /// Replaces the routes of an app by those of its new spec.
+    pub(super) fn replace_routes(&mut self, app: AppId, before: Option<&AppSpec>, after: Option<&AppSpec>) {
+        let Some(owners) = self.route_index.get_mut() else { return };
+        before.into_iter().for_each(|spec| owners.remove(app, spec));
+        after.into_iter().for_each(|spec| owners.add(app, spec));
+    }
+}
+
+fn taken(spec: &AppSpec, at: usize, theirs: &AppSpec) -> Option<String> {
+    let ours = &spec.traffic.routes[at];
+    let conflicts =
+        |route: &&Route| conflict((ours, ours.protocol(&spec.ports)), (route, route.protocol(&theirs.ports)));
+    let route = theirs.traffic.routes.iter().find(conflicts)?;
+    Some(format!(
+        "routes[{at}]: {} is taken: {} leads to app {} of tenant {}. Choose another host, path or port, or remove that route first",
+        ours.describe(),
+        route.describe(),
+        theirs.name,
+        theirs.tenant
+    ))
 }

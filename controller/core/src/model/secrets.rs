@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bellows_types::Timestamp;
+use bellows_types::app::mounts::SecretMount;
 use serde::{Deserialize, Serialize};
 
 use super::{App, Model, split_key};
@@ -35,6 +36,22 @@ impl Model {
         let (tenant, name) = split_key(key);
         self.apps_of(tenant)
             .filter(move |app| app.active_specs().flat_map(|spec| &spec.mounts.secrets).any(|mount| mount.name == name))
+    }
+
+    pub fn newest_secret(&self, key: &str) -> Option<&SecretVersion> {
+        self.secrets.get(key)?.last()
+    }
+
+    pub fn secret_version(&self, key: &str, version: u32) -> Option<&SecretVersion> {
+        self.secrets.get(key)?.iter().rfind(|one| one.version == version)
+    }
+
+    /// Returns the apps whose newest revision names another version of a secret than the newest.
+    pub fn apps_behind_secret(&self, key: &str) -> impl Iterator<Item = &App> {
+        let (name, newest) = (split_key(key).1, self.newest_secret(key).map(|newest| newest.version));
+        let is_behind =
+            move |mount: &SecretMount| mount.name == name && newest.is_some_and(|newest| newest != mount.version);
+        self.apps_of(split_key(key).0).filter(move |app| app.current.spec.mounts.secrets.iter().any(is_behind))
     }
 
     /// Adds a version, or removes the secret. Returns what happened.

@@ -1,46 +1,88 @@
 //! Volumes: where they are, and which app uses each. All volumes of an app are on one node.
 
-use bellows_types::{AppSpec, Bytes, Fence, NodeId};
+use bellows_types::volume::VolumeLabel;
+use bellows_types::{AppSpec, Bytes, Fence, Millis, NodeId, VolumeGeneration, VolumeId};
 use serde::{Deserialize, Serialize};
 
 use super::{App, Model, object_key, split_key, with_tenant_flag};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// How long data is kept that a move or a restore has replaced.
+pub const REPLACED_DATA_KEPT: Millis = Millis(24 * 3_600_000);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeRecord {
+    pub id: VolumeId,
+    /// Names the file that replicas may mount.
+    pub generation: VolumeGeneration,
     pub node: NodeId,
+    /// As its node has confirmed it. Zero until the file is created, which is the only time that an empty file may be created.
     pub size: Bytes,
-    /// This leader moves or restores it, and has stopped its app. The next leader starts the app again.
+    /// An operator has adopted older data: the generation that its file has until the node has activated it.
+    pub adopted_from: Option<VolumeGeneration>,
+    /// Only written by earlier releases, whose leaders stopped an app in this way.
     pub paused_by: Option<Fence>,
+}
+
+/// One generation of a volume on one node.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct VolumeFile {
+    pub key: String,
+    pub node: NodeId,
+    pub generation: VolumeGeneration,
+}
+
+impl VolumeRecord {
+    pub fn is_created(&self) -> bool {
+        self.size > Bytes(0)
+    }
+
+    pub fn label(&self, key: &str) -> VolumeLabel {
+        VolumeLabel { key: key.to_owned(), id: self.id, generation: self.generation }
+    }
+
+    pub fn file(&self, key: &str) -> VolumeFile {
+        VolumeFile { key: key.to_owned(), node: self.node, generation: self.generation }
+    }
+}
+
+pub fn volume_keys(spec: &AppSpec) -> impl Iterator<Item = String> {
+    spec.mounts.volumes.iter().map(|mount| object_key(&spec.tenant, &mount.name))
+}
+
+pub fn mounts_volume(spec: &AppSpec, key: &str) -> bool {
+    let (tenant, name) = split_key(key);
+    spec.tenant == tenant && spec.mounts.volumes.iter().any(|mount| mount.name == name)
+}
+
+/// Names a secret or a volume in a command that people copy.
+pub fn key_in_command(key: &str) -> String {
+    let (tenant, name) = split_key(key);
+    with_tenant_flag(tenant, name)
+}
+
+impl App {
+    /// Returns the keys of the volumes that its replicas may mount. A key may come twice.
+    pub fn volume_keys(&self) -> impl Iterator<Item = String> {
+        self.active_specs().flat_map(volume_keys)
+    }
 }
 
 impl Model {
     pub fn volumes_of(&self, spec: &AppSpec) -> impl Iterator<Item = (&String, &VolumeRecord)> {
-        spec.mounts
-            .volumes
-            .iter()
-            .filter_map(|mount| self.volumes.get_key_value(&object_key(&spec.tenant, &mount.name)))
+        volume_keys(spec).filter_map(|key| self.volumes.get_key_value(&key))
     }
 
     pub fn volume_node(&self, spec: &AppSpec) -> Option<NodeId> {
         self.volumes_of(spec).next().map(|(_, volume)| volume.node)
     }
 
+    /// Searches all apps of the tenant. The leader has an index for this.
     pub fn volume_user(&self, key: &str) -> Option<&App> {
-        let (tenant, name) = split_key(key);
-        self.apps_of(tenant)
-            .find(|app| app.active_specs().flat_map(|spec| &spec.mounts.volumes).any(|mount| mount.name == name))
+        self.apps_of(split_key(key).0).find(|app| app.active_specs().any(|spec| mounts_volume(spec, key)))
     }
 
-    /// Returns why an app cannot have its volumes.
-    pub fn find_volume_conflict(&self, spec: &AppSpec) -> Option<String> {
-        let node = self.volume_node(spec)?;
-        spec.mounts.volumes.iter().enumerate().find_map(|(index, mount)| {
-            let (key, name) = (object_key(&spec.tenant, &mount.name), &mount.name);
-            if let Some(other) = self.volume_user(&key).map(|app| &app.current.spec.name).filter(|other| **other != spec.name) {
-                return Some(format!("volumes[{index}].name: app {other} uses volume {name}; choose another name, or remove it from that app"));
-            }
-            let (other, node) = (self.node_name(self.volumes.get(&key).filter(|volume| volume.node != node)?.node), self.node_name(node));
-            Some(format!("volumes[{index}].name: volume {name} is on {other}, the app's others are on {node}; run `bellows volume move {} {node}`", with_tenant_flag(&spec.tenant, name)))
-        })
+    /// Returns the keys of the volumes whose data is on a node.
+    pub fn volumes_on(&self, node: NodeId) -> impl Iterator<Item = &String> {
+        self.volumes.iter().filter(move |(_, volume)| volume.node == node && volume.is_created()).map(|(key, _)| key)
     }
 }

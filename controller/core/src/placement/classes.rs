@@ -34,7 +34,7 @@ pub fn take_class<'a>(
         spread_label: label.cloned(),
         app: own.then_some(app),
         volume_node: view.model.volume_node(spec),
-        needs_mount_support: spec.needs_mount_support(),
+        capabilities: spec.agent_capabilities().collect(),
     };
     let class = cache.take(&key);
     let leaving = view.state.apps.get(&app).map(|status| status.leaving_per_node.clone()).unwrap_or_default();

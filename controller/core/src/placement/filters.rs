@@ -21,7 +21,7 @@ pub enum Filter {
     Cordoned,
     Draining,
     NotUp,
-    /// Its agent knows neither mounts nor egress rules.
+    /// Its agent would ignore a field of the spec.
     OldAgent,
     /// Index of the constraint that its labels do not meet.
     Constraint(usize),
@@ -54,21 +54,29 @@ impl PlacementRequest<'_> {
 
 /// Applies the filters that do not depend on the replicas on the node.
 pub fn out_of_service(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Option<Filter> {
-    let (Some(status), Some(declared)) = (view.state.node(node), view.model.nodes.get(&node)) else {
-        return Some(Filter::NotUp);
-    };
-    let volume_node = view.model.volume_node(spec);
-    match declared.state {
-        _ if volume_node == Some(node) => {}
-        _ if volume_node.is_some() => return Some(Filter::NoVolume),
-        NodeState::Cordoned => return Some(Filter::Cordoned),
-        NodeState::Draining { .. } => return Some(Filter::Draining),
-        NodeState::Active => {}
+    match view.model.volume_node(spec) {
+        // The replica can run nowhere else, so a cordon or a drain does not keep it away.
+        Some(home) if home == node => unable(view, node, spec),
+        Some(_) => Some(Filter::NoVolume),
+        None => unsuitable(view, node, spec),
     }
-    if status.liveness != Liveness::Up || status.live_session().is_none() {
-        return Some(Filter::NotUp);
+}
+
+/// As [`out_of_service`], for an app that is not bound to a node.
+pub fn unsuitable(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Option<Filter> {
+    match view.model.nodes.get(&node).map(|declared| declared.state) {
+        Some(NodeState::Cordoned) => Some(Filter::Cordoned),
+        Some(NodeState::Draining { .. }) => Some(Filter::Draining),
+        Some(NodeState::Active) => unable(view, node, spec),
+        None => Some(Filter::NotUp),
     }
-    if !status.facts.supports_mounts && spec.needs_mount_support() {
+}
+
+fn unable(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Option<Filter> {
+    let status =
+        view.state.node(node).filter(|status| status.liveness == Liveness::Up && status.live_session().is_some());
+    let Some(status) = status else { return Some(Filter::NotUp) };
+    if !spec.agent_capabilities().all(|name| status.facts.has(name)) {
         return Some(Filter::OldAgent);
     }
     let unmet = |constraint: &Constraint| !is_met(constraint, view.label(node, &constraint.label));
@@ -131,7 +139,11 @@ pub fn fits_instead(
     let (node, spec) = (old.node, request.spec);
     let free = view.state.node(node).map(|status| status.free() + old.resources).unwrap_or_default();
     let full = view.state.apps.get(&request.app).is_some_and(|status| request.backoff(status).is_full(node, view.now));
-    if out_of_service(view, node, spec).is_some() || !spec.resources.fits(&free) || full {
+    if out_of_service(view, node, spec).is_some()
+        || !spec.resources.fits(&free)
+        || full
+        || view.volume_obstacle(request.app, spec).is_some()
+    {
         return false;
     }
     let here = view.replicas_on(request.app, node);

@@ -94,7 +94,10 @@ impl RejectedNodes {
         let label = spec.spread.as_ref().map_or("", |spread| &spread.by);
         match filter {
             Filter::NoVolume => "without the app's volumes".to_owned(),
-            Filter::OldAgent => "with an agent that is too old for mounts and egress rules".to_owned(),
+            Filter::OldAgent => format!(
+                "with an agent that is too old for {}",
+                spec.agent_capabilities().collect::<Vec<_>>().join(", ")
+            ),
             Filter::Cordoned => "cordoned".to_owned(),
             Filter::Draining => "draining".to_owned(),
             Filter::NotUp => "not connected".to_owned(),

@@ -84,7 +84,11 @@ pub fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId) {
         ctx.state.allowance_changes.insert(node);
     }
     for allowance in reported {
-        let declared = ctx.model.apps.get(&allowance.app).filter(|app| app.serving().number == allowance.revision);
+        let declared = ctx
+            .model
+            .apps
+            .get(&allowance.app)
+            .filter(|app| (app.serving().number, app.serving().digest) == (allowance.revision, allowance.digest));
         let unused = ctx.state.replicas.find(allowance.id).is_none();
         if let Some(declared) = declared.filter(|_| unused) {
             let resources = declared.serving().spec.resources;

@@ -11,6 +11,7 @@ pub mod rollout;
 pub mod start;
 pub mod surplus;
 pub mod trial;
+pub mod volumes;
 
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::AppId;
@@ -23,6 +24,9 @@ pub fn plan_changed_apps(ctx: &mut LeaderContext<'_>) {
     retry_unplaced(ctx);
     if !ctx.state.has_quorum || ctx.model.observing || ctx.model.incarnation == 0 {
         return;
+    }
+    if !ctx.view().waits_for_id_skip() {
+        volumes::plan_changed(ctx);
     }
     while let Some(app) = ctx.state.to_plan.pop_first() {
         plan_app(ctx, app);
@@ -45,6 +49,7 @@ fn retry_unplaced(ctx: &mut LeaderContext<'_>) {
 }
 
 fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
+    retire::stop_discarded(ctx, app);
     if !ctx.model.apps.contains_key(&app) {
         retire::retire_removed_app(ctx, app);
         allowances::plan(ctx, app);

@@ -34,7 +34,7 @@ pub fn retirement_rank(view: &ClusterView<'_>, replica: &Replica) -> RetirementR
 pub fn may_retire(replica: &Replica) -> bool {
     replica.reachability == Reachability::Reachable
         && replica.retirement.is_none()
-        && replica.ownership != OwnershipStatus::Orphan
+        && replica.ownership.counts()
         && replica.observed.lifecycle < Lifecycle::Stopping
 }
 
@@ -298,6 +298,31 @@ fn unpark_one(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, reason: Reason) ->
         ctx.emit(EventKind::Unparked, EventSubject::replica(app, id, node), reason);
     }
     ordered
+}
+
+/// Stops discarded replicas without waiting until they are idle.
+pub fn stop_discarded(ctx: &mut LeaderContext<'_>, app: AppId) {
+    if !ctx.state.apps.get(&app).is_some_and(|status| status.has_discarded) {
+        return;
+    }
+    let discarded =
+        replicas_of(&ctx.view(), app).filter(|(_, replica)| replica.ownership == OwnershipStatus::Discarded);
+    let slots: Vec<ReplicaSlot> = discarded.map(|(slot, _)| slot).collect();
+    ctx.state.apps.entry(app).or_default().has_discarded = !slots.is_empty();
+    for slot in slots {
+        let replica = ctx.state.replicas.at(slot);
+        if replica.reachability == Reachability::Reachable && !replica.is_stopping() {
+            let reason = match ctx.view().outdated_volume(&replica.origin()) {
+                Some(key) => {
+                    Reason::new("outdated_volume", format!("volume {key} has newer data than this replica uses"))
+                }
+                None => {
+                    Reason::new("orphan_removed", "it belongs to no recorded release, and an operator has removed it")
+                }
+            };
+            retire(ctx, slot, RetirementCause::Discarded, reason, Some(ctx.now));
+        }
+    }
 }
 
 /// Retires all replicas of a removed app.

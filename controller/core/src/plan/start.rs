@@ -14,7 +14,7 @@ use crate::state::app::Unplaced;
 use crate::state::outbox::PendingOrder;
 use crate::state::placement::{PlacementDecision, StartReason};
 use crate::state::replica::{ObservedReplica, OwnershipStatus, PlacementRecord, Reachability, Replica, ReplicaRole};
-use bellows_types::reason::Reason;
+use bellows_types::{AppSpec, Reason};
 
 /// Below this cost a search is always cheaper than a class of its own.
 const CHEAP_SEARCH: u64 = 64;
@@ -27,6 +27,9 @@ pub fn start_replicas(ctx: &mut LeaderContext<'_>, app: AppId, count: u32, reaso
     let trial = reason == StartReason::Trial;
     let revision = if trial { &declared.current } else { declared.serving() };
     let spec = revision.spec.as_ref();
+    if ctx.view().volume_obstacle(app, spec).is_some() {
+        return 0;
+    }
     let own = needs_own_class(ctx, app, count);
     let mut classes = std::mem::take(&mut ctx.state.classes);
     let mut class = take_class(&mut classes, &ctx.view(), (app, spec), own);
@@ -61,7 +64,7 @@ pub fn start_replicas(ctx: &mut LeaderContext<'_>, app: AppId, count: u32, reaso
 /// In a shared class each search passes the nodes that already run the app. A class of its own keeps them in order, but has to follow
 /// all changes of all nodes: it pays off when the searches would cost more, or when many nodes run the app.
 fn needs_own_class(ctx: &LeaderContext<'_>, app: AppId, count: u32) -> bool {
-    let nodes = ctx.state.node_slots() as u64;
+    let nodes = ctx.state.node_count() as u64;
     let used = ctx.state.apps.get(&app).map_or(0, |status| status.per_node.len() as u64);
     let count = u64::from(count);
     let searches = count * (used + count / 2);
@@ -139,25 +142,34 @@ pub fn report_unplaced(ctx: &mut LeaderContext<'_>, app: AppId, missing: u32, re
     };
     let revision = if trial { &declared.current } else { declared.serving() };
     let spec = revision.spec.as_ref();
-    let mut classes = std::mem::take(&mut ctx.state.classes);
-    let view = ctx.view();
-    let class = take_class(&mut classes, &view, (app, spec), false);
-    let request = PlacementRequest { app, spec, spread: SpreadState::of(&view, app, spec, &class.class, false), trial };
-    let rejections = Rejections::collect(&view, &request, &class.class);
-    let (text, facts) = (rejections.summary(spec, missing), rejections.facts(&view, spec));
-    class.put_back(&mut classes);
-    ctx.state.classes = classes;
+    let (code, text, facts, rejected_nodes) = match ctx.view().volume_obstacle(app, spec) {
+        Some(obstacle) => ("no_volume", obstacle, Vec::new(), 0),
+        None => {
+            let rejections = collect_rejections(ctx, app, spec, trial);
+            ("no_room", rejections.summary(spec, missing), rejections.facts(&ctx.view(), spec), rejections.nodes())
+        }
+    };
     let Some(status) = ctx.state.apps.get_mut(&app) else {
         return;
     };
     let before = status.unplaced.take();
     let is_new = before.as_ref().is_none_or(|before| before.text != text);
     let since = before.map_or(ctx.now, |before| before.since);
-    let rejected_nodes = rejections.nodes();
     status.unplaced = Some(Unplaced { count: missing, trial, since, rejected_nodes, text: text.clone(), facts });
     ctx.state.unplaced.insert(app);
     if is_new {
         ctx.state.waiting_reason_changed(app);
-        ctx.emit(EventKind::Unplaced, EventSubject::app(app), Reason::new("no_room", text));
+        ctx.emit(EventKind::Unplaced, EventSubject::app(app), Reason::new(code, text));
     }
+}
+
+fn collect_rejections(ctx: &mut LeaderContext<'_>, app: AppId, spec: &AppSpec, trial: bool) -> Rejections {
+    let mut classes = std::mem::take(&mut ctx.state.classes);
+    let view = ctx.view();
+    let class = take_class(&mut classes, &view, (app, spec), false);
+    let request = PlacementRequest { app, spec, spread: SpreadState::of(&view, app, spec, &class.class, false), trial };
+    let rejections = Rejections::collect(&view, &request, &class.class);
+    class.put_back(&mut classes);
+    ctx.state.classes = classes;
+    rejections
 }

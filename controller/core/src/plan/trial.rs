@@ -134,7 +134,11 @@ fn find_witness(view: &ClusterView<'_>, declared: &App) -> Option<Witness> {
 }
 
 /// Keeps a first revision that serves when another one is applied before `min_ready` has passed. Must be proposed before that change.
-pub fn before_apply(ctx: &mut LeaderContext<'_>, spec: &AppSpec) {
+pub fn before_change(ctx: &mut LeaderContext<'_>, change: &Change) {
+    change.specs().into_iter().for_each(|spec| before_apply(ctx, spec));
+}
+
+fn before_apply(ctx: &mut LeaderContext<'_>, spec: &AppSpec) {
     let id = ctx.model.app_names.get(&(spec.tenant.clone(), spec.name.clone()));
     let Some(declared) = id.and_then(|id| ctx.model.apps.get(id)) else { return };
     if declared.last_good.is_some() || declared.current.spec.runs_same(spec) {
@@ -195,6 +199,9 @@ pub fn roll_back_if_due(ctx: &mut LeaderContext<'_>, app: AppId) {
     let (due, revision) = (declared.current.at + timeout, declared.current.number);
     if ctx.now < due {
         return ctx.plan_at(app, due);
+    }
+    if ctx.view().waits_for_id_skip() {
+        return;
     }
     let Some(status) = ctx.state.apps.get_mut(&app).filter(|status| status.trial.rolled_back < revision.0) else {
         return;

@@ -2,17 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use crate::context::LeaderContext;
+use crate::context::{ClusterView, LeaderContext};
 use crate::effect::Effect;
 use crate::ids::{AppId, NodeId, SessionId};
-use crate::model::App;
+use crate::model::volumes::volume_keys;
+use crate::model::{App, split_key};
 use crate::state::routes::PublishedApp;
 use bellows_types::app::Scale;
 
 /// Sends all apps to a new session. Agents without an ingress ignore them.
 pub fn send_all_apps(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId) {
     let published = ctx.state.route_changes.published.iter().filter_map(|app| ctx.model.apps.get(app));
-    let apps = published.filter_map(published_app).collect();
+    let apps = published.filter_map(|app| published_app(&ctx.view(), app)).collect();
     let (fence, gone) = (ctx.state.fence, Vec::new());
     let removed = ctx.model.removed.iter().map(|node| node.id).collect();
     ctx.effects.push(Effect::Entrances { node, session, fence, whole: true, apps, gone, removed });
@@ -22,7 +23,7 @@ pub fn send_all_apps(ctx: &mut LeaderContext<'_>, node: NodeId, session: Session
 pub(super) fn send_changed_apps(ctx: &mut LeaderContext<'_>, candidates: &BTreeSet<AppId>) {
     let (mut apps, mut gone) = (Vec::new(), Vec::new());
     for app in candidates {
-        let next = ctx.model.apps.get(app).and_then(published_app);
+        let next = ctx.model.apps.get(app).and_then(|app| published_app(&ctx.view(), app));
         let Some(status) = ctx.state.apps.get_mut(app) else {
             continue;
         };
@@ -65,10 +66,11 @@ fn newly_removed_nodes(ctx: &mut LeaderContext<'_>) -> Vec<NodeId> {
 }
 
 /// While a new revision is on trial, the ports are those of the revision that serves. Routes that lead to other ports follow later.
-fn published_app(declared: &App) -> Option<PublishedApp> {
+fn published_app(view: &ClusterView<'_>, declared: &App) -> Option<PublishedApp> {
     let (newest, serving) = (declared.current.spec.as_ref(), declared.serving().spec.as_ref());
     let reachable = newest.traffic.routes.iter().all(|route| route.protocol(&serving.ports).is_some());
     let routes = if reachable { &newest.traffic.routes } else { &serving.traffic.routes };
+    let volumes: Vec<_> = volume_keys(serving).filter_map(|key| Some((view.newest_generation(&key)?, key))).collect();
     (!serving.ports.is_empty()).then(|| PublishedApp {
         app: declared.id,
         name: newest.name.clone(),
@@ -79,5 +81,10 @@ fn published_app(declared: &App) -> Option<PublishedApp> {
         drain_deadline: newest.drain_deadline,
         address: declared.address,
         allow: newest.allow.clone(),
+        volume_generations: volumes
+            .iter()
+            .map(|((generation, _), key)| (split_key(key).1.to_owned(), *generation))
+            .collect(),
+        volume_node: volumes.iter().max().map(|((_, node), _)| *node),
     })
 }

@@ -118,6 +118,9 @@ fn waiting_reason(view: &ClusterView<'_>, app: AppId) -> String {
     if let Some(unplaced) = &status.unplaced {
         return unplaced.text.clone();
     }
+    if view.model.apps.get(&app).is_some_and(|declared| view.is_paused(declared)) {
+        return "it is stopped while its volume is moved or restored".to_owned();
+    }
     let crashed = status.terminated.back().filter(|_| status.backoff.next_retry(view.now).is_some());
     match (crashed, counts.current + counts.outdated) {
         (Some(last), _) => format!("its replicas crash: {}", last.why),

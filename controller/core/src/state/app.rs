@@ -63,6 +63,10 @@ pub struct AppStatus {
     pub rollout: Option<RolloutProgress>,
     /// The last revision proposed to Raft as working.
     pub recorded_good: u32,
+    /// Keys of the volumes in its kept revisions.
+    pub volumes: BTreeSet<String>,
+    /// Some of its replicas are discarded, and may need a stop order.
+    pub has_discarded: bool,
 }
 
 impl AppStatus {

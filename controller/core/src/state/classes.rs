@@ -19,7 +19,8 @@ pub struct ClassKey {
     /// Set for the class of one app.
     pub app: Option<AppId>,
     pub volume_node: Option<NodeId>,
-    pub needs_mount_support: bool,
+    /// That agents need for the spec.
+    pub capabilities: Vec<&'static str>,
 }
 
 impl ClassKey {

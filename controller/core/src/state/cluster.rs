@@ -14,14 +14,19 @@ use super::images::ImageLocations;
 use super::node::{Liveness, NodeStatus};
 use super::node_changes::NodeChanges;
 use super::node_names::NodeNames;
+use super::operations::OperationsStatus;
 use super::outbox::{PendingOrder, PendingOrders};
 use super::replica::{Replica, ReplicaCounts, ReplicaSlot};
 use super::replica_store::ReplicaStore;
 use super::routes::RouteChanges;
+use super::volumes::VolumeStatus;
 use crate::ids::{AppId, Fence, NodeId, OrderSequence, ReplicaId};
 use crate::model::TerminatedReplica;
+use crate::model::command::UnknownNode;
+use crate::model::group::FEATURE_LEVEL;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
+use bellows_types::{AppSpec, SpecDigest};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Timer {
@@ -46,8 +51,10 @@ pub struct ClusterState {
     /// Counter of the last replica id.
     pub last_replica: u64,
     pub node_names: NodeNames,
-    /// By node id; ids are dense.
+    /// By node id. Each restore leaves a gap of some thousand ids.
     nodes: Vec<Option<Box<NodeStatus>>>,
+    /// The ids in `nodes`, ascending.
+    node_ids: Vec<NodeId>,
     pub replicas: ReplicaStore,
     pub apps: BTreeMap<AppId, AppStatus>,
     /// Apps to plan in this step.
@@ -81,6 +88,19 @@ pub struct ClusterState {
     pub terminations_recorded_at: Timestamp,
     /// Age from which a replica's use is part of its node's measurement.
     pub measured_after: Millis,
+    /// See `Config::feature_level`.
+    pub offered_feature_level: u32,
+    pub volumes: VolumeStatus,
+    pub operations: OperationsStatus,
+    /// Counter of the last task id.
+    pub last_task: u64,
+    /// Specs of replicas from earlier incarnations, as their agents have sent them.
+    #[serde(serialize_with = "crate::pairs::serialize")]
+    pub reported_specs: BTreeMap<SpecDigest, AppSpec>,
+    /// Agents with a certificate of this cluster whose nodes the declared state lacks.
+    pub unknown_nodes: BTreeMap<NodeId, UnknownNode>,
+    /// The skip of ids is proposed again after this time.
+    pub skip_proposed_until: Timestamp,
 }
 
 impl ClusterState {
@@ -95,6 +115,7 @@ impl ClusterState {
             last_replica: 0,
             node_names: NodeNames::default(),
             nodes: Vec::new(),
+            node_ids: Vec::new(),
             replicas: ReplicaStore::default(),
             apps: BTreeMap::new(),
             to_plan: BTreeSet::new(),
@@ -115,6 +136,13 @@ impl ClusterState {
             unrecorded_terminations: Vec::new(),
             terminations_recorded_at: Timestamp(0),
             measured_after,
+            offered_feature_level: FEATURE_LEVEL,
+            volumes: VolumeStatus::default(),
+            operations: OperationsStatus::default(),
+            last_task: 0,
+            reported_specs: BTreeMap::new(),
+            unknown_nodes: BTreeMap::new(),
+            skip_proposed_until: Timestamp(0),
         }
     }
 
@@ -129,13 +157,11 @@ impl ClusterState {
 
     /// Iterates in the order of the ids.
     pub fn nodes(&self) -> impl Iterator<Item = (NodeId, &NodeStatus)> {
-        let ids = (0..).map(NodeId);
-        ids.zip(&self.nodes).filter_map(|(id, node)| Some((id, node.as_deref()?)))
+        self.node_ids.iter().filter_map(|id| Some((*id, self.node(*id)?)))
     }
 
-    /// Returns the highest number of nodes so far: the size of anything that is indexed by node id.
-    pub fn node_slots(&self) -> usize {
-        self.nodes.len()
+    pub fn node_count(&self) -> usize {
+        self.node_ids.len()
     }
 
     pub fn add_node(&mut self, id: NodeId, node: NodeStatus) {
@@ -144,6 +170,9 @@ impl ClusterState {
             self.nodes.resize_with(at + 1, || None);
         }
         self.nodes[at] = Some(Box::new(node));
+        if let Err(position) = self.node_ids.binary_search(&id) {
+            self.node_ids.insert(position, id);
+        }
         self.node_changed(id);
     }
 
@@ -151,6 +180,7 @@ impl ClusterState {
     pub fn remove_node(&mut self, id: NodeId) {
         if let Some(node) = self.nodes.get_mut(id.0 as usize) {
             *node = None;
+            self.node_ids.retain(|other| *other != id);
         }
         self.node_changed(id);
     }
@@ -165,7 +195,7 @@ impl ClusterState {
 
     /// Call after a change of its load, free room or rank only.
     pub fn node_load_changed(&mut self, id: NodeId) {
-        self.node_changes.note(id, self.nodes.len());
+        self.node_changes.note(id, self.node_ids.len());
     }
 
     pub fn replicas_on(&self, node: NodeId) -> Vec<ReplicaSlot> {
@@ -345,8 +375,7 @@ impl ClusterState {
 
     fn first_unaccounted(&self) -> Option<NodeId> {
         let accounted = |node: &NodeStatus| node.ever_heard || node.liveness == Liveness::Lost;
-        let nodes = self.nodes.iter().zip(0..).skip(self.accounted_below as usize);
-        let mut open = nodes.filter(|(node, _)| node.as_deref().is_some_and(|node| !accounted(node)));
-        open.next().map(|(_, id)| NodeId(id))
+        let from = self.node_ids.partition_point(|id| id.0 < self.accounted_below);
+        self.node_ids[from..].iter().copied().find(|id| self.node(*id).is_some_and(|node| !accounted(node)))
     }
 }

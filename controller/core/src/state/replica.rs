@@ -65,6 +65,25 @@ pub enum OwnershipStatus {
     AppRemoved,
     /// Its app or revision is unknown to this cluster. Counted and shown, never stopped by the leader.
     Orphan,
+    /// It uses outdated data of a volume, or is an orphan that an operator has removed. It gets no requests and is stopped at once.
+    Discarded,
+}
+
+impl OwnershipStatus {
+    /// Returns whether the replica is part of its app's counts and routes.
+    pub fn counts(self) -> bool {
+        matches!(self, Self::Declared | Self::AppRemoved)
+    }
+}
+
+/// What a replica was started as, and where.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplicaOrigin {
+    pub id: ReplicaId,
+    pub app: AppId,
+    pub revision: RevisionNumber,
+    pub digest: SpecDigest,
+    pub node: NodeId,
 }
 
 /// What the leader may assume of a replica, given when its node was last heard.
@@ -128,6 +147,7 @@ pub enum RetirementCause {
     AppRemoved,
     Outdated,
     Drained,
+    Discarded,
 }
 
 /// Only advances, except that a rejected stop returns it to `Parked`.
@@ -175,10 +195,14 @@ pub struct ReplicaCounts {
 }
 
 impl Replica {
+    pub fn origin(&self) -> ReplicaOrigin {
+        ReplicaOrigin { id: self.id, app: self.app, revision: self.revision, digest: self.digest, node: self.node }
+    }
+
     /// Returns what it adds to its app's counts.
     pub fn counts(&self) -> ReplicaCounts {
         let mut counts = ReplicaCounts::default();
-        if self.ownership == OwnershipStatus::Orphan {
+        if !self.ownership.counts() {
             return counts;
         }
         let observed = &self.observed;
@@ -234,7 +258,7 @@ impl Replica {
     /// Returns what ingresses receive about it: nothing before it was first ready, and nothing once it stops or is lost.
     pub fn route_status(&self) -> Option<RouteStatus> {
         let heard = matches!(self.reachability, Reachability::Reachable | Reachability::Silent);
-        let hidden = self.ownership == OwnershipStatus::Orphan || self.role == ReplicaRole::Trial;
+        let hidden = !self.ownership.counts() || self.role == ReplicaRole::Trial;
         if !heard || hidden || self.is_stopping() || !self.observed.ever_ready {
             return None;
         }

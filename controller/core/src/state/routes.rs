@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{AppId, NodeId, ReplicaId};
+use crate::ids::{AppId, NodeId, ReplicaId, VolumeGeneration};
 use bellows_types::app::{Port, Route, Traffic};
 use bellows_types::units::Millis;
 
@@ -24,6 +24,10 @@ pub struct PublishedApp {
     pub address: u32,
     /// Apps of other tenants that may call it.
     pub allow: Vec<String>,
+    /// The newest generation of each of its volumes, by name. Replicas with an older one get no requests.
+    pub volume_generations: BTreeMap<String, VolumeGeneration>,
+    /// The node with these generations.
+    pub volume_node: Option<NodeId>,
 }
 
 /// A change of one app's replicas, sent to the ingresses that subscribed to it.

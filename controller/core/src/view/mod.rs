@@ -4,7 +4,7 @@ pub mod explain;
 mod explain_node;
 mod explain_replica;
 mod images;
-mod mounts;
+pub mod mounts;
 pub mod release;
 pub mod rows;
 mod scaling;
@@ -95,7 +95,7 @@ impl<'a> View<'a> {
     }
 
     /// Returns the planner's own view, so that explanations use the same filters and words as decisions.
-    fn cluster(&self) -> Option<ClusterView<'a>> {
+    pub fn cluster(&self) -> Option<ClusterView<'a>> {
         let config = self.core.config();
         let (now, limits, rules, seed) = (self.now(), &config.limits, self.core.rules(), config.seed);
         Some(ClusterView { now, limits, rules, seed, model: self.model(), state: self.state()? })

@@ -1,25 +1,70 @@
-//! Where volumes are and may be, and which secrets a node may read.
+//! The state of volumes, and which secrets a node may read.
 
-use bellows_types::{AppSpec, NodeId};
+use bellows_types::volume::VolumeUsage;
+use bellows_types::{Bytes, NodeId, Reason, VolumeGeneration, VolumeId};
 
 use super::View;
 use super::explain::Answer;
+use crate::model::volumes::{VolumeRecord, volume_keys};
 use crate::model::{App, Revision, split_key};
-use crate::placement::filters::out_of_service;
+use crate::state::replica::OwnershipStatus;
+
+#[derive(Clone, Debug)]
+pub struct VolumeRow {
+    pub key: String,
+    pub id: VolumeId,
+    pub generation: VolumeGeneration,
+    pub node: NodeId,
+    /// The declared size until the file is created.
+    pub size: Bytes,
+    /// `None` while the node is not connected, and for agents without generations.
+    pub usage: Option<VolumeUsage>,
+    /// Name of the app that uses it.
+    pub app: Option<String>,
+    pub problem: Option<String>,
+}
 
 impl View<'_> {
-    /// Returns the nodes that could run an app if they had its volumes, the least loaded first.
-    pub fn nodes_for_volumes(&self, spec: &AppSpec) -> Vec<NodeId> {
+    /// Returns nothing on a follower.
+    pub fn volumes(&self) -> Vec<VolumeRow> {
         let Some(cluster) = self.cluster() else { return Vec::new() };
-        let unbound = AppSpec { mounts: Default::default(), ..spec.clone() };
-        let able = cluster.state.nodes().filter(|(node, status)| {
-            status.facts.supports_mounts
-                && spec.resources.fits(&status.free())
-                && out_of_service(&cluster, *node, &unbound).is_none()
-        });
-        let mut ranked: Vec<_> = able.map(|(node, status)| (status.load(), node)).collect();
-        ranked.sort_unstable();
-        ranked.into_iter().map(|(_, node)| node).collect()
+        let row = |(key, record): (&String, &VolumeRecord)| VolumeRow {
+            key: key.clone(),
+            id: record.id,
+            generation: record.generation,
+            node: record.node,
+            size: if record.is_created() { record.size } else { cluster.wanted_size(key) },
+            usage: cluster.recorded_file(key).filter(|_| cluster.is_connected(record.node)).and_then(|file| file.usage),
+            app: cluster.volume_user(key).map(|app| app.current.spec.name.clone()),
+            problem: cluster.volume_problem(key),
+        };
+        self.model().volumes.iter().map(row).collect()
+    }
+
+    /// Returns why an app is stopped for a transfer, or the first problem of its volumes.
+    pub(super) fn volume_reason(&self, app: &App) -> Option<Reason> {
+        let cluster = self.cluster()?;
+        let running = app
+            .volume_keys()
+            .filter(|key| self.model().is_volume_paused(key))
+            .find_map(|key| self.model().operation_on(&key));
+        let paused =
+            running.map(|running| Reason::new("paused", format!("stopped for {}", running.describe(self.model()))));
+        paused.or_else(|| {
+            app.volume_keys().find_map(|key| cluster.volume_problem(&key)).map(|text| Reason::new("volume", text))
+        })
+    }
+
+    /// Returns why an app's volumes are not as it declares them.
+    pub(super) fn unsettled_volume(&self, app: &App) -> Option<String> {
+        let cluster = self.cluster()?;
+        if cluster.is_paused(app) {
+            return self.volume_reason(app).map(|reason| reason.text);
+        }
+        let is_small =
+            |key: &String| self.model().volumes.get(key).is_some_and(|record| record.size < cluster.wanted_size(key));
+        let key = volume_keys(&app.current.spec).find(is_small)?;
+        Some(cluster.volume_problem(&key).unwrap_or_else(|| format!("volume {key} does not have its size yet")))
     }
 
     pub fn replicas_with_volumes(&self, node: NodeId) -> u32 {
@@ -32,10 +77,9 @@ impl View<'_> {
     /// Returns the revisions whose secrets a node needs, newest first: none if it neither runs the app nor may start it.
     pub fn revisions_on<'m>(&self, node: NodeId, app: &'m App) -> Vec<&'m Revision> {
         let Some((state, status)) = self.state().zip(self.node_status(node)) else { return Vec::new() };
-        let replicas = status
-            .replicas
-            .values()
-            .map(|slot| state.replicas.at(*slot))
+        let replicas = status.replicas.values().map(|slot| state.replicas.at(*slot));
+        let replicas = replicas
+            .filter(|replica| replica.ownership == OwnershipStatus::Declared)
             .map(|replica| (replica.app, replica.revision));
         let allowed = status.allowances.values().map(|reserved| (reserved.allowance.app, reserved.allowance.revision));
         let here: Vec<_> = replicas.chain(allowed).filter(|(id, _)| *id == app.id).map(|(_, number)| number).collect();
@@ -47,21 +91,21 @@ impl View<'_> {
     }
 
     pub(super) fn explain_volumes(&self, app: &App) -> Option<Answer> {
-        let spec = &app.serving().spec;
+        let (spec, cluster) = (&app.serving().spec, self.cluster()?);
         let node = self.model().volume_node(spec)?;
         let name = self.node_name(node);
-        let answer = match self.node_status(node) {
-            None => format!("on {name}, which was removed; run `bellows volume restore` for each volume"),
-            Some(status) if status.live_session().is_none() => {
+        let answer = match self.volume_reason(app) {
+            Some(reason) => reason.text,
+            None if !cluster.is_connected(node) => {
                 format!("the app waits for {name}, which has its volumes and is not connected")
             }
-            Some(_) if self.cluster()?.is_paused(app) => {
-                "a volume is being moved or restored; the app is stopped meanwhile".to_owned()
-            }
-            Some(_) => format!("on {name}, so the app runs only there, also while that node drains"),
+            None => format!("on {name}, so the app runs only there, also while that node drains"),
         };
-        let facts =
-            self.model().volumes_of(spec).map(|(key, volume)| format!("volume {}: {}", split_key(key).1, volume.size));
-        Some(Answer::new("Where is the data?", answer, facts.collect()))
+        let fact = |(key, volume): (&String, &VolumeRecord)| {
+            let used = cluster.recorded_file(key).and_then(|file| file.usage);
+            let used = used.map(|usage| format!(", {} MiB available", usage.available.0 >> 20)).unwrap_or_default();
+            format!("volume {}: {}, generation {}{used}", split_key(key).1, volume.size, volume.generation)
+        };
+        Some(Answer::new("Where is the data?", answer, self.model().volumes_of(spec).map(fact).collect()))
     }
 }

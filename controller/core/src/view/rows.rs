@@ -12,7 +12,7 @@ use crate::placement::reason::placement_reason;
 use crate::state::app::Unplaced;
 use crate::state::node::{Liveness, NodeStatus};
 use crate::state::replica::{OwnershipStatus, Reachability, Replica, ReplicaSlot, RetirementStage};
-use bellows_types::app::Scale;
+use bellows_types::app::{AppSpec, Scale};
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Millis, Permille, Resources};
@@ -42,6 +42,8 @@ pub struct AppRow {
     pub used: Resources,
     /// Why the newest revision does not run yet, or fails.
     pub release: Option<Reason>,
+    /// Why it is stopped for a transfer, or what is wrong with one of its volumes.
+    pub volume: Option<Reason>,
     /// Why the count is what it is, when policies decide.
     pub scaling: Option<Reason>,
 }
@@ -50,6 +52,8 @@ pub struct AppRow {
 pub struct ReplicaRow {
     pub id: ReplicaId,
     pub app: AppId,
+    /// Empty if the replica's app was removed.
+    pub tenant: String,
     pub app_name: String,
     pub revision: RevisionNumber,
     pub node: NodeId,
@@ -135,6 +139,7 @@ impl<'a> View<'a> {
             unplaced: status.and_then(|status| status.unplaced.clone()),
             used: Resources { cpu: counts.used_cpu, memory: counts.used_memory },
             release: self.release(id).or_else(|| self.oom_kill(id)),
+            volume: self.volume_reason(declared),
             scaling: status.and_then(|status| status.scaling.as_ref()).map(|scaling| scaling.reason.clone()),
         })
     }
@@ -153,19 +158,31 @@ impl<'a> View<'a> {
         };
         let replicas = slots.into_iter().map(|slot| state.replicas.at(slot));
         let here = replicas.filter(|replica| node.is_none_or(|node| replica.node == node));
-        here.map(|replica| self.replica_row(replica)).collect()
+        let is_other_app = |replica: &Replica| {
+            let named = self.reported_spec(replica).map(|spec| self.model().app_named(spec).map(|named| named.id));
+            app.is_some_and(|app| self.model().apps.contains_key(&app) && named.is_some_and(|named| named != Some(app)))
+        };
+        here.filter(|replica| !is_other_app(replica)).map(|replica| self.replica_row(replica)).collect()
     }
 
     pub fn replica(&self, id: ReplicaId) -> Option<ReplicaRow> {
         self.state()?.replicas.get(id).map(|replica| self.replica_row(replica))
     }
 
+    /// Returns the spec of a replica that may belong to another app than its id says.
+    fn reported_spec(&self, replica: &Replica) -> Option<&'a AppSpec> {
+        self.state()?.reported_specs.get(&replica.digest).filter(|_| !replica.ownership.counts())
+    }
+
     fn replica_row(&self, replica: &Replica) -> ReplicaRow {
         let observed = &replica.observed;
+        let reported = self.reported_spec(replica);
+        let spec = reported.or_else(|| self.model().apps.get(&replica.app).map(|app| &*app.current.spec));
         ReplicaRow {
             id: replica.id,
             app: replica.app,
-            app_name: self.app_name(replica.app),
+            tenant: spec.map(|spec| spec.tenant.clone()).unwrap_or_default(),
+            app_name: spec.map_or_else(|| self.app_name(replica.app), |spec| spec.name.clone()),
             revision: replica.revision,
             node: replica.node,
             node_name: self.node_name(replica.node),

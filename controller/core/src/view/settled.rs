@@ -3,7 +3,9 @@
 use serde::Serialize;
 
 use super::View;
-use crate::ids::{AppId, Generation};
+use crate::context::LEADER;
+use crate::ids::{AppId, Generation, RevisionNumber};
+use crate::model::Revision;
 use crate::state::cluster::ClusterState;
 use bellows_types::reason::count;
 
@@ -18,6 +20,14 @@ pub enum Settled {
 }
 
 impl View<'_> {
+    /// Returns the revision that took the place of this one, or of one that runs the same program, because of `rollback_after`.
+    pub fn rolled_back(&self, app: AppId, revision: RevisionNumber) -> Option<RevisionNumber> {
+        let history = self.model().apps.get(&app)?.history();
+        let is_rollback =
+            |pair: &&[&Revision]| pair[0].by == LEADER && pair[0].number > revision && pair[1].runs_like(revision);
+        history.windows(2).find(is_rollback).map(|pair| pair[0].number)
+    }
+
     /// Returns whether a generation of an app is settled. A removed app is settled when none of its replicas runs.
     pub fn settled(&self, app: AppId, generation: Generation) -> Settled {
         let Some(status) = self.app_status(app) else {
@@ -40,6 +50,9 @@ impl View<'_> {
         }
         if declared.generation < generation {
             return Settled::NotYet(format!("the app is still at generation {}", declared.generation));
+        }
+        if let Some(why) = self.unsettled_volume(declared) {
+            return Settled::NotYet(why);
         }
         if declared.needs_trial()
             && let Some(release) = self.release(app)

@@ -14,6 +14,7 @@ pub enum TroubleKind {
     FailingChecks,
     NoCapacity,
     StuckRelease,
+    Volume,
 }
 
 impl TroubleKind {
@@ -23,6 +24,7 @@ impl TroubleKind {
             Self::FailingChecks => "failing_checks",
             Self::NoCapacity => "no_capacity",
             Self::StuckRelease => "stuck_release",
+            Self::Volume => "volume",
         }
     }
 }
@@ -57,7 +59,14 @@ impl View<'_> {
         });
         let unhealthy =
             replicas().map(|replica| &replica.observed).find(|seen| !seen.ready && !seen.unhealthy.is_empty());
+        let volume = self
+            .model()
+            .apps
+            .get(&app)
+            .and_then(|app| self.volume_reason(app))
+            .filter(|reason| reason.code == "volume");
         let all = [
+            (TroubleKind::Volume, volume.map(|reason| reason.text)),
             (TroubleKind::StuckRelease, failed_trial.or_else(stalled)),
             (TroubleKind::CrashLoop, exit.map(|exit| format!("replicas keep ending: {exit}"))),
             (TroubleKind::FailingChecks, unhealthy.map(|seen| seen.unhealthy.clone())),

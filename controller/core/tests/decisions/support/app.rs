@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use bellows_core::ids::SpecDigest;
 use bellows_core::input::Request;
 use bellows_types::app::{
     AppSpec, Autoscaling, DisconnectPolicy, Port, Protocol, ReplicaLimits, Route, Scale, ScalingPolicy, Spread,
@@ -63,14 +62,8 @@ pub fn route(host: &str) -> Route {
     }
 }
 
-/// Distinguishes revisions by the length of their image's name.
-pub fn digest(image: &str) -> SpecDigest {
-    SpecDigest([image.len() as u8; 32])
-}
-
 pub fn apply(spec: AppSpec) -> Request {
-    let digest = digest(&spec.image);
-    Request::Apply { spec: Box::new(spec), digest, expected: None }
+    Request::apply([spec])
 }
 
 pub fn scale(name: &str, replicas: u32) -> Request {

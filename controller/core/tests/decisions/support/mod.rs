@@ -11,9 +11,10 @@ use bellows_core::effect::{Effect, Event};
 use bellows_core::ids::{
     AppId, Generation, Leadership, LogIndex, NodeId, OrderSequence, ReplicaId, SessionId, SpecDigest, Token,
 };
-use bellows_core::input::{AppTraffic, Input, NodeFacts, Request, TrafficReport};
+use bellows_core::input::{AppTraffic, Input, NodeFacts, Request, Requester, TrafficReport};
 use bellows_core::invariants::check;
 use bellows_core::model::command::{Command, Outcome};
+use bellows_core::task::{Task, TaskId};
 use bellows_core::{Config, Core, Rules};
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Millis, Resources};
@@ -28,6 +29,8 @@ pub struct TestCluster {
     pub now: Timestamp,
     pub agents: BTreeMap<NodeId, FakeAgent>,
     pub kept_images: BTreeMap<NodeId, Vec<String>>,
+    /// Tasks that have not ended.
+    pub tasks: BTreeMap<TaskId, Task>,
     pub events: Vec<Event>,
     /// Refused requests and closed sessions, in words.
     pub notes: Vec<String>,
@@ -57,6 +60,7 @@ impl TestCluster {
             now: Timestamp(1_000_000),
             agents: BTreeMap::new(),
             kept_images: BTreeMap::new(),
+            tasks: BTreeMap::new(),
             events: Vec::new(),
             notes: Vec::new(),
             term: 0,
@@ -98,6 +102,8 @@ impl TestCluster {
             }
             Effect::Unanswered { why, .. } => self.notes.push(format!("unanswered: {why}")),
             Effect::KeepImages { node, digests, .. } => drop(self.kept_images.insert(node, digests)),
+            Effect::StartTask { id, task } => drop(self.tasks.insert(id, task)),
+            Effect::CancelTask { id } => drop(self.tasks.remove(&id)),
             Effect::Event(event) => self.events.push(event),
             Effect::CloseSession { node, ref why, retry, .. } => {
                 let retry = if retry { "retry" } else { "permanently" };
@@ -341,7 +347,12 @@ impl TestCluster {
     pub fn request_with_key(&mut self, key: &str, request: Request) -> Option<Outcome> {
         self.tokens += 1;
         let token = self.tokens;
-        self.step(Input::Request { token: Token(token), by: "ann".to_owned(), key: key.to_owned(), request });
+        self.step(Input::Request {
+            token: Token(token),
+            by: Requester::Operator("ann".to_owned()),
+            key: key.to_owned(),
+            request,
+        });
         self.run(Millis(10));
         self.replies.remove(&token)
     }
@@ -354,8 +365,15 @@ impl TestCluster {
             other => panic!("{name} could not join: {other:?}"),
         };
         let (boot, version, ingress) = ("boot-1".to_owned(), "test".to_owned(), format!("{name}:7071"));
-        let facts =
-            NodeFacts { boot, capacity, labels, version, ingress, allowances: Vec::new(), supports_mounts: false };
+        let facts = NodeFacts {
+            boot,
+            capacity,
+            labels,
+            version,
+            ingress,
+            capabilities: bellows_types::capability::all(),
+            ..NodeFacts::default()
+        };
         let (name, start_takes) = (name.to_owned(), Millis(200));
         let agent = FakeAgent { name, machine, instance: 1, facts, start_takes, ..FakeAgent::default() };
         self.agents.insert(node, agent);

@@ -1,0 +1,190 @@
+//! Admits new revisions of apps: from files, by a restart, or by a rollback. All apps of a request are accepted, or none.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bellows_types::capability::ROUTE_TIMEOUTS;
+use bellows_types::{AppSpec, Bytes, Generation};
+
+use super::nodes_for_volumes::VolumePlanner;
+use super::{Admission, AdmissionContext, AdmittedAction, AdmittedApp, require_feature_level};
+use crate::context::ClusterView;
+use crate::model::checks::check_fields;
+use crate::model::command::{AppDeclaration, Change, Outcome, Refusal};
+use crate::model::permitted::ForbiddenOption;
+use crate::model::volumes::{VolumeRecord, volume_keys};
+use crate::model::{App, object_key, with_tenant_flag};
+use crate::request::AppRequest;
+use crate::rules::fingerprint;
+
+/// For apps that declare no memory.
+const DEFAULT_MEMORY_LIMIT: Bytes = Bytes(512 << 20);
+
+pub(super) fn apply(
+    ctx: &AdmissionContext<'_>,
+    apps: Vec<AppRequest>,
+    unfit_secrets: &BTreeSet<u32>,
+) -> Result<Admission, Refusal> {
+    let count = apps.len();
+    let mut names = BTreeSet::new();
+    if let Some(twice) = apps.iter().map(|app| &app.spec).find(|spec| !names.insert((&spec.tenant, &spec.name))) {
+        let name = with_tenant_flag(&twice.tenant, &twice.name);
+        return Err(Refusal::BadSpec(format!("app {name} is declared twice; remove one of the declarations")));
+    }
+    let requested: Vec<_> = apps.iter().map(|app| ((ctx.view.rules.spec_digest)(&app.spec), app.expected)).collect();
+    let declare = |AppRequest { mut spec, expected, default_memory }| {
+        complete(ctx, &mut spec, default_memory, unfit_secrets).map_err(|refusal| refusal.of_app(&spec, count))?;
+        Ok(declaration(&ctx.view, spec, expected))
+    };
+    release(ctx, apps.into_iter().map(declare).collect::<Result<_, Refusal>>()?, fingerprint(&requested))
+}
+
+/// Restarts an app, or returns to a revision. Both keep a number of replicas that `bellows scale` has set.
+pub(super) fn revise(ctx: &AdmissionContext<'_>, app: &App, roll_back_to: Option<u32>) -> Result<Admission, Refusal> {
+    let (history, current) = (app.history(), &*app.current.spec);
+    let spec = match roll_back_to {
+        None => Some(AppSpec { restarts: current.restarts + 1, ..current.clone() }),
+        Some(0) => history
+            .iter()
+            .filter(|old| *old.spec != *current)
+            .min_by_key(|old| !old.proven)
+            .map(|old| *old.spec.clone()),
+        Some(number) => history.iter().find(|old| old.number.0 == number).map(|old| *old.spec.clone()),
+    };
+    let name = &current.name;
+    let spec = spec.ok_or_else(|| {
+        Refusal::NotFound(format!(
+            "app {name} has no such earlier revision; `bellows history {name}` lists the kept ones"
+        ))
+    })?;
+    check_permitted(ctx, &spec)?;
+    let declared = declaration(&ctx.view, app.with_wanted(spec), Some(app.generation));
+    release(ctx, vec![declared], revise_fingerprint(&current.tenant, name, roll_back_to))
+}
+
+pub(super) fn revise_fingerprint(tenant: &str, name: &str, roll_back_to: Option<u32>) -> u64 {
+    fingerprint(&(tenant, name, roll_back_to))
+}
+
+pub(super) fn declaration(view: &ClusterView<'_>, spec: AppSpec, expected: Option<Generation>) -> AppDeclaration {
+    AppDeclaration { digest: (view.rules.spec_digest)(&spec), spec: Box::new(spec), expected }
+}
+
+/// Sets the fields that a file does not have.
+fn complete(
+    ctx: &AdmissionContext<'_>,
+    spec: &mut AppSpec,
+    default_memory: bool,
+    unfit_secrets: &BTreeSet<u32>,
+) -> Result<(), Refusal> {
+    check_permitted(ctx, spec)?;
+    let current = ctx.view.model.app_named(spec).map(|app| &app.current.spec);
+    if current.is_none() && spec.name == "localhost" {
+        let problem = "localhost means the caller itself, so no app could reach this one; choose another name";
+        return Err(Refusal::BadSpec(format!("spec.name: {problem}")));
+    }
+    spec.restarts = current.map_or(0, |current| current.restarts);
+    for (index, mount) in spec.mounts.secrets.iter_mut().enumerate() {
+        let (key, field) = (object_key(&spec.tenant, &mount.name), format!("spec.secrets[{index}]"));
+        let Some(newest) = ctx.view.model.newest_secret(&key) else {
+            let name = with_tenant_flag(&spec.tenant, &mount.name);
+            return Err(Refusal::BadSpec(format!(
+                "{field}: there is no secret {key}; run `bellows secret set {name}`"
+            )));
+        };
+        if !mount.env.is_empty() && unfit_secrets.contains(&newest.version) {
+            return Err(super::secrets::not_a_variable(&field, &mount.name, &spec.name));
+        }
+        mount.version = newest.version;
+    }
+    // An app from before the default existed keeps its limit, so that applying its unchanged file replaces no replica.
+    if default_memory && !current.is_some_and(|current| current.runs_same(spec)) {
+        spec.limits.memory_limit = Some(DEFAULT_MEMORY_LIMIT.max(spec.resources.memory));
+    }
+    check_fields(spec)
+}
+
+pub(super) fn check_permitted(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Result<(), Refusal> {
+    let Some(ForbiddenOption { field, flag, name }) = ctx.permitted.find_forbidden(spec) else { return Ok(()) };
+    let tenant = &spec.tenant;
+    Err(Refusal::BadSpec(format!(
+        "spec.{field}: tenant {tenant} may not add \"{name}\"; remove it, or run `bellows settings add {flag} {name}`"
+    )))
+}
+
+fn release(ctx: &AdmissionContext<'_>, mut apps: Vec<AppDeclaration>, fingerprint: u64) -> Result<Admission, Refusal> {
+    let (view, model) = (&ctx.view, ctx.view.model);
+    let is_changed = |app: &AppDeclaration| {
+        let has_volumes = volume_keys(&app.spec).all(|key| model.volumes.contains_key(&key));
+        !has_volumes || model.app_named(&app.spec).is_none_or(|known| !known.is_as_declared(&app.spec))
+    };
+    let admit =
+        |app: &AppDeclaration| AdmittedApp { spec: *app.spec.clone(), changed: is_changed(app), notices: Vec::new() };
+    let mut admitted: Vec<AdmittedApp> = apps.iter().map(admit).collect();
+    if let Some(outcome) = earlier_outcome(ctx, &apps, fingerprint) {
+        return Ok(Admission { apps: admitted, ..AdmittedAction::Answer(outcome).into() });
+    }
+    let mut planner = VolumePlanner::new(*view);
+    for app in admitted.iter_mut().filter(|app| app.changed) {
+        require_feature_level(view, if app.spec.needs_feature_level_2() { 2 } else { 0 })?;
+        app.notices = planner.provide(&app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
+        app.notices.extend(ignored_timeouts(view, &app.spec));
+    }
+    let new_volumes = planner.into_new_volumes();
+    model.check_apps(&apps, &new_volumes, view.feature_level() >= 3)?;
+    let unchanged = match &apps[..] {
+        [only] => model.app_named(&only.spec).map(|app| Outcome::App {
+            app: app.id,
+            generation: app.generation,
+            changed: false,
+        }),
+        _ => None,
+    };
+    apps.retain(is_changed);
+    let action = match apps.is_empty() {
+        true => AdmittedAction::Answer(unchanged.unwrap_or(Outcome::Apps { changed: Vec::new() })),
+        false => AdmittedAction::Propose(changes(view, apps, new_volumes, fingerprint)),
+    };
+    Ok(Admission { apps: admitted, ..action.into() })
+}
+
+fn earlier_outcome(ctx: &AdmissionContext<'_>, apps: &[AppDeclaration], fingerprint: u64) -> Option<Outcome> {
+    let reply = ctx.view.model.reply_to(ctx.key)?;
+    let is_same = match &reply.change {
+        Change::ApplyApps { fingerprint: first, .. } => *first == fingerprint,
+        Change::ApplyApp { spec, expected, .. } => {
+            apps.iter().any(|app| app.spec == *spec && app.expected == *expected)
+        }
+        _ => false,
+    };
+    Some(if is_same { reply.outcome.clone() } else { Outcome::Refused(Refusal::KeyReused { key: ctx.key.to_owned() }) })
+}
+
+/// Uses the entries of earlier releases where they are enough, and where the feature level allows no others.
+fn changes(
+    view: &ClusterView<'_>,
+    apps: Vec<AppDeclaration>,
+    mut new_volumes: BTreeMap<String, crate::ids::NodeId>,
+    fingerprint: u64,
+) -> Vec<Change> {
+    let has_level = view.feature_level() >= 3;
+    let without_id = new_volumes.extract_if(.., |_, node| !has_level || view.state.volumes.disk(*node).is_none());
+    let volumes: BTreeMap<_, _> =
+        without_id.map(|(key, node)| (key, Some(VolumeRecord { node, ..VolumeRecord::default() }))).collect();
+    let description = format!("volume {} declared", volumes.keys().cloned().collect::<Vec<_>>().join(" and "));
+    let first = (!volumes.is_empty()).then_some(Change::SetVolumes { volumes, description });
+    let is_plain = matches!(&apps[..], [only] if only.spec.mounts == Default::default());
+    match has_level && !is_plain {
+        true => first.into_iter().chain([Change::ApplyApps { apps, new_volumes, fingerprint }]).collect(),
+        false => first.into_iter().chain(apps.into_iter().map(Change::from)).collect(),
+    }
+}
+
+/// Every ingress applies a route's timeouts, so placement cannot avoid an agent that would ignore them.
+fn ignored_timeouts(view: &ClusterView<'_>, spec: &AppSpec) -> Option<String> {
+    spec.required_capabilities().find(|name| *name == ROUTE_TIMEOUTS)?;
+    let (node, _) = view.state.nodes().find(|(_, status)| status.ever_heard && !status.facts.has(ROUTE_TIMEOUTS))?;
+    Some(format!(
+        "the agent of {} is too old for the timeouts of routes, and ignores them; upgrade it",
+        view.node_name(node)
+    ))
+}

@@ -1,0 +1,207 @@
+//! Decides whether a request is accepted, and what it changes. gRPC, the dashboard and dry runs all come through [`admit`].
+//!
+//! Checks that depend on the declared state are in `model::checks`, and run again when the entry is applied.
+
+mod apps;
+mod nodes_for_volumes;
+mod orphans;
+mod secrets;
+pub mod transfers;
+
+use bellows_types::volume::{VolumeFileState, VolumeLabel};
+use bellows_types::{AppSpec, Millis, NodeId, ReplicaId};
+
+use crate::context::ClusterView;
+use crate::model::Model;
+use crate::model::apply::nearest;
+use crate::model::command::{Change, OperationStart, Outcome, Refusal};
+use crate::model::operations::Work;
+use crate::model::permitted::PermittedOptions;
+use crate::request::{Request, Requester};
+
+/// For operations that move no volume, and as the fixed part of the others.
+const OPERATION_TIME: Millis = Millis(30 * 60_000);
+
+pub struct AdmissionContext<'a> {
+    pub view: ClusterView<'a>,
+    /// The cluster's settings, or this controller's flags while none are stored.
+    pub permitted: &'a PermittedOptions,
+    pub requester: &'a Requester,
+    /// Idempotency key, or empty.
+    pub key: &'a str,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Admission {
+    pub action: AdmittedAction,
+    /// What the operator should know.
+    pub notices: Vec<String>,
+    /// The apps of the request, in its order.
+    pub apps: Vec<AdmittedApp>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AdmittedAction {
+    /// The last change answers the request. There are several only below feature level 3.
+    Propose(Vec<Change>),
+    /// Nothing has to be written.
+    Answer(Outcome),
+    /// Orphans are not in the log, so their removal is not either.
+    StopReplicas(Vec<ReplicaId>),
+    DeleteFile(NodeId, VolumeLabel, VolumeFileState),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AdmittedApp {
+    /// As it will be stored.
+    pub spec: AppSpec,
+    pub changed: bool,
+    pub notices: Vec<String>,
+}
+
+impl From<AdmittedAction> for Admission {
+    fn from(action: AdmittedAction) -> Self {
+        Self { action, notices: Vec::new(), apps: Vec::new() }
+    }
+}
+
+impl From<Change> for Admission {
+    fn from(change: Change) -> Self {
+        AdmittedAction::Propose(vec![change]).into()
+    }
+}
+
+impl From<OperationStart> for Admission {
+    fn from(start: OperationStart) -> Self {
+        Change::StartOperation(Box::new(start)).into()
+    }
+}
+
+pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<Admission, Refusal> {
+    check_requester(ctx.requester, &request)?;
+    if let Some(outcome) = earlier_outcome(ctx, &request) {
+        return Ok(AdmittedAction::Answer(outcome).into());
+    }
+    let (view, model) = (&ctx.view, ctx.view.model);
+    let admission = match request {
+        Request::Apply { apps, unfit_secrets } => apps::apply(ctx, apps, &unfit_secrets)?,
+        Request::Revise { tenant, name, roll_back_to } => {
+            apps::revise(ctx, model.find_app(&tenant, &name)?, roll_back_to)?
+        }
+        Request::Scale { tenant, name, replicas, expected } => {
+            Change::ScaleApp { tenant, name, replicas, expected }.into()
+        }
+        Request::Remove { tenant, name, expected } => Change::RemoveApp { tenant, name, expected }.into(),
+        Request::SetNodeState { node, state } => {
+            Change::SetNodeState { node: find_node(model, &node, ctx.key)?, state }.into()
+        }
+        Request::DrainWithVolumes { node, deadline } => {
+            transfers::drain(view, find_node(model, &node, "")?, deadline)?.into()
+        }
+        Request::RemoveNode { node } => Change::RemoveNode { node: find_node(model, &node, ctx.key)? }.into(),
+        Request::Join { name, machine, labels } => Change::JoinNode { name, machine, labels }.into(),
+        Request::ChooseRange(range) => Change::ChooseRange(range).into(),
+        Request::RegisterImage { name, digest, size, source } => {
+            Change::RegisterImage { name, digest, size, source }.into()
+        }
+        Request::RemoveImage { name } => Change::RemoveImage { name }.into(),
+        Request::SetRegistry { host, settings } => Change::SetRegistry { host, settings }.into(),
+        Request::CreateToken { hash, expires } => Change::CreateToken { hash, expires }.into(),
+        Request::SetGroup { group, description } => Change::SetGroup { group, description }.into(),
+        Request::Resume => Change::Resume.into(),
+        Request::SetSecret { key, value, fits_variable } => secrets::set(view, key, value, fits_variable)?,
+        Request::RemoveSecret { key } => secrets::remove(view, key)?.into(),
+        Request::RotateKey => start(view, Work::KeyRotation).into(),
+        Request::MoveVolume { key, node } => {
+            let start = transfers::plan_move(view, &key, find_optional_node(model, node)?)?;
+            start.map_or(AdmittedAction::Answer(Outcome::Done).into(), Admission::from)
+        }
+        Request::RestoreVolume { key, node, size, upload } => {
+            transfers::plan_restore(view, &key, find_optional_node(model, node)?, size, upload)?.into()
+        }
+        Request::RemoveVolume { key } => transfers::remove(view, key)?.into(),
+        Request::CancelOperation { id } => {
+            model.check_cancellation(id).map(|()| Change::CancelOperation { id })?.into()
+        }
+        Request::AdoptOrphan { id } => orphans::adopt(ctx, &view.find_orphan(&id)?)?,
+        Request::RemoveOrphan { id } => orphans::remove(view, &view.find_orphan(&id)?)?,
+    };
+    check_changes(view, &admission.action).map(|()| admission)
+}
+
+/// Servers that join are known only by their token, so they may only add themselves.
+fn check_requester(requester: &Requester, request: &Request) -> Result<(), Refusal> {
+    let is_join = matches!(request, Request::Join { .. } | Request::ChooseRange(_) | Request::SetGroup { .. });
+    match requester {
+        Requester::Joining(name) if !is_join => {
+            Err(Refusal::Conflict(format!("{name} is no operator, and can only join")))
+        }
+        Requester::Joining(_) | Requester::Operator(_) | Requester::Controller(_) => Ok(()),
+    }
+}
+
+fn check_changes(view: &ClusterView<'_>, action: &AdmittedAction) -> Result<(), Refusal> {
+    let AdmittedAction::Propose(changes) = action else { return Ok(()) };
+    changes.iter().try_for_each(|change| {
+        if change.needs_feature_level_3() {
+            require_feature_level(view, 3)?;
+        }
+        match change {
+            Change::StartOperation(start) => view.model.check_operation_start(start).map(drop),
+            _ => Ok(()),
+        }
+    })
+}
+
+fn require_feature_level(view: &ClusterView<'_>, level: u32) -> Result<(), Refusal> {
+    match view.feature_level() < level {
+        true => Err(Refusal::Conflict(format!(
+            "this needs feature level {level}; upgrade all controllers, and start them without --feature-level (`bellows member list`)"
+        ))),
+        false => Ok(()),
+    }
+}
+
+/// Answers a repeated request whose first attempt has changed the state so that it would now be refused, or would do something else.
+fn earlier_outcome(ctx: &AdmissionContext<'_>, request: &Request) -> Option<Outcome> {
+    let reply = ctx.view.model.reply_to(ctx.key)?;
+    let is_same = match (request, &reply.change) {
+        (Request::Revise { name, .. }, Change::ApplyApp { spec, .. }) => spec.name == *name,
+        (Request::Revise { tenant, name, roll_back_to }, Change::ApplyApps { fingerprint, .. }) => {
+            *fingerprint == apps::revise_fingerprint(tenant, name, *roll_back_to)
+        }
+        (Request::MoveVolume { key, .. }, Change::StartOperation(start)) => {
+            matches!(&start.work, Work::Transfer(transfer) if transfer.volumes.contains_key(key))
+        }
+        (Request::DrainWithVolumes { .. } | Request::RotateKey, Change::StartOperation(_))
+        | (Request::CancelOperation { .. }, Change::CancelOperation { .. })
+        | (Request::RemoveVolume { .. }, Change::RemoveVolume { .. })
+        | (Request::RestoreVolume { .. } | Request::SetSecret { .. }, Change::StartOperation(_))
+        | (
+            Request::AdoptOrphan { .. } | Request::RemoveOrphan { .. },
+            Change::Adopt { .. } | Change::AdoptNode(_) | Change::RejectNode(_) | Change::StartOperation(_),
+        ) => true,
+        _ => false,
+    };
+    is_same.then(|| reply.outcome.clone())
+}
+
+fn start(view: &ClusterView<'_>, work: Work) -> OperationStart {
+    OperationStart { work, parent: None, deadline: view.now + OPERATION_TIME, warning: None, with: None }
+}
+
+/// A repeated request means the same node as the first time, even if that node was removed since.
+fn find_node(model: &Model, name: &str, key: &str) -> Result<NodeId, Refusal> {
+    let first = model.reply_to(key).and_then(|kept| match kept.change {
+        Change::SetNodeState { node, .. } | Change::RemoveNode { node } => Some(node),
+        _ => None,
+    });
+    let first = first.filter(|node| model.node_name(*node) == name);
+    first
+        .or_else(|| model.node_names.get(name).copied())
+        .ok_or_else(|| Refusal::UnknownNode { name: name.to_owned(), nearest: nearest(name, model.node_names.keys()) })
+}
+
+fn find_optional_node(model: &Model, name: Option<String>) -> Result<Option<NodeId>, Refusal> {
+    name.map(|name| find_node(model, &name, "")).transpose()
+}

@@ -1,0 +1,206 @@
+//! Chooses nodes for volumes, and checks that they have room, before anything is stored or stopped.
+
+use std::collections::BTreeMap;
+
+use bellows_types::capability::MOUNTS;
+use bellows_types::{AppSpec, Bytes, NodeId, Resources};
+
+use crate::context::ClusterView;
+use crate::model::command::Refusal;
+use crate::model::operations::{OperationPhase, TransferSource};
+use crate::model::volumes::volume_keys;
+use crate::orphans::Orphan;
+use crate::placement::filters::{Filter, unsuitable};
+
+/// Nodes whose problems an error names.
+const MAX_NAMED: usize = 3;
+
+/// Remembers what one request has already taken.
+pub(super) struct VolumePlanner<'a> {
+    view: ClusterView<'a>,
+    /// Disk space that was granted, but that the nodes' reports do not show yet. Computed at its first use.
+    promised: Option<BTreeMap<NodeId, Bytes>>,
+    reserved: BTreeMap<NodeId, Resources>,
+    new_volumes: BTreeMap<String, NodeId>,
+}
+
+impl<'a> VolumePlanner<'a> {
+    pub(super) fn new(view: ClusterView<'a>) -> Self {
+        Self { view, promised: None, reserved: BTreeMap::new(), new_volumes: BTreeMap::new() }
+    }
+
+    pub(super) fn into_new_volumes(self) -> BTreeMap<String, NodeId> {
+        self.new_volumes
+    }
+
+    /// Finds room for the app's new and enlarged volumes. Returns notices for the operator.
+    pub(super) fn provide(&mut self, spec: &AppSpec) -> Result<Vec<String>, Refusal> {
+        let view = self.view;
+        let (mut new, mut new_bytes) = (Vec::new(), Bytes(0));
+        for (index, (key, mount)) in volume_keys(spec).zip(&spec.mounts.volumes).enumerate() {
+            let size = Bytes(mount.size_bytes);
+            match view.model.volumes.get(&key) {
+                Some(record) => {
+                    let growth = size - record.size.max(view.wanted_size(&key));
+                    let refuse = |problem| {
+                        Refusal::Conflict(format!(
+                            "volumes[{index}].size: volume {key} cannot grow to {size}: {problem}"
+                        ))
+                    };
+                    self.take_room(record.node, growth).map_err(refuse)?;
+                }
+                None => {
+                    check_name_is_free(&view, &key)
+                        .map_err(|problem| Refusal::Conflict(format!("volumes[{index}].name: {problem}")))?;
+                    new_bytes += size;
+                    new.push(key);
+                }
+            }
+        }
+        if new.is_empty() {
+            return Ok(Vec::new());
+        }
+        let node = match view.model.volume_node(spec) {
+            Some(home) => self.take_room(home, new_bytes).map(|()| home),
+            None => self.choose(spec, new_bytes, |_| None),
+        };
+        let node = node.map_err(|problem| {
+            Refusal::Conflict(format!("volumes: no node can take {}: {problem}", new.join(" and ")))
+        })?;
+        let notices = unchecked_nodes(&view, &new[0]).into_iter().collect();
+        self.new_volumes.extend(new.into_iter().map(|key| (key, node)));
+        Ok(notices)
+    }
+
+    /// Takes the least loaded node that can run the app and hold its volumes. `veto` names further problems of a node.
+    pub(super) fn choose(
+        &mut self,
+        spec: &AppSpec,
+        bytes: Bytes,
+        veto: impl Fn(NodeId) -> Option<String>,
+    ) -> Result<NodeId, String> {
+        let view = self.view;
+        let taken = |node: &NodeId| self.reserved.get(node).map(|taken| taken.cpu).unwrap_or_default();
+        let mut ranked: Vec<_> = view.state.nodes().map(|(node, status)| (taken(&node), status.load(), node)).collect();
+        // Agents that know generations come first, so that new volumes get ids.
+        ranked.sort_unstable_by_key(|rank| (view.state.volumes.disk(rank.2).is_none(), *rank));
+        let mut problems = Vec::new();
+        for (.., node) in ranked {
+            match veto(node).map_or_else(|| self.take_node(node, spec, bytes), Err) {
+                Ok(()) => return Ok(node),
+                Err(problem) => problems.push(problem),
+            }
+        }
+        let others = problems.len().saturating_sub(MAX_NAMED);
+        problems.truncate(MAX_NAMED);
+        problems.extend((others > 0).then(|| format!("{others} more cannot either")));
+        Err(if problems.is_empty() {
+            "the cluster has no nodes; start one with `bellows agent`".to_owned()
+        } else {
+            problems.join("; ")
+        })
+    }
+
+    pub(super) fn take_node(&mut self, node: NodeId, spec: &AppSpec, bytes: Bytes) -> Result<(), String> {
+        let name = self.view.node_name(node);
+        let status = self.view.state.node(node).ok_or_else(|| format!("{name} was removed"))?;
+        let reserved = self.reserved.get(&node).copied().unwrap_or_default();
+        let problem = match unsuitable(&self.view, node, spec) {
+            Some(Filter::Cordoned | Filter::Draining) => format!("takes no new replicas (`bellows uncordon {name}`)"),
+            Some(Filter::NotUp) => "is not connected".to_owned(),
+            Some(Filter::OldAgent) => "has an agent that is too old; upgrade it".to_owned(),
+            Some(_) => "does not meet the app's `constraints`".to_owned(),
+            None if !status.facts.has(MOUNTS) => "has an agent that is too old; upgrade it".to_owned(),
+            None if !(spec.resources + reserved).fits(&status.free()) => {
+                "has too little free CPU or memory for the app's `resources`".to_owned()
+            }
+            None => {
+                self.take_room(node, bytes)?;
+                self.reserved.insert(node, reserved + spec.resources);
+                return Ok(());
+            }
+        };
+        Err(format!("{name} {problem}"))
+    }
+
+    /// An agent without generations does not report its room. If that is too small, the volume shows the problem later.
+    pub(super) fn take_room(&mut self, node: NodeId, bytes: Bytes) -> Result<(), String> {
+        let (view, name) = (self.view, self.view.node_name(node));
+        if bytes == Bytes(0) {
+            return Ok(());
+        }
+        if !view.is_connected(node) {
+            return Err(format!("{name} is not connected"));
+        }
+        let Some(disk) = view.state.volumes.disk(node) else { return Ok(()) };
+        if let Some(problem) = &disk.problem {
+            return Err(format!("{name}: {problem}"));
+        }
+        let promised = self.promised.get_or_insert_with(|| promised(&view)).entry(node).or_default();
+        let room = disk.room - *promised;
+        if room < bytes {
+            return Err(format!(
+                "it needs {bytes}, but the disk of {name} has room for {} MiB; lower the size, or make room",
+                room.0 >> 20
+            ));
+        }
+        *promised += bytes;
+        Ok(())
+    }
+}
+
+fn promised(view: &ClusterView<'_>) -> BTreeMap<NodeId, Bytes> {
+    let growth = view.model.volumes.iter().map(|(key, record)| {
+        let actual = view.recorded_file(key).map_or(record.size, |file| file.size);
+        (record.node, view.wanted_size(key) - actual)
+    });
+    // A target allocates the space when the copy begins.
+    let stopping = view.model.operations.values().filter(|running| running.phase == OperationPhase::Stopping);
+    let moves =
+        stopping.filter_map(|running| running.transfer()).filter(|transfer| transfer.source == TransferSource::Nodes);
+    let mut promised: BTreeMap<NodeId, Bytes> = BTreeMap::new();
+    for (node, bytes) in
+        growth.chain(moves.flat_map(|transfer| transfer.volumes.values().map(|next| (next.node, next.size))))
+    {
+        *promised.entry(node).or_default() += bytes;
+    }
+    promised
+}
+
+/// An empty volume must not take the place of data that the state has lost track of.
+fn check_name_is_free(view: &ClusterView<'_>, key: &str) -> Result<(), String> {
+    let volumes = &view.state.volumes;
+    if let Some(running) = view.model.operation_on(key) {
+        return Err(running.lock_message(view.model));
+    }
+    if volumes.deletions_of(key).any(|(file, _)| volumes.is_being_deleted(file)) {
+        return Err(format!("the data of volume {key} is being deleted; retry in a moment"));
+    }
+    let orphans = volumes.files(key).filter_map(|(node, file)| Some((node, view.orphaned_file(node, file)?)));
+    if let Some((node, Orphan { id, .. })) =
+        orphans.filter(|(_, orphan)| orphan.expires.is_none()).max_by_key(|(_, orphan)| orphan.generation())
+    {
+        return Err(format!(
+            "volume {key} is not recorded, but {} has data of it. Take that with `bellows orphan adopt {id}`, delete it with `bellows orphan rm {id}`, or choose another name",
+            view.node_name(node)
+        ));
+    }
+    match view.model.incarnation > 1 && view.may_miss_replicas() {
+        true => Err(format!("nodes that may have data of volume {key} have not reported yet; retry in a few seconds")),
+        false => Ok(()),
+    }
+}
+
+/// After a restore, any node may have volumes that the backup lacks.
+fn unchecked_nodes(view: &ClusterView<'_>, key: &str) -> Option<String> {
+    let unreported = view.state.nodes().map(|(node, _)| node).filter(|node| view.state.volumes.disk(*node).is_none());
+    let unknown = view.state.unknown_nodes.values().map(|node| node.name.clone());
+    let names: Vec<String> =
+        unreported.map(|node| view.node_name(node).into_owned()).chain(unknown).take(MAX_NAMED).collect();
+    (view.model.incarnation > 1 && !names.is_empty()).then(|| {
+        format!(
+            "volume {key} starts empty. The cluster was restored once, and {} did not report volumes: earlier data there will show in `bellows orphan ls`",
+            names.join(", ")
+        )
+    })
+}

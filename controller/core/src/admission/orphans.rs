@@ -1,0 +1,128 @@
+//! Admits the adoption or removal of what nodes have and the declared state lacks.
+
+use std::collections::BTreeMap;
+
+use bellows_types::app::Scale;
+use bellows_types::volume::{HeldVolume, VolumeFileState};
+use bellows_types::{AppSpec, NodeId};
+
+use super::apps::{check_permitted, declaration};
+use super::transfers::{plan_adoption, require_connected, require_unused};
+use super::{Admission, AdmissionContext, AdmittedAction};
+use crate::context::ClusterView;
+use crate::model::command::{AdoptedRevision, Change, Refusal};
+use crate::model::object_key;
+use crate::model::volumes::{VolumeRecord, key_in_command, volume_keys};
+use crate::orphans::{Orphan, OrphanKind, OrphanSubject};
+use crate::state::replica::Replica;
+
+pub(super) fn adopt(ctx: &AdmissionContext<'_>, orphan: &Orphan<'_>) -> Result<Admission, Refusal> {
+    let (view, id) = (&ctx.view, &orphan.id);
+    match orphan.subject {
+        OrphanSubject::Replicas { spec: None, .. } => Err(Refusal::Conflict(format!(
+            "the agent that runs {id} is too old to send its spec; upgrade it, or run `bellows orphan rm {id}` and apply the app's file"
+        ))),
+        OrphanSubject::Replicas { ref all, newest, spec: Some(spec) } => {
+            let mut admission = adopt_revision(ctx, newest, spec, all.len())?;
+            if view.model.app_named(spec).is_some_and(|known| known.id != newest.app) {
+                admission.notices.push(format!(
+                    "its replicas have the id of another app and do not count; `bellows orphan rm {id}` stops them"
+                ));
+            }
+            Ok(admission)
+        }
+        OrphanSubject::File(node, file) => match as_record(view, node, file) {
+            Some(record) => {
+                let volumes = BTreeMap::from([(file.label.key.clone(), record)]);
+                view.model.check_adoption(None, &volumes).map(|()| Change::Adopt { revision: None, volumes }.into())
+            }
+            None => plan_adoption(view, node, file).map(Admission::from),
+        },
+        OrphanSubject::Node(node) => {
+            view.model.check_node_adoption(node).map(|()| Change::AdoptNode(node.clone()).into())
+        }
+    }
+}
+
+/// The newest data of a volume keeps its generation, so the replica that uses it does not have to stop.
+fn as_record(view: &ClusterView<'_>, node: NodeId, file: &HeldVolume) -> Option<VolumeRecord> {
+    let (key, id, generation) = (&file.label.key, file.label.id, file.label.generation);
+    let is_newest = file.state == VolumeFileState::Active
+        && view.newest_generation(key).is_some_and(|(newest, _)| newest == generation)
+        && view.model.volumes.get(key).is_none_or(|record| record.generation < generation);
+    is_newest.then_some(VolumeRecord { id, generation, node, size: file.size, ..VolumeRecord::default() })
+}
+
+fn adopt_revision(
+    ctx: &AdmissionContext<'_>,
+    newest: &Replica,
+    spec: &AppSpec,
+    running: usize,
+) -> Result<Admission, Refusal> {
+    let view = &ctx.view;
+    check_permitted(ctx, spec)?;
+    let mut spec = spec.clone();
+    // `bellows scale` does not change the spec that agents have.
+    if let (false, Scale::Fixed { replicas }) = (spec.mounts.has_one_writer(), &mut spec.scale) {
+        *replicas = (*replicas).max(u32::try_from(running).unwrap_or(u32::MAX));
+    }
+    let in_use = |key: String| {
+        as_record(view, newest.node, view.state.volumes.active_on(&key, newest.node)?).map(|record| (key, record))
+    };
+    let volumes = volume_keys(&spec).filter_map(in_use).collect();
+    let notices = missing_parts(view, &spec);
+    let revision =
+        AdoptedRevision { app: newest.app, number: newest.revision, declaration: declaration(view, spec, None) };
+    view.model.check_adoption(Some(&revision), &volumes)?;
+    Ok(Admission { notices, ..Change::Adopt { revision: Some(revision), volumes }.into() })
+}
+
+/// Running replicas have their image and secrets, but new ones need them from the cluster.
+fn missing_parts(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
+    let has_image =
+        view.model.find_image(&spec.image_digest).is_some() || view.model.used_images().contains(&spec.image_digest);
+    let image = (!has_image).then(|| {
+        format!(
+            "the cluster lacks the image {}, so replicas start only on nodes that have it; load or pull it again",
+            spec.image
+        )
+    });
+    let secrets = spec.mounts.secrets.iter().map(|mount| (object_key(&spec.tenant, &mount.name), mount.version));
+    let lost = secrets.filter(|(key, version)| view.model.secret_version(key, *version).is_none()).map(|(key, _)| {
+        format!(
+            "the cluster lacks its version of secret {key}, so no new replica can start; run `bellows secret set {}`",
+            key_in_command(&key)
+        )
+    });
+    image.into_iter().chain(lost).collect()
+}
+
+pub(super) fn remove(view: &ClusterView<'_>, orphan: &Orphan<'_>) -> Result<Admission, Refusal> {
+    match orphan.subject {
+        OrphanSubject::Replicas { ref all, .. } => {
+            Ok(AdmittedAction::StopReplicas(all.iter().map(|replica| replica.id).collect()).into())
+        }
+        OrphanSubject::File(_, file) if orphan.kind == OrphanKind::Move => undo_move(view, &file.label.key, &orphan.id),
+        OrphanSubject::File(node, file) => {
+            view.model.require_unlocked(&file.label.key)?;
+            require_connected(view, node)?;
+            if file.state == VolumeFileState::Active {
+                require_unused(view, &file.label.key, node)?;
+            }
+            Ok(AdmittedAction::DeleteFile(node, file.label.clone(), file.state).into())
+        }
+        OrphanSubject::Node(node) => Ok(Change::RejectNode(node.clone()).into()),
+    }
+}
+
+/// Returns to the recorded data. The newer data is set aside, because it has the latest writes.
+fn undo_move(view: &ClusterView<'_>, key: &str, id: &str) -> Result<Admission, Refusal> {
+    let record = view.model.volumes.get(key).ok_or_else(|| Refusal::unknown_volume(key))?;
+    let Some(recorded) = view.state.volumes.file(key, record.node, record.generation) else {
+        let (node, volume) = (view.node_name(record.node), key_in_command(key));
+        return Err(Refusal::Conflict(format!(
+            "{node} does not report the recorded data of volume {key}, so this may be the only data. Run `bellows orphan adopt {id}`, or `bellows volume restore {volume} FILE`"
+        )));
+    };
+    plan_adoption(view, record.node, recorded).map(Admission::from)
+}

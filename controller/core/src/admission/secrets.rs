@@ -1,0 +1,45 @@
+//! Admits changes of secrets. The caller has sealed the value, so the core never sees it.
+
+use super::{Admission, AdmittedAction, require_feature_level, start};
+use crate::context::ClusterView;
+use crate::model::command::{Change, OperationStart, Outcome, Refusal};
+use crate::model::operations::Work;
+use crate::model::{App, SealedSecret, split_key};
+
+/// Without a value, the newest version is released to apps that lack it.
+pub(super) fn set(
+    view: &ClusterView<'_>,
+    key: String,
+    value: Option<SealedSecret>,
+    fits_variable: bool,
+) -> Result<Admission, Refusal> {
+    let name = split_key(&key).1;
+    let wants_variable =
+        |app: &&App| app.current.spec.mounts.secrets.iter().any(|mount| mount.name == name && !mount.env.is_empty());
+    if let Some(app) = view.model.secret_users(&key).find(wants_variable).filter(|_| !fits_variable) {
+        return Err(not_a_variable("value", name, &app.current.spec.name));
+    }
+    require_feature_level(view, 2)?;
+    if value.is_none() && view.model.apps_behind_secret(&key).next().is_none() {
+        return Ok(AdmittedAction::Answer(Outcome::Done).into());
+    }
+    let has_users = view.model.secret_users(&key).next().is_some();
+    // Below level 3 there are no operations. The leader that commits the version releases it, so the same value is stored again.
+    if view.feature_level() < 3 || !has_users {
+        let value = value.or_else(|| view.model.newest_secret(&key).map(|newest| newest.value.clone()));
+        return Ok(Change::SetSecret { key, value }.into());
+    }
+    let with = value.map(|value| Change::SetSecret { key: key.clone(), value: Some(value) });
+    Ok(OperationStart { with, ..start(view, Work::SecretRollout(key)) }.into())
+}
+
+pub(super) fn remove(view: &ClusterView<'_>, key: String) -> Result<Change, Refusal> {
+    view.model.check_secret_removal(&key)?;
+    Ok(if view.feature_level() >= 3 { Change::RemoveSecret { key } } else { Change::SetSecret { key, value: None } })
+}
+
+pub(super) fn not_a_variable(field: &str, secret: &str, app: &str) -> Refusal {
+    Refusal::BadSpec(format!(
+        "{field}: secret {secret} is binary or larger than 32 KiB, but app {app} wants it as a variable; remove `env` to mount it as a file"
+    ))
+}

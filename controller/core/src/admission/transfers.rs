@@ -1,0 +1,239 @@
+//! Admits moves, restores and removals of volumes. Everything that can be checked is checked before an app is stopped.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bellows_types::volume::HeldVolume;
+use bellows_types::{AppSpec, Bytes, Millis, NodeId, Timestamp};
+
+use super::nodes_for_volumes::VolumePlanner;
+use super::{OPERATION_TIME, require_feature_level, start};
+use crate::context::ClusterView;
+use crate::model::command::{Change, NodeState, OperationStart, Refusal};
+use crate::model::operations::{Transfer, TransferSource, Work};
+use crate::model::volumes::{VolumeRecord, key_in_command};
+use crate::state::replica::OwnershipStatus;
+
+/// A transfer gets the time that its whole size takes at 1 MiB/s.
+const BYTES_PER_MILLISECOND: u64 = 1_024;
+
+/// Moves a volume with the others of its app. Returns `None` if all of them are on the requested node.
+pub fn plan_move(view: &ClusterView<'_>, key: &str, node: Option<NodeId>) -> Result<Option<OperationStart>, Refusal> {
+    require_feature_level(view, 3)?;
+    let own = view.model.volumes.get(key).ok_or_else(|| Refusal::unknown_volume(key))?;
+    let all = with_others_of_app(view, key);
+    let moved: BTreeMap<_, _> = all
+        .iter()
+        .filter(|(_, record)| Some(record.node) != node)
+        .map(|(key, record)| (key.clone(), *record))
+        .collect();
+    if moved.is_empty() {
+        return Ok(None);
+    }
+    moved.iter().try_for_each(|(key, record)| check_source(view, key, record))?;
+    let bytes = moved.values().fold(Bytes(0), |sum, record| sum + record.size);
+    let is_taken = |node| all.values().any(|record| record.node == node);
+    let mut planner = VolumePlanner::new(*view);
+    let to = match node {
+        // The app is bound to that node already.
+        Some(node) if is_taken(node) => {
+            require_generations(view, node).and_then(|()| planner.take_room(node, bytes)).map(|()| node)
+        }
+        _ => choose_target(view, key, bytes, node, |node| {
+            is_taken(node).then(|| format!("{} has it now", view.node_name(node)))
+        }),
+    };
+    let to = to.map_err(|problem| {
+        Refusal::Conflict(format!("volume {key} cannot leave {}: {problem}", view.node_name(own.node)))
+    })?;
+    let next = |(key, record): (String, VolumeRecord)| {
+        (key, VolumeRecord { id: record.id, node: to, size: record.size, ..VolumeRecord::default() })
+    };
+    Ok(Some(transfer(view, TransferSource::Nodes, to, moved.into_iter().map(next).collect())))
+}
+
+/// A restore stays on the node of the app's volumes, unless that is gone.
+pub(super) fn plan_restore(
+    view: &ClusterView<'_>,
+    key: &str,
+    node: Option<NodeId>,
+    size: Bytes,
+    upload: u64,
+) -> Result<OperationStart, Refusal> {
+    require_feature_level(view, 3)?;
+    check_replaceable(view, key)?;
+    let own = view.model.volumes.get(key).copied().unwrap_or_default();
+    let size = size.max(own.size);
+    let refuse = |problem| Refusal::Conflict(format!("volume {key} cannot be restored: {problem}"));
+    let to = match with_others_of_app(view, key).values().map(|record| record.node).find(|node| !view.is_gone(*node)) {
+        Some(home) if node.is_some_and(|node| node != home) && view.is_connected(home) => {
+            let (home, volume) = (view.node_name(home), key_in_command(key));
+            Err(format!(
+                "the app's volumes are on {home}, which is running; leave out --node, or run `bellows volume move {volume} NODE` first"
+            ))
+        }
+        Some(home) if !view.is_connected(home) => {
+            Err(format!("{} is silent, but not lost yet; retry in a few seconds", view.node_name(home)))
+        }
+        Some(home) => require_generations(view, home)
+            .and_then(|()| VolumePlanner::new(*view).take_room(home, size))
+            .map(|()| home),
+        None => choose_target(view, key, size, node, |_| None),
+    };
+    let to = to.map_err(refuse)?;
+    let next = VolumeRecord { id: own.id, node: to, size, ..VolumeRecord::default() };
+    Ok(transfer(view, TransferSource::Upload(upload), to, [(key.to_owned(), next)].into()))
+}
+
+/// Makes a file the volume's data under a new generation.
+pub(super) fn plan_adoption(
+    view: &ClusterView<'_>,
+    node: NodeId,
+    file: &HeldVolume,
+) -> Result<OperationStart, Refusal> {
+    let (key, generation) = (&file.label.key, file.label.generation);
+    check_replaceable(view, key)?;
+    require_connected(view, node)?;
+    let id = view.model.volumes.get(key).map_or(file.label.id, |record| record.id);
+    let next = VolumeRecord { id, node, size: file.size, adopted_from: Some(generation), ..VolumeRecord::default() };
+    Ok(transfer(view, TransferSource::File(generation), node, [(key.clone(), next)].into()))
+}
+
+pub(super) fn drain(view: &ClusterView<'_>, node: NodeId, deadline: Timestamp) -> Result<OperationStart, Refusal> {
+    require_feature_level(view, 3)?;
+    let mut time = OPERATION_TIME;
+    for key in view.model.volumes_on(node) {
+        time += transfer_time(view.model.volumes[key].size);
+        if view.model.operation_on(key).is_none() {
+            plan_move(view, key, None)?;
+        }
+    }
+    let with = Some(Change::SetNodeState { node, state: NodeState::Draining { deadline } });
+    Ok(OperationStart { deadline: view.now + time, with, ..start(view, Work::Drain(node)) })
+}
+
+/// The data of a removed node stays on its server.
+pub(super) fn remove(view: &ClusterView<'_>, key: String) -> Result<Change, Refusal> {
+    view.model.check_volume_removal(&key)?;
+    let record = view.model.volumes[&key];
+    if view.model.nodes.contains_key(&record.node) {
+        require_connected(view, record.node)?;
+        require_unused(view, &key, record.node)?;
+    }
+    Ok(match view.feature_level() {
+        3.. => Change::RemoveVolume { key },
+        _ => Change::SetVolumes { description: format!("volume {key} removed"), volumes: [(key, None)].into() },
+    })
+}
+
+pub(super) fn require_connected(view: &ClusterView<'_>, node: NodeId) -> Result<(), Refusal> {
+    let name = view.node_name(node);
+    match view.is_connected(node) {
+        true => Ok(()),
+        false => Err(Refusal::Conflict(format!(
+            "{name} has the data and is not connected; start its agent, or run `bellows node rm {name}` if it is gone"
+        ))),
+    }
+}
+
+pub(super) fn require_unused(view: &ClusterView<'_>, key: &str, node: NodeId) -> Result<(), Refusal> {
+    check_no_orphan_uses(view, key)?;
+    view.volume_user_on(key, node).map_or(Ok(()), |replica| {
+        Err(Refusal::Conflict(format!("replica {} still uses volume {key}; retry when it has stopped", replica.id)))
+    })
+}
+
+fn transfer(
+    view: &ClusterView<'_>,
+    source: TransferSource,
+    to: NodeId,
+    volumes: BTreeMap<String, VolumeRecord>,
+) -> OperationStart {
+    let unreachable = |key: &String| {
+        view.model.volumes.get(key).filter(|record| record.is_created() && !view.is_connected(record.node))
+    };
+    let warning = volumes.keys().find_map(unreachable).map(|record| {
+        format!(
+            "{} is unreachable, so the old replica may still run and write there. When that node returns, its replica is stopped and its data is kept (`bellows orphan ls`)",
+            view.node_name(record.node)
+        )
+    });
+    let time = volumes.values().fold(Millis(0), |sum, record| sum + transfer_time(record.size));
+    let work = Work::Transfer(Transfer { source, to, volumes, keep_replaced: warning.is_some() });
+    OperationStart { deadline: view.now + time, warning, ..start(view, work) }
+}
+
+fn transfer_time(size: Bytes) -> Millis {
+    OPERATION_TIME + Millis(size.0 / BYTES_PER_MILLISECOND)
+}
+
+fn with_others_of_app(view: &ClusterView<'_>, key: &str) -> BTreeMap<String, VolumeRecord> {
+    let keys: BTreeSet<String> =
+        view.volume_user(key).into_iter().flat_map(|app| app.volume_keys()).chain([key.to_owned()]).collect();
+    keys.into_iter().filter_map(|key| view.model.volumes.get(&key).map(|record| (key, *record))).collect()
+}
+
+fn choose_target(
+    view: &ClusterView<'_>,
+    key: &str,
+    bytes: Bytes,
+    requested: Option<NodeId>,
+    veto: impl Fn(NodeId) -> Option<String>,
+) -> Result<NodeId, String> {
+    let without_app = AppSpec::default();
+    let spec = view.volume_user(key).map_or(&without_app, |app| &app.current.spec);
+    let mut planner = VolumePlanner::new(*view);
+    match requested {
+        Some(node) => {
+            require_generations(view, node).and_then(|()| planner.take_node(node, spec, bytes)).map(|()| node)
+        }
+        None => planner.choose(spec, bytes, |node| veto(node).or_else(|| require_generations(view, node).err())),
+    }
+}
+
+fn require_generations(view: &ClusterView<'_>, node: NodeId) -> Result<(), String> {
+    let name = view.node_name(node);
+    match (view.is_connected(node), view.state.volumes.disk(node)) {
+        (false, _) => Err(format!("{name} is not connected")),
+        (true, None) => Err(format!("the agent of {name} is too old to move and restore volumes safely; upgrade it")),
+        (true, Some(_)) => Ok(()),
+    }
+}
+
+fn check_source(view: &ClusterView<'_>, key: &str, record: &VolumeRecord) -> Result<(), Refusal> {
+    check_replaceable(view, key)?;
+    if let Some(problem) = view.lost_data(key, record) {
+        return Err(Refusal::Conflict(problem));
+    }
+    let volume = key_in_command(key);
+    let problem = match require_generations(view, record.node) {
+        Err(problem) if view.is_gone(record.node) => {
+            format!("{problem}. If it is gone, run `bellows volume restore {volume} FILE`")
+        }
+        Err(problem) => problem,
+        Ok(()) if !record.is_created() || view.recorded_file(key).is_none() => {
+            "it is not ready yet; retry in a moment".to_owned()
+        }
+        Ok(()) => return Ok(()),
+    };
+    Err(Refusal::Conflict(format!("volume {key} cannot be moved: {problem}")))
+}
+
+fn check_replaceable(view: &ClusterView<'_>, key: &str) -> Result<(), Refusal> {
+    view.model.require_unlocked(key)?;
+    if view.model.incarnation > 1 && view.may_miss_replicas() {
+        return Err(Refusal::Conflict(format!(
+            "nodes that may have newer data of volume {key} have not reported yet; retry in a few seconds"
+        )));
+    }
+    check_no_orphan_uses(view, key)
+}
+
+/// The leader never stops an orphan, so an operation would wait for it until its deadline.
+fn check_no_orphan_uses(view: &ClusterView<'_>, key: &str) -> Result<(), Refusal> {
+    let holders = view.state.volumes.active_files(key).map(|(node, _)| node).filter(|node| !view.is_gone(*node));
+    let mut users = holders.flat_map(|node| view.volume_users_on(key, node));
+    users.find(|replica| replica.ownership == OwnershipStatus::Orphan).map_or(Ok(()), |orphan| {
+        let id = orphan.id;
+        Err(Refusal::Conflict(format!("replica {id} uses volume {key} and belongs to no recorded release; adopt or remove it first (`bellows orphan ls`)")))
+    })
+}

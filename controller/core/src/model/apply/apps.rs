@@ -1,0 +1,267 @@
+//! Commands that declare, scale and remove apps.
+
+use std::collections::BTreeMap;
+
+use super::{Application, POLICIES, forget_oldest};
+use crate::effect::EventKind;
+use crate::ids::{AppId, Generation, NodeId, RevisionNumber, SpecDigest};
+use crate::limits::MAX_REPLICAS;
+use crate::model::checks::{check_fields, check_generation};
+use crate::model::command::{AppDeclaration, Decision, Outcome, Refusal};
+use crate::model::release::next_wanted;
+use crate::model::{App, CountRecord, Revision};
+use bellows_types::app::{AppSpec, Autoscaling, Scale};
+use bellows_types::reason::Reason;
+
+/// With the current and the previous one, ten revisions are kept.
+const MAX_EARLIER_REVISIONS: usize = 8;
+
+impl Application<'_> {
+    /// Changes nothing before all checks have passed.
+    pub(super) fn apply_apps(
+        &mut self,
+        apps: &[AppDeclaration],
+        new_volumes: &BTreeMap<String, NodeId>,
+    ) -> Result<Outcome, Refusal> {
+        self.model.check_apps(apps, new_volumes, true)?;
+        new_volumes.iter().for_each(|(key, node)| self.add_volume(key, *node));
+        let outcomes = apps.iter().map(|app| self.declare(&app.spec, app.digest, None));
+        let mut outcomes = outcomes.collect::<Result<Vec<_>, _>>()?;
+        if outcomes.len() == 1 {
+            return Ok(outcomes.remove(0));
+        }
+        let changed = outcomes.into_iter().filter_map(|outcome| match outcome {
+            Outcome::App { app, generation, changed: true } => Some((app, generation)),
+            _ => None,
+        });
+        Ok(Outcome::Apps { changed: changed.collect() })
+    }
+
+    pub(super) fn apply_app(
+        &mut self,
+        spec: &AppSpec,
+        digest: SpecDigest,
+        expected: Option<Generation>,
+    ) -> Result<Outcome, Refusal> {
+        check_fields(spec)?;
+        if let Some(conflict) = self.model.find_route_conflict(spec) {
+            return Err(Refusal::BadSpec(conflict));
+        }
+        self.declare(spec, digest, expected)
+    }
+
+    fn declare(
+        &mut self,
+        spec: &AppSpec,
+        digest: SpecDigest,
+        expected: Option<Generation>,
+    ) -> Result<Outcome, Refusal> {
+        match self.model.app_named(spec).map(|app| app.id) {
+            None => self.create_app(spec, digest, expected),
+            Some(id) => self.change_app(id, spec, digest, expected),
+        }
+    }
+
+    fn create_app(
+        &mut self,
+        spec: &AppSpec,
+        digest: SpecDigest,
+        expected: Option<Generation>,
+    ) -> Result<Outcome, Refusal> {
+        check_generation(&spec.name, Generation(0), expected)?;
+        self.model.last_app.0 += 1;
+        let first = self.revision(spec, digest, RevisionNumber(1));
+        Ok(self.insert_app(self.model.last_app, first, RevisionNumber(0)))
+    }
+
+    /// Its generation and its next revision continue after `skipped_revision`.
+    pub(super) fn insert_app(&mut self, id: AppId, current: Revision, skipped_revision: RevisionNumber) -> Outcome {
+        let spec = current.spec.clone();
+        let wanted = next_wanted(&spec.scale, 0);
+        let generation = Generation(u64::from(skipped_revision.0) + 1);
+        let app = App {
+            id,
+            generation,
+            current,
+            previous: None,
+            last_good: None,
+            wanted,
+            counted: self.count_record(count_reason(&spec.scale, None, wanted)),
+            address: self.model.take_address(id),
+            earlier: Vec::new(),
+            skipped_revision,
+        };
+        self.model.replace_routes(id, None, Some(&spec));
+        self.model.apps.insert(id, app);
+        self.model.app_names.insert((spec.tenant.clone(), spec.name.clone()), id);
+        let text = format!("app {} declared with {wanted} wanted", spec.name);
+        self.audit(EventKind::AppChanged, Some(id), None, "declared", text);
+        Outcome::App { app: id, generation, changed: true }
+    }
+
+    pub(super) fn revision(&self, spec: &AppSpec, digest: SpecDigest, number: RevisionNumber) -> Revision {
+        let (spec, at, by) = (Box::new(spec.clone()), self.command.at, self.command.by.clone());
+        Revision { number, runs_since: number, same_as: Vec::new(), proven: false, digest, spec, at, by }
+    }
+
+    fn change_app(
+        &mut self,
+        id: AppId,
+        spec: &AppSpec,
+        digest: SpecDigest,
+        expected: Option<Generation>,
+    ) -> Result<Outcome, Refusal> {
+        let app = self.app(id);
+        check_generation(&spec.name, app.generation, expected)?;
+        Ok(self.release(id, spec, digest, app.next_revision()))
+    }
+
+    /// Gives an app this spec, under this number if it is another one.
+    pub(super) fn release(&mut self, id: AppId, spec: &AppSpec, digest: SpecDigest, number: RevisionNumber) -> Outcome {
+        let app = self.app(id);
+        if app.is_as_declared(spec) {
+            return Outcome::App { app: id, generation: app.generation, changed: false };
+        }
+        let wanted = next_wanted(&spec.scale, app.wanted);
+        let same_spec = *app.current.spec == *spec;
+        let same_program = app.current.spec.runs_same(spec);
+        let next = (!same_spec).then(|| app.inherit(self.revision(spec, digest, number)));
+        let recounted = wanted != app.wanted || app.current.spec.scale != spec.scale;
+        let counted = recounted.then(|| self.count_record(count_reason(&spec.scale, Some(app.wanted), wanted)));
+        if let Some(next) = next {
+            self.replace_revision(id, next);
+        }
+        let app = self.app_mut(id);
+        app.generation.0 += 1;
+        app.wanted = wanted;
+        app.counted = counted.unwrap_or_else(|| app.counted.clone());
+        let generation = app.generation;
+        let text = format!("app {} is at revision {}, {wanted} wanted", spec.name, app.current.number);
+        let code = if same_program { "changed" } else { "new_revision" };
+        self.audit(EventKind::AppChanged, Some(id), None, code, text);
+        Outcome::App { app: id, generation, changed: true }
+    }
+
+    fn replace_revision(&mut self, id: AppId, next: Revision) {
+        let spec = next.spec.clone();
+        let app = self.app_mut(id);
+        if next.proven {
+            app.last_good = Some(next.clone());
+        }
+        let before = std::mem::replace(&mut app.current, next);
+        self.model.replace_routes(id, Some(&before.spec), Some(&spec));
+        let app = self.app_mut(id);
+        app.earlier.extend(app.previous.replace(before));
+        forget_oldest(&mut app.earlier, MAX_EARLIER_REVISIONS);
+    }
+
+    pub(super) fn scale_app(
+        &mut self,
+        tenant: &str,
+        name: &str,
+        replicas: u32,
+        expected: Option<Generation>,
+    ) -> Result<Outcome, Refusal> {
+        let id = self.model.find_app(tenant, name)?.id;
+        let app = self.app(id);
+        let (before, generation) = (app.wanted, app.generation);
+        check_generation(name, generation, expected)?;
+        if let Scale::Auto(bounds) = &app.current.spec.scale {
+            return Err(Refusal::ScaledByPolicy { name: name.to_owned(), min: bounds.min, max: bounds.max });
+        }
+        if replicas > MAX_REPLICAS {
+            return Err(Refusal::BadSpec(format!("{replicas} replicas are too many; use at most {MAX_REPLICAS}")));
+        }
+        if replicas > 1 && app.current.spec.mounts.has_one_writer() {
+            return Err(Refusal::BadSpec(format!(
+                "app {name} has a volume with one writer; use 0 or 1 replicas, or set `shared: true` on the volume"
+            )));
+        }
+        if before == replicas {
+            return Ok(Outcome::App { app: id, generation, changed: false });
+        }
+        let counted = self.count_record(Reason::new("scaled", format!("scaled from {before} to {replicas}")));
+        let generation = Generation(generation.0 + 1);
+        let app = self.app_mut(id);
+        (app.wanted, app.counted, app.generation) = (replicas, counted, generation);
+        let text = format!("app {name} scaled from {before} to {replicas}");
+        self.audit(EventKind::Scaled, Some(id), None, "declared", text);
+        Ok(Outcome::App { app: id, generation, changed: true })
+    }
+
+    pub(super) fn remove_app(
+        &mut self,
+        tenant: &str,
+        name: &str,
+        expected: Option<Generation>,
+    ) -> Result<Outcome, Refusal> {
+        let id = self.model.find_app(tenant, name)?.id;
+        let generation = self.app(id).generation;
+        check_generation(name, generation, expected)?;
+        if let Some(app) = self.model.apps.remove(&id) {
+            self.model.replace_routes(id, Some(&app.current.spec), None);
+            self.model.release_address(app.address);
+        }
+        self.model.app_names.remove(&(tenant.to_owned(), name.to_owned()));
+        self.audit(EventKind::AppChanged, Some(id), None, "removed", format!("app {name} removed"));
+        Ok(Outcome::App { app: id, generation: Generation(generation.0 + 1), changed: true })
+    }
+
+    /// Ignored if the app has a declared count by now.
+    pub(super) fn record_wanted(&mut self, app: AppId, decision: &Decision) {
+        let Some(app) = self.model.apps.get_mut(&app) else {
+            return;
+        };
+        if matches!(app.current.spec.scale, Scale::Auto(_)) {
+            app.wanted = decision.replicas;
+            app.counted = CountRecord { at: decision.at, by: POLICIES.to_owned(), why: decision.why.clone() };
+        }
+    }
+
+    fn count_record(&self, why: Reason) -> CountRecord {
+        CountRecord { at: self.command.at, by: self.command.by.clone(), why }
+    }
+
+    /// Ignored if another program was declared meanwhile.
+    pub(super) fn record_good(&mut self, id: AppId, revision: RevisionNumber) {
+        if let Some(app) = self.model.apps.get_mut(&id).filter(|app| app.current.runs_like(revision)) {
+            app.current.proven = true;
+            app.last_good = Some(app.current.clone());
+        }
+    }
+
+    pub(super) fn roll_back(&mut self, id: AppId, revision: RevisionNumber) -> Result<(), Refusal> {
+        let on_trial = self.model.apps.get(&id).filter(|app| app.current.number == revision);
+        let Some(good) = on_trial.and_then(App::fallback).cloned() else {
+            return Ok(());
+        };
+        let text = format!("revision {revision} did not work in time; back to revision {}", good.number);
+        self.audit(EventKind::AppChanged, Some(id), None, "rolled_back", text);
+        self.change_app(id, &good.spec, good.digest, None).map(drop)
+    }
+
+    fn app(&self, id: AppId) -> &App {
+        self.model.apps.get(&id).expect("every id in app_names has its app")
+    }
+
+    fn app_mut(&mut self, id: AppId) -> &mut App {
+        self.model.apps.get_mut(&id).expect("every id in app_names has its app")
+    }
+}
+
+/// Returns why an app file leads to this count.
+fn count_reason(scale: &Scale, before: Option<u32>, wanted: u32) -> Reason {
+    match (scale, before) {
+        (Scale::Fixed { .. }, None) => Reason::new("declared", format!("declared with {wanted}")),
+        (Scale::Fixed { .. }, Some(before)) => {
+            Reason::new("declared", format!("declared with {wanted}, {before} before"))
+        }
+        (Scale::Auto(Autoscaling { min, max, .. }), None) => {
+            Reason::new("lower_bound", format!("policies decide between {min} and {max}, starting with {wanted}"))
+        }
+        (Scale::Auto(Autoscaling { min, max, .. }), Some(before)) => Reason::new(
+            "bounds_changed",
+            format!("policies decide between {min} and {max} from now on, {before} before"),
+        ),
+    }
+}

@@ -1,0 +1,82 @@
+//! Commands that add, change and remove nodes.
+
+use std::collections::BTreeMap;
+
+use super::{Application, forget_oldest, state_name};
+use crate::effect::EventKind;
+use crate::ids::NodeId;
+use crate::limits::MAX_REMOVED_NODES;
+use crate::model::command::{NodeState, Outcome, Refusal};
+use crate::model::{Node, RemovedNode};
+
+impl Application<'_> {
+    pub(super) fn join(
+        &mut self,
+        name: &str,
+        machine: &str,
+        labels: BTreeMap<String, String>,
+    ) -> Result<Outcome, Refusal> {
+        let known = self.model.node_names.get(name);
+        if let Some(node) = known.and_then(|id| self.model.nodes.get_mut(id)) {
+            if node.machine != machine {
+                return Err(Refusal::NodeNameTaken { name: name.to_owned() });
+            }
+            node.labels = labels;
+            return Ok(Outcome::Node { node: node.id });
+        }
+        self.model.last_node.0 += 1;
+        Ok(self.insert_node(self.model.last_node, name, machine, labels))
+    }
+
+    pub(super) fn insert_node(
+        &mut self,
+        id: NodeId,
+        name: &str,
+        machine: &str,
+        labels: BTreeMap<String, String>,
+    ) -> Outcome {
+        let (name, machine) = (name.to_owned(), machine.to_owned());
+        let text = format!("node {name} joined");
+        let node = Node { id, name, machine, labels, state: NodeState::Active, joined: self.command.at };
+        self.model.node_names.insert(node.name.clone(), id);
+        self.model.nodes.insert(id, node);
+        self.audit(EventKind::NodeChanged, None, Some(id), "joined", text);
+        Outcome::Node { node: id }
+    }
+
+    pub(super) fn set_node_state(&mut self, id: NodeId, state: NodeState) -> Result<Outcome, Refusal> {
+        let Some(node) = self.model.nodes.get_mut(&id) else {
+            return Err(unknown_node(id));
+        };
+        let changed = node.state != state;
+        node.state = state;
+        let text = format!("node {} is now {}", node.name, state_name(state));
+        if changed {
+            self.audit(EventKind::NodeChanged, None, Some(id), state_name(state), text);
+        }
+        Ok(Outcome::Node { node: id })
+    }
+
+    pub(super) fn remove_node(&mut self, id: NodeId) -> Result<Outcome, Refusal> {
+        let Some(node) = self.model.nodes.remove(&id) else {
+            return Err(unknown_node(id));
+        };
+        self.model.node_names.remove(&node.name);
+        // These volumes have no data yet, so the next `apply` may choose another node.
+        self.model.volumes.retain(|_, volume| volume.node != id || volume.is_created());
+        self.model.replaced.retain(|file, _| file.node != id);
+        self.record_removal(id, node.name);
+        Ok(Outcome::Node { node: id })
+    }
+
+    pub(super) fn record_removal(&mut self, id: NodeId, name: String) {
+        self.audit(EventKind::NodeChanged, None, Some(id), "removed", format!("node {name} removed"));
+        let (at, by) = (self.command.at, self.command.by.clone());
+        self.model.removed.push(RemovedNode { id, name, at, by });
+        forget_oldest(&mut self.model.removed, MAX_REMOVED_NODES);
+    }
+}
+
+fn unknown_node(id: NodeId) -> Refusal {
+    Refusal::UnknownNode { name: id.to_string(), nearest: None }
+}

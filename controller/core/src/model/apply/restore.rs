@@ -1,0 +1,114 @@
+//! Commands that follow a restored backup. Nodes and clients then know ids and objects that the state lacks.
+
+use std::collections::BTreeMap;
+
+use super::Application;
+use crate::ids::{AppId, OperationId, RevisionNumber};
+use crate::model::command::{AdoptedRevision, Outcome, Refusal, UnknownNode};
+use crate::model::operations::OperationPhase;
+use crate::model::volumes::VolumeRecord;
+
+/// Ids are skipped in proportion to the rise of the incarnation. Two restores of one backup have different incarnations, and so
+/// continue with different ids.
+const IDS_PER_INCARNATION: u32 = 1_000;
+/// Fewer, because the leader's tables are indexed by node id.
+const NODE_IDS_PER_INCARNATION: u32 = 10;
+/// Twenty restores. An agent that claims an absurd incarnation cannot use up the ids.
+const MAX_INCARNATION_STEP: u64 = 20_000;
+/// Revisions after an adopted one may have existed.
+const REVISIONS_AFTER_ADOPTED: u32 = 100_000;
+
+impl Application<'_> {
+    pub(super) fn skip_ids(&mut self, incarnation: u64) {
+        let step = incarnation.saturating_sub(self.model.ids_skipped_for.max(1)).min(MAX_INCARNATION_STEP) as u32;
+        if step == 0 {
+            return;
+        }
+        let (model, ids) = (&mut *self.model, step * IDS_PER_INCARNATION);
+        // Leaves room for the ids that follow, also after thousands of restores.
+        let skip = |last: u32| last.saturating_add(ids).min(u32::MAX - u32::MAX / 16).max(last);
+        model.ids_skipped_for = incarnation;
+        model.skipped_apps.push((AppId(model.last_app.0 + 1), AppId(skip(model.last_app.0))));
+        model.last_app.0 = skip(model.last_app.0);
+        model.last_node.0 += step * NODE_IDS_PER_INCARNATION;
+        model.last_secret_version = skip(model.last_secret_version);
+        model.last_volume_generation.0 += u64::from(ids);
+        model.last_operation.0 += u64::from(ids);
+        for app in model.apps.values_mut() {
+            app.generation.0 += u64::from(ids);
+            app.skipped_revision.0 = skip(app.current.number.max(app.skipped_revision).0);
+        }
+        self.drop_outdated_plans();
+    }
+
+    /// What the state was about to do may have been done long ago. A repetition could replace or delete later data.
+    fn drop_outdated_plans(&mut self) {
+        let running: Vec<OperationId> = self.model.operations.keys().copied().collect();
+        for id in running {
+            let cause = "the cluster was restored from a backup; `bellows orphan ls` lists what it has left";
+            self.end_operation(id, OperationPhase::Failed, Some(cause.to_owned()));
+        }
+        // Their staged files may have been committed since, so they must be kept.
+        self.model.ended_operations.iter_mut().for_each(|ended| ended.committed |= ended.transfer().is_some());
+        self.model.replaced.clear();
+        self.model.volumes.retain(|_, volume| volume.is_created());
+    }
+
+    pub(super) fn adopt(
+        &mut self,
+        revision: Option<&AdoptedRevision>,
+        volumes: &BTreeMap<String, VolumeRecord>,
+    ) -> Result<Outcome, Refusal> {
+        self.model.check_adoption(revision, volumes)?;
+        for (key, volume) in volumes {
+            self.model.volumes.insert(key.clone(), *volume);
+            self.model.last_volume_generation = self.model.last_volume_generation.max(volume.generation);
+            let node = self.model.node_name(volume.node);
+            self.audit_volume(format!("generation {} of volume {key} on {node} adopted", volume.generation));
+        }
+        Ok(revision.map_or(Outcome::Done, |revision| self.adopt_revision(revision)))
+    }
+
+    fn adopt_revision(&mut self, AdoptedRevision { app: id, number, declaration }: &AdoptedRevision) -> Outcome {
+        let (spec, digest) = (&*declaration.spec, declaration.digest);
+        let versions = spec.mounts.secrets.iter().map(|mount| mount.version);
+        self.model.last_secret_version = versions.fold(self.model.last_secret_version, u32::max);
+        if let Some(known) = self.model.app_named(spec) {
+            let is_free = known.id == *id && *number > known.current.number;
+            let (id, number) = (known.id, if is_free { *number } else { known.next_revision() });
+            let outcome = self.release(id, spec, digest, number);
+            // It runs already, so it needs no trial.
+            self.record_good(id, number);
+            return outcome;
+        }
+        self.mark_given_out(*id);
+        let first = self.revision(spec, digest, *number);
+        self.insert_app(*id, first, RevisionNumber(number.0.saturating_add(REVISIONS_AFTER_ADOPTED)))
+    }
+
+    fn mark_given_out(&mut self, app: AppId) {
+        let model = &mut *self.model;
+        if app > model.last_app {
+            model.skipped_apps.push((AppId(model.last_app.0 + 1), app));
+            model.last_app = app;
+        }
+        let parts = |&(first, last): &(AppId, AppId)| {
+            [(first, last.min(AppId(app.0.saturating_sub(1)))), (first.max(AppId(app.0.saturating_add(1))), last)]
+        };
+        model.skipped_apps = model.skipped_apps.iter().flat_map(parts).filter(|(first, last)| first <= last).collect();
+    }
+
+    pub(super) fn adopt_node(&mut self, node: &UnknownNode) -> Result<Outcome, Refusal> {
+        self.model.check_node_adoption(node)?;
+        self.model.last_node = self.model.last_node.max(node.id);
+        Ok(self.insert_node(node.id, &node.name, &node.machine, BTreeMap::new()))
+    }
+
+    pub(super) fn reject_node(&mut self, node: &UnknownNode) {
+        if self.model.nodes.contains_key(&node.id) {
+            return;
+        }
+        self.model.last_node = self.model.last_node.max(node.id);
+        self.record_removal(node.id, node.name.clone());
+    }
+}

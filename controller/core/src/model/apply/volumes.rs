@@ -1,0 +1,63 @@
+//! Commands that change volumes outside of an operation.
+
+use std::collections::BTreeMap;
+
+use bellows_types::{Bytes, NodeId, VolumeGeneration, VolumeId};
+
+use super::Application;
+use crate::effect::EventKind;
+use crate::model::command::Refusal;
+use crate::model::volumes::VolumeRecord;
+
+impl Application<'_> {
+    pub(super) fn audit_volume(&mut self, text: String) {
+        self.audit(EventKind::ClusterChanged, None, None, "volume_changed", text);
+    }
+
+    pub(super) fn next_volume_generation(&mut self) -> VolumeGeneration {
+        self.model.last_volume_generation.0 += 1;
+        self.model.last_volume_generation
+    }
+
+    pub(super) fn set_volumes(&mut self, volumes: &BTreeMap<String, Option<VolumeRecord>>, description: &str) {
+        for (key, volume) in volumes {
+            match volume {
+                Some(volume) => self.model.volumes.insert(key.clone(), *volume),
+                None => self.model.volumes.remove(key),
+            };
+        }
+        self.audit_volume(description.to_owned());
+    }
+
+    /// A volume that another command has added meanwhile stays where it is.
+    pub(super) fn add_volume(&mut self, key: &str, node: NodeId) {
+        if self.model.volumes.contains_key(key) {
+            return;
+        }
+        let generation = self.next_volume_generation();
+        let record = VolumeRecord { id: VolumeId(generation.0), generation, node, ..VolumeRecord::default() };
+        self.model.volumes.insert(key.to_owned(), record);
+    }
+
+    /// Ignored if the volume has another generation by now, or is about to get one.
+    pub(super) fn record_volume(&mut self, key: &str, generation: VolumeGeneration, node: NodeId, size: Bytes) {
+        let is_possible = self.model.nodes.contains_key(&node) && self.model.operation_on(key).is_none();
+        let Some(volume) = self.model.volumes.get_mut(key).filter(|one| is_possible && one.generation == generation)
+        else {
+            return;
+        };
+        let before = *volume;
+        (volume.node, volume.size) = (node, size.max(before.size));
+        if *volume != before {
+            let what = if before.node == node { "provided" } else { "found again" };
+            self.audit_volume(format!("volume {key} {what} on {} with {size}", self.model.node_name(node)));
+        }
+    }
+
+    pub(super) fn remove_volume(&mut self, key: &str) -> Result<(), Refusal> {
+        self.model.check_volume_removal(key)?;
+        self.model.volumes.remove(key);
+        self.audit_volume(format!("volume {key} removed"));
+        Ok(())
+    }
+}

@@ -1,0 +1,215 @@
+//! Checks of requests that depend on the declared state. Admission runs them, and they run again when the entry is applied.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bellows_types::AppSpec;
+
+use super::command::{AdoptedRevision, AppDeclaration, OperationStart, Refusal, UnknownNode};
+use super::name_match::nearest;
+use super::operations::{Operation, TransferSource, Work};
+use super::volumes::{VolumeRecord, key_in_command, volume_keys};
+use super::{App, Model, object_key, split_key};
+use crate::ids::{Generation, NodeId, OperationId};
+
+impl Model {
+    /// Checks apps as a whole. `new_volumes` are created with them. See [`Self::find_route_conflict_among`] for `together`.
+    pub fn check_apps(
+        &self,
+        apps: &[AppDeclaration],
+        new_volumes: &BTreeMap<String, NodeId>,
+        together: bool,
+    ) -> Result<(), Refusal> {
+        let mut users = BTreeMap::new();
+        if apps.iter().any(|app| !app.spec.mounts.volumes.is_empty()) {
+            users.extend(self.apps.values().flat_map(|app| app.volume_keys().map(|key| (key, &app.current.spec.name))));
+        }
+        for AppDeclaration { spec, expected, .. } in apps {
+            let known = self.app_named(spec);
+            check_generation(&spec.name, known.map_or(Generation(0), |app| app.generation), *expected)?;
+            let checked = check_fields(spec)
+                .and_then(|()| self.check_secrets(spec, known))
+                .and_then(|()| self.check_volumes(spec, known, new_volumes, &users));
+            checked.map_err(|refusal| refusal.of_app(spec, apps.len()))?;
+            users.extend(volume_keys(spec).map(|key| (key, &spec.name)));
+        }
+        let specs: Vec<&AppSpec> = apps.iter().map(|app| &*app.spec).collect();
+        match self.find_route_conflict_among(&specs, together) {
+            Some((index, conflict)) => Err(Refusal::BadSpec(conflict).of_app(specs[index], apps.len())),
+            None => Ok(()),
+        }
+    }
+
+    /// An adopted app may name versions that the state lacks. They must not block other changes of it.
+    fn check_secrets(&self, spec: &AppSpec, known: Option<&App>) -> Result<(), Refusal> {
+        let has =
+            |version| known.is_some_and(|app| app.current.spec.mounts.secrets.iter().any(|old| old.version == version));
+        for (index, mount) in spec.mounts.secrets.iter().enumerate().filter(|(_, mount)| !has(mount.version)) {
+            let (key, version) = (object_key(&spec.tenant, &mount.name), mount.version);
+            if self.secret_version(&key, version).is_none() {
+                return Err(Refusal::BadSpec(format!(
+                    "spec.secrets[{index}]: version {version} of secret {key} was removed; apply the app's file instead"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Only a change of the list of volumes is checked, so that an app can be changed while its volumes are moved or missing.
+    fn check_volumes(
+        &self,
+        spec: &AppSpec,
+        known: Option<&App>,
+        new_volumes: &BTreeMap<String, NodeId>,
+        users: &BTreeMap<String, &String>,
+    ) -> Result<(), Refusal> {
+        let before: BTreeSet<String> = known.into_iter().flat_map(|app| volume_keys(&app.current.spec)).collect();
+        let after: BTreeSet<String> = volume_keys(spec).collect();
+        if before == after {
+            return Ok(());
+        }
+        before.union(&after).try_for_each(|key| self.require_unlocked(key))?;
+        let mut home = None;
+        for (index, key) in volume_keys(spec).enumerate() {
+            let invalid = |problem: String| Refusal::BadSpec(format!("volumes[{index}].name: {problem}"));
+            let name = split_key(&key).1;
+            if let Some(other) = users.get(&key).filter(|other| ***other != spec.name) {
+                return Err(invalid(format!(
+                    "app {other} uses volume {name}; choose another name, or remove it from that app"
+                )));
+            }
+            let node = self.volumes.get(&key).map(|volume| volume.node).or_else(|| new_volumes.get(&key).copied());
+            let node =
+                node.ok_or_else(|| invalid(format!("volume {name} was removed meanwhile; apply the file again")))?;
+            let home = *home.get_or_insert(node);
+            if node != home {
+                let (there, home, volume) = (self.node_name(node), self.node_name(home), key_in_command(&key));
+                return Err(invalid(format!(
+                    "volume {name} is on {there}, the app's others are on {home}; run `bellows volume move {volume} {home}`"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    pub fn require_unlocked(&self, key: &str) -> Result<(), Refusal> {
+        self.operation_on(key).map_or(Ok(()), |running| Err(Refusal::Conflict(running.lock_message(self))))
+    }
+
+    pub fn check_volume_removal(&self, key: &str) -> Result<(), Refusal> {
+        if !self.volumes.contains_key(key) {
+            return Err(Refusal::unknown_volume(key));
+        }
+        self.require_unlocked(key)?;
+        self.volume_user(key).map_or(Ok(()), |app| Err(in_use("volume", key, app)))
+    }
+
+    pub fn check_secret_removal(&self, key: &str) -> Result<(), Refusal> {
+        if !self.secrets.contains_key(key) {
+            return Err(Refusal::NotFound(format!("there is no secret {key}; `bellows secret ls` lists them")));
+        }
+        self.secret_users(key).next().map_or(Ok(()), |app| Err(in_use("secret", key, app)))
+    }
+
+    /// Returns a running operation that the request joins: a rollout releases the newest version, however often that changes.
+    pub fn check_operation_start(&self, start: &OperationStart) -> Result<Option<&Operation>, Refusal> {
+        if let Some(running) = self.conflicting_operation(&start.work) {
+            return match start.work {
+                Work::SecretRollout(_) | Work::Drain(_) => Ok(Some(running)),
+                Work::Transfer(_) | Work::KeyRotation => Err(Refusal::Conflict(running.lock_message(self))),
+            };
+        }
+        if start.parent.is_some_and(|parent| !self.operations.contains_key(&parent)) {
+            return Err(Refusal::Conflict("the drain has ended".to_owned()));
+        }
+        let Work::Transfer(transfer) = &start.work else { return Ok(None) };
+        if !self.nodes.contains_key(&transfer.to) {
+            return Err(Refusal::UnknownNode { name: self.node_name(transfer.to).into_owned(), nearest: None });
+        }
+        let is_gone = |key: &&String| self.volumes.get(*key).is_none_or(|volume| !volume.is_created());
+        match transfer.volumes.keys().find(is_gone) {
+            Some(key) if transfer.source == TransferSource::Nodes => Err(Refusal::unknown_volume(key)),
+            _ => Ok(None),
+        }
+    }
+
+    pub fn check_cancellation(&self, id: OperationId) -> Result<(), Refusal> {
+        let operation = self.operation(id).ok_or_else(|| Refusal::unknown_operation(id))?;
+        let problem = match operation.phase {
+            phase if phase.has_ended() => format!("has ended: {}", phase.name()),
+            _ if operation.committed => {
+                "has replaced the data and ends in a moment; `bellows orphan ls` lists the earlier data".to_owned()
+            }
+            _ => return Ok(()),
+        };
+        Err(Refusal::Conflict(format!("{} {problem}", operation.describe(self))))
+    }
+
+    pub fn check_adoption(
+        &self,
+        revision: Option<&AdoptedRevision>,
+        volumes: &BTreeMap<String, VolumeRecord>,
+    ) -> Result<(), Refusal> {
+        let changed =
+            || Refusal::Conflict("the cluster has changed meanwhile; run `bellows orphan ls` again".to_owned());
+        for (key, volume) in volumes {
+            self.require_unlocked(key)?;
+            let is_outdated = self.volumes.get(key).is_some_and(|known| known.generation >= volume.generation);
+            if is_outdated || !self.nodes.contains_key(&volume.node) {
+                return Err(changed());
+            }
+        }
+        let Some(AdoptedRevision { app, declaration, .. }) = revision else { return Ok(()) };
+        let spec = &*declaration.spec;
+        if self.app_named(spec).is_none() && self.has_given_out(*app) {
+            return Err(Refusal::Conflict(format!(
+                "the id {app} belongs to another app by now; remove this orphan, and apply its file"
+            )));
+        }
+        for key in volume_keys(spec) {
+            self.require_unlocked(&key)?;
+            if let Some(other) = self.volume_user(&key).filter(|other| other.current.spec.name != spec.name) {
+                return Err(in_use("volume", &key, other));
+            }
+        }
+        check_fields(spec)?;
+        self.find_route_conflict(spec).map_or(Ok(()), |conflict| Err(Refusal::Conflict(conflict)))
+    }
+
+    pub fn check_node_adoption(&self, UnknownNode { id, name, .. }: &UnknownNode) -> Result<(), Refusal> {
+        if self.nodes.contains_key(id) || self.removed_node(*id).is_some() {
+            return Err(Refusal::Conflict(format!("node {name} was adopted or removed meanwhile")));
+        }
+        match self.node_names.contains_key(name) {
+            true => Err(Refusal::Conflict(format!(
+                "another node has the name {name}. If that is an earlier identity of the same server, run `bellows node rm {name}` first"
+            ))),
+            false => Ok(()),
+        }
+    }
+
+    pub fn find_app(&self, tenant: &str, name: &str) -> Result<&App, Refusal> {
+        let key = (tenant.to_owned(), name.to_owned());
+        self.app_names.get(&key).and_then(|id| self.apps.get(id)).ok_or_else(|| {
+            let names = self.apps_of(tenant).map(|app| &app.current.spec.name);
+            Refusal::UnknownApp { tenant: key.0.clone(), name: key.1.clone(), nearest: nearest(name, names) }
+        })
+    }
+}
+
+pub fn check_fields(spec: &AppSpec) -> Result<(), Refusal> {
+    spec.validate().map_err(|errors| {
+        let texts: Vec<String> = errors.iter().map(ToString::to_string).collect();
+        Refusal::BadSpec(texts.join("\n"))
+    })
+}
+
+pub fn check_generation(name: &str, actual: Generation, expected: Option<Generation>) -> Result<(), Refusal> {
+    match expected.filter(|expected| *expected != actual) {
+        Some(expected) => Err(Refusal::WrongGeneration { name: name.to_owned(), expected, actual }),
+        None => Ok(()),
+    }
+}
+
+fn in_use(kind: &str, key: &str, app: &App) -> Refusal {
+    Refusal::Conflict(format!("app {} uses {kind} {key}; change or remove the app first", app.current.spec.name))
+}

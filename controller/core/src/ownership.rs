@@ -1,0 +1,93 @@
+//! Decides whom a replica belongs to and what it is for.
+//!
+//! A replica of this incarnation was ordered from this log, so its ids are enough. One of an earlier incarnation may come from changes
+//! that a restored backup lacks: it counts only if its digest, or else its tenant and name, match the app.
+
+use bellows_types::AppSpec;
+
+use crate::context::ClusterView;
+use crate::model::App;
+use crate::model::command::NodeState;
+use crate::model::volumes::{mounts_volume, volume_keys};
+use crate::state::replica::{OwnershipStatus, ReplicaOrigin, ReplicaRole};
+
+impl<'a> ClusterView<'a> {
+    /// Returns `None` for a revision that is no longer kept, unless the agent has sent its spec.
+    pub fn spec_of(&self, origin: &ReplicaOrigin) -> Option<&'a AppSpec> {
+        let kept = self.model.apps.get(&origin.app).and_then(|app| app.revision(origin.revision));
+        let kept = kept.filter(|revision| revision.digest == origin.digest).map(|revision| &*revision.spec);
+        kept.or_else(|| self.state.reported_specs.get(&origin.digest))
+    }
+
+    pub fn classify(&self, origin: &ReplicaOrigin) -> (OwnershipStatus, ReplicaRole) {
+        if self.outdated_volume(origin).is_some() {
+            return (OwnershipStatus::Discarded, ReplicaRole::Outdated);
+        }
+        let Some(declared) = self.model.apps.get(&origin.app) else {
+            return (self.without_app(origin), ReplicaRole::Outdated);
+        };
+        let Some(role) = self.role_in(declared, origin) else {
+            return (OwnershipStatus::Orphan, ReplicaRole::Outdated);
+        };
+        let state = self.model.nodes.get(&origin.node).map(|node| node.state);
+        let is_drained = matches!(state, Some(NodeState::Draining { .. })) && !declared.has_volumes();
+        (OwnershipStatus::Declared, if is_drained { ReplicaRole::Outdated } else { role })
+    }
+
+    fn without_app(&self, origin: &ReplicaOrigin) -> OwnershipStatus {
+        let name = self.state.apps.get(&origin.app).map(|status| &status.name).filter(|name| !name.is_empty());
+        let is_other = name.zip(self.spec_of(origin)).is_some_and(|(name, spec)| *name != spec.name);
+        match self.model.has_given_out(origin.app) && !is_other {
+            true => OwnershipStatus::AppRemoved,
+            false => OwnershipStatus::Orphan,
+        }
+    }
+
+    /// Returns `None` if the replica does not count for the app.
+    fn role_in(&self, app: &App, origin: &ReplicaOrigin) -> Option<ReplicaRole> {
+        let is_from_this_log = origin.id.fence.incarnation == self.state.fence.incarnation
+            || !self.rules.distrust_restored_ids
+            || app.revision(origin.revision).is_some_and(|kept| kept.digest == origin.digest);
+        if is_from_this_log {
+            return role_by_number(app, origin);
+        }
+        let Some(spec) = self.state.reported_specs.get(&origin.digest) else {
+            // An agent that sends no specs leaves no way to check a revision that is no longer kept.
+            let is_forgotten = app.history().last().is_some_and(|oldest| origin.revision < oldest.number);
+            return role_by_number(app, origin).filter(|_| is_forgotten);
+        };
+        let own = &app.current.spec;
+        match spec {
+            _ if (&spec.tenant, &spec.name) != (&own.tenant, &own.name) => None,
+            _ if spec.runs_same(&app.serving().spec) => Some(ReplicaRole::Current),
+            // The backup's release could not start beside it, and might not understand the data. It serves until an operator decides.
+            _ if origin.revision > app.current.number => {
+                volume_keys(spec).any(|key| mounts_volume(own, &key)).then_some(ReplicaRole::Current)
+            }
+            _ if spec.runs_same(own) => Some(ReplicaRole::Trial),
+            _ => Some(ReplicaRole::Outdated),
+        }
+    }
+
+    /// Returns the key of a volume of which the replica uses other data than the newest.
+    pub fn outdated_volume(&self, origin: &ReplicaOrigin) -> Option<String> {
+        if self.model.volumes.is_empty() && self.state.reported_specs.is_empty() {
+            return None;
+        }
+        // A revision that is no longer kept runs the same program as the one that serves, or is being replaced anyway.
+        let forgotten = || {
+            let app = self.model.apps.get(&origin.app)?;
+            app.serving().runs_like(origin.revision).then_some(&*app.serving().spec)
+        };
+        volume_keys(self.spec_of(origin).or_else(forgotten)?).find(|key| self.is_outdated_on(key, origin.node))
+    }
+}
+
+fn role_by_number(app: &App, origin: &ReplicaOrigin) -> Option<ReplicaRole> {
+    match origin.revision {
+        number if number > app.current.number => None,
+        number if app.serving().runs_like(number) => Some(ReplicaRole::Current),
+        number if app.current.runs_like(number) => Some(ReplicaRole::Trial),
+        _ => Some(ReplicaRole::Outdated),
+    }
+}

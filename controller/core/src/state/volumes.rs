@@ -1,0 +1,128 @@
+//! The volume files that nodes have reported, and what the leader is doing about them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bellows_types::volume::{HeldVolume, VolumeAction, VolumeFileState, VolumeLabel, VolumeReport};
+use bellows_types::{AppId, Bytes, NodeId, Timestamp, VolumeGeneration};
+use serde::Serialize;
+
+use crate::model::command::Change;
+use crate::model::volumes::VolumeFile;
+use crate::task::TaskId;
+
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct VolumeStatus {
+    /// The last report of each node whose agent knows generations. That of a lost node is kept.
+    disks: BTreeMap<NodeId, VolumeReport>,
+    /// The nodes with a file of each key, and the positions of these files in their reports.
+    holders: BTreeMap<String, BTreeMap<NodeId, Vec<usize>>>,
+    /// The app that may mount each key.
+    pub users: BTreeMap<String, AppId>,
+    /// Keys to plan in this step.
+    pub to_plan: BTreeSet<String>,
+    /// Keys with something left to do. They are planned at every tick.
+    pub work: BTreeMap<String, VolumeWork>,
+    /// Files that an operator has removed. If the leader changes first, they are listed as orphans.
+    #[serde(serialize_with = "crate::pairs::serialize")]
+    pub deletions: BTreeMap<VolumeFile, Deletion>,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct VolumeWork {
+    pub running: Option<(TaskId, VolumeStep)>,
+    /// Steps that were taken and are still needed, so they have failed or their result has not arrived.
+    pub taken: Vec<TakenStep>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub enum VolumeStep {
+    Call { node: NodeId, label: VolumeLabel, action: VolumeAction },
+    Propose(Change),
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct TakenStep {
+    pub step: VolumeStep,
+    pub repeat_at: Timestamp,
+    pub error: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub enum Deletion {
+    Wanted(VolumeLabel, VolumeFileState),
+    /// The agent has answered, but its last report still has the file.
+    Done,
+    Failed(String),
+}
+
+impl VolumeStatus {
+    pub fn disk(&self, node: NodeId) -> Option<&VolumeReport> {
+        self.disks.get(&node)
+    }
+
+    pub fn room(&self, node: NodeId) -> Option<Bytes> {
+        self.disk(node).map(|disk| disk.room)
+    }
+
+    pub fn all_files(&self) -> impl Iterator<Item = (NodeId, &HeldVolume)> {
+        self.disks.iter().flat_map(|(node, disk)| disk.files.iter().map(|file| (*node, file)))
+    }
+
+    pub fn files(&self, key: &str) -> impl Iterator<Item = (NodeId, &HeldVolume)> {
+        let holders = self.holders.get(key).into_iter().flatten();
+        holders.flat_map(|(node, positions)| positions.iter().map(|at| (*node, &self.disks[node].files[*at])))
+    }
+
+    pub fn file(&self, key: &str, node: NodeId, generation: VolumeGeneration) -> Option<&HeldVolume> {
+        self.files(key).find(|(at, file)| (*at, file.label.generation) == (node, generation)).map(|(_, file)| file)
+    }
+
+    pub fn active_files(&self, key: &str) -> impl Iterator<Item = (NodeId, &HeldVolume)> {
+        self.files(key).filter(|(_, file)| file.state == VolumeFileState::Active)
+    }
+
+    pub fn active_on(&self, key: &str, node: NodeId) -> Option<&HeldVolume> {
+        self.active_files(key).find(|(at, _)| *at == node).map(|(_, file)| file)
+    }
+
+    /// Replaces or drops a node's report. Returns the keys whose files have changed in more than their usage.
+    pub fn set_report(&mut self, node: NodeId, report: Option<VolumeReport>) -> BTreeSet<String> {
+        let before = self.disks.remove(&node).unwrap_or_default().files;
+        for file in &before {
+            let holders = self.holders.entry(file.label.key.clone()).or_default();
+            holders.remove(&node);
+            if holders.is_empty() {
+                self.holders.remove(&file.label.key);
+            }
+        }
+        let after = report.iter().flat_map(|report| &report.files);
+        for (at, file) in after.clone().enumerate() {
+            self.holders.entry(file.label.key.clone()).or_default().entry(node).or_default().push(at);
+        }
+        let essence = |file: &HeldVolume| (file.label.clone(), file.state, file.size);
+        let before: BTreeSet<_> = before.iter().map(essence).collect();
+        let after: BTreeSet<_> = after.map(essence).collect();
+        self.disks.extend(report.map(|report| (node, report)));
+        before.symmetric_difference(&after).map(|(label, ..)| label.key.clone()).collect()
+    }
+
+    pub fn deletions_of<'a>(&'a self, key: &'a str) -> impl Iterator<Item = (&'a VolumeFile, &'a Deletion)> {
+        let first = VolumeFile { key: key.to_owned(), node: NodeId(0), generation: VolumeGeneration(0) };
+        self.deletions.range(first..).take_while(move |(file, _)| file.key == key)
+    }
+
+    pub fn is_being_deleted(&self, file: &VolumeFile) -> bool {
+        self.deletions.get(file).is_some_and(|deletion| !matches!(deletion, Deletion::Failed(_)))
+    }
+
+    pub fn delete(&mut self, node: NodeId, label: VolumeLabel, state: VolumeFileState) {
+        let file = VolumeFile { key: label.key.clone(), node, generation: label.generation };
+        self.to_plan.insert(label.key.clone());
+        self.deletions.insert(file, Deletion::Wanted(label, state));
+    }
+
+    /// Returns the error of a step that is still needed.
+    pub fn error(&self, key: &str) -> Option<&str> {
+        self.work.get(key)?.taken.iter().find_map(|taken| taken.error.as_deref())
+    }
+}

@@ -1,0 +1,54 @@
+//! Slow work that the leader hands to its driver. The bytes of volumes and the cluster key never pass through the core.
+//!
+//! Every task can be repeated, because a new leader does not know how far the last one came.
+
+use bellows_types::volume::{VolumeAction, VolumeLabel};
+use bellows_types::{Bytes, Fence, NodeId};
+use serde::{Deserialize, Serialize};
+
+use crate::model::SealedSecret;
+
+/// Never reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct TaskId {
+    pub fence: Fence,
+    pub counter: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Task {
+    Volume {
+        node: NodeId,
+        label: VolumeLabel,
+        action: VolumeAction,
+        /// False for an agent that knows only one file for each name.
+        has_generations: bool,
+    },
+    /// Stores data as a staged file of at least this size.
+    Stage { data: StagedData, node: NodeId, label: VolumeLabel, size: Bytes },
+    /// Makes all members store a new key, and then seal with it.
+    DistributeKey,
+    /// Seals each secret with the newest key.
+    ResealSecrets,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StagedData {
+    /// An active file that no replica uses.
+    File { node: NodeId, label: VolumeLabel },
+    /// The backup that a client sends to this controller under this number.
+    Upload(u64),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TaskResult {
+    Done,
+    /// The file has this size now.
+    Sized(Bytes),
+    /// Each secret before and after.
+    Resealed(Vec<(SealedSecret, SealedSecret)>),
+    /// A repetition would fail too.
+    Failed(String),
+    /// A connection broke.
+    Interrupted(String),
+}

@@ -1,0 +1,201 @@
+//! Compares the recorded volumes with the files that nodes report: who may use which file, and what is wrong with a volume.
+
+use bellows_types::volume::{HeldVolume, VolumeFileState, VolumeUsage};
+use bellows_types::{AppId, AppSpec, Bytes, NodeId, VolumeGeneration};
+
+use crate::context::ClusterView;
+use crate::model::volumes::{VolumeRecord, key_in_command, mounts_volume, volume_keys};
+use crate::model::{App, split_key};
+use crate::state::node::Liveness;
+use crate::state::replica::{OwnershipStatus, Reachability, Replica};
+
+/// A volume is nearly full from this share of its bytes or inodes on.
+const NEARLY_FULL_PERCENT: u64 = 90;
+
+impl<'a> ClusterView<'a> {
+    pub fn is_connected(&self, node: NodeId) -> bool {
+        self.state.node(node).is_some_and(|status| status.live_session().is_some())
+    }
+
+    /// Returns whether a node is lost or removed. A node that is only silent may be back in a moment.
+    pub fn is_gone(&self, node: NodeId) -> bool {
+        self.state.node(node).is_none_or(|status| status.liveness == Liveness::Lost)
+    }
+
+    pub fn volume_user(&self, key: &str) -> Option<&'a App> {
+        self.model.apps.get(self.state.volumes.users.get(key)?)
+    }
+
+    /// Returns the size that the volume's app declares.
+    pub fn wanted_size(&self, key: &str) -> Bytes {
+        let name = split_key(key).1;
+        let mounts =
+            self.volume_user(key).into_iter().flat_map(App::active_specs).flat_map(|spec| &spec.mounts.volumes);
+        Bytes(mounts.filter(|mount| mount.name == name).map(|mount| mount.size_bytes).max().unwrap_or(0))
+    }
+
+    /// Returns the file that the record names, if it is active.
+    pub fn recorded_file(&self, key: &str) -> Option<&'a HeldVolume> {
+        let record = self.model.volumes.get(key)?;
+        self.state
+            .volumes
+            .file(key, record.node, record.generation)
+            .filter(|file| file.state == VolumeFileState::Active)
+    }
+
+    /// Returns the highest generation that was ever committed, and its node. After a restored backup only a node may know it.
+    pub fn newest_generation(&self, key: &str) -> Option<(VolumeGeneration, NodeId)> {
+        let reported = self.state.volumes.active_files(key).map(|(node, file)| (file.label.generation, node));
+        let recorded = self.model.volumes.get(key).map(|record| (record.generation, record.node));
+        // Of equal generations the last one wins, which is the record.
+        reported.chain(recorded).max_by_key(|(generation, _)| *generation)
+    }
+
+    /// Returns whether a replica on this node would use other data of the volume than the newest.
+    pub fn is_outdated_on(&self, key: &str, node: NodeId) -> bool {
+        let Some((newest, holder)) = self.newest_generation(key).filter(|_| self.rules.compare_generations) else {
+            return false;
+        };
+        match self.state.volumes.active_on(key, node).map(|file| file.label.generation) {
+            // The server of a removed node brings its volumes back under a new id.
+            Some(own) if own == newest => {
+                holder != node && self.model.volumes.contains_key(key) && self.model.nodes.contains_key(&holder)
+            }
+            Some(_) => true,
+            None => holder != node && self.model.volumes.contains_key(key),
+        }
+    }
+
+    /// Returns a replica on the node that has mounted the volume or may do so.
+    pub fn volume_user_on(&self, key: &str, node: NodeId) -> Option<&'a Replica> {
+        self.volume_users_on(key, node).next()
+    }
+
+    pub fn volume_users_on(&self, key: &str, node: NodeId) -> impl Iterator<Item = &'a Replica> {
+        let slots = self.state.node(node).into_iter().flat_map(|status| status.replicas.values());
+        slots.map(|slot| self.state.replicas.at(*slot)).filter(move |replica| self.may_mount(replica, key))
+    }
+
+    fn may_mount(&self, replica: &Replica, key: &str) -> bool {
+        if let Some(spec) = self.spec_of(&replica.origin()) {
+            return mounts_volume(spec, key);
+        }
+        match self.state.apps.get(&replica.app).filter(|status| !status.name.is_empty()) {
+            Some(status) => status.volumes.contains(key),
+            // Nothing is known of an app that was removed before this leader's time, but its replicas end soon.
+            None => replica.ownership == OwnershipStatus::AppRemoved,
+        }
+    }
+
+    /// Returns why no replica of this spec may start now, whichever node has room.
+    pub fn volume_obstacle(&self, app: AppId, spec: &AppSpec) -> Option<String> {
+        let home = self.model.volume_node(spec);
+        let obstacle = |key: String| {
+            let Some(record) = self.model.volumes.get(&key) else {
+                return Some(format!(
+                    "volume {key} is not recorded; adopt its data if `bellows orphan ls` lists it, or apply the app's file again to get an empty volume"
+                ));
+            };
+            let home = home.filter(|home| *home != record.node && self.model.nodes.contains_key(home));
+            let split = home.map(|home| self.split_message(&key, record.node, home));
+            self.data_obstacle(&key, record).or(split).or_else(|| self.writer_obstacle(app, &key, record.node))
+        };
+        volume_keys(spec).find_map(obstacle)
+    }
+
+    fn split_message(&self, key: &str, node: NodeId, home: NodeId) -> String {
+        let (there, home, volume) = (self.node_name(node), self.node_name(home), key_in_command(key));
+        format!(
+            "volume {key} is on {there}, the app's first volume is on {home}; run `bellows volume move {volume} {home}`, or restore the volumes of a lost node"
+        )
+    }
+
+    fn data_obstacle(&self, key: &str, record: &VolumeRecord) -> Option<String> {
+        if let Some(problem) = self.lost_data(key, record) {
+            return Some(problem);
+        }
+        if self.model.incarnation > 1 && self.may_miss_replicas() {
+            return Some(format!("volume {key} waits until all nodes have reported, because one may have newer data"));
+        }
+        let is_reported = self.state.volumes.disk(record.node).is_some();
+        if record.is_created() && (!is_reported || self.recorded_file(key).is_some()) {
+            return None;
+        }
+        let error = self.state.volumes.error(key).map(|error| format!(": {error}")).unwrap_or_default();
+        let step = if record.is_created() { "activated" } else { "created" };
+        Some(format!("volume {key} is not {step} on {} yet{error}", self.node_name(record.node)))
+    }
+
+    /// Returns why the recorded data cannot be used without an operator.
+    pub fn lost_data(&self, key: &str, record: &VolumeRecord) -> Option<String> {
+        let (name, volume) = (self.node_name(record.node), key_in_command(key));
+        let newer = self.newest_generation(key).filter(|(newest, _)| *newest > record.generation);
+        if let Some((_, holder)) = newer.filter(|_| self.rules.compare_generations) {
+            let holder = self.node_name(holder);
+            return Some(format!(
+                "{holder} has newer data of volume {key} than the cluster has recorded; `bellows orphan ls` lists it, and `bellows orphan adopt` takes it"
+            ));
+        }
+        if !self.model.nodes.contains_key(&record.node) {
+            return Some(format!(
+                "volume {key} is on {name}, which was removed; let that server join again, or run `bellows volume restore {volume} FILE`"
+            ));
+        }
+        let is_missing = record.is_created()
+            && self.state.volumes.disk(record.node).is_some()
+            && self.recorded_file(key).is_none()
+            && self.file_to_activate(key, record).is_none();
+        is_missing.then(|| {
+            format!(
+                "{name} does not have the data of volume {key}; adopt it if `bellows orphan ls` lists it, or run `bellows volume restore {volume} FILE`"
+            )
+        })
+    }
+
+    /// Returns the file that a commit has made the volume, while its node has not activated it.
+    pub fn file_to_activate(&self, key: &str, record: &VolumeRecord) -> Option<&'a HeldVolume> {
+        let files = &self.state.volumes;
+        match files.file(key, record.node, record.generation) {
+            Some(own) => Some(own).filter(|own| own.state == VolumeFileState::Staged),
+            None => files.file(key, record.node, record.adopted_from?),
+        }
+    }
+
+    fn writer_obstacle(&self, app: AppId, key: &str, home: NodeId) -> Option<String> {
+        let is_other = |replica: &&Replica| replica.app != app || replica.ownership != OwnershipStatus::Declared;
+        let is_outdated = |replica: &&Replica| replica.ownership == OwnershipStatus::Discarded;
+        let own = self.state.apps.get(&app).into_iter().flat_map(|status| status.replicas.values());
+        let own = own.map(|slot| self.state.replicas.at(*slot)).filter(is_outdated);
+        let mut others = self.volume_users_on(key, home).filter(is_other).chain(own);
+        let other = others.find(|replica| replica.reachability == Reachability::Reachable)?;
+        let end = match other.ownership {
+            OwnershipStatus::Orphan => "; adopt or remove it as `bellows orphan ls` lists it",
+            _ => " and is stopping",
+        };
+        Some(format!("replica {} on {} still uses volume {key}{end}", other.id, self.node_name(other.node)))
+    }
+
+    /// Returns what needs an operator's attention.
+    pub fn volume_problem(&self, key: &str) -> Option<String> {
+        let record = self.model.volumes.get(key)?;
+        let file = self.recorded_file(key);
+        let of_file = || file?.problem.as_ref().map(|problem| format!("volume {key}: {problem}"));
+        let of_step = || self.state.volumes.error(key).map(|error| format!("volume {key}: {error}"));
+        self.lost_data(key, record).or_else(of_file).or_else(of_step).or_else(|| nearly_full(key, file?.usage?))
+    }
+}
+
+fn nearly_full(key: &str, usage: VolumeUsage) -> Option<String> {
+    let percent = |used: u64, available: u64| {
+        let all = u128::from(used) + u128::from(available);
+        (u128::from(used) * 100).checked_div(all).map_or(0, |percent| percent as u64)
+    };
+    let (bytes, inodes) =
+        (percent(usage.used.0, usage.available.0), percent(usage.used_inodes, usage.available_inodes));
+    let state = match (bytes >= NEARLY_FULL_PERCENT, inodes >= NEARLY_FULL_PERCENT) {
+        (true, _) => format!("is {bytes} % full, {} KiB are free", usage.available.0 >> 10),
+        (false, true) => format!("is {inodes} % full of files, {} more fit", usage.available_inodes),
+        (false, false) => return None,
+    };
+    Some(format!("volume {key} {state}; delete data, or raise its `size` in the app file"))
+}
