@@ -62,6 +62,10 @@ impl ClusterKey {
         self.lock().iter().rev().find_map(|key| unseal(key, purpose, sealed))
     }
 
+    pub(crate) fn is_sealed_with_newest(&self, purpose: &str, sealed: &SealedSecret) -> bool {
+        self.lock().last().is_some_and(|key| unseal(key, purpose, sealed).is_some())
+    }
+
     fn lock(&self) -> MutexGuard<'_, Vec<KeyBytes>> {
         self.keys.lock().unwrap_or_else(PoisonError::into_inner)
     }

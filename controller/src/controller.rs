@@ -25,6 +25,7 @@ use crate::monitoring;
 use crate::origin::Origin;
 use crate::startup::ControllerParts;
 use crate::state_dir::CREDENTIAL;
+use crate::tasks::TaskRunner;
 
 /// A new member reports that it is ready when it votes, or after this time if it is still copying images.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -49,7 +50,7 @@ impl Controller {
         // tonic uses the process's default provider. An error means that it is already set.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let (stop, stopped) = watch::channel(false);
-        let ControllerParts { services, driver, ports, tls, metrics, addresses, restored, joined } =
+        let ControllerParts { services, driver, tasks, ports, tls, metrics, addresses, restored, joined } =
             ControllerParts::build(&config, stopped.clone()).await?;
         let (router, health) = api::router(tls, &services)?;
         let (address, dashboard, credential) = (ports.address, ports.dashboard_address, config.state.join(CREDENTIAL));
@@ -76,6 +77,8 @@ impl Controller {
                 () = until_stopped(stopped) => Ok(()),
             }
         });
+        let Services { driver, calls, group, uploads, .. } = services.clone();
+        controller.spawn(TaskRunner { driver, calls, group, uploads }.run(tasks));
         controller.spawn(report_health(health, services.driver.leader()));
         controller.spawn(services.group.clone().publish(addresses));
         controller.spawn(services.group.clone().complete_changes());

@@ -11,7 +11,8 @@
 //! ```
 //!
 //! `peers/` connects the members, `api/forward` sends calls to the leader, and `api/group` changes the members.
-//! `images/` resolves, stores and replicates images. `calls` reaches the agents. `api/pages` provides the dashboard with its data.
+//! `images/` resolves, stores and replicates images. `calls` reaches the agents, and `tasks/` runs the slow work that the core orders.
+//! `api/pages` provides the dashboard with its data.
 //!
 //! All decisions about nodes and replicas are made in the core.
 
@@ -36,6 +37,7 @@ pub mod recovery;
 mod startup;
 mod state_dir;
 mod status;
+mod tasks;
 mod telemetry;
 
 pub mod storage;

@@ -12,7 +12,7 @@ use bellows_proto::member::MemberStatus;
 use bellows_proto::node::MemberAddresses;
 use prometheus::Registry;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tonic::transport::ServerTlsConfig;
 
@@ -20,7 +20,7 @@ use crate::api::{self, GroupService, Services};
 use crate::calls::CallHub;
 use crate::clock::Clock;
 use crate::config::{ControllerConfig, host_and_port};
-use crate::driver::{self, ControllerError, DriverParts, Metrics, Writer};
+use crate::driver::{self, ControllerError, DriverParts, Metrics, TaskOrder, Writer};
 use crate::error::StartError;
 use crate::history::History;
 use crate::identity::{FOUNDER, MemberIdentity};
@@ -37,6 +37,7 @@ use crate::telemetry::Telemetry;
 pub(crate) struct ControllerParts {
     pub(crate) services: Services,
     pub(crate) driver: JoinHandle<Result<(), ControllerError>>,
+    pub(crate) tasks: mpsc::UnboundedReceiver<TaskOrder>,
     pub(crate) ports: ControllerPorts,
     pub(crate) tls: ServerTlsConfig,
     pub(crate) metrics: MetricsSource,
@@ -67,8 +68,21 @@ impl ControllerParts {
         let (member, writer) = open_log(state_dir, identity.id, config)?;
         let (cluster, leadership_id) = (config.cluster.clone(), rand::random::<u64>().max(1));
         let telemetry = Arc::new(Telemetry::new());
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the core runs one task at a time for each volume and each operation"
+        )]
+        let (task_sender, tasks) = mpsc::unbounded_channel();
         let parts = DriverParts {
-            core: CoreConfig { cluster, seed: config.seed, leadership_id, restored, limits: Limits::default() },
+            core: CoreConfig {
+                cluster,
+                seed: config.seed,
+                leadership_id,
+                restored,
+                limits: Limits::default(),
+                feature_level: config.feature_level,
+                permitted: config.permitted.clone(),
+            },
             rules: config.rules,
             member,
             writer,
@@ -77,6 +91,7 @@ impl ControllerParts {
             peers: peers.clone(),
             history: history.clone(),
             telemetry: telemetry.clone(),
+            tasks: task_sender,
         };
         let (handle, driver) = driver::start(parts, stopped);
         let images = Arc::new(ImageService::new(store, pins, identity.clone(), peers.clone(), handle.clone(), clock));
@@ -100,12 +115,12 @@ impl ControllerParts {
             clock,
             calls,
             telemetry,
-            locks: Arc::default(),
+            uploads: Default::default(),
             addresses: published,
             range,
         };
         let metrics = MetricsSource { registry, metrics };
-        Ok(Self { services, driver, ports, tls, metrics, addresses, restored, joined })
+        Ok(Self { services, driver, tasks, ports, tls, metrics, addresses, restored, joined })
     }
 }
 

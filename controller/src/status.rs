@@ -22,13 +22,15 @@ pub(crate) fn accepted(outcome: Outcome) -> Result<Outcome, Status> {
 pub(crate) fn status_of_refusal(refusal: &Refusal) -> Status {
     let text = refusal.to_string();
     match refusal {
-        Refusal::UnknownApp { .. } | Refusal::UnknownNode { .. } | Refusal::UnknownImage { .. } => {
-            Status::not_found(text)
-        }
+        Refusal::UnknownApp { .. }
+        | Refusal::UnknownNode { .. }
+        | Refusal::UnknownImage { .. }
+        | Refusal::NotFound(_) => Status::not_found(text),
         Refusal::BadSpec(_) | Refusal::KeyReused { .. } => Status::invalid_argument(text),
         Refusal::WrongGeneration { .. }
         | Refusal::ScaledByPolicy { .. }
         | Refusal::ImageInUse { .. }
+        | Refusal::Conflict(_)
         | Refusal::NodeNameTaken { .. } => Status::failed_precondition(text),
     }
 }

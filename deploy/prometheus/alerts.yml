@@ -87,6 +87,13 @@ groups:
         annotations:
           summary: A certificate ends within 21 days
           description: "The label `certificate` says which. `bellows doctor` and the manual's page on alerts name the remedy."
+      - alert: BellowsVolumeProblem
+        expr: max without (instance) (max_over_time(bellows_volume_problem[90s])) > 0
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: Volume {{ $labels.tenant }}/{{ $labels.volume }} is nearly full, read-only or missing
+          description: "`bellows volume ls` names the problem. For a full volume, delete data or raise its `size` in the app file."
       - alert: BellowsDiskAlmostFull
         expr: bellows_disk_free_bytes / bellows_disk_size_bytes < 0.1
         for: 5m

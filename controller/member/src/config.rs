@@ -1,11 +1,11 @@
 use crate::MemberId;
 use thiserror::Error;
 
-/// Limit of a received message. A snapshot of 10,000 apps of 4 KiB has 40 MiB.
-pub const MAX_MESSAGE_BYTES: usize = 96 * 1024 * 1024;
+/// Limit of a received message. Far above what controllers accept as their state, because earlier releases accepted any size.
+pub const MAX_MESSAGE_BYTES: usize = 1024 * 1024 * 1024;
 
-/// Limit of a proposed command: far above any app file and far below a message.
-pub const MAX_COMMAND_BYTES: usize = 4 * 1024 * 1024;
+/// Limit of a proposed command: 10,000 apps of 1.6 KiB that are applied together.
+pub const MAX_COMMAND_BYTES: usize = 16 * 1024 * 1024;
 
 /// Approximate limit of the entries in one append message.
 const MAX_APPEND_BYTES: u64 = 1024 * 1024;

@@ -1,7 +1,7 @@
 //! Adds a server to the cluster. `Join` is the only call without a certificate: a token authorises it.
 
-use bellows_core::input::Request;
-use bellows_core::model::command::{Change, Outcome};
+use bellows_core::input::{Request, Requester};
+use bellows_core::model::command::Outcome;
 use bellows_proto::node as wire;
 use bellows_types::wire::{InvalidField, check_text};
 use bellows_types::{ClusterRange, error_chain};
@@ -33,8 +33,8 @@ pub(super) async fn join(services: &Services, request: wire::JoinRequest) -> Res
     let key = services.identity.authority.check_request(&request.certificate_request_der);
     let key = key.map_err(|error| Status::invalid_argument(error_chain(&error)))?;
     let change = Request::Join { name: request.name.clone(), machine: request.machine, labels: request.labels };
-    let by = format!("join of {}", request.name);
-    let Outcome::Node { node } = accepted(services.driver.request(&by, "", change).await?)? else {
+    let by = Requester::Joining(format!("join of {}", request.name));
+    let Outcome::Node { node } = accepted(services.driver.request(by.clone(), "", change).await?)? else {
         return Err(Status::internal("unexpected result of a join; please report this defect"));
     };
     let certificate = services.identity.authority.node(node, &key, services.clock.now());
@@ -42,13 +42,13 @@ pub(super) async fn join(services: &Services, request: wire::JoinRequest) -> Res
     let cluster = services.driver.membership(node).await?;
     tracing::info!(%node, name = request.name, "a node joined");
     let authority_pem = services.identity.authority.certificate_pem().to_owned();
-    let range = cluster_range(services, &by, &request.used_ranges).await?;
+    let range = cluster_range(services, by, &request.used_ranges).await?;
     let range = range.map(|range| range.to_string()).unwrap_or_default();
     Ok(wire::JoinResponse { node: node.0, certificate_pem, authority_pem, cluster, range })
 }
 
 /// Returns the cluster's address range. The first call chooses one that is free on this server and on the joining one.
-async fn cluster_range(services: &Services, by: &str, used: &[String]) -> Result<Option<ClusterRange>, Status> {
+async fn cluster_range(services: &Services, by: Requester, used: &[String]) -> Result<Option<ClusterRange>, Status> {
     let chosen = || services.driver.read(|core| core.model().range);
     if let Some(range) = chosen().await? {
         return Ok(Some(range));
@@ -59,7 +59,7 @@ async fn cluster_range(services: &Services, by: &str, used: &[String]) -> Result
     });
     let is_free = |range: &ClusterRange| !range.is_routed(&routes) && !used.contains(&range.to_string());
     let Some(range) = services.range.or_else(|| ClusterRange::candidates().find(is_free)) else { return Ok(None) };
-    accepted(services.driver.request(by, "", Request::Validated(Change::ChooseRange(range))).await?)?;
+    accepted(services.driver.request(by, "", Request::ChooseRange(range)).await?)?;
     // Another join may have been faster.
     chosen().await
 }
@@ -75,7 +75,7 @@ pub(super) fn check_protocol(protocol: u32) -> Result<(), Status> {
 }
 
 /// Accepts names that can be part of a host name.
-fn check_name(name: &str) -> Result<(), Status> {
+pub(super) fn check_name(name: &str) -> Result<(), Status> {
     let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'.');
     let valid = !name.is_empty() && name.len() <= MAX_NAME_BYTES && name.bytes().all(allowed);
     match valid && !name.starts_with(['-', '.']) && !name.ends_with(['-', '.']) {

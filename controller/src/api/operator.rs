@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use bellows_core::input::Request as Change;
 use bellows_core::model::command::{NodeState, Outcome};
+use bellows_core::model::operations::OperationPhase;
 use bellows_core::model::split_key;
 use bellows_proto::types::{BlobChunk, Settings};
 use bellows_proto::{node, operator as proto};
-use bellows_types::wire::{InvalidField, check_text, convert_required, required};
-use bellows_types::{Generation, Millis, ReplicaId};
+use bellows_types::wire::{InvalidField, convert_required, required};
+use bellows_types::{Generation, Millis, OperationId, ReplicaId};
 use proto::operator_server::Operator;
 use tokio_stream::StreamExt;
 use tonic::{Request, Response, Status, Streaming};
@@ -23,9 +24,8 @@ use crate::convert::images::{image_to_wire, registry_to_wire};
 use crate::convert::{settings_from_wire, settings_to_wire};
 use crate::driver::Query;
 use crate::images::blobs;
-use crate::status::{ResponseStream, accepted};
+use crate::status::ResponseStream;
 
-const MAX_KEY_BYTES: usize = 256;
 /// Enough to write the memory of a large replica to swap.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Ten minutes.
@@ -48,9 +48,7 @@ fn no_freeze_answer() -> Status {
 
 impl OperatorService {
     async fn change<T>(&self, request: &Request<T>, key: &str, change: Change) -> Result<Outcome, Status> {
-        check_text("idempotency_key", key, MAX_KEY_BYTES)?;
-        let by = caller(request)?.name();
-        accepted(self.0.driver.request(&by, key, change).await?)
+        self.0.request(&caller(request)?.name(), key, change).await
     }
 
     async fn app_changed<T>(
@@ -64,8 +62,8 @@ impl OperatorService {
 
     async fn node_changed<T>(&self, request: &Request<T>, key: &str, change: Change) -> Answer<proto::NodeChanged> {
         match self.change(request, key, change).await? {
-            Outcome::Node { node } => Ok(Response::new(proto::NodeChanged { id: node.0 })),
-            Outcome::Done => Ok(Response::new(proto::NodeChanged { id: 0 })),
+            Outcome::Node { node } => Ok(Response::new(proto::NodeChanged { id: node.0, ..Default::default() })),
+            Outcome::Done => Ok(Response::new(proto::NodeChanged::default())),
             other => Err(unexpected(&other)),
         }
     }
@@ -80,7 +78,6 @@ fn unexpected(outcome: &Outcome) -> Status {
 impl Operator for OperatorService {
     async fn apply(&self, request: Request<proto::ApplyRequest>) -> Answer<proto::AppChanged> {
         let (by, request) = with_caller(request)?;
-        check_text("idempotency_key", &request.idempotency_key, MAX_KEY_BYTES)?;
         self.0.apply(&by, request).await.map(Response::new)
     }
 
@@ -203,14 +200,30 @@ impl Operator for OperatorService {
                 return Err(InvalidField::new("state", "must be active, cordoned or draining").into());
             }
         };
-        let change = Change::SetNodeState { node: check_name("node", message.node)?, state };
+        let node = check_name("node", message.node)?;
+        if let (NodeState::Draining { deadline }, true) = (state, message.move_volumes) {
+            let id = self.0.node_with_volumes(node.clone()).await?.id;
+            let outcome =
+                self.change(&request, &message.idempotency_key, Change::DrainWithVolumes { node, deadline }).await?;
+            return Ok(Response::new(proto::NodeChanged {
+                id,
+                operation: self.0.operation_of(&outcome).await?,
+                ..Default::default()
+            }));
+        }
+        let change = Change::SetNodeState { node, state };
         self.node_changed(&request, &message.idempotency_key, change).await
     }
 
     async fn remove_node(&self, request: Request<proto::RemoveNodeRequest>) -> Answer<proto::NodeChanged> {
         let message = request.get_ref().clone();
-        let change = Change::RemoveNode { node: check_name("node", message.node)? };
-        self.node_changed(&request, &message.idempotency_key, change).await
+        let name = check_name("node", message.node)?;
+        let change = Change::RemoveNode { node: name.clone() };
+        match message.dry_run {
+            true => drop(self.0.preview(&caller(&request)?.name(), "", change).await?),
+            false => drop(self.change(&request, &message.idempotency_key, change).await?),
+        }
+        self.0.node_with_volumes(name).await.map(Response::new)
     }
 
     async fn missing_blobs(&self, request: Request<proto::MissingBlobsRequest>) -> Answer<proto::MissingBlobsResponse> {
@@ -321,8 +334,11 @@ impl Operator for OperatorService {
     }
 
     async fn rotate_key(&self, request: Request<proto::RotateKeyRequest>) -> Answer<proto::RotateKeyResponse> {
-        let secrets = self.0.group.rotate_key(&caller(&request)?.name()).await?;
-        Ok(Response::new(proto::RotateKeyResponse { secrets }))
+        let outcome = self.change(&request, "", Change::RotateKey).await?;
+        let Outcome::Operation { id } = outcome else { return Err(unexpected(&outcome)) };
+        self.0.await_operation(id, OperationPhase::has_ended).await?;
+        let secrets = self.0.driver.read(|core| core.model().sealed_secrets().len()).await?;
+        Ok(Response::new(proto::RotateKeyResponse { secrets: u32::try_from(secrets).unwrap_or(u32::MAX) }))
     }
 
     type BackupStream = ResponseStream<BlobChunk>;
@@ -341,9 +357,7 @@ impl Operator for OperatorService {
 
     async fn revise(&self, request: Request<proto::ReviseRequest>) -> Answer<proto::AppChanged> {
         let (by, proto::ReviseRequest { tenant, app, idempotency_key, roll_back_to }) = with_caller(request)?;
-        check_text("idempotency_key", &idempotency_key, MAX_KEY_BYTES)?;
-        let app = self.0.find_app(tenant, check_name("app", app)?).await?;
-        self.0.revise(&by, &idempotency_key, app, roll_back_to).await.map(Response::new)
+        self.0.revise(&by, &idempotency_key, (tenant, app), roll_back_to).await.map(Response::new)
     }
 
     async fn set_secret(&self, request: Request<proto::SetSecretRequest>) -> Answer<proto::Secret> {
@@ -366,7 +380,10 @@ impl Operator for OperatorService {
 
     async fn remove_secret(&self, request: Request<proto::ObjectRequest>) -> Answer<proto::Removed> {
         let (by, proto::ObjectRequest { tenant, name }) = with_caller(request)?;
-        self.0.remove_secret(&by, checked_key(tenant, &name)?).await.map(|()| Response::new(proto::Removed {}))
+        self.0
+            .request(&by, "", Change::RemoveSecret { key: checked_key(tenant, &name)? })
+            .await
+            .map(|_| Response::new(proto::Removed {}))
     }
 
     async fn list_volumes(&self, request: Request<proto::TenantRequest>) -> Answer<proto::VolumeList> {
@@ -382,7 +399,7 @@ impl Operator for OperatorService {
 
     async fn backup_volume(&self, request: Request<proto::ObjectRequest>) -> Answer<Self::BackupVolumeStream> {
         let proto::ObjectRequest { tenant, name } = request.into_inner();
-        let backup = self.0.export_volume(&checked_key(tenant, &name)?).await?;
+        let backup = self.0.export_volume(checked_key(tenant, &name)?).await?;
         Ok(Response::new(Box::pin(backup.map(|data| Ok(BlobChunk { data: data? })))))
     }
 
@@ -392,18 +409,53 @@ impl Operator for OperatorService {
     ) -> Answer<proto::VolumeList> {
         let (by, mut parts) = with_caller(request)?;
         let first = parts.message().await?.unwrap_or_default();
-        let proto::VolumeTarget { tenant, name, node } = required("target", first.target)?;
+        let target = required("target", first.target)?;
         let backup = tokio_stream::once(Ok(first.data)).chain(parts.map(|part| Ok(part?.data)));
+        self.0.restore_volume(&by, target, Box::pin(backup)).await.map(Response::new)
+    }
+
+    async fn move_volume(&self, request: Request<proto::VolumeTarget>) -> Answer<proto::VolumeList> {
+        let (by, target) = with_caller(request)?;
+        self.0.move_volume(&by, target).await.map(Response::new)
+    }
+
+    async fn apply_apps(&self, request: Request<proto::ApplyAppsRequest>) -> Answer<proto::ApplyAppsResponse> {
+        let (by, request) = with_caller(request)?;
+        Ok(Response::new(proto::ApplyAppsResponse { apps: self.0.apply_apps(&by, request, false).await? }))
+    }
+
+    async fn list_operations(
+        &self,
+        request: Request<proto::ListOperationsRequest>,
+    ) -> Answer<proto::ListOperationsResponse> {
+        let id = Some(request.get_ref().id).filter(|id| *id != 0).map(OperationId);
+        Ok(Response::new(proto::ListOperationsResponse { operations: self.0.list_operations(id).await? }))
+    }
+
+    async fn cancel_operation(&self, request: Request<proto::CancelOperationRequest>) -> Answer<proto::Operation> {
+        let outcome =
+            self.change(&request, "", Change::CancelOperation { id: OperationId(request.get_ref().id) }).await?;
+        self.0.operation_of(&outcome).await?.map(Response::new).ok_or_else(|| unexpected(&outcome))
+    }
+
+    async fn list_orphans(&self, _: Request<proto::ListOrphansRequest>) -> Answer<proto::ListOrphansResponse> {
+        self.0.list_orphans().await.map(Response::new)
+    }
+
+    async fn adopt_orphan(&self, request: Request<proto::OrphanRequest>) -> Answer<proto::OrphanResolved> {
+        let (by, proto::OrphanRequest { id, idempotency_key }) = with_caller(request)?;
         self.0
-            .clone()
-            .transfer_volume(by, checked_key(tenant, &name)?, node, Some(Box::pin(backup)))
+            .resolve_orphan(&by, &idempotency_key, Change::AdoptOrphan { id: check_name("id", id)? })
             .await
             .map(Response::new)
     }
 
-    async fn move_volume(&self, request: Request<proto::VolumeTarget>) -> Answer<proto::VolumeList> {
-        let (by, proto::VolumeTarget { tenant, name, node }) = with_caller(request)?;
-        self.0.clone().transfer_volume(by, checked_key(tenant, &name)?, node, None).await.map(Response::new)
+    async fn remove_orphan(&self, request: Request<proto::OrphanRequest>) -> Answer<proto::OrphanResolved> {
+        let (by, proto::OrphanRequest { id, idempotency_key }) = with_caller(request)?;
+        self.0
+            .resolve_orphan(&by, &idempotency_key, Change::RemoveOrphan { id: check_name("id", id)? })
+            .await
+            .map(Response::new)
     }
 
     async fn create_login(&self, request: Request<proto::CreateLoginRequest>) -> Answer<proto::CreateLoginResponse> {

@@ -22,7 +22,6 @@ use super::{Services, last_log_line, problems};
 use crate::calls::{CallBody, ReplyBody};
 use crate::driver::Query;
 use crate::history::Series;
-use crate::status::accepted;
 use crate::telemetry::samples::find_sample;
 
 #[tonic::async_trait]
@@ -133,7 +132,7 @@ impl ViewSource for Services {
     async fn perform(&self, by: &str, key: &str, name: &str, action: PageAction) -> Result<(), Status> {
         let node = check_name("name", name.to_owned())?;
         let (tenant, app) = split_key(name);
-        let revise = |to| async move { self.revise(by, key, self.app(tenant, app).await?, to).await.map(drop) };
+        let revise = |to| async move { self.revise(by, key, (tenant.to_owned(), app.to_owned()), to).await.map(drop) };
         let request = match action {
             PageAction::Restart => return revise(None).await,
             PageAction::RollBack { revision } => return revise(Some(revision)).await,
@@ -145,6 +144,6 @@ impl ViewSource for Services {
             }
             PageAction::Uncordon => Request::SetNodeState { node, state: NodeState::Active },
         };
-        accepted(self.driver.request(by, key, request).await?).map(drop)
+        self.request(by, key, request).await.map(drop)
     }
 }

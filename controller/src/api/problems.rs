@@ -2,6 +2,7 @@
 
 use bellows_core::Core;
 use bellows_core::model::with_tenant_flag;
+use bellows_core::orphans::Orphan;
 use bellows_core::state::node::Liveness;
 use bellows_core::view::trouble::TroubleKind;
 use bellows_proto::operator::{App, ClusterProblem, Explanation};
@@ -29,6 +30,7 @@ pub(super) async fn list(services: &Services) -> Result<Vec<ClusterProblem>, Sta
     let read = move |core: &Core| {
         let telemetry = telemetry.lock();
         problems.extend(of_nodes(core, &telemetry));
+        problems.extend(of_data(core));
         for app in core.model().apps.values() {
             let spec = &app.current.spec;
             problems.extend(
@@ -51,10 +53,15 @@ fn of_nodes(core: &Core, telemetry: &TelemetryState) -> Vec<ClusterProblem> {
         let name = core.model().node_name(node);
         let mut add = |cause, next_step: &str| problems.push(problem("node", &name, (cause, next_step.to_owned())));
         if status.liveness == Liveness::Lost {
-            add(
-                format!("lost; last heard at {}", status.heard.utc()),
-                &format!("check the server and its agent, or run `bellows node rm {name}`"),
-            );
+            let volumes: Vec<&str> = core.model().volumes_on(node).map(String::as_str).collect();
+            let next_step = match &volumes[..] {
+                [] => format!("check the server and its agent, or run `bellows node rm {name}`"),
+                _ => format!(
+                    "check the server and its agent. It has the only data of {}: if it is gone, run `bellows volume restore` for each, then `bellows node rm {name}`",
+                    volumes.join(", ")
+                ),
+            };
+            add(format!("lost; last heard at {}", status.heard.utc()), &next_step);
             continue;
         }
         if let Some((limit, 0)) = status.measured.headroom {
@@ -90,6 +97,27 @@ fn of_nodes(core: &Core, telemetry: &TelemetryState) -> Vec<ClusterProblem> {
     problems
 }
 
+/// Volumes with an app are listed with it.
+fn of_data(core: &Core) -> Vec<ClusterProblem> {
+    let unused = core.view().volumes().into_iter().filter(|volume| volume.app.is_none());
+    let volumes = unused.filter_map(|volume| Some(problem("volume", &volume.key, cause_and_remedy(&volume.problem?))));
+    let orphans = core.view().cluster().map(|cluster| cluster.orphans()).unwrap_or_default();
+    let undecided =
+        orphans.into_iter().filter(|orphan| orphan.expires.is_none()).map(|Orphan { id, description, .. }| {
+            problem(
+                "orphan",
+                &id,
+                (description, format!("run `bellows orphan adopt {id}` or `bellows orphan rm {id}`")),
+            )
+        });
+    volumes.chain(undecided).collect()
+}
+
+fn cause_and_remedy(text: &str) -> (String, String) {
+    let (cause, remedy) = text.split_once("; ").unwrap_or((text, "see `bellows volume ls` and the agent's log"));
+    (cause.to_owned(), remedy.to_owned())
+}
+
 fn of_app(core: &Core, telemetry: &TelemetryState, app: AppId) -> Option<(String, String)> {
     if let Some(cause) = call_loop(core, telemetry, app) {
         return Some((cause, BREAK_THE_LOOP.to_owned()));
@@ -107,6 +135,7 @@ fn of_app(core: &Core, telemetry: &TelemetryState, app: AppId) -> Option<(String
         });
     };
     let next_step = match kind {
+        TroubleKind::Volume => return Some(cause_and_remedy(&cause)),
         TroubleKind::StuckRelease => format!("apply a corrected version, or run `bellows rollback {}`", name()),
         TroubleKind::CrashLoop => format!("read `bellows logs {} --previous`", name()),
         TroubleKind::FailingChecks => format!("compare `health` and `ports` with `bellows logs {}`", name()),

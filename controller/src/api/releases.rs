@@ -1,164 +1,178 @@
-//! Creates revisions of apps: from a file, by a restart, or by a rollback.
+//! Converts requests for new revisions of apps. It adds what the core cannot know: the digests of images, and facts about secrets.
 
-use bellows_core::input::Request;
+use std::collections::BTreeMap;
+
+use bellows_core::Core;
+use bellows_core::admission::{AdmittedAction, AdmittedApp};
+use bellows_core::input::{AppRequest, Request};
 use bellows_core::model::App;
-use bellows_core::model::apply::nearest;
-use bellows_core::model::command::{Change, Outcome, Refusal};
-use bellows_core::model::permitted::ForbiddenOption;
-use bellows_proto::operator::{AppChanged, AppRevision, ApplyRequest, ListRevisionsResponse};
-use bellows_types::app::{AppSpec, Scale, check_size};
-use bellows_types::wire::{InvalidField, convert_required, required};
-use bellows_types::{Bytes, Generation};
+use bellows_core::model::command::Outcome;
+use bellows_proto::operator::{
+    AppChanged, AppRevision, AppToApply, ApplyAppsRequest, ApplyRequest, ListRevisionsResponse,
+};
+use bellows_types::app::{AppSpec, check_size};
+use bellows_types::wire::{convert_required, required};
+use bellows_types::{AppId, Generation, capability};
 use tonic::Status;
 
 use super::Services;
 use super::arguments::{check_name, tenant_or_default};
-use crate::driver::Query;
 use crate::status::{accepted, status_of_refusal};
-
-/// For apps that declare no memory.
-const DEFAULT_MEMORY_LIMIT: Bytes = Bytes(512 << 20);
 
 impl Services {
     pub(super) async fn apply(&self, by: &str, request: ApplyRequest) -> Result<AppChanged, Status> {
-        let spec = required("spec", request.spec)?;
-        check_size(&spec).map_err(|error| error.within("spec"))?;
-        let default_memory = spec.default_memory;
-        let mut spec: AppSpec = convert_required("spec", Some(spec))?;
-        spec.tenant = tenant_or_default(spec.tenant);
-        self.check_permitted(&spec).await?;
-        check_name("spec.image", spec.image.clone())?;
-        let (tenant, name) = (spec.tenant.clone(), spec.name.clone());
-        let current = self
-            .driver
-            .read(move |core| core.view().find_app(&tenant, &name).map(|app| app.current.spec.clone()))
-            .await?;
-        if current.is_none() && spec.name == "localhost" {
-            return Err(InvalidField::new(
-                "spec.name",
-                "localhost means the caller itself, so no app could reach this one; choose another name",
-            )
-            .into());
-        }
-        let notice = self.images.resolve(&mut spec, request.pull, (!request.dry_run).then_some(by)).await?;
-        spec.restarts = current.as_ref().map_or(0, |current| current.restarts);
-        spec.mounts.secrets.iter_mut().for_each(|secret| secret.version = 0);
-        self.resolve_secrets(&mut spec).await?;
-        // An app from before the default existed keeps its limit, so that applying its unchanged file replaces no replica.
-        if default_memory && !current.is_some_and(|current| current.runs_same(&spec)) {
-            spec.limits.memory_limit = Some(DEFAULT_MEMORY_LIMIT.max(spec.resources.memory));
-        }
-        let notices: Vec<_> = [notice]
-            .into_iter()
-            .filter(|notice| !notice.is_empty())
-            .chain(self.images.volume_notices(&spec).await)
-            .collect();
-        let changed = match request.dry_run {
-            true => self.dry_run(&spec, request.expected_generation).await?,
-            false => self.release(by, &request.idempotency_key, spec, request.expected_generation).await?,
-        };
-        Ok(AppChanged { notice: notices.join("; "), ..changed })
+        let ApplyRequest { spec, idempotency_key, expected_generation, dry_run, pull } = request;
+        let apps = vec![AppToApply { spec, expected_generation }];
+        let request = ApplyAppsRequest { apps, idempotency_key, dry_run, pull, required_capabilities: Vec::new() };
+        Ok(self.apply_apps(by, request, true).await?.remove(0))
     }
 
-    async fn check_permitted(&self, spec: &AppSpec) -> Result<(), Status> {
-        let Some(ForbiddenOption { field, flag, name }) = self.group.current().await?.permitted.find_forbidden(spec)
-        else {
-            return Ok(());
-        };
-        let problem = format!(
-            "tenant {} may not add \"{name}\"; remove it, or run `bellows settings add {flag} {name}`",
-            spec.tenant
-        );
-        Err(InvalidField::new(format!("spec.{field}"), problem).into())
-    }
-
-    async fn dry_run(&self, spec: &AppSpec, expected: Option<u64>) -> Result<AppChanged, Status> {
-        self.driver.query(|reply| Query::DryRun { spec: Box::new(spec.clone()), expected, reply }).await
-    }
-
-    pub(super) async fn release(
+    /// A dry run returns the specs of changed apps, and with `all_specs` those of the others too.
+    pub(super) async fn apply_apps(
         &self,
         by: &str,
-        key: &str,
-        mut spec: AppSpec,
-        expected: Option<u64>,
-    ) -> Result<AppChanged, Status> {
-        if spec.needs_feature_level_2() {
-            self.group.use_feature_level_2().await?;
+        request: ApplyAppsRequest,
+        all_specs: bool,
+    ) -> Result<Vec<AppChanged>, Status> {
+        check_capabilities(&request.required_capabilities)?;
+        let count = request.apps.len();
+        let convert = |app: AppToApply| {
+            let name = app
+                .spec
+                .as_ref()
+                .filter(|_| count > 1)
+                .map(|spec| format!("app {:.63}: ", spec.name))
+                .unwrap_or_default();
+            app_request(app).map_err(|status| Status::new(status.code(), format!("{name}{}", status.message())))
+        };
+        let mut apps: Vec<AppRequest> = request.apps.into_iter().map(convert).collect::<Result<_, _>>()?;
+        let specs = apps.iter_mut().map(|app| &mut app.spec).collect();
+        let image_notices = self.images.resolve_all(specs, request.pull, (!request.dry_run).then_some(by)).await?;
+        let unfit_secrets = self.unfit_secrets(&apps).await?;
+        let admitted = Request::Apply { apps, unfit_secrets };
+        let mut changes = match request.dry_run {
+            true => self.describe(self.preview(by, "", admitted).await?.apps, None, Some(all_specs)).await?,
+            false => self.release(by, &request.idempotency_key, admitted).await?,
+        };
+        for (change, notices) in changes.iter_mut().zip(image_notices) {
+            let own = Some(std::mem::take(&mut change.notice)).filter(|notice| !notice.is_empty());
+            change.notice = notices.into_iter().chain(own).collect::<Vec<_>>().join("; ");
         }
-        let _secrets_stay = self.locks.secrets.read().await;
-        self.resolve_secrets(&mut spec).await?;
-        let _volumes_stay = if spec.mounts.volumes.is_empty() { None } else { Some(self.lock_volumes().await?) };
-        if !spec.mounts.volumes.is_empty() {
-            self.dry_run(&spec, None).await?;
-            self.provide_volumes(by, &spec).await?;
-        }
-        let _no_gc = self.images.gc_lock.read().await;
-        self.images.require_known(&spec).await?;
-        let (digest, image_digest) = (spec.digest(), spec.image_digest.clone());
-        let request = Request::Apply { spec: Box::new(spec), digest, expected: expected.map(Generation) };
-        Ok(AppChanged { image_digest, ..app_changed(self.driver.request(by, key, request).await?)? })
+        Ok(changes)
     }
 
-    pub(super) async fn commit(&self, by: &str, change: Change) -> Result<(), Status> {
-        accepted(self.driver.request(by, "", Request::Validated(change)).await?).map(drop)
-    }
-
-    pub(super) async fn find_app(&self, tenant: String, name: String) -> Result<App, Status> {
-        let tenant = tenant_or_default(tenant);
-        let found = self.driver.read(move |core| {
-            core.view().find_app(&tenant, &name).cloned().ok_or_else(|| {
-                let nearest = nearest(&name, core.model().apps_of(&tenant).map(|app| &app.current.spec.name));
-                status_of_refusal(&Refusal::UnknownApp { tenant, name, nearest })
-            })
-        });
-        found.await?
-    }
-
-    /// Restarts an app, or returns to a revision. Both keep a number of replicas that `bellows scale` has set.
+    /// Restarts an app, or returns to a revision.
     pub(super) async fn revise(
         &self,
         by: &str,
         key: &str,
-        app: App,
+        (tenant, name): (String, String),
         roll_back_to: Option<u32>,
     ) -> Result<AppChanged, Status> {
-        let repeated = key.to_owned();
-        if let Some(outcome) = self
-            .driver
-            .read(move |core| {
-                core.model().keys.iter().find(|kept| kept.key == repeated).map(|kept| kept.outcome.clone())
-            })
-            .await?
-        {
-            return app_changed(outcome);
+        let (tenant, name) = (tenant_or_default(tenant), check_name("app", name)?);
+        let request = Request::Revise { tenant: tenant.clone(), name: name.clone(), roll_back_to };
+        if let Some(changed) = self.release(by, key, request).await?.pop() {
+            return Ok(changed);
         }
-        let (history, name) = (app.history(), &app.current.spec.name);
-        let spec = match roll_back_to {
-            None => Some(AppSpec { restarts: app.current.spec.restarts + 1, ..*app.current.spec.clone() }),
-            Some(0) => history
-                .iter()
-                .filter(|old| old.spec != app.current.spec)
-                .min_by_key(|old| !old.proven)
-                .map(|old| *old.spec.clone()),
-            Some(number) => history.iter().find(|old| old.number.0 == number).map(|old| *old.spec.clone()),
+        // The request was repeated, so admission has only looked up the first reply.
+        let app = self.find_app(tenant, name).await?;
+        Ok(AppChanged { changed: true, ..state_of(&app) })
+    }
+
+    async fn release(&self, by: &str, key: &str, request: Request) -> Result<Vec<AppChanged>, Status> {
+        let _no_gc = self.images.gc_lock.read().await;
+        let admission = self.preview(by, key, request.clone()).await?;
+        let outcome = match admission.action {
+            AdmittedAction::Answer(outcome) => accepted(outcome)?,
+            _ => {
+                let changed = || admission.apps.iter().filter(|app| app.changed).map(|app| &app.spec);
+                let images: BTreeMap<_, _> = changed().map(|spec| (&spec.image_digest, spec)).collect();
+                for spec in images.into_values() {
+                    self.images.require_known(spec).await?;
+                }
+                if changed().any(AppSpec::needs_feature_level_2) {
+                    self.group.lock_out_first_release().await?;
+                }
+                self.request(by, key, request).await?
+            }
         };
-        let spec = spec.ok_or_else(|| {
-            Status::not_found(format!(
-                "app {name} has no such earlier revision; `bellows history {name}` lists the kept ones"
-            ))
-        })?;
-        self.check_permitted(&spec).await?;
-        self.release(by, key, with_wanted(spec, &app), Some(app.generation.0)).await
+        self.describe(admission.apps, Some(outcome), None).await
+    }
+
+    /// Returns the apps after `outcome`, or as they are in a dry run.
+    async fn describe(
+        &self,
+        apps: Vec<AdmittedApp>,
+        outcome: Option<Outcome>,
+        all_specs: Option<bool>,
+    ) -> Result<Vec<AppChanged>, Status> {
+        let is_dry_run = outcome.is_none();
+        let committed: BTreeMap<AppId, Generation> = match outcome {
+            Some(Outcome::App { app, generation, changed: true }) => [(app, generation)].into(),
+            Some(Outcome::Apps { changed }) => changed.into_iter().collect(),
+            _ => BTreeMap::new(),
+        };
+        let row = move |core: &Core, app: AdmittedApp| {
+            let known = core.model().app_named(&app.spec);
+            let generation = known.and_then(|known| committed.get(&known.id));
+            // Below feature level 3 each app is an entry of its own, and only the last one is answered.
+            if !is_dry_run
+                && app.changed
+                && generation.is_none()
+                && known.is_none_or(|known| !known.current.spec.runs_same(&app.spec))
+            {
+                return Err(Status::aborted(format!(
+                    "app {} was changed by another command meanwhile; apply the files again",
+                    app.spec.name
+                )));
+            }
+            let state = known.map(state_of).unwrap_or_default();
+            Ok(AppChanged {
+                generation: generation.map_or(state.generation, |generation| generation.0),
+                changed: app.changed || generation.is_some(),
+                image_digest: app.spec.image_digest.clone(),
+                notice: app.notices.join("; "),
+                spec: all_specs.filter(|all| *all || app.changed).map(|_| (&app.spec).into()),
+                ..state
+            })
+        };
+        self.driver.read(move |core| apps.into_iter().map(|app| row(core, app)).collect()).await?
+    }
+
+    pub(super) async fn find_app(&self, tenant: String, name: String) -> Result<App, Status> {
+        let tenant = tenant_or_default(tenant);
+        let found = self.driver.read(move |core| core.model().find_app(&tenant, &name).cloned()).await?;
+        found.map_err(|refusal| status_of_refusal(&refusal))
     }
 }
 
-/// Keeps the app's present number of replicas in a spec with a fixed number.
-pub(super) fn with_wanted(mut spec: AppSpec, app: &App) -> AppSpec {
-    if let (Scale::Fixed { replicas }, Scale::Fixed { .. }) = (&mut spec.scale, &app.current.spec.scale) {
-        *replicas = app.wanted;
+fn check_capabilities(required: &[String]) -> Result<(), Status> {
+    let known = capability::all();
+    required.iter().find(|name| !known.contains(*name)).map_or(Ok(()), |name| {
+        Err(Status::failed_precondition(format!(
+            "the apps need the capability {name:.63?}, which this controller lacks; upgrade the controllers. Nothing was changed"
+        )))
+    })
+}
+
+fn app_request(app: AppToApply) -> Result<AppRequest, Status> {
+    let spec = required("spec", app.spec)?;
+    check_size(&spec).map_err(|error| error.within("spec"))?;
+    let default_memory = spec.default_memory;
+    let mut spec: AppSpec = convert_required("spec", Some(spec))?;
+    spec.tenant = tenant_or_default(spec.tenant);
+    check_name("spec.image", spec.image.clone())?;
+    Ok(AppRequest { spec, expected: app.expected_generation.map(Generation), default_memory })
+}
+
+fn state_of(app: &App) -> AppChanged {
+    AppChanged {
+        id: app.id.0,
+        generation: app.generation.0,
+        revision: app.current.number.0,
+        image_digest: app.current.spec.image_digest.clone(),
+        ..AppChanged::default()
     }
-    spec
 }
 
 pub(super) fn app_changed(outcome: Outcome) -> Result<AppChanged, Status> {

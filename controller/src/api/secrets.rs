@@ -4,103 +4,83 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bellows_core::Core;
-use bellows_core::model::command::Change;
+use bellows_core::input::{AppRequest, Request};
+use bellows_core::model::command::Outcome;
+use bellows_core::model::operations::OperationPhase;
 use bellows_core::model::secrets::{SecretVersion, secret_purpose};
-use bellows_core::model::{App, Model, object_key, split_key, with_tenant_flag};
+use bellows_core::model::{Model, object_key, split_key};
 use bellows_proto::node::{AppSecrets, SecretValue, WatchSecretsRequest};
 use bellows_proto::operator::Secret;
 use bellows_types::app::mounts::MAX_SECRET_BYTES;
 use bellows_types::wire::InvalidField;
-use bellows_types::{AppId, AppSpec, NodeId};
+use bellows_types::{AppId, NodeId};
+use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use super::Services;
-use super::releases::with_wanted;
 use crate::status::ResponseStream;
 
 const MAX_VARIABLE_BYTES: usize = 32 << 10;
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A node forgets an app's secrets at most this long after its last replica.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Services {
-    /// Setting the same value again completes an interrupted change.
+    /// Returns when all apps have a revision with the new version. Setting the same value again completes a cancelled rollout.
     pub(super) async fn set_secret(&self, by: &str, key: String, value: Vec<u8>) -> Result<Secret, Status> {
         if value.len() > MAX_SECRET_BYTES {
-            return Err(InvalidField::new(
-                "value",
-                "is larger than 512 KiB; keep the data in a volume or an image, and only its key in a secret",
-            )
-            .into());
+            let problem = "is larger than 512 KiB; keep the data in a volume or an image, and only its key in a secret";
+            return Err(InvalidField::new("value", problem).into());
         }
-        let ((users, newest), name) = (self.users_and_newest(&key).await?, split_key(&key).1);
-        for spec in users.iter().map(|app| &app.current.spec) {
-            if !fits_a_variable(&value)
-                && spec.mounts.secrets.iter().any(|mount| mount.name == name && !mount.env.is_empty())
-            {
-                return Err(not_a_variable("value", name, &spec.name));
-            }
-        }
-        self.group.use_feature_level_2().await?;
-        if !newest.is_some_and(|newest| self.unseal(&key, &newest).is_ok_and(|old| old == value)) {
-            let (_no_release, value) =
-                (self.locks.secrets.write().await, Some(self.identity.cluster_key.seal(&secret_purpose(&key), &value)));
-            self.commit(by, Change::SetSecret { key: key.clone(), value }).await?;
-        }
-        for app in self.users_and_newest(&key).await?.0 {
-            let mut spec = with_wanted(*app.current.spec.clone(), &app);
-            spec.mounts.secrets.iter_mut().filter(|mount| mount.name == name).for_each(|mount| mount.version = 0);
-            self.release(by, "", spec, Some(app.generation.0)).await.map_err(|status| {
-                let (app, cause) = (&app.current.spec.name, status.message());
-                Status::new(
-                    status.code(),
-                    format!("the secret is stored, but app {app} does not use it yet: {cause}. Set it again"),
-                )
-            })?;
+        let wanted = key.clone();
+        let newest = self.driver.read(move |core| core.model().newest_secret(&wanted).cloned()).await?;
+        let is_same = newest.is_some_and(|newest| self.unseal(&key, &newest).is_ok_and(|old| old == value));
+        let sealed = (!is_same).then(|| self.identity.cluster_key.seal(&secret_purpose(&key), &value));
+        let request = Request::SetSecret { key: key.clone(), value: sealed, fits_variable: fits_a_variable(&value) };
+        self.preview(by, "", request.clone()).await?;
+        self.group.lock_out_first_release().await?;
+        match self.request(by, "", request).await? {
+            Outcome::Operation { id } => drop(self.await_operation(id, OperationPhase::has_ended).await?),
+            _ => self.await_release(&key).await?,
         }
         self.driver.read(move |core| describe(core.model(), &key)).await
     }
 
-    pub(super) async fn remove_secret(&self, by: &str, key: String) -> Result<(), Status> {
-        let _no_release = self.locks.secrets.write().await;
-        let (users, newest) = self.users_and_newest(&key).await?;
-        newest.ok_or_else(|| Status::not_found(format!("there is no secret {key}; `bellows secret ls` lists them")))?;
-        if let Some(app) = users.first() {
-            return Err(Status::failed_precondition(format!(
-                "app {} uses secret {key}; change or remove the app first",
-                app.current.spec.name
-            )));
+    /// Without an operation, only the leader that has committed the version releases it.
+    async fn await_release(&self, key: &str) -> Result<(), Status> {
+        let (mut changes, deadline) = (self.driver.changes(), Instant::now() + RELEASE_TIMEOUT);
+        loop {
+            let wanted = key.to_owned();
+            let behind = move |core: &Core| {
+                core.model().apps_behind_secret(&wanted).next().map(|app| app.current.spec.name.clone())
+            };
+            let Some(app) = self.driver.read(behind).await? else { return Ok(()) };
+            if Instant::now() >= deadline || timeout_at(deadline, changes.changed()).await.is_err() {
+                return Err(Status::aborted(format!(
+                    "the secret is stored, but app {app} does not use it yet. Set it again"
+                )));
+            }
         }
-        self.commit(by, Change::SetSecret { key, value: None }).await
     }
 
-    /// Checks an app's secrets, and replaces version 0 by the newest one.
-    pub(super) async fn resolve_secrets(&self, spec: &mut AppSpec) -> Result<(), Status> {
-        for (index, mount) in spec.mounts.secrets.iter_mut().enumerate() {
-            let (key, field, version) =
-                (object_key(&spec.tenant, &mount.name), format!("spec.secrets[{index}]"), mount.version);
-            let wanted = key.clone();
-            let found =
-                self.driver.read(move |core| find(core.model(), &wanted, version)).await?.ok_or_else(
-                    || match version {
-                        0 => InvalidField::new(
-                            &*field,
-                            format!(
-                                "there is no secret {key}; run `bellows secret set {}`",
-                                with_tenant_flag(&spec.tenant, &mount.name)
-                            ),
-                        ),
-                        _ => InvalidField::new(
-                            &*field,
-                            format!("version {version} of secret {key} was removed; apply the app's file instead"),
-                        ),
-                    },
-                )?;
-            if !mount.env.is_empty() && !fits_a_variable(&self.unseal(&key, &found)?) {
-                return Err(not_a_variable(&field, &mount.name, &spec.name));
-            }
-            mount.version = found.version;
+    /// Returns the newest versions of those secrets that the apps want as variables and that cannot be one.
+    pub(super) async fn unfit_secrets(&self, apps: &[AppRequest]) -> Result<BTreeSet<u32>, Status> {
+        let mounts =
+            apps.iter().flat_map(|app| app.spec.mounts.secrets.iter().map(move |mount| (&app.spec.tenant, mount)));
+        let keys: BTreeSet<String> = mounts
+            .filter(|(_, mount)| !mount.env.is_empty())
+            .map(|(tenant, mount)| object_key(tenant, &mount.name))
+            .collect();
+        let newest = move |core: &Core| {
+            keys.into_iter()
+                .filter_map(|key| core.model().newest_secret(&key).cloned().map(|newest| (key, newest)))
+                .collect::<Vec<_>>()
+        };
+        let mut unfit = BTreeSet::new();
+        for (key, newest) in self.driver.read(newest).await? {
+            unfit.extend((!fits_a_variable(&self.unseal(&key, &newest)?)).then_some(newest.version));
         }
-        Ok(())
+        Ok(unfit)
     }
 
     pub(super) fn watch_secrets(&self, node: NodeId, request: WatchSecretsRequest) -> ResponseStream<AppSecrets> {
@@ -130,13 +110,6 @@ impl Services {
         }))
     }
 
-    async fn users_and_newest(&self, key: &str) -> Result<(Vec<App>, Option<SecretVersion>), Status> {
-        let key = key.to_owned();
-        self.driver
-            .read(move |core| (core.model().secret_users(&key).cloned().collect(), find(core.model(), &key, 0)))
-            .await
-    }
-
     fn unseal(&self, key: &str, version: &SecretVersion) -> Result<Vec<u8>, Status> {
         let value = self.identity.cluster_key.unseal(&secret_purpose(key), &version.value);
         value.ok_or_else(|| {
@@ -147,13 +120,8 @@ impl Services {
     }
 }
 
-/// Version 0 is the newest.
-fn find(model: &Model, key: &str, version: u32) -> Option<SecretVersion> {
-    model.secrets.get(key)?.iter().rfind(|one| version == 0 || one.version == version).cloned()
-}
-
 pub(super) fn describe(model: &Model, key: &str) -> Secret {
-    let (version, at_unix_ms) = find(model, key, 0).map_or((0, 0), |newest| (newest.version, newest.at.0));
+    let (version, at_unix_ms) = model.newest_secret(key).map_or((0, 0), |newest| (newest.version, newest.at.0));
     let ((tenant, name), apps) =
         (split_key(key), model.secret_users(key).map(|app| app.current.spec.name.clone()).collect());
     Secret { tenant: tenant.to_owned(), name: name.to_owned(), version, at_unix_ms, apps }
@@ -177,14 +145,11 @@ fn needed_on(
     let keys = mounts.map(|mount| (object_key(&request.tenant, &mount.name), mount.version));
     Ok((
         app.id,
-        keys.filter_map(|(key, version)| find(core.model(), &key, version).map(|found| (key, found))).collect(),
+        keys.filter_map(|(key, version)| core.model().secret_version(&key, version).cloned().map(|found| (key, found)))
+            .collect(),
     ))
 }
 
 fn fits_a_variable(value: &[u8]) -> bool {
     value.len() <= MAX_VARIABLE_BYTES && str::from_utf8(value).is_ok_and(|text| !text.contains('\0'))
-}
-
-fn not_a_variable(field: &str, secret: &str, app: &str) -> Status {
-    InvalidField::new(field, format!("secret {secret} is binary or larger than 32 KiB, but app {app} wants it as a variable; remove `env` to mount it as a file")).into()
 }

@@ -8,7 +8,7 @@ use bellows_member::MAX_COMMAND_BYTES;
 use bellows_proto::member::members_server::MembersServer;
 use bellows_proto::node::MemberAddresses;
 use bellows_proto::operator::operator_server::OperatorServer;
-use tokio::sync::{Mutex, RwLock, watch};
+use tokio::sync::watch;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::server::{Router, TcpIncoming};
 use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
@@ -29,6 +29,7 @@ use crate::history::History;
 use crate::identity::MemberIdentity;
 use crate::images::ImageService;
 use crate::peers::Peers;
+use crate::tasks::Uploads;
 use crate::telemetry::Telemetry;
 
 /// A client that does not finish its TLS handshake in this time is dropped.
@@ -37,6 +38,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A peer that disappears is noticed after an interval and a timeout: 4 s, less than the 5 s in which a lost node must be noticed.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// All apps of one `apply`, including unchanged ones.
+const MAX_REQUEST_BYTES: usize = 64 << 20;
 
 /// Shared by all handlers.
 #[derive(Clone)]
@@ -50,17 +54,10 @@ pub(crate) struct Services {
     pub(crate) clock: Clock,
     pub(crate) calls: CallHub,
     pub(crate) telemetry: Arc<Telemetry>,
-    pub(crate) locks: Arc<ChangeLocks>,
+    pub(crate) uploads: Uploads,
     pub(crate) addresses: watch::Receiver<MemberAddresses>,
     /// See `ControllerConfig::range`.
     pub(crate) range: Option<bellows_types::ClusterRange>,
-}
-
-/// Keep what a release has checked true until it is committed.
-#[derive(Default)]
-pub(crate) struct ChangeLocks {
-    pub(super) secrets: RwLock<()>,
-    pub(super) volumes: Mutex<()>,
 }
 
 pub(crate) fn tls_config(authority: &Authority, certificate_pem: &str, key_pem: &str) -> ServerTlsConfig {
@@ -93,7 +90,7 @@ pub(crate) fn router(tls: ServerTlsConfig, services: &Services) -> Result<(Route
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .add_service(ToLeader {
-            local: OperatorServer::new(OperatorService(services.clone())),
+            local: OperatorServer::new(OperatorService(services.clone())).max_decoding_message_size(MAX_REQUEST_BYTES),
             services: services.clone(),
         })
         .add_service(ToLeader { local: nodes, services: services.clone() })

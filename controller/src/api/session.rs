@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use tonic::{Status, Streaming};
 use wire::from_agent::Body;
 
-use super::join::check_protocol;
+use super::join::{check_name, check_protocol};
 use crate::convert::{AgentHello, subscription_from_wire, traffic_report_from_wire};
 use crate::driver::{AgentMessage, Handle, Outbox, OutboxClosed, outbox};
 use crate::status::ResponseStream;
@@ -54,7 +54,7 @@ async fn run(
     // A new agent has no fence.
     let obeyed = Leadership { fence: open.fence.map(Into::into).unwrap_or_default(), id: open.leadership };
     let (reply, session) = oneshot::channel();
-    let agent = AgentIdentity { machine: open.machine, boot: open.boot, instance: open.instance };
+    let agent = AgentIdentity { machine: open.machine, boot: open.boot, instance: open.instance, name: open.name };
     let connecting = AgentMessage::Connecting { node, agent, obeyed, outbox, session: reply };
     driver.agent(connecting).await?;
     let session = session.await.map_err(|_| Status::unavailable("this controller is stopping"))?;
@@ -75,6 +75,9 @@ async fn receive_open(stream: &mut Streaming<wire::FromAgent>) -> Result<wire::O
     check_protocol(open.protocol)?;
     for (field, id) in [("machine", &open.machine), ("boot", &open.boot), ("instance", &open.instance)] {
         check_text(&format!("open.{field}"), id, MAX_IDENTITY_BYTES)?;
+    }
+    if !open.name.is_empty() {
+        check_name(&open.name)?;
     }
     Ok(open)
 }
@@ -112,6 +115,9 @@ fn convert(node: NodeId, session: SessionId, message: wire::FromAgent) -> Result
             Ok(AgentMessage::Report { node, session, report })
         }
         Some(Body::Images(message)) => Ok(AgentMessage::Images { node, session, report: image_report(message) }),
+        Some(Body::Volumes(report)) => {
+            Ok(AgentMessage::Volumes { node, session, report: convert_required("volumes", Some(report))? })
+        }
         Some(Body::Statistics(statistics)) => Ok(AgentMessage::Statistics { node, statistics }),
         Some(Body::Open(_)) => Err(InvalidField::new("body", "is a second Open")),
         Some(Body::Subscribe(message)) => {

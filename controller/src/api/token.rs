@@ -43,6 +43,6 @@ pub(crate) async fn create_token(
         return Ok((token.to_string(), expires));
     }
     let request = Request::CreateToken { hash: token.hash(), expires };
-    crate::status::accepted(services.driver.request(by, "", request).await?)?;
+    services.request(by, "", request).await?;
     Ok((token.to_string(), expires))
 }

@@ -1,13 +1,15 @@
 use bellows_core::input::NodeFacts;
 use bellows_proto::node as proto;
-use bellows_types::ReplicaReport;
 use bellows_types::units::Resources;
-use bellows_types::wire::{InvalidField, check_text, convert_all};
+use bellows_types::wire::{InvalidField, check_count, check_text, convert_all, convert_each, convert_required};
+use bellows_types::{AppSpec, ReplicaReport, SpecDigest, capability};
 
 use super::{Result, check_labels};
 
 /// Limit of a boot id, a version and an address.
 const MAX_TEXT_BYTES: usize = 256;
+
+const MAX_CAPABILITIES: usize = 1_024;
 
 /// An agent's answer to the leader's greeting.
 #[derive(Debug)]
@@ -27,19 +29,30 @@ impl TryFrom<proto::Hello> for AgentHello {
         check_text("version", &hello.version, MAX_TEXT_BYTES)?;
         check_labels("labels", &hello.labels)?;
         check_text("ingress_address", &hello.ingress_address, MAX_TEXT_BYTES)?;
+        check_count("capabilities", hello.capabilities.len(), MAX_CAPABILITIES)?;
         let facts = NodeFacts {
             boot: hello.boot,
             capacity: capacity_from_wire(hello.capacity)?,
             labels: hello.labels,
             version: hello.version,
             ingress: hello.ingress_address,
-            supports_mounts: hello.supports_mounts,
+            capabilities: capability::of_peer(hello.capabilities, hello.supports_mounts),
+            volumes: hello
+                .volumes
+                .map(TryInto::try_into)
+                .transpose()
+                .map_err(|error: InvalidField| error.within("volumes"))?,
+            specs: convert_each("specs", hello.specs, spec_from_wire)?,
             allowances: convert_all("allowances", hello.allowances)?,
         };
         let inventory = ReplicaReport::list_from_wire("inventory", hello.inventory)?;
         let remembered = ReplicaReport::list_from_wire("remembered", hello.remembered)?;
         Ok(Self { facts, inventory, remembered })
     }
+}
+
+fn spec_from_wire(spec: proto::Spec) -> Result<(SpecDigest, AppSpec)> {
+    Ok((SpecDigest::from_wire("digest", &spec.digest)?, convert_required("spec", spec.spec)?))
 }
 
 fn capacity_from_wire(capacity: Option<bellows_proto::types::Resources>) -> Result<Resources> {

@@ -1,17 +1,24 @@
 //! Commands in the Raft log.
 
 use bellows_core::model::command::{Change, Command, Decision, NodeState, Outcome};
+use bellows_core::model::volumes::VolumeRecord;
 use bellows_core::model::{SealedSecret, TerminatedReplica};
 use bellows_proto::log as wire;
 use bellows_types::wire::{InvalidField, convert_each, convert_required, required};
 use bellows_types::{
-    AppId, Bytes, ClusterRange, Generation, NodeId, RevisionNumber, SpecDigest, Termination, Timestamp,
+    AppId, Bytes, ClusterRange, Generation, NodeId, OperationId, RevisionNumber, Termination, Timestamp,
+    VolumeGeneration,
 };
 
 use super::Result;
+use super::declarations::{
+    adopted_from_log, adopted_to_log, apps_from_log, apps_to_log, declaration_from_log, unknown_node_from_log,
+    unknown_node_to_log,
+};
 use super::group::{group_from_log, group_to_log};
 use super::images::{registry_from_log, registry_to_log};
-use super::mounts::{volume_from_log, volume_to_log};
+use super::mounts::{file_from_log, file_to_log, volume_from_log, volume_to_log, volumes_from_log, volumes_to_log};
+use super::operations::{start_from_log, start_to_log, step_from_log, step_to_log};
 use super::rejection::{refusal_from_log, refusal_to_log};
 
 pub(crate) fn command_to_log(command: &Command) -> wire::Command {
@@ -92,6 +99,26 @@ fn change_to_log(change: &Change) -> wire::command::Change {
             Wire::RecordEnded(wire::RecordEnded { ended: ended.iter().map(terminated_to_log).collect() })
         }
         Change::ChooseRange(range) => Wire::ChooseRange(range.to_string()),
+        Change::ApplyApps { apps, new_volumes, fingerprint } => {
+            Wire::ApplyApps(apps_to_log(apps, new_volumes, *fingerprint))
+        }
+        Change::SkipIds { incarnation } => Wire::SkipIds(*incarnation),
+        Change::RecordVolume { key, generation, node, size } => {
+            let record = VolumeRecord { generation: *generation, node: *node, size: *size, ..VolumeRecord::default() };
+            Wire::RecordVolume(volume_to_log((key, &Some(record))))
+        }
+        Change::RemoveVolume { key } => Wire::RemoveVolume(key.clone()),
+        Change::RemoveSecret { key } => Wire::RemoveSecret(key.clone()),
+        Change::ForgetReplaced(file) => Wire::ForgetReplaced(file_to_log(file)),
+        Change::StartOperation(start) => Wire::StartOperation(start_to_log(start)),
+        Change::AdvanceOperation(step) => Wire::AdvanceOperation(step_to_log(step)),
+        Change::CancelOperation { id } => Wire::CancelOperation(id.0),
+        Change::Adopt { revision, volumes } => Wire::Adopt(wire::Adopt {
+            revision: revision.as_ref().map(adopted_to_log),
+            volumes: volumes_to_log(volumes),
+        }),
+        Change::AdoptNode(node) => Wire::AdoptNode(unknown_node_to_log(node)),
+        Change::RejectNode(node) => Wire::RejectNode(unknown_node_to_log(node)),
     }
 }
 
@@ -99,11 +126,7 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
     use wire::command::Change as Wire;
     Ok(match change {
         Wire::FoundCluster(found) => Change::FoundCluster { cluster: found.cluster, incarnation: found.incarnation },
-        Wire::ApplyApp(apply) => Change::ApplyApp {
-            spec: Box::new(required("spec", apply.spec)?.try_into()?),
-            digest: SpecDigest::from_wire("digest", &apply.digest)?,
-            expected: apply.expected_generation.map(Generation),
-        },
+        Wire::ApplyApp(apply) => declaration_from_log(apply)?.into(),
         Wire::ScaleApp(scale) => Change::ScaleApp {
             tenant: scale.tenant,
             name: scale.name,
@@ -152,6 +175,25 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
         }
         Wire::ChooseRange(range) => Change::ChooseRange(range_from_log(&range)?),
         Wire::Resume(wire::Resume {}) => Change::Resume,
+        Wire::ApplyApps(apply) => apps_from_log(apply)?,
+        Wire::SkipIds(incarnation) => Change::SkipIds { incarnation },
+        Wire::RecordVolume(wire::StoredVolume { key, generation, node, size_bytes, .. }) => Change::RecordVolume {
+            key,
+            generation: VolumeGeneration(generation),
+            node: NodeId(node),
+            size: Bytes(size_bytes),
+        },
+        Wire::RemoveVolume(key) => Change::RemoveVolume { key },
+        Wire::RemoveSecret(key) => Change::RemoveSecret { key },
+        Wire::ForgetReplaced(file) => Change::ForgetReplaced(file_from_log(file)),
+        Wire::StartOperation(start) => Change::StartOperation(start_from_log(*start)?),
+        Wire::AdvanceOperation(step) => Change::AdvanceOperation(step_from_log(step)?),
+        Wire::CancelOperation(id) => Change::CancelOperation { id: OperationId(id) },
+        Wire::Adopt(wire::Adopt { revision, volumes }) => {
+            Change::Adopt { revision: revision.map(adopted_from_log).transpose()?, volumes: volumes_from_log(volumes) }
+        }
+        Wire::AdoptNode(node) => Change::AdoptNode(unknown_node_from_log(node)),
+        Wire::RejectNode(node) => Change::RejectNode(unknown_node_from_log(node)),
     })
 }
 
@@ -226,6 +268,15 @@ pub(super) fn outcome_to_log(outcome: &Outcome) -> wire::Outcome {
             Wire::App(AppOutcome { app: app.0, generation: generation.0, changed: *changed })
         }
         Outcome::Node { node } => Wire::Node(node.0),
+        Outcome::Apps { changed } => {
+            let app = |(app, generation): &(AppId, Generation)| AppOutcome {
+                app: app.0,
+                generation: generation.0,
+                changed: true,
+            };
+            Wire::Apps(wire::outcome::AppOutcomes { apps: changed.iter().map(app).collect() })
+        }
+        Outcome::Operation { id } => Wire::Operation(id.0),
         Outcome::Done => Wire::Done(Done {}),
         Outcome::Refused(refusal) => Wire::Refused(refusal_to_log(refusal)),
     };
@@ -239,13 +290,17 @@ pub(super) fn outcome_from_log(outcome: wire::Outcome) -> Result<Outcome> {
             Outcome::App { app: AppId(app.app), generation: Generation(app.generation), changed: app.changed }
         }
         Wire::Node(node) => Outcome::Node { node: NodeId(node) },
+        Wire::Apps(all) => {
+            Outcome::Apps { changed: all.apps.iter().map(|app| (AppId(app.app), Generation(app.generation))).collect() }
+        }
+        Wire::Operation(id) => Outcome::Operation { id: OperationId(id) },
         Wire::Done(_) => Outcome::Done,
         Wire::Refused(refusal) => Outcome::Refused(refusal_from_log(refusal)?),
     })
 }
 
 /// For snapshots: a change alone travels as a command.
-pub(super) fn change_alone_to_log(key: &str, change: &Change) -> wire::Command {
+pub(crate) fn change_alone_to_log(key: &str, change: &Change) -> wire::Command {
     wire::Command { key: key.to_owned(), change: Some(change_to_log(change)), ..Default::default() }
 }
 

@@ -2,11 +2,13 @@
 //!
 //! Outside data is checked here for its form: lengths, counts, enum values and ids. The core checks whether it makes sense.
 
+mod declarations;
 mod group;
 mod hello;
 pub(crate) mod images;
 mod log;
 mod mounts;
+mod operations;
 mod rejection;
 #[cfg(test)]
 mod released;
@@ -25,7 +27,7 @@ use prost::Message;
 pub(crate) use group::settings_from_wire;
 pub use group::settings_to_wire;
 pub(crate) use hello::AgentHello;
-pub(crate) use log::{command_from_log, command_to_log};
+pub(crate) use log::{change_alone_to_log, command_from_log, command_to_log};
 pub(crate) use routes::{entrances_to_wire, routes_to_wire, subscription_from_wire, traffic_report_from_wire};
 pub(crate) use snapshot::{model_from_log, model_to_log};
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use bellows_core::model::SealedSecret;
 use bellows_core::model::secrets::SecretVersion;
-use bellows_core::model::volumes::VolumeRecord;
-use bellows_proto::log::{StoredSecret, StoredVolume};
-use bellows_types::{Bytes, NodeId, Timestamp};
+use bellows_core::model::volumes::{VolumeFile, VolumeRecord};
+use bellows_proto::log::{self as wire, StoredSecret, StoredVolume};
+use bellows_types::{Bytes, NodeId, Timestamp, VolumeGeneration, VolumeId};
 
 type Secrets = BTreeMap<String, Vec<SecretVersion>>;
 
@@ -34,20 +34,42 @@ pub(super) fn secrets_from_log(stored: Vec<StoredSecret>) -> Secrets {
 }
 
 pub(super) fn volume_to_log((key, volume): (&String, &Option<VolumeRecord>)) -> StoredVolume {
-    let (node, size_bytes, paused_by) =
-        volume.map(|one| (one.node.0, one.size.0, one.paused_by.map(Into::into))).unwrap_or_default();
-    StoredVolume { key: key.clone(), node, size_bytes, paused_by }
+    let VolumeRecord { id, generation, node, size, adopted_from, paused_by } = volume.unwrap_or_default();
+    StoredVolume {
+        key: key.clone(),
+        node: node.0,
+        size_bytes: size.0,
+        paused_by: paused_by.map(Into::into),
+        id: id.0,
+        generation: generation.0,
+        adopted_from: adopted_from.map(|generation| generation.0),
+    }
 }
 
-pub(super) fn volume_from_log(
-    StoredVolume { key, node, size_bytes, paused_by }: StoredVolume,
-) -> (String, Option<VolumeRecord>) {
-    (
-        key,
-        (node > 0).then(|| VolumeRecord {
-            node: NodeId(node),
-            size: Bytes(size_bytes),
-            paused_by: paused_by.map(Into::into),
-        }),
-    )
+pub(super) fn volume_from_log(stored: StoredVolume) -> (String, Option<VolumeRecord>) {
+    let record = VolumeRecord {
+        id: VolumeId(stored.id),
+        generation: VolumeGeneration(stored.generation),
+        node: NodeId(stored.node),
+        size: Bytes(stored.size_bytes),
+        adopted_from: stored.adopted_from.map(VolumeGeneration),
+        paused_by: stored.paused_by.map(Into::into),
+    };
+    (stored.key, (stored.node > 0).then_some(record))
+}
+
+pub(super) fn volumes_to_log(volumes: &BTreeMap<String, VolumeRecord>) -> Vec<StoredVolume> {
+    volumes.iter().map(|(key, volume)| volume_to_log((key, &Some(*volume)))).collect()
+}
+
+pub(super) fn volumes_from_log(stored: Vec<StoredVolume>) -> BTreeMap<String, VolumeRecord> {
+    stored.into_iter().map(volume_from_log).filter_map(|(key, volume)| Some((key, volume?))).collect()
+}
+
+pub(super) fn file_to_log(file: &VolumeFile) -> wire::VolumeFile {
+    wire::VolumeFile { key: file.key.clone(), node: file.node.0, generation: file.generation.0 }
+}
+
+pub(super) fn file_from_log(file: wire::VolumeFile) -> VolumeFile {
+    VolumeFile { key: file.key, node: NodeId(file.node), generation: VolumeGeneration(file.generation) }
 }

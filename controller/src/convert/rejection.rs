@@ -29,6 +29,8 @@ pub(super) fn refusal_to_log(refusal: &Refusal) -> wire::Refusal {
         Refusal::NodeNameTaken { name } => Wire::NodeNameTaken(name.clone()),
         Refusal::KeyReused { key } => Wire::KeyReused(key.clone()),
         Refusal::BadSpec(text) => Wire::BadSpec(text.clone()),
+        Refusal::Conflict(text) => Wire::Conflict(text.clone()),
+        Refusal::NotFound(text) => Wire::NotFound(text.clone()),
     };
     wire::Refusal { refusal: Some(refusal) }
 }
@@ -47,5 +49,7 @@ pub(super) fn refusal_from_log(refusal: wire::Refusal) -> Result<Refusal> {
         Wire::NodeNameTaken(name) => Refusal::NodeNameTaken { name },
         Wire::KeyReused(key) => Refusal::KeyReused { key },
         Wire::BadSpec(text) => Refusal::BadSpec(text),
+        Wire::Conflict(text) => Refusal::Conflict(text),
+        Wire::NotFound(text) => Refusal::NotFound(text),
     })
 }

@@ -41,6 +41,12 @@ fn entrance_to_wire(entrance: &PublishedApp) -> proto::Entrance {
         allow: entrance.allow.clone(),
         ports: entrance.ports.iter().map(Into::into).collect(),
         drain_deadline_ms: entrance.drain_deadline.0,
+        volume_generations: entrance
+            .volume_generations
+            .iter()
+            .map(|(name, generation)| (name.clone(), generation.0))
+            .collect(),
+        volume_node: entrance.volume_node.map_or(0, |node| node.0),
     }
 }
 

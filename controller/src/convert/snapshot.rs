@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use bellows_core::model::volumes::VolumeFile;
 use bellows_core::model::{
     App, CountRecord, IdempotentReply, ImageRecord, MAX_ADDRESS, Model, Node, RemovedNode, Revision,
 };
 use bellows_proto::log as wire;
 use bellows_types::wire::{InvalidField, convert_each, required};
-use bellows_types::{AppId, Bytes, Generation, NodeId, RevisionNumber, SpecDigest, Timestamp};
+use bellows_types::{
+    AppId, Bytes, Generation, NodeId, OperationId, RevisionNumber, SpecDigest, Timestamp, VolumeGeneration,
+};
 
 use super::Result;
 use super::group::{group_from_log, group_to_log};
@@ -16,14 +19,23 @@ use super::log::{
     change_alone_from_log, change_alone_to_log, node_state_from_log, node_state_to_log, outcome_from_log,
     outcome_to_log, range_from_log, terminated_from_log, terminated_to_log,
 };
-use super::mounts::{secrets_from_log, secrets_to_log, volume_from_log, volume_to_log};
+use super::mounts::{file_from_log, file_to_log, secrets_from_log, secrets_to_log, volumes_from_log, volumes_to_log};
+use super::operations::{operation_from_log, operation_to_log};
 
-/// Version of the stored form. Other versions are rejected.
-const FORMAT: u32 = 1;
+/// The newest version of the stored form. Later ones are rejected.
+const FORMAT: u32 = 2;
+
+/// Earlier releases would drop the data of feature level 3 silently, so a snapshot with any of it has a format that they reject.
+fn format(model: &Model) -> u32 {
+    let has_counted = model.ids_skipped_for > 0 || model.last_volume_generation.0 > 0 || model.last_operation.0 > 0;
+    let has_adopted = !model.skipped_apps.is_empty() || model.apps.values().any(|app| app.skipped_revision.0 > 0);
+    let has_replies = model.keys.iter().any(|reply| reply.change.needs_feature_level_3());
+    if has_counted || has_adopted || has_replies { FORMAT } else { 1 }
+}
 
 pub(crate) fn model_to_log(model: &Model) -> wire::Snapshot {
     wire::Snapshot {
-        format: FORMAT,
+        format: format(model),
         cluster: model.cluster.clone(),
         incarnation: model.incarnation,
         observing: model.observing,
@@ -39,14 +51,24 @@ pub(crate) fn model_to_log(model: &Model) -> wire::Snapshot {
         group: (model.group.version > 0).then(|| group_to_log(model.group.clone())),
         secrets: secrets_to_log(&model.secrets),
         last_secret_version: model.last_secret_version,
-        volumes: model.volumes.iter().map(|(key, volume)| volume_to_log((key, &Some(*volume)))).collect(),
+        volumes: volumes_to_log(&model.volumes),
+        ids_skipped_for: model.ids_skipped_for,
+        skipped_apps: model
+            .skipped_apps
+            .iter()
+            .map(|(first, last)| wire::IdRange { first: first.0, last: last.0 })
+            .collect(),
+        last_volume_generation: model.last_volume_generation.0,
+        last_operation: model.last_operation.0,
+        operations: model.operations.values().chain(&model.ended_operations).map(operation_to_log).collect(),
+        replaced_volumes: model.replaced.iter().map(replaced_to_log).collect(),
         removed_nodes: model.removed.iter().map(removed_to_log).collect(),
         ended: model.ended.iter().map(terminated_to_log).collect(),
     }
 }
 
 pub(crate) fn model_from_log(snapshot: wire::Snapshot) -> Result<Model> {
-    if snapshot.format != FORMAT {
+    if !(1..=FORMAT).contains(&snapshot.format) {
         let problem =
             format!("{} is not known to this version (it knows {FORMAT}); start a newer one", snapshot.format);
         return Err(InvalidField::new("format", problem));
@@ -54,6 +76,9 @@ pub(crate) fn model_from_log(snapshot: wire::Snapshot) -> Result<Model> {
     let apps = convert_each("apps", snapshot.apps, app_from_log)?;
     let nodes: BTreeMap<_, _> =
         convert_each("nodes", snapshot.nodes, node_from_log)?.into_iter().map(|node| (node.id, node)).collect();
+    let operations = convert_each("operations", snapshot.operations, operation_from_log)?;
+    let (ended_operations, running): (Vec<_>, Vec<_>) =
+        operations.into_iter().partition(|operation| operation.phase.has_ended());
     let name_of = |app: &App| ((app.current.spec.tenant.clone(), app.current.spec.name.clone()), app.id);
     Ok(Model {
         cluster: snapshot.cluster,
@@ -75,14 +100,25 @@ pub(crate) fn model_from_log(snapshot: wire::Snapshot) -> Result<Model> {
         group: snapshot.group.map(group_from_log).unwrap_or_default(),
         secrets: secrets_from_log(snapshot.secrets),
         last_secret_version: snapshot.last_secret_version,
-        volumes: snapshot
-            .volumes
-            .into_iter()
-            .map(volume_from_log)
-            .filter_map(|(key, volume)| Some((key, volume?)))
-            .collect(),
+        volumes: volumes_from_log(snapshot.volumes),
+        ids_skipped_for: snapshot.ids_skipped_for,
+        skipped_apps: snapshot.skipped_apps.iter().map(|range| (AppId(range.first), AppId(range.last))).collect(),
+        last_volume_generation: VolumeGeneration(snapshot.last_volume_generation),
+        last_operation: OperationId(snapshot.last_operation),
+        operations: running.into_iter().map(|operation| (operation.id, operation)).collect(),
+        ended_operations,
+        replaced: convert_each("replaced_volumes", snapshot.replaced_volumes, replaced_from_log)?.into_iter().collect(),
         route_index: Default::default(),
+        used_addresses: Default::default(),
     })
+}
+
+fn replaced_to_log((file, expires): (&VolumeFile, &Timestamp)) -> wire::ReplacedVolume {
+    wire::ReplacedVolume { file: Some(file_to_log(file)), expires_unix_ms: expires.0 }
+}
+
+fn replaced_from_log(replaced: wire::ReplacedVolume) -> Result<(VolumeFile, Timestamp)> {
+    Ok((file_from_log(required("file", replaced.file)?), Timestamp(replaced.expires_unix_ms)))
 }
 
 fn app_to_log(app: &App) -> wire::App {
@@ -94,6 +130,7 @@ fn app_to_log(app: &App) -> wire::App {
         last_good: app.last_good.as_ref().map(revision_to_log),
         wanted: app.wanted,
         address: Some(app.address),
+        skipped_revision: app.skipped_revision.0,
         earlier: app.earlier.iter().map(revision_to_log).collect(),
         counted: Some(counted_to_log(&app.counted)),
     }
@@ -108,6 +145,7 @@ fn app_from_log(app: wire::App) -> Result<App> {
         last_good: app.last_good.map(revision_from_log).transpose()?,
         wanted: app.wanted,
         address: app.address.unwrap_or(if app.id <= MAX_ADDRESS { app.id } else { 0 }),
+        skipped_revision: RevisionNumber(app.skipped_revision),
         earlier: convert_each("earlier", app.earlier, revision_from_log)?,
         counted: app.counted.map(counted_from_log).unwrap_or_default(), // of a log from before it was kept
     })

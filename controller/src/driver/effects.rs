@@ -3,15 +3,16 @@
 use bellows_core::effect::{Effect, Event};
 use bellows_core::ids::Token;
 use bellows_core::input::Input;
-use bellows_core::model::command::{Change, Command};
+use bellows_core::model::command::{Change, Command, Outcome};
 use bellows_member::{ProposeError, Proposed};
 use bellows_proto::node as proto;
 use bellows_types::{Fence, NodeId, Order, OrderAction, ReplicaId, SessionId};
 use prost::Message as _;
 use proto::to_agent::Body;
 
-use super::message::ChangeResult;
+use super::message::{ChangeResult, TaskOrder};
 use super::run::Driver;
+use super::state_size::can_grow;
 use super::view::event_to_wire;
 use crate::convert::{command_to_log, entrances_to_wire};
 use crate::identity::FOUNDER;
@@ -47,7 +48,28 @@ impl Driver {
             Effect::KeepImages { node, session, digests } => {
                 self.send(node, session, Body::KeepImages(proto::KeepImages { digests }));
             }
+            Effect::StartTask { id, task } => self.order_task(TaskOrder::Start(id, task)),
+            Effect::CancelTask { id } => self.order_task(TaskOrder::Cancel(id)),
             Effect::Event(event) => self.record(&event),
+        }
+    }
+
+    pub(super) fn order_task(&self, order: TaskOrder) {
+        if self.tasks.send(order).is_err() {
+            tracing::debug!("a task was dropped: the controller is stopping");
+        }
+    }
+
+    /// Replaces the proposals of a request by a refusal if the state has no room for them.
+    pub(super) fn limit_state(&mut self, token: Token, effects: &mut Vec<Effect>) {
+        let changes = effects.iter().filter_map(|effect| match effect {
+            Effect::Propose { command, .. } => Some(&command.change),
+            _ => None,
+        });
+        let is_proposed = effects.iter().any(|effect| matches!(effect, Effect::Propose { token: Some(_), .. }));
+        if is_proposed && let Err(refusal) = self.state_size.check(&self.core, &changes.collect::<Vec<_>>()) {
+            effects.retain(|effect| !matches!(effect, Effect::Propose { token, command } if token.is_some() || can_grow(&command.change)));
+            effects.push(Effect::Reply { token, outcome: Outcome::Refused(refusal) });
         }
     }
 
@@ -65,7 +87,12 @@ impl Driver {
 
     fn append(&mut self, command: &Command) -> Result<Proposed, ProposeError> {
         let bytes = command_to_log(command).encode_to_vec();
-        let Change::SetGroup { group, .. } = &command.change else { return self.member.propose(bytes) };
+        let Change::SetGroup { group, .. } = &command.change else {
+            let length = bytes.len();
+            let proposed = self.member.propose(bytes)?;
+            self.state_size.proposed(&self.core, proposed.index, &command.change, length);
+            return Ok(proposed);
+        };
         // It replaces the whole group, so it must be based on the latest one.
         if self.group_proposed_at > self.core.applied().0 || group.version != self.core.model().group.version + 1 {
             return Err(ProposeError::Busy);
@@ -90,6 +117,7 @@ impl Driver {
             heartbeat_ms: self.core.config().limits.heartbeat.0,
             wants_images: true,
             wants_statistics: true,
+            capabilities: bellows_types::capability::all().into_iter().collect(),
             leadership: self.core.config().leadership_id,
         };
         self.send(node, session, Body::Greeting(greeting));

@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellows_core::Core;
-use bellows_core::input::Request;
+use bellows_core::input::{Input, Request, Requester};
 use bellows_core::model::command::Outcome;
 use bellows_member::MemberId;
 use bellows_types::{Fence, NodeId};
@@ -34,9 +34,9 @@ pub(crate) struct Handle {
 
 impl Handle {
     /// Requests a change. Returns when it is committed or rejected.
-    pub(crate) async fn request(&self, by: &str, key: &str, request: Request) -> Result<Outcome, Status> {
+    pub(crate) async fn request(&self, by: Requester, key: &str, request: Request) -> Result<Outcome, Status> {
         let (reply, result) = oneshot::channel();
-        let (by, key) = (by.to_owned(), key.to_owned());
+        let key = key.to_owned();
         match self.answer(DriverMessage::Change { by, key, request, reply }, result).await? {
             ChangeResult::Decided(outcome) => Ok(outcome),
             ChangeResult::Undecided(reason) => Err(Status::unavailable(reason)),
@@ -95,6 +95,10 @@ impl Handle {
 
     async fn agents_turn(&self) -> Result<OwnedSemaphorePermit, Status> {
         self.agents_share.clone().acquire_owned().await.map_err(|_| stopping())
+    }
+
+    pub(crate) async fn task_input(&self, input: Input) -> Result<(), Status> {
+        self.send(DriverMessage::Task(input)).await
     }
 
     pub(crate) async fn raft(&self, from: MemberId, bytes: Vec<u8>) -> Result<(), Status> {

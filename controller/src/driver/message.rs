@@ -1,11 +1,14 @@
 //! Messages to the driver.
 
-use bellows_core::input::{AgentIdentity, ImageReport, NodeFacts, Request, TrafficReport};
+use bellows_core::admission::Admission;
+use bellows_core::input::{AgentIdentity, ImageReport, Input, NodeFacts, Request, Requester, TrafficReport};
 use bellows_core::model::command::Outcome;
+use bellows_core::task::{Task, TaskId};
 use bellows_dashboard::Overview;
 use bellows_member::MemberId;
 use bellows_proto::operator as proto;
-use bellows_types::{AgentReport, AppId, AppSpec, Leadership, NodeId, ReplicaId, ReplicaReport, SessionId};
+use bellows_types::volume::VolumeReport;
+use bellows_types::{AgentReport, AppId, Leadership, NodeId, ReplicaId, ReplicaReport, SessionId};
 use tokio::sync::oneshot;
 use tonic::Status;
 
@@ -15,7 +18,7 @@ use super::view::Gauges;
 pub(crate) enum DriverMessage {
     /// Requests a change of the declared state.
     Change {
-        by: String,
+        by: Requester,
         key: String,
         request: Request,
         reply: oneshot::Sender<ChangeResult>,
@@ -29,6 +32,16 @@ pub(crate) enum DriverMessage {
         bytes: Vec<u8>,
     },
     TransferLeadership(MemberId),
+    /// Progress or result of a task.
+    Task(Input),
+}
+
+/// From the driver to the task runner.
+pub(crate) enum TaskOrder {
+    Start(TaskId, Task),
+    Cancel(TaskId),
+    /// This member no longer leads.
+    CancelAll,
 }
 
 #[derive(Debug)]
@@ -83,6 +96,11 @@ pub(crate) enum AgentMessage {
         session: SessionId,
         report: ImageReport,
     },
+    Volumes {
+        node: NodeId,
+        session: SessionId,
+        report: VolumeReport,
+    },
     Statistics {
         node: NodeId,
         statistics: bellows_proto::node::NodeStatistics,
@@ -116,6 +134,8 @@ pub(crate) enum Query {
         tenant: String,
         app: String,
         generation: u64,
+        /// The answer is an error if this revision was rolled back. 0: it is not.
+        revision: u32,
         reply: Reply<proto::AwaitProgress>,
     },
     Explain {
@@ -127,11 +147,12 @@ pub(crate) enum Query {
     ConfirmLeadership(Reply<()>),
     /// Returns how long the oldest unwritten batch of the log has waited.
     WriteDelay(Reply<std::time::Duration>),
-    /// Returns what applying this spec would do.
-    DryRun {
-        spec: Box<AppSpec>,
-        expected: Option<u64>,
-        reply: Reply<proto::AppChanged>,
+    /// Returns what a request would do.
+    Preview {
+        by: Requester,
+        key: String,
+        request: Request,
+        reply: Reply<Admission>,
     },
     /// Returns the running replicas of an app, of a node, or with this id. An empty subject selects all replicas of the tenant.
     FindReplicas {

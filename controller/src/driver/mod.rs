@@ -22,11 +22,12 @@ mod queries;
 mod raft;
 mod run;
 mod sessions;
+mod state_size;
 mod view;
 mod writer;
 
 pub(crate) use handle::{Handle, KnownLeader};
-pub(crate) use message::{AgentMessage, Query};
+pub(crate) use message::{AgentMessage, Query, TaskOrder};
 pub(crate) use metrics::Metrics;
 pub(crate) use outbox::{Outbox, OutboxClosed, outbox};
 pub(crate) use run::{DriverParts, start};

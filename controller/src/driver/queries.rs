@@ -1,6 +1,8 @@
 //! Answers queries from the current state of the core.
 
+use bellows_core::admission::{Admission, AdmittedAction};
 use bellows_core::ids::{AppId, Generation, NodeId, ReplicaId};
+use bellows_core::input::{Request, Requester};
 use bellows_core::invariants::check;
 use bellows_core::model::apply::{nearest, token_holds};
 use bellows_core::model::command::Refusal;
@@ -10,8 +12,8 @@ use bellows_core::view::settled::Settled;
 use bellows_dashboard::Overview;
 use bellows_proto::operator as wire;
 use bellows_types::ClusterRange;
-use bellows_types::app::AppSpec;
 use bellows_types::units::Millis;
+use bellows_types::{RevisionNumber, capability};
 use tonic::Status;
 
 use super::message::Query;
@@ -34,13 +36,13 @@ impl Driver {
             }
             Query::Nodes(reply) => drop(reply.send(self.require_leader().map(|()| view::nodes(self.core.view())))),
             Query::Status(reply) => drop(reply.send(Ok(self.status()))),
-            Query::Settled { tenant, app, generation, reply } => {
-                drop(reply.send(self.settled(&tenant, &app, Generation(generation))));
+            Query::Settled { tenant, app, generation, revision, reply } => {
+                drop(reply.send(self.settled(&tenant, &app, Generation(generation), RevisionNumber(revision))));
             }
             Query::Explain { tenant, subject, reply } => drop(reply.send(self.explain(&tenant, &subject))),
             Query::ConfirmLeadership(reply) => self.confirm_leadership(reply),
             Query::WriteDelay(reply) => drop(reply.send(Ok(self.writer.delay()))),
-            Query::DryRun { spec, expected, reply } => drop(reply.send(self.dry_run(&spec, expected))),
+            Query::Preview { by, key, request, reply } => drop(reply.send(self.preview(&by, &key, request))),
             Query::FindReplicas { tenant, subject, reply } => drop(reply.send(self.find_replicas(&tenant, &subject))),
             Query::NodeOf { replica, reply } => drop(reply.send(self.node_of(replica))),
             Query::IsTokenValid { hash, reply } => {
@@ -82,10 +84,21 @@ impl Driver {
         })
     }
 
-    fn settled(&self, tenant: &str, name: &str, generation: Generation) -> QueryResult<wire::AwaitProgress> {
+    fn settled(
+        &self,
+        tenant: &str,
+        name: &str,
+        generation: Generation,
+        revision: RevisionNumber,
+    ) -> QueryResult<wire::AwaitProgress> {
         self.require_leader()?;
         let app = self.find_app(tenant, name)?;
         let view = self.core.view();
+        if let Some(back) = view.rolled_back(app, revision).filter(|_| revision.0 > 0) {
+            return Err(Status::failed_precondition(format!(
+                "revision {revision} of app \"{name}\" did not work within `rollback_after` and was rolled back as revision {back}; `bellows events` and `bellows replicas --ended` show why"
+            )));
+        }
         let settled = match view.settled(app, generation) {
             // A later generation also counts.
             Settled::Superseded(later) => view.settled(app, later),
@@ -130,30 +143,14 @@ impl Driver {
         }
     }
 
-    fn dry_run(&self, spec: &AppSpec, expected: Option<u64>) -> QueryResult<wire::AppChanged> {
-        if let Err(faults) = spec.validate() {
-            let texts: Vec<String> = faults.iter().map(ToString::to_string).collect();
-            return Err(status_of_refusal(&Refusal::BadSpec(texts.join("\n"))));
+    fn preview(&mut self, by: &Requester, key: &str, request: Request) -> QueryResult<Admission> {
+        self.require_leader()?;
+        let admission = self.core.preview(by, key, request).map_err(|refusal| status_of_refusal(&refusal))?;
+        if let AdmittedAction::Propose(changes) = &admission.action {
+            let changes: Vec<_> = changes.iter().collect();
+            self.state_size.check(&self.core, &changes).map_err(|refusal| status_of_refusal(&refusal))?;
         }
-        if let Some(taken) =
-            self.core.model().find_route_conflict(spec).or_else(|| self.core.model().find_volume_conflict(spec))
-        {
-            return Err(status_of_refusal(&Refusal::BadSpec(taken)));
-        }
-        let known = self.core.view().find_app(&spec.tenant, &spec.name);
-        let actual = known.map_or(Generation(0), |app| app.generation);
-        if let Some(expected) = expected.map(Generation).filter(|expected| *expected != actual) {
-            let refusal = Refusal::WrongGeneration { name: spec.name.clone(), expected, actual };
-            return Err(status_of_refusal(&refusal));
-        }
-        Ok(wire::AppChanged {
-            id: known.map_or(0, |app| app.id.0),
-            generation: actual.0,
-            changed: known.is_none_or(|app| app.current.digest != spec.digest()),
-            notice: String::new(),
-            spec: Some(spec.into()),
-            image_digest: spec.image_digest.clone(),
-        })
+        Ok(admission)
     }
 
     /// Returns the replica with this id, or all replicas of the apps and nodes with this name.
@@ -217,6 +214,7 @@ impl Driver {
             dashboard: self.peers.own().dashboard,
             leader: self.known_leader().map(|leader| self.peers.address_of(leader.id)).unwrap_or_default(),
             members: count(model.group.members.len().max(1)),
+            capabilities: capability::all().into_iter().collect(),
             members_up: count(self.peers.reachable().len()),
         }
     }

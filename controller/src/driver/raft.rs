@@ -7,7 +7,7 @@ use prost::Message as _;
 use tonic::Status;
 
 use super::ControllerError;
-use super::message::Reply;
+use super::message::{Reply, TaskOrder};
 use super::run::Driver;
 use crate::convert::{decode_command, decode_model, model_to_log};
 
@@ -83,6 +83,8 @@ impl Driver {
 
     fn step_down(&mut self) {
         self.group_proposed_at = 0;
+        self.state_size = Default::default();
+        self.order_task(TaskOrder::CancelAll);
         for (_, reply) in self.reads.drain(..) {
             drop(reply.send(Err(Status::unavailable("this controller has just lost its leadership; retry"))));
         }

@@ -10,16 +10,17 @@ use bellows_core::input::Input;
 use bellows_core::step::{Config, Core};
 use bellows_member::{Member, Role, StepError};
 use bellows_types::error_chain;
-use bellows_types::{Fence, Timestamp};
+use bellows_types::{AppSpec, Fence, Timestamp};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
 use super::ControllerError;
 use super::handle::{Handle, KnownLeader};
-use super::message::{ChangeResult, DriverMessage, Reply};
+use super::message::{ChangeResult, DriverMessage, Reply, TaskOrder};
 use super::metrics::Metrics;
 use super::proposals::Proposals;
 use super::sessions::Sessions;
+use super::state_size::StateSize;
 use super::writer::Writer;
 use crate::clock::Clock;
 use crate::history::History;
@@ -48,6 +49,7 @@ pub(crate) struct DriverParts {
     pub(crate) peers: Arc<Peers>,
     pub(crate) history: Arc<History>,
     pub(crate) telemetry: Arc<Telemetry>,
+    pub(crate) tasks: mpsc::UnboundedSender<TaskOrder>,
 }
 
 pub(super) struct Driver {
@@ -60,6 +62,8 @@ pub(super) struct Driver {
     pub(super) proposals: Proposals,
     pub(super) history: Arc<History>,
     pub(super) telemetry: Arc<Telemetry>,
+    pub(super) tasks: mpsc::UnboundedSender<TaskOrder>,
+    pub(super) state_size: StateSize,
     /// Time of the last event that was stored before this start.
     pub(super) history_until: Timestamp,
     /// Reads that wait for the confirmation of the leadership, by ascending number.
@@ -92,7 +96,7 @@ pub(crate) fn start(
     let (changes, changes_seen) = watch::channel(0);
     let (leader, leader_seen) = watch::channel(None);
     let driver = Driver {
-        core: Core::with_rules(parts.core, parts.rules),
+        core: Core::with_rules(parts.core, Rules { spec_digest: AppSpec::digest, ..parts.rules }),
         member: parts.member,
         clock: parts.clock,
         metrics: parts.metrics,
@@ -102,6 +106,8 @@ pub(crate) fn start(
         history_until: Timestamp(parts.history.last_event_unix_ms()),
         history: parts.history,
         telemetry: parts.telemetry,
+        tasks: parts.tasks,
+        state_size: StateSize::default(),
         reads: VecDeque::new(),
         group_proposed_at: 0,
         waiting: BTreeMap::new(),
@@ -182,6 +188,7 @@ impl Driver {
                 self.waiting.insert(token, reply);
                 self.input(Input::Request { token, by, key, request });
             }
+            DriverMessage::Task(input) => self.input(input),
             DriverMessage::Query(query) => self.answer(query),
             DriverMessage::Agent(message, _permit) => self.handle_agent(message),
             DriverMessage::TransferLeadership(to) => self.member.transfer_leadership(to),
@@ -208,8 +215,10 @@ impl Driver {
         while let Some(input) = self.inputs.pop_front() {
             let is_tick = matches!(input, Input::Tick);
             let started = std::time::Instant::now();
-            let effects = self.core.step(self.clock.now(), input);
+            let request = if let Input::Request { token, .. } = input { Some(token) } else { None };
+            let mut effects = self.core.step(self.clock.now(), input);
             self.metrics.step_seconds.observe(started.elapsed().as_secs_f64());
+            request.into_iter().for_each(|token| self.limit_state(token, &mut effects));
             self.changed |= !is_tick || !effects.is_empty();
             effects.into_iter().for_each(|effect| self.perform(effect));
         }

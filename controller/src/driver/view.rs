@@ -74,10 +74,20 @@ fn app_to_wire(core: &Core, row: AppRow) -> wire::App {
         parked,
         unplaced: unplaced.map_or(0, |unplaced| unplaced.count),
         policy: row.bounds.map(|(min, max)| format!("by policy, {min} to {max}")).unwrap_or_default(),
-        reason: unplaced_reason.or(row.release).or(row.scaling).as_ref().map(Into::into),
+        reason: with_volume(unplaced_reason.or(row.release), row.volume).or(row.scaling).as_ref().map(Into::into),
         spec: known.map(|app| (&*app.current.spec).into()),
         used: Some(row.used.into()),
         ..Default::default()
+    }
+}
+
+/// A full or read-only volume may be the cause of another problem, so both are shown.
+fn with_volume(problem: Option<Reason>, volume: Option<Reason>) -> Option<Reason> {
+    match (problem, volume) {
+        (Some(problem), Some(volume)) if !problem.text.contains(&volume.text) => {
+            Some(Reason { text: format!("{}; {}", problem.text, volume.text), ..problem })
+        }
+        (problem, volume) => problem.or(volume),
     }
 }
 
@@ -99,7 +109,7 @@ fn seen(core: &Core, app: AppId) -> Option<&AppStatus> {
 /// Returns the replicas of one app or of all. `ended` includes ended replicas that are still remembered.
 pub(super) fn replicas(core: &Core, app: Option<AppId>, ended: bool) -> Vec<wire::Replica> {
     let view = core.view();
-    let mut rows: Vec<_> = view.replicas(app, None).into_iter().map(|row| replica_to_wire(core, row)).collect();
+    let mut rows: Vec<_> = view.replicas(app, None).into_iter().map(replica_to_wire).collect();
     if ended {
         let apps = core.state().into_iter().flat_map(|cluster_state| &cluster_state.apps);
         let selected = apps.filter(|(id, _)| app.is_none_or(|app| app == **id));
@@ -114,10 +124,10 @@ fn tenant_of(core: &Core, app: AppId) -> String {
     core.model().apps.get(&app).map(|app| app.current.spec.tenant.clone()).unwrap_or_default()
 }
 
-fn replica_to_wire(core: &Core, row: ReplicaRow) -> wire::Replica {
+fn replica_to_wire(row: ReplicaRow) -> wire::Replica {
     wire::Replica {
         id: Some(row.id.into()),
-        tenant: tenant_of(core, row.app),
+        tenant: row.tenant,
         app: row.app_name,
         revision: row.revision.0,
         node: row.node_name,

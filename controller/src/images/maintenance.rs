@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellows_core::Core;
-use bellows_core::model::command::Change;
+use bellows_core::input::Request;
 use bellows_image::{Digest, GcPolicy, GcReport};
 use bellows_proto::node::{PruneCall, VerifyCall};
 use bellows_proto::operator::StoreReports;
@@ -115,7 +115,7 @@ impl ImageService {
         let now = self.clock.now();
         let unused = self.driver.read(move |core| unused_names(core, |pulled| now - pulled >= age));
         for name in unused.await?.into_iter().filter(|_| self.driver.leads()) {
-            self.commit(by, Change::RemoveImage { name }).await?;
+            self.commit(by, Request::RemoveImage { name }).await?;
         }
         self.pin_needed().await?;
         let policy = GcPolicy { trees: None, downloads: UPLOAD_GRACE, blobs: Some(UPLOAD_GRACE) };

@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bellows_core::input::Request;
+use bellows_core::input::{Request, Requester};
 use bellows_core::model::Model;
 use bellows_core::model::apply::nearest;
-use bellows_core::model::command::{Change, Refusal};
+use bellows_core::model::command::Refusal;
 use bellows_image::{Digest, Pins, Store};
 use bellows_proto::operator::InspectImageResponse;
 use bellows_registry::{RegistryClient, blocking};
@@ -89,7 +89,7 @@ impl ImageService {
         self.protect(digest).await?;
         self.commit(
             by,
-            Change::RegisterImage { name, digest: digest.to_string(), size: Bytes(size), source: String::new() },
+            Request::RegisterImage { name, digest: digest.to_string(), size: Bytes(size), source: String::new() },
         )
         .await
     }
@@ -122,11 +122,11 @@ impl ImageService {
         self.on_disk(move |store| pins.add(&digest).and_then(|()| store.end_grace(&digest))).await
     }
 
-    async fn commit(&self, by: &str, change: Change) -> Result<(), Status> {
-        if let Change::RegisterImage { digest, .. } = &change {
+    async fn commit(&self, by: &str, request: Request) -> Result<(), Status> {
+        if let Request::RegisterImage { digest, .. } = &request {
             self.replicate(parse_digest(digest)?).await?;
         }
-        accepted(self.driver.request(by, "", Request::Validated(change)).await?).map(drop)
+        accepted(self.driver.request(Requester::Operator(by.to_owned()), "", request).await?).map(drop)
     }
 
     async fn on_disk<T: Send + 'static>(

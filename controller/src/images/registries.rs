@@ -1,6 +1,6 @@
 //! Settings and credentials of registries.
 
-use bellows_core::model::command::Change;
+use bellows_core::input::Request;
 use bellows_core::model::secrets::registry_purpose;
 use bellows_core::model::{Model, RegistrySettings, SealedSecret};
 use bellows_proto::operator::update_registry_request::Update;
@@ -40,7 +40,7 @@ impl ImageService {
             }
         };
         let registry = registry_to_wire((&host, &settings));
-        self.commit(by, Change::SetRegistry { host, settings }).await?;
+        self.commit(by, Request::SetRegistry { host, settings }).await?;
         self.incomplete.notify_one();
         Ok(registry)
     }

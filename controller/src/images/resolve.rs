@@ -1,10 +1,12 @@
 //! Decides which digest an app's image name means.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::time::{Duration, Instant};
 
 use bellows_core::Core;
+use bellows_core::input::Request;
 use bellows_core::model::apply::nearest;
-use bellows_core::model::command::Change;
 use bellows_image::Digest;
 use bellows_proto::types::RegistryEndpoint;
 use bellows_registry::{ImageReference, RegistryError};
@@ -25,48 +27,95 @@ const HINT_TIMEOUT: Duration = Duration::from_secs(2);
 const CHECK_PAUSE: Duration = Duration::from_secs(30);
 
 /// What the cluster knows of a name.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum KnownImage {
     Loaded(String),
     Pinned(String),
-    Unknown(Status),
+    Unknown,
+}
+
+struct ResolvedImage {
+    digest: String,
+    notice: Option<String>,
+    /// The image's `VOLUME`s.
+    data_paths: Vec<String>,
+}
+
+impl ResolvedImage {
+    /// Also warns of each `VOLUME` on which nothing is mounted.
+    fn notices(&self, spec: &AppSpec) -> Vec<String> {
+        let bare = self
+            .data_paths
+            .iter()
+            .filter(|path| !spec.mounts.paths().iter().any(|(_, mounted)| is_within(path, mounted)));
+        let warn =
+            |path| format!("the image keeps data in {path:?}, which is lost with each replica: add it to `volumes`");
+        self.notice.clone().into_iter().chain(bare.take(8).map(warn)).collect()
+    }
 }
 
 impl ImageService {
-    /// Warns of each `VOLUME` of the image on which nothing is mounted.
-    pub(crate) async fn volume_notices(&self, spec: &AppSpec) -> Vec<String> {
-        let Ok(digest) = parse_digest(&spec.image_digest) else { return Vec::new() };
+    /// Sets the digests of the specs, and returns notices for the operator about each. `by` is `None` for a dry run.
+    ///
+    /// Apps often share an image, so each registry and each config is consulted once for a name.
+    pub(crate) async fn resolve_all(
+        &self,
+        specs: Vec<&mut AppSpec>,
+        pull: bool,
+        by: Option<&str>,
+    ) -> Result<Vec<Vec<String>>, Status> {
+        let name_of =
+            |spec: &AppSpec| if spec.image_digest.is_empty() { spec.image.clone() } else { spec.image_digest.clone() };
+        let keys: Vec<_> = specs.iter().map(|spec| (spec.tenant.clone(), spec.name.clone(), name_of(spec))).collect();
+        let look_up_all = move |core: &Core| {
+            keys.iter().map(|(tenant, app, name)| look_up(core, tenant, app, name)).collect::<Vec<_>>()
+        };
+        let mut resolved: BTreeMap<(String, KnownImage), ResolvedImage> = BTreeMap::new();
+        let mut notices = Vec::new();
+        for (spec, known) in specs.into_iter().zip(self.driver.read(look_up_all).await?) {
+            let image = match resolved.entry((name_of(spec), known)) {
+                Entry::Occupied(entry) => entry.into_mut(),
+                Entry::Vacant(entry) => {
+                    let image = self.resolve(&entry.key().0, &entry.key().1, pull, by).await?;
+                    entry.insert(image)
+                }
+            };
+            spec.image_digest.clone_from(&image.digest);
+            notices.push(image.notices(spec));
+        }
+        Ok(notices)
+    }
+
+    async fn resolve(
+        &self,
+        name: &str,
+        known: &KnownImage,
+        pull: bool,
+        by: Option<&str>,
+    ) -> Result<ResolvedImage, Status> {
+        let (digest, notice) = match known {
+            KnownImage::Loaded(digest) => (digest.clone(), pull.then(|| was_loaded(name))),
+            KnownImage::Unknown if name.starts_with("sha256:") => {
+                let name = name.to_owned();
+                return Err(self.driver.read(move |core| unknown_image(core.model(), &name)).await?);
+            }
+            KnownImage::Pinned(digest) if !pull || name.contains("sha256:") => {
+                (digest.clone(), self.moved_tag(name, digest).await)
+            }
+            KnownImage::Pinned(_) | KnownImage::Unknown => {
+                (self.resolve_in_registry(name, by).await?.0.to_string(), None)
+            }
+        };
+        Ok(ResolvedImage { data_paths: self.data_paths(&digest).await, digest, notice })
+    }
+
+    async fn data_paths(&self, digest: &str) -> Vec<String> {
+        let Ok(digest) = parse_digest(digest) else { return Vec::new() };
         // An image that cannot be read is reported when it starts.
         let config =
             self.on_disk(move |store| store.read_metadata("config", &store.manifest_blobs(&digest)?[1].digest)).await;
         let config: serde_json::Value = serde_json::from_slice(&config.unwrap_or_default()).unwrap_or_default();
-        let declared = config["config"]["Volumes"].as_object().into_iter().flat_map(|volumes| volumes.keys());
-        let bare = declared.filter(|path| !spec.mounts.paths().iter().any(|(_, mounted)| is_within(path, mounted)));
-        bare.take(8)
-            .map(|path| {
-                format!("the image keeps data in {path:?}, which is lost with each replica: add it to `volumes`")
-            })
-            .collect()
-    }
-
-    /// Sets the spec's digest, and returns a notice for the operator. `by` is `None` for a dry run.
-    pub(crate) async fn resolve(&self, spec: &mut AppSpec, pull: bool, by: Option<&str>) -> Result<String, Status> {
-        let name = if spec.image_digest.is_empty() { spec.image.clone() } else { spec.image_digest.clone() };
-        let key = (spec.tenant.clone(), spec.name.clone(), name.clone());
-        let known = self.driver.read(move |core| look_up(core, &key.0, &key.1, &key.2)).await?;
-        let notice;
-        (spec.image_digest, notice) = match known {
-            KnownImage::Loaded(digest) if pull => (digest, was_loaded(&name)),
-            KnownImage::Loaded(digest) => (digest, String::new()),
-            KnownImage::Unknown(status) if name.starts_with("sha256:") => return Err(status),
-            KnownImage::Pinned(digest) if !pull || name.contains("sha256:") => {
-                let moved = self.moved_tag(&name, &digest).await;
-                (digest, moved.unwrap_or_default())
-            }
-            KnownImage::Pinned(_) | KnownImage::Unknown(_) => {
-                (self.resolve_in_registry(&name, by).await?.0.to_string(), String::new())
-            }
-        };
-        Ok(notice)
+        config["config"]["Volumes"].as_object().into_iter().flat_map(|volumes| volumes.keys().cloned()).collect()
     }
 
     /// Fails if garbage collection has removed the image since it was resolved. The caller must hold `gc_lock`.
@@ -75,7 +124,7 @@ impl ImageService {
         let manifest = parse_digest(&digest)?;
         let known = self.driver.read(move |core| look_up(core, &tenant, &app, &digest)).await?;
         match known {
-            KnownImage::Unknown(_) if !self.on_disk(move |store| store.has_blob(&manifest)).await? => {
+            KnownImage::Unknown if !self.on_disk(move |store| store.has_blob(&manifest)).await? => {
                 Err(Status::aborted(format!("image {} was removed meanwhile; apply the file again", spec.image)))
             }
             _ => Ok(()),
@@ -110,7 +159,12 @@ impl ImageService {
             let name = self.name_for_pull(name).await?;
             self.commit(
                 by,
-                Change::RegisterImage { name, digest: digest.to_string(), size: Bytes(size), source: reference.source },
+                Request::RegisterImage {
+                    name,
+                    digest: digest.to_string(),
+                    size: Bytes(size),
+                    source: reference.source,
+                },
             )
             .await?;
             self.incomplete.notify_one();
@@ -194,7 +248,7 @@ fn look_up(core: &Core, tenant: &str, app: &str, name: &str) -> KnownImage {
         (Some((_, image)), _) if !image.is_pulled() => KnownImage::Loaded(image.digest.clone()),
         (_, Some(spec)) => KnownImage::Pinned(spec.image_digest.clone()),
         (Some((_, image)), None) => KnownImage::Pinned(image.digest.clone()),
-        (None, None) => KnownImage::Unknown(unknown_image(core.model(), name)),
+        (None, None) => KnownImage::Unknown,
     }
 }
 

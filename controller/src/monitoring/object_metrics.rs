@@ -7,7 +7,9 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use bellows_core::Core;
+use bellows_core::model::split_key;
 use bellows_core::state::node::Liveness;
+use bellows_core::view::mounts::VolumeRow;
 use bellows_core::view::rows::{AppRow, NodeRow};
 use bellows_core::view::trouble::TroubleKind;
 use bellows_proto::LATENCY_BOUNDS_US;
@@ -21,6 +23,8 @@ use crate::telemetry::{AppCounters, ServerState};
 
 /// Apps in trouble come first, then those with replicas.
 const MAX_APPS: usize = 2_000;
+/// Those with a problem come first.
+const MAX_VOLUMES: usize = 2_000;
 
 type Labels<'a> = &'a [(&'a str, &'a str)];
 
@@ -35,14 +39,16 @@ pub(super) async fn gather(state: &MonitoringState) -> Result<Vec<MetricFamily>,
             .apps()
             .into_iter()
             .map(|app| (view.troubles(app.id), state.apps.get(&app.id).map_or(0, |status| status.requests.held), app));
-        Some((apps.collect::<Vec<_>>(), view.nodes()))
+        Some((apps.collect::<Vec<_>>(), view.nodes(), view.volumes()))
     };
-    let (mut apps, nodes) = services.driver.read(read).await?.unwrap_or_default();
+    let (mut apps, nodes, mut volumes) = services.driver.read(read).await?.unwrap_or_default();
     apps.sort_by_key(|(troubles, _, app)| (troubles.is_empty(), app.wanted == 0));
     for (troubles, held, app) in apps.iter().take(MAX_APPS) {
         let counters = services.telemetry.lock().apps.get(&app.id).cloned().unwrap_or_default();
         families.add_app(app, troubles, *held, &counters);
     }
+    volumes.sort_by_key(|volume| volume.problem.is_none());
+    volumes.iter().take(MAX_VOLUMES).for_each(|volume| families.add_volume(volume));
     for node in &nodes {
         families.add_node(node, services.telemetry.lock().servers.get(&node.id));
         tokio::task::coop::consume_budget().await;
@@ -97,6 +103,22 @@ impl Families {
                 );
             }
             self.add_latencies(&[tenant, name], &counters.responses);
+        }
+    }
+
+    fn add_volume(&mut self, volume: &VolumeRow) {
+        let (tenant, name) = split_key(&volume.key);
+        let labels = &[("tenant", tenant), ("volume", name)];
+        self.add(("volume_size_bytes", "Size of the volume."), labels, volume.size.0 as f64);
+        let problem = ("volume_problem", "1 while the volume is nearly full, read-only, damaged or missing.");
+        self.add(problem, labels, volume.problem.is_some().into());
+        if let Some(usage) = volume.usage {
+            self.add(("volume_used_bytes", "Taken by the volume's files."), labels, usage.used.0 as f64);
+            self.add(
+                ("volume_available_bytes", "What the volume's app can still write."),
+                labels,
+                usage.available.0 as f64,
+            );
         }
     }
 

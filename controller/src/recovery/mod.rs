@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 pub(crate) use archive::write_archive;
 use bellows_core::ids::LogIndex;
+use bellows_core::limits::MIN_INCARNATION_STEP;
 use bellows_core::model::Model;
 use bellows_core::model::apply::apply;
 use bellows_core::model::group::{FEATURE_LEVEL, MemberRecord};
@@ -94,7 +95,7 @@ pub fn restore(file: &Path, passphrase: &str, target: Option<(&Path, &Path)>) ->
     let model = model_from_log(backup.snapshot.take().unwrap_or_default())
         .ok()
         .filter(|model| model.group.feature_level <= FEATURE_LEVEL);
-    let model = model.ok_or_else(|| RecoveryError::Newer { path: file.to_owned() })?;
+    let mut model = model.ok_or_else(|| RecoveryError::Newer { path: file.to_owned() })?;
     let data = RecoveredData::of(&model, None, created);
     let Some((state, store)) = target else { return Ok(data) };
     let _lock = StateDir::open(state)?;
@@ -105,6 +106,7 @@ pub fn restore(file: &Path, passphrase: &str, target: Option<(&Path, &Path)>) ->
     archive::unpack_blobs(file, &backup, &Store::open(store)?)?;
     let key = ClusterKey::create(&state.join(CLUSTER_KEY), &backup.cluster_keys)?;
     let authority = key.seal(AUTHORITY_PURPOSE, backup.authority_pem.as_bytes());
+    raise_incarnation(&mut model);
     identity::save(state, model.group.last_member + 1, backup.group, &authority)?;
     let identity = MemberIdentity::open(state, &model.cluster, created)?;
     start_group(identity, model, &mut DiskLog::open(&state.join(RAFT))?, (0, backup.term))?;
@@ -144,9 +146,17 @@ pub fn recover(state: &Path, proceed: impl FnOnce(&RecoveredData) -> bool) -> Re
     if proceed(&data) {
         begin(state, "member recover")?;
         let last = stored.entries.last().map_or(0, |entry| entry.index).max(base);
+        raise_incarnation(&mut model);
         start_group(identity, model, &mut log, (last, stored.hard_state.term))?;
     }
     Ok(data)
+}
+
+/// Also skips the ids of members that joined later. The first leader skips all other ids.
+fn raise_incarnation(model: &mut Model) {
+    let step = MIN_INCARNATION_STEP + rand::random_range(0..RESTORED_INCARNATIONS);
+    model.incarnation += step;
+    model.group.last_member += step;
 }
 
 /// Keeps a controller from starting until the command has finished.
@@ -174,7 +184,6 @@ fn start_group(
     };
     (group.members, group.last_member) = ([(id, own)].into(), group.last_member.max(id));
     group.tokens.clear();
-    model.incarnation += rand::random_range(1..=RESTORED_INCARNATIONS);
     let mut snapshot = Snapshot { data: model_to_log(&model).encode_to_vec().into(), ..Snapshot::default() };
     let metadata = snapshot.mut_metadata();
     (metadata.index, metadata.term, metadata.mut_conf_state().voters) = (index + 1, term + 1, vec![id]);

@@ -1,7 +1,6 @@
 //! Rotates the cluster key.
 
-use bellows_core::input::Request;
-use bellows_core::model::command::Change;
+use bellows_core::model::SealedSecret;
 use bellows_proto::member::ClusterKeys;
 use bellows_registry::blocking;
 use tonic::Status;
@@ -10,26 +9,33 @@ use super::GroupService;
 use crate::cluster_key::KeyBytes;
 
 impl GroupService {
-    /// Seals all secrets with a new key, and returns their number. It is safe to interrupt and to repeat.
-    pub(crate) async fn rotate_key(&self, by: &str) -> Result<u32, Status> {
+    /// Makes all members seal with a new key. It is safe to interrupt and to repeat.
+    pub(crate) async fn distribute_new_key(&self) -> Result<(), Status> {
         let _no_joins = self.changing.lock().await;
-        let key = &self.identity.cluster_key;
-        let (old, new) = (key.export(), rand::random::<KeyBytes>());
+        let (old, new) = (self.identity.cluster_key.export(), rand::random::<KeyBytes>());
         // Every member must be able to open with the new key before any seals with it.
         self.distribute([&new[..], &old].concat()).await?;
-        self.distribute(new.to_vec()).await?;
-        let mut count = 0;
-        for (purpose, old) in self.driver.read(|core| core.model().sealed_secrets()).await? {
-            let lost = || {
-                Status::failed_precondition(format!(
-                    "{purpose} was sealed with a key that is lost; set or remove it, then retry"
-                ))
+        self.distribute(new.to_vec()).await
+    }
+
+    /// Returns each secret that is sealed with an older key, and the same secret sealed with the newest.
+    pub(crate) async fn reseal_secrets(&self) -> Result<Vec<(SealedSecret, SealedSecret)>, Status> {
+        let (secrets, identity) =
+            (self.driver.read(|core| core.model().sealed_secrets()).await?, self.identity.clone());
+        blocking(move || {
+            let key = &identity.cluster_key;
+            let reseal = |(purpose, old): (String, SealedSecret)| {
+                let lost = || {
+                    Status::failed_precondition(format!(
+                        "{purpose} was sealed with a key that is lost; set or remove it, then retry"
+                    ))
+                };
+                let new = key.seal(&purpose, &key.unseal(&purpose, &old).ok_or_else(lost)?);
+                Ok((old, new))
             };
-            let new = key.seal(&purpose, &key.unseal(&purpose, &old).ok_or_else(lost)?);
-            self.driver.request(by, "", Request::Validated(Change::Reseal { old, new })).await?;
-            count += 1;
-        }
-        Ok(count)
+            secrets.into_iter().filter(|(purpose, old)| !key.is_sealed_with_newest(purpose, old)).map(reseal).collect()
+        })
+        .await
     }
 
     async fn distribute(&self, keys: Vec<u8>) -> Result<(), Status> {

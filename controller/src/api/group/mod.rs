@@ -6,8 +6,7 @@ mod upkeep;
 
 use std::sync::Arc;
 
-use bellows_core::input::Request;
-use bellows_core::model::command::Change;
+use bellows_core::input::{Request, Requester};
 use bellows_core::model::group::{GroupError, GroupState, MemberRecord, MemberToken, ObservedMember, ObservedMembers};
 use bellows_proto::member::MemberStatus;
 use bellows_proto::node::{JoinMemberRequest, JoinMemberResponse};
@@ -56,7 +55,7 @@ impl GroupService {
     /// Commits what `change` does to the group, with the description that it returns.
     async fn update(
         &self,
-        by: &str,
+        by: Requester,
         change: impl FnOnce(&mut GroupState) -> Result<String, GroupError>,
     ) -> Result<GroupState, Status> {
         let _one_at_a_time = self.changing.lock().await;
@@ -71,18 +70,14 @@ impl GroupService {
             self.save_identity().await?;
         }
         group.version += 1;
-        let change = Change::SetGroup { group: Box::new(group.clone()), description };
-        accepted(self.driver.request(by, "", Request::Validated(change)).await?).map(|_| group)
+        let request = Request::SetGroup { group: Box::new(group.clone()), description };
+        accepted(self.driver.request(by, "", request).await?).map(|_| group)
     }
 
-    /// Fails while a member may still be a version without secrets, mounts and names.
-    pub(super) async fn use_feature_level_2(&self) -> Result<(), Status> {
-        match self.current().await? {
-            GroupState { feature_level: ..2, .. } => Err(Status::failed_precondition(
-                "this needs feature level 2; upgrade all controllers, and start them without --feature-level (`bellows member list`)",
-            )),
-            // Released versions then refuse the state directory, instead of dropping what they do not know.
-            GroupState { version: 0, .. } => self.save_identity().await,
+    /// Makes the first release refuse the state directory, instead of dropping the secrets, mounts and names that it does not know.
+    pub(super) async fn lock_out_first_release(&self) -> Result<(), Status> {
+        match self.driver.read(|core| core.model().group.version).await? {
+            0 => self.save_identity().await,
             _ => Ok(()),
         }
     }
@@ -105,7 +100,11 @@ impl GroupService {
 
     pub(super) async fn add_token(&self, by: &str, hash: String, token: MemberToken) -> Result<(), Status> {
         let description = "a token for a controller was created".to_owned();
-        self.update(by, |group| group.add_token(hash, token, self.clock.now()).map(|()| description)).await.map(drop)
+        self.update(Requester::Operator(by.to_owned()), |group| {
+            group.add_token(hash, token, self.clock.now()).map(|()| description)
+        })
+        .await
+        .map(drop)
     }
 
     pub(super) async fn join(&self, request: JoinMemberRequest) -> Result<JoinMemberResponse, Status> {
@@ -122,14 +121,18 @@ impl GroupService {
             id = group.join(&hash_secret(&token), key, address.clone(), self.clock.now())?;
             group.check_feature_level(feature_level).map(|()| format!("member m{id} at {address} joined"))
         };
-        self.update("its token", join).await?;
+        self.update(Requester::Joining("its token".to_owned()), join).await?;
         let (sealed_authority, cluster_keys) = (self.identity.sealed_authority().0, self.identity.cluster_key.export());
         Ok(JoinMemberResponse { id, group: self.identity.group, cluster_keys, sealed_authority })
     }
 
     pub(super) async fn remove(&self, by: &str, id: u64) -> Result<(), Status> {
         let description = format!("member m{id} removed");
-        self.update(by, |group| group.remove(id, self.peers.id, &self.observed()).map(|()| description)).await.map(drop)
+        self.update(Requester::Operator(by.to_owned()), |group| {
+            group.remove(id, self.peers.id, &self.observed()).map(|()| description)
+        })
+        .await
+        .map(drop)
     }
 
     pub(super) async fn update_settings(
@@ -142,7 +145,7 @@ impl GroupService {
             group.permitted.update(add, remove);
             Ok("the settings changed".to_owned())
         };
-        Ok(self.update(by, update).await?.permitted)
+        Ok(self.update(Requester::Operator(by.to_owned()), update).await?.permitted)
     }
 
     fn observed(&self) -> ObservedMembers {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bellows_core::input::Requester;
 use bellows_member::MemberId;
 use bellows_proto::member::HistoryPosition;
 use bellows_registry::blocking;
@@ -30,7 +31,7 @@ impl GroupService {
             tokio::time::sleep(INTERVAL).await;
             if self.driver.leads()
                 && let Err(status) = self
-                    .update("the leader", |group| {
+                    .update(Requester::Controller("the leader".to_owned()), |group| {
                         Ok(group.advance(self.peers.id, &self.observed())?.unwrap_or_default())
                     })
                     .await

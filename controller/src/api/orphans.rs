@@ -1,0 +1,69 @@
+//! Converts requests about what nodes have and the cluster's state lacks.
+
+use bellows_core::Core;
+use bellows_core::admission::AdmittedAction;
+use bellows_core::input::Request;
+use bellows_core::model::volumes::VolumeFile;
+use bellows_core::orphans::Orphan;
+use bellows_core::state::volumes::Deletion;
+use bellows_proto::operator as wire;
+use tonic::Status;
+
+use super::Services;
+
+impl Services {
+    pub(super) async fn list_orphans(&self) -> Result<wire::ListOrphansResponse, Status> {
+        let read = |core: &Core| {
+            let cluster = core.view().cluster()?;
+            let silent = cluster.state.nodes().filter(|(_, status)| !status.ever_heard);
+            Some(wire::ListOrphansResponse {
+                orphans: cluster.orphans().iter().map(orphan_to_wire).collect(),
+                silent_nodes: silent.map(|(node, _)| cluster.node_name(node).into_owned()).collect(),
+            })
+        };
+        self.driver.read(read).await?.ok_or_else(|| Status::unavailable("this controller no longer leads; retry"))
+    }
+
+    pub(super) async fn resolve_orphan(
+        &self,
+        by: &str,
+        key: &str,
+        request: Request,
+    ) -> Result<wire::OrphanResolved, Status> {
+        let admission = self.preview(by, key, request.clone()).await?;
+        let outcome = self.request(by, key, request).await?;
+        if let AdmittedAction::DeleteFile(node, label, _) = admission.action {
+            self.await_deletion(Some(VolumeFile { key: label.key, node, generation: label.generation })).await?;
+        }
+        Ok(wire::OrphanResolved { operation: self.operation_of(&outcome).await?, notices: admission.notices })
+    }
+
+    /// Returns when the node no longer has the file.
+    pub(super) async fn await_deletion(&self, file: Option<VolumeFile>) -> Result<(), Status> {
+        let mut changes = self.driver.changes();
+        let left = |cause: &str| {
+            Status::failed_precondition(format!("{cause}; `bellows orphan ls` lists the data that is left"))
+        };
+        while let Some(file) = file.clone()
+            && changes.changed().await.is_ok()
+        {
+            let read = move |core: &Core| core.state().map(|state| state.volumes.deletions.get(&file).cloned());
+            match self.driver.read(read).await?.ok_or_else(|| left("the leader has changed"))? {
+                None => return Ok(()),
+                Some(Deletion::Failed(cause)) => return Err(left(&cause)),
+                Some(Deletion::Wanted(..) | Deletion::Done) => {}
+            }
+        }
+        file.map_or(Ok(()), |_| Err(left("this controller is stopping")))
+    }
+}
+
+pub(super) fn orphan_to_wire(orphan: &Orphan<'_>) -> wire::Orphan {
+    wire::Orphan {
+        id: orphan.id.clone(),
+        kind: orphan.kind.name().to_owned(),
+        nodes: orphan.nodes.iter().cloned().collect(),
+        description: orphan.description.clone(),
+        expires_unix_ms: orphan.expires.map_or(0, |expires| expires.0),
+    }
+}

@@ -1,0 +1,58 @@
+//! Declared and adopted apps, and adopted nodes, in the Raft log.
+
+use std::collections::BTreeMap;
+
+use bellows_core::model::command::{AdoptedRevision, AppDeclaration, Change, UnknownNode};
+use bellows_proto::log as wire;
+use bellows_types::wire::{convert_each, required};
+use bellows_types::{AppId, Generation, NodeId, RevisionNumber, SpecDigest};
+
+use super::Result;
+
+fn declaration_to_log(AppDeclaration { spec, digest, expected }: &AppDeclaration) -> wire::ApplyApp {
+    let expected_generation = expected.map(|generation| generation.0);
+    wire::ApplyApp { spec: Some((&**spec).into()), digest: digest.0.to_vec(), expected_generation }
+}
+
+pub(super) fn declaration_from_log(apply: wire::ApplyApp) -> Result<AppDeclaration> {
+    Ok(AppDeclaration {
+        spec: Box::new(required("spec", apply.spec)?.try_into()?),
+        digest: SpecDigest::from_wire("digest", &apply.digest)?,
+        expected: apply.expected_generation.map(Generation),
+    })
+}
+
+pub(super) fn apps_to_log(
+    apps: &[AppDeclaration],
+    new_volumes: &BTreeMap<String, NodeId>,
+    fingerprint: u64,
+) -> wire::ApplyApps {
+    let new_volumes = new_volumes.iter().map(|(key, node)| (key.clone(), node.0)).collect();
+    wire::ApplyApps { apps: apps.iter().map(declaration_to_log).collect(), new_volumes, fingerprint }
+}
+
+pub(super) fn apps_from_log(apply: wire::ApplyApps) -> Result<Change> {
+    Ok(Change::ApplyApps {
+        apps: convert_each("apps", apply.apps, declaration_from_log)?,
+        new_volumes: apply.new_volumes.into_iter().map(|(key, node)| (key, NodeId(node))).collect(),
+        fingerprint: apply.fingerprint,
+    })
+}
+
+pub(super) fn adopted_to_log(adopted: &AdoptedRevision) -> wire::AdoptedRevision {
+    let declaration = Some(declaration_to_log(&adopted.declaration));
+    wire::AdoptedRevision { app: adopted.app.0, number: adopted.number.0, declaration }
+}
+
+pub(super) fn adopted_from_log(adopted: wire::AdoptedRevision) -> Result<AdoptedRevision> {
+    let declaration = declaration_from_log(required("declaration", adopted.declaration)?)?;
+    Ok(AdoptedRevision { app: AppId(adopted.app), number: RevisionNumber(adopted.number), declaration })
+}
+
+pub(super) fn unknown_node_to_log(node: &UnknownNode) -> wire::UnknownNode {
+    wire::UnknownNode { id: node.id.0, name: node.name.clone(), machine: node.machine.clone() }
+}
+
+pub(super) fn unknown_node_from_log(node: wire::UnknownNode) -> UnknownNode {
+    UnknownNode { id: NodeId(node.id), name: node.name, machine: node.machine }
+}

@@ -1,0 +1,76 @@
+//! Runs the slow work that the core orders: calls to agents, transfers between them, and steps of a key rotation.
+
+mod uploads;
+mod volumes;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bellows_core::input::Input;
+use bellows_core::task::{Task, TaskId, TaskResult};
+use tokio::sync::mpsc;
+use tokio::task::{AbortHandle, JoinSet};
+use tonic::{Code, Status};
+pub(crate) use uploads::{DataStream, Uploads};
+pub(crate) use volumes::{data_of, size_of};
+
+use crate::api::GroupService;
+use crate::calls::CallHub;
+use crate::driver::{Handle, TaskOrder};
+
+#[derive(Clone)]
+pub(crate) struct TaskRunner {
+    pub(crate) driver: Handle,
+    pub(crate) calls: CallHub,
+    pub(crate) group: Arc<GroupService>,
+    pub(crate) uploads: Uploads,
+}
+
+impl TaskRunner {
+    /// Ends when the driver has stopped. Aborting a task cancels its calls.
+    pub(crate) async fn run(self, mut orders: mpsc::UnboundedReceiver<TaskOrder>) {
+        let mut tasks = JoinSet::new();
+        let mut running: BTreeMap<TaskId, AbortHandle> = BTreeMap::new();
+        loop {
+            tokio::select! {
+                order = orders.recv() => match order {
+                    Some(TaskOrder::Start(id, task)) => drop(running.insert(id, tasks.spawn(self.clone().complete(id, task)))),
+                    Some(TaskOrder::Cancel(id)) => running.remove(&id).iter().for_each(AbortHandle::abort),
+                    Some(TaskOrder::CancelAll) => std::mem::take(&mut running).values().for_each(AbortHandle::abort),
+                    None => return,
+                },
+                Some(ended) = tasks.join_next() => match ended {
+                    Ok(id) => drop(running.remove(&id)),
+                    Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                    Err(_cancelled) => {}
+                },
+            }
+        }
+    }
+
+    async fn complete(self, id: TaskId, task: Task) -> TaskId {
+        let result = match task {
+            Task::Volume { node, label, action, has_generations } => {
+                self.change_file(node, &label, action, has_generations).await
+            }
+            Task::Stage { data, node, label, size } => self.stage(id, data, (node, &label), size).await,
+            Task::DistributeKey => self.group.distribute_new_key().await.map(|()| TaskResult::Done),
+            Task::ResealSecrets => self.group.reseal_secrets().await.map(TaskResult::Resealed),
+        };
+        self.report(Input::TaskEnded { id, result: result.unwrap_or_else(failure) }).await;
+        id
+    }
+
+    async fn report(&self, input: Input) {
+        if let Err(status) = self.driver.task_input(input).await {
+            tracing::debug!(cause = status.message(), "the result of a task was dropped");
+        }
+    }
+}
+
+fn failure(status: Status) -> TaskResult {
+    match status.code() {
+        Code::Unavailable | Code::ResourceExhausted => TaskResult::Interrupted(status.message().to_owned()),
+        _ => TaskResult::Failed(status.message().to_owned()),
+    }
+}
