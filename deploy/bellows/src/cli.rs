@@ -97,6 +97,12 @@ enum Command {
     /// List, save, move and remove the data of apps
     #[command(subcommand)]
     Volume(verbs::volume::VolumeCommand),
+    /// List, wait for and cancel moves, restores and other work of several steps
+    #[command(subcommand)]
+    Operation(verbs::operation::OperationCommand),
+    /// List, adopt and remove what nodes have and the cluster's state lacks
+    #[command(subcommand)]
+    Orphan(verbs::orphan::OrphanCommand),
     /// Switch between clusters
     #[command(subcommand)]
     Context(verbs::context::ContextCommand),
@@ -254,6 +260,8 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::Restore(arguments) => verbs::recovery::restore(arguments, globals),
         Command::Secret(command) => client(verbs::secret::run(command, globals)),
         Command::Volume(command) => client(verbs::volume::run(command, globals)),
+        Command::Operation(command) => client(verbs::operation::run(command, globals)),
+        Command::Orphan(command) => client(verbs::orphan::run(command, globals)),
         Command::Revisions(command) => client(verbs::revisions::run(command, globals)),
         Command::Top(arguments) => client(verbs::top::run(arguments, globals)),
         Command::Doctor(arguments) => client(verbs::doctor::run(arguments, globals)),

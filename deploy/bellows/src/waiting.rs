@@ -1,8 +1,10 @@
 //! `--wait`: waits until an app has settled at a generation.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use bellows_proto::operator::{AwaitProgress, AwaitRequest, ListAppsRequest};
+use bellows_proto::operator::{App, AwaitProgress, AwaitRequest, ListAppsRequest};
+use futures_util::TryStreamExt;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::connection::Connection;
@@ -38,6 +40,8 @@ pub struct WaitTarget<'a> {
     pub tenant: &'a str,
     pub app: &'a str,
     pub generation: u64,
+    /// The wait fails if this revision is rolled back. 0: it goes on.
+    pub revision: u32,
     /// The app must still be settled after [`CONFIRMATION_DELAY`].
     pub confirm: bool,
 }
@@ -60,7 +64,13 @@ pub async fn until_settled(
     let (mut last, mut problem) = (None, None);
     let mut other_connection = connection.clone();
     let settled = follow_progress(connection, target, &bar, &mut last);
-    let problems = report_problems(&mut other_connection, target, &bar, globals.json(), &mut problem);
+    let problems = report_problems(
+        &mut other_connection,
+        std::slice::from_ref(target),
+        &bar,
+        globals.json(),
+        std::slice::from_mut(&mut problem),
+    );
     let left = Duration::from_millis(flags.timeout).saturating_sub(started.elapsed());
     let outcome = tokio::select! {
         settled = settled => Some(settled),
@@ -74,35 +84,83 @@ pub async fn until_settled(
     }
 }
 
-/// Prints why the app is not ready, again when the cause changes. Never returns.
+/// Streams that are open at once. Controllers allow 200 on a connection.
+const MAX_STREAMS: usize = 128;
+/// Apps that a timeout names.
+const MAX_NAMED: usize = 5;
+
+/// Waits for all apps together, so that one may depend on another, and the first rollback ends the wait.
+pub async fn until_all_settled(
+    connection: &mut Connection,
+    targets: &[WaitTarget<'_>],
+    flags: &WaitFlags,
+    globals: &Globals,
+    started: Instant,
+) -> Result<Vec<WaitResult>, Failure> {
+    if let [only] = targets {
+        return Ok(vec![until_settled(connection, only, flags, globals, started).await?]);
+    }
+    let bar = output::progress_bar(globals.json());
+    let style = ProgressStyle::with_template("[{bar:30}] {pos}/{len} apps, {elapsed_precise}");
+    bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
+    bar.set_length(targets.len() as u64);
+    let (mut last, mut results, mut problems) =
+        (vec![None; targets.len()], vec![None; targets.len()], vec![None; targets.len()]);
+    let waits = targets.iter().zip(&mut last).zip(&mut results).map(|((target, last), settled)| {
+        let (mut connection, bar) = (connection.clone(), &bar);
+        Ok(async move {
+            *settled =
+                Some(result(&follow_progress(&mut connection, target, &ProgressBar::hidden(), last).await?, started));
+            bar.inc(1);
+            Ok::<(), Failure>(())
+        })
+    });
+    let all = futures_util::stream::iter(waits).try_buffer_unordered(MAX_STREAMS).try_collect::<()>();
+    let mut other_connection = connection.clone();
+    let outcome = tokio::select! {
+        settled = all => settled,
+        () = report_problems(&mut other_connection, targets, &bar, globals.json(), &mut problems) => Ok(()),
+        () = tokio::time::sleep(Duration::from_millis(flags.timeout).saturating_sub(started.elapsed())) => Ok(()),
+    };
+    bar.finish_and_clear();
+    outcome?;
+    let unsettled: Vec<usize> = (0..targets.len()).filter(|index| results[*index].is_none()).collect();
+    let Some((&first, others)) = unsettled.split_first() else { return Ok(results.into_iter().flatten().collect()) };
+    let failure = timed_out(&targets[first], flags, last[first].as_ref(), problems[first].take());
+    let names: Vec<&str> = others.iter().take(MAX_NAMED).map(|index| targets[*index].app).collect();
+    let hint = format!("{} more have not settled either, such as {}", others.len(), names.join(", "));
+    Err(if others.is_empty() { failure } else { failure.hint(hint) })
+}
+
+/// Prints why apps are not ready, again when the cause changes. Never returns.
 async fn report_problems(
     connection: &mut Connection,
-    target: &WaitTarget<'_>,
+    targets: &[WaitTarget<'_>],
     bar: &ProgressBar,
     json: bool,
-    problem: &mut Option<String>,
+    problems: &mut [Option<String>],
 ) {
     let without_numbers = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
-    let mut printed = String::new();
     loop {
         tokio::time::sleep(DIAGNOSIS_INTERVAL).await;
         // An error also ends the wait itself, which reports it.
-        let Ok(Some(found)) = find_problem(connection, target).await else { continue };
-        if !json && without_numbers(&found) != printed {
-            bar.suspend(|| eprintln!("{} is not ready: {found}", target.app));
-            printed = without_numbers(&found);
+        let Ok(mut all) = find_problems(connection).await else { continue };
+        for (target, problem) in targets.iter().zip(&mut *problems) {
+            let Some(found) = all.remove(&(target.tenant.to_owned(), target.app.to_owned())) else { continue };
+            if !json && problem.as_deref().map(without_numbers) != Some(without_numbers(&found)) {
+                bar.suspend(|| eprintln!("{} is not ready: {found}", target.app));
+            }
+            *problem = Some(found);
         }
-        *problem = Some(found);
     }
 }
 
-/// Returns why the app is not ready, if a replica fails, has no node or waits for its image.
-async fn find_problem(connection: &mut Connection, target: &WaitTarget<'_>) -> Result<Option<String>, Failure> {
+/// Returns why apps are not ready whose replicas fail, have no node, or wait for an image or a volume. By tenant and name.
+async fn find_problems(connection: &mut Connection) -> Result<BTreeMap<(String, String), String>, Failure> {
     let apps = connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await?.apps;
-    let reason =
-        apps.into_iter().find(|app| app.tenant == target.tenant && app.name == target.app).and_then(|app| app.reason);
-    let is_problem = |code: &str| matches!(code, "failing" | "trial_failing" | "unplaced" | "pulling");
-    Ok(reason.filter(|reason| is_problem(&reason.code)).map(|reason| reason.text))
+    let is_problem = |code: &str| matches!(code, "failing" | "trial_failing" | "unplaced" | "pulling" | "paused");
+    let problem = |app: App| Some(((app.tenant, app.name), app.reason.filter(|reason| is_problem(&reason.code))?.text));
+    Ok(apps.into_iter().filter_map(problem).collect())
 }
 
 fn result(progress: &AwaitProgress, started: Instant) -> WaitResult {
@@ -116,8 +174,12 @@ async fn follow_progress(
     bar: &ProgressBar,
     last: &mut Option<AwaitProgress>,
 ) -> Result<AwaitProgress, Failure> {
-    let request =
-        AwaitRequest { tenant: target.tenant.to_owned(), app: target.app.to_owned(), generation: target.generation };
+    let request = AwaitRequest {
+        tenant: target.tenant.to_owned(),
+        app: target.app.to_owned(),
+        generation: target.generation,
+        revision: target.revision,
+    };
     let mut must_confirm = target.confirm;
     loop {
         let mut stream = connection.call(async |client| client.r#await(request.clone()).await).await?;

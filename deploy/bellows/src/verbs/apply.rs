@@ -1,13 +1,17 @@
 //! `bellows apply`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Instant;
 
-use bellows_proto::operator::{ApplyRequest, ListNodesRequest};
+use bellows_proto::operator::{AppChanged, AppToApply, ApplyAppsRequest, ApplyRequest, ListNodesRequest};
 use bellows_proto::types::{AppSpec, app_spec};
+use bellows_types::capability::REGISTRIES;
 use clap::Args;
+use tonic::{Code, Response};
 
 use crate::appfile;
+use crate::capabilities::LeaderCapabilities;
 use crate::connection::{self, Connection};
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -34,8 +38,8 @@ JSON: a list of {id, app, tenant, generation, changed, image_digest, dry_run}, w
 
 /// Create or update apps from YAML files
 ///
-/// All files are validated before anything is sent. Then the apps are applied one after the other. Applying an unchanged file
-/// changes nothing.
+/// All apps of all files are applied together, or none is. Applying an unchanged file changes nothing. With --wait, the command fails
+/// when a release is rolled back.
 #[derive(Args, Debug)]
 #[command(after_help = AFTER)]
 pub struct ApplyArgs {
@@ -46,7 +50,7 @@ pub struct ApplyArgs {
     #[command(flatten)]
     waiting: waiting::WaitFlags,
 
-    /// Validate the files, also on the controller, and only show what would change
+    /// Run the same checks, also on the controller, and only show what would change
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
 
@@ -63,14 +67,10 @@ pub async fn run(arguments: ApplyArgs, globals: &Globals) -> Result<(), Failure>
     let specs = read(&arguments, globals)?;
     let mut connection = Connection::open(globals)?;
     arguments.waiting.limit(&mut connection);
-    let mut changes = Vec::new();
-    for spec in &specs {
-        let change = apply(&mut connection, spec, &arguments, globals).await?;
-        if !globals.json() {
-            output::line(&text(&change, spec))?;
-            output::bytes(change.diff.as_deref().unwrap_or_default().as_bytes())?;
-        }
-        changes.push(change);
+    let changes = apply(&mut connection, &specs, &arguments, globals).await?;
+    for (change, spec) in changes.iter().zip(&specs).filter(|_| !globals.json()) {
+        output::line(&text(change, spec))?;
+        output::bytes(change.diff.as_deref().unwrap_or_default().as_bytes())?;
     }
     if arguments.dry_run {
         check_nodes(&mut connection, &specs).await?;
@@ -98,10 +98,8 @@ pub async fn diff(DiffArgs { files, exit_code }: DiffArgs, globals: &Globals) ->
         pull: false,
         expect: None,
     };
-    let (specs, mut connection, mut changes) = (read(&arguments, globals)?, Connection::open(globals)?, Vec::new());
-    for spec in &specs {
-        changes.push(apply(&mut connection, spec, &arguments, globals).await?);
-    }
+    let specs = read(&arguments, globals)?;
+    let changes = apply(&mut Connection::open(globals)?, &specs, &arguments, globals).await?;
     let text: String = changes.iter().filter_map(|change| change.diff.as_deref()).collect();
     if globals.json() {
         output::json(&changes)?
@@ -122,9 +120,18 @@ async fn check_nodes(connection: &mut Connection, specs: &[AppSpec]) -> Result<(
 }
 
 fn read(arguments: &ApplyArgs, globals: &Globals) -> Result<Vec<AppSpec>, Failure> {
-    let mut specs = Vec::new();
+    let (mut specs, mut files) = (Vec::new(), BTreeMap::new());
     for file in &arguments.files {
-        specs.extend(appfile::load(file, &globals.tenant)?);
+        for spec in appfile::load(file, &globals.tenant)? {
+            if let Some(first) = files.insert((spec.tenant.clone(), spec.name.clone()), file) {
+                let (name, first, second) = (&spec.name, first.display(), file.display());
+                return Err(Failure::usage(format!(
+                    "app \"{name}\" is declared in {first} and again in {second}; nothing was sent"
+                ))
+                .hint("remove one of the declarations"));
+            }
+            specs.push(spec);
+        }
     }
     if arguments.expect.is_some() && specs.len() != 1 {
         return Err(Failure::usage(format!("--expect works with one app, but the files have {}", specs.len()))
@@ -135,41 +142,104 @@ fn read(arguments: &ApplyArgs, globals: &Globals) -> Result<Vec<AppSpec>, Failur
 
 async fn apply(
     connection: &mut Connection,
-    spec: &AppSpec,
+    specs: &[AppSpec],
     arguments: &ApplyArgs,
     globals: &Globals,
-) -> Result<views::ChangeView, Failure> {
+) -> Result<Vec<views::ChangeView>, Failure> {
     let started = Instant::now();
-    let request = ApplyRequest {
-        spec: Some(spec.clone()),
+    let apps = specs.iter().map(|spec| AppToApply { spec: Some(spec.clone()), expected_generation: arguments.expect });
+    let required: BTreeSet<_> = specs.iter().flat_map(required_capabilities).collect();
+    let request = ApplyAppsRequest {
+        apps: apps.collect(),
         idempotency_key: connection::idempotency_key(),
-        expected_generation: arguments.expect,
         dry_run: arguments.dry_run,
         pull: arguments.pull,
+        required_capabilities: required.into_iter().map(str::to_owned).collect(),
     };
-    let response = connection.call(async |client| client.apply(request.clone()).await).await?;
-    if !response.notice.is_empty() && !globals.json() {
-        eprintln!("note: {}: {}", spec.name, response.notice);
+    let responses = send(connection, &request).await?;
+    let mut changes = Vec::new();
+    for (spec, response) in specs.iter().zip(&responses) {
+        if !response.notice.is_empty() && !globals.json() {
+            eprintln!("note: {}: {}", spec.name, response.notice);
+        }
+        let diff = match &response.spec {
+            Some(completed) => {
+                Some(super::revisions::difference(connection, completed, response.generation > 0).await?)
+            }
+            None => arguments.dry_run.then(String::new),
+        };
+        let changed = response.changed || diff.as_ref().is_some_and(|diff| !diff.is_empty());
+        let change = views::change(response.clone(), &spec.tenant, &spec.name);
+        changes.push(views::ChangeView { dry_run: arguments.dry_run, diff, changed, ..change });
     }
+    if arguments.waiting.wait {
+        let targets: Vec<_> =
+            specs.iter().zip(&responses).map(|(spec, response)| wait_target(spec, response)).collect();
+        let results = waiting::until_all_settled(connection, &targets, &arguments.waiting, globals, started).await?;
+        changes.iter_mut().zip(results).for_each(|(change, waited)| change.waited = Some(waited));
+    }
+    Ok(changes)
+}
+
+fn wait_target<'a>(spec: &'a AppSpec, response: &AppChanged) -> WaitTarget<'a> {
     let has_check = spec.health.as_ref().is_some_and(|health| health.startup.is_some() || health.readiness.is_some());
     let confirm = response.changed && spec.ports.is_empty() && !has_check;
-    let target = WaitTarget { tenant: &spec.tenant, app: &spec.name, generation: response.generation, confirm };
-    let waited = match arguments.waiting.wait {
-        true => Some(waiting::until_settled(connection, &target, &arguments.waiting, globals, started).await?),
-        false => None,
-    };
-    let diff = match &response.spec {
-        Some(completed) => Some(super::revisions::difference(connection, completed, response.generation > 0).await?),
-        None => None,
-    };
-    let changed = response.changed || diff.as_ref().is_some_and(|diff| !diff.is_empty());
-    Ok(views::ChangeView {
-        dry_run: arguments.dry_run,
-        waited,
-        diff,
-        changed,
-        ..views::change(response, &spec.tenant, &spec.name)
-    })
+    WaitTarget {
+        tenant: &spec.tenant,
+        app: &spec.name,
+        generation: response.generation,
+        revision: response.revision,
+        confirm,
+    }
+}
+
+/// A spec that cannot be converted needs none: the controller rejects it with the reason.
+fn required_capabilities(spec: &AppSpec) -> impl Iterator<Item = &'static str> + use<> {
+    bellows_types::AppSpec::try_from(spec.clone()).into_iter().flat_map(|spec| spec.required_capabilities())
+}
+
+async fn send(connection: &mut Connection, request: &ApplyAppsRequest) -> Result<Vec<AppChanged>, Failure> {
+    let together = connection.call(async |client| match client.apply_apps(request.clone()).await {
+        Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
+        answer => answer.map(|response| response.map(Some)),
+    });
+    match together.await? {
+        Some(response) => Ok(response.apps),
+        None => send_one_by_one(connection, request).await,
+    }
+}
+
+/// Controllers of earlier releases take one app at a time. All apps are checked first, but not against each other.
+async fn send_one_by_one(connection: &mut Connection, request: &ApplyAppsRequest) -> Result<Vec<AppChanged>, Failure> {
+    let capabilities = LeaderCapabilities::fetch(connection).await?;
+    for spec in request.apps.iter().filter_map(|app| app.spec.as_ref()) {
+        required_capabilities(spec)
+            .try_for_each(|name| capabilities.require(name, &format!("app \"{}\"", spec.name)))?;
+    }
+    if request.pull {
+        capabilities.require(REGISTRIES, "--pull")?;
+    }
+    let rounds: &[bool] = if request.dry_run || request.apps.len() == 1 { &[request.dry_run] } else { &[true, false] };
+    let mut responses = Vec::new();
+    for &dry_run in rounds {
+        responses.clear();
+        for AppToApply { spec, expected_generation } in request.apps.iter().cloned() {
+            let one = ApplyRequest {
+                spec,
+                idempotency_key: connection::idempotency_key(),
+                expected_generation,
+                dry_run,
+                pull: request.pull,
+            };
+            let applied = if dry_run { 0 } else { responses.len() };
+            let answer = connection.call(async |client| client.apply(one.clone()).await).await;
+            responses.push(answer.map_err(|failure| match applied {
+                0 => failure,
+                _ => failure.hint(format!("the first {applied} of the apps were applied, because this controller is too old to apply them together")),
+            })?);
+        }
+    }
+    Ok(responses)
 }
 
 fn text(change: &views::ChangeView, spec: &AppSpec) -> String {

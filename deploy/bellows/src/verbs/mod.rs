@@ -27,6 +27,8 @@ pub mod node_rm;
 pub mod node_state;
 pub mod nodes;
 pub mod oci;
+pub mod operation;
+pub mod orphan;
 pub mod recovery;
 pub mod registry;
 pub mod replicas;

@@ -4,10 +4,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bellows_proto::operator::set_node_state_request::State;
-use bellows_proto::operator::{ListAppsRequest, ListNodesRequest, ListReplicasRequest, SetNodeStateRequest};
+use bellows_proto::operator::{
+    ListAppsRequest, ListNodesRequest, ListReplicasRequest, NodeChanged, SetNodeStateRequest,
+};
+use bellows_types::capability::OPERATIONS;
 use clap::Args;
 use serde_json::json;
 
+use crate::capabilities::LeaderCapabilities;
 use crate::connection::{self, Connection};
 use crate::failure::{Failure, FailureKind};
 use crate::globals::Globals;
@@ -65,7 +69,7 @@ pub struct DrainArgs {
     #[arg(long)]
     wait: bool,
 
-    /// Also move its volumes, which stops each of their apps during its copy. Otherwise replicas with volumes stay
+    /// Also move its volumes and wait for that. Each app is stopped during its copy. Otherwise replicas with volumes stay
     #[arg(long)]
     move_volumes: bool,
 }
@@ -82,9 +86,18 @@ pub async fn uncordon(arguments: UncordonArgs, globals: &Globals) -> Result<(), 
 pub async fn drain(arguments: DrainArgs, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
     let node = &arguments.node;
-    let id = set_state(&mut connection, node, State::Draining, arguments.deadline).await?;
     if arguments.move_volumes {
-        super::volume::move_all_from(&mut connection, node).await?;
+        LeaderCapabilities::fetch(&mut connection).await?.require(OPERATIONS, "--move-volumes")?;
+    }
+    let request = SetNodeStateRequest {
+        deadline_ms: arguments.deadline,
+        move_volumes: arguments.move_volumes,
+        ..request(node, State::Draining)
+    };
+    let NodeChanged { id, operation, .. } =
+        connection.call(async |client| client.set_node_state(request.clone()).await).await?;
+    if let Some(started) = operation {
+        super::operation::follow(&mut connection, started, globals).await?;
     }
     if !arguments.wait {
         let message = "is draining; `bellows nodes` shows how many replicas are left";
@@ -108,14 +121,14 @@ async fn set_and_print(
     globals: &Globals,
 ) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
-    let id = set_state(&mut connection, node, state, 0).await?;
+    let request = request(node, state);
+    let id = connection.call(async |client| client.set_node_state(request.clone()).await).await?.id;
     print(id, node, state_name, message, globals)
 }
 
-async fn set_state(connection: &mut Connection, node: &str, state: State, deadline_ms: u64) -> Result<u32, Failure> {
+fn request(node: &str, state: State) -> SetNodeStateRequest {
     let idempotency_key = connection::idempotency_key();
-    let request = SetNodeStateRequest { node: node.to_owned(), state: state.into(), deadline_ms, idempotency_key };
-    Ok(connection.call(async |client| client.set_node_state(request.clone()).await).await?.id)
+    SetNodeStateRequest { node: node.to_owned(), state: state.into(), idempotency_key, ..Default::default() }
 }
 
 fn print(id: u32, node: &str, state: &str, message: &str, globals: &Globals) -> Result<(), Failure> {

@@ -143,7 +143,7 @@ fn print(data: &RecoveredData, written: Option<&Path>, globals: &Globals) -> Res
         (output::local_time(*as_of_unix_ms), units::show_ms(output::now_unix_ms().saturating_sub(*as_of_unix_ms)));
     let next = match written {
         Some(state) => format!(
-            "Start `bellows controller --state {}`, then add controllers with `bellows token --controller`.",
+            "Start `bellows controller --state {}`, then add controllers with `bellows token --controller`. `bellows orphan ls` lists the later apps, releases, volumes and nodes.",
             state.display()
         ),
         None => "Nothing was changed.".to_owned(),

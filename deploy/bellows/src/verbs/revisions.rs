@@ -91,29 +91,16 @@ pub async fn run(command: RevisionCommand, globals: &Globals) -> Result<(), Fail
             );
         }
         RevisionCommand::Wait { apps, timeout } => {
-            let (mut rows, mut lines) = (Vec::new(), Vec::new());
-            for app in &apps {
-                let target = WaitTarget {
-                    tenant,
-                    app,
-                    generation: list(connection, tenant, app).await?.generation,
-                    confirm: false,
-                };
-                let waited =
-                    waiting::until_settled(connection, &target, &WaitFlags { wait: true, timeout }, globals, started)
-                        .await?;
-                rows.push(json!({ "app": app, "wanted": waited.wanted, "ready": waited.ready, "waited_ms": waited.waited_ms }));
-                lines.push(format!("{app} has settled{}", waiting::ready_text(&waited)));
-            }
-            return output::result(globals, &rows, &lines.join("\n"));
+            return wait(connection, &apps, &WaitFlags { wait: true, timeout }, globals).await;
         }
     };
     let request =
         ReviseRequest { tenant: tenant.to_owned(), app: app.clone(), idempotency_key: idempotency_key(), roll_back_to };
-    let mut change =
-        views::change(connection.call(async |client| client.revise(request.clone()).await).await?, tenant, &app);
+    let response = connection.call(async |client| client.revise(request.clone()).await).await?;
+    let revision = response.revision;
+    let mut change = views::change(response, tenant, &app);
     if flags.wait {
-        let target = WaitTarget { tenant, app: &app, generation: change.generation, confirm: false };
+        let target = WaitTarget { tenant, app: &app, generation: change.generation, revision, confirm: false };
         change.waited = Some(waiting::until_settled(connection, &target, &flags, globals, started).await?);
     }
     let (action, ready) = (
@@ -121,6 +108,28 @@ pub async fn run(command: RevisionCommand, globals: &Globals) -> Result<(), Fail
         change.waited.as_ref().map(waiting::ready_text).unwrap_or_default(),
     );
     output::result(globals, &change, &format!("{app} {action}, generation {}{ready}", change.generation))
+}
+
+async fn wait(
+    connection: &mut Connection,
+    apps: &[String],
+    flags: &WaitFlags,
+    globals: &Globals,
+) -> Result<(), Failure> {
+    let (tenant, started, mut targets) = (&*globals.tenant, Instant::now(), Vec::new());
+    for app in apps {
+        let all = list(connection, tenant, app).await?;
+        let revision = all.revisions.first().map_or(0, |newest| newest.number);
+        targets.push(WaitTarget { tenant, app, generation: all.generation, revision, confirm: false });
+    }
+    let (mut rows, mut lines) = (Vec::new(), Vec::new());
+    for (app, waited) in
+        apps.iter().zip(waiting::until_all_settled(connection, &targets, flags, globals, started).await?)
+    {
+        rows.push(json!({ "app": app, "wanted": waited.wanted, "ready": waited.ready, "waited_ms": waited.waited_ms }));
+        lines.push(format!("{app} has settled{}", waiting::ready_text(&waited)));
+    }
+    output::result(globals, &rows, &lines.join("\n"))
 }
 
 /// Returns a unified diff from the cluster's app to a spec that a dry run has completed.

@@ -45,8 +45,13 @@ pub async fn run(arguments: RmArgs, globals: &Globals) -> Result<(), Failure> {
         expected_generation: arguments.expect,
     };
     let response = connection.call(async |client| client.remove_app(request.clone()).await).await?;
-    let target =
-        WaitTarget { tenant: &globals.tenant, app: &arguments.app, generation: response.generation, confirm: false };
+    let target = WaitTarget {
+        tenant: &globals.tenant,
+        app: &arguments.app,
+        generation: response.generation,
+        revision: 0,
+        confirm: false,
+    };
     let waited = match arguments.waiting.wait {
         true => {
             let settled = waiting::until_settled(&mut connection, &target, &arguments.waiting, globals, started).await;

@@ -62,8 +62,13 @@ pub async fn run(arguments: ScaleArgs, globals: &Globals) -> Result<(), Failure>
         expected_generation: arguments.expect,
     };
     let response = connection.call(async |client| client.scale(request.clone()).await).await?;
-    let target =
-        WaitTarget { tenant: &globals.tenant, app: &arguments.app, generation: response.generation, confirm: false };
+    let target = WaitTarget {
+        tenant: &globals.tenant,
+        app: &arguments.app,
+        generation: response.generation,
+        revision: 0,
+        confirm: false,
+    };
     let waited = match arguments.waiting.wait {
         true => Some(waiting::until_settled(&mut connection, &target, &arguments.waiting, globals, started).await?),
         false => None,

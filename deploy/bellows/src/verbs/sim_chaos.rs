@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use bellows_sim::chaos::{self, ChaosOptions, SeedReport};
+use bellows_sim::chaos::{self, ChaosOptions, SeedReport, SimulatedWorkload};
 use clap::Args;
 
 use crate::failure::Failure;
@@ -33,6 +33,19 @@ pub struct ChaosArgs {
     /// Print every event of a single seed
     #[arg(long)]
     diary: bool,
+    /// What the simulated clients do
+    #[arg(long, value_enum, default_value = "both")]
+    workload: WorkloadName,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum WorkloadName {
+    /// Apply, scale and remove apps on 50 nodes
+    Scaling,
+    /// Move and restore volumes, change secrets and restore old cluster backups on 8 nodes
+    Data,
+    /// Run both for each seed
+    Both,
 }
 
 fn seeds(text: &str) -> Result<Range<u64>, String> {
@@ -43,12 +56,17 @@ fn seeds(text: &str) -> Result<Range<u64>, String> {
 }
 
 pub fn run(arguments: ChaosArgs, globals: &Globals) -> Result<(), Failure> {
-    let ChaosArgs { seeds, diary } = arguments;
+    let ChaosArgs { seeds, diary, workload } = arguments;
+    let workload = match workload {
+        WorkloadName::Scaling => SimulatedWorkload::Scaling,
+        WorkloadName::Data => SimulatedWorkload::Data,
+        WorkloadName::Both => SimulatedWorkload::Both,
+    };
     if diary {
-        return run_one(&seeds, globals);
+        return run_one(&seeds, workload, globals);
     }
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let report = chaos::run(seeds, &ChaosOptions { threads, ..ChaosOptions::default() });
+    let report = chaos::run(seeds, &ChaosOptions { workload, threads, ..ChaosOptions::default() });
     if globals.json() {
         output::json(&report)?
     } else {
@@ -65,11 +83,12 @@ pub fn run(arguments: ChaosArgs, globals: &Globals) -> Result<(), Failure> {
     }
 }
 
-fn run_one(seeds: &Range<u64>, globals: &Globals) -> Result<(), Failure> {
+fn run_one(seeds: &Range<u64>, workload: SimulatedWorkload, globals: &Globals) -> Result<(), Failure> {
     if seeds.end - seeds.start != 1 {
         return Err(Failure::usage("--diary works with a single seed, for example --seeds 42..43"));
     }
-    let report = chaos::run_seed(seeds.start, &ChaosOptions { keep_event_log: true, ..ChaosOptions::default() });
+    let report =
+        chaos::run_seed(seeds.start, &ChaosOptions { workload, keep_event_log: true, ..ChaosOptions::default() });
     if globals.json() {
         output::json(&report)?
     } else {

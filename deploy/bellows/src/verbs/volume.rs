@@ -3,15 +3,22 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bellows_proto::operator::{ObjectRequest, RestoreVolumeRequest, TenantRequest, Volume, VolumeList, VolumeTarget};
+use bellows_proto::operator::{
+    ObjectRequest, Orphan, RestoreVolumeRequest, TenantRequest, Volume, VolumeList, VolumeTarget,
+};
+use bellows_types::VolumeId;
+use bellows_types::capability::OPERATIONS;
 use clap::Subcommand;
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::connection::Connection;
+use super::{operation, orphan};
+use crate::capabilities::LeaderCapabilities;
+use crate::connection::{Connection, idempotency_key};
 use crate::failure::Failure;
 use crate::globals::Globals;
+use crate::output::views::non_empty;
 use crate::output::{self, Table};
 use crate::{download, units};
 
@@ -22,7 +29,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 pub enum VolumeCommand {
     /// List volumes
     #[command(
-        after_help = "Example:\n  bellows volume ls\n\nJSON: a list of {volume, tenant, node, size_bytes, used_bytes, app}"
+        after_help = "Example:\n  bellows volume ls\n\nJSON: a list of {volume, tenant, node, size_bytes, used_bytes, available_bytes, app, id, generation, problem, set_aside}"
     )]
     Ls,
     /// Delete a volume that no app uses, with its data
@@ -39,8 +46,10 @@ pub enum VolumeCommand {
         /// File to write
         file: PathBuf,
     },
-    /// Replace a volume's data by a backup, or create a volume from it; its app is stopped meanwhile
-    #[command(after_help = "Example:\n  bellows volume restore data data.ext4.zst\n\nJSON: as `bellows volume ls`")]
+    /// Replace a volume's data by a backup, or create a volume from it; its app is stopped once the backup is checked
+    #[command(
+        after_help = "Example:\n  bellows volume restore data data.ext4.zst\n\nJSON: as `bellows volume ls`, with notice for a warning"
+    )]
     Restore {
         /// The volume
         name: String,
@@ -51,63 +60,113 @@ pub enum VolumeCommand {
         node: Option<String>,
     },
     /// Move a volume, with the other volumes of its app; the app is stopped meanwhile
-    #[command(after_help = "Example:\n  bellows volume move data n2\n\nJSON: as `bellows volume ls`")]
+    #[command(
+        after_help = "Example:\n  bellows volume move data n2\n\nJSON: as `bellows volume ls`; with --detach, one entry of `bellows operation ls`"
+    )]
     Move {
         /// The volume
         name: String,
         /// Its new node [default: the least loaded]
         node: Option<String>,
+        /// Print the operation's number instead of waiting for it
+        #[arg(long)]
+        detach: bool,
     },
 }
 
 pub async fn run(command: VolumeCommand, globals: &Globals) -> Result<(), Failure> {
-    let mut connection = Connection::open(globals)?;
+    let connection = &mut Connection::open(globals)?;
     let object = |name: &str| ObjectRequest { tenant: globals.tenant.clone(), name: name.to_owned() };
     let target = |name, node: Option<String>| VolumeTarget {
         tenant: globals.tenant.clone(),
         name,
         node: node.unwrap_or_default(),
+        detach: true,
+        idempotency_key: idempotency_key(),
     };
-    let VolumeList { volumes } = match command {
-        VolumeCommand::Ls => list(&mut connection, &globals.tenant).await?,
-        VolumeCommand::Move { name, node } => move_volume(&mut connection, target(name, node)).await?,
-        VolumeCommand::Restore { name, file, node } => restore(&mut connection, target(name, node), &file).await?,
+    let started = match command {
+        VolumeCommand::Ls => return print(&list(connection, &globals.tenant).await?, "", globals),
+        VolumeCommand::Move { name, node, detach } => {
+            match move_volume(connection, target(name, node), detach).await? {
+                VolumeList { operation: Some(started), .. } if detach => {
+                    return output::result(
+                        globals,
+                        &operation::view(&started),
+                        &format!("{} started", operation::title(&started)),
+                    );
+                }
+                started => started,
+            }
+        }
+        VolumeCommand::Restore { name, file, node } => restore(connection, target(name, node), &file).await?,
         VolumeCommand::Backup { name, file } => {
-            return download::save(
-                connection.call(async |client| client.backup_volume(object(&name)).await).await?,
-                &file,
-                globals,
-            )
-            .await;
+            let data = connection.call(async |client| client.backup_volume(object(&name)).await).await?;
+            return download::save(data, &file, globals).await;
         }
         VolumeCommand::Rm { name } => {
             connection.call(async |client| client.remove_volume(object(&name)).await).await?;
             return output::result(globals, &json!({ "volume": name }), &format!("{name} removed"));
         }
     };
-    let view = |Volume { tenant, name, node, size_bytes, used_bytes, app }| json!({ "volume": name, "tenant": tenant, "node": node, "size_bytes": size_bytes, "used_bytes": used_bytes, "app": output::views::non_empty(app) });
-    if globals.json() {
-        return output::json(&volumes.into_iter().map(view).collect::<Value>());
-    }
-    let mut table = Table::new(&["VOLUME", "NODE", ">USED", ">SIZE", "APP"]);
-    for one in volumes {
-        table.row(vec![
-            one.name,
-            one.node,
-            one.used_bytes.map(units::show_bytes).unwrap_or_default(),
-            units::show_bytes(one.size_bytes),
-            one.app,
-        ]);
-    }
-    table.print("There are no volumes. `volumes` in an app file creates them.")
+    // A controller without operations answers when the transfer is complete.
+    let Some(started) = started.operation else { return print(&started, "", globals) };
+    let ended = operation::follow(connection, started, globals).await?;
+    let mut after = list(connection, &globals.tenant).await?;
+    after.volumes.retain(|volume| ended.subject.split(", ").any(|key| key == key_of(volume)));
+    after.set_aside.retain(|orphan| after.volumes.iter().any(|volume| is_data_of(orphan, volume)));
+    print(&after, &ended.warning, globals)
 }
 
-/// Moves the volumes of all tenants off a node.
-pub async fn move_all_from(connection: &mut Connection, node: &str) -> Result<(), Failure> {
-    while let Some(Volume { tenant, name, .. }) =
-        list(connection, "").await?.volumes.into_iter().find(|volume| volume.node == node)
+fn key_of(volume: &Volume) -> String {
+    format!("{}/{}", volume.tenant, volume.name)
+}
+
+fn is_data_of(orphan: &Orphan, volume: &Volume) -> bool {
+    orphan.id.starts_with(&format!("{}/{}/", orphan.kind, key_of(volume)))
+}
+
+fn view(volume: &Volume, set_aside: &[Orphan], notice: &str) -> Value {
+    let mut view = json!({
+        "volume": volume.name,
+        "tenant": volume.tenant,
+        "node": volume.node,
+        "size_bytes": volume.size_bytes,
+        "used_bytes": volume.used_bytes,
+        "available_bytes": volume.available_bytes,
+        "app": non_empty(volume.app.clone()),
+        "id": (volume.id > 0).then(|| VolumeId(volume.id).to_string()),
+        "generation": volume.generation,
+        "problem": non_empty(volume.problem.clone()),
+        "set_aside": set_aside.iter().filter(|orphan| is_data_of(orphan, volume)).map(orphan::view).collect::<Value>(),
+    });
+    if !notice.is_empty() {
+        view["notice"] = notice.into();
+    }
+    view
+}
+
+fn print(VolumeList { volumes, set_aside, .. }: &VolumeList, notice: &str, globals: &Globals) -> Result<(), Failure> {
+    if globals.json() {
+        return output::json(&volumes.iter().map(|volume| view(volume, set_aside, notice)).collect::<Value>());
+    }
+    let mut table = Table::new(&["VOLUME", "NODE", ">USED", ">SIZE", "APP", ">AVAILABLE", ">GENERATION", "PROBLEM"]);
+    let show = |bytes: Option<u64>| bytes.map(units::show_bytes).unwrap_or_default();
+    for Volume { name, node, used_bytes, size_bytes, app, available_bytes, generation, problem, .. } in volumes.clone()
     {
-        move_volume(connection, VolumeTarget { tenant, name, node: String::new() }).await?;
+        table.row(vec![
+            name,
+            node,
+            show(used_bytes),
+            show(Some(size_bytes)),
+            app,
+            show(available_bytes),
+            generation.to_string(),
+            problem,
+        ]);
+    }
+    table.print("There are no volumes. `volumes` in an app file creates them.")?;
+    for one in set_aside {
+        eprintln!("note: orphan {}: {}; expires: {}", one.id, one.description, orphan::expiry(one));
     }
     Ok(())
 }
@@ -116,9 +175,19 @@ async fn list(connection: &mut Connection, tenant: &str) -> Result<VolumeList, F
     connection.call(async |client| client.list_volumes(TenantRequest { tenant: tenant.to_owned() }).await).await
 }
 
-async fn move_volume(connection: &mut Connection, target: VolumeTarget) -> Result<VolumeList, Failure> {
-    connection.set_response_timeout(TRANSFER_TIMEOUT);
-    connection.call_once(async |client| client.move_volume(target).await).await
+async fn move_volume(
+    connection: &mut Connection,
+    target: VolumeTarget,
+    must_detach: bool,
+) -> Result<VolumeList, Failure> {
+    match LeaderCapabilities::fetch(connection).await?.require(OPERATIONS, "--detach") {
+        Ok(()) => connection.call(async |client| client.move_volume(target.clone()).await).await,
+        Err(failure) if must_detach => Err(failure),
+        Err(_) => {
+            connection.set_response_timeout(TRANSFER_TIMEOUT);
+            connection.call_once(async |client| client.move_volume(target).await).await
+        }
+    }
 }
 
 async fn restore(connection: &mut Connection, target: VolumeTarget, path: &Path) -> Result<VolumeList, Failure> {
@@ -130,11 +199,15 @@ async fn restore(connection: &mut Connection, target: VolumeTarget, path: &Path)
             let mut data = Vec::with_capacity(CHUNK_BYTES);
             let length = file.read_buf(&mut data).await.map_err(unreadable)?;
             if sender.send(RestoreVolumeRequest { target: target.take(), data }).await.is_err() || length == 0 {
-                return Ok(());
+                return Ok::<(), Failure>(());
             }
         }
     };
     connection.set_response_timeout(TRANSFER_TIMEOUT);
     let send = connection.call_once(async |client| client.restore_volume(ReceiverStream::new(parts)).await);
-    Ok(tokio::try_join!(send, read)?.0)
+    // A refusal must not wait for a source that sends nothing more.
+    tokio::select! {
+        answer = send => answer,
+        Err(failure) = read => Err(failure),
+    }
 }

@@ -1,0 +1,30 @@
+//! What the cluster's leader understands. A controller drops unknown fields silently, so commands ask before they send one.
+
+use std::collections::BTreeSet;
+
+use bellows_proto::operator::StatusRequest;
+use bellows_types::capability;
+
+use crate::connection::Connection;
+use crate::failure::Failure;
+
+pub struct LeaderCapabilities(BTreeSet<String>);
+
+impl LeaderCapabilities {
+    pub async fn fetch(connection: &mut Connection) -> Result<Self, Failure> {
+        let status = connection.call(async |client| client.status(StatusRequest {}).await).await?;
+        // The first release does not count its members.
+        Ok(Self(capability::of_peer(status.capabilities, status.members > 0)))
+    }
+
+    /// `what` names the option or app that needs it.
+    pub fn require(&self, name: &str, what: &str) -> Result<(), Failure> {
+        match self.0.contains(name) {
+            true => Ok(()),
+            false => Err(Failure::failed(format!(
+                "{what} needs the capability \"{name}\", which the controller lacks; nothing was changed"
+            ))
+            .hint("upgrade the controllers to the version of this command")),
+        }
+    }
+}
