@@ -1,7 +1,7 @@
-//! `cargo run --release -p bellows-sim --example chaos -- FIRST END [BUG] [log]` runs the seeds FIRST..END, optionally
-//! with an injected bug, and prints the event log of each seed on request.
+//! `cargo run --release -p bellows-sim --example chaos -- FIRST END [BUG] [data] [log]` runs the seeds FIRST..END, optionally
+//! with an injected bug or the workload with data, and prints the event log of each seed on request.
 
-use bellows_sim::chaos::{self, ChaosOptions, InjectedBug};
+use bellows_sim::chaos::{self, ChaosOptions, InjectedBug, SimulatedWorkload};
 
 fn main() {
     let words: Vec<String> = std::env::args().skip(1).collect();
@@ -10,7 +10,9 @@ fn main() {
     let named = |bug: &&InjectedBug| words.iter().any(|word| *word == format!("{bug:?}"));
     let injected_bug = InjectedBug::ALL.iter().find(named).copied().unwrap_or_default();
     let keep_event_log = words.iter().any(|word| word == "log");
-    let options = ChaosOptions { injected_bug, keep_event_log, ..ChaosOptions::default() };
+    let workload =
+        if words.iter().any(|word| word == "data") { SimulatedWorkload::Data } else { SimulatedWorkload::Scaling };
+    let options = ChaosOptions { workload, injected_bug, keep_event_log, ..ChaosOptions::default() };
     let begun = std::time::Instant::now();
     if keep_event_log {
         for seed in first..end {

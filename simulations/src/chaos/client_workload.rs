@@ -4,8 +4,8 @@
 use super::event::{ClientResponse, ControllerIndex, ServerIndex, SimulationEvent};
 use super::simulation::Simulation;
 use crate::random::RandomStream;
-use bellows_core::effect::EventKind;
-use bellows_core::ids::{AppId, Generation, SpecDigest};
+use bellows_core::effect::{Event, EventKind};
+use bellows_core::ids::{AppId, Generation};
 use bellows_core::input::Request;
 use bellows_core::model::command::{NodeState, Outcome};
 use bellows_types::app::{
@@ -32,6 +32,8 @@ const PATIENCE_MS: u64 = 3_000;
 pub(crate) enum RequestTarget {
     App(usize),
     Server(ServerIndex),
+    /// A request of the workload with data, by its number.
+    Data(usize),
 }
 
 #[derive(Clone, Debug)]
@@ -73,7 +75,7 @@ impl ExpectedReplicas {
     fn of(request: &Request) -> Self {
         match request {
             Request::Scale { replicas, .. } => Self::Declared(*replicas),
-            Request::Apply { spec, .. } => match &spec.scale {
+            Request::Apply { apps, .. } => match &apps[0].spec.scale {
                 Scale::Fixed { replicas } => Self::Declared(*replicas),
                 Scale::Auto(elastic) => Self::Between(elastic.min, elastic.max),
             },
@@ -109,6 +111,10 @@ impl ClientWorkload {
             draining: Vec::new(),
             removed_servers: Vec::new(),
         }
+    }
+
+    pub(crate) fn is_about_to_join(&self, server: ServerIndex) -> bool {
+        self.to_join.contains(&server)
     }
 }
 
@@ -166,16 +172,6 @@ fn elastic() -> Scale {
     Scale::Auto(Autoscaling { min: 1, max: 10, idle_grace: Millis(5_000), spare: 0, policies, up: None, down: None })
 }
 
-pub(crate) fn digest_of(spec: &AppSpec, revision: u32) -> SpecDigest {
-    let mut digest = [0; 32];
-    digest[..spec.name.len()].copy_from_slice(spec.name.as_bytes());
-    digest[24..28].copy_from_slice(&revision.to_le_bytes());
-    if let Scale::Fixed { replicas } = spec.scale {
-        digest[28..].copy_from_slice(&replicas.to_le_bytes());
-    }
-    SpecDigest(digest)
-}
-
 impl Simulation {
     /// Sends the next request or creates work for some replicas.
     pub(crate) fn next_client_action(&mut self) {
@@ -183,7 +179,7 @@ impl Simulation {
             self.join_server(server);
             return self.schedule_in(20, SimulationEvent::ClientAction);
         }
-        if !self.faults_active() {
+        if !self.faults_active() || self.has_data() {
             return;
         }
         match self.clients.random.below(100) {
@@ -196,7 +192,7 @@ impl Simulation {
         self.schedule_in(pause, SimulationEvent::ClientAction);
     }
 
-    fn join_server(&mut self, server: ServerIndex) {
+    pub(crate) fn join_server(&mut self, server: ServerIndex) {
         let known = &self.servers[server];
         let (name, machine, labels) = (known.name.clone(), known.identity.clone(), known.labels());
         self.request(RequestTarget::Server(server), Request::Join { name, machine, labels });
@@ -232,9 +228,7 @@ impl Simulation {
         self.counts.count(what);
         self.clients.revision[slot] += 1;
         let revision = self.clients.revision[slot];
-        let spec = spec_of(slot, revision, replicas);
-        let digest = digest_of(&spec, revision);
-        self.request(RequestTarget::App(slot), Request::Apply { spec: Box::new(spec), digest, expected: None });
+        self.request(RequestTarget::App(slot), Request::apply([spec_of(slot, revision, replicas)]));
     }
 
     /// Drains or removes at most a tenth of the servers, so that the declared replicas always fit.
@@ -378,6 +372,7 @@ impl Simulation {
                 self.servers[server].node = Some(node);
                 self.start_agent(server);
             }
+            (_, Outcome::Refused(_)) if self.has_data() => self.counts.count("requests about data refused"),
             (_, Outcome::Refused(refusal)) => self.check_refusal(number, &refusal),
             _ => {}
         }
@@ -394,9 +389,28 @@ impl Simulation {
     }
 }
 
+/// Kinds of operations as events name them, and their names in the counts.
+const OPERATIONS: [(&str, &str); 6] = [
+    ("(volume move", "event: volume moved"),
+    ("(volume restore", "event: volume restored"),
+    ("(volume adoption", "event: older data adopted"),
+    ("(drain", "event: node drained with volumes"),
+    ("(secret rollout", "event: secret rolled out"),
+    ("(key rotation", "event: key rotated"),
+];
+
 /// Returns the name of this kind of event in the counts.
-pub(crate) fn event_name(kind: EventKind) -> &'static str {
-    match kind {
+pub(crate) fn event_name(event: &Event) -> &'static str {
+    let (code, text) = (event.reason.code.as_str(), &event.reason.text);
+    let succeeded = OPERATIONS.iter().find(|(kind, _)| code == "operation_succeeded" && text.contains(kind));
+    if let Some((_, name)) = succeeded {
+        return name;
+    }
+    match event.kind {
+        EventKind::ClusterChanged if code == "operation_failed" => "event: operation failed",
+        EventKind::ClusterChanged if code == "operation_cancelled" => "event: operation cancelled",
+        EventKind::ClusterChanged if text.contains("found again") => "event: volume returned with its server",
+        EventKind::ClusterChanged if text.contains("adopted") => "event: newer data adopted",
         EventKind::AppChanged => "event: app changed",
         EventKind::Scaled => "event: scaled",
         EventKind::Placed => "event: placed",

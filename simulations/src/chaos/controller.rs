@@ -78,7 +78,7 @@ impl SimulatedController {
 }
 
 /// Raft carries the index of a command or snapshot instead of its bytes.
-fn index_to_bytes(place: usize) -> Vec<u8> {
+pub(crate) fn index_to_bytes(place: usize) -> Vec<u8> {
     (place as u64).to_le_bytes().to_vec()
 }
 
@@ -109,6 +109,8 @@ impl Simulation {
             InjectedBug::RetireNewest => {
                 core::Rules { retirement_cost: |_| core::rules::RetirementCost::NeverReady, ..sound }
             }
+            InjectedBug::IgnoreGenerations => core::Rules { compare_generations: false, ..sound },
+            InjectedBug::TrustRestoredIds => core::Rules { distrust_restored_ids: false, ..sound },
             _ => sound,
         }
     }
@@ -125,7 +127,9 @@ impl Simulation {
             ..Config::new(self.controllers[index].id, peers, self.seed)
         };
         let core = core::Core::with_rules(self.core_config(index), self.core_rules());
+        let skipped_time = self.skipped_time();
         let controller = &mut self.controllers[index];
+        controller.clock_offset += skipped_time;
         let member = Member::new(config, &mut controller.disk).expect("the configuration and the disk are valid");
         controller.member = Some(member);
         controller.core = core;
@@ -204,6 +208,7 @@ impl Simulation {
             }
             ToController::Alive { newcomer } => Input::Alive { node, session, newcomer },
             ToController::Report(report) => Input::Report { node, session, report },
+            ToController::Volumes(report) => Input::Volumes { node, session, report },
         };
         self.run_until_idle(index, VecDeque::from([input]));
     }
@@ -235,16 +240,17 @@ impl Simulation {
         key: String,
         request: core::input::Request,
     ) {
+        self.receive_upload(index, &request);
         let controller = &mut self.controllers[index];
         controller.last_token += 1;
         let token = Token(controller.last_token);
         controller.pending_requests.insert(token, who);
-        let input = Input::Request { token, by: "client".to_owned(), key, request };
+        let input = Input::Request { token, by: core::input::Requester::Operator("client".to_owned()), key, request };
         self.run_until_idle(index, VecDeque::from([input]));
     }
 
     /// Processes inputs and their effects until neither the decision code nor the member has anything left to do.
-    fn run_until_idle(&mut self, index: ControllerIndex, mut inputs: VecDeque<Input>) {
+    pub(crate) fn run_until_idle(&mut self, index: ControllerIndex, mut inputs: VecDeque<Input>) {
         loop {
             while let Some(input) = inputs.pop_front() {
                 let routine = matches!(input, Input::Tick | Input::Report { .. });
@@ -366,7 +372,9 @@ impl Simulation {
             Effect::CloseSession { node, session, .. } => self.close_session(index, node, session),
             // Simulated agents report no images, so the leader sends them no list.
             Effect::KeepImages { .. } => {}
-            Effect::Event(event) => self.counts.count(super::client_workload::event_name(event.kind)),
+            Effect::StartTask { id, task } => self.start_task(index, id, task),
+            Effect::CancelTask { id } => self.cancel_task(id),
+            Effect::Event(event) => self.counts.count(super::client_workload::event_name(&event)),
         }
     }
 
@@ -377,6 +385,7 @@ impl Simulation {
         command: core::model::command::Command,
         inputs: &mut VecDeque<Input>,
     ) {
+        self.note_proposal(index, &command.change);
         let place = self.commands.len();
         self.commands.push(command);
         let controller = &mut self.controllers[index];
@@ -403,7 +412,7 @@ impl Simulation {
         self.schedule_in(delay, SimulationEvent::Response { request, attempt, answer });
     }
 
-    fn find_stream(&self, index: ControllerIndex, node: NodeId, session: SessionId) -> Option<StreamIndex> {
+    pub(crate) fn find_stream(&self, index: ControllerIndex, node: NodeId, session: SessionId) -> Option<StreamIndex> {
         self.controllers[index].sessions.get(&(node, session.0)).copied()
     }
 
@@ -416,10 +425,12 @@ impl Simulation {
     }
 
     fn order(&mut self, index: ControllerIndex, node: NodeId, session: SessionId, fence: Fence, orders: Vec<Order>) {
+        let stream =
+            self.find_stream(index, node, session).map(|stream| (stream, self.new_specs(index, stream, &orders)));
         self.check_orders(index, node, session, fence, &orders);
-        let Some(stream) = self.find_stream(index, node, session) else { return };
-        let specs = self.new_specs(index, stream, &orders);
-        self.send_down(stream, ToAgent::Orders { fence, session, specs, orders });
+        if let Some((stream, specs)) = stream {
+            self.send_down(stream, ToAgent::Orders { fence, session, specs, orders });
+        }
     }
 
     /// Returns the specs that this session has not carried yet.
@@ -437,6 +448,7 @@ impl Simulation {
             }
             if let Some(spec) = find_spec(self.controllers[index].core.model(), *app, *digest) {
                 self.streams[stream].specs_sent.insert(*digest);
+                self.specs.entry(*digest).or_insert_with(|| spec.clone());
                 specs.push((*digest, run_spec(spec)));
             }
         }

@@ -23,6 +23,8 @@ pub(crate) enum SimulationEvent {
     RaftMessage {
         from: ControllerIndex,
         to: ControllerIndex,
+        /// See `Simulation::raft_group`.
+        group: u64,
         message: Rc<bellows_member::RaftMessage>,
     },
     DiskSynced {
@@ -107,6 +109,7 @@ pub(crate) enum SimulationEvent {
     DisturbRelease,
     /// Advances the scenario of restored controllers.
     CheckRestore,
+    Data(super::data::DataEvent),
 }
 
 /// What happens to the containers of a server.
@@ -119,6 +122,10 @@ pub(crate) enum RuntimeEvent {
     Launched {
         attempt: Attempt,
         outcome: LaunchOutcome,
+    },
+    NotMounted {
+        attempt: Attempt,
+        failure: agent::input::LaunchFailure,
     },
     /// The replica listens on its port.
     Listens {

@@ -14,7 +14,7 @@ use bellows_core::state::replica::{OwnershipStatus, Reachability, Replica, Repli
 use bellows_types::app::{AppSpec, DisconnectPolicy};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub const INVARIANTS: [(u32, &str); 23] = [
+pub const INVARIANTS: [(u32, &str); 28] = [
     (1, "no agent accepts a lower fence after a higher one"),
     (2, "orders take effect only in the session that carries them"),
     (3, "a term has one leader"),
@@ -38,6 +38,11 @@ pub const INVARIANTS: [(u32, &str); 23] = [
     (21, "a replica that was ready is stopped while busy only after its deadline"),
     (22, "a release that crashes leaves a replica of the working revision serving"),
     (23, "replacements and growth use the working revision until a newer one is proven"),
+    (24, "a volume has one writer among the nodes that the leader reaches, and that one has the newest data"),
+    (25, "no acknowledged write is missing unless an operator has restored over it or removed it"),
+    (26, "no replica serves another app"),
+    (27, "every operation ends"),
+    (28, "no id is used twice, also after a restored backup"),
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,12 +94,12 @@ pub(crate) struct InvariantChecker {
     ended: BTreeSet<(ServerIndex, agent::ReplicaId)>,
     to_compare: BTreeSet<ControllerIndex>,
     routine_steps: u64,
-    faults_ended: bool,
-    settled_since: Option<u64>,
+    pub(crate) faults_ended: bool,
+    pub(crate) settled_since: Option<u64>,
 }
 
 impl InvariantChecker {
-    fn violate(&mut self, invariant: u32, text: String) {
+    pub(crate) fn violate(&mut self, invariant: u32, text: String) {
         self.broken.get_or_insert(InvariantViolation { invariant, text });
     }
 
@@ -270,6 +275,7 @@ impl Simulation {
                 let resources = spec.map(|spec| spec.resources).unwrap_or_default();
                 self.invariants.record_start(fence, order, *app, resources);
                 self.check_place(number, node, *app);
+                self.check_only_writer(number, node, *digest);
             }
             OrderAction::Park => self.check_victim(number, order),
             OrderAction::Unpark => {}
@@ -425,93 +431,5 @@ impl Simulation {
         self.invariants.require(most.is_none_or(|most| replicas <= most), 10, || {
             format!("server {server} runs {replicas} replicas of {app}, allowed are {most:?}")
         });
-    }
-
-    /// Ends the faults, then checks twice a second until the cluster has been as declared for 3 s.
-    pub(crate) fn check_settled(&mut self) {
-        if !std::mem::replace(&mut self.invariants.faults_ended, true) {
-            self.end_all_faults();
-            self.stop_work();
-        }
-        self.schedule_in(500, super::event::SimulationEvent::CheckSettled);
-        match self.unsettled() {
-            None => {
-                let since = *self.invariants.settled_since.get_or_insert(self.now);
-                if self.now >= since + 3_000 {
-                    self.finish();
-                }
-            }
-            Some((invariant, why)) => {
-                self.invariants.settled_since = None;
-                if self.now > (self.options.fault_seconds + self.options.settle_seconds) * 1_000 {
-                    self.invariants.violate(invariant, why);
-                }
-            }
-        }
-    }
-
-    fn finish(&mut self) {
-        self.check_models_agree();
-        self.done = true;
-        let begun = self.options.fault_seconds * 1_000;
-        let took = self.now - begun;
-        self.counts.count(match took {
-            0..10_000 => "settled within 10 s",
-            10_000..30_000 => "settled within 30 s",
-            30_000..60_000 => "settled within 60 s",
-            _ => "settled later",
-        });
-    }
-
-    fn check_models_agree(&mut self) {
-        for left in 0..self.controllers.len() {
-            for right in 0..left {
-                let (one, other) = (&self.controllers[left].core, &self.controllers[right].core);
-                let same = one.applied() != other.applied() || one.model() == other.model();
-                self.invariants.require(same, 19, || format!("the states of controllers {left} and {right} differ"));
-            }
-        }
-    }
-
-    /// Returns why the cluster is not as declared yet.
-    fn unsettled(&self) -> Option<(u32, String)> {
-        if let Some((subject, request)) = self.clients.open.first_key_value() {
-            return Some((18, format!("request {request} about {subject:?} has no response")));
-        }
-        let Some(leader) =
-            (0..self.controllers.len()).find(|controller| self.controllers[*controller].leading_term.is_some())
-        else {
-            return Some((17, "no controller leads".to_owned()));
-        };
-        self.unsettled_server().or_else(|| self.unsettled_app(leader)).map(|why| (17, why))
-    }
-
-    fn unsettled_server(&self) -> Option<String> {
-        let present = |server: &&super::server::SimulatedServer| !server.removed;
-        let silent = self
-            .servers
-            .iter()
-            .filter(present)
-            .find(|server| server.agent.as_ref().is_none_or(|agent_core| agent_core.session().is_none()));
-        silent.map(|server| format!("{} has no session", server.name))
-    }
-
-    fn unsettled_app(&self, leader: ControllerIndex) -> Option<String> {
-        let core = &self.controllers[leader].core;
-        let mut truth: BTreeMap<agent::AppId, u32> = BTreeMap::new();
-        for process in self.servers.iter().flat_map(|server| server.runtime.processes.values()) {
-            *truth.entry(process.app).or_default() += 1;
-        }
-        for declared in self.clients.declared.iter().flatten() {
-            let settled = core.view().settled(declared.app, declared.generation);
-            if settled != bellows_core::view::settled::Settled::Yes {
-                return Some(format!("{}: {settled:?}", declared.app));
-            }
-            let running = truth.remove(&declared.app).unwrap_or(0);
-            if !declared.replicas.allow(running) {
-                return Some(format!("{} is declared with {:?}, and {running} run", declared.app, declared.replicas));
-            }
-        }
-        (!truth.is_empty()).then(|| format!("replicas of removed apps run: {truth:?}"))
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bellows_core::model::command::{Change, Command};
-use bellows_core::model::group::{GroupState, MemberRecord, MemberToken, ObservedMember};
+use bellows_core::model::group::{FEATURE_LEVEL, GroupState, MemberRecord, MemberToken, ObservedMember};
 use bellows_member::{MemberId, MemoryLog};
 use bellows_types::Timestamp;
 
@@ -20,6 +20,7 @@ impl Simulation {
         let is_settled = |other: usize| {
             let controller = &self.controllers[other];
             controller.up()
+                && self.has_highest_incarnation(controller.core.model().incarnation)
                 && controller.disk.unsynced() == 0
                 && self.group_at(other).votes().eq(voters.iter().copied())
         };
@@ -49,7 +50,11 @@ impl Simulation {
                 .map(|_| Some("joined".to_owned()))
         } else {
             let answering = member.behind().into_iter().chain([(leader.id, 0)]).filter(|(id, _)| exists(&id.0));
-            let observe = |behind| ObservedMember { address: String::new(), feature_level: 0, caught_up: behind == 0 };
+            let observe = |behind| ObservedMember {
+                address: String::new(),
+                feature_level: FEATURE_LEVEL,
+                caught_up: behind == 0,
+            };
             group.advance(leader.id.0, &answering.map(|(id, behind)| (id.0, observe(behind))).collect())
         };
         let Ok(Some(description)) = step else { return };
@@ -70,7 +75,7 @@ impl Simulation {
     fn group_at(&self, index: ControllerIndex) -> GroupState {
         let mut group = self.controllers[index].core.model().group.clone();
         if group.version == 0 {
-            group.last_member = CONTROLLERS as u64;
+            (group.last_member, group.feature_level) = (CONTROLLERS as u64, FEATURE_LEVEL);
             group.members =
                 (1..=group.last_member).map(|id| (id, MemberRecord { voter: true, ..Default::default() })).collect();
         }

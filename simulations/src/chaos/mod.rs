@@ -12,7 +12,7 @@
 //! ```
 //!
 //! Reading order: `simulation` (event queue and loop), `controller`, `server`, `runtime` (containers of a server),
-//! `network`, `client_workload`, `fault_injector`, `invariants`.
+//! `network`, `client_workload`, `fault_injector`, `invariants`. `data` is the second workload.
 //!
 //! Commands and snapshots are not serialized: raft carries their index in a list.
 
@@ -20,6 +20,7 @@ mod agent_faults;
 mod client_workload;
 mod controller;
 mod counts;
+mod data;
 mod event;
 mod event_log;
 mod fault_injector;
@@ -31,6 +32,7 @@ mod report;
 mod restore;
 mod runtime;
 mod server;
+mod settling;
 mod simulation;
 
 pub use invariants::{INVARIANTS, InvariantViolation};
@@ -44,6 +46,8 @@ use std::thread;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChaosOptions {
+    pub workload: SimulatedWorkload,
+    /// Of the workload `Scaling`.
     pub nodes: u32,
     /// Virtual time during which faults are injected.
     pub fault_seconds: u64,
@@ -63,6 +67,7 @@ pub struct ChaosOptions {
 impl Default for ChaosOptions {
     fn default() -> Self {
         Self {
+            workload: SimulatedWorkload::Scaling,
             nodes: 50,
             fault_seconds: 300,
             settle_seconds: 120,
@@ -73,6 +78,17 @@ impl Default for ChaosOptions {
             restore: None,
         }
     }
+}
+
+/// What the clients do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SimulatedWorkload {
+    /// Apps without data are applied, scaled and removed.
+    Scaling,
+    /// Volumes are moved and restored, secrets change, and the cluster is restored from old backups.
+    Data,
+    /// Each seed runs one after the other.
+    Both,
 }
 
 /// A bug added on purpose. The tests prove that the invariants detect each of them.
@@ -91,15 +107,21 @@ pub enum InjectedBug {
     DropReservation,
     /// The leader retires the newest replica, busy or not.
     RetireNewest,
+    /// The leader knows a volume by its name alone, as releases before generations did.
+    IgnoreGenerations,
+    /// A restored leader continues with the backup's ids and believes those of replicas, as earlier releases did.
+    TrustRestoredIds,
 }
 
 impl InjectedBug {
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 7] = [
         Self::SkipFenceCheck,
         Self::StopOnAbsence,
         Self::LosePersistedFence,
         Self::DropReservation,
         Self::RetireNewest,
+        Self::IgnoreGenerations,
+        Self::TrustRestoredIds,
     ];
 }
 
@@ -124,5 +146,9 @@ fn work(next: &AtomicU64, end: u64, options: &ChaosOptions) -> Vec<SeedReport> {
 }
 
 pub fn run_seed(seed: u64, options: &ChaosOptions) -> SeedReport {
-    simulation::Simulation::new(seed, options).run()
+    let run = |workload| simulation::Simulation::new(seed, &ChaosOptions { workload, ..options.clone() }).run();
+    match options.workload {
+        SimulatedWorkload::Both => run(SimulatedWorkload::Scaling).followed_by(run(SimulatedWorkload::Data)),
+        workload => run(workload),
+    }
 }

@@ -35,6 +35,7 @@ pub(crate) enum ToController {
         newcomer: bellows_core::ids::SessionId,
     },
     Report(leader::AgentReport),
+    Volumes(bellows_types::volume::VolumeReport),
 }
 
 /// From a controller to an agent.
@@ -178,7 +179,10 @@ impl Simulation {
         let copies = if self.is_duplicated() { 2 } else { 1 };
         for _ in 0..copies {
             let delay = self.delay();
-            self.schedule_in(delay, SimulationEvent::RaftMessage { from, to, message: message.clone() });
+            self.schedule_in(
+                delay,
+                SimulationEvent::RaftMessage { from, to, group: self.raft_group, message: message.clone() },
+            );
         }
     }
 

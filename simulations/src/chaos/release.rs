@@ -1,11 +1,10 @@
 //! Releases a revision whose replicas crash, and disturbs the release with one event at one of its steps. The replicas of the revision
 //! before it must keep serving, and every replacement and growth must use that revision.
 
-use super::client_workload::{RequestTarget, digest_of, spec_of};
+use super::client_workload::{RequestTarget, spec_of};
 use super::event::{ServerIndex, SimulationEvent};
 use super::simulation::Simulation;
 use bellows_agent_core as agent;
-use bellows_core::ids::SpecDigest;
 use bellows_core::input::Request;
 use bellows_core::model::command::NodeState;
 use bellows_types::app::AppSpec;
@@ -88,11 +87,13 @@ pub(crate) struct ReleaseProgress {
     disturbed_at: Option<u64>,
     crashes: u32,
     wanted: u32,
+    /// Of the revision that crashes.
+    bad: agent::SpecDigest,
 }
 
 impl ReleaseProgress {
     pub(crate) fn new(scenario: ReleaseScenario) -> Self {
-        Self { scenario, released: false, disturbed_at: None, crashes: 0, wanted: REPLICAS }
+        Self { scenario, released: false, disturbed_at: None, crashes: 0, wanted: REPLICAS, bad: digest(BAD) }
     }
 }
 
@@ -101,8 +102,7 @@ fn spec(revision: u32) -> AppSpec {
 }
 
 fn digest(revision: u32) -> agent::SpecDigest {
-    let SpecDigest(bytes) = digest_of(&spec(revision), revision);
-    agent::SpecDigest(bytes)
+    bellows_core::rules::spec_digest(&spec(revision))
 }
 
 impl Simulation {
@@ -142,9 +142,7 @@ impl Simulation {
     }
 
     fn apply_revision(&mut self, revision: u32) {
-        let spec = Box::new(spec(revision));
-        let digest = digest_of(&spec, revision);
-        self.request(RequestTarget::App(SLOT), Request::Apply { spec, digest, expected: None });
+        self.request(RequestTarget::App(SLOT), Request::apply([spec(revision)]));
     }
 
     /// Returns the servers with replicas of the working revision that are ready and in rotation.
@@ -170,7 +168,7 @@ impl Simulation {
     /// Called when a replica with this spec reaches a step. Causes the event of the scenario once.
     pub(crate) fn reach_release_step(&mut self, step: ReleaseStep, spec: agent::SpecDigest) {
         let now = self.now;
-        let Some(release) = self.release.as_mut().filter(|_| spec == digest(BAD)) else { return };
+        let Some(release) = self.release.as_mut().filter(|release| spec == release.bad) else { return };
         release.crashes += u32::from(step == ReleaseStep::Crashed);
         let step = if release.crashes >= 3 && step == ReleaseStep::Crashed { ReleaseStep::CrashLoop } else { step };
         if step == release.scenario.step && release.disturbed_at.is_none() {
@@ -182,7 +180,7 @@ impl Simulation {
 
     /// Returns after how many milliseconds a replica with this spec crashes that has reached this step.
     pub(crate) fn release_crash(&self, step: ReleaseStep, spec: agent::SpecDigest) -> Option<u64> {
-        let release = self.release.as_ref().filter(|_| spec == digest(BAD))?;
+        let release = self.release.as_ref().filter(|release| spec == release.bad)?;
         match (release.scenario.crash, step) {
             (CrashTime::BeforeReady, ReleaseStep::Running) => Some(3),
             (CrashTime::AfterReady, ReleaseStep::Ready) => Some(1_500),

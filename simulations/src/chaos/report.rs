@@ -1,7 +1,8 @@
 //! Results of simulation runs.
 
 use super::counts::EventCounts;
-use super::{ChaosOptions, InjectedBug};
+use super::data::SERVERS;
+use super::{ChaosOptions, InjectedBug, SimulatedWorkload};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,6 +20,21 @@ pub struct SeedReport {
     /// Empty unless [`super::ChaosOptions::keep_event_log`] was set.
     #[serde(rename = "diary", skip_serializing_if = "Vec::is_empty")]
     pub event_log: Vec<String>,
+}
+
+impl SeedReport {
+    /// Combines two runs of one seed.
+    pub(crate) fn followed_by(mut self, next: Self) -> Self {
+        next.counts.into_iter().for_each(|(what, count)| *self.counts.entry(what).or_default() += count);
+        self.event_log.extend(next.event_log);
+        Self {
+            events: self.events + next.events,
+            virtual_ms: self.virtual_ms + next.virtual_ms,
+            log_hash: self.log_hash.rotate_left(1) ^ next.log_hash,
+            failure: self.failure.or(next.failure),
+            ..self
+        }
+    }
 }
 
 /// A violated invariant.
@@ -66,7 +82,7 @@ impl ChaosReport {
         Self {
             seeds: reports.len() as u64,
             injected_bug: options.injected_bug,
-            nodes: options.nodes,
+            nodes: if options.workload == SimulatedWorkload::Data { SERVERS } else { options.nodes },
             events: reports.iter().map(|report| report.events).sum(),
             events_least: whole.map(|report| report.events).min().unwrap_or(0),
             virtual_ms: reports.iter().map(|report| report.virtual_ms).sum(),
@@ -86,7 +102,10 @@ impl fmt::Display for ChaosReport {
         let (seeds, nodes, events) = (self.seeds, self.nodes, self.events);
         let hours = self.virtual_ms / 3_600_000;
         let minutes = self.virtual_ms / 60_000 % 60;
-        writeln!(f, "{seeds} seeds, {nodes} nodes each, {events} events in {hours} h {minutes} min of virtual time")?;
+        writeln!(
+            f,
+            "{seeds} seeds, up to {nodes} nodes each, {events} events in {hours} h {minutes} min of virtual time"
+        )?;
         writeln!(f, "event log hash {:016x}", self.log_hash)?;
         writeln!(f)?;
         for (what, count) in &self.counts {

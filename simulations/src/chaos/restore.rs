@@ -1,9 +1,10 @@
 //! Restores all controllers from the same older copy of their disks, again and again. The ids of replicas must stay unique.
 
-use super::client_workload::{RequestTarget, digest_of, spec_of};
+use super::client_workload::{RequestTarget, spec_of};
 use super::event::SimulationEvent;
 use super::simulation::Simulation;
 use bellows_core::input::Request;
+use bellows_core::view::settled::Settled;
 use bellows_member::MemoryLog;
 
 /// What shows that the state is a copy.
@@ -17,7 +18,7 @@ pub enum RestoreEvidence {
 
 /// An app without placement rules.
 const SLOT: usize = 0;
-/// Each round starts as many replicas again.
+/// Each round declares this many more replicas than the one before.
 const REPLICAS: u32 = 3;
 const ROUNDS: u32 = 3;
 
@@ -52,7 +53,7 @@ impl Simulation {
             restore.copies = self.controllers.iter().map(|controller| controller.disk.clone()).collect();
         } else if self.clients.declared[SLOT].is_none() && round > 0 {
             return self.declare(wanted);
-        } else if self.ready_replicas() != wanted as usize {
+        } else if round > 0 && !self.is_settled() {
             return;
         }
         match round {
@@ -69,17 +70,15 @@ impl Simulation {
     }
 
     fn declare(&mut self, replicas: u32) {
-        let spec = Box::new(spec_of(SLOT, 1, replicas));
-        let digest = digest_of(&spec, 1);
-        self.request(RequestTarget::App(SLOT), Request::Apply { spec, digest, expected: None });
+        self.request(RequestTarget::App(SLOT), Request::apply([spec_of(SLOT, 1, replicas)]));
     }
 
-    fn ready_replicas(&self) -> usize {
-        let agents = self.servers.iter().filter_map(|server| Some((server, server.agent.as_ref()?)));
-        let ready = agents.map(|(server, agent)| {
-            agent.inventory(server.clock(self.now)).iter().filter(|replica| replica.ready).count()
-        });
-        ready.sum()
+    /// The replicas of earlier rounds keep running as orphans.
+    fn is_settled(&self) -> bool {
+        let Some((leader, declared)) = self.leader().zip(self.clients.declared[SLOT].as_ref()) else { return false };
+        let core = &self.controllers[leader].core;
+        let generation = core.model().apps.get(&declared.app).map(|app| app.generation);
+        generation.is_some_and(|generation| core.view().settled(declared.app, generation) == Settled::Yes)
     }
 
     fn restore_controllers(&mut self) {

@@ -19,7 +19,7 @@ pub(crate) enum ProcessStage {
 pub(crate) struct SimulatedProcess {
     pub(crate) stage: ProcessStage,
     pub(crate) app: agent::AppId,
-    spec: agent::SpecDigest,
+    pub(crate) spec: agent::SpecDigest,
     pub(crate) resources: agent::Resources,
     pub(crate) since: u64,
     pub(crate) listens: bool,
@@ -130,6 +130,11 @@ impl Simulation {
         let runtime = &self.servers[index].runtime;
         let (slow, failing) = (now < runtime.slow_until, now < runtime.failing_until);
         let Some((app, resources)) = self.invariants.start_terms(attempt.0) else { return };
+        if !self.can_mount(index, spec) {
+            self.counts.count("launches without their volume");
+            let failure = agent::input::LaunchFailure::Transient("its volume is missing or in use".to_owned());
+            return self.schedule_runtime_event(index, 5, RuntimeEvent::NotMounted { attempt, failure });
+        }
         let random = &mut self.runtime_random;
         let outcome = match random.below(1_000) {
             0..2 if trouble => LaunchOutcome::Impossible,
@@ -198,6 +203,9 @@ impl Simulation {
             }
             RuntimeEvent::Pulled { image, fails: false } => self.agent(index, [agent::Input::ImageReady { image }]),
             RuntimeEvent::Launched { attempt, outcome } => self.finish_launch(index, attempt, outcome),
+            RuntimeEvent::NotMounted { attempt: (replica, attempt), failure } => {
+                self.agent(index, [agent::Input::LaunchFailed { replica, attempt, failure }]);
+            }
             RuntimeEvent::Listens { attempt } => self.start_listening(index, attempt),
             RuntimeEvent::Exits { attempt, exit } => self.end_process(index, attempt, exit),
             RuntimeEvent::Sampled { attempt } => {

@@ -3,6 +3,7 @@
 
 use super::InjectedBug;
 use super::agent_faults::OrderDelivery;
+use super::data::SimulatedDisk;
 use super::event::{ServerIndex, SimulationEvent};
 use super::network::{StreamEnd, StreamIndex, ToAgent, ToController};
 use super::runtime::SimulatedRuntime;
@@ -47,6 +48,8 @@ pub(crate) struct SimulatedServer {
     target: usize,
     wake_at: u64,
     pub(crate) runtime: SimulatedRuntime,
+    /// Survives a power cut.
+    pub(crate) disk: SimulatedDisk,
     pub(crate) stale_until: u64,
     last_load: agent::NodeUsage,
     last_load_at: u64,
@@ -78,6 +81,7 @@ impl SimulatedServer {
             target: number as usize,
             wake_at: u64::MAX,
             runtime: SimulatedRuntime::default(),
+            disk: SimulatedDisk::default(),
             stale_until: 0,
             last_load: agent::NodeUsage::default(),
             last_load_at: 0,
@@ -99,20 +103,27 @@ impl SimulatedServer {
     fn agent_identity(&self) -> core::input::AgentIdentity {
         core::input::AgentIdentity {
             machine: self.identity.clone(),
-            boot: self.facts().boot,
+            name: self.name.clone(),
+            boot: self.boot_id(),
             instance: format!("{}#{}", self.name, self.life),
         }
     }
 
+    fn boot_id(&self) -> String {
+        format!("boot-{}", self.boot)
+    }
+
     fn facts(&self) -> core::input::NodeFacts {
         core::input::NodeFacts {
-            boot: format!("boot-{}", self.boot),
+            boot: self.boot_id(),
             capacity: self.capacity,
             labels: self.labels(),
             version: "0.1.0".to_owned(),
             ingress: String::new(),
             allowances: Vec::new(),
-            supports_mounts: false,
+            capabilities: bellows_types::capability::all(),
+            volumes: Some(self.disk.report()),
+            specs: Vec::new(),
         }
     }
 }
@@ -132,7 +143,7 @@ impl Simulation {
         self.event_log.note(self.now, "agent starts", index as u64, server.life);
         let mut agent_core = agent::AgentCore::new(config);
         let (records, found) = (server.journal.clone(), server.runtime.found(|at| server.clock(at)));
-        let (heard, boot) = (server.clock(server.last_contact), server.facts().boot);
+        let (heard, boot) = (server.clock(server.last_contact), server.boot_id());
         let adopted = agent::Input::Adopted { records, found, last_contact: heard, boot };
         let effects = agent_core.step(server.clock(self.now), adopted);
         if server.journal.len() > JOURNAL_RECORDS {
@@ -325,8 +336,11 @@ impl Simulation {
     fn perform_agent_effect(&mut self, index: ServerIndex, effect: agent::Effect) {
         match effect {
             agent::Effect::Persist(record) => self.journal(index, record),
-            agent::Effect::Hello { inventory, remembered, .. } => {
-                let facts = self.servers[index].facts();
+            agent::Effect::Hello { fence, inventory, remembered, .. } => {
+                let earlier = inventory.iter().filter(|replica| replica.id.fence.incarnation != fence.incarnation);
+                let specs =
+                    earlier.filter_map(|replica| Some((replica.digest, self.specs.get(&replica.digest)?.clone())));
+                let facts = core::input::NodeFacts { specs: specs.collect(), ..self.servers[index].facts() };
                 if let Some(stream) = self.servers[index].stream {
                     self.send_up(stream, ToController::Hello { facts, inventory, remembered });
                 }

@@ -3,6 +3,7 @@
 use super::client_workload::ClientWorkload;
 use super::controller::SimulatedController;
 use super::counts::EventCounts;
+use super::data::{DataEvent, DataWorkload, LATE_SERVERS, SERVERS};
 use super::event::SimulationEvent;
 use super::event_log::EventLog;
 use super::fault_injector::FaultInjector;
@@ -12,10 +13,11 @@ use super::release::ReleaseProgress;
 use super::report::{SeedFailure, SeedReport};
 use super::restore::RestoreProgress;
 use super::server::SimulatedServer;
-use super::{ChaosOptions, INVARIANTS};
+use super::{ChaosOptions, INVARIANTS, SimulatedWorkload};
 use crate::random::RandomStream;
 use bellows_core::model::Model;
 use bellows_core::model::command::Command;
+use bellows_types::{AppSpec, SpecDigest};
 use std::collections::BTreeMap;
 
 pub(crate) const CONTROLLERS: usize = 3;
@@ -47,10 +49,20 @@ pub(crate) struct Simulation {
     pub(crate) event_log: EventLog,
     pub(crate) release: Option<ReleaseProgress>,
     pub(crate) restore: Option<RestoreProgress>,
+    pub(crate) data: DataWorkload,
+    /// Every spec that an agent has received.
+    pub(crate) specs: BTreeMap<SpecDigest, AppSpec>,
+    /// Counts restored backups. Members ignore messages of an earlier group.
+    pub(crate) raft_group: u64,
+    /// Days that were skipped. A controller notices them at its next start.
+    pub(crate) days: u64,
 }
 
 impl Simulation {
     pub(crate) fn new(seed: u64, options: &ChaosOptions) -> Self {
+        let has_data = options.workload == SimulatedWorkload::Data;
+        let (servers, joining) =
+            if has_data { (SERVERS, SERVERS - LATE_SERVERS) } else { (options.nodes, options.nodes) };
         let mut simulation = Self {
             seed,
             options: options.clone(),
@@ -60,12 +72,12 @@ impl Simulation {
             events: 0,
             done: false,
             controllers: (1..=CONTROLLERS as u64).map(bellows_member::MemberId).map(SimulatedController::new).collect(),
-            servers: (0..options.nodes).map(|number| SimulatedServer::new(seed, number)).collect(),
+            servers: (0..servers).map(|number| SimulatedServer::new(seed, number)).collect(),
             streams: Vec::new(),
             network: SimulatedNetwork::new(seed),
             commands: Vec::new(),
             models: Vec::new(),
-            clients: ClientWorkload::new(seed, options.nodes),
+            clients: ClientWorkload::new(seed, joining),
             fault_injector: FaultInjector::new(seed),
             disk_random: RandomStream::new(seed, "disk"),
             runtime_random: RandomStream::new(seed, "machine"),
@@ -75,6 +87,10 @@ impl Simulation {
             event_log: EventLog::new(options.keep_event_log),
             release: options.release.map(ReleaseProgress::new),
             restore: options.restore.map(RestoreProgress::new),
+            data: DataWorkload::new(seed),
+            specs: BTreeMap::new(),
+            raft_group: 0,
+            days: 0,
         };
         simulation.schedule_first_events();
         simulation
@@ -92,6 +108,10 @@ impl Simulation {
         if self.restore.is_some() {
             self.network.calm = true;
             return self.schedule_in(2_000, SimulationEvent::CheckRestore);
+        }
+        if self.has_data() {
+            self.schedule_in(3_000, SimulationEvent::Data(DataEvent::OperatorAction));
+            self.schedule_in(3_000, SimulationEvent::Data(DataEvent::Write));
         }
         self.schedule_in(5_000, SimulationEvent::InjectFault);
         self.at(self.options.fault_seconds * 1_000, SimulationEvent::CheckSettled);
@@ -146,6 +166,10 @@ impl Simulation {
         self.at(self.now + delay, event);
     }
 
+    pub(crate) fn has_data(&self) -> bool {
+        self.options.workload == SimulatedWorkload::Data
+    }
+
     pub(crate) fn faults_active(&self) -> bool {
         self.release.is_none() && self.restore.is_none() && self.now < self.options.fault_seconds * 1_000
     }
@@ -153,7 +177,8 @@ impl Simulation {
     fn dispatch(&mut self, event: SimulationEvent) {
         match event {
             SimulationEvent::ControllerTick { controller, life } => self.tick_controller(controller, life),
-            SimulationEvent::RaftMessage { from, to, message } => self.receive_raft_message(from, to, &message),
+            SimulationEvent::RaftMessage { group, .. } if group != self.raft_group => {}
+            SimulationEvent::RaftMessage { from, to, message, .. } => self.receive_raft_message(from, to, &message),
             SimulationEvent::DiskSynced { controller, life, batch } => self.disk_synced(controller, life, batch),
             SimulationEvent::ControllerStart { controller } => self.start_controller(controller),
             SimulationEvent::ToController { stream, message } => self.deliver_to_controller(stream, message),
@@ -179,6 +204,7 @@ impl Simulation {
             SimulationEvent::CheckRelease => self.check_release(),
             SimulationEvent::DisturbRelease => self.disturb_release(),
             SimulationEvent::CheckRestore => self.check_restore(),
+            SimulationEvent::Data(event) => self.handle_data_event(event),
         }
     }
 
@@ -187,6 +213,7 @@ impl Simulation {
         let controller = match event {
             SimulationEvent::ControllerTick { controller, .. }
             | SimulationEvent::DiskSynced { controller, .. }
+            | SimulationEvent::Data(DataEvent::TaskEnded { controller, .. })
             | SimulationEvent::Request { controller, .. } => *controller,
             SimulationEvent::RaftMessage { to, .. } => *to,
             SimulationEvent::ToController { stream, .. } => self.streams[*stream].controller,

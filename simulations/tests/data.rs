@@ -1,0 +1,57 @@
+//! No data is lost under faults and restored backups, and the simulator finds the two ways in which earlier releases lost some.
+
+use bellows_sim::chaos::{self, ChaosOptions, ChaosReport, InjectedBug, SimulatedWorkload};
+
+/// What 200 seeds must have seen at least ten times each.
+const MUST_FIRE: [&str; 20] = [
+    "calls to agents interrupted",
+    "cluster backups restored",
+    "controllers lost with their disks",
+    "event: key rotated",
+    "event: newer data adopted",
+    "event: node drained with volumes",
+    "event: older data adopted",
+    "event: operation cancelled",
+    "event: operation failed",
+    "event: orphan",
+    "event: secret rolled out",
+    "event: volume moved",
+    "event: volume restored",
+    "event: volume returned with its server",
+    "replaced data expired",
+    "replicas on outdated data reached",
+    "servers joined late or again",
+    "staged files of failed operations deleted",
+    "volume files removed by the operator",
+    "volumes enlarged",
+];
+
+fn run(seeds: u64, injected_bug: InjectedBug) -> ChaosReport {
+    chaos::run(0..seeds, &ChaosOptions { workload: SimulatedWorkload::Data, injected_bug, ..ChaosOptions::default() })
+}
+
+#[test]
+fn two_hundred_seeds_lose_no_data() {
+    let report = run(200, InjectedBug::None);
+    assert!(report.holds(), "{report}");
+    for what in MUST_FIRE {
+        let count = report.counts.get(what).copied().unwrap_or(0);
+        assert!(count >= 10, "{what}: {count} times in 200 seeds\n{report}");
+    }
+}
+
+#[test]
+fn a_returning_node_that_wins_with_outdated_data_is_found() {
+    let report = run(40, InjectedBug::IgnoreGenerations);
+    assert!(
+        report.failures.iter().any(|failure| failure.invariant == 24 && failure.text.contains("outdated")),
+        "{report}"
+    );
+}
+
+#[test]
+fn a_new_app_with_the_replica_of_another_is_found() {
+    let report = run(40, InjectedBug::TrustRestoredIds);
+    assert!(report.failures.iter().any(|failure| failure.invariant == 26), "{report}");
+    assert!(report.failures.iter().any(|failure| failure.invariant == 28), "{report}");
+}
