@@ -18,6 +18,7 @@ const FIFREEZE: u32 = 0xc004_5877;
 const FITHAW: u32 = 0xc004_5878;
 const EXT4_IOC_RESIZE_FS: u32 = 0x4008_6610;
 pub const BLOCK_BYTES: u32 = 4096;
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The kernel detaches it when it is neither open nor mounted.
 pub struct LoopDevice {
@@ -28,26 +29,34 @@ pub struct LoopDevice {
 impl LoopDevice {
     /// Returns the device of a file. Two devices for one file would destroy its content, so each device keeps a lock on its file.
     pub fn of(path: &Path) -> io::Result<Self> {
-        let (file, deadline) =
-            (File::options().read(true).write(true).open(path)?, Instant::now() + Duration::from_secs(5));
-        while Instant::now() < deadline {
-            let found = match file.try_lock() {
-                Ok(()) => Self::attach(&file)?,
-                Err(TryLockError::WouldBlock) => Self::find(&file)?,
-                Err(TryLockError::Error(error)) => return Err(error),
-            };
-            match found {
-                Some(device) => return Ok(device),
-                // The kernel has no event for the end of another attach or detach.
-                None => std::thread::park_timeout(Duration::from_millis(2)),
-            }
-        }
-        Err(io::Error::other("another process has locked the file"))
+        let file = File::options().read(true).write(true).open(path)?;
+        let device = retry_for(ATTACH_TIMEOUT, || match file.try_lock() {
+            Ok(()) => Self::attach(&file),
+            Err(TryLockError::WouldBlock) => Self::find(&file),
+            Err(TryLockError::Error(error)) => Err(error),
+        });
+        device?.ok_or_else(|| io::Error::other("another process has locked the file"))
     }
 
-    fn open(name: &str) -> io::Result<Self> {
+    /// Returns the device of a file if it has one.
+    pub fn attached_to(path: &Path) -> io::Result<Option<Self>> {
+        let file = File::open(path)?;
+        match file.try_lock_shared() {
+            Ok(()) => file.unlock().map(|()| None),
+            Err(TryLockError::WouldBlock) => Self::find(&file),
+            Err(TryLockError::Error(error)) => Err(error),
+        }
+    }
+
+    /// Reads through the cache of the mounted file system, which is newer than the file.
+    pub fn content(&self) -> &File {
+        &self.device
+    }
+
+    /// udev probes a device each time that it is closed after being open for writing.
+    fn open(name: &str, writable: bool) -> io::Result<Self> {
         let path = format!("/dev/{name}");
-        let device = File::options().read(true).write(true).open(&path);
+        let device = File::options().read(true).write(writable).open(&path);
         Ok(Self {
             device: device
                 .map_err(|error| io::Error::other(format!("cannot open {path}: {error}; run `modprobe loop`")))?,
@@ -56,8 +65,8 @@ impl LoopDevice {
     }
 
     fn attach(file: &File) -> io::Result<Option<Self>> {
-        let free =
-            Self::open(&format!("loop{}", ioctl(&Self::open("loop-control")?.device, LOOP_CTL_GET_FREE, &mut 0_u64)?))?;
+        let number = ioctl(&Self::open("loop-control", true)?.device, LOOP_CTL_GET_FREE, &mut 0_u64)?;
+        let free = Self::open(&format!("loop{number}"), true)?;
         // `struct loop_config`: fd, block_size and info.lo_flags.
         let mut config = [0_u32; 76];
         (config[0], config[1], config[15]) =
@@ -71,7 +80,7 @@ impl LoopDevice {
     fn find(file: &File) -> io::Result<Option<Self>> {
         let wanted = file.metadata()?;
         let attached = fs::read_dir("/sys/block")?.flatten().filter(|entry| entry.path().join("loop").exists());
-        Ok(attached.filter_map(|entry| Self::open(entry.file_name().to_str()?).ok()).find(|candidate| {
+        Ok(attached.filter_map(|entry| Self::open(entry.file_name().to_str()?, false).ok()).find(|candidate| {
             // `struct loop_info64` begins with the device and the inode of the file.
             let mut info = [0_u64; 29];
             ioctl(&candidate.device, LOOP_GET_STATUS64, &mut info).is_ok() && info[..2] == [wanted.dev(), wanted.ino()]
@@ -82,6 +91,28 @@ impl LoopDevice {
     pub fn grow(&self, root: &OwnedFd, bytes: u64) -> io::Result<()> {
         ioctl(&self.device, LOOP_SET_CAPACITY, &mut 0_u64)?;
         ioctl(root, EXT4_IOC_RESIZE_FS, &mut (bytes / u64::from(BLOCK_BYTES))).map(drop)
+    }
+}
+
+/// Opens a file once it has no loop device, and keeps it from getting one. Returns `None` after the timeout.
+pub fn lock_detached(path: &Path, timeout: Duration) -> io::Result<Option<File>> {
+    let file = File::options().read(true).write(true).open(path)?;
+    let locked = retry_for(timeout, || match file.try_lock() {
+        Ok(()) => Ok(Some(())),
+        Err(TryLockError::WouldBlock) => Ok(None),
+        Err(TryLockError::Error(error)) => Err(error),
+    });
+    Ok(locked?.map(|()| file))
+}
+
+/// Polls, because the kernel has no event for the end of another attach or detach.
+fn retry_for<T>(timeout: Duration, attempt: impl Fn() -> io::Result<Option<T>>) -> io::Result<Option<T>> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        match attempt()? {
+            None if Instant::now() < deadline => std::thread::park_timeout(Duration::from_millis(2)),
+            result => return Ok(result),
+        }
     }
 }
 

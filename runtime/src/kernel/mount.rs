@@ -6,13 +6,14 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
 use rustix::mount::{
-    FsMountFlags, FsOpenFlags, MountAttrFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_fd, fsconfig_set_string,
-    fsmount, fsopen, open_tree,
+    FsMountFlags, FsOpenFlags, MountAttrFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_fd, fsconfig_set_flag,
+    fsconfig_set_string, fsmount, fsopen, open_tree,
 };
 
 #[derive(Debug)]
 pub enum FsOption<'a> {
     Text(&'a str, &'a str),
+    Flag(&'a str),
     /// The value is a file descriptor.
     Fd(&'a str, BorrowedFd<'a>),
 }
@@ -22,6 +23,7 @@ pub fn create_detached(kind: &str, settings: &[FsOption<'_>], attributes: MountA
     let context = fsopen(kind, FsOpenFlags::FSOPEN_CLOEXEC)?;
     let configured = settings.iter().try_for_each(|setting| match setting {
         FsOption::Text(key, value) => fsconfig_set_string(context.as_fd(), *key, *value),
+        FsOption::Flag(key) => fsconfig_set_flag(context.as_fd(), *key),
         FsOption::Fd(key, fd) => fsconfig_set_fd(context.as_fd(), *key, fd),
     });
     configured

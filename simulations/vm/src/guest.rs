@@ -11,13 +11,14 @@ use std::time::Duration;
 use crate::{Acceleration, ConsoleOutput, Error, Initramfs, Machine, Missing, kernel, modules, qemu};
 
 /// Modules that containers need, unless they are built in. `brd` is the disk in memory.
-const MODULES: [&str; 34] = [
+const MODULES: [&str; 35] = [
     "overlay",
     "veth",
     "bridge",
     "dummy",
     "tun",
     "fuse",
+    "loop",
     "inet_diag",
     "tcp_diag",
     "unix_diag",

@@ -27,21 +27,33 @@ const INSIDE: &str = "BELLOWS_IN_VM=1";
 const LIMIT: Duration = Duration::from_secs(900);
 
 /// Programs that the tests use.
-const TOOLS: [&str; 2] = ["nft", "ip"];
+const TOOLS: [&str; 5] = ["nft", "ip", "mkfs.ext4", "e2fsck", "resize2fs"];
+
+/// The guest's `/tmp` is ext2, which cannot reserve space for a file.
+const EXT4_TEMPORARY_FOLDER: &str = "export TMPDIR=/tmp/ext4
+mkdir $TMPDIR && truncate -s 2G /tmp/disk && mkfs.ext4 -q /tmp/disk && mount -o loop /tmp/disk $TMPDIR
+";
 
 #[test]
 fn the_tests_of_cgroups_pass_with_cgroup_v2_on_an_older_kernel() {
-    let console = run_suites(&SHORT_SUITES);
+    let console = run_suites("", &SHORT_SUITES);
     assert_eq!(console.matches(" 0 ignored;").count(), SHORT_SUITES.len(), "every test runs in the guest");
 }
 
 #[test(slow)]
 fn the_other_tests_of_the_runtime_pass_with_cgroup_v2_on_an_older_kernel() {
-    run_suites(&LONG_SUITES);
+    run_suites("", &LONG_SUITES);
 }
 
-/// Runs these test binaries one after the other in one guest, and returns its console.
-fn run_suites(names: &[&str]) -> String {
+/// The guest's root has `CAP_SYS_RESOURCE`, which a mounted volume needs to grow. The root of a container may lack it.
+#[test(slow)]
+fn volumes_grow_while_they_are_mounted() {
+    let console = run_suites(EXT4_TEMPORARY_FOLDER, &["volume_files"]);
+    assert!(console.contains(" 0 ignored;"), "every test runs in the guest");
+}
+
+/// Runs a script, then these test binaries one after the other in one guest, and returns its console.
+fn run_suites(preparation: &str, names: &[&str]) -> String {
     let (guest, tools) = (guest(), TOOLS.map(needs::program));
     let built = built(names);
     let suites: Vec<&TestExecutable> =
@@ -49,7 +61,7 @@ fn run_suites(names: &[&str]) -> String {
     assert_eq!(suites.len(), names.len(), "cargo builds every suite: {built:?}");
     let mut programs = built.iter().map(|one| &one.executable).chain(&tools);
     let guest = packed(programs.try_fold(guest, |guest, path| guest.program(path)));
-    let ran = guest.run(&script(&suites), LIMIT).unwrap_or_else(|error| panic!("{error}"));
+    let ran = guest.run(&(preparation.to_owned() + &script(&suites)), LIMIT).unwrap_or_else(|error| panic!("{error}"));
     let console = ran.printed.console.join("\n");
     println!("{console}");
     for suite in &suites {

@@ -1,0 +1,50 @@
+//! Runs the programs of e2fsprogs.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// The end of a program's output names the cause.
+const MAX_MESSAGE_LINES: usize = 4;
+
+pub(super) struct ProgramResult {
+    /// `None` after a signal.
+    pub(super) code: Option<i32>,
+    pub(super) message: String,
+}
+
+/// Returns why this server cannot have volumes, and what to do.
+pub fn missing_requirement() -> Option<String> {
+    if let Some(error) = ["mkfs.ext4", "e2fsck", "resize2fs"].into_iter().find_map(|name| find(name).err()) {
+        return Some(error.to_string());
+    }
+    let has_loop_devices = Path::new("/dev/loop-control").exists();
+    (!has_loop_devices).then(|| "the kernel offers no loop devices; run `modprobe loop`".to_owned())
+}
+
+fn find(name: &str) -> io::Result<PathBuf> {
+    let folders = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
+    let found = std::env::split_paths(&folders).map(|folder| folder.join(name)).find(|path| path.is_file());
+    found.ok_or_else(|| io::Error::other(format!("{name} is missing; install e2fsprogs")))
+}
+
+/// Runs a program. It inherits `locked` as its input, so that the file stays locked if the program outlives this process.
+pub(super) fn run(name: &str, arguments: &[&str], path: &Path, locked: &File) -> io::Result<ProgramResult> {
+    let output = Command::new(find(name)?).args(arguments).arg(path).stdin(locked.try_clone()?).output();
+    let output = output.map_err(|error| io::Error::other(format!("cannot run {name}: {error}")))?;
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let text = text.replace(&format!("{}: ", path.display()), "");
+    let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    let message = lines[lines.len().saturating_sub(MAX_MESSAGE_LINES)..].join(" ");
+    Ok(ProgramResult { code: output.status.code(), message })
+}
+
+impl ProgramResult {
+    pub(super) fn require_success(self, name: &str) -> io::Result<()> {
+        match self.code {
+            Some(0) => Ok(()),
+            _ => Err(io::Error::other(format!("{name} failed: {}", self.message))),
+        }
+    }
+}

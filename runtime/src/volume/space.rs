@@ -1,0 +1,38 @@
+//! Keeps a volume's space allocated on the disk, so that writes into the volume cannot fail before it is full.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
+
+/// Extends a file to at least `bytes`, and allocates the new part. After a failure it has its old length.
+pub fn allocate(file: &File, bytes: u64) -> io::Result<()> {
+    let length = file.metadata()?.len();
+    if bytes <= length {
+        return Ok(());
+    }
+    match fallocate(file, FallocateFlags::empty(), length, bytes - length) {
+        Ok(()) => Ok(()),
+        Err(Errno::OPNOTSUPP) => file.set_len(bytes),
+        Err(errno) => file.set_len(length).and(Err(errno.into())),
+    }
+}
+
+/// Allocates the holes of a file. Its content stays as it is, also while it is mounted.
+pub fn reserve(path: &Path) -> io::Result<()> {
+    let file = File::options().write(true).open(path)?;
+    match fallocate(&file, FallocateFlags::KEEP_SIZE, 0, file.metadata()?.len()) {
+        Ok(()) | Err(Errno::OPNOTSUPP) => Ok(()),
+        // XFS wants room for the whole range, even if it is allocated.
+        Err(Errno::NOSPC) if !has_holes(path)? => Ok(()),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+/// Misses holes that are smaller than the disk's own records about the file.
+pub(super) fn has_holes(path: &Path) -> io::Result<bool> {
+    path.metadata().map(|file| file.blocks() * 512 < file.len())
+}
