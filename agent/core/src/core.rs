@@ -172,6 +172,7 @@ impl AgentCore {
             }
             Input::Sampled { samples } => self.sampled(now, samples),
             Input::Freeze { replica, frozen, force, request } => self.freeze(replica, frozen, force, request),
+            Input::VolumeFrozen { replica, frozen } => self.volume_frozen(now, replica, frozen),
             Input::Headroom(headroom) => self.headroom = Some(headroom),
             Input::Heartbeat { load } => {
                 self.unsubscribe_quiet_apps(now);

@@ -126,6 +126,14 @@ pub(crate) struct ProbeTracker {
     startup: CheckState,
     liveness: CheckState,
     readiness: CheckState,
+    volume_freeze: Option<VolumeFreeze>,
+}
+
+/// The latest backup that has made the attempt's writes wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum VolumeFreeze {
+    Ongoing,
+    EndedAt(Timestamp),
 }
 
 /// What a result changes.
@@ -201,6 +209,23 @@ impl ProbeTracker {
         }
     }
 
+    pub(crate) fn set_volume_frozen(&mut self, now: Timestamp, frozen: bool) {
+        if frozen {
+            self.volume_freeze = Some(VolumeFreeze::Ongoing);
+        } else if self.volume_freeze == Some(VolumeFreeze::Ongoing) {
+            self.volume_freeze = Some(VolumeFreeze::EndedAt(now));
+        }
+    }
+
+    /// Returns whether a frozen volume may have affected the last run. The app gets one period to catch up after the thaw.
+    fn ran_during_backup(&mut self, probe: Probe, check: &Check) -> bool {
+        match self.volume_freeze {
+            None => false,
+            Some(VolumeFreeze::Ongoing) => true,
+            Some(VolumeFreeze::EndedAt(thawed)) => self.state(probe).last_run < thawed + check.period,
+        }
+    }
+
     pub(crate) fn has_started(&self, health: &Health) -> bool {
         health.startup.is_none() || self.startup.passed
     }
@@ -220,9 +245,12 @@ impl ProbeTracker {
         outcome: CheckOutcome,
     ) -> ProbeVerdict {
         let Some(check) = health.check(probe) else { return ProbeVerdict::Unchanged };
+        let during_backup = self.ran_during_backup(probe, check);
         let state = self.state(probe);
         state.due = Some((state.last_run + check.period).max(now));
         match outcome {
+            CheckOutcome::Failed(_) if during_backup => ProbeVerdict::Unchanged,
+            CheckOutcome::Passed if during_backup && probe == Probe::Readiness => ProbeVerdict::Unchanged,
             CheckOutcome::NotRun => ProbeVerdict::Unchanged,
             CheckOutcome::Passed => {
                 if !state.succeed(check) {

@@ -91,6 +91,8 @@ pub enum Input {
         /// Identifies the request in the answer.
         request: u64,
     },
+    /// A backup has frozen one of the replica's volumes, or all of them are thawed again. Applies to the running attempt.
+    VolumeFrozen { replica: ReplicaId, frozen: bool },
     /// The kernel's limits were compared with their use. Comes with every measurement.
     Headroom(StartHeadroom),
     /// A heartbeat is due.

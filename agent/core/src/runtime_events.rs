@@ -95,6 +95,12 @@ impl AgentCore {
         }
     }
 
+    pub(crate) fn volume_frozen(&mut self, now: Timestamp, id: ReplicaId, frozen: bool) {
+        if let Some(replica) = self.replicas.get_mut(&id) {
+            replica.observed.probes.set_volume_frozen(now, frozen);
+        }
+    }
+
     pub(crate) fn limit_cpu_of_started_replicas(&mut self) {
         for id in &self.unreported {
             let started = |replica: &&mut ManagedReplica| replica.observed.startup_cpu && replica.is_ready();

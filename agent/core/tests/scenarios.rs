@@ -42,3 +42,4 @@ scenario!(allowance_unused);
 scenario!(unsubscribe_after_an_hour);
 scenario!(health_checks);
 scenario!(freeze);
+scenario!(frozen_volume);

@@ -83,6 +83,7 @@ impl Runner {
             "demand" => demand(words),
             "allowances" => allowances(words),
             "sampled" => Input::Sampled { samples: vec![sample(replica(1), number(2), &words[3..])] },
+            "volume" => Input::VolumeFrozen { replica: replica(1), frozen: words[2] == "frozen" },
             "freeze" | "thaw" => Input::Freeze {
                 replica: replica(1),
                 frozen: words[0] == "freeze",
