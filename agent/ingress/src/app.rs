@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bellows_agent_core::traffic::balancer::TrackedRequest;
 use bellows_agent_core::traffic::{
     Admission, AppBalancer, BackendUpdate, DeclineReason, Demand, Dequeued, LocalReplica, Owner, RequestDecision,
-    RequestOutcome, Ticket, Unavailable,
+    RequestOutcome, RoutedApp, Ticket, Unavailable,
 };
 use bellows_agent_core::{AppId, Bytes, ReplicaId, Timestamp};
 use tokio::sync::oneshot;
@@ -114,6 +114,18 @@ impl AppIngress {
         self.demand_changed(false);
         if holds_requests {
             self.demand.queued.notify_one(); // the new policy may hold them for a shorter time
+        }
+    }
+
+    pub(crate) fn set_app(&self, app: Arc<RoutedApp>) {
+        let now = self.clock.now();
+        let mut state = self.lock();
+        let dequeued = state.balancer.set_app(now, app);
+        let changed = !dequeued.is_empty();
+        state.deliver(dequeued);
+        drop(state);
+        if changed {
+            self.demand_changed(false);
         }
     }
 

@@ -164,7 +164,7 @@ impl Ingress {
 
     /// Applies this agent's report about a replica of this node. Once it returns, no new request reaches a parked replica.
     pub fn update_local_replica(&self, app: AppId, replica: LocalReplica) {
-        self.state.local_replicas.set(replica.replica, app, replica.ready && !replica.parked);
+        self.state.local_replicas.set(app, replica.clone());
         self.state.app(app).update_local(replica);
     }
 

@@ -1,24 +1,24 @@
 //! The replicas of this node, by id.
 
-use std::collections::BTreeMap;
-use std::sync::{PoisonError, RwLock};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
+use bellows_agent_core::traffic::LocalReplica;
 use bellows_agent_core::{AppId, ReplicaId};
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 struct LocalReplicaState {
     app: AppId,
-    /// Ready and not parked.
-    in_rotation: bool,
+    replica: LocalReplica,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct LocalReplicas(RwLock<BTreeMap<ReplicaId, LocalReplicaState>>);
 
 impl LocalReplicas {
-    pub(crate) fn set(&self, replica: ReplicaId, app: AppId, in_rotation: bool) {
-        let state = LocalReplicaState { app, in_rotation };
-        self.0.write().unwrap_or_else(PoisonError::into_inner).insert(replica, state);
+    pub(crate) fn set(&self, app: AppId, replica: LocalReplica) {
+        let state = LocalReplicaState { app, replica };
+        self.0.write().unwrap_or_else(PoisonError::into_inner).insert(state.replica.replica, state);
     }
 
     /// Returns the app of the removed replica.
@@ -28,15 +28,20 @@ impl LocalReplicas {
     }
 
     pub(crate) fn app_of(&self, replica: ReplicaId) -> Option<AppId> {
-        self.get(replica).map(|state| state.app)
+        self.read().get(&replica).map(|state| state.app)
     }
 
     /// Tells whether idle connections to the replica may be kept.
     pub(crate) fn in_rotation(&self, replica: ReplicaId) -> bool {
-        self.get(replica).is_some_and(|state| state.in_rotation)
+        self.read().get(&replica).is_some_and(|state| state.replica.ready && !state.replica.parked)
     }
 
-    fn get(&self, replica: ReplicaId) -> Option<LocalReplicaState> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(&replica).copied()
+    pub(crate) fn of_apps(&self, apps: &BTreeSet<AppId>) -> Vec<(AppId, LocalReplica)> {
+        let all = self.read();
+        all.values().filter(|state| apps.contains(&state.app)).map(|state| (state.app, state.replica.clone())).collect()
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<ReplicaId, LocalReplicaState>> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 }

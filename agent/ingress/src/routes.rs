@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bellows_agent_core::traffic::{AffectedRoutes, RouteChange, RouteTable};
+use bellows_agent_core::AppId;
+use bellows_agent_core::traffic::{AffectedRoutes, RouteChange, RouteTable, RoutedApp};
 use tokio::sync::watch;
 
 /// Changes kept for threads that have not applied them yet. A thread that is further behind gets the whole table.
@@ -43,6 +44,10 @@ impl RouteLog {
         affected
     }
 
+    pub(crate) fn app(&self, app: AppId) -> Option<Arc<RoutedApp>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).table.shared_app(app)
+    }
+
     pub(crate) fn subscribe(&self) -> RouteSubscription<'_> {
         RouteSubscription { log: self, applied: 0, version: self.version.subscribe() }
     }
@@ -76,8 +81,7 @@ impl RouteSubscription<'_> {
 
 #[cfg(test)]
 mod tests {
-    use bellows_agent_core::AppId;
-    use bellows_agent_core::traffic::{IngressRoute, RoutedApp};
+    use bellows_agent_core::traffic::IngressRoute;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! State that all threads of the ingress share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -61,7 +61,15 @@ impl IngressState {
     /// Returns the app's state, which is created by its first use.
     pub(crate) fn app(&self, app: AppId) -> Arc<AppIngress> {
         let mut apps = self.apps.lock().unwrap_or_else(PoisonError::into_inner);
-        apps.entry(app).or_insert_with(|| AppIngress::new(app, self.demand.clone(), self.clock)).clone()
+        apps.entry(app).or_insert_with(|| self.new_app(app)).clone()
+    }
+
+    fn new_app(&self, id: AppId) -> Arc<AppIngress> {
+        let app = AppIngress::new(id, self.demand.clone(), self.clock);
+        if let Some(routed) = self.routes.app(id) {
+            app.set_app(routed);
+        }
+        app
     }
 
     pub(crate) fn existing_app(&self, app: AppId) -> Option<Arc<AppIngress>> {
@@ -79,5 +87,15 @@ impl IngressState {
         let removed: Vec<_> = affected.removed_apps.iter().filter_map(|app| apps.remove(app)).collect();
         drop(apps);
         removed.iter().for_each(|app| app.remove());
+        let changed: BTreeSet<AppId> = affected.changed_apps.iter().map(|routed| routed.app).collect();
+        for routed in affected.changed_apps {
+            if let Some(app) = self.existing_app(routed.app) {
+                app.set_app(routed);
+            }
+        }
+        // A restored cluster can lack an app and adopt it later. The agent does not report its replicas again.
+        for (app, replica) in self.local_replicas.of_apps(&changed) {
+            self.app(app).update_local(replica);
+        }
     }
 }

@@ -1,6 +1,8 @@
 //! One replica as an ingress sees it: its load, its share while it is new, its failures.
 
 use super::balancer::DeclineReason;
+use super::eligibility::ReplicaOrigin;
+use super::route_table::RoutedApp;
 use super::update::Owner;
 use crate::ids::ReplicaId;
 use crate::units::{Millis, Timestamp};
@@ -28,6 +30,9 @@ pub struct Backend {
     /// Only known for local replicas, like `address`.
     pub attempt: u32,
     pub address: String,
+    pub(super) origin: Option<ReplicaOrigin>,
+    /// It belongs to another app, or has outdated data.
+    pub(super) excluded: bool,
     pub(super) ready: bool,
     pub(super) parked: bool,
     /// Requests that this ingress has in the replica. For a local replica these are all.
@@ -60,6 +65,8 @@ impl Backend {
             owner,
             attempt: 0,
             address: String::new(),
+            origin: None,
+            excluded: false,
             ready: false,
             parked: false,
             own_requests: 0,
@@ -88,7 +95,13 @@ impl Backend {
     /// `retry_at` has passed, and the owner declines what is too much.
     pub(super) fn accepts(&self, now: Timestamp, limit: Option<u32>) -> bool {
         let declined = self.retry_at.is_some_and(|at| at > now);
-        self.ready && !self.parked && !declined && limit.is_none_or(|limit| self.own_requests < limit)
+        let in_rotation = self.ready && !self.parked && !self.excluded;
+        in_rotation && !declined && limit.is_none_or(|limit| self.own_requests < limit)
+    }
+
+    /// Excludes nothing while the app is not known: other nodes may forward requests before this agent has reached a leader.
+    pub(super) fn check_origin(&mut self, app: Option<&RoutedApp>) {
+        self.excluded = app.zip(self.origin.as_ref()).is_some_and(|(app, origin)| !app.may_use(origin));
     }
 
     pub(super) fn is_ejected(&self, now: Timestamp) -> bool {

@@ -1,10 +1,13 @@
 //! One app's load balancer in one ingress: its replicas, its queue, and the decision about each request.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::backend::Backend;
 use super::balance::choose;
+use super::eligibility::ReplicaOrigin;
 use super::hold::{HoldQueue, Ticket, Unavailable};
+use super::route_table::RoutedApp;
 use super::update::{BackendUpdate, LocalReplica, Owner, RoutedReplica, TrafficPolicy};
 use super::{Demand, RejectedRequests};
 use crate::ids::ReplicaId;
@@ -72,6 +75,7 @@ pub struct TrackedRequest {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AppBalancer {
+    app: Option<Arc<RoutedApp>>,
     policy: TrafficPolicy,
     version: u64,
     wait_reason: String,
@@ -223,6 +227,13 @@ impl AppBalancer {
         self.dequeue(now)
     }
 
+    /// Takes in the app from the route table. Once it returns, no new request reaches a replica that the app may not use.
+    pub fn set_app(&mut self, now: Timestamp, app: Arc<RoutedApp>) -> Vec<Dequeued> {
+        self.backends.values_mut().for_each(|backend| backend.check_origin(Some(&app)));
+        self.app = Some(app);
+        self.dequeue(now)
+    }
+
     /// Forgets the replicas of other nodes until the next full update.
     pub fn forget_remote(&mut self) {
         let remote: Vec<ReplicaId> = self.remote_replicas().collect();
@@ -237,6 +248,8 @@ impl AppBalancer {
         backend.owner = Owner::Local;
         (backend.attempt, backend.address) = (replica.attempt, replica.address);
         backend.trial = replica.trial;
+        backend.origin = Some(ReplicaOrigin::Local(replica.origin));
+        backend.check_origin(self.app.as_deref());
         backend.set_state(now, replica.ready, replica.parked);
         self.dequeue(now)
     }
@@ -334,6 +347,8 @@ impl AppBalancer {
             let backend = self.backends.entry(replica.replica).or_insert_with(new);
             if backend.owner != Owner::Local {
                 backend.owner = replica.owner;
+                backend.origin = Some(ReplicaOrigin::Remote(replica.node));
+                backend.check_origin(self.app.as_deref());
                 backend.set_state(now, replica.ready, replica.parked);
             }
         }
@@ -359,14 +374,14 @@ impl AppBalancer {
 
     fn hold_reason(&self) -> String {
         let (mut starting, mut parked, mut full) = (0, 0, 0);
-        for backend in self.backends.values() {
+        for backend in self.backends.values().filter(|backend| !backend.excluded) {
             match (backend.ready, backend.parked) {
                 (_, true) => parked += 1,
                 (false, false) => starting += 1,
                 (true, false) => full += 1,
             }
         }
-        match (self.backends.is_empty(), full) {
+        match (starting + parked + full == 0, full) {
             (true, _) => "the app has no replica".to_owned(),
             (false, 0) => format!("no replica is ready ({starting} starting, {parked} parked)"),
             (false, _) => format!("all {full} ready replicas are at their concurrency limit"),

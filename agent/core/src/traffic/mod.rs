@@ -2,6 +2,7 @@
 //!
 //! [`route_table`] maps port, host and path to an app. [`update`] holds what the leader and this agent report about replicas, [`backend`]
 //! one replica as the ingress sees it, [`balance`] the choice between them and [`hold`] the queue. [`balancer`] combines them for one app.
+//! `eligibility` excludes replicas of other apps, and those with outdated data.
 //!
 //! ```text
 //!   arrive ──▶ Forward(replica) ─────────────────────▶ done(replica)
@@ -17,11 +18,13 @@
 pub mod backend;
 mod balance;
 pub mod balancer;
+mod eligibility;
 pub mod hold;
 pub mod route_table;
 pub mod update;
 
 pub use balancer::{Admission, AppBalancer, DeclineReason, Dequeued, RequestDecision, RequestOutcome};
+pub use eligibility::{LocalOrigin, VolumeRoute};
 pub use hold::{HoldLimits, Ticket, Unavailable};
 pub use route_table::{
     AffectedRoutes, IngressRoute, Protocol, RouteChange, RouteMatch, RouteTable, RouteTimeouts, RoutedApp,

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::eligibility::VolumeRoute;
 use crate::ids::AppId;
 use crate::units::{Bytes, Millis};
 
@@ -41,6 +42,7 @@ pub struct RoutedApp {
     pub ports: Vec<Port>,
     /// Apps of other tenants that may call it.
     pub allow: Vec<String>,
+    pub volumes: VolumeRoute,
 }
 
 impl RoutedApp {
@@ -108,6 +110,8 @@ pub struct AffectedRoutes {
     /// Ports of added and removed routes.
     pub ports: BTreeSet<u16>,
     pub removed_apps: Vec<AppId>,
+    /// New and changed apps, as the table has them now.
+    pub changed_apps: Vec<Arc<RoutedApp>>,
 }
 
 impl RouteTable {
@@ -125,13 +129,19 @@ impl RouteTable {
             }
         }
         for app in &change.changed {
-            if self.apps.get(&app.app) == Some(app) {
+            let earlier = self.apps.get(&app.app);
+            let app = match earlier.filter(|earlier| !earlier.volumes.generations.is_empty()) {
+                Some(earlier) => Arc::new(app.after(earlier)),
+                None => app.clone(),
+            };
+            if earlier == Some(&app) {
                 continue;
             }
             if let Some(before) = self.apps.insert(app.app, app.clone()) {
                 self.remove_routes(&before, &mut affected.ports);
             }
-            self.add_routes(app, &mut affected.ports);
+            self.add_routes(&app, &mut affected.ports);
+            affected.changed_apps.push(app);
         }
         affected
     }
@@ -180,6 +190,10 @@ impl RouteTable {
 
     pub fn app(&self, app: AppId) -> Option<&RoutedApp> {
         self.apps.get(&app).map(|app| &**app)
+    }
+
+    pub fn shared_app(&self, app: AppId) -> Option<Arc<RoutedApp>> {
+        self.apps.get(&app).cloned()
     }
 
     pub fn by_address(&self, address: u32) -> Option<&RoutedApp> {

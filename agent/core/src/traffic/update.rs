@@ -1,5 +1,8 @@
 //! What an ingress learns about an app's replicas: from the leader about all, from its own agent about those of this node.
 
+use bellows_types::NodeId;
+
+use super::eligibility::LocalOrigin;
 use super::hold::HoldLimits;
 use crate::ids::ReplicaId;
 use crate::units::Millis;
@@ -29,6 +32,7 @@ pub enum Owner {
 pub struct RoutedReplica {
     pub replica: ReplicaId,
     pub owner: Owner,
+    pub node: NodeId,
     pub ready: bool,
     pub parked: bool,
     /// The autoscaler does not need it any more: it gets requests only when no other replica accepts them.
@@ -47,6 +51,7 @@ pub struct LocalReplica {
     pub parked: bool,
     /// Started to try a new revision. It gets no requests until the leader reports it.
     pub trial: bool,
+    pub origin: LocalOrigin,
 }
 
 /// The leader's report about an app's replicas.

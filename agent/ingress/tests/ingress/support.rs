@@ -116,7 +116,14 @@ impl TestNode {
         let address = format!("127.0.0.{n}");
         self.ingress.update_local_replica(
             APP,
-            LocalReplica { replica: replica_id(n), attempt: 1, address, ready: true, parked, trial: false },
+            LocalReplica {
+                replica: replica_id(n),
+                attempt: 1,
+                address,
+                ready: true,
+                parked,
+                ..LocalReplica::default()
+            },
         );
     }
 

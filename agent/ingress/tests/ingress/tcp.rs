@@ -3,11 +3,11 @@
 use std::io::{Read, Write};
 use std::net::Shutdown;
 
-use bellows_agent_core::traffic::{Protocol, TrafficPolicy};
+use bellows_agent_core::traffic::{Protocol, RoutedApp, TrafficPolicy};
 use bellows_ingress::IngressConfig;
 
 use crate::http1::wait_until;
-use crate::support::{Server, TestNode, read_all, read_bytes, replica_id};
+use crate::support::{APP, Server, TestNode, read_all, read_bytes, replica_id};
 
 fn node(server: &Server, policy: TrafficPolicy) -> TestNode {
     TestNode::with_config(server.port, policy, Protocol::Tcp, IngressConfig::default())
@@ -47,4 +47,15 @@ fn a_tcp_connection_is_held_until_a_replica_is_ready() {
     assert!(node.ingress.in_flight(replica_id(1)) >= 1);
     stream.shutdown(Shutdown::Write).expect("our end");
     assert_eq!(read_all(&mut stream), "");
+}
+
+#[test]
+fn a_replica_is_a_backend_again_when_its_app_returns_to_the_routes() {
+    let server = Server::start(1, 0, |mut stream| stream.write_all(b"hello").expect("sent"));
+    let node = node(&server, TrafficPolicy::default());
+    node.set_replica(1, false);
+    node.ingress.update_routes(true, Vec::new(), &[]);
+    node.ingress.update_routes(true, vec![RoutedApp { app: APP, ..RoutedApp::default() }], &[]);
+    let is_backend = |(replica, _): &(_, u32)| *replica == replica_id(1);
+    assert!(node.ingress.demand().iter().any(|(_, demand)| demand.in_flight.iter().any(is_backend)));
 }

@@ -25,7 +25,7 @@ fn remote(counter: u64) -> RoutedReplica {
         owner: Owner::Remote("other:1".to_owned()),
         ready: true,
         parked: false,
-        surplus: false,
+        ..RoutedReplica::default()
     }
 }
 
@@ -36,7 +36,7 @@ fn ready(counter: u64) -> LocalReplica {
         address: "10.0.0.1".to_owned(),
         ready: true,
         parked: false,
-        trial: false,
+        ..LocalReplica::default()
     }
 }
 
