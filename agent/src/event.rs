@@ -40,6 +40,11 @@ pub(crate) enum DriverEvent {
         force: bool,
         reply: FreezeReply,
     },
+    /// A backup is about to freeze the volume with this key, or has thawed it.
+    VolumeFrozen {
+        key: String,
+        frozen: bool,
+    },
     /// Asks for the images in use, before a garbage collection.
     ReleaseUnusedImages(oneshot::Sender<BTreeSet<String>>),
     /// The leader names the images to have ready.
@@ -70,6 +75,8 @@ pub(crate) struct LeaderGreeting {
     pub(crate) session: SessionId,
     /// Zero: use the default interval.
     pub(crate) heartbeat: Duration,
+    /// The leader understands reports about volumes.
+    pub(crate) wants_volumes: bool,
     pub(crate) sender: SessionSender,
 }
 

@@ -10,6 +10,7 @@ use bellows_image::Image;
 use bellows_proto::types::{AppSpec, SecretMount};
 use bellows_registry::blocking;
 use bellows_runtime::mount_spec::{ContainerMount, MountSource, MountedFile};
+use bellows_runtime::volume::OpenVolume;
 use bellows_runtime::{ContainerId, ContainerSpec};
 use bellows_types::app::mounts::SECRETS_FOLDER;
 use bellows_types::error_chain;
@@ -27,7 +28,7 @@ const UPDATE_PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) struct ReplicaMounts {
     pub(crate) secrets: Arc<SecretCache>,
-    pub(crate) volumes: VolumeStore,
+    pub(crate) volumes: Arc<VolumeStore>,
     pub(crate) images: Arc<Images>,
     pub(crate) containers: Arc<dyn ContainerRuntime>,
     /// Running attempts with mounts.
@@ -36,18 +37,23 @@ pub(crate) struct ReplicaMounts {
 
 impl ReplicaMounts {
     /// Completes a spec for a launch. Blocks. [`Self::ended`] must follow, also after a failure.
+    /// Returns mounts of the volumes, to be kept until the container has its own.
     pub(crate) fn add_all(
         &self,
         replica: ReplicaId,
         app: &AppSpec,
         image: &Image,
         spec: &mut ContainerSpec,
-    ) -> Result<(), String> {
-        let Some(mounts) = &app.mounts else { return Ok(()) };
+    ) -> Result<Vec<OpenVolume>, String> {
+        let mut mounted = Vec::new();
+        let Some(mounts) = &app.mounts else { return Ok(mounted) };
         self.add_variables(app, spec)?;
         let mut add = |target: &str, source| spec.mounts.push(ContainerMount { target: target.into(), source });
         for volume in &mounts.volumes {
-            add(&volume.path, MountSource::Volume(self.volumes.claim(replica, &app.tenant, volume)?));
+            let claimed = self.volumes.claim(replica, &app.tenant, volume);
+            let (file, mount) = claimed.map_err(|error| format!("volume {}: {}", volume.name, error_chain(&error)))?;
+            add(&volume.path, MountSource::Volume(file));
+            mounted.push(mount);
         }
         for file in &mounts.files {
             add(
@@ -73,7 +79,7 @@ impl ReplicaMounts {
         }
         // Folders come before what is mounted in them.
         spec.mounts.sort_by(|a, b| a.target.cmp(&b.target));
-        Ok(())
+        Ok(mounted)
     }
 
     /// Adds the secrets that are variables. Blocks.
@@ -88,9 +94,8 @@ impl ReplicaMounts {
 
     /// A container was launched or adopted.
     pub(crate) fn started(&self, replica: ReplicaId, attempt: u32, app: Arc<AppSpec>) {
-        let Some(mounts) = &app.mounts else { return };
-        for error in mounts.volumes.iter().filter_map(|volume| self.volumes.claim(replica, &app.tenant, volume).err()) {
-            tracing::error!(%replica, error, "the volume of a running replica is missing or in use");
+        if app.mounts.is_none() {
+            return;
         }
         self.running().insert(replica, (attempt, app));
         self.secrets.changed.notify_one();

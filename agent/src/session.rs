@@ -1,17 +1,17 @@
 //! The session with the leader: the agent opens it, the leader greets, the agent sends hello, then reports go up and orders down. When it ends, the
 //! agent tries the next controller, or the leader that a controller named.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bellows_agent_core::{Fence, Input, Leadership, SessionId};
 use bellows_client::{cause, is_certificate_error, leader_address, with_scheme};
 use bellows_proto::PROTOCOL;
 use bellows_proto::node::nodes_client::NodesClient;
 use bellows_proto::node::{self as wire, Alive, FromAgent, Open, Probe, ToAgent, from_agent, to_agent};
-use bellows_types::error_chain;
 use bellows_types::wire::{convert_all, convert_required};
+use bellows_types::{capability, error_chain};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
@@ -33,10 +33,15 @@ const MAX_QUEUED_REPORTS: usize = 8_192;
 /// An inventory of 10,000 replicas at about 500 bytes is 5 MB.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
+/// The same refusal is logged again after this time.
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(300);
+
 /// Opens one session after another.
 pub(crate) struct SessionClient {
     pub(crate) controllers: ControllerList,
     pub(crate) identity: NodeIdentity,
+    /// The name with which this node joined.
+    pub(crate) name: String,
     /// Boot id of the server.
     pub(crate) boot: String,
     /// Random id of this process. It reveals a second agent with the same identity.
@@ -53,14 +58,27 @@ pub(crate) struct SessionClient {
 enum SessionEnd {
     /// Another controller leads, at this address.
     NotLeader(String),
-    /// A network failure, or a controller that asks to retry.
+    /// A network failure.
     Lost(String),
+    /// The controller refused this node for now.
+    Postponed(String),
     /// The controller belongs to another cluster.
     OtherCluster(String),
     /// The controller refused this node for good.
     Refused(String),
     /// The agent shuts down.
     Closed,
+}
+
+/// When each refusal was last logged. A follower's refusal and the leader's may alternate.
+#[derive(Default)]
+struct RefusalLog(BTreeMap<String, Instant>);
+
+impl RefusalLog {
+    fn is_due(&mut self, text: &str, now: Instant) -> bool {
+        self.0.retain(|_, logged| now.duration_since(*logged) < REFUSAL_LOG_INTERVAL);
+        !self.0.contains_key(text) && self.0.insert(text.to_owned(), now).is_none()
+    }
 }
 
 impl SessionClient {
@@ -77,6 +95,7 @@ impl SessionClient {
         let mut leader = None;
         let mut backoff = Backoff::default();
         let mut other_clusters = BTreeSet::new();
+        let mut refusals = RefusalLog::default();
         loop {
             // A busy leader may answer later than the followers, which would only name it again.
             let addresses = leader.take().map_or_else(|| self.controllers.addresses(), |leader| vec![leader]);
@@ -84,13 +103,21 @@ impl SessionClient {
             self.channel.send_replace(None);
             match end {
                 SessionEnd::NotLeader(new_leader) => {
-                    tracing::info!(%address, leader = %new_leader, "connecting to the leader");
+                    if refusals.is_due(&new_leader, Instant::now()) {
+                        tracing::info!(%address, leader = %new_leader, "connecting to the leader");
+                    }
                     leader = Some(new_leader);
                     if addresses.len() > 1 {
                         continue;
                     }
                 }
                 SessionEnd::Lost(cause) => tracing::warn!(%address, cause, "no session with a controller; retrying"),
+                SessionEnd::Postponed(cause) if refusals.is_due(&cause, Instant::now()) => {
+                    tracing::warn!(%address, cause, "the controller refuses this node for now; retrying. Replicas keep running");
+                }
+                SessionEnd::Postponed(cause) => {
+                    tracing::debug!(%address, cause, "the controller still refuses this node")
+                }
                 SessionEnd::OtherCluster(cause) if other_clusters.insert(address.clone()) => {
                     tracing::error!(
                         %address, cause,
@@ -144,7 +171,8 @@ impl SessionClient {
     fn open_message(&self) -> FromAgent {
         let Leadership { fence, id: leadership } = *self.leadership.borrow();
         let (machine, boot, instance) = (self.identity.machine.clone(), self.boot.clone(), self.instance.clone());
-        let open = Open { protocol: PROTOCOL, machine, fence: Some(fence.into()), boot, instance, leadership };
+        let name = self.name.clone();
+        let open = Open { protocol: PROTOCOL, machine, name, fence: Some(fence.into()), boot, instance, leadership };
         FromAgent { body: Some(from_agent::Body::Open(open)) }
     }
 
@@ -172,7 +200,9 @@ impl SessionClient {
         let leadership = Leadership { fence, id: greeting.leadership };
         let heartbeat = Duration::from_millis(greeting.heartbeat_ms);
         tracing::info!(cluster = greeting.cluster, %fence, %session, "session with the leader");
-        if self.send(DriverEvent::Greeting(LeaderGreeting { leadership, session, heartbeat, sender })).await.is_err() {
+        let wants_volumes = greeting.capabilities.iter().any(|name| name == capability::VOLUME_GENERATIONS);
+        let greeted = LeaderGreeting { leadership, session, heartbeat, wants_volumes, sender };
+        if self.send(DriverEvent::Greeting(greeted)).await.is_err() {
             return Ok(Ok(SessionEnd::Closed));
         }
         backoff.reset();
@@ -265,7 +295,20 @@ fn refused(refusal: wire::Refusal) -> SessionEnd {
         wire::Refusal { leader_address: leader, .. } if !leader.is_empty() => {
             SessionEnd::NotLeader(with_scheme(&leader))
         }
-        wire::Refusal { retry: true, text, .. } => SessionEnd::Lost(text),
+        wire::Refusal { retry: true, text, .. } => SessionEnd::Postponed(text),
         wire::Refusal { text, .. } => SessionEnd::Refused(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_refusal_is_logged_once_in_an_interval() {
+        let (mut log, start) = (RefusalLog::default(), Instant::now());
+        let refusals = [("a", 0), ("b", 1), ("a", 5), ("b", 6), ("a", 300)];
+        let logged = refusals.map(|(text, seconds)| log.is_due(text, start + Duration::from_secs(seconds)));
+        assert_eq!(logged, [true, true, false, false, true]);
     }
 }

@@ -1,12 +1,12 @@
 //! Builds an agent from its parts: reads the stored state, adopts what runs, and starts threads and tasks.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use bellows_agent_core::input::{FoundAttempt, FoundState};
 use bellows_agent_core::{
-    AgentCore, AgentCoreConfig, Bytes, CpuMilli, Input, Leadership, Record, ReplicaId, Resources, units,
+    AgentCore, AgentCoreConfig, Bytes, CpuMilli, Input, Leadership, Record, ReplicaId, Resources, SpecDigest, units,
 };
 use bellows_image::Store;
 use bellows_ingress::{Ingress, IngressConfig, LinkConfig};
@@ -24,7 +24,7 @@ use crate::config::AgentConfig;
 use crate::containers::{ContainerRuntime, parse_container_id};
 use crate::controllers::ControllerList;
 use crate::data_plane::ContainerDialer;
-use crate::driver::{Driver, LeaderConnection, NodeInfo};
+use crate::driver::{Driver, LeaderConnection, NodeInfo, VolumeWatch};
 use crate::event::DriverEvent;
 use crate::exit_watcher::ExitWatcher;
 use crate::failure_signal::FailureSignal;
@@ -41,7 +41,7 @@ use crate::port_watcher::{self, PortWatcher};
 use crate::secrets::SecretCache;
 use crate::session::SessionClient;
 use crate::spec_store::SpecStore;
-use crate::state_dir::StateDir;
+use crate::state_dir::{StateDir, StateVersion};
 use crate::statistics::StatisticsSource;
 use crate::traffic::{DataPlane, NoIngress};
 use crate::volumes::VolumeStore;
@@ -57,6 +57,7 @@ struct StoredState {
     records: Vec<Record>,
     adopted: Vec<AdoptedContainer>,
     image_store: NodeStore,
+    volumes: Arc<VolumeStore>,
     capacity: Resources,
     /// Boot id of the server.
     boot: String,
@@ -77,7 +78,31 @@ impl StoredState {
         let capacity =
             Resources { cpu: CpuMilli(usage.capacity_cpu_milli), memory: Bytes(usage.capacity_memory_bytes) };
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").map_err(StartError::Boot)?;
-        Ok(Self { journal, specs, records, adopted, image_store, capacity, boot: boot.trim().to_owned() })
+        let volumes = Arc::new(VolumeStore::open(dir.path().join("volumes"), dir.version.clone()));
+        let boot = boot.trim().to_owned();
+        let stored = Self { journal, specs, records, adopted, image_store, volumes, capacity, boot };
+        stored.claim_volumes();
+        dir.version.reset(stored.needs_latest_version())?;
+        Ok(stored)
+    }
+
+    /// Gives running containers their claims, before a session can bring a call.
+    fn claim_volumes(&self) {
+        let live = live_replicas(&self.records);
+        for container in &self.adopted {
+            let AdoptedContainer::Running(running) = container else { continue };
+            let Some((replica, _)) = parse_container_id(&running.id) else { continue };
+            let Some(spec) = live.get(&replica).and_then(|digest| self.specs.find(digest)) else { continue };
+            for volume in spec.mounts.iter().flat_map(|mounts| &mounts.volumes) {
+                self.volumes.adopt_claim(replica, &spec.tenant, volume);
+            }
+        }
+    }
+
+    /// Specs of ended replicas do not count, because no agent starts those again.
+    fn needs_latest_version(&self) -> bool {
+        let mut specs = live_replicas(&self.records).into_values().filter_map(|digest| self.specs.find(&digest));
+        specs.any(|spec| StateVersion::is_needed_by(spec)) || self.volumes.may_have_labelled_files()
     }
 }
 
@@ -126,7 +151,7 @@ impl Components {
     }
 
     fn start_with(self, stored: StoredState) -> Result<Agent, StartError> {
-        let StoredState { journal, specs, records, adopted, image_store, capacity, boot } = stored;
+        let StoredState { journal, specs, records, adopted, image_store, volumes, capacity, boot } = stored;
         let now = self.clock.now();
         let last_contact = self.state_dir.last_contact(&boot).map_or(now, |time| self.clock.at(time));
         let (leadership, leadership_changes) = watch::channel(highest_leadership(&records));
@@ -138,7 +163,7 @@ impl Components {
         let (stopping, stopping_changes) = watch::channel(0);
         let (failure, failed_changes) = FailureSignal::new();
         let images = Arc::new(Images::new(image_store, controller.clone(), events.clone()));
-        let mounts = self.start_mounts(images.clone(), controller.clone());
+        let mounts = self.start_mounts(images.clone(), volumes, controller.clone());
         tokio::spawn(failure.clone().watch_task("the maintenance of images", images.clone().maintain()));
         let data_plane = self.start_data_plane()?;
         let statistics = self.start_statistics(data_plane.clone(), controller)?;
@@ -156,6 +181,7 @@ impl Components {
             attempts: self.attempts.clone(),
             images,
             mounts: mounts.clone(),
+            volumes: VolumeWatch::new(mounts.volumes.reports()),
             data_plane: data_plane.clone(),
             containers: self.containers.clone(),
             freezes: PendingFreezes::default(),
@@ -192,10 +218,15 @@ impl Components {
         })
     }
 
-    fn start_mounts(&self, images: Arc<Images>, leader: watch::Receiver<Option<Channel>>) -> Arc<ReplicaMounts> {
-        let (secrets, volumes) = (SecretCache::new(leader), VolumeStore::open(self.state_dir.path().join("volumes")));
+    fn start_mounts(
+        &self,
+        images: Arc<Images>,
+        volumes: Arc<VolumeStore>,
+        leader: watch::Receiver<Option<Channel>>,
+    ) -> Arc<ReplicaMounts> {
+        self.spawn_until_closing(volumes.clone().measure_periodically());
         let mounts = Arc::new(ReplicaMounts {
-            secrets,
+            secrets: SecretCache::new(leader),
             volumes,
             images,
             containers: self.containers.clone(),
@@ -321,6 +352,7 @@ impl Components {
                 self.identity.tls(),
             ),
             identity: self.identity.clone(),
+            name: self.identity.name.clone().unwrap_or_else(|| self.config.name.clone()),
             boot,
             instance: hex::encode(rand::random::<[u8; 16]>()),
             leadership,
@@ -333,11 +365,11 @@ impl Components {
     }
 
     /// Converts the containers that the runtime still knows for the core, and watches for their exits.
-    fn adopt_all(&self, adopted: Vec<AdoptedContainer>, live: &BTreeSet<ReplicaId>) -> Vec<FoundAttempt> {
+    fn adopt_all(&self, adopted: Vec<AdoptedContainer>, live: &BTreeMap<ReplicaId, SpecDigest>) -> Vec<FoundAttempt> {
         adopted.into_iter().filter_map(|container| self.adopt(container, live)).collect()
     }
 
-    fn adopt(&self, adopted: AdoptedContainer, live: &BTreeSet<ReplicaId>) -> Option<FoundAttempt> {
+    fn adopt(&self, adopted: AdoptedContainer, live: &BTreeMap<ReplicaId, SpecDigest>) -> Option<FoundAttempt> {
         let id = match &adopted {
             AdoptedContainer::Running(running) => running.id.clone(),
             AdoptedContainer::Ended(ended) => ended.id.clone(),
@@ -347,7 +379,7 @@ impl Components {
             return None;
         };
         let running = matches!(adopted, AdoptedContainer::Running(_));
-        let replica_ended = !running && !live.contains(&replica);
+        let replica_ended = !running && !live.contains_key(&replica);
         self.attempts.found(replica, LogAttempt { number: attempt, running, replica_ended });
         let state = match adopted {
             AdoptedContainer::Ended(ended) => FoundState::Ended(core_exit(ended.exit)),
@@ -372,11 +404,11 @@ impl Components {
 }
 
 /// Returns the replicas that had not ended when the journal was last written.
-fn live_replicas(records: &[Record]) -> BTreeSet<ReplicaId> {
-    let mut live = BTreeSet::new();
+fn live_replicas(records: &[Record]) -> BTreeMap<ReplicaId, SpecDigest> {
+    let mut live = BTreeMap::new();
     for record in records {
         match record {
-            Record::Ordered { replica, .. } => drop(live.insert(*replica)),
+            Record::Ordered { replica, digest, .. } => drop(live.insert(*replica, *digest)),
             Record::Ended { replica, .. } | Record::Forgotten { replica } => drop(live.remove(replica)),
             _ => {}
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bellows_agent_core::traffic::route_table::{IngressRoute, Protocol};
 use bellows_agent_core::traffic::{
-    BackendUpdate, Demand, LocalReplica, Owner, RoutedApp, RoutedReplica, TrafficPolicy,
+    BackendUpdate, Demand, LocalReplica, Owner, RoutedApp, RoutedReplica, TrafficPolicy, VolumeRoute,
 };
 use bellows_agent_core::{Allowance, AppDemand, AppId, Bytes, Fence, Millis, ReplicaId, SessionId, SpecDigest};
 use bellows_ingress::CallerIdentity;
@@ -13,6 +13,7 @@ use bellows_proto::{node as wire, types};
 use bellows_runtime::CallSockets;
 use bellows_types::app::HoldLimits;
 use bellows_types::wire::{convert_all, convert_each, convert_required, port_number};
+use bellows_types::{NodeId, VolumeGeneration};
 
 use crate::convert::{self, InvalidMessage};
 
@@ -126,7 +127,7 @@ pub(crate) fn allowance_push(push: wire::Allowances) -> Result<AllowancePush, In
 }
 
 /// Converts an app's entry points. A route without a port listens on all `shared` ports.
-pub(crate) fn entrance(entrance: wire::Entrance, shared: &[u16]) -> Result<RoutedApp, InvalidMessage> {
+pub(crate) fn entrance(entrance: wire::Entrance, fence: Fence, shared: &[u16]) -> Result<RoutedApp, InvalidMessage> {
     let mut routes = Vec::new();
     for route in entrance.routes {
         let declared = entrance.ports.iter().find(|port| port.port == route.port).map(types::Port::protocol);
@@ -156,6 +157,12 @@ pub(crate) fn entrance(entrance: wire::Entrance, shared: &[u16]) -> Result<Route
         routes.extend(ports.into_iter().map(route_on));
     }
     let drain_deadline = Millis(entrance.drain_deadline_ms);
+    let generations = entrance.volume_generations.into_iter().map(|(name, number)| (name, VolumeGeneration(number)));
+    let volumes = VolumeRoute {
+        incarnation: fence.incarnation,
+        generations: generations.collect(),
+        node: (entrance.volume_node != 0).then_some(NodeId(entrance.volume_node)),
+    };
     Ok(RoutedApp {
         app: AppId(entrance.app),
         name: entrance.name,
@@ -166,6 +173,7 @@ pub(crate) fn entrance(entrance: wire::Entrance, shared: &[u16]) -> Result<Route
         address: entrance.address,
         ports: convert_all("ports", entrance.ports)?,
         allow: entrance.allow,
+        volumes,
     })
 }
 
@@ -180,6 +188,7 @@ pub(crate) fn update(app: wire::AppRoutes, own: u32) -> Result<BackendUpdate, In
         Ok(RoutedReplica {
             replica: convert_required("id", replica.id)?,
             owner,
+            node: NodeId(replica.node),
             ready,
             parked,
             surplus: replica.surplus,
@@ -231,8 +240,8 @@ mod tests {
 
     #[test]
     fn a_route_without_a_port_listens_on_all_shared_ports() {
-        let converted =
-            entrance(wire_entrance(0, types::port::Protocol::Http), &[8080, 8443]).expect("the message is valid");
+        let converted = entrance(wire_entrance(0, types::port::Protocol::Http), Fence::default(), &[8080, 8443])
+            .expect("the message is valid");
         let routes: Vec<_> =
             converted.routes.iter().map(|route| (route.listen, route.path.as_str(), route.protocol)).collect();
         assert_eq!(routes, [(8080, "/api", Protocol::Http), (8443, "/api", Protocol::Http)]);
@@ -240,10 +249,10 @@ mod tests {
 
     #[test]
     fn a_route_has_the_protocol_of_its_port() {
-        let converted =
-            entrance(wire_entrance(5432, types::port::Protocol::Tcp), &[8080]).expect("the message is valid");
+        let converted = entrance(wire_entrance(5432, types::port::Protocol::Tcp), Fence::default(), &[8080])
+            .expect("the message is valid");
         assert_eq!((converted.routes[0].listen, converted.routes[0].protocol), (5432, Protocol::Tcp));
-        assert!(entrance(wire_entrance(70_000, types::port::Protocol::Http), &[]).is_err());
+        assert!(entrance(wire_entrance(70_000, types::port::Protocol::Http), Fence::default(), &[]).is_err());
     }
 
     #[test]

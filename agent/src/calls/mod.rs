@@ -64,7 +64,7 @@ pub(crate) enum CallError {
     #[error(transparent)]
     Disconnected(#[from] CallerDisconnected),
     #[error(transparent)]
-    Volume(std::io::Error),
+    Volume(#[from] crate::volumes::VolumeError),
     #[error("this agent does not know the requested operation: upgrade it to the controller's version")]
     Unknown,
 }
@@ -172,7 +172,7 @@ impl CallServer {
             Some(Body::Copy(call)) => self.copy(call, caller).await.map_err(CallError::from),
             Some(Body::Freeze(call)) => self.freeze(call, caller.split().0).await.map_err(CallError::from),
             Some(Body::Stats(call)) => self.stats(call, caller.split().0).await.map_err(CallError::from),
-            Some(Body::Volume(call)) => self.volume(call, caller).await.map_err(CallError::Volume),
+            Some(Body::Volume(call)) => self.volume(call, caller).await,
             Some(Body::Prune(_)) => send_report(self.images.collect(Duration::ZERO).await, caller).await,
             Some(Body::Verify(_)) => send_report(self.images.verify().await, caller).await,
             _ => Err(CallError::Unknown),

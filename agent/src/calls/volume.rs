@@ -1,52 +1,158 @@
-//! Creates, removes, exports and imports volumes.
+//! Answers calls about volumes. Each runs in a blocking thread, which ends soon after its call is cancelled.
 
-use std::io::{self, Cursor, Read};
+use std::cell::Cell;
+use std::io::{self, BufWriter, Cursor, Read, Write};
+use std::time::Duration;
 
+use bellows_agent_core::Bytes;
 use bellows_proto::node::call_reply::Body;
-use bellows_proto::node::{VolumeCall, VolumeOperation};
+use bellows_proto::node::{VolumeCall, VolumeOperation, VolumeSize};
 use bellows_proto::types::{Input, input::Part};
 use bellows_registry::blocking;
+use bellows_types::volume::{HeldVolume, VolumeAction, VolumeFileState, VolumeLabel};
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
+use tokio::sync::mpsc::{self, error::SendTimeoutError};
 
-use super::{CallServer, Caller, ReplySender};
-use crate::volumes::VolumeStore;
+use super::{CallError, CallServer, Caller, CallerDisconnected, ReplySender};
+use crate::event::DriverEvent;
+use crate::volumes::{BackupOutput, CallCancellation, StreamFormat, VolumeError, VolumeStore};
 
-const CHUNK_BYTES: u64 = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
+/// An app's writes do not wait longer for a reader that takes nothing.
+const FROZEN_WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl CallServer {
-    pub(super) async fn volume(&self, call: VolumeCall, caller: Caller) -> io::Result<()> {
-        let (mounts, (replies, inputs)) = (self.mounts.clone(), caller.split());
-        let path = mounts.volumes.path(&call.tenant, &call.name).ok_or(io::ErrorKind::InvalidFilename)?;
-        let backup =
-            CallReader { inputs, replies: replies.clone(), runtime: Handle::current(), rest: Cursor::default() };
-        let size = match call.operation() {
-            VolumeOperation::Remove => return blocking(move || mounts.volumes.remove(&path)).await,
-            VolumeOperation::Export => {
-                return send_all(blocking(move || mounts.volumes.export(&path)).await?, &replies).await;
-            }
-            operation => blocking(move || {
-                match operation {
-                    VolumeOperation::Ensure => mounts.volumes.ensure(&path, call.size_bytes)?,
-                    VolumeOperation::Import => mounts.volumes.import(&path, backup, call.size_bytes)?,
-                    _ => {}
-                }
-                VolumeStore::measure(&path)
-            }),
+    pub(super) async fn volume(&self, call: VolumeCall, caller: Caller) -> Result<(), CallError> {
+        let label = VolumeLabel::of_call(&call).map_err(VolumeError::from)?;
+        let (replies, inputs) = caller.split();
+        let (chunks, mut outgoing) = mpsc::channel(1);
+        let guard = CancelOnDrop(CallCancellation::default());
+        let (runtime, events) = (Handle::current(), self.events.clone());
+        let work = VolumeWork {
+            input: CallReader { inputs, replies: replies.clone(), runtime: runtime.clone(), rest: Cursor::default() },
+            output: CallWriter { chunks, runtime, events, key: label.key.clone(), is_frozen: Cell::new(false) },
+            cancellation: guard.0.clone(),
+            label,
+            call,
         };
-        replies.send(Body::Volume(size.await?)).await.map_err(io::Error::other)
+        let store = self.mounts.volumes.clone();
+        let replies = &replies;
+        let forward = async move {
+            while let Some(chunk) = outgoing.recv().await {
+                replies.send_data(Body::Data(chunk)).await?;
+            }
+            Ok::<(), CallerDisconnected>(())
+        };
+        let (measured, forwarded) = tokio::join!(blocking(move || work.run(&store)), forward);
+        forwarded?;
+        let Some(file) = measured? else { return Ok(()) };
+        let size = VolumeSize { size_bytes: file.size.0, used_bytes: file.usage.unwrap_or_default().used.0 };
+        Ok(replies.send(Body::Volume(size)).await?)
     }
 }
 
-async fn send_all(mut data: impl Read + Send + 'static, replies: &ReplySender) -> io::Result<()> {
-    loop {
-        let mut chunk = Vec::new();
-        (data, chunk) =
-            blocking(move || data.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk).map(|_| (data, chunk))).await?;
-        if chunk.is_empty() {
-            return Ok(());
+/// An aborted task drops this, while its blocking thread runs on.
+struct CancelOnDrop(CallCancellation);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.cancel();
+    }
+}
+
+struct VolumeWork {
+    call: VolumeCall,
+    label: VolumeLabel,
+    input: CallReader,
+    output: CallWriter,
+    cancellation: CallCancellation,
+}
+
+impl VolumeWork {
+    /// Returns the file whose size is the answer, for calls that have one.
+    fn run(self, store: &VolumeStore) -> Result<Option<HeldVolume>, VolumeError> {
+        let (label, cancellation, size) = (&self.label, &self.cancellation, Bytes(self.call.size_bytes));
+        let unknown = VolumeError::UnknownOperation(self.call.operation);
+        let Ok(operation) = VolumeOperation::try_from(self.call.operation) else { return Err(unknown) };
+        match operation {
+            VolumeOperation::Unspecified => return store.measure_one(&label.key, None).map(Some),
+            VolumeOperation::Ensure | VolumeOperation::Remove | VolumeOperation::Import => {
+                return self.run_without_id(store, operation);
+            }
+            VolumeOperation::Export => return store.export(label, &self.output, cancellation).map(|()| None),
+            VolumeOperation::Send => return store.send(label, self.output.writer(), cancellation).map(|()| None),
+            VolumeOperation::Receive => store.stage(label, size, (StreamFormat::Move, self.input), cancellation)?,
+            VolumeOperation::Stage => store.stage(label, size, (StreamFormat::Backup, self.input), cancellation)?,
+            _ => store.apply(label, VolumeAction::of_call(&self.call)?.ok_or(unknown)?, cancellation)?,
         }
-        replies.send_data(Body::Data(chunk)).await.map_err(io::Error::other)?;
+        if operation == VolumeOperation::Delete {
+            return Ok(None);
+        }
+        store.measure_one(&label.key, Some(label.generation)).map(Some)
+    }
+
+    /// Runs an operation of released controllers.
+    fn run_without_id(
+        self,
+        store: &VolumeStore,
+        operation: VolumeOperation,
+    ) -> Result<Option<HeldVolume>, VolumeError> {
+        let label = &VolumeLabel { key: self.label.key, ..VolumeLabel::default() };
+        let (cancellation, size) = (&self.cancellation, Bytes(self.call.size_bytes));
+        store.require_plain(&label.key)?;
+        match operation {
+            VolumeOperation::Remove => {
+                let removal = VolumeAction::Delete { state: VolumeFileState::Active };
+                return store.apply(label, removal, cancellation).map(|()| None);
+            }
+            VolumeOperation::Import => store.import(label, size, self.input, cancellation)?,
+            _ => {
+                store.apply(label, VolumeAction::Create { size }, cancellation)?;
+                store.apply(label, VolumeAction::Grow { size }, cancellation)?;
+            }
+        }
+        store.measure_one(&label.key, None).map(Some)
+    }
+}
+
+/// The output of a call, for a thread that may block.
+struct CallWriter {
+    chunks: mpsc::Sender<Vec<u8>>,
+    runtime: Handle,
+    events: mpsc::Sender<DriverEvent>,
+    key: String,
+    is_frozen: Cell<bool>,
+}
+
+impl BackupOutput for CallWriter {
+    fn set_frozen(&self, frozen: bool) {
+        self.is_frozen.set(frozen);
+        if self.events.blocking_send(DriverEvent::VolumeFrozen { key: self.key.clone(), frozen }).is_err() {
+            tracing::debug!("an event was dropped: the driver has ended");
+        }
+    }
+
+    fn writer(&self) -> impl Write {
+        BufWriter::with_capacity(CHUNK_BYTES, self)
+    }
+}
+
+impl Write for &CallWriter {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        let length = data.len().min(CHUNK_BYTES);
+        let timeout = if self.is_frozen.get() { FROZEN_WRITE_TIMEOUT } else { Duration::MAX };
+        match self.runtime.block_on(self.chunks.send_timeout(data[..length].to_vec(), timeout)) {
+            Ok(()) => Ok(length),
+            Err(SendTimeoutError::Closed(_)) => Err(io::Error::other(CallerDisconnected)),
+            Err(SendTimeoutError::Timeout(_)) => Err(io::Error::other(format!(
+                "the reader took nothing for {} s while the app's writes waited; free space on the node's disk, or read faster",
+                timeout.as_secs()
+            ))),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

@@ -1,15 +1,16 @@
 //! Performs the core's effects, except records, which the driver has written before.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bellows_agent_core::input::LaunchFailure;
 use bellows_agent_core::{
-    Allowance, AppId, CheckOutcome, Effect, Fence, Input, Probe, ReplicaId, ReplicaReport, SessionId, SpecDigest,
-    VictimAudit,
+    Allowance, AppId, CheckOutcome, Effect, Fence, Input, Lifecycle, Probe, ReplicaId, ReplicaReport, SessionId,
+    SpecDigest, VictimAudit,
 };
-use bellows_proto::node::{FromAgent, Hello, Subscribe, from_agent};
+use bellows_proto::node::{FromAgent, Hello, Spec, Subscribe, from_agent};
 use bellows_proto::types::AppSpec;
-use bellows_types::error_chain;
+use bellows_types::{capability, error_chain};
 
 use super::Driver;
 use crate::containers::container_id;
@@ -175,6 +176,7 @@ impl Driver {
         allowances: &[Allowance],
     ) {
         self.leadership.send_replace(self.core.leadership());
+        let specs = self.specs_of_other_incarnations(fence, &inventory);
         let reports = |all: Vec<ReplicaReport>| all.into_iter().map(Into::into).collect();
         let hello = Hello {
             fence: Some(fence.into()),
@@ -187,13 +189,27 @@ impl Driver {
             remembered: reports(remembered),
             ingress_address: self.info.ingress.clone(),
             supports_mounts: true,
+            capabilities: capability::all().into_iter().collect(),
+            volumes: Some(self.volumes.take_report()),
+            specs,
             allowances: allowances.iter().map(Into::into).collect(),
         };
         self.send(fence, session, from_agent::Body::Hello(hello));
     }
 
+    /// Returns the specs that a leader may lack, because its state was restored from a backup.
+    fn specs_of_other_incarnations(&self, fence: Fence, inventory: &[ReplicaReport]) -> Vec<Spec> {
+        let live = inventory.iter().filter(|replica| replica.lifecycle != Lifecycle::Ended);
+        let foreign = live.filter(|replica| replica.id.fence.incarnation != fence.incarnation);
+        let digests: BTreeSet<SpecDigest> = foreign.map(|replica| replica.digest).collect();
+        let spec = |digest: SpecDigest| {
+            self.specs.find(&digest).map(|spec| Spec { digest: digest.0.to_vec(), spec: Some(AppSpec::clone(spec)) })
+        };
+        digests.into_iter().filter_map(spec).collect()
+    }
+
     /// Sends to this session only. A session whose queue is full is closed; the next hello contains everything.
-    fn send(&mut self, fence: Fence, session: SessionId, body: from_agent::Body) {
+    pub(super) fn send(&mut self, fence: Fence, session: SessionId, body: from_agent::Body) {
         let Some((live, live_fence, sender)) = &self.connection.stream else { return };
         if (*live, *live_fence) != (session, fence) {
             return;

@@ -3,6 +3,7 @@
 
 mod effects;
 mod routing;
+mod volumes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use bellows_types::error_chain;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
+pub(crate) use self::volumes::VolumeWatch;
 use crate::clock::{Clock, SinceBoot};
 use crate::containers::ContainerRuntime;
 use crate::convert::{OrderBatch, run_spec};
@@ -32,7 +34,7 @@ use crate::node_meter::NodeMeter;
 use crate::pending_freezes::PendingFreezes;
 use crate::port_watcher::PortWatcher;
 use crate::spec_store::SpecStore;
-use crate::state_dir::StateDir;
+use crate::state_dir::{StateDir, StateVersion};
 use crate::traffic::DataPlane;
 
 /// Interval of measurements until a leader has set one.
@@ -68,6 +70,7 @@ pub(crate) struct Driver {
     pub(crate) attempts: Arc<LogAttempts>,
     pub(crate) images: Arc<Images>,
     pub(crate) mounts: Arc<ReplicaMounts>,
+    pub(crate) volumes: VolumeWatch,
     pub(crate) data_plane: Arc<dyn DataPlane>,
     pub(crate) health: Arc<HealthChecker>,
     pub(crate) containers: Arc<dyn ContainerRuntime>,
@@ -89,6 +92,7 @@ pub(crate) struct Driver {
 pub(crate) struct LeaderConnection {
     stream: Option<(SessionId, Fence, SessionSender)>,
     interval: Option<Duration>,
+    wants_volumes: bool,
     /// `None` while a measurement is under way.
     next_measurement: Option<tokio::time::Instant>,
 }
@@ -111,6 +115,7 @@ impl Driver {
             let wake = self.wake_at();
             tokio::select! {
                 count = receiver.recv_many(&mut events, MAX_BATCH) => if count == 0 { return Ok(()) },
+                Ok(()) = self.volumes.reports.changed() => self.volumes.is_unsent = true,
                 () = tokio::time::sleep_until(wake) => {}
             }
             if !self.handle(std::mem::take(&mut events))? {
@@ -141,7 +146,11 @@ impl Driver {
                 DriverEvent::Core(input) => {
                     self.drop_closed_stream(&input);
                     self.track_container(&input);
+                    let is_launch = matches!(input, Input::Launched { .. });
                     inputs.push(input);
+                    if is_launch {
+                        inputs.extend(self.volume_freezes());
+                    }
                 }
                 DriverEvent::Greeting(greeting) => inputs.push(self.greeted(greeting)),
                 DriverEvent::Orders(batch) => inputs.push(self.take_orders(batch)),
@@ -158,6 +167,7 @@ impl Driver {
                 DriverEvent::Freeze { replica, frozen, force, reply } => {
                     inputs.push(self.freezes.add(replica, frozen, force, reply));
                 }
+                DriverEvent::VolumeFrozen { key, frozen } => inputs.extend(self.set_volume_frozen(key, frozen)),
                 DriverEvent::ReleaseUnusedImages(reply) => drop(reply.send(self.core.release_unused_images())),
                 DriverEvent::KeepImages(digests) => self.images.keep(&digests),
                 DriverEvent::Close => open = false,
@@ -165,6 +175,7 @@ impl Driver {
             }
         }
         self.step(inputs)?;
+        self.report_volumes();
         if refused.is_some() {
             self.stopping.send_replace(self.core.stopping_count());
             self.refused.send_replace(refused);
@@ -180,7 +191,8 @@ impl Driver {
     }
 
     fn greeted(&mut self, greeting: LeaderGreeting) -> Input {
-        let LeaderGreeting { leadership, session, heartbeat, sender } = greeting;
+        let LeaderGreeting { leadership, session, heartbeat, wants_volumes, sender } = greeting;
+        self.connection.wants_volumes = wants_volumes;
         self.connection.stream = Some((session, leadership.fence, sender));
         self.connection.interval = (!heartbeat.is_zero()).then_some(heartbeat);
         Input::Greeting { leadership, session }
@@ -251,9 +263,18 @@ impl Driver {
         Ok(())
     }
 
+    /// An order counts too: its spec may be in the journal from before the version was lowered.
+    fn needs_latest_version(&self, record: &Record) -> bool {
+        let (Record::Spec { digest, .. } | Record::Ordered { digest, .. }) = record else { return false };
+        self.specs.find(digest).is_some_and(|spec| StateVersion::is_needed_by(spec))
+    }
+
     fn persist(&mut self, records: Vec<Record>) -> Result<(), JournalError> {
         if records.is_empty() {
             return Ok(());
+        }
+        if records.iter().any(|record| self.needs_latest_version(record)) {
+            self.state_dir.version.raise()?;
         }
         self.journal.append(&records, &self.specs)?;
         for record in &records {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bellows_agent_core::input::ReplicaSample;
-use bellows_agent_core::traffic::LocalReplica;
+use bellows_agent_core::traffic::{LocalOrigin, LocalReplica};
 use bellows_agent_core::{AppId, Fence, Input, ReplicaEndpoint, ReplicaId, SessionId};
 use bellows_ingress::CallerIdentity;
 use bellows_types::error_chain;
@@ -22,7 +22,7 @@ impl Driver {
         }
         self.data_plane.revoke_nodes(&removed);
         let shared = &self.info.shared_ports;
-        let entrances = changed.into_iter().map(|changed| entrance(changed, shared));
+        let entrances = changed.into_iter().map(|changed| entrance(changed, fence, shared));
         match entrances.collect::<Result<Vec<_>, _>>() {
             Ok(entrances) => self.data_plane.update_routes(whole, entrances, &gone),
             Err(error) => log_ignored(&error),
@@ -101,7 +101,14 @@ impl Driver {
             return self.data_plane.remove_local_replica(replica);
         }
         let trial = self.core.was_started_for_trial(replica);
-        self.data_plane.update_local_replica(app, LocalReplica { replica, attempt, address, ready, parked, trial });
+        let origin = self.origin_of(replica).unwrap_or_default();
+        let local = LocalReplica { replica, attempt, address, ready, parked, trial, origin };
+        self.data_plane.update_local_replica(app, local);
+    }
+
+    fn origin_of(&self, replica: ReplicaId) -> Option<LocalOrigin> {
+        let (spec, generations) = (self.spec_of(replica)?, self.mounts.volumes.mounted_by(replica));
+        Some(LocalOrigin { tenant: spec.tenant.clone(), name: spec.name.clone(), generations })
     }
 
     /// Adds the samples, each with the replica's current requests, so that a replica is never stopped as idle while it serves one.

@@ -55,6 +55,7 @@ pub(crate) async fn join(config: &AgentConfig, dir: &Path) -> Result<NodeIdentit
     let identity = NodeIdentity {
         machine,
         node: response.node,
+        name: Some(config.name.clone()),
         range: response.range.parse().ok(),
         key_pem: key.serialize_pem(),
         certificate_pem: response.certificate_pem,

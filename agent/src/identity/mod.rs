@@ -21,6 +21,8 @@ use crate::state_dir::{StateError, file_error, read_if_exists, replace_file};
 pub(crate) struct NodeIdentity {
     pub(crate) machine: String,
     pub(crate) node: u32,
+    /// The name with which it joined. Released agents have not stored it.
+    pub(crate) name: Option<String>,
     /// The cluster's address range at the time of the join.
     pub(crate) range: Option<bellows_types::ClusterRange>,
     key_pem: String,
@@ -49,6 +51,7 @@ impl NodeIdentity {
         Ok(Some(Self {
             machine: require("machine")?,
             node,
+            name: read_if_exists(&dir.join("name"))?,
             range: read_if_exists(&dir.join("range"))?.and_then(|text| text.parse().ok()),
             key_pem: require("key.pem")?,
             certificate_pem,
@@ -59,6 +62,9 @@ impl NodeIdentity {
     /// Writes the certificate last, because `load` takes it as the sign that the rest is complete.
     fn store(&self, dir: &Path) -> Result<(), StateError> {
         replace_file(&dir.join("node"), self.node.to_string().as_bytes(), 0o600)?;
+        if let Some(name) = &self.name {
+            replace_file(&dir.join("name"), name.as_bytes(), 0o600)?;
+        }
         if let Some(range) = self.range {
             replace_file(&dir.join("range"), range.to_string().as_bytes(), 0o600)?;
         }

@@ -8,21 +8,24 @@
 //!   contact      when a leader was last in contact: boot id, and milliseconds since that boot
 //!   controllers  addresses that the cluster has reported
 //!   subnet       the replicas' addresses at the last start
+//!   volumes/     one file for each generation of a volume
 //!   runtime/     owned by the container runtime
 //! ```
+
+mod version;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::fcntl::{Flock, FlockArg};
 
+pub(crate) use self::version::StateVersion;
+use self::version::{LATEST_VERSION, RELEASED_VERSION};
 use crate::clock::SinceBoot;
-
-/// The format that this program reads and writes.
-const VERSION: &str = "1";
 
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
@@ -34,7 +37,7 @@ pub enum StateError {
         source: io::Error,
     },
     #[error(
-        "state directory {path} has version {found:?}, but this program supports {VERSION}: run the version of Bellows that wrote it, \
+        "state directory {path} has version {found:?}, but this program supports {RELEASED_VERSION} and {LATEST_VERSION}: run the version of Bellows that wrote it, \
          or choose another directory with --state"
     )]
     Version { path: PathBuf, found: String },
@@ -77,6 +80,7 @@ pub(crate) fn file_error(operation: &'static str, path: &Path) -> impl FnOnce(io
 #[derive(Debug)]
 pub(crate) struct StateDir {
     path: PathBuf,
+    pub(crate) version: Arc<StateVersion>,
     _lock: Flock<File>,
 }
 
@@ -89,9 +93,9 @@ impl StateDir {
         check_version(&path)?;
         let lock = take_lock(&path)?;
         if !check_version(&path)? {
-            replace_file(&path.join("version"), format!("{VERSION}\n").as_bytes(), 0o644)?;
+            replace_file(&path.join("version"), format!("{RELEASED_VERSION}\n").as_bytes(), 0o644)?;
         }
-        Ok(Self { path, _lock: lock })
+        Ok(Self { version: Arc::new(StateVersion::new(path.join("version"))), path, _lock: lock })
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -161,7 +165,7 @@ fn take_lock(dir: &Path) -> Result<Flock<File>, StateError> {
 fn check_version(dir: &Path) -> Result<bool, StateError> {
     let path = dir.join("version");
     match fs::read_to_string(&path) {
-        Ok(found) if found.trim() == VERSION => Ok(true),
+        Ok(found) if [RELEASED_VERSION, LATEST_VERSION].contains(&found.trim()) => Ok(true),
         Ok(found) => Err(StateError::Version { path: dir.to_owned(), found: found.trim().to_owned() }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(source) => Err(file_error("read", &path)(source)),

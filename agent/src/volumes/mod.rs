@@ -1,169 +1,188 @@
-//! The volumes of this node: one file for each in the state directory. All methods block.
+//! The volume files of this node. Methods block unless they say otherwise.
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | `file_name` | the label and the state in a file's name |
+//! | `claims` | which replica uses which file, and what is done before a mount |
+//! | `changes` | creates, grows, renames and deletes files |
+//! | `transfer`, `stream` | moves and backups, and their formats |
+//! | `report` | measurements for the leader |
+//!
+//! There are two kinds of locks. One mutex covers the claims, and each decision together with its rename. It is held briefly. Slow work
+//! holds a [`file_lock::FileLock`], which concerns one file only.
+
+mod changes;
+mod claims;
+mod error;
+mod file_lock;
+mod file_name;
+mod report;
+mod stream;
+mod transfer;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Read};
-use std::os::unix::fs::FileExt;
+use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
+use bellows_agent_core::volumes::FilesOfVolume;
 use bellows_agent_core::{Bytes, ReplicaId};
-use bellows_proto::node::VolumeSize;
-use bellows_proto::types::VolumeMount;
 use bellows_runtime::volume::{self, OpenVolume};
-use bellows_types::app::bounds::is_name;
+use bellows_types::VolumeGeneration;
+use bellows_types::volume::{HeldVolume, VolumeFileState, VolumeLabel, VolumeReport};
 use tempfile::NamedTempFile;
+use tokio::sync::watch;
+
+use self::claims::VolumeClaim;
+pub(crate) use self::error::VolumeError;
+use self::error::failed_to;
+pub(crate) use self::file_lock::CallCancellation;
+use self::file_lock::FileWork;
+use self::report::FileMeasurement;
+pub(crate) use self::stream::StreamFormat;
+pub(crate) use self::transfer::BackupOutput;
+use crate::state_dir::StateVersion;
 
 /// Left on the disk for the journal, logs and images.
 const RESERVE_BYTES: u64 = 256 << 20;
-const EXTENSION: &str = "ext4";
 const UNFINISHED: &str = ".unfinished";
 
 pub(crate) struct VolumeStore {
     folder: PathBuf,
-    /// Which replica uses which file, and whether it shares it.
-    claims: Mutex<BTreeMap<(PathBuf, ReplicaId), bool>>,
+    version: Arc<StateVersion>,
+    state: Mutex<StoreState>,
+    /// Notified when a file's lock is released.
+    unlocked: Condvar,
+    report: watch::Sender<VolumeReport>,
+}
+
+#[derive(Default)]
+struct StoreState {
+    /// By replica and key.
+    claims: BTreeMap<ReplicaId, BTreeMap<String, VolumeClaim>>,
+    /// The holders of file locks, by key and generation.
+    work: BTreeMap<(String, VolumeGeneration), FileWork>,
+    /// By inode, which a rename keeps.
+    measurements: BTreeMap<u64, FileMeasurement>,
+    /// Why the last attempt to mount a file failed, by inode.
+    mount_failures: BTreeMap<u64, String>,
+}
+
+/// The files of one key, as the core's decisions need them.
+struct KeyListing {
+    files: Vec<HeldVolume>,
+    user: Option<ReplicaId>,
+}
+
+impl KeyListing {
+    fn rules(&self) -> FilesOfVolume<'_> {
+        FilesOfVolume { files: &self.files, user: self.user }
+    }
 }
 
 impl VolumeStore {
-    /// Cleans up after an agent that was killed during a backup or a restore.
-    pub(crate) fn open(folder: PathBuf) -> Self {
-        for entry in fs::read_dir(&folder).into_iter().flatten().flatten() {
-            let path = entry.path();
-            let cleaned = match entry.file_name().to_string_lossy() {
-                name if name.starts_with(UNFINISHED) => fs::remove_file(&path),
-                name if name.ends_with(EXTENSION) => OpenVolume::open(&path).and_then(|volume| volume.thaw()),
-                _ => Ok(()),
-            };
-            if let Err(error) = cleaned {
-                tracing::error!(path = %path.display(), %error, "cannot open a volume; check it with e2fsck");
+    /// Cleans up after an agent that was killed during a call, and measures all files.
+    pub(crate) fn open(folder: PathBuf, version: Arc<StateVersion>) -> Self {
+        let report = watch::Sender::default();
+        let store = Self { folder, version, state: Mutex::default(), unlocked: Condvar::new(), report };
+        // The report names a folder that cannot be read.
+        for entry in fs::read_dir(&store.folder).into_iter().flatten().flatten() {
+            if let Err(error) = recover(&entry.path(), &entry.file_name().to_string_lossy()) {
+                tracing::error!(path = %entry.path().display(), %error, "cannot prepare a volume's file");
             }
         }
-        Self { folder, claims: Mutex::default() }
+        store.measure_all();
+        store
     }
 
-    pub(crate) fn path(&self, tenant: &str, name: &str) -> Option<PathBuf> {
-        (is_name(tenant) && is_name(name)).then(|| self.folder.join(format!("{tenant}.{name}.{EXTENSION}")))
+    /// Returns whether there is a file that released agents would not find, or whether that is unknown.
+    pub(crate) fn may_have_labelled_files(&self) -> bool {
+        let is_plain = |(_, file): &(u64, HeldVolume)| file_name::is_plain(&file.label, file.state);
+        !self.list(&self.state(), None).is_ok_and(|files| files.iter().all(is_plain))
     }
 
-    /// Keeps a second writer out, whatever a leader orders.
-    pub(crate) fn claim(
-        &self,
-        replica: ReplicaId,
-        tenant: &str,
-        VolumeMount { name, shared, .. }: &VolumeMount,
-    ) -> Result<PathBuf, String> {
-        let mut claims = self.claims();
-        let path = self.path(tenant, name).filter(|path| path.exists());
-        let path = path.ok_or_else(|| {
-            format!("volume {name} is missing in {}; run `bellows volume restore`", self.folder.display())
-        })?;
-        if let Some(((_, other), _)) =
-            claims.iter().find(|((used, user), shares)| *used == path && *user != replica && !(**shares && *shared))
-        {
-            return Err(format!("replica {other} still uses volume {name}"));
-        }
-        claims.insert((path.clone(), replica), *shared);
-        Ok(path)
+    fn state(&self) -> MutexGuard<'_, StoreState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn release(&self, replica: ReplicaId) {
-        self.claims().retain(|(_, user), _| *user != replica);
+    fn path(&self, label: &VolumeLabel, state: VolumeFileState) -> PathBuf {
+        self.folder.join(file_name::format(label, state))
     }
 
-    pub(crate) fn measure(path: &Path) -> io::Result<VolumeSize> {
-        Ok(VolumeSize { size_bytes: path.metadata()?.len(), used_bytes: OpenVolume::open(path)?.used_bytes()? })
+    fn listing(&self, state: &StoreState, key: &str) -> Result<KeyListing, VolumeError> {
+        let files = self.list(state, Some(key))?.into_iter().map(|(_, file)| file).collect();
+        Ok(KeyListing { files, user: state.users(key).next().map(|(replica, _)| replica) })
     }
 
-    /// Creates or enlarges a volume.
-    pub(crate) fn ensure(&self, path: &Path, bytes: u64) -> io::Result<()> {
-        if path.try_exists()? {
-            let size = path.metadata()?.len();
-            self.require_room(bytes.saturating_sub(size))?;
-            return OpenVolume::open(path)?.grow(bytes.max(size));
-        }
-        let file = self.unfinished(bytes)?;
-        volume::allocate(file.as_file(), bytes)?;
-        volume::format(file.path())?;
-        file.persist_noclobber(path)?.sync_all()?;
-        File::open(&self.folder)?.sync_all()
-    }
-
-    pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
-        self.while_unused(path, || if path.try_exists()? { fs::remove_file(path) } else { Ok(()) })
-    }
-
-    /// Returns a backup: the file system, compressed by zstd with its size and a checksum.
-    pub(crate) fn export(&self, path: &Path) -> io::Result<impl Read + Send + use<>> {
-        let volume = OpenVolume::open(path)?;
-        let copy = self.unfinished(volume.used_bytes()?)?.into_file();
-        volume.snapshot(&copy)?;
-        let size = copy.metadata()?.len();
-        let mut encoder = zstd::stream::read::Encoder::new(copy, 1)?;
-        encoder.set_pledged_src_size(Some(size))?;
-        encoder.include_checksum(true).map(|()| encoder)
-    }
-
-    /// Replaces a volume only after the whole backup has been read and mounted.
-    pub(crate) fn import(&self, path: &Path, mut backup: impl Read, least_bytes: u64) -> io::Result<()> {
-        let damaged = |cause: &dyn std::fmt::Display| {
-            io::Error::other(format!(
-                "the backup is damaged, or not from `bellows volume backup` ({cause}); nothing was changed"
-            ))
+    /// Returns the files of one key or of all, each with its inode and its last measurement.
+    fn list(&self, state: &StoreState, key: Option<&str>) -> Result<Vec<(u64, HeldVolume)>, VolumeError> {
+        let entries = match fs::read_dir(&self.folder) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries.map_err(failed_to("list", &self.folder))?,
         };
-        let mut header = [0; 18];
-        backup.read_exact(&mut header).map_err(|error| damaged(&error))?;
-        let size = zstd::zstd_safe::get_frame_content_size(&header)
-            .ok()
-            .flatten()
-            .ok_or_else(|| damaged(&"it has no size"))?;
-        let file = self.unfinished(size.max(least_bytes))?;
-        volume::allocate(file.as_file(), size)?;
-        let mut content = zstd::Decoder::new(header.chain(backup))?.single_frame();
-        let (mut block, zeros, mut offset) = (vec![0; 64 << 10], vec![0; 64 << 10], 0);
-        while let length @ 1.. = content.read(&mut block).map_err(|error| damaged(&error))? {
-            if block[..length] != zeros[..length] {
-                file.as_file().write_all_at(&block[..length], offset)?;
-            }
-            offset += length as u64;
+        let mut files = Vec::new();
+        for entry in entries {
+            let entry = entry.map_err(failed_to("list", &self.folder))?;
+            let parsed = entry.file_name().to_str().and_then(file_name::parse);
+            let Some((label, file_state)) = parsed.filter(|(label, _)| key.is_none_or(|key| key == label.key)) else {
+                continue;
+            };
+            let metadata = entry.path().metadata().map_err(failed_to("read", &entry.path()))?;
+            let unmeasured = FileMeasurement { size: Bytes(metadata.len()), usage: None, problem: None };
+            let FileMeasurement { size, usage, problem } =
+                state.measurements.get(&metadata.ino()).cloned().unwrap_or(unmeasured);
+            let problem = state.mount_failures.get(&metadata.ino()).cloned().or(problem);
+            files.push((metadata.ino(), HeldVolume { label, state: file_state, size, usage, problem }));
         }
-        file.as_file().sync_all()?;
-        let volume = OpenVolume::open(file.path()).map_err(|error| damaged(&error))?;
-        if least_bytes > size {
-            volume.grow(least_bytes)?;
-        }
-        self.while_unused(path, || Ok(file.persist(path).map(drop)?))?;
-        File::open(&self.folder)?.sync_all()
+        files.sort_by(|(_, one), (_, other)| one.label.cmp(&other.label));
+        Ok(files)
     }
 
-    fn while_unused(&self, path: &Path, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        match self.claims().keys().find(|(used, _)| used == path) {
-            Some((_, replica)) => {
-                Err(io::Error::other(format!("replica {replica} still uses it; retry when it has stopped")))
-            }
-            None => change(),
+    /// Returns an allocated file that is deleted when it is dropped, or at the next start.
+    fn unfinished(&self, size: Bytes) -> Result<NamedTempFile, VolumeError> {
+        self.require_room(size)?;
+        if !self.folder.exists() {
+            fs::create_dir_all(&self.folder).map_err(failed_to("create", &self.folder))?;
+            self.folder.parent().map_or(Ok(()), sync_folder)?;
         }
+        let file = NamedTempFile::with_prefix_in(UNFINISHED, &self.folder);
+        let file = file.map_err(failed_to("create a file in", &self.folder))?;
+        volume::allocate(file.as_file(), size.0).map_err(failed_to("allocate space in", &self.folder))?;
+        Ok(file)
     }
 
-    fn unfinished(&self, bytes: u64) -> io::Result<NamedTempFile> {
-        fs::create_dir_all(&self.folder)?;
-        self.require_room(bytes)?;
-        NamedTempFile::with_prefix_in(UNFINISHED, &self.folder)
+    fn room(&self) -> Result<Bytes, VolumeError> {
+        let existing = self.folder.ancestors().find(|folder| folder.exists()).unwrap_or(&self.folder);
+        let disk = rustix::fs::statvfs(existing).map_err(|errno| failed_to("measure", existing)(errno.into()))?;
+        Ok(Bytes((disk.f_bavail * disk.f_frsize).saturating_sub(RESERVE_BYTES)))
     }
 
-    fn require_room(&self, bytes: u64) -> io::Result<()> {
-        let disk = rustix::fs::statvfs(&self.folder)?;
-        match (disk.f_bavail * disk.f_frsize).saturating_sub(RESERVE_BYTES) {
-            free if free < bytes => Err(io::Error::other(format!(
-                "it needs {}, but the disk has room for {} MiB",
-                Bytes(bytes),
-                free >> 20
-            ))),
+    fn require_room(&self, needed: Bytes) -> Result<(), VolumeError> {
+        match self.room()? {
+            room if room < needed => Err(VolumeError::NoRoom { needed, room_mib: room.0 >> 20 }),
             _ => Ok(()),
         }
     }
+}
 
-    fn claims(&self) -> MutexGuard<'_, BTreeMap<(PathBuf, ReplicaId), bool>> {
-        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
+fn recover(path: &Path, name: &str) -> io::Result<()> {
+    if name.starts_with(UNFINISHED) {
+        return fs::remove_file(path);
     }
+    let Some((_, VolumeFileState::Active)) = file_name::parse(name) else { return Ok(()) };
+    OpenVolume::if_mounted(path)?.map_or(Ok(()), |volume| volume.thaw())?;
+    volume::reserve(path)
+}
+
+fn sync_folder(folder: &Path) -> Result<(), VolumeError> {
+    match File::open(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        opened => opened.and_then(|opened| opened.sync_all()).map_err(failed_to("sync", folder)),
+    }
+}
+
+fn inode(path: &Path) -> Result<u64, VolumeError> {
+    path.metadata().map(|file| file.ino()).map_err(failed_to("read", path))
 }

@@ -120,7 +120,7 @@ impl Worker {
         let image = self.images.ready(&spec.image_digest).map_err(|error| failure::of_image(&error))?;
         let container = container_spec(container_id(replica, attempt), replica, &self.node, spec, &image);
         let mut container = container.map_err(|error| failure::of_image(&error))?;
-        self.mounts.add_all(replica, spec, &image, &mut container).map_err(LaunchFailure::Transient)?;
+        let _volumes = self.mounts.add_all(replica, spec, &image, &mut container).map_err(LaunchFailure::Transient)?;
         if startup_cpu {
             container.limits = startup_limits(container.limits, self.cpu_milli);
         }

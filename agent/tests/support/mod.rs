@@ -3,6 +3,7 @@
 
 pub mod fake_controller;
 pub mod memory_runtime;
+pub mod real_node;
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,0 +1,147 @@
+//! Creates, grows, renames and deletes files, as the core decides.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+use std::sync::MutexGuard;
+
+use bellows_agent_core::Bytes;
+use bellows_agent_core::volumes::FileChange;
+use bellows_runtime::volume::{self, OpenVolume, UnmountedVolume};
+use bellows_types::volume::{VolumeAction, VolumeFileState, VolumeLabel};
+use tempfile::NamedTempFile;
+
+use super::error::failed_to;
+use super::file_lock::FileWork;
+use super::{
+    CallCancellation, KeyListing, StoreState, VolumeError, VolumeStore, file_name, inode, report, sync_folder,
+};
+
+impl VolumeStore {
+    /// Decides twice: at once, so that a call without effect never waits, and again when it has the file's lock.
+    pub(crate) fn apply(
+        &self,
+        label: &VolumeLabel,
+        action: VolumeAction,
+        cancellation: &CallCancellation,
+    ) -> Result<(), VolumeError> {
+        let decide = |listing: &KeyListing| listing.rules().decide(label, action).map_err(VolumeError::Refused);
+        let change = decide(&self.listing(&self.state(), &label.key)?)?;
+        match change {
+            // The thread of an earlier call may not have synced yet.
+            FileChange::Nothing => return sync_folder(&self.folder),
+            FileChange::Relabel { state, .. } => self.announce(label, state)?,
+            _ => {}
+        }
+        let generation = if let VolumeAction::Activate { from } = action { from } else { label.generation };
+        let _lock = self.lock_file(&label.key, generation, FileWork::Change, cancellation)?;
+        let state = self.state();
+        let listing = self.listing(&state, &label.key)?;
+        let path_of = |file: usize| self.path(&listing.files[file].label, listing.files[file].state);
+        match decide(&listing)? {
+            FileChange::Nothing => self.commit(state),
+            FileChange::Create { size } => {
+                drop(state);
+                self.create(label, size, cancellation)
+            }
+            FileChange::Grow { file, size } => {
+                drop(state);
+                let grown = self.grow(&path_of(file), size, listing.user.is_some());
+                self.measure_locked(&path_of(file), VolumeFileState::Active)?;
+                self.commit(self.state()).and(grown)
+            }
+            FileChange::Relabel { file, state: new_state } => {
+                fs::rename(path_of(file), self.path(label, new_state)).map_err(failed_to("rename", &path_of(file)))?;
+                self.commit(state)
+            }
+            FileChange::Delete { file } => {
+                // The disk frees the blocks when the file is closed, which is slow and so happens after the mutex is released.
+                let open = File::open(path_of(file)).map_err(failed_to("open", &path_of(file)))?;
+                fs::remove_file(path_of(file)).map_err(failed_to("delete", &path_of(file)))?;
+                drop(state);
+                drop(open);
+                self.commit(self.state())
+            }
+        }
+    }
+
+    /// Refuses a call of a released controller for a volume that a later one has labelled.
+    pub(crate) fn require_plain(&self, key: &str) -> Result<(), VolumeError> {
+        self.listing(&self.state(), key)?.require_plain()
+    }
+
+    /// Makes released agents refuse the state directory before a file gets a name that they do not know.
+    pub(super) fn announce(&self, label: &VolumeLabel, state: VolumeFileState) -> Result<(), VolumeError> {
+        if file_name::is_plain(label, state) { Ok(()) } else { Ok(self.version.raise()?) }
+    }
+
+    /// Gives a complete file its name, if `permit` agrees while the mutex is held.
+    pub(super) fn install(
+        &self,
+        file: NamedTempFile,
+        label: &VolumeLabel,
+        file_state: VolumeFileState,
+        permit: impl FnOnce(&KeyListing) -> Result<(), VolumeError>,
+    ) -> Result<(), VolumeError> {
+        file.as_file().sync_all().map_err(failed_to("sync", file.path()))?;
+        let (inode, measurement) = (inode(file.path())?, report::measure(file.path(), file_state)?);
+        self.announce(label, file_state)?;
+        let path = self.path(label, file_state);
+        let mut state = self.state();
+        permit(&self.listing(&state, &label.key)?)?;
+        file.persist(&path).map_err(|failure| failed_to("create", &path)(failure.error))?;
+        state.mount_failures.remove(&inode);
+        state.measurements.insert(inode, measurement);
+        self.commit(state)
+    }
+
+    /// Prefers the kernel's growth, which its journal protects against a crash. The caller holds the file's lock.
+    pub(super) fn grow(&self, path: &Path, size: Bytes, is_used: bool) -> Result<(), VolumeError> {
+        let length = path.metadata().map_err(failed_to("read", path))?.len();
+        self.require_room(Bytes(size.0.saturating_sub(length)))?;
+        if volume::inspect(path).map_err(failed_to("read", path))?.has_errors {
+            return if is_used { Err(VolumeError::ErrorsWhileMounted) } else { grow_offline(path, size) };
+        }
+        match OpenVolume::open(path).and_then(|volume| volume.grow(size.0)) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                if is_used {
+                    Err(VolumeError::OnlineGrowthDenied)
+                } else {
+                    grow_offline(path, size)
+                }
+            }
+            grown => grown.map_err(failed_to("grow", path)),
+        }
+    }
+
+    fn create(&self, label: &VolumeLabel, size: Bytes, cancellation: &CallCancellation) -> Result<(), VolumeError> {
+        let file = self.unfinished(size)?;
+        volume::format(file.path()).map_err(failed_to("format a file in", &self.folder))?;
+        self.install(file, label, VolumeFileState::Active, |listing| {
+            match listing.rules().decide(label, VolumeAction::Create { size }).map_err(VolumeError::Refused)? {
+                FileChange::Create { .. } => cancellation.check(),
+                _ => Err(VolumeError::Refused("another call has put a file in its place; retry".to_owned())),
+            }
+        })
+    }
+
+    /// Reports a change, and makes it durable after releasing the mutex.
+    fn commit(&self, mut state: MutexGuard<'_, StoreState>) -> Result<(), VolumeError> {
+        self.publish(&mut state);
+        drop(state);
+        sync_folder(&self.folder)
+    }
+}
+
+impl KeyListing {
+    pub(super) fn require_plain(&self) -> Result<(), VolumeError> {
+        let is_plain = self.files.iter().all(|file| file_name::is_plain(&file.label, file.state));
+        if is_plain { Ok(()) } else { Err(VolumeError::Labelled) }
+    }
+}
+
+fn grow_offline(path: &Path, size: Bytes) -> Result<(), VolumeError> {
+    let volume = UnmountedVolume::lock(path).map_err(failed_to("grow", path))?;
+    volume.check().map_err(|cause| VolumeError::Unrepairable { path: path.to_owned(), cause })?;
+    volume.grow(size.0).and_then(|()| volume.mount()?.remove_lost_and_found()).map_err(failed_to("grow", path))
+}

@@ -1,0 +1,66 @@
+//! Why work on a volume failed. Operators read these messages after the volume's and the node's name.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bellows_agent_core::{Bytes, ReplicaId};
+use bellows_types::wire::InvalidField;
+
+use crate::state_dir::StateError;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum VolumeError {
+    /// The core's reason.
+    #[error("{0}")]
+    Refused(String),
+    #[error("cannot {operation} {path}")]
+    File {
+        operation: &'static str,
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
+    #[error(transparent)]
+    State(#[from] StateError),
+    #[error("the call is invalid")]
+    InvalidCall(#[from] InvalidField),
+    #[error("this agent does not know volume operation {0}; upgrade it to the controller's version")]
+    UnknownOperation(i32),
+    #[error("it has an id, which this controller's release does not know; upgrade the controllers")]
+    Labelled,
+    #[error("it needs {needed}, but the disk has room for {room_mib} MiB")]
+    NoRoom { needed: Bytes, room_mib: u64 },
+    #[error("its file is missing in {0}; run `bellows volume restore`")]
+    Missing(PathBuf),
+    #[error("replica {0} still uses it")]
+    InUse(ReplicaId),
+    #[error("it is being {0}; retry when that has finished")]
+    Busy(&'static str),
+    #[error("the call was cancelled")]
+    Cancelled,
+    #[error("cannot send its data")]
+    Send(#[source] io::Error),
+    #[error("the backup is damaged, or not from `bellows volume backup` ({0}); nothing was changed")]
+    DamagedBackup(io::Error),
+    #[error("the data from the other node is incomplete or damaged ({0}); nothing was changed")]
+    DamagedTransfer(io::Error),
+    #[error("its file system has errors, and cannot be checked while it is mounted; stop all replicas that use it")]
+    ErrorsWhileMounted,
+    #[error(
+        "its file system cannot be repaired automatically; run `e2fsck -f {path}` on the node, or `bellows volume restore` ({cause})"
+    )]
+    Unrepairable { path: PathBuf, cause: io::Error },
+    #[error("it cannot be mounted ({cause}); run `e2fsck -f {path}` on the node, or `bellows volume restore`")]
+    Unmountable { path: PathBuf, cause: io::Error },
+    #[error(
+        "it cannot grow while it is mounted, because the agent lacks the capability CAP_SYS_RESOURCE; it grows when a replica starts \
+         after all others have stopped"
+    )]
+    OnlineGrowthDenied,
+}
+
+/// Returns a function that adds the operation and the path to an I/O error.
+pub(super) fn failed_to(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> VolumeError + use<> {
+    let path = path.to_owned();
+    move |source| VolumeError::File { operation, path, source }
+}
