@@ -5,10 +5,12 @@ use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use bellows_agent::ReplicaShutdown;
 use bellows_proto::node::VolumeOperation::{Create, Export, Send, SetAside};
-use bellows_proto::node::{Cancel, call, call_reply};
+use bellows_proto::node::{Cancel, call, call_reply, from_agent};
+use bellows_proto::types::{Check, ExecCheck, Health, check::How};
 use bellows_testkit::needs;
 use rustix::fs::FallocateFlags;
 
@@ -94,6 +96,57 @@ fn holes_are_reported_and_allocated_again() {
         fs::remove_file(disk.0.join("other")).expect("removed");
         leader.wait_for_volumes(|report| report.files[0].problem.is_empty()).await;
         assert!(file.metadata().expect("a file").blocks() * 512 >= 64 * MIB);
+        leader.shut_down(ReplicaShutdown::End).await;
+    });
+}
+
+/// Starts a replica, and a backup that keeps its volume frozen because it gets no credits.
+async fn stall_backup(leader: &mut TestLeader<'_>, disk: &SmallDisk) -> u64 {
+    leader.must(volume_call(Create, 1, 64)).await;
+    disk.fill();
+    leader.run(1, 64, "busybox head -c 9000000 /dev/urandom >large; busybox sync").await;
+    let stalled = leader.open(volume_call(Export, 0, 0)).await;
+    assert!(matches!(leader.reply().await, (_, Some(call_reply::Body::Data(_)))));
+    stalled
+}
+
+#[test(alone)]
+fn a_liveness_check_that_writes_does_not_end_a_replica_during_a_backup() {
+    with_node(async |node| {
+        let disk = SmallDisk::mount(&node);
+        let mut leader = TestLeader::start(&node).await;
+        let how = Some(How::Exec(ExecCheck { command: ["sh", "-c", "echo x >/data/live"].map(String::from).into() }));
+        let check = Check { how, period_ms: 500, timeout_ms: 500, failure_threshold: 2, ..Check::default() };
+        leader.health = Some(Health { liveness: Some(check), ..Health::default() });
+        let stalled = stall_backup(&mut leader, &disk).await;
+        for (until_ms, is_frozen) in [(5_000, true), (7_000, false)] {
+            let replica =
+                leader.session.wait_for_replica(1, |replica| replica.running_ms > until_ms || !replica.ready).await;
+            assert!(replica.ready && replica.attempt == 1, "{replica:?}");
+            if is_frozen {
+                leader.send(stalled, call::Body::Cancel(Cancel {})).await;
+            }
+        }
+        leader.shut_down(ReplicaShutdown::End).await;
+    });
+}
+
+#[test(slow)]
+fn a_volume_is_thawed_when_the_reader_of_its_backup_takes_nothing() {
+    with_node(async |node| {
+        let disk = SmallDisk::mount(&node);
+        let mut leader = TestLeader::start(&node).await;
+        stall_backup(&mut leader, &disk).await;
+        let begun = Instant::now();
+        leader.stop(1).await;
+        leader.order_start(2, 64, "echo x >note").await;
+        loop {
+            match leader.session.next().await.body {
+                Some(from_agent::Body::Report(report)) if report.replicas.iter().any(|replica| replica.ready) => break,
+                _ => assert!(begun.elapsed() < Duration::from_secs(90), "it is still frozen"),
+            }
+        }
+        assert!(begun.elapsed() > Duration::from_secs(50), "the write has waited");
         leader.shut_down(ReplicaShutdown::End).await;
     });
 }

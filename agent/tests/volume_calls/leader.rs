@@ -8,7 +8,7 @@ use bellows_proto::node::{
     Call, Hello, NodeVolumes, ReplicaReport, Taken, VolumeCall, VolumeOperation, VolumeSize, call, call_reply,
     from_agent, order, to_agent,
 };
-use bellows_proto::types::{AppSpec, End, Fence, Input, Mounts, VolumeMount, input::Part};
+use bellows_proto::types::{AppSpec, End, Fence, Health, Input, Mounts, VolumeMount, input::Part};
 use bellows_testkit::needs;
 use bellows_types::capability;
 
@@ -23,6 +23,8 @@ pub struct TestLeader<'a> {
     agent: Agent,
     pub session: FakeSession,
     pub hello: Hello,
+    /// Of the replicas that are ordered from now on.
+    pub health: Option<Health>,
     calls: CallStream,
     last_call: u64,
     last_order: u64,
@@ -84,7 +86,7 @@ impl<'a> TestLeader<'a> {
         session.send_body(to_agent::Body::Greeting(greeting)).await;
         let Some(from_agent::Body::Hello(hello)) = session.next().await.body else { panic!("the hello comes first") };
         let calls = node.controller.calls().await;
-        Self { node, agent, session, hello, calls, last_call: 0, last_order: 0 }
+        Self { node, agent, session, hello, health: None, calls, last_call: 0, last_order: 0 }
     }
 
     pub async fn shut_down(self, replicas: ReplicaShutdown) {
@@ -162,7 +164,7 @@ impl<'a> TestLeader<'a> {
         let volume =
             VolumeMount { name: "db".to_owned(), path: "/data".to_owned(), size_bytes: mib * MIB, shared: false };
         let mounts = Some(Mounts { volumes: vec![volume], ..Mounts::default() });
-        let mut spec = AppSpec { mounts, ..self.node.app(&script, Some(80)) };
+        let mut spec = AppSpec { mounts, health: self.health.clone(), ..self.node.app(&script, Some(80)) };
         spec.resources
             .iter_mut()
             .for_each(|resources| (resources.cpu_milli, resources.memory_bytes) = (1_000, 128 * MIB));
