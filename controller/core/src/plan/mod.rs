@@ -85,7 +85,8 @@ fn plan_input(ctx: &mut LeaderContext<'_>, app: AppId) -> PlanInput {
     let unparkable = retire::unparkable(&ctx.view(), app);
     let unknown_nodes = ctx.view().may_miss_replicas();
     let status = ctx.state.apps.entry(app).or_default();
-    let wanted = wanted - u32::from(status.trial.replaces_one).min(wanted);
+    // The last good replica never makes room, also when the wanted number has fallen since.
+    let wanted = wanted - u32::from(status.trial.replaces_one && wanted > 1);
     if !unknown_nodes {
         status.assumed = 0;
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bellows_core::Config;
-use bellows_core::ids::{AppId, NodeId, SpecDigest};
+use bellows_core::ids::{AppId, NodeId};
 use bellows_core::input::{ExitStatus, Input, RejectionCause, Request};
 use bellows_core::limits::Limits;
 use bellows_core::model::command::NodeState;
@@ -99,8 +99,7 @@ fn perform(cluster: &mut TestCluster, op: Op) {
     let set_state = |node: u32, state| Request::SetNodeState { node: format!("n{node}"), state };
     match op {
         Op::Apply { app, count, image, kind } => {
-            let digest = SpecDigest([image; 32]);
-            cluster.request(Request::Apply { spec: Box::new(spec(app, count, image, kind)), digest, expected: None });
+            cluster.request(Request::apply([spec(app, count, image, kind)]));
         }
         Op::Scale { app, count } => drop(cluster.request(scale(&name(app), count))),
         Op::Remove { app } => drop(cluster.request(remove(&name(app)))),
@@ -266,5 +265,21 @@ fn replaces_the_rest_when_the_limit_ends() {
         Op::Apply { app: 0, count: 4, image: 0, kind: 1 },
         Op::Silence { node: 5 },
         Op::Run { tenths: 68 },
+    ]);
+}
+
+/// The only good replica was retired for a trial when a release also lowered the number of replicas.
+#[test]
+fn a_release_on_full_nodes_keeps_a_good_replica() {
+    assert_converges(vec![
+        Op::Apply { app: 2, count: 7, image: 0, kind: 1 },
+        Op::Run { tenths: 39 },
+        Op::Drain { node: 2, tenths: 1 },
+        Op::Run { tenths: 18 },
+        Op::Apply { app: 0, count: 4, image: 0, kind: 4 },
+        Op::Apply { app: 1, count: 0, image: 0, kind: 0 },
+        Op::Run { tenths: 2 },
+        Op::Scale { app: 1, count: 4 },
+        Op::Apply { app: 0, count: 1, image: 0, kind: 1 },
     ]);
 }
