@@ -54,7 +54,26 @@ pub fn send_changes(ctx: &mut LeaderContext<'_>) {
     let replicas = std::mem::take(&mut ctx.state.route_changes.replicas);
     let apps: BTreeSet<AppId> = std::mem::take(&mut ctx.state.route_changes.apps);
     published::send_changed_apps(ctx, &apps);
+    apps.iter().for_each(|app| resubscribe(ctx, *app));
     updates::send_updates(ctx, apps, replicas, completed);
+}
+
+/// An app that is not declared loses its subscribers. It can return by adoption, and ingresses do not subscribe a second time.
+fn resubscribe(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let Some(status) = ctx.state.apps.get(&app).filter(|_| ctx.model.apps.contains_key(&app)) else { return };
+    let subscribers = status.routes.as_ref().map(|table| &table.subscribers);
+    if subscribers.map_or(0, BTreeSet::len) == status.requests.ingresses.len() {
+        return;
+    }
+    let dropped = status
+        .requests
+        .ingresses
+        .iter()
+        .filter(|(node, ingress)| ingress.current && subscribers.is_none_or(|all| !all.contains(node)));
+    let sessions = dropped.filter_map(|(node, _)| Some((*node, ctx.state.node(*node)?.live_session()?.id)));
+    for (node, session) in sessions.collect::<Vec<_>>() {
+        subscribe(ctx, node, session, app);
+    }
 }
 
 /// Returns whether all replicas are known: no node that did not report yet can run others.

@@ -1,15 +1,16 @@
-//! A controller can start from an older copy of its state. It must never use the id of a replica again, however often that happens.
+//! A controller can start from an older copy of its state. It must never use the id of a replica or an app again, however often that happens.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_core::ids::{LogIndex, ReplicaId};
-use bellows_core::input::Input;
+use bellows_core::input::{Input, Request};
 use bellows_core::model::Model;
+use bellows_core::model::command::Outcome;
 use bellows_core::{Config, Core};
 use bellows_types::units::Millis;
 
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, resources};
+use crate::support::app::{app, apply, resources, route};
 
 const NODES: usize = 3;
 const ADDED: u32 = 3;
@@ -34,7 +35,7 @@ fn check(detected_by_the_controller: bool) {
         cluster.join(&format!("n{number}"), resources(16_000, 16_000), BTreeMap::new());
     }
     let copy = (cluster.core.applied(), cluster.core.model().clone());
-    let mut incarnations = BTreeSet::new();
+    let (mut incarnations, mut app_ids) = (BTreeSet::new(), BTreeSet::new());
     for round in 1..=3 {
         if round > 1 {
             let restored = detected_by_the_controller;
@@ -42,12 +43,14 @@ fn check(detected_by_the_controller: bool) {
         }
         assert!(cluster.core.is_ready());
         assert!(incarnations.insert(cluster.core.model().incarnation), "the incarnation was used before");
-        // The copy does not know the app, but its replicas still run and count.
-        cluster.request(apply(app("web", round * ADDED)));
+        // The copy does not know the app. Its earlier replicas run on as orphans.
+        cluster.request(apply(app("web", ADDED)));
+        assert!(app_ids.insert(cluster.app("web")), "the app's id was used before");
         cluster.run(Millis(5_000));
         let running: usize = cluster.agents.values().map(|agent| agent.replicas.len()).sum();
         assert_eq!(running, (round * ADDED) as usize);
         assert_eq!(replica_ids(&cluster).len(), running, "two replicas have the same id");
+        assert_eq!(cluster.core.view().cluster().expect("it leads").orphans().len(), round as usize - 1);
     }
 }
 
@@ -59,4 +62,30 @@ fn agents_prove_that_the_state_is_a_copy() {
 #[test]
 fn a_known_copy_starts_a_new_incarnation() {
     check(true);
+}
+
+#[test]
+fn an_ingress_gets_the_routes_of_an_adopted_app_without_subscribing_again() {
+    let mut cluster = TestCluster::new(Config::default());
+    let owner = cluster.join("owner", resources(16_000, 16_000), BTreeMap::new());
+    let ingress = cluster.join("ingress", resources(1, 1), BTreeMap::new());
+    let copy = (cluster.core.applied(), cluster.core.model().clone());
+    let mut spec = app("web", 1);
+    spec.traffic.routes.push(route("web.example"));
+    cluster.request(apply(spec));
+    let web = cluster.app("web");
+    cluster.hold(ingress, web, 0, 1);
+    cluster.run(Millis(2_000));
+    let declared = cluster.core.model().apps[&web].current.clone();
+    let agent = cluster.agents.get_mut(&owner).expect("it has joined");
+    agent.facts.specs = vec![(declared.digest, *declared.spec)];
+
+    // An agent forgets the routes of an earlier incarnation.
+    cluster.agents.get_mut(&ingress).expect("it has joined").routes.clear();
+    restore(&mut cluster, &copy, Config { restored: true, ..Config::default() });
+    let adopted = cluster.request(Request::AdoptOrphan { id: "app/default/web".to_owned() });
+    assert!(matches!(adopted, Some(Outcome::App { .. })), "{adopted:?}");
+    cluster.run(Millis(2_000));
+    let (_, replicas) = &cluster.agents[&ingress].routes[&web];
+    assert_eq!(replicas.values().filter(|replica| replica.ready).count(), 1);
 }

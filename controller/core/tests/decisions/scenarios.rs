@@ -7,7 +7,7 @@ use std::path::Path;
 
 use bellows_core::Config;
 use bellows_core::effect::Event;
-use bellows_core::ids::{AppId, Fence, NodeId, ReplicaId, RevisionNumber, SessionId, SpecDigest};
+use bellows_core::ids::{AppId, Fence, NodeId, ReplicaId, RevisionNumber, SessionId};
 use bellows_core::input::{AgentIdentity, ExitStatus, Input, Lifecycle, RejectionCause, ReplicaReport, Request};
 use bellows_core::model::command::NodeState;
 use bellows_core::view::settled::Settled;
@@ -213,7 +213,12 @@ impl Scenario {
     }
 
     fn connect_other(&mut self, node: NodeId, machine: String, fence: Fence) {
-        let agent = AgentIdentity { machine, boot: "boot-of-another".to_owned(), instance: "another".to_owned() };
+        let agent = AgentIdentity {
+            machine,
+            boot: "boot-of-another".to_owned(),
+            instance: "another".to_owned(),
+            name: String::new(),
+        };
         self.cluster.step(Input::Connecting { node, session: SessionId(9_999), agent, obeyed: fence.into() });
     }
 
@@ -293,8 +298,7 @@ impl Scenario {
         while let Some(word) = words.next() {
             set_field(&mut spec, word, || words.next().expect("a value follows"));
         }
-        let digest = SpecDigest([spec.image.len() as u8; 32]);
-        self.cluster.request(Request::Apply { spec: Box::new(spec), digest, expected: None });
+        self.cluster.request(Request::apply([spec]));
     }
 
     fn show(&mut self, what: &str) {

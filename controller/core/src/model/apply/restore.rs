@@ -16,7 +16,9 @@ const NODE_IDS_PER_INCARNATION: u32 = 10;
 /// Twenty restores. An agent that claims an absurd incarnation cannot use up the ids.
 const MAX_INCARNATION_STEP: u64 = 20_000;
 /// Revisions after an adopted one may have existed.
-const REVISIONS_AFTER_ADOPTED: u32 = 100_000;
+const REVISIONS_AFTER_ADOPTED: u32 = 50_000;
+/// Leaves room for the ids that follow, also after thousands of restores.
+const HIGHEST_SKIPPED: u32 = u32::MAX - u32::MAX / 16;
 
 impl Application<'_> {
     pub(super) fn skip_ids(&mut self, incarnation: u64) {
@@ -25,8 +27,7 @@ impl Application<'_> {
             return;
         }
         let (model, ids) = (&mut *self.model, step * IDS_PER_INCARNATION);
-        // Leaves room for the ids that follow, also after thousands of restores.
-        let skip = |last: u32| last.saturating_add(ids).min(u32::MAX - u32::MAX / 16).max(last);
+        let skip = |last: u32| last.saturating_add(ids).min(HIGHEST_SKIPPED).max(last);
         model.ids_skipped_for = incarnation;
         model.skipped_apps.push((AppId(model.last_app.0 + 1), AppId(skip(model.last_app.0))));
         model.last_app.0 = skip(model.last_app.0);
@@ -83,7 +84,14 @@ impl Application<'_> {
         }
         self.mark_given_out(*id);
         let first = self.revision(spec, digest, *number);
-        self.insert_app(*id, first, RevisionNumber(number.0.saturating_add(REVISIONS_AFTER_ADOPTED)))
+        self.insert_app(*id, first, self.skipped_after_adopted(*number))
+    }
+
+    /// Continues in this incarnation's range, because an earlier incarnation may have adopted and released the same app.
+    fn skipped_after_adopted(&self, adopted: RevisionNumber) -> RevisionNumber {
+        let own_range = self.model.ids_skipped_for.saturating_sub(1).saturating_mul(IDS_PER_INCARNATION.into());
+        let own_range = u32::try_from(own_range).unwrap_or(u32::MAX).min(HIGHEST_SKIPPED);
+        RevisionNumber(own_range.max(adopted.0.saturating_add(REVISIONS_AFTER_ADOPTED)))
     }
 
     fn mark_given_out(&mut self, app: AppId) {

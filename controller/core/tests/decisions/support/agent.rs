@@ -141,7 +141,12 @@ impl FakeAgent {
 
     pub fn identity(&self) -> AgentIdentity {
         let instance = format!("{}#{}", self.name, self.instance);
-        AgentIdentity { machine: self.machine.clone(), boot: self.facts.boot.clone(), instance }
+        AgentIdentity {
+            machine: self.machine.clone(),
+            boot: self.facts.boot.clone(),
+            instance,
+            name: self.name.clone(),
+        }
     }
 
     pub fn reboot(&mut self, now: Timestamp) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bellows_core::ids::SpecDigest;
 use bellows_core::input::Request;
 use bellows_types::app::{
     AppSpec, Autoscaling, DisconnectPolicy, Port, Protocol, ReplicaLimits, Route, Scale, ScalingPolicy, Spread,
@@ -60,6 +61,11 @@ pub fn route(host: &str) -> Route {
         max_body: None,
         timeouts: Default::default(),
     }
+}
+
+/// The digest of every spec with this image, so that a test can name a revision by its image.
+pub fn digest(image: &str) -> SpecDigest {
+    bellows_core::rules::spec_digest(&AppSpec { image: image.to_owned(), ..AppSpec::default() })
 }
 
 pub fn apply(spec: AppSpec) -> Request {

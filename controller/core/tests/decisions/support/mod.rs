@@ -51,7 +51,7 @@ const LATENCY: Millis = Millis(5);
 
 impl TestCluster {
     pub fn new(config: Config) -> Self {
-        Self::with_rules(config, Rules::default())
+        Self::with_rules(config, Rules { spec_digest: |spec| app::digest(&spec.image), ..Rules::default() })
     }
 
     pub fn with_rules(config: Config, rules: Rules) -> Self {
