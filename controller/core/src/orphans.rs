@@ -90,6 +90,13 @@ impl<'a> ClusterView<'a> {
         }
     }
 
+    /// Returns the keys of the volumes that would lose data with a node. Replaced data that expires anyway does not count.
+    pub fn stranded_with(&self, node: NodeId) -> BTreeSet<String> {
+        let files = self.state.volumes.all_files().filter(|(holder, _)| *holder == node).map(|(_, file)| file);
+        let kept = files.filter(|file| self.orphaned_file(node, file).is_some_and(|orphan| orphan.expires.is_none()));
+        self.model.volumes_on(node).chain(kept.map(|file| &file.label.key)).cloned().collect()
+    }
+
     fn orphaned_replicas(&self) -> Vec<Orphan<'a>> {
         let mut groups: BTreeMap<(AppId, Option<RevisionNumber>), Vec<&Replica>> = BTreeMap::new();
         for replica in self.state.replicas.iter().filter(|replica| self.is_unrecorded(replica)) {
@@ -165,6 +172,9 @@ impl<'a> ClusterView<'a> {
             (_, VolumeFileState::Staged) => (OrphanKind::Volume, "data that a move or a restore has received"),
             (Some(recorded), _) if generation < recorded => {
                 (OrphanKind::Replaced, "replaced data, which may have writes that the volume lacks")
+            }
+            (Some(_), VolumeFileState::SetAside) if record.is_some_and(|record| record.file(key) == file) => {
+                (OrphanKind::Replaced, "the recorded data, which a later move or restore has replaced")
             }
             (Some(_), _) => (OrphanKind::Volume, "other data than the volume's"),
             (None, _) => (OrphanKind::Volume, "data of a volume that is not recorded"),

@@ -9,7 +9,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::admission::{Admission, AdmissionContext, AdmittedAction, admit};
+use crate::admission::{AdmissionContext, AdmittedAction, AdmittedRequest, admit};
 use crate::autoscale;
 use crate::context::LeaderContext;
 use crate::effect::Effect;
@@ -249,7 +249,7 @@ impl Core {
     }
 
     /// Returns what a request would do now. Changes nothing.
-    pub fn preview(&self, requester: &Requester, key: &str, request: Request) -> Result<Admission, Refusal> {
+    pub fn preview(&self, requester: &Requester, key: &str, request: Request) -> Result<AdmittedRequest, Refusal> {
         let not_leading = || Refusal::Conflict("this controller has just lost its leadership; retry".to_owned());
         let view = self.view().cluster().ok_or_else(not_leading)?;
         let permitted = if self.model.group.version > 0 { &self.model.group.permitted } else { &self.config.permitted };

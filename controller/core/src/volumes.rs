@@ -181,7 +181,18 @@ impl<'a> ClusterView<'a> {
         let file = self.recorded_file(key);
         let of_file = || file?.problem.as_ref().map(|problem| format!("volume {key}: {problem}"));
         let of_step = || self.state.volumes.error(key).map(|error| format!("volume {key}: {error}"));
-        self.lost_data(key, record).or_else(of_file).or_else(of_step).or_else(|| nearly_full(key, file?.usage?))
+        let of_node = || {
+            let node = self.is_gone(record.node).then(|| self.node_name(record.node))?;
+            let volume = key_in_command(key);
+            Some(format!(
+                "volume {key} is on {node}, which is lost; wait for it, or run `bellows volume restore {volume} FILE`"
+            ))
+        };
+        self.lost_data(key, record)
+            .or_else(of_node)
+            .or_else(of_file)
+            .or_else(of_step)
+            .or_else(|| nearly_full(key, file?.usage?))
     }
 }
 

@@ -6,12 +6,12 @@ use bellows_types::capability::ROUTE_TIMEOUTS;
 use bellows_types::{AppSpec, Bytes, Generation};
 
 use super::nodes_for_volumes::VolumePlanner;
-use super::{Admission, AdmissionContext, AdmittedAction, AdmittedApp, require_feature_level};
+use super::{AdmissionContext, AdmittedAction, AdmittedApp, AdmittedRequest, require_feature_level};
 use crate::context::ClusterView;
 use crate::model::checks::check_fields;
 use crate::model::command::{AppDeclaration, Change, Outcome, Refusal};
 use crate::model::permitted::ForbiddenOption;
-use crate::model::volumes::{VolumeRecord, volume_keys};
+use crate::model::volumes::{VolumeRecord, key_in_command, volume_keys};
 use crate::model::{App, object_key, with_tenant_flag};
 use crate::request::AppRequest;
 use crate::rules::fingerprint;
@@ -23,7 +23,7 @@ pub(super) fn apply(
     ctx: &AdmissionContext<'_>,
     apps: Vec<AppRequest>,
     unfit_secrets: &BTreeSet<u32>,
-) -> Result<Admission, Refusal> {
+) -> Result<AdmittedRequest, Refusal> {
     let count = apps.len();
     let mut names = BTreeSet::new();
     if let Some(twice) = apps.iter().map(|app| &app.spec).find(|spec| !names.insert((&spec.tenant, &spec.name))) {
@@ -39,7 +39,11 @@ pub(super) fn apply(
 }
 
 /// Restarts an app, or returns to a revision. Both keep a number of replicas that `bellows scale` has set.
-pub(super) fn revise(ctx: &AdmissionContext<'_>, app: &App, roll_back_to: Option<u32>) -> Result<Admission, Refusal> {
+pub(super) fn revise(
+    ctx: &AdmissionContext<'_>,
+    app: &App,
+    roll_back_to: Option<u32>,
+) -> Result<AdmittedRequest, Refusal> {
     let (history, current) = (app.history(), &*app.current.spec);
     let spec = match roll_back_to {
         None => Some(AppSpec { restarts: current.restarts + 1, ..current.clone() }),
@@ -57,6 +61,12 @@ pub(super) fn revise(ctx: &AdmissionContext<'_>, app: &App, roll_back_to: Option
         ))
     })?;
     check_permitted(ctx, &spec)?;
+    if let Some(key) = volume_keys(&spec).find(|key| !ctx.view.model.volumes.contains_key(key)) {
+        return Err(Refusal::Conflict(format!(
+            "that revision uses volume {key}, which no longer exists; run `bellows volume restore {} FILE` first, or apply a file to get an empty one",
+            key_in_command(&key)
+        )));
+    }
     let declared = declaration(&ctx.view, app.with_wanted(spec), Some(app.generation));
     release(ctx, vec![declared], revise_fingerprint(&current.tenant, name, roll_back_to))
 }
@@ -111,7 +121,11 @@ pub(super) fn check_permitted(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Res
     )))
 }
 
-fn release(ctx: &AdmissionContext<'_>, mut apps: Vec<AppDeclaration>, fingerprint: u64) -> Result<Admission, Refusal> {
+fn release(
+    ctx: &AdmissionContext<'_>,
+    mut apps: Vec<AppDeclaration>,
+    fingerprint: u64,
+) -> Result<AdmittedRequest, Refusal> {
     let (view, model) = (&ctx.view, ctx.view.model);
     let is_changed = |app: &AppDeclaration| {
         let has_volumes = volume_keys(&app.spec).all(|key| model.volumes.contains_key(&key));
@@ -121,7 +135,7 @@ fn release(ctx: &AdmissionContext<'_>, mut apps: Vec<AppDeclaration>, fingerprin
         |app: &AppDeclaration| AdmittedApp { spec: *app.spec.clone(), changed: is_changed(app), notices: Vec::new() };
     let mut admitted: Vec<AdmittedApp> = apps.iter().map(admit).collect();
     if let Some(outcome) = earlier_outcome(ctx, &apps, fingerprint) {
-        return Ok(Admission { apps: admitted, ..AdmittedAction::Answer(outcome).into() });
+        return Ok(AdmittedRequest { apps: admitted, ..AdmittedAction::Answer(outcome).into() });
     }
     let mut planner = VolumePlanner::new(*view);
     for app in admitted.iter_mut().filter(|app| app.changed) {
@@ -144,7 +158,7 @@ fn release(ctx: &AdmissionContext<'_>, mut apps: Vec<AppDeclaration>, fingerprin
         true => AdmittedAction::Answer(unchanged.unwrap_or(Outcome::Apps { changed: Vec::new() })),
         false => AdmittedAction::Propose(changes(view, apps, new_volumes, fingerprint)),
     };
-    Ok(Admission { apps: admitted, ..action.into() })
+    Ok(AdmittedRequest { apps: admitted, ..action.into() })
 }
 
 fn earlier_outcome(ctx: &AdmissionContext<'_>, apps: &[AppDeclaration], fingerprint: u64) -> Option<Outcome> {

@@ -32,7 +32,7 @@ pub struct AdmissionContext<'a> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Admission {
+pub struct AdmittedRequest {
     pub action: AdmittedAction,
     /// What the operator should know.
     pub notices: Vec<String>,
@@ -59,25 +59,25 @@ pub struct AdmittedApp {
     pub notices: Vec<String>,
 }
 
-impl From<AdmittedAction> for Admission {
+impl From<AdmittedAction> for AdmittedRequest {
     fn from(action: AdmittedAction) -> Self {
         Self { action, notices: Vec::new(), apps: Vec::new() }
     }
 }
 
-impl From<Change> for Admission {
+impl From<Change> for AdmittedRequest {
     fn from(change: Change) -> Self {
         AdmittedAction::Propose(vec![change]).into()
     }
 }
 
-impl From<OperationStart> for Admission {
+impl From<OperationStart> for AdmittedRequest {
     fn from(start: OperationStart) -> Self {
         Change::StartOperation(Box::new(start)).into()
     }
 }
 
-pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<Admission, Refusal> {
+pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedRequest, Refusal> {
     check_requester(ctx.requester, &request)?;
     if let Some(outcome) = earlier_outcome(ctx, &request) {
         return Ok(AdmittedAction::Answer(outcome).into());
@@ -114,7 +114,7 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<Admission, 
         Request::RotateKey => start(view, Work::KeyRotation).into(),
         Request::MoveVolume { key, node } => {
             let start = transfers::plan_move(view, &key, find_optional_node(model, node)?)?;
-            start.map_or(AdmittedAction::Answer(Outcome::Done).into(), Admission::from)
+            start.map_or(AdmittedAction::Answer(Outcome::Done).into(), AdmittedRequest::from)
         }
         Request::RestoreVolume { key, node, size, upload } => {
             transfers::plan_restore(view, &key, find_optional_node(model, node)?, size, upload)?.into()

@@ -140,7 +140,7 @@ impl<'a> VolumePlanner<'a> {
         let room = disk.room - *promised;
         if room < bytes {
             return Err(format!(
-                "it needs {bytes}, but the disk of {name} has room for {} MiB; lower the size, or make room",
+                "it needs {bytes}, but the disk of {name} has room for {} MiB besides the part that stays free; make room, or choose another size or node",
                 room.0 >> 20
             ));
         }

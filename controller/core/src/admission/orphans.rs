@@ -8,7 +8,7 @@ use bellows_types::{AppSpec, NodeId};
 
 use super::apps::{check_permitted, declaration};
 use super::transfers::{plan_adoption, require_connected, require_unused};
-use super::{Admission, AdmissionContext, AdmittedAction};
+use super::{AdmissionContext, AdmittedAction, AdmittedRequest};
 use crate::context::ClusterView;
 use crate::model::command::{AdoptedRevision, Change, Refusal};
 use crate::model::object_key;
@@ -16,7 +16,7 @@ use crate::model::volumes::{VolumeRecord, key_in_command, volume_keys};
 use crate::orphans::{Orphan, OrphanKind, OrphanSubject};
 use crate::state::replica::Replica;
 
-pub(super) fn adopt(ctx: &AdmissionContext<'_>, orphan: &Orphan<'_>) -> Result<Admission, Refusal> {
+pub(super) fn adopt(ctx: &AdmissionContext<'_>, orphan: &Orphan<'_>) -> Result<AdmittedRequest, Refusal> {
     let (view, id) = (&ctx.view, &orphan.id);
     match orphan.subject {
         OrphanSubject::Replicas { spec: None, .. } => Err(Refusal::Conflict(format!(
@@ -36,7 +36,7 @@ pub(super) fn adopt(ctx: &AdmissionContext<'_>, orphan: &Orphan<'_>) -> Result<A
                 let volumes = BTreeMap::from([(file.label.key.clone(), record)]);
                 view.model.check_adoption(None, &volumes).map(|()| Change::Adopt { revision: None, volumes }.into())
             }
-            None => plan_adoption(view, node, file).map(Admission::from),
+            None => plan_adoption(view, node, file).map(AdmittedRequest::from),
         },
         OrphanSubject::Node(node) => {
             view.model.check_node_adoption(node).map(|()| Change::AdoptNode(node.clone()).into())
@@ -58,7 +58,7 @@ fn adopt_revision(
     newest: &Replica,
     spec: &AppSpec,
     running: usize,
-) -> Result<Admission, Refusal> {
+) -> Result<AdmittedRequest, Refusal> {
     let view = &ctx.view;
     check_permitted(ctx, spec)?;
     let mut spec = spec.clone();
@@ -74,7 +74,7 @@ fn adopt_revision(
     let revision =
         AdoptedRevision { app: newest.app, number: newest.revision, declaration: declaration(view, spec, None) };
     view.model.check_adoption(Some(&revision), &volumes)?;
-    Ok(Admission { notices, ..Change::Adopt { revision: Some(revision), volumes }.into() })
+    Ok(AdmittedRequest { notices, ..Change::Adopt { revision: Some(revision), volumes }.into() })
 }
 
 /// Running replicas have their image and secrets, but new ones need them from the cluster.
@@ -97,7 +97,7 @@ fn missing_parts(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
     image.into_iter().chain(lost).collect()
 }
 
-pub(super) fn remove(view: &ClusterView<'_>, orphan: &Orphan<'_>) -> Result<Admission, Refusal> {
+pub(super) fn remove(view: &ClusterView<'_>, orphan: &Orphan<'_>) -> Result<AdmittedRequest, Refusal> {
     match orphan.subject {
         OrphanSubject::Replicas { ref all, .. } => {
             Ok(AdmittedAction::StopReplicas(all.iter().map(|replica| replica.id).collect()).into())
@@ -106,6 +106,7 @@ pub(super) fn remove(view: &ClusterView<'_>, orphan: &Orphan<'_>) -> Result<Admi
         OrphanSubject::File(node, file) => {
             view.model.require_unlocked(&file.label.key)?;
             require_connected(view, node)?;
+            require_other_data(view, &file.label.key, &orphan.id)?;
             if file.state == VolumeFileState::Active {
                 require_unused(view, &file.label.key, node)?;
             }
@@ -115,8 +116,26 @@ pub(super) fn remove(view: &ClusterView<'_>, orphan: &Orphan<'_>) -> Result<Admi
     }
 }
 
+/// While a volume's own data is out of reach, older data may be all that is left.
+fn require_other_data(view: &ClusterView<'_>, key: &str, id: &str) -> Result<(), Refusal> {
+    let Some(record) = view.model.volumes.get(key) else { return Ok(()) };
+    let has_data = view
+        .state
+        .volumes
+        .active_files(key)
+        .any(|(node, file)| view.is_connected(node) && file.label.generation >= record.generation);
+    let is_unreported = view.is_connected(record.node) && view.state.volumes.disk(record.node).is_none();
+    match has_data || is_unreported {
+        true => Ok(()),
+        false => Err(Refusal::Conflict(format!(
+            "the data of volume {key} on {} is out of reach, so this may be the only data. Wait for that node, run `bellows orphan adopt {id}`, or restore or remove the volume first",
+            view.node_name(record.node)
+        ))),
+    }
+}
+
 /// Returns to the recorded data. The newer data is set aside, because it has the latest writes.
-fn undo_move(view: &ClusterView<'_>, key: &str, id: &str) -> Result<Admission, Refusal> {
+fn undo_move(view: &ClusterView<'_>, key: &str, id: &str) -> Result<AdmittedRequest, Refusal> {
     let record = view.model.volumes.get(key).ok_or_else(|| Refusal::unknown_volume(key))?;
     let Some(recorded) = view.state.volumes.file(key, record.node, record.generation) else {
         let (node, volume) = (view.node_name(record.node), key_in_command(key));
@@ -124,5 +143,5 @@ fn undo_move(view: &ClusterView<'_>, key: &str, id: &str) -> Result<Admission, R
             "{node} does not report the recorded data of volume {key}, so this may be the only data. Run `bellows orphan adopt {id}`, or `bellows volume restore {volume} FILE`"
         )));
     };
-    plan_adoption(view, record.node, recorded).map(Admission::from)
+    plan_adoption(view, record.node, recorded).map(AdmittedRequest::from)
 }

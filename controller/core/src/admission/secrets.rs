@@ -1,6 +1,6 @@
 //! Admits changes of secrets. The caller has sealed the value, so the core never sees it.
 
-use super::{Admission, AdmittedAction, require_feature_level, start};
+use super::{AdmittedAction, AdmittedRequest, require_feature_level, start};
 use crate::context::ClusterView;
 use crate::model::command::{Change, OperationStart, Outcome, Refusal};
 use crate::model::operations::Work;
@@ -12,7 +12,7 @@ pub(super) fn set(
     key: String,
     value: Option<SealedSecret>,
     fits_variable: bool,
-) -> Result<Admission, Refusal> {
+) -> Result<AdmittedRequest, Refusal> {
     let name = split_key(&key).1;
     let wants_variable =
         |app: &&App| app.current.spec.mounts.secrets.iter().any(|mount| mount.name == name && !mount.env.is_empty());

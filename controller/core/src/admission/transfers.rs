@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellows_types::volume::HeldVolume;
+use bellows_types::volume::{HeldVolume, VolumeFileState};
 use bellows_types::{AppSpec, Bytes, Millis, NodeId, Timestamp};
 
 use super::nodes_for_volumes::VolumePlanner;
@@ -84,18 +84,43 @@ pub(super) fn plan_restore(
     Ok(transfer(view, TransferSource::Upload(upload), to, [(key.to_owned(), next)].into()))
 }
 
-/// Makes a file the volume's data under a new generation.
+/// Makes a file the volume's data under a new generation. Other volumes of its app that have left the node return with it, because
+/// an app needs all its volumes on one node, and their data belongs together.
 pub(super) fn plan_adoption(
     view: &ClusterView<'_>,
     node: NodeId,
     file: &HeldVolume,
 ) -> Result<OperationStart, Refusal> {
-    let (key, generation) = (&file.label.key, file.label.generation);
-    check_replaceable(view, key)?;
-    require_connected(view, node)?;
-    let id = view.model.volumes.get(key).map_or(file.label.id, |record| record.id);
-    let next = VolumeRecord { id, node, size: file.size, adopted_from: Some(generation), ..VolumeRecord::default() };
-    Ok(transfer(view, TransferSource::File(generation), node, [(key.clone(), next)].into()))
+    let (own, name) = (&file.label.key, view.node_name(node));
+    if !view.is_connected(node) {
+        return Err(Refusal::Conflict(format!("{name} has that data and is not connected; start its agent")));
+    }
+    let (mut files, mut warnings) = (vec![file], Vec::new());
+    for (key, record) in with_others_of_app(view, own).iter().filter(|(key, record)| *key != own && record.node != node)
+    {
+        let here = view
+            .state
+            .volumes
+            .files(key)
+            .filter(|(holder, held)| *holder == node && held.state != VolumeFileState::Staged);
+        let newest = here.map(|(_, held)| held).max_by_key(|held| held.label.generation);
+        files.extend(newest);
+        warnings.push(match newest {
+            Some(held) => format!("the app's volume {key} also returns to its data on {name}, generation {}", held.label.generation),
+            None => format!("{name} has no data of the app's volume {key}; the app stays stopped until that has moved there from {}", view.node_name(record.node)),
+        });
+    }
+    let mut volumes = BTreeMap::new();
+    for HeldVolume { label, size, .. } in files {
+        check_replaceable(view, &label.key)?;
+        let id = view.model.volumes.get(&label.key).map_or(label.id, |record| record.id);
+        let next =
+            VolumeRecord { id, node, size: *size, adopted_from: Some(label.generation), ..VolumeRecord::default() };
+        volumes.insert(label.key.clone(), next);
+    }
+    let mut start = transfer(view, TransferSource::File(file.label.generation), node, volumes);
+    warnings.extend(start.warning.take());
+    Ok(OperationStart { warning: (!warnings.is_empty()).then(|| warnings.join("; ")), ..start })
 }
 
 pub(super) fn drain(view: &ClusterView<'_>, node: NodeId, deadline: Timestamp) -> Result<OperationStart, Refusal> {
@@ -211,7 +236,14 @@ fn check_source(view: &ClusterView<'_>, key: &str, record: &VolumeRecord) -> Res
         }
         Err(problem) => problem,
         Ok(()) if !record.is_created() || view.recorded_file(key).is_none() => {
-            "it is not ready yet; retry in a moment".to_owned()
+            let stuck = |error| {
+                format!("its node has not created it ({error}); make room there, or remove the app and the volume")
+            };
+            view.state
+                .volumes
+                .error(key)
+                .filter(|_| !record.is_created())
+                .map_or_else(|| "it is not ready yet; retry in a moment".to_owned(), stuck)
         }
         Ok(()) => return Ok(()),
     };

@@ -60,7 +60,7 @@ pub enum TransferSource {
     Nodes,
     /// A restore: the client's upload with this number.
     Upload(u64),
-    /// An adoption: the file with this generation on the target.
+    /// An adoption: the file with this generation on the target, and those of the app's other volumes.
     File(VolumeGeneration),
 }
 

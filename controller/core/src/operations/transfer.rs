@@ -95,7 +95,8 @@ fn source_problem(view: &ClusterView<'_>, transfer: &Transfer, key: &str) -> Opt
     match transfer.source {
         TransferSource::Nodes => view.lost_data(key, view.model.volumes.get(key)?),
         TransferSource::Upload(_) => None,
-        TransferSource::File(generation) => {
+        TransferSource::File(_) => {
+            let generation = transfer.volumes.get(key)?.adopted_from?;
             let is_gone = view.state.volumes.file(key, transfer.to, generation).is_none();
             is_gone.then(|| format!("{} no longer has generation {generation}", view.node_name(transfer.to)))
         }

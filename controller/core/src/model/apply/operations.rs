@@ -79,7 +79,7 @@ impl Application<'_> {
             if let Some(before) = before.filter(|before| before.is_created() && !transfer.keep_replaced) {
                 self.model.replaced.insert(before.file(key), self.command.at + REPLACED_DATA_KEPT);
             }
-            if let TransferSource::File(generation) = transfer.source {
+            if let Some(generation) = record.adopted_from {
                 self.model.replaced.remove(&VolumeFile { key: key.clone(), node: transfer.to, generation });
             }
             let verb = if transfer.source == TransferSource::Nodes { "moved" } else { "restored" };
