@@ -53,8 +53,8 @@ pub(crate) enum VolumeError {
     #[error("it cannot be mounted ({cause}); run `e2fsck -f {path}` on the node, or `bellows volume restore`")]
     Unmountable { path: PathBuf, cause: io::Error },
     #[error(
-        "it cannot grow while it is mounted, because the agent lacks the capability CAP_SYS_RESOURCE; it grows when a replica starts \
-         after all others have stopped"
+        "it cannot grow while it is mounted, because the agent lacks the capability CAP_SYS_RESOURCE; it grows at `bellows restart`, \
+         or with `shared: true` after all replicas have stopped"
     )]
     OnlineGrowthDenied,
 }

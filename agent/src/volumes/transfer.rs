@@ -33,7 +33,7 @@ struct BackupHold<'a, O: BackupOutput> {
 
 enum StillContent {
     Frozen(FrozenVolume),
-    /// A damaged volume may not mount, and needs a backup all the more.
+    /// For a node that cannot mount it, such as one without a free loop device.
     Unmounted(UnmountedVolume),
 }
 
@@ -53,13 +53,22 @@ impl<O: BackupOutput> Drop for FreezeNotice<'_, O> {
 }
 
 impl StillContent {
-    fn of(path: &Path, is_used: bool) -> io::Result<Self> {
+    /// Refuses a file system with errors: its backup could not be restored, and might replace a good one.
+    fn of(path: &Path, is_used: bool) -> Result<Self, VolumeError> {
+        if has_errors(path)? {
+            if is_used {
+                return Err(VolumeError::ErrorsWhileMounted);
+            }
+            UnmountedVolume::lock(path).map_err(failed_to("check", path))?.repair().map_err(unrepairable(path))?;
+        }
         match OpenVolume::open(path).and_then(OpenVolume::freeze) {
             Err(error) if !is_used => {
-                tracing::warn!(path = %path.display(), %error, "cannot mount and freeze a volume; its file is backed up as it is");
-                UnmountedVolume::lock(path).map(Self::Unmounted)
+                tracing::warn!(path = %path.display(), %error, "cannot mount and freeze a volume; its file is checked and backed up");
+                let volume = UnmountedVolume::lock(path).map_err(failed_to("check", path))?;
+                volume.check().map_err(unrepairable(path))?;
+                Ok(Self::Unmounted(volume))
             }
-            frozen => frozen.map(Self::Frozen),
+            frozen => frozen.map(Self::Frozen).map_err(failed_to("freeze", path)),
         }
     }
 
@@ -84,6 +93,9 @@ impl VolumeStore {
         let file = &listing.files[listing.rules().to_send(label.generation).map_err(VolumeError::Refused)?];
         let path = &self.path(&file.label, file.state);
         let volume = UnmountedVolume::lock(path).map_err(failed_to("read", path))?;
+        if has_errors(path)? {
+            volume.repair().map_err(unrepairable(path))?;
+        }
         let ranges = &volume.used_ranges().map_err(failed_to("read", path))?;
         let mut writer = StreamWriter::new(StreamFormat::Move, length(path)?, output, cancellation)?;
         UsedData { file: volume.file(), path, ranges, cancellation }
@@ -107,7 +119,7 @@ impl VolumeStore {
         let path = &self.path(&active, VolumeFileState::Active);
         let mut writer = StreamWriter::new(StreamFormat::Backup, length(path)?, output.writer(), cancellation)?;
         let notice = FreezeNotice::new(output);
-        let content = StillContent::of(path, is_used).map_err(failed_to("freeze", path))?;
+        let content = StillContent::of(path, is_used)?;
         let hold = BackupHold { content, _notice: notice, _lock: lock };
         let (file, ranges) = hold.content.used().map_err(failed_to("read", path))?;
         let data = UsedData { file, path, ranges: &ranges, cancellation };
@@ -229,4 +241,12 @@ impl VolumeStore {
 
 fn length(path: &Path) -> Result<u64, VolumeError> {
     path.metadata().map(|file| file.len()).map_err(failed_to("read", path))
+}
+
+fn has_errors(path: &Path) -> Result<bool, VolumeError> {
+    volume::inspect(path).map(|health| health.has_errors).map_err(failed_to("read", path))
+}
+
+fn unrepairable(path: &Path) -> impl FnOnce(io::Error) -> VolumeError {
+    |cause| VolumeError::Unrepairable { path: path.to_owned(), cause }
 }

@@ -1,7 +1,7 @@
 //! One replica as an ingress sees it: its load, its share while it is new, its failures.
 
 use super::balancer::DeclineReason;
-use super::eligibility::ReplicaOrigin;
+use super::eligibility::BackendOrigin;
 use super::route_table::RoutedApp;
 use super::update::Owner;
 use crate::ids::ReplicaId;
@@ -30,7 +30,7 @@ pub struct Backend {
     /// Only known for local replicas, like `address`.
     pub attempt: u32,
     pub address: String,
-    pub(super) origin: Option<ReplicaOrigin>,
+    pub(super) origin: Option<BackendOrigin>,
     /// It belongs to another app, or has outdated data.
     pub(super) excluded: bool,
     pub(super) ready: bool,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::backend::Backend;
 use super::balance::choose;
-use super::eligibility::ReplicaOrigin;
+use super::eligibility::BackendOrigin;
 use super::hold::{HoldQueue, Ticket, Unavailable};
 use super::route_table::RoutedApp;
 use super::update::{BackendUpdate, LocalReplica, Owner, RoutedReplica, TrafficPolicy};
@@ -248,7 +248,7 @@ impl AppBalancer {
         backend.owner = Owner::Local;
         (backend.attempt, backend.address) = (replica.attempt, replica.address);
         backend.trial = replica.trial;
-        backend.origin = Some(ReplicaOrigin::Local(replica.origin));
+        backend.origin = Some(BackendOrigin::Local(replica.origin));
         backend.check_origin(self.app.as_deref());
         backend.set_state(now, replica.ready, replica.parked);
         self.dequeue(now)
@@ -347,7 +347,7 @@ impl AppBalancer {
             let backend = self.backends.entry(replica.replica).or_insert_with(new);
             if backend.owner != Owner::Local {
                 backend.owner = replica.owner;
-                backend.origin = Some(ReplicaOrigin::Remote(replica.node));
+                backend.origin = Some(BackendOrigin::Remote(replica.node));
                 backend.check_origin(self.app.as_deref());
                 backend.set_state(now, replica.ready, replica.parked);
             }

@@ -28,7 +28,7 @@ pub struct LocalOrigin {
 
 /// What an ingress knows about the data behind a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum ReplicaOrigin {
+pub(super) enum BackendOrigin {
     Local(LocalOrigin),
     Remote(NodeId),
 }
@@ -61,10 +61,10 @@ impl RoutedApp {
         merged
     }
 
-    pub(super) fn may_use(&self, origin: &ReplicaOrigin) -> bool {
+    pub(super) fn may_use(&self, origin: &BackendOrigin) -> bool {
         match origin {
-            ReplicaOrigin::Local(local) => self.owns(local) && !self.has_newer_data_than(local),
-            ReplicaOrigin::Remote(node) => self.volumes.node.is_none_or(|with_data| with_data == *node),
+            BackendOrigin::Local(local) => self.owns(local) && !self.has_newer_data_than(local),
+            BackendOrigin::Remote(node) => self.volumes.node.is_none_or(|with_data| with_data == *node),
         }
     }
 
