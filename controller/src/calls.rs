@@ -100,10 +100,10 @@ impl CallHub {
         state.last_id += 1;
         let id = state.last_id;
         let not_connected =
-            || Status::unavailable(format!("the agent of node {node} is not connected; check that it is running"));
+            || Status::unavailable("the node's agent is not connected; check that it is running (`bellows nodes`)");
         let agent = state.agents.get_mut(&node).ok_or_else(not_connected)?;
         if agent.open.len() >= MAX_CALLS {
-            let text = format!("the agent of node {node} already has {MAX_CALLS} open calls; end some, or retry later");
+            let text = format!("the node's agent already has {MAX_CALLS} open calls; end some, or retry later");
             return Err(Status::resource_exhausted(text));
         }
         agent.calls.send(Ok(proto::Call { id, body: Some(body) })).map_err(|_| not_connected())?;
@@ -229,10 +229,9 @@ impl Stream for OpenCall {
                 self.confirm(&reply);
                 Some(Ok(reply))
             }
-            None => Some(Err(Status::unavailable(format!(
-                "the answer of node {} is incomplete: its agent disconnected, or the client read too slowly",
-                self.input.node,
-            )))),
+            None => Some(Err(Status::unavailable(
+                "the node's answer is incomplete: its agent disconnected, or the client read too slowly",
+            ))),
         })
     }
 }

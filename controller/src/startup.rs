@@ -68,10 +68,7 @@ impl ControllerParts {
         let (member, writer) = open_log(state_dir, identity.id, config)?;
         let (cluster, leadership_id) = (config.cluster.clone(), rand::random::<u64>().max(1));
         let telemetry = Arc::new(Telemetry::new());
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "the core runs one task at a time for each volume and each operation"
-        )]
+        #[expect(clippy::disallowed_methods, reason = "the core runs one task for each volume and operation")]
         let (task_sender, tasks) = mpsc::unbounded_channel();
         let parts = DriverParts {
             core: CoreConfig {

@@ -218,12 +218,14 @@ impl Operator for OperatorService {
     async fn remove_node(&self, request: Request<proto::RemoveNodeRequest>) -> Answer<proto::NodeChanged> {
         let message = request.get_ref().clone();
         let name = check_name("node", message.node)?;
-        let change = Change::RemoveNode { node: name.clone() };
+        // Before the removal, after which the leader forgets the node's files.
+        let removed = self.0.node_with_volumes(name.clone()).await?;
+        let change = Change::RemoveNode { node: name };
         match message.dry_run {
             true => drop(self.0.preview(&caller(&request)?.name(), "", change).await?),
             false => drop(self.change(&request, &message.idempotency_key, change).await?),
         }
-        self.0.node_with_volumes(name).await.map(Response::new)
+        Ok(Response::new(removed))
     }
 
     async fn missing_blobs(&self, request: Request<proto::MissingBlobsRequest>) -> Answer<proto::MissingBlobsResponse> {
@@ -334,7 +336,7 @@ impl Operator for OperatorService {
     }
 
     async fn rotate_key(&self, request: Request<proto::RotateKeyRequest>) -> Answer<proto::RotateKeyResponse> {
-        let outcome = self.change(&request, "", Change::RotateKey).await?;
+        let outcome = self.change(&request, &request.get_ref().idempotency_key, Change::RotateKey).await?;
         let Outcome::Operation { id } = outcome else { return Err(unexpected(&outcome)) };
         self.0.await_operation(id, OperationPhase::has_ended).await?;
         let secrets = self.0.driver.read(|core| core.model().sealed_secrets().len()).await?;

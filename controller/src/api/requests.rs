@@ -1,6 +1,6 @@
 //! Passes an operator's request to the core's admission.
 
-use bellows_core::admission::Admission;
+use bellows_core::admission::AdmittedRequest;
 use bellows_core::input::{Request, Requester};
 use bellows_core::model::command::Outcome;
 use bellows_types::wire::check_text;
@@ -20,7 +20,7 @@ impl Services {
     }
 
     /// Runs the checks of [`Self::request`], and returns what it would do.
-    pub(super) async fn preview(&self, by: &str, key: &str, request: Request) -> Result<Admission, Status> {
+    pub(super) async fn preview(&self, by: &str, key: &str, request: Request) -> Result<AdmittedRequest, Status> {
         check_text("idempotency_key", key, MAX_KEY_BYTES)?;
         let (by, key) = (Requester::Operator(by.to_owned()), key.to_owned());
         self.driver.query(|reply| Query::Preview { by, key, request, reply }).await

@@ -69,16 +69,13 @@ impl Services {
         }
     }
 
-    /// Returns the id of a node, also after its removal, and the volumes that are recorded there.
+    /// Returns the id of a node, also after its removal, and the volumes that have data there.
     pub(super) async fn node_with_volumes(&self, name: String) -> Result<NodeChanged, Status> {
         let read = move |core: &Core| {
             let node =
                 core.view().find_node(&name).or_else(|| core.view().find_removed_node(&name)).unwrap_or_default();
-            NodeChanged {
-                id: node.0,
-                operation: None,
-                stranded_volumes: core.model().volumes_on(node).cloned().collect(),
-            }
+            let stranded = core.view().cluster().map(|view| view.stranded_with(node));
+            NodeChanged { id: node.0, operation: None, stranded_volumes: stranded.into_iter().flatten().collect() }
         };
         self.driver.read(read).await
     }
@@ -99,7 +96,8 @@ impl Services {
             .map_err(|refusal| status_of_refusal(&refusal))?;
         let call = self.calls.open(node, CallBody::Volume(label.call(VolumeOperation::Export, Bytes(0))));
         // Another controller would not reach the node either.
-        call.map(data_of).map_err(|status| Status::failed_precondition(status.message()))
+        let failed = |status: Status| Status::failed_precondition(status.message());
+        Ok(Box::pin(data_of(call.map_err(failed)?).map_err(failed)))
     }
 
     pub(super) async fn move_volume(&self, by: &str, target: VolumeTarget) -> Result<VolumeList, Status> {
@@ -128,6 +126,7 @@ impl Services {
                 "the backup is damaged, or not from `bellows volume backup`; nothing was changed",
             )
         })?;
+        let backup = backup.map_err(|status| Status::aborted(format!("the upload broke off ({})", status.message())));
         let upload = self.uploads.offer(Box::pin(tokio_stream::once(Ok(beginning)).chain(backup)));
         let outcome = self
             .request(by, "", Request::RestoreVolume { key: key.clone(), node, size, upload: upload.number })

@@ -1,6 +1,9 @@
 //! Commands in the Raft log.
 
-use bellows_core::model::command::{Change, Command, Decision, NodeState, Outcome};
+use std::collections::BTreeMap;
+
+use bellows_core::model::command::{AdoptedRevision, Change, Command, Decision, NodeState, Outcome};
+use bellows_core::model::group::GroupState;
 use bellows_core::model::volumes::VolumeRecord;
 use bellows_core::model::{SealedSecret, TerminatedReplica};
 use bellows_proto::log as wire;
@@ -57,11 +60,7 @@ fn change_to_log(change: &Change) -> wire::command::Change {
             name: name.clone(),
             expected_generation: generation_to_log(*expected),
         }),
-        Change::RecordWanted { wanted } => {
-            let counts = wanted.iter().map(|(app, decision)| (app.0, decision.replicas)).collect();
-            let decided = wanted.iter().map(|(app, decision)| (app.0, decision_to_log(decision))).collect();
-            Wire::RecordWanted(wire::RecordWanted { wanted: counts, decided })
-        }
+        Change::RecordWanted { wanted } => Wire::RecordWanted(wanted_to_log(wanted)),
         Change::RecordGood { app, revision } => Wire::RecordGood(wire::RecordGood { app: app.0, revision: revision.0 }),
         Change::RollBack { app, revision } => Wire::RollBack(wire::RollBack { app: app.0, revision: revision.0 }),
         Change::JoinNode { name, machine, labels } => {
@@ -71,29 +70,18 @@ fn change_to_log(change: &Change) -> wire::command::Change {
             Wire::SetNodeState(wire::SetNodeState { node: node.0, state: Some(node_state_to_log(*state)) })
         }
         Change::RemoveNode { node } => Wire::RemoveNode(wire::RemoveNode { node: node.0 }),
-        Change::RegisterImage { name, digest, size, source } => Wire::RegisterImage(wire::RegisterImage {
-            name: name.clone(),
-            digest: digest.clone(),
-            size_bytes: size.0,
-            source: source.clone(),
-        }),
+        Change::RegisterImage { name, digest, size, source } => register_image_to_log(name, digest, *size, source),
         Change::RemoveImage { name } => Wire::RemoveImage(wire::RemoveImage { name: name.clone() }),
         Change::CreateToken { hash, expires } => {
             Wire::CreateToken(wire::CreateToken { hash: hash.clone(), expires_unix_ms: expires.0 })
         }
         Change::SetRegistry { host, settings } => Wire::SetRegistry(registry_to_log(host, settings)),
-        Change::SetGroup { group, description } => Wire::SetGroup(wire::SetGroup {
-            group: Some(group_to_log((**group).clone())),
-            description: description.clone(),
-        }),
+        Change::SetGroup { group, description } => Wire::SetGroup(set_group_to_log(group, description)),
         Change::Reseal { old, new } => Wire::Reseal(wire::Reseal { old: old.0.clone(), new: new.0.clone() }),
         Change::SetSecret { key, value } => {
             Wire::SetSecret(wire::SetSecret { key: key.clone(), sealed: value.clone().map(|value| value.0) })
         }
-        Change::SetVolumes { volumes, description } => Wire::SetVolumes(wire::SetVolumes {
-            volumes: volumes.iter().map(volume_to_log).collect(),
-            description: description.clone(),
-        }),
+        Change::SetVolumes { volumes, description } => Wire::SetVolumes(set_volumes_to_log(volumes, description)),
         Change::Resume => Wire::Resume(wire::Resume {}),
         Change::RecordEnded { ended } => {
             Wire::RecordEnded(wire::RecordEnded { ended: ended.iter().map(terminated_to_log).collect() })
@@ -113,10 +101,7 @@ fn change_to_log(change: &Change) -> wire::command::Change {
         Change::StartOperation(start) => Wire::StartOperation(start_to_log(start)),
         Change::AdvanceOperation(step) => Wire::AdvanceOperation(step_to_log(step)),
         Change::CancelOperation { id } => Wire::CancelOperation(id.0),
-        Change::Adopt { revision, volumes } => Wire::Adopt(wire::Adopt {
-            revision: revision.as_ref().map(adopted_to_log),
-            volumes: volumes_to_log(volumes),
-        }),
+        Change::Adopt { revision, volumes } => Wire::Adopt(adopt_to_log(revision.as_ref(), volumes)),
         Change::AdoptNode(node) => Wire::AdoptNode(unknown_node_to_log(node)),
         Change::RejectNode(node) => Wire::RejectNode(unknown_node_to_log(node)),
     }
@@ -138,11 +123,7 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
             name: remove.name,
             expected: remove.expected_generation.map(Generation),
         },
-        Wire::RecordWanted(record) => {
-            let mut decided = record.decided;
-            let decision = |(app, replicas)| (AppId(app), decision_from_log(replicas, decided.remove(&app)));
-            Change::RecordWanted { wanted: record.wanted.into_iter().map(decision).collect() }
-        }
+        Wire::RecordWanted(record) => Change::RecordWanted { wanted: wanted_from_log(record) },
         Wire::RecordEnded(record) => {
             Change::RecordEnded { ended: convert_each("ended", record.ended, terminated_from_log)? }
         }
@@ -195,6 +176,33 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
         Wire::AdoptNode(node) => Change::AdoptNode(unknown_node_from_log(node)),
         Wire::RejectNode(node) => Change::RejectNode(unknown_node_from_log(node)),
     })
+}
+
+fn wanted_to_log(wanted: &BTreeMap<AppId, Decision>) -> wire::RecordWanted {
+    let counts = wanted.iter().map(|(app, decision)| (app.0, decision.replicas)).collect();
+    let decided = wanted.iter().map(|(app, decision)| (app.0, decision_to_log(decision))).collect();
+    wire::RecordWanted { wanted: counts, decided }
+}
+
+fn wanted_from_log(wire::RecordWanted { wanted, mut decided }: wire::RecordWanted) -> BTreeMap<AppId, Decision> {
+    wanted.into_iter().map(|(app, replicas)| (AppId(app), decision_from_log(replicas, decided.remove(&app)))).collect()
+}
+
+fn register_image_to_log(name: &str, digest: &str, size: Bytes, source: &str) -> wire::command::Change {
+    let (name, digest, source) = (name.to_owned(), digest.to_owned(), source.to_owned());
+    wire::command::Change::RegisterImage(wire::RegisterImage { name, digest, size_bytes: size.0, source })
+}
+
+fn set_group_to_log(group: &GroupState, description: &str) -> wire::SetGroup {
+    wire::SetGroup { group: Some(group_to_log(group.clone())), description: description.to_owned() }
+}
+
+fn set_volumes_to_log(volumes: &BTreeMap<String, Option<VolumeRecord>>, description: &str) -> wire::SetVolumes {
+    wire::SetVolumes { volumes: volumes.iter().map(volume_to_log).collect(), description: description.to_owned() }
+}
+
+fn adopt_to_log(revision: Option<&AdoptedRevision>, volumes: &BTreeMap<String, VolumeRecord>) -> wire::Adopt {
+    wire::Adopt { revision: revision.map(adopted_to_log), volumes: volumes_to_log(volumes) }
 }
 
 pub(super) fn range_from_log(text: &str) -> Result<ClusterRange> {

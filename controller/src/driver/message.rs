@@ -1,6 +1,6 @@
 //! Messages to the driver.
 
-use bellows_core::admission::Admission;
+use bellows_core::admission::AdmittedRequest;
 use bellows_core::input::{AgentIdentity, ImageReport, Input, NodeFacts, Request, Requester, TrafficReport};
 use bellows_core::model::command::Outcome;
 use bellows_core::task::{Task, TaskId};
@@ -152,7 +152,7 @@ pub(crate) enum Query {
         by: Requester,
         key: String,
         request: Request,
-        reply: Reply<Admission>,
+        reply: Reply<AdmittedRequest>,
     },
     /// Returns the running replicas of an app, of a node, or with this id. An empty subject selects all replicas of the tenant.
     FindReplicas {

@@ -1,6 +1,6 @@
 //! Answers queries from the current state of the core.
 
-use bellows_core::admission::{Admission, AdmittedAction};
+use bellows_core::admission::{AdmittedAction, AdmittedRequest};
 use bellows_core::ids::{AppId, Generation, NodeId, ReplicaId};
 use bellows_core::input::{Request, Requester};
 use bellows_core::invariants::check;
@@ -143,7 +143,7 @@ impl Driver {
         }
     }
 
-    fn preview(&mut self, by: &Requester, key: &str, request: Request) -> QueryResult<Admission> {
+    fn preview(&mut self, by: &Requester, key: &str, request: Request) -> QueryResult<AdmittedRequest> {
         self.require_leader()?;
         let admission = self.core.preview(by, key, request).map_err(|refusal| status_of_refusal(&refusal))?;
         if let AdmittedAction::Propose(changes) = &admission.action {

@@ -246,13 +246,7 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::Uncordon(arguments) => client(verbs::node_state::uncordon(arguments, globals)),
         Command::Node(NodeCommand::Rm(arguments)) => client(verbs::node_rm::run(arguments, globals)),
         Command::Token(arguments) => client(verbs::token::run(arguments, globals)),
-        Command::Image(ImageCommand::Load(arguments)) => client(verbs::image_load::run(arguments, globals)),
-        Command::Image(ImageCommand::Ls(arguments)) => client(verbs::image_ls::run(arguments, globals)),
-        Command::Image(ImageCommand::Rm(arguments)) => client(verbs::image_rm::run(arguments, globals)),
-        Command::Image(ImageCommand::Pull(arguments)) => client(verbs::image_pull::run(arguments, globals)),
-        Command::Image(ImageCommand::Inspect(arguments)) => client(verbs::image_inspect::run(arguments, globals)),
-        Command::Image(ImageCommand::Prune(_)) => client(verbs::image_stores::prune(globals)),
-        Command::Image(ImageCommand::Verify(_)) => client(verbs::image_stores::verify(globals)),
+        Command::Image(command) => client(run_image_command(command, globals)),
         Command::Registry(command) => client(verbs::registry::run(command, globals)),
         Command::Member(command) => client(verbs::member::run(command, globals)),
         Command::Settings(command) => client(verbs::settings::run(command, globals)),
@@ -290,6 +284,18 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::RuntimeLauncher | Command::DemoApp(_) | Command::LocalHost | Command::LocalEnter => {
             Err(Failure::usage("this internal command must be the first argument"))
         }
+    }
+}
+
+async fn run_image_command(command: ImageCommand, globals: &Globals) -> Result<(), Failure> {
+    match command {
+        ImageCommand::Load(arguments) => verbs::image_load::run(arguments, globals).await,
+        ImageCommand::Ls(arguments) => verbs::image_ls::run(arguments, globals).await,
+        ImageCommand::Rm(arguments) => verbs::image_rm::run(arguments, globals).await,
+        ImageCommand::Pull(arguments) => verbs::image_pull::run(arguments, globals).await,
+        ImageCommand::Inspect(arguments) => verbs::image_inspect::run(arguments, globals).await,
+        ImageCommand::Prune(_) => verbs::image_stores::prune(globals).await,
+        ImageCommand::Verify(_) => verbs::image_stores::verify(globals).await,
     }
 }
 

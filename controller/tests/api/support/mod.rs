@@ -258,7 +258,15 @@ pub fn open_message_after(machine: &str, fence: types::Fence, leadership: u64) -
     let protocol = bellows_proto::PROTOCOL;
     let (machine, fence) = (machine.to_owned(), Some(fence));
     let (boot, instance) = ("boot-1".to_owned(), format!("of {machine}"));
-    from_agent(node::from_agent::Body::Open(node::Open { protocol, machine, fence, boot, instance, leadership }))
+    from_agent(node::from_agent::Body::Open(node::Open {
+        protocol,
+        machine,
+        fence,
+        boot,
+        instance,
+        leadership,
+        name: String::new(),
+    }))
 }
 
 /// Sends the messages and returns the first response.

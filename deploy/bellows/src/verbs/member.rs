@@ -64,10 +64,9 @@ pub async fn run(command: MemberCommand, globals: &Globals) -> Result<(), Failur
             output::result(globals, &json!({ "id": format!("m{id}"), "state": "removed" }), &format!("m{id} removed"))
         }
         MemberCommand::RotateKey => {
-            let secrets = Connection::open(globals)?
-                .call(async |client| client.rotate_key(RotateKeyRequest {}).await)
-                .await?
-                .secrets;
+            let request = RotateKeyRequest { idempotency_key: crate::connection::idempotency_key() };
+            let secrets =
+                Connection::open(globals)?.call(async |client| client.rotate_key(request.clone()).await).await?.secrets;
             output::result(
                 globals,
                 &json!({ "secrets": secrets }),

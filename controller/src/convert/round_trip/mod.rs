@@ -1,5 +1,8 @@
 //! Everything that the core stores survives encoding and decoding.
 
+mod operations;
+mod specs;
+
 use std::collections::BTreeMap;
 
 use bellows_core::model::command::{Change, Command, Decision, NodeState, Outcome, Refusal};
@@ -9,233 +12,15 @@ use bellows_core::model::{
 };
 use bellows_proto::log as stored;
 use bellows_proto::types;
-use bellows_types::app::*;
 use bellows_types::*;
 use proptest::collection::{btree_map, vec};
 use proptest::option::of;
 use proptest::prelude::*;
 use prost::Message as _;
 
+use self::operations::{change_of_level_3, operation, volume, volume_file};
+use self::specs::{labels, spec, text, word};
 use super::{command_from_log, command_to_log, model_from_log, model_to_log};
-
-fn word() -> impl Strategy<Value = String> {
-    "[a-z0-9-]{1,12}"
-}
-
-fn text() -> impl Strategy<Value = String> {
-    ".{0,20}"
-}
-
-fn labels() -> impl Strategy<Value = BTreeMap<String, String>> {
-    btree_map(word(), text(), 0..4)
-}
-
-fn policy() -> impl Strategy<Value = ScalingPolicy> {
-    prop_oneof![
-        any::<u32>().prop_map(|target| ScalingPolicy::Cpu { target: Permille(target) }),
-        any::<u32>().prop_map(|target| ScalingPolicy::Memory { target: Permille(target) }),
-        any::<u32>().prop_map(|target| ScalingPolicy::Concurrency { target }),
-        any::<u32>().prop_map(|target| ScalingPolicy::RequestsPerSecond { target }),
-    ]
-}
-
-fn rate() -> impl Strategy<Value = ScalingRate> {
-    any::<(u32, u64)>().prop_map(|(replicas, per)| ScalingRate { replicas, per: Millis(per) })
-}
-
-fn traffic() -> impl Strategy<Value = Traffic> {
-    let route = (of(1..=u16::MAX), word(), text(), any::<(u16, bool, Option<std::num::NonZeroU64>)>()).prop_map(
-        |(listen, host, path, (port, tls, most))| {
-            let max_body = most.map(|most| Bytes(most.get()));
-            let timeout = most.map(|most| Millis(most.get()));
-            let timeouts = RouteTimeouts { request: timeout, idle: timeout, keep_alive: None };
-            Route { listen, host, path, port, tls, max_body, timeouts }
-        },
-    );
-    let hold = any::<(u32, u64, u64)>().prop_map(|(requests, bytes, time)| HoldLimits {
-        requests,
-        bytes: Bytes(bytes),
-        time: Millis(time),
-    });
-    let hold = prop_oneof![Just(HoldLimits::default()), hold];
-    (vec(route, 0..3), of(any::<u32>()), of(any::<u32>()), hold, any::<u64>()).prop_map(
-        |(routes, limit, target, hold, slow_start)| Traffic {
-            routes,
-            limit,
-            target,
-            hold,
-            slow_start: Millis(slow_start),
-        },
-    )
-}
-
-fn scale() -> impl Strategy<Value = Scale> {
-    let elastic = (any::<u32>(), any::<u32>(), any::<u64>(), any::<u32>(), vec(policy(), 0..5), of(rate()), of(rate()));
-    let elastic = elastic.prop_map(|(min, max, idle_grace, spare, policies, up, down)| Autoscaling {
-        min,
-        max,
-        idle_grace: Millis(idle_grace),
-        spare,
-        policies,
-        up,
-        down,
-    });
-    prop_oneof![any::<u32>().prop_map(|replicas| Scale::Fixed { replicas }), elastic.prop_map(Scale::Auto)]
-}
-
-fn port() -> impl Strategy<Value = Port> {
-    let protocol = prop_oneof![Just(Protocol::Http), Just(Protocol::Tcp), Just(Protocol::Http2)];
-    (word(), any::<u16>(), protocol).prop_map(|(name, port, protocol)| Port {
-        name,
-        port,
-        protocol,
-        proxy_protocol: false,
-    })
-}
-
-fn constraint() -> impl Strategy<Value = Constraint> {
-    use ConstraintOperator::{Exists, In, NotExists, NotIn};
-    let operator = prop_oneof![Just(In), Just(NotIn), Just(Exists), Just(NotExists)];
-    (word(), operator, vec(text(), 0..3)).prop_map(|(label, operator, values)| Constraint { label, operator, values })
-}
-
-fn spread() -> impl Strategy<Value = Spread> {
-    let when_full = prop_oneof![Just(WhenFull::Relax), Just(WhenFull::Refuse)];
-    (word(), any::<u32>(), when_full).prop_map(|(by, max_skew, when_full)| Spread { by, max_skew, when_full })
-}
-
-fn resources() -> impl Strategy<Value = Resources> {
-    any::<(u64, u64)>().prop_map(|(cpu, memory)| Resources { cpu: CpuMilli(cpu), memory: Bytes(memory) })
-}
-
-fn disk_rates() -> impl Strategy<Value = DiskRates> {
-    any::<[u64; 4]>().prop_map(|[read, write, read_operations, write_operations]| DiskRates {
-        read: Bytes(read),
-        write: Bytes(write),
-        read_operations,
-        write_operations,
-    })
-}
-
-fn security() -> impl Strategy<Value = SecurityOptions> {
-    let names = || vec(word(), 0..3);
-    (any::<bool>(), [names(), names(), names(), names()]).prop_map(
-        |(egress, [drop_capabilities, deny_calls, add_capabilities, add_calls])| SecurityOptions {
-            egress,
-            drop_capabilities,
-            deny_calls,
-            add_capabilities,
-            add_calls,
-        },
-    )
-}
-
-fn container() -> impl Strategy<Value = ContainerOptions> {
-    let ulimit = (word(), any::<u64>(), any::<u64>()).prop_map(|(name, soft, hard)| Ulimit { name, soft, hard });
-    ([text(), text(), text()], any::<(bool, bool, u64)>(), vec(ulimit, 0..3), labels()).prop_map(
-        |([user, working_dir, hostname], (read_only, no_init, shm), ulimits, sysctls)| ContainerOptions {
-            user,
-            working_dir,
-            hostname,
-            read_only,
-            no_init,
-            shm: Bytes(shm),
-            ulimits,
-            sysctls,
-        },
-    )
-}
-
-fn on_disconnect() -> impl Strategy<Value = DisconnectPolicy> {
-    of(any::<u64>()).prop_map(|length| match length {
-        None => DisconnectPolicy::KeepRunning,
-        Some(length) => DisconnectPolicy::StopAfter(Millis(length)),
-    })
-}
-
-fn spec() -> impl Strategy<Value = Box<AppSpec>> {
-    let names = (word(), word(), text(), text(), vec(text(), 0..3), vec(text(), 0..3), labels());
-    let cpu = (of(any::<u32>()), (of(any::<u64>()), of(any::<u64>())));
-    let sizes = (resources(), cpu, any::<u32>(), any::<u64>(), any::<u64>(), disk_rates());
-    let rules = (scale(), vec(port(), 0..3), vec(constraint(), 0..3), of(spread()), of(any::<u32>()));
-    let times = (
-        any::<u64>(),
-        any::<u64>(),
-        (of(any::<u64>()), of(any::<u64>())),
-        on_disconnect(),
-        traffic(),
-        (security(), container()),
-    );
-    (names, sizes, rules, times, health()).prop_map(|(names, sizes, rules, times, health)| {
-        let (name, tenant, image, image_digest, command, args, env) = names;
-        let (resources, (cpu_weight, (cpu_limit, memory_limit)), processes, scratch, log, disk_rates) = sizes;
-        let (scale, ports, constraints, spread, max_per_node) = rules;
-        let (stop_grace, drain_deadline, (min_ready, rollback_after), on_disconnect, traffic, (security, container)) =
-            times;
-        Box::new(AppSpec {
-            name,
-            tenant,
-            image,
-            image_digest,
-            command,
-            args,
-            env,
-            resources,
-            limits: ReplicaLimits {
-                cpu_weight,
-                cpu_limit: cpu_limit.map(CpuMilli),
-                memory_limit: memory_limit.map(Bytes),
-                processes,
-                scratch: Bytes(scratch),
-                log: Bytes(log),
-                disk_rates,
-            },
-            scale,
-            ports,
-            stop_grace: Millis(stop_grace),
-            drain_deadline: Millis(drain_deadline),
-            min_ready: min_ready.map(Millis),
-            rollback_after: rollback_after.map(Millis),
-            constraints,
-            spread,
-            max_per_node,
-            on_disconnect,
-            traffic,
-            health,
-            security,
-            container,
-            ..Default::default()
-        })
-    })
-}
-
-fn health() -> impl Strategy<Value = HealthChecks> {
-    (of(check()), of(check()), of(check())).prop_map(|(startup, liveness, readiness)| HealthChecks {
-        startup,
-        liveness,
-        readiness,
-    })
-}
-
-fn check() -> impl Strategy<Value = HealthCheck> {
-    let action =
-        prop_oneof![
-            vec(word(), 0..3).prop_map(|command| CheckAction::Exec { command }),
-            (any::<u16>(), word(), btree_map(word(), text(), 0..3))
-                .prop_map(|(port, path, headers)| CheckAction::Http { port, path, headers }),
-            any::<u16>().prop_map(|port| CheckAction::Tcp { port }),
-        ];
-    (action, any::<[u64; 3]>(), any::<[u32; 2]>()).prop_map(
-        |(action, [delay, period, timeout], [successes, failures])| HealthCheck {
-            action,
-            initial_delay: Millis(delay),
-            period: Millis(period),
-            timeout: Millis(timeout),
-            success_threshold: successes,
-            failure_threshold: failures,
-        },
-    )
-}
 
 fn digest() -> impl Strategy<Value = SpecDigest> {
     any::<[u8; 32]>().prop_map(SpecDigest)
@@ -312,6 +97,7 @@ fn change() -> impl Strategy<Value = Change> {
         word().prop_map(|name| Change::RemoveImage { name }),
         (word(), any::<u64>()).prop_map(|(hash, at)| Change::CreateToken { hash, expires: Timestamp(at) }),
         Just(Change::Resume),
+        change_of_level_3(),
     ]
 }
 
@@ -350,6 +136,9 @@ fn outcome() -> impl Strategy<Value = Outcome> {
             changed,
         }),
         any::<u32>().prop_map(|node| Outcome::Node { node: NodeId(node) }),
+        vec(any::<(u32, u64)>().prop_map(|(app, number)| (AppId(app), Generation(number))), 0..3)
+            .prop_map(|changed| Outcome::Apps { changed }),
+        any::<u64>().prop_map(|id| Outcome::Operation { id: OperationId(id) }),
         Just(Outcome::Done),
         refusal().prop_map(Outcome::Refused),
     ]
@@ -384,6 +173,7 @@ fn app() -> impl Strategy<Value = App> {
             wanted,
             counted,
             address: 0,
+            skipped_revision: RevisionNumber(wanted / 2),
             earlier: Default::default(),
         },
     )
@@ -444,7 +234,7 @@ fn named_apart(apps: Vec<App>) -> BTreeMap<AppId, App> {
     named.collect()
 }
 
-fn model() -> impl Strategy<Value = Model> {
+fn model_of_level_2() -> impl Strategy<Value = Model> {
     let counters = (text(), any::<(u64, bool, u32, u32)>());
     let tokens = btree_map(word(), any::<u64>().prop_map(Timestamp), 0..3);
     let parts = (vec(app(), 0..4), vec(node(), 0..4), btree_map(word(), image(), 0..4), tokens, vec(kept(), 0..4));
@@ -473,12 +263,35 @@ fn model() -> impl Strategy<Value = Model> {
             range: observing.then_some(bellows_types::ClusterRange(10, 70)),
             registries: [("example.org".to_owned(), registry(observing))].into(),
             group: Default::default(),
-            route_index: Default::default(),
-            last_secret_version: Default::default(),
-            secrets: Default::default(),
-            volumes: Default::default(),
+            ..Model::default()
         }
     })
+}
+
+fn model() -> impl Strategy<Value = Model> {
+    let volumes = (btree_map(word(), volume(), 0..3), btree_map(volume_file(), any::<u64>().prop_map(Timestamp), 0..3));
+    let operations =
+        vec(operation(), 0..6).prop_map(|all| all.into_iter().partition::<Vec<_>, _>(|one| !one.phase.has_ended()));
+    let skipped = vec(any::<(u32, u32)>().prop_map(|(first, last)| (AppId(first), AppId(last))), 0..3);
+    (model_of_level_2(), volumes, operations, any::<[u64; 3]>(), skipped).prop_map(
+        |(
+            model,
+            (volumes, replaced),
+            (running, ended_operations),
+            [generation, operation, ids_skipped_for],
+            skipped_apps,
+        )| Model {
+            volumes,
+            replaced,
+            operations: running.into_iter().map(|one| (one.id, one)).collect(),
+            ended_operations,
+            last_volume_generation: VolumeGeneration(generation),
+            last_operation: OperationId(operation),
+            ids_skipped_for,
+            skipped_apps,
+            ..model
+        },
+    )
 }
 
 proptest! {
@@ -523,6 +336,6 @@ proptest! {
 
 #[test]
 fn a_newer_snapshot_is_rejected() {
-    let newer = stored::Snapshot { format: 2, ..Default::default() };
-    assert!(model_from_log(newer).expect_err("refused").to_string().starts_with("format: 2 is not known"));
+    let newer = stored::Snapshot { format: 3, ..Default::default() };
+    assert!(model_from_log(newer).expect_err("refused").to_string().starts_with("format: 3 is not known"));
 }
