@@ -142,6 +142,7 @@ pub fn some_events() -> Vec<Event> {
 
 pub fn some_status() -> StatusResponse {
     StatusResponse {
+        capabilities: Vec::new(),
         leader: "10.0.0.5:7400".to_owned(),
         members: 1,
         members_up: 1,
@@ -226,11 +227,23 @@ fn apply_sends_what_the_file_says() {
     --- stderr
     ");
     let requests = mock.requests();
-    assert_eq!(requests.len(), 2);
-    assert!(requests[0].contains("tenant: \"acme\"") && requests[0].contains("Replicas(5)"), "{requests:?}");
-    assert!(requests[1].contains("target_permille: 500"), "{requests:?}");
-    let keys: std::collections::BTreeSet<_> = requests.iter().map(|request| key(request)).collect();
-    assert_eq!(keys.len(), 2, "each app has a key of its own");
+    assert_eq!(requests.len(), 1, "both apps are in one request");
+    for part in ["tenant: \"acme\"", "Replicas(5)", "target_permille: 500"] {
+        assert!(requests[0].contains(part), "{requests:?}");
+    }
+}
+
+#[test]
+fn an_old_controller_checks_all_apps_before_it_gets_one() {
+    let mock = MockController::start();
+    mock.fail_next(tonic::Status::unimplemented("an earlier release"));
+    let yaml = "name: web\nimage: web\n---\nname: db\nimage: db\n";
+    assert_eq!(bellows_with_stdin(mock.home.path(), &["apply", "-f", "-"], yaml).code, 0);
+    let mut requests = mock.requests();
+    requests.retain(|request| request.starts_with("Apply "));
+    let dry_runs: Vec<_> = requests.iter().map(|request| request.contains("dry_run: true")).collect();
+    assert_eq!(dry_runs, [true, true, false, false]);
+    assert_ne!(key(&requests[2]), key(&requests[3]), "each app has a key of its own");
 }
 
 #[test]

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use bellows_testkit::isolation;
 use tonic::{Code, Status};
 
+use crate::authority::TestAuthority;
 use crate::commands::key;
 use crate::executable::{bellows, outcome};
-use crate::mock_controller::{MockController, TestAuthority};
+use crate::mock_controller::MockController;
 
 /// Returns an address that refuses connections. The socket keeps other programs from using the port.
 pub fn refusing_address() -> (std::os::fd::OwnedFd, SocketAddr) {

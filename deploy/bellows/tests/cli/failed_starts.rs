@@ -317,13 +317,13 @@ fn a_nodes_folder_of_a_newer_version() {
     let state = home.path().join("agent");
     let store = state.join("images");
     fs::create_dir_all(&store).expect("a temporary folder");
-    fs::write(state.join("version"), "2\n").expect("a temporary file");
+    fs::write(state.join("version"), "3\n").expect("a temporary file");
     let before = content(&state);
     let start = || failed(servers::start(agent_command(&state, "127.0.0.1:1", &["--token", "x"])));
     check(
         &start(),
         1,
-        &["has version \"2\"", "this program supports 1", "run the version of Bellows that wrote it", "--state"],
+        &["has version \"3\"", "this program supports 1 and 2", "run the version of Bellows that wrote it", "--state"],
     );
     assert_eq!(content(&state), before);
 

@@ -109,9 +109,8 @@ fn unusual_but_valid_files() {
         ("an alias", "name: &n web\nimage: *n\nenv: {A: *n}\n".to_owned(), 1),
     ] {
         std::fs::write(&file, text).expect("a temporary file");
-        let before = mock.requests().len();
         let taken = mock.run(&["apply", "-f", path]);
-        assert_eq!((taken.code, mock.requests().len() - before), (0, apps), "{title}: {taken:?}");
+        assert_eq!((taken.code, taken.out.lines().count()), (0, apps), "{title}: {taken:?}");
     }
 }
 

@@ -3,6 +3,7 @@
 #[macro_use]
 extern crate bellows_testkit;
 
+mod authority;
 mod commands;
 mod connection;
 mod executable;

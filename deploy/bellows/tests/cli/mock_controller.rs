@@ -2,20 +2,19 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
-use std::path::Path;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 
 use bellows_proto::operator::operator_server::{Operator, OperatorServer};
 use bellows_proto::operator::*;
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 use tokio_stream::wrappers::TcpListenerStream;
 use tokio_stream::{Stream, StreamExt};
-use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
+use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::authority::TestAuthority;
 use crate::executable::{Outcome, bellows};
 
 type RpcResult<T> = Result<Response<T>, Status>;
@@ -41,43 +40,6 @@ pub struct MockController {
     pub home: TempDir,
     pub address: SocketAddr,
     _runtime: tokio::runtime::Runtime,
-}
-
-/// Certificate authority for the server and its clients.
-pub struct TestAuthority {
-    authority: String,
-    issuer: Issuer<'static, KeyPair>,
-}
-
-impl TestAuthority {
-    pub fn new() -> Self {
-        let mut params = CertificateParams::new(Vec::new()).expect("no names");
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().expect("a key");
-        let authority = params.self_signed(&key).expect("a certificate").pem();
-        Self { authority, issuer: Issuer::new(params, key) }
-    }
-
-    fn identity(&self, name: &str) -> (String, String) {
-        let key = KeyPair::generate().expect("a key");
-        let params = CertificateParams::new(vec![name.to_owned()]).expect("a DNS name");
-        (params.signed_by(&key, &self.issuer).expect("a certificate").pem(), key.serialize_pem())
-    }
-
-    /// Writes a credential for `address` to its default path.
-    pub fn write_credential(&self, home: &Path, address: SocketAddr) {
-        let (certificate, key) = self.identity("admin");
-        let folder = home.join(".config/bellows");
-        std::fs::create_dir_all(&folder).expect("a temporary folder");
-        let credential = serde_json::json!({
-            "controller": format!("https://{address}"),
-            "authority_pem": self.authority,
-            "certificate_pem": certificate,
-            "key_pem": key,
-            "name": "fake",
-        });
-        std::fs::write(folder.join("credential.json"), credential.to_string()).expect("a temporary file");
-    }
 }
 
 impl MockController {
@@ -114,13 +76,11 @@ impl MockController {
 }
 
 async fn serve(listener: std::net::TcpListener, service: MockService, trust: Arc<TestAuthority>) {
-    let (certificate, key) = trust.identity("bellows-controller");
-    let tls = ServerTlsConfig::new()
-        .identity(Identity::from_pem(certificate, key))
-        .client_ca_root(Certificate::from_pem(&trust.authority));
     let listener = tokio::net::TcpListener::from_std(listener).expect("a non-blocking socket");
-    let server =
-        Server::builder().tls_config(tls).expect("sound certificates").add_service(OperatorServer::new(service));
+    let server = Server::builder()
+        .tls_config(trust.server_tls())
+        .expect("sound certificates")
+        .add_service(OperatorServer::new(service));
     server.serve_with_incoming(TcpListenerStream::new(listener)).await.expect("the mock serves until the test ends");
 }
 
@@ -147,12 +107,11 @@ fn check_app(app: &str) -> Result<(), Status> {
 
 fn changed(generation: u64) -> AppChanged {
     AppChanged {
-        notice: String::new(),
         id: 1,
         generation,
         changed: true,
         image_digest: format!("sha256:{}", "ab".repeat(32)),
-        spec: Default::default(),
+        ..AppChanged::default()
     }
 }
 
@@ -342,12 +301,12 @@ impl Operator for MockService {
 
     async fn set_node_state(&self, request: Request<SetNodeStateRequest>) -> RpcResult<NodeChanged> {
         self.record("SetNodeState", request.get_ref())?;
-        Ok(Response::new(NodeChanged { id: 1 }))
+        Ok(Response::new(NodeChanged { id: 1, ..NodeChanged::default() }))
     }
 
     async fn remove_node(&self, request: Request<RemoveNodeRequest>) -> RpcResult<NodeChanged> {
         self.record("RemoveNode", request.get_ref())?;
-        Ok(Response::new(NodeChanged { id: 1 }))
+        Ok(Response::new(NodeChanged { id: 1, ..NodeChanged::default() }))
     }
 
     async fn missing_blobs(&self, request: Request<MissingBlobsRequest>) -> RpcResult<MissingBlobsResponse> {
@@ -506,6 +465,32 @@ impl Operator for MockService {
     }
 
     async fn list_problems(&self, _: Request<ListProblemsRequest>) -> RpcResult<ListProblemsResponse> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn apply_apps(&self, request: Request<ApplyAppsRequest>) -> RpcResult<ApplyAppsResponse> {
+        self.record("ApplyApps", request.get_ref())?;
+        let apps = request.get_ref().apps.iter().map(|app| changed(app.expected_generation.unwrap_or(6) + 1));
+        Ok(Response::new(ApplyAppsResponse { apps: apps.collect() }))
+    }
+
+    async fn list_operations(&self, _: Request<ListOperationsRequest>) -> RpcResult<ListOperationsResponse> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn cancel_operation(&self, _: Request<CancelOperationRequest>) -> RpcResult<Operation> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn list_orphans(&self, _: Request<ListOrphansRequest>) -> RpcResult<ListOrphansResponse> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn adopt_orphan(&self, _: Request<OrphanRequest>) -> RpcResult<OrphanResolved> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
+    async fn remove_orphan(&self, _: Request<OrphanRequest>) -> RpcResult<OrphanResolved> {
         Err(Status::unimplemented("tested with a real controller"))
     }
 }

@@ -92,7 +92,7 @@ fn a_file_can_have_thousands_of_apps() {
     let mock = MockController::start();
     let yaml: String = (0..3_000).map(|n| format!("---\nname: app-{n}\nimage: web\n")).collect();
     let outcome = bellows_with_stdin(mock.home.path(), &["apply", "-f", "-"], &yaml);
-    assert_eq!((outcome.code, mock.requests().len()), (0, 3_000), "{}", outcome.err);
+    assert_eq!((outcome.code, outcome.out.lines().count(), mock.requests().len()), (0, 3_000, 1), "{}", outcome.err);
 }
 
 #[test]
