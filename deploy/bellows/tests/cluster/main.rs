@@ -10,6 +10,7 @@ mod alerts;
 mod bench;
 mod cp;
 mod dashboard;
+mod data;
 mod debian;
 mod demo;
 mod dev;

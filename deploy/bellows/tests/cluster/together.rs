@@ -11,7 +11,9 @@ const WAIT: &[&str] = &["--wait", "--timeout", "40s"];
 /// Runs a script in a ready replica and returns what it printed, errors included.
 pub fn shell(cli: &Cli, app: &str, script: &str) -> String {
     let replicas = cli.replicas(app);
-    let Some(replica) = replicas.iter().find(|row| row["ready"] == true) else { return format!("{replicas:?}") };
+    let Some(replica) = replicas.iter().find(|row| row["ready"] == true && row["unknown"] == false) else {
+        return format!("{replicas:?}");
+    };
     let output = cli.run(&["exec", &field(replica, "id"), "--", "/bin/sh", "-c", script]);
     text(&output.stdout) + &text(&output.stderr)
 }

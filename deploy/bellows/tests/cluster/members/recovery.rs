@@ -83,3 +83,27 @@ fn a_restored_backup_adopts_the_running_replicas() {
     cli.json(&["rm", "app", "--wait"]);
     cluster.end();
 }
+
+#[test]
+fn the_largest_state_is_copied_to_a_new_member() {
+    machine(&[]);
+    let mut group = Controllers::new();
+    group.start(1, &[]);
+    std::fs::copy(group.state(1).join("credential.json"), group.folder.path().join("credential.json"))
+        .expect("written");
+    group.join(2, &group.token());
+    group.leader(&[1, 2]);
+    let value = "a".repeat(512 << 10);
+    let set = |number| group.cli.run_with_input(&["secret", "set", &format!("s{number}"), "--binary"], &value);
+    let refused = (0..200).map(set).find(|output| !output.status.success()).expect("100 MiB are too much");
+    assert!(text(&refused.stderr).contains("limit of 80 MiB"), "{refused:?}");
+    group.cli.json(&["secret", "rm", "s0"]);
+
+    // After a recovery, the log begins with a snapshot.
+    group.kill(1);
+    group.kill(2);
+    group.cli.json(&["member", "recover", "--state", path(&group.state(1))]);
+    group.start(1, &[]);
+    group.join(3, &group.token());
+    group.leader(&[1, 3]);
+}

@@ -24,8 +24,8 @@ const VARIES: [&str; 12] = [
     "file",
 ];
 
-/// A restore starts a new incarnation with one member.
-const CHANGED_BY_A_RESTORE: [&str; 3] = ["incarnation", "members", "members_up"];
+/// A restore starts a new incarnation with one member, and skips the generations that may have been used.
+const CHANGED_BY_A_RESTORE: [&str; 4] = ["generation", "incarnation", "members", "members_up"];
 
 pub fn three_controllers_form_a_quorum_and_give_the_same_answers(release: Release) {
     let cluster = ReleasedCluster::from_state(release);
