@@ -90,10 +90,16 @@ impl<'a> ClusterView<'a> {
         }
     }
 
-    /// Returns the keys of the volumes that would lose data with a node. Replaced data that expires anyway does not count.
+    /// Returns the keys of the volumes that would lose data with a node. Replaced data counts only while the volume's own is out of reach.
     pub fn stranded_with(&self, node: NodeId) -> BTreeSet<String> {
         let files = self.state.volumes.all_files().filter(|(holder, _)| *holder == node).map(|(_, file)| file);
-        let kept = files.filter(|file| self.orphaned_file(node, file).is_some_and(|orphan| orphan.expires.is_none()));
+        let is_reachable =
+            |key: &str| self.state.volumes.active_files(key).any(|(holder, _)| self.is_connected(holder));
+        let counts = |file: &&'a HeldVolume| {
+            self.orphaned_file(node, file)
+                .is_some_and(|orphan| orphan.kind != OrphanKind::Replaced || !is_reachable(&file.label.key))
+        };
+        let kept = files.filter(counts);
         self.model.volumes_on(node).chain(kept.map(|file| &file.label.key)).cloned().collect()
     }
 

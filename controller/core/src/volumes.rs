@@ -146,9 +146,26 @@ impl<'a> ClusterView<'a> {
             && self.recorded_file(key).is_none()
             && self.file_to_activate(key, record).is_none();
         is_missing.then(|| {
-            format!(
+            self.unadopted_holder(key).unwrap_or_else(|| format!(
                 "{name} does not have the data of volume {key}; adopt it if `bellows orphan ls` lists it, or run `bellows volume restore {volume} FILE`"
-            )
+            ))
+        })
+    }
+
+    /// A server that joined after a backup reports nothing until it is adopted, and the volume may have moved there.
+    pub fn unadopted_holder(&self, key: &str) -> Option<String> {
+        let name = &self.state.unknown_nodes.values().next().filter(|_| self.recorded_file(key).is_none())?.name;
+        Some(format!(
+            "{name} joined after the backup and may have the newest data of volume {key}; run `bellows orphan adopt node/{name}` first"
+        ))
+    }
+
+    /// Returns whether the recorded data was replaced by a generation that no node reports, which happens after a restored backup.
+    pub fn has_unreported_successor(&self, key: &str) -> bool {
+        self.model.volumes.get(key).is_some_and(|record| {
+            let own = self.state.volumes.file(key, record.node, record.generation);
+            own.is_some_and(|own| own.state == VolumeFileState::SetAside)
+                && self.newest_generation(key).is_some_and(|(newest, _)| newest == record.generation)
         })
     }
 

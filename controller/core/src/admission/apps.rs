@@ -67,6 +67,9 @@ pub(super) fn revise(
             key_in_command(&key)
         )));
     }
+    if let Some(problem) = ctx.view.model.lost_secrets(&spec).next() {
+        return Err(Refusal::Conflict(problem));
+    }
     let declared = declaration(&ctx.view, app.with_wanted(spec), Some(app.generation));
     release(ctx, vec![declared], revise_fingerprint(&current.tenant, name, roll_back_to))
 }

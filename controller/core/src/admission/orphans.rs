@@ -11,7 +11,6 @@ use super::transfers::{plan_adoption, require_connected, require_unused};
 use super::{AdmissionContext, AdmittedAction, AdmittedRequest};
 use crate::context::ClusterView;
 use crate::model::command::{AdoptedRevision, Change, Refusal};
-use crate::model::object_key;
 use crate::model::volumes::{VolumeRecord, key_in_command, volume_keys};
 use crate::orphans::{Orphan, OrphanKind, OrphanSubject};
 use crate::state::replica::Replica;
@@ -87,14 +86,7 @@ fn missing_parts(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
             spec.image
         )
     });
-    let secrets = spec.mounts.secrets.iter().map(|mount| (object_key(&spec.tenant, &mount.name), mount.version));
-    let lost = secrets.filter(|(key, version)| view.model.secret_version(key, *version).is_none()).map(|(key, _)| {
-        format!(
-            "the cluster lacks its version of secret {key}, so no new replica can start; run `bellows secret set {}`",
-            key_in_command(&key)
-        )
-    });
-    image.into_iter().chain(lost).collect()
+    image.into_iter().chain(view.model.lost_secrets(spec)).collect()
 }
 
 pub(super) fn remove(view: &ClusterView<'_>, orphan: &Orphan<'_>) -> Result<AdmittedRequest, Refusal> {
@@ -112,7 +104,13 @@ pub(super) fn remove(view: &ClusterView<'_>, orphan: &Orphan<'_>) -> Result<Admi
             }
             Ok(AdmittedAction::DeleteFile(node, file.label.clone(), file.state).into())
         }
-        OrphanSubject::Node(node) => Ok(Change::RejectNode(node.clone()).into()),
+        OrphanSubject::Node(node) => {
+            let notice = format!(
+                "{} is refused from now on, but its replicas may run on and its volumes stay on its disk; switch it off, or let it join again",
+                node.name
+            );
+            Ok(AdmittedRequest { notices: vec![notice], ..Change::RejectNode(node.clone()).into() })
+        }
     }
 }
 

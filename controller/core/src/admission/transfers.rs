@@ -11,6 +11,7 @@ use crate::context::ClusterView;
 use crate::model::command::{Change, NodeState, OperationStart, Refusal};
 use crate::model::operations::{Transfer, TransferSource, Work};
 use crate::model::volumes::{VolumeRecord, key_in_command};
+use crate::orphans::OrphanKind;
 use crate::state::replica::OwnershipStatus;
 
 /// A transfer gets the time that its whole size takes at 1 MiB/s.
@@ -125,6 +126,19 @@ pub(super) fn plan_adoption(
 
 pub(super) fn drain(view: &ClusterView<'_>, node: NodeId, deadline: Timestamp) -> Result<OperationStart, Refusal> {
     require_feature_level(view, 3)?;
+    let files = view
+        .state
+        .volumes
+        .all_files()
+        .filter(|(holder, file)| *holder == node && file.state == VolumeFileState::Active);
+    if let Some(orphan) =
+        files.filter_map(|(_, file)| view.orphaned_file(node, file)).find(|orphan| orphan.kind != OrphanKind::Replaced)
+    {
+        let (name, id) = (view.node_name(node), orphan.id);
+        return Err(Refusal::Conflict(format!(
+            "{name} has data that the cluster has not recorded and would not move; adopt or remove {id} first (`bellows orphan ls`)"
+        )));
+    }
     let mut time = OPERATION_TIME;
     for key in view.model.volumes_on(node) {
         time += transfer_time(view.model.volumes[key].size);
@@ -181,6 +195,10 @@ fn transfer(
             "{} is unreachable, so the old replica may still run and write there. When that node returns, its replica is stopped and its data is kept (`bellows orphan ls`)",
             view.node_name(record.node)
         )
+    });
+    let warning = warning.or_else(|| {
+        let key = volumes.keys().find(|key| view.has_unreported_successor(key))?;
+        Some(format!("volume {key} was moved or restored after the cluster's backup, and no node reports that data. A replica on an unreachable server may still write to it"))
     });
     let time = volumes.values().fold(Millis(0), |sum, record| sum + transfer_time(record.size));
     let work = Work::Transfer(Transfer { source, to, volumes, keep_replaced: warning.is_some() });
@@ -256,6 +274,9 @@ fn check_replaceable(view: &ClusterView<'_>, key: &str) -> Result<(), Refusal> {
         return Err(Refusal::Conflict(format!(
             "nodes that may have newer data of volume {key} have not reported yet; retry in a few seconds"
         )));
+    }
+    if let Some(problem) = view.unadopted_holder(key) {
+        return Err(Refusal::Conflict(problem));
     }
     check_no_orphan_uses(view, key)
 }

@@ -74,7 +74,7 @@ impl Model {
             let name = split_key(&key).1;
             if let Some(other) = users.get(&key).filter(|other| ***other != spec.name) {
                 return Err(invalid(format!(
-                    "app {other} uses volume {name}; choose another name, or remove it from that app"
+                    "app {other} uses volume {name}; choose another name, or release that app without it first, and wait until that release is complete"
                 )));
             }
             let node = self.volumes.get(&key).map(|volume| volume.node).or_else(|| new_volumes.get(&key).copied());

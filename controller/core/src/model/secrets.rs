@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use bellows_types::Timestamp;
 use bellows_types::app::mounts::SecretMount;
+use bellows_types::{AppSpec, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{App, Model, split_key};
+use super::{App, Model, object_key, split_key, with_tenant_flag};
 
 /// Older versions are kept only while a revision names them.
 const KEPT_VERSIONS: usize = 2;
@@ -44,6 +44,15 @@ impl Model {
 
     pub fn secret_version(&self, key: &str, version: u32) -> Option<&SecretVersion> {
         self.secrets.get(key)?.iter().rfind(|one| one.version == version)
+    }
+
+    /// Describes each secret whose version a spec names and the cluster lacks, as after a restore.
+    pub fn lost_secrets(&self, spec: &AppSpec) -> impl Iterator<Item = String> {
+        let named = spec.mounts.secrets.iter().map(|mount| (object_key(&spec.tenant, &mount.name), mount));
+        named.filter(|(key, mount)| self.secret_version(key, mount.version).is_none()).map(|(key, mount)| {
+            let name = with_tenant_flag(&spec.tenant, &mount.name);
+            format!("the cluster lacks its version of secret {key}, so no new replica can start; run `bellows secret set {name}`")
+        })
     }
 
     /// Returns the apps whose newest revision names another version of a secret than the newest.

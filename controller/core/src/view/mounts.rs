@@ -1,7 +1,7 @@
 //! The state of volumes, and which secrets a node may read.
 
 use bellows_types::volume::VolumeUsage;
-use bellows_types::{Bytes, NodeId, Reason, VolumeGeneration, VolumeId};
+use bellows_types::{AppId, Bytes, NodeId, Reason, VolumeGeneration, VolumeId};
 
 use super::View;
 use super::explain::Answer;
@@ -53,6 +53,11 @@ impl View<'_> {
         paused.or_else(|| {
             app.volume_keys().find_map(|key| cluster.volume_problem(&key)).map(|text| Reason::new("volume", text))
         })
+    }
+
+    pub(super) fn lost_secret(&self, app: AppId) -> Option<Reason> {
+        let spec = &self.model().apps.get(&app)?.current.spec;
+        self.model().lost_secrets(spec).next().map(|text| Reason::new("secret_lost", text))
     }
 
     /// Returns why an app's volumes are not as it declares them.

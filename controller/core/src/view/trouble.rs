@@ -67,7 +67,10 @@ impl View<'_> {
             .filter(|reason| reason.code == "volume");
         let all = [
             (TroubleKind::Volume, volume.map(|reason| reason.text)),
-            (TroubleKind::StuckRelease, failed_trial.or_else(stalled)),
+            (
+                TroubleKind::StuckRelease,
+                self.lost_secret(app).map(|reason| reason.text).or(failed_trial).or_else(stalled),
+            ),
             (TroubleKind::CrashLoop, exit.map(|exit| format!("replicas keep ending: {exit}"))),
             (TroubleKind::FailingChecks, unhealthy.map(|seen| seen.unhealthy.clone())),
             (TroubleKind::NoCapacity, status.unplaced.as_ref().map(|unplaced| unplaced.text.clone())),

@@ -6,9 +6,10 @@ mod restores;
 mod transfers;
 
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
-use crate::support::cli::{Cli, field, text};
-use crate::support::local_cluster::Local;
+use crate::support::cli::{BELLOWS, BackgroundProcess, Cli, field, text};
+use crate::support::local_cluster::{self, Local};
 use crate::support::machine;
 use crate::together::shell;
 use crate::{app, eventually, load_busybox};
@@ -119,7 +120,28 @@ impl DataCluster {
         std::fs::remove_dir_all(self.on_host("m1", "controller")).expect("removable");
     }
 
+    /// Returns the command line of its agent.
+    fn stop_server(&self, host: &str) -> String {
+        let command_line = std::fs::read(format!("/proc/{}/cmdline", self.local.host(host)["pid"])).expect("it runs");
+        self.local.json("kill", &[host, "-9"]);
+        text(&command_line)
+    }
+
+    /// Starts the agent of a removed node with a new identity.
+    fn join_again(&self, host: &str, command_line: &str) -> BackgroundProcess {
+        std::fs::remove_dir_all(self.on_host(host, "agent/identity")).expect("removable");
+        let (flags, token) = (command_line.split_terminator('\0').skip(1), field(&self.cli.json(&["token"]), "token"));
+        let words: Vec<_> = [host, "--", BELLOWS].into_iter().chain(flags).chain(["--token", &token]).collect();
+        let mut agent = local_cluster::command(&self.local.name, "exec", &words);
+        BackgroundProcess::start(agent.stdout(Stdio::null()).stderr(Stdio::inherit()))
+    }
+
     fn restore(&self) {
+        self.restore_controller();
+        ["n1", "n2"].into_iter().for_each(|node| self.until_node_is(node, "up"));
+    }
+
+    fn restore_controller(&self) {
         self.lose_controller();
         self.with_passphrase(&[
             "restore",
@@ -128,6 +150,5 @@ impl DataCluster {
             utf8(&self.on_host("m1", "controller")),
         ]);
         self.local.json("restart", &["m1"]);
-        ["n1", "n2"].into_iter().for_each(|node| self.until_node_is(node, "up"));
     }
 }

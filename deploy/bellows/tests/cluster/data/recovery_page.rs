@@ -1,11 +1,9 @@
 //! Creates each situation of `docs/recovery.md`, and runs the commands of its section.
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use super::*;
 use crate::sleeper;
-use crate::support::cli::{BELLOWS, BackgroundProcess};
-use crate::support::local_cluster;
 
 const PAGE: &str = include_str!("../../../../../docs/recovery.md");
 
@@ -115,17 +113,11 @@ fn a_lost_node_returns_with_outdated_data() {
 #[test]
 fn a_removed_server_brings_back_its_volume() {
     let cluster = DataCluster::with_database(&[]);
-    let command_line = std::fs::read(format!("/proc/{}/cmdline", cluster.local.host("n1")["pid"])).expect("it runs");
-    cluster.local.json("kill", &["n1", "-9"]);
+    let command_line = cluster.stop_server("n1");
     let printed = cluster.follow("A server is removed and comes back", 0);
     assert_eq!(printed.matches("default/data").count(), 2, "{printed}");
 
-    std::fs::remove_dir_all(cluster.on_host("n1", "agent/identity")).expect("removable");
-    let (words, token) = (text(&command_line), field(&cluster.cli.json(&["token"]), "token"));
-    let agent =
-        ["n1", "--", BELLOWS].into_iter().chain(words.split_terminator('\0').skip(1)).chain(["--token", &token]);
-    let mut agent = local_cluster::command(&cluster.local.name, "exec", &agent.collect::<Vec<_>>());
-    let _agent = BackgroundProcess::start(agent.stdout(Stdio::null()).stderr(Stdio::inherit()));
+    let _agent = cluster.join_again("n1", &command_line);
     cluster.until_serves("n1", "first");
     cluster.local.down();
 }

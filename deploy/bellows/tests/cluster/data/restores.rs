@@ -19,6 +19,8 @@ fn a_new_app_does_not_get_the_replica_of_another_tenant() {
     cluster.until_orphans(&["app/default/payroll"]);
     let adopted = cli.json(&["orphan", "adopt", "app/default/payroll"]);
     assert!(adopted["notices"].to_string().contains("bellows secret set key"), "{adopted}");
+    cli.fails(&["restart", "payroll"], "bellows secret set key");
+    assert!(cli.json(&["apps"]).to_string().contains("lacks its version of secret default/key"));
     cluster.local.down();
 }
 
@@ -32,6 +34,7 @@ fn a_volume_that_the_backup_lacks_is_not_created_again() {
     cluster.restore();
     cluster.until_orphans(&["volume/default/data/n1"]);
     assert_eq!(cluster.cli.json(&["node", "rm", "n1", "--dry-run"])["stranded_volumes"][0], "default/data");
+    cluster.cli.fails(&["drain", "n1", "--move-volumes"], "volume/default/data/n1");
     let refused = cluster.cli.run_with_input(&["apply", "-f", "-"], &database(""));
     assert!(text(&refused.stderr).contains("bellows orphan adopt volume/default/data/n1"), "{refused:?}");
     cluster.cli.json(&["orphan", "adopt", "volume/default/data/n1"]);
@@ -57,5 +60,31 @@ fn a_release_and_a_move_from_after_the_backup_keep_their_data() {
     cli.json(&["restart", "db", "--wait"]);
     cluster.until_serves("n2", "first second");
     assert_eq!(shell(cli, "db", "echo $VERSION"), "second\n");
+    cluster.local.down();
+}
+
+#[test]
+fn older_data_is_not_used_while_a_later_node_may_have_the_volume() {
+    let cluster = DataCluster::with_database(&[]);
+    let cli = &cluster.cli;
+    cli.json(&["volume", "backup", "data", &cluster.file("volume")]);
+    let command_line = cluster.stop_server("n2");
+    cli.json(&["node", "rm", "n2"]);
+    cluster.back_up();
+    let _agent = cluster.join_again("n2", &command_line);
+    cluster.until_node_is("n2", "up");
+    cli.json(&["volume", "move", "data", "n2"]);
+    cluster.until_serves("n2", "first");
+    cluster.write("second");
+
+    cluster.restore_controller();
+    cluster.until_orphans(&["node/n2", "replaced/default/data/n1"]);
+    cli.fails(&["orphan", "adopt", "replaced/default/data"], "bellows orphan adopt node/n2");
+    cli.fails(&["volume", "restore", "data", &cluster.file("volume")], "bellows orphan adopt node/n2");
+    cli.json(&["orphan", "adopt", "node/n2"]);
+    cluster.until_orphans(&["move/default/data/n2", "replaced/default/data/n1"]);
+    cli.json(&["orphan", "adopt", "move/default/data"]);
+    cluster.until_serves("n2", "first second");
+    assert_eq!(cli.json(&["node", "rm", "n1", "--dry-run"])["stranded_volumes"], serde_json::json!([]));
     cluster.local.down();
 }

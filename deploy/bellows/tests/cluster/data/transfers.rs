@@ -1,10 +1,8 @@
 //! Moves and restores beside other work, and under faults.
 
 use std::io::Write;
-use std::process::Stdio;
 
 use super::*;
-use crate::support::cli::BackgroundProcess;
 use crate::together::until_prints;
 
 #[test]
