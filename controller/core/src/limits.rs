@@ -13,6 +13,9 @@ pub const MAX_REMEMBERED_APP_OUTCOMES: usize = 100_000;
 pub const MAX_ENDED_OPERATIONS: usize = 200;
 /// A restore raises the incarnation by at least this much, and so skips at least 100,000 ids of each kind and 1,000 of nodes.
 pub const MIN_INCARNATION_STEP: u64 = 100;
+/// A restored copy draws its incarnation from this many numbers, because the same copy may have been restored before. If it draws the same one,
+/// the agents prove it.
+pub const RESTORED_INCARNATIONS: u64 = 1_000;
 /// Removed nodes whose names are remembered. 60 bytes each are 60 KiB of a snapshot.
 pub const MAX_REMOVED_NODES: usize = 1_000;
 

@@ -17,7 +17,7 @@ use crate::events::inventory::{self, Hello};
 use crate::events::{changes, run_timers, sessions, terminated, traffic, volumes};
 use crate::ids::{Fence, LogIndex, Token};
 use crate::input::{Input, Request, Requester};
-use crate::limits::{Limits, MIN_INCARNATION_STEP};
+use crate::limits::{Limits, MIN_INCARNATION_STEP, RESTORED_INCARNATIONS};
 use crate::model::Model;
 use crate::model::apply::apply;
 use crate::model::command::{Change, Command, Outcome, Refusal};
@@ -31,10 +31,6 @@ use crate::rules::Rules;
 use crate::state::cluster::ClusterState;
 use bellows_types::Millis;
 use bellows_types::time::Timestamp;
-
-/// A restored copy draws its incarnation from this many numbers, because the same copy may have been restored before. If it draws the same one,
-/// the agents prove it.
-pub const RESTORED_INCARNATIONS: u64 = 1_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Config {

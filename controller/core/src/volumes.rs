@@ -183,7 +183,9 @@ impl<'a> ClusterView<'a> {
         let is_outdated = |replica: &&Replica| replica.ownership == OwnershipStatus::Discarded;
         let own = self.state.apps.get(&app).into_iter().flat_map(|status| status.replicas.values());
         let own = own.map(|slot| self.state.replicas.at(*slot)).filter(is_outdated);
-        let mut others = self.volume_users_on(key, home).filter(is_other).chain(own);
+        let elsewhere = self.state.volumes.active_files(key).filter(|(node, _)| *node != home);
+        let elsewhere = elsewhere.flat_map(|(node, _)| self.volume_users_on(key, node));
+        let mut others = self.volume_users_on(key, home).filter(is_other).chain(own).chain(elsewhere);
         let other = others.find(|replica| replica.reachability == Reachability::Reachable)?;
         let end = match other.ownership {
             OwnershipStatus::Orphan => "; adopt or remove it as `bellows orphan ls` lists it",

@@ -157,6 +157,7 @@ fn adopt_declaration(status: &mut AppStatus, declared: &App) {
 }
 
 pub(super) fn re_evaluate_replica(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
+    let was_orphan = ctx.state.replicas.at(slot).ownership == OwnershipStatus::Orphan;
     let replica = ctx.state.replicas.at(slot);
     match ctx.view().classify(&replica.origin()) {
         _ if replica.ownership == OwnershipStatus::Discarded => {}
@@ -164,6 +165,10 @@ pub(super) fn re_evaluate_replica(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot
         // Its stop was ordered while it belonged to an app.
         (OwnershipStatus::Orphan, _) if replica.retirement.is_some() => {}
         (ownership, role) => ctx.state.change(slot, |replica| (replica.ownership, replica.role) = (ownership, role)),
+    }
+    if was_orphan {
+        // An adopted replica may have been parked by an earlier leader.
+        super::replica_report::resume_retirement(ctx, slot);
     }
 }
 
@@ -201,7 +206,9 @@ pub fn node_changed(ctx: &mut LeaderContext<'_>, node: NodeId) {
 fn node_removed(ctx: &mut LeaderContext<'_>, node: NodeId) {
     let name = ctx.view().node_name(node).into_owned();
     let reason = Reason::new("node_removed", format!("node {name} was removed from the cluster"));
-    stop_all_on(ctx, node, &reason);
+    if ctx.state.has_quorum {
+        stop_all_on(ctx, node, &reason);
+    }
     let Some(status) = ctx.state.node_mut(node) else {
         return;
     };

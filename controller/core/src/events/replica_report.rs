@@ -183,27 +183,29 @@ fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId, mut report: ReplicaReport) {
 
 /// Continues the retirement of replicas that were parked under an earlier session. The plan decides whether they are still surplus.
 pub fn resume_retirements(ctx: &mut LeaderContext<'_>, node: NodeId) {
-    for slot in ctx.state.replicas_on(node) {
-        let replica = ctx.state.replicas.at(slot);
-        let stopping = replica.observed.lifecycle >= Lifecycle::Stopping;
-        let orphan = !replica.ownership.counts();
-        if !replica.observed.parked || replica.retirement.is_some() || stopping || orphan {
-            continue;
-        }
-        let app = replica.app;
-        let deadline = ctx.now + ctx.view().stop_times(app).1;
-        let retirement = Retirement {
-            cause: RetirementCause::Surplus,
-            reason: Reason::new("parked_before", "it was parked before its agent connected"),
-            since: ctx.now,
-            deadline,
-            stage: RetirementStage::Parked,
-            never_ready: false,
-            order: OrderSequence(0),
-        };
-        ctx.state.change(slot, |replica| replica.retirement = Some(Box::new(retirement)));
-        ctx.plan_at(app, deadline);
+    ctx.state.replicas_on(node).into_iter().for_each(|slot| resume_retirement(ctx, slot));
+}
+
+pub fn resume_retirement(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
+    let replica = ctx.state.replicas.at(slot);
+    let stopping = replica.observed.lifecycle >= Lifecycle::Stopping;
+    let orphan = !replica.ownership.counts();
+    if !replica.observed.parked || replica.retirement.is_some() || stopping || orphan {
+        return;
     }
+    let app = replica.app;
+    let deadline = ctx.now + ctx.view().stop_times(app).1;
+    let retirement = Retirement {
+        cause: RetirementCause::Surplus,
+        reason: Reason::new("parked_before", "it was parked before its agent connected"),
+        since: ctx.now,
+        deadline,
+        stage: RetirementStage::Parked,
+        never_ready: false,
+        order: OrderSequence(0),
+    };
+    ctx.state.change(slot, |replica| replica.retirement = Some(Box::new(retirement)));
+    ctx.plan_at(app, deadline);
 }
 
 fn write_observed(observed: &mut ObservedReplica, report: ReplicaReport, lifecycle: Lifecycle, now: Timestamp) {

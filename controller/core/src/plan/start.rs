@@ -132,8 +132,10 @@ pub fn report_unplaced(ctx: &mut LeaderContext<'_>, app: AppId, missing: u32, re
             return;
         }
         ctx.state.unplaced.remove(&app);
-        if let Some(status) = ctx.state.apps.get_mut(&app) {
-            status.unplaced = None;
+        let before = ctx.state.apps.get_mut(&app).and_then(|status| status.unplaced.take());
+        // The trial has waited for the missing good replicas.
+        if on_trial && before.is_some_and(|unplaced| !unplaced.trial) {
+            ctx.state.to_plan.insert(app);
         }
         return;
     }

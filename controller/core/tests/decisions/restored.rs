@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellows_core::ids::{LogIndex, ReplicaId};
+use bellows_core::ids::{LogIndex, NodeId, ReplicaId};
 use bellows_core::input::{Input, Request};
 use bellows_core::model::Model;
 use bellows_core::model::command::Outcome;
@@ -64,28 +64,46 @@ fn a_known_copy_starts_a_new_incarnation() {
     check(true);
 }
 
-#[test]
-fn an_ingress_gets_the_routes_of_an_adopted_app_without_subscribing_again() {
+const OWNER: NodeId = NodeId(1);
+const INGRESS: NodeId = NodeId(2);
+
+/// Restores a copy that lacks the app `web`, and adopts it. Its replica runs on `OWNER`, and `INGRESS` has sent it a request.
+fn adopt_web(is_parked: bool) -> TestCluster {
     let mut cluster = TestCluster::new(Config::default());
-    let owner = cluster.join("owner", resources(16_000, 16_000), BTreeMap::new());
-    let ingress = cluster.join("ingress", resources(1, 1), BTreeMap::new());
+    assert_eq!(cluster.join("owner", resources(16_000, 16_000), BTreeMap::new()), OWNER);
+    assert_eq!(cluster.join("ingress", resources(1, 1), BTreeMap::new()), INGRESS);
     let copy = (cluster.core.applied(), cluster.core.model().clone());
     let mut spec = app("web", 1);
     spec.traffic.routes.push(route("web.example"));
     cluster.request(apply(spec));
     let web = cluster.app("web");
-    cluster.hold(ingress, web, 0, 1);
+    cluster.hold(INGRESS, web, 0, 1);
     cluster.run(Millis(2_000));
     let declared = cluster.core.model().apps[&web].current.clone();
-    let agent = cluster.agents.get_mut(&owner).expect("it has joined");
-    agent.facts.specs = vec![(declared.digest, *declared.spec)];
+    for agent in cluster.agents.values_mut() {
+        agent.facts.specs = vec![(declared.digest, *declared.spec.clone())];
+        agent.replicas.values_mut().for_each(|replica| replica.report.parked = is_parked);
+        // An agent forgets the routes of an earlier incarnation.
+        agent.routes.clear();
+    }
 
-    // An agent forgets the routes of an earlier incarnation.
-    cluster.agents.get_mut(&ingress).expect("it has joined").routes.clear();
     restore(&mut cluster, &copy, Config { restored: true, ..Config::default() });
     let adopted = cluster.request(Request::AdoptOrphan { id: "app/default/web".to_owned() });
     assert!(matches!(adopted, Some(Outcome::App { .. })), "{adopted:?}");
     cluster.run(Millis(2_000));
-    let (_, replicas) = &cluster.agents[&ingress].routes[&web];
+    cluster
+}
+
+#[test]
+fn an_ingress_gets_the_routes_of_an_adopted_app_without_subscribing_again() {
+    let cluster = adopt_web(false);
+    let (_, replicas) = &cluster.agents[&INGRESS].routes[&cluster.app("web")];
     assert_eq!(replicas.values().filter(|replica| replica.ready).count(), 1);
+}
+
+#[test]
+fn an_adopted_app_serves_although_its_replica_was_parked() {
+    let cluster = adopt_web(true);
+    let serving = cluster.agents[&OWNER].replicas.values().filter(|one| one.report.ready && !one.report.parked);
+    assert_eq!(serving.count(), 1);
 }

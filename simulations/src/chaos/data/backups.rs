@@ -1,9 +1,9 @@
 //! Backups of the cluster, and their restore as `bellows restore` does it: a new group whose log starts with the backup.
 
 use bellows_core::limits::MIN_INCARNATION_STEP;
+use bellows_core::limits::RESTORED_INCARNATIONS;
 use bellows_core::model::group::GroupState;
 use bellows_core::model::volumes::REPLACED_DATA_KEPT;
-use bellows_core::step::RESTORED_INCARNATIONS;
 use bellows_member::{HardState, MemberId, MemoryLog, Persist, Snapshot};
 
 use crate::chaos::controller::index_to_bytes;
