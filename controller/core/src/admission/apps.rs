@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::capability::ROUTE_TIMEOUTS;
-use bellows_types::{AppSpec, Bytes, Generation};
+use bellows_types::{AppSpec, Bytes, Generation, NodeId};
 
 use super::nodes_for_volumes::VolumePlanner;
 use super::{AdmissionContext, AdmittedAction, AdmittedApp, AdmittedRequest, require_feature_level};
@@ -180,13 +180,16 @@ fn earlier_outcome(ctx: &AdmissionContext<'_>, apps: &[AppDeclaration], fingerpr
 fn changes(
     view: &ClusterView<'_>,
     apps: Vec<AppDeclaration>,
-    mut new_volumes: BTreeMap<String, crate::ids::NodeId>,
+    new_volumes: BTreeMap<String, NodeId>,
     fingerprint: u64,
 ) -> Vec<Change> {
     let has_level = view.feature_level() >= 3;
-    let without_id = new_volumes.extract_if(.., |_, node| !has_level || view.state.volumes.disk(*node).is_none());
-    let volumes: BTreeMap<_, _> =
-        without_id.map(|(key, node)| (key, Some(VolumeRecord { node, ..VolumeRecord::default() }))).collect();
+    let (without_id, new_volumes): (BTreeMap<_, _>, BTreeMap<_, _>) =
+        new_volumes.into_iter().partition(|(_, node)| !has_level || view.state.volumes.disk(*node).is_none());
+    let volumes: BTreeMap<_, _> = without_id
+        .into_iter()
+        .map(|(key, node)| (key, Some(VolumeRecord { node, ..VolumeRecord::default() })))
+        .collect();
     let description = format!("volume {} declared", volumes.keys().cloned().collect::<Vec<_>>().join(" and "));
     let first = (!volumes.is_empty()).then_some(Change::SetVolumes { volumes, description });
     let is_plain = matches!(&apps[..], [only] if only.spec.mounts == Default::default());

@@ -11,7 +11,7 @@ use crate::model::operations::Operation;
 use crate::operations::{self, secret_rollout};
 use crate::plan::{allowances, orders, trial};
 use crate::state::app::AppStatus;
-use crate::state::replica::{OwnershipStatus, ReplicaRole, ReplicaSlot, RetirementStage};
+use crate::state::replica::{OwnershipStatus, Reachability, ReplicaRole, ReplicaSlot, RetirementStage};
 use crate::state::scaling::ScalingState;
 use bellows_types::app::Scale;
 use bellows_types::reason::Reason;
@@ -157,8 +157,9 @@ fn adopt_declaration(status: &mut AppStatus, declared: &App) {
 }
 
 pub(super) fn re_evaluate_replica(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
-    let was_orphan = ctx.state.replicas.at(slot).ownership == OwnershipStatus::Orphan;
     let replica = ctx.state.replicas.at(slot);
+    let was_reachable_orphan =
+        replica.ownership == OwnershipStatus::Orphan && replica.reachability == Reachability::Reachable;
     match ctx.view().classify(&replica.origin()) {
         _ if replica.ownership == OwnershipStatus::Discarded => {}
         (OwnershipStatus::Discarded, _) => discard(ctx, slot),
@@ -166,7 +167,7 @@ pub(super) fn re_evaluate_replica(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot
         (OwnershipStatus::Orphan, _) if replica.retirement.is_some() => {}
         (ownership, role) => ctx.state.change(slot, |replica| (replica.ownership, replica.role) = (ownership, role)),
     }
-    if was_orphan {
+    if was_reachable_orphan {
         // An adopted replica may have been parked by an earlier leader.
         super::replica_report::resume_retirement(ctx, slot);
     }
