@@ -26,7 +26,7 @@ pub(crate) enum ToController {
         obeyed: agent::Leadership,
     },
     Hello {
-        facts: leader::NodeFacts,
+        facts: Box<leader::NodeFacts>,
         inventory: Vec<leader::ReplicaReport>,
         remembered: Vec<leader::ReplicaReport>,
     },

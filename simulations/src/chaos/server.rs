@@ -342,7 +342,7 @@ impl Simulation {
                     earlier.filter_map(|replica| Some((replica.digest, self.specs.get(&replica.digest)?.clone())));
                 let facts = core::input::NodeFacts { specs: specs.collect(), ..self.servers[index].facts() };
                 if let Some(stream) = self.servers[index].stream {
-                    self.send_up(stream, ToController::Hello { facts, inventory, remembered });
+                    self.send_up(stream, ToController::Hello { facts: Box::new(facts), inventory, remembered });
                 }
             }
             agent::Effect::Report { fence, session, report } => {
