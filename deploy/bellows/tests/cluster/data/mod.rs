@@ -24,7 +24,7 @@ struct DataCluster {
     work: tempfile::TempDir,
 }
 
-/// Returns an app with the volume `data`. It ends at once when it is told to stop.
+/// Returns an app file with the volume `data`. Its process exits on SIGTERM.
 fn database(more: &str) -> String {
     let volume = format!("volumes: [{{name: data, path: /data, size: 16Mi}}]\n{more}");
     app("db", "[sleep, '100000']", &volume).replace("memory: 16Mi", "memory: 64Mi")
