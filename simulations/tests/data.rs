@@ -5,7 +5,7 @@ use std::ops::Range;
 use bellows_sim::chaos::{self, ChaosOptions, ChaosReport, InjectedBug, SimulatedWorkload};
 
 /// What 200 seeds must have seen at least ten times each.
-const MUST_FIRE: [&str; 19] = [
+const MUST_FIRE: [&str; 20] = [
     "calls to agents interrupted",
     "cluster backups restored",
     "controllers lost with their disks",
@@ -21,6 +21,7 @@ const MUST_FIRE: [&str; 19] = [
     "event: volume restored",
     "event: volume returned with its server",
     "replaced data expired",
+    "replicas on outdated data reached",
     "servers joined late or again",
     "staged files of failed operations deleted",
     "volume files removed by the operator",
@@ -35,19 +36,15 @@ fn run(seeds: Range<u64>, injected_bug: InjectedBug) -> ChaosReport {
 fn two_hundred_seeds_lose_no_data() {
     let report = run(0..200, InjectedBug::None);
     assert!(report.holds(), "{report}");
-    assert!(report.counts.contains_key("replicas on outdated data reached"), "{report}");
     for what in MUST_FIRE {
         let count = report.counts.get(what).copied().unwrap_or(0);
         assert!(count >= 10, "{what}: {count} times in 200 seeds\n{report}");
     }
 }
 
-/// About one seed in 450 shows it. When the workload changes, find another with `--example chaos -- 0 1000 IgnoreGenerations data`.
 #[test]
 fn a_returning_node_that_wins_with_outdated_data_is_found() {
-    let sound = run(807..808, InjectedBug::None);
-    assert!(sound.holds(), "{sound}");
-    let report = run(807..808, InjectedBug::IgnoreGenerations);
+    let report = run(0..20, InjectedBug::IgnoreGenerations);
     assert!(
         report.failures.iter().any(|failure| failure.invariant == 24 && failure.text.contains("outdated")),
         "{report}"
@@ -59,4 +56,13 @@ fn a_new_app_with_the_replica_of_another_is_found() {
     let report = run(0..40, InjectedBug::TrustRestoredIds);
     assert!(report.failures.iter().any(|failure| failure.invariant == 26), "{report}");
     assert!(report.failures.iter().any(|failure| failure.invariant == 28), "{report}");
+}
+
+/// 1311: newer data is adopted after the recorded data has got writes. 1353: a node gets the id after that of a rejected one.
+#[test]
+fn seeds_that_once_failed() {
+    for seed in [1311, 1353] {
+        let report = run(seed..seed + 1, InjectedBug::None);
+        assert!(report.holds(), "{report}");
+    }
 }

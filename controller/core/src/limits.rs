@@ -12,10 +12,10 @@ pub const MAX_REMEMBERED_APP_OUTCOMES: usize = 100_000;
 /// Operations that are listed after their end. A client that waits for one asks several times a second.
 pub const MAX_ENDED_OPERATIONS: usize = 200;
 /// A restore raises the incarnation by at least this much, and so skips at least 100,000 ids of each kind and 1,000 of nodes.
-pub const MIN_INCARNATION_STEP: u64 = 100;
+const MIN_INCARNATION_STEP: u64 = 100;
 /// A restored copy draws its incarnation from this many numbers, because the same copy may have been restored before. If it draws the same one,
 /// the agents prove it.
-pub const RESTORED_INCARNATIONS: u64 = 1_000;
+const RESTORED_INCARNATIONS: u64 = 1_000;
 /// Removed nodes whose names are remembered. 60 bytes each are 60 KiB of a snapshot.
 pub const MAX_REMOVED_NODES: usize = 1_000;
 
@@ -148,4 +148,9 @@ impl Limits {
         let factor = 1u64 << level.saturating_sub(1).min(32);
         Millis(base.0.saturating_mul(factor).min(most.0))
     }
+}
+
+/// Returns by how much a restored copy raises its incarnation.
+pub fn incarnation_step(random: u64) -> u64 {
+    MIN_INCARNATION_STEP + random % RESTORED_INCARNATIONS
 }

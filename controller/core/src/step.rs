@@ -17,7 +17,7 @@ use crate::events::inventory::{self, Hello};
 use crate::events::{changes, run_timers, sessions, terminated, traffic, volumes};
 use crate::ids::{Fence, LogIndex, Token};
 use crate::input::{Input, Request, Requester};
-use crate::limits::{Limits, MIN_INCARNATION_STEP, RESTORED_INCARNATIONS};
+use crate::limits::{Limits, incarnation_step};
 use crate::model::Model;
 use crate::model::apply::apply;
 use crate::model::command::{Change, Command, Outcome, Refusal};
@@ -197,7 +197,7 @@ impl Core {
             match ctx.model.incarnation {
                 0 => ctx.propose(Change::FoundCluster { cluster, incarnation: 1 }),
                 copied if restored => {
-                    let incarnation = copied + MIN_INCARNATION_STEP + ctx.state.leadership_id % RESTORED_INCARNATIONS;
+                    let incarnation = copied + incarnation_step(ctx.state.leadership_id);
                     ctx.propose(Change::FoundCluster { cluster: ctx.model.cluster.clone(), incarnation });
                 }
                 _ => {}

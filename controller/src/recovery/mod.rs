@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 
 pub(crate) use archive::write_archive;
 use bellows_core::ids::LogIndex;
-use bellows_core::limits::MIN_INCARNATION_STEP;
-use bellows_core::limits::RESTORED_INCARNATIONS;
+use bellows_core::limits::incarnation_step;
 use bellows_core::model::Model;
 use bellows_core::model::apply::apply;
 use bellows_core::model::group::{FEATURE_LEVEL, MemberRecord};
@@ -154,7 +153,7 @@ pub fn recover(state: &Path, proceed: impl FnOnce(&RecoveredData) -> bool) -> Re
 
 /// Also skips the ids of members that joined later. The first leader skips all other ids.
 fn raise_incarnation(model: &mut Model) {
-    let step = MIN_INCARNATION_STEP + rand::random_range(0..RESTORED_INCARNATIONS);
+    let step = incarnation_step(rand::random());
     model.incarnation += step;
     model.group.last_member += step;
 }

@@ -19,7 +19,7 @@ use crate::effect::{Effect, EventKind};
 use crate::events::liveness;
 use crate::ids::{Fence, Leadership, NodeId, OrderSequence, SessionId};
 use crate::input::AgentIdentity;
-use crate::limits::{MIN_INCARNATION_STEP, RESTORED_INCARNATIONS};
+use crate::limits::incarnation_step;
 use crate::model::command::{Change, UnknownNode};
 use crate::state::cluster::Timer;
 use crate::state::node::{AgentSession, RivalAgent};
@@ -112,7 +112,7 @@ fn start_incarnation(ctx: &mut LeaderContext<'_>, node: NodeId, session: Session
     }
     let cluster = ctx.model.cluster.clone();
     // Random, because this agent may not have seen an incarnation that an earlier restore has started from the same one.
-    let step = MIN_INCARNATION_STEP + ctx.state.leadership_id % RESTORED_INCARNATIONS;
+    let step = incarnation_step(ctx.state.leadership_id);
     ctx.propose(Change::FoundCluster { cluster, incarnation: highest + step });
     let why = format!(
         "node {name} has obeyed another leader (fence {obeyed}) than this one (fence {own}): this controller was replaced, or its state comes from an older copy and it starts a new incarnation"

@@ -1,7 +1,6 @@
 //! Backups of the cluster, and their restore as `bellows restore` does it: a new group whose log starts with the backup.
 
-use bellows_core::limits::MIN_INCARNATION_STEP;
-use bellows_core::limits::RESTORED_INCARNATIONS;
+use bellows_core::limits::incarnation_step;
 use bellows_core::model::group::GroupState;
 use bellows_core::model::volumes::REPLACED_DATA_KEPT;
 use bellows_member::{HardState, MemberId, MemoryLog, Persist, Snapshot};
@@ -22,7 +21,7 @@ impl Simulation {
             return;
         };
         model.group = GroupState::default();
-        model.incarnation += MIN_INCARNATION_STEP + self.data.random.below(RESTORED_INCARNATIONS);
+        model.incarnation += incarnation_step(self.data.random.below(u64::MAX));
         // One restore in a thousand draws an incarnation again. The scenario `restore` covers that.
         if !self.data.used_incarnations.insert(model.incarnation) {
             return;

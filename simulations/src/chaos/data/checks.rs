@@ -41,10 +41,10 @@ pub(super) struct DataHistory {
 }
 
 /// A running replica with one of its volumes.
-struct Writer {
-    server: ServerIndex,
+pub(super) struct Writer {
+    pub(super) server: ServerIndex,
     replica: ReplicaId,
-    key: String,
+    pub(super) key: String,
 }
 
 impl Simulation {
@@ -57,7 +57,7 @@ impl Simulation {
         self.note_ids();
     }
 
-    fn writers(&self) -> Vec<Writer> {
+    pub(super) fn writers(&self) -> Vec<Writer> {
         let mut writers = Vec::new();
         for (server, known) in self.servers.iter().enumerate() {
             for (attempt, process) in
@@ -108,7 +108,7 @@ impl Simulation {
     }
 
     fn check_outdated_writers(&mut self, writers: &[Writer]) {
-        let mut outdated = BTreeMap::new();
+        let (mut outdated, mut routed) = (BTreeMap::new(), None);
         if let Some(view) = self.leader_view().filter(|view| view.state.has_quorum) {
             let reached: Vec<_> =
                 (0..self.servers.len()).filter(|server| self.reached_server(&view, *server).is_some()).collect();
@@ -117,8 +117,13 @@ impl Simulation {
                 let newest = reached.iter().filter_map(|other| self.generation_on(*other, key)).chain(recorded).max();
                 if self.generation_on(*server, key) < newest {
                     outdated.insert((view.state.fence, *replica), key);
+                    routed = routed.or(is_routed(&view, *replica).then_some((replica, key)));
                 }
             }
+        }
+        if let Some((replica, key)) = routed {
+            self.invariants
+                .violate(24, format!("the leader routes requests to {replica}, which has outdated data of {key}"));
         }
         let since = &mut self.data.history.outdated_since;
         since.retain(|writer, _| outdated.contains_key(writer));
@@ -231,6 +236,12 @@ impl Simulation {
                 |file: &&SimulatedFile| (&*file.held.label.key, file.held.label.generation) == (key, generation);
             self.servers.iter().find_map(|server| Some((server.node, server.disk.files.iter().find(holds)?)))
         };
+        // After a restore, the recorded data may have got writes while the newer data was out of reach. They stay in their file.
+        if let Change::Adopt { volumes, .. } = change {
+            for (key, recorded) in view.model.volumes.iter().filter(|(key, _)| volumes.contains_key(*key)) {
+                history.give_up(key, recorded.generation);
+            }
+        }
         match change {
             Change::RemoveVolume { key } => {
                 let generation = view.model.volumes.get(key).map(|record| record.generation).unwrap_or_default();
@@ -291,6 +302,12 @@ impl Simulation {
         let reused = self.data.history.reused_id.clone().map(|text| (28, text));
         unsettled.or(unrepaired).map(|why| (17, why)).or(reused)
     }
+}
+
+/// A removed app has no routes, although its replicas may still be draining.
+fn is_routed(view: &ClusterView<'_>, replica: ReplicaId) -> bool {
+    let known = view.state.replicas.find(replica).map(|slot| view.state.replicas.at(slot));
+    known.is_some_and(|known| view.model.apps.contains_key(&known.app) && known.route_status().is_some())
 }
 
 impl DataHistory {

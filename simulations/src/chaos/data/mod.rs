@@ -1,10 +1,11 @@
 //! The workload with data: volumes, secrets and operations under all faults, with restores of old cluster backups.
 //!
-//! Reading order: `disks` (the files of a server), `tasks` (calls to agents), `operator` (requests and repairs), `backups`, `checks`.
+//! Reading order: `disks` (the files of a server), `tasks` (calls to agents), `operator` (requests and repairs), `backups`, `lost_node`, `checks`.
 
 mod backups;
 mod checks;
 mod disks;
+mod lost_node;
 mod operator;
 mod repairs;
 mod tasks;
@@ -46,6 +47,7 @@ pub(crate) enum DataEvent {
     OperatorAction,
     /// Replicas write, and the invariants are checked.
     Write,
+    WatchLostNode(lost_node::LostNode),
     TaskStep(Box<RunningTask>),
     TaskEnded {
         controller: ControllerIndex,
@@ -88,6 +90,7 @@ impl Simulation {
         match event {
             DataEvent::OperatorAction => self.next_operator_action(),
             DataEvent::Write => self.write_and_check(),
+            DataEvent::WatchLostNode(lost) => self.watch_lost_node(lost),
             DataEvent::TaskStep(task) => self.step_task(*task),
             DataEvent::TaskEnded { controller, life, id, result } => self.deliver_result(controller, life, id, result),
         }

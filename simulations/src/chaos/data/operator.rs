@@ -193,14 +193,4 @@ impl Simulation {
         let node = self.random_node();
         self.submit(Request::RemoveNode { node });
     }
-
-    /// Its replica keeps running and writing, for long enough that the operator may restore the volume elsewhere.
-    fn lose_volume_node(&mut self) {
-        let key = self.random_key();
-        let writer = (0..self.servers.len()).find(|server| self.mounting(*server, &key).next().is_some());
-        if let Some(server) = writer {
-            let length = self.data.random.between(10_000, 40_000);
-            self.fail_agent_process(server, length);
-        }
-    }
 }

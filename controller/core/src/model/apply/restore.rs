@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::Application;
-use crate::ids::{AppId, OperationId, RevisionNumber};
+use crate::ids::{AppId, NodeId, OperationId, RevisionNumber};
+use crate::limits::incarnation_step;
 use crate::model::command::{AdoptedRevision, Outcome, Refusal, UnknownNode};
 use crate::model::operations::OperationPhase;
 use crate::model::volumes::VolumeRecord;
@@ -27,7 +28,7 @@ impl Application<'_> {
             return;
         }
         let (model, ids) = (&mut *self.model, step * IDS_PER_INCARNATION);
-        let skip = |last: u32| last.saturating_add(ids).min(HIGHEST_SKIPPED).max(last);
+        let skip = |last| skipped(last, ids);
         model.ids_skipped_for = incarnation;
         model.skipped_apps.push((AppId(model.last_app.0 + 1), AppId(skip(model.last_app.0))));
         model.last_app.0 = skip(model.last_app.0);
@@ -63,7 +64,10 @@ impl Application<'_> {
         self.model.check_adoption(revision, volumes)?;
         for (key, volume) in volumes {
             self.model.volumes.insert(key.clone(), *volume);
-            self.model.last_volume_generation = self.model.last_volume_generation.max(volume.generation);
+            if volume.generation > self.model.last_volume_generation {
+                self.model.last_volume_generation.0 =
+                    volume.generation.0.saturating_add(self.gap(IDS_PER_INCARNATION).into());
+            }
             let node = self.model.node_name(volume.node);
             self.audit_volume(format!("generation {} of volume {key} on {node} adopted", volume.generation));
         }
@@ -72,8 +76,10 @@ impl Application<'_> {
 
     fn adopt_revision(&mut self, AdoptedRevision { app: id, number, declaration }: &AdoptedRevision) -> Outcome {
         let (spec, digest) = (&*declaration.spec, declaration.digest);
-        let versions = spec.mounts.secrets.iter().map(|mount| mount.version);
-        self.model.last_secret_version = versions.fold(self.model.last_secret_version, u32::max);
+        let version = spec.mounts.secrets.iter().map(|mount| mount.version).max().unwrap_or(0);
+        if version > self.model.last_secret_version {
+            self.model.last_secret_version = skipped(version, self.gap(IDS_PER_INCARNATION));
+        }
         if let Some(known) = self.model.app_named(spec) {
             let is_free = known.id == *id && *number > known.current.number;
             let (id, number) = (known.id, if is_free { *number } else { known.next_revision() });
@@ -95,10 +101,11 @@ impl Application<'_> {
     }
 
     fn mark_given_out(&mut self, app: AppId) {
+        let last = AppId(skipped(app.0, self.gap(IDS_PER_INCARNATION)));
         let model = &mut *self.model;
         if app > model.last_app {
-            model.skipped_apps.push((AppId(model.last_app.0 + 1), app));
-            model.last_app = app;
+            model.skipped_apps.push((AppId(model.last_app.0 + 1), last));
+            model.last_app = last;
         }
         let parts = |&(first, last): &(AppId, AppId)| {
             [(first, last.min(AppId(app.0.saturating_sub(1)))), (first.max(AppId(app.0.saturating_add(1))), last)]
@@ -108,7 +115,7 @@ impl Application<'_> {
 
     pub(super) fn adopt_node(&mut self, node: &UnknownNode) -> Result<Outcome, Refusal> {
         self.model.check_node_adoption(node)?;
-        self.model.last_node = self.model.last_node.max(node.id);
+        self.continue_after_node(node.id);
         Ok(self.insert_node(node.id, &node.name, &node.machine, BTreeMap::new()))
     }
 
@@ -116,7 +123,23 @@ impl Application<'_> {
         if self.model.nodes.contains_key(&node.id) {
             return;
         }
-        self.model.last_node = self.model.last_node.max(node.id);
+        self.continue_after_node(node.id);
         self.record_removal(node.id, node.name.clone());
     }
+
+    fn continue_after_node(&mut self, node: NodeId) {
+        if node > self.model.last_node {
+            self.model.last_node.0 = skipped(node.0, self.gap(NODE_IDS_PER_INCARNATION));
+        }
+    }
+
+    /// Returns how many ids are skipped after an adopted one that is above the counter. The incarnation that gave it out may also have
+    /// given out the next ones, and so may another incarnation that adopted it.
+    fn gap(&self, ids_per_incarnation: u32) -> u32 {
+        incarnation_step(self.model.incarnation) as u32 * ids_per_incarnation
+    }
+}
+
+fn skipped(last: u32, ids: u32) -> u32 {
+    last.saturating_add(ids).min(HIGHEST_SKIPPED).max(last)
 }
