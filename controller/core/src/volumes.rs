@@ -4,7 +4,7 @@ use bellows_types::volume::{HeldVolume, VolumeFileState, VolumeUsage};
 use bellows_types::{AppId, AppSpec, Bytes, NodeId, VolumeGeneration};
 
 use crate::context::ClusterView;
-use crate::model::volumes::{VolumeRecord, key_in_command, mounts_volume, volume_keys};
+use crate::model::volumes::{VolumeRecord, key_in_command, mounts_volume, restore_command, volume_keys};
 use crate::model::{App, split_key};
 use crate::state::node::Liveness;
 use crate::state::replica::{OwnershipStatus, Reachability, Replica};
@@ -128,7 +128,7 @@ impl<'a> ClusterView<'a> {
 
     /// Returns why the recorded data cannot be used without an operator.
     pub fn lost_data(&self, key: &str, record: &VolumeRecord) -> Option<String> {
-        let (name, volume) = (self.node_name(record.node), key_in_command(key));
+        let (name, restore) = (self.node_name(record.node), || restore_command(key));
         let newer = self.newest_generation(key).filter(|(newest, _)| *newest > record.generation);
         if let Some((_, holder)) = newer.filter(|_| self.rules.compare_generations) {
             let holder = self.node_name(holder);
@@ -138,7 +138,8 @@ impl<'a> ClusterView<'a> {
         }
         if !self.model.nodes.contains_key(&record.node) {
             return Some(format!(
-                "volume {key} is on {name}, which was removed; let that server join again, or run `bellows volume restore {volume} FILE`"
+                "volume {key} is on {name}, which was removed; let that server join again, or run {}",
+                restore()
             ));
         }
         let is_missing = record.is_created()
@@ -147,7 +148,7 @@ impl<'a> ClusterView<'a> {
             && self.file_to_activate(key, record).is_none();
         is_missing.then(|| {
             self.unadopted_holder(key).unwrap_or_else(|| format!(
-                "{name} does not have the data of volume {key}; adopt it if `bellows orphan ls` lists it, or run `bellows volume restore {volume} FILE`"
+                "{name} does not have the data of volume {key}; adopt it if `bellows orphan ls` lists it, or run {}", restore()
             ))
         })
     }
@@ -202,10 +203,7 @@ impl<'a> ClusterView<'a> {
         let of_step = || self.state.volumes.error(key).map(|error| format!("volume {key}: {error}"));
         let of_node = || {
             let node = self.is_gone(record.node).then(|| self.node_name(record.node))?;
-            let volume = key_in_command(key);
-            Some(format!(
-                "volume {key} is on {node}, which is lost; wait for it, or run `bellows volume restore {volume} FILE`"
-            ))
+            Some(format!("volume {key} is on {node}, which is lost; wait for it, or run {}", restore_command(key)))
         };
         self.lost_data(key, record)
             .or_else(of_node)

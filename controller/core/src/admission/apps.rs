@@ -11,7 +11,7 @@ use crate::context::ClusterView;
 use crate::model::checks::check_fields;
 use crate::model::command::{AppDeclaration, Change, Outcome, Refusal};
 use crate::model::permitted::ForbiddenOption;
-use crate::model::volumes::{VolumeRecord, key_in_command, volume_keys};
+use crate::model::volumes::{VolumeRecord, restore_command, volume_keys};
 use crate::model::{App, object_key, with_tenant_flag};
 use crate::request::AppRequest;
 use crate::rules::fingerprint;
@@ -63,8 +63,8 @@ pub(super) fn revise(
     check_permitted(ctx, &spec)?;
     if let Some(key) = volume_keys(&spec).find(|key| !ctx.view.model.volumes.contains_key(key)) {
         return Err(Refusal::Conflict(format!(
-            "that revision uses volume {key}, which no longer exists; run `bellows volume restore {} FILE` first, or apply a file to get an empty one",
-            key_in_command(&key)
+            "that revision uses volume {key}, which no longer exists; run {} first, or apply a file to get an empty one",
+            restore_command(&key)
         )));
     }
     if let Some(problem) = ctx.view.model.lost_secrets(&spec).next() {

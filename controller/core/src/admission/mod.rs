@@ -15,7 +15,7 @@ use crate::context::ClusterView;
 use crate::model::Model;
 use crate::model::apply::nearest;
 use crate::model::command::{Change, OperationStart, Outcome, Refusal};
-use crate::model::operations::Work;
+use crate::model::operations::{TransferSource, Work};
 use crate::model::permitted::PermittedOptions;
 use crate::request::{Request, Requester};
 
@@ -170,20 +170,33 @@ fn earlier_outcome(ctx: &AdmissionContext<'_>, request: &Request) -> Option<Outc
         (Request::Revise { tenant, name, roll_back_to }, Change::ApplyApps { fingerprint, .. }) => {
             *fingerprint == apps::revise_fingerprint(tenant, name, *roll_back_to)
         }
-        (Request::MoveVolume { key, .. }, Change::StartOperation(start)) => {
-            matches!(&start.work, Work::Transfer(transfer) if transfer.volumes.contains_key(key))
-        }
-        (Request::DrainWithVolumes { .. } | Request::RotateKey, Change::StartOperation(_))
-        | (Request::CancelOperation { .. }, Change::CancelOperation { .. })
-        | (Request::RemoveVolume { .. }, Change::RemoveVolume { .. })
-        | (Request::RestoreVolume { .. } | Request::SetSecret { .. }, Change::StartOperation(_))
-        | (
-            Request::AdoptOrphan { .. } | Request::RemoveOrphan { .. },
-            Change::Adopt { .. } | Change::AdoptNode(_) | Change::RejectNode(_) | Change::StartOperation(_),
-        ) => true,
+        (_, Change::StartOperation(start)) => has_started(ctx.view.model, request, &start.work),
+        (Request::CancelOperation { id }, Change::CancelOperation { id: first }) => id == first,
+        (Request::RemoveVolume { key }, Change::RemoveVolume { key: first }) => key == first,
+        (Request::AdoptOrphan { .. }, Change::Adopt { .. } | Change::AdoptNode(_))
+        | (Request::RemoveOrphan { .. }, Change::RejectNode(_)) => true,
         _ => false,
     };
     is_same.then(|| reply.outcome.clone())
+}
+
+/// Returns whether this request can have started this work.
+fn has_started(model: &Model, request: &Request, work: &Work) -> bool {
+    match (request, work) {
+        (Request::RotateKey, Work::KeyRotation) => true,
+        (Request::DrainWithVolumes { node, .. }, Work::Drain(first)) => model.node_name(*first) == *node,
+        (Request::SetSecret { key, .. }, Work::SecretRollout(first)) => key == first,
+        (_, Work::Transfer(transfer)) => match (request, transfer.source) {
+            (Request::MoveVolume { key, node }, TransferSource::Nodes)
+            | (Request::RestoreVolume { key, node, .. }, TransferSource::Upload(_)) => {
+                transfer.volumes.contains_key(key)
+                    && node.as_ref().is_none_or(|node| model.node_name(transfer.to) == *node)
+            }
+            (Request::AdoptOrphan { .. } | Request::RemoveOrphan { .. }, TransferSource::File(_)) => true,
+            _ => false,
+        },
+        _ => false,
+    }
 }
 
 fn start(view: &ClusterView<'_>, work: Work) -> OperationStart {

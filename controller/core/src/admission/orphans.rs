@@ -11,7 +11,7 @@ use super::transfers::{plan_adoption, require_connected, require_unused};
 use super::{AdmissionContext, AdmittedAction, AdmittedRequest};
 use crate::context::ClusterView;
 use crate::model::command::{AdoptedRevision, Change, Refusal};
-use crate::model::volumes::{VolumeRecord, key_in_command, volume_keys};
+use crate::model::volumes::{VolumeRecord, restore_command, volume_keys};
 use crate::orphans::{Orphan, OrphanKind, OrphanSubject};
 use crate::state::replica::Replica;
 
@@ -24,9 +24,8 @@ pub(super) fn adopt(ctx: &AdmissionContext<'_>, orphan: &Orphan<'_>) -> Result<A
         OrphanSubject::Replicas { ref all, newest, spec: Some(spec) } => {
             let mut admission = adopt_revision(ctx, newest, spec, all.len())?;
             if view.model.app_named(spec).is_some_and(|known| known.id != newest.app) {
-                admission.notices.push(format!(
-                    "its replicas have the id of another app and do not count; `bellows orphan rm {id}` stops them"
-                ));
+                let notice = "the cluster has another app with this name; it gets this spec, and new replicas replace the orphans";
+                admission.notices.push(notice.to_owned());
             }
             Ok(admission)
         }
@@ -136,9 +135,9 @@ fn require_other_data(view: &ClusterView<'_>, key: &str, id: &str) -> Result<(),
 fn undo_move(view: &ClusterView<'_>, key: &str, id: &str) -> Result<AdmittedRequest, Refusal> {
     let record = view.model.volumes.get(key).ok_or_else(|| Refusal::unknown_volume(key))?;
     let Some(recorded) = view.state.volumes.file(key, record.node, record.generation) else {
-        let (node, volume) = (view.node_name(record.node), key_in_command(key));
+        let (node, restore) = (view.node_name(record.node), restore_command(key));
         return Err(Refusal::Conflict(format!(
-            "{node} does not report the recorded data of volume {key}, so this may be the only data. Run `bellows orphan adopt {id}`, or `bellows volume restore {volume} FILE`"
+            "{node} does not report the recorded data of volume {key}, so this may be the only data. Run `bellows orphan adopt {id}`, or {restore}"
         )));
     };
     plan_adoption(view, record.node, recorded).map(AdmittedRequest::from)

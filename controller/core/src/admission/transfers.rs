@@ -10,7 +10,7 @@ use super::{OPERATION_TIME, require_feature_level, start};
 use crate::context::ClusterView;
 use crate::model::command::{Change, NodeState, OperationStart, Refusal};
 use crate::model::operations::{Transfer, TransferSource, Work};
-use crate::model::volumes::{VolumeRecord, key_in_command};
+use crate::model::volumes::{VolumeRecord, key_in_command, restore_command};
 use crate::orphans::OrphanKind;
 use crate::state::replica::OwnershipStatus;
 
@@ -247,10 +247,9 @@ fn check_source(view: &ClusterView<'_>, key: &str, record: &VolumeRecord) -> Res
     if let Some(problem) = view.lost_data(key, record) {
         return Err(Refusal::Conflict(problem));
     }
-    let volume = key_in_command(key);
     let problem = match require_generations(view, record.node) {
         Err(problem) if view.is_gone(record.node) => {
-            format!("{problem}. If it is gone, run `bellows volume restore {volume} FILE`")
+            format!("{problem}. If it is gone, run {}", restore_command(key))
         }
         Err(problem) => problem,
         Ok(()) if !record.is_created() || view.recorded_file(key).is_none() => {

@@ -6,7 +6,7 @@ use crate::events::{liveness, sessions, terminated, traffic, volumes};
 use crate::ids::{AppId, NodeId};
 use crate::input::{ExitStatus, Lifecycle};
 use crate::model::App;
-use crate::model::command::{Change, Command, NodeState, Outcome};
+use crate::model::command::{AdoptedRevision, Change, Command, NodeState, Outcome};
 use crate::model::operations::Operation;
 use crate::operations::{self, secret_rollout};
 use crate::plan::{allowances, orders, trial};
@@ -53,6 +53,7 @@ pub fn committed(ctx: &mut LeaderContext<'_>, command: &Command, outcome: &Outco
     match change {
         Change::SkipIds { .. } => model_replaced(ctx),
         Change::RejectNode(node) => drop(ctx.state.unknown_nodes.remove(&node.id)),
+        Change::Adopt { revision: Some(adopted), .. } => discard_under_other_id(ctx, adopted),
         Change::StartOperation(start) => start.with.iter().for_each(|with| {
             if let Change::SetNodeState { node, .. } = with {
                 node_changed(ctx, *node);
@@ -68,6 +69,22 @@ pub fn committed(ctx: &mut LeaderContext<'_>, command: &Command, outcome: &Outco
         _ => {}
     }
     operations::resume(ctx);
+}
+
+/// A revision that was adopted by an app with another id cannot keep its replicas, so they make room for new ones.
+fn discard_under_other_id(ctx: &mut LeaderContext<'_>, adopted: &AdoptedRevision) {
+    if ctx.model.app_named(&adopted.declaration.spec).is_none_or(|app| app.id == adopted.app) {
+        return;
+    }
+    let is_id_taken = ctx.model.apps.contains_key(&adopted.app);
+    let is_adopted = |slot: &ReplicaSlot| {
+        let replica = ctx.state.replicas.at(*slot);
+        replica.ownership == OwnershipStatus::Orphan && (!is_id_taken || replica.revision == adopted.number)
+    };
+    let replicas = ctx.state.apps.get(&adopted.app).into_iter().flat_map(|status| status.replicas.values().copied());
+    for slot in replicas.filter(is_adopted).collect::<Vec<_>>() {
+        discard(ctx, slot);
+    }
 }
 
 /// Returns the keys of the volumes that a command has changed, paused or released.

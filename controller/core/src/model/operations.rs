@@ -126,7 +126,7 @@ impl Work {
         }
     }
 
-    fn conflicts_with(&self, other: &Self) -> bool {
+    pub(super) fn conflicts_with(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Transfer(own), Self::Transfer(other)) => {
                 own.volumes.keys().any(|key| other.volumes.contains_key(key))

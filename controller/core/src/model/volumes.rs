@@ -31,6 +31,13 @@ pub struct VolumeFile {
     pub generation: VolumeGeneration,
 }
 
+impl VolumeFile {
+    /// Returns the lower bound of a key's files in an ordered map.
+    pub fn first_of(key: &str) -> Self {
+        Self { key: key.to_owned(), node: NodeId(0), generation: VolumeGeneration(0) }
+    }
+}
+
 impl VolumeRecord {
     pub fn is_created(&self) -> bool {
         self.size > Bytes(0)
@@ -60,6 +67,11 @@ pub fn key_in_command(key: &str) -> String {
     with_tenant_flag(tenant, name)
 }
 
+/// Returns the command that gives a volume data again, quoted for a message.
+pub fn restore_command(key: &str) -> String {
+    format!("`bellows volume restore {} FILE`", key_in_command(key))
+}
+
 impl App {
     /// Returns the keys of the volumes that its replicas may mount. A key may come twice.
     pub fn volume_keys(&self) -> impl Iterator<Item = String> {
@@ -79,6 +91,11 @@ impl Model {
     /// Searches all apps of the tenant. The leader has an index for this.
     pub fn volume_user(&self, key: &str) -> Option<&App> {
         self.apps_of(split_key(key).0).find(|app| app.active_specs().any(|spec| mounts_volume(spec, key)))
+    }
+
+    /// Returns the replaced files of a volume that will expire.
+    pub fn replaced_files<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a VolumeFile> {
+        self.replaced.range(VolumeFile::first_of(key)..).map(|(file, _)| file).take_while(move |file| file.key == key)
     }
 
     /// Returns the keys of the volumes whose data is on a node.

@@ -316,9 +316,10 @@ pub fn stop_discarded(ctx: &mut LeaderContext<'_>, app: AppId) {
                 Some(key) => {
                     Reason::new("outdated_volume", format!("volume {key} has newer data than this replica uses"))
                 }
-                None => {
-                    Reason::new("orphan_removed", "it belongs to no recorded release, and an operator has removed it")
-                }
+                None => Reason::new(
+                    "orphan_removed",
+                    "it belongs to no recorded app or release, and an operator has removed or replaced it",
+                ),
             };
             retire(ctx, slot, RetirementCause::Discarded, reason, Some(ctx.now));
         }

@@ -154,7 +154,7 @@ fn needed_steps(view: &ClusterView<'_>, key: &str) -> Vec<VolumeStep> {
         let is_reported = view.is_connected(file.node) && view.state.volumes.disk(file.node).is_some();
         is_reported && view.state.volumes.file(key, file.node, file.generation).is_none()
     };
-    let forgotten = view.model.replaced.keys().filter(|file| file.key == key).filter(is_gone);
+    let forgotten = view.model.replaced_files(key).filter(is_gone);
     let forgotten = forgotten.map(|file| VolumeStep::Propose(Change::ForgetReplaced(file.clone())));
     let is_possible = |step: &VolumeStep| !matches!(step, VolumeStep::Call { node, .. } if !view.is_connected(*node));
     deletions.chain(own).chain(others).chain(forgotten).filter(is_possible).collect()

@@ -107,8 +107,7 @@ impl VolumeStatus {
     }
 
     pub fn deletions_of<'a>(&'a self, key: &'a str) -> impl Iterator<Item = (&'a VolumeFile, &'a Deletion)> {
-        let first = VolumeFile { key: key.to_owned(), node: NodeId(0), generation: VolumeGeneration(0) };
-        self.deletions.range(first..).take_while(move |(file, _)| file.key == key)
+        self.deletions.range(VolumeFile::first_of(key)..).take_while(move |(file, _)| file.key == key)
     }
 
     pub fn is_being_deleted(&self, file: &VolumeFile) -> bool {

@@ -87,3 +87,28 @@ fn the_oldest_keys_are_forgotten() {
     assert_eq!(cluster.core.model().keys.len(), MAX_IDEMPOTENCY_KEYS);
     assert_eq!(cluster.request_with_key("first", scale("web", 2)), answer(4, true), "it counts as a new request");
 }
+
+#[test]
+fn a_repeated_key_rotation_starts_one_operation() {
+    let mut cluster = with_web();
+    let first = cluster.request_with_key("k1", Request::RotateKey);
+    assert!(matches!(first, Some(Outcome::Operation { .. })), "{first:?}");
+    cluster.elect_leader();
+    assert_eq!(cluster.request_with_key("k1", Request::RotateKey), first);
+    assert_eq!(cluster.core.model().operations.len(), 1);
+}
+
+#[test]
+fn the_key_of_an_operation_does_not_answer_other_work() {
+    let mut cluster = with_web();
+    cluster.join("n2", resources(4_000, 4_096), BTreeMap::new());
+    let deadline = cluster.now + Millis(60_000);
+    let drain = |node: &str| Request::DrainWithVolumes { node: node.to_owned(), deadline };
+    let first = cluster.request_with_key("k1", drain("n1"));
+    assert!(matches!(first, Some(Outcome::Operation { .. })), "{first:?}");
+    assert_eq!(cluster.request_with_key("k1", drain("n1")), first);
+    for other in [drain("n2"), Request::RotateKey] {
+        let reused = Outcome::Refused(Refusal::KeyReused { key: "k1".to_owned() });
+        assert_eq!(cluster.request_with_key("k1", other), Some(reused));
+    }
+}

@@ -7,6 +7,7 @@ use bellows_core::input::{Input, Request};
 use bellows_core::model::Model;
 use bellows_core::model::command::Outcome;
 use bellows_core::{Config, Core};
+use bellows_types::AppSpec;
 use bellows_types::units::Millis;
 
 use crate::support::TestCluster;
@@ -106,4 +107,40 @@ fn an_adopted_app_serves_although_its_replica_was_parked() {
     let cluster = adopt_web(true);
     let serving = cluster.agents[&OWNER].replicas.values().filter(|one| one.report.ready && !one.report.parked);
     assert_eq!(serving.count(), 1);
+}
+
+#[test]
+fn an_app_that_was_removed_and_declared_again_is_adopted_with_one_request() {
+    let mut cluster = TestCluster::new(Config::default());
+    cluster.join("n1", resources(16_000, 16_000), BTreeMap::new());
+    cluster.request(apply(app("web", 1)));
+    let (recorded, copy) = (cluster.app("web"), (cluster.core.applied(), cluster.core.model().clone()));
+    cluster.request(Request::Remove { tenant: "default".to_owned(), name: "web".to_owned(), expected: None });
+    cluster.request(apply(AppSpec { image: "web:2".to_owned(), ..app("web", 2) }));
+    cluster.run(Millis(5_000));
+    let later = cluster.app("web");
+    let declared = cluster.core.model().apps[&later].current.clone();
+    cluster.agents.values_mut().for_each(|agent| agent.facts.specs = vec![(declared.digest, *declared.spec.clone())]);
+
+    restore(&mut cluster, &copy, Config { restored: true, ..Config::default() });
+    assert_eq!(cluster.running(later).len(), 2);
+    cluster.request(Request::AdoptOrphan { id: "release/default/web".to_owned() });
+    cluster.run(Millis(30_000));
+    assert_eq!(cluster.core.model().apps[&recorded].current.spec.image, "web:2");
+    assert_eq!((cluster.running(recorded).len(), cluster.running(later).len()), (2, 0));
+    assert!(cluster.core.view().cluster().expect("it leads").orphans().is_empty());
+}
+
+#[test]
+fn the_id_after_that_of_a_rejected_node_is_not_given_out() {
+    let mut cluster = TestCluster::new(Config::default());
+    let copy = (cluster.core.applied(), cluster.core.model().clone());
+    restore(&mut cluster, &copy, Config { restored: true, leadership_id: 900, ..Config::default() });
+    let earlier = ["n1", "n2"].map(|name| cluster.join(name, resources(1_000, 1_000), BTreeMap::new()));
+
+    restore(&mut cluster, &copy, Config { restored: true, leadership_id: 1, ..Config::default() });
+    let rejected = cluster.request(Request::RemoveOrphan { id: "node/n1".to_owned() });
+    assert_eq!(rejected, Some(Outcome::Done));
+    let joined = cluster.join("n3", resources(1_000, 1_000), BTreeMap::new());
+    assert!(!earlier.contains(&joined), "{joined} was used before");
 }

@@ -56,7 +56,9 @@ fn is_repeated(first: &Change, again: &Change) -> bool {
             Change::SetNodeState { node: again, state: Draining { .. } },
         ) => first == again,
         (Change::ApplyApps { fingerprint: first, .. }, Change::ApplyApps { fingerprint: again, .. }) => first == again,
-        (Change::StartOperation(first), Change::StartOperation(again)) => first.work.kind() == again.work.kind(),
+        (Change::StartOperation(first), Change::StartOperation(again)) => {
+            first.work.kind() == again.work.kind() && first.work.conflicts_with(&again.work)
+        }
         _ => first == again,
     }
 }
