@@ -33,20 +33,19 @@ impl Services {
         let admission = self.preview(by, key, request.clone()).await?;
         let outcome = self.request(by, key, request).await?;
         if let AdmittedAction::DeleteFile(node, label, _) = admission.action {
-            self.await_deletion(Some(VolumeFile { key: label.key, node, generation: label.generation })).await?;
+            self.await_deletion(VolumeFile { key: label.key, node, generation: label.generation }).await?;
         }
         Ok(wire::OrphanResolved { operation: self.operation_of(&outcome).await?, notices: admission.notices })
     }
 
     /// Returns when the node no longer has the file.
-    pub(super) async fn await_deletion(&self, file: Option<VolumeFile>) -> Result<(), Status> {
+    pub(super) async fn await_deletion(&self, file: VolumeFile) -> Result<(), Status> {
         let mut changes = self.driver.changes();
         let left = |cause: &str| {
             Status::failed_precondition(format!("{cause}; `bellows orphan ls` lists the data that is left"))
         };
-        while let Some(file) = file.clone()
-            && changes.changed().await.is_ok()
-        {
+        while changes.changed().await.is_ok() {
+            let file = file.clone();
             let read = move |core: &Core| core.state().map(|state| state.volumes.deletions.get(&file).cloned());
             match self.driver.read(read).await?.ok_or_else(|| left("the leader has changed"))? {
                 None => return Ok(()),
@@ -54,7 +53,7 @@ impl Services {
                 Some(Deletion::Wanted(..) | Deletion::Done) => {}
             }
         }
-        file.map_or(Ok(()), |_| Err(left("this controller is stopping")))
+        Err(left("this controller is stopping"))
     }
 }
 

@@ -51,7 +51,7 @@ impl Services {
         let unfit_secrets = self.unfit_secrets(&apps).await?;
         let admitted = Request::Apply { apps, unfit_secrets };
         let mut changes = match request.dry_run {
-            true => self.describe(self.preview(by, "", admitted).await?.apps, None, Some(all_specs)).await?,
+            true => self.dry_run(by, admitted, all_specs).await?,
             false => self.release(by, &request.idempotency_key, admitted).await?,
         };
         for (change, notices) in changes.iter_mut().zip(image_notices) {
@@ -96,47 +96,41 @@ impl Services {
                 self.request(by, key, request).await?
             }
         };
-        self.describe(admission.apps, Some(outcome), None).await
+        self.released(admission.apps, outcome).await
     }
 
-    /// Returns the apps after `outcome`, or as they are in a dry run.
-    async fn describe(
-        &self,
-        apps: Vec<AdmittedApp>,
-        outcome: Option<Outcome>,
-        all_specs: Option<bool>,
-    ) -> Result<Vec<AppChanged>, Status> {
-        let is_dry_run = outcome.is_none();
+    async fn dry_run(&self, by: &str, request: Request, all_specs: bool) -> Result<Vec<AppChanged>, Status> {
+        let apps = self.preview(by, "", request).await?.apps;
+        let row = move |core: &Core, app: &AdmittedApp| AppChanged {
+            spec: (all_specs || app.changed).then(|| (&app.spec).into()),
+            ..admitted_state(core.model().app_named(&app.spec), app)
+        };
+        self.driver.read(move |core| apps.iter().map(|app| row(core, app)).collect()).await
+    }
+
+    /// Returns the apps as `outcome` has left them.
+    async fn released(&self, apps: Vec<AdmittedApp>, outcome: Outcome) -> Result<Vec<AppChanged>, Status> {
         let committed: BTreeMap<AppId, Generation> = match outcome {
-            Some(Outcome::App { app, generation, changed: true }) => [(app, generation)].into(),
-            Some(Outcome::Apps { changed }) => changed.into_iter().collect(),
+            Outcome::App { app, generation, changed: true } => [(app, generation)].into(),
+            Outcome::Apps { changed } => changed.into_iter().collect(),
             _ => BTreeMap::new(),
         };
-        let row = move |core: &Core, app: AdmittedApp| {
+        let row = move |core: &Core, app: &AdmittedApp| {
             let known = core.model().app_named(&app.spec);
-            let generation = known.and_then(|known| committed.get(&known.id));
-            // Below feature level 3 each app is an entry of its own, and only the last one is answered.
-            if !is_dry_run
-                && app.changed
-                && generation.is_none()
-                && known.is_none_or(|known| !known.current.spec.runs_same(&app.spec))
-            {
-                return Err(Status::aborted(format!(
-                    "app {} was changed by another command meanwhile; apply the files again",
-                    app.spec.name
-                )));
+            let state = admitted_state(known, app);
+            match known.and_then(|known| committed.get(&known.id)) {
+                Some(generation) => Ok(AppChanged { generation: generation.0, changed: true, ..state }),
+                // Below feature level 3 each app is an entry of its own, and only the last one is answered.
+                None if app.changed && known.is_none_or(|known| !known.current.spec.runs_same(&app.spec)) => {
+                    let name = &app.spec.name;
+                    Err(Status::aborted(format!(
+                        "app {name} was changed by another command meanwhile; apply the files again"
+                    )))
+                }
+                None => Ok(state),
             }
-            let state = known.map(state_of).unwrap_or_default();
-            Ok(AppChanged {
-                generation: generation.map_or(state.generation, |generation| generation.0),
-                changed: app.changed || generation.is_some(),
-                image_digest: app.spec.image_digest.clone(),
-                notice: app.notices.join("; "),
-                spec: all_specs.filter(|all| *all || app.changed).map(|_| (&app.spec).into()),
-                ..state
-            })
         };
-        self.driver.read(move |core| apps.into_iter().map(|app| row(core, app)).collect()).await?
+        self.driver.read(move |core| apps.iter().map(|app| row(core, app)).collect()).await?
     }
 
     pub(super) async fn find_app(&self, tenant: String, name: String) -> Result<App, Status> {
@@ -163,6 +157,15 @@ fn app_request(app: AppToApply) -> Result<AppRequest, Status> {
     spec.tenant = tenant_or_default(spec.tenant);
     check_name("spec.image", spec.image.clone())?;
     Ok(AppRequest { spec, expected: app.expected_generation.map(Generation), default_memory })
+}
+
+fn admitted_state(known: Option<&App>, app: &AdmittedApp) -> AppChanged {
+    AppChanged {
+        changed: app.changed,
+        image_digest: app.spec.image_digest.clone(),
+        notice: app.notices.join("; "),
+        ..known.map(state_of).unwrap_or_default()
+    }
 }
 
 fn state_of(app: &App) -> AppChanged {

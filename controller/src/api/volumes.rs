@@ -82,8 +82,14 @@ impl Services {
 
     pub(super) async fn remove_volume(&self, by: &str, key: String) -> Result<(), Status> {
         let wanted = key.clone();
-        let file =
-            self.driver.read(move |core| core.model().volumes.get(&wanted).map(|record| record.file(&wanted))).await?;
+        let read = move |core: &Core| {
+            core.model()
+                .volumes
+                .get(&wanted)
+                .map(|record| record.file(&wanted))
+                .ok_or_else(|| Refusal::unknown_volume(&wanted))
+        };
+        let file = self.driver.read(read).await?.map_err(|refusal| status_of_refusal(&refusal))?;
         self.request(by, "", Request::RemoveVolume { key }).await?;
         self.await_deletion(file).await
     }
@@ -101,8 +107,7 @@ impl Services {
     }
 
     pub(super) async fn move_volume(&self, by: &str, target: VolumeTarget) -> Result<VolumeList, Status> {
-        let (key, node) =
-            (checked_key(target.tenant, &target.name)?, Some(target.node).filter(|node| !node.is_empty()));
+        let (key, node) = key_and_node(&target)?;
         let outcome = self.request(by, &target.idempotency_key, Request::MoveVolume { key: key.clone(), node }).await?;
         self.transferred(key, &outcome, target.detach).await
     }
@@ -113,8 +118,7 @@ impl Services {
         target: VolumeTarget,
         mut backup: DataStream,
     ) -> Result<VolumeList, Status> {
-        let (key, node) =
-            (checked_key(target.tenant, &target.name)?, Some(target.node).filter(|node| !node.is_empty()));
+        let (key, node) = key_and_node(&target)?;
         let mut beginning = Vec::new();
         while beginning.len() < BACKUP_HEADER_BYTES
             && let Some(data) = backup.try_next().await?
@@ -144,6 +148,11 @@ impl Services {
         let list = self.list_volumes(move |listed| !detach && subject.split(", ").any(|key| key == listed)).await?;
         Ok(VolumeList { operation: Some(operation), ..list })
     }
+}
+
+fn key_and_node(target: &VolumeTarget) -> Result<(String, Option<String>), Status> {
+    let node = Some(target.node.clone()).filter(|node| !node.is_empty());
+    Ok((checked_key(target.tenant.clone(), &target.name)?, node))
 }
 
 fn file_to_export(core: &Core, key: &str) -> Result<(NodeId, VolumeLabel), Refusal> {

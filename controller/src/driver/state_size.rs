@@ -73,12 +73,8 @@ pub(super) fn can_grow(change: &Change) -> bool {
         Change::StartOperation(start) => start.with.as_ref().is_some_and(can_grow),
         Change::SetSecret { value, .. } => value.is_some(),
         Change::SetRegistry { settings, .. } => *settings != Default::default(),
-        Change::ApplyApp { .. }
-        | Change::ApplyApps { .. }
-        | Change::SetVolumes { .. }
-        | Change::RegisterImage { .. } => {
-            !matches!(change, Change::SetVolumes { volumes, .. } if volumes.values().all(Option::is_none))
-        }
+        Change::SetVolumes { volumes, .. } => volumes.values().any(Option::is_some),
+        Change::ApplyApp { .. } | Change::ApplyApps { .. } | Change::RegisterImage { .. } => true,
         _ => false,
     }
 }

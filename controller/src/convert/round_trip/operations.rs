@@ -12,6 +12,7 @@ use proptest::prelude::*;
 
 use super::specs::{spec, text, word};
 use super::{digest, expected};
+use crate::convert::operations::PHASES;
 
 fn node() -> impl Strategy<Value = NodeId> {
     any::<u32>().prop_map(NodeId)
@@ -64,22 +65,7 @@ fn work() -> impl Strategy<Value = Work> {
 }
 
 fn phase() -> impl Strategy<Value = OperationPhase> {
-    use OperationPhase::*;
-    proptest::sample::select(
-        &[
-            Receiving,
-            Stopping,
-            Copying,
-            Activating,
-            Moving,
-            Releasing,
-            Distributing,
-            Resealing,
-            Succeeded,
-            Failed,
-            Cancelled,
-        ][..],
-    )
+    proptest::sample::select(PHASES.map(|(phase, _)| phase).to_vec())
 }
 
 pub(super) fn operation() -> impl Strategy<Value = Operation> {
