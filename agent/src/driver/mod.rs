@@ -273,7 +273,7 @@ impl Driver {
         if records.is_empty() {
             return Ok(());
         }
-        if records.iter().any(|record| self.needs_latest_version(record)) {
+        if !self.state_dir.version.is_raised() && records.iter().any(|record| self.needs_latest_version(record)) {
             self.state_dir.version.raise()?;
         }
         self.journal.append(&records, &self.specs)?;
