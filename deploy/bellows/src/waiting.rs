@@ -158,7 +158,8 @@ async fn report_problems(
 /// Returns why apps are not ready whose replicas fail, have no node, or wait for an image or a volume. By tenant and name.
 async fn find_problems(connection: &mut Connection) -> Result<BTreeMap<(String, String), String>, Failure> {
     let apps = connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await?.apps;
-    let is_problem = |code: &str| matches!(code, "failing" | "trial_failing" | "unplaced" | "pulling" | "paused");
+    let is_problem =
+        |code: &str| matches!(code, "failing" | "trial_failing" | "unplaced" | "pulling" | "paused" | "volume");
     let problem = |app: App| Some(((app.tenant, app.name), app.reason.filter(|reason| is_problem(&reason.code))?.text));
     Ok(apps.into_iter().filter_map(problem).collect())
 }
@@ -231,8 +232,12 @@ fn timed_out(
         }
         Some((_, reason)) => reason,
     };
-    let problem = problem.map(|problem| format!("; {problem}")).unwrap_or_default();
-    let message = format!("app \"{app}\" has not settled within {}: {state}{problem}", units::show_ms(flags.timeout));
+    let cause = match problem {
+        Some(problem) if problem.contains(&state) => problem,
+        Some(problem) if !state.contains(&problem) => format!("{state}; {problem}"),
+        Some(_) | None => state,
+    };
+    let message = format!("app \"{app}\" has not settled within {}: {cause}", units::show_ms(flags.timeout));
     Failure::new(FailureKind::TimedOut, message).hint(format!(
         "the change stays in effect; `bellows explain {app}` shows what is missing, --timeout waits longer"
     ))
