@@ -75,3 +75,9 @@ pub fn run(command: &mut std::process::Command) -> Result<(), Failure> {
     };
     Err(Failure::failed(format!("{command:?} failed: {cause}")))
 }
+
+/// Checks the value of `--beside`.
+pub fn check_other_executable(other: &Path) -> Result<(), Failure> {
+    run(std::process::Command::new(other).arg("--version"))
+        .map_err(|failure| failure.hint("give --beside the path of a `bellows` executable"))
+}

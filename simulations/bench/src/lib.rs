@@ -2,6 +2,7 @@
 
 mod adopt;
 mod after_idle;
+mod apply;
 mod cgroups;
 mod cluster_processes;
 mod control;
@@ -42,6 +43,7 @@ pub struct Arguments {
 enum Benchmark {
     Launch(launch::Arguments),
     Scale(scale::Arguments),
+    Apply(apply::Arguments),
     Adopt(adopt::Arguments),
     Traffic(traffic::Arguments),
     Images(images::Arguments),
@@ -76,6 +78,7 @@ pub fn run(arguments: Arguments, globals: &Globals) -> Result<(), Failure> {
         Benchmark::Control(arguments) => print_async(control::run(arguments, globals), globals),
         Benchmark::Dashboard(arguments) => print_async(control::dashboard::run(arguments, globals), globals),
         Benchmark::Adopt(arguments) => print_async(adopt::run(arguments, globals), globals),
+        Benchmark::Apply(arguments) => print_async(apply::run(arguments, globals), globals),
         Benchmark::Scale(arguments) => scale::run(arguments, globals),
         Benchmark::FlashCrowd(arguments) => print_async(flash_crowd::run(arguments, globals), globals),
         Benchmark::Images(arguments) => print_async(images::run(arguments, globals), globals),

@@ -79,8 +79,7 @@ fn check_other_executable(other: &Path, many: u32) -> Result<(), Failure> {
     if many == 0 {
         return Err(Failure::usage("--beside has nothing to compare with --many 0").hint("leave out one of them"));
     }
-    environment::run(std::process::Command::new(other).arg("--version"))
-        .map_err(|failure| failure.hint("give --beside the path of a `bellows` executable"))
+    environment::check_other_executable(other)
 }
 
 /// The kernel's minimum for one container.

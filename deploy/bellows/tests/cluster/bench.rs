@@ -51,6 +51,13 @@ fn scaling_is_measured_beside_another_executable() {
     assert!(field(&rows[6]["reference"], "name").starts_with(BELLOWS) && rows[6]["met"].is_boolean(), "{rows:?}");
 }
 
+#[test(slow)]
+fn applying_is_measured_beside_another_executable() {
+    machine(&[]);
+    let rows = rows(&["apply", "--apps", "100", "--runs", "1", "--beside", BELLOWS]);
+    assert!(rows[0]["met"].is_boolean() && rows[1]["reference"]["name"] == BELLOWS, "{rows:?}");
+}
+
 /// Checks only the counted rows: on a loaded machine the times may miss their targets.
 #[test(slow)]
 fn replicas_outlive_their_agent_its_launchers_and_its_upgrade() {
