@@ -232,19 +232,37 @@ fn timed_out(
         }
         Some((_, reason)) => reason,
     };
-    let cause = match problem {
-        Some(problem) if problem.contains(&state) => problem,
-        Some(problem) if !state.contains(&problem) => format!("{state}; {problem}"),
-        Some(_) | None => state,
-    };
+    let cause = joined_causes(state, problem);
     let message = format!("app \"{app}\" has not settled within {}: {cause}", units::show_ms(flags.timeout));
     Failure::new(FailureKind::TimedOut, message).hint(format!(
         "the change stays in effect; `bellows explain {app}` shows what is missing, --timeout waits longer"
     ))
 }
 
+/// The controller's progress and the app's row may name the same cause.
+fn joined_causes(state: String, problem: Option<String>) -> String {
+    match problem {
+        Some(problem) if problem.contains(&state) => problem,
+        Some(problem) if !state.contains(&problem) => format!("{state}; {problem}"),
+        Some(_) | None => state,
+    }
+}
+
 /// Returns for example `; 50 of 50 ready after 1.204 s`.
 pub fn ready_text(result: &WaitResult) -> String {
     let WaitResult { wanted, ready, waited_ms } = result;
     format!("; {ready} of {wanted} ready after {}.{:03} s", waited_ms / 1_000, waited_ms % 1_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cause_is_named_once() {
+        let joined = |state: &str, problem: &str| joined_causes(state.to_owned(), Some(problem.to_owned()));
+        assert_eq!(joined("no room", "it crashes"), "no room; it crashes");
+        assert_eq!(joined("no room", "no room; it crashes"), "no room; it crashes");
+        assert_eq!(joined("0 of 1 ready: no room", "no room"), "0 of 1 ready: no room");
+    }
 }

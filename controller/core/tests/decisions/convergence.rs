@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use bellows_core::Config;
-use bellows_core::ids::{AppId, NodeId};
+use bellows_core::effect::Effect;
+use bellows_core::ids::{AppId, LogIndex, NodeId};
 use bellows_core::input::{ExitStatus, Input, RejectionCause, Request};
 use bellows_core::limits::Limits;
-use bellows_core::model::command::NodeState;
+use bellows_core::model::command::{Change, Command, NodeState};
 use bellows_core::view::settled::Settled;
 use bellows_types::app::{AppSpec, DisconnectPolicy, Scale, ScalingPolicy, WhenFull};
 use bellows_types::units::{CpuMilli, Millis, Permille};
@@ -14,7 +15,7 @@ use proptest::prelude::*;
 
 use crate::support::TestCluster;
 use crate::support::agent::FakeReplica;
-use crate::support::app::{app, elastic, remove, resources, scale, spread};
+use crate::support::app::{app, apply, elastic, remove, resources, scale, spread};
 
 const NODES: u32 = 5;
 
@@ -282,4 +283,19 @@ fn a_release_on_full_nodes_keeps_a_good_replica() {
         Op::Scale { app: 1, count: 4 },
         Op::Apply { app: 0, count: 1, image: 0, kind: 1 },
     ]);
+}
+
+#[test]
+fn a_leader_without_a_quorum_stops_nothing_on_a_removed_node() {
+    let mut cluster = TestCluster::new(Config::default());
+    let node = cluster.join("n1", resources(4_000, 4_096), BTreeMap::new());
+    cluster.request(apply(app("web", 1)));
+    cluster.run(Millis(2_000));
+    cluster.step(Input::Quorum { heard: false });
+    let (by, change) = ("ann".to_owned(), Change::RemoveNode { node });
+    let command = Command { at: cluster.now, by, key: String::new(), change };
+    let index = LogIndex(cluster.core.applied().0 + 1);
+    let effects = cluster.core.step(cluster.now, Input::Committed { index, token: None, command });
+    assert!(effects.iter().any(|effect| matches!(effect, Effect::CloseSession { .. })), "{effects:?}");
+    assert!(!effects.iter().any(|effect| matches!(effect, Effect::Orders { .. })), "{effects:?}");
 }
