@@ -231,7 +231,10 @@ impl VolumeStore {
             file.as_file().write_all_at(piece, offset).map_err(failed)?;
         }
         let volume = UnmountedVolume::lock(file.path()).map_err(failed)?;
-        volume.check().map_err(damaged)?;
+        volume.check().map_err(|error| match error.kind() {
+            io::ErrorKind::Unsupported => VolumeError::Refused(error.to_string()),
+            _ => damaged(error),
+        })?;
         cancellation.check()?;
         volume.grow(least.0).map_err(failed_to("grow a file in", &self.folder))?;
         volume.mount().and_then(|mounted| mounted.remove_lost_and_found()).map_err(damaged)?;

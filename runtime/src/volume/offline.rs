@@ -14,6 +14,10 @@ use crate::kernel::loop_device::{self, BLOCK_BYTES};
 /// The kernel unmounts a volume some time after its last container has ended, and writes its cache first.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Volumes move between nodes, so they must not get the newer features that a node's `mke2fs.conf` may name. e2fsprogs 1.43 knows these.
+const FEATURES: &str = "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg,sparse_super,large_file,huge_file,dir_nlink,\
+    extra_isize,metadata_csum";
+
 /// A volume that cannot be mounted until this is dropped.
 pub struct UnmountedVolume {
     file: File,
@@ -24,7 +28,9 @@ pub struct UnmountedVolume {
 pub fn format(path: &Path) -> io::Result<()> {
     let volume = UnmountedVolume::lock(path)?;
     let (block, initialised) = (BLOCK_BYTES.to_string(), "nodiscard,lazy_itable_init=0,lazy_journal_init=0");
-    volume.run("mkfs.ext4", &["-qF", "-m0", "-b", &block, "-E", initialised])?.require_success("mkfs.ext4")?;
+    volume
+        .run("mkfs.ext4", &["-qF", "-m0", "-b", &block, "-I256", "-O", FEATURES, "-E", initialised])?
+        .require_success("mkfs.ext4")?;
     // mkfs.ext4 may zero blocks by giving them back to the disk.
     reserve(path)?;
     volume.mount()?.remove_lost_and_found()
@@ -48,6 +54,7 @@ impl UnmountedVolume {
     }
 
     /// Replays the journal. If errors are recorded, repairs what needs no decision of a person, and fails for the rest.
+    /// Fails with [`io::ErrorKind::Unsupported`] if e2fsck does not know a feature.
     pub fn repair(&self) -> io::Result<()> {
         self.preen("-p")
     }
@@ -80,6 +87,10 @@ impl UnmountedVolume {
 
     fn preen(&self, options: &str) -> io::Result<()> {
         let result = self.run("e2fsck", &[options])?;
+        if result.message.contains("Get a newer version of e2fsck") {
+            let problem = "this node's e2fsprogs are too old for the file system; upgrade them, or choose another node";
+            return Err(io::Error::new(io::ErrorKind::Unsupported, problem));
+        }
         // 1 and 2 mean that it has corrected errors.
         if matches!(result.code, Some(1 | 2)) { Ok(()) } else { result.require_success("e2fsck") }
     }

@@ -31,7 +31,8 @@ fn find(name: &str) -> io::Result<PathBuf> {
 
 /// Runs a program. It inherits `locked` as its input, so that the file stays locked if the program outlives this process.
 pub(super) fn run(name: &str, arguments: &[&str], path: &Path, locked: &File) -> io::Result<ProgramResult> {
-    let output = Command::new(find(name)?).args(arguments).arg(path).stdin(locked.try_clone()?).output();
+    let output =
+        Command::new(find(name)?).args(arguments).arg(path).env("LC_ALL", "C").stdin(locked.try_clone()?).output();
     let output = output.map_err(|error| io::Error::other(format!("cannot run {name}: {error}")))?;
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     let text = text.replace(&format!("{}: ", path.display()), "");

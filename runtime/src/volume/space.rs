@@ -5,8 +5,10 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{FallocateFlags, IFlags, fallocate, fstatfs, ioctl_getflags, ioctl_setflags};
 use rustix::io::Errno;
+
+const BTRFS_SUPER_MAGIC: u32 = 0x9123_683e;
 
 /// Extends a file to at least `bytes`, and allocates the new part. After a failure it has its old length.
 pub fn allocate(file: &File, bytes: u64) -> io::Result<()> {
@@ -14,11 +16,24 @@ pub fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     if bytes <= length {
         return Ok(());
     }
+    if length == 0 {
+        overwrite_in_place(file)?;
+    }
     match fallocate(file, FallocateFlags::empty(), length, bytes - length) {
         Ok(()) => Ok(()),
         Err(Errno::OPNOTSUPP) => file.set_len(bytes),
         Err(errno) => file.set_len(length).and(Err(errno.into())),
     }
+}
+
+/// Btrfs uses allocated space only for the first write of a block, and needs new space for each later one. The flag that changes this
+/// works only on an empty file.
+fn overwrite_in_place(file: &File) -> io::Result<()> {
+    if fstatfs(file)?.f_type as u32 != BTRFS_SUPER_MAGIC {
+        return Ok(());
+    }
+    // Btrfs refuses the flag together with compression, which a file inherits from its folder.
+    Ok(ioctl_setflags(file, (ioctl_getflags(file)? - IFlags::COMPRESSED) | IFlags::NOCOW)?)
 }
 
 /// Allocates the holes of a file. Its content stays as it is, also while it is mounted.
