@@ -169,10 +169,19 @@ impl SessionClient {
     }
 
     fn open_message(&self) -> FromAgent {
-        let Leadership { fence, id: leadership } = *self.leadership.borrow();
+        let Leadership { fence, id: leadership, restored_unix_ms } = *self.leadership.borrow();
         let (machine, boot, instance) = (self.identity.machine.clone(), self.boot.clone(), self.instance.clone());
         let name = self.name.clone();
-        let open = Open { protocol: PROTOCOL, machine, name, fence: Some(fence.into()), boot, instance, leadership };
+        let open = Open {
+            protocol: PROTOCOL,
+            machine,
+            name,
+            fence: Some(fence.into()),
+            boot,
+            instance,
+            leadership,
+            restored_unix_ms,
+        };
         FromAgent { body: Some(from_agent::Body::Open(open)) }
     }
 
@@ -197,7 +206,7 @@ impl SessionClient {
         let (close, closed) = oneshot::channel();
         let sender = SessionSender { messages: messages.clone(), close: Some(close) };
         let fence: Fence = convert_required("fence", greeting.fence)?;
-        let leadership = Leadership { fence, id: greeting.leadership };
+        let leadership = Leadership { fence, id: greeting.leadership, restored_unix_ms: greeting.restored_unix_ms };
         let heartbeat = Duration::from_millis(greeting.heartbeat_ms);
         tracing::info!(cluster = greeting.cluster, %fence, %session, "session with the leader");
         let wants_volumes = greeting.capabilities.iter().any(|name| name == capability::VOLUME_GENERATIONS);

@@ -35,8 +35,10 @@ fn check_line(record: &Record, line: &str) {
 fn fence_and_boot() {
     let fence = Fence { incarnation: 1, term: 2 };
     check_line(&Record::Fence(fence.into()), r#"{"Fence":{"incarnation":1,"term":2}}"#);
-    let leadership = Leadership { fence, id: 9 };
+    let leadership = Leadership { id: 9, ..fence.into() };
     check_line(&Record::Fence(leadership), r#"{"Fence":{"incarnation":1,"term":2,"leadership":9}}"#);
+    let restored = Leadership { restored_unix_ms: 5, ..leadership };
+    check_line(&Record::Fence(restored), r#"{"Fence":{"incarnation":1,"term":2,"leadership":9,"restored":5}}"#);
     check_line(&Record::Boot("4f1c".to_owned()), r#"{"Boot":"4f1c"}"#);
 }
 

@@ -119,6 +119,7 @@ pub fn greeting(fence: Fence, session: u64) -> to_agent::Body {
         cluster: "test".to_owned(),
         heartbeat_ms: 50,
         leadership: 0,
+        restored_unix_ms: 0,
         wants_statistics: false,
         capabilities: Vec::new(),
     })

@@ -52,7 +52,11 @@ async fn run(
         }
     };
     // A new agent has no fence.
-    let obeyed = Leadership { fence: open.fence.map(Into::into).unwrap_or_default(), id: open.leadership };
+    let obeyed = Leadership {
+        fence: open.fence.map(Into::into).unwrap_or_default(),
+        id: open.leadership,
+        restored_unix_ms: open.restored_unix_ms,
+    };
     let (reply, session) = oneshot::channel();
     let agent = AgentIdentity { machine: open.machine, boot: open.boot, instance: open.instance, name: open.name };
     let connecting = AgentMessage::Connecting { node, agent, obeyed, outbox, session: reply };

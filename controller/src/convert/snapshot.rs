@@ -53,6 +53,7 @@ pub(crate) fn model_to_log(model: &Model) -> wire::Snapshot {
         last_secret_version: model.last_secret_version,
         volumes: volumes_to_log(&model.volumes),
         ids_skipped_for: model.ids_skipped_for,
+        restored_unix_ms: model.restored_at.0,
         skipped_apps: model
             .skipped_apps
             .iter()
@@ -102,6 +103,7 @@ pub(crate) fn model_from_log(snapshot: wire::Snapshot) -> Result<Model> {
         last_secret_version: snapshot.last_secret_version,
         volumes: volumes_from_log(snapshot.volumes),
         ids_skipped_for: snapshot.ids_skipped_for,
+        restored_at: Timestamp(snapshot.restored_unix_ms),
         skipped_apps: snapshot.skipped_apps.iter().map(|range| (AppId(range.first), AppId(range.last))).collect(),
         last_volume_generation: VolumeGeneration(snapshot.last_volume_generation),
         last_operation: OperationId(snapshot.last_operation),

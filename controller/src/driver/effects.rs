@@ -119,6 +119,7 @@ impl Driver {
             wants_statistics: true,
             capabilities: bellows_types::capability::all().into_iter().collect(),
             leadership: self.core.config().leadership_id,
+            restored_unix_ms: self.core.model().restored_at.0,
         };
         self.send(node, session, Body::Greeting(greeting));
     }

@@ -81,6 +81,9 @@ pub struct Leadership {
     /// Random for each start of a controller. 0 when it is not known, as with releases that had no id.
     #[serde(default, rename = "leadership", skip_serializing_if = "is_zero")]
     pub id: u64,
+    /// When its state was last restored, or 0. Incarnations are drawn at random, so only this orders two restores of one backup.
+    #[serde(default, rename = "restored", skip_serializing_if = "is_zero")]
+    pub restored_unix_ms: u64,
 }
 
 fn is_zero(id: &u64) -> bool {
@@ -92,11 +95,16 @@ impl Leadership {
     pub fn conflicts_with(&self, other: &Self) -> bool {
         self.fence == other.fence && self.id != other.id && self.id != 0 && other.id != 0
     }
+
+    /// Returns whether both were restored, and this one later.
+    pub fn was_restored_after(&self, other: &Self) -> bool {
+        other.restored_unix_ms != 0 && self.restored_unix_ms > other.restored_unix_ms
+    }
 }
 
 impl From<Fence> for Leadership {
     fn from(fence: Fence) -> Self {
-        Self { fence, id: 0 }
+        Self { fence, ..Self::default() }
     }
 }
 

@@ -10,7 +10,7 @@ use bellows_core as core;
 use bellows_member::{Actions, Config, Member, MemberId, MemoryLog, Persist, RaftMessage, Role};
 use bellows_types::time::Timestamp;
 use core::effect::{Effect, Order};
-use core::ids::{Fence, Leadership, LogIndex, NodeId, SessionId, SpecDigest, Token};
+use core::ids::{Fence, LogIndex, NodeId, SessionId, SpecDigest, Token};
 use core::input::Input;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -420,7 +420,8 @@ impl Simulation {
         let Some(stream) = self.find_stream(index, node, session) else { return };
         self.streams[stream].fence = fence;
         self.streams[stream].greeted = true;
-        let leadership = Leadership { fence, id: self.controllers[index].core.config().leadership_id };
+        let core = &self.controllers[index].core;
+        let leadership = core.model().leadership(fence, core.config().leadership_id);
         self.send_down(stream, ToAgent::Greeting { leadership, session });
     }
 

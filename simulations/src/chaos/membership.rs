@@ -20,7 +20,7 @@ impl Simulation {
         let is_settled = |other: usize| {
             let controller = &self.controllers[other];
             controller.up()
-                && self.has_highest_incarnation(controller.core.model().incarnation)
+                && self.is_latest_by_clock(controller.core.model())
                 && controller.disk.unsynced() == 0
                 && self.group_at(other).votes().eq(voters.iter().copied())
         };

@@ -17,7 +17,7 @@
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::{Effect, EventKind};
 use crate::events::liveness;
-use crate::ids::{Fence, Leadership, NodeId, OrderSequence, SessionId};
+use crate::ids::{Leadership, NodeId, OrderSequence, SessionId};
 use crate::input::AgentIdentity;
 use crate::limits::incarnation_step;
 use crate::model::command::{Change, UnknownNode};
@@ -66,9 +66,9 @@ pub fn connecting(
     if let Err(rejection) = checked {
         return reject(ctx, node, session, rejection);
     }
-    let own = Leadership { fence: ctx.state.fence, id: ctx.state.leadership_id };
+    let own = ctx.model.leadership(ctx.state.fence, ctx.state.leadership_id);
     if obeyed.fence > own.fence || obeyed.conflicts_with(&own) {
-        return start_incarnation(ctx, node, session, obeyed.fence);
+        return start_incarnation(ctx, node, session, obeyed, own);
     }
     let Some(status) = ctx.state.node(node) else { return };
     let connected = status.session.as_ref().filter(|open| open.agent.instance != agent.instance);
@@ -97,17 +97,26 @@ fn note_unknown_node(ctx: &mut LeaderContext<'_>, id: NodeId, agent: &AgentIdent
 
 /// An agent has obeyed another leader with this or a higher fence. If this controller was replaced, it cannot commit the new incarnation. If it
 /// can, its state is an older copy, and a new incarnation keeps it from using the ids of replicas again.
-fn start_incarnation(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, obeyed: Fence) {
-    let (name, own) = (ctx.view().node_name(node).into_owned(), ctx.state.fence);
+fn start_incarnation(
+    ctx: &mut LeaderContext<'_>,
+    node: NodeId,
+    session: SessionId,
+    obeyed: Leadership,
+    own: Leadership,
+) {
+    let name = ctx.view().node_name(node).into_owned();
+    let is_later_restore = own.was_restored_after(&obeyed);
+    let (obeyed, own) = (obeyed.fence, own.fence);
     let highest = obeyed.incarnation.max(own.incarnation);
     if highest >= MAX_INCARNATION {
         let why = format!("node {name} claims to have obeyed incarnation {highest}, which no controller starts");
         return reject(ctx, node, session, Rejection::permanent(why));
     }
     // A restore or a recovery leaves one member. Former members that return must not take the nodes back.
-    if obeyed.incarnation > own.incarnation && ctx.model.group.members.len() > 1 {
-        let why =
-            format!("node {name} belongs to incarnation {highest}, which has replaced these controllers; stop them");
+    if obeyed.incarnation > own.incarnation && ctx.model.group.members.len() > 1 && !is_later_restore {
+        let why = format!(
+            "node {name} belongs to incarnation {highest}, which has replaced these controllers; stop them. If it is they that are newer, remove all but one with `bellows member remove` until the nodes have connected"
+        );
         return reject(ctx, node, session, Rejection::temporary(why));
     }
     let cluster = ctx.model.cluster.clone();

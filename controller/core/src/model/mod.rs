@@ -21,7 +21,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{AppId, Generation, NodeId, OperationId, ReplicaId, RevisionNumber, SpecDigest, VolumeGeneration};
+use crate::ids::{
+    AppId, Fence, Generation, Leadership, NodeId, OperationId, ReplicaId, RevisionNumber, SpecDigest, VolumeGeneration,
+};
 pub use addresses::MAX_ADDRESS;
 use bellows_types::ExitStatus;
 use bellows_types::app::AppSpec;
@@ -83,6 +85,8 @@ pub struct Model {
     pub ended_operations: Vec<operations::Operation>,
     /// The incarnation for which ids were last skipped; 0 if none were.
     pub ids_skipped_for: u64,
+    /// When that was.
+    pub restored_at: Timestamp,
     /// App ids that this state has not given out, from the first to the last of each range.
     pub skipped_apps: Vec<(AppId, AppId)>,
     #[serde(skip)]
@@ -219,6 +223,11 @@ impl Model {
     /// Returns whether ids would be used again that were given out after the restored backup.
     pub fn has_ids_to_skip(&self) -> bool {
         self.incarnation > self.ids_skipped_for.max(1)
+    }
+
+    /// Returns a leader with this state as agents remember it.
+    pub fn leadership(&self, fence: Fence, id: u64) -> Leadership {
+        Leadership { fence, id, restored_unix_ms: self.restored_at.0 }
     }
 
     /// Returns the node's name, also after its removal; its id when the name is forgotten.

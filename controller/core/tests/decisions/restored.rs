@@ -6,6 +6,7 @@ use bellows_core::ids::{LogIndex, NodeId, ReplicaId};
 use bellows_core::input::{Input, Request};
 use bellows_core::model::Model;
 use bellows_core::model::command::Outcome;
+use bellows_core::model::group::{FEATURE_LEVEL, MemberRecord};
 use bellows_core::{Config, Core};
 use bellows_types::AppSpec;
 use bellows_types::units::Millis;
@@ -143,4 +144,48 @@ fn the_id_after_that_of_a_rejected_node_is_not_given_out() {
     assert_eq!(rejected, Some(Outcome::Done));
     let joined = cluster.join("n3", resources(1_000, 1_000), BTreeMap::new());
     assert!(!earlier.contains(&joined), "{joined} was used before");
+}
+
+fn add_members(cluster: &mut TestCluster) {
+    let mut group = cluster.core.model().group.clone();
+    group.members = (1..=3).map(|id| (id, MemberRecord { voter: true, ..MemberRecord::default() })).collect();
+    (group.version, group.feature_level) = (group.version + 1, FEATURE_LEVEL);
+    cluster.request(Request::SetGroup { group: Box::new(group), description: "members joined".to_owned() });
+}
+
+/// Restores one copy twice, with these random numbers. Each gets three members, the second before the agent returns. Returns the first state.
+fn restore_twice(cluster: &mut TestCluster, [first, second]: [u64; 2]) -> (LogIndex, Model) {
+    let node = cluster.join("n1", resources(1_000, 1_000), BTreeMap::new());
+    let copy = (cluster.core.applied(), cluster.core.model().clone());
+    restore(cluster, &copy, Config { restored: true, leadership_id: first, ..Config::default() });
+    add_members(cluster);
+    let earlier = (cluster.core.applied(), cluster.core.model().clone());
+    cluster.agents.values_mut().for_each(|agent| agent.silent = true);
+    restore(cluster, &copy, Config { restored: true, leadership_id: second, ..Config::default() });
+    add_members(cluster);
+    cluster.wake(node);
+    cluster.run(Millis(5_000));
+    earlier
+}
+
+#[test]
+fn the_later_restore_gets_the_nodes_whichever_incarnation_it_draws() {
+    for draws in [[900, 1], [1, 900]] {
+        let mut cluster = TestCluster::new(Config::default());
+        let earlier = restore_twice(&mut cluster, draws);
+        assert!(cluster.agents[&OWNER].live, "{draws:?}: {:?}", cluster.notes);
+        restore(&mut cluster, &earlier, Config::default());
+        assert!(!cluster.agents[&OWNER].live, "{draws:?}: the replaced controllers have got the node back");
+    }
+}
+
+#[test]
+fn the_later_restore_has_the_higher_generations_whichever_incarnation_it_draws() {
+    let mut cluster = TestCluster::new(Config::default());
+    let copy = (cluster.core.applied(), cluster.core.model().clone());
+    let generations = [900, 1, 500].map(|leadership_id| {
+        restore(&mut cluster, &copy, Config { restored: true, leadership_id, ..Config::default() });
+        cluster.core.model().last_volume_generation.0
+    });
+    assert!(generations.is_sorted_by(|earlier, later| earlier + 1_000 < *later), "{generations:?}");
 }

@@ -288,6 +288,7 @@ fn model() -> impl Strategy<Value = Model> {
             last_volume_generation: VolumeGeneration(generation),
             last_operation: OperationId(operation),
             ids_skipped_for,
+            restored_at: Timestamp(ids_skipped_for / 2),
             skipped_apps,
             ..model
         },

@@ -265,7 +265,7 @@ pub fn open_message_after(machine: &str, fence: types::Fence, leadership: u64) -
         boot,
         instance,
         leadership,
-        name: String::new(),
+        ..Default::default()
     }))
 }
 

@@ -1,6 +1,8 @@
 //! Backups of the cluster, and their restore as `bellows restore` does it: a new group whose log starts with the backup.
 
+use bellows_agent_core::Record;
 use bellows_core::limits::incarnation_step;
+use bellows_core::model::Model;
 use bellows_core::model::group::GroupState;
 use bellows_core::model::volumes::REPLACED_DATA_KEPT;
 use bellows_member::{HardState, MemberId, MemoryLog, Persist, Snapshot};
@@ -55,9 +57,10 @@ impl Simulation {
         self.days * (REPLACED_DATA_KEPT.0 + 1)
     }
 
-    /// Returns whether the leader's incarnation is the highest. A restored cluster must not get further members before that.
-    pub(crate) fn has_highest_incarnation(&self, incarnation: u64) -> bool {
-        self.data.used_incarnations.last().is_none_or(|highest| *highest <= incarnation)
+    /// Returns false if a clock was ahead at an earlier restore. Then the cluster must get no further members until its nodes are back.
+    pub(crate) fn is_latest_by_clock(&self, model: &Model) -> bool {
+        let is_ahead = |record: &Record| matches!(record, Record::Fence(obeyed) if obeyed.fence.incarnation > model.incarnation && obeyed.restored_unix_ms >= model.restored_at.0);
+        !self.servers.iter().flat_map(|server| &server.journal).any(is_ahead)
     }
 }
 

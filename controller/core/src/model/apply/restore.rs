@@ -30,11 +30,14 @@ impl Application<'_> {
         let (model, ids) = (&mut *self.model, step * IDS_PER_INCARNATION);
         let skip = |last| skipped(last, ids);
         model.ids_skipped_for = incarnation;
+        model.restored_at = self.command.at.max(model.restored_at);
         model.skipped_apps.push((AppId(model.last_app.0 + 1), AppId(skip(model.last_app.0))));
         model.last_app.0 = skip(model.last_app.0);
         model.last_node.0 += step * NODE_IDS_PER_INCARNATION;
         model.last_secret_version = skip(model.last_secret_version);
-        model.last_volume_generation.0 += u64::from(ids);
+        // The higher generation wins, so those of a later restore must be higher than those of any earlier one. The clock provides that.
+        let (last, now) = (model.last_volume_generation.0, self.command.at.0);
+        model.last_volume_generation.0 = if now > last { now } else { last + u64::from(ids) };
         model.last_operation.0 += u64::from(ids);
         for app in model.apps.values_mut() {
             app.generation.0 += u64::from(ids);

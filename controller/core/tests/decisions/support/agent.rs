@@ -26,6 +26,7 @@ pub struct FakeAgent {
     pub fence: Fence,
     /// Of the leader with that fence.
     pub leadership_id: u64,
+    pub restored_unix_ms: u64,
     pub session: Option<SessionId>,
     pub live: bool,
     /// Neither receives nor sends anything.

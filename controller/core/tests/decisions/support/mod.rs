@@ -169,6 +169,7 @@ impl TestCluster {
             Effect::Greet { session, fence, .. } if agent.session == Some(session) && fence >= agent.fence => {
                 agent.fence = fence;
                 agent.leadership_id = self.core.config().leadership_id;
+                agent.restored_unix_ms = self.core.model().restored_at.0;
                 self.say_hello(node, session);
             }
             Effect::Orders { session, fence, orders, .. } if agent.session == Some(session) => {
@@ -254,7 +255,8 @@ impl TestCluster {
         };
         agent.session = Some(session);
         agent.live = false;
-        let obeyed = Leadership { fence: agent.fence, id: agent.leadership_id };
+        let obeyed =
+            Leadership { fence: agent.fence, id: agent.leadership_id, restored_unix_ms: agent.restored_unix_ms };
         let identity = agent.identity();
         self.send_to_leader(Input::Connecting { node, session, agent: identity, obeyed });
     }
