@@ -152,11 +152,11 @@ async fn index(netlink: &Handle, link: &str) -> Result<u32, Error> {
 async fn set_token_bucket(netlink: &Handle, link: &str, rate_bits: Option<u64>) -> Result<(), Error> {
     let index = index(netlink, link).await?.cast_signed();
     let Some(rate_bits) = rate_bits else {
-        return match netlink.qdisc().del(index).execute().await {
+        let mut removal = netlink.qdisc().del(index);
+        removal.message_mut().header.parent = TcHandle::ROOT;
+        return match removal.execute().await {
             // There was no limit.
-            Err(error) if !is(&error, nix::libc::ENOENT) && !is(&error, nix::libc::EINVAL) => {
-                Err(refused("remove the rate limit of", link)(error))
-            }
+            Err(error) if !is(&error, nix::libc::ENOENT) => Err(refused("remove the rate limit of", link)(error)),
             _ => Ok(()),
         };
     };

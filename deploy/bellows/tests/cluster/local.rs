@@ -129,6 +129,9 @@ fn a_slow_lossy_link_only_delays() {
     assert_eq!((on(&replicas, "n1").count(), ready(&replicas)), (3, 6), "{replicas:#?}");
     local.json("heal", &["n1"]);
     assert_eq!(local.host("n1")["rate_bits"], Value::Null);
+    let queue =
+        local_cluster::command(&local.name, "exec", &["n1", "--", "tc", "qdisc", "show"]).output().expect("it runs");
+    assert!(queue.status.success() && !text(&queue.stdout).contains("tbf"), "{queue:?}");
     local.down();
 }
 
