@@ -46,9 +46,19 @@ impl<'a> ClusterView<'a> {
     /// Returns the highest generation that was ever committed, and its node. After a restored backup only a node may know it.
     pub fn newest_generation(&self, key: &str) -> Option<(VolumeGeneration, NodeId)> {
         let reported = self.state.volumes.active_files(key).map(|(node, file)| (file.label.generation, node));
-        let recorded = self.model.volumes.get(key).map(|record| (record.generation, record.node));
+        let record = self.model.volumes.get(key).filter(|record| !self.was_moved_without_generation(key, record));
+        let recorded = record.map(|record| (record.generation, record.node));
         // Of equal generations the last one wins, which is the record.
         reported.chain(recorded).max_by_key(|(generation, _)| *generation)
+    }
+
+    /// Earlier releases kept generation 0 in a move and deleted the old file, so their backup may name a node without the data.
+    fn was_moved_without_generation(&self, key: &str, record: &VolumeRecord) -> bool {
+        let files = &self.state.volumes;
+        record.generation.0 == 0
+            && files.disk(record.node).is_some()
+            && files.file(key, record.node, record.generation).is_none()
+            && files.active_files(key).count() == 1
     }
 
     /// Returns whether a replica on this node would use other data of the volume than the newest.

@@ -7,9 +7,11 @@ use bellows_core::input::{Input, Request};
 use bellows_core::model::Model;
 use bellows_core::model::command::Outcome;
 use bellows_core::model::group::{FEATURE_LEVEL, MemberRecord};
+use bellows_core::model::volumes::VolumeRecord;
 use bellows_core::{Config, Core};
 use bellows_types::AppSpec;
-use bellows_types::units::Millis;
+use bellows_types::units::{Bytes, Millis};
+use bellows_types::volume::{HeldVolume, VolumeFileState, VolumeReport};
 
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, resources, route};
@@ -188,4 +190,23 @@ fn the_later_restore_has_the_higher_generations_whichever_incarnation_it_draws()
         cluster.core.model().last_volume_generation.0
     });
     assert!(generations.is_sorted_by(|earlier, later| earlier + 1_000 < *later), "{generations:?}");
+}
+
+#[test]
+fn data_that_an_earlier_release_has_moved_after_the_backup_is_not_outdated() {
+    let mut cluster = TestCluster::new(Config::default());
+    let [recorded, holder] = ["n1", "n2"].map(|name| cluster.join(name, resources(1_000, 1_000), BTreeMap::new()));
+    let (key, mut copy) = ("default/db", (cluster.core.applied(), cluster.core.model().clone()));
+    let record = VolumeRecord { node: recorded, size: Bytes(1 << 20), ..VolumeRecord::default() };
+    copy.1.volumes.insert(key.to_owned(), record);
+    let state = VolumeFileState::Active;
+    let file = HeldVolume { label: record.label(key), state, size: record.size, usage: None, problem: None };
+    for (holders, is_outdated) in [(&[holder][..], false), (&[recorded, holder], true)] {
+        for (node, agent) in &mut cluster.agents {
+            let files = holders.contains(node).then(|| file.clone()).into_iter().collect();
+            agent.facts.volumes = Some(VolumeReport { files, ..VolumeReport::default() });
+        }
+        restore(&mut cluster, &copy, Config { restored: true, ..Config::default() });
+        assert_eq!(cluster.core.view().cluster().expect("it leads").is_outdated_on(key, holder), is_outdated);
+    }
 }
