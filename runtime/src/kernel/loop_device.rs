@@ -1,10 +1,12 @@
 //! Loop devices, and requests to the ext4 file systems on them.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 const LOOP_GET_STATUS64: u32 = 0x4c05;
@@ -19,6 +21,9 @@ const FITHAW: u32 = 0xc004_5878;
 const EXT4_IOC_RESIZE_FS: u32 = 0x4008_6610;
 pub const BLOCK_BYTES: u32 = 4096;
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Device and inode.
+type FileId = [u64; 2];
 
 /// The kernel detaches it when it is neither open nor mounted.
 pub struct LoopDevice {
@@ -77,14 +82,27 @@ impl LoopDevice {
         }
     }
 
+    /// Scans all devices only if the last scan does not have the answer. Each volume is looked up at every measurement.
     fn find(file: &File) -> io::Result<Option<Self>> {
-        let wanted = file.metadata()?;
+        static LAST_SCAN: Mutex<BTreeMap<FileId, String>> = Mutex::new(BTreeMap::new());
+        let wanted = file.metadata().map(|file| [file.dev(), file.ino()])?;
+        let mut names = LAST_SCAN.lock().unwrap_or_else(PoisonError::into_inner);
+        let look_up = |names: &BTreeMap<FileId, String>| {
+            Self::open(names.get(&wanted)?, false).ok().filter(|device| device.backing_file() == Some(wanted))
+        };
+        if let Some(device) = look_up(&names) {
+            return Ok(Some(device));
+        }
         let attached = fs::read_dir("/sys/block")?.flatten().filter(|entry| entry.path().join("loop").exists());
-        Ok(attached.filter_map(|entry| Self::open(entry.file_name().to_str()?, false).ok()).find(|candidate| {
-            // `struct loop_info64` begins with the device and the inode of the file.
-            let mut info = [0_u64; 29];
-            ioctl(&candidate.device, LOOP_GET_STATUS64, &mut info).is_ok() && info[..2] == [wanted.dev(), wanted.ino()]
-        }))
+        let attached = attached.filter_map(|entry| entry.file_name().into_string().ok());
+        *names = attached.filter_map(|name| Some((Self::open(&name, false).ok()?.backing_file()?, name))).collect();
+        Ok(look_up(&names))
+    }
+
+    fn backing_file(&self) -> Option<FileId> {
+        // `struct loop_info64` begins with the device and the inode of the file.
+        let mut info = [0_u64; 29];
+        ioctl(&self.device, LOOP_GET_STATUS64, &mut info).ok().map(|_| [info[0], info[1]])
     }
 
     /// Enlarges the device and its mounted file system after the file has grown.
