@@ -140,13 +140,16 @@ fn an_interrupted_growth_does_not_count_and_is_completed() {
 }
 
 #[test]
-fn a_volume_without_a_free_inode_grows() {
+fn a_volume_without_a_free_inode_is_repaired_and_grows() {
     let test = TestVolume::formatted(8 * MIB);
     let mount = test.mount();
     let full = (0..).find_map(|number| File::create(mount.folder.join(number.to_string())).err());
     assert_eq!(full.map(|error| error.kind()), Some(ErrorKind::StorageFull));
     drop(mount);
     let volume = UnmountedVolume::lock(&test.path).expect("it is unmounted");
+    let mark = Command::new(needs::program("debugfs")).args(["-w", "-R", "ssv state 3"]).arg(&test.path).output();
+    assert!(mark.expect("it runs").status.success() && volume::inspect(&test.path).expect("it is readable").has_errors);
+    volume.repair().expect("nothing is damaged");
     volume.check().and_then(|()| volume.grow(200 * MIB)).expect("it grows");
 }
 

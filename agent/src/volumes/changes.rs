@@ -13,6 +13,7 @@ use tempfile::NamedTempFile;
 
 use super::error::failed_to;
 use super::file_lock::FileWork;
+use super::repairs::has_errors;
 use super::{
     CallCancellation, KeyListing, StoreState, VolumeError, VolumeStore, file_name, inode, report, sync_folder,
 };
@@ -99,19 +100,24 @@ impl VolumeStore {
     pub(super) fn grow(&self, path: &Path, size: Bytes, is_used: bool) -> Result<(), VolumeError> {
         let length = path.metadata().map_err(failed_to("read", path))?.len();
         self.require_room(Bytes(size.0.saturating_sub(length)))?;
-        if volume::inspect(path).map_err(failed_to("read", path))?.has_errors {
-            return if is_used { Err(VolumeError::ErrorsWhileMounted) } else { grow_offline(path, size) };
+        if has_errors(path)? {
+            return if is_used { Err(VolumeError::ErrorsWhileMounted) } else { self.grow_offline(path, size) };
         }
         match OpenVolume::open(path).and_then(|volume| volume.grow(size.0)) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 if is_used {
                     Err(VolumeError::OnlineGrowthDenied)
                 } else {
-                    grow_offline(path, size)
+                    self.grow_offline(path, size)
                 }
             }
             grown => grown.map_err(failed_to("grow", path)),
         }
+    }
+
+    fn grow_offline(&self, path: &Path, size: Bytes) -> Result<(), VolumeError> {
+        let volume = self.checked(path, UnmountedVolume::check)?;
+        volume.grow(size.0).and_then(|()| volume.mount()?.remove_lost_and_found()).map_err(failed_to("grow", path))
     }
 
     fn create(&self, label: &VolumeLabel, size: Bytes, cancellation: &CallCancellation) -> Result<(), VolumeError> {
@@ -138,10 +144,4 @@ impl KeyListing {
         let is_plain = self.files.iter().all(|file| file_name::is_plain(&file.label, file.state));
         if is_plain { Ok(()) } else { Err(VolumeError::Labelled) }
     }
-}
-
-fn grow_offline(path: &Path, size: Bytes) -> Result<(), VolumeError> {
-    let volume = UnmountedVolume::lock(path).map_err(failed_to("grow", path))?;
-    volume.check().map_err(|cause| VolumeError::Unrepairable { path: path.to_owned(), cause })?;
-    volume.grow(size.0).and_then(|()| volume.mount()?.remove_lost_and_found()).map_err(failed_to("grow", path))
 }

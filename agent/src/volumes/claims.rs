@@ -10,7 +10,6 @@ use bellows_runtime::volume::{self, OpenVolume, UnmountedVolume};
 use bellows_types::volume::VolumeFileState;
 use bellows_types::{VolumeGeneration, error_chain};
 
-use super::error::failed_to;
 use super::file_lock::{FileLock, FileWork};
 use super::{StoreState, VolumeError, VolumeStore, inode};
 
@@ -133,7 +132,7 @@ impl VolumeStore {
             return Err(VolumeError::ErrorsWhileMounted);
         }
         if is_exclusive && (is_damaged || health.needs_recovery) {
-            repair(path)?;
+            self.repair(path)?;
         }
         if is_exclusive
             && health.size_bytes < size.0
@@ -143,12 +142,11 @@ impl VolumeStore {
         }
         OpenVolume::open(path).map_err(unmountable)
     }
-}
 
-fn repair(path: &Path) -> Result<(), VolumeError> {
-    tracing::info!(path = %path.display(), "checking a volume that has errors or was not unmounted");
-    let volume = UnmountedVolume::lock(path).map_err(failed_to("check", path))?;
-    volume.repair().map_err(|cause| VolumeError::Unrepairable { path: path.to_owned(), cause })?;
-    let tidied = volume.mount().and_then(|mounted| mounted.remove_lost_and_found());
-    tidied.map_err(|cause| VolumeError::Unmountable { path: path.to_owned(), cause })
+    fn repair(&self, path: &Path) -> Result<(), VolumeError> {
+        tracing::info!(path = %path.display(), "checking a volume that has errors or was not unmounted");
+        let volume = self.checked(path, UnmountedVolume::repair)?;
+        let tidied = volume.mount().and_then(|mounted| mounted.remove_lost_and_found());
+        tidied.map_err(|cause| VolumeError::Unmountable { path: path.to_owned(), cause })
+    }
 }

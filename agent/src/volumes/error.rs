@@ -47,10 +47,12 @@ pub(crate) enum VolumeError {
     #[error("its file system has errors, and cannot be checked while it is mounted; stop all replicas that use it")]
     ErrorsWhileMounted,
     #[error(
-        "its file system cannot be repaired automatically; run `e2fsck -f {path}` on the node, or `bellows volume restore` ({cause})"
+        "its file system cannot be repaired automatically; run `flock {path} e2fsck -f {path}` on the node, or `bellows volume restore` ({cause})"
     )]
     Unrepairable { path: PathBuf, cause: io::Error },
-    #[error("it cannot be mounted ({cause}); run `e2fsck -f {path}` on the node, or `bellows volume restore`")]
+    #[error(
+        "it cannot be mounted ({cause}); run `flock {path} e2fsck -f {path}` on the node, or `bellows volume restore`"
+    )]
     Unmountable { path: PathBuf, cause: io::Error },
     #[error(
         "it cannot grow while it is mounted, because the agent lacks the capability CAP_SYS_RESOURCE; it grows at `bellows restart`, \

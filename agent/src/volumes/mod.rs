@@ -5,6 +5,7 @@
 //! | `file_name` | the label and the state in a file's name |
 //! | `claims` | which replica uses which file, and what is done before a mount |
 //! | `changes` | creates, grows, renames and deletes files |
+//! | `repairs` | checks of file systems |
 //! | `transfer`, `stream` | moves and backups, and their formats |
 //! | `report` | measurements for the leader |
 //!
@@ -16,6 +17,7 @@ mod claims;
 mod error;
 mod file_lock;
 mod file_name;
+mod repairs;
 mod report;
 mod stream;
 mod transfer;
@@ -68,6 +70,8 @@ struct StoreState {
     measurements: BTreeMap<u64, FileMeasurement>,
     /// Why the last attempt to mount a file failed, by inode.
     mount_failures: BTreeMap<u64, String>,
+    /// What e2fsck has left to an operator, by inode.
+    failed_repairs: BTreeMap<u64, String>,
 }
 
 /// The files of one key, as the core's decisions need them.

@@ -82,7 +82,11 @@ impl VolumeStore {
     /// The caller holds the file's lock, so that an older measurement cannot replace a newer one.
     pub(super) fn measure_locked(&self, path: &Path, file_state: VolumeFileState) -> Result<(), VolumeError> {
         let (inode, measurement) = (inode(path)?, measure(path, file_state)?);
-        self.state().measurements.insert(inode, measurement);
+        let mut state = self.state();
+        if measurement.problem.is_none() {
+            state.failed_repairs.remove(&inode);
+        }
+        state.measurements.insert(inode, measurement);
         Ok(())
     }
 
@@ -107,6 +111,7 @@ impl VolumeStore {
         let (inodes, files): (BTreeSet<u64>, _) = self.list(state, None)?.into_iter().unzip();
         state.measurements.retain(|inode, _| inodes.contains(inode));
         state.mount_failures.retain(|inode, _| inodes.contains(inode));
+        state.failed_repairs.retain(|inode, _| inodes.contains(inode));
         Ok(VolumeReport { files, room: self.room()?, problem: volume::missing_requirement() })
     }
 }

@@ -14,6 +14,7 @@ use tempfile::NamedTempFile;
 
 use super::error::failed_to;
 use super::file_lock::{FileLock, FileWork};
+use super::repairs::has_errors;
 use super::stream::{StreamReader, StreamWriter, UsedData};
 use super::{CallCancellation, KeyListing, StreamFormat, VolumeError, VolumeStore, sync_folder};
 
@@ -54,19 +55,17 @@ impl<O: BackupOutput> Drop for FreezeNotice<'_, O> {
 
 impl StillContent {
     /// Refuses a file system with errors: its backup could not be restored, and might replace a good one.
-    fn of(path: &Path, is_used: bool) -> Result<Self, VolumeError> {
+    fn of(store: &VolumeStore, path: &Path, is_used: bool) -> Result<Self, VolumeError> {
         if has_errors(path)? {
             if is_used {
                 return Err(VolumeError::ErrorsWhileMounted);
             }
-            UnmountedVolume::lock(path).map_err(failed_to("check", path))?.repair().map_err(unrepairable(path))?;
+            store.checked(path, UnmountedVolume::repair)?;
         }
         match OpenVolume::open(path).and_then(OpenVolume::freeze) {
             Err(error) if !is_used => {
                 tracing::warn!(path = %path.display(), %error, "cannot mount and freeze a volume; its file is checked and backed up");
-                let volume = UnmountedVolume::lock(path).map_err(failed_to("check", path))?;
-                volume.check().map_err(unrepairable(path))?;
-                Ok(Self::Unmounted(volume))
+                store.checked(path, UnmountedVolume::check).map(Self::Unmounted)
             }
             frozen => frozen.map(Self::Frozen).map_err(failed_to("freeze", path)),
         }
@@ -92,10 +91,10 @@ impl VolumeStore {
         let listing = self.listing(&self.state(), &label.key)?;
         let file = &listing.files[listing.rules().to_send(label.generation).map_err(VolumeError::Refused)?];
         let path = &self.path(&file.label, file.state);
-        let volume = UnmountedVolume::lock(path).map_err(failed_to("read", path))?;
-        if has_errors(path)? {
-            volume.repair().map_err(unrepairable(path))?;
-        }
+        let volume = match has_errors(path)? {
+            true => self.checked(path, UnmountedVolume::repair)?,
+            false => UnmountedVolume::lock(path).map_err(failed_to("read", path))?,
+        };
         let ranges = &volume.used_ranges().map_err(failed_to("read", path))?;
         let mut writer = StreamWriter::new(StreamFormat::Move, length(path)?, output, cancellation)?;
         UsedData { file: volume.file(), path, ranges, cancellation }
@@ -119,7 +118,7 @@ impl VolumeStore {
         let path = &self.path(&active, VolumeFileState::Active);
         let mut writer = StreamWriter::new(StreamFormat::Backup, length(path)?, output.writer(), cancellation)?;
         let notice = FreezeNotice::new(output);
-        let content = StillContent::of(path, is_used)?;
+        let content = StillContent::of(self, path, is_used)?;
         let hold = BackupHold { content, _notice: notice, _lock: lock };
         let (file, ranges) = hold.content.used().map_err(failed_to("read", path))?;
         let data = UsedData { file, path, ranges: &ranges, cancellation };
@@ -244,12 +243,4 @@ impl VolumeStore {
 
 fn length(path: &Path) -> Result<u64, VolumeError> {
     path.metadata().map(|file| file.len()).map_err(failed_to("read", path))
-}
-
-fn has_errors(path: &Path) -> Result<bool, VolumeError> {
-    volume::inspect(path).map(|health| health.has_errors).map_err(failed_to("read", path))
-}
-
-fn unrepairable(path: &Path) -> impl FnOnce(io::Error) -> VolumeError {
-    |cause| VolumeError::Unrepairable { path: path.to_owned(), cause }
 }

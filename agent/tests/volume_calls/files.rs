@@ -123,8 +123,18 @@ fn a_file_system_with_errors_is_checked_before_use() {
         leader.stop(1).await;
         damage(&node, "default.db.ext4", &["unlink a", "ssv state 3"]);
         leader.order_start(2, 16, "true").await;
-        leader.wait_for_volumes(|report| report.files[0].problem.contains("run `e2fsck -f ")).await;
+        leader.wait_for_volumes(|report| report.files[0].problem.contains("run `flock ")).await;
         leader.stop(2).await;
+        // An operator's e2fsck may run now, so nothing else may write to the file.
+        let path = folder(&node).join("default.db.ext4");
+        let before = std::fs::read(&path).expect("it is readable");
+        leader.must_fail(volume_call(Grow, 0, 32), "cannot be repaired automatically").await;
+        assert!(std::fs::read(&path).expect("it is readable") == before, "the repair was repeated");
+        let mut advice = std::process::Command::new("flock");
+        let repaired = advice.arg(&path).arg(bellows_testkit::needs::program("e2fsck")).arg("-fy").arg(&path).output();
+        assert_eq!(repaired.expect("it runs").status.code(), Some(1));
+        assert!(leader.run(3, 16, "busybox find").await.contains("/b"));
+        leader.stop(3).await;
         // The failed launch has released its claim.
         leader.must(volume_call(SetAside, 0, 0)).await;
         leader.shut_down(ReplicaShutdown::End).await;

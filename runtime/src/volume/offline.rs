@@ -54,7 +54,7 @@ impl UnmountedVolume {
     }
 
     /// Replays the journal. If errors are recorded, repairs what needs no decision of a person, and fails for the rest.
-    /// Fails with [`io::ErrorKind::Unsupported`] if e2fsck does not know a feature.
+    /// The error's kind is `InvalidData` if errors are left, and `Unsupported` if e2fsck does not know a feature.
     pub fn repair(&self) -> io::Result<()> {
         self.preen("-p")
     }
@@ -62,9 +62,7 @@ impl UnmountedVolume {
     /// Like [`Self::repair`], but also looks for errors that are not recorded.
     pub fn check(&self) -> io::Result<()> {
         Superblock::read(&self.file)?;
-        self.repair()?;
-        // A check that may write creates `lost+found`, and fails on a volume without a free inode.
-        if self.run("e2fsck", &["-fn"])?.code == Some(0) { Ok(()) } else { self.preen("-fp") }
+        self.preen("-fp")
     }
 
     /// Enlarges the file to at least `bytes`, and the file system to the file. [`Self::check`] must have passed.
@@ -91,8 +89,12 @@ impl UnmountedVolume {
             let problem = "this node's e2fsprogs are too old for the file system; upgrade them, or choose another node";
             return Err(io::Error::new(io::ErrorKind::Unsupported, problem));
         }
-        // 1 and 2 mean that it has corrected errors.
-        if matches!(result.code, Some(1 | 2)) { Ok(()) } else { result.require_success("e2fsck") }
+        // The exit code is a sum: 1 and 2 mean that it has corrected errors, 4 that it has left some.
+        match result.code {
+            Some(1 | 2) => Ok(()),
+            Some(4..8) => Err(io::Error::new(io::ErrorKind::InvalidData, format!("e2fsck failed: {}", result.message))),
+            _ => result.require_success("e2fsck"),
+        }
     }
 
     fn run(&self, name: &str, arguments: &[&str]) -> io::Result<ProgramResult> {

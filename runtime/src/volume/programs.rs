@@ -1,12 +1,18 @@
 //! Runs the programs of e2fsprogs.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Write};
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use rustix::fs::{MemfdFlags, memfd_create};
+
 /// The end of a program's output names the cause.
 const MAX_MESSAGE_LINES: usize = 4;
+
+/// Keeps e2fsck from creating `lost+found`, which volumes lack on purpose. That would fail on one without a free inode. See e2fsck.conf(5).
+const E2FSCK_CONFIG: &str = "[problems]\n0x030004 = {\nforce_no = true\nno_ok = true\npreen_nomessage = true\n}\n";
 
 pub(super) struct ProgramResult {
     /// `None` after a signal.
@@ -31,8 +37,13 @@ fn find(name: &str) -> io::Result<PathBuf> {
 
 /// Runs a program. It inherits `locked` as its input, so that the file stays locked if the program outlives this process.
 pub(super) fn run(name: &str, arguments: &[&str], path: &Path, locked: &File) -> io::Result<ProgramResult> {
-    let output =
-        Command::new(find(name)?).args(arguments).arg(path).env("LC_ALL", "C").stdin(locked.try_clone()?).output();
+    // In memory, because the disk may be full.
+    let mut config = File::from(memfd_create("e2fsck.conf", MemfdFlags::CLOEXEC)?);
+    config.write_all(E2FSCK_CONFIG.as_bytes())?;
+    let config_path = format!("/proc/{}/fd/{}", std::fs::read_link("/proc/self")?.display(), config.as_raw_fd());
+    let mut command = Command::new(find(name)?);
+    command.args(arguments).arg(path).env("LC_ALL", "C").env("E2FSCK_CONFIG", config_path);
+    let output = command.stdin(locked.try_clone()?).output();
     let output = output.map_err(|error| io::Error::other(format!("cannot run {name}: {error}")))?;
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     let text = text.replace(&format!("{}: ", path.display()), "");
