@@ -41,7 +41,7 @@ pub(super) struct DataHistory {
 }
 
 /// A running replica with one of its volumes.
-pub(super) struct Writer {
+pub(super) struct VolumeWriter {
     pub(super) server: ServerIndex,
     replica: ReplicaId,
     pub(super) key: String,
@@ -57,20 +57,20 @@ impl Simulation {
         self.note_ids();
     }
 
-    pub(super) fn writers(&self) -> Vec<Writer> {
+    pub(super) fn writers(&self) -> Vec<VolumeWriter> {
         let mut writers = Vec::new();
         for (server, known) in self.servers.iter().enumerate() {
             for (attempt, process) in
                 known.runtime.processes.iter().filter(|(_, one)| one.stage == ProcessStage::Running)
             {
                 let keys = self.specs.get(&process.spec).into_iter().flat_map(volume_keys);
-                writers.extend(keys.map(|key| Writer { server, replica: attempt.0, key }));
+                writers.extend(keys.map(|key| VolumeWriter { server, replica: attempt.0, key }));
             }
         }
         writers
     }
 
-    fn write(&mut self, Writer { server, replica, key }: &Writer) {
+    fn write(&mut self, VolumeWriter { server, replica, key }: &VolumeWriter) {
         let history = &mut self.data.history;
         let Some(SimulatedFile { held, content }) = self.servers[*server].disk.active(key) else {
             return self.invariants.require(false, 25, || format!("the file of {key} has vanished under {replica}"));
@@ -107,12 +107,14 @@ impl Simulation {
         self.servers[server].disk.files.iter().find(is_active).map(|file| file.held.label.generation)
     }
 
-    fn check_outdated_writers(&mut self, writers: &[Writer]) {
+    fn check_outdated_writers(&mut self, writers: &[VolumeWriter]) {
         let (mut outdated, mut routed) = (BTreeMap::new(), None);
         if let Some(view) = self.leader_view().filter(|view| view.state.has_quorum) {
             let reached: Vec<_> =
                 (0..self.servers.len()).filter(|server| self.reached_server(&view, *server).is_some()).collect();
-            for Writer { server, replica, key } in writers.iter().filter(|writer| reached.contains(&writer.server)) {
+            for VolumeWriter { server, replica, key } in
+                writers.iter().filter(|writer| reached.contains(&writer.server))
+            {
                 let recorded = view.model.volumes.get(key).map(|record| record.generation);
                 let newest = reached.iter().filter_map(|other| self.generation_on(*other, key)).chain(recorded).max();
                 if self.generation_on(*server, key) < newest {
