@@ -22,6 +22,10 @@ impl<'a> ClusterView<'a> {
         self.state.node(node).is_none_or(|status| status.liveness == Liveness::Lost)
     }
 
+    fn is_unheard(&self, node: NodeId) -> bool {
+        self.state.node(node).is_some_and(|status| !status.ever_heard)
+    }
+
     pub fn volume_user(&self, key: &str) -> Option<&'a App> {
         self.model.apps.get(self.state.volumes.users.get(key)?)
     }
@@ -67,6 +71,8 @@ impl<'a> ClusterView<'a> {
             return false;
         };
         match self.state.volumes.active_on(key, node).map(|file| file.label.generation) {
+            // Only the recorded node can tell whether an earlier release has moved the volume after the backup.
+            Some(own) if own == newest && self.model.incarnation > 1 && self.is_unheard(holder) => false,
             // The server of a removed node brings its volumes back under a new id.
             Some(own) if own == newest => {
                 holder != node && self.model.volumes.contains_key(key) && self.model.nodes.contains_key(&holder)

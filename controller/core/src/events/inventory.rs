@@ -46,8 +46,8 @@ pub fn hello(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, hell
     // Before the replicas and the routes, which depend on both.
     ctx.state.reported_specs.extend(specs);
     volumes::reported(ctx, node, files);
-    volumes::node_connected(ctx, node);
     liveness::node_up(ctx, node);
+    volumes::node_connected(ctx, node);
     traffic::session_started(ctx, node, session);
     let accounted_before = ctx.state.all_accounted;
     ctx.state.update_accounted();

@@ -117,6 +117,9 @@ fn start_incarnation(
         let why = format!(
             "node {name} belongs to incarnation {highest}, which has replaced these controllers; stop them. If it is they that are newer, remove all but one with `bellows member remove` until the nodes have connected"
         );
+        if !std::mem::replace(&mut ctx.state.is_replacement_reported, true) {
+            ctx.emit(EventKind::Refused, EventSubject::node(node), Reason::new("session_refused", why.clone()));
+        }
         return reject(ctx, node, session, Rejection::temporary(why));
     }
     let cluster = ctx.model.cluster.clone();

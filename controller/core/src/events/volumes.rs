@@ -22,9 +22,11 @@ pub fn node_connected(ctx: &mut LeaderContext<'_>, node: NodeId) {
     let volumes = &mut ctx.state.volumes;
     let held: Vec<String> =
         volumes.disk(node).iter().flat_map(|disk| &disk.files).map(|file| file.label.key.clone()).collect();
-    let recorded = ctx.model.volumes.iter().filter(|(_, record)| record.node == node).map(|(key, _)| key);
     let replaced = ctx.model.replaced.keys().filter(|file| file.node == node).map(|file| &file.key);
-    volumes.to_plan.extend(held.into_iter().chain(recorded.chain(replaced).cloned()));
+    volumes.to_plan.extend(held.into_iter().chain(replaced.cloned()));
+    // It also matters that the node lacks a recorded file, which its report cannot show as a change.
+    let model = ctx.model;
+    model.volumes.iter().filter(|(_, record)| record.node == node).for_each(|(key, _)| changed(ctx, key));
     ctx.state.operations.due = true;
 }
 

@@ -101,6 +101,8 @@ pub struct ClusterState {
     pub unknown_nodes: BTreeMap<NodeId, UnknownNode>,
     /// The skip of ids is proposed again after this time.
     pub skip_proposed_until: Timestamp,
+    /// An event says that nodes obey other controllers. Their agents retry all the time.
+    pub is_replacement_reported: bool,
 }
 
 impl ClusterState {
@@ -143,6 +145,7 @@ impl ClusterState {
             reported_specs: BTreeMap::new(),
             unknown_nodes: BTreeMap::new(),
             skip_proposed_until: Timestamp(0),
+            is_replacement_reported: false,
         }
     }
 

@@ -178,6 +178,9 @@ fn the_later_restore_gets_the_nodes_whichever_incarnation_it_draws() {
         assert!(cluster.agents[&OWNER].live, "{draws:?}: {:?}", cluster.notes);
         restore(&mut cluster, &earlier, Config::default());
         assert!(!cluster.agents[&OWNER].live, "{draws:?}: the replaced controllers have got the node back");
+        let refusals =
+            cluster.events.iter().filter(|event| event.reason.text.contains("has replaced these controllers"));
+        assert_eq!(refusals.count(), 1);
     }
 }
 
@@ -201,8 +204,10 @@ fn data_that_an_earlier_release_has_moved_after_the_backup_is_not_outdated() {
     copy.1.volumes.insert(key.to_owned(), record);
     let state = VolumeFileState::Active;
     let file = HeldVolume { label: record.label(key), state, size: record.size, usage: None, problem: None };
-    for (holders, is_outdated) in [(&[holder][..], false), (&[recorded, holder], true)] {
+    let cases = [(&[holder][..], false, false), (&[recorded, holder], false, true), (&[holder], true, false)];
+    for (holders, is_recorded_silent, is_outdated) in cases {
         for (node, agent) in &mut cluster.agents {
+            agent.silent = is_recorded_silent && *node == recorded;
             let files = holders.contains(node).then(|| file.clone()).into_iter().collect();
             agent.facts.volumes = Some(VolumeReport { files, ..VolumeReport::default() });
         }
