@@ -115,7 +115,7 @@ fn start_incarnation(
     // A restore or a recovery leaves one member. Former members that return must not take the nodes back.
     if obeyed.incarnation > own.incarnation && ctx.model.group.members.len() > 1 && !is_later_restore {
         let why = format!(
-            "node {name} belongs to incarnation {highest}, which has replaced these controllers; stop them. If it is they that are newer, remove all but one with `bellows member remove` until the nodes have connected"
+            "node {name} belongs to incarnation {highest}, which has replaced these controllers; stop them. If these controllers are the later restore, remove all but one with `bellows member remove` until the nodes have connected"
         );
         if !std::mem::replace(&mut ctx.state.is_replacement_reported, true) {
             ctx.emit(EventKind::Refused, EventSubject::node(node), Reason::new("session_refused", why.clone()));
