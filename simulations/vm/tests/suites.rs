@@ -27,7 +27,7 @@ const INSIDE: &str = "BELLOWS_IN_VM=1";
 const LIMIT: Duration = Duration::from_secs(900);
 
 /// Programs that the tests use.
-const TOOLS: [&str; 5] = ["nft", "ip", "mkfs.ext4", "e2fsck", "resize2fs"];
+const TOOLS: [&str; 6] = ["nft", "ip", "mkfs.ext4", "e2fsck", "resize2fs", "debugfs"];
 
 /// The guest's `/tmp` is ext2, which cannot reserve space for a file.
 const EXT4_TEMPORARY_FOLDER: &str = "export TMPDIR=/tmp/ext4
