@@ -273,7 +273,6 @@ impl Simulation {
         self.network.partitions.clear();
         self.network.calm = true;
         for controller in &mut self.controllers {
-            controller.paused_until = 0;
             controller.slow_disk_until = 0;
         }
         for controller in 0..self.controllers.len() {

@@ -22,6 +22,11 @@ use replica_plan::{PlanInput, ReplicaPlan};
 /// Plans every app that changed. Without a quorum nothing may be ordered: the apps stay marked.
 pub fn plan_changed_apps(ctx: &mut LeaderContext<'_>) {
     retry_unplaced(ctx);
+    // Apps hold starts back while a node may run unknown replicas. That also ends when the node is removed, or with the grace period.
+    let has_unknown_nodes = ctx.view().may_miss_replicas();
+    if std::mem::replace(&mut ctx.state.had_unknown_nodes, has_unknown_nodes) && !has_unknown_nodes {
+        ctx.plan_all();
+    }
     if !ctx.state.has_quorum || ctx.model.observing || ctx.model.incarnation == 0 {
         return;
     }

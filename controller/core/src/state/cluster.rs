@@ -45,6 +45,8 @@ pub struct ClusterState {
     pub since: Timestamp,
     /// Every node that may run replicas unknown to this leader has reported or is lost.
     pub all_accounted: bool,
+    /// `may_miss_replicas` at the last plan.
+    pub had_unknown_nodes: bool,
     /// Nodes below this id are accounted for.
     accounted_below: u32,
     pub has_quorum: bool,
@@ -112,6 +114,7 @@ impl ClusterState {
             leadership_id: 0,
             since: now,
             all_accounted: false,
+            had_unknown_nodes: false,
             accounted_below: 0,
             has_quorum: true,
             last_replica: 0,
