@@ -31,7 +31,14 @@ impl<'a> ClusterView<'a> {
         };
         let state = self.model.nodes.get(&origin.node).map(|node| node.state);
         let is_drained = matches!(state, Some(NodeState::Draining { .. })) && !declared.has_volumes();
-        (OwnershipStatus::Declared, if is_drained { ReplicaRole::Outdated } else { role })
+        let role = match role {
+            ReplicaRole::Current | ReplicaRole::Trial if !is_drained => role,
+            ReplicaRole::Trial | ReplicaRole::Outdated if has_not_passed_trial(declared, origin) => {
+                ReplicaRole::AbandonedTrial
+            }
+            _ => ReplicaRole::Outdated,
+        };
+        (OwnershipStatus::Declared, role)
     }
 
     fn without_app(&self, origin: &ReplicaOrigin) -> OwnershipStatus {
@@ -81,6 +88,13 @@ impl<'a> ClusterView<'a> {
         };
         volume_keys(self.spec_of(origin).or_else(forgotten)?).find(|key| self.is_outdated_on(key, origin.node))
     }
+}
+
+/// Returns false for a revision that is not kept. It may have passed, and its replicas may be the ones that serve.
+fn has_not_passed_trial(app: &App, origin: &ReplicaOrigin) -> bool {
+    origin.for_trial
+        && app.revision(origin.revision).is_some_and(|kept| kept.digest == origin.digest)
+        && !app.history().iter().any(|revision| revision.proven && revision.runs_like(origin.revision))
 }
 
 fn role_by_number(app: &App, origin: &ReplicaOrigin) -> Option<ReplicaRole> {

@@ -14,7 +14,7 @@ use bellows_core::state::replica::{OwnershipStatus, Reachability, Replica, Repli
 use bellows_types::app::{AppSpec, DisconnectPolicy};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub const INVARIANTS: [(u32, &str); 28] = [
+pub const INVARIANTS: [(u32, &str); 29] = [
     (1, "no agent accepts a lower fence after a higher one"),
     (2, "orders take effect only in the session that carries them"),
     (3, "a term has one leader"),
@@ -43,6 +43,7 @@ pub const INVARIANTS: [(u32, &str); 28] = [
     (26, "no replica serves another app"),
     (27, "every operation ends"),
     (28, "no id is used twice, also after a restored backup"),
+    (29, "a revision that has not passed its trial gets no requests"),
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -198,6 +199,7 @@ impl Simulation {
         if self.invariants.to_compare.remove(&number) {
             self.check_declared(number);
         }
+        self.check_release_routes(number);
         self.invariants.routine_steps += u64::from(routine);
         if routine && !self.invariants.routine_steps.is_multiple_of(8) {
             return;

@@ -2,7 +2,7 @@
 //! before it must keep serving, and every replacement and growth must use that revision.
 
 use super::client_workload::{RequestTarget, spec_of};
-use super::event::{ServerIndex, SimulationEvent};
+use super::event::{ControllerIndex, ServerIndex, SimulationEvent};
 use super::simulation::Simulation;
 use bellows_agent_core as agent;
 use bellows_core::input::Request;
@@ -33,6 +33,8 @@ pub enum ReleaseEvent {
     ScaledDown,
     /// The file of the working revision is applied again.
     EarlierFileApplied,
+    /// The node on which the new revision is tried is drained.
+    TrialNodeDrained,
     LeaderLost,
     AgentRestarted,
 }
@@ -57,8 +59,17 @@ impl ReleaseScenario {
         use ReleaseEvent::*;
         use ReleaseStep::*;
         let steps = [Applied, Launching, Running, Ready, Crashed, CrashLoop];
-        let events =
-            [Nothing, ServerLost, NodeDrained, ScaledUp, ScaledDown, EarlierFileApplied, LeaderLost, AgentRestarted];
+        let events = [
+            Nothing,
+            ServerLost,
+            NodeDrained,
+            ScaledUp,
+            ScaledDown,
+            EarlierFileApplied,
+            TrialNodeDrained,
+            LeaderLost,
+            AgentRestarted,
+        ];
         let crashes = [CrashTime::BeforeReady, CrashTime::AfterReady];
         let possible = |scenario: &Self| scenario.step != Ready || scenario.crash == CrashTime::AfterReady;
         let with_event = |step, event| crashes.map(|crash| Self { step, event, crash });
@@ -147,15 +158,27 @@ impl Simulation {
 
     /// Returns the servers with replicas of the working revision that are ready and in rotation.
     fn serving_replicas(&self) -> Vec<ServerIndex> {
-        let now = self.now;
         let good = digest(GOOD);
-        let serves = |report: &agent::ReplicaReport| report.digest == good && report.ready && !report.parked;
+        self.servers_with(|report| report.digest == good && report.ready && !report.parked)
+    }
+
+    /// Returns the server of each selected replica.
+    fn servers_with(&self, selected: impl Fn(&agent::ReplicaReport) -> bool) -> Vec<ServerIndex> {
         let running = self.servers.iter().enumerate().filter(|(_, server)| server.on);
-        let serving = running.flat_map(|(index, server)| {
-            let inventory = server.agent.iter().flat_map(|core| core.inventory(server.clock(now)));
-            inventory.filter(serves).map(move |_| index).collect::<Vec<_>>()
+        let found = running.flat_map(|(index, server)| {
+            let inventory = server.agent.iter().flat_map(|core| core.inventory(server.clock(self.now)));
+            inventory.filter(&selected).map(move |_| index).collect::<Vec<_>>()
         });
-        serving.collect()
+        found.collect()
+    }
+
+    /// Checks that a leader names no replica of the crashing revision to the ingresses.
+    pub(crate) fn check_release_routes(&mut self, number: ControllerIndex) {
+        let (Some(release), Some(state)) = (&self.release, self.controllers[number].core.state()) else { return };
+        let routed = state.replicas.iter().find(|one| one.digest == release.bad && one.route_status().is_some());
+        if let Some(replica) = routed {
+            self.invariants.violate(29, format!("controller {number} routes to {}", replica.id));
+        }
     }
 
     /// Called when the clients learn that an app has changed.
@@ -194,9 +217,10 @@ impl Simulation {
         match event {
             ReleaseEvent::Nothing => {}
             ReleaseEvent::ServerLost => self.crash_server(server),
-            ReleaseEvent::NodeDrained => {
-                let deadline = Timestamp(self.now + 10_000);
-                self.set_node_state(server, NodeState::Draining { deadline });
+            ReleaseEvent::NodeDrained => self.drain_for_release(server),
+            ReleaseEvent::TrialNodeDrained => {
+                let on_trial = self.servers_with(|report| report.digest == digest(BAD));
+                self.drain_for_release(on_trial.first().copied().unwrap_or(server));
             }
             ReleaseEvent::ScaledUp => self.scale_release(REPLICAS + 2),
             ReleaseEvent::ScaledDown => self.scale_release(REPLICAS - 1),
@@ -209,6 +233,11 @@ impl Simulation {
             }
             ReleaseEvent::AgentRestarted => self.fail_agent_process(server, 300),
         }
+    }
+
+    fn drain_for_release(&mut self, server: ServerIndex) {
+        let deadline = Timestamp(self.now + 10_000);
+        self.set_node_state(server, NodeState::Draining { deadline });
     }
 
     fn scale_release(&mut self, replicas: u32) {

@@ -11,7 +11,7 @@ use crate::state::replica::{
     ObservedReplica, OwnershipStatus, PlacementRecord, Reachability, Replica, ReplicaOrigin, ReplicaSlot, Retirement,
     RetirementCause, RetirementStage,
 };
-use bellows_types::reason::Reason;
+use bellows_types::reason::{Reason, TRIAL};
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
@@ -143,8 +143,9 @@ fn emit_transition(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, transition: T
 /// Adds a replica that this leader did not order, or had given up.
 fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId, mut report: ReplicaReport) {
     let (id, app, lifecycle) = (report.id, report.app, report.lifecycle);
-    let (ownership, role) =
-        ctx.view().classify(&ReplicaOrigin { id, app, revision: report.revision, digest: report.digest, node });
+    let for_trial = report.reason.code == TRIAL;
+    let origin = ReplicaOrigin { id, app, revision: report.revision, digest: report.digest, node, for_trial };
+    let (ownership, role) = ctx.view().classify(&origin);
     let reason = std::mem::take(&mut report.reason);
     let by_allowance = reason.code == ALLOWANCE && !report.parked;
     let mut replica = Replica {

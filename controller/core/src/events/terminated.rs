@@ -39,7 +39,7 @@ fn end_replica(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, end: Termination,
     let replica = ctx.state.remove(slot);
     let Termination { exit, reason: why, at, .. } = end;
     let (id, app, node, revision) = (replica.id, replica.app, replica.node, replica.revision);
-    if crashed && replica.ownership == OwnershipStatus::Declared {
+    if crashed && replica.ownership == OwnershipStatus::Declared && replica.role != ReplicaRole::AbandonedTrial {
         failures::note_crash(ctx, app, node, replica.role);
         if replica.role == ReplicaRole::Trial {
             trial::failed(ctx, app, Reason::new(&why.code, format!("{exit}: {}", why.text)));

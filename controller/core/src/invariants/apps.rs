@@ -74,6 +74,7 @@ impl Checker<'_> {
                 count(&|one| supply(one) && one.role == ReplicaRole::Outdated && ready(one)),
             ),
             ("trial", stored.trial, count(&|one| supply(one) && one.role == ReplicaRole::Trial)),
+            ("abandoned", stored.abandoned, count(&|one| supply(one) && one.role == ReplicaRole::AbandonedTrial)),
             ("retiring", stored.retiring, count(&|one| counts(one) && !is_stopping(one) && one.retirement.is_some())),
             ("stopping", stored.stopping, count(&|one| counts(one) && is_stopping(one))),
             ("lost", stored.lost, count(&|one| known(one) && one.reachability == Reachability::Lost)),
@@ -82,7 +83,7 @@ impl Checker<'_> {
         for (name, stored, actual) in rows {
             self.require(stored == actual, 3, || format!("{id} has {name} {stored}, actual {actual}"));
         }
-        let works = |one: &Replica| one.observed.ready && one.role != ReplicaRole::Trial;
+        let works = |one: &Replica| one.observed.ready && one.role.gets_requests();
         let working = replicas.iter().filter(|one| counts(one) && !is_stopping(one) && works(one));
         let cpu = working.fold(CpuMilli(0), |sum, one| sum + one.observed.used.cpu);
         self.require(cpu == stored.used_cpu, 3, || format!("{id} uses {}, actual {cpu}", stored.used_cpu));
@@ -102,9 +103,8 @@ impl Checker<'_> {
         let Some(table) = &status.routes else { return };
         let routed: Vec<(ReplicaId, bool)> =
             table.replicas.iter().map(|(id, route)| (*id, route.ready && !route.parked)).collect();
-        let visible = |one: &&&Replica| {
-            counts(one) && one.observed.ever_ready && !is_stopping(one) && one.role != ReplicaRole::Trial
-        };
+        let visible =
+            |one: &&&Replica| counts(one) && one.observed.ever_ready && !is_stopping(one) && one.role.gets_requests();
         let takes_requests = |one: &Replica| one.observed.ready && !one.observed.parked && one.retirement.is_none();
         let actual: Vec<(ReplicaId, bool)> =
             replicas.iter().filter(visible).map(|one| (one.id, takes_requests(one))).collect();

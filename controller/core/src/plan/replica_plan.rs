@@ -37,7 +37,7 @@ impl ReplicaPlan {
     /// Starts nothing until all other replicas have ended.
     pub fn stopping_first(input: &PlanInput) -> Self {
         let (plan, observed) = (Self::compute(input), input.observed);
-        match observed.outdated + observed.trial + observed.retiring + observed.stopping {
+        match observed.trial + observed.leaving() {
             0 => plan,
             _ => Self { replace: 0, start: 0, retire_outdated: observed.outdated, ..plan },
         }

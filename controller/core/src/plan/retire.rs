@@ -64,12 +64,9 @@ pub fn retire_surplus(ctx: &mut LeaderContext<'_>, app: AppId, current: u32, out
 }
 
 fn victims(view: &ClusterView<'_>, app: AppId, count: usize, current: bool) -> Vec<ReplicaSlot> {
+    let role = if current { ReplicaRole::Current } else { ReplicaRole::Outdated };
     let mut ranked: Vec<(RetirementRank, ReplicaSlot)> = replicas_of(view, app)
-        .filter(|(_, replica)| {
-            (replica.role == ReplicaRole::Current) == current
-                && replica.role != ReplicaRole::Trial
-                && may_retire(replica)
-        })
+        .filter(|(_, replica)| replica.role == role && may_retire(replica))
         .map(|(slot, replica)| (retirement_rank(view, replica), slot))
         .collect();
     if count < ranked.len() {
@@ -110,7 +107,7 @@ fn cost_text(replica: &Replica) -> String {
     }
 }
 
-fn drain_deadline(view: &ClusterView<'_>, node: NodeId) -> Option<Timestamp> {
+pub fn drain_deadline(view: &ClusterView<'_>, node: NodeId) -> Option<Timestamp> {
     match view.model.nodes.get(&node)?.state {
         NodeState::Draining { deadline } => Some(deadline),
         _ => None,

@@ -5,10 +5,10 @@
 //!                ▲                     └──▶ it crashes ──▶ the next one starts after a back-off
 //!                └── meanwhile the last good revision is replaced, drained and scaled as if nothing had been applied
 //! ```
-//! A trial replica gets no requests. An app's first revision has no trial: there is nothing to protect.
+//! A trial replica gets no requests, also when its trial is abandoned. An app's first revision has no trial: there is nothing to protect.
 
 use super::eviction::evict_for_trial;
-use super::retire::{may_retire, replicas_of, retire};
+use super::retire::{drain_deadline, may_retire, replicas_of, retire};
 use super::start::{report_unplaced, start_replicas};
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
@@ -27,6 +27,8 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(declared) = ctx.model.apps.get(&app) else {
         return;
     };
+    let abandoned = ctx.state.apps.get(&app).map_or(0, |status| status.counts.abandoned);
+    end_trials(ctx, app, ReplicaRole::AbandonedTrial, abandoned);
     let wanted = u32::from(declared.needs_trial() && !ctx.view().is_paused(declared));
     // A node that did not report to this leader yet may run the trial.
     let unknown_nodes = ctx.view().may_miss_replicas();
@@ -46,7 +48,7 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
         }
     }
     if running > wanted {
-        end_trials(ctx, app, running - wanted);
+        end_trials(ctx, app, ReplicaRole::Trial, running - wanted);
     }
 }
 
@@ -58,15 +60,21 @@ fn return_room(ctx: &mut LeaderContext<'_>, app: AppId) {
     }
 }
 
-fn end_trials(ctx: &mut LeaderContext<'_>, app: AppId, count: u32) {
+fn end_trials(ctx: &mut LeaderContext<'_>, app: AppId, role: ReplicaRole, count: u32) {
     let trials: Vec<ReplicaSlot> = replicas_of(&ctx.view(), app)
-        .filter(|(_, replica)| replica.role == ReplicaRole::Trial && may_retire(replica))
+        .filter(|(_, replica)| replica.role == role && may_retire(replica))
         .map(|(slot, _)| slot)
         .take(count as usize)
         .collect();
     for slot in trials {
-        let reason = Reason::new("trial_over", "the trial of its revision is over");
-        retire(ctx, slot, RetirementCause::Outdated, reason, None);
+        let replica = ctx.state.replicas.at(slot);
+        let text = match drain_deadline(&ctx.view(), replica.node) {
+            Some(_) => {
+                format!("node {} is being drained; it has not passed its trial", ctx.view().node_name(replica.node))
+            }
+            None => "the trial of its revision is over".to_owned(),
+        };
+        retire(ctx, slot, RetirementCause::Outdated, Reason::new("trial_over", text), None);
     }
 }
 

@@ -2,11 +2,11 @@
 
 use serde::Serialize;
 
-use super::placement::PlacementDecision;
+use super::placement::{PlacementDecision, StartReason};
 use super::routes::RouteStatus;
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId, RevisionNumber, SpecDigest};
 use crate::input::{Activity, ExitStatus, Lifecycle};
-use bellows_types::reason::Reason;
+use bellows_types::reason::{Reason, TRIAL};
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Bytes, CpuMilli, Millis, Resources};
 
@@ -46,6 +46,15 @@ pub enum PlacementRecord {
     Reported(Box<Reason>),
 }
 
+impl PlacementRecord {
+    pub fn is_for_trial(&self) -> bool {
+        match self {
+            Self::Decided(decision) => decision.reason == StartReason::Trial,
+            Self::Reported(reason) => reason.code == TRIAL,
+        }
+    }
+}
+
 /// What the replica is for, according to its revision and its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum ReplicaRole {
@@ -53,8 +62,16 @@ pub enum ReplicaRole {
     Current,
     /// Tries a newer revision. Gets no requests.
     Trial,
+    /// Was started for a trial that it cannot finish: its revision was superseded, or its node is draining. Gets no requests.
+    AbandonedTrial,
     /// To be replaced: of another revision, or on a draining node.
     Outdated,
+}
+
+impl ReplicaRole {
+    pub fn gets_requests(self) -> bool {
+        matches!(self, Self::Current | Self::Outdated)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -84,6 +101,8 @@ pub struct ReplicaOrigin {
     pub revision: RevisionNumber,
     pub digest: SpecDigest,
     pub node: NodeId,
+    /// It was started to try its revision.
+    pub for_trial: bool,
 }
 
 /// What the leader may assume of a replica, given when its node was last heard.
@@ -171,6 +190,8 @@ pub struct ReplicaCounts {
     pub outdated_ready: u32,
     /// Replicas that try a newer revision.
     pub trial: u32,
+    /// Replicas of abandoned trials that are not retiring yet.
+    pub abandoned: u32,
     /// Retiring, but not stopping yet.
     pub retiring: u32,
     pub stopping: u32,
@@ -196,7 +217,14 @@ pub struct ReplicaCounts {
 
 impl Replica {
     pub fn origin(&self) -> ReplicaOrigin {
-        ReplicaOrigin { id: self.id, app: self.app, revision: self.revision, digest: self.digest, node: self.node }
+        ReplicaOrigin {
+            id: self.id,
+            app: self.app,
+            revision: self.revision,
+            digest: self.digest,
+            node: self.node,
+            for_trial: self.placement.is_for_trial(),
+        }
     }
 
     /// Returns what it adds to its app's counts.
@@ -216,7 +244,7 @@ impl Replica {
         if self.is_stopping() {
             return ReplicaCounts { stopping: 1, ..counts };
         }
-        if observed.ready && self.role != ReplicaRole::Trial {
+        if observed.ready && self.role.gets_requests() {
             counts.use_of(observed);
         }
         let ready = u32::from(observed.ready && !observed.parked);
@@ -227,6 +255,7 @@ impl Replica {
                 counts.starting = u32::from(self.is_first_start());
             }
             (false, ReplicaRole::Trial) => counts.trial = 1,
+            (false, ReplicaRole::AbandonedTrial) => counts.abandoned = 1,
             (false, ReplicaRole::Outdated) => (counts.outdated, counts.outdated_ready) = (1, ready),
         }
         counts
@@ -258,7 +287,7 @@ impl Replica {
     /// Returns what ingresses receive about it: nothing before it was first ready, and nothing once it stops or is lost.
     pub fn route_status(&self) -> Option<RouteStatus> {
         let heard = matches!(self.reachability, Reachability::Reachable | Reachability::Silent);
-        let hidden = !self.ownership.counts() || self.role == ReplicaRole::Trial;
+        let hidden = !self.ownership.counts() || !self.role.gets_requests();
         if !heard || hidden || self.is_stopping() || !self.observed.ever_ready {
             return None;
         }
@@ -286,6 +315,7 @@ impl ReplicaCounts {
         each(&mut self.outdated, before.outdated, after.outdated);
         each(&mut self.outdated_ready, before.outdated_ready, after.outdated_ready);
         each(&mut self.trial, before.trial, after.trial);
+        each(&mut self.abandoned, before.abandoned, after.abandoned);
         each(&mut self.retiring, before.retiring, after.retiring);
         each(&mut self.stopping, before.stopping, after.stopping);
         each(&mut self.lost, before.lost, after.lost);
@@ -315,11 +345,11 @@ impl ReplicaCounts {
 
     /// Replicas that will be gone when the current plan is done.
     pub fn leaving(&self) -> u32 {
-        self.outdated + self.retiring + self.stopping
+        self.outdated + self.abandoned + self.retiring + self.stopping
     }
 
     /// Replicas on nodes that are not lost.
     pub fn alive(&self) -> u32 {
-        self.current + self.outdated + self.trial + self.retiring + self.stopping
+        self.current + self.trial + self.leaving()
     }
 }

@@ -133,7 +133,7 @@ impl<'a> View<'a> {
             },
             ready,
             starting: counts.current + counts.outdated + counts.trial - ready,
-            stopping: counts.retiring + counts.stopping,
+            stopping: counts.abandoned + counts.retiring + counts.stopping,
             lost: counts.lost + counts.held,
             backing_off: u32::try_from(backing_off).unwrap_or(u32::MAX),
             unplaced: status.and_then(|status| status.unplaced.clone()),

@@ -1,5 +1,6 @@
 //! The leader's decisions, without any I/O. These tests are one binary, because each binary would compile the generic code of the crate again.
 
+mod abandoned_trials;
 mod convergence;
 mod demand;
 mod idempotency;
