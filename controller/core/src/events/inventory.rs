@@ -49,7 +49,6 @@ pub fn hello(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, hell
     liveness::node_up(ctx, node);
     volumes::node_connected(ctx, node);
     traffic::session_started(ctx, node, session);
-    let accounted_before = ctx.state.all_accounted;
     ctx.state.update_accounted();
     if rebooted {
         report_reboot(ctx, node, &boot_before);
@@ -65,11 +64,7 @@ pub fn hello(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, hell
     allowances::adopt(ctx, node);
     changes::node_changed(ctx, node);
     replica_report::resume_retirements(ctx, node);
-    // Now no node can run unknown replicas: every app may start what it held back. Otherwise only the apps on this node are planned,
-    // so that 10,000 hellos to a new leader do not plan all apps 10,000 times.
-    if ctx.state.all_accounted && !accounted_before {
-        ctx.plan_all();
-    }
+    // Only the apps on this node are planned, so that 10,000 hellos to a new leader do not plan all apps 10,000 times.
     let here: Vec<AppId> = ctx.state.replicas_on(node).iter().map(|slot| ctx.state.replicas.at(*slot).app).collect();
     ctx.state.to_plan.extend(here);
 }
