@@ -6,7 +6,6 @@ use bellows_proto::types::app_spec::Scale;
 use bellows_proto::types::{AppSpec, Confinement, DiskRates, RouteTimeouts};
 use proptest::prelude::*;
 use proptest::sample::Index;
-use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};
 
 use super::mutations::{pointers, valid_documents, variants};
@@ -164,11 +163,7 @@ fn values() -> impl Strategy<Value = Value> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(1),
-        ..ProptestConfig::with_cases(64)
-    })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(64) })]
 
     /// Changes an example step by step, and keeps each change after which it is still valid.
     #[test]

@@ -6,7 +6,6 @@ use bellows_image::{ImageLimits, RemoteManifest};
 use image_support::{Compression, Layer, TestImage, TestStore, architecture, descriptor};
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
-use proptest::test_runner::RngSeed;
 use serde_json::json;
 
 const BLOCK: usize = 512;
@@ -47,7 +46,7 @@ fn layer() -> Vec<u8> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(16), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn an_accepted_manifest_names_a_digest_that_it_contains(mutations in mutations()) {

@@ -160,7 +160,8 @@ impl Checker<'_> {
         };
         let count = replicas.iter().filter(sacrificed).count();
         let serving = status.counts.current + status.counts.held;
-        self.require(count == 0 || count == 1 && serving > 0, 19, || {
+        let wanted = status.scaling.as_ref().map_or(declared.wanted, |scaling| scaling.wanted);
+        self.require(count == 0 || count == 1 && (serving > 0 || wanted == 0), 19, || {
             format!("{id} retires {count} good replicas for revision {}, {serving} are left", declared.current.number)
         });
         let trials = replicas.iter().filter(|one| one.role == ReplicaRole::Trial && one.retirement.is_none());

@@ -285,6 +285,23 @@ fn a_release_on_full_nodes_keeps_a_good_replica() {
     ]);
 }
 
+/// A good replica has made room for a trial. Scaling to zero may still retire the last one.
+#[test]
+fn an_app_on_trial_can_be_scaled_to_zero_on_full_nodes() {
+    let cluster = assert_converges(vec![
+        Op::Apply { app: 2, count: 1, image: 0, kind: 0 },
+        Op::Silence { node: 1 },
+        Op::Apply { app: 1, count: 4, image: 0, kind: 0 },
+        Op::Drain { node: 2, tenths: 1 },
+        Op::Apply { app: 0, count: 0, image: 0, kind: 0 },
+        Op::Scale { app: 0, count: 10 },
+        Op::Run { tenths: 42 },
+        Op::Apply { app: 1, count: 1, image: 0, kind: 4 },
+        Op::Scale { app: 1, count: 0 },
+    ]);
+    assert_eq!(cluster.running(cluster.app("app1")), []);
+}
+
 #[test]
 fn a_leader_without_a_quorum_stops_nothing_on_a_removed_node() {
     let mut cluster = TestCluster::new(Config::default());

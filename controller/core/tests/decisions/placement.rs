@@ -291,13 +291,8 @@ fn spec(number: u32) -> AppSpec {
     }
 }
 
-/// `PROPTEST_CASES` raises the number of cases, to search for what a usual run finds once in a hundred.
-fn cases() -> u32 {
-    std::env::var("PROPTEST_CASES").ok().and_then(|text| text.parse().ok()).unwrap_or(64)
-}
-
 proptest! {
-    #![proptest_config(ProptestConfig { cases: cases(), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(64) })]
     #[test]
     fn every_choice_is_among_the_best(nodes in 1..41u32, seed in any::<u64>(), ops in proptest::collection::vec(op(), 1..40)) {
         let mut comparison = Comparison::new(nodes, seed);
