@@ -58,7 +58,7 @@ fn a_new_app_with_the_replica_of_another_is_found() {
     assert!(report.failures.iter().any(|failure| failure.invariant == 28), "{report}");
 }
 
-/// 1311: newer data is adopted after the recorded data has got writes. 1353: a node gets the id after that of a rejected one.
+/// 1311: a replica starts after a restore while the node with newer data is away. 1353: a node gets the id after that of a rejected one.
 #[test]
 fn seeds_that_once_failed() {
     for seed in [1311, 1353] {

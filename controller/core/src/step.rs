@@ -29,7 +29,6 @@ use crate::plan::{self, allowances, orders, prefetch};
 use crate::routing;
 use crate::rules::Rules;
 use crate::state::cluster::ClusterState;
-use bellows_types::Millis;
 use bellows_types::time::Timestamp;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -295,6 +294,7 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
             autoscale::evaluate::record_counts(ctx);
             terminated::record(ctx);
             prefetch::plan(ctx);
+            plan::restore::record_reported_nodes(ctx);
             plan::volumes::mark_waiting(ctx);
             ctx.state.operations.due = true;
         }
@@ -341,7 +341,7 @@ fn decide(ctx: &mut LeaderContext<'_>, restored: bool) {
     run_timers(ctx);
     // The operations of a restored state are outdated. The skip ends them.
     match ctx.view().waits_for_id_skip() {
-        true => propose_id_skip(ctx),
+        true => plan::restore::skip_ids(ctx),
         false if restored => {}
         false => operations::advance_all(ctx),
     }
@@ -350,11 +350,4 @@ fn decide(ctx: &mut LeaderContext<'_>, restored: bool) {
     orders::send(ctx);
     routing::send_changes(ctx);
     allowances::send(ctx);
-}
-
-fn propose_id_skip(ctx: &mut LeaderContext<'_>) {
-    if ctx.now >= ctx.state.skip_proposed_until {
-        ctx.state.skip_proposed_until = ctx.now + Millis(1_000);
-        ctx.propose(Change::SkipIds { incarnation: ctx.model.incarnation });
-    }
 }

@@ -22,7 +22,7 @@ impl<'a> ClusterView<'a> {
         self.state.node(node).is_none_or(|status| status.liveness == Liveness::Lost)
     }
 
-    fn is_unheard(&self, node: NodeId) -> bool {
+    pub fn is_unheard(&self, node: NodeId) -> bool {
         self.state.node(node).is_some_and(|status| !status.ever_heard)
     }
 
@@ -130,8 +130,8 @@ impl<'a> ClusterView<'a> {
         if let Some(problem) = self.lost_data(key, record) {
             return Some(problem);
         }
-        if self.model.incarnation > 1 && self.may_miss_replicas() {
-            return Some(format!("volume {key} waits until all nodes have reported, because one may have newer data"));
+        if let Some(wait) = self.wait_for_newer_data(key, record) {
+            return Some(wait);
         }
         let is_reported = self.state.volumes.disk(record.node).is_some();
         if record.is_created() && (!is_reported || self.recorded_file(key).is_some()) {
@@ -140,6 +140,30 @@ impl<'a> ClusterView<'a> {
         let error = self.state.volumes.error(key).map(|error| format!(": {error}")).unwrap_or_default();
         let step = if record.is_created() { "activated" } else { "created" };
         Some(format!("volume {key} is not {step} on {} yet{error}", self.node_name(record.node)))
+    }
+
+    /// Returns why the recorded data may be outdated: the state is from a backup, and a node has not reported its volumes since.
+    pub fn wait_for_newer_data(&self, key: &str, record: &VolumeRecord) -> Option<String> {
+        // Below feature level 3 the log cannot record which nodes have reported.
+        if self.model.has_ids_to_skip() && self.may_miss_replicas() {
+            return Some(format!("volume {key} waits until all nodes have reported, because one may have newer data"));
+        }
+        // Generations that were given out after the restore are above its time.
+        if self.model.ids_skipped_for == 0 || record.generation.0 > self.model.restored_at.0 {
+            return None;
+        }
+        let mut others = self.model.unreported_nodes.iter().filter(|node| **node != record.node);
+        let Some(name) = others.find(|node| self.is_unheard(**node)).map(|node| self.node_name(*node)) else {
+            return self.unadopted_node(key);
+        };
+        Some(format!(
+            "{name} has not reported since the cluster was restored, and may have newer data of volume {key}. No replica starts on that volume until {name} is back or you run `bellows node rm {name}`"
+        ))
+    }
+
+    /// Returns whether no replica of an app may start, because one of its volumes may be outdated.
+    pub fn waits_for_newer_data(&self, app: &App) -> bool {
+        self.model.volumes_of(&app.serving().spec).any(|(key, record)| self.wait_for_newer_data(key, record).is_some())
     }
 
     /// Returns why the recorded data cannot be used without an operator.
@@ -169,9 +193,14 @@ impl<'a> ClusterView<'a> {
         })
     }
 
-    /// A server that joined after a backup reports nothing until it is adopted, and the volume may have moved there.
+    /// Like [`Self::unadopted_node`], but only for a volume whose recorded file is missing.
     pub fn unadopted_holder(&self, key: &str) -> Option<String> {
-        let name = &self.state.unknown_nodes.values().next().filter(|_| self.recorded_file(key).is_none())?.name;
+        self.unadopted_node(key).filter(|_| self.recorded_file(key).is_none())
+    }
+
+    /// A server that joined after a backup reports nothing until it is adopted, and the volume may have moved there.
+    fn unadopted_node(&self, key: &str) -> Option<String> {
+        let name = &self.state.unknown_nodes.values().next()?.name;
         Some(format!(
             "{name} joined after the backup and may have the newest data of volume {key}; run `bellows orphan adopt node/{name}` first"
         ))
@@ -223,6 +252,7 @@ impl<'a> ClusterView<'a> {
         };
         self.lost_data(key, record)
             .or_else(of_node)
+            .or_else(|| self.wait_for_newer_data(key, record).filter(|_| !self.may_miss_replicas()))
             .or_else(of_file)
             .or_else(of_step)
             .or_else(|| nearly_full(key, file?.usage?))

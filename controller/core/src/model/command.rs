@@ -149,6 +149,10 @@ pub enum Change {
     SkipIds {
         incarnation: u64,
     },
+    /// These nodes have reported since the restore, and have no newer data than the recorded one.
+    RecordReported {
+        nodes: Vec<NodeId>,
+    },
     /// A node has this generation of a volume with this size.
     RecordVolume {
         key: String,
@@ -188,6 +192,7 @@ impl Change {
             self,
             Self::ApplyApps { .. }
                 | Self::SkipIds { .. }
+                | Self::RecordReported { .. }
                 | Self::RecordVolume { .. }
                 | Self::RemoveVolume { .. }
                 | Self::RemoveSecret { .. }

@@ -17,7 +17,7 @@ pub mod secrets;
 pub mod volumes;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -89,6 +89,8 @@ pub struct Model {
     pub restored_at: Timestamp,
     /// App ids that this state has not given out, from the first to the last of each range.
     pub skipped_apps: Vec<(AppId, AppId)>,
+    /// Nodes that may have newer data of volumes than this state records, because it was restored from a backup.
+    pub unreported_nodes: BTreeSet<NodeId>,
     #[serde(skip)]
     pub route_index: RouteIndex,
     #[serde(skip)]

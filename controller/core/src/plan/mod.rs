@@ -6,6 +6,7 @@ pub mod failures;
 pub mod orders;
 pub mod prefetch;
 pub mod replica_plan;
+pub mod restore;
 pub mod retire;
 pub mod rollout;
 pub mod start;

@@ -101,8 +101,8 @@ pub struct ClusterState {
     pub reported_specs: BTreeMap<SpecDigest, AppSpec>,
     /// Agents with a certificate of this cluster whose nodes the declared state lacks.
     pub unknown_nodes: BTreeMap<NodeId, UnknownNode>,
-    /// The skip of ids is proposed again after this time.
-    pub skip_proposed_until: Timestamp,
+    /// The next record of `plan::restore` may be proposed from this time on.
+    pub restore_record_due: Timestamp,
     /// An event says that nodes obey other controllers. Their agents retry all the time.
     pub is_replacement_reported: bool,
 }
@@ -147,7 +147,7 @@ impl ClusterState {
             last_task: 0,
             reported_specs: BTreeMap::new(),
             unknown_nodes: BTreeMap::new(),
-            skip_proposed_until: Timestamp(0),
+            restore_record_due: Timestamp(0),
             is_replacement_reported: false,
         }
     }

@@ -100,6 +100,7 @@ pub(super) fn change_of_level_3() -> BoxedStrategy<Change> {
         (vec(declaration(), 0..3), btree_map(word(), node(), 0..3), any::<u64>())
             .prop_map(|(apps, new_volumes, fingerprint)| Change::ApplyApps { apps, new_volumes, fingerprint }),
         any::<u64>().prop_map(|incarnation| Change::SkipIds { incarnation }),
+        vec(any::<u32>().prop_map(NodeId), 0..3).prop_map(|nodes| Change::RecordReported { nodes }),
         (volume_file(), any::<u64>().prop_map(Bytes)).prop_map(|(VolumeFile { key, node, generation }, size)| {
             Change::RecordVolume { key, generation, node, size }
         }),

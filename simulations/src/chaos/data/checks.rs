@@ -140,7 +140,7 @@ impl Simulation {
         }
     }
 
-    /// Checks a start order: no node that the leader reaches may run another writer.
+    /// Checks a start order: no node that the leader reaches may run another writer, and none of its nodes may have newer data.
     pub(crate) fn check_only_writer(&mut self, leader: ControllerIndex, node: NodeId, digest: SpecDigest) {
         let Some((view, spec)) = self.controllers[leader].core.view().cluster().zip(self.specs.get(&digest)) else {
             return;
@@ -151,7 +151,17 @@ impl Simulation {
         let other = (0..self.servers.len()).filter(is_excluded).find_map(|server| {
             volume_keys(spec).find_map(|key| Some((self.mounting(server, &key).next()?, key.clone())))
         });
+        let newer = volume_keys(spec).find_map(|key| Some((self.node_with_newer_data(&view, &key)?, key)));
         self.invariants.require(other.is_none(), 24, || format!("a replica is started on {node} beside {other:?}"));
+        self.invariants
+            .require(newer.is_none(), 25, || format!("a replica is started on {node}, but {newer:?} is newer"));
+    }
+
+    /// Also finds nodes that the leader does not reach.
+    fn node_with_newer_data(&self, view: &ClusterView<'_>, key: &str) -> Option<NodeId> {
+        let recorded = view.model.volumes.get(key)?.generation;
+        let holders = (0..self.servers.len()).filter(|server| self.generation_on(*server, key) > Some(recorded));
+        holders.filter_map(|server| self.servers[server].node).find(|node| view.model.nodes.contains_key(node))
     }
 
     fn check_owners(&mut self) {
@@ -238,12 +248,6 @@ impl Simulation {
                 |file: &&SimulatedFile| (&*file.held.label.key, file.held.label.generation) == (key, generation);
             self.servers.iter().find_map(|server| Some((server.node, server.disk.files.iter().find(holds)?)))
         };
-        // After a restore, the recorded data may have got writes while the newer data was out of reach. They stay in their file.
-        if let Change::Adopt { volumes, .. } = change {
-            for (key, recorded) in view.model.volumes.iter().filter(|(key, _)| volumes.contains_key(*key)) {
-                history.give_up(key, recorded.generation);
-            }
-        }
         match change {
             Change::RemoveVolume { key } => {
                 let generation = view.model.volumes.get(key).map(|record| record.generation).unwrap_or_default();

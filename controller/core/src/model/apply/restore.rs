@@ -43,7 +43,14 @@ impl Application<'_> {
             app.generation.0 += u64::from(ids);
             app.skipped_revision.0 = skip(app.current.number.max(app.skipped_revision).0);
         }
+        model.unreported_nodes = model.nodes.keys().copied().collect();
         self.drop_outdated_plans();
+    }
+
+    pub(super) fn record_reported(&mut self, nodes: &[NodeId]) {
+        for node in nodes {
+            self.model.unreported_nodes.remove(node);
+        }
     }
 
     /// What the state was about to do may have been done long ago. A repetition could replace or delete later data.
@@ -119,6 +126,7 @@ impl Application<'_> {
     pub(super) fn adopt_node(&mut self, node: &UnknownNode) -> Result<Outcome, Refusal> {
         self.model.check_node_adoption(node)?;
         self.continue_after_node(node.id);
+        self.model.unreported_nodes.insert(node.id);
         Ok(self.insert_node(node.id, &node.name, &node.machine, BTreeMap::new()))
     }
 
