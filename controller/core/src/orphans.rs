@@ -129,11 +129,14 @@ impl<'a> ClusterView<'a> {
         let name = name.unwrap_or_else(|| "unknown".to_owned());
         let replicas = count(all.len() as u64, "replica", "replicas");
         let image = spec.map(|spec| format!(" with image {}", spec.image)).unwrap_or_default();
+        let is_trial = all.iter().all(|replica| replica.placement.is_for_trial());
+        let trial = if is_trial { ", started for a trial that it may not have passed" } else { "" };
         let (kind, last_part, description) = match declared {
             Some(known) if known.id == app => {
                 let recorded = known.current.number;
-                let text =
-                    format!("{replicas} of revision {revision}{image}; the newest recorded revision is {recorded}");
+                let text = format!(
+                    "{replicas} of revision {revision}{image}{trial}; the newest recorded revision is {recorded}"
+                );
                 (OrphanKind::Release, revision.to_string(), text)
             }
             Some(_) => {

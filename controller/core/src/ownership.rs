@@ -6,9 +6,9 @@
 use bellows_types::AppSpec;
 
 use crate::context::ClusterView;
-use crate::model::App;
 use crate::model::command::NodeState;
 use crate::model::volumes::{mounts_volume, volume_keys};
+use crate::model::{App, Revision};
 use crate::state::replica::{OwnershipStatus, ReplicaOrigin, ReplicaRole};
 
 impl<'a> ClusterView<'a> {
@@ -33,12 +33,21 @@ impl<'a> ClusterView<'a> {
         let is_drained = matches!(state, Some(NodeState::Draining { .. })) && !declared.has_volumes();
         let role = match role {
             ReplicaRole::Current | ReplicaRole::Trial if !is_drained => role,
-            ReplicaRole::Trial | ReplicaRole::Outdated if has_not_passed_trial(declared, origin) => {
+            ReplicaRole::Trial | ReplicaRole::Outdated if origin.for_trial && !self.has_worked(declared, origin) => {
                 ReplicaRole::AbandonedTrial
             }
             _ => ReplicaRole::Outdated,
         };
         (OwnershipStatus::Declared, role)
+    }
+
+    /// Returns whether the replica runs the program of a kept revision that has worked.
+    fn has_worked(&self, app: &App, origin: &ReplicaOrigin) -> bool {
+        // After a restore, a number that is not kept may lie in a range of revisions that it never belonged to.
+        let unrecorded = self.spec_of(origin).filter(|_| app.revision(origin.revision).is_none());
+        let runs_it =
+            |kept: &Revision| unrecorded.map_or(kept.runs_like(origin.revision), |spec| kept.spec.runs_same(spec));
+        app.history().into_iter().filter(|kept| kept.proven).any(runs_it)
     }
 
     fn without_app(&self, origin: &ReplicaOrigin) -> OwnershipStatus {
@@ -88,13 +97,6 @@ impl<'a> ClusterView<'a> {
         };
         volume_keys(self.spec_of(origin).or_else(forgotten)?).find(|key| self.is_outdated_on(key, origin.node))
     }
-}
-
-/// Returns false for a revision that is not kept. It may have passed, and its replicas may be the ones that serve.
-fn has_not_passed_trial(app: &App, origin: &ReplicaOrigin) -> bool {
-    origin.for_trial
-        && app.revision(origin.revision).is_some_and(|kept| kept.digest == origin.digest)
-        && !app.history().iter().any(|revision| revision.proven && revision.runs_like(origin.revision))
 }
 
 fn role_by_number(app: &App, origin: &ReplicaOrigin) -> Option<ReplicaRole> {

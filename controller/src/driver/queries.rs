@@ -1,6 +1,7 @@
 //! Answers queries from the current state of the core.
 
 use bellows_core::admission::{AdmittedAction, AdmittedRequest};
+use bellows_core::context::LEADER;
 use bellows_core::ids::{AppId, Generation, NodeId, ReplicaId};
 use bellows_core::input::{Request, Requester};
 use bellows_core::invariants::check;
@@ -95,8 +96,13 @@ impl Driver {
         let app = self.find_app(tenant, name)?;
         let view = self.core.view();
         if let Some(back) = view.rolled_back(app, revision).filter(|_| revision.0 > 0) {
+            let cause = match back.by.as_str() {
+                LEADER => "did not work within `rollback_after` and was rolled back".to_owned(),
+                operator => format!("was rolled back by {operator}"),
+            };
             return Err(Status::failed_precondition(format!(
-                "revision {revision} of app \"{name}\" did not work within `rollback_after` and was rolled back as revision {back}; `bellows events` and `bellows replicas --ended` show why"
+                "revision {revision} of app \"{name}\" {cause} as revision {}; `bellows events` and `bellows replicas --ended` show why",
+                back.number
             )));
         }
         let settled = match view.settled(app, generation) {

@@ -63,13 +63,22 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
     }
     retire::expire_drains(ctx, app);
     retire::advance_all(ctx, app);
-    // Before the others, so that the room that was freed for the trial is left for it.
-    trial::plan(ctx, app);
+    trial::end_abandoned(ctx, app);
+    // Until that record is committed, the revision's replicas look like surplus trials, and the earlier revision's look missing.
+    let is_being_recorded = trial::record_passed_before_restore(ctx, app);
+    if !is_being_recorded {
+        // Before the others, so that the room that was freed for the trial is left for it.
+        trial::plan(ctx, app);
+    }
     let input = plan_input(ctx, app);
     let stops_first = ctx.model.apps.get(&app).is_some_and(|declared| declared.stops_first());
-    let plan = if stops_first { ReplicaPlan::stopping_first(&input) } else { ReplicaPlan::compute(&input) };
+    let mut plan = if stops_first { ReplicaPlan::stopping_first(&input) } else { ReplicaPlan::compute(&input) };
+    // The old replica serves on while its successor could not start.
+    if stops_first && input.wanted > 0 && plan.retire_outdated > 0 && postpone_for_newer_data(ctx, app) {
+        plan.retire_outdated = 0;
+    }
     let not_unparked = plan.unpark - retire::unpark(ctx, app, plan.unpark);
-    let limit = start_limit(&ctx.view(), app);
+    let limit = if is_being_recorded { 0 } else { start_limit(&ctx.view(), app) };
     let granted = failures::grant_replacements(ctx, app, plan.replace.min(limit));
     let replaced = start::start_replicas(ctx, app, granted, StartReason::Replacement);
     let to_start = (plan.start + not_unparked).min(limit.saturating_sub(replaced));
@@ -86,10 +95,21 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
     rollout::watch_progress(ctx, app);
 }
 
+/// Returns whether the app waits for a node that may have newer data. If so, it is planned again soon.
+fn postpone_for_newer_data(ctx: &mut LeaderContext<'_>, app: AppId) -> bool {
+    let waits = ctx.model.apps.get(&app).is_some_and(|declared| ctx.view().waits_for_newer_data(declared));
+    if waits {
+        ctx.plan_at(app, ctx.now + ctx.limits.retry_unplaced_every);
+    }
+    waits
+}
+
 fn plan_input(ctx: &mut LeaderContext<'_>, app: AppId) -> PlanInput {
     let wanted = ctx.view().wanted(app);
     let unparkable = retire::unparkable(&ctx.view(), app);
-    let unknown_nodes = ctx.view().may_miss_replicas();
+    // An app with volumes runs only on their node.
+    let home = ctx.model.apps.get(&app).and_then(|declared| ctx.model.volume_node(&declared.serving().spec));
+    let unknown_nodes = ctx.view().may_miss_replicas() && home.is_none_or(|node| ctx.view().is_unheard(node));
     let status = ctx.state.apps.entry(app).or_default();
     // The last good replica never makes room, also when the wanted number has fallen since.
     let wanted = wanted - u32::from(status.trial.replaces_one && wanted > 1);

@@ -310,9 +310,10 @@ pub fn stop_discarded(ctx: &mut LeaderContext<'_>, app: AppId) {
         let replica = ctx.state.replicas.at(slot);
         if replica.reachability == Reachability::Reachable && !replica.is_stopping() {
             let reason = match ctx.view().outdated_volume(&replica.origin()) {
-                Some(key) => {
-                    Reason::new("outdated_volume", format!("volume {key} has newer data than this replica uses"))
-                }
+                Some(key) => Reason::new(
+                    "outdated_volume",
+                    format!("this replica uses other data of volume {key} than the cluster has recorded as the newest"),
+                ),
                 None => Reason::new(
                     "orphan_removed",
                     "it belongs to no recorded app or release, and an operator has removed or replaced it",

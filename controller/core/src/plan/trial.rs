@@ -8,6 +8,7 @@
 //! A trial replica gets no requests, also when its trial is abandoned. An app's first revision has no trial: there is nothing to protect.
 
 use super::eviction::evict_for_trial;
+use super::postpone_for_newer_data;
 use super::retire::{drain_deadline, may_retire, replicas_of, retire};
 use super::start::{report_unplaced, start_replicas};
 use crate::context::{ClusterView, EventSubject, LeaderContext};
@@ -27,8 +28,6 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(declared) = ctx.model.apps.get(&app) else {
         return;
     };
-    let abandoned = ctx.state.apps.get(&app).map_or(0, |status| status.counts.abandoned);
-    end_trials(ctx, app, ReplicaRole::AbandonedTrial, abandoned);
     let wanted = u32::from(declared.needs_trial() && !ctx.view().is_paused(declared));
     // A node that did not report to this leader yet may run the trial.
     let unknown_nodes = ctx.view().may_miss_replicas();
@@ -47,8 +46,18 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
             return_room(ctx, app);
         }
     }
+    if running == 0 && good_missing {
+        return_room(ctx, app);
+    }
     if running > wanted {
         end_trials(ctx, app, ReplicaRole::Trial, running - wanted);
+    }
+}
+
+pub fn end_abandoned(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let abandoned = ctx.state.apps.get(&app).map_or(0, |status| status.counts.abandoned);
+    if abandoned > 0 {
+        end_trials(ctx, app, ReplicaRole::AbandonedTrial, abandoned);
     }
 }
 
@@ -93,7 +102,7 @@ pub fn record_good(ctx: &mut LeaderContext<'_>, app: AppId) {
         return;
     }
     let witness = find_witness(&view, declared);
-    let min_ready = declared.current.spec.min_ready.unwrap_or(ctx.limits.min_ready);
+    let min_ready = min_ready(&view, declared);
     let Some(status) = ctx.state.apps.get_mut(&app) else {
         return;
     };
@@ -107,6 +116,34 @@ pub fn record_good(ctx: &mut LeaderContext<'_>, app: AppId) {
         // Without a report from that time, the replica may have crashed since.
         ctx.plan_at(app, due.max(ctx.now + REPORT_POLL));
     }
+}
+
+/// Records the revision on trial as good if it passed after the backup from which the state was restored. Returns whether it did.
+pub fn record_passed_before_restore(ctx: &mut LeaderContext<'_>, app: AppId) -> bool {
+    let Some(declared) =
+        ctx.model.apps.get(&app).filter(|declared| ctx.model.incarnation > 1 && declared.is_on_trial())
+    else {
+        return false;
+    };
+    let (number, min_ready) = (declared.current.number, min_ready(&ctx.view(), declared));
+    let is_evidence = |replica: &Replica| {
+        let observed = &replica.observed;
+        // Only a revision that has passed gets other replicas than the one for its trial.
+        let has_passed = !replica.placement.is_for_trial()
+            || observed.ready && observed.attempt == 1 && observed.running_for >= min_ready;
+        has_passed && replica.role == ReplicaRole::Trial && replica.id.fence.incarnation != ctx.model.incarnation
+    };
+    let has_passed = replicas_of(&ctx.view(), app).any(|(_, replica)| is_evidence(replica));
+    if has_passed {
+        ctx.propose(Change::RecordGood { app, revision: number });
+        // A proposal can be dropped.
+        ctx.plan_at(app, ctx.now + REPORT_POLL);
+    }
+    has_passed
+}
+
+fn min_ready(view: &ClusterView<'_>, declared: &App) -> Millis {
+    declared.current.spec.min_ready.unwrap_or(view.limits.min_ready)
 }
 
 const REPORT_POLL: Millis = Millis(200);
@@ -204,16 +241,29 @@ pub fn roll_back_if_due(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(timeout) = declared.current.spec.rollback_after else {
         return;
     };
-    let (due, revision) = (declared.current.at + timeout, declared.current.number);
+    // After a restore the revision may have worked long since, and the earlier one might not understand its data.
+    let is_waiting = postpone_for_newer_data(ctx, app);
+    let (view, revision) = (ctx.view(), declared.current.number);
+    let home = view.model.volume_node(&declared.current.spec);
+    if is_waiting
+        || home.is_some_and(|node| view.is_unheard(node))
+        || view.may_miss_replicas()
+        || view.waits_for_id_skip()
+    {
+        return;
+    }
+    // A new leader has to see for itself that the revision stays ready.
+    let time_to_watch = timeout.min(min_ready(&view, declared) + view.limits.unknown_grace);
+    let Some(status) = ctx.state.apps.get_mut(&app) else {
+        return;
+    };
+    let watched_since = *status.trial.watched_since.get_or_insert(ctx.now);
+    let due = (declared.current.at + timeout).max(watched_since + time_to_watch);
     if ctx.now < due {
         return ctx.plan_at(app, due);
     }
-    if ctx.view().waits_for_id_skip() {
-        return;
+    if status.trial.rolled_back < revision.0 {
+        status.trial.rolled_back = revision.0;
+        ctx.propose(Change::RollBack { app, revision });
     }
-    let Some(status) = ctx.state.apps.get_mut(&app).filter(|status| status.trial.rolled_back < revision.0) else {
-        return;
-    };
-    status.trial.rolled_back = revision.0;
-    ctx.propose(Change::RollBack { app, revision });
 }

@@ -5,6 +5,7 @@ use serde::Serialize;
 use super::backoff::CrashBackoff;
 use crate::ids::ReplicaId;
 use bellows_types::reason::Reason;
+use bellows_types::time::Timestamp;
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct TrialStatus {
@@ -19,4 +20,6 @@ pub struct TrialStatus {
     pub witness: Option<ReplicaId>,
     /// The last revision whose rollback was proposed.
     pub rolled_back: u32,
+    /// Since when this leader could have seen the revision work.
+    pub watched_since: Option<Timestamp>,
 }

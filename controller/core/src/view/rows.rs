@@ -138,7 +138,11 @@ impl<'a> View<'a> {
             backing_off: u32::try_from(backing_off).unwrap_or(u32::MAX),
             unplaced: status.and_then(|status| status.unplaced.clone()),
             used: Resources { cpu: counts.used_cpu, memory: counts.used_memory },
-            release: self.lost_secret(id).or_else(|| self.release(id)).or_else(|| self.oom_kill(id)),
+            release: self
+                .lost_secret(id)
+                .or_else(|| self.orphaned_replicas(id))
+                .or_else(|| self.release(id))
+                .or_else(|| self.oom_kill(id)),
             volume: self.volume_reason(declared),
             scaling: status.and_then(|status| status.scaling.as_ref()).map(|scaling| scaling.reason.clone()),
         })

@@ -20,12 +20,14 @@ pub enum Settled {
 }
 
 impl View<'_> {
-    /// Returns the revision that took the place of this one, or of one that runs the same program, because of `rollback_after`.
-    pub fn rolled_back(&self, app: AppId, revision: RevisionNumber) -> Option<RevisionNumber> {
+    /// Returns the revision that took the place of this one, or of one that runs the same program, to return to one that worked.
+    pub fn rolled_back(&self, app: AppId, revision: RevisionNumber) -> Option<&Revision> {
         let history = self.model().apps.get(&app)?.history();
-        let is_rollback =
-            |pair: &&[&Revision]| pair[0].by == LEADER && pair[0].number > revision && pair[1].runs_like(revision);
-        history.windows(2).find(is_rollback).map(|pair| pair[0].number)
+        let is_rollback = |later: &Revision, earlier: &Revision| {
+            let is_return = later.proven && !earlier.proven && !later.runs_like(revision) && !later.same_as.is_empty();
+            (later.by == LEADER || is_return) && later.number > revision && earlier.runs_like(revision)
+        };
+        history.windows(2).find(|pair| is_rollback(pair[0], pair[1])).map(|pair| pair[0])
     }
 
     /// Returns whether a generation of an app is settled. A removed app is settled when none of its replicas runs.
@@ -63,6 +65,13 @@ impl View<'_> {
         if counts.current_ready < wanted {
             let why = self.release(app).map(|release| format!("; {}", release.text)).unwrap_or_default();
             return Settled::NotYet(format!("{} of {wanted} replicas are ready{why}", counts.current_ready));
+        }
+        // With a volume for one writer there is no trial, but the release can still be rolled back.
+        if wanted > 0 && declared.fallback().is_some() && declared.current.spec.rollback_after.is_some() {
+            return Settled::NotYet(format!(
+                "revision {} has not been ready for `min_ready` yet",
+                declared.current.number
+            ));
         }
         match counts.alive().saturating_sub(wanted) {
             0 => Settled::Yes,

@@ -10,6 +10,7 @@ use bellows_core::view::settled::Settled;
 use bellows_types::app::AppSpec;
 use bellows_types::units::Millis;
 
+use crate::restored::restore;
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, digest, resources, scale};
 
@@ -109,6 +110,39 @@ fn a_revision_that_is_rolled_back_while_ready_is_never_routed() {
     let mut cluster = cluster_with_trial(5, 4_000, next);
     assert_eq!(running(&cluster, "untried").len(), 1);
     run_without_routing_untried(&mut cluster, Millis(10_000), "a rollback");
+    assert_eq!(running(&cluster, "untried"), []);
+}
+
+#[test]
+fn a_trial_replica_is_not_routed_when_its_revision_is_no_longer_kept() {
+    let mut cluster = cluster_with_trial(5, 4_000, untried());
+    let (_, node) = running(&cluster, "untried")[0];
+    cluster.agents.get_mut(&node).expect("it joined").silent = true;
+    for number in 0..12 {
+        cluster.request(apply(AppSpec { image: format!("later-{number}"), ..untried() }));
+    }
+    cluster.wake(node);
+    run_without_routing_untried(&mut cluster, Millis(10_000), "twelve more revisions");
+    assert_eq!(running(&cluster, "untried"), []);
+}
+
+#[test]
+fn a_trial_that_a_restored_backup_lacks_is_never_routed() {
+    let mut cluster = cluster_with_trial(5, 4_000, revision("good"));
+    let copy = (cluster.core.applied(), cluster.core.model().clone());
+    cluster.request(apply(untried()));
+    cluster.run(Millis(3_000));
+    cluster.agents.values_mut().for_each(|agent| {
+        agent.facts.specs = vec![(digest("untried"), untried())];
+        agent.routes.clear();
+    });
+    restore(&mut cluster, &copy, Config { restored: true, ..Config::default() });
+    let view = cluster.core.view();
+    assert_eq!(view.app(cluster.app("web")).and_then(|row| row.release).expect("it has an orphan").code, "orphans");
+    assert!(view.cluster().expect("it leads").orphans()[0].description.contains("started for a trial"));
+
+    cluster.request(apply(revision("other")));
+    run_without_routing_untried(&mut cluster, Millis(10_000), "a restore");
     assert_eq!(running(&cluster, "untried"), []);
 }
 

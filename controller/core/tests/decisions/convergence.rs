@@ -302,6 +302,27 @@ fn an_app_on_trial_can_be_scaled_to_zero_on_full_nodes() {
     assert_eq!(cluster.running(cluster.app("app1")), []);
 }
 
+/// A good replica had made room for a trial that could not start, and was not reported as missing.
+#[test]
+fn a_trial_that_waits_for_good_replicas_returns_its_room() {
+    assert_converges(vec![
+        Op::Scale { app: 0, count: 0 },
+        Op::Apply { app: 0, count: 0, image: 0, kind: 0 },
+        Op::Apply { app: 2, count: 0, image: 0, kind: 3 },
+        Op::Apply { app: 0, count: 5, image: 0, kind: 0 },
+        Op::Scale { app: 2, count: 6 },
+        Op::Remove { app: 1 },
+        Op::Run { tenths: 1 },
+        Op::Refuse { node: 3, how: 1 },
+        Op::Scale { app: 0, count: 10 },
+        Op::Activate { node: 1 },
+        Op::Apply { app: 1, count: 0, image: 0, kind: 0 },
+        Op::Scale { app: 1, count: 7 },
+        Op::Run { tenths: 1 },
+        Op::Apply { app: 2, count: 8, image: 1, kind: 1 },
+    ]);
+}
+
 #[test]
 fn a_leader_without_a_quorum_stops_nothing_on_a_removed_node() {
     let mut cluster = TestCluster::new(Config::default());

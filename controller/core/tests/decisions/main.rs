@@ -8,6 +8,8 @@ mod images;
 mod placement;
 mod releases;
 mod restored;
+mod restored_releases;
+mod restored_volumes;
 mod scenarios;
 mod support;
 mod validation;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bellows_core::Config;
-use bellows_core::ids::NodeId;
+use bellows_core::ids::{NodeId, RevisionNumber};
 use bellows_core::input::Request;
 use bellows_core::model::command::NodeState;
 use bellows_core::view::settled::Settled;
@@ -164,6 +164,35 @@ fn a_release_is_rolled_back_after_its_deadline() {
     assert_eq!(cluster.core.model().apps[&app].current.spec.image, "good");
     assert_eq!(cluster.running(app), before);
     assert_eq!(cluster.core.view().settled(app, generation), Settled::Yes);
+}
+
+#[test]
+fn the_wait_for_unheard_nodes_does_not_count_against_the_deadline() {
+    let mut cluster = cluster();
+    let away = cluster.join("away", resources(1, 1), BTreeMap::new());
+    cluster.agents.get_mut(&away).expect("it joined").silent = true;
+    cluster.elect_leader();
+    cluster.run(Millis(1_000));
+    let new =
+        AppSpec { min_ready: Some(Millis(1_000)), rollback_after: Some(Millis(5_000)), ..revision("new", WANTED) };
+    cluster.request(apply(new));
+    let release = cluster.core.view().release(cluster.app("web")).expect("it is on trial").text;
+    assert!(release.contains("when all nodes have reported"), "{release}");
+    cluster.run(Millis(30_000));
+    assert_eq!((ready(&cluster, true), ready(&cluster, false)), (0, WANTED));
+}
+
+#[test]
+fn a_release_that_an_operator_undoes_counts_as_rolled_back_unless_it_has_worked() {
+    for (next, wait, is_rollback) in [("good", 1_000, true), ("other", 1_000, false), ("good", 10_000, false)] {
+        let mut cluster = cluster();
+        cluster.request(apply(revision("new", WANTED)));
+        let (app, released) = (cluster.app("web"), RevisionNumber(2));
+        cluster.run(Millis(wait));
+        cluster.request(apply(revision(next, WANTED)));
+        cluster.run(Millis(10_000));
+        assert_eq!(cluster.core.view().rolled_back(app, released).is_some(), is_rollback, "{next} after {wait} ms");
+    }
 }
 
 #[test]

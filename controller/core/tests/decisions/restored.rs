@@ -20,7 +20,7 @@ const NODES: usize = 3;
 const ADDED: u32 = 3;
 
 /// Replaces the controller by one that starts from the copy and leads in the same term as the first one.
-fn restore(cluster: &mut TestCluster, copy: &(LogIndex, Model), config: Config) {
+pub fn restore(cluster: &mut TestCluster, copy: &(LogIndex, Model), config: Config) {
     cluster.core = Core::new(config);
     cluster.step(Input::Restored { index: copy.0, model: Box::new(copy.1.clone()) });
     cluster.term = 0;

@@ -1,0 +1,36 @@
+//! A backup may be from the middle of a release that has succeeded since. Its replicas stay.
+
+use std::collections::BTreeMap;
+
+use bellows_core::Config;
+use bellows_core::view::settled::Settled;
+use bellows_types::{AppSpec, Millis};
+
+use crate::restored::restore;
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, resources};
+
+#[test]
+fn a_revision_that_has_passed_since_the_backup_keeps_its_replicas() {
+    for replicas in [1, 3] {
+        for rollback_after in [None, Some(Millis(10_000))] {
+            let mut cluster = TestCluster::new(Config::default());
+            for name in ["n1", "n2", "n3"] {
+                cluster.join(name, resources(4_000, 8_192), BTreeMap::new());
+            }
+            cluster.request(apply(app("web", replicas)));
+            cluster.run(Millis(8_000));
+            cluster.request(apply(AppSpec { image: "new".to_owned(), rollback_after, ..app("web", replicas) }));
+            let (web, copy) = (cluster.app("web"), (cluster.core.applied(), cluster.core.model().clone()));
+            cluster.run(Millis(30_000));
+            let before = cluster.running(web);
+
+            restore(&mut cluster, &copy, Config { restored: true, ..Config::default() });
+            for _ in 0..2 {
+                assert_eq!(cluster.running(web), before, "{replicas} replicas, {rollback_after:?}");
+                assert_eq!(cluster.core.view().settled(web, cluster.generation("web")), Settled::Yes);
+                cluster.run(Millis(30_000));
+            }
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! Apps with a volume while a node is away. After a restored backup, that node may have newer data.
+
+use std::collections::BTreeMap;
+
+use bellows_core::Config;
+use bellows_core::ids::{LogIndex, NodeId};
+use bellows_core::input::{ExitStatus, Input, Request};
+use bellows_core::model::Model;
+use bellows_core::model::command::Outcome;
+use bellows_core::task::TaskResult;
+use bellows_core::view::settled::Settled;
+use bellows_types::app::mounts::VolumeMount;
+use bellows_types::volume::{HeldVolume, VolumeFileState, VolumeReport};
+use bellows_types::{AppSpec, Bytes, Millis, VolumeGeneration};
+
+use crate::restored::restore;
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, resources};
+
+const HOME: NodeId = NodeId(1);
+const AWAY: NodeId = NodeId(2);
+const KEY: &str = "default/data";
+const SIZE: Bytes = Bytes(32 << 20);
+/// Far longer than a new leader waits for silent nodes.
+const LONG: Millis = Millis(60_000);
+
+fn db(image: &str) -> AppSpec {
+    let mut spec = AppSpec { image: image.to_owned(), ..app("db", 1) };
+    let volume = VolumeMount { name: "data".to_owned(), path: "/data".to_owned(), size_bytes: SIZE.0, shared: false };
+    spec.mounts.volumes.push(volume);
+    spec
+}
+
+/// Lets a node report an active file of the volume with this generation, or no file.
+fn set_file(cluster: &mut TestCluster, node: NodeId, generation: Option<VolumeGeneration>) {
+    let file = generation.map(|generation| {
+        let mut label = cluster.core.model().volumes[KEY].label(KEY);
+        label.generation = generation;
+        HeldVolume { label, state: VolumeFileState::Active, size: SIZE, usage: None, problem: None }
+    });
+    let report = VolumeReport { files: file.into_iter().collect(), room: Bytes(1 << 30), problem: None };
+    let agent = cluster.agents.get_mut(&node).expect("it joined");
+    agent.facts.volumes = Some(report.clone());
+    if let Some(session) = agent.session {
+        cluster.step(Input::Volumes { node, session, report });
+    }
+}
+
+/// Returns a cluster in which `db` has worked on `HOME`, and `AWAY` has just fallen silent.
+fn cluster() -> TestCluster {
+    let mut cluster = TestCluster::new(Config::default());
+    for (name, node, cpu) in [("n1", HOME, 4_000), ("n2", AWAY, 1)] {
+        assert_eq!(cluster.join(name, resources(cpu, 8_192), BTreeMap::new()), node);
+        set_file(&mut cluster, node, None);
+    }
+    cluster.request(apply(db("one")));
+    let recorded = cluster.core.model().volumes[KEY].generation;
+    set_file(&mut cluster, HOME, Some(recorded));
+    let (creation, _) = cluster.tasks.pop_first().expect("the volume is being created");
+    cluster.step(Input::TaskEnded { id: creation, result: TaskResult::Sized(SIZE) });
+    cluster.run(Millis(8_000));
+    assert!(is_settled(&cluster));
+    set_silent(&mut cluster, AWAY);
+    cluster
+}
+
+fn set_silent(cluster: &mut TestCluster, node: NodeId) {
+    cluster.agents.get_mut(&node).expect("it joined").silent = true;
+}
+
+fn is_settled(cluster: &TestCluster) -> bool {
+    cluster.core.view().settled(cluster.app("db"), cluster.generation("db")) == Settled::Yes
+}
+
+fn backup(cluster: &TestCluster) -> (LogIndex, Model) {
+    (cluster.core.applied(), cluster.core.model().clone())
+}
+
+fn restored() -> Config {
+    Config { restored: true, ..Config::default() }
+}
+
+fn end_replica(cluster: &mut TestCluster) {
+    let (now, replica) = (cluster.now, cluster.running(cluster.app("db"))[0]);
+    cluster.agents.get_mut(&HOME).expect("it joined").end(now, replica, ExitStatus::Unknown, "lost", "a power failure");
+}
+
+/// Returns a restored cluster in which `db` has no replica and `AWAY` has not reported.
+fn waiting_cluster() -> TestCluster {
+    let mut cluster = cluster();
+    let copy = backup(&cluster);
+    end_replica(&mut cluster);
+    restore(&mut cluster, &copy, restored());
+    cluster
+}
+
+fn assert_nothing_starts(cluster: &mut TestCluster) {
+    cluster.run(LONG);
+    assert_eq!(cluster.running(cluster.app("db")), []);
+}
+
+#[test]
+fn no_replica_starts_while_a_node_has_not_reported_since_the_restore() {
+    let mut cluster = waiting_cluster();
+    assert_nothing_starts(&mut cluster);
+    cluster.elect_leader();
+    assert_nothing_starts(&mut cluster);
+    let problem = cluster.core.view().volumes().remove(0).problem.expect("the volume waits");
+    assert!(problem.contains("bellows node rm n2"), "{problem}");
+}
+
+#[test]
+fn the_wait_ends_when_the_node_reports_or_is_removed() {
+    let remove = |cluster: &mut TestCluster| {
+        let outcome = cluster.request(Request::RemoveNode { node: "n2".to_owned() });
+        assert!(!matches!(outcome, None | Some(Outcome::Refused(_))), "{outcome:?}");
+    };
+    let ends: [fn(&mut TestCluster); 2] = [|cluster| cluster.wake(AWAY), remove];
+    for end in ends {
+        let mut cluster = waiting_cluster();
+        assert_nothing_starts(&mut cluster);
+        end(&mut cluster);
+        cluster.run(Millis(3_000));
+        assert!(is_settled(&cluster));
+
+        // Later leaders do not wait again.
+        set_silent(&mut cluster, AWAY);
+        end_replica(&mut cluster);
+        cluster.elect_leader();
+        cluster.run(Millis(3_000));
+        assert!(is_settled(&cluster));
+    }
+}
+
+#[test]
+fn the_next_leader_waits_for_a_node_whose_newer_data_is_not_adopted() {
+    let mut cluster = waiting_cluster();
+    let newer = VolumeGeneration(cluster.core.model().volumes[KEY].generation.0 + 1);
+    set_file(&mut cluster, AWAY, Some(newer));
+    cluster.wake(AWAY);
+    assert_nothing_starts(&mut cluster);
+    set_silent(&mut cluster, AWAY);
+    cluster.elect_leader();
+    assert_nothing_starts(&mut cluster);
+}
+
+#[test]
+fn a_release_keeps_the_old_replica_until_the_new_one_may_start() {
+    let mut cluster = cluster();
+    let (copy, before) = (backup(&cluster), cluster.running(cluster.app("db")));
+    restore(&mut cluster, &copy, restored());
+    cluster.request(apply(AppSpec { rollback_after: Some(Millis(10_000)), ..db("two") }));
+    cluster.run(LONG);
+    assert_eq!(cluster.running(cluster.app("db")), before);
+    cluster.wake(AWAY);
+    cluster.run(LONG);
+    assert!(is_settled(&cluster));
+    assert_eq!(cluster.core.model().apps[&cluster.app("db")].current.spec.image, "two");
+}
+
+#[test]
+fn a_new_leader_needs_only_the_node_of_the_volume_for_a_release() {
+    let mut cluster = cluster();
+    cluster.elect_leader();
+    cluster.run(Millis(1_000));
+    cluster.request(apply(db("two")));
+    cluster.run(Millis(3_000));
+    assert!(is_settled(&cluster));
+}
+
+#[test]
+fn a_release_that_has_worked_since_the_backup_is_not_rolled_back() {
+    let mut cluster = cluster();
+    cluster.wake(AWAY);
+    cluster.request(apply(AppSpec { rollback_after: Some(Millis(10_000)), ..db("two") }));
+    let copy = backup(&cluster);
+    cluster.run(Millis(3_000));
+    assert!(!is_settled(&cluster), "it may still be rolled back");
+    cluster.run(LONG);
+    let before = cluster.running(cluster.app("db"));
+
+    set_silent(&mut cluster, HOME);
+    restore(&mut cluster, &copy, restored());
+    cluster.run(LONG);
+    cluster.wake(HOME);
+    cluster.run(LONG);
+    assert_eq!(cluster.running(cluster.app("db")), before);
+    assert!(is_settled(&cluster));
+}
