@@ -58,10 +58,11 @@ fn a_new_app_with_the_replica_of_another_is_found() {
     assert!(report.failures.iter().any(|failure| failure.invariant == 28), "{report}");
 }
 
-/// 1311: a replica starts after a restore while the node with newer data is away. 1353: a node gets the id after that of a rejected one.
+/// 465, 505, 1311: a replica starts after a restore while a node with newer data is away. 1353: a node gets the id after that of a rejected
+/// one. 2628: the revision after an adopted one is used again. 4611: an app has a lost volume and an unrecorded one.
 #[test]
 fn seeds_that_once_failed() {
-    for seed in [1311, 1353] {
+    for seed in [465, 505, 1311, 1353, 2628, 4611] {
         let report = run(seed..seed + 1, InjectedBug::None);
         assert!(report.holds(), "{report}");
     }

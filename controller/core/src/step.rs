@@ -294,7 +294,7 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
             autoscale::evaluate::record_counts(ctx);
             terminated::record(ctx);
             prefetch::plan(ctx);
-            plan::restore::record_reported_nodes(ctx);
+            plan::restore::record_awaited_nodes(ctx);
             plan::volumes::mark_waiting(ctx);
             ctx.state.operations.due = true;
         }

@@ -152,12 +152,12 @@ impl<'a> ClusterView<'a> {
         if self.model.ids_skipped_for == 0 || record.generation.0 > self.model.restored_at.0 {
             return None;
         }
-        let mut others = self.model.unreported_nodes.iter().filter(|node| **node != record.node);
+        let mut others = self.model.awaited_nodes.iter().filter(|node| **node != record.node);
         let Some(name) = others.find(|node| self.is_unheard(**node)).map(|node| self.node_name(*node)) else {
             return self.unadopted_node(key);
         };
         Some(format!(
-            "{name} has not reported since the cluster was restored, and may have newer data of volume {key}. No replica starts on that volume until {name} is back or you run `bellows node rm {name}`"
+            "{name} is not connected, and may have newer data of volume {key} than the restored backup knows. No replica starts on that volume until {name} is back or you run `bellows node rm {name}`"
         ))
     }
 

@@ -91,8 +91,9 @@ fn change_to_log(change: &Change) -> wire::command::Change {
             Wire::ApplyApps(apps_to_log(apps, new_volumes, *fingerprint))
         }
         Change::SkipIds { incarnation } => Wire::SkipIds(*incarnation),
-        Change::RecordReported { nodes } => {
-            Wire::RecordReported(wire::NodeIds { nodes: nodes.iter().map(|node| node.0).collect() })
+        Change::AwaitNodes { added, removed } => {
+            let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
+            Wire::AwaitNodes(wire::AwaitNodes { added: ids(added), removed: ids(removed) })
         }
         Change::RecordVolume { key, generation, node, size } => {
             let record = VolumeRecord { generation: *generation, node: *node, size: *size, ..VolumeRecord::default() };
@@ -161,7 +162,10 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
         Wire::Resume(wire::Resume {}) => Change::Resume,
         Wire::ApplyApps(apply) => apps_from_log(apply)?,
         Wire::SkipIds(incarnation) => Change::SkipIds { incarnation },
-        Wire::RecordReported(ids) => Change::RecordReported { nodes: ids.nodes.into_iter().map(NodeId).collect() },
+        Wire::AwaitNodes(change) => {
+            let nodes = |ids: Vec<u32>| ids.into_iter().map(NodeId).collect();
+            Change::AwaitNodes { added: nodes(change.added), removed: nodes(change.removed) }
+        }
         Wire::RecordVolume(wire::StoredVolume { key, generation, node, size_bytes, .. }) => Change::RecordVolume {
             key,
             generation: VolumeGeneration(generation),

@@ -54,7 +54,7 @@ pub(crate) fn model_to_log(model: &Model) -> wire::Snapshot {
         volumes: volumes_to_log(&model.volumes),
         ids_skipped_for: model.ids_skipped_for,
         restored_unix_ms: model.restored_at.0,
-        unreported_nodes: model.unreported_nodes.iter().map(|node| node.0).collect(),
+        awaited_nodes: model.awaited_nodes.iter().map(|node| node.0).collect(),
         skipped_apps: model
             .skipped_apps
             .iter()
@@ -105,7 +105,7 @@ pub(crate) fn model_from_log(snapshot: wire::Snapshot) -> Result<Model> {
         volumes: volumes_from_log(snapshot.volumes),
         ids_skipped_for: snapshot.ids_skipped_for,
         restored_at: Timestamp(snapshot.restored_unix_ms),
-        unreported_nodes: snapshot.unreported_nodes.iter().copied().map(NodeId).collect(),
+        awaited_nodes: snapshot.awaited_nodes.iter().copied().map(NodeId).collect(),
         skipped_apps: snapshot.skipped_apps.iter().map(|range| (AppId(range.first), AppId(range.last))).collect(),
         last_volume_generation: VolumeGeneration(snapshot.last_volume_generation),
         last_operation: OperationId(snapshot.last_operation),

@@ -129,6 +129,9 @@ impl<'a> VolumePlanner<'a> {
         if bytes == Bytes(0) {
             return Ok(());
         }
+        if !view.model.nodes.contains_key(&node) {
+            return Err(format!("{name} was removed; first restore the volumes that `bellows volume ls` shows there"));
+        }
         if !view.is_connected(node) {
             return Err(format!("{name} is not connected"));
         }

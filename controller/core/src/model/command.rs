@@ -149,9 +149,10 @@ pub enum Change {
     SkipIds {
         incarnation: u64,
     },
-    /// These nodes have reported since the restore, and have no newer data than the recorded one.
-    RecordReported {
-        nodes: Vec<NodeId>,
+    /// Changes `Model::awaited_nodes`.
+    AwaitNodes {
+        added: Vec<NodeId>,
+        removed: Vec<NodeId>,
     },
     /// A node has this generation of a volume with this size.
     RecordVolume {
@@ -192,7 +193,7 @@ impl Change {
             self,
             Self::ApplyApps { .. }
                 | Self::SkipIds { .. }
-                | Self::RecordReported { .. }
+                | Self::AwaitNodes { .. }
                 | Self::RecordVolume { .. }
                 | Self::RemoveVolume { .. }
                 | Self::RemoveSecret { .. }

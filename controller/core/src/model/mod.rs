@@ -90,7 +90,7 @@ pub struct Model {
     /// App ids that this state has not given out, from the first to the last of each range.
     pub skipped_apps: Vec<(AppId, AppId)>,
     /// Nodes that may have newer data of volumes than this state records, because it was restored from a backup.
-    pub unreported_nodes: BTreeSet<NodeId>,
+    pub awaited_nodes: BTreeSet<NodeId>,
     #[serde(skip)]
     pub route_index: RouteIndex,
     #[serde(skip)]

@@ -1,6 +1,8 @@
 //! Proposes the records that follow a restored backup.
 
-use bellows_types::volume::VolumeFileState;
+use std::collections::BTreeSet;
+
+use bellows_types::volume::{HeldVolume, VolumeFileState};
 use bellows_types::{Millis, NodeId};
 
 use crate::context::{ClusterView, LeaderContext};
@@ -13,22 +15,25 @@ pub fn skip_ids(ctx: &mut LeaderContext<'_>) {
     propose(ctx, Change::SkipIds { incarnation: ctx.model.incarnation });
 }
 
-/// Records the nodes that have reported since the restore. One with newer data stays unrecorded until an operator has decided about
-/// that data, so that the next leader waits for it too.
-pub fn record_reported_nodes(ctx: &mut LeaderContext<'_>) {
-    let view = ctx.view();
-    let is_reported = |node: &NodeId| !view.is_unheard(*node) && !has_newer_data(&view, *node);
-    let nodes: Vec<NodeId> = view.model.unreported_nodes.iter().copied().filter(is_reported).collect();
-    if !nodes.is_empty() {
-        propose(ctx, Change::RecordReported { nodes });
+/// Keeps `Model::awaited_nodes` up to date. A node with newer data is awaited until an operator has decided about that data, so that the
+/// next leader waits for it too. That includes a server that has joined again.
+pub fn record_awaited_nodes(ctx: &mut LeaderContext<'_>) {
+    let (view, awaited) = (ctx.view(), &ctx.model.awaited_nodes);
+    if view.model.ids_skipped_for == 0 {
+        return;
+    }
+    let files = view.state.volumes.all_files();
+    let holders: BTreeSet<NodeId> = files.filter(|(_, file)| is_newer(&view, file)).map(|(node, _)| node).collect();
+    let added: Vec<NodeId> = holders.difference(awaited).copied().collect();
+    let removed: Vec<NodeId> = awaited.difference(&holders).copied().filter(|node| !view.is_unheard(*node)).collect();
+    if !added.is_empty() || !removed.is_empty() {
+        propose(ctx, Change::AwaitNodes { added, removed });
     }
 }
 
-fn has_newer_data(view: &ClusterView<'_>, node: NodeId) -> bool {
-    let files = view.state.volumes.disk(node).into_iter().flat_map(|disk| &disk.files);
-    files.filter(|file| file.state == VolumeFileState::Active).any(|file| {
-        view.model.volumes.get(&file.label.key).is_some_and(|record| record.generation < file.label.generation)
-    })
+fn is_newer(view: &ClusterView<'_>, file: &HeldVolume) -> bool {
+    let record = view.model.volumes.get(&file.label.key);
+    file.state == VolumeFileState::Active && record.is_some_and(|record| record.generation < file.label.generation)
 }
 
 fn propose(ctx: &mut LeaderContext<'_>, change: Change) {

@@ -135,6 +135,34 @@ fn an_app_that_was_removed_and_declared_again_is_adopted_with_one_request() {
 }
 
 #[test]
+fn revisions_after_an_adopted_one_of_another_restore_are_not_used_again() {
+    let mut cluster = TestCluster::new(Config::default());
+    cluster.join("n1", resources(16_000, 16_000), BTreeMap::new());
+    cluster.request(apply(app("web", 1)));
+    let (web, copy) = (cluster.app("web"), (cluster.core.applied(), cluster.core.model().clone()));
+    let release = |cluster: &mut TestCluster, image: &str| {
+        cluster.request(apply(AppSpec { image: image.to_owned(), ..app("web", 1) }));
+        cluster.core.model().apps[&web].current.clone()
+    };
+    restore(&mut cluster, &copy, Config { restored: true, ..Config::default() });
+    // As if the app had been adopted once, which gives it higher numbers than a restore does.
+    let mut model = cluster.core.model().clone();
+    model.apps.get_mut(&web).expect("it is declared").skipped_revision.0 = 50_000_000;
+    cluster.step(Input::Restored { index: cluster.core.applied(), model: Box::new(model) });
+    let running = release(&mut cluster, "two");
+    cluster.run(Millis(10_000));
+    cluster.agents.values_mut().for_each(|agent| agent.silent = true);
+    let lost = release(&mut cluster, "three");
+    cluster.agents.values_mut().for_each(|agent| agent.facts.specs = vec![(running.digest, *running.spec.clone())]);
+    cluster.wake(OWNER);
+
+    restore(&mut cluster, &copy, Config { restored: true, leadership_id: 7, ..Config::default() });
+    cluster.request(Request::AdoptOrphan { id: "release/default/web".to_owned() });
+    assert_eq!(cluster.core.model().apps[&web].current.number, running.number);
+    assert!(release(&mut cluster, "four").number > lost.number);
+}
+
+#[test]
 fn the_id_after_that_of_a_rejected_node_is_not_given_out() {
     let mut cluster = TestCluster::new(Config::default());
     let copy = (cluster.core.applied(), cluster.core.model().clone());

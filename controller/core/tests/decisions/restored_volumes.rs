@@ -134,14 +134,18 @@ fn the_wait_ends_when_the_node_reports_or_is_removed() {
 
 #[test]
 fn the_next_leader_waits_for_a_node_whose_newer_data_is_not_adopted() {
-    let mut cluster = waiting_cluster();
-    let newer = VolumeGeneration(cluster.core.model().volumes[KEY].generation.0 + 1);
-    set_file(&mut cluster, AWAY, Some(newer));
-    cluster.wake(AWAY);
-    assert_nothing_starts(&mut cluster);
-    set_silent(&mut cluster, AWAY);
-    cluster.elect_leader();
-    assert_nothing_starts(&mut cluster);
+    for has_joined_later in [false, true] {
+        let mut cluster = waiting_cluster();
+        let holder = if has_joined_later { cluster.join("n3", resources(1, 1), BTreeMap::new()) } else { AWAY };
+        cluster.run(Millis(100));
+        let newer = VolumeGeneration(cluster.core.model().volumes[KEY].generation.0 + 1);
+        set_file(&mut cluster, holder, Some(newer));
+        cluster.wake(AWAY);
+        assert_nothing_starts(&mut cluster);
+        set_silent(&mut cluster, holder);
+        cluster.elect_leader();
+        assert_nothing_starts(&mut cluster);
+    }
 }
 
 #[test]

@@ -290,7 +290,7 @@ fn model() -> impl Strategy<Value = Model> {
             ids_skipped_for,
             restored_at: Timestamp(ids_skipped_for / 2),
             skipped_apps,
-            unreported_nodes: model.nodes.keys().copied().skip(1).collect(),
+            awaited_nodes: model.nodes.keys().copied().skip(1).collect(),
             ..model
         },
     )

@@ -6,6 +6,7 @@ use bellows_core::model::command::{
 use bellows_core::model::operations::{Operation, OperationPhase, Transfer, TransferSource, Work};
 use bellows_core::model::volumes::{VolumeFile, VolumeRecord};
 use bellows_types::*;
+use proptest::array::uniform2;
 use proptest::collection::{btree_map, vec};
 use proptest::option::of;
 use proptest::prelude::*;
@@ -100,7 +101,8 @@ pub(super) fn change_of_level_3() -> BoxedStrategy<Change> {
         (vec(declaration(), 0..3), btree_map(word(), node(), 0..3), any::<u64>())
             .prop_map(|(apps, new_volumes, fingerprint)| Change::ApplyApps { apps, new_volumes, fingerprint }),
         any::<u64>().prop_map(|incarnation| Change::SkipIds { incarnation }),
-        vec(any::<u32>().prop_map(NodeId), 0..3).prop_map(|nodes| Change::RecordReported { nodes }),
+        uniform2(vec(any::<u32>().prop_map(NodeId), 0..3))
+            .prop_map(|[added, removed]| Change::AwaitNodes { added, removed }),
         (volume_file(), any::<u64>().prop_map(Bytes)).prop_map(|(VolumeFile { key, node, generation }, size)| {
             Change::RecordVolume { key, generation, node, size }
         }),

@@ -157,11 +157,15 @@ impl Simulation {
             .require(newer.is_none(), 25, || format!("a replica is started on {node}, but {newer:?} is newer"));
     }
 
-    /// Also finds nodes that the leader does not reach.
+    /// Also finds nodes that the leader does not reach. Of a server that has joined since the restore, it knows only what it was told.
     fn node_with_newer_data(&self, view: &ClusterView<'_>, key: &str) -> Option<NodeId> {
         let recorded = view.model.volumes.get(key)?.generation;
         let holders = (0..self.servers.len()).filter(|server| self.generation_on(*server, key) > Some(recorded));
-        holders.filter_map(|server| self.servers[server].node).find(|node| view.model.nodes.contains_key(node))
+        let is_known = |node: &NodeId| {
+            let is_from_backup = view.model.nodes.get(node).is_some_and(|known| known.joined <= view.model.restored_at);
+            is_from_backup || view.model.awaited_nodes.contains(node) || view.state.volumes.disk(*node).is_some()
+        };
+        holders.filter_map(|server| self.servers[server].node).find(is_known)
     }
 
     fn check_owners(&mut self) {

@@ -102,12 +102,15 @@ impl Simulation {
 fn app_repair(view: &ClusterView<'_>, app: &App) -> Option<Repair> {
     let spec = &app.current.spec;
     let home = view.model.volume_node(spec);
-    volume_keys(spec).find_map(|key| {
-        let Some(record) = view.model.volumes.get(&key) else { return Some(Repair::ApplyAgain(spec.clone())) };
+    // A new volume goes to the node of the others, so these are repaired first.
+    let is_unrecorded = volume_keys(spec).any(|key| !view.model.volumes.contains_key(&key));
+    let repair = volume_keys(spec).find_map(|key| {
+        let record = view.model.volumes.get(&key)?;
         let node = home.filter(|home| *home != record.node).map(|home| view.node_name(home).into_owned());
         match view.lost_data(&key, record) {
             Some(_) => Some(Repair::RestoreVolume(key)),
             None => node.map(|node| Repair::Request(Request::MoveVolume { key, node: Some(node) })),
         }
-    })
+    });
+    repair.or_else(|| is_unrecorded.then(|| Repair::ApplyAgain(spec.clone())))
 }

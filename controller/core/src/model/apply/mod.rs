@@ -143,7 +143,7 @@ impl Application<'_> {
             Change::SetVolumes { volumes, description } => self.set_volumes(volumes, description),
             Change::ApplyApps { apps, new_volumes, .. } => return self.apply_apps(apps, new_volumes),
             Change::SkipIds { incarnation } => self.skip_ids(*incarnation),
-            Change::RecordReported { nodes } => self.record_reported(nodes),
+            Change::AwaitNodes { added, removed } => self.await_nodes(added, removed),
             Change::RecordVolume { key, generation, node, size } => self.record_volume(key, *generation, *node, *size),
             Change::RemoveVolume { key } => self.remove_volume(key)?,
             Change::RemoveSecret { key } => {

@@ -62,7 +62,7 @@ impl Application<'_> {
             return Err(unknown_node(id));
         };
         self.model.node_names.remove(&node.name);
-        self.model.unreported_nodes.remove(&id);
+        self.model.awaited_nodes.remove(&id);
         // These volumes have no data yet, so the next `apply` may choose another node.
         self.model.volumes.retain(|_, volume| volume.node != id || volume.is_created());
         self.model.replaced.retain(|file, _| file.node != id);

@@ -43,13 +43,14 @@ impl Application<'_> {
             app.generation.0 += u64::from(ids);
             app.skipped_revision.0 = skip(app.current.number.max(app.skipped_revision).0);
         }
-        model.unreported_nodes = model.nodes.keys().copied().collect();
+        model.awaited_nodes = model.nodes.keys().copied().collect();
         self.drop_outdated_plans();
     }
 
-    pub(super) fn record_reported(&mut self, nodes: &[NodeId]) {
-        for node in nodes {
-            self.model.unreported_nodes.remove(node);
+    pub(super) fn await_nodes(&mut self, added: &[NodeId], removed: &[NodeId]) {
+        self.model.awaited_nodes.extend(added.iter().filter(|node| self.model.nodes.contains_key(node)));
+        for node in removed {
+            self.model.awaited_nodes.remove(node);
         }
     }
 
@@ -72,6 +73,10 @@ impl Application<'_> {
         volumes: &BTreeMap<String, VolumeRecord>,
     ) -> Result<Outcome, Refusal> {
         self.model.check_adoption(revision, volumes)?;
+        // Without a record, no data could count as newer, so any node may have some.
+        if volumes.keys().any(|key| !self.model.volumes.contains_key(key)) {
+            self.model.awaited_nodes = self.model.nodes.keys().copied().collect();
+        }
         for (key, volume) in volumes {
             self.model.volumes.insert(key.clone(), *volume);
             if volume.generation > self.model.last_volume_generation {
@@ -96,6 +101,10 @@ impl Application<'_> {
             let outcome = self.release(id, spec, digest, number);
             // It runs already, so it needs no trial.
             self.record_good(id, number);
+            let skipped = self.skipped_after_adopted(number);
+            if let Some(app) = self.model.apps.get_mut(&id).filter(|app| is_free && number > app.skipped_revision) {
+                app.skipped_revision = skipped;
+            }
             return outcome;
         }
         self.mark_given_out(*id);
@@ -126,7 +135,7 @@ impl Application<'_> {
     pub(super) fn adopt_node(&mut self, node: &UnknownNode) -> Result<Outcome, Refusal> {
         self.model.check_node_adoption(node)?;
         self.continue_after_node(node.id);
-        self.model.unreported_nodes.insert(node.id);
+        self.model.awaited_nodes.insert(node.id);
         Ok(self.insert_node(node.id, &node.name, &node.machine, BTreeMap::new()))
     }
 
