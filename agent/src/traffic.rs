@@ -162,6 +162,7 @@ pub(crate) fn entrance(entrance: wire::Entrance, fence: Fence, shared: &[u16]) -
         incarnation: fence.incarnation,
         generations: generations.collect(),
         node: (entrance.volume_node != 0).then_some(NodeId(entrance.volume_node)),
+        is_unconfirmed: entrance.volumes_unconfirmed,
     };
     Ok(RoutedApp {
         app: AppId(entrance.app),

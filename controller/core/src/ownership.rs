@@ -3,7 +3,8 @@
 //! A replica of this incarnation was ordered from this log, so its ids are enough. One of an earlier incarnation may come from changes
 //! that a restored backup lacks: it counts only if its digest, or else its tenant and name, match the app.
 
-use bellows_types::AppSpec;
+use bellows_types::reason::count;
+use bellows_types::{AppId, AppSpec};
 
 use crate::context::ClusterView;
 use crate::model::command::NodeState;
@@ -45,6 +46,12 @@ impl<'a> ClusterView<'a> {
     fn has_worked(&self, app: &App, origin: &ReplicaOrigin) -> bool {
         // After a restore, a number that is not kept may lie in a range of revisions that it never belonged to.
         let unrecorded = self.spec_of(origin).filter(|_| app.revision(origin.revision).is_none());
+        // With a volume, a release that the backup lacks has been serving since the restore.
+        if unrecorded.is_some_and(|spec| !spec.mounts.volumes.is_empty())
+            && origin.id.fence.incarnation != self.state.fence.incarnation
+        {
+            return true;
+        }
         let runs_it =
             |kept: &Revision| unrecorded.map_or(kept.runs_like(origin.revision), |spec| kept.spec.runs_same(spec));
         app.history().into_iter().filter(|kept| kept.proven).any(runs_it)
@@ -57,6 +64,19 @@ impl<'a> ClusterView<'a> {
             true => OwnershipStatus::AppRemoved,
             false => OwnershipStatus::Orphan,
         }
+    }
+
+    /// Returns what to tell an operator about replicas with the app's id that a restored state does not know.
+    pub fn orphan_notice(&self, app: AppId) -> Option<String> {
+        let status = self.state.apps.get(&app).filter(|_| self.model.incarnation > 1)?;
+        let replicas = status.replicas.values().map(|slot| self.state.replicas.at(*slot));
+        let orphans = replicas.filter(|replica| replica.ownership == OwnershipStatus::Orphan).count() as u64;
+        (orphans > 0).then(|| {
+            format!(
+                "{} not recorded and still running; see `bellows orphan ls`",
+                count(orphans, "replica is", "replicas are")
+            )
+        })
     }
 
     /// Returns `None` if the replica does not count for the app.

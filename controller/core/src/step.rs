@@ -295,6 +295,7 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
             terminated::record(ctx);
             prefetch::plan(ctx);
             plan::restore::record_awaited_nodes(ctx);
+            routing::mark_unconfirmed(ctx);
             plan::volumes::mark_waiting(ctx);
             ctx.state.operations.due = true;
         }

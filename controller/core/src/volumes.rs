@@ -143,13 +143,26 @@ impl<'a> ClusterView<'a> {
     }
 
     /// Returns why the recorded data may be outdated: the state is from a backup, and a node has not reported its volumes since.
-    pub fn wait_for_newer_data(&self, key: &str, record: &VolumeRecord) -> Option<String> {
+    fn wait_for_newer_data(&self, key: &str, record: &VolumeRecord) -> Option<String> {
+        // Servers that joined after the backup become known only when they connect.
+        let first_seconds = self.model.restored_at..self.model.restored_at + self.limits.unknown_grace;
+        let is_early = self.is_from_backup(record) && first_seconds.contains(&self.now);
         // Below feature level 3 the log cannot record which nodes have reported.
-        if self.model.has_ids_to_skip() && self.may_miss_replicas() {
-            return Some(format!("volume {key} waits until all nodes have reported, because one may have newer data"));
-        }
-        // Generations that were given out after the restore are above its time.
-        if self.model.ids_skipped_for == 0 || record.generation.0 > self.model.restored_at.0 {
+        let is_unrecorded = self.model.has_ids_to_skip() && self.may_miss_replicas();
+        self.awaited_holder(key, record).or_else(|| {
+            (is_early || is_unrecorded)
+                .then(|| format!("volume {key} waits until all nodes have reported, because one may have newer data"))
+        })
+    }
+
+    /// Generations that were given out after a restore are above its time.
+    fn is_from_backup(&self, record: &VolumeRecord) -> bool {
+        self.model.ids_skipped_for > 0 && record.generation.0 <= self.model.restored_at.0
+    }
+
+    /// Names a node that may have newer data than the restored state records, and what to do about it.
+    pub fn awaited_holder(&self, key: &str, record: &VolumeRecord) -> Option<String> {
+        if !self.is_from_backup(record) {
             return None;
         }
         let mut others = self.model.awaited_nodes.iter().filter(|node| **node != record.node);
@@ -187,7 +200,7 @@ impl<'a> ClusterView<'a> {
             && self.recorded_file(key).is_none()
             && self.file_to_activate(key, record).is_none();
         is_missing.then(|| {
-            self.unadopted_holder(key).unwrap_or_else(|| format!(
+            self.awaited_holder(key, record).or_else(|| self.unadopted_holder(key)).unwrap_or_else(|| format!(
                 "{name} does not have the data of volume {key}; adopt it if `bellows orphan ls` lists it, or run {}", restore()
             ))
         })
@@ -252,7 +265,7 @@ impl<'a> ClusterView<'a> {
         };
         self.lost_data(key, record)
             .or_else(of_node)
-            .or_else(|| self.wait_for_newer_data(key, record).filter(|_| !self.may_miss_replicas()))
+            .or_else(|| self.awaited_holder(key, record).filter(|_| !self.may_miss_replicas()))
             .or_else(of_file)
             .or_else(of_step)
             .or_else(|| nearly_full(key, file?.usage?))

@@ -47,6 +47,7 @@ fn entrance_to_wire(entrance: &PublishedApp) -> proto::Entrance {
             .map(|(name, generation)| (name.clone(), generation.0))
             .collect(),
         volume_node: entrance.volume_node.map_or(0, |node| node.0),
+        volumes_unconfirmed: entrance.volumes_unconfirmed,
     }
 }
 

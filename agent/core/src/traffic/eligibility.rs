@@ -9,12 +9,14 @@ use super::route_table::RoutedApp;
 /// Where the leader says that an app's data is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VolumeRoute {
-    /// Incarnation of the leader's fence. Generations of different incarnations cannot be compared.
+    /// Incarnation of the leader's fence. Another incarnation may return to a lower generation, once it has confirmed it.
     pub incarnation: u64,
     /// The newest generation of each volume, by name.
     pub generations: BTreeMap<String, VolumeGeneration>,
     /// The node with these generations. `None` for an app without volumes.
     pub node: Option<NodeId>,
+    /// The leader was restored from a backup, and still waits for a node that may have newer generations.
+    pub is_unconfirmed: bool,
 }
 
 /// What a replica of this node runs, by its own spec and mounts.
@@ -37,7 +39,7 @@ impl VolumeRoute {
     /// Returns this route, without lowering a generation of an earlier one.
     fn after(&self, earlier: &Self) -> Self {
         let mut merged = self.clone();
-        if self.incarnation != earlier.incarnation {
+        if self.incarnation != earlier.incarnation && !self.is_unconfirmed {
             return merged;
         }
         for (name, seen) in &earlier.generations {
@@ -45,6 +47,7 @@ impl VolumeRoute {
             if *generation < *seen {
                 *generation = *seen;
                 merged.node = earlier.node;
+                merged.incarnation = earlier.incarnation;
             }
         }
         merged
@@ -97,7 +100,8 @@ mod tests {
     }
 
     fn db(incarnation: u64, generation: u64, node: u32) -> Arc<RoutedApp> {
-        let volumes = VolumeRoute { incarnation, generations: data(generation), node: Some(NodeId(node)) };
+        let volumes =
+            VolumeRoute { incarnation, generations: data(generation), node: Some(NodeId(node)), is_unconfirmed: false };
         Arc::new(RoutedApp { tenant: "a".to_owned(), name: "db".to_owned(), volumes, ..RoutedApp::default() })
     }
 
@@ -151,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn only_another_incarnation_lowers_a_generation() {
+    fn only_another_incarnation_that_has_confirmed_it_lowers_a_generation() {
         let mut table = RouteTable::default();
         let mut learn = |app| {
             table.update(&RouteChange { full: true, changed: vec![app], removed: Vec::new() });
@@ -161,7 +165,13 @@ mod tests {
         assert_eq!(learn(db(1, 4, 1)), Some(db(1, 5, 2).volumes.clone()));
         let volumes = VolumeRoute { incarnation: 1, ..VolumeRoute::default() };
         let without_volumes = learn(Arc::new(RoutedApp { volumes, ..(*db(1, 0, 0)).clone() }));
-        assert_eq!(without_volumes, Some(VolumeRoute { incarnation: 1, generations: data(5), node: None }));
+        assert_eq!(
+            without_volumes,
+            Some(VolumeRoute { incarnation: 1, generations: data(5), ..VolumeRoute::default() })
+        );
+        let volumes = VolumeRoute { is_unconfirmed: true, ..db(2, 4, 1).volumes.clone() };
+        let unconfirmed = learn(Arc::new(RoutedApp { volumes, ..(*db(2, 0, 0)).clone() }));
+        assert_eq!(unconfirmed.map(|route| route.generations), Some(data(5)));
         assert_eq!(learn(db(2, 4, 1)), Some(db(2, 4, 1).volumes.clone()));
     }
 }

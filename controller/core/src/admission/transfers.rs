@@ -244,7 +244,7 @@ fn require_generations(view: &ClusterView<'_>, node: NodeId) -> Result<(), Strin
 
 fn check_source(view: &ClusterView<'_>, key: &str, record: &VolumeRecord) -> Result<(), Refusal> {
     check_replaceable(view, key)?;
-    if let Some(problem) = view.lost_data(key, record).or_else(|| view.wait_for_newer_data(key, record)) {
+    if let Some(problem) = view.lost_data(key, record).or_else(|| view.awaited_holder(key, record)) {
         return Err(Refusal::Conflict(problem));
     }
     let problem = match require_generations(view, record.node) {

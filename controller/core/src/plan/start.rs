@@ -148,7 +148,13 @@ pub fn report_unplaced(ctx: &mut LeaderContext<'_>, app: AppId, missing: u32, re
         Some(obstacle) => ("no_volume", obstacle, Vec::new(), 0),
         None => {
             let rejections = collect_rejections(ctx, app, spec, trial);
-            ("no_room", rejections.summary(spec, missing), rejections.facts(&ctx.view(), spec), rejections.nodes())
+            let orphans = ctx.view().orphan_notice(app).map(|notice| format!("{notice}; ")).unwrap_or_default();
+            (
+                "no_room",
+                orphans + &rejections.summary(spec, missing),
+                rejections.facts(&ctx.view(), spec),
+                rejections.nodes(),
+            )
         }
     };
     let Some(status) = ctx.state.apps.get_mut(&app) else {

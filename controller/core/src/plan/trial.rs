@@ -19,6 +19,7 @@ use crate::model::command::Change;
 use crate::state::placement::StartReason;
 use crate::state::replica::{Reachability, Replica, ReplicaRole, ReplicaSlot, RetirementCause};
 use bellows_types::AppSpec;
+use bellows_types::app::Scale;
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
@@ -125,21 +126,31 @@ pub fn record_passed_before_restore(ctx: &mut LeaderContext<'_>, app: AppId) -> 
     else {
         return false;
     };
-    let (number, min_ready) = (declared.current.number, min_ready(&ctx.view(), declared));
+    let (view, number) = (ctx.view(), declared.current.number);
     let is_evidence = |replica: &Replica| {
-        let observed = &replica.observed;
         // Only a revision that has passed gets other replicas than the one for its trial.
-        let has_passed = !replica.placement.is_for_trial()
-            || observed.ready && observed.attempt == 1 && observed.running_for >= min_ready;
-        has_passed && replica.role == ReplicaRole::Trial && replica.id.fence.incarnation != ctx.model.incarnation
+        replica.role == ReplicaRole::Trial
+            && replica.id.fence.incarnation != view.model.incarnation
+            && (!replica.placement.is_for_trial() || has_replaced_all(&view, declared, replica))
     };
-    let has_passed = replicas_of(&ctx.view(), app).any(|(_, replica)| is_evidence(replica));
+    let has_passed = replicas_of(&view, app).any(|(_, replica)| is_evidence(replica));
     if has_passed {
         ctx.propose(Change::RecordGood { app, revision: number });
         // A proposal can be dropped.
         ctx.plan_at(app, ctx.now + REPORT_POLL);
     }
     has_passed
+}
+
+/// Returns whether a trial replica works, and no node runs a replica of the good revision although some are declared.
+fn has_replaced_all(view: &ClusterView<'_>, declared: &App, trial: &Replica) -> bool {
+    let observed = &trial.observed;
+    let works = observed.ready && observed.attempt == 1 && observed.running_for >= min_ready(view, declared);
+    works
+        && matches!(declared.current.spec.scale, Scale::Fixed { .. })
+        && declared.wanted > 0
+        && replicas_of(view, declared.id).all(|(_, replica)| replica.id == trial.id)
+        && view.state.nodes().all(|(_, node)| node.ever_heard)
 }
 
 fn min_ready(view: &ClusterView<'_>, declared: &App) -> Millis {
@@ -252,13 +263,16 @@ pub fn roll_back_if_due(ctx: &mut LeaderContext<'_>, app: AppId) {
     {
         return;
     }
-    // A new leader has to see for itself that the revision stays ready.
-    let time_to_watch = timeout.min(min_ready(&view, declared) + view.limits.unknown_grace);
+    let is_running = declared.needs_trial() || view.wanted(app) > 0;
     let Some(status) = ctx.state.apps.get_mut(&app) else {
         return;
     };
-    let watched_since = *status.trial.watched_since.get_or_insert(ctx.now);
-    let due = (declared.current.at + timeout).max(watched_since + time_to_watch);
+    if !is_running && status.backoff.level == 0 {
+        status.trial.watched_since = None;
+        return;
+    }
+    // The time counts only while this leader could see the revision work.
+    let due = *status.trial.watched_since.get_or_insert(ctx.now) + timeout;
     if ctx.now < due {
         return ctx.plan_at(app, due);
     }

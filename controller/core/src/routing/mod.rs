@@ -11,7 +11,7 @@ use crate::effect::Effect;
 use crate::ids::{AppId, NodeId, ReplicaId, SessionId};
 use crate::state::routes::RouteTable;
 
-pub use published::send_all_apps;
+pub use published::{mark_unconfirmed, send_all_apps};
 
 /// Subscribes a node to an app's replicas, and sends it all that are known.
 pub fn subscribe(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, app: AppId) {

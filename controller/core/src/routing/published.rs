@@ -7,6 +7,7 @@ use crate::effect::Effect;
 use crate::ids::{AppId, NodeId, SessionId};
 use crate::model::volumes::volume_keys;
 use crate::model::{App, split_key};
+use crate::state::app::AppStatus;
 use crate::state::routes::PublishedApp;
 use bellows_types::app::Scale;
 
@@ -56,6 +57,15 @@ pub(super) fn send_changed_apps(ctx: &mut LeaderContext<'_>, candidates: &BTreeS
     }
 }
 
+/// Marks the apps whose generations were published as unconfirmed, because that can end without a change of the app.
+pub fn mark_unconfirmed(ctx: &mut LeaderContext<'_>) {
+    if ctx.model.incarnation > 1 {
+        let is_unconfirmed = |status: &AppStatus| status.published.as_ref().is_some_and(|app| app.volumes_unconfirmed);
+        let apps = ctx.state.apps.iter().filter(|(_, status)| is_unconfirmed(status));
+        ctx.state.route_changes.apps.extend(apps.map(|(app, _)| *app));
+    }
+}
+
 /// Returns the removed nodes when there is a new one: their certificates must be rejected.
 fn newly_removed_nodes(ctx: &mut LeaderContext<'_>) -> Vec<NodeId> {
     let last = ctx.model.removed.last().map(|node| node.id);
@@ -86,5 +96,6 @@ fn published_app(view: &ClusterView<'_>, declared: &App) -> Option<PublishedApp>
             .map(|((generation, _), key)| (split_key(key).1.to_owned(), *generation))
             .collect(),
         volume_node: volumes.iter().max().map(|((_, node), _)| *node),
+        volumes_unconfirmed: view.waits_for_newer_data(declared),
     })
 }

@@ -28,6 +28,8 @@ pub struct PublishedApp {
     pub volume_generations: BTreeMap<String, VolumeGeneration>,
     /// The node with these generations.
     pub volume_node: Option<NodeId>,
+    /// A node that has not reported since a restore may have newer generations.
+    pub volumes_unconfirmed: bool,
 }
 
 /// A change of one app's replicas, sent to the ingresses that subscribed to it.

@@ -6,8 +6,8 @@ use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::model::App;
 use crate::state::app::AppStatus;
 use crate::state::backoff::CrashBackoff;
-use crate::state::replica::{OwnershipStatus, Replica, ReplicaRole};
-use bellows_types::reason::{Reason, count};
+use crate::state::replica::{Replica, ReplicaRole};
+use bellows_types::reason::Reason;
 
 impl View<'_> {
     /// Returns `None` when the newest revision runs as declared, or is on its way without a failure.
@@ -23,15 +23,8 @@ impl View<'_> {
         failure.map(|text| Reason::new("failing", text)).or_else(|| pull().map(|text| Reason::new("pulling", text)))
     }
 
-    /// Reports replicas with the app's id that a restored state does not know.
     pub(super) fn orphaned_replicas(&self, app: AppId) -> Option<Reason> {
-        let (status, state) = self.app_status(app).zip(self.state()).filter(|_| self.model().incarnation > 1)?;
-        let replicas = status.replicas.values().map(|slot| state.replicas.at(*slot));
-        let orphans = replicas.filter(|replica| replica.ownership == OwnershipStatus::Orphan).count();
-        (orphans > 0).then(|| {
-            let orphans = count(orphans as u64, "replica is", "replicas are");
-            Reason::new("orphans", format!("{orphans} not recorded and still running; see `bellows orphan ls`"))
-        })
+        self.cluster()?.orphan_notice(app).map(|text| Reason::new("orphans", text))
     }
 
     /// Reports a process that was killed for lack of memory, as long as its replica runs.

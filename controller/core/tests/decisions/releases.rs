@@ -183,6 +183,16 @@ fn the_wait_for_unheard_nodes_does_not_count_against_the_deadline() {
 }
 
 #[test]
+fn a_release_without_replicas_is_not_rolled_back() {
+    let mut cluster = cluster();
+    cluster.request(apply(AppSpec { rollback_after: Some(Millis(10_000)), ..revision("new", 0) }));
+    cluster.run(Millis(30_000));
+    cluster.request(scale("web", 1));
+    cluster.run(Millis(30_000));
+    assert_eq!((ready(&cluster, true), ready(&cluster, false)), (0, 1));
+}
+
+#[test]
 fn a_release_that_an_operator_undoes_counts_as_rolled_back_unless_it_has_worked() {
     for (next, wait, is_rollback) in [("good", 1_000, true), ("other", 1_000, false), ("good", 10_000, false)] {
         let mut cluster = cluster();

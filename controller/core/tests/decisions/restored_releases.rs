@@ -11,6 +11,24 @@ use crate::support::TestCluster;
 use crate::support::app::{app, apply, resources};
 
 #[test]
+fn a_trial_that_was_slow_to_start_must_still_stay_ready() {
+    let mut cluster = TestCluster::new(Config::default());
+    let node = cluster.join("n1", resources(4_000, 8_192), BTreeMap::new());
+    cluster.request(apply(app("web", 1)));
+    cluster.run(Millis(8_000));
+    cluster.agents.get_mut(&node).expect("it joined").start_takes = Millis(25_000);
+    cluster.request(apply(AppSpec { image: "new".to_owned(), min_ready: Some(Millis(10_000)), ..app("web", 1) }));
+    let (web, copy) = (cluster.app("web"), (cluster.core.applied(), cluster.core.model().clone()));
+    cluster.run(Millis(1_000));
+
+    restore(&mut cluster, &copy, Config { restored: true, ..Config::default() });
+    cluster.run(Millis(25_000));
+    assert!(cluster.core.model().apps[&web].is_on_trial());
+    cluster.run(Millis(10_000));
+    assert!(!cluster.core.model().apps[&web].is_on_trial());
+}
+
+#[test]
 fn a_revision_that_has_passed_since_the_backup_keeps_its_replicas() {
     for replicas in [1, 3] {
         for rollback_after in [None, Some(Millis(10_000))] {

@@ -15,7 +15,7 @@ use bellows_types::{AppSpec, Bytes, Millis, VolumeGeneration};
 
 use crate::restored::restore;
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, resources};
+use crate::support::app::{app, apply, digest, resources};
 
 const HOME: NodeId = NodeId(1);
 const AWAY: NodeId = NodeId(2);
@@ -28,6 +28,12 @@ fn db(image: &str) -> AppSpec {
     let mut spec = AppSpec { image: image.to_owned(), ..app("db", 1) };
     let volume = VolumeMount { name: "data".to_owned(), path: "/data".to_owned(), size_bytes: SIZE.0, shared: false };
     spec.mounts.volumes.push(volume);
+    spec
+}
+
+fn shared_db(image: &str) -> AppSpec {
+    let mut spec = db(image);
+    spec.mounts.volumes[0].shared = true;
     spec
 }
 
@@ -105,8 +111,22 @@ fn no_replica_starts_while_a_node_has_not_reported_since_the_restore() {
     assert_nothing_starts(&mut cluster);
     cluster.elect_leader();
     assert_nothing_starts(&mut cluster);
-    let problem = cluster.core.view().volumes().remove(0).problem.expect("the volume waits");
-    assert!(problem.contains("bellows node rm n2"), "{problem}");
+    // After a move, the recorded node lacks the data.
+    for generation in [Some(cluster.core.model().volumes[KEY].generation), None] {
+        set_file(&mut cluster, HOME, generation);
+        let problem = cluster.core.view().volumes().remove(0).problem.expect("the volume waits");
+        assert!(problem.contains("bellows node rm n2"), "{problem}");
+    }
+}
+
+#[test]
+fn servers_that_the_backup_lacks_get_time_to_connect() {
+    let mut cluster = waiting_cluster();
+    cluster.wake(AWAY);
+    cluster.run(Millis(3_000));
+    assert_eq!(cluster.running(cluster.app("db")), []);
+    cluster.run(Millis(5_000));
+    assert!(is_settled(&cluster));
 }
 
 #[test]
@@ -118,10 +138,13 @@ fn the_wait_ends_when_the_node_reports_or_is_removed() {
     let ends: [fn(&mut TestCluster); 2] = [|cluster| cluster.wake(AWAY), remove];
     for end in ends {
         let mut cluster = waiting_cluster();
+        let is_unconfirmed =
+            |cluster: &TestCluster| cluster.agents[&HOME].published[&cluster.app("db")].volumes_unconfirmed;
         assert_nothing_starts(&mut cluster);
+        assert!(is_unconfirmed(&cluster));
         end(&mut cluster);
         cluster.run(Millis(3_000));
-        assert!(is_settled(&cluster));
+        assert!(is_settled(&cluster) && !is_unconfirmed(&cluster));
 
         // Later leaders do not wait again.
         set_silent(&mut cluster, AWAY);
@@ -190,4 +213,24 @@ fn a_release_that_has_worked_since_the_backup_is_not_rolled_back() {
     cluster.run(LONG);
     assert_eq!(cluster.running(cluster.app("db")), before);
     assert!(is_settled(&cluster));
+}
+
+#[test]
+fn a_release_that_the_backup_lacks_serves_a_shared_volume_until_its_successor_is_ready() {
+    let mut cluster = cluster();
+    cluster.wake(AWAY);
+    cluster.request(apply(shared_db("one")));
+    cluster.run(LONG);
+    let copy = backup(&cluster);
+    cluster.request(apply(shared_db("two")));
+    cluster.run(LONG);
+    let serving = cluster.running(cluster.app("db"))[0];
+    let home = cluster.agents.get_mut(&HOME).expect("it joined");
+    home.facts.specs = vec![(digest("two"), shared_db("two"))];
+    home.start_takes = LONG;
+
+    restore(&mut cluster, &copy, restored());
+    cluster.request(apply(shared_db("three")));
+    cluster.run(Millis(20_000));
+    assert!(cluster.running(cluster.app("db")).contains(&serving));
 }
