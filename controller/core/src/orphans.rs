@@ -169,6 +169,7 @@ impl<'a> ClusterView<'a> {
         if is_recorded
             || running.is_some_and(|next| next.file(key) == file)
             || self.state.volumes.is_being_deleted(&file)
+            || self.is_abandoned(held)
         {
             return None;
         }

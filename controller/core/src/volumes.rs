@@ -237,6 +237,15 @@ impl<'a> ClusterView<'a> {
         }
     }
 
+    /// Returns whether a file was staged by an operation that has ended without using it. The leader deletes such a file.
+    pub fn is_abandoned(&self, file: &HeldVolume) -> bool {
+        let (key, generation) = (&file.label.key, file.label.generation);
+        let uncommitted = self.model.ended_operations.iter().filter(|ended| !ended.committed);
+        let mut targets = uncommitted.filter_map(|ended| ended.transfer()?.volumes.get(key));
+        let is_adopted = self.model.volumes.get(key).is_some_and(|record| record.adopted_from == Some(generation));
+        file.state == VolumeFileState::Staged && !is_adopted && targets.any(|target| target.generation == generation)
+    }
+
     fn writer_obstacle(&self, app: AppId, key: &str, home: NodeId) -> Option<String> {
         let is_other = |replica: &&Replica| replica.app != app || replica.ownership != OwnershipStatus::Declared;
         let is_outdated = |replica: &&Replica| replica.ownership == OwnershipStatus::Discarded;

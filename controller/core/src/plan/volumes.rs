@@ -209,11 +209,7 @@ fn action_for_file(view: &ClusterView<'_>, node: NodeId, file: &HeldVolume) -> O
         }
         // An operation may be about to adopt it.
         _ if view.model.operation_on(key).is_some() => None,
-        VolumeFileState::Staged => {
-            let abandoned = view.model.ended_operations.iter().filter(|ended| !ended.committed);
-            let mut targets = abandoned.filter_map(|ended| ended.transfer()?.volumes.get(key));
-            delete.filter(|_| targets.any(|target| target.generation == generation) && !is_adopted(view, file))
-        }
+        VolumeFileState::Staged => delete.filter(|_| view.is_abandoned(file)),
         VolumeFileState::SetAside => {
             let expires = view.model.replaced.get(&VolumeFile { key: key.clone(), node, generation })?;
             // While the new data is unreachable, the old data is the best that an operator has.
@@ -222,8 +218,4 @@ fn action_for_file(view: &ClusterView<'_>, node: NodeId, file: &HeldVolume) -> O
             delete.filter(|_| *expires <= view.now && view.model.volumes.get(key).is_none_or(is_replaced))
         }
     }
-}
-
-fn is_adopted(view: &ClusterView<'_>, file: &HeldVolume) -> bool {
-    view.model.volumes.get(&file.label.key).is_some_and(|record| record.adopted_from == Some(file.label.generation))
 }

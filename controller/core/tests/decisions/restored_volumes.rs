@@ -7,7 +7,7 @@ use bellows_core::ids::{LogIndex, NodeId};
 use bellows_core::input::{ExitStatus, Input, Request};
 use bellows_core::model::Model;
 use bellows_core::model::command::Outcome;
-use bellows_core::task::TaskResult;
+use bellows_core::task::{Task, TaskResult};
 use bellows_core::view::settled::Settled;
 use bellows_types::app::mounts::VolumeMount;
 use bellows_types::volume::{HeldVolume, VolumeFileState, VolumeReport};
@@ -44,7 +44,11 @@ fn set_file(cluster: &mut TestCluster, node: NodeId, generation: Option<VolumeGe
         label.generation = generation;
         HeldVolume { label, state: VolumeFileState::Active, size: SIZE, usage: None, problem: None }
     });
-    let report = VolumeReport { files: file.into_iter().collect(), room: Bytes(1 << 30), problem: None };
+    report_files(cluster, node, file.into_iter().collect());
+}
+
+fn report_files(cluster: &mut TestCluster, node: NodeId, files: Vec<HeldVolume>) {
+    let report = VolumeReport { files, room: Bytes(1 << 30), problem: None };
     let agent = cluster.agents.get_mut(&node).expect("it joined");
     agent.facts.volumes = Some(report.clone());
     if let Some(session) = agent.session {
@@ -233,4 +237,21 @@ fn a_release_that_the_backup_lacks_serves_a_shared_volume_until_its_successor_is
     cluster.request(apply(shared_db("three")));
     cluster.run(Millis(20_000));
     assert!(cluster.running(cluster.app("db")).contains(&serving));
+}
+
+/// An adoption would race with its deletion.
+#[test]
+fn the_staged_file_of_a_cancelled_move_is_no_orphan() {
+    let mut cluster = cluster();
+    let target = cluster.join("n3", resources(4_000, 8_192), BTreeMap::new());
+    cluster.run(Millis(100));
+    set_file(&mut cluster, target, None);
+    let outcome = cluster.request(Request::MoveVolume { key: KEY.to_owned(), node: Some("n3".to_owned()) });
+    let Some(Outcome::Operation { id }) = outcome else { panic!("the move was refused: {outcome:?}") };
+    let label = cluster.core.model().operations[&id].transfer().expect("it is a move").volumes[KEY].label(KEY);
+    cluster.request(Request::CancelOperation { id });
+    let staged = HeldVolume { label, state: VolumeFileState::Staged, size: SIZE, usage: None, problem: None };
+    report_files(&mut cluster, target, vec![staged]);
+    assert!(cluster.tasks.values().any(|task| matches!(task, Task::Volume { node, .. } if *node == target)));
+    assert!(cluster.core.view().cluster().expect("it leads").orphans().is_empty());
 }
