@@ -8,6 +8,7 @@ pub mod prefetch;
 pub mod replica_plan;
 pub mod restore;
 pub mod retire;
+pub mod rollback;
 pub mod rollout;
 pub mod start;
 pub mod surplus;
@@ -90,7 +91,7 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
     surplus::mark(ctx, app);
     allowances::plan(ctx, app);
     trial::record_good(ctx, app);
-    trial::roll_back_if_due(ctx, app);
+    rollback::roll_back_if_due(ctx, app);
     rollout::report(ctx, app);
     rollout::watch_progress(ctx, app);
 }
