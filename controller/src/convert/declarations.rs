@@ -1,4 +1,4 @@
-//! Declared and adopted apps, and adopted nodes, in the Raft log.
+//! Declared and adopted apps, and adopted and awaited nodes, in the Raft log.
 
 use std::collections::BTreeMap;
 
@@ -55,4 +55,14 @@ pub(super) fn unknown_node_to_log(node: &UnknownNode) -> wire::UnknownNode {
 
 pub(super) fn unknown_node_from_log(node: wire::UnknownNode) -> UnknownNode {
     UnknownNode { id: NodeId(node.id), name: node.name, machine: node.machine }
+}
+
+pub(super) fn awaited_to_log(added: &[NodeId], removed: &[NodeId]) -> wire::AwaitNodes {
+    let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
+    wire::AwaitNodes { added: ids(added), removed: ids(removed) }
+}
+
+pub(super) fn awaited_from_log(change: wire::AwaitNodes) -> Change {
+    let nodes = |ids: Vec<u32>| ids.into_iter().map(NodeId).collect();
+    Change::AwaitNodes { added: nodes(change.added), removed: nodes(change.removed) }
 }

@@ -15,8 +15,8 @@ use bellows_types::{
 
 use super::Result;
 use super::declarations::{
-    adopted_from_log, adopted_to_log, apps_from_log, apps_to_log, declaration_from_log, unknown_node_from_log,
-    unknown_node_to_log,
+    adopted_from_log, adopted_to_log, apps_from_log, apps_to_log, awaited_from_log, awaited_to_log,
+    declaration_from_log, unknown_node_from_log, unknown_node_to_log,
 };
 use super::group::{group_from_log, group_to_log};
 use super::images::{registry_from_log, registry_to_log};
@@ -91,10 +91,7 @@ fn change_to_log(change: &Change) -> wire::command::Change {
             Wire::ApplyApps(apps_to_log(apps, new_volumes, *fingerprint))
         }
         Change::SkipIds { incarnation } => Wire::SkipIds(*incarnation),
-        Change::AwaitNodes { added, removed } => {
-            let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
-            Wire::AwaitNodes(wire::AwaitNodes { added: ids(added), removed: ids(removed) })
-        }
+        Change::AwaitNodes { added, removed } => Wire::AwaitNodes(awaited_to_log(added, removed)),
         Change::RecordVolume { key, generation, node, size } => {
             let record = VolumeRecord { generation: *generation, node: *node, size: *size, ..VolumeRecord::default() };
             Wire::RecordVolume(volume_to_log((key, &Some(record))))
@@ -162,16 +159,11 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
         Wire::Resume(wire::Resume {}) => Change::Resume,
         Wire::ApplyApps(apply) => apps_from_log(apply)?,
         Wire::SkipIds(incarnation) => Change::SkipIds { incarnation },
-        Wire::AwaitNodes(change) => {
-            let nodes = |ids: Vec<u32>| ids.into_iter().map(NodeId).collect();
-            Change::AwaitNodes { added: nodes(change.added), removed: nodes(change.removed) }
+        Wire::AwaitNodes(change) => awaited_from_log(change),
+        Wire::RecordVolume(wire::StoredVolume { key, generation, node, size_bytes, .. }) => {
+            let (generation, size) = (VolumeGeneration(generation), Bytes(size_bytes));
+            Change::RecordVolume { key, generation, node: NodeId(node), size }
         }
-        Wire::RecordVolume(wire::StoredVolume { key, generation, node, size_bytes, .. }) => Change::RecordVolume {
-            key,
-            generation: VolumeGeneration(generation),
-            node: NodeId(node),
-            size: Bytes(size_bytes),
-        },
         Wire::RemoveVolume(key) => Change::RemoveVolume { key },
         Wire::RemoveSecret(key) => Change::RemoveSecret { key },
         Wire::ForgetReplaced(file) => Change::ForgetReplaced(file_from_log(file)),
