@@ -323,6 +323,19 @@ fn a_trial_that_waits_for_good_replicas_returns_its_room() {
     ]);
 }
 
+/// A good replica has made room for a trial. The last one serves on while its node is drained.
+#[test]
+fn the_last_good_replica_of_an_app_on_trial_can_be_drained() {
+    let mut ops = vec![Op::Apply { app: 0, count: 0, image: 0, kind: 0 }, Op::Scale { app: 0, count: 5 }];
+    ops.extend([1, 2, 4, 5].map(|node| Op::Silence { node }));
+    ops.extend([
+        Op::Run { tenths: 45 },
+        Op::Apply { app: 0, count: 1, image: 1, kind: 0 },
+        Op::Drain { node: 3, tenths: 1 },
+    ]);
+    assert_converges(ops);
+}
+
 #[test]
 fn a_leader_without_a_quorum_stops_nothing_on_a_removed_node() {
     let mut cluster = TestCluster::new(Config::default());
