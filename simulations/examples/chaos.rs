@@ -1,5 +1,5 @@
-//! `cargo run --release -p bellows-sim --example chaos -- FIRST END [BUG] [data] [log]` runs the seeds FIRST..END, optionally
-//! with an injected bug or the workload with data, and prints the event log of each seed on request.
+//! `cargo run --release -p bellows-sim --example chaos -- FIRST END [BUG] [data|traffic] [log]` runs the seeds FIRST..END, optionally
+//! with an injected bug or another workload, and prints the event log of each seed on request.
 
 use bellows_sim::chaos::{self, ChaosOptions, InjectedBug, SimulatedWorkload};
 
@@ -10,8 +10,11 @@ fn main() {
     let named = |bug: &&InjectedBug| words.iter().any(|word| *word == format!("{bug:?}"));
     let injected_bug = InjectedBug::ALL.iter().find(named).copied().unwrap_or_default();
     let keep_event_log = words.iter().any(|word| word == "log");
-    let workload =
-        if words.iter().any(|word| word == "data") { SimulatedWorkload::Data } else { SimulatedWorkload::Scaling };
+    let workload = match words.iter().map(String::as_str).find(|word| matches!(*word, "data" | "traffic")) {
+        Some("data") => SimulatedWorkload::Data,
+        Some(_) => SimulatedWorkload::Traffic,
+        None => SimulatedWorkload::Scaling,
+    };
     let options = ChaosOptions { workload, injected_bug, keep_event_log, ..ChaosOptions::default() };
     let begun = std::time::Instant::now();
     if keep_event_log {

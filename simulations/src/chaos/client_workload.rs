@@ -179,7 +179,7 @@ impl Simulation {
             self.join_server(server);
             return self.schedule_in(20, SimulationEvent::ClientAction);
         }
-        if !self.faults_active() || self.has_data() {
+        if !self.faults_active() || self.has_data() || self.has_traffic() {
             return;
         }
         match self.clients.random.below(100) {
@@ -398,6 +398,14 @@ const OPERATIONS: [(&str, &str); 6] = [
     ("(secret rollout", "event: secret rolled out"),
     ("(key rotation", "event: key rotated"),
 ];
+
+pub(crate) fn describe_event(event: &Event) -> String {
+    let app = event.app.map(|app| format!(" {app}"));
+    let replica = event.replica.map(|replica| format!(" {replica}"));
+    let node = event.node.map(|node| format!(" {node}"));
+    let subject: String = [app, replica, node].into_iter().flatten().collect();
+    format!("{:?}{subject}: {}", event.kind, event.reason.text)
+}
 
 /// Returns the name of this kind of event in the counts.
 pub(crate) fn event_name(event: &Event) -> &'static str {

@@ -5,12 +5,11 @@ use super::InjectedBug;
 use super::event::{ClientResponse, ControllerIndex, SimulationEvent};
 use super::network::{StreamEnd, StreamIndex, ToAgent, ToController};
 use super::simulation::{CONTROLLERS, Simulation};
-use bellows_agent_core as agent;
 use bellows_core as core;
 use bellows_member::{Actions, Config, Member, MemberId, MemoryLog, Persist, RaftMessage, Role};
 use bellows_types::time::Timestamp;
 use core::effect::{Effect, Order};
-use core::ids::{Fence, LogIndex, NodeId, SessionId, SpecDigest, Token};
+use core::ids::{Fence, LogIndex, NodeId, SessionId, Token};
 use core::input::Input;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -209,6 +208,8 @@ impl Simulation {
             ToController::Alive { newcomer } => Input::Alive { node, session, newcomer },
             ToController::Report(report) => Input::Report { node, session, report },
             ToController::Volumes(report) => Input::Volumes { node, session, report },
+            ToController::Subscribe { apps, dropped } => Input::Subscribe { node, session, apps, dropped },
+            ToController::Traffic(report) => Input::Traffic { node, session, report },
         };
         self.run_until_idle(index, VecDeque::from([input]));
     }
@@ -253,7 +254,7 @@ impl Simulation {
     pub(crate) fn run_until_idle(&mut self, index: ControllerIndex, mut inputs: VecDeque<Input>) {
         loop {
             while let Some(input) = inputs.pop_front() {
-                let routine = matches!(input, Input::Tick | Input::Report { .. });
+                let routine = matches!(input, Input::Tick | Input::Report { .. } | Input::Traffic { .. });
                 let now = Timestamp(self.now + self.controllers[index].clock_offset);
                 let effects = self.controllers[index].core.step(now, input);
                 let routine = routine && effects.is_empty();
@@ -367,14 +368,26 @@ impl Simulation {
                 self.counts.count("agents probed");
                 self.send_to_agent(index, node, session, ToAgent::Probe { newcomer });
             }
-            // Simulated agents have no ingress.
-            Effect::Entrances { .. } | Effect::Routes { .. } | Effect::Allowances { .. } => {}
+            // Simulated clients name the app, not a host and a path.
+            Effect::Entrances { .. } => {}
+            Effect::Routes { node, session, updates, .. } => {
+                self.send_to_agent(index, node, session, ToAgent::Routes(updates));
+            }
+            Effect::Allowances { node, session, fence, version, allowances } => {
+                let Some(stream) = self.find_stream(index, node, session) else { return };
+                let specs = self.new_specs(index, stream, allowances.iter().map(|one| (one.app, one.digest)));
+                self.note_allowances(index, &allowances);
+                self.send_down(stream, ToAgent::Allowances { fence, session, version, specs, allowances });
+            }
             Effect::CloseSession { node, session, .. } => self.close_session(index, node, session),
             // Simulated agents report no images, so the leader sends them no list.
             Effect::KeepImages { .. } => {}
             Effect::StartTask { id, task } => self.start_task(index, id, task),
             Effect::CancelTask { id } => self.cancel_task(id),
-            Effect::Event(event) => self.counts.count(super::client_workload::event_name(&event)),
+            Effect::Event(event) => {
+                self.counts.count(super::client_workload::event_name(&event));
+                self.event_log.describe(self.now, || super::client_workload::describe_event(&event));
+            }
         }
     }
 
@@ -426,34 +439,16 @@ impl Simulation {
     }
 
     fn order(&mut self, index: ControllerIndex, node: NodeId, session: SessionId, fence: Fence, orders: Vec<Order>) {
+        let started = orders.iter().filter_map(|order| match order.action {
+            core::effect::OrderAction::Start { app, digest, .. } => Some((app, digest)),
+            _ => None,
+        });
         let stream =
-            self.find_stream(index, node, session).map(|stream| (stream, self.new_specs(index, stream, &orders)));
+            self.find_stream(index, node, session).map(|stream| (stream, self.new_specs(index, stream, started)));
         self.check_orders(index, node, session, fence, &orders);
         if let Some((stream, specs)) = stream {
             self.send_down(stream, ToAgent::Orders { fence, session, specs, orders });
         }
-    }
-
-    /// Returns the specs that this session has not carried yet.
-    fn new_specs(
-        &mut self,
-        index: ControllerIndex,
-        stream: StreamIndex,
-        orders: &[Order],
-    ) -> Vec<(agent::SpecDigest, agent::RunSpec)> {
-        let mut specs = Vec::new();
-        for order in orders {
-            let core::effect::OrderAction::Start { app, digest, .. } = &order.action else { continue };
-            if self.streams[stream].specs_sent.contains(digest) {
-                continue;
-            }
-            if let Some(spec) = find_spec(self.controllers[index].core.model(), *app, *digest) {
-                self.streams[stream].specs_sent.insert(*digest);
-                self.specs.entry(*digest).or_insert_with(|| spec.clone());
-                specs.push((*digest, run_spec(spec)));
-            }
-        }
-        specs
     }
 
     fn send_to_agent(&mut self, index: ControllerIndex, node: NodeId, session: SessionId, message: ToAgent) {
@@ -466,27 +461,5 @@ impl Simulation {
         if let Some(stream) = self.controllers[index].sessions.remove(&(node, session.0)) {
             self.close_stream(stream, StreamEnd::Controller);
         }
-    }
-}
-
-pub(crate) fn find_spec(
-    model: &core::model::Model,
-    app: core::ids::AppId,
-    digest: SpecDigest,
-) -> Option<&bellows_types::app::AppSpec> {
-    let known = model.apps.get(&app)?;
-    let revisions = [Some(&known.current), known.previous.as_ref(), known.last_good.as_ref()];
-    revisions.into_iter().flatten().find(|revision| revision.digest == digest).map(|revision| &*revision.spec)
-}
-
-/// Extracts what an agent's decisions need. Simulated replicas are healthy as soon as they listen.
-fn run_spec(spec: &bellows_types::app::AppSpec) -> agent::RunSpec {
-    agent::RunSpec {
-        image: spec.image_digest.clone(),
-        resources: spec.resources,
-        ready_port: spec.ports.first().map(|port| port.port),
-        stop_grace: spec.stop_grace,
-        on_disconnect: spec.on_disconnect,
-        health: agent::Health::default(),
     }
 }

@@ -110,6 +110,7 @@ pub(crate) enum SimulationEvent {
     /// Advances the scenario of restored controllers.
     CheckRestore,
     Data(super::data::DataEvent),
+    Traffic(super::traffic::TrafficEvent),
 }
 
 /// What happens to the containers of a server.
@@ -134,6 +135,11 @@ pub(crate) enum RuntimeEvent {
     Exits {
         attempt: Attempt,
         exit: agent::ExitStatus,
+    },
+    Checked {
+        attempt: Attempt,
+        probe: agent::Probe,
+        outcome: agent::CheckOutcome,
     },
     Sampled {
         attempt: Attempt,

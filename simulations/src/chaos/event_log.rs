@@ -26,6 +26,13 @@ impl EventLog {
         }
     }
 
+    /// Adds a line for the reader. It does not change the hash.
+    pub(crate) fn describe(&mut self, now: u64, text: impl FnOnce() -> String) {
+        if let Some(lines) = &mut self.lines {
+            lines.push(format!("{:>4}.{:03} {}", now / 1_000, now % 1_000, text()));
+        }
+    }
+
     pub(crate) fn hash(&self) -> u64 {
         self.hash
     }

@@ -2,9 +2,9 @@
 //! the whole simulation, which no part of Bellows can see.
 
 use super::client_workload::ExpectedReplicas;
-use super::controller::find_spec;
 use super::event::{Attempt, ControllerIndex, ServerIndex};
 use super::simulation::Simulation;
+use super::specs::find_spec;
 use bellows_agent_core as agent;
 use bellows_core::effect::{Order, OrderAction};
 use bellows_core::ids::{AppId, Fence, Generation, NodeId, SessionId};
@@ -14,7 +14,7 @@ use bellows_core::state::replica::{OwnershipStatus, Reachability, Replica, Repli
 use bellows_types::app::{AppSpec, DisconnectPolicy};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub const INVARIANTS: [(u32, &str); 29] = [
+pub const INVARIANTS: [(u32, &str); 45] = [
     (1, "no agent accepts a lower fence after a higher one"),
     (2, "orders take effect only in the session that carries them"),
     (3, "a term has one leader"),
@@ -44,6 +44,22 @@ pub const INVARIANTS: [(u32, &str); 29] = [
     (27, "every operation ends"),
     (28, "no id is used twice, also after a restored backup"),
     (29, "a revision that has not passed its trial gets no requests"),
+    (30, "no request is refused for lack of room that is free, or held by idle replicas above min and spare"),
+    (31, "unless hold.time is set, requests are held for the measured start"),
+    (32, "one request starts one replica"),
+    (33, "starts and stalled databases do not multiply replicas"),
+    (34, "no replica starts on an overloaded node while a light one has room"),
+    (35, "replicas of an app avoid sharing a node when loads are similar"),
+    (36, "a replica is ready soon after it has started"),
+    (37, "start-up CPU lasts while a replica loads"),
+    (38, "an app that was used within idle_grace stays awake"),
+    (39, "an app does not shrink within idle_grace after it has grown, also under a new leader"),
+    (40, "an overloaded app does not shrink"),
+    (41, "the autoscaler ends no replica that holds the busy mark"),
+    (42, "in a release or drain a worker takes no new job, and has its deadline for the last one"),
+    (43, "an overloaded app grows"),
+    (44, "held requests are shared among the replicas that were started for them"),
+    (45, "a spread holds after every change"),
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,6 +101,7 @@ pub(crate) struct InvariantChecker {
     leaders: BTreeMap<u64, ControllerIndex>,
     committed: BTreeMap<u64, usize>,
     issued: BTreeMap<agent::ReplicaId, StartTerms>,
+    allowed: BTreeMap<agent::ReplicaId, StartTerms>,
     stops: BTreeSet<agent::ReplicaId>,
     rules: BTreeMap<AppId, PlacementRules>,
     sequences: BTreeMap<(Fence, NodeId, SessionId), u64>,
@@ -133,7 +150,7 @@ impl InvariantChecker {
     }
 
     pub(crate) fn start_terms(&self, replica: agent::ReplicaId) -> Option<(agent::AppId, agent::Resources)> {
-        self.issued.get(&replica).map(|issued| (issued.app, issued.resources))
+        self.issued.get(&replica).or(self.allowed.get(&replica)).map(|terms| (terms.app, terms.resources))
     }
 
     fn record_start(&mut self, fence: Fence, order: &Order, app: AppId, resources: agent::Resources) {
@@ -194,6 +211,9 @@ impl Simulation {
     /// every eighth routine step only (a tick or a report without effects).
     pub(crate) fn check_leader(&mut self, number: ControllerIndex, routine: bool) {
         if self.controllers[number].leading_term.is_none() || self.controllers[number].core.state().is_none() {
+            return;
+        }
+        if self.traffic.is_replay() {
             return;
         }
         if self.invariants.to_compare.remove(&number) {
@@ -267,6 +287,15 @@ impl Simulation {
                 format!("{node} received order {} in {session}, expected {expected}", order.sequence)
             });
             self.check_order(number, node, fence, order);
+            self.check_retirement(order);
+        }
+    }
+
+    pub(crate) fn note_allowances(&mut self, number: ControllerIndex, allowances: &[agent::Allowance]) {
+        for agent::Allowance { id, app, digest, .. } in allowances.iter().copied() {
+            if let Some(spec) = find_spec(self.controllers[number].core.model(), app, digest) {
+                self.invariants.allowed.insert(id, StartTerms { app, resources: spec.resources });
+            }
         }
     }
 

@@ -12,7 +12,7 @@
 //! ```
 //!
 //! Reading order: `simulation` (event queue and loop), `controller`, `server`, `runtime` (containers of a server),
-//! `network`, `client_workload`, `fault_injector`, `invariants`. `data` is the second workload.
+//! `network`, `client_workload`, `fault_injector`, `invariants`. `data` and `traffic` are further workloads.
 //!
 //! Commands and snapshots are not serialized: raft carries their index in a list.
 
@@ -34,11 +34,14 @@ mod runtime;
 mod server;
 mod settling;
 mod simulation;
+mod specs;
+mod traffic;
 
 pub use invariants::{INVARIANTS, InvariantViolation};
 pub use release::{CrashTime, ReleaseEvent, ReleaseScenario, ReleaseStep};
 pub use report::{ChaosReport, SeedFailure, SeedReport};
 pub use restore::RestoreEvidence;
+pub use traffic::{ReplayOutcome, ReplayedApp, replay};
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -87,8 +90,12 @@ pub enum SimulatedWorkload {
     Scaling,
     /// Volumes are moved and restored, secrets change, and the cluster is restored from old backups.
     Data,
-    /// Each seed runs one after the other.
+    /// Apps of many kinds serve requests and jobs, and scale with them.
+    Traffic,
+    /// Each seed runs `Scaling`, then `Data`.
     Both,
+    /// Each seed runs all three.
+    All,
 }
 
 /// A bug added on purpose. The tests prove that the invariants detect each of them.
@@ -146,9 +153,10 @@ fn work(next: &AtomicU64, end: u64, options: &ChaosOptions) -> Vec<SeedReport> {
 }
 
 pub fn run_seed(seed: u64, options: &ChaosOptions) -> SeedReport {
-    let run = |workload| simulation::Simulation::new(seed, &ChaosOptions { workload, ..options.clone() }).run();
+    let run = |workload| run_seed(seed, &ChaosOptions { workload, ..options.clone() });
     match options.workload {
         SimulatedWorkload::Both => run(SimulatedWorkload::Scaling).followed_by(run(SimulatedWorkload::Data)),
-        workload => run(workload),
+        SimulatedWorkload::All => run(SimulatedWorkload::Both).followed_by(run(SimulatedWorkload::Traffic)),
+        _ => simulation::Simulation::new(seed, options).run(),
     }
 }

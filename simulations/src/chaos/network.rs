@@ -36,6 +36,11 @@ pub(crate) enum ToController {
     },
     Report(leader::AgentReport),
     Volumes(bellows_types::volume::VolumeReport),
+    Subscribe {
+        apps: Vec<agent::AppId>,
+        dropped: Vec<agent::AppId>,
+    },
+    Traffic(leader::TrafficReport),
 }
 
 /// From a controller to an agent.
@@ -50,6 +55,14 @@ pub(crate) enum ToAgent {
         session: agent::SessionId,
         specs: Vec<(agent::SpecDigest, agent::RunSpec)>,
         orders: Vec<agent::Order>,
+    },
+    Routes(Vec<bellows_core::state::routes::RouteUpdate>),
+    Allowances {
+        fence: agent::Fence,
+        session: agent::SessionId,
+        version: u64,
+        specs: Vec<(agent::SpecDigest, agent::RunSpec)>,
+        allowances: Vec<agent::Allowance>,
     },
     Acknowledged {
         session: agent::SessionId,

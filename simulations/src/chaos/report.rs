@@ -2,6 +2,7 @@
 
 use super::counts::EventCounts;
 use super::data::SERVERS;
+use super::traffic::MAX_SERVERS;
 use super::{ChaosOptions, InjectedBug, SimulatedWorkload};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -82,7 +83,11 @@ impl ChaosReport {
         Self {
             seeds: reports.len() as u64,
             injected_bug: options.injected_bug,
-            nodes: if options.workload == SimulatedWorkload::Data { SERVERS } else { options.nodes },
+            nodes: match options.workload {
+                SimulatedWorkload::Data => SERVERS,
+                SimulatedWorkload::Traffic => MAX_SERVERS,
+                _ => options.nodes,
+            },
             events: reports.iter().map(|report| report.events).sum(),
             events_least: whole.map(|report| report.events).min().unwrap_or(0),
             virtual_ms: reports.iter().map(|report| report.virtual_ms).sum(),

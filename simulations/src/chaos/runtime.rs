@@ -97,6 +97,8 @@ impl Simulation {
             agent::Effect::Sample { replica, attempt } => {
                 self.schedule_runtime_event(index, 1, RuntimeEvent::Sampled { attempt: (replica, attempt) });
             }
+            agent::Effect::Check { replica, attempt, probe } => self.run_check(index, (replica, attempt), probe),
+            agent::Effect::LimitCpu { replica, attempt } => self.check_cpu_limit((replica, attempt)),
             agent::Effect::Stop { replica, attempt, .. } => self.signal(index, (replica, attempt)),
             agent::Effect::Kill { replica, attempt } => {
                 let (attempt, exit) = ((replica, attempt), agent::ExitStatus::Signal(9));
@@ -110,14 +112,18 @@ impl Simulation {
         }
     }
 
-    fn schedule_runtime_event(&mut self, index: ServerIndex, delay: u64, news: RuntimeEvent) {
+    pub(crate) fn schedule_runtime_event(&mut self, index: ServerIndex, delay: u64, news: RuntimeEvent) {
         let boot = self.servers[index].boot;
         self.schedule_in(delay, SimulationEvent::Runtime { server: index, boot, news });
     }
 
+    fn has_runtime_faults(&self) -> bool {
+        self.faults_active() && !self.has_traffic()
+    }
+
     fn pull(&mut self, index: ServerIndex, image: String) {
-        let fails = self.faults_active() && self.runtime_random.permille(30);
-        let slow = self.faults_active() && self.runtime_random.permille(100);
+        let fails = self.has_runtime_faults() && self.runtime_random.permille(30);
+        let slow = self.has_runtime_faults() && self.runtime_random.permille(100);
         let delay = if slow { self.runtime_random.between(1_000, 6_000) } else { self.runtime_random.between(20, 200) };
         if fails {
             self.counts.count("image pulls failed");
@@ -126,7 +132,7 @@ impl Simulation {
     }
 
     fn launch(&mut self, index: ServerIndex, attempt: Attempt, spec: agent::SpecDigest) {
-        let (now, trouble) = (self.now, self.faults_active());
+        let (now, trouble) = (self.now, self.has_runtime_faults());
         let runtime = &self.servers[index].runtime;
         let (slow, failing) = (now < runtime.slow_until, now < runtime.failing_until);
         let Some((app, resources)) = self.invariants.start_terms(attempt.0) else { return };
@@ -143,7 +149,9 @@ impl Simulation {
             _ => LaunchOutcome::Runs,
         };
         let delay = if slow { random.between(500, 8_000) } else { random.between(5, 60) };
-        let ignores_stop = random.permille(50);
+        // The start time of a replay includes the launch.
+        let delay = if self.traffic.is_replay() { 0 } else { delay };
+        let ignores_stop = random.permille(50) && !self.traffic.is_replay();
         let process = SimulatedProcess {
             stage: ProcessStage::Launching,
             app,
@@ -179,11 +187,18 @@ impl Simulation {
 
     fn watch_port(&mut self, index: ServerIndex, attempt: Attempt) {
         let Some(process) = self.servers[index].runtime.processes.get(&attempt) else { return };
-        let delay = if process.listens { 1 } else { self.runtime_random.between(5, 400) };
+        let delay = match self.time_until_listening(attempt) {
+            Some(delay) => delay,
+            None if process.listens => 1,
+            None => self.runtime_random.between(5, 400),
+        };
         self.schedule_runtime_event(index, delay, RuntimeEvent::Listens { attempt });
     }
 
     fn signal(&mut self, index: ServerIndex, attempt: Attempt) {
+        if self.signal_program(attempt) {
+            return;
+        }
         let Some(process) = self.servers[index].runtime.processes.get(&attempt) else { return };
         if process.ignores_stop {
             return self.counts.count("stop signals ignored");
@@ -210,7 +225,10 @@ impl Simulation {
             RuntimeEvent::Exits { attempt, exit } => self.end_process(index, attempt, exit),
             RuntimeEvent::Sampled { attempt } => {
                 let samples = vec![self.read_counters(index, attempt)];
-                self.agent(index, [agent::Input::Sampled { samples }]);
+                self.agent(index, self.sample_inputs(index, samples));
+            }
+            RuntimeEvent::Checked { attempt: (replica, attempt), probe, outcome } => {
+                self.agent(index, [agent::Input::Checked { replica, attempt, probe, outcome }]);
             }
         }
     }
@@ -225,6 +243,7 @@ impl Simulation {
             process.since = self.now;
             let spec = process.spec;
             self.advance_release(index, attempt, ReleaseStep::Running, spec);
+            self.start_program(index, attempt, spec);
             let address = address_of(attempt);
             return self.agent(index, [agent::Input::Launched { replica, attempt: number_of_attempt, address }]);
         }
@@ -250,6 +269,7 @@ impl Simulation {
         let runtime = &mut self.servers[index].runtime;
         let Some(process) = runtime.processes.remove(&attempt) else { return };
         runtime.ended.insert(attempt, exit);
+        self.end_program(attempt, exit);
         if exit == agent::ExitStatus::Code(1) {
             self.reach_release_step(ReleaseStep::Crashed, process.spec);
         }
@@ -262,7 +282,7 @@ impl Simulation {
         let now = self.now;
         let running = |process: &&mut SimulatedProcess| process.stage == ProcessStage::Running;
         let process = self.servers[index].runtime.processes.get_mut(&attempt).filter(running);
-        let counters = process.map(|process| {
+        let mut counters = process.map(|process| {
             let busy = process.busy_until.clamp(process.read_at, now) - process.read_at;
             let idle = now - process.read_at - busy;
             process.cpu_us += busy * process.resources.cpu.0 + idle * 2;
@@ -275,6 +295,9 @@ impl Simulation {
                 ..agent::input::UsageCounters::default()
             }
         });
+        if let Some(counters) = &mut counters {
+            self.read_program(attempt, counters);
+        }
         agent::input::ReplicaSample { replica: attempt.0, attempt: attempt.1, counters }
     }
 }

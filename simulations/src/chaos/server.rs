@@ -8,6 +8,7 @@ use super::event::{ServerIndex, SimulationEvent};
 use super::network::{StreamEnd, StreamIndex, ToAgent, ToController};
 use super::runtime::SimulatedRuntime;
 use super::simulation::Simulation;
+use super::traffic::SimulatedIngress;
 use crate::random::RandomStream;
 use bellows_agent_core as agent;
 use bellows_core as core;
@@ -48,6 +49,7 @@ pub(crate) struct SimulatedServer {
     target: usize,
     wake_at: u64,
     pub(crate) runtime: SimulatedRuntime,
+    pub(crate) ingress: SimulatedIngress,
     /// Survives a power cut.
     pub(crate) disk: SimulatedDisk,
     pub(crate) stale_until: u64,
@@ -56,17 +58,18 @@ pub(crate) struct SimulatedServer {
 }
 
 impl SimulatedServer {
-    pub(crate) fn new(seed: u64, number: u32) -> Self {
+    pub(crate) fn draw_capacity(seed: u64, number: u32) -> agent::Resources {
         let mut random = RandomStream::new(seed, &format!("site {number}"));
         let cpu = random.pick(&[600, 1_000, 2_000, 3_000]).unwrap_or(1_000);
+        agent::Resources { cpu: agent::CpuMilli(cpu), memory: agent::Bytes(cpu << 20) }
+    }
+
+    pub(crate) fn new(seed: u64, number: u32, capacity: agent::Resources) -> Self {
         Self {
             name: format!("server-{number}"),
             identity: format!("identity-{seed}-{number}"),
             zone: ["a", "b", "c"][number as usize % 3],
-            capacity: bellows_types::units::Resources {
-                cpu: bellows_types::units::CpuMilli(cpu),
-                memory: bellows_types::units::Bytes(cpu << 20),
-            },
+            capacity,
             node: None,
             removed: false,
             on: true,
@@ -81,6 +84,7 @@ impl SimulatedServer {
             target: number as usize,
             wake_at: u64::MAX,
             runtime: SimulatedRuntime::default(),
+            ingress: SimulatedIngress::default(),
             disk: SimulatedDisk::default(),
             stale_until: 0,
             last_load: agent::NodeUsage::default(),
@@ -129,13 +133,14 @@ impl SimulatedServer {
 }
 
 impl Simulation {
-    fn agent_config(&self) -> agent::AgentCoreConfig {
-        // No capacity limit in the agent: the leader's bookkeeping alone must prevent overcommitment.
-        agent::AgentCoreConfig { capacity: None, ..agent::AgentCoreConfig::default() }
+    fn agent_config(&self, index: ServerIndex) -> agent::AgentCoreConfig {
+        // Without allowances, the leader's bookkeeping alone must prevent overcommitment.
+        let capacity = self.has_traffic().then_some(self.servers[index].capacity);
+        agent::AgentCoreConfig { capacity, ..agent::AgentCoreConfig::default() }
     }
 
     pub(crate) fn start_agent(&mut self, index: ServerIndex) {
-        let config = self.agent_config();
+        let config = self.agent_config(index);
         let server = &mut self.servers[index];
         if server.agent.is_some() || !server.on || server.removed || server.node.is_none() {
             return;
@@ -170,6 +175,7 @@ impl Simulation {
         server.life += 1;
         server.runtime.abort_launches();
         self.invariants.restarted(index);
+        self.lose_ingress(index);
         let server = &mut self.servers[index];
         if let Some(stream) = server.stream.take() {
             self.close_stream(stream, StreamEnd::Agent);
@@ -187,6 +193,7 @@ impl Simulation {
         server.on = false;
         server.boot += 1;
         server.runtime = SimulatedRuntime::default();
+        self.end_programs_on(index);
         self.invariants.rebooted(index);
     }
 
@@ -264,6 +271,11 @@ impl Simulation {
                 self.agent(index, [input]);
                 self.invariants.delivered();
             }
+            ToAgent::Routes(updates) if current => self.receive_routes(index, updates),
+            ToAgent::Routes(_) => {}
+            ToAgent::Allowances { fence, session, version, specs, allowances } => {
+                self.agent(index, [agent::Input::Allowances { fence, session, version, specs, allowances }]);
+            }
             ToAgent::Acknowledged { session, ended } => {
                 self.agent(index, [agent::Input::Acknowledged { session, ended }])
             }
@@ -279,18 +291,38 @@ impl Simulation {
         let load = self.read_load(index);
         let next = self.agent_random.between(BEAT_MS.0, BEAT_MS.1);
         self.schedule_in(next, SimulationEvent::Heartbeat { server: index, life });
-        self.agent(index, [agent::Input::Sampled { samples }, agent::Input::Heartbeat { load }]);
+        let inputs = self.sample_inputs(index, samples);
+        self.agent(index, inputs.into_iter().chain([agent::Input::Heartbeat { load }]));
+    }
+
+    /// Adds the requests in each replica, as the live agent does.
+    pub(crate) fn sample_inputs(
+        &self,
+        index: ServerIndex,
+        samples: Vec<agent::input::ReplicaSample>,
+    ) -> Vec<agent::Input> {
+        let server = &self.servers[index];
+        let requests = samples.iter().filter(|_| self.has_traffic()).filter_map(|sample| {
+            let app = server.agent.as_ref()?.app_of(sample.replica)?;
+            let requests = server.ingress.in_flight(app, sample.replica);
+            Some(agent::Input::Requests { replica: sample.replica, requests })
+        });
+        let mut inputs: Vec<agent::Input> = requests.collect();
+        inputs.push(agent::Input::Sampled { samples });
+        inputs
     }
 
     /// Returns the node's use, which may be an old reading with its age.
     fn read_load(&mut self, index: ServerIndex) -> agent::NodeUsage {
         let now = self.now;
+        let program_cpu = self.has_traffic().then(|| self.cpu_of_programs(index));
         let server = &mut self.servers[index];
         if now < server.stale_until && server.last_load_at > 0 {
             self.counts.count("stale loads reported");
             return agent::NodeUsage { age: agent::Millis(now - server.last_load_at), ..server.last_load };
         }
         let used = server.runtime.used();
+        let used = agent::Resources { cpu: program_cpu.unwrap_or(used.cpu), ..used };
         let noise = agent::Resources { cpu: agent::CpuMilli(self.agent_random.below(100)), memory: agent::Bytes(0) };
         server.last_load =
             agent::NodeUsage { used: used + noise, age: agent::Millis(0), headroom: None, pressure: None };
@@ -307,7 +339,7 @@ impl Simulation {
     }
 
     /// Passes inputs to the agent's decision code and performs the effects.
-    pub(crate) fn agent<const N: usize>(&mut self, index: ServerIndex, inputs: [agent::Input; N]) {
+    pub(crate) fn agent(&mut self, index: ServerIndex, inputs: impl IntoIterator<Item = agent::Input>) {
         let now = self.servers[index].clock(self.now);
         let Some(agent_core) = &mut self.servers[index].agent else { return };
         let effects = agent_core.steps(now, inputs);
@@ -336,22 +368,27 @@ impl Simulation {
     fn perform_agent_effect(&mut self, index: ServerIndex, effect: agent::Effect) {
         match effect {
             agent::Effect::Persist(record) => self.journal(index, record),
-            agent::Effect::Hello { fence, inventory, remembered, .. } => {
+            agent::Effect::Hello { fence, inventory, remembered, allowances, .. } => {
                 let earlier = inventory.iter().filter(|replica| replica.id.fence.incarnation != fence.incarnation);
                 let specs =
                     earlier.filter_map(|replica| Some((replica.digest, self.specs.get(&replica.digest)?.clone())));
-                let facts = core::input::NodeFacts { specs: specs.collect(), ..self.servers[index].facts() };
+                let facts =
+                    core::input::NodeFacts { specs: specs.collect(), allowances, ..self.servers[index].facts() };
                 if let Some(stream) = self.servers[index].stream {
                     self.send_up(stream, ToController::Hello { facts: Box::new(facts), inventory, remembered });
                 }
             }
             agent::Effect::Report { fence, session, report } => {
-                let Some(stream) = self.servers[index].stream else { return };
-                let known = &self.streams[stream];
-                if known.fence == fence && known.session == session.0 {
-                    self.send_up(stream, ToController::Report(report));
-                }
+                self.send_in_session(index, (fence, session), ToController::Report(report));
             }
+            agent::Effect::Subscribe { fence, session, apps, dropped } => {
+                self.send_in_session(index, (fence, session), ToController::Subscribe { apps, dropped });
+            }
+            agent::Effect::Traffic { fence, session, apps, replicas } => {
+                let report = core::input::TrafficReport { apps: apps.into_iter().map(app_traffic).collect(), replicas };
+                self.send_in_session(index, (fence, session), ToController::Traffic(report));
+            }
+            agent::Effect::PublishEndpoint(endpoint) if self.has_traffic() => self.publish_endpoint(index, endpoint),
             agent::Effect::CloseSession { session, .. } => {
                 let stream = self.servers[index].stream;
                 if let Some(stream) = stream.filter(|stream| self.streams[*stream].session == session.0) {
@@ -360,6 +397,19 @@ impl Simulation {
                 }
             }
             other => self.perform_runtime_effect(index, other),
+        }
+    }
+
+    fn send_in_session(
+        &mut self,
+        index: ServerIndex,
+        (fence, session): (agent::Fence, agent::SessionId),
+        message: ToController,
+    ) {
+        let Some(stream) = self.servers[index].stream else { return };
+        let known = &self.streams[stream];
+        if known.fence == fence && known.session == session.0 {
+            self.send_up(stream, message);
         }
     }
 
@@ -374,4 +424,9 @@ impl Simulation {
             server.durable = server.journal.len();
         }
     }
+}
+
+fn app_traffic((app, demand): (agent::AppId, agent::AppDemand)) -> core::input::AppTraffic {
+    let agent::AppDemand { forwarded, held, arrivals, oldest_held, refused, last_refusal } = demand;
+    core::input::AppTraffic { app, forwarded: Some(forwarded), held, arrivals, oldest_held, refused, last_refusal }
 }

@@ -7,6 +7,9 @@ use bellows_agent_core as agent;
 use super::event::ControllerIndex;
 use super::simulation::Simulation;
 
+/// Requests of minutes may wait behind each other in one replica, and an idle grace follows them.
+const TRAFFIC_SETTLE_SECONDS: u64 = 7_200;
+
 impl Simulation {
     /// Ends the faults, then checks twice a second until the cluster has been as declared for 3 s.
     pub(crate) fn check_settled(&mut self) {
@@ -24,7 +27,8 @@ impl Simulation {
             }
             Some((invariant, why)) => {
                 self.invariants.settled_since = None;
-                if self.now > (self.options.fault_seconds + self.options.settle_seconds) * 1_000 {
+                let extra = if self.has_traffic() { TRAFFIC_SETTLE_SECONDS } else { 0 };
+                if self.now > (self.options.fault_seconds + self.options.settle_seconds + extra) * 1_000 {
                     self.invariants.violate(invariant, why);
                 }
             }
@@ -67,10 +71,13 @@ impl Simulation {
         if self.has_data() {
             return self.unsettled_data(leader).or_else(|| self.unsettled_server().map(|why| (17, why)));
         }
-        self.unsettled_server().or_else(|| self.unsettled_app(leader)).map(|why| (17, why))
+        self.unsettled_server()
+            .or_else(|| self.unsettled_app(leader))
+            .or_else(|| self.unsettled_traffic())
+            .map(|why| (17, why))
     }
 
-    fn unsettled_server(&self) -> Option<String> {
+    pub(crate) fn unsettled_server(&self) -> Option<String> {
         let present = |server: &&super::server::SimulatedServer| !server.removed;
         let silent = self
             .servers

@@ -13,11 +13,12 @@ use super::release::ReleaseProgress;
 use super::report::{SeedFailure, SeedReport};
 use super::restore::RestoreProgress;
 use super::server::SimulatedServer;
+use super::traffic::{TrafficEvent, TrafficWorkload, draw_capacities};
 use super::{ChaosOptions, INVARIANTS, SimulatedWorkload};
 use crate::random::RandomStream;
 use bellows_core::model::Model;
 use bellows_core::model::command::Command;
-use bellows_types::{AppSpec, SpecDigest};
+use bellows_types::{AppSpec, Resources, SpecDigest};
 use std::collections::BTreeMap;
 
 pub(crate) const CONTROLLERS: usize = 3;
@@ -50,6 +51,7 @@ pub(crate) struct Simulation {
     pub(crate) release: Option<ReleaseProgress>,
     pub(crate) restore: Option<RestoreProgress>,
     pub(crate) data: DataWorkload,
+    pub(crate) traffic: TrafficWorkload,
     /// Every spec that an agent has received.
     pub(crate) specs: BTreeMap<SpecDigest, AppSpec>,
     /// Counts restored backups. Members ignore messages of an earlier group.
@@ -60,10 +62,22 @@ pub(crate) struct Simulation {
 
 impl Simulation {
     pub(crate) fn new(seed: u64, options: &ChaosOptions) -> Self {
-        let has_data = options.workload == SimulatedWorkload::Data;
-        let (servers, joining) =
-            if has_data { (SERVERS, SERVERS - LATE_SERVERS) } else { (options.nodes, options.nodes) };
-        let mut simulation = Self {
+        let drawn = |count| (0..count).map(|number| SimulatedServer::draw_capacity(seed, number)).collect();
+        let capacities = match options.workload {
+            SimulatedWorkload::Data => drawn(SERVERS),
+            SimulatedWorkload::Traffic => draw_capacities(seed),
+            _ => drawn(options.nodes),
+        };
+        let mut simulation = Self::with_servers(seed, options, &capacities);
+        simulation.schedule_first_events();
+        simulation
+    }
+
+    /// Returns a simulation without events.
+    pub(crate) fn with_servers(seed: u64, options: &ChaosOptions, capacities: &[Resources]) -> Self {
+        let late = if options.workload == SimulatedWorkload::Data { LATE_SERVERS } else { 0 };
+        let joining = capacities.len() as u32 - late;
+        Self {
             seed,
             options: options.clone(),
             now: 0,
@@ -72,7 +86,10 @@ impl Simulation {
             events: 0,
             done: false,
             controllers: (1..=CONTROLLERS as u64).map(bellows_member::MemberId).map(SimulatedController::new).collect(),
-            servers: (0..servers).map(|number| SimulatedServer::new(seed, number)).collect(),
+            servers: (0..)
+                .zip(capacities)
+                .map(|(number, capacity)| SimulatedServer::new(seed, number, *capacity))
+                .collect(),
             streams: Vec::new(),
             network: SimulatedNetwork::new(seed),
             commands: Vec::new(),
@@ -88,15 +105,14 @@ impl Simulation {
             release: options.release.map(ReleaseProgress::new),
             restore: options.restore.map(RestoreProgress::new),
             data: DataWorkload::new(seed),
+            traffic: TrafficWorkload::new(seed),
             specs: BTreeMap::new(),
             raft_group: 0,
             days: 0,
-        };
-        simulation.schedule_first_events();
-        simulation
+        }
     }
 
-    fn schedule_first_events(&mut self) {
+    pub(crate) fn schedule_first_events(&mut self) {
         for controller in 0..self.controllers.len() {
             self.schedule_in(controller as u64, SimulationEvent::ControllerStart { controller });
         }
@@ -113,12 +129,24 @@ impl Simulation {
             self.schedule_in(3_000, SimulationEvent::Data(DataEvent::OperatorAction));
             self.schedule_in(3_000, SimulationEvent::Data(DataEvent::Write));
         }
-        self.schedule_in(5_000, SimulationEvent::InjectFault);
-        self.at(self.options.fault_seconds * 1_000, SimulationEvent::CheckSettled);
+        if self.has_traffic() {
+            self.network.calm = true;
+            self.schedule_in(2_000, SimulationEvent::Traffic(TrafficEvent::Begin));
+        } else {
+            self.schedule_in(5_000, SimulationEvent::InjectFault);
+        }
+        if !self.traffic.is_replay() {
+            self.at(self.options.fault_seconds * 1_000, SimulationEvent::CheckSettled);
+        }
+    }
+
+    pub(crate) fn run(mut self) -> SeedReport {
+        self.run_events();
+        self.into_report()
     }
 
     /// Runs to the end, or until an invariant is violated.
-    pub(crate) fn run(mut self) -> SeedReport {
+    pub(crate) fn run_events(&mut self) {
         while !self.done
             && self.invariants.broken.is_none()
             && let Some(((at, place), event)) = self.queue.pop_first()
@@ -132,7 +160,6 @@ impl Simulation {
             self.events += 1;
             self.dispatch(event);
         }
-        self.into_report()
     }
 
     fn into_report(mut self) -> SeedReport {
@@ -170,6 +197,10 @@ impl Simulation {
         self.options.workload == SimulatedWorkload::Data
     }
 
+    pub(crate) fn has_traffic(&self) -> bool {
+        self.options.workload == SimulatedWorkload::Traffic
+    }
+
     pub(crate) fn faults_active(&self) -> bool {
         self.release.is_none() && self.restore.is_none() && self.now < self.options.fault_seconds * 1_000
     }
@@ -205,6 +236,7 @@ impl Simulation {
             SimulationEvent::DisturbRelease => self.disturb_release(),
             SimulationEvent::CheckRestore => self.check_restore(),
             SimulationEvent::Data(event) => self.handle_data_event(event),
+            SimulationEvent::Traffic(event) => self.handle_traffic_event(event),
         }
     }
 

@@ -34,7 +34,7 @@ pub struct ChaosArgs {
     #[arg(long)]
     diary: bool,
     /// What the simulated clients do
-    #[arg(long, value_enum, default_value = "both")]
+    #[arg(long, value_enum, default_value = "all")]
     workload: WorkloadName,
 }
 
@@ -44,8 +44,12 @@ enum WorkloadName {
     Scaling,
     /// Move and restore volumes, change secrets and restore old cluster backups on 8 nodes
     Data,
-    /// Run both for each seed
+    /// Send requests and jobs to apps of many kinds that scale on up to 6 nodes
+    Traffic,
+    /// Run scaling and data for each seed
     Both,
+    /// Run all three for each seed
+    All,
 }
 
 fn seeds(text: &str) -> Result<Range<u64>, String> {
@@ -60,7 +64,9 @@ pub fn run(arguments: ChaosArgs, globals: &Globals) -> Result<(), Failure> {
     let workload = match workload {
         WorkloadName::Scaling => SimulatedWorkload::Scaling,
         WorkloadName::Data => SimulatedWorkload::Data,
+        WorkloadName::Traffic => SimulatedWorkload::Traffic,
         WorkloadName::Both => SimulatedWorkload::Both,
+        WorkloadName::All => SimulatedWorkload::All,
     };
     if diary {
         return run_one(&seeds, workload, globals);

@@ -1,0 +1,64 @@
+//! The specs that a leader sends to agents, reduced to what their decisions need.
+
+use bellows_agent_core as agent;
+use bellows_core as core;
+use bellows_types::app::HealthCheck;
+use bellows_types::{AppId, AppSpec, SpecDigest};
+
+use super::event::ControllerIndex;
+use super::network::StreamIndex;
+use super::simulation::Simulation;
+
+impl Simulation {
+    /// Returns those of the specs that this session has not carried yet.
+    pub(crate) fn new_specs(
+        &mut self,
+        index: ControllerIndex,
+        stream: StreamIndex,
+        needed: impl Iterator<Item = (AppId, SpecDigest)>,
+    ) -> Vec<(SpecDigest, agent::RunSpec)> {
+        let mut specs = Vec::new();
+        for (app, digest) in needed {
+            if self.streams[stream].specs_sent.contains(&digest) {
+                continue;
+            }
+            if let Some(spec) = find_spec(self.controllers[index].core.model(), app, digest) {
+                self.streams[stream].specs_sent.insert(digest);
+                self.specs.entry(digest).or_insert_with(|| spec.clone());
+                specs.push((digest, run_spec(spec)));
+            }
+        }
+        specs
+    }
+}
+
+pub(crate) fn find_spec(
+    model: &core::model::Model,
+    app: core::ids::AppId,
+    digest: SpecDigest,
+) -> Option<&bellows_types::app::AppSpec> {
+    let known = model.apps.get(&app)?;
+    let revisions = [Some(&known.current), known.previous.as_ref(), known.last_good.as_ref()];
+    revisions.into_iter().flatten().find(|revision| revision.digest == digest).map(|revision| &*revision.spec)
+}
+
+fn run_spec(spec: &AppSpec) -> agent::RunSpec {
+    agent::RunSpec {
+        image: spec.image_digest.clone(),
+        resources: spec.resources,
+        ready_port: spec.ports.first().map(|port| port.port),
+        stop_grace: spec.stop_grace,
+        on_disconnect: spec.on_disconnect,
+        health: agent::Health { readiness: spec.health.readiness.as_ref().map(check), ..agent::Health::default() },
+    }
+}
+
+fn check(declared: &HealthCheck) -> agent::Check {
+    agent::Check {
+        what: "a simulated check".to_owned(),
+        initial_delay: declared.initial_delay,
+        period: declared.period,
+        successes: declared.success_threshold,
+        failures: declared.failure_threshold,
+    }
+}

@@ -1,0 +1,72 @@
+//! The rules of scaling, judged by what clients and programs see. Only the reason of a retirement is taken from the leader.
+//!
+//! Each file checks at one kind of moment: a refused request, a start, a stop, or twice a second.
+
+mod periodic;
+mod refusals;
+mod starts;
+mod stops;
+
+use bellows_types::units::Resources;
+
+use super::AppIndex;
+use crate::chaos::event::ServerIndex;
+use crate::chaos::simulation::Simulation;
+
+/// What the checks remember of an app.
+#[derive(Clone, Debug, Default)]
+pub(super) struct AppRecord {
+    /// A release, a drain or a lost server has replaced replicas since the app last had none.
+    pub(super) was_changed: bool,
+    /// A replica has become ready under the current leader.
+    pub(super) has_started_once: bool,
+    /// The latest arrivals, oldest first.
+    arrivals: std::collections::VecDeque<u64>,
+    /// Arrivals since the app last had no replica and no request.
+    arrivals_since_zero: u64,
+    last_start: u64,
+    /// Since when it has had much more work than its replicas can do.
+    overloaded_since: Option<u64>,
+    /// Since when its replicas have been spread unevenly although there is room.
+    skewed_since: Option<u64>,
+}
+
+const REMEMBERED_ARRIVALS: usize = 32;
+
+impl Simulation {
+    pub(super) fn note_arrival(&mut self, app: AppIndex) {
+        let record = &mut self.traffic.apps[app].record;
+        record.arrivals_since_zero += 1;
+        record.arrivals.push_back(self.now);
+        if record.arrivals.len() > REMEMBERED_ARRIVALS {
+            record.arrivals.pop_front();
+        }
+    }
+
+    /// Returns whether no failure has affected the time from `since` on.
+    fn is_undisturbed(&self, since: u64) -> bool {
+        since >= self.traffic.disturbed_until
+    }
+
+    fn require_of_app(&mut self, holds: bool, invariant: u32, app: AppIndex, text: impl FnOnce() -> String) {
+        if !holds && !self.traffic.is_replay() {
+            let app = &self.traffic.apps[app];
+            let (name, program, scale, limit) = (&app.spec.name, app.program, &app.spec.scale, app.spec.traffic.limit);
+            let facts = format!("{program:?}, {:?}, {scale:?}, limit {limit:?}", app.load);
+            self.invariants.violate(invariant, format!("{name}: {} ({facts})", text()));
+        }
+    }
+
+    /// Returns the servers that take new replicas.
+    fn open_servers(&self) -> impl Iterator<Item = ServerIndex> {
+        (0..self.servers.len()).filter(|server| self.servers[*server].on && self.traffic.drained != Some(*server))
+    }
+
+    fn free_room(&self, server: ServerIndex) -> Resources {
+        self.servers[server].capacity - self.servers[server].runtime.declared()
+    }
+
+    fn has_room_for(&self, server: ServerIndex, app: AppIndex) -> bool {
+        self.traffic.apps[app].spec.resources.fits(&self.free_room(server))
+    }
+}

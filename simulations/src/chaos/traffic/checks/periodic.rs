@@ -1,0 +1,128 @@
+//! Checks of states that must not last: overload without growth, uneven shares and an uneven spread.
+
+use std::collections::BTreeMap;
+
+use bellows_types::app::Scale;
+
+use crate::chaos::simulation::Simulation;
+use crate::chaos::traffic::apps::Work;
+use crate::chaos::traffic::programs::RunningProgram;
+use crate::chaos::traffic::{AppIndex, TrafficEvent};
+
+const INTERVAL_MS: u64 = 500;
+/// CPU use counts 10 s after a start, and a service time is measured within a few requests.
+const GROWTH_MS: u64 = 20_000;
+/// Enough to move a few replicas, each with its drain deadline.
+const SPREAD_MS: u64 = 45_000;
+
+impl Simulation {
+    pub(in crate::chaos::traffic) fn observe_apps(&mut self) {
+        let mut open = vec![0; self.traffic.apps.len()];
+        self.traffic.requests.values().for_each(|request| open[request.app] += 1);
+        for (app, requests) in open.into_iter().enumerate() {
+            self.note_zero(app, requests);
+            self.check_growth(app, requests);
+            self.check_shares(app);
+            self.check_spread(app);
+        }
+        self.traffic_at(self.now + INTERVAL_MS, TrafficEvent::Observe);
+    }
+
+    fn note_zero(&mut self, app: AppIndex, requests: usize) {
+        let Some(declared) = self.clients.declared[app].as_ref() else { return };
+        let mut processes = self.servers.iter().flat_map(|server| server.runtime.processes.values());
+        if requests > 0 || processes.any(|process| process.app == declared.app) || !self.is_undisturbed(self.now) {
+            return;
+        }
+        let row = self.leader().and_then(|leader| self.controllers[leader].core.view().app(declared.app));
+        let is_at_rest = row.is_some_and(|row| row.wanted == 0 && row.release.is_none());
+        if is_at_rest && self.clients.open.is_empty() && self.traffic.drained.is_none() {
+            let record = &mut self.traffic.apps[app].record;
+            record.arrivals_since_zero = 0;
+            record.was_changed = false;
+        }
+    }
+
+    fn check_growth(&mut self, index: AppIndex, requests: usize) {
+        let app = &self.traffic.apps[index];
+        let Some(max) = app.bounds().map(|bounds| bounds.max as usize) else { return };
+        let serving = || self.traffic.programs_of(index).map(|(_, one)| one).filter(|one| one.retired.is_none());
+        let count = serving().count();
+        let capacity = count * app.program.threads.max(app.concurrency_target().unwrap_or(0)) as usize;
+        let is_overloaded = match app.program.work {
+            Work::Jobs { .. } => app.is_active() && serving().all(|running| running.job_since.is_some()),
+            Work::Requests | Work::Connections => requests > 2 * capacity + 2,
+            Work::Queries | Work::Calls(_) | Work::BackgroundJobs(_) => false,
+        };
+        let is_overloaded = is_overloaded && count > 0 && serving().all(|running| running.is_loaded);
+        let since = is_overloaded.then(|| app.record.overloaded_since.unwrap_or(self.now));
+        // Until its first requests have ended, they cannot be told from a start.
+        let patience = GROWTH_MS + if app.program.work == Work::Requests { 3 * app.program.work_ms } else { 0 };
+        let is_stuck = since.map(|since| since.max(app.record.last_start)).is_some_and(|since| {
+            since + patience <= self.now && self.is_undisturbed(since) && count < max && !self.is_cluster_full(index)
+        });
+        self.traffic.apps[index].record.overloaded_since = since;
+        self.require_of_app(!is_stuck, 43, index, || format!("{count} replicas are overloaded since {since:?}"));
+    }
+
+    /// Room for a single replica may have been freed a moment ago.
+    fn is_cluster_full(&self, app: AppIndex) -> bool {
+        let need = self.traffic.apps[app].spec.resources.cpu.0;
+        !self.open_servers().any(|server| self.free_room(server).cpu.0 >= 1_000 + need)
+    }
+
+    /// Compares replicas that were started together, just after their start.
+    fn check_shares(&mut self, index: AppIndex) {
+        let app = &self.traffic.apps[index];
+        let Some(target) = app.concurrency_target().filter(|_| !app.record.was_changed) else { return };
+        let loaded_at = |running: &RunningProgram| running.started_at + running.program.start_ms;
+        let is_new = |running: &&RunningProgram| {
+            running.was_ready
+                && running.retired.is_none()
+                && (500..1_000).contains(&self.now.saturating_sub(loaded_at(running)))
+        };
+        if app.program.listens_first || app.program.start_ms < 1_000 || app.program.work_ms < 2_000 {
+            return;
+        }
+        let was_held = |number: u64| self.traffic.requests.get(&number).is_some_and(|request| request.was_held);
+        let held_in = |one: &RunningProgram| one.working.iter().chain(&one.waiting).filter(|n| was_held(**n)).count();
+        let new = || self.traffic.programs_of(index).map(|(_, running)| running).filter(is_new);
+        let most = new().map(held_in).max().unwrap_or(0);
+        // Each of the three ingresses may fill a replica up to the target.
+        let is_uneven = most > 3 * target as usize && new().any(|running| running.requests() == 0);
+        let holds = !is_uneven || !self.is_undisturbed(self.now.saturating_sub(app.program.start_ms + 1_000));
+        self.require_of_app(holds, 44, index, || format!("one new replica got {most} held requests, another none"));
+    }
+
+    fn check_spread(&mut self, index: AppIndex) {
+        let Some(spread) = &self.traffic.apps[index].spec.spread else { return };
+        let domain = |server: usize| if spread.by == "node" { server } else { server % 3 };
+        let mut counts: BTreeMap<usize, u32> = self.open_servers().map(|server| (domain(server), 0)).collect();
+        for (_, running) in self.traffic.programs_of(index).filter(|(_, running)| running.retired.is_none()) {
+            counts.entry(domain(running.server)).and_modify(|count| *count += 1);
+        }
+        let fullest = counts.values().copied().max().unwrap_or(0);
+        let takes_more =
+            |server| counts[&domain(server)] + spread.max_skew < fullest && self.has_room_for(server, index);
+        let is_skewed = self.is_undisturbed(self.now) && self.open_servers().any(takes_more);
+        let record = &mut self.traffic.apps[index].record;
+        record.skewed_since = is_skewed.then(|| record.skewed_since.unwrap_or(self.now));
+        let holds = record.skewed_since.is_none_or(|since| self.now < since + SPREAD_MS);
+        self.require_of_app(holds, 45, index, || format!("its replicas are spread as {counts:?}"));
+    }
+
+    /// Returns why the apps have not come to rest after their last requests.
+    pub(crate) fn unsettled_traffic(&self) -> Option<String> {
+        if let Some(request) = self.traffic.requests.values().next() {
+            return Some(format!("{request:?} has not ended"));
+        }
+        self.traffic.apps.iter().enumerate().find_map(|(index, app)| {
+            let least = match &app.spec.scale {
+                Scale::Auto(bounds) => bounds.min.max(bounds.spare),
+                Scale::Fixed { replicas } => *replicas,
+            };
+            let count = self.traffic.programs_of(index).count();
+            (count != least as usize).then(|| format!("{} has {count} replicas without load", app.spec.name))
+        })
+    }
+}

@@ -1,0 +1,117 @@
+//! Checks of a replica that starts: whether it is needed, where it runs, and how soon it serves.
+
+use bellows_types::app::ScalingPolicy;
+
+use crate::chaos::event::{Attempt, ServerIndex};
+use crate::chaos::simulation::Simulation;
+use crate::chaos::traffic::AppIndex;
+use crate::chaos::traffic::apps::Work;
+
+/// Replicas that may start before a service time is measured.
+const FEW: u64 = 4;
+/// A node reports its load within this time.
+const LOAD_REPORT_MS: u64 = 2_500;
+/// Start-up CPU has a deadline. It is not shorter than this.
+const STARTUP_CPU_MS: u64 = 30_000;
+
+impl Simulation {
+    pub(in crate::chaos::traffic) fn check_started(&mut self, attempt: Attempt) {
+        let Some(running) = self.traffic.programs.get(&attempt).filter(|_| !self.traffic.is_replay()) else { return };
+        let (app, server) = (running.app, running.server);
+        self.traffic.apps[app].record.last_start = self.now;
+        self.event_log.note(self.now, "replica of an app starts on a server", app as u64, server as u64);
+        if self.is_undisturbed(self.now) {
+            self.check_count(app);
+            self.check_server(app, server);
+        }
+    }
+
+    fn check_count(&mut self, index: AppIndex) {
+        let app = &self.traffic.apps[index];
+        let Some(bounds) = app.bounds().filter(|_| !app.record.was_changed) else { return };
+        let count = self.traffic.programs_of(index).filter(|(_, running)| running.retired.is_none()).count() as u64;
+        let arrivals = app.record.arrivals_since_zero;
+        let is_first_request = bounds.min == 0 && arrivals == 1;
+        let is_unused = bounds.min > 0 && app.phase == 0;
+        let most = self.most_replicas_needed(index);
+        self.require_of_app(count <= 1 || !is_first_request, 32, index, || format!("one request has {count} replicas"));
+        self.require_of_app(count <= 1 || !is_unused, 33, index, || format!("{count} replicas run without load"));
+        self.require_of_app(count <= most, 33, index, || format!("{count} replicas run, and {most} are plenty"));
+    }
+
+    /// Returns a generous bound from the clients' rate and the real service time. Starts and stalls do not enter it.
+    fn most_replicas_needed(&self, index: AppIndex) -> u64 {
+        let app = &self.traffic.apps[index];
+        let policy = app.bounds().and_then(|bounds| bounds.policies.first());
+        let Some(ScalingPolicy::Concurrency { target }) = policy else { return u64::MAX };
+        let work_ms = match app.program.work {
+            Work::Calls(callee) => app.program.work_ms + 2 * self.traffic.apps[callee].program.work_ms,
+            _ => app.program.work_ms,
+        };
+        let callers = self.traffic.apps.iter().filter(|other| other.program.work == Work::Calls(index));
+        let loads = callers.map(|caller| caller.load).chain([app.load]);
+        // In thousandths of a request. Requests of a second or more count whole in a burst, and so may several bursts.
+        let bursts = 1 + work_ms / 10_000;
+        let in_flight: u64 =
+            loads.map(|load| work_ms * 1_000 / load.gap_ms + bursts * load.burst * (2 * work_ms).min(1_000)).sum();
+        FEW + 1 + (3 * in_flight).div_ceil(1_000 * u64::from(*target))
+    }
+
+    fn check_server(&mut self, app: AppIndex, server: ServerIndex) {
+        if self.traffic.apps[app].spec.spread.is_some() {
+            return;
+        }
+        let outside = self.traffic.outside_load.get(&server);
+        let is_hot = outside.is_some_and(|(from, until)| from + LOAD_REPORT_MS <= self.now && self.now < *until);
+        let light = self.light_servers(app, 300).find(|other| is_hot && *other != server);
+
+        let id = self.app_id(app);
+        let runs_app =
+            |other: ServerIndex| self.servers[other].runtime.processes.values().any(|one| Some(one.app) == id);
+        let here = self.traffic.programs_of(app).filter(|(_, one)| one.server == server && one.retired.is_none());
+        let is_shared = here.count() > 1 && !self.traffic.apps[app].record.was_changed;
+        let unused = self.light_servers(app, 100).find(|other| is_shared && !runs_app(*other));
+        self.require_of_app(light.is_none(), 34, app, || {
+            format!("a replica starts on the overloaded server {server}, and server {light:?} is light")
+        });
+        self.require_of_app(unused.is_none(), 35, app, || {
+            format!("replicas share server {server}, and the almost empty server {unused:?} has none")
+        });
+    }
+
+    /// Returns the servers with room for the app, on which at most this share is reserved.
+    fn light_servers(&self, app: AppIndex, most_permille: u64) -> impl Iterator<Item = ServerIndex> {
+        let unloaded = self.open_servers().filter(|server| !self.was_loaded_from_outside(*server));
+        unloaded
+            .filter(move |server| self.has_room_for(*server, app) && self.reserved_permille(*server) <= most_permille)
+    }
+
+    fn was_loaded_from_outside(&self, server: ServerIndex) -> bool {
+        self.traffic.outside_load.get(&server).is_some_and(|(_, until)| self.now < until + LOAD_REPORT_MS)
+    }
+
+    fn reserved_permille(&self, server: ServerIndex) -> u64 {
+        self.servers[server].runtime.declared().cpu.0 * 1_000 / self.servers[server].capacity.cpu.0
+    }
+
+    pub(in crate::chaos::traffic) fn note_ready(&mut self, attempt: Attempt) {
+        let Some(running) = self.traffic.programs.get_mut(&attempt).filter(|running| !running.was_ready) else {
+            return;
+        };
+        running.was_ready = true;
+        let (app, started_at, start_ms) = (running.app, running.started_at, running.program.start_ms);
+        let is_undisturbed = self.is_undisturbed(started_at);
+        self.traffic.apps[app].record.has_started_once |= is_undisturbed;
+        let took = self.now - started_at;
+        let is_late = is_undisturbed && took > start_ms + start_ms / 10 + 200;
+        self.require_of_app(!is_late, 36, app, || format!("a replica became ready after {took} ms"));
+    }
+
+    pub(crate) fn check_cpu_limit(&mut self, attempt: Attempt) {
+        let Some(running) = self.traffic.programs.get(&attempt) else { return };
+        let has_port = !matches!(running.program.work, Work::Jobs { .. });
+        let is_early = has_port && !running.is_loaded && self.now < running.started_at + STARTUP_CPU_MS;
+        let holds = !is_early || !self.is_undisturbed(running.started_at);
+        self.require_of_app(holds, 37, running.app, || "its CPU was limited while it loaded".to_owned());
+    }
+}

@@ -1,0 +1,82 @@
+//! Checks of a replica that is retired or stopped.
+
+use bellows_core::effect::{Order, OrderAction};
+
+use crate::chaos::event::Attempt;
+use crate::chaos::simulation::Simulation;
+use crate::chaos::traffic::AppIndex;
+use crate::chaos::traffic::apps::Work;
+
+/// The leader learns of a request within this time, and an agent of an order.
+const MESSAGE_MS: u64 = 200;
+/// The leader learns of a busy mark with the next heartbeat at the latest.
+const HEARTBEAT_MS: u64 = 1_500;
+/// Reason codes of releases and drains.
+const REPLACED: [&str; 2] = ["outdated", "drained"];
+
+impl Simulation {
+    pub(crate) fn check_retirement(&mut self, order: &Order) {
+        let mut attempts = self.traffic.programs.range_mut((order.replica, 0)..=(order.replica, u32::MAX));
+        let Some((_, running)) = attempts.next() else { return };
+        match order.action {
+            OrderAction::Start { .. } => {}
+            OrderAction::Unpark => running.retired = None,
+            _ if running.retired.is_some() => {}
+            _ => {
+                running.retired = Some((self.now, order.reason.code.clone()));
+                let app = running.app;
+                self.event_log.note(self.now, "replica of an app is retired", app as u64, order.replica.counter);
+                if order.reason.code == "scale_down" {
+                    self.check_scale_down(app);
+                }
+            }
+        }
+    }
+
+    fn check_scale_down(&mut self, index: AppIndex) {
+        let app = &self.traffic.apps[index];
+        let Some(bounds) = app.bounds().filter(|_| !app.record.was_changed) else { return };
+        let (now, grace) = (self.now, bounds.idle_grace.0);
+        let left = self.traffic.programs_of(index).filter(|(_, running)| running.retired.is_none()).count();
+        let is_known = |at: &&u64| **at + MESSAGE_MS <= now && self.is_undisturbed(**at);
+        let used = app.record.arrivals.iter().rfind(is_known).copied().filter(|at| left == 0 && now < at + grace);
+        // A replica that has waited for room is younger than the demand for it.
+        let is_early = now + HEARTBEAT_MS < app.record.last_start + grace && !self.is_cluster_small();
+        let age = now - app.record.last_start;
+        let overloaded = app.record.overloaded_since.filter(|since| since + 2 * HEARTBEAT_MS <= now);
+        self.require_of_app(used.is_none(), 38, index, || format!("it goes to zero, and had a request at {used:?}"));
+        self.require_of_app(!is_early, 39, index, || format!("it shrinks {age} ms after it has grown"));
+        self.require_of_app(overloaded.is_none(), 40, index, || format!("it shrinks, overloaded since {overloaded:?}"));
+    }
+
+    fn is_cluster_small(&self) -> bool {
+        self.servers.iter().map(|server| server.capacity.cpu.0).sum::<u64>() < 30_000
+    }
+
+    pub(in crate::chaos::traffic) fn check_stop_signal(&mut self, attempt: Attempt) {
+        let Some(running) = self.traffic.programs.get(&attempt).filter(|running| running.holds_mark()) else { return };
+        let is_known = running.job_since.is_some_and(|since| since + HEARTBEAT_MS <= self.now);
+        let by_autoscaler = running.retired.as_ref().is_some_and(|(_, code)| code == "scale_down" || code == "room");
+        let holds = !is_known || !by_autoscaler;
+        self.require_of_app(holds, 41, running.app, || format!("{} is stopped with its busy mark", attempt.0));
+    }
+
+    pub(in crate::chaos::traffic) fn check_new_job(&mut self, attempt: Attempt) {
+        let Some(running) = self.traffic.programs.get(&attempt) else { return };
+        let Some((since, code)) = running.retired.clone() else { return };
+        let is_late = REPLACED.contains(&code.as_str()) && since + MESSAGE_MS <= self.now && self.is_undisturbed(since);
+        self.require_of_app(!is_late, 42, running.app, || format!("{} takes a job, retired at {since}", attempt.0));
+    }
+
+    pub(in crate::chaos::traffic) fn check_killed(&mut self, attempt: Attempt) {
+        let Some(running) = self.traffic.programs.get(&attempt).filter(|running| running.job_since.is_some()) else {
+            return;
+        };
+        let Some((since, code)) = running.retired.clone() else { return };
+        let spec = &self.traffic.apps[running.app].spec;
+        let is_worker = matches!(running.program.work, Work::Jobs { .. });
+        let is_early = self.now < since + spec.drain_deadline.0 + spec.stop_grace.0;
+        let holds = !(is_worker && is_early && REPLACED.contains(&code.as_str()));
+        self.require_of_app(holds, 42, running.app, || format!("{} is killed in a job, retired at {since}", attempt.0));
+    }
+}

@@ -1,0 +1,146 @@
+//! The workload with requests: clients, ingresses, programs and the whole scaling loop.
+//!
+//! ```text
+//!  clients --> [ingress: AppBalancer] --> [program: starts, works, calls, holds its busy mark]
+//!                 | demand      ^ routes          | CPU, health checks
+//!                 v             |                 v
+//!             [AgentCore] <--orders, allowances-- [leader] <-- operator: releases, drains, failures
+//! ```
+//!
+//! `apps` draws the apps of a seed, and `operator` what happens to the cluster. `checks` judges by what clients and programs see.
+//! `replay` runs one app on given arrivals instead.
+
+mod apps;
+mod checks;
+mod clients;
+mod ingress;
+mod operator;
+mod programs;
+mod replay;
+mod requests;
+
+pub(crate) use apps::{MAX_SERVERS, draw_capacities};
+pub(crate) use ingress::SimulatedIngress;
+pub use replay::{ReplayOutcome, ReplayedApp, replay};
+
+use std::collections::BTreeMap;
+
+use bellows_types::AppId;
+
+use super::event::{Attempt, ServerIndex, SimulationEvent};
+use super::simulation::Simulation;
+use crate::random::RandomStream;
+use apps::SimulatedApp;
+use programs::RunningProgram;
+use requests::{OpenRequest, RequestNumber};
+
+/// Index in `TrafficWorkload::apps`.
+type AppIndex = usize;
+
+#[derive(Clone, Debug)]
+pub(crate) enum TrafficEvent {
+    /// Applies the apps once all servers have joined.
+    Begin,
+    /// An app's clients become active or quiet.
+    ChangePhase {
+        app: AppIndex,
+    },
+    Arrival {
+        app: AppIndex,
+        phase: u64,
+    },
+    ReplayedArrival,
+    ReportDemand {
+        server: ServerIndex,
+    },
+    ExpireHeld {
+        server: ServerIndex,
+        app: AppId,
+    },
+    Loaded {
+        attempt: Attempt,
+    },
+    WorkDone {
+        request: RequestNumber,
+    },
+    NextJob {
+        attempt: Attempt,
+    },
+    JobDone {
+        attempt: Attempt,
+    },
+    OperatorAction,
+    Uncordon {
+        server: ServerIndex,
+    },
+    Observe,
+}
+
+pub(crate) struct TrafficWorkload {
+    random: RandomStream,
+    apps: Vec<SimulatedApp>,
+    programs: BTreeMap<Attempt, RunningProgram>,
+    requests: BTreeMap<RequestNumber, OpenRequest>,
+    last_request: RequestNumber,
+    /// Until then a failure explains what clients see.
+    disturbed_until: u64,
+    /// Until then the database of some apps does not answer.
+    database_stalled_until: u64,
+    /// From when to when another program uses all CPU of a server.
+    outside_load: BTreeMap<ServerIndex, (u64, u64)>,
+    drained: Option<ServerIndex>,
+    replay: Option<replay::ReplayProgress>,
+}
+
+impl TrafficWorkload {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self {
+            random: RandomStream::new(seed, "traffic"),
+            apps: Vec::new(),
+            programs: BTreeMap::new(),
+            requests: BTreeMap::new(),
+            last_request: 0,
+            disturbed_until: 0,
+            database_stalled_until: 0,
+            outside_load: BTreeMap::new(),
+            drained: None,
+            replay: None,
+        }
+    }
+
+    pub(crate) fn is_replay(&self) -> bool {
+        self.replay.is_some()
+    }
+
+    fn programs_of(&self, app: AppIndex) -> impl Iterator<Item = (&Attempt, &RunningProgram)> {
+        self.programs.iter().filter(move |(_, program)| program.app == app)
+    }
+}
+
+impl Simulation {
+    pub(crate) fn handle_traffic_event(&mut self, event: TrafficEvent) {
+        match event {
+            TrafficEvent::Begin => self.begin_traffic(),
+            TrafficEvent::ChangePhase { app } => self.change_phase(app),
+            TrafficEvent::Arrival { app, phase } => self.next_arrival(app, phase),
+            TrafficEvent::ReplayedArrival => self.next_replayed_arrival(),
+            TrafficEvent::ReportDemand { server } => self.report_demand(server),
+            TrafficEvent::ExpireHeld { server, app } => self.expire_held(server, app),
+            TrafficEvent::Loaded { attempt } => self.program_loaded(attempt),
+            TrafficEvent::WorkDone { request } => self.work_done(request),
+            TrafficEvent::NextJob { attempt } => self.take_job(attempt),
+            TrafficEvent::JobDone { attempt } => self.job_done(attempt),
+            TrafficEvent::OperatorAction => self.disturb_traffic(),
+            TrafficEvent::Uncordon { server } => self.end_drain(server),
+            TrafficEvent::Observe => self.observe_apps(),
+        }
+    }
+
+    fn traffic_at(&mut self, at: u64, event: TrafficEvent) {
+        self.at(at, SimulationEvent::Traffic(event));
+    }
+
+    fn app_id(&self, app: AppIndex) -> Option<AppId> {
+        self.clients.declared[app].as_ref().map(|declared| declared.app)
+    }
+}

@@ -1,0 +1,267 @@
+//! The processes of apps: they load, work on requests and jobs, use CPU and answer health checks.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use bellows_agent_core as agent;
+use bellows_agent_core::traffic::RequestOutcome;
+
+use super::apps::{Program, Work};
+use super::requests::{RequestNumber, Requester};
+use super::{AppIndex, TrafficEvent};
+use crate::chaos::event::{Attempt, RuntimeEvent, ServerIndex};
+use crate::chaos::simulation::Simulation;
+
+/// Time between two jobs of a worker while its queue has some.
+const NEXT_JOB_MS: u64 = 20;
+/// A worker looks into an empty queue this often.
+const POLL_MS: u64 = 500;
+const IDLE_CPU_MILLI: u64 = 2;
+/// Timeout of the apps' health checks.
+const CHECK_TIMEOUT_MS: u64 = 1_000;
+
+#[derive(Clone, Debug)]
+pub(super) struct RunningProgram {
+    pub(super) app: AppIndex,
+    pub(super) server: ServerIndex,
+    pub(super) program: Program,
+    pub(super) started_at: u64,
+    pub(super) listens_at: u64,
+    pub(super) is_loaded: bool,
+    pub(super) was_ready: bool,
+    /// Requests that it works on, and open connections.
+    pub(super) working: BTreeSet<RequestNumber>,
+    pub(super) waiting: VecDeque<RequestNumber>,
+    /// Start of the job that it works on.
+    pub(super) job_since: Option<u64>,
+    /// When it last had something to do.
+    pub(super) busy_at: u64,
+    /// When the leader began to retire it, and the code of the reason.
+    pub(super) retired: Option<(u64, String)>,
+    pub(super) has_stop_signal: bool,
+    cpu_milli: u64,
+    cpu_us: u64,
+    cpu_counted_at: u64,
+}
+
+impl RunningProgram {
+    pub(super) fn holds_mark(&self) -> bool {
+        self.job_since.is_some() && self.program.work != Work::Jobs { holds_mark: false }
+    }
+
+    pub(super) fn requests(&self) -> usize {
+        self.working.len() + self.waiting.len()
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        !self.is_loaded || self.requests() > 0 || self.job_since.is_some()
+    }
+
+    fn current_cpu(&self) -> u64 {
+        let working = match self.program.work {
+            _ if !self.is_loaded => self.cpu_milli,
+            Work::Jobs { .. } if self.job_since.is_some() => self.cpu_milli,
+            Work::Requests => self.cpu_milli * self.working.len() as u64 / u64::from(self.program.threads),
+            _ => 0,
+        };
+        working.max(IDLE_CPU_MILLI)
+    }
+
+    /// Must be called before each change of what the program does.
+    fn advance(&mut self, now: u64) -> &mut Self {
+        self.cpu_us += self.current_cpu() * (now - self.cpu_counted_at);
+        self.cpu_counted_at = now;
+        if self.is_busy() {
+            self.busy_at = now;
+        }
+        self
+    }
+}
+
+impl Simulation {
+    fn program_mut(&mut self, attempt: Attempt) -> Option<&mut RunningProgram> {
+        self.traffic.programs.get_mut(&attempt).map(|running| running.advance(self.now))
+    }
+
+    pub(crate) fn start_program(&mut self, server: ServerIndex, attempt: Attempt, spec: agent::SpecDigest) {
+        let name = self.specs.get(&spec).map(|spec| &spec.name);
+        let Some(app) = self.traffic.apps.iter().position(|app| Some(&app.spec.name) == name) else { return };
+        let (now, program) = (self.now, self.traffic.apps[app].program);
+        let running = RunningProgram {
+            app,
+            server,
+            program,
+            started_at: now,
+            listens_at: if program.listens_first { now } else { now + program.start_ms },
+            is_loaded: false,
+            was_ready: false,
+            working: BTreeSet::new(),
+            waiting: VecDeque::new(),
+            job_since: None,
+            busy_at: now,
+            retired: None,
+            has_stop_signal: false,
+            cpu_milli: self.traffic.apps[app].spec.resources.cpu.0,
+            cpu_us: 0,
+            cpu_counted_at: now,
+        };
+        self.traffic.programs.insert(attempt, running);
+        self.traffic_at(now + program.start_ms, TrafficEvent::Loaded { attempt });
+        self.note_replica_count();
+        self.check_started(attempt);
+    }
+
+    pub(crate) fn time_until_listening(&self, attempt: Attempt) -> Option<u64> {
+        self.traffic.programs.get(&attempt).map(|running| running.listens_at.saturating_sub(self.now))
+    }
+
+    pub(super) fn program_loaded(&mut self, attempt: Attempt) {
+        let Some(running) = self.program_mut(attempt) else { return };
+        running.is_loaded = true;
+        match running.program.work {
+            Work::Jobs { .. } => self.take_job(attempt),
+            _ => self.take_waiting_requests(attempt),
+        }
+    }
+
+    pub(super) fn enter_program(&mut self, number: RequestNumber, (server, attempt): (ServerIndex, Attempt)) {
+        if let Some(request) = self.traffic.requests.get_mut(&number) {
+            request.reached = Some((server, attempt));
+        }
+        if let Some(running) = self.program_mut(attempt) {
+            running.waiting.push_back(number);
+        }
+        self.take_waiting_requests(attempt);
+    }
+
+    pub(super) fn leave_program(&mut self, attempt: Attempt, number: RequestNumber) {
+        let Some(running) = self.program_mut(attempt) else { return };
+        if !running.working.remove(&number) {
+            running.waiting.retain(|other| *other != number);
+        }
+        self.take_waiting_requests(attempt);
+    }
+
+    fn take_waiting_requests(&mut self, attempt: Attempt) {
+        while let Some(running) = self.program_mut(attempt).filter(|running| running.is_loaded) {
+            let (work, server) = (running.program.work, running.server);
+            let has_thread = work == Work::Connections || running.working.len() < running.program.threads as usize;
+            let Some(number) = has_thread.then(|| running.waiting.pop_front()).flatten() else { return };
+            running.working.insert(number);
+            match work {
+                Work::Calls(callee) if self.send_to_ingress(callee, server, Requester::Caller(number)) => {}
+                _ => self.schedule_work(number),
+            }
+        }
+    }
+
+    fn draw_length(&mut self, program: Program) -> u64 {
+        self.traffic.random.between(program.work_ms - program.variation_ms, program.work_ms + program.variation_ms)
+    }
+
+    pub(super) fn schedule_work(&mut self, request: RequestNumber) {
+        let Some(app) = self.traffic.requests.get(&request).map(|open| open.app) else { return };
+        let length = self.draw_length(self.traffic.apps[app].program);
+        self.traffic_at(self.now + length, TrafficEvent::WorkDone { request });
+    }
+
+    pub(super) fn work_done(&mut self, request: RequestNumber) {
+        let Some(open) = self.traffic.requests.get(&request) else { return };
+        let Some((_, attempt)) = open.reached else { return };
+        match self.traffic.apps[open.app].program.work {
+            Work::Queries if self.now < self.traffic.database_stalled_until => {
+                return self.traffic_at(self.traffic.database_stalled_until, TrafficEvent::WorkDone { request });
+            }
+            Work::BackgroundJobs(length) => self.begin_job(attempt, length),
+            _ => {}
+        }
+        self.counts.count("requests answered");
+        self.end_request(request, RequestOutcome::Answered);
+    }
+
+    pub(super) fn take_job(&mut self, attempt: Attempt) {
+        let Some(running) = self.traffic.programs.get(&attempt).filter(|running| !running.has_stop_signal) else {
+            return;
+        };
+        if !self.traffic.apps[running.app].is_active() {
+            return self.traffic_at(self.now + POLL_MS, TrafficEvent::NextJob { attempt });
+        }
+        let length = self.draw_length(running.program);
+        self.check_new_job(attempt);
+        self.begin_job(attempt, length);
+    }
+
+    fn begin_job(&mut self, attempt: Attempt, length: u64) {
+        let now = self.now;
+        let Some(running) = self.program_mut(attempt).filter(|running| running.job_since.is_none()) else { return };
+        running.job_since = Some(now);
+        self.counts.count("jobs begun");
+        self.traffic_at(now + length, TrafficEvent::JobDone { attempt });
+    }
+
+    pub(super) fn job_done(&mut self, attempt: Attempt) {
+        let Some(running) = self.program_mut(attempt) else { return };
+        running.job_since = None;
+        let server = running.server;
+        if running.has_stop_signal {
+            self.end_process(server, attempt, agent::ExitStatus::Code(0));
+        } else if matches!(running.program.work, Work::Jobs { .. }) {
+            self.traffic_at(self.now + NEXT_JOB_MS, TrafficEvent::NextJob { attempt });
+        }
+    }
+
+    /// Returns whether the program finishes a job before it exits.
+    pub(crate) fn signal_program(&mut self, attempt: Attempt) -> bool {
+        self.check_stop_signal(attempt);
+        let Some(running) = self.program_mut(attempt) else { return false };
+        running.has_stop_signal = true;
+        running.job_since.is_some()
+    }
+
+    pub(crate) fn end_program(&mut self, attempt: Attempt, exit: agent::ExitStatus) {
+        if exit == agent::ExitStatus::Signal(9) {
+            self.check_killed(attempt);
+        }
+        let Some(running) = self.traffic.programs.remove(&attempt) else { return };
+        self.note_replica_count();
+        for number in running.working.into_iter().chain(running.waiting) {
+            self.counts.count("requests cut off");
+            self.end_request(number, RequestOutcome::Failed);
+        }
+    }
+
+    pub(crate) fn end_programs_on(&mut self, server: ServerIndex) {
+        self.traffic.programs.retain(|_, running| running.server != server);
+    }
+
+    /// The check waits behind the requests in the program.
+    pub(crate) fn run_check(&mut self, server: ServerIndex, attempt: Attempt, probe: agent::Probe) {
+        let Some(running) = self.traffic.programs.get(&attempt) else { return };
+        let wait = match running.is_loaded {
+            true => running.waiting.len() as u64 * running.program.work_ms / u64::from(running.program.threads),
+            false => (running.started_at + running.program.start_ms).saturating_sub(self.now),
+        };
+        let (delay, outcome) = match running.listens_at <= self.now {
+            false => (1, agent::CheckOutcome::Failed("connection refused".to_owned())),
+            true if wait < CHECK_TIMEOUT_MS => (1 + wait, agent::CheckOutcome::Passed),
+            true => (CHECK_TIMEOUT_MS, agent::CheckOutcome::Failed("no answer".to_owned())),
+        };
+        self.schedule_runtime_event(server, delay, RuntimeEvent::Checked { attempt, probe, outcome });
+    }
+
+    /// Adds what the program does to the counters of its process.
+    pub(crate) fn read_program(&mut self, attempt: Attempt, counters: &mut agent::input::UsageCounters) {
+        if let Some(running) = self.program_mut(attempt) {
+            counters.cpu_us = running.cpu_us;
+            counters.busy_mark = running.holds_mark();
+        }
+    }
+
+    /// Returns the CPU that programs inside and outside the cluster use on a server.
+    pub(crate) fn cpu_of_programs(&self, server: ServerIndex) -> agent::CpuMilli {
+        if self.traffic.outside_load.get(&server).is_some_and(|(_, until)| self.now < *until) {
+            return self.servers[server].capacity.cpu;
+        }
+        let here = self.traffic.programs.values().filter(|running| running.server == server);
+        agent::CpuMilli(here.map(RunningProgram::current_cpu).sum())
+    }
+}

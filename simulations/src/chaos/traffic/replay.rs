@@ -1,0 +1,139 @@
+//! Runs one app on given arrivals, in a cluster that has room and no faults.
+
+use bellows_agent_core::traffic::RequestOutcome;
+use bellows_core::view::settled::Settled;
+use bellows_types::app::AppSpec;
+use bellows_types::units::{Bytes, CpuMilli, Millis, Resources};
+
+use super::TrafficEvent;
+use super::apps::{ClientLoad, Program, SimulatedApp, Work};
+use super::requests::Requester;
+use crate::chaos::simulation::Simulation;
+use crate::chaos::{ChaosOptions, SimulatedWorkload};
+
+/// Large enough for any app, and small enough that sums do not overflow.
+const CAPACITY: Resources = Resources { cpu: CpuMilli(1 << 40), memory: Bytes(1 << 60) };
+/// The first replicas must be ready this long after their start time has passed.
+const SETTLE_MS: u64 = 600_000;
+
+#[derive(Clone, Debug)]
+pub struct ReplayedApp {
+    pub spec: AppSpec,
+    pub start_time: Millis,
+    pub service_time: Millis,
+    /// Requests that one replica works on at once; further ones wait inside it.
+    pub threads: u32,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplayOutcome {
+    /// For each arrival, the time until its answer. `None` if it was refused or failed.
+    pub latencies: Vec<Option<Millis>>,
+    /// Milliseconds since the trace's start, and the replicas alive from then on. The first entry is at 0.
+    pub replicas: Vec<(u64, u32)>,
+}
+
+pub(super) struct ReplayProgress {
+    arrivals: Vec<u64>,
+    until: u64,
+    next: usize,
+    /// The simulation's time at the trace's start.
+    began_at: Option<u64>,
+    outcome: ReplayOutcome,
+}
+
+/// Replays `arrivals`, which are ascending milliseconds. Runs until `until`, and until every request has ended.
+///
+/// # Errors
+/// The controller has refused the app, or its first replicas did not become ready.
+pub fn replay(app: &ReplayedApp, arrivals: &[u64], until: u64) -> Result<ReplayOutcome, String> {
+    let options = ChaosOptions { workload: SimulatedWorkload::Traffic, ..ChaosOptions::default() };
+    let mut simulation = Simulation::with_servers(0, &options, &[CAPACITY]);
+    let program = Program {
+        start_ms: app.start_time.0,
+        listens_first: false,
+        threads: app.threads.max(1),
+        work: Work::Requests,
+        work_ms: app.service_time.0,
+        variation_ms: 0,
+    };
+    simulation.traffic.apps = vec![SimulatedApp::new(runnable(&app.spec), program, ClientLoad::default())];
+    let outcome = ReplayOutcome { latencies: vec![None; arrivals.len()], replicas: Vec::new() };
+    simulation.traffic.replay =
+        Some(ReplayProgress { arrivals: arrivals.to_vec(), until, next: 0, began_at: None, outcome });
+    simulation.schedule_first_events();
+    simulation.run_events();
+    match simulation.invariants.broken {
+        Some(violation) => Err(violation.text),
+        None => Ok(simulation.traffic.replay.map(|progress| progress.outcome).unwrap_or_default()),
+    }
+}
+
+/// Leaves out what needs real images, disks or particular nodes.
+fn runnable(spec: &AppSpec) -> AppSpec {
+    AppSpec {
+        image_digest: format!("sha256:{:064x}", 0),
+        constraints: Vec::new(),
+        spread: None,
+        max_per_node: None,
+        mounts: Default::default(),
+        security: Default::default(),
+        egress_to: Vec::new(),
+        ..spec.clone()
+    }
+}
+
+impl Simulation {
+    pub(super) fn next_replayed_arrival(&mut self) {
+        let Some(began_at) = self.traffic.replay.as_ref().and_then(|progress| progress.began_at) else {
+            return self.begin_replay_when_settled();
+        };
+        let Some(progress) = &mut self.traffic.replay else { return };
+        let next = match progress.arrivals.get(progress.next).map(|at| began_at + at) {
+            Some(at) if at > self.now => at,
+            Some(_) => {
+                let requester = Requester::Replay(progress.next);
+                progress.next += 1;
+                self.send_to_ingress(0, 0, requester);
+                self.now
+            }
+            None => {
+                self.done = self.now >= began_at + progress.until && self.traffic.requests.is_empty();
+                self.now + 100
+            }
+        };
+        self.traffic_at(next, TrafficEvent::ReplayedArrival);
+    }
+
+    fn begin_replay_when_settled(&mut self) {
+        let declared = self.leader().zip(self.clients.declared[0].as_ref());
+        let settled =
+            declared.map(|(leader, app)| self.controllers[leader].core.view().settled(app.app, app.generation));
+        if settled == Some(Settled::Yes) {
+            if let Some(progress) = &mut self.traffic.replay {
+                progress.began_at = Some(self.now);
+            }
+            self.note_replica_count();
+            return self.traffic_at(self.now, TrafficEvent::ReplayedArrival);
+        }
+        if self.now > self.traffic.apps[0].program.start_ms + SETTLE_MS {
+            let why = if let Some(Settled::NotYet(why)) = settled { why } else { "no answer".to_owned() };
+            self.invariants.violate(17, format!("the app did not become ready in the simulation: {why}"));
+        }
+        self.traffic_at(self.now + 100, TrafficEvent::ReplayedArrival);
+    }
+
+    pub(super) fn note_replayed(&mut self, index: usize, arrived: u64, outcome: RequestOutcome) {
+        if let Some(progress) = self.traffic.replay.as_mut().filter(|_| outcome == RequestOutcome::Answered) {
+            progress.outcome.latencies[index] = Some(Millis(self.now - arrived));
+        }
+    }
+
+    pub(super) fn note_replica_count(&mut self) {
+        let count = u32::try_from(self.traffic.programs.len()).unwrap_or(u32::MAX);
+        let Some(ReplayProgress { began_at: Some(began_at), outcome, .. }) = &mut self.traffic.replay else { return };
+        let at = self.now - *began_at;
+        outcome.replicas.pop_if(|(last, _)| *last == at);
+        outcome.replicas.push((at, count));
+    }
+}

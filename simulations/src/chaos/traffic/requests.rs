@@ -1,0 +1,161 @@
+//! The way of one request: through an ingress, perhaps a second one, into a replica, and back.
+
+use bellows_agent_core as agent;
+use bellows_agent_core::traffic::balancer::TrackedRequest;
+use bellows_agent_core::traffic::{Admission, DeclineReason, Dequeued, RequestDecision, RequestOutcome};
+use bellows_types::AppId;
+
+use super::AppIndex;
+use super::ingress::SimulatedIngress;
+use crate::chaos::event::{Attempt, ServerIndex};
+use crate::chaos::simulation::Simulation;
+
+pub(super) type RequestNumber = u64;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Requester {
+    Client,
+    /// A replica that works on this other request.
+    Caller(RequestNumber),
+    /// The arrival with this index.
+    Replay(usize),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct OpenRequest {
+    pub(super) app: AppIndex,
+    id: AppId,
+    pub(super) requester: Requester,
+    pub(super) arrived: u64,
+    pub(super) was_held: bool,
+    /// The server whose ingress accepted it.
+    origin: ServerIndex,
+    tracked: TrackedRequest,
+    /// The server and the process that it has reached.
+    pub(super) reached: Option<(ServerIndex, Attempt)>,
+}
+
+impl Simulation {
+    /// Returns false if the server does not accept connections.
+    pub(super) fn send_to_ingress(&mut self, app: AppIndex, origin: ServerIndex, requester: Requester) -> bool {
+        let Some(id) = self.app_id(app).filter(|_| self.servers[origin].agent.is_some()) else { return false };
+        self.counts.count("requests sent to apps");
+        self.note_arrival(app);
+        let (tracked, decision) = self.with_balancer(origin, id, |balancer, now| balancer.arrive(now, agent::Bytes(0)));
+        self.traffic.last_request += 1;
+        let number = self.traffic.last_request;
+        let request =
+            OpenRequest { app, id, requester, arrived: self.now, was_held: false, origin, tracked, reached: None };
+        self.traffic.requests.insert(number, request);
+        self.carry_out(number, decision);
+        true
+    }
+
+    pub(super) fn deliver_dequeued(&mut self, server: ServerIndex, app: AppId, dequeued: Vec<Dequeued>) {
+        for Dequeued { ticket, decision } in dequeued {
+            if let Some(number) = self.servers[server].ingress.held.remove(&(app, ticket)) {
+                self.carry_out(number, decision);
+            }
+        }
+    }
+
+    fn carry_out(&mut self, number: RequestNumber, decision: RequestDecision) {
+        let Some(request) = self.traffic.requests.get_mut(&number) else { return };
+        let origin = request.origin;
+        match decision {
+            RequestDecision::Hold => {
+                request.was_held = true;
+                self.servers[origin].ingress.held.insert((request.id, request.tracked.ticket), number);
+                self.counts.count("requests held");
+                self.report_demand_at(origin, self.now);
+            }
+            RequestDecision::Reject(reason) => {
+                let (app, arrived) = (request.app, request.arrived);
+                self.counts.count("requests refused");
+                self.check_refused(app, arrived, &reason);
+                self.end_request(number, RequestOutcome::Failed);
+            }
+            RequestDecision::Forward(replica) => {
+                let app = request.id;
+                match self.connect_to_replica(origin, app, replica) {
+                    Ok(reached) => self.enter_program(number, reached),
+                    Err(reason) => self.request_declined(number, replica, reason),
+                }
+            }
+        }
+    }
+
+    fn connect_to_replica(
+        &mut self,
+        origin: ServerIndex,
+        app: AppId,
+        replica: agent::ReplicaId,
+    ) -> Result<(ServerIndex, Attempt), DeclineReason> {
+        let running = self.traffic.programs.range((replica, 0)..=(replica, u32::MAX)).next();
+        let listening = running.filter(|(_, program)| program.listens_at <= self.now);
+        let (attempt, owner) =
+            listening.map(|(key, program)| (*key, program.server)).ok_or(DeclineReason::Unreachable)?;
+        if owner == origin {
+            return Ok((owner, attempt));
+        }
+        if self.servers[owner].agent.is_none() {
+            return Err(DeclineReason::Unreachable);
+        }
+        if let Admission::Declined(reason) =
+            self.with_balancer(owner, app, |balancer, now| balancer.admit(now, replica))
+        {
+            self.servers[owner].ingress.waiting_for_room.entry(replica).or_default().insert(origin);
+            return Err(reason);
+        }
+        let total = self.servers[owner].ingress.in_flight(app, replica);
+        self.with_balancer(origin, app, |balancer, now| balancer.set_total(now, replica, total));
+        Ok((owner, attempt))
+    }
+
+    fn request_declined(&mut self, number: RequestNumber, replica: agent::ReplicaId, reason: DeclineReason) {
+        let Some(mut request) = self.traffic.requests.remove(&number) else { return };
+        let (origin, app) = (request.origin, request.id);
+        let (decision, mut dequeued) = self
+            .with_balancer(origin, app, |balancer, now| balancer.declined(now, &mut request.tracked, replica, reason));
+        // The balancer may hold the request and forward it in the same call.
+        let own = dequeued.iter().position(|other| other.ticket == request.tracked.ticket);
+        let decision = own.map_or(decision, |at| dequeued.remove(at).decision);
+        self.traffic.requests.insert(number, request);
+        self.counts.count("requests declined by a replica");
+        self.carry_out(number, decision);
+        self.deliver_dequeued(origin, app, dequeued);
+    }
+
+    pub(super) fn end_request(&mut self, number: RequestNumber, outcome: RequestOutcome) {
+        let Some(request) = self.traffic.requests.remove(&number) else { return };
+        let OpenRequest { id: app, origin, .. } = request;
+        if let Some((owner, attempt)) = request.reached {
+            let replica = attempt.0;
+            self.leave_program(attempt, number);
+            if owner != origin && self.servers[owner].agent.is_some() {
+                self.update_balancer(owner, app, |balancer, now| balancer.admitted_done(now, replica, outcome));
+            }
+            if self.servers[origin].agent.is_some() {
+                self.update_balancer(origin, app, |balancer, now| balancer.done(now, replica, outcome));
+            }
+            self.announce_room(owner, app, replica);
+        }
+        match request.requester {
+            Requester::Client => {}
+            Requester::Caller(caller) => self.schedule_work(caller),
+            Requester::Replay(index) => self.note_replayed(index, request.arrived, outcome),
+        }
+    }
+
+    /// Fails the requests that pass through a server whose agent has ended.
+    pub(crate) fn lose_ingress(&mut self, server: ServerIndex) {
+        self.servers[server].ingress = SimulatedIngress::default();
+        let passes = |request: &OpenRequest| {
+            request.origin == server || request.reached.is_some_and(|(owner, _)| owner == server)
+        };
+        let lost = self.traffic.requests.iter().filter(|(_, request)| passes(request)).map(|(number, _)| *number);
+        for number in lost.collect::<Vec<_>>() {
+            self.end_request(number, RequestOutcome::Failed);
+        }
+    }
+}
