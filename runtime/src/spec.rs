@@ -163,6 +163,7 @@ pub fn is_container_sysctl(name: &str) -> bool {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerLimits {
+    /// Thousandths of a CPU, or [`Self::UNLIMITED_CPU`].
     pub cpu_milli: u64,
     /// Share of the CPU under contention: 1 to 10,000, usually 100. 0 derives it from `cpu_milli`, one CPU being 100.
     pub cpu_weight: u64,
@@ -196,11 +197,16 @@ impl Default for ContainerLimits {
 }
 
 impl ContainerLimits {
+    /// Stands for "no CPU limit" in `cpu_milli`. It needs a `cpu_weight`.
+    pub const UNLIMITED_CPU: u64 = u64::MAX;
+
     /// Rejects limits with which a container cannot start. `id` is the container that they are for.
     pub fn check(&self, id: &ContainerId) -> Result<(), SpecError> {
         let least = [
             // The kernel's smallest quota is 1 ms in a period of 100 ms.
             ("cpu_milli", self.cpu_milli, 10),
+            // Without a limit there is nothing to derive the weight from.
+            ("cpu_weight", self.cpu_weight, u64::from(self.cpu_milli == Self::UNLIMITED_CPU)),
             // With less memory the set-up itself is killed.
             ("memory_bytes", self.memory_bytes, 1 << 20),
             // The init and the program.

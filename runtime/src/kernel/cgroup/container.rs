@@ -11,8 +11,7 @@ use crate::spec::{ContainerLimits, IoLimits};
 /// A container is set up with at least one CPU. At 10m, the kernel would let the set-up run for 1 ms in every 100 ms.
 const START_CPU_MILLI: u64 = 1000;
 
-/// Stands for "no CPU limit" in [`ContainerLimits::cpu_milli`].
-const UNLIMITED: u64 = u64::MAX;
+const UNLIMITED: u64 = ContainerLimits::UNLIMITED_CPU;
 
 #[derive(Debug)]
 pub struct ContainerCgroup {
@@ -135,7 +134,9 @@ impl ContainerCgroup {
             return self
                 .set_limits(&ContainerLimits { cpu_milli: limits.cpu_milli.max(START_CPU_MILLI), ..limits.clone() });
         };
-        let wanted = ContainerLimits { cpu_milli: UNLIMITED, ..limits.clone() };
+        // The weight is not written here, so the earlier one stays on record.
+        let cpu_weight = others.map_or(0, |others| others.cpu_weight);
+        let wanted = ContainerLimits { cpu_milli: UNLIMITED, cpu_weight, ..limits.clone() };
         if others != Some(&wanted) {
             *applied = AppliedLimits::Unknown;
             each!(&self.version, group => group.set_memory_and_pids(limits))?;
@@ -278,5 +279,6 @@ impl ContainerCgroup {
 }
 
 fn differ_in_cpu_only(before: &ContainerLimits, limits: &ContainerLimits) -> bool {
-    before.cpu_milli != limits.cpu_milli && ContainerLimits { cpu_milli: limits.cpu_milli, ..before.clone() } == *limits
+    before != limits
+        && ContainerLimits { cpu_milli: limits.cpu_milli, cpu_weight: limits.cpu_weight, ..before.clone() } == *limits
 }

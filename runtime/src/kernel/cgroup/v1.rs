@@ -165,7 +165,7 @@ fn allow_devices(dir: &Path) -> Result<(), CgroupError> {
 /// 1024 shares correspond to one CPU or to the default weight of 100. The kernel's minimum is 2.
 fn shares(limits: &ContainerLimits) -> u64 {
     match limits.cpu_weight {
-        0 => (limits.cpu_milli * 1024 / 1000).max(2),
+        0 => (limits.cpu_milli.saturating_mul(1024) / 1000).max(2),
         weight => (weight * 1024 / 100).max(2),
     }
 }
@@ -280,17 +280,23 @@ impl ContainerCgroupV1 {
     }
 
     pub fn set_cpu(&self, limits: &ContainerLimits) -> Result<(), CgroupError> {
-        let quota = limits.cpu_milli * PERIOD_US / 1000;
+        match limits.cpu_milli {
+            ContainerLimits::UNLIMITED_CPU => self.cpu_quota.set("-1")?,
+            cpu_milli => self.set_quota(cpu_milli * PERIOD_US / 1000)?,
+        }
+        self.cpu_shares.set(&shares(limits).to_string())
+    }
+
+    fn set_quota(&self, quota: u64) -> Result<(), CgroupError> {
         match self.cpu_quota.set(&quota.to_string()) {
             // The node has less. Without a quota of its own, the container can use all that the node has.
             Err(CgroupError::Write { source, .. })
                 if source.raw_os_error() == Some(libc::EINVAL) && quota >= MIN_QUOTA_US =>
             {
-                self.cpu_quota.set("-1")?;
+                self.cpu_quota.set("-1")
             }
-            other => other?,
+            other => other,
         }
-        self.cpu_shares.set(&shares(limits).to_string())
     }
 
     pub fn set_io(&self, limits: IoLimits, disk: &BlockDevice) -> Result<(), CgroupError> {

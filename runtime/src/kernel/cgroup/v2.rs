@@ -91,7 +91,10 @@ impl NodeCgroupV2 {
 }
 
 fn quota(cpu_milli: u64) -> String {
-    format!("{} {PERIOD_US}", cpu_milli * PERIOD_US / 1000)
+    match cpu_milli {
+        ContainerLimits::UNLIMITED_CPU => format!("max {PERIOD_US}"),
+        _ => format!("{} {PERIOD_US}", cpu_milli * PERIOD_US / 1000),
+    }
 }
 
 /// A container's directory, with the files for launches and measurements kept open.
