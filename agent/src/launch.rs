@@ -119,9 +119,10 @@ pub(crate) fn container_limits(app: &AppSpec) -> ContainerLimits {
     let declared = app.resources.unwrap_or_default();
     let or = |value: u64, default: u64| if value == 0 { default } else { value };
     let reserved = or(declared.cpu_milli, default.cpu_milli);
+    let cpu_limit = if app.no_cpu_limit { Some(ContainerLimits::UNLIMITED_CPU) } else { app.cpu_limit_milli };
     ContainerLimits {
-        cpu_milli: app.cpu_limit_milli.unwrap_or(reserved),
-        cpu_weight: match (app.cpu_weight, app.cpu_limit_milli) {
+        cpu_milli: cpu_limit.unwrap_or(reserved),
+        cpu_weight: match (app.cpu_weight, cpu_limit) {
             (Some(weight), _) => weight.into(),
             // One CPU is the usual weight of 100.
             (None, Some(_)) => (reserved / 10).clamp(1, 10_000),
@@ -250,6 +251,8 @@ mod tests {
         let resources = Some(Resources { cpu_milli: 250, memory_bytes: 0 });
         let limits = spec(&AppSpec { resources, cpu_limit_milli: Some(2000), ..AppSpec::default() }).limits;
         assert_eq!((limits.cpu_milli, limits.cpu_weight), (2000, 25));
+        let limits = spec(&AppSpec { resources, no_cpu_limit: true, ..AppSpec::default() }).limits;
+        assert_eq!((limits.cpu_milli, limits.cpu_weight), (ContainerLimits::UNLIMITED_CPU, 25));
     }
 
     #[test]

@@ -20,7 +20,7 @@ sysctls:                  # of the replica's own network and IPC namespace: net.
   net.core.somaxconn: 1024
 
 resources:                # reserved for each replica, and its limits
-  cpu: 0.5                # CPUs: 250m, 0.5, 2; default 100m
+  cpu: 0.5                # CPUs: 250m, 0.5, 2; default 100m, without a limit
   cpu_limit: 2            # CPUs that the replica may use while others leave them idle; default: `cpu`
   memory: 128Mi           # 64Mi, 1Gi, 1G; default 64Mi
   memory_limit: 256Mi     # memory that the replica may use while the node has some left; default: `memory`, or 512Mi without `memory`

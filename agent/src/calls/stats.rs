@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bellows_agent_core::ReplicaId;
 use bellows_proto::node::call_reply::Body;
 use bellows_proto::node::{Stats, StatsCall};
-use bellows_proto::types::{Resources, Usage};
+use bellows_proto::types::{AppSpec, Resources, Usage};
 use bellows_runtime::handle;
 
 use super::exec::ExecError;
@@ -35,8 +35,14 @@ impl CallServer {
 /// Returns `None` for a replica that has exited in the meantime.
 fn usage(containers: &Arc<dyn ContainerRuntime>, id: ReplicaId, replica: &ReplicaStatus) -> Option<Usage> {
     let stats = containers.stats(&container_id(id, replica.attempt)).ok()?;
-    let limits = replica.spec.as_ref().and_then(|spec| spec.resources);
+    let limits = replica.spec.as_ref().and_then(|spec| limits(spec));
     Some(wire_usage(id, replica.attempt, stats, limits))
+}
+
+/// A CPU of zero means no limit.
+fn limits(spec: &AppSpec) -> Option<Resources> {
+    let reserved = spec.resources?;
+    Some(if spec.no_cpu_limit { Resources { cpu_milli: 0, ..reserved } } else { reserved })
 }
 
 fn wire_usage(replica: ReplicaId, attempt: u32, stats: handle::Stats, limits: Option<Resources>) -> Usage {

@@ -23,14 +23,18 @@ use super::mounts::{file_from_log, file_to_log, secrets_from_log, secrets_to_log
 use super::operations::{operation_from_log, operation_to_log};
 
 /// The newest version of the stored form. Later ones are rejected.
-const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
 
-/// Earlier releases would drop the data of feature level 3 silently, so a snapshot with any of it has a format that they reject.
+/// Earlier releases would drop the data of feature levels 3 and 4 silently, so a snapshot with any of it has a format that they reject.
+/// The defaults of level 4 do not count: an earlier release applies its own.
 fn format(model: &Model) -> u32 {
+    if model.apps.values().flat_map(App::history).any(|revision| revision.spec.needs_feature_level_4()) {
+        return FORMAT;
+    }
     let has_counted = model.ids_skipped_for > 0 || model.last_volume_generation.0 > 0 || model.last_operation.0 > 0;
     let has_adopted = !model.skipped_apps.is_empty() || model.apps.values().any(|app| app.skipped_revision.0 > 0);
     let has_replies = model.keys.iter().any(|reply| reply.change.needs_feature_level_3());
-    if has_counted || has_adopted || has_replies { FORMAT } else { 1 }
+    if has_counted || has_adopted || has_replies { 2 } else { 1 }
 }
 
 pub(crate) fn model_to_log(model: &Model) -> wire::Snapshot {

@@ -10,10 +10,12 @@ use serde_json::{Value, json};
 
 use super::block::{Block, Problems};
 use super::block_format::BlockFormat;
-use super::scalars::{duration, integer, percent};
+use super::scalars::{described_keyword, duration, integer, percent};
 use super::schema::each_required;
 use super::value_format::ValueFormat;
+use super::yaml::YamlValue;
 
+const DEFAULT_IDLE_GRACE_MS: u64 = 30_000;
 /// Targets that can start the first replica.
 const REQUEST_TARGETS: [&str; 2] = ["concurrency", "requests_per_second"];
 const USAGE_TARGETS: [&str; 2] = ["cpu", "memory"];
@@ -70,10 +72,7 @@ fn policy() -> ValueFormat<Elastic> {
         .field("max", at_least_one_replica(), |policy| &mut policy.max)
         .required_or("20", u32::MAX)
         .describe("Maximum number of replicas");
-    block
-        .field("idle_grace", duration(bounds::IDLE_GRACE_MS, "30s"), |policy| &mut policy.idle_grace_ms)
-        .default(30_000)
-        .describe("How long fewer replicas must be enough before surplus ones are stopped [default: {}]");
+    add_idle_grace(&mut block);
     block
         .field("spare", replicas(), |policy| &mut policy.spare)
         .describe("Additional ready replicas for sudden load [default: 0]");
@@ -95,6 +94,39 @@ fn policy() -> ValueFormat<Elastic> {
         .build()
         .with_schema(json!({ "anyOf": valid_targets }))
         .named("Policy", "Scales an app with its load. The target that needs the most replicas decides")
+}
+
+/// The value of `idle_grace`.
+#[derive(Clone, Copy, PartialEq)]
+enum IdleGrace {
+    FixedMs(u64),
+    Auto,
+}
+
+fn add_idle_grace(block: &mut BlockFormat<Elastic>) {
+    let fixed_ms = |grace: &IdleGrace| match grace {
+        IdleGrace::FixedMs(ms) => *ms,
+        IdleGrace::Auto => DEFAULT_IDLE_GRACE_MS,
+    };
+    let auto = described_keyword(&[(
+        "auto",
+        IdleGrace::Auto,
+        "Follows the app's start time and the gaps between its requests",
+    )]);
+    let format = duration(bounds::IDLE_GRACE_MS, "30s")
+        .convert(IdleGrace::FixedMs, fixed_ms)
+        .map_printed(|grace, time| if *grace == IdleGrace::Auto { String::new() } else { time })
+        .or_short(|value| matches!(value, YamlValue::Text(text) if text.starts_with(['a', 'A'])), auto);
+    let get = |policy: &Elastic| {
+        Some(if policy.auto_idle_grace { IdleGrace::Auto } else { IdleGrace::FixedMs(policy.idle_grace_ms) })
+    };
+    let set = move |policy: &mut Elastic, grace| {
+        policy.idle_grace_ms = fixed_ms(&grace);
+        policy.auto_idle_grace = grace == IdleGrace::Auto;
+    };
+    block.mapped_field("idle_grace", format, get, set).default(IdleGrace::FixedMs(DEFAULT_IDLE_GRACE_MS)).describe(
+        "How long fewer replicas must be enough before surplus ones are stopped; `auto` follows the app's start time and the gaps between its requests [default: {}]",
+    );
 }
 
 fn add_targets(block: &mut BlockFormat<Elastic>) {

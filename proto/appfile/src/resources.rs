@@ -1,7 +1,7 @@
 //! The block `resources`.
 
 use bellows_proto::types::{AppSpec, DiskRates, Resources};
-use bellows_types::app::bounds;
+use bellows_types::app::{ReplicaLimits, bounds};
 
 use super::block_format::BlockFormat;
 use super::scalars::{cpu, integer, size};
@@ -46,9 +46,9 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
 
 fn add_cpu_and_memory(block: &mut BlockFormat<AppSpec>) {
     block
-        .field("cpu", cpu(), |app| &mut reserved(app).cpu_milli)
-        .default(100)
-        .describe("CPUs: 250m, 0.5, 2 [default: {}]");
+        .mapped_field("cpu", cpu(), declared_cpu, |app, milli| reserved(app).cpu_milli = milli)
+        .default(ReplicaLimits::DEFAULT_CPU.0)
+        .describe("CPUs: 250m, 0.5, 2 [default: {}, without a limit]");
     block
         .field("memory", memory(), |app| &mut reserved(app).memory_bytes)
         .default(64 << 20)
@@ -56,10 +56,20 @@ fn add_cpu_and_memory(block: &mut BlockFormat<AppSpec>) {
     block.dependent_field("memory_limit", memory_limit, |app| &mut app.memory_limit_bytes).describe(
         "Memory that a replica may use while the node has some left [default: `memory`, or 512Mi without `memory`]",
     );
-    block
-        .dependent_field("cpu_limit", cpu_limit, |app| &mut app.cpu_limit_milli)
-        .describe("CPUs that a replica may use while others leave them idle [default: `cpu`]");
+    block.dependent_field("cpu_limit", cpu_limit, |app| &mut app.cpu_limit_milli).describe(
+        "CPUs that a replica may use while others leave them idle [default: `cpu`, or no limit without `cpu`]",
+    );
     block.rule(|app, block, _| app.default_memory = !block.has("memory") && !block.has("memory_limit"));
+    block.rule(|app, block, _| {
+        let has_default_values = reserved(app).cpu_milli == ReplicaLimits::DEFAULT_CPU.0 && !block.has("cpu_limit");
+        app.no_cpu_limit = has_default_values && !block.has("cpu");
+        app.cpu_is_declared = has_default_values && block.has("cpu");
+    });
+}
+
+/// A printed `cpu` would be a limit, so an app without one prints none.
+fn declared_cpu(app: &AppSpec) -> Option<u64> {
+    (!app.no_cpu_limit).then(|| app.resources.unwrap_or_default().cpu_milli)
 }
 
 fn reserved(app: &mut AppSpec) -> &mut Resources {

@@ -21,6 +21,8 @@ fn examples() -> Vec<Value> {
         bellows_runtime::ResourceLimit::names().map(|name| (name.to_owned(), json!(1))).collect();
     let rest = json!({
         "name": "db", "image": "db", "ulimits": ulimits,
+        "policy": { "max": 2, "idle_grace": "auto", "concurrency": { "target": 5 } },
+        "resources": { "cpu": "100m" }, "hold": { "requests": 5 },
         "ports": [{ "port": 5432, "protocol": "tcp", "proxy_protocol": true }],
         "egress": [{ "to": "192.0.2.0/24", "ports": [80, 443] }],
         "secrets": [{ "name": "key", "owner": "postgres", "mode": "0440" }],
@@ -139,11 +141,7 @@ fn characters_that_yaml_allows_only_as_escapes_are_escaped() {
 /// The controller converts a spec to the domain type and back before it stores the spec or sends it to an agent.
 #[test]
 fn the_domain_type_keeps_every_field() {
-    for mut spec in example_specs() {
-        // The conversion leaves out a `hold` with the default values.
-        if let Some(hold) = &mut spec.hold {
-            hold.requests += 1;
-        }
+    for spec in example_specs() {
         let domain = bellows_types::AppSpec::try_from(spec.clone()).expect("the example is valid");
         assert_eq!(AppSpec::from(&domain), normalized(spec));
     }

@@ -2,7 +2,7 @@
 
 use bellows_proto::types::policy::Reading;
 use bellows_proto::types::{AppSpec, Concurrency, Hold, app_spec};
-use bellows_types::app::bounds;
+use bellows_types::app::{HoldLimits, bounds};
 
 use super::block::{Block, Problems};
 use super::block_format::BlockFormat;
@@ -20,7 +20,10 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
     app.dependent_field("routes", |app| routes(&app.ports), |app| &mut app.routes)
         .describe("Requests that are sent to the app; every node accepts them");
     app.field("concurrency", concurrency().optional(), |app| &mut app.concurrency).describe(CONCURRENCY);
-    app.field("hold", hold().optional(), |app| &mut app.hold).describe(HOLD);
+    let printed_hold = |app: &AppSpec| app.hold.filter(|hold| *hold != default_hold());
+    app.mapped_field("hold", hold(), printed_hold, |app, hold| app.hold = Some(hold))
+        .default(default_hold())
+        .describe(HOLD);
     app.field("slow_start", duration(bounds::SLOW_START_MS, "5s"), |app| &mut app.slow_start_ms)
         .describe("Time over which a new replica's share of requests grows to its full size [default: 0s]");
     app.rule(|app, block, problems| {
@@ -98,19 +101,29 @@ fn concurrency() -> ValueFormat<Concurrency> {
     block.build().named("Concurrency", CONCURRENCY)
 }
 
+fn default_hold() -> Hold {
+    let HoldLimits { requests, bytes, time, .. } = HoldLimits::default();
+    Hold { requests, bytes: bytes.0, time_ms: time.0, covers_start: true, time_is_declared: false }
+}
+
 fn hold() -> ValueFormat<Hold> {
     let mut block = BlockFormat::<Hold>::new("fields, for example {requests: 1000, bytes: 16Mi, time: 10s}");
     block
         .field("requests", integer(bounds::HELD_REQUESTS, "1000"), |hold| &mut hold.requests)
-        .default(1_000)
+        .default(default_hold().requests)
         .describe("Maximum number of requests [default: {}]");
     block
         .field("bytes", size(bounds::HELD_BYTES, "16Mi"), |hold| &mut hold.bytes)
-        .default(16 << 20)
+        .default(default_hold().bytes)
         .describe("Maximum size of their bodies together [default: {}]");
+    let declared_time = |hold: &Hold| (!hold.covers_start).then_some(hold.time_ms);
     block
-        .field("time", duration(bounds::HOLD_TIME_MS, "10s"), |hold| &mut hold.time_ms)
-        .default(10_000)
-        .describe("Maximum time for each request [default: {}]");
+        .mapped_field("time", duration(bounds::HOLD_TIME_MS, "10s"), declared_time, |hold, ms| hold.time_ms = ms)
+        .default(default_hold().time_ms)
+        .describe("Maximum time for each request [default: enough for the app's measured start, at least {}]");
+    block.rule(|hold, block, _| {
+        hold.covers_start = !block.has("time");
+        hold.time_is_declared = block.has("time") && hold.time_ms == default_hold().time_ms;
+    });
     block.build().named("Hold", HOLD)
 }

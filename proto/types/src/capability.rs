@@ -5,8 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::app::{AppSpec, ContainerOptions, Mounts, RouteTimeouts};
+use crate::app::{AppSpec, ContainerOptions, Mounts, RouteTimeouts, Scale};
 
+pub const AUTO_IDLE_GRACE: &str = "auto-idle-grace";
 pub const CALLERS: &str = "allow";
 pub const CONTAINER_OPTIONS: &str = "container-options";
 pub const CPU_LIMIT: &str = "cpu-limit";
@@ -39,7 +40,7 @@ pub const BEFORE_NAMES: [&str; 11] = [
     ROUTE_TIMEOUTS,
 ];
 
-const SINCE_NAMES: [&str; 4] = [ATOMIC_APPLY, OPERATIONS, ORPHANS, VOLUME_GENERATIONS];
+const SINCE_NAMES: [&str; 5] = [ATOMIC_APPLY, AUTO_IDLE_GRACE, OPERATIONS, ORPHANS, VOLUME_GENERATIONS];
 
 /// Fields that change how a replica runs. The leader or the ingresses carry out the others.
 const OF_REPLICAS: [&str; 6] = [CONTAINER_OPTIONS, CPU_LIMIT, EGRESS_RULES, MEMORY_LIMIT, MOUNTS, PROXY_PROTOCOL];
@@ -59,8 +60,11 @@ pub fn of_peer(named: Vec<String>, is_second_release: bool) -> BTreeSet<String> 
 
 impl AppSpec {
     /// Returns the capabilities without which a controller would drop a part of this spec.
+    ///
+    /// `no_cpu_limit` and `covers_start` need none: they are defaults, and an earlier version applies its own.
     pub fn required_capabilities(&self) -> impl Iterator<Item = &'static str> + use<> {
         let used = [
+            (AUTO_IDLE_GRACE, matches!(&self.scale, Scale::Auto(bounds) if bounds.auto_idle_grace)),
             (CALLERS, !self.allow.is_empty()),
             (CONTAINER_OPTIONS, self.container != ContainerOptions::default()),
             (CPU_LIMIT, self.limits.cpu_limit.is_some()),
@@ -96,6 +100,8 @@ mod tests {
     #[test]
     fn agents_need_only_what_changes_a_replica() {
         let mut spec = AppSpec::default();
+        spec.limits.no_cpu_limit = true;
+        spec.traffic.hold.covers_start = true;
         assert_eq!(spec.required_capabilities().count(), 0);
         spec.labels.insert("team".to_owned(), "a".to_owned());
         spec.container.read_only = true;

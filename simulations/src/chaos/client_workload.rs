@@ -169,7 +169,16 @@ pub(crate) fn spec_of(slot: usize, revision: u32, replicas: u32) -> AppSpec {
 /// Scales by CPU: busy replicas cause more of them, idle ones are removed down to one.
 fn elastic() -> Scale {
     let policies = vec![ScalingPolicy::Cpu { target: Permille(500) }];
-    Scale::Auto(Autoscaling { min: 1, max: 10, idle_grace: Millis(5_000), spare: 0, policies, up: None, down: None })
+    Scale::Auto(Autoscaling {
+        min: 1,
+        max: 10,
+        idle_grace: Millis(5_000),
+        auto_idle_grace: false,
+        spare: 0,
+        policies,
+        up: None,
+        down: None,
+    })
 }
 
 impl Simulation {

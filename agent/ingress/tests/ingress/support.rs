@@ -265,5 +265,8 @@ pub fn free_port() -> u16 {
 }
 
 pub fn hold_policy(requests: u32, ms: u64) -> TrafficPolicy {
-    TrafficPolicy { hold: HoldLimits { requests, bytes: Bytes(1 << 20), time: Millis(ms) }, ..TrafficPolicy::default() }
+    TrafficPolicy {
+        hold: HoldLimits { requests, bytes: Bytes(1 << 20), time: Millis(ms), ..HoldLimits::default() },
+        ..TrafficPolicy::default()
+    }
 }

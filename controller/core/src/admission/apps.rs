@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::capability::ROUTE_TIMEOUTS;
-use bellows_types::{AppSpec, Bytes, Generation, NodeId};
+use bellows_types::{AppSpec, Generation, NodeId};
 
+use super::defaults::with_defaults;
 use super::nodes_for_volumes::VolumePlanner;
 use super::{AdmissionContext, AdmittedAction, AdmittedApp, AdmittedRequest, require_feature_level};
 use crate::context::ClusterView;
@@ -15,9 +16,6 @@ use crate::model::volumes::{VolumeRecord, restore_command, volume_keys};
 use crate::model::{App, object_key, with_tenant_flag};
 use crate::request::AppRequest;
 use crate::rules::fingerprint;
-
-/// For apps that declare no memory.
-const DEFAULT_MEMORY_LIMIT: Bytes = Bytes(512 << 20);
 
 pub(super) fn apply(
     ctx: &AdmissionContext<'_>,
@@ -109,10 +107,7 @@ fn complete(
         }
         mount.version = newest.version;
     }
-    // An app from before the default existed keeps its limit, so that applying its unchanged file replaces no replica.
-    if default_memory && !current.is_some_and(|current| current.runs_same(spec)) {
-        spec.limits.memory_limit = Some(DEFAULT_MEMORY_LIMIT.max(spec.resources.memory));
-    }
+    *spec = with_defaults(&ctx.view, std::mem::take(spec), default_memory);
     check_fields(spec)
 }
 
@@ -143,6 +138,7 @@ fn release(
     let mut planner = VolumePlanner::new(*view);
     for app in admitted.iter_mut().filter(|app| app.changed) {
         require_feature_level(view, if app.spec.needs_feature_level_2() { 2 } else { 0 })?;
+        check_auto_idle_grace(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         app.notices = planner.provide(&app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         app.notices.extend(ignored_timeouts(view, &app.spec));
     }
@@ -162,6 +158,15 @@ fn release(
         false => AdmittedAction::Propose(changes(view, apps, new_volumes, fingerprint)),
     };
     Ok(AdmittedRequest { apps: admitted, ..action.into() })
+}
+
+fn check_auto_idle_grace(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
+    if spec.needs_feature_level_4() && view.feature_level() < 4 {
+        let advice =
+            "set a time, or upgrade all controllers and start them without --feature-level (`bellows member list`)";
+        return Err(Refusal::BadSpec(format!("spec.policy.idle_grace: `auto` needs feature level 4; {advice}")));
+    }
+    Ok(())
 }
 
 fn earlier_outcome(ctx: &AdmissionContext<'_>, apps: &[AppDeclaration], fingerprint: u64) -> Option<Outcome> {

@@ -3,6 +3,7 @@
 //! Checks that depend on the declared state are in `model::checks`, and run again when the entry is applied.
 
 mod apps;
+mod defaults;
 mod nodes_for_volumes;
 mod orphans;
 mod secrets;

@@ -140,7 +140,16 @@ mod tests {
     #[test]
     fn a_count_that_follows_from_running_replicas_is_found() {
         let policies = vec![ScalingPolicy::Concurrency { target: 4 }];
-        let bounds = Autoscaling { min: 0, max: 12, idle_grace: Millis(0), spare: 0, policies, up: None, down: None };
+        let bounds = Autoscaling {
+            min: 0,
+            max: 12,
+            idle_grace: Millis(0),
+            auto_idle_grace: false,
+            spare: 0,
+            policies,
+            up: None,
+            down: None,
+        };
         let mut core = core();
         let mut declared = core.model().apps[&APP].clone();
         declared.current.spec.scale = Scale::Auto(bounds);

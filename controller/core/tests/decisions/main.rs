@@ -2,6 +2,7 @@
 
 mod abandoned_trials;
 mod convergence;
+mod defaults;
 mod demand;
 mod idempotency;
 mod images;

@@ -41,6 +41,7 @@ fn spec() -> AppSpec {
 fn elastic(change: impl Fn(&mut Autoscaling)) -> Scale {
     let cpu = ScalingPolicy::Cpu { target: Permille(600) };
     let mut elastic = Autoscaling {
+        auto_idle_grace: false,
         min: 1,
         max: 1_000_000,
         idle_grace: Millis(30_000),

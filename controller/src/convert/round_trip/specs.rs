@@ -42,11 +42,10 @@ fn traffic() -> impl Strategy<Value = Traffic> {
             Route { listen, host, path, port, tls, max_body, timeouts }
         },
     );
-    let hold = any::<(u32, u64, u64)>().prop_map(|(requests, bytes, time)| HoldLimits {
-        requests,
-        bytes: Bytes(bytes),
-        time: Millis(time),
-    });
+    let hold =
+        any::<(u32, u64, u64, bool, bool)>().prop_map(|(requests, bytes, time, covers_start, time_is_declared)| {
+            HoldLimits { requests, bytes: Bytes(bytes), time: Millis(time), covers_start, time_is_declared }
+        });
     let hold = prop_oneof![Just(HoldLimits::default()), hold];
     (vec(route, 0..3), of(any::<u32>()), of(any::<u32>()), hold, any::<u64>()).prop_map(
         |(routes, limit, target, hold, slow_start)| Traffic {
@@ -60,15 +59,10 @@ fn traffic() -> impl Strategy<Value = Traffic> {
 }
 
 fn scale() -> impl Strategy<Value = Scale> {
-    let elastic = (any::<u32>(), any::<u32>(), any::<u64>(), any::<u32>(), vec(policy(), 0..5), of(rate()), of(rate()));
-    let elastic = elastic.prop_map(|(min, max, idle_grace, spare, policies, up, down)| Autoscaling {
-        min,
-        max,
-        idle_grace: Millis(idle_grace),
-        spare,
-        policies,
-        up,
-        down,
+    let elastic =
+        (any::<u32>(), any::<u32>(), any::<(u64, bool)>(), any::<u32>(), vec(policy(), 0..5), of(rate()), of(rate()));
+    let elastic = elastic.prop_map(|(min, max, (idle_grace, auto_idle_grace), spare, policies, up, down)| {
+        Autoscaling { min, max, idle_grace: Millis(idle_grace), auto_idle_grace, spare, policies, up, down }
     });
     prop_oneof![any::<u32>().prop_map(|replicas| Scale::Fixed { replicas }), elastic.prop_map(Scale::Auto)]
 }
@@ -174,6 +168,8 @@ pub(super) fn spec() -> impl Strategy<Value = Box<AppSpec>> {
             limits: ReplicaLimits {
                 cpu_weight,
                 cpu_limit: cpu_limit.map(CpuMilli),
+                no_cpu_limit: processes % 2 == 1,
+                cpu_is_declared: processes % 3 == 1,
                 memory_limit: memory_limit.map(Bytes),
                 processes,
                 scratch: Bytes(scratch),

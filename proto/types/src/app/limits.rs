@@ -10,6 +10,12 @@ use crate::units::{Bytes, CpuMilli, Resources};
 pub struct ReplicaLimits {
     #[serde(default)]
     pub cpu_limit: Option<CpuMilli>,
+    /// The app file declares no CPU. Replicas reserve [`Self::DEFAULT_CPU`] and may use all CPU that others leave idle.
+    #[serde(default)]
+    pub no_cpu_limit: bool,
+    /// The app file declares [`Self::DEFAULT_CPU`] and no other limit. Earlier releases stored such a file like one without CPU.
+    #[serde(default)]
+    pub cpu_is_declared: bool,
     #[serde(default)]
     pub memory_limit: Option<Bytes>,
     /// Weight for CPU time when the node has too little; 100 is the usual value. Absent: derived from the declared CPU.
@@ -34,7 +40,17 @@ pub struct DiskRates {
 }
 
 impl ReplicaLimits {
+    /// The reservation of an app file without `resources.cpu`.
+    pub const DEFAULT_CPU: CpuMilli = CpuMilli(100);
+
     pub(super) fn validate(&self, reserved: Resources, validator: &mut Validator) {
+        validator.require(
+            !self.no_cpu_limit
+                || reserved.cpu == Self::DEFAULT_CPU && self.cpu_limit.is_none() && !self.cpu_is_declared,
+            "no_cpu_limit",
+            "is only for apps that declare no CPU",
+            "clear it, and set resources.cpu_limit",
+        );
         validator.require_range(bounds::PROCESSES, "resources.processes", self.processes.into(), number);
         if let Some(weight) = self.cpu_weight {
             validator.require_range(bounds::CPU_WEIGHT, "resources.cpu_weight", weight.into(), number);
@@ -92,6 +108,8 @@ mod wire {
             proto::AppSpec {
                 cpu_weight: self.cpu_weight,
                 cpu_limit_milli: self.cpu_limit.map(|limit| limit.0),
+                no_cpu_limit: self.no_cpu_limit,
+                cpu_is_declared: self.cpu_is_declared,
                 memory_limit_bytes: self.memory_limit.map(|limit| limit.0),
                 processes: self.processes,
                 scratch_bytes: self.scratch.0,
@@ -105,6 +123,8 @@ mod wire {
             Self {
                 cpu_weight: spec.cpu_weight,
                 cpu_limit: spec.cpu_limit_milli.map(CpuMilli),
+                no_cpu_limit: spec.no_cpu_limit,
+                cpu_is_declared: spec.cpu_is_declared,
                 memory_limit: spec.memory_limit_bytes.map(Bytes),
                 processes: spec.processes,
                 scratch: Bytes(spec.scratch_bytes),

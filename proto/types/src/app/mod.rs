@@ -120,6 +120,11 @@ impl AppSpec {
             || counts_requests && self.traffic.routes.is_empty()
     }
 
+    /// Returns whether controllers below feature level 4 would lose something that the app file says. Defaults do not count.
+    pub fn needs_feature_level_4(&self) -> bool {
+        matches!(&self.scale, Scale::Auto(bounds) if bounds.auto_idle_grace)
+    }
+
     pub fn scales_to_zero(&self) -> bool {
         matches!(&self.scale, Scale::Auto(bounds) if bounds.min == 0)
     }
@@ -137,6 +142,7 @@ impl AppSpec {
         same_rules.min_ready = self.min_ready;
         same_rules.rollback_after = self.rollback_after;
         same_rules.traffic = self.traffic.clone();
+        same_rules.limits.cpu_is_declared = self.limits.cpu_is_declared;
         same_rules.allow.clone_from(&self.allow);
         same_rules.labels.clone_from(&self.labels);
         // Volumes grow, and secrets with a signal change, while their replicas run.

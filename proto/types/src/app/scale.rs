@@ -24,6 +24,9 @@ pub struct Autoscaling {
     pub max: u32,
     /// Surplus replicas are retired when fewer have been wanted for this long.
     pub idle_grace: Millis,
+    /// `idle_grace: auto`: the leader derives the time from the app's start time and the gaps between its requests.
+    #[serde(default)]
+    pub auto_idle_grace: bool,
     /// Ready replicas kept beyond the computed need.
     pub spare: u32,
     /// The policy that wants the most replicas decides.
@@ -150,6 +153,7 @@ mod wire {
                     min: autoscaling.min,
                     max: autoscaling.max,
                     idle_grace_ms: autoscaling.idle_grace.0,
+                    auto_idle_grace: autoscaling.auto_idle_grace,
                     spare: autoscaling.spare,
                     policies: autoscaling.policies.iter().map(Into::into).collect(),
                     up: autoscaling.up.map(Into::into),
@@ -171,6 +175,7 @@ mod wire {
                 min: elastic.min,
                 max: elastic.max,
                 idle_grace: Millis(elastic.idle_grace_ms),
+                auto_idle_grace: elastic.auto_idle_grace,
                 spare: elastic.spare,
                 policies: convert_all("elastic.policies", elastic.policies)?,
                 up: elastic.up.map(Into::into),

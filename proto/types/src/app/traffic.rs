@@ -58,11 +58,23 @@ pub struct HoldLimits {
     pub bytes: Bytes,
     /// Longest waiting time of one request.
     pub time: Millis,
+    /// The app file has no `hold.time`. `time` is then a minimum, which the leader raises to cover the app's measured start time.
+    #[serde(default)]
+    pub covers_start: bool,
+    /// The app file declares the default time. Earlier releases stored such a file like one without `hold.time`.
+    #[serde(default)]
+    pub time_is_declared: bool,
 }
 
 impl Default for HoldLimits {
     fn default() -> Self {
-        Self { requests: 1_000, bytes: Bytes(16 << 20), time: Millis(10_000) }
+        Self {
+            requests: 1_000,
+            bytes: Bytes(16 << 20),
+            time: Millis(10_000),
+            covers_start: false,
+            time_is_declared: false,
+        }
     }
 }
 
@@ -263,13 +275,15 @@ mod wire {
 
     impl From<HoldLimits> for proto::Hold {
         fn from(hold: HoldLimits) -> Self {
-            Self { requests: hold.requests, bytes: hold.bytes.0, time_ms: hold.time.0 }
+            let HoldLimits { requests, bytes, time, covers_start, time_is_declared } = hold;
+            Self { requests, bytes: bytes.0, time_ms: time.0, covers_start, time_is_declared }
         }
     }
 
     impl From<proto::Hold> for HoldLimits {
         fn from(hold: proto::Hold) -> Self {
-            Self { requests: hold.requests, bytes: Bytes(hold.bytes), time: Millis(hold.time_ms) }
+            let proto::Hold { requests, bytes, time_ms, covers_start, time_is_declared } = hold;
+            Self { requests, bytes: Bytes(bytes), time: Millis(time_ms), covers_start, time_is_declared }
         }
     }
 

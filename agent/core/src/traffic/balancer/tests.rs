@@ -144,7 +144,7 @@ fn at_zero_replicas_a_request_is_held_until_one_is_ready() {
 
 #[test]
 fn the_queue_is_limited_in_number_bytes_and_time() {
-    let hold = HoldLimits { requests: 2, bytes: Bytes(250), time: Millis(50) };
+    let hold = HoldLimits { requests: 2, bytes: Bytes(250), time: Millis(50), ..HoldLimits::default() };
     let mut app = app(TrafficPolicy { hold, ..TrafficPolicy::default() }, 0);
     assert_eq!(app.arrive(at(0), Bytes(200)).1, RequestDecision::Hold);
     assert_eq!(app.arrive(at(1), Bytes(51)).1, RequestDecision::Reject(Unavailable::QueueBytesFull(Bytes(250))));
@@ -387,7 +387,7 @@ impl Model {
 proptest! {
     #[test]
     fn counts_are_exact_limits_hold_and_no_request_is_lost(steps in prop::collection::vec(step(), 1..200)) {
-        let hold = HoldLimits { requests: 5, bytes: Bytes(40), time: Millis(300) };
+        let hold = HoldLimits { requests: 5, bytes: Bytes(40), time: Millis(300), ..HoldLimits::default() };
         let mut app = app(TrafficPolicy { limit: Some(3), hold, slow_start: Millis(0) }, 3);
         let mut model = Model::default();
         for step in steps {
