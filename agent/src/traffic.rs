@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bellows_agent_core::traffic::route_table::{IngressRoute, Protocol};
 use bellows_agent_core::traffic::{
-    BackendUpdate, Demand, LocalReplica, Owner, RoutedApp, RoutedReplica, TrafficPolicy, VolumeRoute,
+    BackendUpdate, Demand, LocalReplica, Owner, RoutedApp, RoutedReplica, StartingReplicas, TrafficPolicy, VolumeRoute,
 };
 use bellows_agent_core::{Allowance, AppDemand, AppId, Bytes, Fence, Millis, ReplicaId, SessionId, SpecDigest};
 use bellows_ingress::CallerIdentity;
@@ -198,7 +198,9 @@ pub(crate) fn update(app: wire::AppRoutes, own: u32) -> Result<BackendUpdate, In
     let policy = TrafficPolicy { limit, hold, slow_start: Millis(app.slow_start_ms) };
     let removed = convert_all("gone", app.gone)?;
     let replicas = convert_each("replicas", app.replicas, replica)?;
-    Ok(BackendUpdate { version: app.version, full: app.whole, policy, replicas, removed, wait_reason: app.waiting })
+    let target = app.concurrency.and_then(|concurrency| concurrency.target).unwrap_or(1);
+    let starting = StartingReplicas { count: app.starting, target };
+    Ok(BackendUpdate { version: app.version, full: app.whole, policy, replicas, removed, wait_reason: app.waiting, starting })
 }
 
 pub(crate) fn wire_traffic(
@@ -213,6 +215,7 @@ pub(crate) fn wire_traffic(
         arrivals: demand.arrivals,
         oldest_held_ms: demand.oldest_held.0,
         refused: demand.refused,
+        metered: Some(demand.metered.into()),
         last_refused: demand.last_refusal.map(|(why, ago)| wire::RefusedRequest { why, ago_ms: ago.0 }),
     };
     let replica = |(id, in_flight): (ReplicaId, u32)| wire::ReplicaTraffic { id: Some(id.into()), in_flight };

@@ -54,6 +54,11 @@ impl ActivityTracker {
         self.note_change(was_busy, now)
     }
 
+    /// Notes the end of a request, which may have been too short to be seen in flight.
+    pub(crate) fn note_request(&mut self, ended: Timestamp) {
+        self.idle_since = self.idle_since.max(ended);
+    }
+
     /// Returns the requests in flight, as counted by the ingress.
     pub(crate) fn requests(&self) -> u32 {
         self.requests

@@ -1,7 +1,7 @@
 //! Replicas that this agent starts without asking the leader.
 //!
-//! An allowance permits one replica: its id is issued, and its resources and its share of the app's maximum are reserved. It is used when
-//! this node's ingress holds a request that no replica takes, and no replica of the app is starting here. Allowances outlive the session,
+//! An allowance permits one replica, with an id that the leader has issued. It reserves no room. It is used when this node has room, its
+//! ingress holds a request that no replica takes, and no replica of the app is starting here. Allowances outlive the session,
 //! so that a first request is served without a leader. They do not outlive the process, because an id that may have been used must
 //! never be used again.
 
@@ -66,8 +66,7 @@ impl AgentCore {
         self.demand.allowances.remove(&allowance.id);
         let Some(spec) = self.specs.get(&allowance.digest).cloned() else { return };
         let Allowance { id: replica, app, revision, digest } = allowance;
-        let text =
-            format!("{held} requests were held here without a replica to take them; its resources were reserved");
+        let text = format!("{held} requests were held here without a replica to take them");
         let reason = Reason::new("allowance", text);
         let order = LastOrder { fence: replica.fence, session: SessionId(0), sequence: OrderSequence(0) };
         self.create_replica(now, AcceptedStart { replica, app, revision, digest, reason, order }, spec);

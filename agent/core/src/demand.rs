@@ -1,6 +1,7 @@
 //! The demand at this node's ingress, on its way to the leader, and the routes that this node is subscribed to.
 
 use bellows_types::Allowance;
+use bellows_types::request_totals::MeteredRequests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::core::AgentCore;
@@ -27,6 +28,8 @@ pub struct AppDemand {
     pub refused: u64,
     /// Why the last of them was refused, and how long ago.
     pub last_refusal: Option<(String, Millis)>,
+    /// Counted since the ingress started, so that a new leader learns the service time.
+    pub metered: MeteredRequests,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,6 +56,7 @@ pub(crate) struct LocalDemand {
     arrivals: u64,
     refused: RejectedRequests,
     oldest_held: Option<Timestamp>,
+    metered: MeteredRequests,
     /// Totals at the beginning of the session. The leader receives the difference.
     reported_from: Totals,
     changed_at: Timestamp,
@@ -77,6 +81,7 @@ impl LocalDemand {
             arrivals: self.arrivals.saturating_sub(self.reported_from.arrivals),
             oldest_held: self.oldest_held.map_or(Millis(0), |since| now - since),
             refused,
+            metered: self.metered,
             last_refusal: (refused > 0).then(|| (self.refused.why.clone(), now - self.refused.at)),
         }
     }
@@ -90,16 +95,24 @@ impl AgentCore {
                 self.requests(now, replica, requests);
             }
         }
+        for (replica, at) in demand.last_requests {
+            if let Some(known) = self.replicas.get_mut(&replica) {
+                known.observed.activity.note_request(at);
+            }
+        }
         if !self.demand.apps.contains_key(&app) {
             self.demand.subscribe.insert(app);
         }
         let reported_from = self.demand.unsubscribed.remove(&app).unwrap_or_default();
         let new = || LocalDemand { reported_from, ..LocalDemand::default() };
         let local = self.demand.apps.entry(app).or_insert_with(new);
-        let before = (local.held, local.forwarded, local.totals());
+        let before = (local.held, local.forwarded, local.totals(), local.metered);
         (local.held, local.arrivals, local.oldest_held) = (demand.held, demand.arrivals, demand.oldest_held);
         (local.refused, local.forwarded) = (demand.refused, demand.forwarded);
-        if (local.held, local.forwarded, local.totals()) != before || self.demand.subscribe.contains(&app) {
+        local.metered = demand.metered;
+        if (local.held, local.forwarded, local.totals(), local.metered) != before
+            || self.demand.subscribe.contains(&app)
+        {
             local.changed_at = now;
             self.demand.changed.insert(app);
         }

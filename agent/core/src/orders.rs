@@ -137,6 +137,8 @@ impl AgentCore {
 
     pub(crate) fn create_replica(&mut self, now: Timestamp, start: AcceptedStart, spec: RunSpec) {
         let id = start.replica;
+        // The leader may order the replica of an allowance, so that one wake does not start two.
+        self.demand.allowances.remove(&id);
         self.persist(start.clone().record());
         self.replicas.insert(id, ManagedReplica::new(now, start, spec));
         self.mark_changed(id);

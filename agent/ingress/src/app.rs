@@ -268,7 +268,21 @@ impl AppIngress {
         self.release(replica, |balancer, now| balancer.done(now, replica, outcome));
     }
 
-    /// The same for a request of another ingress.
+    pub(super) fn response_began(&self, replica: ReplicaId, sent_at: Timestamp, is_server_error: bool) {
+        let now = self.clock.now();
+        self.lock().balancer.response_began(now, replica, sent_at, is_server_error);
+        self.demand_changed(false);
+    }
+
+    /// The same as `finish`, for a request whose response has begun.
+    pub(super) fn finish_response(&self, replica: ReplicaId, outcome: RequestOutcome) {
+        self.release(replica, |balancer, now| {
+            balancer.response_ended(now);
+            balancer.done(now, replica, outcome)
+        });
+    }
+
+    /// The same as `finish`, for a request of another ingress.
     pub(super) fn finish_admitted(&self, replica: ReplicaId, outcome: RequestOutcome) {
         self.release(replica, |balancer, now| balancer.admitted_done(now, replica, outcome));
     }

@@ -1,7 +1,9 @@
 //! Permission to send a request to a replica, and the wait for it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use bellows_agent_core::Timestamp;
 use bellows_agent_core::traffic::balancer::TrackedRequest;
 use bellows_agent_core::traffic::{DeclineReason, RequestOutcome, Ticket, Unavailable};
 use tokio::sync::oneshot;
@@ -16,11 +18,21 @@ pub(crate) struct RequestPermit {
     request: Option<TrackedRequest>,
     outcome: RequestOutcome,
     counted: bool,
+    sent_at: Timestamp,
+    has_response: AtomicBool,
 }
 
 impl RequestPermit {
     pub(super) fn new(app: Arc<AppIngress>, address: BackendAddress, request: Option<TrackedRequest>) -> Self {
-        Self { app, address, request, outcome: RequestOutcome::ClientGone, counted: true }
+        let (sent_at, has_response) = (app.clock.now(), AtomicBool::new(false));
+        Self { app, address, request, outcome: RequestOutcome::ClientGone, counted: true, sent_at, has_response }
+    }
+
+    /// Notes that the replica has begun its response, or has accepted a TCP connection.
+    pub(crate) fn response_began(&self, is_server_error: bool) {
+        if self.request.is_some() && !self.has_response.swap(true, Ordering::Relaxed) {
+            self.app.response_began(self.address.replica(), self.sent_at, is_server_error);
+        }
     }
 
     pub(crate) fn app(&self) -> &Arc<AppIngress> {
@@ -51,6 +63,7 @@ impl Drop for RequestPermit {
     fn drop(&mut self) {
         match self.request {
             _ if !self.counted => {}
+            Some(_) if *self.has_response.get_mut() => self.app.finish_response(self.address.replica(), self.outcome),
             Some(_) => self.app.finish(self.address.replica(), self.outcome),
             None => self.app.finish_admitted(self.address.replica(), self.outcome),
         }

@@ -100,12 +100,14 @@ async fn forward<C: TcpClient>(
             let Ok(upstream) = worker.pool.connect(port).await else {
                 return Err((permit, DeclineReason::Unreachable));
             };
+            permit.response_began(false);
             if send(&upstream.socket, header, b"").await.is_ok() {
                 permit.app().statistics.count_connection(client.forward(&upstream.socket, idle)).await;
             }
         }
         BackendAddress::Remote { .. } => match worker.remote_stream(&permit, port).await {
             Ok(stream) => {
+                permit.response_began(false);
                 let forward = async {
                     if send(&stream, header, b"").await.is_ok() {
                         tunnel((client, &mut PooledBuffer::new()), (&stream, PooledBuffer::new()), idle).await;

@@ -13,6 +13,7 @@ use crate::model::command::Command;
 pub use crate::request::{AppRequest, Request, Requester};
 use crate::task::{TaskId, TaskResult};
 use bellows_types::app::AppSpec;
+use bellows_types::request_totals::MeteredRequests;
 use bellows_types::units::{Bytes, Millis, Resources};
 use bellows_types::volume::VolumeReport;
 
@@ -179,6 +180,9 @@ pub struct AppTraffic {
     /// Why the last request was refused, and how long ago.
     #[serde(default)]
     pub last_refusal: Option<(String, Millis)>,
+    /// `None` from an agent that does not measure times.
+    #[serde(default)]
+    pub metered: Option<MeteredRequests>,
 }
 
 /// The images on a node, by their digests.

@@ -89,8 +89,10 @@ pub struct Limits {
     pub max_start_time: Millis,
     /// Agents that may start an idle app's first replica. Each reserves room; with two, one may be disconnected.
     pub max_allowances: u32,
-    /// The idle grace is observed in this many buckets: a count falls up to 1/12 of it late.
-    pub history_buckets: u64,
+    /// Arrivals are averaged over a third of the idle grace, but at most over this time.
+    pub max_averaging: Millis,
+    /// How long requests wait for a first replica whose start time is not measured, unless the app sets `hold.time`.
+    pub unmeasured_start_hold: Millis,
     /// Terminated replicas remembered per app.
     pub max_terminated: usize,
     /// For replicas of apps that were removed before this leader's time.
@@ -133,7 +135,8 @@ impl Default for Limits {
             min_observation: Millis(2_500),
             max_start_time: Millis(300_000),
             max_allowances: 2,
-            history_buckets: 12,
+            max_averaging: Millis(16_000),
+            unmeasured_start_hold: Millis(60_000),
             max_terminated: 100,
             default_stop_grace: Millis(10_000),
             default_drain_deadline: Millis(30_000),

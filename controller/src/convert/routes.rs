@@ -69,6 +69,7 @@ fn update_to_wire(update: &RouteUpdate) -> proto::AppRoutes {
         gone: update.gone.iter().map(|id| (*id).into()).collect(),
         removed: update.removed,
         waiting: update.waiting.clone(),
+        starting: update.starting,
     }
 }
 
@@ -110,6 +111,7 @@ fn app_traffic_from_wire(app: proto::AppTraffic) -> AppTraffic {
         arrivals: app.arrivals,
         oldest_held: Millis(app.oldest_held_ms),
         refused: app.refused,
+        metered: app.metered.map(Into::into),
         last_refusal: app.last_refused.map(|last| (truncated(last.why), Millis(last.ago_ms))),
     }
 }

@@ -12,6 +12,7 @@ pub mod image_name;
 pub mod order;
 pub mod reason;
 pub mod report;
+pub mod request_totals;
 pub mod time;
 pub mod units;
 pub mod volume;

@@ -427,6 +427,7 @@ impl Simulation {
 }
 
 fn app_traffic((app, demand): (agent::AppId, agent::AppDemand)) -> core::input::AppTraffic {
-    let agent::AppDemand { forwarded, held, arrivals, oldest_held, refused, last_refusal } = demand;
-    core::input::AppTraffic { app, forwarded: Some(forwarded), held, arrivals, oldest_held, refused, last_refusal }
+    let agent::AppDemand { forwarded, held, arrivals, oldest_held, refused, last_refusal, metered } = demand;
+    let (forwarded, metered) = (Some(forwarded), Some(metered));
+    core::input::AppTraffic { app, forwarded, held, arrivals, oldest_held, refused, last_refusal, metered }
 }

@@ -50,6 +50,12 @@ pub struct Backend {
     pub(super) last_chosen: u64,
     /// The owner declined a request: the replica is not tried before this time.
     pub(super) retry_at: Option<Timestamp>,
+    /// When its latest request ended.
+    pub(super) last_request: Option<Timestamp>,
+    /// When this attempt first responded to this ingress.
+    first_answer: Option<Timestamp>,
+    /// Requests that were sent before that and are not answered yet.
+    sent_while_new: u32,
     ready_since: Option<Timestamp>,
     consecutive_failures: u32,
     ejections: u32,
@@ -77,6 +83,9 @@ impl Backend {
             routed: false,
             last_chosen: 0,
             retry_at: None,
+            last_request: None,
+            first_answer: None,
+            sent_while_new: 0,
             ready_since: None,
             consecutive_failures: 0,
             ejections: 0,
@@ -95,8 +104,36 @@ impl Backend {
     /// `retry_at` has passed, and the owner declines what is too much.
     pub(super) fn accepts(&self, now: Timestamp, limit: Option<u32>) -> bool {
         let declined = self.retry_at.is_some_and(|at| at > now);
-        let in_rotation = self.ready && !self.parked && !self.excluded;
-        in_rotation && !declined && limit.is_none_or(|limit| self.own_requests < limit)
+        self.is_in_rotation() && !declined && limit.is_none_or(|limit| self.own_requests < limit)
+    }
+
+    pub(super) fn is_in_rotation(&self) -> bool {
+        self.ready && !self.parked && !self.excluded
+    }
+
+    pub(super) fn set_attempt(&mut self, attempt: u32) {
+        if std::mem::replace(&mut self.attempt, attempt) != attempt {
+            self.first_answer = None;
+        }
+    }
+
+    /// Counts a request of this ingress's own clients.
+    pub(super) fn request_sent(&mut self) {
+        self.sent_while_new = self.unanswered_while_new() + u32::from(self.first_answer.is_none());
+        self.own_requests += 1;
+    }
+
+    /// Returns whether the request was sent before the replica's first response.
+    pub(super) fn responded(&mut self, now: Timestamp, sent_at: Timestamp) -> bool {
+        let is_first = self.first_answer.is_none_or(|first| sent_at < first);
+        self.first_answer.get_or_insert(now);
+        self.sent_while_new = self.sent_while_new.saturating_sub(1);
+        is_first
+    }
+
+    /// Returns an upper bound, because requests that end without a response are not told apart.
+    pub(super) fn unanswered_while_new(&self) -> u32 {
+        self.sent_while_new.min(self.own_requests)
     }
 
     /// Excludes nothing while the app is not known: other nodes may forward requests before this agent has reached a leader.

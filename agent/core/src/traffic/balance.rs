@@ -32,11 +32,12 @@ impl Rank {
 pub(super) fn choose<'a>(
     backends: impl Iterator<Item = &'a Backend> + Clone,
     policy: &TrafficPolicy,
+    limit: Option<u32>,
     now: Timestamp,
     tried: &[ReplicaId],
 ) -> Option<ReplicaId> {
     let released = backends.filter(|backend| backend.routed || !backend.trial);
-    let available = released.filter(|backend| backend.accepts(now, policy.limit) && !tried.contains(&backend.replica));
+    let available = released.filter(|backend| backend.accepts(now, limit) && !tried.contains(&backend.replica));
     let healthy = available.clone().filter(|backend| !backend.is_ejected(now));
     let rank = |backend| Rank::new(backend, now, policy.slow_start);
     // When all replicas are ejected, the requests are the likelier cause.

@@ -7,7 +7,9 @@ use super::backend::Backend;
 use super::balance::choose;
 use super::eligibility::BackendOrigin;
 use super::hold::{HoldQueue, Ticket, Unavailable};
+use super::meter::RequestMeter;
 use super::route_table::RoutedApp;
+use super::sharing::{Sharing, StartingReplicas};
 use super::update::{BackendUpdate, LocalReplica, Owner, RoutedReplica, TrafficPolicy};
 use super::{Demand, RejectedRequests};
 use crate::ids::ReplicaId;
@@ -86,13 +88,17 @@ pub struct AppBalancer {
     tickets: u64,
     /// Number of requests that were sent to replicas.
     forwarded: u64,
-    /// Requests of other ingresses that are in local replicas now.
-    admitted: u32,
+    /// Requests of this ingress's own clients that are in replicas now.
+    in_replicas: u32,
+    meter: RequestMeter,
+    starting: StartingReplicas,
+    sharing: Sharing,
 }
 
 impl AppBalancer {
     /// Decides about a new request. `bytes` is the memory that it occupies while it is held.
     pub fn arrive(&mut self, now: Timestamp, bytes: Bytes) -> (TrackedRequest, RequestDecision) {
+        self.advance_meter(now);
         self.arrivals += 1;
         self.tickets += 1;
         let mut request = TrackedRequest { ticket: Ticket(self.tickets), since: now, bytes, tried: Vec::new() };
@@ -108,6 +114,8 @@ impl AppBalancer {
         replica: ReplicaId,
         reason: DeclineReason,
     ) -> (RequestDecision, Vec<Dequeued>) {
+        self.advance_meter(now);
+        self.in_replicas = self.in_replicas.saturating_sub(1);
         request.tried.push(replica);
         if let Some(backend) = self.backends.get_mut(&replica) {
             backend.own_requests = backend.own_requests.saturating_sub(1);
@@ -128,15 +136,40 @@ impl AppBalancer {
             }
             Some(backend) => {
                 backend.own_requests += 1;
-                self.admitted += 1;
                 Admission::Admitted
             }
         }
     }
 
+    /// Notes that the response to a request of this ingress's own clients has begun. `response_ended` must follow.
+    ///
+    /// The time of a server error is not a service time: it often is the timeout of something that the app waited for.
+    pub fn response_began(&mut self, now: Timestamp, replica: ReplicaId, sent_at: Timestamp, is_server_error: bool) {
+        self.advance_meter(now);
+        self.meter.stream_began();
+        let is_first = self.backends.get_mut(&replica).is_none_or(|backend| backend.responded(now, sent_at));
+        if !is_server_error {
+            self.meter.note_answer(now - sent_at, is_first);
+        }
+    }
+
+    /// Comes before `done`.
+    pub fn response_ended(&mut self, now: Timestamp) {
+        self.advance_meter(now);
+        self.meter.stream_ended();
+    }
+
     /// Ends a request. Its place in the replica goes to the request that was held longest.
     pub fn done(&mut self, now: Timestamp, replica: ReplicaId, outcome: RequestOutcome) -> Vec<Dequeued> {
+        self.advance_meter(now);
+        self.in_replicas = self.in_replicas.saturating_sub(1);
+        self.admitted_done(now, replica, outcome)
+    }
+
+    /// Like [`Self::done`], for a request of another ingress.
+    pub fn admitted_done(&mut self, now: Timestamp, replica: ReplicaId, outcome: RequestOutcome) -> Vec<Dequeued> {
         if let Some(backend) = self.backends.get_mut(&replica) {
+            backend.last_request = Some(now);
             backend.own_requests = backend.own_requests.saturating_sub(1);
             match outcome {
                 RequestOutcome::Answered => backend.answered(),
@@ -146,12 +179,6 @@ impl AppBalancer {
         }
         self.forget_if_drained(replica);
         self.dequeue(now)
-    }
-
-    /// Like [`Self::done`], for a request of another ingress.
-    pub fn admitted_done(&mut self, now: Timestamp, replica: ReplicaId, outcome: RequestOutcome) -> Vec<Dequeued> {
-        self.admitted = self.admitted.saturating_sub(1);
-        self.done(now, replica, outcome)
     }
 
     /// Takes in the number of requests that the owner of a remote replica sent with its answer.
@@ -192,6 +219,13 @@ impl AppBalancer {
 
     /// Forwards held requests where possible and rejects those that were held too long.
     pub fn tick(&mut self, now: Timestamp) -> Vec<Dequeued> {
+        self.advance_meter(now);
+        // No request is refused in order to keep it for a replica that is still starting.
+        if self.sharing.ends_at().is_some()
+            && self.queue.oldest().is_some_and(|since| since + self.policy.hold.time <= now)
+        {
+            self.sharing = Sharing::Off;
+        }
         let mut dequeued = self.dequeue(now);
         for (ticket, waited) in self.queue.overdue(now, &self.policy.hold) {
             self.queue.remove(ticket);
@@ -205,7 +239,8 @@ impl AppBalancer {
     /// Returns when `tick` is due, or `None` while the queue is empty.
     pub fn wake_at(&self, now: Timestamp) -> Option<Timestamp> {
         let expiry = self.queue.oldest()? + self.policy.hold.time;
-        let retry = self.backends.values().filter_map(|backend| backend.retry_at).filter(|at| *at > now).min();
+        let retry = self.backends.values().filter_map(|backend| backend.retry_at);
+        let retry = retry.chain(self.sharing.ends_at()).filter(|at| *at > now).min();
         Some(retry.map_or(expiry, |at| at.min(expiry)))
     }
 
@@ -220,6 +255,7 @@ impl AppBalancer {
             removed.into_iter().for_each(|id| self.remove(id, false));
         }
         (self.version, self.policy, self.wait_reason) = (update.version, update.policy, update.wait_reason);
+        self.starting = update.starting;
         update.removed.into_iter().for_each(|id| self.remove(id, false));
         for replica in update.replicas {
             self.update_routed(now, replica);
@@ -246,7 +282,8 @@ impl AppBalancer {
         let new = || Backend::new(replica.replica, Owner::Local);
         let backend = self.backends.entry(replica.replica).or_insert_with(new);
         backend.owner = Owner::Local;
-        (backend.attempt, backend.address) = (replica.attempt, replica.address);
+        backend.set_attempt(replica.attempt);
+        backend.address = replica.address;
         backend.trial = replica.trial;
         backend.origin = Some(BackendOrigin::Local(replica.origin));
         backend.check_origin(self.app.as_deref());
@@ -272,15 +309,12 @@ impl AppBalancer {
     }
 
     pub fn demand(&self) -> Demand {
-        let local = self.backends.values().filter(|backend| backend.owner == Owner::Local);
+        let local = || self.backends.values().filter(|backend| backend.owner == Owner::Local);
         Demand {
-            in_flight: local.map(|backend| (backend.replica, backend.own_requests)).collect(),
-            forwarded: self
-                .backends
-                .values()
-                .map(|backend| backend.own_requests)
-                .sum::<u32>()
-                .saturating_sub(self.admitted),
+            in_flight: local().map(|backend| (backend.replica, backend.own_requests)).collect(),
+            last_requests: local().filter_map(|backend| Some((backend.replica, backend.last_request?))).collect(),
+            metered: self.meter.read(self.backends.values().map(Backend::unanswered_while_new).sum()),
+            forwarded: self.in_replicas,
             held: self.queue.len(),
             arrivals: self.arrivals,
             oldest_held: self.queue.oldest(),
@@ -297,10 +331,13 @@ impl AppBalancer {
     fn dispatch(&mut self, now: Timestamp, request: &mut TrackedRequest) -> RequestDecision {
         let first = self.queue.first().is_none_or(|held| held > request.ticket);
         let may_forward = first && request.tried.len() < MAX_ATTEMPTS;
-        if let Some(replica) = may_forward.then(|| self.choose(now, &request.tried)).flatten() {
+        if let Some(replica) = may_forward.then(|| self.choose(now, self.policy.limit, &request.tried)).flatten() {
             return self.forward(replica);
         }
         request.tried.clear();
+        if self.queue.len() == 0 {
+            self.sharing = if self.ready_replicas() == 0 { Sharing::Waiting(now) } else { Sharing::Off };
+        }
         match self.queue.insert(request.ticket, request.since, request.bytes, &self.policy.hold) {
             Ok(()) => RequestDecision::Hold,
             Err(reason) => self.reject(now, reason),
@@ -312,14 +349,39 @@ impl AppBalancer {
         RequestDecision::Reject(reason)
     }
 
-    fn choose(&self, now: Timestamp, tried: &[ReplicaId]) -> Option<ReplicaId> {
-        choose(self.backends.values(), &self.policy, now, tried)
+    fn choose(&self, now: Timestamp, limit: Option<u32>, tried: &[ReplicaId]) -> Option<ReplicaId> {
+        choose(self.backends.values(), &self.policy, limit, now, tried)
+    }
+
+    fn advance_meter(&mut self, now: Timestamp) {
+        self.meter.advance(now, self.in_replicas + self.queue.len());
+    }
+
+    fn ready_replicas(&self) -> u32 {
+        let ready =
+            self.backends.values().filter(|backend| backend.is_in_rotation() && (backend.routed || !backend.trial));
+        u32::try_from(ready.count()).unwrap_or(u32::MAX)
+    }
+
+    /// Returns how many requests a replica may have when it takes a held one.
+    fn limit_for_held(&mut self, now: Timestamp) -> Option<u32> {
+        if self.sharing == Sharing::Off || self.queue.len() == 0 {
+            return self.policy.limit;
+        }
+        let ready = self.ready_replicas();
+        if ready > 0 {
+            self.sharing.replica_accepts(now);
+        }
+        let is_shared = self.sharing.ends_at().is_some() && self.starting.count > 0;
+        let share = is_shared.then(|| self.starting.share(self.in_replicas + self.queue.len(), ready));
+        share.into_iter().chain(self.policy.limit).min()
     }
 
     fn forward(&mut self, replica: ReplicaId) -> RequestDecision {
         self.forwarded += 1;
+        self.in_replicas += 1;
         if let Some(backend) = self.backends.get_mut(&replica) {
-            backend.own_requests += 1;
+            backend.request_sent();
             backend.last_chosen = self.forwarded;
         }
         RequestDecision::Forward(replica)
@@ -328,8 +390,9 @@ impl AppBalancer {
     /// Forwards held requests in order of arrival while a replica accepts them.
     fn dequeue(&mut self, now: Timestamp) -> Vec<Dequeued> {
         let mut dequeued = Vec::new();
+        let limit = self.limit_for_held(now);
         while let Some(ticket) = self.queue.first() {
-            let Some(replica) = self.choose(now, &[]) else { break };
+            let Some(replica) = self.choose(now, limit, &[]) else { break };
             self.queue.remove(ticket);
             dequeued.push(Dequeued { ticket, decision: self.forward(replica) });
         }

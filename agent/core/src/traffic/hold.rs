@@ -82,7 +82,7 @@ impl HoldQueue {
 
     /// Returns the arrival of the request that has waited longest.
     pub(super) fn oldest(&self) -> Option<Timestamp> {
-        self.requests.values().map(|request| request.since).min()
+        self.requests.first_key_value().map(|(_, request)| request.since)
     }
 
     /// Inserts a request in the order of arrival. `since` is its arrival, which may precede an attempt to forward it.
@@ -118,7 +118,7 @@ impl HoldQueue {
     /// Returns the requests that have waited too long, and how long.
     pub(super) fn overdue(&self, now: Timestamp, limits: &HoldLimits) -> Vec<(Ticket, Millis)> {
         let waited = self.requests.iter().map(|(ticket, request)| (*ticket, now - request.since));
-        waited.filter(|(_, waited)| *waited >= limits.time).collect()
+        waited.take_while(|(_, waited)| *waited >= limits.time).collect()
     }
 
     pub(super) fn tickets(&self) -> Vec<Ticket> {

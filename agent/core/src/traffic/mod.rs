@@ -2,7 +2,8 @@
 //!
 //! [`route_table`] maps port, host and path to an app. [`update`] holds what the leader and this agent report about replicas, [`backend`]
 //! one replica as the ingress sees it, [`balance`] the choice between them and [`hold`] the queue. [`balancer`] combines them for one app.
-//! `eligibility` excludes replicas of other apps, and those with outdated data.
+//! `eligibility` excludes replicas of other apps, and those with outdated data. `sharing` keeps held requests for replicas that are
+//! about to be ready, and `meter` measures times for the autoscaler.
 //!
 //! ```text
 //!   arrive ──▶ Forward(replica) ─────────────────────▶ done(replica)
@@ -20,7 +21,9 @@ mod balance;
 pub mod balancer;
 mod eligibility;
 pub mod hold;
+mod meter;
 pub mod route_table;
+mod sharing;
 pub mod update;
 
 pub use balancer::{Admission, AppBalancer, DeclineReason, Dequeued, RequestDecision, RequestOutcome};
@@ -29,6 +32,7 @@ pub use hold::{HoldLimits, Ticket, Unavailable};
 pub use route_table::{
     AffectedRoutes, IngressRoute, Protocol, RouteChange, RouteMatch, RouteTable, RouteTimeouts, RoutedApp,
 };
+pub use sharing::StartingReplicas;
 pub use update::{BackendUpdate, LocalReplica, Owner, RoutedReplica, TrafficPolicy};
 
 use crate::ids::ReplicaId;
@@ -48,6 +52,11 @@ pub struct Demand {
     pub oldest_held: Option<crate::units::Timestamp>,
     #[serde(default)]
     pub refused: RejectedRequests,
+    #[serde(default)]
+    pub metered: bellows_types::request_totals::MeteredRequests,
+    /// When a request last ended in each replica of this node. `in_flight` misses requests that are shorter than a report's delay.
+    #[serde(default)]
+    pub last_requests: Vec<(ReplicaId, crate::units::Timestamp)>,
 }
 
 /// Requests that an ingress answered with 503.

@@ -4,6 +4,7 @@ use bellows_types::NodeId;
 
 use super::eligibility::LocalOrigin;
 use super::hold::HoldLimits;
+use super::sharing::StartingReplicas;
 use crate::ids::ReplicaId;
 use crate::units::Millis;
 
@@ -67,4 +68,5 @@ pub struct BackendUpdate {
     pub removed: Vec<ReplicaId>,
     /// Why no replica is ready yet, for the app's owner.
     pub wait_reason: String,
+    pub starting: StartingReplicas,
 }

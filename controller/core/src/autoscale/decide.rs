@@ -1,5 +1,6 @@
 //! Scales up at once, and down only after the idle grace. Missing data never scales down.
 
+use super::idle_grace;
 use crate::limits::Limits;
 use crate::state::scaling::{DemandReading, ScalingState};
 use bellows_types::app::Autoscaling;
@@ -7,20 +8,28 @@ use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
+/// Who started a replica that this leader did not order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UnorderedStart {
+    Allowance,
+    EarlierLeader,
+}
+
+/// An automatic grace may grow at any time.
+fn history_length(bounds: &Autoscaling) -> Millis {
+    if bounds.auto_idle_grace { idle_grace::LONGEST } else { bounds.idle_grace }
+}
+
 impl ScalingState {
     /// Takes a reading and updates the wanted count. Returns whether it changed.
     pub fn decide(&mut self, now: Timestamp, bounds: &Autoscaling, reading: DemandReading, limits: &Limits) -> bool {
         let before = self.wanted;
         let required = reading.required(bounds.spare).clamp(bounds.min, bounds.max);
         self.reading = reading;
-        if !self.reading.incomplete {
-            // What cannot be read may be busy: its absence from the sums must not look like idleness.
-            let noted = if self.reading.unreadable > 0 { required.max(before) } else { required };
-            self.history.note(now, noted, bounds.idle_grace, limits.history_buckets);
-        }
+        self.note_required(now, bounds, required, limits);
         if required > before {
             self.scale_up(now, bounds, required);
-        } else if !self.reading.incomplete && self.history.is_full(now, bounds.idle_grace.max(limits.min_observation)) {
+        } else if self.history.is_full(now, self.idle_grace.max(limits.min_observation)) {
             self.scale_down(now, bounds);
         }
         if self.wanted != before {
@@ -30,25 +39,71 @@ impl ScalingState {
         self.wanted != before
     }
 
-    /// A third of the idle grace shows that replicas are not needed, and leaves two thirds to let them become idle.
-    fn update_surplus(&mut self, now: Timestamp, bounds: &Autoscaling, limits: &Limits) {
-        let third = Millis(bounds.idle_grace.0 / 3).max(limits.min_observation);
-        let recent = self.history.recent(now, third, bounds.idle_grace, limits.history_buckets);
-        self.surplus = recent.map_or(0, |recent| self.wanted.saturating_sub(recent));
+    fn note_required(&mut self, now: Timestamp, bounds: &Autoscaling, required: u32, limits: &Limits) {
+        let DemandReading { unreadable, incomplete, overloaded, start_time, .. } = self.reading;
+        self.idle_grace = bounds.idle_grace;
+        if bounds.auto_idle_grace {
+            self.gaps.note(now, required - bounds.min, idle_grace::longest_gap(start_time));
+            self.idle_grace = idle_grace::automatic(start_time, &self.gaps);
+        }
+        // What cannot be read may be busy: its absence from the sums must not look like idleness.
+        let noted = if unreadable > 0 || incomplete || overloaded { required.max(self.wanted) } else { required };
+        self.history.note(now, noted, history_length(bounds));
+        self.measured.note(now, required, limits.min_observation);
+        self.inherited.take_if(|(_, since)| !bounds.auto_idle_grace || now >= *since + idle_grace::LONGEST);
     }
 
-    /// Accepts a replica that an agent started under an allowance before the counts of its requests arrived.
-    pub fn accept_started(&mut self, now: Timestamp, bounds: &Autoscaling, running: u32, limits: &Limits) -> bool {
+    /// Returns the most replicas that were required during the last `length`.
+    pub fn largest_required(&self, now: Timestamp, length: Millis) -> u32 {
+        self.history.largest(now, length).max(self.inherited.map_or(0, |(count, _)| count))
+    }
+
+    /// A third of the idle grace shows that replicas are not needed, and leaves two thirds to let them become idle.
+    fn update_surplus(&mut self, now: Timestamp, bounds: &Autoscaling, limits: &Limits) {
+        let third = Millis(self.idle_grace.0 / 3).max(limits.min_observation);
+        let recent = self.largest_required(now, third.min(history_length(bounds)));
+        self.surplus = if self.history.is_full(now, third) { self.wanted.saturating_sub(recent) } else { 0 };
+    }
+
+    /// Accepts replicas that run although this leader has not seen the demand for them.
+    pub fn accept_running(
+        &mut self,
+        now: Timestamp,
+        bounds: &Autoscaling,
+        running: u32,
+        origin: UnorderedStart,
+    ) -> bool {
         let (before, required) = (self.wanted, running.min(bounds.max));
+        if origin == UnorderedStart::EarlierLeader {
+            self.inherited = Some((required.max(before), now));
+        }
         if required <= before {
             return false;
         }
-        self.history.note(now, required, bounds.idle_grace, limits.history_buckets);
-        self.up.note(now, required - before);
+        self.history.note(now, required, history_length(bounds));
         (self.wanted, self.decided_at) = (required, now);
-        let text =
-            format!("an agent started a replica for waiting requests under its allowance: {before} -> {required}");
-        self.reason = Reason::new("allowance_used", text);
+        let (code, what) = match origin {
+            UnorderedStart::Allowance => {
+                self.up.note(now, required - before);
+                ("allowance_used", "an agent started a replica for waiting requests under its allowance")
+            }
+            UnorderedStart::EarlierLeader => ("inherited", "an earlier leader started replicas after its last record"),
+        };
+        self.reason = Reason::new(code, format!("{what}: {before} -> {required}"));
+        true
+    }
+
+    /// Lowers the count before the idle grace has ended. Returns whether it changed.
+    pub fn yield_room(&mut self, now: Timestamp, count: u32, why: &str) -> bool {
+        let before = self.wanted;
+        if count >= before {
+            return false;
+        }
+        self.history.limit_to(count);
+        self.measured.limit_to(count);
+        self.inherited = self.inherited.map(|(inherited, since)| (inherited.min(count), since));
+        (self.wanted, self.decided_at) = (count, now);
+        self.reason = Reason::new("room", format!("{why}: {before} -> {count}"));
         true
     }
 
@@ -69,7 +124,8 @@ impl ScalingState {
     }
 
     fn scale_down(&mut self, now: Timestamp, bounds: &Autoscaling) {
-        let (before, largest, grace) = (self.wanted, self.history.largest(), bounds.idle_grace);
+        let (before, grace) = (self.wanted, self.idle_grace);
+        let largest = self.largest_required(now, grace).max(bounds.min);
         if largest >= before {
             return;
         }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use super::concurrency::{ConcurrencyInput, ConcurrentRequests, LASTING, concurrent_requests};
+use super::decide::UnorderedStart;
 use super::policy;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
@@ -10,9 +12,10 @@ use crate::input::Activity;
 use crate::model::App;
 use crate::model::command::{Change, Decision};
 use crate::state::app::AppStatus;
+use crate::state::requests::OpenRequests;
 use crate::state::scaling::{DemandReading, ScalingDemand};
-use bellows_types::app::{Autoscaling, Scale, ScalingPolicy};
-use bellows_types::units::{Bytes, Permille};
+use bellows_types::app::{Autoscaling, CheckAction, Scale, ScalingPolicy};
+use bellows_types::units::{Bytes, Millis, Permille};
 
 /// Evaluates the elastic apps whose demand changed.
 pub fn evaluate_changed(ctx: &mut LeaderContext<'_>) {
@@ -40,13 +43,16 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
         return;
     };
     let in_flight = status.requests.in_flight(now, status.counts.in_flight);
+    let open = status.requests.sample(now);
+    let was_used = std::mem::take(&mut status.requests.was_used);
     let starting = status.counts.starting > 0;
     let Some(scaling) = &mut status.scaling else {
         return;
     };
     scaling.starting_since = starting.then(|| scaling.starting_since.unwrap_or(now));
     let surplus = scaling.surplus;
-    let Some(reading) = read_demand(&ctx.view(), declared, bounds, in_flight) else {
+    let demand = ScalingDemand { in_flight, was_used, ..ScalingDemand::default() };
+    let Some(reading) = read_demand(&ctx.view(), declared, bounds, demand, open) else {
         return;
     };
     let Some(scaling) = ctx.state.apps.get_mut(&app).and_then(|status| status.scaling.as_mut()) else {
@@ -61,8 +67,8 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
     }
 }
 
-/// Raises the wanted count to the replicas that run, after an agent used an allowance.
-pub fn accept_started(ctx: &mut LeaderContext<'_>, app: AppId) {
+/// Raises the wanted count to the replicas that run.
+pub fn accept_running(ctx: &mut LeaderContext<'_>, app: AppId, origin: UnorderedStart) {
     let Some(declared) = ctx.model.apps.get(&app) else {
         return;
     };
@@ -72,12 +78,29 @@ pub fn accept_started(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(status) = ctx.state.apps.get_mut(&app) else {
         return;
     };
-    let running = status.counts.current + status.counts.held;
+    let counts = status.counts;
+    // During a release, a replica that is not ready yet is the successor of an outdated one.
+    let running = counts.held + counts.current.max(counts.current_ready + counts.outdated);
     let Some(scaling) = &mut status.scaling else {
         return;
     };
-    if scaling.accept_started(ctx.now, bounds, running, ctx.limits) {
+    if scaling.accept_running(ctx.now, bounds, running, origin) {
         let reason = scaling.reason.clone();
+        ctx.emit(EventKind::Scaled, EventSubject::app(app), reason);
+    }
+}
+
+/// Lowers the wanted count of an elastic app, because another app needs the room.
+pub fn lower_wanted(ctx: &mut LeaderContext<'_>, app: AppId, count: u32, why: &str) {
+    let Some(Scale::Auto(bounds)) = ctx.model.apps.get(&app).map(|declared| &declared.current.spec.scale) else {
+        return;
+    };
+    let Some(scaling) = ctx.state.apps.get_mut(&app).and_then(|status| status.scaling.as_mut()) else {
+        return;
+    };
+    if scaling.yield_room(ctx.now, count.max(bounds.min), why) {
+        let reason = scaling.reason.clone();
+        ctx.state.to_plan.insert(app);
         ctx.emit(EventKind::Scaled, EventSubject::app(app), reason);
     }
 }
@@ -103,24 +126,92 @@ pub fn record_counts(ctx: &mut LeaderContext<'_>) {
     }
 }
 
-fn read_demand(view: &ClusterView<'_>, declared: &App, bounds: &Autoscaling, in_flight: u64) -> Option<DemandReading> {
+/// `demand` holds what reading it has changed the state for. `open` is `None` when an ingress does not measure times.
+fn read_demand(
+    view: &ClusterView<'_>,
+    declared: &App,
+    bounds: &Autoscaling,
+    mut demand: ScalingDemand,
+    open: Option<OpenRequests>,
+) -> Option<DemandReading> {
     let status = view.state.apps.get(&declared.id)?;
     let wanted = status.scaling.as_ref()?.wanted;
-    let (counts, resources) = (&status.counts, &declared.current.spec.resources);
-    let demand = ScalingDemand {
-        in_flight,
-        held: status.requests.held,
-        per_second: status.requests.arrivals.per_second(view.now, view.limits.request_rate_window),
-    };
+    let (counts, requests, resources) = (&status.counts, &status.requests, &declared.current.spec.resources);
+    demand.held = requests.held;
+    demand.per_second = requests.arrivals.per_second(view.now, view.limits.request_rate_window);
+    let is_quiet = demand.in_flight + demand.held == 0 && !demand.was_used;
+    let concurrent = open.filter(|_| !is_quiet).and_then(|open| concurrency(view, declared, bounds, status, open));
+    // Requests beyond the forwarded ones come through an ingress that this leader does not hear.
+    let unheard = open.map_or(0, |open| demand.in_flight.saturating_sub(open.forwarded));
+    demand.concurrent = concurrent.as_ref().map_or(demand.in_flight + demand.held, |found| found.count + unheard);
+    let calculation = concurrent.as_ref().map(|found| found.text.as_str());
     let usage = |policy: &ScalingPolicy| match policy {
         ScalingPolicy::Cpu { target } => policy::cpu_load(counts, resources.cpu, *target).0,
         ScalingPolicy::Memory { target } => memory_load(view, status, resources.memory, *target).0,
         ScalingPolicy::Concurrency { .. } | ScalingPolicy::RequestsPerSecond { .. } => 0,
     };
-    let policies =
-        bounds.policies.iter().map(|policy| policy::evaluate(policy, &demand, usage(policy), resources)).collect();
-    let (unreadable, incomplete) = (unreadable(view, status, wanted), !view.state.awaiting_counts.is_empty());
-    Some(DemandReading { at: view.now, policies, demand, unreadable, incomplete })
+    let evaluate = |policy| policy::evaluate(policy, (&demand, calculation), usage(policy), resources);
+    Some(DemandReading {
+        at: view.now,
+        policies: bounds.policies.iter().map(evaluate).collect(),
+        demand,
+        unreadable: unreadable(view, status, wanted),
+        incomplete: !view.state.awaiting_counts.is_empty(),
+        overloaded: is_overloaded(bounds, status, wanted),
+        start_time: time_to_first_answer(status),
+    })
+}
+
+fn concurrency_target(bounds: &Autoscaling) -> Option<u32> {
+    bounds.policies.iter().find_map(|policy| match policy {
+        ScalingPolicy::Concurrency { target } => Some((*target).max(1)),
+        _ => None,
+    })
+}
+
+fn concurrency(
+    view: &ClusterView<'_>,
+    declared: &App,
+    bounds: &Autoscaling,
+    status: &AppStatus,
+    open: OpenRequests,
+) -> Option<ConcurrentRequests> {
+    let (requests, health) = (&status.requests, &declared.serving().spec.health);
+    let mut checks = health.readiness.iter().chain(&health.startup);
+    let is_loaded_when_ready = checks.any(|check| !matches!(check.action, CheckAction::Tcp { .. }));
+    let first_answer_us = requests.first_answer_time.estimate_us();
+    let longest = view.limits.max_averaging;
+    let period = if bounds.auto_idle_grace { longest } else { Millis(bounds.idle_grace.0 / 3).min(longest) };
+    Some(concurrent_requests(&ConcurrencyInput {
+        history: &requests.history,
+        target: concurrency_target(bounds)?,
+        period,
+        in_flight: open.forwarded,
+        held: requests.held,
+        oldest_held: open.oldest_held,
+        streaming: open.streaming,
+        in_new_replicas: open.in_new_replicas,
+        service_us: requests.service_time.estimate_us().or(first_answer_us.filter(|_| is_loaded_when_ready)),
+        first_answer_us,
+        is_loaded_when_ready,
+        start_time: status.start_time.unwrap_or_default(),
+    }))
+}
+
+/// Adds the time that a program needs after it listens.
+fn time_to_first_answer(status: &AppStatus) -> Millis {
+    let requests = &status.requests;
+    let first_us = requests.first_answer_time.estimate_us().unwrap_or(0);
+    let loading_us = first_us.saturating_sub(requests.service_time.estimate_us().unwrap_or(0));
+    Millis(status.start_time.unwrap_or_default().0 + loading_us / 1_000)
+}
+
+/// Returns whether the wanted replicas are not enough, whatever the policies compute.
+fn is_overloaded(bounds: &Autoscaling, status: &AppStatus, wanted: u32) -> bool {
+    let lasting = status.requests.history.least(LASTING, |sample| sample.in_flight + sample.held);
+    let is_above_target =
+        concurrency_target(bounds).is_some_and(|target| lasting > u64::from(target) * u64::from(wanted));
+    status.requests.held > 0 || status.counts.overloaded > 0 || is_above_target
 }
 
 /// Above this number of replicas all memory counts as load, because a scan would cost too much.

@@ -5,8 +5,13 @@ use crate::state::scaling::{PolicyResult, ScalingDemand};
 use bellows_types::app::ScalingPolicy;
 use bellows_types::units::{Bytes, CpuMilli, Permille, Resources};
 
-/// `used`: the CPU or memory that counts for this policy.
-pub fn evaluate(policy: &ScalingPolicy, demand: &ScalingDemand, used: u64, declared: &Resources) -> PolicyResult {
+/// `used`: the CPU or memory that counts for this policy. `calculation`: how `demand.concurrent` came about, unless it is the open requests.
+pub fn evaluate(
+    policy: &ScalingPolicy,
+    (demand, calculation): (&ScalingDemand, Option<&str>),
+    used: u64,
+    declared: &Resources,
+) -> PolicyResult {
     match policy {
         ScalingPolicy::Cpu { target } => {
             let (used, declared) = (CpuMilli(used), declared.cpu);
@@ -20,9 +25,14 @@ pub fn evaluate(policy: &ScalingPolicy, demand: &ScalingDemand, used: u64, decla
             PolicyResult { required, text }
         }
         ScalingPolicy::Concurrency { target } => {
-            let ScalingDemand { in_flight, held, .. } = *demand;
-            let required = by_target(in_flight.saturating_add(held), *target);
-            let text = format!("concurrency: ({in_flight} in flight + {held} held) / {target} = {required}");
+            let ScalingDemand { in_flight, held, concurrent, .. } = *demand;
+            let required = by_target(concurrent, *target);
+            let text = match calculation {
+                Some(how) => format!(
+                    "concurrency: {concurrent} at once ({how}; now {in_flight} in flight + {held} held) / {target} = {required}"
+                ),
+                None => format!("concurrency: ({in_flight} in flight + {held} held) / {target} = {required}"),
+            };
             PolicyResult { required, text }
         }
         ScalingPolicy::RequestsPerSecond { target } => {

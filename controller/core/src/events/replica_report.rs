@@ -1,6 +1,7 @@
 //! Takes in what an agent reports about one replica.
 
-use crate::autoscale::evaluate::accept_started;
+use crate::autoscale::decide::UnorderedStart;
+use crate::autoscale::evaluate::accept_running;
 use crate::context::{EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::events::terminated;
@@ -72,6 +73,13 @@ fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: ReplicaReport)
     let idle_changed = is_idle(observed.activity) != is_idle(report.activity);
     let obeyed = last_order(ctx, before, &report);
     let (now, parked) = (ctx.now, report.parked);
+    // A replica of an earlier leader may have been ready before.
+    let saw_start = before.id.fence == ctx.state.fence;
+    let start_time = (saw_start && report.ready && !observed.ever_ready).then_some(report.uptime);
+    if let Some((status, took)) = ctx.state.apps.get_mut(&app).zip(start_time) {
+        status.note_start(took);
+        ctx.state.route_changes.apps.insert(app);
+    }
     ctx.state.change(slot, |replica| {
         write_observed(&mut replica.observed, report, lifecycle, now);
         replica.start_order = None;
@@ -147,7 +155,12 @@ fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId, mut report: ReplicaReport) {
     let origin = ReplicaOrigin { id, app, revision: report.revision, digest: report.digest, node, for_trial };
     let (ownership, role) = ctx.view().classify(&origin);
     let reason = std::mem::take(&mut report.reason);
-    let by_allowance = reason.code == ALLOWANCE && !report.parked;
+    let is_inherited = id.fence != ctx.state.fence && ctx.now < ctx.state.since + ctx.limits.unknown_grace;
+    let unordered = match reason.code == ALLOWANCE {
+        _ if report.parked || lifecycle >= Lifecycle::Stopping => None,
+        _ if is_inherited => Some(UnorderedStart::EarlierLeader),
+        is_allowed => is_allowed.then_some(UnorderedStart::Allowance),
+    };
     let mut replica = Replica {
         id,
         app,
@@ -166,13 +179,14 @@ fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId, mut report: ReplicaReport) {
         retirement: None,
     };
     write_observed(&mut replica.observed, report, lifecycle, ctx.now);
+    replica.observed.ready_after = replica.observed.ready.then_some(Millis(0));
     ctx.state.insert(replica);
     ctx.state.to_plan.insert(app);
     if ownership == OwnershipStatus::Discarded {
         ctx.state.apps.entry(app).or_default().has_discarded = true;
     }
-    if by_allowance && ownership == OwnershipStatus::Declared {
-        accept_started(ctx, app);
+    if let Some(origin) = unordered.filter(|_| ownership == OwnershipStatus::Declared && role.gets_requests()) {
+        accept_running(ctx, app, origin);
     }
     if ownership == OwnershipStatus::Orphan {
         let text = format!(
@@ -211,6 +225,8 @@ pub fn resume_retirement(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
 
 fn write_observed(observed: &mut ObservedReplica, report: ReplicaReport, lifecycle: Lifecycle, now: Timestamp) {
     let same_run = observed.ready && report.attempt == observed.attempt;
+    let ready_after = observed.ready_after.filter(|_| report.attempt == observed.attempt);
+    observed.ready_after = ready_after.or(report.ready.then_some(report.uptime));
     observed.attempt = report.attempt;
     observed.last_exit = report.last_exit;
     observed.lifecycle = lifecycle;

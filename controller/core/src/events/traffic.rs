@@ -23,6 +23,7 @@ pub fn subscribe(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, 
         requests.ingresses.entry(node).or_insert_with(|| IngressCounts {
             at,
             forwarded: Some(0),
+            metered: Some(Default::default()),
             ..IngressCounts::default()
         });
         if let Some(status) = ctx.state.node_mut(node) {
@@ -67,20 +68,15 @@ fn set_in_flight(ctx: &mut LeaderContext<'_>, node: NodeId, id: ReplicaId, reque
 }
 
 fn set_ingress_counts(ctx: &mut LeaderContext<'_>, node: NodeId, counts: AppTraffic) {
-    let (now, window) = (ctx.now, ctx.limits.request_rate_window);
-    let AppTraffic { app, held, forwarded, arrivals, refused, last_refusal, .. } = counts;
+    let AppTraffic { app, held, forwarded, arrivals, refused, last_refusal, oldest_held, metered } = counts;
     let Some(requests) = ctx.state.apps.get_mut(&app).map(|status| &mut status.requests) else {
         return;
     };
-    let Some(ingress) = requests.ingresses.get_mut(&node) else {
-        return;
-    };
-    // The counters of a new session start at zero.
-    let (before, since) = if ingress.current { (ingress.arrivals, ingress.at) } else { (0, now) };
-    requests.held = requests.held - u64::from(ingress.held) + u64::from(held);
-    let last_refusal = last_refusal.map(|(why, ago)| (why, Timestamp(now.0.saturating_sub(ago.0))));
-    *ingress = IngressCounts { held, forwarded, arrivals, refused, last_refusal, at: now, current: true };
-    requests.arrivals.note(since, now, arrivals.saturating_sub(before), window);
+    let at = ctx.now;
+    let last_refusal = last_refusal.map(|(why, ago)| (why, Timestamp(at.0.saturating_sub(ago.0))));
+    let report =
+        IngressCounts { held, forwarded, arrivals, refused, last_refusal, oldest_held, metered, at, current: true };
+    requests.note_report(node, report, ctx.limits.request_rate_window);
     ctx.state.to_scale.insert(app);
     ctx.state.waiting_reason_changed(app);
 }

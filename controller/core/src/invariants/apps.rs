@@ -83,7 +83,7 @@ impl Checker<'_> {
         for (name, stored, actual) in rows {
             self.require(stored == actual, 3, || format!("{id} has {name} {stored}, actual {actual}"));
         }
-        let works = |one: &Replica| one.observed.ready && one.role.gets_requests();
+        let works = |one: &Replica| one.observed.ready_after.is_some() && one.role.gets_requests();
         let working = replicas.iter().filter(|one| counts(one) && !is_stopping(one) && works(one));
         let cpu = working.fold(CpuMilli(0), |sum, one| sum + one.observed.used.cpu);
         self.require(cpu == stored.used_cpu, 3, || format!("{id} uses {}, actual {cpu}", stored.used_cpu));
@@ -173,7 +173,7 @@ impl Checker<'_> {
         let demand = scaling.reading.demand;
         for (policy, result) in bounds.policies.iter().zip(&scaling.reading.policies) {
             let (requests, target) = match policy {
-                ScalingPolicy::Concurrency { target } => (demand.in_flight + demand.held, *target),
+                ScalingPolicy::Concurrency { target } => (demand.concurrent, *target),
                 ScalingPolicy::RequestsPerSecond { target } => (demand.per_second, *target),
                 ScalingPolicy::Cpu { .. } | ScalingPolicy::Memory { .. } => continue,
             };

@@ -154,7 +154,7 @@ mod tests {
         let mut declared = core.model().apps[&APP].clone();
         declared.current.spec.scale = Scale::Auto(bounds);
         let mut scaling = ScalingState::new(3, &declared.counted);
-        scaling.reading.demand = ScalingDemand { held: 9, ..ScalingDemand::default() };
+        scaling.reading.demand = ScalingDemand { held: 9, concurrent: 9, ..ScalingDemand::default() };
         for (required, violations) in [(3, 0), (5, 1)] {
             scaling.reading.policies = vec![PolicyResult { required, text: String::new() }];
             core.state_mut().apps.entry(APP).or_default().scaling = Some(scaling.clone());

@@ -12,6 +12,7 @@ use crate::ids::{AppId, NodeId, ReplicaId, SessionId};
 use crate::state::routes::RouteTable;
 
 pub use published::{mark_unconfirmed, send_all_apps};
+pub use updates::hold_time;
 
 /// Subscribes a node to an app's replicas, and sends it all that are known.
 pub fn subscribe(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, app: AppId) {

@@ -5,9 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::context::{ClusterView, LeaderContext};
 use crate::effect::Effect;
 use crate::ids::{AppId, NodeId, ReplicaId};
+use crate::limits::Limits;
+use crate::state::app::AppStatus;
 use crate::state::replica::Replica;
 use crate::state::routes::{RouteReplica, RouteStatus, RouteUpdate};
+use bellows_types::app::HoldLimits;
 use bellows_types::reason::count;
+use bellows_types::units::Millis;
 
 /// `completed`: all replicas are known from now on, so that subscribers get complete lists.
 pub(super) fn send_updates(
@@ -74,13 +78,29 @@ fn next_update(ctx: &mut LeaderContext<'_>, app: AppId, replicas: Vec<ReplicaId>
 /// Returns whether subscribers need an update.
 pub(super) fn refresh_terms(ctx: &mut LeaderContext<'_>, app: AppId) -> bool {
     let declared = ctx.model.apps.get(&app);
-    let terms = declared.map(|declared| declared.current.spec.traffic.clone()).unwrap_or_default();
+    let mut terms = declared.map(|declared| declared.current.spec.traffic.clone()).unwrap_or_default();
+    let status = ctx.state.apps.get(&app);
+    terms.hold.time = status.map_or(terms.hold.time, |status| hold_time(terms.hold, status, ctx.limits));
+    let starting = status.filter(|status| status.requests.held > 0).map_or(0, |status| status.counts.starting);
     let waiting = waiting_reason(&ctx.view(), app);
     let table = ctx.state.apps.get_mut(&app).and_then(|status| status.routes.as_mut());
     let Some(table) = table else { return false };
-    let same = table.terms == terms && table.waiting == waiting && declared.is_some();
+    let same = table.terms == terms && table.waiting == waiting && table.starting == starting && declared.is_some();
     (table.terms, table.waiting) = (terms, waiting);
+    table.starting = starting;
     !same
+}
+
+/// Returns how long requests are held. Unless the app sets the time, it covers twice the measured start.
+pub fn hold_time(declared: HoldLimits, status: &AppStatus, limits: &Limits) -> Millis {
+    let for_start = match status.start_time {
+        _ if !declared.covers_start => Millis(0),
+        // The margin is for the wait for room and for the launch.
+        Some(start) => Millis((2 * start.0).next_multiple_of(1_000) + 5_000),
+        None if status.counts.starting > 0 => limits.unmeasured_start_hold,
+        None => Millis(0),
+    };
+    declared.time.max(for_start)
 }
 
 pub(super) fn route_update(view: &ClusterView<'_>, app: AppId, whole: bool, ids: &[ReplicaId]) -> Option<RouteUpdate> {
@@ -88,6 +108,7 @@ pub(super) fn route_update(view: &ClusterView<'_>, app: AppId, whole: bool, ids:
     let table = status.routes.as_ref()?;
     let mut update = RouteUpdate { app, version: table.version, whole, ..RouteUpdate::default() };
     (update.terms, update.waiting) = (table.terms.clone(), table.waiting.clone());
+    update.starting = table.starting;
     update.removed = !view.model.apps.contains_key(&app);
     for id in ids {
         match (table.replicas.get(id), status.replicas.get(id)) {

@@ -36,6 +36,8 @@ pub struct AppStatus {
     /// Oldest first.
     pub terminated: VecDeque<TerminatedReplica>,
     pub requests: RequestCounts,
+    /// From the start of a process until it is ready. It follows a slower start at once, and faster ones gradually.
+    pub start_time: Option<Millis>,
     /// The replica that last lost a process for lack of memory.
     pub last_oom_kill: Option<(ReplicaId, bellows_types::Reason)>,
     /// What subscribed ingresses know; none without subscribers.
@@ -70,6 +72,11 @@ pub struct AppStatus {
 }
 
 impl AppStatus {
+    pub fn note_start(&mut self, took: Millis) {
+        let earlier = self.start_time.unwrap_or(took);
+        self.start_time = Some(took.max(Millis((3 * earlier.0 + took.0) / 4)));
+    }
+
     /// Replaces what one replica on `node` adds to the counts.
     pub fn update_counts(&mut self, node: NodeId, before: &ReplicaCounts, after: &ReplicaCounts) {
         self.counts.replace(before, after);

@@ -128,6 +128,8 @@ pub struct ObservedReplica {
     pub ready: bool,
     /// Was ready at least once while this leader watched.
     pub ever_ready: bool,
+    /// Age of the current attempt when it first became ready; zero if it was ready before this leader knew it.
+    pub ready_after: Option<Millis>,
     /// Since when it has been ready without a restart; 0 while it is not.
     pub ready_since: Timestamp,
     /// The health check that fails, or that ended the attempt before this one; empty while all pass.
@@ -203,13 +205,15 @@ pub struct ReplicaCounts {
     pub silent_ready: u32,
     /// Current replicas in their first start: they did not crash, and were not ready yet.
     pub starting: u32,
-    /// Used by ready replicas.
+    /// Have been ready, and fail their readiness check while they are busy.
+    pub overloaded: u32,
+    /// Used by the `measured` replicas.
     pub used_cpu: CpuMilli,
     pub used_memory: Bytes,
-    /// Ready replicas that run for less than `WARM_UP`, and their part of `used_cpu`.
+    /// Those that became ready less than `WARM_UP` ago, and their part of `used_cpu`.
     pub warming: u32,
     pub warming_cpu: CpuMilli,
-    /// Ready replicas.
+    /// Replicas whose current attempt has been ready. One that is too busy for its readiness check is still load.
     pub measured: u32,
     /// Requests in flight, also in retiring replicas.
     pub in_flight: u64,
@@ -244,7 +248,7 @@ impl Replica {
         if self.is_stopping() {
             return ReplicaCounts { stopping: 1, ..counts };
         }
-        if observed.ready && self.role.gets_requests() {
+        if observed.ready_after.is_some() && self.role.gets_requests() {
             counts.use_of(observed);
         }
         let ready = u32::from(observed.ready && !observed.parked);
@@ -300,10 +304,11 @@ impl Replica {
 const WARM_UP: Millis = Millis(10_000);
 
 impl ReplicaCounts {
-    /// Adds what a ready replica uses.
+    /// Adds what a replica uses that has been ready.
     fn use_of(&mut self, observed: &ObservedReplica) {
         (self.used_cpu, self.used_memory, self.measured) = (observed.used.cpu, observed.used.memory, 1);
-        if observed.running_for < WARM_UP {
+        self.overloaded = u32::from(!observed.ready && matches!(observed.activity, Activity::Busy { .. }));
+        if observed.running_for < observed.ready_after.unwrap_or_default() + WARM_UP {
             (self.warming, self.warming_cpu) = (1, observed.used.cpu);
         }
     }
@@ -322,6 +327,7 @@ impl ReplicaCounts {
         each(&mut self.held, before.held, after.held);
         each(&mut self.silent_ready, before.silent_ready, after.silent_ready);
         each(&mut self.starting, before.starting, after.starting);
+        each(&mut self.overloaded, before.overloaded, after.overloaded);
         each(&mut self.warming, before.warming, after.warming);
         each(&mut self.measured, before.measured, after.measured);
         self.warming_cpu = self.warming_cpu + after.warming_cpu - before.warming_cpu;

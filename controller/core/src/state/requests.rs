@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::Serialize;
 
+use super::load_history::{LoadHistory, LoadSample};
+use super::service_time::ServiceTime;
 use crate::ids::NodeId;
+use bellows_types::request_totals::MeteredRequests;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
@@ -15,6 +18,14 @@ pub struct RequestCounts {
     /// Sum over the ingresses.
     pub held: u64,
     pub arrivals: Arrivals,
+    /// A request has arrived since the autoscaler last looked.
+    pub was_used: bool,
+    /// What the ingresses have reported so far. Its open requests are not used.
+    reported: LoadSample,
+    pub history: LoadHistory,
+    pub service_time: ServiceTime,
+    /// See `RequestTotals::first_answers`.
+    pub first_answer_time: ServiceTime,
     /// Since when the replicas' owners count more requests than the ingresses have forwarded.
     excess_since: Option<Timestamp>,
 }
@@ -30,6 +41,10 @@ pub struct IngressCounts {
     /// Since its session began.
     pub refused: u64,
     pub last_refusal: Option<(String, Timestamp)>,
+    /// How long its oldest held request had waited when it reported.
+    pub oldest_held: Millis,
+    /// See `AppTraffic::metered`.
+    pub metered: Option<MeteredRequests>,
     /// When it reported, or subscribed.
     pub at: Timestamp,
     /// Reported in the session that is open now.
@@ -78,7 +93,65 @@ impl Arrivals {
 /// Reports of different nodes about the same moment arrive within this time.
 const REPORT_SKEW: Millis = Millis(500);
 
+/// Sums over the ingresses' last reports.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct OpenRequests {
+    pub forwarded: u64,
+    pub streaming: u64,
+    pub in_new_replicas: u64,
+    pub oldest_held: Millis,
+}
+
 impl RequestCounts {
+    /// Replaces the report of an ingress that has subscribed, and adds what it has counted since the previous one.
+    pub fn note_report(&mut self, node: NodeId, report: IngressCounts, rate_window: Millis) {
+        let Some(ingress) = self.ingresses.get_mut(&node) else { return };
+        let (now, metered, arrivals) = (report.at, report.metered, report.arrivals);
+        self.held = self.held - u64::from(ingress.held) + u64::from(report.held);
+        let before = std::mem::replace(ingress, report);
+        // The arrivals of a new session start at zero.
+        let (arrived, since) =
+            if before.current { (arrivals.saturating_sub(before.arrivals), before.at) } else { (arrivals, now) };
+        self.arrivals.note(since, now, arrived, rate_window);
+        self.was_used |= arrived > 0;
+        self.reported.arrivals = self.reported.arrivals.saturating_add(arrived);
+
+        let Some(totals) = metered.map(|metered| metered.totals) else { return };
+        let earlier = before.metered.filter(|_| before.current).map(|metered| metered.totals);
+        if let Some(earlier) = earlier {
+            let reported = &mut self.reported;
+            reported.open_ms = reported.open_ms.saturating_add(totals.open_ms.saturating_sub(earlier.open_ms));
+            let streamed = totals.streaming_ms.saturating_sub(earlier.streaming_ms);
+            reported.streaming_ms = reported.streaming_ms.saturating_add(streamed);
+        } else if self.service_time.estimate_us().is_some() {
+            return;
+        }
+        // The first report of a session holds all answers since the agent started. A new leader has nothing better.
+        let earlier = earlier.unwrap_or_default();
+        self.service_time.note(now, totals.answers.since(earlier.answers));
+        self.first_answer_time.note(now, totals.first_answers.since(earlier.first_answers));
+    }
+
+    /// Adds a sample to the history. Returns `None` if some ingress does not measure times, or none has subscribed.
+    pub fn sample(&mut self, now: Timestamp) -> Option<OpenRequests> {
+        let (mut sample, mut open) = (self.reported, OpenRequests::default());
+        for ingress in self.ingresses.values() {
+            let (metered, forwarded) = (ingress.metered?, u64::from(ingress.forwarded?));
+            // An ingress reports only changes, so its requests have stayed open since its report.
+            let age = now - ingress.at;
+            sample.open_ms = sample.open_ms.saturating_add(age.0 * (forwarded + u64::from(ingress.held)));
+            sample.streaming_ms = sample.streaming_ms.saturating_add(age.0 * u64::from(metered.streaming));
+            open.forwarded += forwarded;
+            open.streaming += u64::from(metered.streaming);
+            open.in_new_replicas += u64::from(metered.in_new_replicas);
+            if ingress.held > 0 {
+                open.oldest_held = open.oldest_held.max(Millis(ingress.oldest_held.0.saturating_add(age.0)));
+            }
+        }
+        self.history.note(now, LoadSample { in_flight: open.forwarded, held: self.held, ..sample });
+        (!self.ingresses.is_empty()).then_some(open)
+    }
+
     /// Returns the requests in flight, given the sum that the replicas' owners report.
     ///
     /// That sum counts a client twice when its next request goes to a node that reports sooner. So requests are counted where they arrived.

@@ -1,4 +1,4 @@
-//! The largest number of required replicas over a sliding time, in buckets: exact to one bucket, bounded in memory.
+//! The largest number of required replicas during any recent period.
 
 use std::collections::VecDeque;
 
@@ -9,38 +9,37 @@ use bellows_types::units::Millis;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct RequiredHistory {
-    /// Largest value per bucket, oldest first.
-    buckets: VecDeque<(u64, u32)>,
+    /// When each value was last required, oldest first. The values fall, so there are no more entries than replicas.
+    peaks: VecDeque<(Timestamp, u32)>,
     since: Option<Timestamp>,
 }
 
 impl RequiredHistory {
-    /// Adds a value and drops what is older than `length`.
-    pub fn note(&mut self, now: Timestamp, value: u32, length: Millis, buckets: u64) {
+    /// Adds a value and drops what is older than `keep`.
+    pub fn note(&mut self, now: Timestamp, value: u32, keep: Millis) {
         self.since.get_or_insert(now);
-        let width = (length.0 / buckets.max(1)).max(1);
-        let bucket = now.0 / width;
-        match self.buckets.back_mut() {
-            Some((last, most)) if *last == bucket => *most = (*most).max(value),
-            _ => self.buckets.push_back((bucket, value)),
+        while self.peaks.back().is_some_and(|(_, earlier)| *earlier <= value) {
+            self.peaks.pop_back();
         }
-        // A bucket is dropped when even its end lies outside the window.
-        let oldest = Timestamp(now.0.saturating_sub(length.0)).0 / width;
-        while self.buckets.front().is_some_and(|(bucket, _)| *bucket < oldest) {
-            self.buckets.pop_front();
+        self.peaks.push_back((now, value));
+        while self.peaks.front().is_some_and(|(at, _)| *at + keep < now) {
+            self.peaks.pop_front();
         }
     }
 
-    pub fn largest(&self) -> u32 {
-        self.buckets.iter().map(|(_, value)| *value).max().unwrap_or(0)
+    /// Returns the largest value of the last `length`. The latest value counts whatever its age.
+    pub fn largest(&self, now: Timestamp, length: Millis) -> u32 {
+        let first = self.peaks.partition_point(|(at, _)| *at + length <= now);
+        self.peaks.get(first).or(self.peaks.back()).map_or(0, |(_, value)| *value)
     }
 
-    /// Returns the largest value of the last `part`, or `None` before that was observed.
-    pub fn recent(&self, now: Timestamp, part: Millis, length: Millis, buckets: u64) -> Option<u32> {
-        let width = (length.0 / buckets.max(1)).max(1);
-        let first = now.0.saturating_sub(part.0) / width;
-        let values = self.buckets.iter().filter(|(bucket, _)| *bucket >= first).map(|(_, value)| *value);
-        values.max().filter(|_| self.is_full(now, part))
+    /// Forgets that more than `most` were required.
+    pub fn limit_to(&mut self, most: u32) {
+        let above = self.peaks.partition_point(|(_, value)| *value >= most);
+        if above > 0 {
+            self.peaks.drain(..above - 1);
+            self.peaks[0].1 = most;
+        }
     }
 
     /// True when it covers the whole length.
@@ -52,10 +51,8 @@ impl RequiredHistory {
         self.since.map(|since| since + length)
     }
 
-    /// Returns when the largest value falls below `value` if nothing as large follows; `None` when it is below already.
-    pub fn below_at(&self, value: u32, length: Millis, buckets: u64) -> Option<Timestamp> {
-        let width = (length.0 / buckets.max(1)).max(1);
-        let (last, _) = self.buckets.iter().rev().find(|(_, most)| *most >= value)?;
-        Some(Timestamp((last + 1) * width) + length)
+    /// Returns when the largest value of `length` falls below `value` if nothing as large follows.
+    pub fn below_at(&self, value: u32, length: Millis) -> Option<Timestamp> {
+        self.peaks.iter().rfind(|(_, required)| *required >= value).map(|(at, _)| *at + length)
     }
 }

@@ -49,6 +49,9 @@ pub struct RouteUpdate {
     pub removed: bool,
     /// Why no replica is ready; shown to clients whose requests wait.
     pub waiting: String,
+    /// Replicas that are starting while requests are held.
+    #[serde(default)]
+    pub starting: u32,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,6 +87,7 @@ pub struct RouteTable {
     pub replicas: BTreeMap<ReplicaId, RouteStatus>,
     pub terms: Traffic,
     pub waiting: String,
+    pub starting: u32,
 }
 
 /// Changes that are sent at the end of the step.

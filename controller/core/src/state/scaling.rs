@@ -2,11 +2,13 @@
 
 use serde::Serialize;
 
+use super::burst_gaps::BurstGaps;
 use super::required_history::RequiredHistory;
 use super::step_limiter::StepLimiter;
 use crate::model::CountRecord;
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
+use bellows_types::units::Millis;
 
 #[derive(Clone, Debug, Serialize)]
 pub struct ScalingState {
@@ -16,6 +18,13 @@ pub struct ScalingState {
     pub decided_at: Timestamp,
     /// Required replicas during the idle grace.
     pub history: RequiredHistory,
+    /// The same without what is kept only because demand cannot be read. Covers a few seconds.
+    pub measured: RequiredHistory,
+    /// The app's `idle_grace`, or what `auto` comes to.
+    pub idle_grace: Millis,
+    pub gaps: BurstGaps,
+    /// Replicas of an earlier leader, and since when this one has them. With `idle_grace: auto` that leader's grace is not known.
+    pub inherited: Option<(u32, Timestamp)>,
     pub reading: DemandReading,
     pub up: StepLimiter,
     pub down: StepLimiter,
@@ -35,6 +44,10 @@ pub struct DemandReading {
     pub unreadable: u32,
     /// An ingress has a new session and did not send its counts yet. The wanted count does not fall before that.
     pub incomplete: bool,
+    /// Requests wait, or replicas fail their readiness checks while they work. The wanted count does not fall meanwhile.
+    pub overloaded: bool,
+    /// Until a new replica gives its first answer. Zero while that is not measured.
+    pub start_time: Millis,
 }
 
 /// Replicas that one policy requires, with the calculation in words.
@@ -53,13 +66,17 @@ pub struct ScalingDemand {
     pub held: u64,
     /// Arrivals per second.
     pub per_second: u64,
+    /// Requests to serve at once. See `autoscale::concurrency`.
+    pub concurrent: u64,
+    /// A request has arrived since the previous reading.
+    pub was_used: bool,
 }
 
 impl DemandReading {
     /// Returns what the largest policy requires, at least one replica while there are requests, plus the spare ones.
     pub fn required(&self, spare: u32) -> u32 {
         let largest = self.policies.iter().map(|policy| policy.required).max().unwrap_or(0);
-        let least = u32::from(self.demand.held + self.demand.in_flight > 0);
+        let least = u32::from(self.demand.held + self.demand.in_flight > 0 || self.demand.was_used);
         largest.max(least).saturating_add(spare)
     }
 }
@@ -67,8 +84,24 @@ impl DemandReading {
 impl ScalingState {
     /// Starts with the recorded count, which stands until the history covers the idle grace.
     pub fn new(wanted: u32, recorded: &CountRecord) -> Self {
-        let (reason, decided_at) = (recorded.why.clone(), recorded.at);
-        let (history, reading, up, down) = Default::default();
-        Self { wanted, reason, decided_at, history, reading, up, down, surplus: 0, starting_since: None }
+        Self {
+            wanted,
+            reason: recorded.why.clone(),
+            decided_at: recorded.at,
+            history: RequiredHistory::default(),
+            measured: RequiredHistory::default(),
+            idle_grace: Millis(0),
+            gaps: BurstGaps::default(),
+            inherited: None,
+            reading: DemandReading::default(),
+            up: StepLimiter::default(),
+            down: StepLimiter::default(),
+            surplus: 0,
+            starting_since: None,
+        }
+    }
+
+    pub fn required_lately(&self, now: Timestamp, length: Millis) -> u32 {
+        self.measured.largest(now, length)
     }
 }

@@ -1,11 +1,16 @@
 //! The whole calculation of an elastic app's count: its inputs with their age, each policy, the bounds, and when it may fall.
 
 use super::View;
+use crate::autoscale::idle_grace;
 use crate::ids::AppId;
+use crate::routing::hold_time;
 use crate::state::app::AppStatus;
 use crate::state::scaling::ScalingState;
 use bellows_types::app::{Autoscaling, ScalingPolicy};
 use bellows_types::reason::count;
+
+const OVERLOADED: &str =
+    "requests wait, or replicas are too busy for their readiness check: the count does not fall meanwhile";
 
 impl View<'_> {
     pub(super) fn explain_scaling(&self, id: AppId, bounds: &Autoscaling, facts: &mut Vec<String>) {
@@ -19,10 +24,21 @@ impl View<'_> {
             facts.extend(self.request_facts(status));
         }
         facts.extend(scaling.reading.policies.iter().map(|policy| format!("demand: {}", policy.text)));
+        facts.extend(self.start_fact(id, status));
         facts.push(bounds_fact(scaling, bounds));
         facts.extend(self.rate_fact(scaling, bounds));
         facts.extend(unreadable_fact(scaling));
+        facts.extend(scaling.reading.overloaded.then(|| OVERLOADED.to_owned()));
+        facts.extend(bounds.auto_idle_grace.then(|| automatic_grace_fact(scaling)));
         facts.push(self.history_fact(scaling, bounds));
+    }
+
+    fn start_fact(&self, id: AppId, status: &AppStatus) -> Option<String> {
+        let (took, spec) = (status.start_time?, &self.model().apps.get(&id)?.current.spec);
+        let held = hold_time(spec.traffic.hold, status, &self.core.config().limits);
+        let holding =
+            if spec.ports.is_empty() { String::new() } else { format!("; requests are held for up to {held}") };
+        Some(format!("start: a replica is ready after {took}{holding}"))
     }
 
     fn request_facts(&self, status: &AppStatus) -> Vec<String> {
@@ -60,23 +76,32 @@ impl View<'_> {
 
     fn history_fact(&self, scaling: &ScalingState, bounds: &Autoscaling) -> String {
         let (now, limits) = (self.now(), &self.core.config().limits);
-        let (largest, grace, wanted) = (scaling.history.largest(), bounds.idle_grace, scaling.wanted);
+        let (grace, wanted) = (scaling.idle_grace, scaling.wanted);
+        let largest = scaling.largest_required(now, grace);
         let full = scaling.history.is_full(now, grace.max(limits.min_observation));
         let state = if full { "" } else { " (not observed that long yet: the count cannot fall)" };
         let begin = format!("idle grace: at most {largest} required within {grace}{state}");
         if wanted <= bounds.min {
             return format!("{begin}; it cannot fall below policy.min ({})", bounds.min);
         }
-        let by_history = scaling.history.below_at(wanted, grace, limits.history_buckets);
+        let by_history = scaling.history.below_at(wanted, grace);
+        let inherited =
+            scaling.inherited.filter(|(count, _)| *count >= wanted).map(|(_, since)| since + idle_grace::LONGEST);
         let observed = scaling.history.full_at(grace.max(limits.min_observation));
         let limited = scaling.down.next(bounds.down).filter(|_| scaling.down.clone().allowed(now, bounds.down) == 0);
-        let at = [by_history, observed, limited].into_iter().flatten().max().unwrap_or(now);
+        let at = [by_history, inherited, observed, limited].into_iter().flatten().max().unwrap_or(now);
         match scaling.reading.required(bounds.spare).clamp(bounds.min, bounds.max) >= wanted {
             true => format!("{begin}; it may fall {grace} after fewer than {wanted} are required"),
             false if at > now => format!("{begin}; it may fall in {} if no more are required until then", at - now),
             false => format!("{begin}; it falls when that is below {wanted}"),
         }
     }
+}
+
+fn automatic_grace_fact(scaling: &ScalingState) -> String {
+    let gaps =
+        scaling.gaps.longest().map(|gap| format!(" and pauses of up to {gap} between bursts")).unwrap_or_default();
+    format!("idle_grace: auto is {} for a start of {}{gaps}", scaling.idle_grace, scaling.reading.start_time)
 }
 
 fn bounds_fact(scaling: &ScalingState, bounds: &Autoscaling) -> String {

@@ -130,6 +130,7 @@ fn base_spec(index: AppIndex, cpu: u64) -> AppSpec {
     let mut spec = spec_of(0, 1, 0);
     spec.resources = Resources { cpu: CpuMilli(cpu), memory: Bytes(cpu << 20) };
     spec.drain_deadline = Millis(15_000);
+    spec.traffic.hold.covers_start = true;
     spec.ports = vec![Port { name: String::new(), port: 80, protocol: Protocol::Http, proxy_protocol: false }];
     spec.traffic.routes = vec![Route {
         listen: None,
@@ -145,7 +146,16 @@ fn base_spec(index: AppIndex, cpu: u64) -> AppSpec {
 
 fn autoscaling(min: u32, max: u32, policy: ScalingPolicy, random: &mut RandomStream) -> Scale {
     let idle_grace = Millis(one_of(random, &[3_000, 10_000, 30_000, 60_000]));
-    Scale::Auto(Autoscaling { min, max, idle_grace, spare: 0, policies: vec![policy], up: None, down: None })
+    Scale::Auto(Autoscaling {
+        min,
+        max,
+        idle_grace,
+        auto_idle_grace: random.permille(200),
+        spare: 0,
+        policies: vec![policy],
+        up: None,
+        down: None,
+    })
 }
 
 fn readiness_check(period_ms: u64) -> HealthCheck {

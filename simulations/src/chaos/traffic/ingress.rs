@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_agent_core as agent;
 use bellows_agent_core::traffic::{
-    AppBalancer, BackendUpdate, Dequeued, LocalReplica, Owner, RoutedReplica, Ticket, TrafficPolicy,
+    AppBalancer, BackendUpdate, Dequeued, LocalReplica, Owner, RoutedReplica, StartingReplicas, Ticket, TrafficPolicy,
 };
 use bellows_core::state::routes::{RouteReplica, RouteUpdate};
 use bellows_types::AppId;
@@ -122,6 +122,7 @@ impl Simulation {
             replicas: update.replicas.into_iter().map(routed).collect(),
             removed: update.gone,
             wait_reason: update.waiting,
+            starting: StartingReplicas { count: update.starting, target: terms.target.unwrap_or(1) },
         }
     }
 

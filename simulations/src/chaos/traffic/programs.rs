@@ -151,6 +151,9 @@ impl Simulation {
                 Work::Calls(callee) if self.send_to_ingress(callee, server, Requester::Caller(number)) => {}
                 _ => self.schedule_work(number),
             }
+            if work == Work::Connections {
+                self.begin_response(number);
+            }
         }
     }
 
@@ -175,6 +178,7 @@ impl Simulation {
             _ => {}
         }
         self.counts.count("requests answered");
+        self.begin_response(request);
         self.end_request(request, RequestOutcome::Answered);
     }
 

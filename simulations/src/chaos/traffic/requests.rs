@@ -2,7 +2,7 @@
 
 use bellows_agent_core as agent;
 use bellows_agent_core::traffic::balancer::TrackedRequest;
-use bellows_agent_core::traffic::{Admission, DeclineReason, Dequeued, RequestDecision, RequestOutcome};
+use bellows_agent_core::traffic::{Admission, AppBalancer, DeclineReason, Dequeued, RequestDecision, RequestOutcome};
 use bellows_types::AppId;
 
 use super::AppIndex;
@@ -33,6 +33,8 @@ pub(super) struct OpenRequest {
     tracked: TrackedRequest,
     /// The server and the process that it has reached.
     pub(super) reached: Option<(ServerIndex, Attempt)>,
+    sent_at: u64,
+    has_response: bool,
 }
 
 impl Simulation {
@@ -44,8 +46,18 @@ impl Simulation {
         let (tracked, decision) = self.with_balancer(origin, id, |balancer, now| balancer.arrive(now, agent::Bytes(0)));
         self.traffic.last_request += 1;
         let number = self.traffic.last_request;
-        let request =
-            OpenRequest { app, id, requester, arrived: self.now, was_held: false, origin, tracked, reached: None };
+        let request = OpenRequest {
+            app,
+            id,
+            requester,
+            arrived: self.now,
+            was_held: false,
+            origin,
+            tracked,
+            reached: None,
+            sent_at: self.now,
+            has_response: false,
+        };
         self.traffic.requests.insert(number, request);
         self.carry_out(number, decision);
         true
@@ -77,6 +89,7 @@ impl Simulation {
             }
             RequestDecision::Forward(replica) => {
                 let app = request.id;
+                request.sent_at = self.now;
                 match self.connect_to_replica(origin, app, replica) {
                     Ok(reached) => self.enter_program(number, reached),
                     Err(reason) => self.request_declined(number, replica, reason),
@@ -126,6 +139,17 @@ impl Simulation {
         self.deliver_dequeued(origin, app, dequeued);
     }
 
+    pub(super) fn begin_response(&mut self, number: RequestNumber) {
+        let Some(request) = self.traffic.requests.get_mut(&number).filter(|request| !request.has_response) else {
+            return;
+        };
+        let Some((_, (replica, _))) = request.reached else { return };
+        request.has_response = true;
+        let (origin, app) = (request.origin, request.id);
+        let sent_at = self.servers[origin].clock(request.sent_at);
+        self.with_balancer(origin, app, |balancer, now| balancer.response_began(now, replica, sent_at, false));
+    }
+
     pub(super) fn end_request(&mut self, number: RequestNumber, outcome: RequestOutcome) {
         let Some(request) = self.traffic.requests.remove(&number) else { return };
         let OpenRequest { id: app, origin, .. } = request;
@@ -136,6 +160,9 @@ impl Simulation {
                 self.update_balancer(owner, app, |balancer, now| balancer.admitted_done(now, replica, outcome));
             }
             if self.servers[origin].agent.is_some() {
+                if request.has_response {
+                    self.with_balancer(origin, app, AppBalancer::response_ended);
+                }
                 self.update_balancer(origin, app, |balancer, now| balancer.done(now, replica, outcome));
             }
             self.announce_room(owner, app, replica);

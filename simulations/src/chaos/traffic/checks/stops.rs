@@ -11,6 +11,7 @@ use crate::chaos::traffic::apps::Work;
 const MESSAGE_MS: u64 = 200;
 /// The leader learns of a busy mark with the next heartbeat at the latest.
 const HEARTBEAT_MS: u64 = 1_500;
+const SHORTEST_AUTO_GRACE_MS: u64 = 5_000;
 /// Reason codes of releases and drains.
 const REPLACED: [&str; 2] = ["outdated", "drained"];
 
@@ -36,7 +37,8 @@ impl Simulation {
     fn check_scale_down(&mut self, index: AppIndex) {
         let app = &self.traffic.apps[index];
         let Some(bounds) = app.bounds().filter(|_| !app.record.was_changed) else { return };
-        let (now, grace) = (self.now, bounds.idle_grace.0);
+        let (now, grace) =
+            (self.now, if bounds.auto_idle_grace { SHORTEST_AUTO_GRACE_MS } else { bounds.idle_grace.0 });
         let left = self.traffic.programs_of(index).filter(|(_, running)| running.retired.is_none()).count();
         let is_known = |at: &&u64| **at + MESSAGE_MS <= now && self.is_undisturbed(**at);
         let used = app.record.arrivals.iter().rfind(is_known).copied().filter(|at| left == 0 && now < at + grace);

@@ -1,0 +1,146 @@
+//! Computes how many requests an app has to serve at once.
+//!
+//! The number of open requests is a poor measure: it also grows while replicas start or a database stalls, and more replicas help with
+//! neither. So the measure is the rate of arrivals times the usual service time (Little's law), and the open requests only bound it.
+
+use bellows_types::units::Millis;
+
+use crate::state::load_history::{LoadHistory, PeriodLoad};
+
+/// Replicas that start for waiting requests while the service time is unknown.
+const FEW_REPLICAS: u64 = 4;
+/// Reports of different ingresses about the same moment arrive within this time.
+const SHORTEST_PERIOD: Millis = Millis(250);
+/// A burst that is shorter than this part of a start is over before a replica could help.
+const START_PARTS: u64 = 8;
+/// A shorter period decides when its arrivals differ from the longer one's rate by this many standard deviations.
+const DEVIATIONS: u64 = 4;
+/// Streams are averaged over this time.
+const STREAM_PERIOD: Millis = Millis(1_000);
+/// Requests that stay open for this long are not a short peak.
+pub const LASTING: Millis = Millis(2_000);
+
+#[derive(Clone, Copy, Debug)]
+pub struct ConcurrencyInput<'a> {
+    pub history: &'a LoadHistory,
+    pub target: u32,
+    /// The longest period over which arrivals are averaged.
+    pub period: Millis,
+    pub in_flight: u64,
+    pub held: u64,
+    pub oldest_held: Millis,
+    /// Two parts of `in_flight`: see `MeteredRequests`.
+    pub streaming: u64,
+    pub in_new_replicas: u64,
+    pub service_us: Option<u64>,
+    /// The time of the first answers of replicas, which may include their start.
+    pub first_answer_us: Option<u64>,
+    /// A health check has shown that ready replicas have loaded.
+    pub is_loaded_when_ready: bool,
+    pub start_time: Millis,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConcurrentRequests {
+    pub count: u64,
+    /// The calculation in words.
+    pub text: String,
+}
+
+pub fn concurrent_requests(input: &ConcurrencyInput<'_>) -> ConcurrentRequests {
+    match input.service_us {
+        Some(service_us) => measured(input, service_us),
+        None => unmeasured(input),
+    }
+}
+
+fn measured(input: &ConcurrencyInput<'_>, service_us: u64) -> ConcurrentRequests {
+    let (open, target) = (input.in_flight + input.held, u64::from(input.target));
+    let period = current_period(input, service_us);
+    let streams = streams_milli(input);
+    let steady = (offered_milli(period, service_us) + streams)
+        .min((open * 1_000).max(mean_milli(period.open_ms, period.length)));
+    let with_backlog = steady.max((steady + backlog_milli(input, service_us)).min(open * 1_000));
+    let explained = with_backlog.div_ceil(1_000);
+
+    // Requests may have become much longer, which shows only when they end. One more replica serves the others meanwhile.
+    let filled = explained.div_ceil(target).max(1) * target;
+    let lasting = input.history.least(LASTING, |sample| sample.in_flight + sample.held);
+    let count = if lasting > filled { filled + 1 } else { explained };
+
+    let per_second = period.arrivals_milli * 1_000 / period.length.0.max(1);
+    let mut text = format!("{} per second x {} ms", decimal(per_second), decimal(service_us));
+    for (milli, what) in [(streams, "streaming"), (with_backlog - steady, "for the backlog")] {
+        if milli >= 100 {
+            text += &format!(" + {} {what}", decimal(milli));
+        }
+    }
+    ConcurrentRequests { count, text }
+}
+
+/// Counts the requests in replicas that are known to have started. All others share a few replicas.
+fn unmeasured(input: &ConcurrencyInput<'_>) -> ConcurrentRequests {
+    let streams = streams_milli(input).div_ceil(1_000).min(input.streaming);
+    let unanswered = input.in_flight.saturating_sub(input.streaming);
+    let working = match input.first_answer_us {
+        _ if input.is_loaded_when_ready => input.history.least(LASTING, |sample| sample.in_flight).min(unanswered),
+        Some(us) => {
+            let offered = offered_milli(current_period(input, us), us).div_ceil(1_000);
+            offered.min(unanswered.saturating_sub(input.in_new_replicas))
+        }
+        None => 0,
+    };
+    let waiting = (input.held + unanswered - working).min(FEW_REPLICAS * u64::from(input.target));
+    let text = format!("the service time is not measured yet, so waiting requests get at most {FEW_REPLICAS} replicas");
+    ConcurrentRequests { count: streams + working + waiting, text }
+}
+
+/// Returns the longest period that agrees with all shorter ones. A long period averages chance out; a short one shows a change at once.
+fn current_period(input: &ConcurrencyInput<'_>, service_us: u64) -> PeriodLoad {
+    let shortest =
+        SHORTEST_PERIOD.max(Millis(service_us / 1_000)).max(Millis(input.start_time.0 / START_PARTS).min(input.period));
+    let mut length = input.period.min(input.history.age()).max(shortest);
+    let mut chosen = input.history.during(length);
+    while length > shortest {
+        length = Millis(length.0 / 2).max(shortest);
+        let shorter = input.history.during(length);
+        let expected = chosen.arrivals_milli * length.0 / chosen.length.0;
+        // The variance of independent arrivals equals their expected number.
+        if shorter.arrivals_milli.abs_diff(expected) > DEVIATIONS * (expected * 1_000).isqrt() + 1_000 {
+            chosen = shorter;
+        }
+    }
+    chosen
+}
+
+fn offered_milli(period: PeriodLoad, service_us: u64) -> u64 {
+    let work = u128::from(period.arrivals_milli) * u128::from(service_us);
+    u64::try_from(work / u128::from(period.length.0.max(1) * 1_000)).unwrap_or(u64::MAX / 2)
+}
+
+fn streams_milli(input: &ConcurrencyInput<'_>) -> u64 {
+    mean_milli(input.history.during(STREAM_PERIOD).streaming_ms, STREAM_PERIOD)
+}
+
+/// Returns what is needed beside new requests to work off the held ones. Doing that faster than a replica starts gains little, and so does
+/// doing it faster than they have waited.
+fn backlog_milli(input: &ConcurrencyInput<'_>, service_us: u64) -> u64 {
+    // Where most requests are streams, a held one will also stay for long.
+    if input.streaming * 2 > input.in_flight && input.history.least(STREAM_PERIOD, |sample| sample.in_flight) > 0 {
+        return input.held * 1_000;
+    }
+    let within_us = input.start_time.max(input.oldest_held).max(SHORTEST_PERIOD).0 * 1_000;
+    input.held * (service_us.saturating_mul(1_000) / within_us).min(1_000)
+}
+
+fn mean_milli(total_ms: u64, length: Millis) -> u64 {
+    total_ms.saturating_mul(1_000) / length.0.max(1)
+}
+
+/// Formats thousandths with one decimal, or with none if that is zero.
+fn decimal(milli: u64) -> String {
+    match (milli + 50) / 100 {
+        tenths if tenths % 10 == 0 => format!("{}", tenths / 10),
+        tenths => format!("{}.{}", tenths / 10, tenths % 10),
+    }
+}

@@ -1,0 +1,95 @@
+//! How long an app usually takes to answer a request. A single stall does not change it; a lasting change does within seconds.
+
+use std::collections::VecDeque;
+
+use bellows_types::request_totals::AnswerTimes;
+use bellows_types::time::Timestamp;
+use bellows_types::units::Millis;
+use serde::Serialize;
+
+const BUCKET: Millis = Millis(1_000);
+/// Only seconds with answers count, so the time outlasts any pause.
+const MAX_BUCKETS: usize = 32;
+/// The answers that end a stall fall into at most this many buckets.
+const MAX_OUTLIERS: usize = 2;
+/// A bucket is an outlier when its answers took this many times as long as the others.
+const OUTLIER_FACTOR: u64 = 4;
+/// When the median of this many latest buckets is twice the mean of all, requests have become slower.
+const RECENT_BUCKETS: usize = 5;
+
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct ServiceTime {
+    /// Complete buckets, oldest first.
+    buckets: VecDeque<AnswerTimes>,
+    open: Option<(Timestamp, AnswerTimes)>,
+    estimate_us: Option<u64>,
+}
+
+impl ServiceTime {
+    pub fn note(&mut self, now: Timestamp, answers: AnswerTimes) {
+        if answers.count == 0 {
+            return;
+        }
+        if let Some((_, complete)) = self.open.take_if(|(since, _)| *since + BUCKET <= now) {
+            self.buckets.push_back(complete);
+            self.buckets.drain(..self.buckets.len().saturating_sub(MAX_BUCKETS));
+            self.estimate_us = self
+                .usual_mean_us()
+                .map(|mean| self.recent_median_us().filter(|recent| *recent > 2 * mean).unwrap_or(mean));
+        }
+        let (_, open) = self.open.get_or_insert((now, AnswerTimes::default()));
+        open.add(answers);
+        if self.buckets.is_empty() {
+            self.estimate_us = open.mean_us();
+        }
+    }
+
+    /// Returns microseconds, or `None` before the first answer.
+    pub fn estimate_us(&self) -> Option<u64> {
+        self.estimate_us
+    }
+
+    fn usual_mean_us(&self) -> Option<u64> {
+        let mut sorted: Vec<AnswerTimes> = self.buckets.iter().copied().collect();
+        sorted.sort_by_key(|bucket| bucket.mean_us());
+        let slowest = sorted.split_off(sorted.len().saturating_sub(MAX_OUTLIERS).max(1).min(sorted.len()));
+        let mut sum = AnswerTimes::default();
+        sorted.into_iter().for_each(|bucket| sum.add(bucket));
+        // Times are measured in whole milliseconds, so a mean of zero is common.
+        let most = sum.mean_us()?.max(1_000).saturating_mul(OUTLIER_FACTOR);
+        slowest.into_iter().filter(|bucket| bucket.mean_us() <= Some(most)).for_each(|bucket| sum.add(bucket));
+        sum.mean_us()
+    }
+
+    fn recent_median_us(&self) -> Option<u64> {
+        let first = self.buckets.len().checked_sub(RECENT_BUCKETS)?;
+        let mut means: Vec<u64> = self.buckets.range(first..).filter_map(|bucket| bucket.mean_us()).collect();
+        means.sort_unstable();
+        means.get(RECENT_BUCKETS / 2).copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each element is one second: the number of answers, and the milliseconds that each took.
+    fn estimate_ms(seconds: &[(u64, u64)]) -> Option<u64> {
+        let mut service = ServiceTime::default();
+        for (second, (count, ms)) in (0..).zip(seconds) {
+            service.note(Timestamp(second * 1_000), AnswerTimes { count: *count, total_ms: count * ms });
+        }
+        service.estimate_us().map(|us| us / 1_000)
+    }
+
+    #[test]
+    fn a_stall_is_ignored_and_a_lasting_change_is_not() {
+        let usual = [(100, 10); 20];
+        let then = |more: &[(u64, u64)]| estimate_ms(&[&usual, more].concat());
+        assert_eq!(estimate_ms(&[(0, 0)]), None);
+        assert_eq!(estimate_ms(&[(1, 70)]), Some(70));
+        assert_eq!(then(&[(0, 0); 500]), Some(10), "a pause");
+        assert_eq!(then(&[(2_000, 20_000), (1_000, 5_000), (100, 10), (100, 10)]), Some(10), "a stall");
+        assert_eq!(then(&[(100, 900); 4]), Some(900), "slower requests");
+    }
+}
