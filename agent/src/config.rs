@@ -33,6 +33,8 @@ pub struct AgentConfig {
     pub labels: BTreeMap<String, String>,
     /// Resources that all replicas may use together. `None`: the whole machine.
     pub capacity: Option<Capacity>,
+    /// With a capacity: does not report how busy the rest of the machine is.
+    pub ignore_machine_load: bool,
     /// Name of the cgroup that is created in each hierarchy, such as `bellows/node-1`.
     pub cgroup_parent: String,
     /// Addresses of replicas. They are local to the node. `None`: those of the last start, at first the cluster's.

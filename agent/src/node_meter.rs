@@ -5,17 +5,25 @@ use bellows_runtime::handle;
 
 #[derive(Debug, Default)]
 pub(crate) struct NodeMeter {
-    last: Option<(units::Timestamp, u64)>,
+    ignores_machine_load: bool,
+    last: Option<(units::Timestamp, handle::MachineUsage)>,
     load: Option<(units::Timestamp, NodeUsage)>,
 }
 
 impl NodeMeter {
+    pub(crate) fn new(ignores_machine_load: bool) -> Self {
+        Self { ignores_machine_load, ..Self::default() }
+    }
+
     /// Returns the usage since the last reading. The first reading has no CPU usage.
     pub(crate) fn read(&mut self, now: units::Timestamp, usage: handle::MachineUsage) -> NodeUsage {
-        let last = self.last.replace((now, usage.cpu_us));
-        let cpu = last.map_or(0, |(at, cpu_us)| usage.cpu_us.saturating_sub(cpu_us) / (now - at).0.max(1));
+        let (at, last) = self.last.replace((now, usage)).unwrap_or((now, usage));
+        let thousandths = |(now_us, last_us): (u64, u64)| now_us.saturating_sub(last_us) / (now - at).0.max(1);
+        let cpu = thousandths((usage.cpu_us, last.cpu_us));
+        let machine = usage.machine_busy_us.zip(last.machine_busy_us).filter(|_| !self.ignores_machine_load);
+        let machine_cpu = machine.map(|times| Permille(thousandths(times).min(1_000) as u32));
         let used = Resources { cpu: CpuMilli(cpu), memory: Bytes(usage.memory_bytes) };
-        let load = NodeUsage { used, age: Millis(0), headroom: None, pressure: pressure(&usage) };
+        let load = NodeUsage { used, age: Millis(0), headroom: None, pressure: pressure(&usage), machine_cpu };
         self.load = Some((now, load));
         load
     }
@@ -43,6 +51,7 @@ mod tests {
         let usage = |cpu_us| handle::MachineUsage {
             idle_slots: 0,
             cpu_us,
+            machine_busy_us: Some(cpu_us / 4),
             memory_bytes: 5,
             capacity_cpu_milli: 2_000,
             capacity_memory_bytes: 100,
@@ -53,6 +62,8 @@ mod tests {
         let load = meter.read(units::Timestamp(2_000), usage(750_000));
         assert_eq!(load.used, Resources { cpu: CpuMilli(700), memory: Bytes(5) });
         assert_eq!(load.pressure, Some(Permille(90)));
+        assert_eq!(load.machine_cpu, Some(Permille(175)));
+        assert_eq!(NodeMeter::new(true).read(units::Timestamp(1_000), usage(50_000)).machine_cpu, None);
         assert_eq!(meter.last_reading(units::Timestamp(2_700)), NodeUsage { age: Millis(700), ..load });
     }
 }

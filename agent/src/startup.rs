@@ -190,7 +190,7 @@ impl Components {
             leadership,
             events: events.clone(),
             failure: failure.clone(),
-            meter: NodeMeter::default(),
+            meter: NodeMeter::new(self.config.ignore_machine_load),
             connection: LeaderConnection::default(),
             refused,
             stopping,

@@ -140,6 +140,7 @@ impl ContainerRuntime for MemoryRuntime {
             capacity_cpu_milli: 4_000,
             capacity_memory_bytes: 1 << 30,
             pressure: None,
+            machine_busy_us: None,
         })
     }
     fn log(&self, id: &ContainerId) -> Result<LogFiles, Error> {

@@ -31,6 +31,7 @@ pub fn config(dir: &Path, controllers: Vec<String>, token: Option<String>) -> Ag
         join_timeout: bellows_agent::DEFAULT_JOIN_TIMEOUT,
         labels: BTreeMap::from([("zone".to_owned(), "a".to_owned())]),
         capacity: None,
+        ignore_machine_load: true,
         cgroup_parent: "bellows-test".to_owned(),
         subnet: Some("10.251.0.0/24".parse().expect("a subnet")),
         uid_base: 0x1000_0000,

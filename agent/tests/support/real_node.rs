@@ -49,6 +49,7 @@ impl TestNode {
     pub async fn agent(&self) -> Agent {
         let plain = config(self.dir.path(), vec![self.controller.address.clone()], Some(self.controller.token.clone()));
         let config = AgentConfig {
+            ignore_machine_load: true,
             cgroup_parent: self.cgroup(),
             subnet: Some("10.128.0.0/24".parse().expect("a subnet")),
             uid_base: 0x2000_0000 + isolation::machine_wide_number() * (1 << 26),

@@ -171,6 +171,12 @@ impl<'a> ClusterView<'a> {
         self.state.apps.get(&app).and_then(|status| status.per_node.get(&node)).copied().unwrap_or(0)
     }
 
+    /// Returns how many of them are not outdated or retiring.
+    pub fn staying_on(&self, app: AppId, node: NodeId) -> u32 {
+        let leaving = self.state.apps.get(&app).and_then(|status| status.leaving_per_node.get(&node));
+        self.replicas_on(app, node).saturating_sub(leaving.copied().unwrap_or(0))
+    }
+
     /// Returns what may be stored. A single controller needs no agreement, so its own level counts at once.
     pub fn feature_level(&self) -> u32 {
         if self.model.group.members.len() > 1 {

@@ -71,6 +71,8 @@ pub struct Limits {
     /// know yet, and as much for clocks that differ.
     pub cut_off_margin: Millis,
     pub retry_unplaced_every: Millis,
+    /// How often apps with a `spread` are compared with the nodes that are in service.
+    pub rebalance_every: Millis,
     /// How often the counts of policies are proposed to Raft.
     pub record_counts_every: Millis,
     pub record_terminations_every: Millis,
@@ -87,7 +89,7 @@ pub struct Limits {
     pub min_observation: Millis,
     /// No count falls while a replica is starting, for at most this long: it may be needed as soon as it is ready.
     pub max_start_time: Millis,
-    /// Agents that may start an idle app's first replica. Each reserves room; with two, one may be disconnected.
+    /// Agents that may start an idle app's first replica. With two, one may be disconnected.
     pub max_allowances: u32,
     /// Arrivals are averaged over a third of the idle grace, but at most over this time.
     pub max_averaging: Millis,
@@ -126,6 +128,7 @@ impl Default for Limits {
             surge: Permille(250),
             cut_off_margin: Millis(9_000),
             retry_unplaced_every: Millis(1_000),
+            rebalance_every: Millis(2_000),
             record_counts_every: Millis(10_000),
             record_terminations_every: Millis(1_000),
             max_terminations_per_record: 100,

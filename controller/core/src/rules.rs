@@ -46,6 +46,8 @@ pub enum RetirementCost {
     Idle(Reverse<u64>),
     /// Requests in flight.
     Busy(u32),
+    /// It holds the busy mark.
+    Marked,
 }
 
 pub fn retirement_cost(replica: &Replica) -> RetirementCost {

@@ -113,7 +113,7 @@ impl Workload {
         };
         let replicas: Vec<ReplicaReport> = status.replicas.values().map(report).collect();
         let used = replicas.iter().fold(Resources::default(), |sum, replica| sum + replica.used);
-        let usage = Some(NodeUsage { used, age: Millis(0), headroom: None, pressure: None });
+        let usage = Some(NodeUsage { used, ..NodeUsage::default() });
         let session = status.session.as_ref()?;
         let report = AgentReport { acknowledged: session.sent, usage, replicas, ..AgentReport::default() };
         Some(Input::Report { node, session: session.id, report })

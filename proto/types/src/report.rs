@@ -32,6 +32,9 @@ pub struct NodeUsage {
     pub age: Millis,
     /// The highest of the kernel's CPU, memory and disk pressure (PSI). Absent on kernels without PSI.
     pub pressure: Option<Permille>,
+    /// How busy all CPUs of the machine are, if the node is only a part of it: other programs there are missing in `used`.
+    #[serde(default)]
+    pub machine_cpu: Option<Permille>,
     /// The scarcest limit of the kernel, and how many more replicas it allows.
     pub headroom: Option<(KernelResource, u32)>,
 }

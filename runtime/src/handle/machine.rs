@@ -30,6 +30,7 @@ pub fn usage(cgroups: &NodeCgroup, capacity: Option<Capacity>) -> Result<Machine
         Some(Capacity { cpu_milli, memory_bytes }) => Ok(MachineUsage {
             idle_slots: 0,
             cpu_us: cgroups.cpu_us()?,
+            machine_busy_us: Some(cpu_time().map(|(busy_us, cpus)| busy_us / cpus)?),
             memory_bytes: cgroups.memory_bytes()?,
             capacity_cpu_milli: cpu_milli,
             capacity_memory_bytes: memory_bytes,
@@ -39,7 +40,8 @@ pub fn usage(cgroups: &NodeCgroup, capacity: Option<Capacity>) -> Result<Machine
             let (total, available) = memory()?;
             Ok(MachineUsage {
                 idle_slots: 0,
-                cpu_us: cpu_us()?,
+                cpu_us: cpu_time()?.0,
+                machine_busy_us: None,
                 memory_bytes: total.saturating_sub(available),
                 capacity_cpu_milli: std::thread::available_parallelism().map_or(1, usize::from) as u64 * 1000,
                 capacity_memory_bytes: total,
@@ -59,14 +61,16 @@ fn memory() -> Result<(u64, u64), Error> {
     Ok((value("MemTotal:")?, value("MemAvailable:")?))
 }
 
-/// Returns the user, nice, system, irq and softirq time of all CPUs, which the kernel reports in hundredths of a second.
-fn cpu_us() -> Result<u64, Error> {
+/// Returns the user, nice, system, irq and softirq time of all CPUs, which the kernel reports in hundredths of a second, and the number
+/// of CPUs.
+fn cpu_time() -> Result<(u64, u64), Error> {
     const FILE: &str = "/proc/stat";
     let text = fs::read_to_string(FILE).map_err(|source| Error::Machine(FILE, source))?;
     let first = text.lines().next().unwrap_or_default();
     let ticks: Vec<u64> = first.split_whitespace().skip(1).filter_map(|n| n.parse().ok()).collect();
     let busy = [0, 1, 2, 5, 6].iter().filter_map(|i| ticks.get(*i)).sum::<u64>();
-    Ok(busy * 10_000)
+    let cpus = text.lines().skip(1).take_while(|line| line.starts_with("cpu")).count().max(1);
+    Ok((busy * 10_000, cpus as u64))
 }
 
 fn pressure() -> Option<Pressure> {

@@ -107,6 +107,8 @@ pub struct Pressure {
 pub struct MachineUsage {
     /// CPU time since the node's cgroup was made; without a configured capacity, of the whole machine since boot.
     pub cpu_us: u64,
+    /// With a configured capacity: the mean time for which each CPU of the whole machine has been busy since boot.
+    pub machine_busy_us: Option<u64>,
     /// Memory in use.
     pub memory_bytes: u64,
     /// Usable CPUs in thousandths.

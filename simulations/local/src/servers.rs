@@ -86,6 +86,8 @@ pub fn serve(program: &Path, plan: &Plan, host: &Host, token: Option<&str>) -> R
         HostRole::Member => member(plan, host),
         HostRole::Agent => agent(plan, host),
     });
+    // Not a flag, because the program may be an earlier release.
+    command.env("BELLOWS_IGNORE_MACHINE_LOAD", "true");
     command.env_remove("BELLOWS_TOKEN");
     if let Some(token) = token {
         command.env("BELLOWS_TOKEN", token);

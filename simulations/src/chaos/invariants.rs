@@ -169,12 +169,13 @@ fn placement_rules(spec: &AppSpec) -> PlacementRules {
     }
 }
 
-/// Ranks a replica as a victim by its last report: the lowest is retired first.
-fn retirement_rank(replica: &Replica) -> u8 {
+/// Ranks a replica as a victim by its last report: the lowest is retired first. A spread counts more than idleness.
+fn retirement_rank(replica: &Replica, has_spread: bool) -> u8 {
     let seen = &replica.observed;
     match seen.activity {
         _ if !seen.ever_ready && !seen.ready => 0,
         _ if seen.parked || !seen.ready => 1,
+        _ if has_spread => 2,
         Activity::Idle { .. } => 2,
         Activity::Busy { .. } => 3,
     }
@@ -354,8 +355,10 @@ impl Simulation {
             return;
         };
         let others = seen.replicas.values().map(|slot| cluster.replicas.at(*slot));
-        let better =
-            others.filter(|other| in_rotation(other)).find(|other| retirement_rank(other) < retirement_rank(victim));
+        let declared = self.controllers[number].core.model().apps.get(&victim.app);
+        let rank = |one| retirement_rank(one, declared.is_some_and(|app| app.serving().spec.spread.is_some()));
+        let is_for_room = order.reason.code == "room";
+        let better = others.filter(|other| in_rotation(other) && !is_for_room).find(|other| rank(other) < rank(victim));
         let better = better.map(|other| format!("{} ({:?})", other.id, other.observed));
         let (id, seen, reason) = (victim.id, victim.observed.clone(), order.reason.text.clone());
         self.invariants

@@ -324,8 +324,7 @@ impl Simulation {
         let used = server.runtime.used();
         let used = agent::Resources { cpu: program_cpu.unwrap_or(used.cpu), ..used };
         let noise = agent::Resources { cpu: agent::CpuMilli(self.agent_random.below(100)), memory: agent::Bytes(0) };
-        server.last_load =
-            agent::NodeUsage { used: used + noise, age: agent::Millis(0), headroom: None, pressure: None };
+        server.last_load = agent::NodeUsage { used: used + noise, ..agent::NodeUsage::default() };
         server.last_load_at = now;
         server.last_load
     }

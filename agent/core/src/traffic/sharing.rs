@@ -42,8 +42,8 @@ impl Sharing {
 }
 
 impl StartingReplicas {
-    /// Returns how many of the `open` requests one of the `ready` replicas may have.
+    /// Returns how many of the `open` requests one of the `ready` replicas may have. It rounds down, because each ingress sends a share.
     pub(super) fn share(self, open: u32, ready: u32) -> u32 {
-        open.div_ceil(ready.saturating_add(self.count).max(1)).max(self.target)
+        (open / ready.saturating_add(self.count).max(1)).max(self.target)
     }
 }

@@ -95,7 +95,8 @@ pub fn report(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, rep
         order_rejected(ctx, node, rejected);
     }
     if heartbeat {
-        traffic::first_heartbeat(ctx, node);
+        traffic::end_unreported_subscriptions(ctx, node);
+        allowances::load_reported(ctx, node);
         end_vanished(ctx, node, report.acknowledged, &report.replicas);
     }
     take_reports(ctx, node, session, report.replicas);

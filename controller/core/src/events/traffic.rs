@@ -51,13 +51,13 @@ pub fn report(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, rep
     if !is_live(ctx, node, session) {
         return;
     }
-    ctx.state.awaiting_counts.remove(&node);
     for (id, requests) in report.replicas {
         set_in_flight(ctx, node, id, requests);
     }
     for counts in report.apps {
         set_ingress_counts(ctx, node, counts);
     }
+    end_unreported_subscriptions(ctx, node);
 }
 
 fn set_in_flight(ctx: &mut LeaderContext<'_>, node: NodeId, id: ReplicaId, requests: u32) {
@@ -103,8 +103,8 @@ pub fn ingress_silent(ctx: &mut LeaderContext<'_>, node: NodeId) {
     }
 }
 
-/// First heartbeat of a session: subscriptions that were not reported before it have ended.
-pub fn first_heartbeat(ctx: &mut LeaderContext<'_>, node: NodeId) {
+/// The first counts of a session are complete, and come before its first heartbeat. Subscriptions that they lack have ended.
+pub fn end_unreported_subscriptions(ctx: &mut LeaderContext<'_>, node: NodeId) {
     if !ctx.state.awaiting_counts.remove(&node) {
         return;
     }

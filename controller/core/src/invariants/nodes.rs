@@ -3,8 +3,9 @@
 use super::Checker;
 use crate::ids::{NodeId, ReplicaId};
 use crate::input::Lifecycle;
+use crate::state::allowance::ALLOWANCE;
 use crate::state::node::{Liveness, NodeStatus};
-use crate::state::replica::Replica;
+use crate::state::replica::{PlacementRecord, Replica};
 use bellows_types::units::Resources;
 
 impl Checker<'_> {
@@ -26,8 +27,7 @@ impl Checker<'_> {
         let sum = |each: &dyn Fn(&Replica) -> Resources| {
             replicas.iter().fold(Resources::default(), |sum, replica| sum + each(replica))
         };
-        let allowances = status.allowances.values().fold(Resources::default(), |sum, one| sum + one.resources);
-        let reserved = sum(&|replica| replica.resources) + allowances;
+        let reserved = sum(&|replica| replica.resources);
         let stored = status.reserved;
         self.require(reserved == stored, 2, || format!("{id} has {stored:?} reserved, actual {reserved:?}"));
         let measured_after = self.core.config().limits.measured_after;
@@ -40,9 +40,14 @@ impl Checker<'_> {
         self.require(unmeasured == stored, 2, || format!("{id} has {stored:?} unmeasured, actual {unmeasured:?}"));
     }
 
-    /// Replicas that ran before this leader, and orphans, may exceed a node's capacity. Nothing may be added to a full node.
+    /// Replicas that ran before this leader, and orphans, may exceed a node's capacity. Nothing may be added to a full node. An order may
+    /// cross an allowance that the agent has used meanwhile; the agent then rejects the order.
     fn check_capacity(&mut self, id: NodeId, status: &NodeStatus, replicas: &[&Replica]) {
-        let fits = status.reserved.fits(&status.facts.capacity);
+        let by_agent =
+            |one: &Replica| matches!(&one.placement, PlacementRecord::Reported(why) if why.code == ALLOWANCE);
+        let ordered_at = replicas.iter().filter(|one| one.start_order.is_some()).map(|one| one.since).max();
+        let crossed = replicas.iter().filter(|one| by_agent(one) && Some(one.since) >= ordered_at);
+        let fits = crossed.fold(status.reserved, |sum, one| sum - one.resources).fits(&status.facts.capacity);
         let newest = replicas.iter().filter(|replica| replica.start_order.is_some()).map(|replica| replica.id).max();
         self.require(fits || newest.is_none() || status.liveness != Liveness::Up, 1, || {
             let (reserved, capacity) = (status.reserved, status.facts.capacity);

@@ -2,7 +2,7 @@
 
 use super::classes::ClassOf;
 use super::filters::PlacementRequest;
-use super::rank::{DISTRUST_SHIFT, SAME_APP_SHIFT, rank};
+use super::rank::{OVERLOADED_SHIFT, SAME_APP_SHIFT, rank};
 use crate::context::ClusterView;
 use crate::ids::NodeId;
 use crate::state::app::AppStatus;
@@ -26,14 +26,14 @@ pub fn choose(
     let (skew, _, node) = top.best?;
     let runner_up = top.second.map(|(_, _, node)| node);
     let status = view.state.node(node)?;
-    let here = match keys_are_final {
+    let staying = match keys_are_final {
         true => class.class.entry(node).map_or(0, |entry| entry.replicas),
-        false => view.replicas_on(request.app, node),
+        false => class.staying(node, view.replicas_on(request.app, node)),
     };
     let crashes = app.map_or(0, |app| request.backoff(app).distrust(node, view.now));
     let load_of = |node: NodeId| view.state.node(node).map(|status| (node, status.load()));
     let load_age = view.now - status.measured_at.unwrap_or(view.now);
-    let rank = NodeRank { skew, ..rank(view, node, class.staying(node, here), crashes) };
+    let rank = NodeRank { skew, ..rank(view, node, staying, crashes) };
     Some(PlacementDecision {
         rank,
         reason,
@@ -88,7 +88,7 @@ impl TopCandidates<'_> {
 
     /// Replaces the best node by an equally good one that has the image. Returns whether it did.
     ///
-    /// For an app that wakes from zero, the image also outweighs the load, because requests wait for the download.
+    /// For an app that wakes from zero, the image also outweighs any load short of overload, because requests wait for the download.
     fn prefer_node_with_image(&mut self) -> bool {
         let Some((skew, key, best)) = self.best else { return false };
         let mut holders = self.view.state.images.holders(&self.request.spec.image_digest, best).peekable();
@@ -96,7 +96,7 @@ impl TopCandidates<'_> {
             return false;
         }
         let wakes = self.request.spec.scales_to_zero() && self.app.is_none_or(|app| app.counts.alive() == 0);
-        let ignored_bits = if wakes { DISTRUST_SHIFT } else { SAME_APP_SHIFT };
+        let ignored_bits = if wakes { OVERLOADED_SHIFT } else { SAME_APP_SHIFT };
         let holder = holders.take(MAX_IMAGE_HOLDERS).filter_map(|node| self.evaluate(node)).min();
         let holder = holder.filter(|holder| (holder.0, holder.1 >> ignored_bits) <= (skew, key >> ignored_bits));
         if holder.is_some() {
@@ -172,7 +172,7 @@ impl TopCandidates<'_> {
         }
         let skew = match &request.spread {
             Some(spread) if spread.by_node => {
-                let excess = spread.excess(here);
+                let excess = spread.excess(self.class.staying(node, here));
                 (spread.relax || excess == 0).then_some(excess)?
             }
             _ => self.skew,

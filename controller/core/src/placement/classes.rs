@@ -66,7 +66,7 @@ impl ClassOf<'_> {
             old => self.re_evaluate(view, (node, status), old),
         };
         let here = self.key.app.map_or(0, |app| view.replicas_on(app, node));
-        let replicas = if status.liveness == Liveness::Lost { 0 } else { here };
+        let replicas = if status.liveness == Liveness::Lost { 0 } else { self.staying(node, here) };
         self.set(view, (node, status), ClassEntry { replicas, ..entry }, here);
     }
 
@@ -94,7 +94,8 @@ impl ClassOf<'_> {
         };
         if self.is_own() {
             let replicas = entry.replicas + 1;
-            self.set(view, (node, status), ClassEntry { replicas, ..entry }, replicas);
+            let here = replicas + self.leaving.get(&node).copied().unwrap_or(0);
+            self.set(view, (node, status), ClassEntry { replicas, ..entry }, here);
         } else {
             self.set(view, (node, status), entry, view.replicas_on(app, node));
         }

@@ -104,6 +104,16 @@ pub fn rejection(
     rejection_by_app(view, node, request, class)
 }
 
+/// Returns whether a node would take the replica if it had room.
+pub fn lacks_only_room(
+    view: &ClusterView<'_>,
+    node: NodeId,
+    request: &PlacementRequest<'_>,
+    class: &EquivalenceClass,
+) -> bool {
+    out_of_service(view, node, request.spec).is_none() && rejection_by_app(view, node, request, class).is_none()
+}
+
 /// Applies the filters that depend on the app's own replicas.
 fn rejection_by_app(
     view: &ClusterView<'_>,
@@ -122,7 +132,7 @@ fn rejection_by_app(
         return None;
     };
     if spread.by_node {
-        return (!spread.relax && spread.excess(here) > 0).then_some(Filter::Spread);
+        return (!spread.relax && spread.excess(view.staying_on(request.app, node)) > 0).then_some(Filter::Spread);
     }
     let rejected = spread.zone_excess(class.zone_of(node)?).is_none();
     let labelled = view.label(node, &rule.by).is_some();
@@ -149,8 +159,12 @@ pub fn fits_instead(
     let here = view.replicas_on(request.app, node);
     let too_many = spec.max_per_node.is_some_and(|most| here > most);
     let too_skewed = request.spread.as_ref().filter(|spread| !spread.relax).is_some_and(|spread| {
-        let there = if spread.by_node { Some(here) } else { class.zone_of(node).and_then(|zone| spread.in_zone(zone)) };
-        there.is_none_or(|there| spread.excess_instead(there) > 0)
+        let there = match spread.by_node {
+            true => Some(view.staying_on(request.app, node)),
+            false => class.zone_of(node).and_then(|zone| spread.in_zone(zone)),
+        };
+        let is_counted = old.counts().leaving() == 0;
+        there.is_none_or(|there| if is_counted { spread.excess_instead(there) > 0 } else { spread.excess(there) > 0 })
     });
     !too_many && !too_skewed
 }

@@ -17,21 +17,37 @@ pub fn rank(view: &ClusterView<'_>, node: NodeId, same_app: u32, crashes: u32) -
 
 /// The part that is the same for all requests of an equivalence class.
 pub fn node_rank(view: &ClusterView<'_>, node: NodeId, status: &NodeStatus, same_app: u32) -> NodeRank {
-    let load_step = status.load().0 / view.limits.load_step.0.max(1);
+    let load = status.load();
+    let load_step = load.0.saturating_add(sharing_penalty(same_app)) / view.limits.load_step.0.max(1);
     let draw = draw(view.seed, node, status.draws);
-    NodeRank { skew: 0, distrust: status.distrust(), load_step, same_app, draw, node }
+    NodeRank {
+        skew: 0,
+        distrust: status.distrust(),
+        overloaded: status.is_overloaded(load),
+        load_step,
+        same_app,
+        draw,
+        node,
+    }
+}
+
+/// Returns the load, in thousandths, that weighs as much as an app's replicas on a node: 250 for one, 60 more for each doubling. The
+/// limit keeps a large app from filling small nodes while large ones are idle.
+fn sharing_penalty(same_app: u32) -> u32 {
+    same_app.checked_ilog2().map_or(0, |doublings| (250 + 60 * doublings).min(500))
 }
 
 /// Positions of these fields in a key.
-pub const DISTRUST_SHIFT: u32 = 112;
+pub const OVERLOADED_SHIFT: u32 = 112;
 pub const SAME_APP_SHIFT: u32 = 64;
 
 impl NodeRank {
     /// Packs all fields but the skew into one number that compares as they do.
     pub fn key(&self) -> Key {
         let narrow = |value: u32, bits: u32| Key::from(value.min((1 << bits) - 1));
-        // 16 + 24 + 24 + 32 + 32 = 128 bits.
-        narrow(self.distrust, 16) << DISTRUST_SHIFT
+        // 15 + 1 + 24 + 24 + 32 + 32 = 128 bits.
+        narrow(self.distrust, 15) << 113
+            | Key::from(self.overloaded) << OVERLOADED_SHIFT
             | narrow(self.load_step, 24) << 88
             | narrow(self.same_app, 24) << SAME_APP_SHIFT
             | Key::from(self.draw) << 32

@@ -1,6 +1,7 @@
 //! Puts placement decisions into words.
 
 use crate::context::ClusterView;
+use crate::state::allowance::ALLOWANCE;
 use crate::state::placement::{PlacementDecision, StartReason};
 use crate::state::replica::{PlacementRecord, Replica};
 use bellows_types::reason::{Reason, TRIAL};
@@ -21,6 +22,7 @@ fn decision_reason(view: &ClusterView<'_>, decision: &PlacementDecision) -> Reas
         StartReason::Replacement => ("replacement", "replaces a replica on a lost node"),
         StartReason::Rollout => ("take_over", "replaces an outdated replica"),
         StartReason::Trial => (TRIAL, "tries the new revision"),
+        StartReason::Allowance => (ALLOWANCE, "wakes the app on a node with an allowance"),
     };
     let PlacementDecision { rank, load, load_age, runner_up, .. } = decision;
     let name = view.node_name(rank.node);
@@ -45,6 +47,7 @@ fn decision_reason(view: &ClusterView<'_>, decision: &PlacementDecision) -> Reas
             text.push_str(" with load ");
             push_permille(&mut text, *load);
         }
+        None if decision.reason == StartReason::Allowance => {}
         None => text.push_str(", no other node had room"),
     }
     if decision.for_image {

@@ -7,7 +7,7 @@ use crate::state::classes::EquivalenceClass;
 use crate::state::node::Liveness;
 use bellows_types::app::{AppSpec, WhenFull};
 
-/// How the app's replicas are spread now.
+/// How the app's replicas are spread once those that are leaving have ended.
 #[derive(Clone, Debug, Default)]
 pub struct SpreadState {
     /// Over nodes, not over a label's values.
@@ -39,11 +39,11 @@ impl SpreadState {
         self.per_zone = class.zones.iter().map(|zone| zone.labelled.then_some(zone.replicas)).collect();
         if !own {
             let status = view.state.apps.get(&app);
-            for (node, replicas) in status.iter().flat_map(|status| &status.per_node) {
+            for node in status.iter().flat_map(|status| status.per_node.keys()) {
                 let lost = view.state.node(*node).is_none_or(|node| node.liveness == Liveness::Lost);
                 let zone = class.zone_of(*node).filter(|_| !lost);
                 if let Some(count) = zone.and_then(|zone| self.per_zone.get_mut(zone)).and_then(Option::as_mut) {
-                    *count += replicas;
+                    *count += view.staying_on(app, *node);
                 }
             }
         }
@@ -112,7 +112,8 @@ fn fewest_on_a_node(view: &ClusterView<'_>, app: AppId, spec: &AppSpec, class: &
     if status.per_node.len() < class.eligible() as usize {
         return 0;
     }
-    let used = status.per_node.iter().filter(|(node, _)| out_of_service(view, **node, spec).is_none());
-    let (count, least) = used.fold((0, u32::MAX), |(count, least), (_, replicas)| (count + 1, least.min(*replicas)));
+    let used = status.per_node.keys().filter(|node| out_of_service(view, **node, spec).is_none());
+    let (count, least) =
+        used.fold((0, u32::MAX), |(count, least), node| (count + 1, least.min(view.staying_on(app, *node))));
     if count < class.eligible() { 0 } else { least }
 }

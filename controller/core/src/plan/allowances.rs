@@ -1,7 +1,7 @@
 //! Decides which agents may start the first replica of an idle app without an order: the first request then needs no leader.
 //!
-//! An allowance reserves a replica id, room on one node and a part of `policy.max`. It ends when its replica is reported, or when the
-//! agent confirms its withdrawal; until then nothing else may use what it reserves.
+//! An allowance reserves a replica id and a part of `policy.max`, but no room: the agent checks its own when it uses one. It ends when
+//! its replica is reported or ordered, or when the agent confirms its withdrawal.
 //!
 //! ```text
 //!   idle app with requests at a node ──▶ allowed ──▶ used: the replica is reported and counts by itself
@@ -9,34 +9,93 @@
 //! ```
 //! A new leader adopts the allowances that agents report. Those of a lost node are released.
 
+use super::start::start_allowed;
 use crate::context::{ClusterView, LeaderContext};
 use crate::effect::Effect;
 use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::model::App;
 use crate::placement::filters::out_of_service;
 use crate::placement::rank::rank;
-use crate::state::allowance::{Allowance, Reservation};
-use bellows_types::app::{Scale, ScalingPolicy};
+use crate::state::allowance::{Allowance, GrantedAllowance};
+use crate::state::node::NodeStatus;
+use bellows_types::app::{AppSpec, Scale, ScalingPolicy};
 
 /// Gives and withdraws allowances whenever the app is planned.
 pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
     let nodes = nodes_to_allow(&ctx.view(), app);
     let declared = ctx.model.apps.get(&app);
-    let is_valid = |one: &Reservation| {
+    let is_valid = |one: &GrantedAllowance| {
         let same_revision = declared.is_some_and(|declared| declared.serving().number == one.allowance.revision);
         one.withdrawn_in.is_some() || (same_revision && nodes.contains(&one.node))
     };
-    for reservation in reservations(&ctx.view(), app) {
-        if !is_valid(&reservation) {
-            withdraw(ctx, reservation);
+    for granted in allowances_of(&ctx.view(), app) {
+        if !is_valid(&granted) {
+            withdraw(ctx, granted);
         }
     }
     let Some(declared) = declared else { return };
     for node in nodes {
-        if !reservations(&ctx.view(), app).iter().any(|one| one.node == node) {
+        if !allowances_of(&ctx.view(), app).iter().any(|one| one.node == node) {
             allow(ctx, declared, node);
         }
     }
+}
+
+/// Orders the replicas of up to `most` allowances, and returns how many. Their agents may be using them at this moment, so orders with
+/// new ids could start two replicas for one request.
+pub fn order_replicas(ctx: &mut LeaderContext<'_>, app: AppId, most: u32) -> u32 {
+    let view = ctx.view();
+    let mut usable: Vec<GrantedAllowance> =
+        allowances_of(&view, app).into_iter().filter(|one| may_order(&view, one)).collect();
+    usable.sort_by_key(|granted| !holds_requests(&view, granted));
+    let mut ordered = 0;
+    for granted in usable.into_iter().take(most as usize) {
+        ordered += u32::from(start_allowed(ctx, granted));
+        ctx.state.allowance_changes.insert(granted.node);
+    }
+    ordered
+}
+
+fn holds_requests(view: &ClusterView<'_>, granted: &GrantedAllowance) -> bool {
+    let ingress =
+        view.state.apps.get(&granted.allowance.app).and_then(|status| status.requests.ingresses.get(&granted.node));
+    ingress.is_some_and(|ingress| ingress.held > 0)
+}
+
+fn may_order(view: &ClusterView<'_>, granted: &GrantedAllowance) -> bool {
+    let GrantedAllowance { allowance, node, .. } = *granted;
+    let (Some(declared), Some(status)) = (view.model.apps.get(&allowance.app), view.state.node(node)) else {
+        return false;
+    };
+    let spec = declared.serving().spec.as_ref();
+    let is_good_node = spec.spread.is_none() && !status.is_overloaded(status.load()) && status.distrust() == 0;
+    // The agent waits for the image, and a node that has it is faster.
+    let image_holder = view.state.images.holders(&spec.image_digest, node).next();
+    (is_good_node || holds_requests(view, granted))
+        && allowance.id.fence == view.state.fence
+        && allowance.revision == declared.serving().number
+        && image_holder.is_none_or(|first| first == node)
+        && view.replicas_on(allowance.app, node) == 0
+        && has_room(view, node, spec)
+}
+
+fn has_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> bool {
+    out_of_service(view, node, spec).is_none()
+        && view.state.node(node).is_some_and(|status| spec.resources.fits(&status.free()))
+}
+
+/// Plans the apps whose allowances depend on a change of the node's load.
+pub fn load_reported(ctx: &mut LeaderContext<'_>, node: NodeId) {
+    let Some(status) = ctx.state.node_mut(node).filter(|status| !status.subscriptions.is_empty()) else { return };
+    let is_overloaded = status.is_overloaded(status.load());
+    let was_overloaded = std::mem::replace(&mut status.was_overloaded, is_overloaded);
+    let apps: Vec<AppId> = match is_overloaded {
+        // A light node may have appeared.
+        true => status.allowances.values().map(|granted| granted.allowance.app).collect(),
+        false if was_overloaded => status.subscriptions.iter().copied().collect(),
+        false => return,
+    };
+    ctx.state.to_plan.extend(apps);
 }
 
 fn allow(ctx: &mut LeaderContext<'_>, declared: &App, node: NodeId) {
@@ -44,20 +103,19 @@ fn allow(ctx: &mut LeaderContext<'_>, declared: &App, node: NodeId) {
     let serving = declared.serving();
     let (app, revision, digest) = (declared.id, serving.number, serving.digest);
     let allowance = Allowance { id, app, revision, digest };
-    let resources = serving.spec.resources;
-    ctx.state.add_allowance(Reservation { allowance, node, resources, withdrawn_in: None });
+    ctx.state.add_allowance(GrantedAllowance { allowance, node, withdrawn_in: None });
     ctx.state.allowance_changes.insert(node);
 }
 
 /// The agent may be about to use it, so it stays reserved until the agent confirms the next version.
-fn withdraw(ctx: &mut LeaderContext<'_>, reservation: Reservation) {
-    let (node, id) = (reservation.node, reservation.allowance.id);
+fn withdraw(ctx: &mut LeaderContext<'_>, granted: GrantedAllowance) {
+    let (node, id) = (granted.node, granted.allowance.id);
     let Some(status) = ctx.state.node_mut(node) else {
         return;
     };
     let next = status.session.as_ref().map_or(0, |session| session.allowances_version) + 1;
-    if let Some(reservation) = status.allowances.get_mut(&id) {
-        reservation.withdrawn_in = Some(next);
+    if let Some(granted) = status.allowances.get_mut(&id) {
+        granted.withdrawn_in = Some(next);
     }
     ctx.state.allowance_changes.insert(node);
 }
@@ -67,7 +125,7 @@ pub fn confirmed(ctx: &mut LeaderContext<'_>, node: NodeId, version: u64) {
     let Some(status) = ctx.state.node(node).filter(|status| !status.allowances.is_empty()) else {
         return;
     };
-    let ended = |one: &&Reservation| one.withdrawn_in.is_some_and(|withdrawn| withdrawn <= version);
+    let ended = |one: &&GrantedAllowance| one.withdrawn_in.is_some_and(|withdrawn| withdrawn <= version);
     let ids: Vec<ReplicaId> = status.allowances.values().filter(ended).map(|one| one.allowance.id).collect();
     ids.into_iter().for_each(|id| ctx.state.release_allowance(node, id));
 }
@@ -90,9 +148,8 @@ pub fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId) {
             .get(&allowance.app)
             .filter(|app| (app.serving().number, app.serving().digest) == (allowance.revision, allowance.digest));
         let unused = ctx.state.replicas.find(allowance.id).is_none();
-        if let Some(declared) = declared.filter(|_| unused) {
-            let resources = declared.serving().spec.resources;
-            ctx.state.add_allowance(Reservation { allowance, node, resources, withdrawn_in: None });
+        if declared.is_some() && unused {
+            ctx.state.add_allowance(GrantedAllowance { allowance, node, withdrawn_in: None });
             ctx.state.to_plan.insert(allowance.app);
         }
     }
@@ -125,7 +182,7 @@ pub fn send(ctx: &mut LeaderContext<'_>) {
     }
 }
 
-fn reservations(view: &ClusterView<'_>, app: AppId) -> Vec<Reservation> {
+fn allowances_of(view: &ClusterView<'_>, app: AppId) -> Vec<GrantedAllowance> {
     let Some(status) = view.state.apps.get(&app) else {
         return Vec::new();
     };
@@ -146,23 +203,23 @@ fn nodes_to_allow(view: &ClusterView<'_>, app: AppId) -> Vec<NodeId> {
     if !idle || declared.has_volumes() || !bounds.policies.iter().any(ScalingPolicy::counts_requests) {
         return Vec::new();
     }
+    let is_overloaded = |status: &NodeStatus| status.is_overloaded(status.load());
+    let is_other_node_better = |node: NodeId| {
+        view.state.node(node).is_some_and(is_overloaded)
+            && view.state.nodes().any(|(other, status)| !is_overloaded(status) && has_room(view, other, spec))
+    };
+    let allowed = allowances_of(view, app);
+    let has_allowance = |node: NodeId| allowed.iter().any(|one| one.node == node && one.withdrawn_in.is_none());
     let fits = |node: &NodeId| {
-        let free = view.state.node(*node).map(|status| status.free()).unwrap_or_default();
         out_of_service(view, *node, spec).is_none()
-            && (has_allowance(view, *node, app) || spec.resources.fits(&free))
+            && view.state.node(*node).is_some_and(|status| spec.resources.fits(&status.facts.capacity))
+            && !is_other_node_better(*node)
             && !status.backoff.is_full(*node, view.now)
             && status.backoff.distrust(*node, view.now) == 0
     };
     let mut nodes: Vec<NodeId> = status.requests.ingresses.keys().copied().filter(fits).collect();
     // A node keeps its allowance: moving it to a slightly less loaded node gains nothing.
-    nodes.sort_by_key(|node| (!has_allowance(view, *node, app), rank(view, *node, 0, 0)));
+    nodes.sort_by_key(|node| (!has_allowance(*node), !has_room(view, *node, spec), rank(view, *node, 0, 0)));
     nodes.truncate(view.limits.max_allowances.min(bounds.max) as usize);
     nodes
-}
-
-fn has_allowance(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
-    let Some(status) = view.state.node(node) else {
-        return false;
-    };
-    status.allowances.values().any(|one| one.allowance.app == app && one.withdrawn_in.is_none())
 }

@@ -1,6 +1,7 @@
 //! Makes room for a new revision on a full cluster.
 
-use super::retire::{may_retire, replicas_of, retire, retirement_rank};
+use super::retire::{may_retire, replicas_of, retire};
+use super::victims::retirement_rank;
 use crate::context::LeaderContext;
 use crate::ids::AppId;
 use crate::model::Revision;

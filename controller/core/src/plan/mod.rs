@@ -5,6 +5,8 @@ pub mod eviction;
 pub mod failures;
 pub mod orders;
 pub mod prefetch;
+pub mod rebalance;
+pub mod reclaim;
 pub mod replica_plan;
 pub mod restore;
 pub mod retire;
@@ -13,6 +15,7 @@ pub mod rollout;
 pub mod start;
 pub mod surplus;
 pub mod trial;
+pub mod victims;
 pub mod volumes;
 
 use crate::context::{ClusterView, LeaderContext};
@@ -34,6 +37,24 @@ pub fn plan_changed_apps(ctx: &mut LeaderContext<'_>) {
     }
     if !ctx.view().waits_for_id_skip() {
         volumes::plan_changed(ctx);
+    }
+    rebalance::plan(ctx);
+    plan_marked(ctx);
+    if !ctx.state.unplaced.is_empty() && ctx.now >= ctx.state.next_reclaim {
+        ctx.state.next_reclaim = ctx.now + ctx.limits.tick;
+        reclaim::take_room_back(ctx);
+        plan_marked(ctx);
+    }
+}
+
+/// Apps that wait for room come first, so that they get what was freed for them.
+fn plan_marked(ctx: &mut LeaderContext<'_>) {
+    if ctx.state.to_plan.len() > 1 {
+        for claim in reclaim::claims(&ctx.view()) {
+            if ctx.state.to_plan.remove(&claim.app) {
+                plan_app(ctx, claim.app);
+            }
+        }
     }
     while let Some(app) = ctx.state.to_plan.pop_first() {
         plan_app(ctx, app);
@@ -79,6 +100,9 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
         plan.retire_outdated = 0;
     }
     let not_unparked = plan.unpark - retire::unpark(ctx, app, plan.unpark);
+    if plan.start > 0 && !is_being_recorded {
+        plan.start -= allowances::order_replicas(ctx, app, plan.start);
+    }
     let limit = if is_being_recorded { 0 } else { start_limit(&ctx.view(), app) };
     let granted = failures::grant_replacements(ctx, app, plan.replace.min(limit));
     let replaced = start::start_replicas(ctx, app, granted, StartReason::Replacement);

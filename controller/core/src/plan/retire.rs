@@ -4,31 +4,17 @@ use std::cmp::Reverse;
 
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::{EventKind, OrderAction};
-use crate::ids::{AppId, NodeId, ReplicaId};
+use crate::ids::{AppId, NodeId};
 use crate::input::{Activity, Lifecycle};
 use crate::model::command::NodeState;
 use crate::plan::trial;
+use crate::plan::victims::{spread_domain, spread_of, victims};
 use crate::rules::{RetirementCost, retirement_cost};
 use crate::state::replica::{
     OwnershipStatus, Reachability, Replica, ReplicaRole, ReplicaSlot, Retirement, RetirementCause, RetirementStage,
 };
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
-use bellows_types::units::Permille;
-
-/// The smallest is retired first. Compared field by field: their order is the policy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RetirementRank {
-    cost: RetirementCost,
-    /// The newest first.
-    id: Reverse<ReplicaId>,
-    load: Reverse<Permille>,
-}
-
-pub fn retirement_rank(view: &ClusterView<'_>, replica: &Replica) -> RetirementRank {
-    let load = view.state.node(replica.node).map_or(Permille(0), |status| status.load());
-    RetirementRank { cost: (view.rules.retirement_cost)(replica), id: Reverse(replica.id), load: Reverse(load) }
-}
 
 /// A replica on a silent node is never stopped, and neither is an orphan.
 pub fn may_retire(replica: &Replica) -> bool {
@@ -53,7 +39,8 @@ pub fn retire_surplus(ctx: &mut LeaderContext<'_>, app: AppId, current: u32, out
         if count == 0 {
             continue;
         }
-        for slot in victims(&ctx.view(), app, count as usize, current) {
+        let role = if current { ReplicaRole::Current } else { ReplicaRole::Outdated };
+        for slot in victims(&ctx.view(), app, role, count as usize) {
             if current {
                 trial::accept_first_revision(ctx, app, slot);
             }
@@ -61,20 +48,6 @@ pub fn retire_surplus(ctx: &mut LeaderContext<'_>, app: AppId, current: u32, out
             retire(ctx, slot, cause, reason, None);
         }
     }
-}
-
-fn victims(view: &ClusterView<'_>, app: AppId, count: usize, current: bool) -> Vec<ReplicaSlot> {
-    let role = if current { ReplicaRole::Current } else { ReplicaRole::Outdated };
-    let mut ranked: Vec<(RetirementRank, ReplicaSlot)> = replicas_of(view, app)
-        .filter(|(_, replica)| replica.role == role && may_retire(replica))
-        .map(|(slot, replica)| (retirement_rank(view, replica), slot))
-        .collect();
-    if count < ranked.len() {
-        ranked.select_nth_unstable(count);
-        ranked.truncate(count);
-    }
-    ranked.sort_unstable();
-    ranked.into_iter().map(|(_, slot)| slot).collect()
 }
 
 fn retirement_reason(view: &ClusterView<'_>, slot: ReplicaSlot, current: bool) -> (RetirementCause, Reason) {
@@ -90,7 +63,12 @@ fn retirement_reason(view: &ClusterView<'_>, slot: ReplicaSlot, current: bool) -
         let text = format!("node {} is being drained; {state}", view.node_name(replica.node));
         return (RetirementCause::Drained, Reason::new("drained", text));
     }
-    let number = view.model.apps.get(&app).map_or(0, |declared| declared.serving().number.0);
+    let serving = view.model.apps.get(&app).map(|declared| declared.serving());
+    if let Some(spread) = spread_of(view, app).filter(|_| serving.is_some_and(|one| one.runs_like(replica.revision))) {
+        let text = format!("the spread over \"{}\" was uneven; its replacement is ready", spread.by);
+        return (RetirementCause::Surplus, Reason::new("spread", text));
+    }
+    let number = serving.map_or(0, |serving| serving.number.0);
     let text = format!("revision {number} replaces revision {}", replica.revision);
     (RetirementCause::Outdated, Reason::new("outdated", text))
 }
@@ -104,6 +82,7 @@ fn cost_text(replica: &Replica) -> String {
         RetirementCost::Busy(requests) => {
             format!("none is idle, and it has the fewest requests ({requests})")
         }
+        RetirementCost::Marked => "all hold their busy mark, so it stops after its job".to_owned(),
     }
 }
 
@@ -239,11 +218,15 @@ fn swap_for_idle(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
     let view = ctx.view();
     let replica = view.state.replicas.at(slot);
     let surplus = replica.retirement.as_ref().is_some_and(|one| one.cause == RetirementCause::Surplus);
-    let idle = |other: &Replica| {
-        matches!(retirement_cost(other), RetirementCost::Idle(_) | RetirementCost::NeverReady | RetirementCost::Unready)
+    let spread = spread_of(&view, replica.app);
+    let zone = |one: &Replica| spread.map(|spread| spread_domain(&view, spread, one.node));
+    let is_better = |other: &Replica| match retirement_cost(other) {
+        RetirementCost::NeverReady | RetirementCost::Unready => true,
+        RetirementCost::Idle(_) => zone(other) == zone(replica),
+        RetirementCost::Parked | RetirementCost::Busy(_) | RetirementCost::Marked => false,
     };
     let found = replicas_of(&view, replica.app)
-        .any(|(_, other)| other.role == ReplicaRole::Current && may_retire(other) && idle(other));
+        .any(|(_, other)| other.role == ReplicaRole::Current && may_retire(other) && is_better(other));
     if surplus && replica.role == ReplicaRole::Current && found {
         unpark_one(ctx, slot, Reason::new("busy", "it is busy again; an idle replica is retired instead"));
     }

@@ -7,9 +7,11 @@ use crate::model::Revision;
 use crate::placement::choose::choose;
 use crate::placement::classes::take_class;
 use crate::placement::filters::PlacementRequest;
+use crate::placement::rank::rank;
 use crate::placement::reason::placement_reason;
 use crate::placement::rejections::Rejections;
 use crate::placement::spread::SpreadState;
+use crate::state::allowance::{Allowance, GrantedAllowance};
 use crate::state::app::Unplaced;
 use crate::state::outbox::PendingOrder;
 use crate::state::placement::{PlacementDecision, StartReason};
@@ -41,7 +43,8 @@ pub fn start_replicas(ctx: &mut LeaderContext<'_>, app: AppId, count: u32, reaso
             break;
         };
         let node = decision.rank.node;
-        last = start(ctx, app, revision, decision).map(|id| (id, node)).or(last);
+        let id = ctx.state.next_replica_id();
+        last = start(ctx, (id, app), revision, decision).map(|id| (id, node)).or(last);
         placed += 1;
         class.note_placed(&ctx.view(), app, node);
         if let Some(spread) = &mut request.spread {
@@ -61,6 +64,25 @@ pub fn start_replicas(ctx: &mut LeaderContext<'_>, app: AppId, count: u32, reaso
     placed
 }
 
+/// Orders the replica of an allowance. The agent starts it once, whether or not it has used the allowance already.
+pub fn start_allowed(ctx: &mut LeaderContext<'_>, granted: GrantedAllowance) -> bool {
+    let (Allowance { id, app, .. }, node) = (granted.allowance, granted.node);
+    let (Some(declared), Some(status)) = (ctx.model.apps.get(&app), ctx.state.node(node)) else {
+        return false;
+    };
+    let decision = PlacementDecision {
+        rank: rank(&ctx.view(), node, 0, 0),
+        reason: StartReason::Allowance,
+        for_image: false,
+        load: status.load(),
+        load_age: ctx.now - status.measured_at.unwrap_or(ctx.now),
+        runner_up: None,
+    };
+    let started = start(ctx, (id, app), declared.serving(), decision);
+    report_placed(ctx, app, 1, started.map(|id| (id, node)));
+    started.is_some()
+}
+
 /// In a shared class each search passes the nodes that already run the app. A class of its own keeps them in order, but has to follow
 /// all changes of all nodes: it pays off when the searches would cost more, or when many nodes run the app.
 fn needs_own_class(ctx: &LeaderContext<'_>, app: AppId, count: u32) -> bool {
@@ -73,14 +95,13 @@ fn needs_own_class(ctx: &LeaderContext<'_>, app: AppId, count: u32) -> bool {
 
 fn start(
     ctx: &mut LeaderContext<'_>,
-    app: AppId,
+    (id, app): (ReplicaId, AppId),
     revision: &Revision,
     decision: PlacementDecision,
 ) -> Option<ReplicaId> {
     let resources = revision.spec.resources;
     let role = if decision.reason == StartReason::Trial { ReplicaRole::Trial } else { ReplicaRole::Current };
     let node = decision.rank.node;
-    let id = ctx.state.next_replica_id();
     let sequence = ctx.state.next_sequence(node)?;
     let slot = ctx.state.insert(Replica {
         id,
@@ -164,7 +185,9 @@ pub fn report_unplaced(ctx: &mut LeaderContext<'_>, app: AppId, missing: u32, re
     let is_new = before.as_ref().is_none_or(|before| before.text != text);
     let since = before.map_or(ctx.now, |before| before.since);
     status.unplaced = Some(Unplaced { count: missing, trial, since, rejected_nodes, text: text.clone(), facts });
-    ctx.state.unplaced.insert(app);
+    if ctx.state.unplaced.insert(app) && ctx.state.unplaced.len() == 1 {
+        ctx.state.next_reclaim = ctx.now;
+    }
     if is_new {
         ctx.state.waiting_reason_changed(app);
         ctx.emit(EventKind::Unplaced, EventSubject::app(app), Reason::new(code, text));

@@ -3,10 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use super::retire::{may_retire, replicas_of};
-use crate::context::{ClusterView, LeaderContext};
+use super::victims::future_victims;
+use crate::context::LeaderContext;
 use crate::ids::{AppId, ReplicaId};
-use crate::state::replica::ReplicaRole;
 
 pub fn mark(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(status) = ctx.state.apps.get_mut(&app) else {
@@ -17,7 +16,8 @@ pub fn mark(ctx: &mut LeaderContext<'_>, app: AppId) {
         return;
     }
     let before = std::mem::take(&mut status.surplus);
-    let marked = newest(&ctx.view(), app, count as usize);
+    let victims = future_victims(&ctx.view(), app, count as usize);
+    let marked: BTreeSet<ReplicaId> = victims.into_iter().map(|slot| ctx.state.replicas.at(slot).id).collect();
     for id in before.symmetric_difference(&marked) {
         if let Some(slot) = ctx.state.replicas.find(*id) {
             ctx.state.change(slot, |replica| replica.surplus = marked.contains(id));
@@ -26,15 +26,4 @@ pub fn mark(ctx: &mut LeaderContext<'_>, app: AppId) {
     if let Some(status) = ctx.state.apps.get_mut(&app) {
         status.surplus = marked;
     }
-}
-
-/// Returns the newest ready replicas, which are retired first among equals.
-fn newest(view: &ClusterView<'_>, app: AppId, count: usize) -> BTreeSet<ReplicaId> {
-    let ready = replicas_of(view, app)
-        .map(|(_, replica)| replica)
-        .filter(|replica| replica.role == ReplicaRole::Current && replica.observed.ready && may_retire(replica));
-    let ids: Vec<ReplicaId> = ready.map(|replica| replica.id).collect();
-    // At least one replica keeps its full share.
-    let count = count.min(ids.len().saturating_sub(1));
-    ids[ids.len() - count..].iter().copied().collect()
 }

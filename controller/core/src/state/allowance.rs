@@ -4,17 +4,15 @@ pub use bellows_types::Allowance;
 use serde::Serialize;
 
 use crate::ids::NodeId;
-use bellows_types::units::Resources;
 
 /// Reason code of replicas that an agent started under an allowance.
 pub const ALLOWANCE: &str = "allowance";
 
-/// An allowance with the room that is reserved for it.
+/// An allowance that a node has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct Reservation {
+pub struct GrantedAllowance {
     pub allowance: Allowance,
     pub node: NodeId,
-    pub resources: Resources,
-    /// Withdrawn. The room is released when the agent confirms this version of its allowances.
+    /// Withdrawn. It ends when the agent confirms this version of its allowances.
     pub withdrawn_in: Option<u64>,
 }

@@ -54,7 +54,7 @@ pub struct ClassEntry {
     pub node_revision: u32,
     /// In service and meets the constraints.
     pub eligible: bool,
-    /// The app's replicas there, in the class of one app; those on lost nodes do not count.
+    /// The app's replicas there, in the class of one app; those that are leaving or on lost nodes do not count.
     pub replicas: u32,
 }
 

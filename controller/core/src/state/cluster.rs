@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use super::allowance::Reservation;
+use super::allowance::GrantedAllowance;
 use super::app::AppStatus;
 use super::backoff::ReplacementRateLimiter;
 use super::classes::ClassCache;
@@ -74,6 +74,9 @@ pub struct ClusterState {
     /// Unplaced replicas may fit now.
     pub room_freed: bool,
     pub unplaced_retried_at: Timestamp,
+    /// From when `plan::reclaim` may run again.
+    pub next_reclaim: Timestamp,
+    pub rebalanced_at: Timestamp,
     #[serde(skip)]
     pub node_changes: NodeChanges,
     /// Candidate nodes in order. Derived from the rest.
@@ -132,6 +135,8 @@ impl ClusterState {
             unplaced: BTreeSet::new(),
             room_freed: false,
             unplaced_retried_at: now,
+            next_reclaim: now,
+            rebalanced_at: now,
             node_changes: NodeChanges::default(),
             classes: ClassCache::default(),
             timers: BTreeSet::new(),
@@ -230,7 +235,7 @@ impl ClusterState {
         let (id, app, node_id) = (replica.id, replica.app, replica.node);
         let counts = replica.counts();
         let (resources, unmeasured) = (replica.resources, replica.unmeasured(self.measured_after));
-        // A replica started under an allowance takes over the allowance's reservation.
+        // The id may be that of an allowance, which is used up then.
         self.release_allowance(node_id, id);
         let routed = replica.route_status().is_some();
         let slot = self.replicas.insert(replica);
@@ -337,32 +342,24 @@ impl ClusterState {
         self.waiting_reason_changed(app);
     }
 
-    /// Reserves what an allowance needs.
-    pub fn add_allowance(&mut self, reservation: Reservation) {
-        let Some(node) = self.node_mut(reservation.node) else {
+    pub fn add_allowance(&mut self, granted: GrantedAllowance) {
+        let Some(node) = self.node_mut(granted.node) else {
             return;
         };
-        node.reserved += reservation.resources;
-        node.allowances.insert(reservation.allowance.id, reservation);
-        let status = self.apps.entry(reservation.allowance.app).or_default();
-        status.allowances.insert(reservation.allowance.id, reservation.node);
-        self.node_load_changed(reservation.node);
+        node.allowances.insert(granted.allowance.id, granted);
+        let status = self.apps.entry(granted.allowance.app).or_default();
+        status.allowances.insert(granted.allowance.id, granted.node);
     }
 
-    /// Frees what an allowance reserved: it was used, or withdrawn.
+    /// Forgets an allowance that was used or withdrawn.
     pub fn release_allowance(&mut self, node: NodeId, id: ReplicaId) {
-        let Some(reservation) = self.node_mut(node).and_then(|status| status.allowances.remove(&id)) else {
+        let Some(granted) = self.node_mut(node).and_then(|status| status.allowances.remove(&id)) else {
             return;
         };
-        if let Some(status) = self.node_mut(node) {
-            status.reserved = status.reserved - reservation.resources;
-        }
-        if let Some(status) = self.apps.get_mut(&reservation.allowance.app) {
+        if let Some(status) = self.apps.get_mut(&granted.allowance.app) {
             status.allowances.remove(&id);
         }
-        self.to_plan.insert(reservation.allowance.app);
-        self.room_freed = true;
-        self.node_load_changed(node);
+        self.to_plan.insert(granted.allowance.app);
     }
 
     /// True when no node can run replicas that this leader does not know.

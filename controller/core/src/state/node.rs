@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use super::allowance::Reservation;
+use super::allowance::GrantedAllowance;
 use super::replica_index::ReplicaIndex;
 use crate::ids::{AppId, OrderSequence, ReplicaId, SessionId};
 use crate::input::{AgentIdentity, NodeFacts, NodeUsage};
@@ -60,7 +60,7 @@ pub struct NodeStatus {
     /// Index of its batch in this step's outbox.
     #[serde(skip)]
     pub batch: u32,
-    /// Declared resources of all replicas on it and of all allowances.
+    /// Declared resources of all replicas on it.
     pub reserved: Resources,
     /// Expected use of young replicas that `measured` does not show yet.
     pub unmeasured: Resources,
@@ -80,9 +80,11 @@ pub struct NodeStatus {
     pub rival: Option<RivalAgent>,
     /// Replicas that its agent may start without an order.
     #[serde(serialize_with = "crate::pairs::serialize")]
-    pub allowances: BTreeMap<ReplicaId, Reservation>,
+    pub allowances: BTreeMap<ReplicaId, GrantedAllowance>,
     /// Apps that its ingress accepts requests for.
     pub subscriptions: BTreeSet<AppId>,
+    /// At its previous heartbeat. Kept only while it has subscriptions.
+    pub was_overloaded: bool,
 }
 
 impl NodeStatus {
@@ -107,6 +109,7 @@ impl NodeStatus {
             rival: None,
             allowances: BTreeMap::new(),
             subscriptions: BTreeSet::new(),
+            was_overloaded: false,
         }
     }
 
@@ -123,6 +126,11 @@ impl NodeStatus {
         Permille(cpu.max(memory))
     }
 
+    /// Returns whether a new replica would be slow here.
+    pub fn is_overloaded(&self, load: Permille) -> bool {
+        load >= OVERLOADED || self.measured.machine_cpu >= Some(OVERLOADED)
+    }
+
     pub fn live_session(&self) -> Option<&AgentSession> {
         self.session.as_ref().filter(|session| session.live)
     }
@@ -133,6 +141,9 @@ impl NodeStatus {
         self.recent_losses.0.saturating_sub(HARMLESS_LOSSES) + u32::from(self.late)
     }
 }
+
+/// Queues grow quickly above this share of a CPU.
+const OVERLOADED: Permille = Permille(850);
 
 /// Losses within `Limits::lost_node_penalty` that do not worsen a node's rank.
 const HARMLESS_LOSSES: u32 = 2;

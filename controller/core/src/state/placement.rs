@@ -12,7 +12,8 @@ pub struct NodeRank {
     pub skew: u32,
     /// Crashes of this app on the node, and recent losses of the node.
     pub distrust: u32,
-    /// Load in steps of `Limits::load_step`: nodes within one step are equal.
+    pub overloaded: bool,
+    /// Load, with a penalty for replicas of the same app, in steps of `Limits::load_step`: nodes within one step are equal.
     pub load_step: u32,
     /// Replicas of the same app there, so that a lost server takes few of them.
     pub same_app: u32,
@@ -23,7 +24,15 @@ pub struct NodeRank {
 
 impl NodeRank {
     pub fn worst(node: NodeId) -> Self {
-        Self { skew: u32::MAX, distrust: u32::MAX, load_step: u32::MAX, same_app: u32::MAX, draw: u32::MAX, node }
+        Self {
+            skew: u32::MAX,
+            distrust: u32::MAX,
+            overloaded: true,
+            load_step: u32::MAX,
+            same_app: u32::MAX,
+            draw: u32::MAX,
+            node,
+        }
     }
 }
 
@@ -37,6 +46,8 @@ pub enum StartReason {
     Rollout,
     /// Tries a new revision.
     Trial,
+    /// Wakes an app on a node that has an allowance.
+    Allowance,
 }
 
 /// The chosen node with the figures that decided. `placement::reason` puts it into words.

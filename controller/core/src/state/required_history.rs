@@ -18,6 +18,10 @@ impl RequiredHistory {
     /// Adds a value and drops what is older than `keep`.
     pub fn note(&mut self, now: Timestamp, value: u32, keep: Millis) {
         self.since.get_or_insert(now);
+        // The previous value was valid until now.
+        if let Some((at, _)) = self.peaks.back_mut() {
+            *at = now;
+        }
         while self.peaks.back().is_some_and(|(_, earlier)| *earlier <= value) {
             self.peaks.pop_back();
         }

@@ -56,8 +56,8 @@ fn candidates(core: &Core, app: AppId) -> Candidates {
     state.nodes().map(|(id, node)| (id, candidate(id, node))).collect()
 }
 
-/// Excess of the spread, distrust, load step, replicas of the app. Smaller is better; equals are drawn.
-type Rank = (u32, u32, u64, u32);
+/// Excess of the spread, distrust, overload, load step with the penalty for sharing, replicas of the app. Smaller is better; equals are drawn.
+type Rank = (u32, u32, bool, u64, u32);
 
 /// Returns every node that can take a replica, with its rank.
 fn ranks(nodes: &Candidates, spec: &AppSpec) -> BTreeMap<NodeId, Rank> {
@@ -82,7 +82,16 @@ fn fits(node: &Candidate, spec: &AppSpec) -> bool {
 fn rank(node: &Candidate, excess: u32) -> Rank {
     let share = |used: u64, of: u64| (used * 1_000).checked_div(of).unwrap_or(1_000);
     let load = share(node.used.cpu.0, node.capacity.cpu.0).max(share(node.used.memory.0, node.capacity.memory.0));
-    (excess, node.distrust, load / 50, node.replicas)
+    let penalty = match node.replicas {
+        0 => 0,
+        1 => 250,
+        2..4 => 310,
+        4..8 => 370,
+        8..16 => 430,
+        16..32 => 490,
+        _ => 500,
+    };
+    (excess, node.distrust, load >= 850, (load + penalty) / 50, node.replicas)
 }
 
 /// Returns by how much one more replica on each node would exceed the allowed skew.
@@ -177,7 +186,7 @@ impl Comparison {
             Op::SetCordoned { node, cordoned } => self.set_cordoned(existing(node), cordoned),
             Op::Heartbeat { node, cpu } => {
                 let used = Resources { cpu: CpuMilli(cpu), memory: Bytes(0) };
-                self.report(existing(node), Some(NodeUsage { used, age: Millis(0), headroom: None, pressure: None }));
+                self.report(existing(node), Some(NodeUsage { used, ..NodeUsage::default() }));
             }
             Op::News { node } => self.report(existing(node), None),
             Op::Disconnect { node } => {

@@ -368,7 +368,7 @@ impl Agent {
         let report = node::Report {
             session: self.greeting.session,
             acknowledged,
-            load: Some(node::NodeUse { used: Some(used), age_ms: 0, pressure_permille: None, headroom: None }),
+            load: Some(node::NodeUse { used: Some(used), ..node::NodeUse::default() }),
             replicas: self.replicas.values().cloned().collect(),
             refused: Vec::new(),
             allowed: 0,

@@ -33,6 +33,7 @@ pub async fn start(
         join_timeout: bellows_agent::DEFAULT_JOIN_TIMEOUT,
         labels: labels(plan),
         capacity: Some(plan.capacity),
+        ignore_machine_load: true,
         cgroup_parent: plan.cgroup.clone(),
         subnet: Some(plan.subnet),
         uid_base: plan.uid_base,

@@ -78,6 +78,10 @@ pub struct AgentArgs {
     #[arg(long, value_name = "SIZE", value_parser = units::bytes, requires = "cpu")]
     memory: Option<u64>,
 
+    /// With --cpu, do not count this node as overloaded when other programs use the machine's CPUs; for test clusters on one machine
+    #[arg(long, env = "BELLOWS_IGNORE_MACHINE_LOAD")]
+    ignore_machine_load: bool,
+
     /// IP addresses for replicas, private to this server [default: those of the last start, at first the cluster's]
     #[arg(long, value_name = "SUBNET")]
     subnet: Option<Ipv4Subnet>,
@@ -278,6 +282,7 @@ fn config(arguments: AgentArgs) -> Result<AgentConfig, Failure> {
         join_timeout: Duration::from_millis(arguments.join_timeout),
         labels: arguments.labels.into_iter().collect(),
         capacity: capacity.map(|(cpu_milli, memory_bytes)| Capacity { cpu_milli, memory_bytes }),
+        ignore_machine_load: arguments.ignore_machine_load,
         cgroup_parent: arguments.cgroup.unwrap_or_else(|| format!("bellows-{name}")),
         subnet: arguments.subnet,
         uid_base: arguments.uid_base,

@@ -50,6 +50,7 @@ impl From<NodeUsage> for node::NodeUse {
                 .headroom
                 .map(|(limit, replicas)| proto::Headroom { limited_by: limit.name().to_owned(), replicas }),
             pressure_permille: usage.pressure.map(|pressure| pressure.0),
+            machine_cpu_permille: usage.machine_cpu.map(|share| share.0),
         }
     }
 }
@@ -63,6 +64,7 @@ impl From<node::NodeUse> for NodeUsage {
             used: usage.used.into(),
             age: Millis(usage.age_ms),
             pressure: usage.pressure_permille.map(Permille),
+            machine_cpu: usage.machine_cpu_permille.map(Permille),
         }
     }
 }

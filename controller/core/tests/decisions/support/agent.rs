@@ -258,7 +258,7 @@ impl FakeAgent {
 
     pub fn heartbeat(&mut self, now: Timestamp) -> AgentReport {
         let used = self.replicas.values().fold(self.other_load, |sum, replica| sum + replica.report.used);
-        let usage = Some(NodeUsage { used, age: Millis(0), headroom: None, pressure: Some(Permille(0)) });
+        let usage = Some(NodeUsage { used, pressure: Some(Permille(0)), ..NodeUsage::default() });
         let (acknowledged, allowances_version) = (self.acknowledged, self.allowances_version);
         let replicas = self.inventory(now);
         AgentReport { acknowledged, usage, replicas, rejected: std::mem::take(&mut self.rejected), allowances_version }

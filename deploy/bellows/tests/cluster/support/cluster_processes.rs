@@ -154,6 +154,8 @@ impl Drop for ClusterProcess {
 fn spawn(executable: &Path, arguments: &[OsString], log: &Path) -> Child {
     let log: File = OpenOptions::new().create(true).append(true).open(log).expect("writable");
     let mut command = Command::new(executable);
+    // Other tests keep the machine busy.
+    command.env("BELLOWS_IGNORE_MACHINE_LOAD", "true");
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log);
     command.spawn().expect("the executable was built")
 }

@@ -122,7 +122,15 @@ impl Simulation {
                 Scale::Fixed { replicas } => *replicas,
             };
             let count = self.traffic.programs_of(index).count();
-            (count != least as usize).then(|| format!("{} has {count} replicas without load", app.spec.name))
+            (count != least as usize)
+                .then(|| format!("{} has {count} replicas without load: {}", app.spec.name, self.leader_view_of(index)))
         })
+    }
+
+    pub(super) fn leader_view_of(&self, app: AppIndex) -> String {
+        let found = self.leader().zip(self.app_id(app));
+        let answers =
+            found.map(|(leader, id)| self.controllers[leader].core.view().explain_app(id)).unwrap_or_default();
+        answers.into_iter().take(1).flat_map(|answer| answer.facts).collect::<Vec<_>>().join("; ")
     }
 }

@@ -1,0 +1,119 @@
+//! Chooses the replicas to retire: those that clients miss least, such that the rest stays spread.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use bellows_types::app::Spread;
+use bellows_types::units::Permille;
+
+use super::retire::{may_retire, replicas_of};
+use crate::context::ClusterView;
+use crate::ids::{AppId, NodeId, ReplicaId};
+use crate::rules::RetirementCost;
+use crate::state::replica::{Replica, ReplicaRole, ReplicaSlot};
+
+/// Ranks a replica by itself. The smallest is retired first. Compared field by field: their order is the policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RetirementRank {
+    cost: RetirementCost,
+    /// On the most loaded node first.
+    load_step: Reverse<u32>,
+    /// The newest first.
+    id: Reverse<ReplicaId>,
+}
+
+/// Ranks a replica among those of its app, in the same way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct VictimRank {
+    /// Replicas that take no requests go first, and those with the busy mark last, wherever they run.
+    cost_outside_spread: RetirementCost,
+    holds_mark: bool,
+    /// Replicas in its zone that would stay, in units of `max_skew`.
+    in_zone: Reverse<u32>,
+    is_busy: bool,
+    /// Replicas on its node that would stay.
+    on_node: Reverse<u32>,
+    own: RetirementRank,
+}
+
+/// A zone or node over which an app is spread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SpreadDomain<'a> {
+    Node(NodeId),
+    Label(Option<&'a str>),
+}
+
+pub fn spread_domain<'a>(view: &ClusterView<'a>, spread: &Spread, node: NodeId) -> SpreadDomain<'a> {
+    if spread.by == "node" { SpreadDomain::Node(node) } else { SpreadDomain::Label(view.label(node, &spread.by)) }
+}
+
+pub fn spread_of<'a>(view: &ClusterView<'a>, app: AppId) -> Option<&'a Spread> {
+    view.model.apps.get(&app)?.serving().spec.spread.as_ref()
+}
+
+pub fn retirement_rank(view: &ClusterView<'_>, replica: &Replica) -> RetirementRank {
+    let load = view.state.node(replica.node).map_or(Permille(0), |status| status.load());
+    let load_step = Reverse(load.0 / view.limits.load_step.0.max(1));
+    RetirementRank { cost: (view.rules.retirement_cost)(replica), load_step, id: Reverse(replica.id) }
+}
+
+/// Returns up to `count` replicas with this role, the best victim first.
+pub fn victims(view: &ClusterView<'_>, app: AppId, role: ReplicaRole, count: usize) -> Vec<ReplicaSlot> {
+    let candidates = replicas_of(view, app).filter(|(_, replica)| replica.role == role && may_retire(replica));
+    first_victims(view, app, candidates.map(|(slot, replica)| (retirement_rank(view, replica), slot)).collect(), count)
+}
+
+/// As `victims`, among the ready replicas and regardless of what they do at the moment. The choice then changes only with the replicas.
+pub fn future_victims(view: &ClusterView<'_>, app: AppId, count: usize) -> Vec<ReplicaSlot> {
+    let is_candidate = |one: &Replica| one.role == ReplicaRole::Current && one.observed.ready && may_retire(one);
+    let rank =
+        |one: &Replica| RetirementRank { cost: RetirementCost::Busy(0), load_step: Reverse(0), id: Reverse(one.id) };
+    let candidates: Vec<_> =
+        replicas_of(view, app).filter(|(_, one)| is_candidate(one)).map(|(slot, one)| (rank(one), slot)).collect();
+    // At least one replica keeps its full share.
+    let count = count.min(candidates.len().saturating_sub(1));
+    first_victims(view, app, candidates, count)
+}
+
+fn first_victims(
+    view: &ClusterView<'_>,
+    app: AppId,
+    mut candidates: Vec<(RetirementRank, ReplicaSlot)>,
+    count: usize,
+) -> Vec<ReplicaSlot> {
+    let spread = spread_of(view, app);
+    let mut per_zone: BTreeMap<SpreadDomain<'_>, u32> = BTreeMap::new();
+    let mut per_node: BTreeMap<NodeId, u32> = BTreeMap::new();
+    // The worst victims come first, so that each replica counts those beside it that are retired later.
+    candidates.sort_unstable_by_key(|candidate| Reverse(*candidate));
+    let rank = |(own, slot): (RetirementRank, ReplicaSlot)| {
+        let node = view.state.replicas.at(slot).node;
+        let in_zone = spread.map_or(0, |spread| {
+            count_one(per_zone.entry(spread_domain(view, spread, node)).or_default()) / spread.max_skew.max(1)
+        });
+        (VictimRank::new(own, in_zone, count_one(per_node.entry(node).or_default())), slot)
+    };
+    let mut ranked: Vec<(VictimRank, ReplicaSlot)> = candidates.into_iter().map(rank).collect();
+    ranked.sort_unstable();
+    ranked.into_iter().take(count).map(|(_, slot)| slot).collect()
+}
+
+/// Raises a count and returns what it was.
+fn count_one(count: &mut u32) -> u32 {
+    std::mem::replace(count, *count + 1)
+}
+
+impl VictimRank {
+    fn new(own: RetirementRank, in_zone: u32, on_node: u32) -> Self {
+        let takes_requests =
+            !matches!(own.cost, RetirementCost::NeverReady | RetirementCost::Parked | RetirementCost::Unready);
+        Self {
+            cost_outside_spread: if takes_requests { RetirementCost::Busy(0) } else { own.cost },
+            holds_mark: own.cost == RetirementCost::Marked,
+            in_zone: Reverse(in_zone),
+            is_busy: matches!(own.cost, RetirementCost::Busy(_)),
+            on_node: Reverse(on_node),
+            own,
+        }
+    }
+}
