@@ -206,7 +206,12 @@ fn the_busy_mark_is_reported_while_it_is_held() {
     let held = |spec: &bellows_runtime::ContainerSpec| runtime.usage(&spec.id).expect("read").busy_mark;
     wait_until("it is busy", || held(&busy));
     assert!(!held(&other), "the other container is not busy");
-    wait_until("it has let go of it", || !held(&busy));
+    assert!(runtime.held_busy_mark(&other.id).expect("read").is_none());
+    if let Some(mark) = runtime.held_busy_mark(&busy.id).expect("read") {
+        let mut polls = [rustix::event::PollFd::new(&mark, rustix::event::PollFlags::empty())];
+        rustix::event::poll(&mut polls, None).expect("a hang-up");
+    }
+    assert!(!held(&busy), "it has let go of it");
     runtime.shutdown().expect("shut down");
     node.assert_clean();
 }

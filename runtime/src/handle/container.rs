@@ -214,23 +214,31 @@ impl ContainerHandle {
         Ok(())
     }
 
-    /// Returns whether a process in the container holds the busy mark open for writing. Asks the init's own descriptor, which no other process
-    /// in the container can reach; takes three system calls. Inits without a mark (of OCI bundles and older versions) count as not busy.
-    pub fn is_marked_busy(&self) -> bool {
-        let Ok(mark) = pidfd_getfd(&self.pidfd, BUSY_MARK, PidfdGetfdFlags::empty()) else { return false };
-        if !rustix::fs::fstat(&mark).is_ok_and(|found| FileType::from_raw_mode(found.st_mode) == FileType::Fifo) {
-            return false;
+    /// Returns the reading end of the busy mark if a process in the container holds it open for writing. Asks the init's own descriptor, which
+    /// no other process in the container can reach; takes three system calls. Inits of OCI bundles and older versions have no mark.
+    pub fn held_busy_mark(&self) -> Result<Option<OwnedFd>, Error> {
+        match pidfd_getfd(&self.pidfd, BUSY_MARK, PidfdGetfdFlags::empty()) {
+            Ok(mark) => Ok(Some(mark).filter(has_writer)),
+            Err(error @ (Errno::MFILE | Errno::NFILE)) => Err(Error::Machine("the busy mark", error.into())),
+            // The init has no mark, or has ended.
+            Err(_) => Ok(None),
         }
-        let mut page = [0_u8; 4096];
-        for _ in 0..MAX_MARK_PAGES {
-            match rustix::io::read(&mark, &mut page) {
-                Ok(0) => return false, // end of file: no writer
-                Ok(_) => {}
-                Err(error) => return error == Errno::AGAIN,
-            }
-        }
-        true
     }
+}
+
+fn has_writer(mark: &OwnedFd) -> bool {
+    if !rustix::fs::fstat(mark).is_ok_and(|found| FileType::from_raw_mode(found.st_mode) == FileType::Fifo) {
+        return false;
+    }
+    let mut page = [0_u8; 4096];
+    for _ in 0..MAX_MARK_PAGES {
+        match rustix::io::read(mark, &mut page) {
+            Ok(0) => return false, // end of file: no writer
+            Ok(_) => {}
+            Err(error) => return error == Errno::AGAIN,
+        }
+    }
+    true
 }
 
 pub fn record_error(dir: &DirHandle, source: io::Error) -> Error {

@@ -160,7 +160,9 @@ impl Runtime {
     pub fn usage(&self, id: &ContainerId) -> Result<Usage, Error> {
         match self.read_usage(id) {
             // A replica whose usage is unknown counts as busy, so a node without free descriptors could not scale down.
-            Err(Error::Cgroup(_) | Error::Net(_)) => self.fd_reserve.with_free_fds(|| self.read_usage(id)),
+            Err(Error::Cgroup(_) | Error::Net(_) | Error::Machine(..)) => {
+                self.fd_reserve.with_free_fds(|| self.read_usage(id))
+            }
             usage => usage,
         }
     }
@@ -168,18 +170,24 @@ impl Runtime {
     fn read_usage(&self, id: &ContainerId) -> Result<Usage, Error> {
         let container = self.containers.get(id)?;
         container.with_slot(id, |slot| {
+            let connections = net::tcp_connections(&slot.network, self.slots.factory().networks.host_namespace())?;
             Ok(Usage {
                 cpu_us: slot.group.cpu_us()?.saturating_sub(slot.cpu_baseline_us),
                 memory_bytes: slot.group.memory_bytes()?,
                 processes: slot.group.processes()?,
-                connections: net::established_connections(
-                    &slot.network,
-                    self.slots.factory().networks.host_namespace(),
-                )?,
-                busy_mark: container.is_marked_busy(),
+                connections: connections.established,
+                incoming_connections: connections.incoming,
+                silent_ms: connections.silent_for.map(|time| time.as_millis() as u64),
+                throttled_us: slot.group.throttled_us()?,
+                busy_mark: container.held_busy_mark()?.is_some(),
                 oom_kills: container.own_oom_kills(slot.group.oom_kills()?)?,
             })
         })
+    }
+
+    /// Returns `None` unless the container holds its busy mark. Polling the descriptor reports a hang-up while the mark is not held.
+    pub fn held_busy_mark(&self, id: &ContainerId) -> Result<Option<std::os::fd::OwnedFd>, Error> {
+        self.containers.get(id)?.held_busy_mark()
     }
 
     /// Returns [`Self::usage`] and figures that cost more to read: some tens of microseconds and five for each process.

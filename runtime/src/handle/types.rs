@@ -71,6 +71,12 @@ pub struct Usage {
     pub processes: u64,
     /// Established TCP connections in its network namespace. A connection made by [`crate::Runtime::dial`] counts at both ends.
     pub connections: u64,
+    /// Open connections from outside its network namespace to a port that it listens on.
+    pub incoming_connections: u64,
+    /// Time since data last moved on an outgoing connection, or on an incoming one that it only reads from. `None` without those.
+    pub silent_ms: Option<u64>,
+    /// Total length of the scheduler periods in which its cgroup reached the CPU limit. Earlier containers of the cgroup count too.
+    pub throttled_us: u64,
     /// Whether a process holds the busy mark, `/dev/bellows/busy`, open for writing.
     pub busy_mark: bool,
     /// Processes that the kernel has killed for lack of memory.

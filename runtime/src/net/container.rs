@@ -8,6 +8,7 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 
+use super::connections::ConnectionListing;
 use super::netlink::Netlink;
 use super::{CallCapture, NetError};
 use crate::kernel::{mount, namespace};
@@ -31,6 +32,7 @@ pub struct ContainerNetwork {
     /// `/proc/net/sockstat`.
     sockstat: OpenedLater<File>,
     diag: OpenedLater<Mutex<Netlink>>,
+    pub(super) last_listing: Mutex<Option<ConnectionListing>>,
 }
 
 /// Opened inside the namespace on first use, so that no launch waits for it.
@@ -38,8 +40,19 @@ type OpenedLater<T> = OnceLock<T>;
 
 impl ContainerNetwork {
     pub(super) fn new(address: Ipv4Addr, namespace: OwnedFd, OpenedInside { links, sys }: OpenedInside) -> Self {
-        let (snmp, sockstat, diag) = Default::default();
-        Self { address, calls: None, namespace, links, sys: sys.into(), baseline: None, snmp, sockstat, diag }
+        let (snmp, sockstat, diag, last_listing) = Default::default();
+        Self {
+            address,
+            calls: None,
+            namespace,
+            links,
+            sys: sys.into(),
+            baseline: None,
+            snmp,
+            sockstat,
+            diag,
+            last_listing,
+        }
     }
 
     /// Returns whether no packet was sent or received since the network was created, loopback included. Nothing outside then knows the address, and it can

@@ -52,13 +52,6 @@ fn connect_within(socket: &OwnedFd, to: SocketAddrV4, timeout: Duration) -> io::
     }
 }
 
-/// Returns the number of established connections. Takes 4.5 us for any number, because `/proc/net/snmp` stays open.
-pub fn established_connections(network: &ContainerNetwork, host: BorrowedFd<'_>) -> Result<u64, NetError> {
-    let failed = NetError::counters(network.address);
-    let text = read_page(network.snmp(host)?).map_err(&failed)?;
-    snmp_value(&text, "Tcp:", "CurrEstab").ok_or_else(|| failed(io::ErrorKind::InvalidData.into()))
-}
-
 /// Reads the first 4 KiB of a `/proc` file that stays open.
 pub fn read_page(file: &File) -> io::Result<String> {
     let mut buffer = [0_u8; 4096];

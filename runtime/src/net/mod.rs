@@ -5,6 +5,7 @@
 //! The namespace belongs to the host's user namespace, so containers cannot change addresses or routes. `rules` defines which traffic is allowed.
 
 mod calls;
+mod connections;
 mod conntrack;
 mod container;
 mod diag;
@@ -26,9 +27,10 @@ mod takeover;
 mod targets;
 
 pub use calls::{CallCapture, CallSockets};
+pub use connections::tcp_connections;
 pub use container::ContainerNetwork;
 pub use diag::{is_listening, is_listening_here};
-pub use dial::{bytes_acknowledged, connect, established_connections, snmp_value, socket_in};
+pub use dial::{bytes_acknowledged, connect, snmp_value, socket_in};
 pub use error::NetError;
 pub use firewall::{chains_that_drop_by_default, try_rules};
 pub use manager::NetworkManager;

@@ -206,6 +206,11 @@ impl ContainerCgroup {
         each!(&self.version, group => group.cpu_us())
     }
 
+    /// Total length of the periods in which the CPU limit was reached, since the cgroup was created.
+    pub fn throttled_us(&self) -> Result<u64, CgroupError> {
+        each!(&self.version, group => group.throttled_us())
+    }
+
     pub fn memory_bytes(&self) -> Result<u64, CgroupError> {
         each!(&self.version, group => group.memory_bytes())
     }

@@ -211,6 +211,7 @@ pub struct ContainerCgroupV1 {
     pids_max: ControlPath,
     cpu_quota: ControlPath,
     cpu_shares: ControlPath,
+    cpu_stat: ControlPath,
     memory_limit: ControlPath,
     memory_usage: ControlFile,
     memory_peak: ControlFile,
@@ -246,6 +247,7 @@ impl ContainerCgroupV1 {
             pids_max: ControlPath::new(file("pids", "pids.max")),
             cpu_quota: ControlPath::new(file("cpu", "cpu.cfs_quota_us")),
             cpu_shares: ControlPath::new(file("cpu", "cpu.shares")),
+            cpu_stat: ControlPath::new(file("cpu", "cpu.stat")),
             memory_limit: ControlPath::new(file("memory", "memory.limit_in_bytes")),
             memory_peak: ControlFile::lazy(file("memory", "memory.max_usage_in_bytes"), true),
             force_empty: file("memory", "memory.force_empty"),
@@ -315,6 +317,10 @@ impl ContainerCgroupV1 {
 
     pub fn cpu_us(&self) -> Result<u64, CgroupError> {
         self.cpu_usage.as_ref().map_or(Ok(0), |file| Ok(file.number()? / 1000))
+    }
+
+    pub fn throttled_us(&self) -> Result<u64, CgroupError> {
+        Ok(self.cpu_stat.reading()?.keyed("nr_throttled")? * PERIOD_US)
     }
 
     pub fn memory_bytes(&self) -> Result<u64, CgroupError> {

@@ -177,6 +177,10 @@ impl ContainerCgroupV2 {
         self.cpu_stat.keyed("usage_usec")
     }
 
+    pub fn throttled_us(&self) -> Result<u64, CgroupError> {
+        Ok(self.cpu_stat.keyed("nr_throttled")? * PERIOD_US)
+    }
+
     pub fn memory_bytes(&self) -> Result<u64, CgroupError> {
         self.memory_current.number()
     }
