@@ -1,6 +1,6 @@
 //! One app's traffic, shared by all threads: its load balancer behind one lock, and the tasks that wait for its decisions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -46,6 +46,8 @@ pub(crate) struct AppIngress {
     state: Mutex<AppState>,
     /// The latest change of demand is already reported.
     reported: AtomicBool,
+    /// `AppState::unanswered` may have entries. Saves the lock for all later responses.
+    awaits_answers: AtomicBool,
     demand: Arc<DemandNotifier>,
     pub(super) clock: IngressClock,
     pub(super) statistics: RequestStatistics,
@@ -58,6 +60,8 @@ pub(super) struct AppState {
     addresses: BTreeMap<ReplicaId, BackendAddress>,
     /// Other ingresses that wait for capacity in replicas of this node. Dropping a sender notifies its receiver.
     capacity_waiters: BTreeMap<ReplicaId, Vec<oneshot::Sender<()>>>,
+    /// Replicas of this node whose current attempt has not answered a request.
+    unanswered: BTreeSet<ReplicaId>,
     removed: bool,
 }
 
@@ -69,7 +73,15 @@ pub(crate) enum AdmissionResult {
 impl AppIngress {
     pub(crate) fn new(id: AppId, demand: Arc<DemandNotifier>, clock: IngressClock) -> Arc<Self> {
         let (state, reported) = (Mutex::default(), AtomicBool::new(false));
-        Arc::new(Self { id, state, reported, demand, clock, statistics: RequestStatistics::default() })
+        Arc::new(Self {
+            id,
+            state,
+            reported,
+            awaits_answers: AtomicBool::new(false),
+            demand,
+            clock,
+            statistics: RequestStatistics::default(),
+        })
     }
 
     /// Admits a new request. `bytes` is the memory that it occupies while it is held.
@@ -141,6 +153,10 @@ impl AppIngress {
         let mut state = self.lock();
         let (id, attempt) = (replica.replica, replica.attempt);
         let address = replica.address.parse().unwrap_or(Ipv4Addr::UNSPECIFIED);
+        if !state.is_current_attempt(id, attempt) {
+            state.unanswered.insert(id);
+            self.awaits_answers.store(true, Ordering::Release);
+        }
         state.addresses.insert(id, BackendAddress::Local { replica: id, attempt, address });
         let dequeued = state.balancer.update_local(now, replica);
         state.deliver(dequeued);
@@ -153,6 +169,7 @@ impl AppIngress {
         let mut state = self.lock();
         state.balancer.remove_local(replica);
         state.addresses.remove(&replica);
+        state.unanswered.remove(&replica);
         state.capacity_waiters.remove(&replica);
         drop(state);
         self.demand_changed(false);
@@ -191,6 +208,23 @@ impl AppIngress {
 
     pub(crate) fn in_flight(&self, replica: ReplicaId) -> u32 {
         self.lock().balancer.in_flight(replica)
+    }
+
+    pub(super) fn note_answer(&self, from: &BackendAddress) {
+        let BackendAddress::Local { replica, attempt, .. } = *from else { return };
+        if !self.awaits_answers.load(Ordering::Acquire) {
+            return;
+        }
+        let mut state = self.lock();
+        if state.is_current_attempt(replica, attempt) {
+            state.unanswered.remove(&replica);
+        }
+        self.awaits_answers.store(!state.unanswered.is_empty(), Ordering::Release);
+    }
+
+    pub(crate) fn has_answered(&self, replica: ReplicaId, attempt: u32) -> bool {
+        let state = self.lock();
+        state.is_current_attempt(replica, attempt) && !state.unanswered.contains(&replica)
     }
 
     pub(crate) fn has_requests(&self) -> bool {
@@ -302,6 +336,10 @@ impl AppIngress {
 }
 
 impl AppState {
+    fn is_current_attempt(&self, replica: ReplicaId, attempt: u32) -> bool {
+        matches!(self.addresses.get(&replica), Some(BackendAddress::Local { attempt: current, .. }) if *current == attempt)
+    }
+
     fn address(&self, replica: ReplicaId) -> Option<BackendAddress> {
         self.addresses.get(&replica).cloned()
     }

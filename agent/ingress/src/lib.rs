@@ -207,6 +207,12 @@ impl Ingress {
         self.state.local_replicas.app_of(replica).map_or(0, |app| self.state.app(app).in_flight(replica))
     }
 
+    /// Returns whether an attempt on this node has sent a response, or any byte on a TCP port.
+    pub fn has_answered(&self, replica: ReplicaId, attempt: u32) -> bool {
+        let app = self.state.local_replicas.app_of(replica);
+        app.is_some_and(|app| self.state.app(app).has_answered(replica, attempt))
+    }
+
     /// Returns the number of the ingress's own connections to a replica of this node, including idle ones.
     pub fn connections(&self, replica: ReplicaId) -> u32 {
         // Both ends of a call to another app are in the replica's network.

@@ -1,5 +1,6 @@
 //! Permission to send a request to a replica, and the wait for it.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use bellows_agent_core::traffic::balancer::TrackedRequest;
@@ -15,12 +16,12 @@ pub(crate) struct RequestPermit {
     /// Absent if another ingress sent the request.
     request: Option<TrackedRequest>,
     outcome: RequestOutcome,
-    counted: bool,
+    counted: Cell<bool>,
 }
 
 impl RequestPermit {
     pub(super) fn new(app: Arc<AppIngress>, address: BackendAddress, request: Option<TrackedRequest>) -> Self {
-        Self { app, address, request, outcome: RequestOutcome::ClientGone, counted: true }
+        Self { app, address, request, outcome: RequestOutcome::ClientGone, counted: Cell::new(true) }
     }
 
     pub(crate) fn app(&self) -> &Arc<AppIngress> {
@@ -36,24 +37,34 @@ impl RequestPermit {
         self.outcome = outcome;
     }
 
+    /// Notes that the replica has begun to answer.
+    pub(crate) fn note_answer(&self) {
+        self.app.note_answer(&self.address);
+    }
+
+    /// Stops counting the request. Only the first call has an effect.
+    pub(crate) fn release(&self, outcome: RequestOutcome) {
+        match self.request {
+            _ if !self.counted.replace(false) => {}
+            Some(_) => self.app.finish(self.address.replica(), outcome),
+            None => self.app.finish_admitted(self.address.replica(), outcome),
+        }
+    }
+
     /// Looks for another replica after this one declined the request. No byte of the request may have reached the app.
     pub(crate) fn declined(mut self, reason: DeclineReason) -> Result<AdmissionResult, Unavailable> {
         let Some(mut request) = self.request.take() else { return Err(Unavailable::AppRemoved) };
         let (app, now) = (self.app.clone(), self.app.clock.now());
         let mut state = app.lock();
         let (decision, dequeued) = state.balancer.declined(now, &mut request, self.address.replica(), reason);
-        self.counted = false;
+        self.counted.set(false);
         app.apply(state, request, decision, dequeued)
     }
 }
 
 impl Drop for RequestPermit {
     fn drop(&mut self) {
-        match self.request {
-            _ if !self.counted => {}
-            Some(_) => self.app.finish(self.address.replica(), self.outcome),
-            None => self.app.finish_admitted(self.address.replica(), self.outcome),
-        }
+        self.release(self.outcome);
     }
 }
 

@@ -22,7 +22,7 @@ use super::permit::RequestPermit;
 use super::proxy_protocol;
 use super::stream::{ByteStream, Socket, send};
 use super::tls::TlsConnection;
-use super::tunnel::tunnel;
+use super::tunnel::{TunnelProgress, tunnel};
 use super::worker::IngressWorker;
 
 /// Default capacity of a pipe.
@@ -30,19 +30,19 @@ const SPLICE_SIZE: usize = 64 << 10;
 
 pub(crate) trait TcpClient: ByteStream {
     /// Forwards bytes between the client and a local replica until both have ended.
-    async fn forward(&self, replica: &Rc<Socket>, idle: Option<Duration>);
+    async fn forward(&self, replica: &Rc<Socket>, idle: Option<Duration>, permit: &RequestPermit);
 }
 
 impl TcpClient for Rc<Socket> {
-    async fn forward(&self, replica: &Rc<Socket>, idle: Option<Duration>) {
-        splice_both(self, replica, idle).await;
+    async fn forward(&self, replica: &Rc<Socket>, idle: Option<Duration>, permit: &RequestPermit) {
+        splice_both(self, replica, idle, permit).await;
     }
 }
 
 impl TcpClient for Rc<TlsConnection> {
     /// Resets the replica's connection if the client's failed, so that the replica does not mistake it for a normal end.
-    async fn forward(&self, replica: &Rc<Socket>, idle: Option<Duration>) {
-        if !tunnel((self, &mut PooledBuffer::new()), (replica, PooledBuffer::new()), idle).await {
+    async fn forward(&self, replica: &Rc<Socket>, idle: Option<Duration>, permit: &RequestPermit) {
+        if !tunnel((self, &mut PooledBuffer::new()), (replica, PooledBuffer::new()), idle, permit).await {
             replica.reset_on_drop();
         }
     }
@@ -101,14 +101,14 @@ async fn forward<C: TcpClient>(
                 return Err((permit, DeclineReason::Unreachable));
             };
             if send(&upstream.socket, header, b"").await.is_ok() {
-                permit.app().statistics.count_connection(client.forward(&upstream.socket, idle)).await;
+                permit.app().statistics.count_connection(client.forward(&upstream.socket, idle, &permit)).await;
             }
         }
         BackendAddress::Remote { .. } => match worker.remote_stream(&permit, port).await {
             Ok(stream) => {
                 let forward = async {
                     if send(&stream, header, b"").await.is_ok() {
-                        tunnel((client, &mut PooledBuffer::new()), (&stream, PooledBuffer::new()), idle).await;
+                        tunnel((client, &mut PooledBuffer::new()), (&stream, PooledBuffer::new()), idle, &permit).await;
                     }
                 };
                 permit.app().statistics.count_connection(forward).await;
@@ -121,25 +121,21 @@ async fn forward<C: TcpClient>(
 }
 
 /// Forwards both directions until both have ended. A failure of one ends both.
-async fn splice_both(a: &Rc<Socket>, b: &Rc<Socket>, idle: Option<Duration>) {
-    let transferred = || {
-        a.deadline().set_or_clear(idle);
-        b.deadline().set_or_clear(idle);
-    };
-    transferred();
-    let mut forth = pin!(splice_all(a, b, &transferred));
-    let mut back = pin!(splice_all(b, a, &transferred));
-    let result = tokio::select! {
-        forth = &mut forth => if forth.is_ok() { back.await } else { forth },
-        back = &mut back => if back.is_ok() { forth.await } else { back },
-    };
-    if let Err(error) = result {
-        tracing::trace!(%error, "a TCP connection failed");
-        a.shutdown(Shutdown::Both);
+async fn splice_both(client: &Rc<Socket>, replica: &Rc<Socket>, idle: Option<Duration>, permit: &RequestPermit) {
+    let progress = TunnelProgress::new(permit, || {
+        client.deadline().set_or_clear(idle);
+        replica.deadline().set_or_clear(idle);
+    });
+    let succeeded =
+        |result: io::Result<()>| result.inspect_err(|error| tracing::trace!(%error, "a TCP connection failed")).is_ok();
+    let forth = pin!(async { succeeded(splice_all(client, replica, || progress.client_sent()).await) });
+    let back = pin!(async { succeeded(splice_all(replica, client, || progress.replica_sent()).await) });
+    if !progress.run(forth, back).await {
+        client.shutdown(Shutdown::Both);
     }
 }
 
-async fn splice_all(from: &Socket, to: &Socket, transferred: &impl Fn()) -> io::Result<()> {
+async fn splice_all(from: &Socket, to: &Socket, transferred: impl Fn()) -> io::Result<()> {
     let (reader, writer) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)?;
     loop {
         let count = when_ready(from, Interest::READABLE, |socket| fill_pipe(socket, &writer)).await?;

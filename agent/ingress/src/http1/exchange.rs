@@ -109,7 +109,7 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
             Ok(upstream) => upstream,
             Err(reason) => return ExchangeResult::Declined(permit, reason),
         };
-        match self.forward(inbound, upstream).await {
+        match self.forward(inbound, upstream, &permit).await {
             Ok(after) => {
                 permit.set_outcome(RequestOutcome::Answered);
                 ExchangeResult::Done(after)
@@ -153,6 +153,7 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
         &mut self,
         inbound: &mut PooledBuffer,
         upstream: UpstreamStream,
+        permit: &RequestPermit,
     ) -> Result<AfterRequest, ExchangeError> {
         if self.header.is_empty() {
             self.header.reserve(HEADER_CAPACITY);
@@ -179,14 +180,14 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
         if !complete {
             inbound.consume(first); // a complete request stays in the buffer for a retry
         }
-        let response = self.exchange_bodies(inbound, &upstream, retry, sent.is_ok()).await;
+        let response = self.exchange_bodies(inbound, &upstream, permit, retry, sent.is_ok()).await;
         if let Err(ExchangeError::Unreachable) = response {
             self.body_allowance = allowance;
             self.body = BodyFraming::Length(first as u64);
         } else if complete {
             inbound.consume(first);
         }
-        self.finish(inbound, upstream, response?).await
+        self.finish(inbound, upstream, permit, response?).await
     }
 
     /// Returns the replica's connection to the pool, or tunnels an upgraded protocol.
@@ -194,11 +195,12 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
         &mut self,
         inbound: &mut PooledBuffer,
         upstream: UpstreamStream,
+        permit: &RequestPermit,
         response: ForwardedResponse,
     ) -> Result<AfterRequest, ExchangeError> {
         let ForwardedResponse { header, keep_alive, rest } = response;
         if header.status == 101 {
-            Box::pin(tunnel((&self.connection.stream, inbound), (&upstream, rest), self.timeouts.stream)).await;
+            Box::pin(tunnel((&self.connection.stream, inbound), (&upstream, rest), self.timeouts.stream, permit)).await;
             return Ok(AfterRequest::Abort);
         }
         let complete = self.body.is_complete();
@@ -217,6 +219,7 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
         &mut self,
         inbound: &mut PooledBuffer,
         upstream: &UpstreamStream,
+        permit: &RequestPermit,
         retry: RetryCheck,
         mut sending: bool,
     ) -> Result<ForwardedResponse, ExchangeError> {
@@ -231,6 +234,7 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
         let forwarder = ResponseForwarder {
             connection: self.connection,
             upstream,
+            permit,
             retry,
             request_complete: &request_complete,
             response_started: &response_started,

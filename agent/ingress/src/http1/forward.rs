@@ -12,6 +12,7 @@ use super::upstream_stream::UpstreamStream;
 use crate::buffer::PooledBuffer;
 use crate::config::ExchangeTimeouts;
 use crate::error_response::ErrorResponse;
+use crate::permit::RequestPermit;
 use crate::stream::{ByteStream, receive, send};
 
 /// A response that was forwarded completely.
@@ -26,6 +27,7 @@ pub(super) struct ForwardedResponse {
 pub(super) struct ResponseForwarder<'a, S> {
     pub(super) connection: &'a ClientConnection<S>,
     pub(super) upstream: &'a UpstreamStream,
+    pub(super) permit: &'a RequestPermit,
     pub(super) retry: RetryCheck,
     /// The body of the request was sent completely.
     pub(super) request_complete: &'a Cell<bool>,
@@ -39,6 +41,7 @@ impl<S: ByteStream> ResponseForwarder<'_, S> {
     pub(super) async fn run(self) -> Result<ForwardedResponse, ExchangeError> {
         let (mut buffer, mut header_text) = (PooledBuffer::new(), Vec::with_capacity(HEADER_CAPACITY));
         let (header, keep_alive) = self.read_header(&mut buffer, &mut header_text).await?;
+        self.permit.note_answer();
         self.connection.count_response(header.status);
         let mut body = header.body;
         let is_stream = !matches!(body, BodyFraming::Length(_));

@@ -145,7 +145,7 @@ async fn forward(worker: &IngressWorker, stream: Rc<LinkStream>, upstream: Upstr
     {
         stream.set_untouched_check(received_nothing);
     }
-    let completed = tunnel((&stream, &mut PooledBuffer::new()), (&upstream, PooledBuffer::new()), None).await;
+    let completed = tunnel((&stream, &mut PooledBuffer::new()), (&upstream, PooledBuffer::new()), None, &permit).await;
     permit.set_outcome(RequestOutcome::Answered);
     match upstream {
         UpstreamStream::Local(connection) if stream.end_marker() == Some(EndMarker::KeepAlive) => {

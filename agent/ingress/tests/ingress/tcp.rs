@@ -59,3 +59,41 @@ fn a_replica_is_a_backend_again_when_its_app_returns_to_the_routes() {
     let is_backend = |(replica, _): &(_, u32)| *replica == replica_id(1);
     assert!(node.ingress.demand().iter().any(|(_, demand)| demand.in_flight.iter().any(is_backend)));
 }
+
+#[test]
+fn a_connection_that_the_app_has_closed_is_no_request_and_still_carries_the_clients_bytes() {
+    let (sender, received) = std::sync::mpsc::channel();
+    let server = Server::start(1, 0, move |mut stream| {
+        stream.write_all(b"bye").expect("sent");
+        stream.shutdown(Shutdown::Write).expect("its end");
+        sender.send(read_all(&mut stream)).expect("the test waits");
+    });
+    let node = node(&server, TrafficPolicy::default());
+    node.set_replica(1, false);
+    let mut stream = node.connect();
+    assert_eq!(read_all(&mut stream), "bye");
+    stream.write_all(b"early ").expect("sent");
+    wait_until(|| node.ingress.in_flight(replica_id(1)) == 0);
+    stream.write_all(b"late").expect("sent");
+    stream.shutdown(Shutdown::Write).expect("our end");
+    // The node's own test of its port is a connection too.
+    assert_eq!(received.iter().find(|all| !all.is_empty()).as_deref(), Some("early late"));
+}
+
+#[test]
+fn the_first_byte_of_a_replica_is_its_answer() {
+    let server = Server::start(1, 0, |mut stream| {
+        if stream.read_exact(&mut [0; 4]).is_ok() {
+            stream.write_all(b"pong").expect("sent");
+            read_all(&mut stream);
+        }
+    });
+    let node = node(&server, TrafficPolicy::default());
+    node.set_replica(1, false);
+    let mut stream = node.connect();
+    wait_until(|| node.ingress.in_flight(replica_id(1)) >= 1);
+    assert!(!node.ingress.has_answered(replica_id(1), 1));
+    stream.write_all(b"ping").expect("sent");
+    wait_until(|| node.ingress.has_answered(replica_id(1), 1));
+    assert!(!node.ingress.has_answered(replica_id(1), 2), "another attempt");
+}
