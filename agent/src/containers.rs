@@ -32,6 +32,7 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     fn set_limits(&self, id: &ContainerId, limits: &ContainerLimits) -> Result<(), Error>;
     fn restore_egress(&self, ids: &[ContainerId], allowed: bool, targets: &[EgressTarget]) -> Result<(), Error>;
     fn usage(&self, id: &ContainerId) -> Result<Usage, Error>;
+    fn held_busy_mark(&self, id: &ContainerId) -> Result<Option<OwnedFd>, Error>;
     fn node_usage(&self) -> Result<MachineUsage, Error>;
     fn log(&self, id: &ContainerId) -> Result<LogFiles, Error>;
     fn listening(&self, id: &ContainerId, port: u16) -> Result<bool, Error>;
@@ -105,6 +106,9 @@ impl ContainerRuntime for SharedRuntime {
     }
     fn usage(&self, id: &ContainerId) -> Result<Usage, Error> {
         self.with(|runtime| runtime.usage(id))
+    }
+    fn held_busy_mark(&self, id: &ContainerId) -> Result<Option<OwnedFd>, Error> {
+        self.with(|runtime| runtime.held_busy_mark(id))
     }
     fn node_usage(&self) -> Result<MachineUsage, Error> {
         self.with(Runtime::node_usage)

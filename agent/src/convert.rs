@@ -1,7 +1,7 @@
 //! Conversions of the controller's messages. The shared types bring their own (`bellows-types`).
 
 use bellows_agent_core::input::RunSpec;
-use bellows_agent_core::{Check, Fence, Health, Millis, Order, ReplicaId, SessionId, SpecDigest};
+use bellows_agent_core::{Check, CheckKind, Fence, Health, Millis, Order, ReplicaId, SessionId, SpecDigest};
 use bellows_proto::types::check::How;
 use bellows_proto::{node as wire, types};
 use bellows_types::app::DisconnectPolicy;
@@ -95,6 +95,11 @@ fn health_check(check: &types::Check) -> Check {
         period: Millis(check.period_ms),
         successes: check.success_threshold,
         failures: check.failure_threshold,
+        kind: check.how.as_ref().map(|how| match how {
+            How::Exec(_) => CheckKind::Exec,
+            How::Http(_) => CheckKind::Http,
+            How::Tcp(_) => CheckKind::Tcp,
+        }),
     }
 }
 

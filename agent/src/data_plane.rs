@@ -66,6 +66,9 @@ impl DataPlane for Ingress {
     fn in_flight(&self, replica: ReplicaId) -> u32 {
         self.in_flight(replica)
     }
+    fn has_answered(&self, replica: ReplicaId, attempt: u32) -> bool {
+        self.has_answered(replica, attempt)
+    }
     fn connections(&self, replica: ReplicaId) -> u32 {
         self.connections(replica)
     }

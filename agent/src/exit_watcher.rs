@@ -1,4 +1,4 @@
-//! Waits for the exits of all containers in one thread, through an epoll set of their pidfds.
+//! Waits for the exits of all containers in one thread, through an epoll set of their pidfds. Also waits for the release of busy marks.
 
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
@@ -26,7 +26,8 @@ pub(crate) struct ExitWatcher {
 #[derive(Default)]
 struct WatchedAttempts {
     last_key: u64,
-    by_key: BTreeMap<u64, (ReplicaId, u32, OwnedFd)>,
+    /// The job to queue when the descriptor is ready.
+    by_key: BTreeMap<u64, (Job, OwnedFd)>,
 }
 
 impl ExitWatcher {
@@ -39,17 +40,27 @@ impl ExitWatcher {
 
     /// Queues [`Job::Reap`] when the attempt exits.
     pub(crate) fn watch(&self, replica: ReplicaId, attempt: u32, pidfd: OwnedFd) {
+        if let Err(error) = self.add(pidfd, EpollFlags::EPOLLIN, Job::Reap { replica, attempt }) {
+            tracing::error!(%replica, attempt, %error, "cannot add a container to the epoll set; a worker thread waits for its exit");
+            self.queue.push(Job::Reap { replica, attempt });
+        }
+    }
+
+    /// Queues [`Job::BusyMarkReleased`] when the mark has no writer, which includes the attempt's exit. The kernel reports this as a state,
+    /// so a mark that is taken again before this thread runs counts as held.
+    pub(crate) fn watch_busy_mark(&self, replica: ReplicaId, attempt: u32, mark: OwnedFd) {
+        if let Err(error) = self.add(mark, EpollFlags::EPOLLHUP, Job::BusyMarkReleased { replica, attempt }) {
+            tracing::error!(%replica, attempt, %error, "cannot watch a busy mark; the replica is stopped at its deadline");
+        }
+    }
+
+    fn add(&self, descriptor: OwnedFd, flags: EpollFlags, job: Job) -> Result<(), Errno> {
         let mut watched = self.lock();
         watched.last_key += 1;
         let key = watched.last_key;
-        let event = EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLONESHOT, key);
-        match self.epoll.add(&pidfd, event) {
-            Ok(()) => drop(watched.by_key.insert(key, (replica, attempt, pidfd))),
-            Err(error) => {
-                tracing::error!(%replica, attempt, %error, "cannot add a container to the epoll set; a worker thread waits for its exit");
-                self.queue.push(Job::Reap { replica, attempt });
-            }
-        }
+        self.epoll.add(&descriptor, EpollEvent::new(flags | EpollFlags::EPOLLONESHOT, key))?;
+        watched.by_key.insert(key, (job, descriptor));
+        Ok(())
     }
 
     /// Ends the thread. Containers that run are no longer watched.
@@ -75,15 +86,18 @@ impl ExitWatcher {
                 if event.data() == CLOSE_KEY {
                     return;
                 }
-                self.exited(event.data());
+                self.ready(event.data());
             }
         }
     }
 
-    fn exited(&self, key: u64) {
-        let Some((replica, attempt, pidfd)) = self.lock().by_key.remove(&key) else { return };
-        drop(pidfd); // closing it also removes it from the epoll set
-        self.queue.push(Job::Reap { replica, attempt });
+    fn ready(&self, key: u64) {
+        let Some((job, descriptor)) = self.lock().by_key.remove(&key) else { return };
+        drop(descriptor); // it leaves the epoll set when its last duplicate is closed
+        match job {
+            Job::BusyMarkReleased { .. } => self.queue.push_urgent(job),
+            _ => self.queue.push(job),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, WatchedAttempts> {

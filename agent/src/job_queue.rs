@@ -18,13 +18,22 @@ pub(crate) enum Job {
         replica: ReplicaId,
         attempt: u32,
         spec: Arc<AppSpec>,
-        startup_cpu: bool,
     },
     /// Apply the app's own CPU limit after the start.
     LimitCpu {
         replica: ReplicaId,
         attempt: u32,
         spec: Arc<AppSpec>,
+    },
+    /// Tell the core when the attempt does not hold its busy mark.
+    WatchBusyMark {
+        replica: ReplicaId,
+        attempt: u32,
+    },
+    /// Tell the core that the attempt has released its busy mark.
+    BusyMarkReleased {
+        replica: ReplicaId,
+        attempt: u32,
     },
     /// Send the stop signal.
     Stop {
@@ -84,6 +93,12 @@ struct ActiveFreeze {
 impl JobQueue {
     pub(crate) fn push(&self, job: Job) {
         self.lock().jobs.push_back(job);
+        self.changed.notify_one();
+    }
+
+    /// Queues a job before all others, such as a burst of launches.
+    pub(crate) fn push_urgent(&self, job: Job) {
+        self.lock().jobs.push_front(job);
         self.changed.notify_one();
     }
 

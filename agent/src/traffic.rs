@@ -34,6 +34,7 @@ pub(crate) trait DataPlane: Send + Sync {
     fn update_local_replica(&self, app: AppId, replica: LocalReplica);
     fn remove_local_replica(&self, replica: ReplicaId);
     fn in_flight(&self, replica: ReplicaId) -> u32;
+    fn has_answered(&self, replica: ReplicaId, attempt: u32) -> bool;
     /// Returns the number of the ingress's own connections to a replica of this node.
     fn connections(&self, replica: ReplicaId) -> u32;
     /// Blocks until all requests have ended, at most for `within` or the drain deadline of their app.
@@ -63,6 +64,9 @@ impl DataPlane for NoIngress {
     fn remove_local_replica(&self, _: ReplicaId) {}
     fn in_flight(&self, _: ReplicaId) -> u32 {
         0
+    }
+    fn has_answered(&self, _: ReplicaId, _: u32) -> bool {
+        false
     }
     fn connections(&self, _: ReplicaId) -> u32 {
         0

@@ -8,7 +8,7 @@ mod support;
 use std::time::Instant;
 
 use bellows_agent::ReplicaShutdown;
-use bellows_proto::node::{Call, LogsCall, call, call_reply, order};
+use bellows_proto::node::{Call, LogsCall, StopAfterJob, call, call_reply, order};
 use bellows_proto::types::{AppSpec, Lifecycle, ended};
 use support::fake_controller::{FakeSession, with_timeout};
 use support::real_node::{fetch, with_node};
@@ -52,6 +52,55 @@ fn a_server_becomes_ready_serves_and_stops() {
         session.send(orders(1, 2, app, vec![(1, stop_order(false))])).await;
         let end = session.wait_for_replica(1, |replica| replica.lifecycle == is(Lifecycle::Ended)).await;
         assert_eq!(end.ended.and_then(|ended| ended.exit), Some(ended::Exit::Signal(15)));
+        agent.shutdown(ReplicaShutdown::End).await.expect("the agent shuts down");
+        node.assert_removed();
+    });
+}
+
+#[test]
+fn a_worker_gets_its_stop_signal_between_two_jobs() {
+    with_node(async |node| {
+        let agent = node.agent().await;
+        let (mut session, _) = node.controller.greet(FENCE, 1).await;
+        // Its exit code is 1 for a signal during a job. The pause between jobs is shorter than the interval of measurements.
+        let script = "trap 'exit $working' TERM; while :; do exec 9>/dev/bellows/busy; working=1; busybox sleep 3; \
+            working=0; exec 9>&-; busybox sleep 0.3; done";
+        let (worker, without_mark) = (node.app(script, None), node.app("exec busybox sleep 1000", None));
+        let stop = || order::Action::StopAfterJob(StopAfterJob { deadline_ms: 600_000, grace_ms: 0 });
+        let has_ended = |replica: &bellows_proto::node::ReplicaReport| replica.lifecycle == is(Lifecycle::Ended);
+        session.send(orders(1, 1, worker.clone(), vec![(1, start_order())])).await;
+        session.wait_for_replica(1, |replica| replica.busy_mark).await;
+        session.send(orders(1, 2, worker, vec![(1, stop())])).await;
+        let end = session.wait_for_replica(1, has_ended).await;
+        assert_eq!(end.ended.and_then(|ended| ended.exit), Some(ended::Exit::Code(0)));
+
+        session.send(orders(1, 3, without_mark.clone(), vec![(2, start_order())])).await;
+        session.wait_for_replica(2, |replica| replica.processes > 0).await;
+        session.send(orders(1, 4, without_mark, vec![(2, stop())])).await;
+        let end = session.wait_for_replica(2, has_ended).await;
+        assert_eq!(end.ended.and_then(|ended| ended.exit), Some(ended::Exit::Signal(15)));
+        agent.shutdown(ReplicaShutdown::End).await.expect("the agent shuts down");
+        node.assert_removed();
+    });
+}
+
+#[test]
+fn an_open_incoming_connection_keeps_a_silent_server_busy() {
+    with_node(async |node| {
+        let agent = node.agent().await;
+        let (mut session, _) = node.controller.greet(FENCE, 1).await;
+        let app = node.app("exec busybox httpd -f -p 80 -h /www", Some(80));
+        session.send(orders(1, 1, app, vec![(1, start_order())])).await;
+        let address = session.wait_for_replica(1, |replica| replica.ready).await.address;
+        let is_busy = |replica: &bellows_proto::node::ReplicaReport| {
+            matches!(bellows_types::Activity::from(replica.activity), bellows_types::Activity::Busy { .. })
+        };
+        let connection = tokio::net::TcpStream::connect(format!("{address}:80")).await.expect("connected");
+        session
+            .wait_for_replica(1, |replica| replica.connections == 1 && replica.running_ms > 3_000 && is_busy(replica))
+            .await;
+        drop(connection);
+        session.wait_for_replica(1, |replica| !is_busy(replica)).await;
         agent.shutdown(ReplicaShutdown::End).await.expect("the agent shuts down");
         node.assert_removed();
     });

@@ -1,9 +1,13 @@
-//! Decides whether a replica is busy or idle. Idle: no request in flight, no open connection, CPU below the threshold, no busy mark.
+//! Decides whether a replica is busy or idle. Idle: no request in flight, no open incoming connection, no data on outgoing ones,
+//! CPU below the threshold, no busy mark.
 
 use crate::config::AgentCoreConfig;
 use crate::input::UsageCounters;
 use crate::report::Activity;
-use crate::units::{CpuMilli, Millis, Resources, Timestamp};
+use crate::units::{CpuMilli, Millis, Permille, Resources, Timestamp};
+
+/// Throttling is averaged over this time, so that one expensive request does not show as a problem.
+const THROTTLING_WINDOW: Millis = Millis(5_000);
 
 /// Activity of one attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,6 +16,10 @@ pub(crate) struct ActivityTracker {
     cpu_samples: Vec<(Timestamp, u64)>,
     latest: UsageCounters,
     used: Resources,
+    /// When the current window of throttling began, and the counter then.
+    throttling_base: Option<(Timestamp, u64)>,
+    /// In the last complete window.
+    throttled: Permille,
     requests: u32,
     /// Why the usage counters say busy; `None` when they say idle.
     usage_busy_reason: Option<String>,
@@ -25,6 +33,8 @@ impl ActivityTracker {
             cpu_samples: vec![(now, 0)],
             latest: UsageCounters::default(),
             used: Resources::default(),
+            throttling_base: None,
+            throttled: Permille(0),
             requests: 0,
             usage_busy_reason: None,
             idle_since: now,
@@ -37,14 +47,24 @@ impl ActivityTracker {
         Self { cpu_samples: Vec::new(), usage_busy_reason: Some(reason), ..Self::launched(now) }
     }
 
-    /// Returns whether the replica changed between busy and idle.
+    /// Returns whether the replica changed between busy and idle, or took or released its busy mark.
     pub(crate) fn add_sample(&mut self, now: Timestamp, counters: UsageCounters, config: &AgentCoreConfig) -> bool {
         let was_busy = self.busy_reason().is_some();
+        let mark_changed = counters.busy_mark != self.latest.busy_mark;
+        let since_previous = self.cpu_samples.last().map_or(Millis(0), |(at, _)| now - *at);
         let base = self.base_sample(now, config.idle_window);
         self.cpu_samples.push((now, counters.cpu_us));
         self.latest = counters;
-        self.usage_busy_reason = self.evaluate(now, base, config);
-        self.note_change(was_busy, now)
+        self.used.memory = counters.memory;
+        self.measure_throttling(now);
+        let cpu = self.measure_cpu(now, base);
+        self.usage_busy_reason = self.evaluate(cpu, since_previous.max(config.idle_window), config);
+        self.note_change(was_busy, now) || mark_changed
+    }
+
+    /// The replica counts as busy until the next sample.
+    pub(crate) fn release_busy_mark(&mut self) {
+        self.latest.busy_mark = false;
     }
 
     /// Returns whether the replica changed between busy and idle.
@@ -78,6 +98,15 @@ impl ActivityTracker {
         self.used
     }
 
+    /// Returns the beginning of the time over which the CPU in [`Self::used`] is averaged.
+    pub(crate) fn cpu_measured_since(&self) -> Timestamp {
+        self.cpu_samples.first().map_or(Timestamp(0), |(at, _)| *at)
+    }
+
+    pub(crate) fn throttled(&self) -> Permille {
+        self.throttled
+    }
+
     pub(crate) fn latest(&self) -> &UsageCounters {
         &self.latest
     }
@@ -97,16 +126,18 @@ impl ActivityTracker {
         self.cpu_samples.first().copied()
     }
 
-    fn evaluate(&mut self, now: Timestamp, base: Option<(Timestamp, u64)>, config: &AgentCoreConfig) -> Option<String> {
-        self.used.memory = self.latest.memory;
+    /// `silence_needed`: connections that moved data within this time are work.
+    fn evaluate(&self, cpu: Option<(Millis, u64)>, silence_needed: Millis, config: &AgentCoreConfig) -> Option<String> {
         if self.latest.busy_mark {
             return Some("the app holds its busy mark".to_owned());
         }
-        if self.latest.connections > 0 {
-            self.measure_cpu(now, base);
-            return Some(format!("{} TCP connections are open", self.latest.connections));
+        if self.latest.incoming_connections > 0 {
+            return Some(format!("{} incoming TCP connections are open", self.latest.incoming_connections));
         }
-        let Some((elapsed, spent_us)) = self.measure_cpu(now, base) else {
+        if let Some(silent_for) = self.latest.silent_for.filter(|silent_for| *silent_for < silence_needed) {
+            return Some(format!("one of its TCP connections moved data {silent_for} ago"));
+        }
+        let Some((elapsed, spent_us)) = cpu else {
             return Some("its CPU use has been measured only once since the agent started".to_owned());
         };
         // milli x ms = us: one CPU spends 1,000 us in 1 ms. A shorter span is compared with the limit for a whole window.
@@ -115,6 +146,16 @@ impl ActivityTracker {
             let (idle_cpu, window) = (config.idle_cpu, config.idle_window);
             format!("it used {spent_us} us of CPU in {elapsed}; idle is below {idle_cpu} of a CPU over {window}")
         })
+    }
+
+    fn measure_throttling(&mut self, now: Timestamp) {
+        let (since, before_us) = *self.throttling_base.get_or_insert((now, self.latest.throttled_us));
+        if now - since >= THROTTLING_WINDOW {
+            // Microseconds per millisecond are thousandths.
+            let share = self.latest.throttled_us.saturating_sub(before_us) / (now - since).0;
+            self.throttled = Permille(share.min(1_000) as u32);
+            self.throttling_base = Some((now, self.latest.throttled_us));
+        }
     }
 
     fn measure_cpu(&mut self, now: Timestamp, base: Option<(Timestamp, u64)>) -> Option<(Millis, u64)> {
@@ -154,6 +195,42 @@ mod tests {
     }
 
     #[test]
+    fn cpu_is_measured_and_the_mark_reported_while_the_replica_stays_busy() {
+        let config = AgentCoreConfig::default();
+        let mut tracker = ActivityTracker::launched(Timestamp(0));
+        tracker.add_sample(Timestamp(1_000), cpu(300_000), &config);
+        assert!(tracker.add_sample(Timestamp(2_000), UsageCounters { busy_mark: true, ..cpu(800_000) }, &config));
+        assert_eq!(tracker.used().cpu, CpuMilli(500));
+        assert!(tracker.add_sample(Timestamp(3_000), cpu(900_000), &config));
+    }
+
+    #[test]
+    fn outgoing_connections_are_work_only_if_they_moved_data_since_the_previous_sample() {
+        let mut tracker = ActivityTracker::launched(Timestamp(0));
+        let mut is_busy = |at, silent_ms| {
+            let counters = UsageCounters { connections: 4, silent_for: Some(Millis(silent_ms)), ..cpu(0) };
+            tracker.add_sample(Timestamp(at), counters, &AgentCoreConfig::default());
+            tracker.busy_reason().is_some()
+        };
+        assert!(is_busy(1_000, 500));
+        assert!(is_busy(1_005, 505), "a sample right after another looks at a whole window");
+        assert!(!is_busy(2_000, 1_500));
+        assert!(is_busy(7_000, 4_000));
+    }
+
+    #[test]
+    fn throttling_is_the_share_of_the_last_whole_window() {
+        let mut tracker = ActivityTracker::launched(Timestamp(0));
+        let mut throttled = |at, throttled_us| {
+            tracker.add_sample(Timestamp(at), UsageCounters { throttled_us, ..cpu(0) }, &AgentCoreConfig::default());
+            tracker.throttled().0
+        };
+        assert_eq!([throttled(1_000, 70_000_000), throttled(2_000, 71_000_000)], [0, 0]);
+        assert_eq!([throttled(6_000, 72_000_000), throttled(7_000, 72_000_000)], [400, 400]);
+        assert_eq!(throttled(11_000, 72_000_000), 0);
+    }
+
+    #[test]
     fn an_adopted_attempt_is_busy_until_it_was_measured_twice() {
         let config = AgentCoreConfig::default();
         let mut tracker = ActivityTracker::adopted(Timestamp(0));
@@ -173,7 +250,7 @@ mod tests {
         assert!(tracker.set_requests(Timestamp(2), 0));
         assert!(tracker.add_sample(
             Timestamp(3),
-            UsageCounters { connections: 1, ..UsageCounters::default() },
+            UsageCounters { incoming_connections: 1, ..UsageCounters::default() },
             &config
         ));
         assert!(tracker.add_sample(Timestamp(4), UsageCounters::default(), &config));

@@ -6,9 +6,10 @@ use crate::effect::Effect;
 use crate::health::ProbeTracker;
 use crate::ids::ReplicaId;
 use crate::input::{FoundAttempt, FoundState};
-use crate::journal::Record;
+use crate::journal::{JobDeadline, Record};
 use crate::replica::{AcceptedStart, ManagedReplica, Phase, StopRequest};
 use crate::report::{ExitStatus, Reason};
+use crate::startup_cpu::StartupCpu;
 use crate::units::Timestamp;
 
 impl AgentCore {
@@ -69,7 +70,7 @@ impl AgentCore {
             | Record::Attempt { replica: id, .. }
             | Record::Ended { replica: id, .. } => {
                 if let Some(replica) = self.replicas.get_mut(&id) {
-                    replica.replay(record);
+                    replica.replay(now, record);
                 }
             }
         }
@@ -97,6 +98,8 @@ impl AgentCore {
             FoundState::Alive { address, started_at } => {
                 let started_at = started_at.min(now);
                 replica.begin_running(started_at, address, ActivityTracker::adopted(now));
+                // Whether its CPU limit was applied is not on record.
+                replica.observed.startup_cpu = StartupCpu::Until(now);
                 // It stays ready until a check says otherwise.
                 replica.observed.listening = true;
                 replica.observed.probes = ProbeTracker::adopted(&replica.spec.health, started_at, now);
@@ -115,11 +118,13 @@ impl AgentCore {
 }
 
 impl ManagedReplica {
-    fn replay(&mut self, record: Record) {
+    fn replay(&mut self, now: Timestamp, record: Record) {
         match record {
             Record::Parked { parked, order, .. } => (self.desired.parked, self.desired.last_order) = (parked, order),
-            Record::Stop { grace, reason, order, .. } => {
-                self.desired.stop = Some(StopRequest { grace, reason });
+            Record::Stop { grace, reason, order, after_job, .. } => {
+                // The clock may have been set back since.
+                let after_job = after_job.map(|job| JobDeadline { ordered_at: job.ordered_at.min(now), ..job });
+                self.desired.stop = Some(StopRequest { grace, reason, after_job });
                 self.desired.last_order = order;
             }
             Record::Attempt { attempt, crashes, last_exit, .. } => {

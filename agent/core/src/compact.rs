@@ -41,7 +41,7 @@ fn add_replica(r: &ManagedReplica, records: &mut Vec<Record>) {
         records.push(Record::Parked { replica, parked: true, order });
     }
     if let Some(stop) = &r.desired.stop {
-        records.push(Record::Stop { replica, grace: stop.grace, reason: stop.reason.clone(), order });
+        records.push(stop.clone().record(replica, order));
     }
     let (attempt, crashes) = (r.observed.attempt, r.observed.consecutive_crashes);
     match &r.observed.phase {

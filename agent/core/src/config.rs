@@ -13,6 +13,13 @@ pub struct AgentCoreConfig {
     /// CPU use is averaged over at least this long, so that the few milliseconds of a start do not count as work.
     /// 1 s x 20 milli = 20 ms of CPU.
     pub idle_window: Millis,
+    /// Start-up CPU ends this long after the start at the latest.
+    pub max_startup_cpu: Millis,
+    /// Start-up CPU ends this long after a replica with a port became ready, if it has answered nothing. Servers such as gunicorn and
+    /// Tomcat listen before they load the app.
+    pub startup_cpu_after_ready: Millis,
+    /// The same for a replica without a port, which never answers. Twice the default `min_ready`, so that a trial sees its start fail.
+    pub worker_startup_cpu: Millis,
     /// Delay before the second attempt. Doubles with each consecutive crash.
     pub initial_backoff: Millis,
     pub max_backoff: Millis,
@@ -35,6 +42,9 @@ impl Default for AgentCoreConfig {
             capacity: None,
             idle_cpu: CpuMilli(20),
             idle_window: Millis(1_000),
+            max_startup_cpu: Millis(300_000),
+            startup_cpu_after_ready: Millis(60_000),
+            worker_startup_cpu: Millis(10_000),
             initial_backoff: Millis(200),
             max_backoff: Millis(30_000),
             max_crashes: 5,

@@ -165,6 +165,8 @@ impl AgentCore {
             Input::PortClosed { replica, attempt, message } => self.port_closed(replica, attempt, message),
             Input::Listening { replica, attempt, listening } => self.listening(replica, attempt, listening),
             Input::Checked { replica, attempt, probe, outcome } => self.checked(now, replica, attempt, probe, outcome),
+            Input::Answered { replica, attempt } => self.answered(now, replica, attempt),
+            Input::BusyMarkReleased { replica, attempt } => self.busy_mark_released(now, replica, attempt),
             Input::Requests { replica, requests } => self.requests(now, replica, requests),
             Input::Demand { app, demand } => self.demand_changed(now, app, demand),
             Input::Allowances { fence, session, version, specs, allowances } => {
@@ -191,8 +193,8 @@ impl AgentCore {
         }
         while let Some(id) = self.touched.pop_first() {
             self.reconcile(now, id);
+            self.limit_cpu_if_started(now, id);
         }
-        self.limit_cpu_of_started_replicas();
         self.publish_endpoints();
     }
 

@@ -66,14 +66,8 @@ pub enum Effect {
     CloseSession { session: SessionId, message: String },
     /// Pull and unpack an image, by manifest digest. Answered by `ImageReady` or `ImageFailed`.
     Pull { image: String },
-    /// Start an attempt. Answered by `Launched` or `LaunchFailed`, later by `Exited`.
-    Launch {
-        replica: ReplicaId,
-        attempt: u32,
-        digest: SpecDigest,
-        /// Let it use idle CPU beyond its limit, until `LimitCpu`.
-        startup_cpu: bool,
-    },
+    /// Start an attempt, which may use idle CPU beyond its limit until `LimitCpu`. Answered by `Launched` or `LaunchFailed`, later by `Exited`.
+    Launch { replica: ReplicaId, attempt: u32, digest: SpecDigest },
     /// The replica has started: apply its own CPU limit.
     LimitCpu { replica: ReplicaId, attempt: u32 },
     /// Send `Listening` when the app begins or stops listening on its port.
@@ -84,13 +78,15 @@ pub enum Effect {
         /// What the core assumes now.
         listening: bool,
     },
+    /// Send `BusyMarkReleased` once, as soon as the attempt does not hold its busy mark. That may be now.
+    WatchBusyMark { replica: ReplicaId, attempt: u32 },
     /// Run this health check. Answered by `Checked`.
     Check { replica: ReplicaId, attempt: u32, probe: Probe },
     /// Freeze or thaw all processes, then answer the caller that waits for `request`.
     Freeze { replica: ReplicaId, attempt: u32, frozen: bool, request: u64 },
     /// Tell the caller that waits for `request` why nothing was frozen or thawed.
     RejectFreeze { request: u64, message: String },
-    /// Thaw before the effects that follow, because the replica receives requests again.
+    /// Thaw before the effects that follow, because the replica receives requests again or must finish its job.
     Thaw { replica: ReplicaId, attempt: u32 },
     /// Read this replica's usage counters now. Answered by `Sampled`.
     Sample { replica: ReplicaId, attempt: u32 },

@@ -5,10 +5,17 @@
 //!              │                   └─ readiness, periodically: decides whether the replica is ready
 //!              └─ a failure ends the attempt as well
 //! ```
+//!
+//! Until a startup or readiness check first succeeds, extra runs fill the time between its periodic ones. Their failures do not count.
 
 use serde::{Deserialize, Serialize};
 
 use crate::units::{Millis, Timestamp};
+
+/// The pause before an extra run is the attempt's age divided by this. That delays readiness by 3 % at most, and a start of two
+/// minutes takes some 250 runs.
+const EXTRA_RUN_DIVISOR: u64 = 32;
+const MIN_EXTRA_RUN_PAUSE: Millis = Millis(5);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
@@ -39,6 +46,19 @@ pub struct Check {
     /// Consecutive failures that make it fail.
     #[serde(rename = "failures")]
     pub failures: u32,
+    /// Absent in the journals of earlier releases.
+    #[serde(rename = "kind", default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<CheckKind>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CheckKind {
+    #[serde(rename = "exec")]
+    Exec,
+    #[serde(rename = "http")]
+    Http,
+    #[serde(rename = "tcp")]
+    Tcp,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -62,6 +82,11 @@ impl Probe {
 }
 
 impl Health {
+    /// Returns whether a replica is ready only after the app has answered a check. The kernel alone passes a TCP check.
+    pub(crate) fn needs_an_answer(&self) -> bool {
+        self.startup.iter().chain(&self.readiness).any(|check| check.kind != Some(CheckKind::Tcp))
+    }
+
     pub fn check(&self, probe: Probe) -> Option<&Check> {
         match probe {
             Probe::Startup => self.startup.as_ref(),
@@ -86,6 +111,11 @@ struct CheckState {
     /// `None` while the check runs, and before its time.
     due: Option<Timestamp>,
     last_run: Timestamp,
+    /// Runs that begin before this time are extra runs.
+    periodic_due: Timestamp,
+    /// How long an extra run has delayed the next periodic one.
+    delayed_by: Millis,
+    has_succeeded: bool,
     successes: u32,
     failures: u32,
     passed: bool,
@@ -97,6 +127,27 @@ impl CheckState {
     /// Counts an attempt that was adopted as passing until the check has run, so that a restart of the agent interrupts no service.
     fn assume_passed(&mut self) {
         (self.passed, self.assumed) = (true, true);
+    }
+
+    /// Schedules the next periodic run: one period after the last one began, or now if that has passed.
+    /// Returns whether the run that has just ended was a periodic one.
+    fn schedule_periodic(&mut self, check: &Check, now: Timestamp) -> bool {
+        let was_periodic = self.last_run >= self.periodic_due || self.has_succeeded;
+        if was_periodic {
+            let period = Millis(check.period.0.saturating_sub(std::mem::take(&mut self.delayed_by).0));
+            self.periodic_due = (self.last_run + period).max(now);
+        } else {
+            self.delayed_by = Millis(now.0.saturating_sub(self.periodic_due.0));
+        }
+        self.due = Some(self.periodic_due.max(now));
+        was_periodic
+    }
+
+    fn schedule_extra(&mut self, check: &Check, started_at: Timestamp, now: Timestamp) {
+        let pause = Millis((now - started_at).0 / EXTRA_RUN_DIVISOR).max(MIN_EXTRA_RUN_PAUSE);
+        // A program takes its CPU time from the starting app, so it runs for half of the time at most.
+        let pause = if check.kind == Some(CheckKind::Exec) { pause.max(now - self.last_run) } else { pause };
+        self.due = self.due.map(|periodic| periodic.min(now + pause));
     }
 
     /// Returns whether the check passes from now on and did not before.
@@ -235,7 +286,7 @@ impl ProbeTracker {
         health.readiness.as_ref().map(|_| self.readiness.passed)
     }
 
-    /// Records a result and schedules the next run: one period after the last one began, or now if that has passed.
+    /// Records a result and schedules the next run.
     pub(crate) fn record(
         &mut self,
         health: &Health,
@@ -247,9 +298,13 @@ impl ProbeTracker {
         let Some(check) = health.check(probe) else { return ProbeVerdict::Unchanged };
         let during_backup = self.ran_during_backup(probe, check);
         let state = self.state(probe);
-        state.due = Some((state.last_run + check.period).max(now));
+        state.has_succeeded |= outcome == CheckOutcome::Passed;
+        let was_periodic = state.schedule_periodic(check, now);
+        if !state.has_succeeded && probe != Probe::Liveness && outcome != CheckOutcome::NotRun {
+            state.schedule_extra(check, started_at, now);
+        }
         match outcome {
-            CheckOutcome::Failed(_) if during_backup => ProbeVerdict::Unchanged,
+            CheckOutcome::Failed(_) if during_backup || !was_periodic => ProbeVerdict::Unchanged,
             CheckOutcome::Passed if during_backup && probe == Probe::Readiness => ProbeVerdict::Unchanged,
             CheckOutcome::NotRun => ProbeVerdict::Unchanged,
             CheckOutcome::Passed => {
@@ -288,7 +343,7 @@ mod tests {
 
     fn check(successes: u32, failures: u32) -> Option<Check> {
         let what = "GET /".to_owned();
-        Some(Check { what, initial_delay: Millis(500), period: Millis(1_000), successes, failures })
+        Some(Check { what, initial_delay: Millis(500), period: Millis(1_000), successes, failures, kind: None })
     }
 
     fn failed() -> CheckOutcome {
@@ -307,7 +362,7 @@ mod tests {
             tracker.record(&health, Timestamp(100), Timestamp(700), Probe::Startup, failed()),
             ProbeVerdict::Unchanged
         );
-        assert_eq!(tracker.next_due(), Some(Timestamp(1_600)), "a period after it began");
+        assert_eq!(tracker.next_due(), Some(Timestamp(718)), "an extra run");
         tracker.start_due(Timestamp(1_600));
         assert!(!tracker.has_started(&health));
         assert_eq!(
@@ -316,6 +371,51 @@ mod tests {
         );
         assert!(tracker.has_started(&health));
         assert_eq!(tracker.start_due(Timestamp(1_650)), [Probe::Liveness, Probe::Readiness]);
+    }
+
+    /// Runs one check of an app that starts in `start_ms`. A failing run takes `run_ms`. Returns the first verdict, its time and the runs.
+    fn first_verdict(probe: Probe, kind: CheckKind, start_ms: u64, run_ms: u64) -> (ProbeVerdict, u64, u32) {
+        let (initial_delay, period, kind) = (Millis(0), Millis(10_000), Some(kind));
+        let check = check(1, 13).map(|check| Check { initial_delay, period, kind, ..check });
+        let health = match probe {
+            Probe::Startup => Health { startup: check, ..Health::default() },
+            _ => Health { readiness: check, ..Health::default() },
+        };
+        let (mut tracker, mut runs) = (ProbeTracker::new(&health, Timestamp(0)), 0);
+        loop {
+            let due = tracker.next_due().expect("a run is scheduled");
+            tracker.start_due(due);
+            runs += 1;
+            let (now, outcome) =
+                if due.0 < start_ms { (due + Millis(run_ms), failed()) } else { (due, CheckOutcome::Passed) };
+            match tracker.record(&health, Timestamp(0), now, probe, outcome) {
+                ProbeVerdict::Unchanged => {}
+                verdict => return (verdict, now.0, runs),
+            }
+        }
+    }
+
+    #[test]
+    fn a_start_is_noticed_within_a_few_percent_of_its_time() {
+        for probe in [Probe::Startup, Probe::Readiness] {
+            for start_ms in [3, 300, 3_200, 110_000] {
+                let (verdict, at, runs) = first_verdict(probe, CheckKind::Http, start_ms, 0);
+                assert_eq!(verdict, ProbeVerdict::Passed);
+                assert!(at <= start_ms + (start_ms / 30).max(5) && runs < 300, "{start_ms}: {at} ms, {runs} runs");
+            }
+        }
+        assert!(first_verdict(Probe::Readiness, CheckKind::Exec, 3_000, 300).2 <= 6, "a slow program gets pauses");
+    }
+
+    #[test]
+    fn extra_runs_do_not_make_a_check_fail_sooner() {
+        for probe in [Probe::Startup, Probe::Readiness] {
+            for run_ms in [0, 1_000] {
+                let (verdict, at, _) = first_verdict(probe, CheckKind::Http, u64::MAX, run_ms);
+                assert_ne!(verdict, ProbeVerdict::Passed);
+                assert!((120_000 + run_ms..=120_000 + 2 * run_ms).contains(&at), "{at} ms with runs of {run_ms} ms");
+            }
+        }
     }
 
     #[test]

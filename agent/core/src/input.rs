@@ -66,6 +66,10 @@ pub enum Input {
     PortClosed { replica: ReplicaId, attempt: u32, message: String },
     /// A health check finished. Answers `Effect::Check`.
     Checked { replica: ReplicaId, attempt: u32, probe: Probe, outcome: CheckOutcome },
+    /// The attempt has answered a request of the ingress. May be repeated.
+    Answered { replica: ReplicaId, attempt: u32 },
+    /// The attempt does not hold its busy mark. Answers `Effect::WatchBusyMark`.
+    BusyMarkReleased { replica: ReplicaId, attempt: u32 },
     /// Requests in flight and held changed, as counted by the ingress.
     Requests { replica: ReplicaId, requests: u32 },
     /// The demand for an app at this node's ingress changed.
@@ -132,8 +136,14 @@ pub struct UsageCounters {
     pub memory: Bytes,
     /// Processes and threads.
     pub processes: u32,
-    /// Established TCP connections.
+    /// Established TCP connections. Only reported: the next two fields decide whether they are work.
     pub connections: u32,
+    /// Open incoming connections, except those of the ingress, which counts them as requests.
+    pub incoming_connections: u32,
+    /// Time since data last moved on an outgoing connection, or on an incoming one that the app only reads from. `None` without those.
+    pub silent_for: Option<Millis>,
+    /// Total length of the scheduler periods in which it reached its CPU limit, in microseconds. Does not start at zero.
+    pub throttled_us: u64,
     /// The app holds its busy mark open.
     pub busy_mark: bool,
     /// Processes of this attempt that the kernel has killed for lack of memory.
@@ -164,7 +174,7 @@ pub struct RunSpec {
     /// Manifest digest of the image.
     #[serde(rename = "image")]
     pub image: String,
-    /// The reservation, which is also the limit.
+    /// The reservation.
     #[serde(rename = "resources")]
     pub resources: Resources,
     /// Listening on this port makes the replica ready. Without a port it is ready once it runs.

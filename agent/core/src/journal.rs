@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{AppId, LastOrder, Leadership, ReplicaId, RevisionNumber, SpecDigest};
 use crate::input::RunSpec;
 use crate::report::{ExitStatus, Reason, Termination};
-use crate::units::Millis;
+use crate::units::{Millis, Timestamp};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
@@ -62,6 +62,9 @@ pub enum Record {
         /// The previous order when the agent stops the replica by itself.
         #[serde(rename = "obeyed")]
         order: LastOrder,
+        /// Set when the stop signal waits for the end of a job. Earlier releases ignore it, and send the signal at once.
+        #[serde(rename = "after_job", default, skip_serializing_if = "Option::is_none")]
+        after_job: Option<JobDeadline>,
     },
     /// An attempt is about to be launched.
     #[serde(rename = "Attempt")]
@@ -94,6 +97,15 @@ pub enum Record {
         #[serde(rename = "replica")]
         replica: ReplicaId,
     },
+}
+
+/// How long a stop waits for the busy mark to be released.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobDeadline {
+    #[serde(rename = "ordered_at")]
+    pub ordered_at: Timestamp,
+    #[serde(rename = "length")]
+    pub length: Millis,
 }
 
 impl Record {

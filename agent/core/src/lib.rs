@@ -8,6 +8,7 @@
 //! | `session`, `orders` | which leader is obeyed, and what its orders change |
 //! | `reconcile` | the next action of one replica |
 //! | `runtime_events`, `images`, [`health`] | what events of the runtime, image pulls and health checks mean |
+//! | `startup_cpu`, `stop_after_job` | when the CPU limit begins to apply, and when a worker gets its stop signal |
 //! | `activity` | whether a replica is busy |
 //! | `demand`, `allowances` | what the leader learns of requests, and which replicas start without it |
 //! | `adopt`, `compact` | the state after a restart, and the journal's shortest form |
@@ -46,6 +47,8 @@ mod replica;
 pub mod report;
 mod runtime_events;
 mod session;
+mod startup_cpu;
+mod stop_after_job;
 pub mod traffic;
 pub mod units;
 pub mod volumes;
@@ -58,10 +61,10 @@ pub use config::AgentCoreConfig;
 pub use core::AgentCore;
 pub use demand::AppDemand;
 pub use effect::{Effect, ReplicaEndpoint};
-pub use health::{Check, CheckOutcome, Health, Probe};
+pub use health::{Check, CheckKind, CheckOutcome, Health, Probe};
 pub use ids::{AppId, Fence, LastOrder, Leadership, OrderSequence, ReplicaId, RevisionNumber, SessionId, SpecDigest};
 pub use input::{Input, RunSpec};
-pub use journal::Record;
+pub use journal::{JobDeadline, Record};
 pub use report::{
     Activity, AgentReport, ExitStatus, Lifecycle, NodeUsage, Reason, RejectedOrder, RejectionCause, ReplicaReport,
     Termination,

@@ -6,7 +6,7 @@ use crate::core::AgentCore;
 use crate::effect::Effect;
 use crate::ids::{Fence, LastOrder, ReplicaId, SessionId, SpecDigest};
 use crate::input::RunSpec;
-use crate::journal::Record;
+use crate::journal::{JobDeadline, Record};
 use crate::replica::{AcceptedStart, ConditionalStop, ManagedReplica, Phase, StopRequest};
 use crate::report::{AgentReport, RejectedOrder, RejectionCause};
 use crate::units::{Resources, Timestamp};
@@ -107,7 +107,11 @@ impl AgentCore {
             OrderAction::Park => self.park(id, replica),
             OrderAction::Unpark => self.unpark(id, replica),
             OrderAction::Stop { only_if_idle, grace } => {
-                self.stop_replica(id, replica, only_if_idle, StopRequest { grace, reason })
+                self.stop_replica(now, id, replica, only_if_idle, StopRequest::at_once(grace, reason))
+            }
+            OrderAction::StopAfterJob { deadline, grace } => {
+                let after_job = Some(JobDeadline { ordered_at: now, length: deadline });
+                self.stop_replica(now, id, replica, false, StopRequest { grace, reason, after_job })
             }
         }
     }
@@ -207,6 +211,7 @@ impl AgentCore {
 
     fn stop_replica(
         &mut self,
+        now: Timestamp,
         order: LastOrder,
         id: ReplicaId,
         only_if_idle: bool,
@@ -219,17 +224,23 @@ impl AgentCore {
             self.effects.push(Effect::Sample { replica: id, attempt });
             return Ok(());
         }
-        self.begin_stop(id, order, request);
+        // A conditional stop must not cut a job short.
+        let after_job = replica.desired.stop.clone().filter(|stop| only_if_idle && stop.after_job.is_some());
+        self.begin_stop(now, id, order, after_job.unwrap_or(request));
         Ok(())
     }
 
-    /// Records the decision to end a replica. It is irrevocable.
-    pub(crate) fn begin_stop(&mut self, id: ReplicaId, order: LastOrder, request: StopRequest) {
+    /// Records the decision to end a replica. It is irrevocable, and a later one can only bring the end forward.
+    pub(crate) fn begin_stop(&mut self, now: Timestamp, id: ReplicaId, order: LastOrder, request: StopRequest) {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         replica.desired.last_order = order;
         replica.desired.stop_if_idle = None;
+        let request = replica.desired.stop.take().filter(|earlier| !request.replaces(earlier, now)).unwrap_or(request);
+        if let Phase::Stopping { kill_at, .. } = &mut replica.observed.phase {
+            *kill_at = request.kill_at(now).min(*kill_at);
+        }
         replica.desired.stop = Some(request.clone());
-        self.persist(Record::Stop { replica: id, grace: request.grace, reason: request.reason, order });
+        self.persist(request.record(id, order));
         self.mark_changed(id);
     }
 

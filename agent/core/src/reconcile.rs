@@ -24,6 +24,7 @@ enum NextAction {
     RunDueChecks,
     /// Stop it because it was without a controller for this long, as its app demands.
     StopDisconnected(Millis),
+    WaitForJob,
     SendStopSignal(Millis),
     Kill,
     /// It must stop and has no process.
@@ -41,7 +42,8 @@ impl AgentCore {
             NextAction::Pull { under_way } => self.pull(id, under_way),
             NextAction::Launch => self.launch(id),
             NextAction::RunDueChecks => self.run_due_checks(now, id),
-            NextAction::StopDisconnected(delay) => self.stop_disconnected(id, delay),
+            NextAction::StopDisconnected(delay) => self.stop_disconnected(now, id, delay),
+            NextAction::WaitForJob => self.wait_for_job(id),
             NextAction::SendStopSignal(grace) => self.send_stop_signal(now, id, grace),
             NextAction::Kill => self.kill(id),
             NextAction::End(reason) => {
@@ -54,7 +56,12 @@ impl AgentCore {
 
     fn next_action(&self, now: Timestamp, replica: &ManagedReplica) -> NextAction {
         match &replica.desired.stop {
-            Some(stop) => next_to_stop(now, &replica.observed.phase, stop),
+            Some(stop) => {
+                // The leader replaces a replica that is cut off, so the wait for its job must not outlast `when_cut_off`.
+                let waits_longer = stop.after_job.is_some() && now + replica.spec.stop_grace < stop.kill_at(now);
+                let cut_off = self.disconnect_action(now, replica).filter(|_| waits_longer && replica.is_live());
+                cut_off.unwrap_or_else(|| next_to_stop(now, &replica.observed.phase, stop))
+            }
             None if replica.is_live() => {
                 self.disconnect_action(now, replica).unwrap_or_else(|| self.next_to_run(now, replica))
             }
@@ -89,7 +96,7 @@ impl AgentCore {
             },
             // A health check ended this attempt. The next one begins after its exit.
             Phase::Stopping { kill_at, killed } => next_to_kill(now, kill_at, killed),
-            Phase::Launching | Phase::Ended(_) => NextAction::Nothing,
+            Phase::Launching | Phase::FinishingJob | Phase::Ended(_) => NextAction::Nothing,
         }
     }
 
@@ -107,18 +114,18 @@ impl AgentCore {
     fn launch(&mut self, id: ReplicaId) {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         replica.observed.phase = Phase::Launching;
-        let (attempt, digest, startup_cpu) = (replica.observed.attempt, replica.digest, replica.has_startup_phase());
+        let (attempt, digest) = (replica.observed.attempt, replica.digest);
         let (crashes, last_exit) = (replica.observed.consecutive_crashes, replica.observed.last_exit);
         self.persist(Record::Attempt { replica: id, attempt, crashes, last_exit });
-        self.effects.push(Effect::Launch { replica: id, attempt, digest, startup_cpu });
+        self.effects.push(Effect::Launch { replica: id, attempt, digest });
         self.unreported.insert(id);
     }
 
-    fn stop_disconnected(&mut self, id: ReplicaId, delay: Millis) {
+    fn stop_disconnected(&mut self, now: Timestamp, id: ReplicaId, delay: Millis) {
         let Some(replica) = self.replicas.get(&id) else { return };
         let text = format!("no controller was reachable for {delay}, and the app's `when_cut_off` says to stop then");
-        let request = StopRequest { grace: replica.spec.stop_grace, reason: Reason::new("cut_off", text) };
-        self.begin_stop(id, replica.desired.last_order, request);
+        let request = StopRequest::at_once(replica.spec.stop_grace, Reason::new("cut_off", text));
+        self.begin_stop(now, id, replica.desired.last_order, request);
     }
 
     pub(crate) fn send_stop_signal(&mut self, now: Timestamp, id: ReplicaId, grace: Millis) {
@@ -154,7 +161,9 @@ impl AgentCore {
 fn next_to_stop(now: Timestamp, phase: &Phase, stop: &StopRequest) -> NextAction {
     match phase {
         Phase::New | Phase::Pulling | Phase::BackingOff { .. } => NextAction::End(stop.reason.clone()),
-        Phase::Running => NextAction::SendStopSignal(stop.grace),
+        Phase::Running | Phase::FinishingJob if stop.signal_at(now) == now => NextAction::SendStopSignal(stop.grace),
+        Phase::Running => NextAction::WaitForJob,
+        Phase::FinishingJob => NextAction::WaitUntil(stop.signal_at(now)),
         Phase::Stopping { kill_at, killed } => next_to_kill(now, *kill_at, *killed),
         // The launch must finish first: one action at a time.
         Phase::Launching | Phase::Ended(_) => NextAction::Nothing,

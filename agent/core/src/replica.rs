@@ -5,8 +5,9 @@ use crate::effect::ReplicaEndpoint;
 use crate::health::ProbeTracker;
 use crate::ids::{AppId, LastOrder, ReplicaId, RevisionNumber, SpecDigest};
 use crate::input::RunSpec;
-use crate::journal::Record;
+use crate::journal::{JobDeadline, Record};
 use crate::report::{Activity, ExitStatus, Lifecycle, Reason, ReplicaReport, Termination};
+use crate::startup_cpu::StartupCpu;
 use crate::units::{Millis, Timestamp};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +38,33 @@ pub(crate) struct DesiredState {
 pub(crate) struct StopRequest {
     pub(crate) grace: Millis,
     pub(crate) reason: Reason,
+    /// Set when the stop signal waits for the end of a job.
+    pub(crate) after_job: Option<JobDeadline>,
+}
+
+impl StopRequest {
+    pub(crate) fn at_once(grace: Millis, reason: Reason) -> Self {
+        Self { grace, reason, after_job: None }
+    }
+
+    /// Returns when the stop signal is due at the latest, if it was not sent before `now`.
+    pub(crate) fn signal_at(&self, now: Timestamp) -> Timestamp {
+        self.after_job.map_or(now, |job| now.max(job.ordered_at + job.length))
+    }
+
+    pub(crate) fn kill_at(&self, now: Timestamp) -> Timestamp {
+        self.signal_at(now) + self.grace
+    }
+
+    /// Returns whether this request takes the place of an earlier one. No request extends the wait for a job.
+    pub(crate) fn replaces(&self, earlier: &Self, now: Timestamp) -> bool {
+        self.after_job.or(earlier.after_job).is_none() || self.kill_at(now) < earlier.kill_at(now)
+    }
+
+    pub(crate) fn record(self, replica: ReplicaId, order: LastOrder) -> Record {
+        let Self { grace, reason, after_job } = self;
+        Record::Stop { replica, grace, reason, order, after_job }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,8 +82,7 @@ pub(crate) struct ObservedState {
     /// The app listens on its port, or has none.
     pub(crate) listening: bool,
     pub(crate) probes: ProbeTracker,
-    /// It may use idle CPU beyond its limit until it is ready.
-    pub(crate) startup_cpu: bool,
+    pub(crate) startup_cpu: StartupCpu,
     /// Also while the freeze is under way.
     pub(crate) frozen: bool,
     /// The message of the check that fails now, or that ended the attempt before.
@@ -79,6 +106,8 @@ pub(crate) enum Phase {
         until: Timestamp,
     },
     Running,
+    /// It must stop. The signal waits until it releases its busy mark.
+    FinishingJob,
     /// The stop signal was sent.
     Stopping {
         kill_at: Timestamp,
@@ -117,7 +146,7 @@ impl ManagedReplica {
             address: String::new(),
             listening: false,
             probes: ProbeTracker::default(),
-            startup_cpu: false,
+            startup_cpu: StartupCpu::EndedAt(now),
             frozen: false,
             failing_check: None,
             closed_port: None,
@@ -132,17 +161,10 @@ impl ManagedReplica {
         self.observed.address = address;
         self.observed.started_at = started_at;
         self.observed.listening = self.spec.ready_port.is_none();
-        self.observed.startup_cpu = self.has_startup_phase();
         self.observed.frozen = false;
         self.observed.closed_port = None;
         self.observed.probes = ProbeTracker::new(&self.spec.health, started_at);
         self.observed.activity = activity;
-    }
-
-    /// Returns false for an app that is ready as soon as it runs.
-    pub(crate) fn has_startup_phase(&self) -> bool {
-        let health = &self.spec.health;
-        self.spec.ready_port.is_some() || health.startup.is_some() || health.readiness.is_some()
     }
 
     pub(crate) fn is_live(&self) -> bool {
@@ -150,7 +172,7 @@ impl ManagedReplica {
     }
 
     pub(crate) fn has_process(&self) -> bool {
-        matches!(self.observed.phase, Phase::Running | Phase::Stopping { .. })
+        matches!(self.observed.phase, Phase::Running | Phase::FinishingJob | Phase::Stopping { .. })
     }
 
     /// Ready: running, past its startup check, and passing its readiness check. Without a readiness check it must listen.
@@ -168,7 +190,7 @@ impl ManagedReplica {
             Phase::Pulling => Lifecycle::Pulling,
             Phase::Launching | Phase::BackingOff { .. } => Lifecycle::Starting,
             Phase::Running => Lifecycle::Running,
-            Phase::Stopping { .. } => Lifecycle::Stopping,
+            Phase::FinishingJob | Phase::Stopping { .. } => Lifecycle::Stopping,
             Phase::Ended(_) => Lifecycle::Ended,
         }
     }
@@ -207,6 +229,12 @@ impl ManagedReplica {
         report.uptime = now - self.observed.started_at;
         report.activity = activity.activity(now);
         report.used = activity.used();
+        // Start-up CPU is not load. In full it would make a CPU policy start many more replicas, each with start-up CPU again.
+        if self.observed.startup_cpu.applied_after(activity.cpu_measured_since()) {
+            report.used.cpu = report.used.cpu.min(self.spec.resources.cpu);
+        }
+        report.busy_mark = activity.latest().busy_mark;
+        report.cpu_throttled = activity.throttled();
         report.oom_kills = activity.latest().oom_kills;
         report.processes = activity.latest().processes;
         report.connections = activity.latest().connections;

@@ -6,15 +6,18 @@ use crate::effect::Effect;
 use crate::health::{CheckOutcome, Probe, ProbeTracker, ProbeVerdict};
 use crate::ids::ReplicaId;
 use crate::input::{LaunchFailure, ReplicaSample};
-use crate::replica::{ManagedReplica, Phase};
+use crate::replica::Phase;
 use crate::report::{ExitStatus, Reason};
+use crate::startup_cpu::StartupCpu;
 use crate::units::Timestamp;
 
 impl AgentCore {
     pub(crate) fn launched(&mut self, now: Timestamp, id: ReplicaId, attempt: u32, address: String) {
+        let startup_cpu = StartupCpu::Until(now + self.config.max_startup_cpu);
         let launching = self.live_attempt(id, attempt).filter(|r| r.observed.phase == Phase::Launching);
         let Some(replica) = launching else { return };
         replica.begin_running(now, address, ActivityTracker::launched(now));
+        replica.observed.startup_cpu = startup_cpu;
         // It no longer counts as starting, and is not measured yet.
         if let Some(headroom) = &mut self.headroom {
             headroom.replicas = headroom.replicas.saturating_sub(1);
@@ -50,7 +53,7 @@ impl AgentCore {
         if replica.observed.phase == Phase::Running && replica.observed.listening != listening {
             replica.observed.listening = listening;
             replica.observed.closed_port = None;
-            self.unreported.insert(id);
+            self.mark_changed(id);
         }
     }
 
@@ -101,15 +104,6 @@ impl AgentCore {
         }
     }
 
-    pub(crate) fn limit_cpu_of_started_replicas(&mut self) {
-        for id in &self.unreported {
-            let started = |replica: &&mut ManagedReplica| replica.observed.startup_cpu && replica.is_ready();
-            let Some(replica) = self.replicas.get_mut(id).filter(started) else { continue };
-            replica.observed.startup_cpu = false;
-            self.effects.push(Effect::LimitCpu { replica: *id, attempt: replica.observed.attempt });
-        }
-    }
-
     pub(crate) fn requests(&mut self, now: Timestamp, id: ReplicaId, requests: u32) {
         let Some(replica) = self.replicas.get_mut(&id).filter(|replica| replica.has_process()) else { return };
         if replica.observed.activity.set_requests(now, requests) {
@@ -140,18 +134,18 @@ impl AgentCore {
         }
         match (stop_if_idle, busy_reason) {
             (Some(stop), Some(reason)) => self.reject_stop(id, &stop, reason),
-            (Some(stop), None) => self.begin_stop(id, stop.order, stop.request),
+            (Some(stop), None) => self.begin_stop(now, id, stop.order, stop.request),
             (None, _) => {}
         }
     }
 
     pub(crate) fn exited(&mut self, now: Timestamp, id: ReplicaId, attempt: u32, exit: ExitStatus) {
         let Some(replica) = self.live_attempt(id, attempt) else { return };
-        if !matches!(replica.observed.phase, Phase::Launching | Phase::Running | Phase::Stopping { .. }) {
+        if replica.observed.phase != Phase::Launching && !replica.has_process() {
             return;
         }
         if let Some(stop) = replica.desired.stop_if_idle.take() {
-            self.begin_stop(id, stop.order, stop.request); // without a process it is idle
+            self.begin_stop(now, id, stop.order, stop.request); // without a process it is idle
         }
         match self.replicas.get(&id).and_then(|replica| replica.desired.stop.clone()) {
             Some(stop) => self.end(now, id, exit, stop.reason),

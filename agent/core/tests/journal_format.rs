@@ -11,7 +11,7 @@ const ORDER: LastOrder =
 
 fn check(what: &str) -> Option<Check> {
     let (initial_delay, period) = (Millis(100), Millis(1_000));
-    Some(Check { what: what.to_owned(), initial_delay, period, successes: 1, failures: 3 })
+    Some(Check { what: what.to_owned(), initial_delay, period, successes: 1, failures: 3, kind: None })
 }
 
 fn spec() -> RunSpec {
@@ -88,13 +88,29 @@ fn orders() {
         ),
     );
     check_line(
-        &Record::Stop { replica, grace: Millis(10_000), reason, order },
+        &Record::Stop { replica, grace: Millis(10_000), reason, order, after_job: None },
         concat!(
             r#"{"Stop":{"replica":{"fence":{"incarnation":1,"term":2},"counter":3},"grace":10000,"#,
             r#""reason":{"code":"least_loaded","text":"it has the most room"},"#,
             r#""obeyed":{"fence":{"incarnation":1,"term":2},"session":4,"sequence":5}}}"#,
         ),
     );
+}
+
+#[test]
+fn a_stop_after_a_job_and_the_kind_of_a_check() {
+    let after_job = Some(JobDeadline { ordered_at: Timestamp(7), length: Millis(9) });
+    check_line(
+        &Record::Stop { replica: REPLICA, grace: Millis(1), reason: Reason::new("a", "b"), order: ORDER, after_job },
+        concat!(
+            r#"{"Stop":{"replica":{"fence":{"incarnation":1,"term":2},"counter":3},"grace":1,"reason":{"code":"a","text":"b"},"#,
+            r#""obeyed":{"fence":{"incarnation":1,"term":2},"session":4,"sequence":5},"after_job":{"ordered_at":7,"length":9}}}"#,
+        ),
+    );
+    for (kind, name) in [(CheckKind::Exec, "exec"), (CheckKind::Http, "http"), (CheckKind::Tcp, "tcp")] {
+        let line = format!(r#"{{"what":"","initial_delay":0,"period":0,"successes":0,"failures":0,"kind":"{name}"}}"#);
+        assert_eq!(serde_json::from_str::<Check>(&line).expect("it can be read").kind, Some(kind));
+    }
 }
 
 #[test]

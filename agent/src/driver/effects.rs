@@ -45,9 +45,7 @@ impl Driver {
             Effect::CloseSession { session, message } => self.close_session(session, message),
             Effect::PublishEndpoint(endpoint) => self.publish_endpoint(endpoint),
             Effect::Pull { image } => self.pull(image),
-            Effect::Launch { replica, attempt, digest, startup_cpu } => {
-                self.launch(replica, attempt, &digest, startup_cpu);
-            }
+            Effect::Launch { replica, attempt, digest } => self.launch(replica, attempt, &digest),
             Effect::LimitCpu { replica, attempt } => {
                 if let Some(spec) = self.spec_of(replica) {
                     self.queue.push(Job::LimitCpu { replica, attempt, spec });
@@ -55,6 +53,9 @@ impl Driver {
             }
             Effect::WatchPort { replica, attempt, port, listening } => {
                 self.ports.add(replica, attempt, port, listening)
+            }
+            Effect::WatchBusyMark { replica, attempt } => {
+                self.queue.push_urgent(Job::WatchBusyMark { replica, attempt })
             }
             Effect::Check { replica, attempt, probe } => self.run_check(replica, attempt, probe),
             Effect::Sample { replica, attempt } => self.queue.push(Job::Sample { replica, attempt }),
@@ -86,9 +87,9 @@ impl Driver {
         self.core.spec_of(replica).and_then(|digest| self.specs.find(&digest)).cloned()
     }
 
-    fn launch(&self, replica: ReplicaId, attempt: u32, digest: &SpecDigest, startup_cpu: bool) {
+    fn launch(&self, replica: ReplicaId, attempt: u32, digest: &SpecDigest) {
         if let Some(spec) = self.specs.find(digest).cloned() {
-            return self.queue.push(Job::Launch { replica, attempt, spec, startup_cpu });
+            return self.queue.push(Job::Launch { replica, attempt, spec });
         }
         let failure = LaunchFailure::Permanent(NO_SPEC.to_owned());
         self.send_event_later(async move { Input::LaunchFailed { replica, attempt, failure } });
@@ -98,7 +99,8 @@ impl Driver {
         self.log_victim(replica);
         self.queue.supersede_freeze(replica);
         let spec = self.spec_of(replica);
-        self.queue.push(Job::Stop { replica, attempt, spec });
+        // A worker that has just released its busy mark may be about to take its next job.
+        self.queue.push_urgent(Job::Stop { replica, attempt, spec });
     }
 
     /// Logs what a replica and its peers were doing, so that the choice can be judged later.

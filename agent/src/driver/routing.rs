@@ -112,7 +112,7 @@ impl Driver {
     }
 
     /// Adds the samples, each with the replica's current requests, so that a replica is never stopped as idle while it serves one.
-    /// The data plane's own keep-alive connections do not count as work.
+    /// The data plane's own connections are not reported.
     pub(super) fn add_samples(&self, mut samples: Vec<ReplicaSample>, inputs: &mut Vec<Input>) {
         for sample in &mut samples {
             let (replica, requests) = (sample.replica, self.data_plane.in_flight(sample.replica));
@@ -121,6 +121,9 @@ impl Driver {
                 counters.connections = counters.connections.saturating_sub(own_connections);
             }
             inputs.push(Input::Requests { replica, requests });
+            if self.data_plane.has_answered(replica, sample.attempt) {
+                inputs.push(Input::Answered { replica, attempt: sample.attempt });
+            }
         }
         inputs.push(Input::Sampled { samples });
     }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
 use bellows_agent_core::input::{LaunchFailure, ReplicaSample, UsageCounters};
-use bellows_agent_core::{Bytes, ExitStatus, Input, ReplicaId};
+use bellows_agent_core::{Bytes, ExitStatus, Input, Millis, ReplicaId};
 use bellows_proto::types::AppSpec;
 use bellows_runtime::ContainerId;
 use bellows_runtime::handle::{self, Error, RunningContainer};
@@ -67,11 +67,13 @@ impl Worker {
 
     fn perform(&self, job: Job) {
         match job {
-            Job::Launch { replica, attempt, spec, startup_cpu } => self.launch(replica, attempt, &spec, startup_cpu),
+            Job::Launch { replica, attempt, spec } => self.launch(replica, attempt, &spec),
             Job::LimitCpu { replica, attempt, spec } => {
                 let id = container_id(replica, attempt);
                 log_failure("limit the CPU of", &id, self.containers.set_limits(&id, &container_limits(&spec)));
             }
+            Job::WatchBusyMark { replica, attempt } => self.watch_busy_mark(replica, attempt),
+            Job::BusyMarkReleased { replica, attempt } => self.send_input(Input::BusyMarkReleased { replica, attempt }),
             Job::Stop { replica, attempt, spec } => self.stop(replica, attempt, spec.as_deref()),
             Job::Kill { replica, attempt } => self.kill(replica, attempt),
             Job::Reap { replica, attempt } => self.reap(replica, attempt),
@@ -95,8 +97,8 @@ impl Worker {
         }
     }
 
-    fn launch(&self, replica: ReplicaId, attempt: u32, spec: &AppSpec, startup_cpu: bool) {
-        match self.try_launch(replica, attempt, spec, startup_cpu) {
+    fn launch(&self, replica: ReplicaId, attempt: u32, spec: &AppSpec) {
+        match self.try_launch(replica, attempt, spec) {
             Ok(running) => {
                 self.attempts.started(replica, attempt);
                 // Sent before the exit is watched, so that `Exited` never comes before `Launched`.
@@ -110,21 +112,23 @@ impl Worker {
         }
     }
 
-    fn try_launch(
-        &self,
-        replica: ReplicaId,
-        attempt: u32,
-        spec: &AppSpec,
-        startup_cpu: bool,
-    ) -> Result<RunningContainer, LaunchFailure> {
+    fn try_launch(&self, replica: ReplicaId, attempt: u32, spec: &AppSpec) -> Result<RunningContainer, LaunchFailure> {
         let image = self.images.ready(&spec.image_digest).map_err(|error| failure::of_image(&error))?;
         let container = container_spec(container_id(replica, attempt), replica, &self.node, spec, &image);
         let mut container = container.map_err(|error| failure::of_image(&error))?;
         let _volumes = self.mounts.add_all(replica, spec, &image, &mut container).map_err(LaunchFailure::Transient)?;
-        if startup_cpu {
-            container.limits = startup_limits(container.limits, self.cpu_milli);
-        }
+        container.limits = startup_limits(container.limits, self.cpu_milli);
         self.containers.launch(&container).map_err(|error| failure::of_launch(&error))
+    }
+
+    /// After a failure the core sends the stop signal at its deadline.
+    fn watch_busy_mark(&self, replica: ReplicaId, attempt: u32) {
+        let id = container_id(replica, attempt);
+        let watched = self.containers.held_busy_mark(&id).map(|mark| match mark {
+            Some(mark) => self.exits.watch_busy_mark(replica, attempt, mark),
+            None => self.send_input(Input::BusyMarkReleased { replica, attempt }),
+        });
+        log_failure("watch the busy mark of", &id, watched);
     }
 
     fn stop(&self, replica: ReplicaId, attempt: u32, spec: Option<&AppSpec>) {
@@ -210,6 +214,9 @@ fn usage_counters(usage: handle::Usage) -> UsageCounters {
         memory: Bytes(usage.memory_bytes),
         processes: u32::try_from(usage.processes).unwrap_or(u32::MAX),
         connections: u32::try_from(usage.connections).unwrap_or(u32::MAX),
+        incoming_connections: u32::try_from(usage.incoming_connections).unwrap_or(u32::MAX),
+        silent_for: usage.silent_ms.map(Millis),
+        throttled_us: usage.throttled_us,
         busy_mark: usage.busy_mark,
         oom_kills: usage.oom_kills,
     }

@@ -130,7 +130,10 @@ impl ContainerRuntime for MemoryRuntime {
     }
     fn usage(&self, id: &ContainerId) -> Result<Usage, Error> {
         self.program(id)?;
-        Ok(Usage { oom_kills: 0, cpu_us: 1_000, memory_bytes: 4_096, processes: 2, connections: 0, busy_mark: false })
+        Ok(Usage { cpu_us: 1_000, memory_bytes: 4_096, processes: 2, ..Usage::default() })
+    }
+    fn held_busy_mark(&self, id: &ContainerId) -> Result<Option<std::os::fd::OwnedFd>, Error> {
+        self.program(id).map(|_| None)
     }
     fn node_usage(&self) -> Result<MachineUsage, Error> {
         Ok(MachineUsage {

@@ -23,6 +23,8 @@ pub const REGISTRIES: &str = "registries";
 pub const ATOMIC_APPLY: &str = "atomic-apply";
 pub const OPERATIONS: &str = "operations";
 pub const ORPHANS: &str = "orphans";
+/// `OrderAction::StopAfterJob`. An agent without it would end the session on such an order.
+pub const STOP_AFTER_JOB: &str = "stop-after-job";
 pub const VOLUME_GENERATIONS: &str = "volume-generations";
 
 /// What the last release without named capabilities understands. The one before it understands none of them.
@@ -40,7 +42,7 @@ pub const BEFORE_NAMES: [&str; 11] = [
     ROUTE_TIMEOUTS,
 ];
 
-const SINCE_NAMES: [&str; 5] = [ATOMIC_APPLY, AUTO_IDLE_GRACE, OPERATIONS, ORPHANS, VOLUME_GENERATIONS];
+const SINCE_NAMES: [&str; 6] = [ATOMIC_APPLY, AUTO_IDLE_GRACE, OPERATIONS, ORPHANS, STOP_AFTER_JOB, VOLUME_GENERATIONS];
 
 /// Fields that change how a replica runs. The leader or the ingresses carry out the others.
 const OF_REPLICAS: [&str; 6] = [CONTAINER_OPTIONS, CPU_LIMIT, EGRESS_RULES, MEMORY_LIMIT, MOUNTS, PROXY_PROTOCOL];

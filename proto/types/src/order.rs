@@ -31,6 +31,14 @@ pub enum OrderAction {
         /// Time between SIGTERM and SIGKILL.
         grace: Millis,
     },
+    /// Sends SIGTERM as soon as the replica does not hold its busy mark. Irrevocable; the replica is reported as stopping at once.
+    /// Only for agents with [`crate::capability::STOP_AFTER_JOB`].
+    StopAfterJob {
+        /// SIGTERM is sent after this time at the latest.
+        deadline: Millis,
+        /// SIGKILL is sent this long after the deadline, even if SIGTERM came earlier.
+        grace: Millis,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,6 +112,9 @@ mod wire {
                 OrderAction::Stop { only_if_idle, grace } => {
                     Self::Stop(proto::Stop { only_if_idle: *only_if_idle, grace_ms: grace.0 })
                 }
+                OrderAction::StopAfterJob { deadline, grace } => {
+                    Self::StopAfterJob(proto::StopAfterJob { deadline_ms: deadline.0, grace_ms: grace.0 })
+                }
             }
         }
     }
@@ -121,6 +132,9 @@ mod wire {
                 Action::Park(_) => Self::Park,
                 Action::Unpark(_) => Self::Unpark,
                 Action::Stop(stop) => Self::Stop { only_if_idle: stop.only_if_idle, grace: Millis(stop.grace_ms) },
+                Action::StopAfterJob(stop) => {
+                    Self::StopAfterJob { deadline: Millis(stop.deadline_ms), grace: Millis(stop.grace_ms) }
+                }
             })
         }
     }

@@ -127,6 +127,12 @@ pub struct ReplicaReport {
     pub failing_check: String,
     /// Processes of this attempt that the kernel has killed for lack of memory.
     pub oom_kills: u64,
+    /// It held its busy mark at the latest measurement.
+    #[serde(default)]
+    pub busy_mark: bool,
+    /// Share of the last seconds' scheduler periods in which it reached its CPU limit.
+    #[serde(default)]
+    pub cpu_throttled: Permille,
 }
 
 /// How and why a replica ended.

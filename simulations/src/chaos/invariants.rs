@@ -281,6 +281,9 @@ impl Simulation {
             }
             OrderAction::Park => self.check_victim(number, order),
             OrderAction::Unpark => {}
+            OrderAction::StopAfterJob { .. } => {
+                self.invariants.stops.insert(order.replica);
+            }
             OrderAction::Stop { only_if_idle, .. } => {
                 self.invariants.stops.insert(order.replica);
                 if !only_if_idle {

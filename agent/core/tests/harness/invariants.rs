@@ -43,7 +43,9 @@ impl Invariants {
                 (self.live_session, self.disconnected_at) = (None, Some(now));
             }
             Input::Orders { fence, session, orders, .. } if self.live_session == Some((*fence, *session)) => {
-                let stops = orders.iter().filter(|order| matches!(order.action, OrderAction::Stop { .. }));
+                let stops = orders.iter().filter(|order| {
+                    matches!(order.action, OrderAction::Stop { .. } | OrderAction::StopAfterJob { .. })
+                });
                 self.ordered_stops.extend(stops.map(|order| order.replica));
             }
             _ => {}

@@ -102,6 +102,8 @@ impl Harness {
             2 => self.speak_as_old_leader(which),
             3..=5 => self.start(which % 3),
             6 => self.order_any(which, if how.is_multiple_of(2) { OrderAction::Park } else { OrderAction::Unpark }),
+            7 if how.is_multiple_of(5) => self
+                .order_any(which, OrderAction::StopAfterJob { deadline: Millis(3_000), grace: Millis(u64::from(how)) }),
             7 => {
                 let (only_if_idle, grace) = (how.is_multiple_of(2), Millis(u64::from(how)));
                 self.order_any(which, OrderAction::Stop { only_if_idle, grace })
@@ -269,7 +271,8 @@ impl Harness {
         if how.is_multiple_of(5) {
             return self.step(Input::Listening { replica, attempt, listening: how.is_multiple_of(2) });
         }
-        let counters = UsageCounters { connections: u32::from(how.is_multiple_of(3)), ..UsageCounters::default() };
+        let counters =
+            UsageCounters { incoming_connections: u32::from(how.is_multiple_of(3)), ..UsageCounters::default() };
         self.step(Input::Sampled { samples: vec![ReplicaSample { replica, attempt, counters: Some(counters) }] })
     }
 

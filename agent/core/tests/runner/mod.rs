@@ -79,6 +79,8 @@ impl Runner {
                     _ => CheckOutcome::Failed(words[4..].join(" ")),
                 },
             },
+            "answered" => Input::Answered { replica: replica(1), attempt: number(2) },
+            "mark-released" => Input::BusyMarkReleased { replica: replica(1), attempt: number(2) },
             "requests" => Input::Requests { replica: replica(1), requests: number(2) },
             "demand" => demand(words),
             "allowances" => allowances(words),

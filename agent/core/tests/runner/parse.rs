@@ -57,7 +57,7 @@ pub fn sample(replica: ReplicaId, attempt: u32, words: &[&str]) -> ReplicaSample
     for word in words {
         match word.split_once('=') {
             Some(("cpu_us", value)) => counters.cpu_us = value.parse().expect("a number"),
-            Some(("connections", value)) => counters.connections = value.parse().expect("a number"),
+            Some(("connections", value)) => counters.incoming_connections = value.parse().expect("a number"),
             _ => counters.busy_mark = *word == "mark",
         }
     }
@@ -109,6 +109,7 @@ fn order(word: &str) -> Order {
         "unpark" => OrderAction::Unpark,
         "stop" => OrderAction::Stop { only_if_idle: false, grace: Millis(1_000) },
         "stop-if-idle" => OrderAction::Stop { only_if_idle: true, grace: Millis(1_000) },
+        "stop-after-job" => OrderAction::StopAfterJob { deadline: Millis(20_000), grace: Millis(1_000) },
         other => panic!("unknown order: {other}"),
     };
     Order {
@@ -142,7 +143,7 @@ fn spec(name: &str) -> RunSpec {
 fn health() -> Health {
     let check = |what: &str, delay| {
         let (what, initial_delay, period) = (what.to_owned(), Millis(delay), Millis(2_000));
-        Some(Check { what, initial_delay, period, successes: 1, failures: 2 })
+        Some(Check { what, initial_delay, period, successes: 1, failures: 2, kind: None })
     };
     Health {
         startup: check("TCP port 80", 0),

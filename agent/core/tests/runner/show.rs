@@ -55,6 +55,7 @@ pub fn show_effect(effect: &Effect) -> String {
         Effect::LimitCpu { replica, attempt } => format!("limit cpu of {replica}.{attempt}"),
         Effect::Launch { replica, attempt, .. } => format!("launch {replica}.{attempt}"),
         Effect::WatchPort { replica, attempt, port, .. } => format!("watch {replica}.{attempt} port {port}"),
+        Effect::WatchBusyMark { replica, attempt } => format!("watch the busy mark of {replica}.{attempt}"),
         Effect::Check { replica, attempt, probe } => format!("check {replica}.{attempt} {}", probe.name()),
         Effect::Freeze { replica, attempt, frozen, request } => {
             format!("{} {replica}.{attempt} for {request}", if *frozen { "freeze" } else { "thaw" })
@@ -109,6 +110,9 @@ fn show_replica(r: &ReplicaReport) -> String {
         .expect("writing to a string succeeds");
         write!(text, " running for {} using {} {}", r.uptime, r.used.cpu, r.used.memory)
             .expect("writing to a string succeeds");
+    }
+    if r.busy_mark {
+        text.push_str(" with busy mark");
     }
     if !r.failing_check.is_empty() {
         write!(text, " ({})", r.failing_check).expect("writing to a string succeeds");

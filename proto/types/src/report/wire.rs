@@ -92,6 +92,8 @@ impl From<ReplicaReport> for node::ReplicaReport {
             connections: report.connections,
             unhealthy: report.failing_check,
             oom_kills: report.oom_kills,
+            busy_mark: report.busy_mark,
+            cpu_throttled_permille: report.cpu_throttled.0,
             last_exit: report.last_exit.map(Into::into),
         }
     }
@@ -129,6 +131,8 @@ impl TryFrom<node::ReplicaReport> for ReplicaReport {
             connections: report.connections,
             failing_check: truncated(report.unhealthy),
             oom_kills: report.oom_kills,
+            busy_mark: report.busy_mark,
+            cpu_throttled: Permille(report.cpu_throttled_permille),
         })
     }
 }

@@ -210,7 +210,8 @@ impl FakeAgent {
         match order.action {
             OrderAction::Park => replica.report.parked = true,
             OrderAction::Unpark => replica.report.parked = false,
-            OrderAction::Stop { only_if_idle, .. } => {
+            OrderAction::Stop { .. } | OrderAction::StopAfterJob { .. } => {
+                let only_if_idle = matches!(order.action, OrderAction::Stop { only_if_idle: true, .. });
                 let working = matches!(replica.report.activity, Activity::Busy { .. });
                 if only_if_idle && (working || busy) {
                     self.busy_rejections = self.busy_rejections.saturating_sub(1);
