@@ -74,9 +74,14 @@ fn app_to_wire(core: &Core, row: AppRow) -> wire::App {
         parked,
         unplaced: unplaced.map_or(0, |unplaced| unplaced.count),
         policy: row.bounds.map(|(min, max)| format!("by policy, {min} to {max}")).unwrap_or_default(),
-        reason: with_volume(unplaced_reason.or(row.release), row.volume).or(row.scaling).as_ref().map(Into::into),
+        reason: with_volume(unplaced_reason.or(row.release), row.volume)
+            .or(row.limited)
+            .or(row.scaling)
+            .as_ref()
+            .map(Into::into),
         spec: known.map(|app| (&*app.current.spec).into()),
         used: Some(row.used.into()),
+        unstable: row.unstable,
         ..Default::default()
     }
 }

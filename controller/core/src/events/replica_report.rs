@@ -211,6 +211,13 @@ pub fn resume_retirement(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
 
 fn write_observed(observed: &mut ObservedReplica, report: ReplicaReport, lifecycle: Lifecycle, now: Timestamp) {
     let same_run = observed.ready && report.attempt == observed.attempt;
+    // An unknown exit is a process that was lost with its agent.
+    if report.attempt > observed.attempt.max(1) && report.last_exit != Some(ExitStatus::Unknown) {
+        // Of a replica that is new to this leader, only the latest crash is known to be recent.
+        let attempts = if observed.attempt == 0 { 1 } else { report.attempt - observed.attempt };
+        observed.crashes.add(attempts, observed.running_for);
+    }
+    observed.cpu_throttled = report.cpu_throttled;
     observed.attempt = report.attempt;
     observed.last_exit = report.last_exit;
     observed.lifecycle = lifecycle;

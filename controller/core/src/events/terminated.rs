@@ -9,6 +9,7 @@ use crate::model::TerminatedReplica;
 use crate::model::command::Change;
 use crate::placement::reason::placement_reason;
 use crate::plan::{failures, trial};
+use crate::state::crashes::CrashLoopEnd;
 use crate::state::replica::{OwnershipStatus, ReplicaRole, ReplicaSlot};
 use bellows_types::reason::Reason;
 
@@ -41,6 +42,10 @@ fn end_replica(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, end: Termination,
     let (id, app, node, revision) = (replica.id, replica.app, replica.node, replica.revision);
     if crashed && replica.ownership == OwnershipStatus::Declared && replica.role != ReplicaRole::AbandonedTrial {
         failures::note_crash(ctx, app, node, replica.role);
+        let mut streak = replica.observed.crashes;
+        streak.add(1, replica.observed.running_for);
+        ctx.state.apps.entry(app).or_default().last_crash_loop =
+            Some(CrashLoopEnd { streak, revision, exit, at: ctx.now });
         if replica.role == ReplicaRole::Trial {
             trial::failed(ctx, app, Reason::new(&why.code, format!("{exit}: {}", why.text)));
         }

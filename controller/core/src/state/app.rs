@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use serde::Serialize;
 
 use super::backoff::CrashBackoff;
+use super::crashes::CrashLoopEnd;
 use super::replica::ReplicaCounts;
 use super::replica_index::ReplicaIndex;
 use super::requests::RequestCounts;
@@ -48,6 +49,7 @@ pub struct AppStatus {
     /// Present when policies decide the count.
     pub scaling: Option<ScalingState>,
     pub backoff: CrashBackoff,
+    pub last_crash_loop: Option<CrashLoopEnd>,
     pub trial: TrialStatus,
     /// First revisions of the serving and of the newest program, to notice when either changes.
     pub runs_since: (RevisionNumber, RevisionNumber),

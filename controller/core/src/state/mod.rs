@@ -8,6 +8,7 @@ pub mod backoff;
 pub mod candidate_tree;
 pub mod classes;
 pub mod cluster;
+pub mod crashes;
 pub mod images;
 pub mod node;
 pub mod node_changes;

@@ -2,13 +2,14 @@
 
 use serde::Serialize;
 
+use super::crashes::CrashStreak;
 use super::placement::{PlacementDecision, StartReason};
 use super::routes::RouteStatus;
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId, RevisionNumber, SpecDigest};
 use crate::input::{Activity, ExitStatus, Lifecycle};
 use bellows_types::reason::{Reason, TRIAL};
 use bellows_types::time::Timestamp;
-use bellows_types::units::{Bytes, CpuMilli, Millis, Resources};
+use bellows_types::units::{Bytes, CpuMilli, Millis, Permille, Resources};
 
 /// Index into `ReplicaStore`. Valid only while this leader leads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -134,6 +135,9 @@ pub struct ObservedReplica {
     pub unhealthy: String,
     /// Processes of this attempt that the kernel has killed for lack of memory.
     pub oom_kills: u64,
+    pub crashes: CrashStreak,
+    /// Share of the last seconds in which it reached its CPU limit.
+    pub cpu_throttled: Permille,
     pub parked: bool,
     pub activity: Activity,
     /// Reachable on its own node only.

@@ -48,6 +48,8 @@ impl View<'_> {
         if let Some(status) = status {
             answers.extend(self.explain_release(id));
             answers.extend(self.oom_kill(id).map(|kill| Answer::new("Were processes killed?", kill.text, Vec::new())));
+            answers.extend(self.crash_loop(id).map(|why| Answer::new("Why has it not settled?", why, Vec::new())));
+            answers.extend(self.explain_limits(id));
             answers.extend(explain_unplaced(status));
             answers.extend(self.explain_waiting(status));
             answers.extend(self.explain_refusals(status));
@@ -78,6 +80,11 @@ impl View<'_> {
     fn explain_release(&self, id: AppId) -> Option<Answer> {
         let release = self.release(id).filter(|_| self.model().apps.get(&id).is_some_and(App::is_on_trial))?;
         Some(Answer::new("Why does the newest revision not serve yet?", release.text, Vec::new()))
+    }
+
+    fn explain_limits(&self, id: AppId) -> Option<Answer> {
+        let mut limits = self.reached_limits(id).map(|limit| limit.text);
+        Some(Answer::new("What limits it?", limits.next()?, limits.collect()))
     }
 
     fn explain_waiting(&self, status: &AppStatus) -> Option<Answer> {

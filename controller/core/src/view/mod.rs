@@ -4,6 +4,7 @@ pub mod explain;
 mod explain_node;
 mod explain_replica;
 mod images;
+mod limits;
 pub mod mounts;
 pub mod release;
 pub mod rows;

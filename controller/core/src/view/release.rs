@@ -17,10 +17,32 @@ impl View<'_> {
             return Some(self.trial(declared, status));
         }
         let wanted = self.cluster()?.wanted(app);
-        let failure = (status.counts.current_ready < wanted).then(|| self.failure(status, ReplicaRole::Current))?;
+        if status.counts.current_ready >= wanted {
+            return self.crash_loop(app).map(|text| Reason::new("failing", text));
+        }
+        let failure = self.failure(status, ReplicaRole::Current);
         let pull =
             || self.replicas_with(status, ReplicaRole::Current).find_map(|replica| self.pull_of(declared, replica));
         failure.map(|text| Reason::new("failing", text)).or_else(|| pull().map(|text| Reason::new("pulling", text)))
+    }
+
+    /// Describes a replica that keeps crashing, even if it is ready at the moment.
+    pub(super) fn crash_loop(&self, app: AppId) -> Option<String> {
+        let (declared, status) = (self.model().apps.get(&app)?, self.app_status(app)?);
+        let memory = self.core.config().limits.crash_memory;
+        let ended = status
+            .last_crash_loop
+            .filter(|end| declared.serving().runs_like(end.revision) && self.now() < end.at + memory);
+        self.replicas_with(status, ReplicaRole::Current).filter(|replica| replica.retirement.is_none()).find_map(
+            |replica| {
+                let observed = &replica.observed;
+                let own = observed.last_exit.map(|exit| (observed.crashes, exit));
+                let inherited = ended.filter(|end| replica.since >= end.at).map(|end| (end.streak, end.exit));
+                let (streak, exit) =
+                    own.into_iter().chain(inherited).find(|(streak, _)| streak.is_ongoing(observed.running_for))?;
+                Some(format!("replicas keep ending: {} times in a row, the last time: {exit}", streak.count))
+            },
+        )
     }
 
     pub(super) fn orphaned_replicas(&self, app: AppId) -> Option<Reason> {

@@ -44,6 +44,10 @@ pub struct AppRow {
     pub release: Option<Reason>,
     /// Why it is stopped for a transfer, or what is wrong with one of its volumes.
     pub volume: Option<Reason>,
+    /// It has not settled even if its wanted replicas are ready: a release is on trial, or replicas keep crashing.
+    pub unstable: bool,
+    /// It is at `policy.max` and needs more replicas, or its CPU limit throttles it.
+    pub limited: Option<Reason>,
     /// Why the count is what it is, when policies decide.
     pub scaling: Option<Reason>,
 }
@@ -144,6 +148,10 @@ impl<'a> View<'a> {
                 .or_else(|| self.release(id))
                 .or_else(|| self.oom_kill(id)),
             volume: self.volume_reason(declared),
+            unstable: declared.needs_trial() || self.crash_loop(id).is_some(),
+            limited: self
+                .reached_limits(id)
+                .reduce(|first, next| Reason { text: format!("{}; {}", first.text, next.text), ..first }),
             scaling: status.and_then(|status| status.scaling.as_ref()).map(|scaling| scaling.reason.clone()),
         })
     }

@@ -66,6 +66,9 @@ impl View<'_> {
             let why = self.release(app).map(|release| format!("; {}", release.text)).unwrap_or_default();
             return Settled::NotYet(format!("{} of {wanted} replicas are ready{why}", counts.current_ready));
         }
+        if let Some(why) = self.crash_loop(app) {
+            return Settled::NotYet(why);
+        }
         // With a volume for one writer there is no trial, but the release can still be rolled back.
         if wanted > 0 && declared.fallback().is_some() && declared.current.spec.rollback_after.is_some() {
             return Settled::NotYet(format!(

@@ -12,5 +12,6 @@ mod restored;
 mod restored_releases;
 mod restored_volumes;
 mod scenarios;
+mod status;
 mod support;
 mod validation;

@@ -27,6 +27,9 @@ fn usage_is_measured_between_two_readings() {
     let cli = &bench.dev.cli;
     cli.apply(&app("app", "[sh, -c, \"while :; do :; done\"]", "replicas: 1"), &["--wait"]);
     cli.apply(&sleeper("idle", 3), &["--wait"]);
+    // The limit applies when its start-up CPU has ended.
+    let is_throttled = |row: &Value| row["app"] == "app" && row["reason"]["code"] == "throttled";
+    Events::follow(cli).until("it is throttled", TIMEOUT, |_| cli.rows(&["apps"]).into_iter().find(is_throttled));
     let row = stats(cli, "2s");
     // The limit is 20m. The kernel makes up for a short excess in the following periods.
     let rate = number(&row["rates"], "cpu_milli");

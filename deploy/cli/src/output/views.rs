@@ -168,7 +168,11 @@ fn app_state(app: &operator::App) -> &'static str {
     match app {
         operator::App { removing: true, .. } => "removing",
         operator::App { unplaced: 1.., .. } => "short",
-        operator::App { wanted, ready, starting: 0, stopping: 0, parked: 0, .. } if ready == wanted => "settled",
+        operator::App { wanted, ready, starting: 0, stopping: 0, parked: 0, unstable: false, .. }
+            if ready == wanted =>
+        {
+            "settled"
+        }
         _ => "settling",
     }
 }

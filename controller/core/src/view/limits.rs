@@ -1,0 +1,40 @@
+//! Limits of an app's own file that keep it from handling its load.
+
+use super::View;
+use crate::ids::AppId;
+use bellows_types::app::Scale;
+use bellows_types::reason::{Reason, count};
+use bellows_types::units::Permille;
+
+/// Less throttling is not shown. The usual alert for Kubernetes, CPUThrottlingHigh, has the same threshold.
+const HIGH_THROTTLING: Permille = Permille(250);
+
+impl View<'_> {
+    /// Returns each limit that the app has reached, with what to raise.
+    pub(super) fn reached_limits(&self, app: AppId) -> impl Iterator<Item = Reason> + use<> {
+        [self.at_max(app), self.throttling(app)].into_iter().flatten()
+    }
+
+    fn at_max(&self, app: AppId) -> Option<Reason> {
+        let Scale::Auto(bounds) = &self.model().apps.get(&app)?.current.spec.scale else { return None };
+        let scaling = self.app_status(app)?.scaling.as_ref()?;
+        let (required, max) = (scaling.reading.required(0), bounds.max);
+        (required > max && scaling.wanted >= max).then(|| {
+            Reason::new("at_max", format!("the load requires {required} replicas, but policy.max is {max}; raise it"))
+        })
+    }
+
+    fn throttling(&self, app: AppId) -> Option<Reason> {
+        let (state, status) = (self.state()?, self.app_status(app)?);
+        let shares = status.replicas.values().map(|slot| state.replicas.at(*slot).observed.cpu_throttled);
+        let high: Vec<Permille> = shares.filter(|share| *share >= HIGH_THROTTLING).collect();
+        let percent = high.iter().max()?.0 / 10;
+        let limits = &self.model().apps.get(&app)?.serving().spec.limits;
+        let advice = if limits.cpu_limit.is_some() { "raise" } else { "raise `resources.cpu`, or set" };
+        let replicas = count(high.len() as u64, "replica is", "replicas are");
+        let text = format!(
+            "{replicas} throttled by the CPU limit, up to {percent}% of the time; {advice} `resources.cpu_limit`"
+        );
+        Some(Reason::new("throttled", text))
+    }
+}

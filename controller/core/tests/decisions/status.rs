@@ -1,0 +1,108 @@
+//! What `apps`, `explain` and `--wait` say about an app whose replicas are all ready, but which has a problem.
+
+use std::collections::BTreeMap;
+
+use bellows_core::Config;
+use bellows_core::ids::NodeId;
+use bellows_core::view::rows::AppRow;
+use bellows_core::view::settled::Settled;
+use bellows_types::app::{AppSpec, Scale, ScalingPolicy};
+use bellows_types::{ExitStatus, Millis, Permille, ReplicaReport};
+
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, elastic, resources};
+
+fn running(spec: AppSpec) -> TestCluster {
+    let mut cluster = TestCluster::new(Config::default());
+    cluster.join("n1", resources(4_000, 4_096), BTreeMap::new());
+    cluster.request(apply(spec));
+    cluster.run(Millis(10_000));
+    cluster
+}
+
+fn row(cluster: &TestCluster) -> AppRow {
+    cluster.core.view().app(cluster.app("web")).expect("it is declared")
+}
+
+fn is_settled(cluster: &TestCluster) -> bool {
+    let settled = cluster.core.view().settled(cluster.app("web"), cluster.generation("web")) == Settled::Yes;
+    assert_eq!((row(cluster).ready, row(cluster).unstable), (1, !settled), "`apps` and `--wait` agree");
+    settled
+}
+
+fn is_explained(cluster: &TestCluster, text: &str) -> bool {
+    cluster.core.view().explain_app(cluster.app("web")).iter().any(|answer| answer.answer.contains(text))
+}
+
+fn change_report(cluster: &mut TestCluster, change: impl Fn(&mut ReplicaReport)) {
+    let replicas = cluster.agents.values_mut().flat_map(|agent| agent.replicas.values_mut());
+    replicas.for_each(|replica| change(&mut replica.report));
+}
+
+/// Restarts the replica in place, and lets it run.
+fn crash(cluster: &mut TestCluster, then_run: Millis) {
+    change_report(cluster, |report| {
+        (report.attempt, report.last_exit) = (report.attempt + 1, Some(ExitStatus::Code(1)))
+    });
+    let now = cluster.now;
+    cluster.agents.values_mut().flat_map(|agent| agent.replicas.values_mut()).for_each(|replica| replica.since = now);
+    cluster.run(then_run);
+}
+
+#[test]
+fn an_app_that_keeps_crashing_is_not_settled_until_it_has_run_clearly_longer() {
+    let mut cluster = running(app("web", 1));
+    crash(&mut cluster, Millis(10_000));
+    assert!(is_settled(&cluster), "one crash");
+    crash(&mut cluster, Millis(15_000));
+    assert!(!is_settled(&cluster));
+    assert_eq!(row(&cluster).release.expect("a reason").code, "failing");
+    assert!(is_explained(&cluster, "2 times in a row, the last time: exit code 1"));
+    cluster.run(Millis(10_000));
+    assert!(is_settled(&cluster));
+}
+
+#[test]
+fn the_replacement_of_a_replica_that_kept_crashing_is_not_settled_at_once() {
+    let mut cluster = running(app("web", 1));
+    crash(&mut cluster, Millis(10_000));
+    let (now, replica) = (cluster.now, cluster.running(cluster.app("web"))[0]);
+    let agent = cluster.agents.get_mut(&NodeId(1)).expect("it has joined");
+    agent.end(now, replica, ExitStatus::Code(1), "crash_loop", "crashed again");
+    cluster.run(Millis(15_000));
+    assert!(!is_settled(&cluster));
+    cluster.run(Millis(30_000));
+    assert!(is_settled(&cluster));
+}
+
+#[test]
+fn an_app_is_not_settled_while_its_trial_waits() {
+    let mut cluster = running(app("web", 1));
+    cluster.request(apply(AppSpec { resources: resources(8_000, 64), ..app("web", 1) }));
+    cluster.run(Millis(2_000));
+    assert!(!is_settled(&cluster));
+}
+
+#[test]
+fn throttling_is_shown_while_it_is_high() {
+    let mut cluster = running(app("web", 1));
+    for (share, is_shown) in [(900, true), (100, false)] {
+        change_report(&mut cluster, |report| report.cpu_throttled = Permille(share));
+        cluster.run(Millis(2_000));
+        assert_eq!(row(&cluster).limited.is_some_and(|reason| reason.code == "throttled"), is_shown);
+        assert_eq!(is_explained(&cluster, "1 replica is throttled by the CPU limit, up to 90%"), is_shown);
+    }
+}
+
+#[test]
+fn an_app_that_needs_more_than_its_maximum_says_so() {
+    let policy = elastic(1, 2, Millis(30_000), vec![ScalingPolicy::Cpu { target: Permille(500) }]);
+    let mut cluster = running(AppSpec { scale: Scale::Auto(policy), ..app("web", 1) });
+    assert_eq!(row(&cluster).limited, None);
+    for _ in 0..2 {
+        change_report(&mut cluster, |report| report.used = report.reserved);
+        cluster.run(Millis(10_000));
+    }
+    assert_eq!(row(&cluster).limited.expect("a reason").code, "at_max");
+    assert!(is_explained(&cluster, "but policy.max is 2"));
+}
