@@ -77,7 +77,7 @@ async fn a_replica_is_started_stopped_and_acknowledged() {
     let end = session.wait_for_replica(1, |replica| replica.lifecycle == is(Lifecycle::Ended)).await;
     assert_eq!(end.ended.and_then(|ended| ended.exit), Some(ended::Exit::Signal(15)));
     let limits = node.containers.spec("1-2-1.1").expect("it was launched").limits;
-    assert_eq!(limits.cpu_milli, 100, "its own limit holds once it is ready");
+    assert_eq!(limits.cpu_milli, 4_000, "it has start-up CPU, because it has answered nothing");
     session.send_body(to_agent::Body::Acknowledge(Acknowledge { ended: vec![replica(1)] })).await;
     session.wait_for_report(|report| report.load.is_some() && report.replicas.is_empty()).await;
     agent.shutdown(ReplicaShutdown::End).await.expect("the agent shuts down");

@@ -406,7 +406,7 @@ fn changed(mut report: node::ReplicaReport, action: &node::order::Action) -> nod
     match action {
         node::order::Action::Park(_) => report.parked = true,
         node::order::Action::Unpark(_) => report.parked = false,
-        node::order::Action::Stop(_) => {
+        node::order::Action::Stop(_) | node::order::Action::StopAfterJob(_) => {
             report.lifecycle = types::Lifecycle::Ended.into();
             report.ready = false;
             let why = types::Reason { code: "stopped".to_owned(), text: "ordered".to_owned() };

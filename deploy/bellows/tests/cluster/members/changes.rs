@@ -60,7 +60,7 @@ fn a_replaced_member_cannot_return_and_tokens_work_once() {
     group.kill(3);
     let (token, first) = (field(&group.cli.json(&["member", "replace", "m3"]), "token"), group.address(1));
     group.join(4, &token);
-    eventually(|| (group.cli.rows(&["member", "list"]).len() == 4).then_some(()).ok_or("m3 is listed".to_owned()));
+    eventually(|| (group.cli.rows(&["member", "list"]).len() == 3).then_some(()).ok_or("m3 is listed".to_owned()));
     group.refuses(3, &[], "m3 was removed");
     group.refuses(5, &["--join", &first, "--token", &token], "m4 has already joined");
     group.refuses(5, &["--join", &first, "--token", &field(&group.cli.json(&["token"]), "token")], "one for agents");
@@ -107,7 +107,7 @@ fn features_switch_on_when_the_last_member_offers_them() {
         group.start(server, flags);
         group.leader(&[1, 2, 3]);
     }
-    eventually(|| (level(&group) == 3).then_some(()).ok_or("still level 1".to_owned()));
+    eventually(|| (level(&group) == 4).then_some(()).ok_or("still level 1".to_owned()));
     group.kill(2);
     group.refuses(2, &old, "uses feature level 4");
 }
