@@ -1,7 +1,7 @@
 //! Permission to send a request to a replica, and the wait for it.
 
+use std::cell::Cell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bellows_agent_core::Timestamp;
 use bellows_agent_core::traffic::balancer::TrackedRequest;
@@ -17,20 +17,28 @@ pub(crate) struct RequestPermit {
     /// Absent if another ingress sent the request.
     request: Option<TrackedRequest>,
     outcome: RequestOutcome,
-    counted: bool,
+    counted: Cell<bool>,
     sent_at: Timestamp,
-    has_response: AtomicBool,
+    has_response: Cell<bool>,
 }
 
 impl RequestPermit {
     pub(super) fn new(app: Arc<AppIngress>, address: BackendAddress, request: Option<TrackedRequest>) -> Self {
-        let (sent_at, has_response) = (app.clock.now(), AtomicBool::new(false));
-        Self { app, address, request, outcome: RequestOutcome::ClientGone, counted: true, sent_at, has_response }
+        let (sent_at, has_response) = (app.clock.now(), Cell::new(false));
+        Self {
+            app,
+            address,
+            request,
+            outcome: RequestOutcome::ClientGone,
+            counted: Cell::new(true),
+            sent_at,
+            has_response,
+        }
     }
 
     /// Notes that the replica has begun its response, or has accepted a TCP connection.
     pub(crate) fn response_began(&self, is_server_error: bool) {
-        if self.request.is_some() && !self.has_response.swap(true, Ordering::Relaxed) {
+        if self.request.is_some() && self.counted.get() && !self.has_response.replace(true) {
             self.app.response_began(self.address.replica(), self.sent_at, is_server_error);
         }
     }
@@ -48,25 +56,35 @@ impl RequestPermit {
         self.outcome = outcome;
     }
 
+    /// Notes that the replica has begun to answer.
+    pub(crate) fn note_answer(&self) {
+        self.app.note_answer(&self.address);
+    }
+
+    /// Stops counting the request. Only the first call has an effect.
+    pub(crate) fn release(&self, outcome: RequestOutcome) {
+        match self.request {
+            _ if !self.counted.replace(false) => {}
+            Some(_) if self.has_response.get() => self.app.finish_response(self.address.replica(), outcome),
+            Some(_) => self.app.finish(self.address.replica(), outcome),
+            None => self.app.finish_admitted(self.address.replica(), outcome),
+        }
+    }
+
     /// Looks for another replica after this one declined the request. No byte of the request may have reached the app.
     pub(crate) fn declined(mut self, reason: DeclineReason) -> Result<AdmissionResult, Unavailable> {
         let Some(mut request) = self.request.take() else { return Err(Unavailable::AppRemoved) };
         let (app, now) = (self.app.clone(), self.app.clock.now());
         let mut state = app.lock();
         let (decision, dequeued) = state.balancer.declined(now, &mut request, self.address.replica(), reason);
-        self.counted = false;
+        self.counted.set(false);
         app.apply(state, request, decision, dequeued)
     }
 }
 
 impl Drop for RequestPermit {
     fn drop(&mut self) {
-        match self.request {
-            _ if !self.counted => {}
-            Some(_) if *self.has_response.get_mut() => self.app.finish_response(self.address.replica(), self.outcome),
-            Some(_) => self.app.finish(self.address.replica(), self.outcome),
-            None => self.app.finish_admitted(self.address.replica(), self.outcome),
-        }
+        self.release(self.outcome);
     }
 }
 

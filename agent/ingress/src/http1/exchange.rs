@@ -187,7 +187,7 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
         } else if complete {
             inbound.consume(first);
         }
-        self.finish(inbound, upstream, response?).await
+        self.finish(inbound, upstream, permit, response?).await
     }
 
     /// Returns the replica's connection to the pool, or tunnels an upgraded protocol.
@@ -195,11 +195,12 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
         &mut self,
         inbound: &mut PooledBuffer,
         upstream: UpstreamStream,
+        permit: &RequestPermit,
         response: ForwardedResponse,
     ) -> Result<AfterRequest, ExchangeError> {
         let ForwardedResponse { header, keep_alive, rest } = response;
         if header.status == 101 {
-            Box::pin(tunnel((&self.connection.stream, inbound), (&upstream, rest), self.timeouts.stream)).await;
+            Box::pin(tunnel((&self.connection.stream, inbound), (&upstream, rest), self.timeouts.stream, permit)).await;
             return Ok(AfterRequest::Abort);
         }
         let complete = self.body.is_complete();

@@ -41,6 +41,7 @@ impl<S: ByteStream> ResponseForwarder<'_, S> {
     pub(super) async fn run(self) -> Result<ForwardedResponse, ExchangeError> {
         let (mut buffer, mut header_text) = (PooledBuffer::new(), Vec::with_capacity(HEADER_CAPACITY));
         let (header, keep_alive) = self.read_header(&mut buffer, &mut header_text).await?;
+        self.permit.note_answer();
         self.connection.count_response(header.status);
         self.permit.response_began(header.status >= 500);
         let mut body = header.body;

@@ -9,6 +9,7 @@ pub mod burst_gaps;
 pub mod candidate_tree;
 pub mod classes;
 pub mod cluster;
+pub mod crashes;
 pub mod images;
 pub mod load_history;
 pub mod node;
