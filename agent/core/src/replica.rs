@@ -83,6 +83,8 @@ pub(crate) struct ObservedState {
     pub(crate) listening: bool,
     pub(crate) probes: ProbeTracker,
     pub(crate) startup_cpu: StartupCpu,
+    /// See `ReplicaReport::unanswered`. False for an attempt that was found running.
+    pub(crate) unanswered: bool,
     /// Also while the freeze is under way.
     pub(crate) frozen: bool,
     /// The message of the check that fails now, or that ended the attempt before.
@@ -147,6 +149,7 @@ impl ManagedReplica {
             listening: false,
             probes: ProbeTracker::default(),
             startup_cpu: StartupCpu::EndedAt(now),
+            unanswered: false,
             frozen: false,
             failing_check: None,
             closed_port: None,
@@ -234,6 +237,7 @@ impl ManagedReplica {
             report.used.cpu = report.used.cpu.min(self.spec.resources.cpu);
         }
         report.busy_mark = activity.latest().busy_mark;
+        report.unanswered = self.observed.unanswered;
         report.cpu_throttled = activity.throttled();
         report.oom_kills = activity.latest().oom_kills;
         report.processes = activity.latest().processes;

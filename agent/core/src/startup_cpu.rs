@@ -28,6 +28,7 @@ impl StartupCpu {
 impl AgentCore {
     pub(crate) fn answered(&mut self, now: Timestamp, id: ReplicaId, attempt: u32) {
         let Some(replica) = self.live_attempt(id, attempt) else { return };
+        replica.observed.unanswered = false;
         if let StartupCpu::Until(deadline) = &mut replica.observed.startup_cpu {
             *deadline = now;
             self.touched.insert(id);

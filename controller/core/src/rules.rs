@@ -54,6 +54,7 @@ pub fn retirement_cost(replica: &Replica) -> RetirementCost {
     let observed = &replica.observed;
     match observed.activity {
         _ if replica.was_never_ready() => RetirementCost::NeverReady,
+        _ if observed.busy_mark => RetirementCost::Marked,
         _ if observed.parked => RetirementCost::Parked,
         _ if !observed.ready => RetirementCost::Unready,
         Activity::Idle { duration } => RetirementCost::Idle(Reverse(duration.0 / 1_000)),

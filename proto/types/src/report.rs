@@ -136,6 +136,9 @@ pub struct ReplicaReport {
     /// Share of the last seconds' scheduler periods in which it reached its CPU limit.
     #[serde(default)]
     pub cpu_throttled: Permille,
+    /// Nothing has shown yet that the attempt has loaded: it has answered neither a request nor an HTTP or exec check.
+    #[serde(default)]
+    pub unanswered: bool,
 }
 
 /// How and why a replica ended.

@@ -136,6 +136,9 @@ pub(crate) enum RuntimeEvent {
         attempt: Attempt,
         exit: agent::ExitStatus,
     },
+    BusyMarkReleased {
+        attempt: Attempt,
+    },
     Checked {
         attempt: Attempt,
         probe: agent::Probe,

@@ -98,6 +98,7 @@ impl Simulation {
                 self.schedule_runtime_event(index, 1, RuntimeEvent::Sampled { attempt: (replica, attempt) });
             }
             agent::Effect::Check { replica, attempt, probe } => self.run_check(index, (replica, attempt), probe),
+            agent::Effect::WatchBusyMark { replica, attempt } => self.watch_busy_mark(index, (replica, attempt)),
             agent::Effect::LimitCpu { replica, attempt } => self.check_cpu_limit((replica, attempt)),
             agent::Effect::Stop { replica, attempt, .. } => self.signal(index, (replica, attempt)),
             agent::Effect::Kill { replica, attempt } => {
@@ -226,6 +227,9 @@ impl Simulation {
             RuntimeEvent::Sampled { attempt } => {
                 let samples = vec![self.read_counters(index, attempt)];
                 self.agent(index, self.sample_inputs(index, samples));
+            }
+            RuntimeEvent::BusyMarkReleased { attempt: (replica, attempt) } => {
+                self.agent(index, [agent::Input::BusyMarkReleased { replica, attempt }]);
             }
             RuntimeEvent::Checked { attempt: (replica, attempt), probe, outcome } => {
                 self.agent(index, [agent::Input::Checked { replica, attempt, probe, outcome }]);

@@ -295,7 +295,7 @@ impl Simulation {
         self.agent(index, inputs.into_iter().chain([agent::Input::Heartbeat { load }]));
     }
 
-    /// Adds the requests in each replica, as the live agent does.
+    /// Adds what the ingress knows of each replica, as the live agent does.
     pub(crate) fn sample_inputs(
         &self,
         index: ServerIndex,
@@ -308,6 +308,9 @@ impl Simulation {
             Some(agent::Input::Requests { replica: sample.replica, requests })
         });
         let mut inputs: Vec<agent::Input> = requests.collect();
+        let answered = samples.iter().filter(|sample| self.has_answered((sample.replica, sample.attempt)));
+        inputs
+            .extend(answered.map(|sample| agent::Input::Answered { replica: sample.replica, attempt: sample.attempt }));
         inputs.push(agent::Input::Sampled { samples });
         inputs
     }

@@ -2,7 +2,7 @@
 
 use bellows_agent_core as agent;
 use bellows_core as core;
-use bellows_types::app::HealthCheck;
+use bellows_types::app::{CheckAction, HealthCheck};
 use bellows_types::{AppId, AppSpec, SpecDigest};
 
 use super::event::ControllerIndex;
@@ -60,5 +60,10 @@ fn check(declared: &HealthCheck) -> agent::Check {
         period: declared.period,
         successes: declared.success_threshold,
         failures: declared.failure_threshold,
+        kind: Some(match declared.action {
+ CheckAction::Exec { .. } => agent::health::CheckKind::Exec,
+ CheckAction::Http { .. } => agent::health::CheckKind::Http,
+ CheckAction::Tcp { .. } => agent::health::CheckKind::Tcp,
+}),
     }
 }

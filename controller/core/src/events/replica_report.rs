@@ -2,7 +2,7 @@
 
 use crate::autoscale::decide::UnorderedStart;
 use crate::autoscale::evaluate::accept_running;
-use crate::context::{EventSubject, LeaderContext};
+use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::events::terminated;
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId};
@@ -80,7 +80,9 @@ fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: ReplicaReport)
         status.note_start(took);
         ctx.state.route_changes.apps.insert(app);
     }
+    let is_loading = is_loading(&ctx.view(), ctx.state.replicas.at(slot), &report);
     ctx.state.change(slot, |replica| {
+        replica.observed.is_loading = is_loading;
         write_observed(&mut replica.observed, report, lifecycle, now);
         replica.start_order = None;
         if let Some(retirement) = &mut replica.retirement
@@ -99,6 +101,21 @@ fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: ReplicaReport)
         note_oom_kill(ctx, app, id, transition.subject);
     }
     emit_transition(ctx, slot, transition);
+}
+
+/// Many servers listen before they load the app. That lasts until they answer, or have nothing to do. An app that gets no requests
+/// may be a worker with a port for metrics, which never does either.
+fn is_loading(view: &ClusterView<'_>, replica: &Replica, report: &ReplicaReport) -> bool {
+    let observed = &replica.observed;
+    let was_loading = observed.is_loading || observed.ready_after.is_none() || report.attempt > observed.attempt;
+    if !was_loading || !report.unanswered || report.busy_mark || report.uptime >= view.limits.max_start_time {
+        return false;
+    }
+    // CPU use is known after the first measurements.
+    let is_idle = matches!(report.activity, Activity::Idle { duration } if duration >= view.limits.min_observation);
+    let has_routes = view.model.apps.get(&replica.app).is_some_and(|app| !app.current.spec.traffic.routes.is_empty());
+    let is_called = view.state.apps.get(&replica.app).is_some_and(|status| !status.requests.ingresses.is_empty());
+    !is_idle && (has_routes || is_called)
 }
 
 /// The replica runs on, so nothing else would show that it has lost a process.
@@ -217,6 +234,7 @@ pub fn resume_retirement(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
         deadline,
         stage: RetirementStage::Parked,
         never_ready: false,
+        after_job: false,
         order: OrderSequence(0),
     };
     ctx.state.change(slot, |replica| replica.retirement = Some(Box::new(retirement)));
@@ -233,7 +251,9 @@ fn write_observed(observed: &mut ObservedReplica, report: ReplicaReport, lifecyc
     }
     observed.cpu_throttled = report.cpu_throttled;
     let ready_after = observed.ready_after.filter(|_| report.attempt == observed.attempt);
-    observed.ready_after = ready_after.or(report.ready.then_some(report.uptime));
+    observed.ready_after = ready_after.filter(|_| !observed.is_loading).or(report.ready.then_some(report.uptime));
+    observed.marked_at = if observed.busy_mark || report.busy_mark { Some(now) } else { observed.marked_at };
+    observed.busy_mark = report.busy_mark;
     observed.attempt = report.attempt;
     observed.last_exit = report.last_exit;
     observed.lifecycle = lifecycle;

@@ -23,7 +23,10 @@ pub const INVARIANTS: [(u32, &str); 20] = [
     (4, "every replica is in the lists of its app and its node, and in no other"),
     (5, "replica ids of this leader are within its counter, and none has a higher fence"),
     (6, "orphans are never retired"),
-    (7, "a stop is ordered only for a replica that is parked, was never ready, or is past its deadline"),
+    (
+        7,
+        "a stop is ordered only for a replica that is parked, was never ready, is past its deadline, or may finish its job",
+    ),
     (8, "replicas on silent or lost nodes are not retired"),
     (9, "orders exist only in live sessions, and their sequences were sent"),
     (10, "a replica placed by this leader respects constraints, `max_per_node` and a refusing spread"),

@@ -32,7 +32,7 @@ impl Checker<'_> {
         let parked = stage != RetirementStage::StoppingIfIdle || replica.observed.parked || never_ready;
         self.require(parked, 7, || format!("{id} is stopped if idle, but not parked"));
         let late = self.core.now() >= retirement.deadline;
-        let allowed = late || never_ready || replica.observed.lifecycle >= Lifecycle::Stopping;
+        let allowed = late || retirement.after_job || never_ready || replica.observed.lifecycle >= Lifecycle::Stopping;
         self.require(stage != RetirementStage::Stopping || allowed, 7, || {
             format!("{id} is stopped before its deadline {}", retirement.deadline)
         });

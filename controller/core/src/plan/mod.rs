@@ -17,6 +17,7 @@ pub mod surplus;
 pub mod trial;
 pub mod victims;
 pub mod volumes;
+pub mod workers;
 
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::AppId;

@@ -7,8 +7,8 @@ use crate::effect::{EventKind, OrderAction};
 use crate::ids::{AppId, NodeId};
 use crate::input::{Activity, Lifecycle};
 use crate::model::command::NodeState;
-use crate::plan::trial;
 use crate::plan::victims::{spread_domain, spread_of, victims};
+use crate::plan::{trial, workers};
 use crate::rules::{RetirementCost, retirement_cost};
 use crate::state::replica::{
     OwnershipStatus, Reachability, Replica, ReplicaRole, ReplicaSlot, Retirement, RetirementCause, RetirementStage,
@@ -107,19 +107,25 @@ pub fn retire(
     let never_ready = replica.was_never_ready();
     let (grace, drain_time) = ctx.view().stop_times(app);
     let deadline = deadline.unwrap_or(ctx.now + drain_time);
+    // An idle surplus replica is parked first, because demand may return.
+    let after_job =
+        workers::stop_after_job(&ctx.view(), replica, deadline).filter(|_| cause != RetirementCause::Surplus);
     let (stage, action) = if deadline <= ctx.now || !ctx.rules.park_first {
         (RetirementStage::Stopping, OrderAction::Stop { only_if_idle: false, grace })
+    } else if let Some(action) = after_job {
+        (RetirementStage::Stopping, action)
     } else if never_ready {
         (RetirementStage::StoppingIfIdle, OrderAction::Stop { only_if_idle: true, grace })
     } else {
         (RetirementStage::Parking, OrderAction::Park)
     };
+    let after_job = matches!(action, OrderAction::StopAfterJob { .. });
     let Some(order) = ctx.order(node, id, action, reason.clone()) else {
         return;
     };
     let kind = if stage == RetirementStage::Parking { EventKind::Parked } else { EventKind::Stopping };
     ctx.emit(kind, EventSubject::replica(app, id, node), reason.clone());
-    let retirement = Retirement { cause, reason, since: ctx.now, deadline, stage, never_ready, order };
+    let retirement = Retirement { cause, reason, since: ctx.now, deadline, stage, never_ready, after_job, order };
     ctx.state.change(slot, |replica| replica.retirement = Some(Box::new(retirement)));
     ctx.plan_at(app, deadline);
 }
@@ -147,9 +153,17 @@ fn advance(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
         return;
     }
     let idle = matches!(replica.observed.activity, Activity::Idle { .. });
+    let deadline = workers::deadline(&ctx.view(), replica, retirement);
+    let app = replica.app;
+    if deadline > retirement.deadline && ctx.now >= retirement.deadline {
+        // One timer at a time, although the deadline moves with each report.
+        ctx.state.change(slot, |replica| replica.retirement.iter_mut().for_each(|one| one.deadline = deadline));
+        ctx.plan_at(app, deadline);
+        return advance(ctx, slot);
+    }
     match retirement.stage {
         RetirementStage::Stopping => {}
-        _ if ctx.now >= retirement.deadline => stop_at_deadline(ctx, slot),
+        _ if ctx.now >= deadline => stop_at_deadline(ctx, slot),
         RetirementStage::Parking | RetirementStage::StoppingIfIdle => {}
         // Its owner rejected the stop because it is busy, but it was never ready: it is busy starting.
         RetirementStage::Parked if !replica.observed.parked && replica.was_never_ready() => {
@@ -157,7 +171,10 @@ fn advance(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
         }
         RetirementStage::Parked if !replica.observed.parked => park(ctx, slot),
         RetirementStage::Parked if idle => order_stop(ctx, slot, true),
-        RetirementStage::Parked => swap_for_idle(ctx, slot),
+        RetirementStage::Parked => {
+            swap_for_idle(ctx, slot);
+            stop_busy_worker(ctx, slot);
+        }
     }
 }
 
@@ -167,12 +184,14 @@ fn order_step(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, action: OrderActio
     let Some(reason) = replica.retirement.as_ref().map(|retirement| retirement.reason.clone()) else {
         return;
     };
+    let after_job = matches!(action, OrderAction::StopAfterJob { .. });
     let Some(order) = ctx.order(replica.node, replica.id, action, reason) else {
         return;
     };
     ctx.state.change(slot, |replica| {
         if let Some(retirement) = &mut replica.retirement {
             (retirement.stage, retirement.order) = (stage, order);
+            retirement.after_job = after_job;
         }
     });
 }
@@ -181,6 +200,17 @@ fn order_stop(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, only_if_idle: bool
     let grace = ctx.view().stop_times(ctx.state.replicas.at(slot).app).0;
     let stage = if only_if_idle { RetirementStage::StoppingIfIdle } else { RetirementStage::Stopping };
     order_step(ctx, slot, OrderAction::Stop { only_if_idle, grace }, stage);
+}
+
+/// A parked worker would take new jobs until its deadline, and then be killed in one.
+fn stop_busy_worker(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
+    let (view, replica) = (ctx.view(), ctx.state.replicas.at(slot));
+    let retirement =
+        replica.retirement.as_deref().filter(|retirement| !workers::is_by_autoscaler(&view, replica, retirement));
+    if let Some(action) = retirement.and_then(|retirement| workers::stop_after_job(&view, replica, retirement.deadline))
+    {
+        order_step(ctx, slot, action, RetirementStage::Stopping);
+    }
 }
 
 /// Parks a replica that became ready after its stop was ordered.

@@ -27,6 +27,8 @@ pub struct AppStatus {
     pub stop_grace: Millis,
     /// A parked replica that stays busy is stopped after this time.
     pub drain_deadline: Millis,
+    /// It has no ports.
+    pub is_worker: bool,
     /// All replicas, also lost ones.
     pub replicas: ReplicaIndex,
     pub per_node: BTreeMap<NodeId, u32>,

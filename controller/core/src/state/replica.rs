@@ -129,7 +129,12 @@ pub struct ObservedReplica {
     pub ready: bool,
     /// Was ready at least once while this leader watched.
     pub ever_ready: bool,
-    /// Age of the current attempt when it first became ready; zero if it was ready before this leader knew it.
+    /// It listens, but has answered nothing and has been busy since its start.
+    pub is_loading: bool,
+    pub busy_mark: bool,
+    /// When it was last known to hold its busy mark.
+    pub marked_at: Option<Timestamp>,
+    /// Age of the current attempt when it was first ready and not loading; zero if it was ready before this leader knew it.
     pub ready_after: Option<Millis>,
     /// Since when it has been ready without a restart; 0 while it is not.
     pub ready_since: Timestamp,
@@ -161,6 +166,8 @@ pub struct Retirement {
     pub stage: RetirementStage,
     /// It had never been ready when its stop was ordered, so it was not parked first.
     pub never_ready: bool,
+    /// Its agent stops it between two jobs, and keeps the deadline.
+    pub after_job: bool,
     /// The last order sent for it.
     pub order: OrderSequence,
 }

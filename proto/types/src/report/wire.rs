@@ -95,6 +95,7 @@ impl From<ReplicaReport> for node::ReplicaReport {
             unhealthy: report.failing_check,
             oom_kills: report.oom_kills,
             busy_mark: report.busy_mark,
+            unanswered: report.unanswered,
             cpu_throttled_permille: report.cpu_throttled.0,
             last_exit: report.last_exit.map(Into::into),
         }
@@ -134,6 +135,7 @@ impl TryFrom<node::ReplicaReport> for ReplicaReport {
             failing_check: truncated(report.unhealthy),
             oom_kills: report.oom_kills,
             busy_mark: report.busy_mark,
+            unanswered: report.unanswered,
             cpu_throttled: Permille(report.cpu_throttled_permille),
         })
     }

@@ -14,7 +14,7 @@ use crate::random::RandomStream;
 #[derive(Clone, Debug)]
 pub(super) struct SimulatedApp {
     pub(super) spec: AppSpec,
-    pub(super) program: Program,
+    pub(super) program: ProgramBehavior,
     pub(super) load: ClientLoad,
     /// Counts the changes between active and quiet clients. They are active while it is odd.
     pub(super) phase: u64,
@@ -23,13 +23,13 @@ pub(super) struct SimulatedApp {
 
 /// How the app's process behaves.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Program {
+pub(super) struct ProgramBehavior {
     pub(super) start_ms: u64,
     /// It listens before it has loaded, as gunicorn and Tomcat do.
     pub(super) listens_first: bool,
     /// Requests that it works on at once. Further ones wait inside it, and so does its readiness check.
     pub(super) threads: u32,
-    pub(super) work: Work,
+    pub(super) work: WorkKind,
     /// Mean length of a request, connection or job.
     pub(super) work_ms: u64,
     /// Single lengths vary by this much around the mean.
@@ -37,7 +37,7 @@ pub(super) struct Program {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Work {
+pub(super) enum WorkKind {
     Requests,
     /// Each request waits for a database outside the cluster.
     Queries,
@@ -64,7 +64,7 @@ pub(super) struct ClientLoad {
 }
 
 impl SimulatedApp {
-    pub(super) fn new(spec: AppSpec, program: Program, load: ClientLoad) -> Self {
+    pub(super) fn new(spec: AppSpec, program: ProgramBehavior, load: ClientLoad) -> Self {
         Self { spec, program, load, phase: 0, record: AppRecord::default() }
     }
 
@@ -108,13 +108,13 @@ pub(super) fn draw_apps(random: &mut RandomStream) -> Vec<SimulatedApp> {
     let mut apps = vec![spread_app(random), worker(1, random), cpu_scaled_app(2, random)];
     for index in ALWAYS_RUNNING..random.between(7, 14) as usize {
         let callee = random.between(ALWAYS_RUNNING as u64, index as u64) as usize;
-        let can_be_called = apps.get(callee).is_some_and(|app| app.program.work == Work::Requests);
+        let can_be_called = apps.get(callee).is_some_and(|app| app.program.work == WorkKind::Requests);
         let work = match random.below(10) {
-            0 => Work::Connections,
-            1 => Work::BackgroundJobs(random.between(5_000, 60_000)),
-            2 | 3 => Work::Queries,
-            4 | 5 if can_be_called && apps[callee].program.work_ms <= 500 => Work::Calls(callee),
-            _ => Work::Requests,
+            0 => WorkKind::Connections,
+            1 => WorkKind::BackgroundJobs(random.between(5_000, 60_000)),
+            2 | 3 => WorkKind::Queries,
+            4 | 5 if can_be_called && apps[callee].program.work_ms <= 500 => WorkKind::Calls(callee),
+            _ => WorkKind::Requests,
         };
         apps.push(request_scaled_app(index, work, random));
     }
@@ -169,8 +169,8 @@ fn readiness_check(period_ms: u64) -> HealthCheck {
     }
 }
 
-fn program(start_ms: u64, threads: u64, work: Work, work_ms: u64) -> Program {
-    Program { start_ms, listens_first: false, threads: threads as u32, work, work_ms, variation_ms: work_ms / 2 }
+fn program(start_ms: u64, threads: u64, work: WorkKind, work_ms: u64) -> ProgramBehavior {
+    ProgramBehavior { start_ms, listens_first: false, threads: threads as u32, work, work_ms, variation_ms: work_ms / 2 }
 }
 
 /// An app with a declared count, which the operator changes.
@@ -180,7 +180,7 @@ fn spread_app(random: &mut RandomStream) -> SimulatedApp {
     let by = if random.permille(500) { "zone" } else { "node" };
     spec.spread = random.permille(700).then(|| Spread { by: by.to_owned(), max_skew: 1, when_full: WhenFull::Relax });
     let load = ClientLoad { gap_ms: 500, burst: 1, max_active_ms: 60_000, max_quiet_ms: 60_000 };
-    SimulatedApp::new(spec, program(random.between(1, 2_000), 8, Work::Requests, 300), load)
+    SimulatedApp::new(spec, program(random.between(1, 2_000), 8, WorkKind::Requests, 300), load)
 }
 
 fn worker(index: AppIndex, random: &mut RandomStream) -> SimulatedApp {
@@ -188,7 +188,7 @@ fn worker(index: AppIndex, random: &mut RandomStream) -> SimulatedApp {
     spec.ports.clear();
     spec.traffic.routes.clear();
     spec.scale = autoscaling(1, 3, ScalingPolicy::Cpu { target: Permille(500) }, random);
-    let work = Work::Jobs { holds_mark: random.permille(700) };
+    let work = WorkKind::Jobs { holds_mark: random.permille(700) };
     let program = program(random.between(1, 3_000), 1, work, one_of(random, &[1_000, 6_000, 60_000]));
     SimulatedApp::new(spec, program, ClientLoad { max_active_ms: 90_000, max_quiet_ms: 90_000, ..Default::default() })
 }
@@ -200,14 +200,14 @@ fn cpu_scaled_app(index: AppIndex, random: &mut RandomStream) -> SimulatedApp {
     spec.health.readiness = Some(readiness_check(1_000));
     let gap_ms = one_of(random, &[50, 150, 2_000]);
     let load = ClientLoad { gap_ms, burst: 1, max_active_ms: 60_000, max_quiet_ms: 120_000 };
-    SimulatedApp::new(spec, program(one_of(random, &[100, 3_000, 20_000]), 1, Work::Requests, 300), load)
+    SimulatedApp::new(spec, program(one_of(random, &[100, 3_000, 20_000]), 1, WorkKind::Requests, 300), load)
 }
 
-fn request_scaled_app(index: AppIndex, work: Work, random: &mut RandomStream) -> SimulatedApp {
+fn request_scaled_app(index: AppIndex, work: WorkKind, random: &mut RandomStream) -> SimulatedApp {
     let target = one_of(random, &[1, 2, 5, 10]);
     let work_ms = match work {
-        Work::Connections => one_of(random, &[20_000, 60_000]),
-        Work::Requests => one_of(random, &[1, 1, 20, 500, 2_000, 90_000]),
+        WorkKind::Connections => one_of(random, &[20_000, 60_000]),
+        WorkKind::Requests => one_of(random, &[1, 1, 20, 500, 2_000, 90_000]),
         _ => one_of(random, &[1, 20, 200]),
     };
     let start_ms = one_of(random, &[1, 50, 300, 1_000, 1_000, 8_000, 8_000, 30_000, 120_000]);
@@ -223,7 +223,7 @@ fn request_scaled_app(index: AppIndex, work: Work, random: &mut RandomStream) ->
     spec.traffic.target = Some(target as u32);
     spec.traffic.limit = random.permille(400).then_some(program.threads);
     spec.health.readiness = random.permille(300).then(|| readiness_check(10_000));
-    if work == Work::Connections && random.permille(500) {
+    if work == WorkKind::Connections && random.permille(500) {
         spec.ports[0].protocol = Protocol::Tcp;
         spec.traffic.routes.clear();
     }

@@ -2,8 +2,8 @@
 
 use bellows_core::input::Request;
 
-use super::apps::{Work, draw_apps};
-use super::requests::Requester;
+use super::apps::{WorkKind, draw_apps};
+use super::requests::RequestSender;
 use super::{AppIndex, TrafficEvent};
 use crate::chaos::client_workload::RequestTarget;
 use crate::chaos::simulation::Simulation;
@@ -42,7 +42,7 @@ impl Simulation {
         app.phase += 1;
         let longest = if app.is_active() { app.load.max_active_ms } else { app.load.max_quiet_ms };
         let (phase, burst) = (app.phase, app.load.burst);
-        let sends_requests = app.is_active() && !matches!(app.program.work, Work::Jobs { .. });
+        let sends_requests = app.is_active() && !matches!(app.program.work, WorkKind::Jobs { .. });
         let next = (self.now + self.traffic.random.between(2_000, longest)).min(self.options.fault_seconds * 1_000);
         self.traffic_at(next, TrafficEvent::ChangePhase { app: index });
         if sends_requests {
@@ -63,6 +63,6 @@ impl Simulation {
     /// Clients know the first three servers.
     fn send_from_client(&mut self, app: AppIndex) {
         let server = self.traffic.random.below(3) as usize;
-        self.send_to_ingress(app, server, Requester::Client);
+        self.send_to_ingress(app, server, RequestSender::Client);
     }
 }

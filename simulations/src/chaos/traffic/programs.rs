@@ -5,8 +5,8 @@ use std::collections::{BTreeSet, VecDeque};
 use bellows_agent_core as agent;
 use bellows_agent_core::traffic::RequestOutcome;
 
-use super::apps::{Program, Work};
-use super::requests::{RequestNumber, Requester};
+use super::apps::{ProgramBehavior, WorkKind};
+use super::requests::{RequestNumber, RequestSender};
 use super::{AppIndex, TrafficEvent};
 use crate::chaos::event::{Attempt, RuntimeEvent, ServerIndex};
 use crate::chaos::simulation::Simulation;
@@ -23,7 +23,7 @@ const CHECK_TIMEOUT_MS: u64 = 1_000;
 pub(super) struct RunningProgram {
     pub(super) app: AppIndex,
     pub(super) server: ServerIndex,
-    pub(super) program: Program,
+    pub(super) program: ProgramBehavior,
     pub(super) started_at: u64,
     pub(super) listens_at: u64,
     pub(super) is_loaded: bool,
@@ -38,6 +38,8 @@ pub(super) struct RunningProgram {
     /// When the leader began to retire it, and the code of the reason.
     pub(super) retired: Option<(u64, String)>,
     pub(super) has_stop_signal: bool,
+    pub(super) has_answered: bool,
+    is_mark_watched: bool,
     cpu_milli: u64,
     cpu_us: u64,
     cpu_counted_at: u64,
@@ -45,7 +47,7 @@ pub(super) struct RunningProgram {
 
 impl RunningProgram {
     pub(super) fn holds_mark(&self) -> bool {
-        self.job_since.is_some() && self.program.work != Work::Jobs { holds_mark: false }
+        self.job_since.is_some() && self.program.work != WorkKind::Jobs { holds_mark: false }
     }
 
     pub(super) fn requests(&self) -> usize {
@@ -59,8 +61,8 @@ impl RunningProgram {
     fn current_cpu(&self) -> u64 {
         let working = match self.program.work {
             _ if !self.is_loaded => self.cpu_milli,
-            Work::Jobs { .. } if self.job_since.is_some() => self.cpu_milli,
-            Work::Requests => self.cpu_milli * self.working.len() as u64 / u64::from(self.program.threads),
+            WorkKind::Jobs { .. } if self.job_since.is_some() => self.cpu_milli,
+            WorkKind::Requests => self.cpu_milli * self.working.len() as u64 / u64::from(self.program.threads),
             _ => 0,
         };
         working.max(IDLE_CPU_MILLI)
@@ -100,6 +102,8 @@ impl Simulation {
             busy_at: now,
             retired: None,
             has_stop_signal: false,
+            has_answered: false,
+            is_mark_watched: false,
             cpu_milli: self.traffic.apps[app].spec.resources.cpu.0,
             cpu_us: 0,
             cpu_counted_at: now,
@@ -118,7 +122,7 @@ impl Simulation {
         let Some(running) = self.program_mut(attempt) else { return };
         running.is_loaded = true;
         match running.program.work {
-            Work::Jobs { .. } => self.take_job(attempt),
+            WorkKind::Jobs { .. } => self.take_job(attempt),
             _ => self.take_waiting_requests(attempt),
         }
     }
@@ -144,20 +148,20 @@ impl Simulation {
     fn take_waiting_requests(&mut self, attempt: Attempt) {
         while let Some(running) = self.program_mut(attempt).filter(|running| running.is_loaded) {
             let (work, server) = (running.program.work, running.server);
-            let has_thread = work == Work::Connections || running.working.len() < running.program.threads as usize;
+            let has_thread = work == WorkKind::Connections || running.working.len() < running.program.threads as usize;
             let Some(number) = has_thread.then(|| running.waiting.pop_front()).flatten() else { return };
             running.working.insert(number);
             match work {
-                Work::Calls(callee) if self.send_to_ingress(callee, server, Requester::Caller(number)) => {}
+                WorkKind::Calls(callee) if self.send_to_ingress(callee, server, RequestSender::Caller(number)) => {}
                 _ => self.schedule_work(number),
             }
-            if work == Work::Connections {
+            if work == WorkKind::Connections {
                 self.begin_response(number);
             }
         }
     }
 
-    fn draw_length(&mut self, program: Program) -> u64 {
+    fn draw_length(&mut self, program: ProgramBehavior) -> u64 {
         self.traffic.random.between(program.work_ms - program.variation_ms, program.work_ms + program.variation_ms)
     }
 
@@ -171,10 +175,10 @@ impl Simulation {
         let Some(open) = self.traffic.requests.get(&request) else { return };
         let Some((_, attempt)) = open.reached else { return };
         match self.traffic.apps[open.app].program.work {
-            Work::Queries if self.now < self.traffic.database_stalled_until => {
+            WorkKind::Queries if self.now < self.traffic.database_stalled_until => {
                 return self.traffic_at(self.traffic.database_stalled_until, TrafficEvent::WorkDone { request });
             }
-            Work::BackgroundJobs(length) => self.begin_job(attempt, length),
+            WorkKind::BackgroundJobs(length) => self.begin_job(attempt, length),
             _ => {}
         }
         self.counts.count("requests answered");
@@ -205,12 +209,27 @@ impl Simulation {
     pub(super) fn job_done(&mut self, attempt: Attempt) {
         let Some(running) = self.program_mut(attempt) else { return };
         running.job_since = None;
-        let server = running.server;
-        if running.has_stop_signal {
+        let (server, is_watched) = (running.server, std::mem::take(&mut running.is_mark_watched));
+        let (has_stop_signal, work) = (running.has_stop_signal, running.program.work);
+        if is_watched {
+            self.watch_busy_mark(server, attempt);
+        }
+        if has_stop_signal {
             self.end_process(server, attempt, agent::ExitStatus::Code(0));
-        } else if matches!(running.program.work, Work::Jobs { .. }) {
+        } else if matches!(work, WorkKind::Jobs { .. }) {
             self.traffic_at(self.now + NEXT_JOB_MS, TrafficEvent::NextJob { attempt });
         }
+    }
+
+    pub(crate) fn watch_busy_mark(&mut self, server: ServerIndex, attempt: Attempt) {
+        match self.program_mut(attempt).filter(|running| running.holds_mark()) {
+            Some(running) => running.is_mark_watched = true,
+            None => self.schedule_runtime_event(server, 2, RuntimeEvent::BusyMarkReleased { attempt }),
+        }
+    }
+
+    pub(crate) fn has_answered(&self, attempt: Attempt) -> bool {
+        self.traffic.programs.get(&attempt).is_some_and(|running| running.has_answered)
     }
 
     /// Returns whether the program finishes a job before it exits.

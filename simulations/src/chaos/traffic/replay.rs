@@ -6,8 +6,8 @@ use bellows_types::app::AppSpec;
 use bellows_types::units::{Bytes, CpuMilli, Millis, Resources};
 
 use super::TrafficEvent;
-use super::apps::{ClientLoad, Program, SimulatedApp, Work};
-use super::requests::Requester;
+use super::apps::{ClientLoad, ProgramBehavior, SimulatedApp, WorkKind};
+use super::requests::RequestSender;
 use crate::chaos::simulation::Simulation;
 use crate::chaos::{ChaosOptions, SimulatedWorkload};
 
@@ -49,11 +49,11 @@ pub(super) struct ReplayProgress {
 pub fn replay(app: &ReplayedApp, arrivals: &[u64], until: u64) -> Result<ReplayOutcome, String> {
     let options = ChaosOptions { workload: SimulatedWorkload::Traffic, ..ChaosOptions::default() };
     let mut simulation = Simulation::with_servers(0, &options, &[CAPACITY]);
-    let program = Program {
+    let program = ProgramBehavior {
         start_ms: app.start_time.0,
         listens_first: false,
         threads: app.threads.max(1),
-        work: Work::Requests,
+        work: WorkKind::Requests,
         work_ms: app.service_time.0,
         variation_ms: 0,
     };
@@ -92,7 +92,7 @@ impl Simulation {
         let next = match progress.arrivals.get(progress.next).map(|at| began_at + at) {
             Some(at) if at > self.now => at,
             Some(_) => {
-                let requester = Requester::Replay(progress.next);
+                let requester = RequestSender::Replay(progress.next);
                 progress.next += 1;
                 self.send_to_ingress(0, 0, requester);
                 self.now

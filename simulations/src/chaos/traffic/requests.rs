@@ -13,7 +13,7 @@ use crate::chaos::simulation::Simulation;
 pub(super) type RequestNumber = u64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Requester {
+pub(super) enum RequestSender {
     Client,
     /// A replica that works on this other request.
     Caller(RequestNumber),
@@ -25,7 +25,7 @@ pub(super) enum Requester {
 pub(super) struct OpenRequest {
     pub(super) app: AppIndex,
     id: AppId,
-    pub(super) requester: Requester,
+    pub(super) requester: RequestSender,
     pub(super) arrived: u64,
     pub(super) was_held: bool,
     /// The server whose ingress accepted it.
@@ -39,7 +39,7 @@ pub(super) struct OpenRequest {
 
 impl Simulation {
     /// Returns false if the server does not accept connections.
-    pub(super) fn send_to_ingress(&mut self, app: AppIndex, origin: ServerIndex, requester: Requester) -> bool {
+    pub(super) fn send_to_ingress(&mut self, app: AppIndex, origin: ServerIndex, requester: RequestSender) -> bool {
         let Some(id) = self.app_id(app).filter(|_| self.servers[origin].agent.is_some()) else { return false };
         self.counts.count("requests sent to apps");
         self.note_arrival(app);
@@ -143,7 +143,8 @@ impl Simulation {
         let Some(request) = self.traffic.requests.get_mut(&number).filter(|request| !request.has_response) else {
             return;
         };
-        let Some((_, (replica, _))) = request.reached else { return };
+        let Some((_, attempt @ (replica, _))) = request.reached else { return };
+        self.traffic.programs.entry(attempt).and_modify(|running| running.has_answered = true);
         request.has_response = true;
         let (origin, app) = (request.origin, request.id);
         let sent_at = self.servers[origin].clock(request.sent_at);
@@ -168,9 +169,9 @@ impl Simulation {
             self.announce_room(owner, app, replica);
         }
         match request.requester {
-            Requester::Client => {}
-            Requester::Caller(caller) => self.schedule_work(caller),
-            Requester::Replay(index) => self.note_replayed(index, request.arrived, outcome),
+            RequestSender::Client => {}
+            RequestSender::Caller(caller) => self.schedule_work(caller),
+            RequestSender::Replay(index) => self.note_replayed(index, request.arrived, outcome),
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bellows_types::app::Scale;
 
 use crate::chaos::simulation::Simulation;
-use crate::chaos::traffic::apps::Work;
+use crate::chaos::traffic::apps::WorkKind;
 use crate::chaos::traffic::programs::RunningProgram;
 use crate::chaos::traffic::{AppIndex, TrafficEvent};
 
@@ -50,14 +50,14 @@ impl Simulation {
         let count = serving().count();
         let capacity = count * app.program.threads.max(app.concurrency_target().unwrap_or(0)) as usize;
         let is_overloaded = match app.program.work {
-            Work::Jobs { .. } => app.is_active() && serving().all(|running| running.job_since.is_some()),
-            Work::Requests | Work::Connections => requests > 2 * capacity + 2,
-            Work::Queries | Work::Calls(_) | Work::BackgroundJobs(_) => false,
+            WorkKind::Jobs { .. } => app.is_active() && serving().all(|running| running.job_since.is_some()),
+            WorkKind::Requests | WorkKind::Connections => requests > 2 * capacity + 2,
+            WorkKind::Queries | WorkKind::Calls(_) | WorkKind::BackgroundJobs(_) => false,
         };
         let is_overloaded = is_overloaded && count > 0 && serving().all(|running| running.is_loaded);
         let since = is_overloaded.then(|| app.record.overloaded_since.unwrap_or(self.now));
         // Until its first requests have ended, they cannot be told from a start.
-        let patience = GROWTH_MS + if app.program.work == Work::Requests { 3 * app.program.work_ms } else { 0 };
+        let patience = GROWTH_MS + if app.program.work == WorkKind::Requests { 3 * app.program.work_ms } else { 0 };
         let is_stuck = since.map(|since| since.max(app.record.last_start)).is_some_and(|since| {
             since + patience <= self.now && self.is_undisturbed(since) && count < max && !self.is_cluster_full(index)
         });

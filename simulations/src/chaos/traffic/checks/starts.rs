@@ -5,7 +5,7 @@ use bellows_types::app::ScalingPolicy;
 use crate::chaos::event::{Attempt, ServerIndex};
 use crate::chaos::simulation::Simulation;
 use crate::chaos::traffic::AppIndex;
-use crate::chaos::traffic::apps::Work;
+use crate::chaos::traffic::apps::WorkKind;
 
 /// Replicas that may start before a service time is measured.
 const FEW: u64 = 4;
@@ -45,10 +45,10 @@ impl Simulation {
         let policy = app.bounds().and_then(|bounds| bounds.policies.first());
         let Some(ScalingPolicy::Concurrency { target }) = policy else { return u64::MAX };
         let work_ms = match app.program.work {
-            Work::Calls(callee) => app.program.work_ms + 2 * self.traffic.apps[callee].program.work_ms,
+            WorkKind::Calls(callee) => app.program.work_ms + 2 * self.traffic.apps[callee].program.work_ms,
             _ => app.program.work_ms,
         };
-        let callers = self.traffic.apps.iter().filter(|other| other.program.work == Work::Calls(index));
+        let callers = self.traffic.apps.iter().filter(|other| other.program.work == WorkKind::Calls(index));
         let loads = callers.map(|caller| caller.load).chain([app.load]);
         // In thousandths of a request. Requests of a second or more count whole in a burst, and so may several bursts.
         let bursts = 1 + work_ms / 10_000;
@@ -109,7 +109,7 @@ impl Simulation {
 
     pub(crate) fn check_cpu_limit(&mut self, attempt: Attempt) {
         let Some(running) = self.traffic.programs.get(&attempt) else { return };
-        let has_port = !matches!(running.program.work, Work::Jobs { .. });
+        let has_port = !matches!(running.program.work, WorkKind::Jobs { .. });
         let is_early = has_port && !running.is_loaded && self.now < running.started_at + STARTUP_CPU_MS;
         let holds = !is_early || !self.is_undisturbed(running.started_at);
         self.require_of_app(holds, 37, running.app, || "its CPU was limited while it loaded".to_owned());

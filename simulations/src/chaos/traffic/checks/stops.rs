@@ -5,7 +5,7 @@ use bellows_core::effect::{Order, OrderAction};
 use crate::chaos::event::Attempt;
 use crate::chaos::simulation::Simulation;
 use crate::chaos::traffic::AppIndex;
-use crate::chaos::traffic::apps::Work;
+use crate::chaos::traffic::apps::WorkKind;
 
 /// The leader learns of a request within this time, and an agent of an order.
 const MESSAGE_MS: u64 = 200;
@@ -76,7 +76,7 @@ impl Simulation {
         };
         let Some((since, code)) = running.retired.clone() else { return };
         let spec = &self.traffic.apps[running.app].spec;
-        let is_worker = matches!(running.program.work, Work::Jobs { .. });
+        let is_worker = matches!(running.program.work, WorkKind::Jobs { .. });
         let is_early = self.now < since + spec.drain_deadline.0 + spec.stop_grace.0;
         let holds = !(is_worker && is_early && REPLACED.contains(&code.as_str()));
         self.require_of_app(holds, 42, running.app, || format!("{} is killed in a job, retired at {since}", attempt.0));

@@ -1,0 +1,44 @@
+//! What the retirement of a replica owes to the jobs that it works on.
+
+use bellows_types::app::Scale;
+use bellows_types::capability::STOP_AFTER_JOB;
+use bellows_types::time::Timestamp;
+
+use super::retire::drain_deadline;
+use crate::context::ClusterView;
+use crate::effect::OrderAction;
+use crate::state::replica::{Replica, Retirement, RetirementCause};
+
+/// Returns the order that stops a replica without ports between two jobs. Parking does not keep jobs away from it.
+pub fn stop_after_job(view: &ClusterView<'_>, replica: &Replica, deadline: Timestamp) -> Option<OrderAction> {
+    let was_worker = || view.state.apps.get(&replica.app).is_some_and(|status| status.is_worker);
+    let is_worker = view.spec_of(&replica.origin()).map_or_else(was_worker, |spec| spec.ports.is_empty());
+    if !is_worker || replica.was_never_ready() || !view.state.node(replica.node)?.facts.has(STOP_AFTER_JOB) {
+        return None;
+    }
+    // A replica with a volume stays on a drained node, so that deadline is not its own.
+    let stays = view.model.apps.get(&replica.app).is_some_and(|declared| declared.has_volumes());
+    let deadline =
+        drain_deadline(view, replica.node).filter(|_| !stays).map_or(deadline, |of_node| of_node.min(deadline));
+    Some(OrderAction::StopAfterJob { deadline: deadline - view.now, grace: view.stop_times(replica.app).0 })
+}
+
+/// Returns whether the replica ends only because an elastic app can do without it.
+pub fn is_by_autoscaler(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> bool {
+    let Some(declared) = view.model.apps.get(&replica.app) else { return false };
+    retirement.cause == RetirementCause::Surplus
+        && matches!(declared.current.spec.scale, Scale::Auto(_))
+        && declared.serving().runs_like(replica.revision)
+        && !view.is_paused(declared)
+        && drain_deadline(view, replica.node).is_none()
+}
+
+/// Returns when a busy replica is stopped. For the autoscaler, the time starts again while the replica holds its busy mark.
+pub fn deadline(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> Timestamp {
+    let observed = &replica.observed;
+    let marked_at = if observed.busy_mark { Some(view.now) } else { observed.marked_at };
+    // The mark is read once per heartbeat, so a pause between two jobs may look that long.
+    let length = view.stop_times(replica.app).1.max(view.limits.min_observation);
+    let extended = marked_at.filter(|_| is_by_autoscaler(view, replica, retirement)).map(|at| at + length);
+    extended.map_or(retirement.deadline, |extended| extended.max(retirement.deadline))
+}
