@@ -48,6 +48,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("bellows-testkit", &["bellows-testkit-macros"]),
     ("bellows-testkit-macros", &[]),
     ("bellows-sim", &["bellows-core", "bellows-member", "bellows-agent-core"]),
+    ("bellows-replay", &["bellows-sim"]),
     ("bellows-local", &[]),
     (
         "bellows-cli",

@@ -1,0 +1,3 @@
+//! Compares Bellows with the models on a fixed list of loads.
+
+pub mod loads;

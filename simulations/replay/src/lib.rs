@@ -1,0 +1,3 @@
+//! Replays recorded load in the simulator, beside models of other autoscalers.
+
+pub mod benchmark;
