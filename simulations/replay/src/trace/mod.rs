@@ -1,0 +1,178 @@
+//! Reads recorded load and turns it into arrival times.
+//!
+//! `lines` decodes the file. `layout` detects the format from the first lines and parses each line, with `time` and `number`.
+//! `requests` handles files with a line for each request, and `counts` files with a line for each interval.
+
+mod columns;
+mod counts;
+mod error;
+mod layout;
+mod lines;
+mod number;
+mod requests;
+mod time;
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use bellows_types::Millis;
+
+pub use error::TraceError;
+pub use time::WindowStart;
+
+use counts::CountRows;
+use error::TraceProblem;
+use layout::TraceLayout;
+use lines::{TraceLine, TraceLines};
+use requests::RequestTimes;
+
+/// The most requests in one replay, after scaling. Also the most rows in a file of counts.
+pub const MAX_REQUESTS: u64 = 5_000_000;
+/// The longest replay: seven days.
+pub const MAX_LENGTH: Millis = Millis(7 * 24 * 3_600_000);
+
+/// The format is detected from this many lines.
+const SAMPLE_LINES: usize = 200;
+
+#[derive(Clone, Debug)]
+pub struct TraceOptions {
+    pub from: Option<WindowStart>,
+    pub duration: Option<Millis>,
+    /// Multiplies the number of requests.
+    pub scale: f64,
+    pub seed: u64,
+    /// The time that one count covers. Absent: detected from the times of the rows.
+    pub interval: Option<Millis>,
+    /// Names or numbers of the columns whose values are added. Empty: detected.
+    pub columns: Vec<String>,
+    /// Absent: detected.
+    pub values: Option<RowMeaning>,
+    /// Counts invalid lines instead of stopping at the first.
+    pub skip_invalid: bool,
+}
+
+impl Default for TraceOptions {
+    fn default() -> Self {
+        Self {
+            from: None,
+            duration: None,
+            scale: 1.0,
+            seed: 1,
+            interval: None,
+            columns: Vec::new(),
+            values: None,
+            skip_invalid: false,
+        }
+    }
+}
+
+/// What a row of a table stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RowMeaning {
+    /// The number of requests in an interval.
+    Counts,
+    /// Requests per second in an interval.
+    Rates,
+    /// The number of requests so far, as in a Prometheus counter.
+    Counter,
+    /// One request.
+    Requests,
+}
+
+/// The requests to replay.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LoadTrace {
+    /// Ascending milliseconds since the start, all below `length`.
+    pub arrivals: Vec<u64>,
+    pub length: Millis,
+    /// How the file was read, for example `counts per 60 s`.
+    pub format: String,
+    /// Absent if the file has no dates.
+    pub start_unix_ms: Option<i64>,
+    pub skipped_lines: u64,
+}
+
+/// Reads a file; `-` is standard input.
+pub fn read_file(path: &Path, options: &TraceOptions) -> Result<LoadTrace, TraceError> {
+    if path == Path::new("-") {
+        return read("stdin", std::io::stdin().lock(), options);
+    }
+    let name = path.display().to_string();
+    let file = File::open(path)
+        .map_err(|error| TraceProblem::new(format!("cannot be opened: {error}"), "check the path").in_file(&name))?;
+    read(&name, file, options)
+}
+
+/// Reads a trace. `name` appears in errors.
+pub fn read(name: &str, input: impl Read, options: &TraceOptions) -> Result<LoadTrace, TraceError> {
+    read_trace(input, options).map_err(|problem| problem.in_file(name))
+}
+
+fn read_trace(input: impl Read, options: &TraceOptions) -> Result<LoadTrace, TraceProblem> {
+    if let Some(duration) = options.duration {
+        check_length(duration)?;
+    }
+    let mut lines = TraceLines::open(input)?;
+    let sample: Vec<TraceLine> = lines.by_ref().take(SAMPLE_LINES).collect::<Result<_, _>>()?;
+    let (mut layout, first_row) = TraceLayout::detect(&sample, options)?;
+    let mut collector = match layout.meaning() {
+        RowMeaning::Requests => Collector::Requests(Box::new(RequestTimes::new(options))),
+        _ => Collector::Counts(CountRows::default()),
+    };
+    let mut skipped_lines = 0;
+    for line in sample.into_iter().skip(first_row).map(Ok).chain(lines) {
+        let line = line?;
+        match (layout.parse(&line), &mut collector) {
+            (Ok(Some(row)), Collector::Requests(times)) => times.add(&row)?,
+            (Ok(Some(row)), Collector::Counts(rows)) => rows.add(row)?,
+            (Ok(None), _) => {}
+            (Err(_), _) if options.skip_invalid => skipped_lines += 1,
+            (Err(problem), _) => return Err(problem.at_line(line.number).or_else("pass --skip-invalid")),
+        }
+    }
+    let trace = match collector {
+        Collector::Requests(times) => times.finish(layout.request_format())?,
+        Collector::Counts(rows) => rows.finish(layout.meaning(), layout.has_series_labels(), options)?,
+    };
+    if trace.arrivals.is_empty() {
+        let advice = "choose another part with --from and --duration, or raise --scale";
+        return Err(TraceProblem::new("has no request to replay", advice));
+    }
+    Ok(LoadTrace { skipped_lines, ..trace })
+}
+
+enum Collector<'a> {
+    Requests(Box<RequestTimes<'a>>),
+    Counts(CountRows),
+}
+
+fn check_length(length: Millis) -> Result<(), TraceProblem> {
+    const DAY_MS: u64 = 24 * 3_600_000;
+    if length <= MAX_LENGTH {
+        return Ok(());
+    }
+    let (days, limit) = (length.0.div_ceil(DAY_MS), MAX_LENGTH.0 / DAY_MS);
+    Err(TraceProblem::new(
+        format!("the replay would cover {days} days; the limit is {limit}"),
+        "choose a part with --from and --duration, for example --from 2h --duration 1h",
+    ))
+}
+
+fn check_requests(requests: u64) -> Result<(), TraceProblem> {
+    if requests <= MAX_REQUESTS {
+        return Ok(());
+    }
+    Err(TraceProblem::new(
+        format!("the replay would have at least {requests} requests; the limit is {MAX_REQUESTS}"),
+        "choose a part with --from and --duration, or replay a share of the requests, for example --scale 0.1",
+    ))
+}
+
+/// Returns the problem of a window that contains no line of the file.
+fn outside_of_trace(first: time::TraceTime, last_ms: i64) -> TraceProblem {
+    TraceProblem::new(
+        format!("has nothing in the chosen part: it runs from {} to {}", first.show(first.ms), first.show(last_ms)),
+        "choose --from within that time",
+    )
+}
