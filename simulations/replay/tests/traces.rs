@@ -76,6 +76,8 @@ fn counts_are_the_same_in_every_spelling() {
         "Zeit;Anzahl\n31.03.2026 14:07;30,0\n31.03.2026 14:06;0\n31.03.2026 14:05;120,0\n".into(),
         "    120 31/Mar/2026:14:05\n      0 31/Mar/2026:14:06\n     30 31/Mar/2026:14:07\n".into(),
         "Series;Time;Value\na;1774965900;100\na;1774965960;0\nb;1774965900;20\nb;1774966020;30\n".into(),
+        "Time,web\nUTC,req/s\n1774965900,2\n1774965960,0\n1774966020,0.5\n".into(),
+        format!("```csv\n{COUNTS}```\n"),
         "minute,requests\n0,120\n1,0\n2,30\n".into(),
     ];
     let encoded = [
@@ -170,6 +172,7 @@ fn bad_traces_get_line_reason_and_advice() {
             "--values counter",
         ),
         ("5\n3\n8\n", "t: has one column that looks like counts", "--interval 1m"),
+        ("46112.5,5\n46112.500694,5\n", "t: has times such as 46112.5", "YYYY-MM-DD"),
         ("0,5\n", "t: has only one count", "--interval 1m"),
         ("0,0\n60,0\n", "t: has no request to replay", "--scale"),
         ("{\"time\": 1}\n", "t:1: is JSON", "jq"),

@@ -5,13 +5,18 @@ use bellows_types::Millis;
 use super::error::TraceProblem;
 use super::layout::TraceRow;
 use super::time::TraceTime;
-use super::{LoadTrace, MAX_REQUESTS, RowMeaning, TraceOptions, check_length, check_requests, outside_of_trace};
+use super::{
+    LoadTrace, MAX_REQUESTS, RowMeaning, TraceOptions, check_length, check_requests, no_valid_line, outside_of_trace,
+};
 use crate::draws::SeededDraws;
 
 const EACH_ROW_A_REQUEST: &str = "if each row is one request, pass --values requests";
 
-#[derive(Default)]
+#[derive(Clone)]
 pub(super) struct CountRows {
+    meaning: RowMeaning,
+    /// Several rows may have the same time, because they belong to different series.
+    has_series_labels: bool,
     first_time: Option<TraceTime>,
     rows: Vec<CountRow>,
 }
@@ -30,6 +35,10 @@ struct CountedInterval {
 }
 
 impl CountRows {
+    pub(super) fn new(meaning: RowMeaning, has_series_labels: bool) -> Self {
+        Self { meaning, has_series_labels, first_time: None, rows: Vec::new() }
+    }
+
     pub(super) fn add(&mut self, row: TraceRow) -> Result<(), TraceProblem> {
         if self.rows.len() as u64 >= MAX_REQUESTS {
             let reason = format!("the file has more than {MAX_REQUESTS} rows");
@@ -40,20 +49,13 @@ impl CountRows {
         Ok(())
     }
 
-    pub(super) fn finish(
-        self,
-        meaning: RowMeaning,
-        has_series_labels: bool,
-        options: &TraceOptions,
-    ) -> Result<LoadTrace, TraceProblem> {
-        let Some(first_time) = self.first_time else {
-            return Err(TraceProblem::new("has no valid line", "leave out --skip-invalid to see why"));
-        };
-        let rows = merge_equal_times(self.rows, has_series_labels)?;
+    pub(super) fn finish(self, options: &TraceOptions) -> Result<LoadTrace, TraceProblem> {
+        let first_time = self.first_time.ok_or_else(no_valid_line)?;
+        let rows = merge_equal_times(self.rows, self.has_series_labels)?;
         let interval = options.interval.map_or_else(|| detect_interval(&rows), Ok)?;
         let first = TraceTime { ms: rows[0].ms, ..first_time };
         let last_ms = rows[rows.len() - 1].ms;
-        let (format, intervals, trace_end) = match meaning {
+        let (format, intervals, trace_end) = match self.meaning {
             RowMeaning::Counter => ("a counter, read every", increases(&rows), last_ms),
             RowMeaning::Rates => {
                 ("requests per second, every", counted(&rows, interval, true), after(last_ms, interval))

@@ -102,9 +102,8 @@ impl TableLayout {
                 || cells.len() == width && cells.iter().any(|cell| time::parse(cell, 1).is_ok_and(|time| time.is_date))
         };
         let Some(first_row) = rows.iter().position(is_row) else { return Err(unknown_format(sample)) };
-        let header = first_row.checked_sub(1).map(|above| rows[above].clone()).filter(|names| names.len() >= width);
         let mut table = TableSample {
-            header: header.unwrap_or_default(),
+            header: header(&rows[..first_row], width),
             rows: rows.split_off(first_row),
             other_columns: (0..width).collect(),
         };
@@ -113,6 +112,9 @@ impl TableLayout {
             table.other_columns.retain(|column| !(first..first + cells).contains(column));
         }
         let value_columns = table.value_columns(options)?;
+        if let (TimeSource::Columns { first, .. }, [_, ..]) = (time, &value_columns[..]) {
+            check_serial_dates(&table, first)?;
+        }
         let marks = value_columns.iter().flat_map(|column| table.cells(*column)).filter_map(number::decimal_mark);
         let decimal_mark = most_common(marks).or((splitter.delimiter == b',').then_some('.'));
         let meaning = match (options.values, value_columns.first()) {
@@ -237,6 +239,35 @@ impl CellSplitter {
         cells.retain(|cell| self.delimiter != b' ' || !cell.is_empty());
         cells.resize(cells.len().max(1), String::new());
         cells
+    }
+}
+
+/// Returns the names of the columns from the lines above the first row. Adds a line of units that follows the names.
+fn header(above: &[Vec<String>], width: usize) -> Vec<String> {
+    let names_time = |line: &[String]| line.iter().any(|cell| has_word(cell, &TIME_WORDS));
+    match above {
+        [.., names, units]
+            if names.len() == units.len()
+                && names_time(names)
+                && !names_time(units)
+                && names[1..].iter().any(|name| !name.is_empty()) =>
+        {
+            names.iter().zip(units).map(|(name, unit)| format!("{name} {unit}").trim().to_owned()).collect()
+        }
+        [.., names] if names.len() >= width => names.clone(),
+        _ => Vec::new(),
+    }
+}
+
+/// Refuses dates that a spreadsheet saved as days since 1900. As seconds, they would give counts for less than 50 ms each.
+fn check_serial_dates(table: &TableSample, column: usize) -> Result<(), TraceProblem> {
+    let numbers: Vec<f64> = table.cells(column).filter_map(|cell| cell.replace(',', ".").parse().ok()).collect();
+    match numbers[..] {
+        [first @ 30_000.0..70_000.0, second, ..] if (second - first).abs() < 0.05 => Err(TraceProblem::new(
+            format!("has times such as {first}, which is how a spreadsheet stores dates"),
+            "format the column as YYYY-MM-DD HH:MM:SS, and save it again",
+        )),
+        _ => Ok(()),
     }
 }
 

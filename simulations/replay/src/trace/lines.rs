@@ -26,7 +26,7 @@ pub(super) struct TraceLine {
     pub text: String,
 }
 
-/// Yields the lines that are neither empty nor comments.
+/// Yields the lines that are not empty, comments or the fences of a pasted Markdown block.
 pub(super) struct TraceLines<'a> {
     input: BufReader<Box<dyn Read + 'a>>,
     number: u64,
@@ -95,7 +95,7 @@ impl Iterator for TraceLines<'_> {
             // Joined files have byte order marks in the middle. Old Windows programs end a file with Ctrl-Z.
             let text = String::from_utf8_lossy(&bytes).replace(['\u{feff}', '\u{200b}', '\u{1a}'], "");
             let is_empty = text.chars().all(|c| c.is_whitespace() || matches!(c, ',' | ';' | '"'));
-            if !is_empty && !text.trim_start().starts_with('#') {
+            if !is_empty && !text.trim_start().starts_with(['#', '`']) {
                 return Some(Ok(TraceLine { number: self.number, text }));
             }
         }

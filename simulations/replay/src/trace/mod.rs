@@ -95,56 +95,87 @@ pub struct LoadTrace {
 
 /// Reads a file; `-` is standard input.
 pub fn read_file(path: &Path, options: &TraceOptions) -> Result<LoadTrace, TraceError> {
-    if path == Path::new("-") {
-        return read("stdin", std::io::stdin().lock(), options);
-    }
-    let name = path.display().to_string();
-    let file = File::open(path)
-        .map_err(|error| TraceProblem::new(format!("cannot be opened: {error}"), "check the path").in_file(&name))?;
-    read(&name, file, options)
+    let (name, input) = open(path)?;
+    read(&name, input, options)
 }
 
 /// Reads a trace. `name` appears in errors.
 pub fn read(name: &str, input: impl Read, options: &TraceOptions) -> Result<LoadTrace, TraceError> {
-    read_trace(input, options).map_err(|problem| problem.in_file(name))
+    let trace = ParsedTrace::read(input, options).and_then(|parsed| parsed.finish(options));
+    trace.map_err(|problem| problem.in_file(name))
 }
 
-fn read_trace(input: impl Read, options: &TraceOptions) -> Result<LoadTrace, TraceProblem> {
-    if let Some(duration) = options.duration {
-        check_length(duration)?;
-    }
-    let mut lines = TraceLines::open(input)?;
-    let sample: Vec<TraceLine> = lines.by_ref().take(SAMPLE_LINES).collect::<Result<_, _>>()?;
-    let (mut layout, first_row) = TraceLayout::detect(&sample, options)?;
-    let mut collector = match layout.meaning() {
-        RowMeaning::Requests => Collector::Requests(Box::new(RequestTimes::new(options))),
-        _ => Collector::Counts(CountRows::default()),
-    };
-    let mut skipped_lines = 0;
-    for line in sample.into_iter().skip(first_row).map(Ok).chain(lines) {
-        let line = line?;
-        match (layout.parse(&line), &mut collector) {
-            (Ok(Some(row)), Collector::Requests(times)) => times.add(&row)?,
-            (Ok(Some(row)), Collector::Counts(rows)) => rows.add(row)?,
-            (Ok(None), _) => {}
-            (Err(_), _) if options.skip_invalid => skipped_lines += 1,
-            (Err(problem), _) => return Err(problem.at_line(line.number).or_else("pass --skip-invalid")),
-        }
-    }
-    let trace = match collector {
-        Collector::Requests(times) => times.finish(layout.request_format())?,
-        Collector::Counts(rows) => rows.finish(layout.meaning(), layout.has_series_labels(), options)?,
-    };
-    if trace.arrivals.is_empty() {
-        let advice = "choose another part with --from and --duration, or raise --scale";
-        return Err(TraceProblem::new("has no request to replay", advice));
-    }
-    Ok(LoadTrace { skipped_lines, ..trace })
+/// Reads a file of counts once, and returns a part of it for each of `windows`.
+pub(crate) fn read_windows(path: &Path, windows: &[TraceOptions]) -> Result<Vec<LoadTrace>, TraceError> {
+    let (name, input) = open(path)?;
+    let whole_file = TraceOptions { values: Some(RowMeaning::Counts), ..TraceOptions::default() };
+    let traces = ParsedTrace::read(input, &whole_file)
+        .and_then(|parsed| windows.iter().map(|window| parsed.clone().finish(window)).collect());
+    traces.map_err(|problem| problem.in_file(&name))
 }
 
-enum Collector<'a> {
-    Requests(Box<RequestTimes<'a>>),
+/// Returns how messages name a file.
+pub fn display_name(path: &Path) -> String {
+    if path == Path::new("-") { "stdin".to_owned() } else { path.display().to_string() }
+}
+
+fn open(path: &Path) -> Result<(String, Box<dyn Read>), TraceError> {
+    let name = display_name(path);
+    if path == Path::new("-") {
+        return Ok((name, Box::new(std::io::stdin())));
+    }
+    match File::open(path) {
+        Ok(file) => Ok((name, Box::new(file))),
+        Err(error) => Err(TraceProblem::new(format!("cannot be opened: {error}"), "check the path").in_file(&name)),
+    }
+}
+
+#[derive(Clone)]
+struct ParsedTrace {
+    rows: ParsedRows,
+    skipped_lines: u64,
+}
+
+#[derive(Clone)]
+enum ParsedRows {
+    Requests(Box<RequestTimes>),
     Counts(CountRows),
+}
+
+impl ParsedTrace {
+    fn read(input: impl Read, options: &TraceOptions) -> Result<Self, TraceProblem> {
+        let mut lines = TraceLines::open(input)?;
+        let sample: Vec<TraceLine> = lines.by_ref().take(SAMPLE_LINES).collect::<Result<_, _>>()?;
+        let (mut layout, first_row) = TraceLayout::detect(&sample, options)?;
+        let mut rows = match layout.meaning() {
+            RowMeaning::Requests => ParsedRows::Requests(Box::new(RequestTimes::new(layout.request_format(), options))),
+            meaning => ParsedRows::Counts(CountRows::new(meaning, layout.has_series_labels())),
+        };
+        let mut skipped_lines = 0;
+        for line in sample.into_iter().skip(first_row).map(Ok).chain(lines) {
+            let line = line?;
+            match (layout.parse(&line), &mut rows) {
+                (Ok(Some(row)), ParsedRows::Requests(times)) => times.add(&row)?,
+                (Ok(Some(row)), ParsedRows::Counts(counts)) => counts.add(row)?,
+                (Ok(None), _) => {}
+                (Err(_), _) if options.skip_invalid => skipped_lines += 1,
+                (Err(problem), _) => return Err(problem.at_line(line.number).or_else("pass --skip-invalid")),
+            }
+        }
+        Ok(Self { rows, skipped_lines })
+    }
+
+    fn finish(self, options: &TraceOptions) -> Result<LoadTrace, TraceProblem> {
+        let trace = match self.rows {
+            ParsedRows::Requests(times) => times.finish()?,
+            ParsedRows::Counts(counts) => counts.finish(options)?,
+        };
+        if trace.arrivals.is_empty() {
+            let advice = "check its counts, choose another part with --from and --duration, or raise --scale";
+            return Err(TraceProblem::new("has no request to replay", advice));
+        }
+        Ok(LoadTrace { skipped_lines: self.skipped_lines, ..trace })
+    }
 }
 
 fn check_length(length: Millis) -> Result<(), TraceProblem> {
@@ -175,4 +206,8 @@ fn outside_of_trace(first: time::TraceTime, last_ms: i64) -> TraceProblem {
         format!("has nothing in the chosen part: it runs from {} to {}", first.show(first.ms), first.show(last_ms)),
         "choose --from within that time",
     )
+}
+
+fn no_valid_line() -> TraceProblem {
+    TraceProblem::new("has no valid line", "leave out --skip-invalid to see why")
 }

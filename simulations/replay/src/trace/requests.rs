@@ -5,14 +5,16 @@ use bellows_types::Millis;
 use super::error::TraceProblem;
 use super::layout::TraceRow;
 use super::time::TraceTime;
-use super::{LoadTrace, TraceOptions, check_length, check_requests, outside_of_trace};
+use super::{LoadTrace, TraceOptions, check_length, check_requests, no_valid_line, outside_of_trace};
 use crate::draws::SeededDraws;
 
 /// How far a line may lie before the first one while `--from` counts from that.
 const MAX_DISORDER_MS: i64 = 60_000;
 
-pub(super) struct RequestTimes<'a> {
-    options: &'a TraceOptions,
+#[derive(Clone)]
+pub(super) struct RequestTimes {
+    format: &'static str,
+    options: TraceOptions,
     draws: SeededDraws,
     /// Absent until the first line.
     bounds: Option<TimeBounds>,
@@ -39,10 +41,18 @@ impl TimeBounds {
     }
 }
 
-impl<'a> RequestTimes<'a> {
-    pub(super) fn new(options: &'a TraceOptions) -> Self {
+impl RequestTimes {
+    pub(super) fn new(format: &'static str, options: &TraceOptions) -> Self {
         let draws = SeededDraws::new(options.seed);
-        Self { options, draws, bounds: None, resolution_ms: u32::MAX, times: Vec::new(), added: Vec::new() }
+        Self {
+            format,
+            options: options.clone(),
+            draws,
+            bounds: None,
+            resolution_ms: u32::MAX,
+            times: Vec::new(),
+            added: Vec::new(),
+        }
     }
 
     pub(super) fn add(&mut self, row: &TraceRow) -> Result<(), TraceProblem> {
@@ -62,11 +72,11 @@ impl<'a> RequestTimes<'a> {
                 "sort the file, or give --from as a date and time",
             ));
         }
-        let (start, end) = bounds.window(self.options);
+        let (start, end) = bounds.window(&self.options);
         if !(start..end).contains(&time.ms) {
             return Ok(());
         }
-        check_length(Millis(bounds.latest_ms.min(end).abs_diff(start)))?;
+        check_length(Millis(bounds.latest_ms.min(end).abs_diff(start.max(bounds.earliest_ms))))?;
         let requests = self.draws.round(self.options.scale);
         check_requests(requests.saturating_add((self.times.len() + self.added.len()) as u64))?;
         if let Some(added) = requests.checked_sub(1) {
@@ -76,11 +86,9 @@ impl<'a> RequestTimes<'a> {
         Ok(())
     }
 
-    pub(super) fn finish(mut self, format: &str) -> Result<LoadTrace, TraceProblem> {
-        let Some(bounds) = self.bounds else {
-            return Err(TraceProblem::new("has no valid line", "leave out --skip-invalid to see why"));
-        };
-        let (start, end) = bounds.window(self.options);
+    pub(super) fn finish(mut self) -> Result<LoadTrace, TraceProblem> {
+        let bounds = self.bounds.ok_or_else(no_valid_line)?;
+        let (start, end) = bounds.window(&self.options);
         let resolution_ms = u64::from(self.resolution_ms);
         let last_unit_ms = resolution_ms.max(1_000);
         let end = end.min(whole_second(bounds.latest_ms).saturating_add_unsigned(last_unit_ms));
@@ -88,6 +96,7 @@ impl<'a> RequestTimes<'a> {
             return Err(outside_of_trace(TraceTime { ms: bounds.earliest_ms, ..bounds.first }, bounds.latest_ms));
         }
         let length = end.abs_diff(start);
+        check_length(Millis(length))?;
         let mut arrivals = Vec::with_capacity(self.times.len() + self.added.len());
         // Requests with the same written time did not arrive at once, so each gets a random moment within that unit.
         for (mut times, spread_ms) in [(self.times, resolution_ms), (self.added, last_unit_ms)] {
@@ -97,7 +106,13 @@ impl<'a> RequestTimes<'a> {
         }
         arrivals.sort_unstable();
         let start_unix_ms = bounds.first.is_date.then_some(start);
-        Ok(LoadTrace { arrivals, length: Millis(length), format: format.to_owned(), start_unix_ms, skipped_lines: 0 })
+        Ok(LoadTrace {
+            arrivals,
+            length: Millis(length),
+            format: self.format.to_owned(),
+            start_unix_ms,
+            skipped_lines: 0,
+        })
     }
 }
 
