@@ -1,3 +1,121 @@
-//! Compares Bellows with the models on a fixed list of loads.
+//! Compares Bellows with the models on a fixed list of loads, for a quick, a usual and a slow start.
 
-pub mod loads;
+mod loads;
+mod report;
+
+use std::path::Path;
+
+use bellows_sim::chaos::ReplayedApp;
+use bellows_types::app::{
+    Autoscaling, HoldLimits, Port, Protocol, ReplicaLimits, Route, RouteTimeouts, Scale, ScalingPolicy, Traffic,
+};
+use bellows_types::{AppSpec, Bytes, CpuMilli, Millis, Resources};
+
+pub use report::{LateAndCost, LoadResult, PolicyReport};
+
+use crate::comparison::{ComparisonError, ScalerComparison};
+use crate::draws::SeededDraws;
+use crate::trace::{self, LoadTrace, TraceError, TraceOptions, WindowStart};
+use loads::{GENERATED, GeneratedBursts, WORLD_CUP, WorldCupWindow};
+
+pub const START_TIMES: [Millis; 3] = [Millis(50), Millis(5_000), Millis(30_000)];
+const SERVICE_TIME: Millis = Millis(500);
+const LATE_AFTER: Millis = Millis(2 * SERVICE_TIME.0);
+const THREADS: u32 = 4;
+const PORT: u16 = 8080;
+
+pub struct NamedLoad {
+    pub name: &'static str,
+    pub trace: LoadTrace,
+}
+
+/// Returns the windows of the World Cup trace, if its file is given, and the generated bursts.
+pub fn loads(world_cup: Option<&Path>) -> Result<Vec<NamedLoad>, TraceError> {
+    let options = WORLD_CUP.each_ref().map(WorldCupWindow::options);
+    let traces = world_cup.map(|path| trace::read_windows(path, &options)).transpose()?.unwrap_or_default();
+    let windows = WORLD_CUP.iter().zip(traces).map(|(window, trace)| NamedLoad { name: window.name, trace });
+    Ok(windows.chain(GENERATED.iter().map(GeneratedBursts::generate)).collect())
+}
+
+impl WorldCupWindow {
+    fn options(&self) -> TraceOptions {
+        TraceOptions {
+            from: Some(WindowStart::at(self.from).expect("the windows start at valid times")),
+            duration: Some(Millis(self.minutes * 60_000)),
+            scale: self.scale,
+            ..TraceOptions::default()
+        }
+    }
+}
+
+impl GeneratedBursts {
+    /// Draws for each millisecond whether a request arrives, which approximates a Poisson process.
+    fn generate(&self) -> NamedLoad {
+        let mut draws = SeededDraws::new(1);
+        let is_in_burst = |ms: u64| ms / 1_000 % self.period_seconds >= self.period_seconds - self.burst_seconds;
+        let rate = |ms: u64| if is_in_burst(ms) { self.burst_rate } else { self.base_rate };
+        let length = Millis(self.seconds * 1_000);
+        let arrivals = (0..length.0).filter(|ms| draws.fraction() < rate(*ms) / 1e3).collect();
+        let trace =
+            LoadTrace { arrivals, length, format: "generated".to_owned(), start_unix_ms: None, skipped_lines: 0 };
+        NamedLoad { name: self.name, trace }
+    }
+}
+
+/// Replays each load with each start time. The start times run in parallel.
+pub fn run(loads: &[NamedLoad], start_times: &[Millis]) -> Result<PolicyReport, ComparisonError> {
+    let results: Result<Vec<_>, _> = std::thread::scope(|scope| {
+        let spawn = |start_time: &Millis| {
+            let app = app(*start_time);
+            scope.spawn(move || loads.iter().map(|load| replay(&app, load)).collect::<Vec<_>>())
+        };
+        let threads: Vec<_> = start_times.iter().map(spawn).collect();
+        let joined = threads.into_iter().map(|thread| thread.join());
+        joined.flat_map(|results| results.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
+    });
+    Ok(PolicyReport { results: results? })
+}
+
+fn replay(app: &ReplayedApp, load: &NamedLoad) -> Result<LoadResult, ComparisonError> {
+    let results = ScalerComparison::run(app, &load.trace, LATE_AFTER)?.results;
+    let scores =
+        results.map(|result| LateAndCost { late: result.measures.late, replica_ms: result.measures.replica_ms });
+    Ok(LoadResult { load: load.name, start_time: app.start_time, requests: load.trace.arrivals.len(), scores })
+}
+
+/// Returns the app of the comparison. The highest load needs 35 of its 100 replicas.
+pub fn app(start_time: Millis) -> ReplayedApp {
+    let autoscaling = Autoscaling {
+        min: 1,
+        max: 100,
+        idle_grace: Millis(30_000),
+        spare: 0,
+        policies: vec![ScalingPolicy::Concurrency { target: 3 }],
+        up: None,
+        down: None,
+    };
+    let route = Route {
+        listen: None,
+        host: "web.test".to_owned(),
+        path: String::new(),
+        port: PORT,
+        tls: false,
+        max_body: None,
+        timeouts: RouteTimeouts::default(),
+    };
+    let hold = HoldLimits { time: Millis(30_000), ..HoldLimits::default() };
+    let spec = AppSpec {
+        name: "web".to_owned(),
+        tenant: "default".to_owned(),
+        image: "web:1".to_owned(),
+        resources: Resources { cpu: CpuMilli(200), memory: Bytes(48 << 20) },
+        limits: ReplicaLimits { processes: 256, ..ReplicaLimits::default() },
+        scale: Scale::Auto(autoscaling),
+        ports: vec![Port { name: String::new(), port: PORT, protocol: Protocol::Http, proxy_protocol: false }],
+        stop_grace: Millis(10_000),
+        drain_deadline: Millis(120_000),
+        traffic: Traffic { routes: vec![route], limit: Some(THREADS), target: Some(3), hold, ..Traffic::default() },
+        ..AppSpec::default()
+    };
+    ReplayedApp { spec, start_time, service_time: SERVICE_TIME, threads: THREADS }
+}

@@ -1,0 +1,143 @@
+//! Runs Bellows and both models on one trace.
+
+use bellows_sim::chaos::{self, ReplayOutcome, ReplayedApp};
+use bellows_types::app::{Scale, ScalingPolicy};
+use bellows_types::{AppSpec, Millis};
+use serde::Serialize;
+
+use crate::measures::ReplayMeasures;
+use crate::models::{self, ModelledApp};
+use crate::trace::LoadTrace;
+
+/// Knative's default request timeout. HPA has none, because it carries no requests.
+const MODEL_TIMEOUT: Millis = Millis(300_000);
+
+/// Every output that shows the models has this note.
+pub const MODEL_NOTE: &str = "HPA and Knative are models of their documented default rules, not measurements of those programs. \
+                              Both aim at 70% of a replica's capacity.";
+
+#[derive(Debug, thiserror::Error)]
+pub enum ComparisonError {
+    #[error("app {0} scales by memory, which cannot be derived from the times of requests")]
+    MemoryPolicy(String),
+    #[error("app {0} has no replica that could answer a request")]
+    NoReplicas(String),
+    #[error("app {0} has no port, so it receives no requests")]
+    NoPort(String),
+    #[error("app {app} cannot run in the simulated cluster: {reason}")]
+    Refused { app: String, reason: String },
+}
+
+impl ComparisonError {
+    pub fn advice(&self) -> &'static str {
+        match self {
+            Self::MemoryPolicy(_) => {
+                "replay a copy of the file with a policy for concurrency, requests_per_second or cpu only"
+            }
+            Self::NoReplicas(_) => "raise `replicas`, or declare a `policy`",
+            Self::NoPort(_) => "add the port on which the app listens, for example `ports: [8080]`",
+            Self::Refused { .. } => "correct the app file",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ComparedScaler {
+    Bellows,
+    HpaModel,
+    KnativeModel,
+}
+
+impl ComparedScaler {
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Bellows => "Bellows",
+            Self::HpaModel => "HPA (model)",
+            Self::KnativeModel => "Knative (model)",
+        }
+    }
+}
+
+#[derive(Serialize)]
+pub struct ScalerResult {
+    pub autoscaler: ComparedScaler,
+    #[serde(flatten)]
+    pub measures: ReplayMeasures,
+    #[serde(skip)]
+    pub outcome: ReplayOutcome,
+}
+
+pub struct ScalerComparison<'a> {
+    pub app: &'a ReplayedApp,
+    pub trace: &'a LoadTrace,
+    /// A request that takes longer is late.
+    pub late_after: Millis,
+    /// Bellows, HPA, Knative.
+    pub results: [ScalerResult; 3],
+}
+
+/// Returns how many requests one replica works on at once, if the spec says so.
+pub fn default_threads(spec: &AppSpec) -> Option<u32> {
+    let target = |policy: &ScalingPolicy| match policy {
+        ScalingPolicy::Concurrency { target } => Some(*target),
+        _ => None,
+    };
+    spec.traffic.limit.or_else(|| policies(spec).iter().find_map(target))
+}
+
+fn policies(spec: &AppSpec) -> &[ScalingPolicy] {
+    match &spec.scale {
+        Scale::Auto(autoscaling) => &autoscaling.policies,
+        Scale::Fixed { .. } => &[],
+    }
+}
+
+/// Checks that arrival times are enough to replay the app.
+pub fn check_replayable(spec: &AppSpec) -> Result<(), ComparisonError> {
+    let name = spec.name.clone();
+    if policies(spec).iter().any(|policy| matches!(policy, ScalingPolicy::Memory { .. })) {
+        Err(ComparisonError::MemoryPolicy(name))
+    } else if spec.scale == (Scale::Fixed { replicas: 0 }) {
+        Err(ComparisonError::NoReplicas(name))
+    } else if spec.ports.is_empty() {
+        Err(ComparisonError::NoPort(name))
+    } else {
+        Ok(())
+    }
+}
+
+fn modelled(app: &ReplayedApp) -> ModelledApp {
+    let (min, max) = match &app.spec.scale {
+        Scale::Auto(autoscaling) => (autoscaling.min, autoscaling.max),
+        Scale::Fixed { replicas } => (*replicas, *replicas),
+    };
+    ModelledApp {
+        min,
+        max,
+        capacity: app.spec.traffic.limit.unwrap_or(u32::MAX).min(app.threads).max(1),
+        start_time: app.start_time,
+        service_time: app.service_time,
+        timeout: MODEL_TIMEOUT.max(app.spec.traffic.hold.time).max(app.start_time + app.start_time),
+    }
+}
+
+impl<'a> ScalerComparison<'a> {
+    pub fn run(app: &'a ReplayedApp, trace: &'a LoadTrace, late_after: Millis) -> Result<Self, ComparisonError> {
+        check_replayable(&app.spec)?;
+        let bellows = chaos::replay(app, &trace.arrivals, trace.length.0)
+            .map_err(|reason| ComparisonError::Refused { app: app.spec.name.clone(), reason })?;
+        let modelled = modelled(app);
+        let outcomes = [
+            (ComparedScaler::Bellows, bellows),
+            (ComparedScaler::HpaModel, models::hpa(&modelled, &trace.arrivals, trace.length.0)),
+            (ComparedScaler::KnativeModel, models::knative(&modelled, &trace.arrivals, trace.length.0)),
+        ];
+        let results = outcomes.map(|(autoscaler, outcome)| ScalerResult {
+            autoscaler,
+            measures: ReplayMeasures::of(&outcome, late_after, trace.length),
+            outcome,
+        });
+        Ok(Self { app, trace, late_after, results })
+    }
+}

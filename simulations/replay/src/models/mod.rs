@@ -1,0 +1,64 @@
+//! Models of the documented rules of Kubernetes' HorizontalPodAutoscaler and of the Knative Pod Autoscaler, with default settings.
+//!
+//! Both rules scale the same queue (`queue`). Where the documentation leaves room, the choice favours them: metrics arrive without
+//! delay, requests are balanced perfectly, and a replica stops the moment it is idle.
+
+mod hpa;
+mod knative;
+mod load_history;
+mod queue;
+
+use bellows_sim::chaos::ReplayOutcome;
+use bellows_types::Millis;
+
+use load_history::{LoadHistory, MeanLoad};
+
+/// Both rules keep replicas at this share of their capacity. It is Knative's default; HPA has none for this metric.
+const TARGET_PERCENT: u64 = 70;
+
+#[derive(Clone, Copy, Debug)]
+pub struct ModelledApp {
+    pub min: u32,
+    pub max: u32,
+    /// Requests that one replica works on at once. At least 1.
+    pub capacity: u32,
+    pub start_time: Millis,
+    pub service_time: Millis,
+    /// A request fails when it has waited this long for a replica.
+    pub timeout: Millis,
+}
+
+/// Applies HPA's rules. The arguments are those of [`bellows_sim::chaos::replay`].
+pub fn hpa(app: &ModelledApp, arrivals: &[u64], until: u64) -> ReplayOutcome {
+    let app = ModelledApp { min: app.min.max(1), ..*app };
+    queue::run(&app, hpa::HpaRule::default(), arrivals, until)
+}
+
+/// Applies Knative's rules. The arguments are those of [`bellows_sim::chaos::replay`].
+pub fn knative(app: &ModelledApp, arrivals: &[u64], until: u64) -> ReplayOutcome {
+    queue::run(app, knative::KnativeRule::default(), arrivals, until)
+}
+
+trait ModelRule {
+    /// The time between two decisions.
+    const PERIOD_MS: u64;
+
+    /// Returns the wanted number of replicas. The caller applies `min` and `max`.
+    fn decide(&mut self, input: &RuleInput<'_>) -> u64;
+}
+
+struct RuleInput<'a> {
+    now: u64,
+    history: &'a LoadHistory,
+    ready: u64,
+    starting: u64,
+    capacity: u64,
+}
+
+impl RuleInput<'_> {
+    /// Returns the mean load of the last `window_ms`, in replicas that are at their target.
+    fn load(&self, window_ms: u64) -> MeanLoad {
+        let (request_ms, covered_ms) = self.history.sum(self.now, window_ms);
+        MeanLoad::new(request_ms * 100, covered_ms * self.capacity * TARGET_PERCENT)
+    }
+}

@@ -1,0 +1,111 @@
+//! The texts and the JSON document of a comparison. The terminal and the web page show the same ones.
+
+use bellows_types::Millis;
+use serde::Serialize;
+
+use crate::comparison::{MODEL_NOTE, ScalerComparison, ScalerResult};
+
+/// A heading that starts with `>` belongs to a column of numbers.
+pub const HEADINGS: [&str; 9] =
+    ["AUTOSCALER", ">LATE", ">SHARE", ">FAILED", ">P50", ">P95", ">P99", ">REPLICA-HOURS", ">PEAK"];
+
+#[derive(Serialize)]
+pub struct ReplayDocument<'a> {
+    app: &'a str,
+    start_time_ms: Millis,
+    service_time_ms: Millis,
+    late_ms: Millis,
+    threads: u32,
+    trace: TraceDocument<'a>,
+    results: &'a [ScalerResult],
+    note: &'static str,
+}
+
+#[derive(Serialize)]
+struct TraceDocument<'a> {
+    format: &'a str,
+    requests: usize,
+    duration_ms: Millis,
+    start_unix_ms: Option<i64>,
+    skipped_lines: u64,
+}
+
+impl ScalerComparison<'_> {
+    pub fn document(&self) -> ReplayDocument<'_> {
+        ReplayDocument {
+            app: &self.app.spec.name,
+            start_time_ms: self.app.start_time,
+            service_time_ms: self.app.service_time,
+            late_ms: self.late_after,
+            threads: self.app.threads,
+            trace: TraceDocument {
+                format: &self.trace.format,
+                requests: self.trace.arrivals.len(),
+                duration_ms: self.trace.length,
+                start_unix_ms: self.trace.start_unix_ms,
+                skipped_lines: self.trace.skipped_lines,
+            },
+            results: &self.results,
+            note: MODEL_NOTE,
+        }
+    }
+
+    /// Describes the trace and the app, so that a reader can see a misread file.
+    pub fn inputs(&self, trace_name: &str) -> [String; 2] {
+        let (app, trace) = (self.app, self.trace);
+        let start = trace.start_unix_ms.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+        let start = start.map(|time| time.strftime(" from %Y-%m-%d %H:%M:%S UTC").to_string()).unwrap_or_default();
+        let skipped = match trace.skipped_lines {
+            0 => String::new(),
+            lines => format!("; invalid lines skipped: {lines}"),
+        };
+        let (requests, length) = (trace.arrivals.len(), show_length(trace.length.0));
+        [
+            format!("Trace {trace_name} ({}): {requests} requests in {length}{start}{skipped}", trace.format),
+            format!(
+                "App {}: starts in {}, answers in {}, {} at once in each replica",
+                app.spec.name, app.start_time, app.service_time, app.threads
+            ),
+        ]
+    }
+
+    /// Returns the cells below [`HEADINGS`].
+    pub fn cells(&self, result: &ScalerResult) -> Vec<String> {
+        let measures = result.measures;
+        let percentile = |latency: Option<Millis>| latency.map_or("failed".to_owned(), |latency| latency.to_string());
+        vec![
+            result.autoscaler.label().to_owned(),
+            measures.late.to_string(),
+            format!("{:.2}%", self.late_percent(result)),
+            measures.failed.to_string(),
+            percentile(measures.p50_ms),
+            percentile(measures.p95_ms),
+            percentile(measures.p99_ms),
+            format!("{:.3}", measures.replica_hours()),
+            measures.peak_replicas.to_string(),
+        ]
+    }
+
+    pub fn notes(&self) -> [String; 2] {
+        let terms = format!("Late: failed, or slower than {}. Peak: the most replicas at once.", self.late_after);
+        [terms, MODEL_NOTE.to_owned()]
+    }
+
+    pub(crate) fn late_percent(&self, result: &ScalerResult) -> f64 {
+        100.0 * result.measures.late as f64 / self.trace.arrivals.len().max(1) as f64
+    }
+}
+
+/// Formats a duration as the flags take it: `1h30m`, `2m5s`.
+pub(crate) fn show_length(ms: u64) -> String {
+    let parts = [
+        (ms / 86_400_000, "d"),
+        (ms / 3_600_000 % 24, "h"),
+        (ms / 60_000 % 60, "m"),
+        (ms / 1_000 % 60, "s"),
+        (ms % 1_000, "ms"),
+    ];
+    let text: String =
+        parts.iter().filter(|(count, _)| *count > 0).map(|(count, unit)| format!("{count}{unit}")).collect();
+    if text.is_empty() { "0".to_owned() } else { text }
+}
