@@ -164,6 +164,7 @@ enum ImageCommand {
 #[derive(Subcommand, Debug)]
 enum SimCommand {
     Chaos(verbs::sim_chaos::ChaosArgs),
+    Replay(Box<verbs::sim_replay::ReplayArgs>),
 }
 
 #[derive(Parser)]
@@ -269,6 +270,7 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         }
         Command::Status(arguments) => client(verbs::status::run(arguments, globals)),
         Command::Sim(SimCommand::Chaos(arguments)) => verbs::sim_chaos::run(arguments, globals),
+        Command::Sim(SimCommand::Replay(arguments)) => verbs::sim_replay::run(&arguments, globals),
         Command::Bench(arguments) => {
             if cfg!(unoptimised) {
                 eprintln!(

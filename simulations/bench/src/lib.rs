@@ -21,6 +21,7 @@ mod memory;
 mod newest_first;
 mod payload;
 mod place;
+mod policies;
 mod rows;
 mod scale;
 mod test_cluster;
@@ -61,6 +62,7 @@ enum Benchmark {
     Thaw(thaw::Arguments),
     Endurance(endurance::Arguments),
     Place(place::Arguments),
+    Policies(policies::Arguments),
 }
 
 /// Must be called outside of an async runtime.
@@ -69,6 +71,7 @@ pub fn run(arguments: Arguments, globals: &Globals) -> Result<(), Failure> {
         Benchmark::Soak(arguments) => bellows_cli::execution::client(failover::soak::run(arguments, globals)),
         Benchmark::Launch(arguments) => rows::print(&launch::run(&arguments)?, globals),
         Benchmark::Place(arguments) => rows::print(&place::run(&arguments)?, globals),
+        Benchmark::Policies(arguments) => policies::run(&arguments, globals),
         Benchmark::Endurance(arguments) => rows::print(&endurance::run(&arguments)?, globals),
         Benchmark::HyperProxy { listen, app, threads } => {
             Ok(bellows_ingress::hyper_baseline::run(listen, app, threads)?)

@@ -59,9 +59,13 @@ impl ScalerComparison<'_> {
             0 => String::new(),
             lines => format!("; invalid lines skipped: {lines}"),
         };
-        let (requests, length) = (trace.arrivals.len(), show_length(trace.length.0));
+        let requests = match trace.arrivals.len() {
+            1 => "1 request".to_owned(),
+            requests => format!("{requests} requests"),
+        };
+        let length = show_length(trace.length.0);
         [
-            format!("Trace {trace_name} ({}): {requests} requests in {length}{start}{skipped}", trace.format),
+            format!("Trace {trace_name} ({}): {requests} in {length}{start}{skipped}", trace.format),
             format!(
                 "App {}: starts in {}, answers in {}, {} at once in each replica",
                 app.spec.name, app.start_time, app.service_time, app.threads

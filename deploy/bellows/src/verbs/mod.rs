@@ -39,6 +39,7 @@ pub mod schema;
 pub mod secret;
 pub mod settings;
 pub mod sim_chaos;
+pub mod sim_replay;
 pub mod stats;
 pub mod status;
 pub mod token;

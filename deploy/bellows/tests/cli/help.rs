@@ -30,6 +30,7 @@ const COMMANDS: &[&[&str]] = &[
     &["image", "rm"],
     &["status"],
     &["sim", "chaos"],
+    &["sim", "replay"],
     &["local"],
     &["local", "up"],
     &["local", "down"],

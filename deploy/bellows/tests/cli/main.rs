@@ -18,6 +18,7 @@ mod invalid_images;
 mod mock_controller;
 mod monitoring;
 mod newcomers;
+mod replay;
 mod servers;
 mod usage_errors;
 
