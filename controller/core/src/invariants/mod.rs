@@ -140,12 +140,21 @@ mod tests {
     #[test]
     fn a_count_that_follows_from_running_replicas_is_found() {
         let policies = vec![ScalingPolicy::Concurrency { target: 4 }];
-        let bounds = Autoscaling { min: 0, max: 12, idle_grace: Millis(0), spare: 0, policies, up: None, down: None };
+        let bounds = Autoscaling {
+            min: 0,
+            max: 12,
+            idle_grace: Millis(0),
+            auto_idle_grace: false,
+            spare: 0,
+            policies,
+            up: None,
+            down: None,
+        };
         let mut core = core();
         let mut declared = core.model().apps[&APP].clone();
         declared.current.spec.scale = Scale::Auto(bounds);
         let mut scaling = ScalingState::new(3, &declared.counted);
-        scaling.reading.demand = ScalingDemand { held: 9, ..ScalingDemand::default() };
+        scaling.reading.demand = ScalingDemand { held: 9, concurrent: 9, ..ScalingDemand::default() };
         for (required, violations) in [(3, 0), (5, 1)] {
             scaling.reading.policies = vec![PolicyResult { required, text: String::new() }];
             core.state_mut().apps.entry(APP).or_default().scaling = Some(scaling.clone());
