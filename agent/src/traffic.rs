@@ -200,7 +200,15 @@ pub(crate) fn update(app: wire::AppRoutes, own: u32) -> Result<BackendUpdate, In
     let replicas = convert_each("replicas", app.replicas, replica)?;
     let target = app.concurrency.and_then(|concurrency| concurrency.target).unwrap_or(1);
     let starting = StartingReplicas { count: app.starting, target };
-    Ok(BackendUpdate { version: app.version, full: app.whole, policy, replicas, removed, wait_reason: app.waiting, starting })
+    Ok(BackendUpdate {
+        version: app.version,
+        full: app.whole,
+        policy,
+        replicas,
+        removed,
+        wait_reason: app.waiting,
+        starting,
+    })
 }
 
 pub(crate) fn wire_traffic(

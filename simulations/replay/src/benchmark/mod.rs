@@ -89,6 +89,7 @@ pub fn app(start_time: Millis) -> ReplayedApp {
         min: 1,
         max: 100,
         idle_grace: Millis(30_000),
+        auto_idle_grace: true,
         spare: 0,
         policies: vec![ScalingPolicy::Concurrency { target: 3 }],
         up: None,
