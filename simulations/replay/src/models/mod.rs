@@ -3,15 +3,15 @@
 //! Both rules scale the same queue (`queue`). Where the documentation leaves room, the choice favours them: metrics arrive without
 //! delay, requests are balanced perfectly, and a replica stops the moment it is idle.
 
+mod concurrency_history;
 mod hpa;
 mod knative;
-mod load_history;
 mod queue;
 
 use bellows_sim::chaos::ReplayOutcome;
 use bellows_types::Millis;
 
-use load_history::{LoadHistory, MeanLoad};
+use concurrency_history::{ConcurrencyHistory, MeanLoad};
 
 /// Both rules keep replicas at this share of their capacity. It is Knative's default; HPA has none for this metric.
 const TARGET_PERCENT: u64 = 70;
@@ -49,7 +49,7 @@ trait ModelRule {
 
 struct RuleInput<'a> {
     now: u64,
-    history: &'a LoadHistory,
+    history: &'a ConcurrencyHistory,
     ready: u64,
     starting: u64,
     capacity: u64,

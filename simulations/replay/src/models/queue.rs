@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bellows_sim::chaos::ReplayOutcome;
 use bellows_types::Millis;
 
-use super::{LoadHistory, ModelRule, ModelledApp, RuleInput};
+use super::{ConcurrencyHistory, ModelRule, ModelledApp, RuleInput};
 
 /// All starts take equally long, and so do all requests, so each list of times stays ascending.
 struct ModelQueue<'a> {
@@ -19,7 +19,7 @@ struct ModelQueue<'a> {
     starting: VecDeque<u64>,
     /// When each request in progress ends.
     in_progress: VecDeque<u64>,
-    history: LoadHistory,
+    history: ConcurrencyHistory,
     outcome: ReplayOutcome,
 }
 
@@ -32,7 +32,7 @@ pub(super) fn run<R: ModelRule>(app: &ModelledApp, mut rule: R, arrivals: &[u64]
         ready: app.min.into(),
         starting: VecDeque::new(),
         in_progress: VecDeque::new(),
-        history: LoadHistory::starting_at(0),
+        history: ConcurrencyHistory::starting_at(0),
         outcome: ReplayOutcome { latencies: Vec::with_capacity(arrivals.len()), replicas: vec![(0, app.min)] },
     };
     let mut next_decision = R::PERIOD_MS;
@@ -100,7 +100,7 @@ impl ModelQueue<'_> {
     fn activate(&mut self) {
         if self.ready == 0 && self.starting.is_empty() && !self.waiting().is_empty() {
             // The time at zero replicas must not lower the means of the next minute.
-            self.history = LoadHistory::starting_at(self.now);
+            self.history = ConcurrencyHistory::starting_at(self.now);
             self.scale_to(1);
         }
     }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 /// The longest window that a rule reads.
 const KEPT_MS: u64 = 60_000;
 
-pub(super) struct LoadHistory {
+pub(super) struct ConcurrencyHistory {
     /// Ascending and never empty.
     changes: VecDeque<LoadChange>,
 }
@@ -18,7 +18,7 @@ struct LoadChange {
     request_ms: u64,
 }
 
-impl LoadHistory {
+impl ConcurrencyHistory {
     pub(super) fn starting_at(at: u64) -> Self {
         Self { changes: VecDeque::from([LoadChange { at, requests: 0, request_ms: 0 }]) }
     }
