@@ -48,6 +48,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("bellows-testkit", &["bellows-testkit-macros"]),
     ("bellows-testkit-macros", &[]),
     ("bellows-sim", &["bellows-core", "bellows-member", "bellows-agent-core"]),
+    ("bellows-replay", &["bellows-sim"]),
     ("bellows-local", &[]),
     (
         "bellows-cli",
@@ -74,6 +75,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "bellows-image",
             "bellows-registry",
             "bellows-cli",
+            "bellows-replay",
             "bellows-local",
             "bellows-vm",
         ],
@@ -93,6 +95,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "bellows-controller",
             "bellows-agent",
             "bellows-sim",
+            "bellows-replay",
             "bellows-local",
             "bellows-ingress",
             "bellows-cli",
