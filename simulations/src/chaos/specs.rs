@@ -61,9 +61,9 @@ fn check(declared: &HealthCheck) -> agent::Check {
         successes: declared.success_threshold,
         failures: declared.failure_threshold,
         kind: Some(match declared.action {
- CheckAction::Exec { .. } => agent::health::CheckKind::Exec,
- CheckAction::Http { .. } => agent::health::CheckKind::Http,
- CheckAction::Tcp { .. } => agent::health::CheckKind::Tcp,
-}),
+            CheckAction::Exec { .. } => agent::health::CheckKind::Exec,
+            CheckAction::Http { .. } => agent::health::CheckKind::Http,
+            CheckAction::Tcp { .. } => agent::health::CheckKind::Tcp,
+        }),
     }
 }

@@ -179,7 +179,7 @@ fn concurrency(
     let (requests, health) = (&status.requests, &declared.serving().spec.health);
     let mut checks = health.readiness.iter().chain(&health.startup);
     let is_loaded_when_ready = checks.any(|check| !matches!(check.action, CheckAction::Tcp { .. }));
-    let first_answer_us = requests.first_answer_time.estimate_us();
+    let first_answer_us = requests.first_answer_us();
     let longest = view.limits.max_averaging;
     let period = if bounds.auto_idle_grace { longest } else { Millis(bounds.idle_grace.0 / 3).min(longest) };
     Some(concurrent_requests(&ConcurrencyInput {
@@ -191,7 +191,7 @@ fn concurrency(
         oldest_held: open.oldest_held,
         streaming: open.streaming,
         in_new_replicas: open.in_new_replicas,
-        service_us: requests.service_time.estimate_us().or(first_answer_us.filter(|_| is_loaded_when_ready)),
+        service_us: requests.service_us().or(first_answer_us.filter(|_| is_loaded_when_ready)),
         first_answer_us,
         is_loaded_when_ready,
         start_time: status.start_time.unwrap_or_default(),
@@ -202,7 +202,7 @@ fn concurrency(
 fn time_to_first_answer(status: &AppStatus) -> Millis {
     let requests = &status.requests;
     let first_us = requests.first_answer_time.estimate_us().unwrap_or(0);
-    let loading_us = first_us.saturating_sub(requests.service_time.estimate_us().unwrap_or(0));
+    let loading_us = first_us.saturating_sub(requests.service_us().unwrap_or(0));
     Millis(status.start_time.unwrap_or_default().0 + loading_us / 1_000)
 }
 

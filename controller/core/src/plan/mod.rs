@@ -70,7 +70,13 @@ fn retry_unplaced(ctx: &mut LeaderContext<'_>) {
         return;
     }
     let due = ctx.now >= state.unplaced_retried_at + ctx.limits.retry_unplaced_every;
-    if due || state.room_freed {
+    state.awaiting_room.retain(|app| state.unplaced.contains(app));
+    if !due && !state.awaiting_room.is_empty() {
+        // `room_freed` stays set for the others.
+        if state.room_freed {
+            state.to_plan.extend(state.awaiting_room.iter().copied());
+        }
+    } else if due || state.room_freed {
         state.to_plan.extend(state.unplaced.iter().copied());
         state.unplaced_retried_at = ctx.now;
         state.room_freed = false;

@@ -108,6 +108,7 @@ fn needed(view: &ClusterView<'_>, app: AppId) -> u32 {
 }
 
 pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
+    ctx.state.awaiting_room.clear();
     let claims = claims(&ctx.view());
     if claims.is_empty() {
         return;
@@ -115,11 +116,12 @@ pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
     drop_unneeded(ctx);
     let mut reclaimable = Reclaimable::collect(&ctx.view());
     for claim in claims {
-        if reclaimable.idle.is_empty() {
+        if reclaimable.idle.is_empty() && reclaimable.coming.is_empty() {
             return;
         }
-        for victim in find_victims(ctx, claim, &mut reclaimable) {
-            give_up(ctx, victim, claim.app);
+        if let Some(victims) = find_victims(ctx, claim, &mut reclaimable) {
+            ctx.state.awaiting_room.insert(claim.app);
+            victims.into_iter().for_each(|victim| give_up(ctx, victim, claim.app));
         }
     }
 }
@@ -133,8 +135,12 @@ fn drop_unneeded(ctx: &mut LeaderContext<'_>) {
     }
 }
 
-fn find_victims(ctx: &mut LeaderContext<'_>, claim: RoomClaim, reclaimable: &mut Reclaimable) -> Vec<IdleReplica> {
-    let Some(declared) = ctx.model.apps.get(&claim.app) else { return Vec::new() };
+fn find_victims(
+    ctx: &mut LeaderContext<'_>,
+    claim: RoomClaim,
+    reclaimable: &mut Reclaimable,
+) -> Option<Vec<IdleReplica>> {
+    let declared = ctx.model.apps.get(&claim.app)?;
     let spec: &AppSpec = if claim.trial { &declared.current.spec } else { &declared.serving().spec };
     let mut classes = std::mem::take(&mut ctx.state.classes);
     let view = ctx.view();
@@ -213,14 +219,14 @@ impl Reclaimable {
         self.coming.entry(node).or_insert_with(|| view.state.node(node).map(|status| status.free()).unwrap_or_default())
     }
 
-    /// Returns the replicas whose end makes room for a claim, beyond the room that is coming anyway.
+    /// Returns the replicas whose end makes room for a claim, beyond the room that is coming anyway. `None` if it gets no room.
     fn take(
         &mut self,
         view: &ClusterView<'_>,
         claim: RoomClaim,
         need: Resources,
         suits: impl Fn(NodeId) -> bool,
-    ) -> Vec<IdleReplica> {
+    ) -> Option<Vec<IdleReplica>> {
         let mut missing = claim.count;
         for (_, room) in self.coming.iter_mut().filter(|(node, room)| need.fits(room) && suits(**node)) {
             missing -= use_room(room, need, missing);
@@ -248,7 +254,7 @@ impl Reclaimable {
             missing -= use_room(self.room_on(view, candidate.node), need, missing);
         }
         self.idle.retain(|replica| victims.iter().all(|victim| victim.slot != replica.slot));
-        victims
+        (missing < claim.count).then_some(victims)
     }
 
     /// Returns those of a node's candidates that free what is lacking. Returns none if they are not enough.

@@ -132,8 +132,9 @@ pub fn retire(
 
 /// Takes the next step of each retirement of an app.
 pub fn advance_all(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let mut idle_ones = None;
     for slot in retiring(&ctx.view(), app) {
-        advance(ctx, slot);
+        advance(ctx, slot, &mut idle_ones);
     }
 }
 
@@ -144,7 +145,8 @@ fn retiring(view: &ClusterView<'_>, app: AppId) -> Vec<ReplicaSlot> {
     status.retiring.iter().filter_map(|id| status.replicas.get(id)).copied().collect()
 }
 
-fn advance(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
+/// `idle_ones`: see `swap_for_idle`.
+fn advance(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, idle_ones: &mut Option<Vec<ReplicaSlot>>) {
     let replica = ctx.state.replicas.at(slot);
     let Some(retirement) = &replica.retirement else {
         return;
@@ -159,7 +161,7 @@ fn advance(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
         // One timer at a time, although the deadline moves with each report.
         ctx.state.change(slot, |replica| replica.retirement.iter_mut().for_each(|one| one.deadline = deadline));
         ctx.plan_at(app, deadline);
-        return advance(ctx, slot);
+        return advance(ctx, slot, idle_ones);
     }
     match retirement.stage {
         RetirementStage::Stopping => {}
@@ -172,7 +174,7 @@ fn advance(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
         RetirementStage::Parked if !replica.observed.parked => park(ctx, slot),
         RetirementStage::Parked if idle => order_stop(ctx, slot, true),
         RetirementStage::Parked => {
-            swap_for_idle(ctx, slot);
+            swap_for_idle(ctx, slot, idle_ones);
             stop_busy_worker(ctx, slot);
         }
     }
@@ -244,20 +246,28 @@ fn stop_at_deadline(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
 }
 
 /// Unparks a surplus replica that stays busy when an idle one can be retired instead. Otherwise it has time until its deadline.
-fn swap_for_idle(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
+///
+/// `idle_ones` are collected at the first call of a plan. Each takes the place of one busy replica.
+fn swap_for_idle(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, idle_ones: &mut Option<Vec<ReplicaSlot>>) {
     let view = ctx.view();
     let replica = view.state.replicas.at(slot);
     let surplus = replica.retirement.as_ref().is_some_and(|one| one.cause == RetirementCause::Surplus);
+    if !surplus || replica.role != ReplicaRole::Current {
+        return;
+    }
+    let is_idle = |one: &Replica| {
+        matches!(retirement_cost(one), RetirementCost::Idle(_) | RetirementCost::NeverReady | RetirementCost::Unready)
+    };
+    let idle_ones = idle_ones.get_or_insert_with(|| {
+        let others =
+            replicas_of(&view, replica.app).filter(|(_, one)| one.role == ReplicaRole::Current && may_retire(one));
+        others.filter(|(_, one)| is_idle(one)).map(|(slot, _)| slot).collect()
+    });
     let spread = spread_of(&view, replica.app);
     let zone = |one: &Replica| spread.map(|spread| spread_domain(&view, spread, one.node));
-    let is_better = |other: &Replica| match retirement_cost(other) {
-        RetirementCost::NeverReady | RetirementCost::Unready => true,
-        RetirementCost::Idle(_) => zone(other) == zone(replica),
-        RetirementCost::Parked | RetirementCost::Busy(_) | RetirementCost::Marked => false,
-    };
-    let found = replicas_of(&view, replica.app)
-        .any(|(_, other)| other.role == ReplicaRole::Current && may_retire(other) && is_better(other));
-    if surplus && replica.role == ReplicaRole::Current && found {
+    let keeps_spread = |other: &Replica| !other.observed.ready || zone(other) == zone(replica);
+    if let Some(found) = idle_ones.iter().rposition(|other| keeps_spread(view.state.replicas.at(*other))) {
+        idle_ones.swap_remove(found);
         unpark_one(ctx, slot, Reason::new("busy", "it is busy again; an idle replica is retired instead"));
     }
 }

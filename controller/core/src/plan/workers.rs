@@ -30,7 +30,7 @@ pub fn is_by_autoscaler(view: &ClusterView<'_>, replica: &Replica, retirement: &
         && matches!(declared.current.spec.scale, Scale::Auto(_))
         && declared.serving().runs_like(replica.revision)
         && !view.is_paused(declared)
-        && drain_deadline(view, replica.node).is_none()
+        && drain_deadline(view, replica.node).is_none_or(|deadline| view.now < deadline)
 }
 
 /// Returns when a busy replica is stopped. For the autoscaler, the time starts again while the replica holds its busy mark.

@@ -76,6 +76,8 @@ pub struct ClusterState {
     pub unplaced_retried_at: Timestamp,
     /// From when `plan::reclaim` may run again.
     pub next_reclaim: Timestamp,
+    /// Apps for which replicas are ending. Room that is freed goes to them alone, although it may be enough only for smaller apps so far.
+    pub awaiting_room: BTreeSet<AppId>,
     pub rebalanced_at: Timestamp,
     #[serde(skip)]
     pub node_changes: NodeChanges,
@@ -136,6 +138,7 @@ impl ClusterState {
             room_freed: false,
             unplaced_retried_at: now,
             next_reclaim: now,
+            awaiting_room: BTreeSet::new(),
             rebalanced_at: now,
             node_changes: NodeChanges::default(),
             classes: ClassCache::default(),

@@ -6,8 +6,9 @@ use serde::Serialize;
 
 use super::load_history::{LoadHistory, LoadSample};
 use super::service_time::ServiceTime;
+use super::start_backlog::StartBacklog;
 use crate::ids::NodeId;
-use bellows_types::request_totals::MeteredRequests;
+use bellows_types::request_totals::{AnswerTimes, MeteredRequests};
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
@@ -26,6 +27,7 @@ pub struct RequestCounts {
     pub service_time: ServiceTime,
     /// See `RequestTotals::first_answers`.
     pub first_answer_time: ServiceTime,
+    pub start_backlog: Option<StartBacklog>,
     /// Since when the replicas' owners count more requests than the ingresses have forwarded.
     excess_since: Option<Timestamp>,
 }
@@ -128,8 +130,35 @@ impl RequestCounts {
         }
         // The first report of a session holds all answers since the agent started. A new leader has nothing better.
         let earlier = earlier.unwrap_or_default();
-        self.service_time.note(now, totals.answers.since(earlier.answers));
-        self.first_answer_time.note(now, totals.first_answers.since(earlier.first_answers));
+        let (answers, first_answers) =
+            (totals.answers.since(earlier.answers), totals.first_answers.since(earlier.first_answers));
+        self.first_answer_time.note(now, first_answers);
+        match &mut self.start_backlog {
+            Some(backlog) => backlog.note_answers(now, answers, first_answers),
+            None => self.service_time.note(now, answers),
+        }
+    }
+
+    /// Returns the usual time until an answer in microseconds, if it is known.
+    pub fn service_us(&self) -> Option<u64> {
+        self.service_time.estimate_us().or_else(|| self.start_backlog?.service_us())
+    }
+
+    /// Returns an upper bound of it from the first answers of replicas.
+    pub fn first_answer_us(&self) -> Option<u64> {
+        let fastest = self.start_backlog.and_then(|backlog| backlog.fastest_first_answer_us);
+        fastest.into_iter().chain(self.first_answer_time.estimate_us()).min()
+    }
+
+    fn follow_start_backlog(&mut self, now: Timestamp, open: OpenRequests) {
+        let count = open.forwarded + self.held;
+        if let Some(ended) = self.start_backlog.take_if(|backlog| backlog.has_ended(now, count, &self.history)) {
+            let service_us = ended.service_us().filter(|_| self.service_time.estimate_us().is_none());
+            let sample = service_us.map(|us| AnswerTimes { count: 1, total_ms: us.div_ceil(1_000) });
+            self.service_time.note(now, sample.unwrap_or_default());
+        } else if count > 0 && open.forwarded <= open.in_new_replicas {
+            self.start_backlog.get_or_insert_default();
+        }
     }
 
     /// Adds a sample to the history. Returns `None` if some ingress does not measure times, or none has subscribed.
@@ -149,6 +178,7 @@ impl RequestCounts {
             }
         }
         self.history.note(now, LoadSample { in_flight: open.forwarded, held: self.held, ..sample });
+        self.follow_start_backlog(now, open);
         (!self.ingresses.is_empty()).then_some(open)
     }
 

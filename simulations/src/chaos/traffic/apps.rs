@@ -170,7 +170,14 @@ fn readiness_check(period_ms: u64) -> HealthCheck {
 }
 
 fn program(start_ms: u64, threads: u64, work: WorkKind, work_ms: u64) -> ProgramBehavior {
-    ProgramBehavior { start_ms, listens_first: false, threads: threads as u32, work, work_ms, variation_ms: work_ms / 2 }
+    ProgramBehavior {
+        start_ms,
+        listens_first: false,
+        threads: threads as u32,
+        work,
+        work_ms,
+        variation_ms: work_ms / 2,
+    }
 }
 
 /// An app with a declared count, which the operator changes.

@@ -74,6 +74,12 @@ pub(crate) enum TrafficEvent {
         server: ServerIndex,
     },
     Observe,
+    CheckPlacement {
+        attempt: Attempt,
+    },
+    CheckScaleDown {
+        app: AppIndex,
+    },
 }
 
 pub(crate) struct TrafficWorkload {
@@ -88,6 +94,8 @@ pub(crate) struct TrafficWorkload {
     database_stalled_until: u64,
     /// From when to when another program uses all CPU of a server.
     outside_load: BTreeMap<ServerIndex, (u64, u64)>,
+    /// When a program last ended on each server.
+    last_exits: BTreeMap<ServerIndex, u64>,
     drained: Option<ServerIndex>,
     replay: Option<replay::ReplayProgress>,
 }
@@ -103,6 +111,7 @@ impl TrafficWorkload {
             disturbed_until: 0,
             database_stalled_until: 0,
             outside_load: BTreeMap::new(),
+            last_exits: BTreeMap::new(),
             drained: None,
             replay: None,
         }
@@ -133,6 +142,8 @@ impl Simulation {
             TrafficEvent::OperatorAction => self.disturb_traffic(),
             TrafficEvent::Uncordon { server } => self.end_drain(server),
             TrafficEvent::Observe => self.observe_apps(),
+            TrafficEvent::CheckPlacement { attempt } => self.check_placement(attempt),
+            TrafficEvent::CheckScaleDown { app } => self.check_scale_down(app),
         }
     }
 

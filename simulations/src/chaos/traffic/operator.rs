@@ -47,6 +47,9 @@ impl Simulation {
         app.spec.env.insert("RELEASE".to_owned(), self.now.to_string());
         app.record.was_changed = true;
         self.event_log.note(self.now, "app is released", index as u64, 0);
+        // The release takes over the retirements that the autoscaler has begun.
+        let retired = self.traffic.programs.values_mut().filter(|running| running.app == index);
+        retired.filter_map(|running| running.retired.as_mut()).for_each(|(_, code)| *code = "released".to_owned());
         self.apply_app(index);
     }
 

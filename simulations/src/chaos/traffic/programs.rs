@@ -174,7 +174,9 @@ impl Simulation {
     pub(super) fn work_done(&mut self, request: RequestNumber) {
         let Some(open) = self.traffic.requests.get(&request) else { return };
         let Some((_, attempt)) = open.reached else { return };
-        match self.traffic.apps[open.app].program.work {
+        let app = &mut self.traffic.apps[open.app];
+        app.record.has_answered |= self.traffic.database_stalled_until == 0;
+        match app.program.work {
             WorkKind::Queries if self.now < self.traffic.database_stalled_until => {
                 return self.traffic_at(self.traffic.database_stalled_until, TrafficEvent::WorkDone { request });
             }
@@ -245,6 +247,7 @@ impl Simulation {
             self.check_killed(attempt);
         }
         let Some(running) = self.traffic.programs.remove(&attempt) else { return };
+        self.traffic.last_exits.insert(running.server, self.now);
         self.note_replica_count();
         for number in running.working.into_iter().chain(running.waiting) {
             self.counts.count("requests cut off");

@@ -16,7 +16,7 @@ use crate::chaos::simulation::Simulation;
 /// What the checks remember of an app.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AppRecord {
-    /// A release, a drain or a lost server has replaced replicas since the app last had none.
+    /// A release, a drain or a lost server has replaced replicas since the app was last settled.
     pub(super) was_changed: bool,
     /// A replica has become ready under the current leader.
     pub(super) has_started_once: bool,
@@ -24,7 +24,15 @@ pub(super) struct AppRecord {
     arrivals: std::collections::VecDeque<u64>,
     /// Arrivals since the app last had no replica and no request.
     arrivals_since_zero: u64,
+    /// Replicas that were not retired at the last observation.
+    serving: usize,
     last_start: u64,
+    /// The last start that did not replace a replica.
+    last_growth: u64,
+    /// Since when it has had requests and no replica, although room could be made.
+    denied_since: Option<u64>,
+    /// It has answered a request outside a stall.
+    pub(super) has_answered: bool,
     /// Since when it has had much more work than its replicas can do.
     overloaded_since: Option<u64>,
     /// Since when its replicas have been spread unevenly although there is room.

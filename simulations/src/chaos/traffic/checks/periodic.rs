@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bellows_core::view::settled::Settled;
 use bellows_types::app::Scale;
 
 use crate::chaos::simulation::Simulation;
@@ -20,7 +21,8 @@ impl Simulation {
         let mut open = vec![0; self.traffic.apps.len()];
         self.traffic.requests.values().for_each(|request| open[request.app] += 1);
         for (app, requests) in open.into_iter().enumerate() {
-            self.note_zero(app, requests);
+            self.note_settled(app, requests);
+            self.note_denial(app, requests);
             self.check_growth(app, requests);
             self.check_shares(app);
             self.check_spread(app);
@@ -28,18 +30,15 @@ impl Simulation {
         self.traffic_at(self.now + INTERVAL_MS, TrafficEvent::Observe);
     }
 
-    fn note_zero(&mut self, app: AppIndex, requests: usize) {
-        let Some(declared) = self.clients.declared[app].as_ref() else { return };
-        let mut processes = self.servers.iter().flat_map(|server| server.runtime.processes.values());
-        if requests > 0 || processes.any(|process| process.app == declared.app) || !self.is_undisturbed(self.now) {
-            return;
-        }
-        let row = self.leader().and_then(|leader| self.controllers[leader].core.view().app(declared.app));
-        let is_at_rest = row.is_some_and(|row| row.wanted == 0 && row.release.is_none());
-        if is_at_rest && self.clients.open.is_empty() && self.traffic.drained.is_none() {
+    fn note_settled(&mut self, app: AppIndex, requests: usize) {
+        let Some((leader, declared)) = self.leader().zip(self.clients.declared[app].as_ref()) else { return };
+        let is_quiet = self.clients.open.is_empty() && self.traffic.drained.is_none() && self.is_undisturbed(self.now);
+        let view = self.controllers[leader].core.view();
+        if is_quiet && view.settled(declared.app, declared.generation) == Settled::Yes {
+            let is_at_zero = requests == 0 && view.app(declared.app).is_some_and(|row| row.wanted == 0);
             let record = &mut self.traffic.apps[app].record;
-            record.arrivals_since_zero = 0;
             record.was_changed = false;
+            record.arrivals_since_zero *= u64::from(!is_at_zero);
         }
     }
 
@@ -61,7 +60,9 @@ impl Simulation {
         let is_stuck = since.map(|since| since.max(app.record.last_start)).is_some_and(|since| {
             since + patience <= self.now && self.is_undisturbed(since) && count < max && !self.is_cluster_full(index)
         });
-        self.traffic.apps[index].record.overloaded_since = since;
+        let record = &mut self.traffic.apps[index].record;
+        record.overloaded_since = since;
+        record.serving = count;
         self.require_of_app(!is_stuck, 43, index, || format!("{count} replicas are overloaded since {since:?}"));
     }
 

@@ -9,20 +9,20 @@ use crate::chaos::event::ServerIndex;
 use crate::chaos::simulation::Simulation;
 use crate::chaos::traffic::AppIndex;
 
-/// The leader learns within this time that a replica is idle, and has stopped it.
-const RECLAIM_MS: u64 = 5_000;
+/// The leader knows within this time that a replica is idle.
+const IDLE_MS: u64 = 3_500;
+/// An idle replica has ended within this time, also if it ignores SIGTERM.
+const RECLAIM_MS: u64 = 3_000;
 
 impl Simulation {
     pub(in crate::chaos::traffic) fn check_refused(&mut self, app: AppIndex, arrived: u64, reason: &Unavailable) {
         if !matches!(reason, Unavailable::HeldTooLong { .. }) || !self.is_undisturbed(arrived) {
             return;
         }
-        let id = self.app_id(app);
-        let mut processes = self.servers.iter().flat_map(|server| server.runtime.processes.values());
-        if !processes.any(|process| Some(process.app) == id) {
-            let server = self.open_servers().find(|server| self.could_make_room(*server, app));
-            return self.require_of_app(server.is_none(), 30, app, || {
-                format!("a request was refused, and server {server:?} has free room or idle replicas: {reason:?}")
+        if let Some(since) = self.traffic.apps[app].record.denied_since {
+            let view = self.leader_view_of(app);
+            return self.require_of_app(self.now < since + RECLAIM_MS, 30, app, || {
+                format!("a request was refused, and there has been free room or an idle replica since {since}: {view}")
             });
         }
         let record = &self.traffic.apps[app].record;
@@ -32,13 +32,26 @@ impl Simulation {
         self.require_of_app(!is_early, 31, app, || format!("a request was refused during a start: {reason}"));
     }
 
+    pub(super) fn note_denial(&mut self, app: AppIndex, requests: usize) {
+        let id = self.app_id(app);
+        let mut processes = self.servers.iter().flat_map(|server| server.runtime.processes.values());
+        let is_denied = requests > 0
+            && !processes.any(|process| Some(process.app) == id)
+            && self.open_servers().any(|server| self.could_make_room(server, app));
+        let since = &mut self.traffic.apps[app].record.denied_since;
+        *since = is_denied.then(|| since.unwrap_or(self.now));
+    }
+
     fn could_make_room(&self, server: ServerIndex, app: AppIndex) -> bool {
         let mut room: Resources = self.free_room(server);
         let mut taken: BTreeMap<AppIndex, usize> = BTreeMap::new();
         for running in self.traffic.programs.values().filter(|running| running.server == server) {
             let other = &self.traffic.apps[running.app];
-            let is_idle = !running.is_busy() && running.busy_at + RECLAIM_MS <= self.now;
-            let Some(bounds) = other.bounds().filter(|_| is_idle && !other.record.was_changed) else { continue };
+            let is_idle = !running.is_busy() && running.busy_at + IDLE_MS <= self.now;
+            let Some(bounds) = other.bounds().filter(|_| is_idle && running.was_ready && !other.record.was_changed)
+            else {
+                continue;
+            };
             let taken = taken.entry(running.app).or_default();
             let ready = self.traffic.programs_of(running.app).filter(|(_, running)| running.was_ready);
             if ready.count() - *taken > bounds.min.max(bounds.spare) as usize {

@@ -4,13 +4,16 @@ use bellows_types::app::ScalingPolicy;
 
 use crate::chaos::event::{Attempt, ServerIndex};
 use crate::chaos::simulation::Simulation;
-use crate::chaos::traffic::AppIndex;
 use crate::chaos::traffic::apps::WorkKind;
+use crate::chaos::traffic::programs::RunningProgram;
+use crate::chaos::traffic::{AppIndex, TrafficEvent};
 
 /// Replicas that may start before a service time is measured.
 const FEW: u64 = 4;
 /// A node reports its load within this time.
 const LOAD_REPORT_MS: u64 = 2_500;
+/// Longer than pulling an image and launching.
+const LAUNCH_MS: u64 = 300;
 /// Start-up CPU has a deadline. It is not shorter than this.
 const STARTUP_CPU_MS: u64 = 30_000;
 
@@ -18,11 +21,15 @@ impl Simulation {
     pub(in crate::chaos::traffic) fn check_started(&mut self, attempt: Attempt) {
         let Some(running) = self.traffic.programs.get(&attempt).filter(|_| !self.traffic.is_replay()) else { return };
         let (app, server) = (running.app, running.server);
-        self.traffic.apps[app].record.last_start = self.now;
+        let record = &mut self.traffic.apps[app].record;
+        record.last_start = self.now;
+        if !record.was_changed {
+            record.last_growth = self.now;
+        }
         self.event_log.note(self.now, "replica of an app starts on a server", app as u64, server as u64);
         if self.is_undisturbed(self.now) {
             self.check_count(app);
-            self.check_server(app, server);
+            self.traffic_at(self.now + LAUNCH_MS, TrafficEvent::CheckPlacement { attempt });
         }
     }
 
@@ -45,6 +52,10 @@ impl Simulation {
         let policy = app.bounds().and_then(|bounds| bounds.policies.first());
         let Some(ScalingPolicy::Concurrency { target }) = policy else { return u64::MAX };
         let work_ms = match app.program.work {
+            // Without an earlier answer, a stall looks like requests that take long.
+            WorkKind::Queries if !app.record.has_answered && self.traffic.database_stalled_until > 0 => {
+                return u64::MAX;
+            }
             WorkKind::Calls(callee) => app.program.work_ms + 2 * self.traffic.apps[callee].program.work_ms,
             _ => app.program.work_ms,
         };
@@ -57,18 +68,23 @@ impl Simulation {
         FEW + 1 + (3 * in_flight).div_ceil(1_000 * u64::from(*target))
     }
 
-    fn check_server(&mut self, app: AppIndex, server: ServerIndex) {
+    /// Comes `LAUNCH_MS` after the start, so that the servers show all replicas that the leader had placed by then.
+    pub(in crate::chaos::traffic) fn check_placement(&mut self, attempt: Attempt) {
+        let Some(&RunningProgram { app, server, started_at, .. }) = self.traffic.programs.get(&attempt) else { return };
         if self.traffic.apps[app].spec.spread.is_some() {
             return;
         }
         let outside = self.traffic.outside_load.get(&server);
-        let is_hot = outside.is_some_and(|(from, until)| from + LOAD_REPORT_MS <= self.now && self.now < *until);
+        let is_hot = outside.is_some_and(|(from, until)| from + LOAD_REPORT_MS <= started_at && self.now < *until);
         let light = self.light_servers(app, 300).find(|other| is_hot && *other != server);
 
         let id = self.app_id(app);
         let runs_app =
             |other: ServerIndex| self.servers[other].runtime.processes.values().any(|one| Some(one.app) == id);
-        let here = self.traffic.programs_of(app).filter(|(_, one)| one.server == server && one.retired.is_none());
+        let here = self
+            .traffic
+            .programs_of(app)
+            .filter(|(_, one)| one.server == server && one.retired.is_none() && one.started_at <= started_at);
         let is_shared = here.count() > 1 && !self.traffic.apps[app].record.was_changed;
         let unused = self.light_servers(app, 100).find(|other| is_shared && !runs_app(*other));
         self.require_of_app(light.is_none(), 34, app, || {
@@ -81,7 +97,10 @@ impl Simulation {
 
     /// Returns the servers with room for the app, on which at most this share is reserved.
     fn light_servers(&self, app: AppIndex, most_permille: u64) -> impl Iterator<Item = ServerIndex> {
-        let unloaded = self.open_servers().filter(|server| !self.was_loaded_from_outside(*server));
+        let has_changed =
+            |server| self.traffic.last_exits.get(&server).is_some_and(|at| self.now < at + LOAD_REPORT_MS);
+        let unloaded =
+            self.open_servers().filter(move |server| !self.was_loaded_from_outside(*server) && !has_changed(*server));
         unloaded
             .filter(move |server| self.has_room_for(*server, app) && self.reserved_permille(*server) <= most_permille)
     }

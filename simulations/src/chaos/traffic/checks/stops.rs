@@ -4,8 +4,8 @@ use bellows_core::effect::{Order, OrderAction};
 
 use crate::chaos::event::Attempt;
 use crate::chaos::simulation::Simulation;
-use crate::chaos::traffic::AppIndex;
 use crate::chaos::traffic::apps::WorkKind;
+use crate::chaos::traffic::{AppIndex, TrafficEvent};
 
 /// The leader learns of a request within this time, and an agent of an order.
 const MESSAGE_MS: u64 = 200;
@@ -28,23 +28,28 @@ impl Simulation {
                 let app = running.app;
                 self.event_log.note(self.now, "replica of an app is retired", app as u64, order.replica.counter);
                 if order.reason.code == "scale_down" {
-                    self.check_scale_down(app);
+                    // After the other orders of this step, which may unpark a replica instead.
+                    self.traffic_at(self.now, TrafficEvent::CheckScaleDown { app });
                 }
             }
         }
     }
 
-    fn check_scale_down(&mut self, index: AppIndex) {
+    pub(in crate::chaos::traffic) fn check_scale_down(&mut self, index: AppIndex) {
         let app = &self.traffic.apps[index];
         let Some(bounds) = app.bounds().filter(|_| !app.record.was_changed) else { return };
         let (now, grace) =
             (self.now, if bounds.auto_idle_grace { SHORTEST_AUTO_GRACE_MS } else { bounds.idle_grace.0 });
         let left = self.traffic.programs_of(index).filter(|(_, running)| running.retired.is_none()).count();
+        // A replica is also retired in exchange for a busy one, or because two starts have crossed.
+        if left >= app.record.serving.min(bounds.max as usize) {
+            return;
+        }
         let is_known = |at: &&u64| **at + MESSAGE_MS <= now && self.is_undisturbed(**at);
         let used = app.record.arrivals.iter().rfind(is_known).copied().filter(|at| left == 0 && now < at + grace);
         // A replica that has waited for room is younger than the demand for it.
-        let is_early = now + HEARTBEAT_MS < app.record.last_start + grace && !self.is_cluster_small();
-        let age = now - app.record.last_start;
+        let is_early = now + HEARTBEAT_MS < app.record.last_growth + grace && !self.is_cluster_small();
+        let age = now - app.record.last_growth;
         let overloaded = app.record.overloaded_since.filter(|since| since + 2 * HEARTBEAT_MS <= now);
         self.require_of_app(used.is_none(), 38, index, || format!("it goes to zero, and had a request at {used:?}"));
         self.require_of_app(!is_early, 39, index, || format!("it shrinks {age} ms after it has grown"));

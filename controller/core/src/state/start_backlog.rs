@@ -1,0 +1,43 @@
+//! The requests that have piled up while an app started.
+//!
+//! They queue inside the first replicas, so the times of their answers say little about the service time. Only the fastest counts.
+
+use bellows_types::request_totals::AnswerTimes;
+use bellows_types::time::Timestamp;
+use bellows_types::units::Millis;
+use serde::Serialize;
+
+use super::load_history::LoadHistory;
+
+/// A backlog that has not shrunk during this time is no longer due to the start.
+const SHRINKS_WITHIN: Millis = Millis(4_000);
+
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct StartBacklog {
+    first_answer_at: Option<Timestamp>,
+    /// In microseconds. See `RequestTotals` for the two kinds.
+    pub fastest_answer_us: Option<u64>,
+    pub fastest_first_answer_us: Option<u64>,
+}
+
+impl StartBacklog {
+    pub fn note_answers(&mut self, now: Timestamp, answers: AnswerTimes, first_answers: AnswerTimes) {
+        let faster = |known: Option<u64>, new: AnswerTimes| known.into_iter().chain(new.mean_us()).min();
+        self.fastest_answer_us = faster(self.fastest_answer_us, answers);
+        self.fastest_first_answer_us = faster(self.fastest_first_answer_us, first_answers);
+        if answers.count + first_answers.count > 0 {
+            self.first_answer_at.get_or_insert(now);
+        }
+    }
+
+    /// Returns an upper bound of the service time, once a replica has answered a request that did not wait for its start.
+    pub fn service_us(&self) -> Option<u64> {
+        self.fastest_answer_us.map(|fastest| fastest.min(self.fastest_first_answer_us.unwrap_or(fastest)))
+    }
+
+    pub fn has_ended(&self, now: Timestamp, open: u64, history: &LoadHistory) -> bool {
+        // Fewer are open now than on average during that time.
+        let is_shrinking = open * SHRINKS_WITHIN.0 < history.during(SHRINKS_WITHIN).open_ms / 100 * 99;
+        open == 0 || self.first_answer_at.is_some_and(|at| now >= at + SHRINKS_WITHIN && !is_shrinking)
+    }
+}
