@@ -15,6 +15,8 @@ const SHORTEST_PERIOD: Millis = Millis(250);
 const START_PARTS: u64 = 8;
 /// A shorter period decides when its arrivals differ from the longer one's rate by this many standard deviations.
 const DEVIATIONS: u64 = 4;
+/// What piles up during a start is worked off in a third of that time by this many times the load that replicas cannot take.
+const BACKLOG_FACTOR: u64 = 3;
 /// Streams are averaged over this time.
 const STREAM_PERIOD: Millis = Millis(1_000);
 /// Requests that stay open for this long are not a short peak.
@@ -43,6 +45,8 @@ pub struct ConcurrencyInput<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConcurrentRequests {
     pub count: u64,
+    /// The part of `count` that only works off held requests.
+    pub for_backlog: u64,
     /// The calculation in words.
     pub text: String,
 }
@@ -60,7 +64,8 @@ fn measured(input: &ConcurrencyInput<'_>, service_us: u64) -> ConcurrentRequests
     let streams = streams_milli(input);
     let steady = (offered_milli(period, service_us) + streams)
         .min((open * 1_000).max(mean_milli(period.open_ms, period.length)));
-    let with_backlog = steady.max((steady + backlog_milli(input, service_us)).min(open * 1_000));
+    let present = steady.max((steady + backlog_milli(input, service_us)).min(open * 1_000));
+    let with_backlog = present.max(steady + expected_backlog_milli(input, service_us, steady));
     let explained = with_backlog.div_ceil(1_000);
 
     // Requests may have become much longer, which shows only when they end. One more replica serves the others meanwhile.
@@ -75,7 +80,7 @@ fn measured(input: &ConcurrencyInput<'_>, service_us: u64) -> ConcurrentRequests
             text += &format!(" + {} {what}", decimal(milli));
         }
     }
-    ConcurrentRequests { count, text }
+    ConcurrentRequests { count, for_backlog: explained - steady.div_ceil(1_000), text }
 }
 
 /// Counts the requests in replicas that are known to have started. All others share a few replicas.
@@ -92,7 +97,7 @@ fn unmeasured(input: &ConcurrencyInput<'_>) -> ConcurrentRequests {
     };
     let waiting = (input.held + unanswered - working).min(FEW_REPLICAS * u64::from(input.target));
     let text = format!("the service time is not measured yet, so waiting requests get at most {FEW_REPLICAS} replicas");
-    ConcurrentRequests { count: streams + working + waiting, text }
+    ConcurrentRequests { count: streams + working + waiting, for_backlog: 0, text }
 }
 
 /// Returns the longest period that agrees with all shorter ones. A long period averages chance out; a short one shows a change at once.
@@ -131,6 +136,19 @@ fn backlog_milli(input: &ConcurrencyInput<'_>, service_us: u64) -> u64 {
     }
     let within_us = input.start_time.max(input.oldest_held).max(SHORTEST_PERIOD).0 * 1_000;
     input.held * (service_us.saturating_mul(1_000) / within_us).min(1_000)
+}
+
+/// Returns what is needed for the requests that will pile up until new replicas are ready. Replicas that are started only then come too late.
+fn expected_backlog_milli(input: &ConcurrencyInput<'_>, service_us: u64, steady_milli: u64) -> u64 {
+    // A burst that arrived at one moment does not grow.
+    if input.held == 0 || input.oldest_held < SHORTEST_PERIOD + SHORTEST_PERIOD {
+        return 0;
+    }
+    let arriving = offered_milli(input.history.during(SHORTEST_PERIOD), service_us).min(steady_milli);
+    let excess = arriving.saturating_sub(input.in_flight * 1_000);
+    // What piles up during a quick start is less than one service time's worth of requests.
+    let service_times = input.start_time.0.saturating_mul(1_000_000) / service_us.max(1);
+    excess * service_times.min(BACKLOG_FACTOR * 1_000) / 1_000
 }
 
 fn mean_milli(total_ms: u64, length: Millis) -> u64 {

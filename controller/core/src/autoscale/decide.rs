@@ -2,6 +2,7 @@
 
 use super::idle_grace;
 use crate::limits::Limits;
+use crate::state::burst_gaps::BurstGaps;
 use crate::state::scaling::{DemandReading, ScalingState};
 use bellows_types::app::Autoscaling;
 use bellows_types::reason::Reason;
@@ -41,10 +42,20 @@ impl ScalingState {
 
     fn note_required(&mut self, now: Timestamp, bounds: &Autoscaling, required: u32, limits: &Limits) {
         let DemandReading { unreadable, incomplete, overloaded, start_time, .. } = self.reading;
-        self.idle_grace = bounds.idle_grace;
         if bounds.auto_idle_grace {
-            self.gaps.note(now, required - bounds.min, idle_grace::longest_gap(start_time));
-            self.idle_grace = idle_grace::automatic(start_time, &self.gaps);
+            let steady = self.reading.required(bounds.spare).saturating_sub(self.reading.demand.replicas_for_backlog);
+            let steady = steady.clamp(bounds.min, bounds.max);
+            self.idle_grace = idle_grace::for_start(start_time);
+            self.gaps.note(now, steady - bounds.min, (self.idle_grace, idle_grace::longest_gap(start_time)));
+            if self.reading.demand.replicas_for_backlog >= steady.max(2) {
+                self.gaps.sudden_at = Some(now);
+            }
+            if let Some(mean) = self.burst_mean.add(now, steady) {
+                self.bursts.note(now, mean, idle_grace::LONGEST);
+            }
+        } else {
+            self.gaps = BurstGaps::default();
+            self.idle_grace = bounds.idle_grace;
         }
         // What cannot be read may be busy: its absence from the sums must not look like idleness.
         let noted = if unreadable > 0 || incomplete || overloaded { required.max(self.wanted) } else { required };
@@ -53,9 +64,11 @@ impl ScalingState {
         self.inherited.take_if(|(_, since)| !bounds.auto_idle_grace || now >= *since + idle_grace::LONGEST);
     }
 
-    /// Returns the most replicas that were required during the last `length`.
+    /// Returns the most replicas that were required during the last `length`, or that `idle_grace: auto` keeps for longer.
     pub fn largest_required(&self, now: Timestamp, length: Millis) -> u32 {
-        self.history.largest(now, length).max(self.inherited.map_or(0, |(count, _)| count))
+        let for_next_burst = idle_grace::for_bursts(self.reading.start_time, &self.gaps)
+            .map_or(0, |length| self.bursts.largest(now, length));
+        self.history.largest(now, length).max(for_next_burst).max(self.inherited.map_or(0, |(count, _)| count))
     }
 
     /// A third of the idle grace shows that replicas are not needed, and leaves two thirds to let them become idle.
@@ -101,6 +114,7 @@ impl ScalingState {
         }
         self.history.limit_to(count);
         self.measured.limit_to(count);
+        self.bursts.limit_to(count);
         self.inherited = self.inherited.map(|(inherited, since)| (inherited.min(count), since));
         (self.wanted, self.decided_at) = (count, now);
         self.reason = Reason::new("room", format!("{why}: {before} -> {count}"));

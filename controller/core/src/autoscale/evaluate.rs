@@ -43,7 +43,7 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
         return;
     };
     let in_flight = status.requests.in_flight(now, status.counts.in_flight);
-    let open = status.requests.sample(now);
+    let open = status.requests.sample(now, status.counts.measured > 0 && status.counts.warming == 0);
     let was_used = std::mem::take(&mut status.requests.was_used);
     let starting = status.counts.starting > 0;
     let Some(scaling) = &mut status.scaling else {
@@ -144,6 +144,11 @@ fn read_demand(
     // Requests beyond the forwarded ones come through an ingress that this leader does not hear.
     let unheard = open.map_or(0, |open| demand.in_flight.saturating_sub(open.forwarded));
     demand.concurrent = concurrent.as_ref().map_or(demand.in_flight + demand.held, |found| found.count + unheard);
+    let for_backlog = concurrent
+        .as_ref()
+        .zip(concurrency_target(bounds))
+        .map(|(found, target)| found.for_backlog / u64::from(target));
+    demand.replicas_for_backlog = u32::try_from(for_backlog.unwrap_or(0)).unwrap_or(u32::MAX);
     let calculation = concurrent.as_ref().map(|found| found.text.as_str());
     let usage = |policy: &ScalingPolicy| match policy {
         ScalingPolicy::Cpu { target } => policy::cpu_load(counts, resources.cpu, *target).0,

@@ -6,8 +6,6 @@ use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 use serde::Serialize;
 
-/// Shorter dips are chance.
-const SHORTEST_GAP: Millis = Millis(2_000);
 const MAX_GAPS: usize = 4;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -16,24 +14,31 @@ pub struct BurstGaps {
     peak: u32,
     /// When more than half of them were last required.
     high_at: Timestamp,
+    /// When demand last rose so fast that requests piled up.
+    pub sudden_at: Option<Timestamp>,
     /// Oldest first.
     gaps: VecDeque<Millis>,
 }
 
 impl BurstGaps {
-    /// Takes in what is required now. After a pause of `longest`, earlier bursts are forgotten.
-    pub fn note(&mut self, now: Timestamp, required: u32, longest: Millis) {
+    /// Takes in what is required now. Pauses below `shortest` do not count. After one above `longest`, earlier bursts are forgotten.
+    pub fn note(&mut self, now: Timestamp, required: u32, (shortest, longest): (Millis, Millis)) {
         let gap = now - self.high_at;
         if gap > longest {
-            *self = Self { peak: required, high_at: now, gaps: VecDeque::new() };
+            *self = Self { peak: required, high_at: now, ..Self::default() };
         } else if required > self.peak / 2 {
-            if gap >= SHORTEST_GAP && self.peak > 0 {
+            if gap >= shortest && self.peak > 0 {
                 self.gaps.push_back(gap);
                 self.gaps.drain(..self.gaps.len().saturating_sub(MAX_GAPS));
             }
             self.peak = self.peak.max(required);
             self.high_at = now;
         }
+        self.sudden_at.take_if(|at| now - *at > longest);
+    }
+
+    pub fn count(&self) -> usize {
+        self.gaps.len()
     }
 
     pub fn longest(&self) -> Option<Millis> {

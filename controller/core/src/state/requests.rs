@@ -150,19 +150,19 @@ impl RequestCounts {
         fastest.into_iter().chain(self.first_answer_time.estimate_us()).min()
     }
 
-    fn follow_start_backlog(&mut self, now: Timestamp, open: OpenRequests) {
+    fn follow_start_backlog(&mut self, now: Timestamp, open: OpenRequests, are_replicas_warm: bool) {
         let count = open.forwarded + self.held;
         if let Some(ended) = self.start_backlog.take_if(|backlog| backlog.has_ended(now, count, &self.history)) {
             let service_us = ended.service_us().filter(|_| self.service_time.estimate_us().is_none());
             let sample = service_us.map(|us| AnswerTimes { count: 1, total_ms: us.div_ceil(1_000) });
             self.service_time.note(now, sample.unwrap_or_default());
         } else if count > 0 && open.forwarded <= open.in_new_replicas {
-            self.start_backlog.get_or_insert_default();
+            self.start_backlog.get_or_insert(StartBacklog::new(are_replicas_warm));
         }
     }
 
     /// Adds a sample to the history. Returns `None` if some ingress does not measure times, or none has subscribed.
-    pub fn sample(&mut self, now: Timestamp) -> Option<OpenRequests> {
+    pub fn sample(&mut self, now: Timestamp, are_replicas_warm: bool) -> Option<OpenRequests> {
         let (mut sample, mut open) = (self.reported, OpenRequests::default());
         for ingress in self.ingresses.values() {
             let (metered, forwarded) = (ingress.metered?, u64::from(ingress.forwarded?));
@@ -178,7 +178,7 @@ impl RequestCounts {
             }
         }
         self.history.note(now, LoadSample { in_flight: open.forwarded, held: self.held, ..sample });
-        self.follow_start_backlog(now, open);
+        self.follow_start_backlog(now, open, are_replicas_warm);
         (!self.ingresses.is_empty()).then_some(open)
     }
 

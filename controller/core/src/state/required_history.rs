@@ -60,3 +60,24 @@ impl RequiredHistory {
         self.peaks.iter().rfind(|(_, required)| *required >= value).map(|(at, _)| *at + length)
     }
 }
+
+/// Averages required replicas over periods of some seconds, so that the first estimate of a burst is not remembered as its size.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct RequiredMean {
+    since: Timestamp,
+    sum: u64,
+    count: u64,
+}
+
+impl RequiredMean {
+    const PERIOD: Millis = Millis(3_000);
+
+    /// Returns the mean, rounded up, when a period is complete.
+    pub fn add(&mut self, now: Timestamp, value: u32) -> Option<u32> {
+        self.sum += u64::from(value);
+        self.count += 1;
+        let complete = (now >= self.since + Self::PERIOD)
+            .then(|| std::mem::replace(self, Self { since: now, sum: 0, count: 0 }))?;
+        u32::try_from(complete.sum.div_ceil(complete.count)).ok()
+    }
+}

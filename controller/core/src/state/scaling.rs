@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::burst_gaps::BurstGaps;
-use super::required_history::RequiredHistory;
+use super::required_history::{RequiredHistory, RequiredMean};
 use super::step_limiter::StepLimiter;
 use crate::model::CountRecord;
 use bellows_types::reason::Reason;
@@ -23,6 +23,9 @@ pub struct ScalingState {
     /// The app's `idle_grace`, or what `auto` comes to.
     pub idle_grace: Millis,
     pub gaps: BurstGaps,
+    /// With `idle_grace: auto`: what was required without backlogs. That many are kept for the next burst, which then has none.
+    pub bursts: RequiredHistory,
+    pub burst_mean: RequiredMean,
     /// Replicas of an earlier leader, and since when this one has them. With `idle_grace: auto` that leader's grace is not known.
     pub inherited: Option<(u32, Timestamp)>,
     pub reading: DemandReading,
@@ -68,6 +71,8 @@ pub struct ScalingDemand {
     pub per_second: u64,
     /// Requests to serve at once. See `autoscale::concurrency`.
     pub concurrent: u64,
+    /// Replicas for them that only work off held requests.
+    pub replicas_for_backlog: u32,
     /// A request has arrived since the previous reading.
     pub was_used: bool,
 }
@@ -92,6 +97,8 @@ impl ScalingState {
             measured: RequiredHistory::default(),
             idle_grace: Millis(0),
             gaps: BurstGaps::default(),
+            bursts: RequiredHistory::default(),
+            burst_mean: RequiredMean::default(),
             inherited: None,
             reading: DemandReading::default(),
             up: StepLimiter::default(),

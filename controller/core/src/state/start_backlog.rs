@@ -14,6 +14,8 @@ const SHRINKS_WITHIN: Millis = Millis(4_000);
 
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct StartBacklog {
+    /// The requests came to replicas that were warm, and only had not had one yet.
+    were_replicas_warm: bool,
     first_answer_at: Option<Timestamp>,
     /// In microseconds. See `RequestTotals` for the two kinds.
     pub fastest_answer_us: Option<u64>,
@@ -21,6 +23,10 @@ pub struct StartBacklog {
 }
 
 impl StartBacklog {
+    pub fn new(were_replicas_warm: bool) -> Self {
+        Self { were_replicas_warm, ..Self::default() }
+    }
+
     pub fn note_answers(&mut self, now: Timestamp, answers: AnswerTimes, first_answers: AnswerTimes) {
         let faster = |known: Option<u64>, new: AnswerTimes| known.into_iter().chain(new.mean_us()).min();
         self.fastest_answer_us = faster(self.fastest_answer_us, answers);
@@ -32,7 +38,8 @@ impl StartBacklog {
 
     /// Returns an upper bound of the service time, once a replica has answered a request that did not wait for its start.
     pub fn service_us(&self) -> Option<u64> {
-        self.fastest_answer_us.map(|fastest| fastest.min(self.fastest_first_answer_us.unwrap_or(fastest)))
+        let fastest = self.fastest_answer_us.into_iter().chain(self.fastest_first_answer_us).min();
+        fastest.filter(|_| self.were_replicas_warm || self.fastest_answer_us.is_some())
     }
 
     pub fn has_ended(&self, now: Timestamp, open: u64, history: &LoadHistory) -> bool {

@@ -85,11 +85,13 @@ impl View<'_> {
             return format!("{begin}; it cannot fall below policy.min ({})", bounds.min);
         }
         let by_history = scaling.history.below_at(wanted, grace);
+        let by_bursts = idle_grace::for_bursts(scaling.reading.start_time, &scaling.gaps)
+            .and_then(|kept| scaling.bursts.below_at(wanted, kept));
         let inherited =
             scaling.inherited.filter(|(count, _)| *count >= wanted).map(|(_, since)| since + idle_grace::LONGEST);
         let observed = scaling.history.full_at(grace.max(limits.min_observation));
         let limited = scaling.down.next(bounds.down).filter(|_| scaling.down.clone().allowed(now, bounds.down) == 0);
-        let at = [by_history, inherited, observed, limited].into_iter().flatten().max().unwrap_or(now);
+        let at = [by_history, by_bursts, inherited, observed, limited].into_iter().flatten().max().unwrap_or(now);
         match scaling.reading.required(bounds.spare).clamp(bounds.min, bounds.max) >= wanted {
             true => format!("{begin}; it may fall {grace} after fewer than {wanted} are required"),
             false if at > now => format!("{begin}; it may fall in {} if no more are required until then", at - now),
@@ -99,9 +101,12 @@ impl View<'_> {
 }
 
 fn automatic_grace_fact(scaling: &ScalingState) -> String {
-    let gaps =
-        scaling.gaps.longest().map(|gap| format!(" and pauses of up to {gap} between bursts")).unwrap_or_default();
-    format!("idle_grace: auto is {} for a start of {}{gaps}", scaling.idle_grace, scaling.reading.start_time)
+    let for_start = format!("idle_grace: auto is {} for a start of {}", scaling.idle_grace, scaling.reading.start_time);
+    let gaps = scaling.gaps.longest().map(|gap| format!(", which came up to {gap} apart,")).unwrap_or_default();
+    match idle_grace::for_bursts(scaling.reading.start_time, &scaling.gaps) {
+        Some(kept) => format!("{for_start}; the replicas of bursts{gaps} are kept for {kept}"),
+        None => for_start,
+    }
 }
 
 fn bounds_fact(scaling: &ScalingState, bounds: &Autoscaling) -> String {

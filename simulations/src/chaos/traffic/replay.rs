@@ -7,12 +7,15 @@ use bellows_types::units::{Bytes, CpuMilli, Millis, Resources};
 
 use super::TrafficEvent;
 use super::apps::{ClientLoad, ProgramBehavior, SimulatedApp, WorkKind};
+use super::programs::RunningProgram;
 use super::requests::RequestSender;
 use crate::chaos::simulation::Simulation;
 use crate::chaos::{ChaosOptions, SimulatedWorkload};
 
 /// Large enough for any app, and small enough that sums do not overflow.
 const CAPACITY: Resources = Resources { cpu: CpuMilli(1 << 40), memory: Bytes(1 << 60) };
+/// The first replicas have been ready for this long when the trace begins, so that their start plays no part in it.
+const WARM_UP_MS: u64 = 15_000;
 /// The first replicas must be ready this long after their start time has passed.
 const SETTLE_MS: u64 = 600_000;
 
@@ -109,7 +112,8 @@ impl Simulation {
         let declared = self.leader().zip(self.clients.declared[0].as_ref());
         let settled =
             declared.map(|(leader, app)| self.controllers[leader].core.view().settled(app.app, app.generation));
-        if settled == Some(Settled::Yes) {
+        let is_warm = |running: &RunningProgram| self.now >= running.started_at + running.program.start_ms + WARM_UP_MS;
+        if settled == Some(Settled::Yes) && self.traffic.programs.values().all(is_warm) {
             if let Some(progress) = &mut self.traffic.replay {
                 progress.began_at = Some(self.now);
             }

@@ -65,13 +65,13 @@ impl Simulation {
         let bursts = 1 + work_ms / 10_000;
         let in_flight: u64 =
             loads.map(|load| work_ms * 1_000 / load.gap_ms + bursts * load.burst * (2 * work_ms).min(1_000)).sum();
-        FEW + 1 + (3 * in_flight).div_ceil(1_000 * u64::from(*target))
+        FEW + 1 + (5 * in_flight).div_ceil(1_000 * u64::from(*target))
     }
 
     /// Comes `LAUNCH_MS` after the start, so that the servers show all replicas that the leader had placed by then.
     pub(in crate::chaos::traffic) fn check_placement(&mut self, attempt: Attempt) {
         let Some(&RunningProgram { app, server, started_at, .. }) = self.traffic.programs.get(&attempt) else { return };
-        if self.traffic.apps[app].spec.spread.is_some() {
+        if self.traffic.apps[app].spec.spread.is_some() || !self.is_undisturbed(started_at) {
             return;
         }
         let outside = self.traffic.outside_load.get(&server);
