@@ -62,7 +62,7 @@ fn a_replica_is_a_backend_again_when_its_app_returns_to_the_routes() {
 
 #[test]
 fn a_connection_that_the_app_has_closed_is_no_request_and_still_carries_the_clients_bytes() {
-    let (sender, received) = std::sync::mpsc::channel();
+    let (sender, received) = std::sync::mpsc::sync_channel(4);
     let server = Server::start(1, 0, move |mut stream| {
         stream.write_all(b"bye").expect("sent");
         stream.shutdown(Shutdown::Write).expect("its end");
