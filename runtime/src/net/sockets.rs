@@ -215,7 +215,7 @@ mod tests {
 
         let listener = TcpListener::bind("127.0.0.1:0").expect("bound");
         let server = listener.local_addr().expect("an address");
-        let client = TcpStream::connect(server).expect("connected");
+        let client = TcpStream::connect_timeout(&server, Duration::from_secs(10)).expect("connected");
         let ends = (client.local_addr().expect("an address"), server);
         let diag = Netlink::open(netlink_sys::protocols::NETLINK_SOCK_DIAG).expect("opened");
         let find = || {
