@@ -6,7 +6,7 @@ use crate::effect::Effect;
 use crate::health::ProbeTracker;
 use crate::ids::ReplicaId;
 use crate::input::{FoundAttempt, FoundState};
-use crate::journal::{JobDeadline, Record};
+use crate::journal::Record;
 use crate::replica::{AcceptedStart, ManagedReplica, Phase, StopRequest};
 use crate::report::{ExitStatus, Reason};
 use crate::startup_cpu::StartupCpu;
@@ -70,7 +70,7 @@ impl AgentCore {
             | Record::Attempt { replica: id, .. }
             | Record::Ended { replica: id, .. } => {
                 if let Some(replica) = self.replicas.get_mut(&id) {
-                    replica.replay(now, record);
+                    replica.replay(record);
                 }
             }
         }
@@ -98,6 +98,9 @@ impl AgentCore {
             FoundState::Alive { address, started_at } => {
                 let started_at = started_at.min(now);
                 replica.begin_running(started_at, address, ActivityTracker::adopted(now));
+                if let Some(job) = replica.desired.stop.as_mut().and_then(|stop| stop.after_job.as_mut()) {
+                    job.ordered_at = (started_at + job.uptime).min(now);
+                }
                 // Whether its CPU limit was applied is not on record.
                 replica.observed.startup_cpu = StartupCpu::Until(now);
                 // It stays ready until a check says otherwise.
@@ -118,12 +121,10 @@ impl AgentCore {
 }
 
 impl ManagedReplica {
-    fn replay(&mut self, now: Timestamp, record: Record) {
+    fn replay(&mut self, record: Record) {
         match record {
             Record::Parked { parked, order, .. } => (self.desired.parked, self.desired.last_order) = (parked, order),
             Record::Stop { grace, reason, order, after_job, .. } => {
-                // The clock may have been set back since.
-                let after_job = after_job.map(|job| JobDeadline { ordered_at: job.ordered_at.min(now), ..job });
                 self.desired.stop = Some(StopRequest { grace, reason, after_job });
                 self.desired.last_order = order;
             }

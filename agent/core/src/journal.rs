@@ -104,6 +104,9 @@ pub enum Record {
 pub struct JobDeadline {
     #[serde(rename = "ordered_at")]
     pub ordered_at: Timestamp,
+    /// How long the process had run then. Unlike `ordered_at`, it outlasts a change of the server's date.
+    #[serde(rename = "uptime")]
+    pub uptime: Millis,
     #[serde(rename = "length")]
     pub length: Millis,
 }

@@ -9,7 +9,7 @@ use crate::input::RunSpec;
 use crate::journal::{JobDeadline, Record};
 use crate::replica::{AcceptedStart, ConditionalStop, ManagedReplica, Phase, StopRequest};
 use crate::report::{AgentReport, RejectedOrder, RejectionCause};
-use crate::units::{Resources, Timestamp};
+use crate::units::{Millis, Resources, Timestamp};
 
 /// What the live replicas of this node take.
 #[derive(Clone, Copy, Debug, Default)]
@@ -110,7 +110,8 @@ impl AgentCore {
                 self.stop_replica(now, id, replica, only_if_idle, StopRequest::at_once(grace, reason))
             }
             OrderAction::StopAfterJob { deadline, grace } => {
-                let after_job = Some(JobDeadline { ordered_at: now, length: deadline });
+                let uptime = self.replicas.get(&replica).map_or(Millis(0), |known| now - known.observed.started_at);
+                let after_job = Some(JobDeadline { ordered_at: now, uptime, length: deadline });
                 self.stop_replica(now, id, replica, false, StopRequest { grace, reason, after_job })
             }
         }

@@ -33,6 +33,9 @@ enum NextAction {
 
 impl AgentCore {
     pub(crate) fn reconcile(&mut self, now: Timestamp, id: ReplicaId) {
+        if let Some(replica) = self.replicas.get_mut(&id) {
+            replica.observed.was_ready |= replica.is_ready();
+        }
         let Some(replica) = self.replicas.get(&id) else { return };
         match self.next_action(now, replica) {
             NextAction::Nothing => {}

@@ -85,6 +85,8 @@ pub(crate) struct ObservedState {
     pub(crate) startup_cpu: StartupCpu,
     /// See `ReplicaReport::unanswered`. False for an attempt that was found running.
     pub(crate) unanswered: bool,
+    /// The current attempt has been ready.
+    pub(crate) was_ready: bool,
     /// Also while the freeze is under way.
     pub(crate) frozen: bool,
     /// The message of the check that fails now, or that ended the attempt before.
@@ -150,6 +152,7 @@ impl ManagedReplica {
             probes: ProbeTracker::default(),
             startup_cpu: StartupCpu::EndedAt(now),
             unanswered: false,
+            was_ready: false,
             frozen: false,
             failing_check: None,
             closed_port: None,
@@ -164,6 +167,7 @@ impl ManagedReplica {
         self.observed.address = address;
         self.observed.started_at = started_at;
         self.observed.listening = self.spec.ready_port.is_none();
+        self.observed.was_ready = false;
         self.observed.frozen = false;
         self.observed.closed_port = None;
         self.observed.probes = ProbeTracker::new(&self.spec.health, started_at);
@@ -238,6 +242,7 @@ impl ManagedReplica {
         }
         report.busy_mark = activity.latest().busy_mark;
         report.unanswered = self.observed.unanswered;
+        report.lost_readiness = self.observed.was_ready && !report.ready;
         report.cpu_throttled = activity.throttled();
         report.oom_kills = activity.latest().oom_kills;
         report.processes = activity.latest().processes;

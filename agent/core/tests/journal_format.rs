@@ -99,12 +99,12 @@ fn orders() {
 
 #[test]
 fn a_stop_after_a_job_and_the_kind_of_a_check() {
-    let after_job = Some(JobDeadline { ordered_at: Timestamp(7), length: Millis(9) });
+    let after_job = Some(JobDeadline { ordered_at: Timestamp(7), uptime: Millis(8), length: Millis(9) });
     check_line(
         &Record::Stop { replica: REPLICA, grace: Millis(1), reason: Reason::new("a", "b"), order: ORDER, after_job },
         concat!(
             r#"{"Stop":{"replica":{"fence":{"incarnation":1,"term":2},"counter":3},"grace":1,"reason":{"code":"a","text":"b"},"#,
-            r#""obeyed":{"fence":{"incarnation":1,"term":2},"session":4,"sequence":5},"after_job":{"ordered_at":7,"length":9}}}"#,
+            r#""obeyed":{"fence":{"incarnation":1,"term":2},"session":4,"sequence":5},"after_job":{"ordered_at":7,"uptime":8,"length":9}}}"#,
         ),
     );
     for (kind, name) in [(CheckKind::Exec, "exec"), (CheckKind::Http, "http"), (CheckKind::Tcp, "tcp")] {

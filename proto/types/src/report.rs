@@ -139,6 +139,9 @@ pub struct ReplicaReport {
     /// Nothing has shown yet that the attempt has loaded: it has answered neither a request nor an HTTP or exec check.
     #[serde(default)]
     pub unanswered: bool,
+    /// The attempt has been ready, and is not ready now.
+    #[serde(default)]
+    pub lost_readiness: bool,
 }
 
 /// How and why a replica ended.

@@ -15,7 +15,7 @@ const SHORTEST_PERIOD: Millis = Millis(250);
 const START_PARTS: u64 = 8;
 /// A shorter period decides when its arrivals differ from the longer one's rate by this many standard deviations.
 const DEVIATIONS: u64 = 4;
-/// What piles up during a start is worked off in a third of that time by this many times the load that replicas cannot take.
+/// Requests pile up while replicas start. With this many times the excess load, they are worked off in a third of a start.
 const BACKLOG_FACTOR: u64 = 3;
 /// Streams are averaged over this time.
 const STREAM_PERIOD: Millis = Millis(1_000);
@@ -29,16 +29,13 @@ pub struct ConcurrencyInput<'a> {
     /// The longest period over which arrivals are averaged.
     pub period: Millis,
     pub in_flight: u64,
+    /// Further requests in replicas, which came through an ingress that this leader does not hear.
+    pub unheard: u64,
     pub held: u64,
     pub oldest_held: Millis,
-    /// Two parts of `in_flight`: see `MeteredRequests`.
+    /// The part of `in_flight` whose response has begun.
     pub streaming: u64,
-    pub in_new_replicas: u64,
     pub service_us: Option<u64>,
-    /// The time of the first answers of replicas, which may include their start.
-    pub first_answer_us: Option<u64>,
-    /// A health check has shown that ready replicas have loaded.
-    pub is_loaded_when_ready: bool,
     pub start_time: Millis,
 }
 
@@ -71,7 +68,7 @@ fn measured(input: &ConcurrencyInput<'_>, service_us: u64) -> ConcurrentRequests
     // Requests may have become much longer, which shows only when they end. One more replica serves the others meanwhile.
     let filled = explained.div_ceil(target).max(1) * target;
     let lasting = input.history.least(LASTING, |sample| sample.in_flight + sample.held);
-    let count = if lasting > filled { filled + 1 } else { explained };
+    let count = input.unheard + if lasting > filled { filled + 1 } else { explained };
 
     let per_second = period.arrivals_milli * 1_000 / period.length.0.max(1);
     let mut text = format!("{} per second x {} ms", decimal(per_second), decimal(service_us));
@@ -83,21 +80,13 @@ fn measured(input: &ConcurrencyInput<'_>, service_us: u64) -> ConcurrentRequests
     ConcurrentRequests { count, for_backlog: explained - steady.div_ceil(1_000), text }
 }
 
-/// Counts the requests in replicas that are known to have started. All others share a few replicas.
+/// Requests without an answer share a few replicas: they may wait for a start, also for that of an app which this one calls.
 fn unmeasured(input: &ConcurrencyInput<'_>) -> ConcurrentRequests {
     let streams = streams_milli(input).div_ceil(1_000).min(input.streaming);
     let unanswered = input.in_flight.saturating_sub(input.streaming);
-    let working = match input.first_answer_us {
-        _ if input.is_loaded_when_ready => input.history.least(LASTING, |sample| sample.in_flight).min(unanswered),
-        Some(us) => {
-            let offered = offered_milli(current_period(input, us), us).div_ceil(1_000);
-            offered.min(unanswered.saturating_sub(input.in_new_replicas))
-        }
-        None => 0,
-    };
-    let waiting = (input.held + unanswered - working).min(FEW_REPLICAS * u64::from(input.target));
+    let waiting = (input.held + input.unheard + unanswered).min(FEW_REPLICAS * u64::from(input.target));
     let text = format!("the service time is not measured yet, so waiting requests get at most {FEW_REPLICAS} replicas");
-    ConcurrentRequests { count: streams + working + waiting, for_backlog: 0, text }
+    ConcurrentRequests { count: streams + waiting, for_backlog: 0, text }
 }
 
 /// Returns the longest period that agrees with all shorter ones. A long period averages chance out; a short one shows a change at once.
@@ -124,7 +113,10 @@ fn offered_milli(period: PeriodLoad, service_us: u64) -> u64 {
 }
 
 fn streams_milli(input: &ConcurrencyInput<'_>) -> u64 {
-    mean_milli(input.history.during(STREAM_PERIOD).streaming_ms, STREAM_PERIOD)
+    let (mean, now) =
+        (mean_milli(input.history.during(STREAM_PERIOD).streaming_ms, STREAM_PERIOD), input.streaming * 1_000);
+    // Reports take different times, so the mean of a constant number varies a little.
+    if mean.abs_diff(now) <= now / 10 { now } else { mean }
 }
 
 /// Returns what is needed beside new requests to work off the held ones. Doing that faster than a replica starts gains little, and so does

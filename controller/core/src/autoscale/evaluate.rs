@@ -14,7 +14,8 @@ use crate::model::command::{Change, Decision};
 use crate::state::app::AppStatus;
 use crate::state::requests::OpenRequests;
 use crate::state::scaling::{DemandReading, ScalingDemand};
-use bellows_types::app::{Autoscaling, CheckAction, Scale, ScalingPolicy};
+use bellows_types::app::{Autoscaling, Scale, ScalingPolicy};
+use bellows_types::time::Timestamp;
 use bellows_types::units::{Bytes, Millis, Permille};
 
 /// Evaluates the elastic apps whose demand changed.
@@ -55,10 +56,15 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(reading) = read_demand(&ctx.view(), declared, bounds, demand, open) else {
         return;
     };
-    let Some(scaling) = ctx.state.apps.get_mut(&app).and_then(|status| status.scaling.as_mut()) else {
+    let Some(AppStatus { scaling: Some(scaling), requests, .. }) = ctx.state.apps.get_mut(&app) else {
         return;
     };
-    if scaling.decide(now, bounds, reading, limits) {
+    let has_changed = scaling.decide(now, bounds, reading, limits);
+    if scaling.wanted == 0 {
+        // Otherwise the next single request would be taken for the return of the earlier load.
+        requests.history.restart();
+    }
+    if has_changed {
         let reason = scaling.reason.clone();
         ctx.state.to_plan.insert(app);
         ctx.emit(EventKind::Scaled, EventSubject::app(app), reason);
@@ -140,10 +146,9 @@ fn read_demand(
     demand.held = requests.held;
     demand.per_second = requests.arrivals.per_second(view.now, view.limits.request_rate_window);
     let is_quiet = demand.in_flight + demand.held == 0 && !demand.was_used;
-    let concurrent = open.filter(|_| !is_quiet).and_then(|open| concurrency(view, declared, bounds, status, open));
-    // Requests beyond the forwarded ones come through an ingress that this leader does not hear.
-    let unheard = open.map_or(0, |open| demand.in_flight.saturating_sub(open.forwarded));
-    demand.concurrent = concurrent.as_ref().map_or(demand.in_flight + demand.held, |found| found.count + unheard);
+    let concurrent =
+        open.filter(|_| !is_quiet).and_then(|open| concurrency(view, bounds, status, open, demand.in_flight));
+    demand.concurrent = concurrent.as_ref().map_or(demand.in_flight + demand.held, |found| found.count);
     let for_backlog = concurrent
         .as_ref()
         .zip(concurrency_target(bounds))
@@ -163,7 +168,7 @@ fn read_demand(
         unreadable: unreadable(view, status, wanted),
         incomplete: !view.state.awaiting_counts.is_empty(),
         overloaded: is_overloaded(bounds, status, wanted),
-        start_time: time_to_first_answer(status),
+        start_time: time_to_first_answer(view.now, status),
     })
 }
 
@@ -176,15 +181,12 @@ fn concurrency_target(bounds: &Autoscaling) -> Option<u32> {
 
 fn concurrency(
     view: &ClusterView<'_>,
-    declared: &App,
     bounds: &Autoscaling,
     status: &AppStatus,
     open: OpenRequests,
+    in_flight: u64,
 ) -> Option<ConcurrentRequests> {
-    let (requests, health) = (&status.requests, &declared.serving().spec.health);
-    let mut checks = health.readiness.iter().chain(&health.startup);
-    let is_loaded_when_ready = checks.any(|check| !matches!(check.action, CheckAction::Tcp { .. }));
-    let first_answer_us = requests.first_answer_us();
+    let requests = &status.requests;
     let longest = view.limits.max_averaging;
     let period = if bounds.auto_idle_grace { longest } else { Millis(bounds.idle_grace.0 / 3).min(longest) };
     Some(concurrent_requests(&ConcurrencyInput {
@@ -192,22 +194,20 @@ fn concurrency(
         target: concurrency_target(bounds)?,
         period,
         in_flight: open.forwarded,
+        unheard: in_flight.saturating_sub(open.forwarded),
         held: requests.held,
         oldest_held: open.oldest_held,
         streaming: open.streaming,
-        in_new_replicas: open.in_new_replicas,
-        service_us: requests.service_us().or(first_answer_us.filter(|_| is_loaded_when_ready)),
-        first_answer_us,
-        is_loaded_when_ready,
+        service_us: requests.service_us(view.now),
         start_time: status.start_time.unwrap_or_default(),
     }))
 }
 
 /// Adds the time that a program needs after it listens.
-fn time_to_first_answer(status: &AppStatus) -> Millis {
+fn time_to_first_answer(now: Timestamp, status: &AppStatus) -> Millis {
     let requests = &status.requests;
     let first_us = requests.first_answer_time.estimate_us().unwrap_or(0);
-    let loading_us = first_us.saturating_sub(requests.service_us().unwrap_or(0));
+    let loading_us = first_us.saturating_sub(requests.service_us(now).unwrap_or(0));
     Millis(status.start_time.unwrap_or_default().0 + loading_us / 1_000)
 }
 

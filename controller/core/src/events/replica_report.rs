@@ -196,7 +196,7 @@ fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId, mut report: ReplicaReport) {
         retirement: None,
     };
     write_observed(&mut replica.observed, report, lifecycle, ctx.now);
-    replica.observed.ready_after = replica.observed.ready.then_some(Millis(0));
+    replica.observed.ready_after = replica.observed.ever_ready.then_some(Millis(0));
     ctx.state.insert(replica);
     ctx.state.to_plan.insert(app);
     if ownership == OwnershipStatus::Discarded {
@@ -250,15 +250,16 @@ fn write_observed(observed: &mut ObservedReplica, report: ReplicaReport, lifecyc
         observed.crashes.add(attempts, observed.running_for);
     }
     observed.cpu_throttled = report.cpu_throttled;
+    let was_ready = report.ready || report.lost_readiness;
     let ready_after = observed.ready_after.filter(|_| report.attempt == observed.attempt);
-    observed.ready_after = ready_after.filter(|_| !observed.is_loading).or(report.ready.then_some(report.uptime));
+    observed.ready_after = ready_after.filter(|_| !observed.is_loading).or(was_ready.then_some(report.uptime));
     observed.marked_at = if observed.busy_mark || report.busy_mark { Some(now) } else { observed.marked_at };
     observed.busy_mark = report.busy_mark;
     observed.attempt = report.attempt;
     observed.last_exit = report.last_exit;
     observed.lifecycle = lifecycle;
     observed.ready = report.ready && lifecycle < Lifecycle::Stopping;
-    observed.ever_ready |= report.ready;
+    observed.ever_ready |= was_ready;
     observed.ready_since = match observed.ready {
         true if same_run => observed.ready_since,
         true => now,

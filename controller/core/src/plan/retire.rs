@@ -154,6 +154,10 @@ fn advance(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, idle_ones: &mut Optio
     if replica.reachability != Reachability::Reachable || replica.observed.lifecycle >= Lifecycle::Stopping {
         return;
     }
+    if workers::is_overtaken_by_release(&ctx.view(), replica, retirement) {
+        continue_as_outdated(ctx, slot);
+        return advance(ctx, slot, idle_ones);
+    }
     let idle = matches!(replica.observed.activity, Activity::Idle { .. });
     let deadline = workers::deadline(&ctx.view(), replica, retirement);
     let app = replica.app;
@@ -178,6 +182,20 @@ fn advance(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, idle_ones: &mut Optio
             stop_busy_worker(ctx, slot);
         }
     }
+}
+
+/// Gives the replica the whole drain deadline of a release. Until now it could wait for its busy mark without a limit.
+fn continue_as_outdated(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
+    let app = ctx.state.replicas.at(slot).app;
+    let deadline = ctx.now + ctx.view().stop_times(app).1;
+    let reason = retirement_reason(&ctx.view(), slot, false).1;
+    ctx.state.change(slot, |replica| {
+        if let Some(retirement) = &mut replica.retirement {
+            (retirement.cause, retirement.reason) = (RetirementCause::Outdated, reason);
+            (retirement.since, retirement.deadline) = (ctx.now, deadline);
+        }
+    });
+    ctx.plan_at(app, deadline);
 }
 
 /// Orders the next step with the reason of the retirement.

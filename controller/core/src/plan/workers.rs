@@ -7,7 +7,8 @@ use bellows_types::time::Timestamp;
 use super::retire::drain_deadline;
 use crate::context::ClusterView;
 use crate::effect::OrderAction;
-use crate::state::replica::{Replica, Retirement, RetirementCause};
+use crate::model::App;
+use crate::state::replica::{Replica, Retirement, RetirementCause, RetirementStage};
 
 /// Returns the order that stops a replica without ports between two jobs. Parking does not keep jobs away from it.
 pub fn stop_after_job(view: &ClusterView<'_>, replica: &Replica, deadline: Timestamp) -> Option<OrderAction> {
@@ -31,6 +32,16 @@ pub fn is_by_autoscaler(view: &ClusterView<'_>, replica: &Replica, retirement: &
         && declared.serving().runs_like(replica.revision)
         && !view.is_paused(declared)
         && drain_deadline(view, replica.node).is_none_or(|deadline| view.now < deadline)
+}
+
+/// Returns whether a release has made a replica outdated that the autoscaler keeps for its busy mark.
+pub fn is_overtaken_by_release(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> bool {
+    let is_outdated = |declared: &App| !declared.serving().runs_like(replica.revision);
+    retirement.cause == RetirementCause::Surplus
+        && retirement.stage <= RetirementStage::Parked
+        && replica.observed.busy_mark
+        && view.model.apps.get(&replica.app).is_some_and(is_outdated)
+        && drain_deadline(view, replica.node).is_none()
 }
 
 /// Returns when a busy replica is stopped. For the autoscaler, the time starts again while the replica holds its busy mark.

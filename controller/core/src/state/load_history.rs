@@ -67,6 +67,12 @@ impl LoadHistory {
         }
     }
 
+    /// Forgets all but the latest sample.
+    pub fn restart(&mut self) {
+        self.samples.clear();
+        self.samples.push_back(self.latest);
+    }
+
     /// Returns for how long it has counted.
     pub fn age(&self) -> Millis {
         self.samples.front().map_or(Millis(0), |(first, _)| self.latest.0 - *first)

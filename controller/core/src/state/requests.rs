@@ -140,14 +140,8 @@ impl RequestCounts {
     }
 
     /// Returns the usual time until an answer in microseconds, if it is known.
-    pub fn service_us(&self) -> Option<u64> {
-        self.service_time.estimate_us().or_else(|| self.start_backlog?.service_us())
-    }
-
-    /// Returns an upper bound of it from the first answers of replicas.
-    pub fn first_answer_us(&self) -> Option<u64> {
-        let fastest = self.start_backlog.and_then(|backlog| backlog.fastest_first_answer_us);
-        fastest.into_iter().chain(self.first_answer_time.estimate_us()).min()
+    pub fn service_us(&self, now: Timestamp) -> Option<u64> {
+        self.service_time.estimate_us().or_else(|| self.start_backlog?.confirmed_service_us(now))
     }
 
     fn follow_start_backlog(&mut self, now: Timestamp, open: OpenRequests, are_replicas_warm: bool) {

@@ -11,6 +11,8 @@ use super::load_history::LoadHistory;
 
 /// A backlog that has not shrunk during this time is no longer due to the start.
 const SHRINKS_WITHIN: Millis = Millis(4_000);
+/// Answers are watched for this part of the time that the fastest took.
+const CONFIRMING_PARTS: u64 = 4;
 
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct StartBacklog {
@@ -18,8 +20,8 @@ pub struct StartBacklog {
     were_replicas_warm: bool,
     first_answer_at: Option<Timestamp>,
     /// In microseconds. See `RequestTotals` for the two kinds.
-    pub fastest_answer_us: Option<u64>,
-    pub fastest_first_answer_us: Option<u64>,
+    fastest_answer_us: Option<u64>,
+    fastest_first_answer_us: Option<u64>,
 }
 
 impl StartBacklog {
@@ -40,6 +42,12 @@ impl StartBacklog {
     pub fn service_us(&self) -> Option<u64> {
         let fastest = self.fastest_answer_us.into_iter().chain(self.fastest_first_answer_us).min();
         fastest.filter(|_| self.were_replicas_warm || self.fastest_answer_us.is_some())
+    }
+
+    /// The same, once faster answers have had time to follow. The oldest requests end first, also after waiting for another app's start.
+    pub fn confirmed_service_us(&self, now: Timestamp) -> Option<u64> {
+        let observed = now - self.first_answer_at?;
+        self.service_us().filter(|us| observed >= Millis(us / 1_000 / CONFIRMING_PARTS).min(SHRINKS_WITHIN))
     }
 
     pub fn has_ended(&self, now: Timestamp, open: u64, history: &LoadHistory) -> bool {

@@ -96,6 +96,7 @@ impl From<ReplicaReport> for node::ReplicaReport {
             oom_kills: report.oom_kills,
             busy_mark: report.busy_mark,
             unanswered: report.unanswered,
+            lost_readiness: report.lost_readiness,
             cpu_throttled_permille: report.cpu_throttled.0,
             last_exit: report.last_exit.map(Into::into),
         }
@@ -136,6 +137,7 @@ impl TryFrom<node::ReplicaReport> for ReplicaReport {
             oom_kills: report.oom_kills,
             busy_mark: report.busy_mark,
             unanswered: report.unanswered,
+            lost_readiness: report.lost_readiness,
             cpu_throttled: Permille(report.cpu_throttled_permille),
         })
     }

@@ -28,6 +28,8 @@ pub(super) struct RunningProgram {
     pub(super) listens_at: u64,
     pub(super) is_loaded: bool,
     pub(super) was_ready: bool,
+    /// When it last left a health check unanswered.
+    pub(super) failed_check_at: Option<u64>,
     /// Requests that it works on, and open connections.
     pub(super) working: BTreeSet<RequestNumber>,
     pub(super) waiting: VecDeque<RequestNumber>,
@@ -96,6 +98,7 @@ impl Simulation {
             listens_at: if program.listens_first { now } else { now + program.start_ms },
             is_loaded: false,
             was_ready: false,
+            failed_check_at: None,
             working: BTreeSet::new(),
             waiting: VecDeque::new(),
             job_since: None,
@@ -175,7 +178,8 @@ impl Simulation {
         let Some(open) = self.traffic.requests.get(&request) else { return };
         let Some((_, attempt)) = open.reached else { return };
         let app = &mut self.traffic.apps[open.app];
-        app.record.has_answered |= self.traffic.database_stalled_until == 0;
+        let has_waited = matches!(app.program.work, WorkKind::Calls(_)) && self.now > open.arrived + 5_000;
+        app.record.has_answered |= self.traffic.database_stalled_until == 0 && !has_waited;
         match app.program.work {
             WorkKind::Queries if self.now < self.traffic.database_stalled_until => {
                 return self.traffic_at(self.traffic.database_stalled_until, TrafficEvent::WorkDone { request });
@@ -261,7 +265,7 @@ impl Simulation {
 
     /// The check waits behind the requests in the program.
     pub(crate) fn run_check(&mut self, server: ServerIndex, attempt: Attempt, probe: agent::Probe) {
-        let Some(running) = self.traffic.programs.get(&attempt) else { return };
+        let Some(running) = self.traffic.programs.get_mut(&attempt) else { return };
         let wait = match running.is_loaded {
             true => running.waiting.len() as u64 * running.program.work_ms / u64::from(running.program.threads),
             false => (running.started_at + running.program.start_ms).saturating_sub(self.now),
@@ -271,6 +275,9 @@ impl Simulation {
             true if wait < CHECK_TIMEOUT_MS => (1 + wait, agent::CheckOutcome::Passed),
             true => (CHECK_TIMEOUT_MS, agent::CheckOutcome::Failed("no answer".to_owned())),
         };
+        if running.was_ready && delay == CHECK_TIMEOUT_MS {
+            running.failed_check_at = Some(self.now);
+        }
         self.schedule_runtime_event(server, delay, RuntimeEvent::Checked { attempt, probe, outcome });
     }
 

@@ -18,6 +18,7 @@ use crate::chaos::simulation::Simulation;
 pub(super) struct AppRecord {
     /// A release, a drain or a lost server has replaced replicas since the app was last settled.
     pub(super) was_changed: bool,
+    pub(super) released_at: Option<u64>,
     /// A replica has become ready under the current leader.
     pub(super) has_started_once: bool,
     /// The latest arrivals, oldest first.
@@ -31,7 +32,7 @@ pub(super) struct AppRecord {
     last_growth: u64,
     /// Since when it has had requests and no replica, although room could be made.
     denied_since: Option<u64>,
-    /// It has answered a request outside a stall.
+    /// It has answered a request that waited neither for a stall nor for the start of another app.
     pub(super) has_answered: bool,
     /// Since when it has had much more work than its replicas can do.
     overloaded_since: Option<u64>,

@@ -8,6 +8,7 @@ use bellows_types::units::Resources;
 use crate::chaos::event::ServerIndex;
 use crate::chaos::simulation::Simulation;
 use crate::chaos::traffic::AppIndex;
+use crate::chaos::traffic::programs::RunningProgram;
 
 /// The leader knows within this time that a replica is idle.
 const IDLE_MS: u64 = 3_500;
@@ -53,8 +54,11 @@ impl Simulation {
                 continue;
             };
             let taken = taken.entry(running.app).or_default();
-            let ready = self.traffic.programs_of(running.app).filter(|(_, running)| running.was_ready);
-            if ready.count() - *taken > bounds.min.max(bounds.spare) as usize {
+            // A replica that is too busy for its readiness check does not count towards `min`.
+            let is_ready =
+                |one: &RunningProgram| one.was_ready && one.failed_check_at.is_none_or(|at| at + IDLE_MS <= self.now);
+            let ready = self.traffic.programs_of(running.app).filter(|(_, one)| is_ready(one));
+            if ready.count() > *taken + bounds.min.max(bounds.spare) as usize {
                 *taken += 1;
                 room += other.spec.resources;
             }

@@ -10,6 +10,8 @@ use crate::chaos::traffic::{AppIndex, TrafficEvent};
 
 /// Replicas that may start before a service time is measured.
 const FEW: u64 = 4;
+/// From this age on, the leader takes a replica's first answers for the service time.
+const WARM_UP_MS: u64 = 10_000;
 /// A node reports its load within this time.
 const LOAD_REPORT_MS: u64 = 2_500;
 /// Longer than pulling an image and launching.
@@ -56,6 +58,12 @@ impl Simulation {
             WorkKind::Queries if !app.record.has_answered && self.traffic.database_stalled_until > 0 => {
                 return u64::MAX;
             }
+            // So does a callee's start that outlasts the caller's warm-up.
+            WorkKind::Calls(callee)
+                if !app.record.has_answered && self.traffic.apps[callee].program.start_ms >= WARM_UP_MS =>
+            {
+                return u64::MAX;
+            }
             WorkKind::Calls(callee) => app.program.work_ms + 2 * self.traffic.apps[callee].program.work_ms,
             _ => app.program.work_ms,
         };
@@ -63,8 +71,11 @@ impl Simulation {
         let loads = callers.map(|caller| caller.load).chain([app.load]);
         // In thousandths of a request. Requests of a second or more count whole in a burst, and so may several bursts.
         let bursts = 1 + work_ms / 10_000;
-        let in_flight: u64 =
-            loads.map(|load| work_ms * 1_000 / load.gap_ms + bursts * load.burst * (2 * work_ms).min(1_000)).sum();
+        // Without a limit, a burst queues inside a replica, and nobody outside can tell that from slower work.
+        let is_queued = app.spec.traffic.limit.is_none() && app.record.has_answered;
+        let turns = |burst: u64| if is_queued { burst.div_ceil(u64::from(app.program.threads)).max(2) } else { 2 };
+        let of_bursts = |burst: u64| bursts * burst * (turns(burst) * work_ms).min(1_000);
+        let in_flight: u64 = loads.map(|load| work_ms * 1_000 / load.gap_ms + of_bursts(load.burst)).sum();
         FEW + 1 + (5 * in_flight).div_ceil(1_000 * u64::from(*target))
     }
 

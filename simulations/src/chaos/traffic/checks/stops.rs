@@ -64,7 +64,10 @@ impl Simulation {
         let Some(running) = self.traffic.programs.get(&attempt).filter(|running| running.holds_mark()) else { return };
         let is_known = running.job_since.is_some_and(|since| since + HEARTBEAT_MS <= self.now);
         let by_autoscaler = running.retired.as_ref().is_some_and(|(_, code)| code == "scale_down" || code == "room");
-        let holds = !is_known || !by_autoscaler;
+        // The release also takes over a replica that was retired during the trial.
+        let app = &self.traffic.apps[running.app];
+        let is_released = app.record.released_at.is_some_and(|at| at + app.spec.drain_deadline.0 <= self.now);
+        let holds = !is_known || !by_autoscaler || (is_released && app.record.was_changed);
         self.require_of_app(holds, 41, running.app, || format!("{} is stopped with its busy mark", attempt.0));
     }
 
