@@ -3,6 +3,7 @@
 mod adopt;
 mod after_idle;
 mod apply;
+mod apps;
 mod cgroups;
 mod cluster_processes;
 mod control;
@@ -22,6 +23,7 @@ mod newest_first;
 mod payload;
 mod place;
 mod policies;
+mod room;
 mod rows;
 mod scale;
 mod test_cluster;
@@ -45,6 +47,8 @@ enum Benchmark {
     Launch(launch::Arguments),
     Scale(scale::Arguments),
     Apply(apply::Arguments),
+    Apps(apps::Arguments),
+    Room(room::Arguments),
     Adopt(adopt::Arguments),
     Traffic(traffic::Arguments),
     Images(images::Arguments),
@@ -82,6 +86,8 @@ pub fn run(arguments: Arguments, globals: &Globals) -> Result<(), Failure> {
         Benchmark::Dashboard(arguments) => print_async(control::dashboard::run(arguments, globals), globals),
         Benchmark::Adopt(arguments) => print_async(adopt::run(arguments, globals), globals),
         Benchmark::Apply(arguments) => print_async(apply::run(arguments, globals), globals),
+        Benchmark::Apps(arguments) => print_async(apps::run(arguments, globals), globals),
+        Benchmark::Room(arguments) => print_async(room::run(arguments, globals), globals),
         Benchmark::Scale(arguments) => scale::run(arguments, globals),
         Benchmark::FlashCrowd(arguments) => print_async(flash_crowd::run(arguments, globals), globals),
         Benchmark::Images(arguments) => print_async(images::run(arguments, globals), globals),
