@@ -26,6 +26,8 @@ pub const LASTING: Millis = Millis(2_000);
 pub struct ConcurrencyInput<'a> {
     pub history: &'a LoadHistory,
     pub target: u32,
+    /// The number of replicas that is wanted so far.
+    pub wanted: u32,
     /// The longest period over which arrivals are averaged.
     pub period: Millis,
     pub in_flight: u64,
@@ -84,8 +86,10 @@ fn measured(input: &ConcurrencyInput<'_>, service_us: u64) -> ConcurrentRequests
 fn unmeasured(input: &ConcurrencyInput<'_>) -> ConcurrentRequests {
     let streams = streams_milli(input).div_ceil(1_000).min(input.streaming);
     let unanswered = input.in_flight.saturating_sub(input.streaming);
-    let waiting = (input.held + input.unheard + unanswered).min(FEW_REPLICAS * u64::from(input.target));
-    let text = format!("the service time is not measured yet, so waiting requests get at most {FEW_REPLICAS} replicas");
+    // A new leader has measured nothing, and must keep the replicas that are in use.
+    let replicas = FEW_REPLICAS.max(u64::from(input.wanted).saturating_sub(streams.div_ceil(u64::from(input.target))));
+    let waiting = (input.held + input.unheard + unanswered).min(replicas * u64::from(input.target));
+    let text = format!("the service time is not measured yet, so waiting requests get at most {replicas} replicas");
     ConcurrentRequests { count: streams + waiting, for_backlog: 0, text }
 }
 

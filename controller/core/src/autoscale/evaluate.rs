@@ -44,7 +44,7 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
         return;
     };
     let in_flight = status.requests.in_flight(now, status.counts.in_flight);
-    let open = status.requests.sample(now, status.counts.measured > 0 && status.counts.warming == 0);
+    let open = status.requests.sample(now, status.counts.measured > 0 && status.counts.just_started == 0);
     let was_used = std::mem::take(&mut status.requests.was_used);
     let starting = status.counts.starting > 0;
     let Some(scaling) = &mut status.scaling else {
@@ -192,6 +192,7 @@ fn concurrency(
     Some(concurrent_requests(&ConcurrencyInput {
         history: &requests.history,
         target: concurrency_target(bounds)?,
+        wanted: status.scaling.as_ref()?.wanted,
         period,
         in_flight: open.forwarded,
         unheard: in_flight.saturating_sub(open.forwarded),

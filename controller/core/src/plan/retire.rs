@@ -284,7 +284,12 @@ fn swap_for_idle(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, idle_ones: &mut
     let spread = spread_of(&view, replica.app);
     let zone = |one: &Replica| spread.map(|spread| spread_domain(&view, spread, one.node));
     let keeps_spread = |other: &Replica| !other.observed.ready || zone(other) == zone(replica);
-    if let Some(found) = idle_ones.iter().rposition(|other| keeps_spread(view.state.replicas.at(*other))) {
+    // Two replicas that are too busy for their readiness check would take each other's place again and again.
+    let is_cheaper = |other: &Replica| {
+        replica.observed.ready || other.was_never_ready() || matches!(other.observed.activity, Activity::Idle { .. })
+    };
+    let suits = |other: &Replica| keeps_spread(other) && is_cheaper(other);
+    if let Some(found) = idle_ones.iter().rposition(|other| suits(view.state.replicas.at(*other))) {
         idle_ones.swap_remove(found);
         unpark_one(ctx, slot, Reason::new("busy", "it is busy again; an idle replica is retired instead"));
     }

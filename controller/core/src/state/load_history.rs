@@ -98,6 +98,12 @@ impl LoadHistory {
         }
     }
 
+    /// Returns whether clearly fewer requests are open than on average during the last `length`.
+    pub fn is_shrinking(&self, length: Millis) -> bool {
+        let open = self.latest.1.in_flight + self.latest.1.held;
+        open * length.0 < self.during(length).open_ms / 100 * 99
+    }
+
     /// Returns the smallest value of all samples that cover the last `length`.
     pub fn least(&self, length: Millis, value: impl Fn(&LoadSample) -> u64) -> u64 {
         let begin = Timestamp(self.latest.0.0.saturating_sub(length.0));

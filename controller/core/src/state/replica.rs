@@ -224,6 +224,8 @@ pub struct ReplicaCounts {
     /// Those that became ready less than `WARM_UP` ago, and their part of `used_cpu`.
     pub warming: u32,
     pub warming_cpu: CpuMilli,
+    /// Those that became ready less than `JUST_STARTED` ago. Their requests may have waited for that.
+    pub just_started: u32,
     /// Replicas whose current attempt has been ready. One that is too busy for its readiness check is still load.
     pub measured: u32,
     /// Requests in flight, also in retiring replicas.
@@ -313,13 +315,16 @@ impl Replica {
 
 /// Most programs need more CPU while they start than the requests would explain.
 const WARM_UP: Millis = Millis(10_000);
+const JUST_STARTED: Millis = Millis(3_000);
 
 impl ReplicaCounts {
     /// Adds what a replica uses that has been ready.
     fn use_of(&mut self, observed: &ObservedReplica) {
         (self.used_cpu, self.used_memory, self.measured) = (observed.used.cpu, observed.used.memory, 1);
         self.overloaded = u32::from(!observed.ready && matches!(observed.activity, Activity::Busy { .. }));
-        if observed.running_for < observed.ready_after.unwrap_or_default() + WARM_UP {
+        let ready_at = observed.ready_after.unwrap_or_default();
+        self.just_started = u32::from(observed.running_for < ready_at + JUST_STARTED);
+        if observed.running_for < ready_at + WARM_UP {
             (self.warming, self.warming_cpu) = (1, observed.used.cpu);
         }
     }
@@ -339,6 +344,7 @@ impl ReplicaCounts {
         each(&mut self.silent_ready, before.silent_ready, after.silent_ready);
         each(&mut self.starting, before.starting, after.starting);
         each(&mut self.overloaded, before.overloaded, after.overloaded);
+        each(&mut self.just_started, before.just_started, after.just_started);
         each(&mut self.warming, before.warming, after.warming);
         each(&mut self.measured, before.measured, after.measured);
         self.warming_cpu = self.warming_cpu + after.warming_cpu - before.warming_cpu;
@@ -353,6 +359,7 @@ impl ReplicaCounts {
             used_cpu: CpuMilli(0),
             used_memory: Bytes(0),
             warming: 0,
+            just_started: 0,
             warming_cpu: CpuMilli(0),
             in_flight: 0,
             ..*counts

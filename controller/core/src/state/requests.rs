@@ -95,6 +95,9 @@ impl Arrivals {
 /// Reports of different nodes about the same moment arrive within this time.
 const REPORT_SKEW: Millis = Millis(500);
 
+/// Queues are being worked off when fewer requests are open than on average during this time.
+const DRAINING: Millis = Millis(1_000);
+
 /// Sums over the ingresses' last reports.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OpenRequests {
@@ -119,22 +122,19 @@ impl RequestCounts {
         self.reported.arrivals = self.reported.arrivals.saturating_add(arrived);
 
         let Some(totals) = metered.map(|metered| metered.totals) else { return };
-        let earlier = before.metered.filter(|_| before.current).map(|metered| metered.totals);
-        if let Some(earlier) = earlier {
-            let reported = &mut self.reported;
-            reported.open_ms = reported.open_ms.saturating_add(totals.open_ms.saturating_sub(earlier.open_ms));
-            let streamed = totals.streaming_ms.saturating_sub(earlier.streaming_ms);
-            reported.streaming_ms = reported.streaming_ms.saturating_add(streamed);
-        } else if self.service_time.estimate_us().is_some() {
-            return;
-        }
-        // The first report of a session holds all answers since the agent started. A new leader has nothing better.
-        let earlier = earlier.unwrap_or_default();
+        // The first report of a session holds all answers since the agent started, also those of old stalls.
+        let Some(earlier) = before.metered.filter(|_| before.current).map(|metered| metered.totals) else { return };
+        let reported = &mut self.reported;
+        reported.open_ms = reported.open_ms.saturating_add(totals.open_ms.saturating_sub(earlier.open_ms));
+        let streamed = totals.streaming_ms.saturating_sub(earlier.streaming_ms);
+        reported.streaming_ms = reported.streaming_ms.saturating_add(streamed);
         let (answers, first_answers) =
             (totals.answers.since(earlier.answers), totals.first_answers.since(earlier.first_answers));
         self.first_answer_time.note(now, first_answers);
         match &mut self.start_backlog {
             Some(backlog) => backlog.note_answers(now, answers, first_answers),
+            // After a stall, replicas work off their queues for a while. More replicas would not shorten those.
+            None if self.service_time.is_outlier(answers) && self.history.is_shrinking(DRAINING) => {}
             None => self.service_time.note(now, answers),
         }
     }

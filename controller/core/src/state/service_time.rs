@@ -49,6 +49,11 @@ impl ServiceTime {
         self.estimate_us
     }
 
+    pub fn is_outlier(&self, answers: AnswerTimes) -> bool {
+        let both = self.estimate_us.zip(answers.mean_us());
+        both.is_some_and(|(usual, took)| took > usual.max(1_000).saturating_mul(OUTLIER_FACTOR))
+    }
+
     fn usual_mean_us(&self) -> Option<u64> {
         let mut sorted: Vec<AnswerTimes> = self.buckets.iter().copied().collect();
         sorted.sort_by_key(|bucket| bucket.mean_us());

@@ -51,8 +51,7 @@ impl StartBacklog {
     }
 
     pub fn has_ended(&self, now: Timestamp, open: u64, history: &LoadHistory) -> bool {
-        // Fewer are open now than on average during that time.
-        let is_shrinking = open * SHRINKS_WITHIN.0 < history.during(SHRINKS_WITHIN).open_ms / 100 * 99;
+        let is_shrinking = history.is_shrinking(SHRINKS_WITHIN);
         open == 0 || self.first_answer_at.is_some_and(|at| now >= at + SHRINKS_WITHIN && !is_shrinking)
     }
 }

@@ -1,6 +1,7 @@
 //! The leader's decisions, without any I/O. These tests are one binary, because each binary would compile the generic code of the crate again.
 
 mod abandoned_trials;
+mod busy_mark;
 mod convergence;
 mod defaults;
 mod demand;
@@ -11,6 +12,7 @@ mod releases;
 mod restored;
 mod restored_releases;
 mod restored_volumes;
+mod room;
 mod scenarios;
 mod status;
 mod support;

@@ -322,9 +322,11 @@ fn every_placement_is_compared() {
 #[test]
 fn a_cordon_raises_the_lowest_count_of_a_spread() {
     let mut comparison = Comparison::new(7, 0);
-    for op in [Op::Scale { app: 1, more: 85 }, Op::Scale { app: 5, more: 2 }, Op::Scale { app: 6, more: 63 }] {
-        comparison.perform(&op, 7);
-    }
+    // Only node 4 gets the other app, which leaves room for two replicas on it.
+    let others = [0, 1, 2, 4, 5, 6];
+    let cordon = |cordoned| others.map(|node| Op::SetCordoned { node, cordoned });
+    let fill = cordon(true).into_iter().chain([Op::Scale { app: 1, more: 18 }]).chain(cordon(false));
+    fill.chain([Op::Scale { app: 6, more: 63 }]).for_each(|op| comparison.perform(&op, 7));
     let before = comparison.compared;
     comparison.perform(&Op::SetCordoned { node: 24, cordoned: true }, 7);
     assert!(comparison.compared > before, "the cordon of node 4 let nothing start elsewhere");

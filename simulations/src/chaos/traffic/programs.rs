@@ -131,8 +131,10 @@ impl Simulation {
     }
 
     pub(super) fn enter_program(&mut self, number: RequestNumber, (server, attempt): (ServerIndex, Attempt)) {
+        let has_answered = self.has_answered(attempt);
         if let Some(request) = self.traffic.requests.get_mut(&number) {
             request.reached = Some((server, attempt));
+            request.met_loaded_process = has_answered;
         }
         if let Some(running) = self.program_mut(attempt) {
             running.waiting.push_back(number);
@@ -179,7 +181,7 @@ impl Simulation {
         let Some((_, attempt)) = open.reached else { return };
         let app = &mut self.traffic.apps[open.app];
         let has_waited = matches!(app.program.work, WorkKind::Calls(_)) && self.now > open.arrived + 5_000;
-        app.record.has_answered |= self.traffic.database_stalled_until == 0 && !has_waited;
+        app.record.has_answered |= self.traffic.database_stalled_until == 0 && !has_waited && open.met_loaded_process;
         match app.program.work {
             WorkKind::Queries if self.now < self.traffic.database_stalled_until => {
                 return self.traffic_at(self.traffic.database_stalled_until, TrafficEvent::WorkDone { request });

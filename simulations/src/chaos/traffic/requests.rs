@@ -28,6 +28,8 @@ pub(super) struct OpenRequest {
     pub(super) requester: RequestSender,
     pub(super) arrived: u64,
     pub(super) was_held: bool,
+    /// The process that it reached had answered another request before.
+    pub(super) met_loaded_process: bool,
     /// The server whose ingress accepted it.
     origin: ServerIndex,
     tracked: TrackedRequest,
@@ -52,6 +54,7 @@ impl Simulation {
             requester,
             arrived: self.now,
             was_held: false,
+            met_loaded_process: false,
             origin,
             tracked,
             reached: None,

@@ -182,6 +182,11 @@ impl FakeAgent {
         declared: &Declared<'_>,
     ) -> Result<(), (RejectionCause, &'static str)> {
         if let OrderAction::Start { app, revision, digest } = order.action {
+            // It has started this replica under its allowance.
+            if self.replicas.contains_key(&order.replica) {
+                return Ok(());
+            }
+            self.allowances.retain(|allowance| allowance.id != order.replica);
             match self.rejects {
                 Some(RejectionCause::NoRoom) => {
                     return Err((RejectionCause::NoRoom, "the node's memory is full"));

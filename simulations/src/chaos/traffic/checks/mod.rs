@@ -32,7 +32,7 @@ pub(super) struct AppRecord {
     last_growth: u64,
     /// Since when it has had requests and no replica, although room could be made.
     denied_since: Option<u64>,
-    /// It has answered a request that waited neither for a stall nor for the start of another app.
+    /// It has answered a request that waited neither for a stall nor for a start.
     pub(super) has_answered: bool,
     /// Since when it has had much more work than its replicas can do.
     overloaded_since: Option<u64>,

@@ -11,7 +11,7 @@ use crate::chaos::traffic::{AppIndex, TrafficEvent};
 /// Replicas that may start before a service time is measured.
 const FEW: u64 = 4;
 /// From this age on, the leader takes a replica's first answers for the service time.
-const WARM_UP_MS: u64 = 10_000;
+const WARM_UP_MS: u64 = 3_000;
 /// A node reports its load within this time.
 const LOAD_REPORT_MS: u64 = 2_500;
 /// Longer than pulling an image and launching.

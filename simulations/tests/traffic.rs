@@ -1,0 +1,49 @@
+//! The rules of scaling hold for many kinds of apps under load, as their clients and programs see it.
+
+use std::ops::Range;
+
+use bellows_sim::chaos::{self, ChaosOptions, ChaosReport, SimulatedWorkload};
+
+/// What 40 seeds must have seen at least ten times each.
+const MUST_FIRE: [&str; 13] = [
+    "agents crashed",
+    "apps released under load",
+    "databases stalled",
+    "event: unplaced",
+    "event: unready",
+    "jobs begun",
+    "leaders crashed under load",
+    "nodes drained under load",
+    "requests answered",
+    "requests held",
+    "requests refused",
+    "servers loaded from outside",
+    "servers lost power under load",
+];
+
+fn run(seeds: Range<u64>) -> ChaosReport {
+    chaos::run(seeds, &ChaosOptions { workload: SimulatedWorkload::Traffic, ..ChaosOptions::default() })
+}
+
+#[test]
+fn forty_seeds_keep_the_rules() {
+    let report = run(0..40);
+    assert!(report.holds(), "{report}");
+    for what in MUST_FIRE {
+        let count = report.counts.get(what).copied().unwrap_or(0);
+        assert!(count >= 10, "{what}: {count} times in 40 seeds\n{report}");
+    }
+    let (unparked, ended) = (report.counts["event: unparked"], report.counts["event: ended"]);
+    assert!(unparked < ended / 2, "replicas are parked and unparked without ending\n{report}");
+}
+
+/// 166, 389, 599: a caller's first answers wait for the start of another app. 170: the date changes while a worker finishes its job.
+/// 419: a new leader finds a replica that is too busy for its readiness check. 725: one request follows a burst. 1089, 1100: queues are
+/// worked off after a stall.
+#[test]
+fn seeds_that_once_failed() {
+    for seed in [166, 170, 389, 419, 599, 725, 1089, 1100] {
+        let report = run(seed..seed + 1);
+        assert!(report.holds(), "{report}");
+    }
+}
