@@ -41,6 +41,7 @@ impl Default for Rules {
 pub enum RetirementCost {
     NeverReady,
     Parked,
+    /// Not ready, and without requests. One with requests may only be too busy for its readiness check.
     Unready,
     /// Idle for this many seconds, the longest first. Finer units would never find two equals.
     Idle(Reverse<u64>),
@@ -56,7 +57,7 @@ pub fn retirement_cost(replica: &Replica) -> RetirementCost {
         _ if replica.was_never_ready() => RetirementCost::NeverReady,
         _ if observed.busy_mark => RetirementCost::Marked,
         _ if observed.parked => RetirementCost::Parked,
-        _ if !observed.ready => RetirementCost::Unready,
+        _ if !observed.ready && observed.requests == 0 => RetirementCost::Unready,
         Activity::Idle { duration } => RetirementCost::Idle(Reverse(duration.0 / 1_000)),
         Activity::Busy { requests } => RetirementCost::Busy(requests),
     }

@@ -22,14 +22,16 @@ pub struct AnswerTimes {
     pub total_ms: u64,
 }
 
-/// The totals, and two parts of the requests that are in replicas now.
+/// The totals, and what describes the present.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeteredRequests {
     pub totals: RequestTotals,
-    /// Their responses have begun.
+    /// Requests in replicas whose responses have begun.
     pub streaming: u32,
-    /// They were sent to replicas that had not answered yet, and are not answered either.
+    /// Requests that were sent to replicas that had not answered yet, and are not answered either.
     pub in_new_replicas: u32,
+    /// Mean time of the answers in the fastest of the latest seconds with answers. A new leader begins with it.
+    pub usual_answer_ms: Option<u64>,
 }
 
 impl AnswerTimes {
@@ -69,6 +71,7 @@ mod wire {
                 first_answer_ms: first_answers.total_ms,
                 streaming: metered.streaming,
                 in_new_replicas: metered.in_new_replicas,
+                usual_answer_ms: metered.usual_answer_ms,
             }
         }
     }
@@ -81,7 +84,12 @@ mod wire {
                 answers: AnswerTimes { count: metered.answers, total_ms: metered.answer_ms },
                 first_answers: AnswerTimes { count: metered.first_answers, total_ms: metered.first_answer_ms },
             };
-            Self { totals, streaming: metered.streaming, in_new_replicas: metered.in_new_replicas }
+            Self {
+                totals,
+                streaming: metered.streaming,
+                in_new_replicas: metered.in_new_replicas,
+                usual_answer_ms: metered.usual_answer_ms,
+            }
         }
     }
 }

@@ -86,7 +86,7 @@ fn measured(input: &ConcurrencyInput<'_>, service_us: u64) -> ConcurrentRequests
 fn unmeasured(input: &ConcurrencyInput<'_>) -> ConcurrentRequests {
     let streams = streams_milli(input).div_ceil(1_000).min(input.streaming);
     let unanswered = input.in_flight.saturating_sub(input.streaming);
-    // A new leader has measured nothing, and must keep the replicas that are in use.
+    // A new leader may know no service time, and must keep the replicas that are in use.
     let replicas = FEW_REPLICAS.max(u64::from(input.wanted).saturating_sub(streams.div_ceil(u64::from(input.target))));
     let waiting = (input.held + input.unheard + unanswered).min(replicas * u64::from(input.target));
     let text = format!("the service time is not measured yet, so waiting requests get at most {replicas} replicas");

@@ -82,7 +82,7 @@ fn cost_text(replica: &Replica) -> String {
         RetirementCost::Busy(requests) => {
             format!("none is idle, and it has the fewest requests ({requests})")
         }
-        RetirementCost::Marked => "all hold their busy mark, so it stops after its job".to_owned(),
+        RetirementCost::Marked => "none is idle, and all hold their busy mark".to_owned(),
     }
 }
 
@@ -270,7 +270,9 @@ fn swap_for_idle(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, idle_ones: &mut
     let view = ctx.view();
     let replica = view.state.replicas.at(slot);
     let surplus = replica.retirement.as_ref().is_some_and(|one| one.cause == RetirementCause::Surplus);
-    if !surplus || replica.role != ReplicaRole::Current {
+    // The plan would choose it again at once.
+    let is_useless = !replica.observed.ready && replica.observed.requests == 0 && !replica.observed.busy_mark;
+    if !surplus || is_useless || replica.role != ReplicaRole::Current {
         return;
     }
     let is_idle = |one: &Replica| {
@@ -284,12 +286,7 @@ fn swap_for_idle(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, idle_ones: &mut
     let spread = spread_of(&view, replica.app);
     let zone = |one: &Replica| spread.map(|spread| spread_domain(&view, spread, one.node));
     let keeps_spread = |other: &Replica| !other.observed.ready || zone(other) == zone(replica);
-    // Two replicas that are too busy for their readiness check would take each other's place again and again.
-    let is_cheaper = |other: &Replica| {
-        replica.observed.ready || other.was_never_ready() || matches!(other.observed.activity, Activity::Idle { .. })
-    };
-    let suits = |other: &Replica| keeps_spread(other) && is_cheaper(other);
-    if let Some(found) = idle_ones.iter().rposition(|other| suits(view.state.replicas.at(*other))) {
+    if let Some(found) = idle_ones.iter().rposition(|other| keeps_spread(view.state.replicas.at(*other))) {
         idle_ones.swap_remove(found);
         unpark_one(ctx, slot, Reason::new("busy", "it is busy again; an idle replica is retired instead"));
     }

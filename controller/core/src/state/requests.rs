@@ -123,7 +123,13 @@ impl RequestCounts {
 
         let Some(totals) = metered.map(|metered| metered.totals) else { return };
         // The first report of a session holds all answers since the agent started, also those of old stalls.
-        let Some(earlier) = before.metered.filter(|_| before.current).map(|metered| metered.totals) else { return };
+        let Some(earlier) = before.metered.filter(|_| before.current).map(|metered| metered.totals) else {
+            let usual = metered.and_then(|metered| metered.usual_answer_ms);
+            if let Some(total_ms) = usual.filter(|_| self.service_time.estimate_us().is_none()) {
+                self.service_time.note(now, AnswerTimes { count: 1, total_ms });
+            }
+            return;
+        };
         let reported = &mut self.reported;
         reported.open_ms = reported.open_ms.saturating_add(totals.open_ms.saturating_sub(earlier.open_ms));
         let streamed = totals.streaming_ms.saturating_sub(earlier.streaming_ms);

@@ -125,8 +125,9 @@ fn a_drain_waits_for_busy_copies_until_its_deadline() {
     machine(&["busybox"]);
     let parts = with_busybox_on(2);
     let cli = parts.cli.clone();
-    // The CPU limit is far above the idle threshold.
-    let burner = app("burner", "[sh, -c, \"while :; do :; done\"]", "replicas: 2\ndrain_deadline: 15s");
+    // The CPU limit is far above the idle threshold. Without a port it would be a worker, and get its stop signal at once.
+    let command = "[sh, -c, \"busybox httpd -p 8000; while :; do :; done\"]";
+    let burner = app("burner", command, "replicas: 2\ndrain_deadline: 15s\nports: [8000]");
     cli.apply(&burner.replace("cpu: 20m", "cpu: 100m"), &["--wait"]);
     cli.apply(&sleeper("web", 4), &["--wait"]);
     let mut events = Events::follow(&cli);

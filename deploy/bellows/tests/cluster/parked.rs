@@ -95,8 +95,8 @@ fn a_busy_mark_prevents_a_stop_until_the_drain_deadline() {
     machine(&["busybox"]);
     let bench = with_busybox(&["--nodes", "1"]);
     let cli = &bench.dev.cli;
-    let hold = "[sh, -c, \"exec 9>/dev/bellows/busy; while ! [ -e /tmp/done ]; do sleep 1; done; exec 9>&-; exec sleep 100000\"]";
-    cli.apply(&app("app", hold, "replicas: 1\ndrain_deadline: 10m"), &["--wait"]);
+    let hold = "[sh, -c, \"busybox httpd -p 8000; exec 9>/dev/bellows/busy; while ! [ -e /tmp/done ]; do sleep 1; done; exec 9>&-; exec sleep 100000\"]";
+    cli.apply(&app("app", hold, "replicas: 1\ndrain_deadline: 10m\nports: [8000]"), &["--wait"]);
     let id = field(&only(cli), "id");
     let mut events = Events::follow(cli);
     events.until("it is busy", TIMEOUT, |_| (only(cli)["activity"] == "busy").then_some(()));

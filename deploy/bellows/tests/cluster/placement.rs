@@ -41,6 +41,8 @@ struct Reading {
     memory_declared: u64,
     /// Nodes with late reports are ranked last, whatever their load.
     steady: bool,
+    /// Replicas of the app that is placed.
+    replicas: u64,
 }
 
 impl Reading {
@@ -54,6 +56,7 @@ impl Reading {
             cpu_declared: number("declared", "cpu_milli"),
             memory_declared: number("declared", "memory_bytes"),
             steady: row["liveness"] == "up" && row["load_age_ms"].as_u64() < Some(LATE_MS),
+            replicas: 0,
         }
     }
 
@@ -124,8 +127,10 @@ impl Decision {
 
 /// Adds this many replicas. Returns the decisions in order, with the nodes' reports before and after.
 fn decisions(local: &Local, running: u32) -> (Vec<Decision>, [Readings; 2]) {
-    let known: BTreeSet<String> = distinct(&local.cli.replicas("web"), "id");
-    let before = readings(local);
+    let old = local.cli.replicas("web");
+    let known: BTreeSet<String> = distinct(&old, "id");
+    let mut before = readings(local);
+    old.iter().for_each(|row| before.get_mut(&field(row, "node")).expect("every node reports").replicas += 1);
     local.cli.json(&["scale", "web", &running.to_string()]);
     let after = readings(local);
     local.cli.json(&["scale", "web", &running.to_string(), "--wait"]);
@@ -135,6 +140,11 @@ fn decisions(local: &Local, running: u32) -> (Vec<Decision>, [Readings; 2]) {
     let mut decisions: Vec<Decision> = fresh.map(Decision::of).collect();
     decisions.sort_by_key(|decision| decision.copy);
     (decisions, [before, after])
+}
+
+/// Returns the load that weighs as much as this many replicas of the same app on a node.
+fn sharing_permille(replicas: u64) -> u64 {
+    replicas.checked_ilog2().map_or(0, |doublings| (250 + 60 * u64::from(doublings)).min(500))
 }
 
 /// Checks that no replica was placed on a node whose load exceeds that of another suitable node by more than the
@@ -150,7 +160,8 @@ fn judge(decisions: &[Decision], [before, after]: &[Readings; 2]) -> BTreeMap<St
         for (node, reading) in before.iter().filter(|(node, _)| **node != decision.node) {
             let [one, other] = loads(node);
             let could = reading.takes(placed[node]) && after[node].takes(placed[node]);
-            let lighter = one.max(other) + BAR_PERMILLE < output;
+            let sharing = |node: &str| sharing_permille(before[node].replicas + placed[node]);
+            let lighter = one.max(other) + sharing(node) + BAR_PERMILLE < output + sharing(&decision.node);
             assert!(!(could && lighter), "{node} had {one} or {other} and {placed:?}, but: {decision:?}");
         }
         *placed.get_mut(&decision.node).expect("every node reports") += 1;
@@ -220,7 +231,7 @@ fn equal_nodes_share(local: &Local) {
     panic!("the nodes are never without load");
 }
 
-/// Places 200 replicas at once. Loaded nodes get none until the others are as loaded. The reported load matches the
+/// Places 200 replicas at once. Loaded nodes get few until the others are as loaded. The reported load matches the
 /// kernel's counters.
 fn a_burst_fills_the_valleys(local: &Local) {
     until(local, "what is burnt shows in the loads", |readings| {
@@ -233,7 +244,8 @@ fn a_burst_fills_the_valleys(local: &Local) {
     assert_eq!(decisions.len(), 200);
     one_heartbeat(&decisions);
     let placed = judge(&decisions, &readings);
-    assert!(placed["big"] > placed["busy"] && placed["small"] > placed["half"] && placed["full"] == 0, "{placed:?}");
+    assert!(placed["big"] > placed["busy"] && placed["small"] > placed["half"], "{placed:?}");
+    assert!(placed["full"] < placed["half"] / 3, "{placed:?}");
 }
 
 /// The light node is loaded now, so single replicas and small bursts go elsewhere.
@@ -268,6 +280,7 @@ mod judged {
             cpu_declared: 0,
             memory_declared: 0,
             steady: true,
+            replicas: 0,
         }
     }
 

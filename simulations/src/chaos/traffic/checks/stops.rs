@@ -5,6 +5,7 @@ use bellows_core::effect::{Order, OrderAction};
 use crate::chaos::event::Attempt;
 use crate::chaos::simulation::Simulation;
 use crate::chaos::traffic::apps::WorkKind;
+use crate::chaos::traffic::programs::RunningProgram;
 use crate::chaos::traffic::{AppIndex, TrafficEvent};
 
 /// The leader learns of a request within this time, and an agent of an order.
@@ -40,7 +41,9 @@ impl Simulation {
         let Some(bounds) = app.bounds().filter(|_| !app.record.was_changed) else { return };
         let (now, grace) =
             (self.now, if bounds.auto_idle_grace { SHORTEST_AUTO_GRACE_MS } else { bounds.idle_grace.0 });
-        let left = self.traffic.programs_of(index).filter(|(_, running)| running.retired.is_none()).count();
+        // The same step may take another replica for its room, which the idle grace does not prevent.
+        let stays = |one: &RunningProgram| one.retired.as_ref().is_none_or(|(at, code)| *at == now && code == "room");
+        let left = self.traffic.programs_of(index).filter(|(_, running)| stays(running)).count();
         // A replica is also retired in exchange for a busy one, or because two starts have crossed.
         if left >= app.record.serving.min(bounds.max as usize) {
             return;
