@@ -175,7 +175,7 @@ fn retirement_rank(replica: &Replica, has_spread: bool) -> u8 {
     match seen.activity {
         _ if !seen.ever_ready && !seen.ready => 0,
         _ if seen.busy_mark => 4,
-        _ if seen.parked || !seen.ready => 1,
+        _ if seen.parked || (!seen.ready && seen.requests == 0) => 1,
         _ if has_spread => 2,
         Activity::Idle { .. } => 2,
         Activity::Busy { .. } => 3,

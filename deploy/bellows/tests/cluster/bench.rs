@@ -58,6 +58,13 @@ fn applying_is_measured_beside_another_executable() {
     assert!(rows[0]["met"].is_boolean() && rows[1]["reference"]["name"] == BELLOWS, "{rows:?}");
 }
 
+#[test(slow)]
+fn apps_at_zero_are_served_in_little_room() {
+    machine(&[]);
+    let rows = rows(&["room", "--apps", "8", "--room", "3"]);
+    assert_eq!(rows[0]["met"], true, "{rows:?}");
+}
+
 /// Checks only the counted rows: on a loaded machine the times may miss their targets.
 #[test(slow)]
 fn replicas_outlive_their_agent_its_launchers_and_its_upgrade() {
