@@ -28,7 +28,7 @@ pub struct AppDemand {
     pub refused: u64,
     /// Why the last of them was refused, and how long ago.
     pub last_refusal: Option<(String, Millis)>,
-    /// Counted since the ingress started, so that a new leader learns the service time.
+    /// Counted since the ingress started. The leader uses the difference between two reports.
     pub metered: MeteredRequests,
 }
 

@@ -173,8 +173,7 @@ impl<'a> ClusterView<'a> {
 
     /// Returns how many of them are not outdated or retiring.
     pub fn staying_on(&self, app: AppId, node: NodeId) -> u32 {
-        let leaving = self.state.apps.get(&app).and_then(|status| status.leaving_per_node.get(&node));
-        self.replicas_on(app, node).saturating_sub(leaving.copied().unwrap_or(0))
+        self.state.apps.get(&app).map_or(0, |status| status.staying_on(node))
     }
 
     /// Returns what may be stored. A single controller needs no agreement, so its own level counts at once.

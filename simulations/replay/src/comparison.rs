@@ -79,11 +79,10 @@ pub struct ScalerComparison<'a> {
 
 /// Returns how many requests one replica works on at once, if the spec says so.
 pub fn default_threads(spec: &AppSpec) -> Option<u32> {
-    let target = |policy: &ScalingPolicy| match policy {
-        ScalingPolicy::Concurrency { target } => Some(*target),
-        _ => None,
-    };
-    spec.traffic.limit.or_else(|| policies(spec).iter().find_map(target))
+    spec.traffic.limit.or_else(|| match &spec.scale {
+        Scale::Auto(autoscaling) => autoscaling.concurrency_target(),
+        Scale::Fixed { .. } => None,
+    })
 }
 
 fn policies(spec: &AppSpec) -> &[ScalingPolicy] {

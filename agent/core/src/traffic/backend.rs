@@ -107,6 +107,11 @@ impl Backend {
         self.is_in_rotation() && !declined && limit.is_none_or(|limit| self.own_requests < limit)
     }
 
+    /// A trial replica gets requests only once the leader routes to it.
+    pub(super) fn is_released(&self) -> bool {
+        self.routed || !self.trial
+    }
+
     pub(super) fn is_in_rotation(&self) -> bool {
         self.ready && !self.parked && !self.excluded
     }

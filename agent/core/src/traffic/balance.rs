@@ -36,7 +36,7 @@ pub(super) fn choose<'a>(
     now: Timestamp,
     tried: &[ReplicaId],
 ) -> Option<ReplicaId> {
-    let released = backends.filter(|backend| backend.routed || !backend.trial);
+    let released = backends.filter(|backend| backend.is_released());
     let available = released.filter(|backend| backend.accepts(now, limit) && !tried.contains(&backend.replica));
     let healthy = available.clone().filter(|backend| !backend.is_ejected(now));
     let rank = |backend| Rank::new(backend, now, policy.slow_start);

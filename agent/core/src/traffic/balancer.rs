@@ -358,8 +358,7 @@ impl AppBalancer {
     }
 
     fn ready_replicas(&self) -> u32 {
-        let ready =
-            self.backends.values().filter(|backend| backend.is_in_rotation() && (backend.routed || !backend.trial));
+        let ready = self.backends.values().filter(|backend| backend.is_in_rotation() && backend.is_released());
         u32::try_from(ready.count()).unwrap_or(u32::MAX)
     }
 

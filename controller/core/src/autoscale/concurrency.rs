@@ -5,7 +5,7 @@
 
 use bellows_types::units::Millis;
 
-use crate::state::load_history::{LoadHistory, PeriodLoad};
+use crate::state::load_history::{LoadHistory, LoadSample, PeriodLoad};
 
 /// Replicas that start for waiting requests while the service time is unknown.
 const FEW_REPLICAS: u64 = 4;
@@ -69,7 +69,7 @@ fn measured(input: &ConcurrencyInput<'_>, service_us: u64) -> ConcurrentRequests
 
     // Requests may have become much longer, which shows only when they end. One more replica serves the others meanwhile.
     let filled = explained.div_ceil(target).max(1) * target;
-    let lasting = input.history.least(LASTING, |sample| sample.in_flight + sample.held);
+    let lasting = input.history.least(LASTING, LoadSample::open);
     let count = input.unheard + if lasting > filled { filled + 1 } else { explained };
 
     let per_second = period.arrivals_milli * 1_000 / period.length.0.max(1);

@@ -12,6 +12,7 @@ use crate::input::Activity;
 use crate::model::App;
 use crate::model::command::{Change, Decision};
 use crate::state::app::AppStatus;
+use crate::state::load_history::LoadSample;
 use crate::state::requests::OpenRequests;
 use crate::state::scaling::{DemandReading, ScalingDemand};
 use bellows_types::app::{Autoscaling, Scale, ScalingPolicy};
@@ -173,10 +174,7 @@ fn read_demand(
 }
 
 fn concurrency_target(bounds: &Autoscaling) -> Option<u32> {
-    bounds.policies.iter().find_map(|policy| match policy {
-        ScalingPolicy::Concurrency { target } => Some((*target).max(1)),
-        _ => None,
-    })
+    bounds.concurrency_target().map(|target| target.max(1))
 }
 
 fn concurrency(
@@ -214,7 +212,7 @@ fn time_to_first_answer(now: Timestamp, status: &AppStatus) -> Millis {
 
 /// Returns whether the wanted replicas are not enough, whatever the policies compute.
 fn is_overloaded(bounds: &Autoscaling, status: &AppStatus, wanted: u32) -> bool {
-    let lasting = status.requests.history.least(LASTING, |sample| sample.in_flight + sample.held);
+    let lasting = status.requests.history.least(LASTING, LoadSample::open);
     let is_above_target =
         concurrency_target(bounds).is_some_and(|target| lasting > u64::from(target) * u64::from(wanted));
     status.requests.held > 0 || status.counts.overloaded > 0 || is_above_target

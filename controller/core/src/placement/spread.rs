@@ -40,7 +40,7 @@ impl SpreadState {
         self.per_zone = class.zones.iter().map(|zone| zone.labelled.then_some(zone.replicas)).collect();
         if !own {
             let status = view.state.apps.get(&app);
-            for (node, staying) in status.into_iter().flat_map(staying_per_node) {
+            for (node, staying) in status.into_iter().flat_map(AppStatus::staying_per_node) {
                 let lost = view.state.node(node).is_none_or(|node| node.liveness == Liveness::Lost);
                 let zone = class.zone_of(node).filter(|_| !lost);
                 if let Some(count) = zone.and_then(|zone| self.per_zone.get_mut(zone)).and_then(Option::as_mut) {
@@ -113,13 +113,7 @@ fn fewest_on_a_node(view: &ClusterView<'_>, app: AppId, spec: &AppSpec, class: &
     if status.per_node.len() < class.eligible() as usize {
         return 0;
     }
-    let used = staying_per_node(status).filter(|(node, _)| out_of_service(view, *node, spec).is_none());
+    let used = status.staying_per_node().filter(|(node, _)| out_of_service(view, *node, spec).is_none());
     let (count, least) = used.fold((0, u32::MAX), |(count, least), (_, staying)| (count + 1, least.min(staying)));
     if count < class.eligible() { 0 } else { least }
-}
-
-/// The same as `ClusterView::staying_on` for each node that the app uses, without looking the app and the node up again.
-fn staying_per_node(status: &AppStatus) -> impl Iterator<Item = (NodeId, u32)> {
-    let leaving = |node| status.leaving_per_node.get(node).copied().unwrap_or(0);
-    status.per_node.iter().map(move |(node, replicas)| (*node, replicas.saturating_sub(leaving(node))))
 }

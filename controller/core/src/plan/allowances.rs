@@ -204,10 +204,10 @@ fn nodes_to_allow(view: &ClusterView<'_>, app: AppId) -> Vec<NodeId> {
         return Vec::new();
     }
     let is_overloaded = |status: &NodeStatus| status.is_overloaded(status.load());
-    let is_other_node_better = |node: NodeId| {
-        view.state.node(node).is_some_and(is_overloaded)
-            && view.state.nodes().any(|(other, status)| !is_overloaded(status) && has_room(view, other, spec))
-    };
+    let has_light_node = std::cell::LazyCell::new(|| {
+        view.state.nodes().any(|(node, status)| !is_overloaded(status) && has_room(view, node, spec))
+    });
+    let is_other_node_better = |node: NodeId| view.state.node(node).is_some_and(is_overloaded) && *has_light_node;
     let allowed = allowances_of(view, app);
     let has_allowance = |node: NodeId| allowed.iter().any(|one| one.node == node && one.withdrawn_in.is_none());
     let fits = |node: &NodeId| {

@@ -81,6 +81,20 @@ impl AppStatus {
         self.start_time = Some(took.max(Millis((3 * earlier.0 + took.0) / 4)));
     }
 
+    /// Returns how many replicas on a node are not outdated or retiring.
+    pub fn staying_on(&self, node: NodeId) -> u32 {
+        self.per_node.get(&node).map_or(0, |replicas| self.without_leaving(node, *replicas))
+    }
+
+    /// The same for each node that the app uses.
+    pub fn staying_per_node(&self) -> impl Iterator<Item = (NodeId, u32)> {
+        self.per_node.iter().map(|(node, replicas)| (*node, self.without_leaving(*node, *replicas)))
+    }
+
+    fn without_leaving(&self, node: NodeId, replicas: u32) -> u32 {
+        replicas.saturating_sub(self.leaving_per_node.get(&node).copied().unwrap_or(0))
+    }
+
     /// Replaces what one replica on `node` adds to the counts.
     pub fn update_counts(&mut self, node: NodeId, before: &ReplicaCounts, after: &ReplicaCounts) {
         self.counts.replace(before, after);

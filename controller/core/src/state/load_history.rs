@@ -22,6 +22,12 @@ pub struct LoadSample {
     pub held: u64,
 }
 
+impl LoadSample {
+    pub fn open(&self) -> u64 {
+        self.in_flight + self.held
+    }
+}
+
 /// What happened during a period that ends now.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeriodLoad {
@@ -100,8 +106,7 @@ impl LoadHistory {
 
     /// Returns whether clearly fewer requests are open than on average during the last `length`.
     pub fn is_shrinking(&self, length: Millis) -> bool {
-        let open = self.latest.1.in_flight + self.latest.1.held;
-        open * length.0 < self.during(length).open_ms / 100 * 99
+        self.latest.1.open() * length.0 < self.during(length).open_ms / 100 * 99
     }
 
     /// Returns the smallest value of all samples that cover the last `length`.

@@ -24,10 +24,10 @@ pub struct RequestCounts {
     /// What the ingresses have reported so far. Its open requests are not used.
     reported: LoadSample,
     pub history: LoadHistory,
-    pub service_time: ServiceTime,
+    service_time: ServiceTime,
     /// See `RequestTotals::first_answers`.
     pub first_answer_time: ServiceTime,
-    pub start_backlog: Option<StartBacklog>,
+    start_backlog: Option<StartBacklog>,
     /// Since when the replicas' owners count more requests than the ingresses have forwarded.
     excess_since: Option<Timestamp>,
 }

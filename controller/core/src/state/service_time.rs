@@ -51,7 +51,7 @@ impl ServiceTime {
 
     pub fn is_outlier(&self, answers: AnswerTimes) -> bool {
         let both = self.estimate_us.zip(answers.mean_us());
-        both.is_some_and(|(usual, took)| took > usual.max(1_000).saturating_mul(OUTLIER_FACTOR))
+        both.is_some_and(|(usual, took)| took > outlier_threshold_us(usual))
     }
 
     fn usual_mean_us(&self) -> Option<u64> {
@@ -60,8 +60,7 @@ impl ServiceTime {
         let slowest = sorted.split_off(sorted.len().saturating_sub(MAX_OUTLIERS).max(1).min(sorted.len()));
         let mut sum = AnswerTimes::default();
         sorted.into_iter().for_each(|bucket| sum.add(bucket));
-        // Times are measured in whole milliseconds, so a mean of zero is common.
-        let most = sum.mean_us()?.max(1_000).saturating_mul(OUTLIER_FACTOR);
+        let most = outlier_threshold_us(sum.mean_us()?);
         slowest.into_iter().filter(|bucket| bucket.mean_us() <= Some(most)).for_each(|bucket| sum.add(bucket));
         sum.mean_us()
     }
@@ -72,6 +71,11 @@ impl ServiceTime {
         means.sort_unstable();
         means.get(RECENT_BUCKETS / 2).copied()
     }
+}
+
+fn outlier_threshold_us(usual_us: u64) -> u64 {
+    // Times are measured in whole milliseconds, so a mean of zero is common.
+    usual_us.max(1_000).saturating_mul(OUTLIER_FACTOR)
 }
 
 #[cfg(test)]

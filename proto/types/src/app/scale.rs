@@ -83,6 +83,13 @@ impl Scale {
 }
 
 impl Autoscaling {
+    pub fn concurrency_target(&self) -> Option<u32> {
+        self.policies.iter().find_map(|policy| match policy {
+            ScalingPolicy::Concurrency { target } => Some(*target),
+            _ => None,
+        })
+    }
+
     fn validate(&self, validator: &mut Validator) {
         let Self { min, max, spare, .. } = *self;
         validator.require_range(bounds::REPLICAS, "policy.min", min.into(), number);

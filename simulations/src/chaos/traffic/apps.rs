@@ -80,10 +80,7 @@ impl SimulatedApp {
     }
 
     pub(super) fn concurrency_target(&self) -> Option<u32> {
-        self.bounds()?.policies.iter().find_map(|policy| match policy {
-            ScalingPolicy::Concurrency { target } => Some(*target),
-            _ => None,
-        })
+        self.bounds()?.concurrency_target()
     }
 }
 

@@ -55,7 +55,7 @@ impl Simulation {
         };
         let is_overloaded = is_overloaded && count > 0 && serving().all(|running| running.is_loaded);
         let since = is_overloaded.then(|| app.record.overloaded_since.unwrap_or(self.now));
-        // Until its first requests have ended, they cannot be told from a start.
+        // The leader has no service time until the first requests have ended.
         let patience = GROWTH_MS + if app.program.work == WorkKind::Requests { 3 * app.program.work_ms } else { 0 };
         let is_stuck = since.map(|since| since.max(app.record.last_start)).is_some_and(|since| {
             since + patience <= self.now && self.is_undisturbed(since) && count < max && !self.is_cluster_full(index)
