@@ -26,7 +26,7 @@ pub const LASTING: Millis = Millis(2_000);
 pub struct ConcurrencyInput<'a> {
     pub history: &'a LoadHistory,
     pub target: u32,
-    /// The number of replicas that is wanted so far.
+    /// The number of replicas that is wanted so far, without `spare`, which is added to the result again.
     pub wanted: u32,
     /// The longest period over which arrivals are averaged.
     pub period: Millis,

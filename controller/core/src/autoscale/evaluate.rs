@@ -190,7 +190,7 @@ fn concurrency(
     Some(concurrent_requests(&ConcurrencyInput {
         history: &requests.history,
         target: concurrency_target(bounds)?,
-        wanted: status.scaling.as_ref()?.wanted,
+        wanted: status.scaling.as_ref()?.wanted.saturating_sub(bounds.spare),
         period,
         in_flight: open.forwarded,
         unheard: in_flight.saturating_sub(open.forwarded),
