@@ -24,6 +24,10 @@ pub enum ComparisonError {
     NoReplicas(String),
     #[error("app {0} has no port, so it receives no requests")]
     NoPort(String),
+    #[error(
+        "every request to app {app} would fail: its route's timeouts.request is {timeout}, less than the service time"
+    )]
+    Timeout { app: String, timeout: Millis },
     #[error("app {app} cannot run in the simulated cluster: {reason}")]
     Refused { app: String, reason: String },
 }
@@ -36,6 +40,7 @@ impl ComparisonError {
             }
             Self::NoReplicas(_) => "raise `replicas`, or declare a `policy`",
             Self::NoPort(_) => "add the port on which the app listens, for example `ports: [8080]`",
+            Self::Timeout { .. } => "raise `timeouts.request`, or lower --service-time",
             Self::Refused { .. } => "correct the app file",
         }
     }
@@ -124,6 +129,11 @@ fn modelled(app: &ReplayedApp) -> ModelledApp {
 impl<'a> ScalerComparison<'a> {
     pub fn run(app: &'a ReplayedApp, trace: &'a LoadTrace, late_after: Millis) -> Result<Self, ComparisonError> {
         check_replayable(&app.spec)?;
+        let timeouts: Option<Vec<Millis>> =
+            app.spec.traffic.routes.iter().map(|route| route.timeouts.request).collect();
+        if let Some(timeout) = timeouts.and_then(|all| all.into_iter().max()).filter(|most| *most < app.service_time) {
+            return Err(ComparisonError::Timeout { app: app.spec.name.clone(), timeout });
+        }
         let bellows = chaos::replay(app, &trace.arrivals, trace.length.0)
             .map_err(|reason| ComparisonError::Refused { app: app.spec.name.clone(), reason })?;
         let modelled = modelled(app);

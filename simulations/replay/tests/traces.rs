@@ -48,6 +48,8 @@ fn timestamps_keep_their_milliseconds() {
         "1774965900250000000\n1774965901500000000\n1774965902000000000\n",
         "2026-03-31T14:05:00.25Z\n2026-03-31T16:05:01.5+02:00\n2026-03-31T14:05:02Z\n",
         "2026-03-31 14:05:00.250\n2026-03-31 14:05:01.500\n2026-03-31 14:05:02.000\n",
+        "2026-03-31 14:05:00,250\n2026-03-31 14:05:01,500\n2026-03-31 14:05:02,000\n",
+        "2026-03-31 14:05:00,250 INFO a\n2026-03-31 14:05:01,500 INFO b\n2026-03-31 14:05:02,000 WARN c\n",
         "offset_ms\n250\n1500\n2000\n",
         "path,time,status,latency_ms\n/a,1774965900.25,200,3\n/b,1774965901.5,404,7\n/c,1774965902,200,9\n",
     ];
@@ -78,6 +80,13 @@ fn counts_are_the_same_in_every_spelling() {
         "Series;Time;Value\na;1774965900;100\na;1774965960;0\nb;1774965900;20\nb;1774966020;30\n".into(),
         "Time,web\nUTC,req/s\n1774965900,2\n1774965960,0\n1774966020,0.5\n".into(),
         format!("```csv\n{COUNTS}```\n"),
+        "Time,web\n1774965900,120 req/m\n1774965960,0 req/m\n1774966020,30 req/m\n".into(),
+        "Time,sum(rate(requests_total[5m])) * 60\n1774965900,120\n1774965960,0\n1774966020,30\n".into(),
+        "Time,60*sum(rate(requests_total[5m]))\n1774965900,120\n1774965960,0\n1774966020,30\n".into(),
+        "Time,sum(increase(requests_total[5m]))\n1774965900,600\n1774965960,0\n1774966020,150\n".into(),
+        "Time,increase(requests_total[2m]) / 120\n1774965900,2\n1774965960,0\n1774966020,0.5\n".into(),
+        "Time,requests per hour\n1774965900,7200\n1774965960,0\n1774966020,1800\n".into(),
+        "time,count\n202603311405,120\n202603311406,0\n202603311407,30\n".into(),
         "minute,requests\n0,120\n1,0\n2,30\n".into(),
     ];
     let encoded = [
@@ -103,6 +112,7 @@ fn options_say_what_a_table_means() {
     let two_series = "time,a,b\n0,1,10\n60,2,20\n";
     let cases = [
         ("0,5\n60,6\n240,7\n", TraceOptions::default(), vec![5, 6, 0, 0, 7]),
+        ("time,requests per minute\n0,8\n30,4\n60,2\n90,2\n", TraceOptions::default(), vec![6, 2]),
         ("5\n3\n8\n", options(|it| it.interval = Some(Millis(60_000))), vec![5, 3, 8]),
         (two_series, options(|it| it.columns = vec!["B".into()]), vec![10, 20]),
         (two_series, options(|it| it.columns = vec!["2".into(), "3".into()]), vec![11, 22]),
@@ -171,6 +181,9 @@ fn bad_traces_get_line_reason_and_advice() {
             "t: the column \"http_requests_total\" only grows",
             "--values counter",
         ),
+        ("1774965900.123 200\n1774965901.123 404\n", "t: it is unclear which column", "--values requests"),
+        ("  1200 14:00\n  1200 14:01\n", "t: has times of day without a date", "keep the date"),
+        ("time,rate(a[5m]) * $n\n0,1\n60,2\n", "t: it is unclear what the query", "--values rates"),
         ("5\n3\n8\n", "t: has one column that looks like counts", "--interval 1m"),
         ("46112.5,5\n46112.500694,5\n", "t: has times such as 46112.5", "YYYY-MM-DD"),
         ("0,5\n", "t: has only one count", "--interval 1m"),

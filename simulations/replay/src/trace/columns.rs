@@ -1,7 +1,9 @@
 //! Decides which columns of a table hold the load, and what their values mean.
 
+use bellows_types::Millis;
+
 use super::error::{TraceProblem, quote};
-use super::{RowMeaning, TraceOptions, number};
+use super::{RowMeaning, TraceOptions, number, query};
 
 /// Words in the names of columns that hold load.
 const LOAD_WORDS: [&str; 11] =
@@ -10,6 +12,10 @@ const LOAD_WORDS: [&str; 11] =
 const REQUEST_WORDS: [&str; 11] =
     ["status", "code", "latency", "duration", "elapsed", "bytes", "size", "ms", "time", "id", "port"];
 const RATE_WORDS: [&str; 4] = ["rate", "irate", "rps", "qps"];
+const COMMON_STATUSES: [&str; 19] = [
+    "101", "200", "201", "202", "204", "206", "301", "302", "304", "400", "401", "403", "404", "429", "499", "500",
+    "502", "503", "504",
+];
 
 /// The first rows of a table.
 pub(super) struct TableSample {
@@ -68,7 +74,9 @@ impl TableSample {
         } else if candidates.iter().all(|column| describes_request(*column)) && options.values.is_none() {
             candidates.clear();
         }
-        let has_unexplained_number = self.header.is_empty() && self.has_labels() && options.values.is_none();
+        let has_statuses = |column: &usize| self.cells(*column).all(|cell| COMMON_STATUSES.contains(&cell));
+        let is_unexplained = self.has_labels() || candidates.iter().all(has_statuses);
+        let has_unexplained_number = self.header.is_empty() && is_unexplained && options.values.is_none();
         match candidates.len() {
             0 if options.values.is_some() => {
                 Err(TraceProblem::new("has no column of numbers beside the time", "leave out --values"))
@@ -105,6 +113,17 @@ impl TableSample {
     /// Detects what the values of a column mean, from its name and its units.
     pub(super) fn meaning(&self, column: usize, mark: Option<char>) -> Result<RowMeaning, TraceProblem> {
         let name = self.name(column).to_lowercase().replace('_', " ");
+        if let Some(period) = query::counted_period(self.name(column))? {
+            return Ok(if period == Millis(1_000) { RowMeaning::Rates } else { RowMeaning::CountsPer(period) });
+        }
+        let per_minute = ["per min", "/min"].iter().any(|unit| name.contains(unit))
+            || number::has_minute_unit(name.trim_end_matches([')', ']']));
+        if per_minute || self.cells(column).any(number::has_minute_unit) {
+            return Ok(RowMeaning::CountsPer(Millis(60_000)));
+        }
+        if ["per hour", "/hour"].iter().any(|unit| name.contains(unit)) {
+            return Ok(RowMeaning::CountsPer(Millis(3_600_000)));
+        }
         let per_second = ["per sec", "/sec"].iter().any(|unit| name.contains(unit))
             || number::has_rate_unit(name.trim_end_matches([')', ']'])) && name.contains('/');
         if per_second || has_word(&name, &RATE_WORDS) || self.cells(column).any(number::has_rate_unit) {

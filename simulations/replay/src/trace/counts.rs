@@ -56,11 +56,17 @@ impl CountRows {
         let first = TraceTime { ms: rows[0].ms, ..first_time };
         let last_ms = rows[rows.len() - 1].ms;
         let (format, intervals, trace_end) = match self.meaning {
-            RowMeaning::Counter => ("a counter, read every", increases(&rows), last_ms),
+            RowMeaning::Counter => ("a counter, read every".to_owned(), increases(&rows), last_ms),
             RowMeaning::Rates => {
-                ("requests per second, every", counted(&rows, interval, true), after(last_ms, interval))
+                let intervals = counted(&rows, interval, Some(Millis(1_000)));
+                ("requests per second, every".to_owned(), intervals, after(last_ms, interval))
             }
-            _ => ("counts per", counted(&rows, interval, false), after(last_ms, interval)),
+            RowMeaning::CountsPer(period) if period != interval => (
+                format!("requests per {period}, every"),
+                counted(&rows, interval, Some(period)),
+                after(last_ms, interval),
+            ),
+            _ => ("counts per".to_owned(), counted(&rows, interval, None), after(last_ms, interval)),
         };
         let start = options.from.map_or(first.ms, |from| from.resolve(first));
         let end = options.duration.map_or(trace_end, |duration| after(start, duration).min(trace_end));
@@ -119,12 +125,13 @@ fn detect_interval(rows: &[CountRow]) -> Result<Millis, TraceProblem> {
     Ok(Millis(interval))
 }
 
-/// Returns an interval for each row. It lasts until the next row, unless rows are missing in between.
-fn counted(rows: &[CountRow], interval: Millis, is_rate: bool) -> Vec<CountedInterval> {
+/// Returns an interval for each row. It lasts until the next row, unless rows are missing in between. `period` is the time
+/// that a value counts, if that is not its interval.
+fn counted(rows: &[CountRow], interval: Millis, period: Option<Millis>) -> Vec<CountedInterval> {
     let of_row = |(index, row): (usize, &CountRow)| {
         let next = rows.get(index + 1).filter(|next| next.ms < after(row.ms, interval + Millis(interval.0 / 2)));
         let end_ms = next.map_or(after(row.ms, interval), |next| next.ms);
-        let factor = if is_rate { end_ms.abs_diff(row.ms) as f64 / 1e3 } else { 1.0 };
+        let factor = period.map_or(1.0, |period| end_ms.abs_diff(row.ms) as f64 / period.0 as f64);
         Some(CountedInterval { start_ms: row.ms, end_ms, requests: row.value? * factor })
     };
     rows.iter().enumerate().filter_map(of_row).collect()

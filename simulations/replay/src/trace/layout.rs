@@ -1,5 +1,7 @@
 //! Detects the format of a trace from its first lines, and parses each line.
 
+use std::borrow::Cow;
+
 use bellows_types::Millis;
 
 use super::columns::{TableSample, has_word, names_load};
@@ -153,6 +155,11 @@ impl TimeSource {
                 && !names_load(name(*column))
         };
         let dates = (0..width).find(has_dates);
+        let clock = table.rows[0].iter().find(|cell| time::is_time_of_day(cell));
+        if let Some(clock) = clock.filter(|_| dates.is_none()) {
+            let reason = format!("has times of day without a date, such as {}", quote(clock));
+            return Err(TraceProblem::new(reason, "keep the date, as in 2026-03-31 14:05 or 31/Mar/2026:14:05"));
+        }
         if dates.is_none() && width == 1 {
             if let Some(interval) = options.interval {
                 return Ok(Self::Position { interval, next_ms: 0 });
@@ -201,23 +208,30 @@ impl TimeSource {
 struct CellSplitter {
     /// A space stands for any number of spaces.
     delimiter: u8,
+    /// The first comma is part of a time, as in `2026-03-31 14:05:00,037` from Python's logging and from log4j.
+    has_comma_in_time: bool,
     reader: csv_core::Reader,
 }
 
 impl CellSplitter {
     /// Chooses the first delimiter that half of the lines have. Commas come late, because they are also decimal marks.
     fn detect(sample: &[TraceLine]) -> Self {
+        let milliseconds: Option<Vec<&str>> = sample.iter().map(|line| milliseconds_after_comma(&line.text)).collect();
+        // Counts have no leading zeros.
+        let has_comma_in_time = milliseconds.is_some_and(|all| all.iter().any(|digits| digits.starts_with('0')));
         let is_common = |delimiter: &u8| {
-            let lines = sample.iter().filter(|line| line.text.trim_matches(' ').as_bytes().contains(delimiter));
-            2 * lines.count() >= sample.len()
+            let least = 1 + usize::from(has_comma_in_time && *delimiter == b',');
+            let count = |line: &TraceLine| line.text.trim_matches(' ').bytes().filter(|byte| byte == delimiter).count();
+            2 * sample.iter().filter(|line| count(line) >= least).count() >= sample.len()
         };
         let delimiter = b"\t;|, ".iter().copied().find(is_common).unwrap_or(b',');
-        Self { delimiter, reader: csv_core::ReaderBuilder::new().delimiter(delimiter).build() }
+        Self { delimiter, has_comma_in_time, reader: csv_core::ReaderBuilder::new().delimiter(delimiter).build() }
     }
 
     /// Returns at least one cell.
     fn split(&mut self, line: &str) -> Vec<String> {
         self.reader.reset();
+        let line = if self.has_comma_in_time { Cow::Owned(line.replacen(',', ".", 1)) } else { Cow::Borrowed(line) };
         let mut input = line.trim_matches(' ').as_bytes();
         let mut buffer = vec![0; input.len() + 1];
         let mut length = 0;
@@ -240,6 +254,13 @@ impl CellSplitter {
         cells.resize(cells.len().max(1), String::new());
         cells
     }
+}
+
+/// Returns the three digits after a comma that follows a time with seconds.
+fn milliseconds_after_comma(line: &str) -> Option<&str> {
+    let (before, after) = line.split_once(',')?;
+    let digits = after.split(|c: char| !c.is_ascii_digit()).next().filter(|digits| digits.len() == 3)?;
+    time::parse(before, 1).is_ok_and(|time| time.resolution_ms == 1_000 && before.contains(':')).then_some(digits)
 }
 
 /// Returns the names of the columns from the lines above the first row. Adds a line of units that follows the names.

@@ -9,6 +9,7 @@ mod error;
 mod layout;
 mod lines;
 mod number;
+mod query;
 mod requests;
 mod time;
 
@@ -74,6 +75,8 @@ pub enum RowMeaning {
     Counts,
     /// Requests per second in an interval.
     Rates,
+    /// Requests within this time, whatever the distance between the rows is.
+    CountsPer(Millis),
     /// The number of requests so far, as in a Prometheus counter.
     Counter,
     /// One request.

@@ -3,6 +3,7 @@
 use super::error::{TraceProblem, quote};
 
 const RATE_UNITS: [&str; 7] = ["req/s", "reqps", "ops/s", "ops", "rps", "c/s", "/s"];
+const MINUTE_UNITS: [&str; 8] = ["req/min", "req/m", "reqpm", "ops/min", "ops/m", "rpm", "c/m", "/min"];
 const MISSING: [&str; 9] = ["", "-", "null", "nan", "na", "n/a", "#n/a", "none", "undefined"];
 
 /// Returns whether the cell stands for an interval without a measurement.
@@ -12,6 +13,10 @@ pub(super) fn is_missing(cell: &str) -> bool {
 
 pub(super) fn has_rate_unit(cell: &str) -> bool {
     RATE_UNITS.iter().any(|unit| cell.ends_with(unit))
+}
+
+pub(super) fn has_minute_unit(cell: &str) -> bool {
+    MINUTE_UNITS.iter().any(|unit| cell.ends_with(unit))
 }
 
 /// Returns whether the cell is a number with either decimal mark, also a negative one.
@@ -49,7 +54,8 @@ pub(super) fn parse(cell: &str, mark: Option<char>) -> Result<f64, TraceProblem>
 }
 
 fn with_mark(cell: &str, mark: char) -> Option<f64> {
-    let text = RATE_UNITS.iter().find_map(|unit| cell.strip_suffix(unit)).unwrap_or(cell).trim_end();
+    let text =
+        RATE_UNITS.iter().chain(&MINUTE_UNITS).find_map(|unit| cell.strip_suffix(unit)).unwrap_or(cell).trim_end();
     let factors = [("K", 1e3), ("k", 1e3), ("Mil", 1e6), ("M", 1e6)];
     let scaled = factors.into_iter().find_map(|(suffix, factor)| Some((text.strip_suffix(suffix)?, factor)));
     let (text, factor) = scaled.unwrap_or((text, 1.0));

@@ -74,10 +74,27 @@ impl TraceTime {
 /// Parses a date or a number. `unit_ms` is the unit of numbers that are too small to be Unix times.
 pub(super) fn parse(text: &str, unit_ms: u32) -> Result<TraceTime, TraceProblem> {
     let text = text.trim();
+    if let Some(time) = parse_compact_date(text) {
+        return Ok(time);
+    }
     match text.replacen(',', ".", 1).parse::<f64>() {
         Ok(number) => from_number(text, number, unit_ms),
         Err(_) => parse_date(text),
     }
+}
+
+/// Parses `202603311405` and `20260331140500`. As Unix milliseconds, these would be in the years 1976 and 2612.
+fn parse_compact_date(text: &str) -> Option<TraceTime> {
+    let is_compact =
+        matches!(text.len(), 12 | 14) && text.starts_with("20") && text.bytes().all(|byte| byte.is_ascii_digit());
+    let seconds = text.get(12..).filter(|_| is_compact)?;
+    let colon = if seconds.is_empty() { "" } else { ":" };
+    let (day, clock) = (format!("{}-{}-{}", &text[..4], &text[4..6], &text[6..8]), &text[8..12]);
+    parse_date(&format!("{day} {}:{}{colon}{seconds}", &clock[..2], &clock[2..])).ok()
+}
+
+pub(super) fn is_time_of_day(text: &str) -> bool {
+    !text.is_empty() && parse_clock(text).is_some_and(|(_, _, rest)| rest.is_empty())
 }
 
 fn from_number(text: &str, number: f64, unit_ms: u32) -> Result<TraceTime, TraceProblem> {
@@ -235,6 +252,8 @@ mod tests {
             ("2026-03-31 19:35:00+05:30", 0, 1_000),
             ("2026/03/31 14:05", 0, 60_000),
             ("31.03.2026 14:05", 0, 60_000),
+            ("202603311405", 0, 60_000),
+            ("20260331140500", 0, 1_000),
             ("31/03/2026 14:05:00", 0, 1_000),
             ("3/31/2026, 2:05:00 PM", 0, 1_000),
             ("31/Mar/2026:07:05:00 -0700", 0, 1_000),
