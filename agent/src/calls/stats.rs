@@ -42,7 +42,8 @@ fn usage(containers: &Arc<dyn ContainerRuntime>, id: ReplicaId, replica: &Replic
 /// A CPU of zero means no limit.
 fn limits(spec: &AppSpec) -> Option<Resources> {
     let reserved = spec.resources?;
-    Some(if spec.no_cpu_limit { Resources { cpu_milli: 0, ..reserved } } else { reserved })
+    let cpu_milli = if spec.no_cpu_limit { 0 } else { spec.cpu_limit_milli.unwrap_or(reserved.cpu_milli) };
+    Some(Resources { cpu_milli, memory_bytes: spec.memory_limit_bytes.unwrap_or(reserved.memory_bytes) })
 }
 
 fn wire_usage(replica: ReplicaId, attempt: u32, stats: handle::Stats, limits: Option<Resources>) -> Usage {
