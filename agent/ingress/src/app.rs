@@ -8,14 +8,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bellows_agent_core::traffic::balancer::TrackedRequest;
 use bellows_agent_core::traffic::{
     Admission, AppBalancer, BackendUpdate, DeclineReason, Demand, Dequeued, LocalReplica, Owner, RequestDecision,
-    RequestOutcome, RoutedApp, Ticket, Unavailable,
+    RequestOutcome, Response, RoutedApp, Ticket, Unavailable,
 };
 use bellows_agent_core::{AppId, Bytes, ReplicaId, Timestamp};
 use tokio::sync::oneshot;
 
 use super::clock::IngressClock;
 use super::demand::DemandNotifier;
-use super::permit::{HeldRequest, RequestPermit};
+use super::permit::{Forwarded, HeldRequest, RequestPermit};
 use super::statistics::RequestStatistics;
 
 /// Where to connect for a replica.
@@ -56,7 +56,7 @@ pub(crate) struct AppIngress {
 #[derive(Default)]
 pub(super) struct AppState {
     pub(super) balancer: AppBalancer,
-    held: BTreeMap<Ticket, oneshot::Sender<Result<BackendAddress, Unavailable>>>,
+    held: BTreeMap<Ticket, oneshot::Sender<Result<Forwarded, Unavailable>>>,
     addresses: BTreeMap<ReplicaId, BackendAddress>,
     /// Other ingresses that wait for capacity in replicas of this node. Dropping a sender notifies its receiver.
     capacity_waiters: BTreeMap<ReplicaId, Vec<oneshot::Sender<()>>>,
@@ -302,9 +302,9 @@ impl AppIngress {
         self.release(replica, |balancer, now| balancer.done(now, replica, outcome));
     }
 
-    pub(super) fn response_began(&self, replica: ReplicaId, sent_at: Timestamp, is_server_error: bool) {
+    pub(super) fn response_began(&self, replica: ReplicaId, response: Response) {
         let now = self.clock.now();
-        self.lock().balancer.response_began(now, replica, sent_at, is_server_error);
+        self.lock().balancer.response_began(now, replica, response);
         self.demand_changed(false);
     }
 
@@ -385,10 +385,12 @@ impl AppState {
 
     /// Sends decisions to held requests. A client that has disconnected returns its permit when it drops the receiver, see [`HeldRequest`].
     fn deliver(&mut self, dequeued: Vec<Dequeued>) {
-        for Dequeued { ticket, decision } in dequeued {
+        for Dequeued { ticket, decision, ahead } in dequeued {
             let Some(held) = self.held.remove(&ticket) else { continue };
             let result = match decision {
-                RequestDecision::Forward(replica) => self.address(replica).ok_or(Unavailable::AppRemoved),
+                RequestDecision::Forward(replica) => {
+                    self.address(replica).map(|address| Forwarded { address, ahead }).ok_or(Unavailable::AppRemoved)
+                }
                 RequestDecision::Reject(reason) => Err(reason),
                 RequestDecision::Hold => continue,
             };

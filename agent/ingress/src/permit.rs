@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bellows_agent_core::Timestamp;
 use bellows_agent_core::traffic::balancer::TrackedRequest;
-use bellows_agent_core::traffic::{DeclineReason, RequestOutcome, Ticket, Unavailable};
+use bellows_agent_core::traffic::{DeclineReason, RequestOutcome, Response, Ticket, Unavailable};
 use tokio::sync::oneshot;
 
 use super::app::{AdmissionResult, AppIngress, BackendAddress};
@@ -38,8 +38,10 @@ impl RequestPermit {
 
     /// Notes that the replica has begun its response, or has accepted a TCP connection.
     pub(crate) fn response_began(&self, is_server_error: bool) {
-        if self.request.is_some() && self.counted.get() && !self.has_response.replace(true) {
-            self.app.response_began(self.address.replica(), self.sent_at, is_server_error);
+        let Some(request) = &self.request else { return };
+        if self.counted.get() && !self.has_response.replace(true) {
+            let response = Response { sent_at: self.sent_at, ahead: request.ahead, is_server_error };
+            self.app.response_began(self.address.replica(), response);
         }
     }
 
@@ -88,19 +90,26 @@ impl Drop for RequestPermit {
     }
 }
 
+/// Where a held request goes.
+pub(super) struct Forwarded {
+    pub(super) address: BackendAddress,
+    /// See `TrackedRequest::ahead`.
+    pub(super) ahead: u32,
+}
+
 /// A request in the app's queue. Dropping it removes it from the queue.
 pub(crate) struct HeldRequest {
     app: Arc<AppIngress>,
     request: Option<TrackedRequest>,
     ticket: Ticket,
-    receiver: oneshot::Receiver<Result<BackendAddress, Unavailable>>,
+    receiver: oneshot::Receiver<Result<Forwarded, Unavailable>>,
 }
 
 impl HeldRequest {
     pub(super) fn new(
         app: Arc<AppIngress>,
         request: TrackedRequest,
-        receiver: oneshot::Receiver<Result<BackendAddress, Unavailable>>,
+        receiver: oneshot::Receiver<Result<Forwarded, Unavailable>>,
     ) -> Self {
         Self { app, ticket: request.ticket, request: Some(request), receiver }
     }
@@ -108,8 +117,10 @@ impl HeldRequest {
     /// Waits until a replica accepts the request or it is rejected.
     pub(crate) async fn permit(mut self) -> Result<RequestPermit, Unavailable> {
         let result = (&mut self.receiver).await.unwrap_or(Err(Unavailable::AppRemoved));
-        let request = self.request.take();
-        Ok(RequestPermit::new(self.app.clone(), result?, request))
+        let mut request = self.request.take();
+        let Forwarded { address, ahead } = result?;
+        request.iter_mut().for_each(|request| request.ahead = ahead);
+        Ok(RequestPermit::new(self.app.clone(), address, request))
     }
 }
 
@@ -118,7 +129,7 @@ impl Drop for HeldRequest {
         if self.request.take().is_some() {
             self.app.client_gone(self.ticket);
             // Returns a permit that was granted in the meantime.
-            if let Ok(Ok(address)) = self.receiver.try_recv() {
+            if let Ok(Ok(Forwarded { address, .. })) = self.receiver.try_recv() {
                 self.app.finish(address.replica(), RequestOutcome::ClientGone);
             }
         }

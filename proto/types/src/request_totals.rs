@@ -9,7 +9,7 @@ pub struct RequestTotals {
     pub open_ms: u64,
     /// The part of `open_ms` after a response has begun: downloads, WebSockets, TCP connections.
     pub streaming_ms: u64,
-    /// Responses of replicas that had answered before they got the request.
+    /// Responses of replicas that had answered before they got the request, or in the first half of its time.
     pub answers: AnswerTimes,
     /// The other responses. Their time may include the start of a program that listens before it has loaded.
     pub first_answers: AnswerTimes,

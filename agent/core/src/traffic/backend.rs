@@ -100,6 +100,11 @@ impl Backend {
         self.own_requests.saturating_add(others)
     }
 
+    /// The same with the owner's last count, however old it is.
+    pub(super) fn last_known_requests(&self) -> u32 {
+        self.own_requests.saturating_add(self.other_requests)
+    }
+
     /// Tells whether a request may be sent. Requests of other ingresses do not count against the limit: their number is outdated once
     /// `retry_at` has passed, and the owner declines what is too much.
     pub(super) fn accepts(&self, now: Timestamp, limit: Option<u32>) -> bool {
@@ -128,9 +133,9 @@ impl Backend {
         self.own_requests += 1;
     }
 
-    /// Returns whether the request was sent before the replica's first response.
+    /// Returns whether the request has spent most of its time before the replica's first response.
     pub(super) fn responded(&mut self, now: Timestamp, sent_at: Timestamp) -> bool {
-        let is_first = self.first_answer.is_none_or(|first| sent_at < first);
+        let is_first = self.first_answer.is_none_or(|first| first - sent_at > now - first);
         self.first_answer.get_or_insert(now);
         self.sent_while_new = self.sent_while_new.saturating_sub(1);
         is_first

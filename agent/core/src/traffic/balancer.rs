@@ -7,6 +7,7 @@ use super::backend::Backend;
 use super::balance::choose;
 use super::eligibility::BackendOrigin;
 use super::hold::{HoldQueue, Ticket, Unavailable};
+use super::inner_queue::InnerQueue;
 use super::meter::RequestMeter;
 use super::route_table::RoutedApp;
 use super::sharing::{Sharing, StartingReplicas};
@@ -34,6 +35,8 @@ pub struct Dequeued {
     pub ticket: Ticket,
     /// `Forward` or `Reject`.
     pub decision: RequestDecision,
+    /// For `TrackedRequest::ahead`.
+    pub ahead: u32,
 }
 
 /// The owner's answer to an ingress of another node, before any byte reaches the replica.
@@ -66,10 +69,22 @@ pub enum RequestOutcome {
     ClientGone,
 }
 
+/// The beginning of a response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Response {
+    /// When the request was forwarded.
+    pub sent_at: Timestamp,
+    /// See `TrackedRequest::ahead`.
+    pub ahead: u32,
+    pub is_server_error: bool,
+}
+
 /// A request between its arrival and its end. The caller keeps it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrackedRequest {
     pub ticket: Ticket,
+    /// Requests that were in its replica when it was forwarded. The caller sets it for a request that was held.
+    pub ahead: u32,
     since: Timestamp,
     bytes: Bytes,
     tried: Vec<ReplicaId>,
@@ -91,6 +106,7 @@ pub struct AppBalancer {
     /// Requests of this ingress's own clients that are in replicas now.
     in_replicas: u32,
     meter: RequestMeter,
+    inner_queue: InnerQueue,
     starting: StartingReplicas,
     sharing: Sharing,
 }
@@ -101,7 +117,8 @@ impl AppBalancer {
         self.advance_meter(now);
         self.arrivals += 1;
         self.tickets += 1;
-        let mut request = TrackedRequest { ticket: Ticket(self.tickets), since: now, bytes, tried: Vec::new() };
+        let mut request =
+            TrackedRequest { ticket: Ticket(self.tickets), ahead: 0, since: now, bytes, tried: Vec::new() };
         let decision = self.dispatch(now, &mut request);
         (request, decision)
     }
@@ -144,12 +161,14 @@ impl AppBalancer {
     /// Notes that the response to a request of this ingress's own clients has begun. `response_ended` must follow.
     ///
     /// The time of a server error is not a service time: it often is the timeout of something that the app waited for.
-    pub fn response_began(&mut self, now: Timestamp, replica: ReplicaId, sent_at: Timestamp, is_server_error: bool) {
+    pub fn response_began(&mut self, now: Timestamp, replica: ReplicaId, response: Response) {
+        let Response { sent_at, ahead, is_server_error } = response;
         self.advance_meter(now);
         self.meter.stream_began();
         let is_first = self.backends.get_mut(&replica).is_none_or(|backend| backend.responded(now, sent_at));
         if !is_server_error {
-            self.meter.note_answer(now - sent_at, is_first);
+            let took = self.inner_queue.time_without_waiting(now - sent_at, ahead, self.starting.target);
+            self.meter.note_answer(took, is_first);
         }
     }
 
@@ -231,7 +250,7 @@ impl AppBalancer {
             self.queue.remove(ticket);
             let (reason, private_reason) = (self.hold_reason(), self.wait_reason.clone());
             let decision = self.reject(now, Unavailable::HeldTooLong { waited, reason, private_reason });
-            dequeued.push(Dequeued { ticket, decision });
+            dequeued.push(Dequeued { ticket, decision, ahead: 0 });
         }
         dequeued
     }
@@ -300,7 +319,7 @@ impl AppBalancer {
     pub fn app_removed(&mut self) -> Vec<Dequeued> {
         let tickets = self.queue.tickets();
         self.queue = HoldQueue::default();
-        let reject = |ticket| Dequeued { ticket, decision: RequestDecision::Reject(Unavailable::AppRemoved) };
+        let reject = |ticket| Dequeued { ticket, decision: RequestDecision::Reject(Unavailable::AppRemoved), ahead: 0 };
         tickets.into_iter().map(reject).collect()
     }
 
@@ -332,7 +351,8 @@ impl AppBalancer {
         let first = self.queue.first().is_none_or(|held| held > request.ticket);
         let may_forward = first && request.tried.len() < MAX_ATTEMPTS;
         if let Some(replica) = may_forward.then(|| self.choose(now, self.policy.limit, &request.tried)).flatten() {
-            return self.forward(replica);
+            request.ahead = self.forward(replica);
+            return RequestDecision::Forward(replica);
         }
         request.tried.clear();
         if self.queue.len() == 0 {
@@ -376,14 +396,15 @@ impl AppBalancer {
         share.into_iter().chain(self.policy.limit).min()
     }
 
-    fn forward(&mut self, replica: ReplicaId) -> RequestDecision {
+    /// Counts a request in a replica. Returns how many it has had before.
+    fn forward(&mut self, replica: ReplicaId) -> u32 {
         self.forwarded += 1;
         self.in_replicas += 1;
-        if let Some(backend) = self.backends.get_mut(&replica) {
-            backend.request_sent();
-            backend.last_chosen = self.forwarded;
-        }
-        RequestDecision::Forward(replica)
+        let Some(backend) = self.backends.get_mut(&replica) else { return 0 };
+        let ahead = backend.last_known_requests();
+        backend.request_sent();
+        backend.last_chosen = self.forwarded;
+        ahead
     }
 
     /// Forwards held requests in order of arrival while a replica accepts them.
@@ -393,7 +414,11 @@ impl AppBalancer {
         while let Some(ticket) = self.queue.first() {
             let Some(replica) = self.choose(now, limit, &[]) else { break };
             self.queue.remove(ticket);
-            dequeued.push(Dequeued { ticket, decision: self.forward(replica) });
+            dequeued.push(Dequeued {
+                ticket,
+                decision: RequestDecision::Forward(replica),
+                ahead: self.forward(replica),
+            });
         }
         dequeued
     }

@@ -3,7 +3,7 @@
 //! [`route_table`] maps port, host and path to an app. [`update`] holds what the leader and this agent report about replicas, [`backend`]
 //! one replica as the ingress sees it, [`balance`] the choice between them and [`hold`] the queue. [`balancer`] combines them for one app.
 //! `eligibility` excludes replicas of other apps, and those with outdated data. `sharing` keeps held requests for replicas that are
-//! about to be ready, and `meter` measures times for the autoscaler.
+//! about to be ready, and `meter` measures times for the autoscaler, without the waits that `inner_queue` estimates.
 //!
 //! ```text
 //!   arrive ──▶ Forward(replica) ─────────────────────▶ done(replica)
@@ -21,12 +21,13 @@ mod balance;
 pub mod balancer;
 mod eligibility;
 pub mod hold;
+mod inner_queue;
 mod meter;
 pub mod route_table;
 mod sharing;
 pub mod update;
 
-pub use balancer::{Admission, AppBalancer, DeclineReason, Dequeued, RequestDecision, RequestOutcome};
+pub use balancer::{Admission, AppBalancer, DeclineReason, Dequeued, RequestDecision, RequestOutcome, Response};
 pub use eligibility::{LocalOrigin, VolumeRoute};
 pub use hold::{HoldLimits, Ticket, Unavailable};
 pub use route_table::{

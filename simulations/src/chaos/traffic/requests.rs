@@ -2,7 +2,9 @@
 
 use bellows_agent_core as agent;
 use bellows_agent_core::traffic::balancer::TrackedRequest;
-use bellows_agent_core::traffic::{Admission, AppBalancer, DeclineReason, Dequeued, RequestDecision, RequestOutcome};
+use bellows_agent_core::traffic::{
+    Admission, AppBalancer, DeclineReason, Dequeued, RequestDecision, RequestOutcome, Response,
+};
 use bellows_types::AppId;
 
 use super::AppIndex;
@@ -67,8 +69,9 @@ impl Simulation {
     }
 
     pub(super) fn deliver_dequeued(&mut self, server: ServerIndex, app: AppId, dequeued: Vec<Dequeued>) {
-        for Dequeued { ticket, decision } in dequeued {
+        for Dequeued { ticket, decision, ahead } in dequeued {
             if let Some(number) = self.servers[server].ingress.held.remove(&(app, ticket)) {
+                self.traffic.requests.entry(number).and_modify(|request| request.tracked.ahead = ahead);
                 self.carry_out(number, decision);
             }
         }
@@ -135,7 +138,9 @@ impl Simulation {
             .with_balancer(origin, app, |balancer, now| balancer.declined(now, &mut request.tracked, replica, reason));
         // The balancer may hold the request and forward it in the same call.
         let own = dequeued.iter().position(|other| other.ticket == request.tracked.ticket);
-        let decision = own.map_or(decision, |at| dequeued.remove(at).decision);
+        let own = own.map(|at| dequeued.remove(at));
+        request.tracked.ahead = own.as_ref().map_or(request.tracked.ahead, |own| own.ahead);
+        let decision = own.map_or(decision, |own| own.decision);
         self.traffic.requests.insert(number, request);
         self.counts.count("requests declined by a replica");
         self.carry_out(number, decision);
@@ -151,7 +156,8 @@ impl Simulation {
         request.has_response = true;
         let (origin, app) = (request.origin, request.id);
         let sent_at = self.servers[origin].clock(request.sent_at);
-        self.with_balancer(origin, app, |balancer, now| balancer.response_began(now, replica, sent_at, false));
+        let response = Response { sent_at, ahead: request.tracked.ahead, is_server_error: false };
+        self.with_balancer(origin, app, |balancer, now| balancer.response_began(now, replica, response));
     }
 
     pub(super) fn end_request(&mut self, number: RequestNumber, outcome: RequestOutcome) {

@@ -125,9 +125,9 @@ fn freed_capacity_goes_to_the_request_held_longest() {
     let (second, _) = arrive(&mut app, 2);
     assert_eq!(held, RequestDecision::Hold);
     let dequeued = app.done(at(3), id(1), RequestOutcome::Answered);
-    assert_eq!(dequeued, [Dequeued { ticket: first.ticket, decision: RequestDecision::Forward(id(1)) }]);
+    assert_eq!(dequeued, [Dequeued { ticket: first.ticket, decision: RequestDecision::Forward(id(1)), ahead: 0 }]);
     let dequeued = app.update_local(at(4), ready(2));
-    assert_eq!(dequeued, [Dequeued { ticket: second.ticket, decision: RequestDecision::Forward(id(2)) }]);
+    assert_eq!(dequeued, [Dequeued { ticket: second.ticket, decision: RequestDecision::Forward(id(2)), ahead: 0 }]);
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn at_zero_replicas_a_request_is_held_until_one_is_ready() {
     assert_eq!(app.update_local(at(1), LocalReplica { ready: false, ..ready(1) }), []);
     assert_eq!(app.wake_at(at(1)), Some(at(10_000)));
     let dequeued = app.update_local(at(4), ready(1));
-    assert_eq!(dequeued, [Dequeued { ticket: request.ticket, decision: RequestDecision::Forward(id(1)) }]);
+    assert_eq!(dequeued, [Dequeued { ticket: request.ticket, decision: RequestDecision::Forward(id(1)), ahead: 0 }]);
     assert_eq!(app.wake_at(at(4)), None);
 }
 
@@ -221,12 +221,12 @@ fn a_request_declined_three_times_is_held_in_order_and_retried() {
     let (decision, dequeued) = app.declined(at(3), &mut request, id(3), DeclineReason::Full(9));
     // It is held first in the queue, and the fourth replica accepts it at once.
     assert_eq!(decision, RequestDecision::Hold);
-    assert_eq!(dequeued, [Dequeued { ticket: request.ticket, decision: RequestDecision::Forward(id(4)) }]);
+    assert_eq!(dequeued, [Dequeued { ticket: request.ticket, decision: RequestDecision::Forward(id(4)), ahead: 0 }]);
     assert_eq!(app.declined(at(3), &mut request, id(4), DeclineReason::Parked), (RequestDecision::Hold, vec![]));
     assert_eq!(app.wake_at(at(3)), Some(at(1_001)), "in case the owner's report is lost");
     assert_eq!(
         app.reopened(at(6), id(2)),
-        [Dequeued { ticket: request.ticket, decision: RequestDecision::Forward(id(2)) }]
+        [Dequeued { ticket: request.ticket, decision: RequestDecision::Forward(id(2)), ahead: 0 }]
     );
     let (second, decision) = arrive(&mut app, 7);
     assert_eq!(decision, RequestDecision::Forward(id(2)), "as far as this ingress knows");
@@ -234,7 +234,10 @@ fn a_request_declined_three_times_is_held_in_order_and_retried() {
         app.declined(at(7), &mut second.clone(), id(2), DeclineReason::Full(9)),
         (RequestDecision::Hold, vec![])
     );
-    assert_eq!(app.tick(at(1_001)), [Dequeued { ticket: second.ticket, decision: RequestDecision::Forward(id(1)) }]);
+    assert_eq!(
+        app.tick(at(1_001)),
+        [Dequeued { ticket: second.ticket, decision: RequestDecision::Forward(id(1)), ahead: 0 }]
+    );
 }
 
 #[test]
@@ -343,7 +346,7 @@ impl Model {
     }
 
     fn dequeued(&mut self, dequeued: Vec<Dequeued>) {
-        for Dequeued { ticket, decision } in dequeued {
+        for Dequeued { ticket, decision, .. } in dequeued {
             let request = self.held.remove(&ticket).expect("only held requests are dequeued");
             let forwarded = matches!(decision, RequestDecision::Forward(_));
             assert!(!forwarded || self.held.keys().all(|other| *other > ticket), "first in, first out");
