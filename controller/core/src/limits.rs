@@ -93,7 +93,7 @@ pub struct Limits {
     pub max_allowances: u32,
     /// Arrivals are averaged over a third of the idle grace, but at most over this time.
     pub max_averaging: Millis,
-    /// How long requests wait for a first replica whose start time is not measured, unless the app sets `hold.time`.
+    /// How long requests wait for a first replica whose start time is not measured, for a stall or for room, unless the app sets `hold.time`.
     pub unmeasured_start_hold: Millis,
     /// Terminated replicas remembered per app.
     pub max_terminated: usize,

@@ -1,8 +1,10 @@
 //! Decisions of the real autoscaler on given arrivals.
 
 use bellows_replay::benchmark;
+use bellows_replay::comparison::{ComparisonError, ScalerComparison};
+use bellows_replay::trace::{self, TraceOptions};
 use bellows_sim::chaos;
-use bellows_types::app::Scale;
+use bellows_types::app::{HoldLimits, Scale, ScalingPolicy};
 use bellows_types::units::Millis;
 
 #[test]
@@ -17,4 +19,36 @@ fn spare_is_added_once_while_the_service_time_is_unknown() {
         let before_first_answer = outcome.replicas.iter().filter(|(at, _)| *at < 60_000);
         assert_eq!(before_first_answer.map(|(_, replicas)| *replicas).max(), Some(4 + spare), "spare: {spare}");
     }
+}
+
+/// 200 requests a second of 100 ms need seven replicas with a target of three.
+#[test]
+fn requests_that_queue_inside_replicas_do_not_multiply_the_replicas() {
+    for start_time in [1_000, 8_000, 30_000] {
+        let mut app = benchmark::app(Millis(start_time));
+        (app.spec.traffic.limit, app.service_time) = (None, Millis(100));
+        let arrivals: Vec<u64> = (0..20_000).step_by(200).chain((20_000..120_000).step_by(5)).collect();
+        let outcome = chaos::replay(&app, &arrivals, 120_000).expect("the app runs");
+        let peak = outcome.replicas.iter().map(|(_, replicas)| *replicas).max().unwrap_or(0);
+        assert!((7..=14).contains(&peak), "{peak} replicas for a start of {start_time} ms");
+    }
+}
+
+#[test]
+fn long_requests_from_zero_wait_until_the_service_time_is_known() {
+    let mut app = benchmark::app(Millis(300));
+    let Scale::Auto(bounds) = &mut app.spec.scale else { panic!("the app has a policy") };
+    (bounds.min, bounds.policies) = (0, vec![ScalingPolicy::Concurrency { target: 1 }]);
+    (app.spec.traffic.limit, app.spec.traffic.target, app.service_time) = (Some(1), Some(1), Millis(15_000));
+    app.spec.traffic.hold = HoldLimits { covers_start: true, ..HoldLimits::default() };
+    let outcome = chaos::replay(&app, &[0; 20], 1_000).expect("the app runs");
+    assert!(outcome.latencies.iter().all(Option::is_some), "{outcome:?}");
+}
+
+#[test]
+fn a_service_time_above_the_request_timeout_is_refused() {
+    let mut app = benchmark::app(Millis(300));
+    app.spec.traffic.routes[0].timeouts.request = Some(Millis(app.service_time.0 - 1));
+    let trace = trace::read("t", "1\n2\n".as_bytes(), &TraceOptions::default()).expect("it is valid");
+    assert!(matches!(ScalerComparison::run(&app, &trace, Millis(1_000)), Err(ComparisonError::Timeout { .. })));
 }

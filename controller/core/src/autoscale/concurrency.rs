@@ -7,7 +7,7 @@ use bellows_types::units::Millis;
 
 use crate::state::load_history::{LoadHistory, LoadSample, PeriodLoad};
 
-/// Replicas that start for waiting requests while the service time is unknown.
+/// Replicas that start for waiting requests while the service time is unknown, or no answers come.
 const FEW_REPLICAS: u64 = 4;
 /// Reports of different ingresses about the same moment arrive within this time.
 const SHORTEST_PERIOD: Millis = Millis(250);
@@ -28,6 +28,7 @@ pub struct ConcurrencyInput<'a> {
     pub target: u32,
     /// The number of replicas that is wanted so far, without `spare`, which is added to the result again.
     pub wanted: u32,
+    pub ready: u32,
     /// The longest period over which arrivals are averaged.
     pub period: Millis,
     pub in_flight: u64,
@@ -35,9 +36,14 @@ pub struct ConcurrencyInput<'a> {
     pub unheard: u64,
     pub held: u64,
     pub oldest_held: Millis,
+    pub hold_time: Millis,
     /// The part of `in_flight` whose response has begun.
     pub streaming: u64,
     pub service_us: Option<u64>,
+    /// See `RequestCounts::is_stalled`.
+    pub is_stalled: bool,
+    /// See `RequestCounts::is_answering`.
+    pub is_answering: bool,
     pub start_time: Millis,
 }
 
@@ -58,7 +64,7 @@ pub fn concurrent_requests(input: &ConcurrencyInput<'_>) -> ConcurrentRequests {
 }
 
 fn measured(input: &ConcurrencyInput<'_>, service_us: u64) -> ConcurrentRequests {
-    let (open, target) = (input.in_flight + input.held, u64::from(input.target));
+    let open = input.in_flight + input.held;
     let period = current_period(input, service_us);
     let streams = streams_milli(input);
     let steady = (offered_milli(period, service_us) + streams)
@@ -67,19 +73,38 @@ fn measured(input: &ConcurrencyInput<'_>, service_us: u64) -> ConcurrentRequests
     let with_backlog = present.max(steady + expected_backlog_milli(input, service_us, steady));
     let explained = with_backlog.div_ceil(1_000);
 
-    // Requests may have become much longer, which shows only when they end. One more replica serves the others meanwhile.
-    let filled = explained.div_ceil(target).max(1) * target;
-    let lasting = input.history.least(LASTING, LoadSample::open);
-    let count = input.unheard + if lasting > filled { filled + 1 } else { explained };
+    let count = input.unheard + with_longer_requests(input, explained);
 
     let per_second = period.arrivals_milli * 1_000 / period.length.0.max(1);
     let mut text = format!("{} per second x {} ms", decimal(per_second), decimal(service_us));
-    for (milli, what) in [(streams, "streaming"), (with_backlog - steady, "for the backlog")] {
+    for (milli, what) in [
+        (streams, "streaming"),
+        (with_backlog - steady, "for the backlog"),
+        ((count - input.unheard - explained) * 1_000, "because requests stay open for longer"),
+    ] {
         if milli >= 100 {
             text += &format!(" + {} {what}", decimal(milli));
         }
     }
     ConcurrentRequests { count, for_backlog: explained - steady.div_ceil(1_000), text }
+}
+
+/// Adds to the `explained` requests for those that stay open. They may be much longer than usual, which shows only when they end.
+fn with_longer_requests(input: &ConcurrencyInput<'_>, explained: u64) -> u64 {
+    let target = u64::from(input.target);
+    let filled = explained.div_ceil(target).max(1) * target;
+    let lasting = input.history.least(LASTING, LoadSample::open);
+    if lasting <= filled {
+        return explained;
+    }
+    // More replicas do not help requests that are in a replica. One more serves the next ones.
+    let least = filled + 1;
+    let in_stall = if input.is_stalled && input.held > 0 { FEW_REPLICAS } else { 0 };
+    // Answers show that it is no stall: long requests have filled the replicas, and short ones wait behind them.
+    let are_replicas_filled = input.history.least(LASTING, |sample| sample.in_flight) > filled;
+    let is_blocked = (input.held > 0 || input.is_stalled) && !input.history.is_shrinking(LASTING);
+    let for_mix = if input.is_answering && are_replicas_filled && is_blocked { u64::from(input.ready) + 1 } else { 0 };
+    least.max(lasting.min(in_stall.max(for_mix) * target))
 }
 
 /// Requests without an answer share a few replicas: they may wait for a start, also for that of an app which this one calls.
@@ -124,13 +149,15 @@ fn streams_milli(input: &ConcurrencyInput<'_>) -> u64 {
 }
 
 /// Returns what is needed beside new requests to work off the held ones. Doing that faster than a replica starts gains little, and so does
-/// doing it faster than they have waited.
+/// doing it faster than they have waited, unless they would be refused.
 fn backlog_milli(input: &ConcurrencyInput<'_>, service_us: u64) -> u64 {
     // Where most requests are streams, a held one will also stay for long.
     if input.streaming * 2 > input.in_flight && input.history.least(STREAM_PERIOD, |sample| sample.in_flight) > 0 {
         return input.held * 1_000;
     }
-    let within_us = input.start_time.max(input.oldest_held).max(SHORTEST_PERIOD).0 * 1_000;
+    let until_refused = Millis(input.hold_time.0.saturating_sub(input.oldest_held.0));
+    let patience = if input.ready > 0 { input.oldest_held.min(Millis(until_refused.0 / 2)) } else { input.oldest_held };
+    let within_us = input.start_time.max(patience).max(SHORTEST_PERIOD).0 * 1_000;
     input.held * (service_us.saturating_mul(1_000) / within_us).min(1_000)
 }
 

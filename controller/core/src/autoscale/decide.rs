@@ -41,7 +41,7 @@ impl ScalingState {
     }
 
     fn note_required(&mut self, now: Timestamp, bounds: &Autoscaling, required: u32, limits: &Limits) {
-        let DemandReading { unreadable, incomplete, overloaded, start_time, .. } = self.reading;
+        let DemandReading { unreadable, incomplete, overloaded, filled, start_time, .. } = self.reading;
         if bounds.auto_idle_grace {
             let steady = self.reading.required(bounds.spare).saturating_sub(self.reading.demand.replicas_for_backlog);
             let steady = steady.clamp(bounds.min, bounds.max);
@@ -58,8 +58,8 @@ impl ScalingState {
             self.idle_grace = bounds.idle_grace;
         }
         // What cannot be read may be busy: its absence from the sums must not look like idleness.
-        let noted = if unreadable > 0 || incomplete || overloaded { required.max(self.wanted) } else { required };
-        self.history.note(now, noted, history_length(bounds));
+        let kept = if unreadable > 0 || incomplete || overloaded { self.wanted } else { filled.min(self.wanted) };
+        self.history.note(now, required.max(kept), history_length(bounds));
         self.measured.note(now, required, limits.min_observation);
         self.inherited.take_if(|(_, since)| !bounds.auto_idle_grace || now >= *since + idle_grace::LONGEST);
     }
@@ -123,7 +123,8 @@ impl ScalingState {
 
     fn scale_up(&mut self, now: Timestamp, bounds: &Autoscaling, required: u32) {
         let before = self.wanted;
-        let most = before.saturating_add(self.up.allowed(now, bounds.up));
+        // The limit never keeps an app at zero.
+        let most = before.saturating_add(self.up.allowed(now, bounds.up)).max(1);
         self.wanted = required.min(most);
         if self.wanted == before {
             return;

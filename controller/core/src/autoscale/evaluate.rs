@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 
 use super::concurrency::{ConcurrencyInput, ConcurrentRequests, LASTING, concurrent_requests};
 use super::decide::UnorderedStart;
-use super::policy;
+use super::{memory, policy};
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::ids::AppId;
-use crate::input::Activity;
 use crate::model::App;
 use crate::model::command::{Change, Decision};
+use crate::routing::hold_time;
 use crate::state::app::AppStatus;
 use crate::state::load_history::LoadSample;
 use crate::state::requests::OpenRequests;
 use crate::state::scaling::{DemandReading, ScalingDemand};
 use bellows_types::app::{Autoscaling, Scale, ScalingPolicy};
 use bellows_types::time::Timestamp;
-use bellows_types::units::{Bytes, Millis, Permille};
+use bellows_types::units::Millis;
 
 /// Evaluates the elastic apps whose demand changed.
 pub fn evaluate_changed(ctx: &mut LeaderContext<'_>) {
@@ -54,6 +54,7 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
     scaling.starting_since = starting.then(|| scaling.starting_since.unwrap_or(now));
     let surplus = scaling.surplus;
     let demand = ScalingDemand { in_flight, was_used, ..ScalingDemand::default() };
+    memory::note_idle_memory(ctx.state, declared, bounds);
     let Some(reading) = read_demand(&ctx.view(), declared, bounds, demand, open) else {
         return;
     };
@@ -64,6 +65,11 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
     if scaling.wanted == 0 {
         // Otherwise the next single request would be taken for the return of the earlier load.
         requests.history.restart();
+    }
+    let could_grow = scaling.wanted < bounds.max && bounds.concurrency_target().is_some();
+    let holds_longer = requests.held > 0 && (requests.holds_longer || (could_grow && requests.is_stalled(now)));
+    if std::mem::replace(&mut requests.holds_longer, holds_longer) != holds_longer {
+        ctx.state.route_changes.apps.insert(app);
     }
     if has_changed {
         let reason = scaling.reason.clone();
@@ -147,8 +153,9 @@ fn read_demand(
     demand.held = requests.held;
     demand.per_second = requests.arrivals.per_second(view.now, view.limits.request_rate_window);
     let is_quiet = demand.in_flight + demand.held == 0 && !demand.was_used;
-    let concurrent =
-        open.filter(|_| !is_quiet).and_then(|open| concurrency(view, bounds, status, open, demand.in_flight));
+    let concurrent = open
+        .filter(|_| !is_quiet)
+        .and_then(|open| concurrency(view, (declared, bounds), status, open, demand.in_flight));
     demand.concurrent = concurrent.as_ref().map_or(demand.in_flight + demand.held, |found| found.count);
     let for_backlog = concurrent
         .as_ref()
@@ -157,8 +164,10 @@ fn read_demand(
     demand.replicas_for_backlog = u32::try_from(for_backlog.unwrap_or(0)).unwrap_or(u32::MAX);
     let calculation = concurrent.as_ref().map(|found| found.text.as_str());
     let usage = |policy: &ScalingPolicy| match policy {
-        ScalingPolicy::Cpu { target } => policy::cpu_load(counts, resources.cpu, *target).0,
-        ScalingPolicy::Memory { target } => memory_load(view, status, resources.memory, *target).0,
+        ScalingPolicy::Cpu { target } => {
+            policy::cpu_load(counts, resources.cpu, *target, wanted.saturating_sub(bounds.spare)).0
+        }
+        ScalingPolicy::Memory { target } => memory::memory_load(view, status, resources.memory, *target).0,
         ScalingPolicy::Concurrency { .. } | ScalingPolicy::RequestsPerSecond { .. } => 0,
     };
     let evaluate = |policy| policy::evaluate(policy, (&demand, calculation), usage(policy), resources);
@@ -168,7 +177,8 @@ fn read_demand(
         demand,
         unreadable: unreadable(view, status, wanted),
         incomplete: !view.state.awaiting_counts.is_empty(),
-        overloaded: is_overloaded(bounds, status, wanted),
+        overloaded: status.requests.held > 0 || counts.overloaded > 0,
+        filled: filled_replicas(bounds, status),
         start_time: time_to_first_answer(view.now, status),
     })
 }
@@ -179,7 +189,7 @@ fn concurrency_target(bounds: &Autoscaling) -> Option<u32> {
 
 fn concurrency(
     view: &ClusterView<'_>,
-    bounds: &Autoscaling,
+    (declared, bounds): (&App, &Autoscaling),
     status: &AppStatus,
     open: OpenRequests,
     in_flight: u64,
@@ -196,8 +206,12 @@ fn concurrency(
         unheard: in_flight.saturating_sub(open.forwarded),
         held: requests.held,
         oldest_held: open.oldest_held,
+        hold_time: hold_time(declared.current.spec.traffic.hold, status, view.limits),
         streaming: open.streaming,
         service_us: requests.service_us(view.now),
+        is_stalled: requests.is_stalled(view.now),
+        is_answering: requests.is_answering(view.now, status.scaling.as_ref()?.decided_at),
+        ready: status.counts.current_ready + status.counts.outdated_ready,
         start_time: status.start_time.unwrap_or_default(),
     }))
 }
@@ -210,29 +224,10 @@ fn time_to_first_answer(now: Timestamp, status: &AppStatus) -> Millis {
     Millis(status.start_time.unwrap_or_default().0 + loading_us / 1_000)
 }
 
-/// Returns whether the wanted replicas are not enough, whatever the policies compute.
-fn is_overloaded(bounds: &Autoscaling, status: &AppStatus, wanted: u32) -> bool {
+fn filled_replicas(bounds: &Autoscaling, status: &AppStatus) -> u32 {
     let lasting = status.requests.history.least(LASTING, LoadSample::open);
-    let is_above_target =
-        concurrency_target(bounds).is_some_and(|target| lasting > u64::from(target) * u64::from(wanted));
-    status.requests.held > 0 || status.counts.overloaded > 0 || is_above_target
-}
-
-/// Above this number of replicas all memory counts as load, because a scan would cost too much.
-const MAX_SCANNED: u32 = 10_000;
-
-/// Returns the memory that fewer replicas would have to hold. An idle replica's memory ends with it, unless it is above the target.
-fn memory_load(view: &ClusterView<'_>, status: &AppStatus, declared: Bytes, target: Permille) -> Bytes {
-    if status.counts.measured > MAX_SCANNED {
-        return status.counts.used_memory;
-    }
-    let most = Bytes(declared.0 / 1_000 * u64::from(target.0));
-    let replicas = status.replicas.values().map(|slot| view.state.replicas.at(*slot));
-    let ready = replicas.filter(|replica| replica.observed.ready && !replica.is_stopping());
-    let loaded = ready
-        .map(|replica| &replica.observed)
-        .filter(|observed| matches!(observed.activity, Activity::Busy { .. }) || observed.used.memory > most);
-    loaded.fold(Bytes(0), |sum, observed| sum + observed.used.memory)
+    let filled = concurrency_target(bounds).map_or(0, |target| lasting.div_ceil(u64::from(target)));
+    u32::try_from(filled).unwrap_or(u32::MAX)
 }
 
 /// Counts replicas and ingresses whose load is unknown at the moment.

@@ -4,4 +4,5 @@ pub mod concurrency;
 pub mod decide;
 pub mod evaluate;
 pub mod idle_grace;
+pub mod memory;
 pub mod policy;

@@ -21,7 +21,9 @@ pub fn evaluate(
         ScalingPolicy::Memory { target } => {
             let (used, declared) = (Bytes(used), declared.memory);
             let required = by_usage(used.0, declared.0, target.0);
-            let text = format!("memory: {used} in busy replicas / ({declared} declared x {target}) = {required}");
+            let text = format!(
+                "memory: {used} in replicas that are busy or above the target / ({declared} declared x {target}) = {required}"
+            );
             PolicyResult { required, text }
         }
         ScalingPolicy::Concurrency { target } => {
@@ -45,11 +47,15 @@ pub fn evaluate(
 
 /// Returns the CPU that the app's work needs. A replica that started a moment ago counts at most as much as the others on average, and
 /// at most as its target while there are no others: programs need more CPU while they start than their requests explain.
-pub fn cpu_load(counts: &ReplicaCounts, declared: CpuMilli, target: Permille) -> CpuMilli {
+///
+/// Just after a start, the others' use is from before they shared the load. The new ones then cannot raise the count above `wanted`.
+pub fn cpu_load(counts: &ReplicaCounts, declared: CpuMilli, target: Permille, wanted: u32) -> CpuMilli {
     let warm = counts.used_cpu - counts.warming_cpu;
     let others = u64::from(counts.measured - counts.warming);
     let each = warm.0.checked_div(others).unwrap_or(declared.0 * u64::from(target.0) / 1_000);
-    warm + counts.warming_cpu.min(CpuMilli(each * u64::from(counts.warming)))
+    let load = warm + counts.warming_cpu.min(CpuMilli(each * u64::from(counts.warming)));
+    let of_wanted = CpuMilli(declared.0 * u64::from(target.0) / 1_000 * u64::from(wanted));
+    if counts.just_started > 0 { load.min(warm.max(of_wanted)) } else { load }
 }
 
 fn by_target(demand: u64, target: u32) -> u32 {
@@ -82,9 +88,10 @@ mod tests {
             ("it runs", counts(1, 100, 0, 0), 100),
             ("a second one starts beside it", counts(2, 190, 1, 100), 180),
             ("all were replaced at once", counts(3, 300, 3, 300), 150),
+            ("four have just started", ReplicaCounts { just_started: 4, ..counts(5, 1_100, 4, 800) }, 300),
         ];
         for (what, counts, expected) in cases {
-            assert_eq!(cpu_load(&counts, CpuMilli(100), Permille(500)), CpuMilli(expected), "{what}");
+            assert_eq!(cpu_load(&counts, CpuMilli(100), Permille(500), counts.measured), CpuMilli(expected), "{what}");
         }
     }
 }

@@ -40,6 +40,11 @@ fn end_replica(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, end: Termination,
     let replica = ctx.state.remove(slot);
     let Termination { exit, reason: why, at, .. } = end;
     let (id, app, node, revision) = (replica.id, replica.app, replica.node, replica.revision);
+    if let Some(status) = ctx.state.apps.get_mut(&app) {
+        let crash = if crashed { Some(exit) } else { replica.observed.last_exit };
+        let failed = crash.map(|exit| (revision, exit)).or(status.failed_start);
+        status.failed_start = failed.filter(|_| replica.was_never_ready());
+    }
     if crashed && replica.ownership == OwnershipStatus::Declared && replica.role != ReplicaRole::AbandonedTrial {
         failures::note_crash(ctx, app, node, replica.role);
         let mut streak = replica.observed.crashes;

@@ -12,6 +12,7 @@ use bellows_types::units::{Millis, Resources};
 
 use super::retire::{may_retire, replicas_of, retire};
 use super::trial;
+use super::victims::{spread_of, victims};
 use crate::autoscale::evaluate::lower_wanted;
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::{AppId, NodeId};
@@ -19,7 +20,8 @@ use crate::input::Activity;
 use crate::placement::classes::take_class;
 use crate::placement::filters::{PlacementRequest, lacks_only_room};
 use crate::placement::spread::SpreadState;
-use crate::state::replica::{Reachability, Replica, ReplicaSlot, RetirementCause, RetirementStage};
+use crate::state::app::AppStatus;
+use crate::state::replica::{Reachability, Replica, ReplicaRole, ReplicaSlot, RetirementCause, RetirementStage};
 
 /// Reason code of a replica that makes room for another app.
 const ROOM: &str = "room";
@@ -36,7 +38,7 @@ enum Urgency {
     Held,
     /// It has less than its file declares, or a release waits.
     Declared,
-    /// Its policy requires more. It gets no app's last replica.
+    /// Its policy requires more. It gets no app's last replica, and none that another policy requires.
     Growth,
 }
 
@@ -50,9 +52,24 @@ pub struct RoomClaim {
     trial: bool,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum VictimKind {
+    Idle,
+    /// It is not ready, and its app has no demand for it.
+    Unready,
+    /// Its requests get no answers. They may wait for the app that needs its room.
+    Stalled,
+    /// It tries a new revision, and has not become ready.
+    Trial,
+}
+
 #[derive(Clone, Copy, Debug)]
-struct IdleReplica {
-    idle_for: Millis,
+struct Victim {
+    kind: VictimKind,
+    /// Zero for a stalled one and for a trial.
+    unused_for: Millis,
+    /// The highest goes first. It is `unused_for`, except that the replicas of an app with a spread swap theirs.
+    rank: Millis,
     slot: ReplicaSlot,
     app: AppId,
     node: NodeId,
@@ -62,14 +79,17 @@ struct IdleReplica {
 /// How many replicas an app may give up.
 #[derive(Clone, Copy, Debug)]
 struct Spare {
-    above_min: u32,
-    ready: u32,
+    idle: u32,
+    /// The idle ones that may go for `Urgency::Growth`.
+    unneeded: u32,
+    unready: u32,
+    stalled: u32,
 }
 
 /// The room that can be had in this pass.
 struct Reclaimable {
     /// The longest idle first.
-    idle: Vec<IdleReplica>,
+    victims: Vec<Victim>,
     spare: BTreeMap<AppId, Spare>,
     /// Room on the nodes where replicas are about to end, less what was given to claims.
     coming: BTreeMap<NodeId, Resources>,
@@ -108,21 +128,33 @@ fn needed(view: &ClusterView<'_>, app: AppId) -> u32 {
 }
 
 pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
-    ctx.state.awaiting_room.clear();
     let claims = claims(&ctx.view());
     if claims.is_empty() {
-        return;
+        return ctx.state.awaiting_room.clear();
     }
     drop_unneeded(ctx);
     let mut reclaimable = Reclaimable::collect(&ctx.view());
-    for claim in claims {
-        if reclaimable.idle.is_empty() && reclaimable.coming.is_empty() {
-            return;
+    ctx.state.awaiting_room.clear();
+    for claim in &claims {
+        if reclaimable.victims.is_empty() && reclaimable.coming.is_empty() {
+            break;
         }
-        if let Some(victims) = find_victims(ctx, claim, &mut reclaimable) {
+        if let Some(victims) = find_victims(ctx, *claim, &mut reclaimable) {
             ctx.state.awaiting_room.insert(claim.app);
             victims.into_iter().for_each(|victim| give_up(ctx, victim, claim.app));
         }
+    }
+    // While room changes hands, the turn of each app at zero will come.
+    let waking = || claims.iter().filter(|claim| claim.urgency == Urgency::Wake);
+    if waking().any(|claim| ctx.state.awaiting_room.contains(&claim.app)) {
+        waking().for_each(|claim| hold_longer(ctx, claim.app));
+    }
+}
+
+fn hold_longer(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let status = ctx.state.apps.get_mut(&app);
+    if status.is_some_and(|status| !std::mem::replace(&mut status.requests.holds_longer, true)) {
+        ctx.state.route_changes.apps.insert(app);
     }
 }
 
@@ -135,11 +167,7 @@ fn drop_unneeded(ctx: &mut LeaderContext<'_>) {
     }
 }
 
-fn find_victims(
-    ctx: &mut LeaderContext<'_>,
-    claim: RoomClaim,
-    reclaimable: &mut Reclaimable,
-) -> Option<Vec<IdleReplica>> {
+fn find_victims(ctx: &mut LeaderContext<'_>, claim: RoomClaim, reclaimable: &mut Reclaimable) -> Option<Vec<Victim>> {
     let declared = ctx.model.apps.get(&claim.app)?;
     let spec: &AppSpec = if claim.trial { &declared.current.spec } else { &declared.serving().spec };
     let mut classes = std::mem::take(&mut ctx.state.classes);
@@ -156,18 +184,37 @@ fn find_victims(
     victims
 }
 
-fn give_up(ctx: &mut LeaderContext<'_>, victim: IdleReplica, claimant: AppId) {
+fn give_up(ctx: &mut LeaderContext<'_>, victim: Victim, claimant: AppId) {
     // The name would tell one tenant about the apps of another.
     let spec = |app: AppId| ctx.model.apps.get(&app).map(|declared| &declared.current.spec);
     let other = match spec(claimant).zip(spec(victim.app)) {
         Some((other, own)) if other.tenant == own.tenant => format!("app {}", other.name),
         _ => "another app".to_owned(),
     };
-    let text = format!("{other} needs its room, and it has been idle for {} s", victim.idle_for.0 / 1_000);
+    let (state, why) = match victim.kind {
+        VictimKind::Idle => ("an idle", format!("it has been idle for {} s", victim.unused_for.0 / 1_000)),
+        VictimKind::Unready => ("an unready", "it is neither ready nor required".to_owned()),
+        VictimKind::Trial => {
+            let reason =
+                Reason::new(ROOM, format!("{other} needs its room for waiting requests; the trial is repeated"));
+            return retire(ctx, victim.slot, RetirementCause::Outdated, reason, None);
+        }
+        VictimKind::Stalled if ctx.state.replicas.at(victim.slot).retirement.is_some() => return,
+        VictimKind::Stalled => ("a stalled", "its requests get no answers".to_owned()),
+    };
+    let text = format!("{other} needs its room, and {why}");
     trial::accept_first_revision(ctx, victim.app, victim.slot);
     retire(ctx, victim.slot, RetirementCause::Surplus, Reason::new(ROOM, text), None);
     let left = ctx.state.apps.get(&victim.app).map_or(0, |status| status.counts.current + status.counts.outdated);
-    lower_wanted(ctx, victim.app, left, &format!("{other} needs the room of an idle replica"));
+    lower_wanted(ctx, victim.app, left, &format!("{other} needs the room of {state} replica"));
+}
+
+/// Returns whether a replica's room is promised to another app. Its own app's count may rise again at once, when the other replicas are busy.
+pub fn is_yielding(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    let is_for_room = replica.retirement.as_ref().is_some_and(|retirement| retirement.reason.code == ROOM);
+    let Some(status) = view.state.apps.get(&replica.app).filter(|_| is_for_room) else { return false };
+    let is_stalled = status.requests.is_stalled(view.now) && !view.state.awaiting_room.is_empty();
+    is_stalled || (idle_for(replica).is_some() && status.requests.held == 0)
 }
 
 fn idle_for(replica: &Replica) -> Option<Millis> {
@@ -177,42 +224,72 @@ fn idle_for(replica: &Replica) -> Option<Millis> {
     }
 }
 
-fn is_about_to_end(replica: &Replica) -> bool {
+fn is_about_to_end(view: &ClusterView<'_>, replica: &Replica) -> bool {
     let Some(retirement) = replica.retirement.as_deref() else { return false };
     let was_confirmed_idle = retirement.stage == RetirementStage::StoppingIfIdle;
-    replica.reachability == Reachability::Reachable && (was_confirmed_idle || idle_for(replica).is_some())
+    let is_unused = was_confirmed_idle || retirement.never_ready || idle_for(replica).is_some();
+    // A worker that has looked idle may take long to finish its job.
+    let is_overdue = view.now > retirement.since + view.stop_times(replica.app).0 + IDLE_FOR_REQUESTS;
+    replica.reachability == Reachability::Reachable && is_unused && !(is_overdue && was_confirmed_idle)
 }
 
 impl Reclaimable {
     fn collect(view: &ClusterView<'_>) -> Self {
-        let mut found = Self { idle: Vec::new(), spare: BTreeMap::new(), coming: BTreeMap::new() };
+        let mut found = Self { victims: Vec::new(), spare: BTreeMap::new(), coming: BTreeMap::new() };
         for (app, status) in &view.state.apps {
             let retiring = status.retiring.iter().filter_map(|id| view.state.replicas.get(*id));
-            for replica in retiring.filter(|replica| is_about_to_end(replica)) {
+            for replica in retiring.filter(|replica| is_about_to_end(view, replica)) {
                 *found.room_on(view, replica.node) += replica.resources;
             }
-            if status.scaling.is_some() && status.requests.held == 0 {
-                found.add_idle(view, *app, status.counts.current_ready + status.counts.outdated_ready);
+            if status.scaling.is_some() {
+                found.add_victims(view, *app, status);
             }
         }
-        found.idle.sort_by_key(|replica| Reverse(replica.idle_for));
+        found.victims.sort_by_key(|replica| Reverse(replica.rank));
         found
     }
 
-    fn add_idle(&mut self, view: &ClusterView<'_>, app: AppId, ready: u32) {
+    fn add_victims(&mut self, view: &ClusterView<'_>, app: AppId, status: &AppStatus) {
         let scale = view.model.apps.get(&app).map(|declared| &declared.current.spec.scale);
         let Some(Scale::Auto(bounds)) = scale else { return };
-        if ready <= bounds.min {
+        let counts = status.counts;
+        let (running, ready) = (counts.current + counts.outdated, counts.current_ready + counts.outdated_ready);
+        let is_stalled = status.requests.is_stalled(view.now);
+        let keeps_all = running + counts.retiring <= bounds.min || (status.requests.held > 0 && !is_stalled);
+        if keeps_all && counts.trial == 0 {
             return;
         }
-        let serving =
-            replicas_of(view, app).filter(|(_, one)| one.role.gets_requests() && one.observed.ready && may_retire(one));
-        let before = self.idle.len();
-        self.idle.extend(serving.filter_map(|(slot, one)| {
-            Some(IdleReplica { idle_for: idle_for(one)?, slot, app, node: one.node, resources: one.resources })
-        }));
-        let idle = u32::try_from(self.idle.len() - before).unwrap_or(u32::MAX);
-        self.spare.insert(app, Spare { above_min: (ready - bounds.min).min(idle.saturating_sub(bounds.spare)), ready });
+        let victim = |(slot, one): (ReplicaSlot, &Replica)| {
+            let (kind, unused_for) = match idle_for(one) {
+                _ if one.role == ReplicaRole::Trial && !one.observed.ready => (VictimKind::Trial, Millis(0)),
+                _ if keeps_all || !one.role.gets_requests() => return None,
+                _ if one.was_never_ready() => (VictimKind::Unready, one.observed.running_for),
+                Some(time) if one.observed.ready => (VictimKind::Idle, time),
+                Some(time) => (VictimKind::Unready, time),
+                None if is_stalled && one.observed.requests > 0 => (VictimKind::Stalled, Millis(0)),
+                None => return None,
+            };
+            Some(Victim { kind, unused_for, rank: unused_for, slot, app, node: one.node, resources: one.resources })
+        };
+        let may_go = |one: &Replica| may_retire(one) && !one.observed.busy_mark;
+        let before = self.victims.len();
+        // Those that yield already come first, so that no further ones are parked while their requests end.
+        let yielding = replicas_of(view, app).filter(|(_, one)| is_yielding(view, one) && !is_about_to_end(view, one));
+        self.victims.extend(yielding.filter_map(victim).filter(|victim| victim.kind == VictimKind::Stalled));
+        let parked = u32::try_from(self.victims.len() - before).unwrap_or(u32::MAX);
+        self.victims.extend(replicas_of(view, app).filter(|(_, one)| may_go(one)).filter_map(victim));
+        if spread_of(view, app).is_some() {
+            rank_for_spread(view, app, &mut self.victims[before..]);
+        }
+        let idle = self.victims[before..].iter().filter(|victim| victim.kind == VictimKind::Idle).count();
+        let (idle, needed) = (u32::try_from(idle).unwrap_or(u32::MAX), needed(view, app).max(bounds.min));
+        let spare = Spare {
+            idle: ready.saturating_sub(bounds.min).min(idle.saturating_sub(bounds.spare)),
+            unneeded: ready.saturating_sub(needed.max(1)),
+            unready: if status.requests.held > 0 { 0 } else { running.saturating_sub(needed) },
+            stalled: parked + ready.saturating_sub(bounds.min.max(1)),
+        };
+        self.spare.insert(app, spare);
     }
 
     fn room_on(&mut self, view: &ClusterView<'_>, node: NodeId) -> &mut Resources {
@@ -226,20 +303,26 @@ impl Reclaimable {
         claim: RoomClaim,
         need: Resources,
         suits: impl Fn(NodeId) -> bool,
-    ) -> Option<Vec<IdleReplica>> {
+    ) -> Option<Vec<Victim>> {
         let mut missing = claim.count;
         for (_, room) in self.coming.iter_mut().filter(|(node, room)| need.fits(room) && suits(**node)) {
             missing -= use_room(room, need, missing);
         }
         let least_idle = if claim.urgency <= Urgency::Held { IDLE_FOR_REQUESTS } else { IDLE_FOR_OTHERS };
         let mut victims = Vec::new();
-        let mut seen: BTreeMap<NodeId, Vec<IdleReplica>> = BTreeMap::new();
-        for index in 0..self.idle.len() {
-            let candidate = self.idle[index];
-            if missing == 0 || candidate.idle_for < least_idle {
+        let mut seen: BTreeMap<NodeId, Vec<Victim>> = BTreeMap::new();
+        for index in 0..self.victims.len() {
+            let candidate = self.victims[index];
+            if missing == 0 {
                 break;
             }
-            if candidate.app == claim.app || !suits(candidate.node) {
+            // These two give the claim its first replica, and no more.
+            let is_due = match candidate.kind {
+                VictimKind::Stalled | VictimKind::Trial => claim.urgency == Urgency::Wake && missing == claim.count,
+                VictimKind::Idle | VictimKind::Unready => candidate.unused_for >= least_idle,
+            };
+            let is_own = candidate.app == claim.app && candidate.kind != VictimKind::Trial;
+            if !is_due || is_own || !suits(candidate.node) {
                 continue;
             }
             let on_node = seen.entry(candidate.node).or_default();
@@ -248,25 +331,25 @@ impl Reclaimable {
             for victim in self.enough_of(on_node, claim, need - room) {
                 on_node.retain(|other| other.slot != victim.slot);
                 *self.room_on(view, victim.node) += victim.resources;
-                self.spare.entry(victim.app).and_modify(|spare| *spare = spare.without_one());
+                self.spare.entry(victim.app).and_modify(|spare| *spare = spare.without(victim.kind));
                 victims.push(victim);
             }
             missing -= use_room(self.room_on(view, candidate.node), need, missing);
         }
-        self.idle.retain(|replica| victims.iter().all(|victim| victim.slot != replica.slot));
+        self.victims.retain(|replica| victims.iter().all(|victim| victim.slot != replica.slot));
         (missing < claim.count).then_some(victims)
     }
 
     /// Returns those of a node's candidates that free what is lacking. Returns none if they are not enough.
-    fn enough_of(&self, candidates: &[IdleReplica], claim: RoomClaim, lacking: Resources) -> Vec<IdleReplica> {
+    fn enough_of(&self, candidates: &[Victim], claim: RoomClaim, lacking: Resources) -> Vec<Victim> {
         let mut left: BTreeMap<AppId, Spare> = BTreeMap::new();
-        let mut may_go = |replica: &IdleReplica| {
+        let mut may_go = |replica: &Victim| {
             let spare = left.entry(replica.app).or_insert(self.spare[&replica.app]);
-            let is_allowed = spare.above_min > 0 && (spare.ready > 1 || claim.urgency < Urgency::Growth);
-            *spare = spare.without_one();
+            let is_allowed = spare.allows(replica.kind, claim.urgency);
+            *spare = spare.without(replica.kind);
             is_allowed
         };
-        let mut chosen: Vec<IdleReplica> = candidates.iter().copied().filter(|replica| may_go(replica)).collect();
+        let mut chosen: Vec<Victim> = candidates.iter().copied().filter(|replica| may_go(replica)).collect();
         let mut freed = chosen.iter().fold(Resources::default(), |sum, replica| sum + replica.resources);
         if !lacking.fits(&freed) {
             return Vec::new();
@@ -281,9 +364,36 @@ impl Reclaimable {
     }
 }
 
+/// Lets the idle replicas of an app go in the order that keeps the rest spread.
+fn rank_for_spread(view: &ClusterView<'_>, app: AppId, of_app: &mut [Victim]) {
+    let order: BTreeMap<ReplicaSlot, usize> =
+        victims(view, app, ReplicaRole::Current, usize::MAX).into_iter().zip(0..).collect();
+    of_app.sort_by_key(|victim| order.get(&victim.slot).copied());
+    let is_idle = |victim: &Victim| victim.kind == VictimKind::Idle;
+    let mut ranks: Vec<Millis> = of_app.iter().filter(|victim| is_idle(victim)).map(|victim| victim.rank).collect();
+    ranks.sort_unstable_by_key(|rank| Reverse(*rank));
+    of_app.iter_mut().filter(|victim| is_idle(victim)).zip(ranks).for_each(|(victim, rank)| victim.rank = rank);
+}
+
 impl Spare {
-    fn without_one(self) -> Self {
-        Self { above_min: self.above_min.saturating_sub(1), ready: self.ready.saturating_sub(1) }
+    fn allows(self, kind: VictimKind, urgency: Urgency) -> bool {
+        match kind {
+            VictimKind::Idle => self.idle > 0 && (self.unneeded > 0 || urgency < Urgency::Growth),
+            VictimKind::Unready => self.unready > 0,
+            VictimKind::Stalled => self.stalled > 0,
+            VictimKind::Trial => true,
+        }
+    }
+
+    fn without(self, kind: VictimKind) -> Self {
+        let less = |count: u32| count.saturating_sub(1);
+        match kind {
+            VictimKind::Trial => self,
+            VictimKind::Unready => Self { unready: less(self.unready), ..self },
+            VictimKind::Idle | VictimKind::Stalled => {
+                Self { idle: less(self.idle), unneeded: less(self.unneeded), stalled: less(self.stalled), ..self }
+            }
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use crate::ids::{AppId, NodeId};
 use crate::input::{Activity, Lifecycle};
 use crate::model::command::NodeState;
 use crate::plan::victims::{spread_domain, spread_of, victims};
-use crate::plan::{trial, workers};
+use crate::plan::{reclaim, trial, workers};
 use crate::rules::{RetirementCost, retirement_cost};
 use crate::state::replica::{
     OwnershipStatus, Reachability, Replica, ReplicaRole, ReplicaSlot, Retirement, RetirementCause, RetirementStage,
@@ -217,7 +217,8 @@ fn order_step(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, action: OrderActio
 }
 
 fn order_stop(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, only_if_idle: bool) {
-    let grace = ctx.view().stop_times(ctx.state.replicas.at(slot).app).0;
+    let (view, replica) = (ctx.view(), ctx.state.replicas.at(slot));
+    let grace = if only_if_idle { workers::grace_when_idle(&view, replica) } else { view.stop_times(replica.app).0 };
     let stage = if only_if_idle { RetirementStage::StoppingIfIdle } else { RetirementStage::Stopping };
     order_step(ctx, slot, OrderAction::Stop { only_if_idle, grace }, stage);
 }
@@ -272,7 +273,7 @@ fn swap_for_idle(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, idle_ones: &mut
     let surplus = replica.retirement.as_ref().is_some_and(|one| one.cause == RetirementCause::Surplus);
     // The plan would choose it again at once.
     let is_useless = !replica.observed.ready && replica.observed.requests == 0 && !replica.observed.busy_mark;
-    if !surplus || is_useless || replica.role != ReplicaRole::Current {
+    if !surplus || is_useless || reclaim::is_yielding(&view, replica) || replica.role != ReplicaRole::Current {
         return;
     }
     let is_idle = |one: &Replica| {
@@ -298,16 +299,18 @@ pub fn unparkable(view: &ClusterView<'_>, app: AppId) -> u32 {
         return 0;
     };
     let slots = status.retiring.iter().filter_map(|id| status.replicas.get(id));
-    let count = slots.filter(|slot| may_unpark(view.state.replicas.at(**slot))).count();
+    let count = slots.filter(|slot| may_unpark(view, **slot)).count();
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
-fn may_unpark(replica: &Replica) -> bool {
+fn may_unpark(view: &ClusterView<'_>, slot: ReplicaSlot) -> bool {
+    let replica = view.state.replicas.at(slot);
     let early = |one: &Retirement| one.cause != RetirementCause::AppRemoved && one.stage <= RetirementStage::Parked;
     replica.role == ReplicaRole::Current
         && replica.reachability == Reachability::Reachable
         && replica.observed.lifecycle < Lifecycle::Stopping
         && replica.retirement.as_deref().is_some_and(early)
+        && !reclaim::is_yielding(view, replica)
 }
 
 /// Unparks up to `count` replicas, the oldest first, and returns how many.
@@ -317,7 +320,7 @@ pub fn unpark(ctx: &mut LeaderContext<'_>, app: AppId, count: u32) -> u32 {
     }
     let mut done = 0;
     for slot in retiring(&ctx.view(), app) {
-        if done < count && may_unpark(ctx.state.replicas.at(slot)) {
+        if done < count && may_unpark(&ctx.view(), slot) {
             let text = format!("{} wanted again", ctx.view().wanted(app));
             done += u32::from(unpark_one(ctx, slot, Reason::new("demand_returned", text)));
         }

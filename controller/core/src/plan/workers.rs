@@ -3,6 +3,7 @@
 use bellows_types::app::Scale;
 use bellows_types::capability::STOP_AFTER_JOB;
 use bellows_types::time::Timestamp;
+use bellows_types::units::Millis;
 
 use super::retire::drain_deadline;
 use crate::context::ClusterView;
@@ -10,11 +11,23 @@ use crate::effect::OrderAction;
 use crate::model::App;
 use crate::state::replica::{Replica, Retirement, RetirementCause, RetirementStage};
 
+fn is_worker(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    let was_worker = || view.state.apps.get(&replica.app).is_some_and(|status| status.is_worker);
+    view.spec_of(&replica.origin()).map_or_else(was_worker, |spec| spec.ports.is_empty())
+}
+
+/// Returns the time between SIGTERM and SIGKILL for an idle replica. A worker also looks idle while its job waits for I/O.
+pub fn grace_when_idle(view: &ClusterView<'_>, replica: &Replica) -> Millis {
+    let (grace, drain_time) = view.stop_times(replica.app);
+    if is_worker(view, replica) { grace + drain_time } else { grace }
+}
+
 /// Returns the order that stops a replica without ports between two jobs. Parking does not keep jobs away from it.
 pub fn stop_after_job(view: &ClusterView<'_>, replica: &Replica, deadline: Timestamp) -> Option<OrderAction> {
-    let was_worker = || view.state.apps.get(&replica.app).is_some_and(|status| status.is_worker);
-    let is_worker = view.spec_of(&replica.origin()).map_or_else(was_worker, |spec| spec.ports.is_empty());
-    if !is_worker || replica.was_never_ready() || !view.state.node(replica.node)?.facts.has(STOP_AFTER_JOB) {
+    if !is_worker(view, replica)
+        || replica.was_never_ready()
+        || !view.state.node(replica.node)?.facts.has(STOP_AFTER_JOB)
+    {
         return None;
     }
     // A replica with a volume stays on a drained node, so that deadline is not its own.

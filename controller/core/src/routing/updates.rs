@@ -91,16 +91,25 @@ pub(super) fn refresh_terms(ctx: &mut LeaderContext<'_>, app: AppId) -> bool {
     !same
 }
 
-/// Returns how long requests are held. Unless the app sets the time, it covers twice the measured start.
+/// Returns how long requests are held. Unless the app sets the time, it covers twice the measured start, a stall, and the wait for room.
 pub fn hold_time(declared: HoldLimits, status: &AppStatus, limits: &Limits) -> Millis {
     let for_start = match status.start_time {
         _ if !declared.covers_start => Millis(0),
-        // The margin is for the wait for room and for the launch.
-        Some(start) => Millis((2 * start.0).next_multiple_of(1_000) + 5_000),
+        Some(start) => twice_with_margin(start),
         None if status.counts.starting > 0 => limits.unmeasured_start_hold,
         None => Millis(0),
     };
-    declared.time.max(for_start)
+    let holds_longer = declared.covers_start && status.requests.holds_longer;
+    // A second answer of the same replica tells long requests from a slow start.
+    let first_answer = Millis(status.requests.first_answer_time.estimate_us().unwrap_or(0) / 1_000);
+    let longer =
+        if holds_longer { limits.unmeasured_start_hold.max(twice_with_margin(first_answer)) } else { Millis(0) };
+    declared.time.max(for_start).max(longer)
+}
+
+/// The margin is for the wait for room and for the launch.
+fn twice_with_margin(time: Millis) -> Millis {
+    Millis(time.0.saturating_mul(2).next_multiple_of(1_000) + 5_000)
 }
 
 pub(super) fn route_update(view: &ClusterView<'_>, app: AppId, whole: bool, ids: &[ReplicaId]) -> Option<RouteUpdate> {

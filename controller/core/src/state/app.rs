@@ -15,6 +15,7 @@ use super::scaling::ScalingState;
 use super::trial::TrialStatus;
 use crate::ids::{NodeId, ReplicaId, RevisionNumber};
 use crate::model::TerminatedReplica;
+use bellows_types::ExitStatus;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
@@ -54,6 +55,8 @@ pub struct AppStatus {
     pub scaling: Option<ScalingState>,
     pub backoff: CrashBackoff,
     pub last_crash_loop: Option<CrashLoopEnd>,
+    /// The latest replica that has ended crashed without ever being ready.
+    pub failed_start: Option<(RevisionNumber, ExitStatus)>,
     pub trial: TrialStatus,
     /// First revisions of the serving and of the newest program, to notice when either changes.
     pub runs_since: (RevisionNumber, RevisionNumber),

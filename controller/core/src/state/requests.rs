@@ -28,6 +28,15 @@ pub struct RequestCounts {
     /// See `RequestTotals::first_answers`.
     pub first_answer_time: ServiceTime,
     start_backlog: Option<StartBacklog>,
+    /// Requests have been open ever since an ingress first reported. They may have been sent while their replicas started.
+    has_older_requests: bool,
+    /// The first and the last answer since the latest pause.
+    answering: Option<(Timestamp, Timestamp)>,
+    /// Since when replicas have had requests and have answered none.
+    unanswered_since: Option<Timestamp>,
+    /// The held requests wait for a stall to end, or for room that is being freed. It lasts until the queue is empty, because a shorter
+    /// hold time would refuse them just when their replicas start.
+    pub holds_longer: bool,
     /// Since when the replicas' owners count more requests than the ingresses have forwarded.
     excess_since: Option<Timestamp>,
 }
@@ -98,6 +107,9 @@ const REPORT_SKEW: Millis = Millis(500);
 /// Queues are being worked off when fewer requests are open than on average during this time.
 const DRAINING: Millis = Millis(1_000);
 
+/// A shorter time without answers is no stall.
+const SHORTEST_STALL: Millis = Millis(2_000);
+
 /// Sums over the ingresses' last reports.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OpenRequests {
@@ -113,6 +125,7 @@ impl RequestCounts {
         let Some(ingress) = self.ingresses.get_mut(&node) else { return };
         let (now, metered, arrivals) = (report.at, report.metered, report.arrivals);
         self.held = self.held - u64::from(ingress.held) + u64::from(report.held);
+        self.has_older_requests |= !ingress.current && report.forwarded.is_some_and(|forwarded| forwarded > 0);
         let before = std::mem::replace(ingress, report);
         // The arrivals of a new session start at zero.
         let (arrived, since) =
@@ -124,9 +137,8 @@ impl RequestCounts {
         let Some(totals) = metered.map(|metered| metered.totals) else { return };
         // The first report of a session holds all answers since the agent started, also those of old stalls.
         let Some(earlier) = before.metered.filter(|_| before.current).map(|metered| metered.totals) else {
-            let usual = metered.and_then(|metered| metered.usual_answer_ms);
-            if let Some(total_ms) = usual.filter(|_| self.service_time.estimate_us().is_none()) {
-                self.service_time.note(now, AnswerTimes { count: 1, total_ms });
+            if let Some(usual_ms) = metered.and_then(|metered| metered.usual_answer_ms) {
+                self.service_time.inherit(now, usual_ms);
             }
             return;
         };
@@ -137,6 +149,10 @@ impl RequestCounts {
         let (answers, first_answers) =
             (totals.answers.since(earlier.answers), totals.first_answers.since(earlier.first_answers));
         self.first_answer_time.note(now, first_answers);
+        if answers.count + first_answers.count > 0 {
+            let since = self.answering.filter(|(_, last)| now - *last < SHORTEST_STALL).map_or(now, |(since, _)| since);
+            (self.answering, self.unanswered_since) = (Some((since, now)), None);
+        }
         match &mut self.start_backlog {
             Some(backlog) => backlog.note_answers(now, answers, first_answers),
             // After a stall, replicas work off their queues for a while. More replicas would not shorten those.
@@ -150,14 +166,29 @@ impl RequestCounts {
         self.service_time.estimate_us().or_else(|| self.start_backlog?.confirmed_service_us(now))
     }
 
+    /// Returns whether replicas have given no answer for unusually long. They wait for something, or requests have become much longer.
+    pub fn is_stalled(&self, now: Timestamp) -> bool {
+        let patience = SHORTEST_STALL.max(Millis(self.service_us(now).unwrap_or(0) / 1_000 * 2));
+        self.unanswered_since.is_some_and(|since| now - since >= patience)
+    }
+
+    /// Returns whether replicas have answered after `since`, steadily or between two pauses. The end of a stall is neither.
+    pub fn is_answering(&self, now: Timestamp, since: Timestamp) -> bool {
+        self.answering.is_some_and(|(first, last)| match now - last < SHORTEST_STALL {
+            true => last - first.max(since) >= SHORTEST_STALL,
+            false => last > since,
+        })
+    }
+
     fn follow_start_backlog(&mut self, now: Timestamp, open: OpenRequests, are_replicas_warm: bool) {
         let count = open.forwarded + self.held;
+        self.has_older_requests &= count > 0;
         if let Some(ended) = self.start_backlog.take_if(|backlog| backlog.has_ended(now, count, &self.history)) {
             let service_us = ended.service_us().filter(|_| self.service_time.estimate_us().is_none());
             let sample = service_us.map(|us| AnswerTimes { count: 1, total_ms: us.div_ceil(1_000) });
             self.service_time.note(now, sample.unwrap_or_default());
         } else if count > 0 && open.forwarded <= open.in_new_replicas {
-            self.start_backlog.get_or_insert(StartBacklog::new(are_replicas_warm));
+            self.start_backlog.get_or_insert(StartBacklog::new(are_replicas_warm && !self.has_older_requests));
         }
     }
 
@@ -179,6 +210,8 @@ impl RequestCounts {
         }
         self.history.note(now, LoadSample { in_flight: open.forwarded, held: self.held, ..sample });
         self.follow_start_backlog(now, open, are_replicas_warm);
+        self.service_time.close_bucket(now);
+        self.unanswered_since = (open.forwarded > open.streaming).then(|| self.unanswered_since.unwrap_or(now));
         (!self.ingresses.is_empty()).then_some(open)
     }
 

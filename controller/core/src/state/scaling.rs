@@ -5,10 +5,11 @@ use serde::Serialize;
 use super::burst_gaps::BurstGaps;
 use super::required_history::{RequiredHistory, RequiredMean};
 use super::step_limiter::StepLimiter;
+use crate::ids::RevisionNumber;
 use crate::model::CountRecord;
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
-use bellows_types::units::Millis;
+use bellows_types::units::{Bytes, Millis};
 
 #[derive(Clone, Debug, Serialize)]
 pub struct ScalingState {
@@ -35,6 +36,8 @@ pub struct ScalingState {
     pub surplus: u32,
     /// Since when some replica has been starting.
     pub starting_since: Option<Timestamp>,
+    /// With a memory policy: the least that an idle replica of this revision has used.
+    pub idle_memory: Option<(RevisionNumber, Bytes)>,
 }
 
 /// Everything that one decision rests on.
@@ -49,6 +52,8 @@ pub struct DemandReading {
     pub incomplete: bool,
     /// Requests wait, or replicas fail their readiness checks while they work. The wanted count does not fall meanwhile.
     pub overloaded: bool,
+    /// Replicas that the lasting requests fill at the concurrency target. The wanted count does not fall below that.
+    pub filled: u32,
     /// Until a new replica gives its first answer. Zero while that is not measured.
     pub start_time: Millis,
 }
@@ -105,6 +110,7 @@ impl ScalingState {
             down: StepLimiter::default(),
             surplus: 0,
             starting_since: None,
+            idle_memory: None,
         }
     }
 

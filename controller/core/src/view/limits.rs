@@ -1,8 +1,9 @@
 //! Limits of an app's own file that keep it from handling its load.
 
 use super::View;
+use crate::autoscale::memory::{idle_memory_above, target_bytes};
 use crate::ids::AppId;
-use bellows_types::app::Scale;
+use bellows_types::app::{Scale, ScalingPolicy};
 use bellows_types::reason::{Reason, count};
 use bellows_types::units::Permille;
 
@@ -12,7 +13,7 @@ const HIGH_THROTTLING: Permille = Permille(250);
 impl View<'_> {
     /// Returns each limit that the app has reached, with what to raise.
     pub(super) fn reached_limits(&self, app: AppId) -> impl Iterator<Item = Reason> + use<> {
-        [self.at_max(app), self.throttling(app)].into_iter().flatten()
+        [self.at_max(app), self.memory_target(app), self.throttling(app)].into_iter().flatten()
     }
 
     fn at_max(&self, app: AppId) -> Option<Reason> {
@@ -22,6 +23,21 @@ impl View<'_> {
         (required > max && scaling.wanted >= max).then(|| {
             Reason::new("at_max", format!("the load requires {required} replicas, but policy.max is {max}; raise it"))
         })
+    }
+
+    fn memory_target(&self, app: AppId) -> Option<Reason> {
+        let spec = &self.model().apps.get(&app)?.current.spec;
+        let Scale::Auto(bounds) = &spec.scale else { return None };
+        let declared = spec.resources.memory;
+        let target = bounds.policies.iter().find_map(|policy| match policy {
+            ScalingPolicy::Memory { target } => Some(*target),
+            _ => None,
+        })?;
+        let idle = idle_memory_above(self.app_status(app)?, target_bytes(declared, target))?;
+        let text = format!(
+            "policy.memory adds no replicas: an idle one uses {idle}, more than {target} of the {declared} declared; raise `resources.memory`"
+        );
+        Some(Reason::new("memory_target", text))
     }
 
     fn throttling(&self, app: AppId) -> Option<Reason> {

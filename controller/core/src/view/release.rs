@@ -7,6 +7,7 @@ use crate::model::App;
 use crate::state::app::AppStatus;
 use crate::state::backoff::CrashBackoff;
 use crate::state::replica::{Replica, ReplicaRole};
+use bellows_types::app::Scale;
 use bellows_types::reason::Reason;
 
 impl View<'_> {
@@ -18,7 +19,8 @@ impl View<'_> {
         }
         let wanted = self.cluster()?.wanted(app);
         if status.counts.current_ready >= wanted {
-            return self.crash_loop(app).map(|text| Reason::new("failing", text));
+            let text = self.crash_loop(app).or_else(|| never_worked(declared, status).filter(|_| wanted == 0));
+            return text.map(|text| Reason::new("failing", text));
         }
         let failure = self.failure(status, ReplicaRole::Current);
         let pull =
@@ -128,4 +130,11 @@ fn failing_replica(replica: &Replica) -> Option<String> {
         (Some(exit), None) => Some(format!("{exit} (attempt {})", observed.attempt)),
         (None, check) => check,
     }
+}
+
+/// Describes an elastic app that went to zero before any of its replicas became ready.
+fn never_worked(declared: &App, status: &AppStatus) -> Option<String> {
+    let is_elastic = matches!(declared.current.spec.scale, Scale::Auto(_));
+    let (revision, exit) = status.failed_start.filter(|_| is_elastic && declared.last_good.is_none())?;
+    declared.serving().runs_like(revision).then(|| format!("its last replica crashed before it was ready: {exit}"))
 }

@@ -29,6 +29,7 @@ impl View<'_> {
         facts.extend(self.rate_fact(scaling, bounds));
         facts.extend(unreadable_fact(scaling));
         facts.extend(scaling.reading.overloaded.then(|| OVERLOADED.to_owned()));
+        facts.extend(filled_fact(scaling, bounds));
         facts.extend(bounds.auto_idle_grace.then(|| automatic_grace_fact(scaling)));
         facts.push(self.history_fact(scaling, bounds));
     }
@@ -118,6 +119,12 @@ fn bounds_fact(scaling: &ScalingState, bounds: &Autoscaling) -> String {
         _ => format!("between {} and {}", bounds.min, bounds.max),
     };
     format!("required: {largest}, with {} spare {required}: {limited}", bounds.spare)
+}
+
+fn filled_fact(scaling: &ScalingState, bounds: &Autoscaling) -> Option<String> {
+    let kept = scaling.reading.filled.min(scaling.wanted);
+    (kept > scaling.reading.required(bounds.spare).max(bounds.min))
+        .then(|| format!("the open requests fill {kept} replicas: the count does not fall below that meanwhile"))
 }
 
 fn unreadable_fact(scaling: &ScalingState) -> Option<String> {

@@ -2,11 +2,11 @@
 
 use bellows_core::Config;
 use bellows_core::ids::{AppId, NodeId};
-use bellows_types::app::{AppSpec, Autoscaling, Scale, ScalingPolicy};
+use bellows_types::app::{AppSpec, Autoscaling, Scale, ScalingPolicy, ScalingRate, WhenFull};
 use bellows_types::units::Millis;
 
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, elastic, resources, route};
+use crate::support::app::{app, apply, elastic, resources, route, spread};
 
 const NODE: NodeId = NodeId(1);
 const HOLD_TIME: Millis = Millis(10_000);
@@ -19,19 +19,28 @@ fn cluster_with_room_for(replicas: u64) -> TestCluster {
 }
 
 fn declare(cluster: &mut TestCluster, name: &str, change: impl FnOnce(&mut Autoscaling)) -> AppId {
+    cluster.request(apply(spec(name, change)));
+    cluster.app(name)
+}
+
+fn spec(name: &str, change: impl FnOnce(&mut Autoscaling)) -> AppSpec {
     let mut bounds = elastic(0, 5, Millis(600_000), vec![ScalingPolicy::Concurrency { target: 1 }]);
     change(&mut bounds);
     let mut spec = AppSpec { scale: Scale::Auto(bounds), ..app(name, 0) };
     spec.traffic.routes.push(route(&format!("{name}.example")));
-    cluster.request(apply(spec));
-    cluster.app(name)
+    spec.traffic.hold.covers_start = true;
+    spec
 }
 
 /// Holds one request until the app has a ready replica. Returns whether that was in time.
 fn is_served(cluster: &mut TestCluster, app: AppId) -> bool {
     let deadline = cluster.now + HOLD_TIME;
     let is_ready = |cluster: &TestCluster| {
-        cluster.agents[&NODE].replicas.values().any(|one| one.report.app == app && one.report.ready)
+        cluster
+            .agents
+            .values()
+            .flat_map(|agent| agent.replicas.values())
+            .any(|one| one.report.app == app && one.report.ready)
     };
     cluster.hold(NODE, app, 1, 1);
     while !is_ready(cluster) && cluster.now < deadline {
@@ -84,4 +93,114 @@ fn busy_replicas_and_those_for_min_and_spare_keep_their_room() {
     cluster.set_in_flight(0, |replica| replica.report.app == busy);
     assert!(is_served(&mut cluster, late));
     assert_eq!(counts(&cluster, [busy, least, spare, late]), [0, 1, 1, 1]);
+}
+
+/// Holds requests until the app has a replica for each.
+fn grow(cluster: &mut TestCluster, app: AppId, replicas: u32) {
+    cluster.hold(NODE, app, replicas, replicas.into());
+    cluster.run(Millis(1_000));
+    cluster.hold(NODE, app, 0, 0);
+    assert_eq!(cluster.running(app).len(), replicas as usize);
+}
+
+fn set_never_ready(cluster: &mut TestCluster, never_ready: bool) {
+    cluster.agents.values_mut().for_each(|agent| agent.never_ready = never_ready);
+}
+
+#[test]
+fn an_idle_replica_yields_although_the_other_replica_is_above_its_target() {
+    let mut cluster = cluster_with_room_for(2);
+    let [uneven, late] = ["uneven", "late"].map(|name| declare(&mut cluster, name, |_| {}));
+    grow(&mut cluster, uneven, 2);
+    let first = cluster.running(uneven)[0];
+    cluster.set_in_flight(4, |replica| replica.report.id == first);
+    cluster.run(Millis(3_000));
+    assert!(is_served(&mut cluster, late));
+    assert_eq!(cluster.running(uneven), [first]);
+}
+
+#[test]
+fn replicas_that_never_become_ready_yield_when_nobody_waits_for_them() {
+    let mut cluster = cluster_with_room_for(2);
+    let [broken, late] = ["broken", "late"].map(|name| declare(&mut cluster, name, |_| {}));
+    set_never_ready(&mut cluster, true);
+    grow(&mut cluster, broken, 2);
+    set_never_ready(&mut cluster, false);
+    cluster.run(Millis(5_000));
+    assert!(is_served(&mut cluster, late));
+}
+
+#[test]
+fn a_trial_that_is_not_ready_yields_to_the_working_revision() {
+    let mut cluster = cluster_with_room_for(1);
+    let short_grace = |bounds: &mut Autoscaling| bounds.idle_grace = Millis(3_000);
+    let web = declare(&mut cluster, "web", short_grace);
+    assert!(is_served(&mut cluster, web));
+    cluster.run(Millis(10_000));
+    set_never_ready(&mut cluster, true);
+    cluster.request(apply(AppSpec { image: "web:2".to_owned(), ..spec("web", short_grace) }));
+    cluster.run(Millis(5_000));
+    let trial = cluster.running(web);
+    assert_eq!(trial.len(), 1);
+    set_never_ready(&mut cluster, false);
+    assert!(is_served(&mut cluster, web));
+    assert_ne!(cluster.running(web), trial);
+}
+
+#[test]
+fn the_limit_for_scaling_up_does_not_keep_an_app_at_zero() {
+    let mut cluster = cluster_with_room_for(1);
+    let up = Some(ScalingRate { replicas: 1, per: Millis(600_000) });
+    let [limited, other] = ["limited", "other"].map(|name| declare(&mut cluster, name, |bounds| bounds.up = up));
+    for app in [limited, other, limited] {
+        assert!(is_served(&mut cluster, app));
+    }
+}
+
+#[test]
+fn callers_that_wait_for_an_app_at_zero_give_it_the_room_of_one_replica() {
+    let mut cluster = cluster_with_room_for(4);
+    let [front, back] = ["front", "back"].map(|name| declare(&mut cluster, name, |_| {}));
+    grow(&mut cluster, front, 4);
+    cluster.forward(NODE, front, 20);
+    cluster.set_in_flight(5, |replica| replica.report.app == front);
+    cluster.hold(NODE, back, 20, 20);
+    cluster.run(Millis(10_000));
+    let parked = cluster.agents[&NODE].replicas.values().filter(|replica| replica.report.parked).count();
+    assert_eq!((parked, counts(&cluster, [front, back])), (1, [4, 0]), "no request is cut off");
+    cluster.set_in_flight(0, |replica| replica.report.parked);
+    cluster.run(Millis(3_000));
+    assert_eq!(counts(&cluster, [front, back]), [3, 1]);
+}
+
+#[test]
+fn requests_are_held_longer_while_room_changes_hands() {
+    let mut cluster = cluster_with_room_for(1);
+    let apps = ["first", "second", "third"].map(|name| declare(&mut cluster, name, |_| {}));
+    let hold_time = |cluster: &TestCluster| cluster.agents[&NODE].routes[&apps[2]].0.terms.hold.time;
+    assert!(is_served(&mut cluster, apps[0]));
+    cluster.set_in_flight(1, |_| true);
+    apps[1..].iter().for_each(|app| cluster.hold(NODE, *app, 1, 1));
+    cluster.run(Millis(3_000));
+    assert_eq!(hold_time(&cluster), HOLD_TIME, "no room is in sight");
+    cluster.set_in_flight(0, |_| true);
+    cluster.run(Millis(3_000));
+    assert_eq!((counts(&cluster, apps), hold_time(&cluster)), ([0, 1, 0], Millis(60_000)));
+}
+
+#[test]
+fn idle_replicas_yield_so_that_the_rest_stays_spread() {
+    let mut cluster = cluster_with_room_for(2);
+    cluster.join("n2", resources(1_000, 8_192), Default::default());
+    cluster.request(apply(AppSpec { spread: spread("node", 1, WhenFull::Refuse), ..spec("spread", |_| {}) }));
+    let (wide, late) = (cluster.app("spread"), declare(&mut cluster, "late", |_| {}));
+    grow(&mut cluster, wide, 4);
+    cluster.run(Millis(3_000));
+    let on_first: Vec<_> = cluster.agents[&NODE].replicas.keys().copied().collect();
+    cluster.set_in_flight(0, |replica| on_first.contains(&replica.report.id));
+    cluster.run(Millis(3_000));
+    grow(&mut cluster, late, 2);
+    for agent in cluster.agents.values() {
+        assert_eq!(agent.replicas.values().filter(|one| one.report.app == wide && one.is_running()).count(), 1);
+    }
 }

@@ -7,10 +7,10 @@ use bellows_core::ids::NodeId;
 use bellows_core::view::rows::AppRow;
 use bellows_core::view::settled::Settled;
 use bellows_types::app::{AppSpec, Scale, ScalingPolicy};
-use bellows_types::{ExitStatus, Millis, Permille, ReplicaReport};
+use bellows_types::{Bytes, ExitStatus, Millis, Permille, ReplicaReport};
 
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, elastic, resources};
+use crate::support::app::{app, apply, elastic, resources, route};
 
 fn running(spec: AppSpec) -> TestCluster {
     let mut cluster = TestCluster::new(Config::default());
@@ -105,4 +105,38 @@ fn an_app_that_needs_more_than_its_maximum_says_so() {
     }
     assert_eq!(row(&cluster).limited.expect("a reason").code, "at_max");
     assert!(is_explained(&cluster, "but policy.max is 2"));
+}
+
+#[test]
+fn a_memory_target_below_what_an_idle_replica_uses_adds_no_replicas() {
+    let policy = ScalingPolicy::Memory { target: Permille(800) };
+    let spec = AppSpec { scale: Scale::Auto(elastic(1, 8, Millis(3_000), vec![policy])), ..app("web", 1) };
+    for (idle_permille, has_grown) in [(700, true), (1_300, false)] {
+        let mut cluster = running(spec.clone());
+        for permille in [idle_permille, 1_500] {
+            change_report(&mut cluster, |report| {
+                report.used.memory = Bytes(spec.resources.memory.0 * permille / 1_000)
+            });
+            cluster.run(Millis(3_000));
+        }
+        assert_eq!(row(&cluster).wanted > 1, has_grown);
+        assert_eq!(is_explained(&cluster, "raise `resources.memory`"), !has_grown);
+    }
+}
+
+#[test]
+fn an_app_at_zero_shows_that_it_has_never_started() {
+    let policy = ScalingPolicy::Concurrency { target: 1 };
+    let mut spec = AppSpec { scale: Scale::Auto(elastic(0, 8, Millis(3_000), vec![policy])), ..app("web", 0) };
+    spec.traffic.routes.push(route("web.example"));
+    let mut cluster = running(spec);
+    let web = cluster.app("web");
+    cluster.agents.values_mut().for_each(|agent| agent.never_ready = true);
+    cluster.hold(NodeId(1), web, 1, 1);
+    cluster.run(Millis(1_000));
+    crash(&mut cluster, Millis(1_000));
+    cluster.refuse(NodeId(1), web, 1);
+    cluster.run(Millis(400_000));
+    assert_eq!(cluster.running(web), []);
+    assert!(row(&cluster).release.expect("a reason").text.ends_with("before it was ready: exit code 1"));
 }

@@ -283,6 +283,13 @@ impl TestCluster {
         self.change_traffic(node, app, |counts| (counts.held, counts.arrivals) = (held, counts.arrivals + arrivals));
     }
 
+    /// Sets the requests of a node's ingress that are in replicas, and have no answer.
+    pub fn forward(&mut self, node: NodeId, app: AppId, requests: u32) {
+        self.change_traffic(node, app, |counts| {
+            (counts.forwarded, counts.metered) = (Some(requests), Some(Default::default()))
+        });
+    }
+
     /// The ingress refuses requests that waited too long.
     pub fn refuse(&mut self, node: NodeId, app: AppId, count: u32) {
         self.change_traffic(node, app, |counts| {

@@ -1,0 +1,64 @@
+//! Computes the memory that counts as load. What a replica needs without work does not: more replicas would not lower it.
+
+use bellows_types::app::{Autoscaling, ScalingPolicy};
+use bellows_types::units::{Bytes, Millis, Permille};
+
+use crate::context::ClusterView;
+use crate::input::Activity;
+use crate::model::App;
+use crate::state::app::AppStatus;
+use crate::state::cluster::ClusterState;
+use crate::state::replica::{ObservedReplica, ReplicaRole};
+
+/// Above this number of replicas all memory counts as load, because a scan would cost too much.
+const MAX_SCANNED: u32 = 10_000;
+/// An earlier measurement may be from the start.
+const MEASURED_AFTER: Millis = Millis(1_000);
+
+/// Remembers the least memory that an idle replica of the serving revision has used.
+pub(super) fn note_idle_memory(state: &mut ClusterState, declared: &App, bounds: &Autoscaling) {
+    let has_policy = bounds.policies.iter().any(|policy| matches!(policy, ScalingPolicy::Memory { .. }));
+    let Some(status) = state.apps.get_mut(&declared.id).filter(|_| has_policy) else { return };
+    let Some(scaling) = status.scaling.as_mut().filter(|_| status.counts.measured <= MAX_SCANNED) else { return };
+    let revision = declared.serving().number;
+    let replicas = status.replicas.values().map(|slot| state.replicas.at(*slot));
+    let idle =
+        replicas.filter(|replica| replica.role == ReplicaRole::Current && is_idle_after_start(&replica.observed));
+    let known = scaling.idle_memory.filter(|(of, _)| *of == revision).map(|(_, memory)| memory);
+    scaling.idle_memory =
+        idle.map(|replica| replica.observed.used.memory).chain(known).min().map(|least| (revision, least));
+}
+
+fn is_idle_after_start(observed: &ObservedReplica) -> bool {
+    has_started(observed) && matches!(observed.activity, Activity::Idle { .. }) && observed.used.memory > Bytes(0)
+}
+
+fn has_started(observed: &ObservedReplica) -> bool {
+    observed.ready && observed.ready_after.is_some_and(|after| observed.running_for >= after + MEASURED_AFTER)
+}
+
+pub fn target_bytes(declared: Bytes, target: Permille) -> Bytes {
+    Bytes(declared.0 / 1_000 * u64::from(target.0))
+}
+
+/// Returns the memory of an idle replica, if that alone is above the target.
+pub fn idle_memory_above(status: &AppStatus, most: Bytes) -> Option<Bytes> {
+    status.scaling.as_ref()?.idle_memory.map(|(_, memory)| memory).filter(|memory| *memory > most)
+}
+
+/// Returns the memory that fewer replicas would have to hold. An idle replica's memory ends with it, unless it is above the target.
+pub(super) fn memory_load(view: &ClusterView<'_>, status: &AppStatus, declared: Bytes, target: Permille) -> Bytes {
+    let most = target_bytes(declared, target);
+    if idle_memory_above(status, most).is_some() {
+        return Bytes(0);
+    }
+    if status.counts.measured > MAX_SCANNED {
+        return status.counts.used_memory;
+    }
+    let replicas = status.replicas.values().map(|slot| view.state.replicas.at(*slot));
+    let started = replicas.filter(|replica| has_started(&replica.observed) && !replica.is_stopping());
+    let loaded = started
+        .map(|replica| &replica.observed)
+        .filter(|observed| matches!(observed.activity, Activity::Busy { .. }) || observed.used.memory > most);
+    loaded.fold(Bytes(0), |sum, observed| sum + observed.used.memory)
+}
