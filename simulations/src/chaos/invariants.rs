@@ -14,7 +14,7 @@ use bellows_core::state::replica::{OwnershipStatus, Reachability, Replica, Repli
 use bellows_types::app::{AppSpec, DisconnectPolicy};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub const INVARIANTS: [(u32, &str); 45] = [
+pub const INVARIANTS: [(u32, &str); 46] = [
     (1, "no agent accepts a lower fence after a higher one"),
     (2, "orders take effect only in the session that carries them"),
     (3, "a term has one leader"),
@@ -56,10 +56,11 @@ pub const INVARIANTS: [(u32, &str); 45] = [
     (39, "an app does not shrink within idle_grace after it has grown, also under a new leader"),
     (40, "an overloaded app does not shrink"),
     (41, "the autoscaler ends no replica that holds the busy mark"),
-    (42, "in a release or drain a worker takes no new job, and has its deadline for the last one"),
+    (42, "in a release or drain a worker takes no new job, and a retired one has its deadline for the last job"),
     (43, "an overloaded app grows"),
     (44, "held requests are shared among the replicas that were started for them"),
     (45, "a spread holds after every change"),
+    (46, "no request is refused at replicas that are at their limit, while the app could have more"),
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]

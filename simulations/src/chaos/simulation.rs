@@ -28,7 +28,8 @@ pub(crate) struct Simulation {
     pub(crate) options: ChaosOptions,
     /// Virtual milliseconds.
     pub(crate) now: u64,
-    queue: BTreeMap<(u64, u64), SimulationEvent>,
+    /// Boxed, because the tree moves its values with each change.
+    queue: BTreeMap<(u64, u64), Box<SimulationEvent>>,
     queued: u64,
     events: u64,
     pub(crate) done: bool,
@@ -158,7 +159,7 @@ impl Simulation {
                 continue;
             }
             self.events += 1;
-            self.dispatch(event);
+            self.dispatch(*event);
         }
     }
 
@@ -186,7 +187,7 @@ impl Simulation {
 
     pub(crate) fn at(&mut self, at: u64, event: SimulationEvent) {
         self.queued += 1;
-        self.queue.insert((at.max(self.now), self.queued), event);
+        self.queue.insert((at.max(self.now), self.queued), Box::new(event));
     }
 
     pub(crate) fn schedule_in(&mut self, delay: u64, event: SimulationEvent) {

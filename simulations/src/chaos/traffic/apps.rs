@@ -1,8 +1,8 @@
 //! Draws the servers and apps of a seed.
 
 use bellows_types::app::{
-    AppSpec, Autoscaling, CheckAction, HealthCheck, Port, Protocol, Route, RouteTimeouts, Scale, ScalingPolicy, Spread,
-    WhenFull,
+    AppSpec, Autoscaling, CheckAction, HealthCheck, Port, Protocol, Route, RouteTimeouts, Scale, ScalingPolicy,
+    ScalingRate, Spread, WhenFull,
 };
 use bellows_types::units::{Bytes, CpuMilli, Millis, Permille, Resources};
 
@@ -34,7 +34,12 @@ pub(super) struct ProgramBehavior {
     pub(super) work_ms: u64,
     /// Single lengths vary by this much around the mean.
     pub(super) variation_ms: u64,
+    /// This share of the requests takes `LONG_REQUEST_MS` instead.
+    pub(super) long_permille: u64,
 }
+
+/// An export or an upload among quick requests. It is longer than the default hold time.
+pub(super) const LONG_REQUEST_MS: u64 = 15_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WorkKind {
@@ -105,7 +110,9 @@ pub(super) fn draw_apps(random: &mut RandomStream) -> Vec<SimulatedApp> {
     let mut apps = vec![spread_app(random), worker(1, random), cpu_scaled_app(2, random)];
     for index in ALWAYS_RUNNING..random.between(7, 14) as usize {
         let callee = random.between(ALWAYS_RUNNING as u64, index as u64) as usize;
-        let can_be_called = apps.get(callee).is_some_and(|app| app.program.work == WorkKind::Requests);
+        let can_be_called = apps
+            .get(callee)
+            .is_some_and(|app| app.program.work == WorkKind::Requests && app.program.long_permille == 0);
         let work = match random.below(10) {
             0 => WorkKind::Connections,
             1 => WorkKind::BackgroundJobs(random.between(5_000, 60_000)),
@@ -115,7 +122,18 @@ pub(super) fn draw_apps(random: &mut RandomStream) -> Vec<SimulatedApp> {
         };
         apps.push(request_scaled_app(index, work, random));
     }
+    tune_bounds(&mut apps[ALWAYS_RUNNING], random);
     apps
+}
+
+/// Gives a small app replicas without load, or limits how fast it scales.
+fn tune_bounds(app: &mut SimulatedApp, random: &mut RandomStream) {
+    let Scale::Auto(bounds) = &mut app.spec.scale else { return };
+    app.spec.resources = base_spec(0, 100).resources;
+    bounds.min = (one_of(random, &[0, 1, 1, 2]) as u32).min(bounds.max);
+    bounds.spare = (one_of(random, &[0, 0, 1, 2]) as u32).min(bounds.max);
+    let mut rate = || random.permille(250).then(|| ScalingRate { replicas: 2, per: Millis(3_000) });
+    (bounds.up, bounds.down) = (rate(), rate());
 }
 
 fn one_of(random: &mut RandomStream, values: &[u64]) -> u64 {
@@ -174,6 +192,7 @@ fn program(start_ms: u64, threads: u64, work: WorkKind, work_ms: u64) -> Program
         work,
         work_ms,
         variation_ms: work_ms / 2,
+        long_permille: 0,
     }
 }
 
@@ -211,7 +230,7 @@ fn request_scaled_app(index: AppIndex, work: WorkKind, random: &mut RandomStream
     let target = one_of(random, &[1, 2, 5, 10]);
     let work_ms = match work {
         WorkKind::Connections => one_of(random, &[20_000, 60_000]),
-        WorkKind::Requests => one_of(random, &[1, 1, 20, 500, 2_000, 90_000]),
+        WorkKind::Requests => one_of(random, &[1, 1, 20, 500, 2_000, LONG_REQUEST_MS, 90_000]),
         _ => one_of(random, &[1, 20, 200]),
     };
     let start_ms = one_of(random, &[1, 50, 300, 1_000, 1_000, 8_000, 8_000, 30_000, 120_000]);
@@ -223,6 +242,10 @@ fn request_scaled_app(index: AppIndex, work: WorkKind, random: &mut RandomStream
         true => ScalingPolicy::RequestsPerSecond { target: 10 },
         false => ScalingPolicy::Concurrency { target: target as u32 },
     };
+    let has_quick_requests = work == WorkKind::Requests && work_ms <= 20;
+    if has_quick_requests && matches!(policy, ScalingPolicy::Concurrency { .. }) && random.permille(250) {
+        program.long_permille = 50;
+    }
     spec.scale = autoscaling(0, one_of(random, &[1, 5, 30, 30]) as u32, policy, random);
     spec.traffic.target = Some(target as u32);
     spec.traffic.limit = random.permille(400).then_some(program.threads);

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use bellows_agent_core as agent;
 use bellows_agent_core::traffic::RequestOutcome;
 
-use super::apps::{ProgramBehavior, WorkKind};
+use super::apps::{LONG_REQUEST_MS, ProgramBehavior, WorkKind};
 use super::requests::{RequestNumber, RequestSender};
 use super::{AppIndex, TrafficEvent};
 use crate::chaos::event::{Attempt, RuntimeEvent, ServerIndex};
@@ -35,6 +35,8 @@ pub(super) struct RunningProgram {
     pub(super) waiting: VecDeque<RequestNumber>,
     /// Start of the job that it works on.
     pub(super) job_since: Option<u64>,
+    /// That job began during a stall of the database, and uses no CPU.
+    pub(super) is_job_waiting: bool,
     /// When it last had something to do.
     pub(super) busy_at: u64,
     /// When the leader began to retire it, and the code of the reason.
@@ -63,7 +65,7 @@ impl RunningProgram {
     fn current_cpu(&self) -> u64 {
         let working = match self.program.work {
             _ if !self.is_loaded => self.cpu_milli,
-            WorkKind::Jobs { .. } if self.job_since.is_some() => self.cpu_milli,
+            WorkKind::Jobs { .. } if self.job_since.is_some() && !self.is_job_waiting => self.cpu_milli,
             WorkKind::Requests => self.cpu_milli * self.working.len() as u64 / u64::from(self.program.threads),
             _ => 0,
         };
@@ -102,6 +104,7 @@ impl Simulation {
             working: BTreeSet::new(),
             waiting: VecDeque::new(),
             job_since: None,
+            is_job_waiting: false,
             busy_at: now,
             retired: None,
             has_stop_signal: false,
@@ -167,6 +170,9 @@ impl Simulation {
     }
 
     fn draw_length(&mut self, program: ProgramBehavior) -> u64 {
+        if program.long_permille > 0 && self.traffic.random.permille(program.long_permille) {
+            return LONG_REQUEST_MS;
+        }
         self.traffic.random.between(program.work_ms - program.variation_ms, program.work_ms + program.variation_ms)
     }
 
@@ -207,9 +213,9 @@ impl Simulation {
     }
 
     fn begin_job(&mut self, attempt: Attempt, length: u64) {
-        let now = self.now;
+        let (now, is_stalled) = (self.now, self.now < self.traffic.database_stalled_until);
         let Some(running) = self.program_mut(attempt).filter(|running| running.job_since.is_none()) else { return };
-        running.job_since = Some(now);
+        (running.job_since, running.is_job_waiting) = (Some(now), is_stalled);
         self.counts.count("jobs begun");
         self.traffic_at(now + length, TrafficEvent::JobDone { attempt });
     }

@@ -6,7 +6,7 @@ use bellows_core::view::settled::Settled;
 use bellows_types::app::Scale;
 
 use crate::chaos::simulation::Simulation;
-use crate::chaos::traffic::apps::WorkKind;
+use crate::chaos::traffic::apps::{LONG_REQUEST_MS, WorkKind};
 use crate::chaos::traffic::programs::RunningProgram;
 use crate::chaos::traffic::{AppIndex, TrafficEvent};
 
@@ -49,17 +49,22 @@ impl Simulation {
         let count = serving().count();
         let capacity = count * app.program.threads.max(app.concurrency_target().unwrap_or(0)) as usize;
         let is_overloaded = match app.program.work {
-            WorkKind::Jobs { .. } => app.is_active() && serving().all(|running| running.job_since.is_some()),
+            WorkKind::Jobs { .. } => {
+                app.is_active() && serving().all(|running| running.job_since.is_some() && !running.is_job_waiting)
+            }
             WorkKind::Requests | WorkKind::Connections => requests > 2 * capacity + 2,
             WorkKind::Queries | WorkKind::Calls(_) | WorkKind::BackgroundJobs(_) => false,
         };
         let is_overloaded = is_overloaded && count > 0 && serving().all(|running| running.is_loaded);
         let since = is_overloaded.then(|| app.record.overloaded_since.unwrap_or(self.now));
         // The leader has no service time until the first requests have ended.
-        let patience = GROWTH_MS + if app.program.work == WorkKind::Requests { 3 * app.program.work_ms } else { 0 };
+        let longest_ms = if app.program.long_permille > 0 { LONG_REQUEST_MS } else { app.program.work_ms };
+        let patience = GROWTH_MS + if app.program.work == WorkKind::Requests { 3 * longest_ms } else { 0 };
         let is_stuck = since.map(|since| since.max(app.record.last_start)).is_some_and(|since| {
             since + patience <= self.now && self.is_undisturbed(since) && count < max && !self.is_cluster_full(index)
         });
+        // A further replica cannot take requests that are queued inside another one.
+        let is_stuck = is_stuck && serving().all(RunningProgram::is_busy);
         let record = &mut self.traffic.apps[index].record;
         record.overloaded_since = since;
         record.serving = count;

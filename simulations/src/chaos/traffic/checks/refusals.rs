@@ -8,6 +8,7 @@ use bellows_types::units::Resources;
 use crate::chaos::event::ServerIndex;
 use crate::chaos::simulation::Simulation;
 use crate::chaos::traffic::AppIndex;
+use crate::chaos::traffic::apps::{LONG_REQUEST_MS, WorkKind};
 use crate::chaos::traffic::programs::RunningProgram;
 
 /// The leader knows within this time that a replica is idle.
@@ -21,7 +22,9 @@ impl Simulation {
             return;
         }
         if let Some(since) = self.traffic.apps[app].record.denied_since {
-            let view = self.leader_view_of(app);
+            let unused = self.traffic.programs.values().filter(|running| !running.is_busy());
+            let idle: Vec<_> = unused.map(|running| (running.app, running.server, running.busy_at)).collect();
+            let view = format!("(app, server, idle since): {idle:?}; {}", self.leader_view_of(app));
             return self.require_of_app(self.now < since + RECLAIM_MS, 30, app, || {
                 format!("a request was refused, and there has been free room or an idle replica since {since}: {view}")
             });
@@ -31,6 +34,20 @@ impl Simulation {
         let started_in_time = self.traffic.programs_of(app).any(|(_, running)| running.started_at <= arrived + 1_000);
         let is_early = record.has_started_once && !record.was_changed && is_starting && started_in_time;
         self.require_of_app(!is_early, 31, app, || format!("a request was refused during a start: {reason}"));
+        self.check_refused_at_limit(app, arrived, reason);
+    }
+
+    fn check_refused_at_limit(&mut self, index: AppIndex, arrived: u64, reason: &Unavailable) {
+        let app = &self.traffic.apps[index];
+        let Some(bounds) = app.bounds().filter(|bounds| bounds.up.is_none() && !app.record.was_changed) else { return };
+        // Longer requests outlast the hold time before the first one has ended.
+        let is_judged = app.program.work == WorkKind::Requests && app.program.work_ms <= LONG_REQUEST_MS;
+        let programs = || self.traffic.programs_of(index).map(|(_, running)| running);
+        let has_waited_for_them = |one: &RunningProgram| one.started_at + one.program.start_ms <= arrived + 1_000;
+        let could_grow = (1..bounds.max as usize).contains(&programs().count()) && !self.is_cluster_small();
+        let is_wrong =
+            is_judged && app.concurrency_target().is_some() && could_grow && programs().all(has_waited_for_them);
+        self.require_of_app(!is_wrong, 46, index, || format!("a request was refused: {reason}"));
     }
 
     pub(super) fn note_denial(&mut self, app: AppIndex, requests: usize) {

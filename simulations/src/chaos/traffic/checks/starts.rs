@@ -4,7 +4,7 @@ use bellows_types::app::ScalingPolicy;
 
 use crate::chaos::event::{Attempt, ServerIndex};
 use crate::chaos::simulation::Simulation;
-use crate::chaos::traffic::apps::WorkKind;
+use crate::chaos::traffic::apps::{LONG_REQUEST_MS, WorkKind};
 use crate::chaos::traffic::programs::RunningProgram;
 use crate::chaos::traffic::{AppIndex, TrafficEvent};
 
@@ -40,11 +40,13 @@ impl Simulation {
         let Some(bounds) = app.bounds().filter(|_| !app.record.was_changed) else { return };
         let count = self.traffic.programs_of(index).filter(|(_, running)| running.retired.is_none()).count() as u64;
         let arrivals = app.record.arrivals_since_zero;
-        let is_first_request = bounds.min == 0 && arrivals == 1;
-        let is_unused = bounds.min > 0 && app.phase == 0;
-        let most = self.most_replicas_needed(index);
+        let for_one_request = u64::from(bounds.min.max(1 + bounds.spare));
+        let is_first_request = bounds.min + bounds.spare == 0 && arrivals == 1;
+        let is_unused = bounds.min + bounds.spare > 0 && app.phase == 0 && app.record.arrivals.is_empty();
+        let most = self.most_replicas_needed(index).saturating_add(bounds.spare.into());
         self.require_of_app(count <= 1 || !is_first_request, 32, index, || format!("one request has {count} replicas"));
-        self.require_of_app(count <= 1 || !is_unused, 33, index, || format!("{count} replicas run without load"));
+        let holds = count <= for_one_request || !is_unused;
+        self.require_of_app(holds, 33, index, || format!("{count} replicas run without load"));
         self.require_of_app(count <= most, 33, index, || format!("{count} replicas run, and {most} are plenty"));
     }
 
@@ -65,6 +67,8 @@ impl Simulation {
                 return u64::MAX;
             }
             WorkKind::Calls(callee) => app.program.work_ms + 2 * self.traffic.apps[callee].program.work_ms,
+            // Requests wait behind the long ones.
+            _ if app.program.long_permille > 0 => LONG_REQUEST_MS,
             _ => app.program.work_ms,
         };
         let callers = self.traffic.apps.iter().filter(|other| other.program.work == WorkKind::Calls(index));

@@ -59,7 +59,7 @@ impl Simulation {
         self.require_of_app(overloaded.is_none(), 40, index, || format!("it shrinks, overloaded since {overloaded:?}"));
     }
 
-    fn is_cluster_small(&self) -> bool {
+    pub(super) fn is_cluster_small(&self) -> bool {
         self.servers.iter().map(|server| server.capacity.cpu.0).sum::<u64>() < 30_000
     }
 
@@ -85,11 +85,11 @@ impl Simulation {
         let Some(running) = self.traffic.programs.get(&attempt).filter(|running| running.job_since.is_some()) else {
             return;
         };
-        let Some((since, code)) = running.retired.clone() else { return };
+        let Some((since, _)) = running.retired else { return };
         let spec = &self.traffic.apps[running.app].spec;
         let is_worker = matches!(running.program.work, WorkKind::Jobs { .. });
         let is_early = self.now < since + spec.drain_deadline.0 + spec.stop_grace.0;
-        let holds = !(is_worker && is_early && REPLACED.contains(&code.as_str()));
+        let holds = !(is_worker && is_early);
         self.require_of_app(holds, 42, running.app, || format!("{} is killed in a job, retired at {since}", attempt.0));
     }
 }
