@@ -12,11 +12,13 @@ const FEW_REPLICAS: u64 = 4;
 /// Reports of different ingresses about the same moment arrive within this time.
 const SHORTEST_PERIOD: Millis = Millis(250);
 /// A burst that is shorter than this part of a start is over before a replica could help.
-const START_PARTS: u64 = 8;
+const START_PARTS: u64 = 16;
 /// A shorter period decides when its arrivals differ from the longer one's rate by this many standard deviations.
 const DEVIATIONS: u64 = 4;
 /// Requests pile up while replicas start. With this many times the excess load, they are worked off in a third of a start.
 const BACKLOG_FACTOR: u64 = 3;
+/// With fewer held requests, the expected backlog is less than their number.
+const HELD_FOR_A_TREND: u64 = 8;
 /// Streams are averaged over this time.
 const STREAM_PERIOD: Millis = Millis(1_000);
 /// Requests that stay open for this long are not a short peak.
@@ -171,7 +173,9 @@ fn expected_backlog_milli(input: &ConcurrencyInput<'_>, service_us: u64, steady_
     let excess = arriving.saturating_sub(input.in_flight * 1_000);
     // What piles up during a quick start is less than one service time's worth of requests.
     let service_times = input.start_time.0.saturating_mul(1_000_000) / service_us.max(1);
-    excess * service_times.min(BACKLOG_FACTOR * 1_000) / 1_000
+    let expected = excess * service_times.min(BACKLOG_FACTOR * 1_000) / 1_000;
+    // A few requests in quick succession may be chance.
+    expected.min((input.held * 1_000).saturating_mul(input.held) / HELD_FOR_A_TREND)
 }
 
 fn mean_milli(total_ms: u64, length: Millis) -> u64 {
