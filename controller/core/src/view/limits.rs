@@ -34,8 +34,9 @@ impl View<'_> {
             _ => None,
         })?;
         let idle = idle_memory_above(self.app_status(app)?, target_bytes(declared, target))?;
+        let percent = target.0 / 10;
         let text = format!(
-            "policy.memory adds no replicas: an idle one uses {idle}, more than {target} of the {declared} declared; raise `resources.memory`"
+            "policy.memory adds no replicas: an idle one uses {idle}, more than {percent}% of the {declared} declared; raise `resources.memory`"
         );
         Some(Reason::new("memory_target", text))
     }

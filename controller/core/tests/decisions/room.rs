@@ -120,14 +120,20 @@ fn an_idle_replica_yields_although_the_other_replica_is_above_its_target() {
 }
 
 #[test]
-fn replicas_that_never_become_ready_yield_when_nobody_waits_for_them() {
-    let mut cluster = cluster_with_room_for(2);
-    let [broken, late] = ["broken", "late"].map(|name| declare(&mut cluster, name, |_| {}));
-    set_never_ready(&mut cluster, true);
-    grow(&mut cluster, broken, 2);
-    set_never_ready(&mut cluster, false);
-    cluster.run(Millis(5_000));
-    assert!(is_served(&mut cluster, late));
+fn replicas_that_never_become_ready_yield_but_the_last_one_stays_for_held_requests() {
+    for (held, expected) in [(0, [0, 1, 1]), (2, [1, 1, 0])] {
+        let mut cluster = cluster_with_room_for(2);
+        let apps @ [broken, late, later] = ["broken", "late", "later"].map(|name| declare(&mut cluster, name, |_| {}));
+        set_never_ready(&mut cluster, true);
+        grow(&mut cluster, broken, 2);
+        cluster.hold(NODE, broken, held, 0);
+        set_never_ready(&mut cluster, false);
+        cluster.run(Millis(5_000));
+        assert!(is_served(&mut cluster, late));
+        cluster.set_in_flight(1, |replica| replica.report.app == late);
+        is_served(&mut cluster, later);
+        assert_eq!(counts(&cluster, apps), expected, "{held} held");
+    }
 }
 
 #[test]
@@ -168,6 +174,7 @@ fn callers_that_wait_for_an_app_at_zero_give_it_the_room_of_one_replica() {
     cluster.run(Millis(10_000));
     let parked = cluster.agents[&NODE].replicas.values().filter(|replica| replica.report.parked).count();
     assert_eq!((parked, counts(&cluster, [front, back])), (1, [4, 0]), "no request is cut off");
+    assert_eq!(cluster.agents[&NODE].routes[&back].0.terms.hold.time, HOLD_TIME, "the refusals end those requests");
     cluster.set_in_flight(0, |replica| replica.report.parked);
     cluster.run(Millis(3_000));
     assert_eq!(counts(&cluster, [front, back]), [3, 1]);

@@ -1,0 +1,180 @@
+//! Finds the replicas that an app can give up for another one.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use bellows_types::app::Scale;
+use bellows_types::units::{Millis, Resources};
+
+use super::{ROOM, Urgency, needed};
+use crate::context::ClusterView;
+use crate::ids::{AppId, NodeId};
+use crate::input::Activity;
+use crate::plan::retire::{may_retire, replicas_of};
+use crate::plan::victims::{spread_of, victims};
+use crate::state::app::AppStatus;
+use crate::state::replica::{Reachability, Replica, ReplicaRole, ReplicaSlot, RetirementStage};
+
+/// A start is overdue after twice the measured time plus this.
+const START_MARGIN: Millis = Millis(5_000);
+/// A stop is overdue after `stop_grace` plus this.
+const STOP_MARGIN: Millis = Millis(1_000);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum VictimKind {
+    Idle,
+    /// It is not ready, and its app has no demand for it.
+    Unready,
+    /// Its app has demand for it, but it does not become ready.
+    Overdue,
+    /// Its requests get no answers. They may wait for the app that needs its room.
+    Stalled,
+    /// It tries a new revision, and has not become ready.
+    Trial,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Victim {
+    pub kind: VictimKind,
+    /// Zero unless it is `Idle` or `Unready`.
+    pub unused_for: Millis,
+    /// The highest goes first. It is `unused_for`, except that the replicas of an app with a spread swap theirs.
+    pub rank: Millis,
+    pub slot: ReplicaSlot,
+    pub app: AppId,
+    pub node: NodeId,
+    pub resources: Resources,
+}
+
+/// How many replicas of each kind an app may give up.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Spare {
+    idle: u32,
+    /// The idle ones that may go for `Urgency::Growth`.
+    unneeded: u32,
+    unready: u32,
+    overdue: u32,
+    stalled: u32,
+}
+
+/// Returns `None` for an app that keeps all its replicas.
+pub(super) fn candidates(view: &ClusterView<'_>, app: AppId, status: &AppStatus) -> Option<(Vec<Victim>, Spare)> {
+    let Scale::Auto(bounds) = &view.model.apps.get(&app)?.current.spec.scale else { return None };
+    let counts = status.counts;
+    let (running, ready) = (counts.current + counts.outdated, counts.current_ready + counts.outdated_ready);
+    if running + counts.retiring <= bounds.min && counts.trial == 0 {
+        return None;
+    }
+    let needed = needed(view, app).max(bounds.min);
+    let unready = if status.requests.held > 0 { 0 } else { running.saturating_sub(needed) };
+    let victim = |(slot, one): (ReplicaSlot, &Replica)| {
+        let (kind, unused_for) = kind_of(view, status, one, unready > 0)?;
+        Some(Victim { kind, unused_for, rank: unused_for, slot, app, node: one.node, resources: one.resources })
+    };
+    // Those that yield already come first, so that no further ones are parked while their requests end.
+    let yielding = replicas_of(view, app).filter(|(_, one)| is_yielding(view, one) && !is_about_to_end(view, one));
+    let mut found: Vec<Victim> = yielding.filter_map(victim).filter(|one| one.kind == VictimKind::Stalled).collect();
+    let parked = u32::try_from(found.len()).unwrap_or(u32::MAX);
+    found.extend(
+        replicas_of(view, app).filter(|(_, one)| may_retire(one) && !one.observed.busy_mark).filter_map(victim),
+    );
+    if spread_of(view, app).is_some() {
+        rank_for_spread(view, app, &mut found);
+    }
+    let idle = u32::try_from(found.iter().filter(|one| one.kind == VictimKind::Idle).count()).unwrap_or(u32::MAX);
+    let spare = Spare {
+        idle: ready.saturating_sub(bounds.min).min(idle.saturating_sub(bounds.spare)),
+        unneeded: ready.saturating_sub(needed.max(1)),
+        unready,
+        overdue: running.saturating_sub(bounds.min.max(1)),
+        stalled: parked + ready.saturating_sub(bounds.min.max(1)),
+    };
+    Some((found, spare))
+}
+
+/// Returns why a replica could go, and for how long it has been unused.
+fn kind_of(
+    view: &ClusterView<'_>,
+    status: &AppStatus,
+    replica: &Replica,
+    has_surplus: bool,
+) -> Option<(VictimKind, Millis)> {
+    let (observed, is_stalled) = (&replica.observed, status.requests.is_stalled(view.now));
+    let usual_start = status.start_time.unwrap_or_default();
+    let is_overdue = observed.running_for > usual_start + usual_start + START_MARGIN;
+    Some(match idle_for(replica) {
+        _ if replica.role == ReplicaRole::Trial && !observed.ready => (VictimKind::Trial, Millis(0)),
+        _ if !replica.role.gets_requests() => return None,
+        _ if replica.was_never_ready() && has_surplus => (VictimKind::Unready, observed.running_for),
+        _ if replica.was_never_ready() && is_overdue => (VictimKind::Overdue, Millis(0)),
+        Some(time) if !observed.ready => (VictimKind::Unready, time),
+        Some(time) if status.requests.held == 0 => (VictimKind::Idle, time),
+        None if is_stalled && observed.requests > 0 => (VictimKind::Stalled, Millis(0)),
+        Some(_) | None => return None,
+    })
+}
+
+/// Lets the idle replicas of an app go in the order that keeps the rest spread.
+fn rank_for_spread(view: &ClusterView<'_>, app: AppId, of_app: &mut [Victim]) {
+    let order: BTreeMap<ReplicaSlot, usize> =
+        victims(view, app, ReplicaRole::Current, usize::MAX).into_iter().zip(0..).collect();
+    of_app.sort_by_key(|victim| order.get(&victim.slot).copied());
+    let is_idle = |victim: &Victim| victim.kind == VictimKind::Idle;
+    let mut ranks: Vec<Millis> = of_app.iter().filter(|victim| is_idle(victim)).map(|victim| victim.rank).collect();
+    ranks.sort_unstable_by_key(|rank| Reverse(*rank));
+    of_app.iter_mut().filter(|victim| is_idle(victim)).zip(ranks).for_each(|(victim, rank)| victim.rank = rank);
+}
+
+/// Returns whether a replica's room is promised to another app. Its own app's count may rise again at once, when the other replicas are busy.
+pub fn is_yielding(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    let is_for_room = replica.retirement.as_ref().is_some_and(|retirement| retirement.reason.code == ROOM);
+    let Some(status) = view.state.apps.get(&replica.app).filter(|_| is_for_room) else { return false };
+    let is_stalled = status.requests.is_stalled(view.now) && !view.state.awaiting_room.is_empty();
+    is_stalled || (idle_for(replica).is_some() && status.requests.held == 0)
+}
+
+fn idle_for(replica: &Replica) -> Option<Millis> {
+    match replica.observed.activity {
+        Activity::Idle { duration } => Some(duration),
+        Activity::Busy { .. } => None,
+    }
+}
+
+pub(super) fn is_about_to_end(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    let Some(retirement) = replica.retirement.as_deref() else { return false };
+    let was_confirmed_idle = retirement.stage == RetirementStage::StoppingIfIdle;
+    let is_unused = was_confirmed_idle || retirement.never_ready || idle_for(replica).is_some();
+    // A worker that has looked idle may take long to finish its job.
+    let is_overdue = view.now > retirement.since + view.stop_times(replica.app).0 + STOP_MARGIN;
+    replica.reachability == Reachability::Reachable && is_unused && !(is_overdue && was_confirmed_idle)
+}
+
+impl Spare {
+    pub(super) fn allows(self, kind: VictimKind, urgency: Urgency) -> bool {
+        match kind {
+            VictimKind::Idle => self.idle > 0 && (self.unneeded > 0 || urgency < Urgency::Growth),
+            VictimKind::Unready => self.unready > 0,
+            VictimKind::Overdue => self.overdue > 0,
+            VictimKind::Stalled => self.stalled > 0,
+            VictimKind::Trial => true,
+        }
+    }
+
+    pub(super) fn without(self, kind: VictimKind) -> Self {
+        let less = |count: u32| count.saturating_sub(1);
+        let Self { idle, unneeded, unready, overdue, stalled } = self;
+        match kind {
+            VictimKind::Trial => self,
+            VictimKind::Unready | VictimKind::Overdue => {
+                Self { unready: less(unready), overdue: less(overdue), ..self }
+            }
+            VictimKind::Idle | VictimKind::Stalled => Self {
+                idle: less(idle),
+                unneeded: less(unneeded),
+                overdue: less(overdue),
+                stalled: less(stalled),
+                unready,
+            },
+        }
+    }
+}

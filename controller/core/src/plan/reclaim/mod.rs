@@ -1,0 +1,167 @@
+//! Takes room back from idle replicas for apps that have none. This is the one part of the plan that looks across apps.
+//!
+//! It runs only while replicas are unplaced. Allowances need no taking back, because they reserve nothing. `candidates` finds the
+//! replicas that an app can give up, and `room` chooses among them for a claim.
+
+mod candidates;
+mod room;
+
+use bellows_types::app::{AppSpec, Scale};
+use bellows_types::reason::Reason;
+use bellows_types::time::Timestamp;
+
+use super::retire::retire;
+use super::trial;
+use crate::autoscale::evaluate::lower_wanted;
+use crate::context::{ClusterView, LeaderContext};
+use crate::ids::AppId;
+use crate::placement::classes::take_class;
+use crate::placement::filters::{PlacementRequest, lacks_only_room};
+use crate::placement::spread::SpreadState;
+use crate::state::replica::RetirementCause;
+pub use candidates::is_yielding;
+use candidates::{Victim, VictimKind};
+use room::Reclaimable;
+
+/// Reason code of a replica that makes room for another app.
+const ROOM: &str = "room";
+
+/// Why an app needs room. The first is the most urgent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Urgency {
+    /// Requests are held, and it has no replica.
+    Wake,
+    Held,
+    /// It has less than its file declares, or a release waits.
+    Declared,
+    /// Its policy requires more. It gets no app's last replica, and none that another policy requires.
+    Growth,
+}
+
+/// Unplaced replicas that are needed now. Compared field by field: their order is the policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RoomClaim {
+    urgency: Urgency,
+    since: Timestamp,
+    pub app: AppId,
+    count: u32,
+    trial: bool,
+}
+
+/// Returns the claims, the most urgent first.
+pub fn claims(view: &ClusterView<'_>) -> Vec<RoomClaim> {
+    let mut claims: Vec<RoomClaim> = view.state.unplaced.iter().filter_map(|app| claim_of(view, *app)).collect();
+    claims.sort_unstable();
+    claims
+}
+
+fn claim_of(view: &ClusterView<'_>, app: AppId) -> Option<RoomClaim> {
+    let (declared, status) = (view.model.apps.get(&app)?, view.state.apps.get(&app)?);
+    let unplaced = status.unplaced.as_ref().filter(|unplaced| unplaced.rejected_nodes > 0)?;
+    let counts = status.counts;
+    let least = match &declared.current.spec.scale {
+        Scale::Fixed { .. } => view.wanted(app),
+        Scale::Auto(bounds) => bounds.min,
+    };
+    let urgency = match status.requests.held > 0 && !unplaced.trial {
+        true if counts.current + counts.outdated == 0 => Urgency::Wake,
+        true => Urgency::Held,
+        false if unplaced.trial || counts.current < least || counts.outdated > 0 => Urgency::Declared,
+        false => Urgency::Growth,
+    };
+    let count = if unplaced.trial { 1 } else { unplaced.count.min(needed(view, app).saturating_sub(counts.current)) };
+    (count > 0).then_some(RoomClaim { urgency, since: unplaced.since, app, count, trial: unplaced.trial })
+}
+
+/// Returns the wanted count without the replicas that are only kept for the idle grace.
+fn needed(view: &ClusterView<'_>, app: AppId) -> u32 {
+    let scaling = view.state.apps.get(&app).and_then(|status| status.scaling.as_ref());
+    let lately = scaling.map_or(u32::MAX, |scaling| scaling.required_lately(view.now, view.limits.min_observation));
+    view.wanted(app).min(lately)
+}
+
+pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
+    let claims = claims(&ctx.view());
+    if claims.is_empty() {
+        return ctx.state.awaiting_room.clear();
+    }
+    drop_unneeded(ctx);
+    let mut reclaimable = Reclaimable::collect(&ctx.view());
+    ctx.state.awaiting_room.clear();
+    let mut is_room_coming = false;
+    for claim in &claims {
+        if reclaimable.is_empty() {
+            break;
+        }
+        if let Some(victims) = find_victims(ctx, *claim, &mut reclaimable) {
+            ctx.state.awaiting_room.insert(claim.app);
+            // A stalled replica may only end once the claim's requests are refused.
+            let is_prompt = victims.iter().all(|victim| victim.kind != VictimKind::Stalled);
+            is_room_coming |= claim.urgency == Urgency::Wake && is_prompt;
+            victims.into_iter().for_each(|victim| give_up(ctx, victim, claim.app));
+        }
+    }
+    // While room changes hands, the turn of each app at zero will come.
+    for claim in claims.iter().filter(|claim| is_room_coming && claim.urgency == Urgency::Wake) {
+        hold_longer(ctx, claim.app);
+    }
+}
+
+fn hold_longer(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let status = ctx.state.apps.get_mut(&app);
+    if status.is_some_and(|status| !std::mem::replace(&mut status.requests.holds_longer, true)) {
+        ctx.state.route_changes.apps.insert(app);
+    }
+}
+
+/// Lowers the count of apps whose unplaced replicas are not needed any more. They would take the room that is freed for others.
+fn drop_unneeded(ctx: &mut LeaderContext<'_>) {
+    for app in ctx.state.unplaced.clone() {
+        let running = ctx.state.apps.get(&app).map_or(0, |status| status.counts.current + status.counts.outdated);
+        let most = needed(&ctx.view(), app).max(running);
+        lower_wanted(ctx, app, most, "the cluster is full, and the unplaced replicas are not required now");
+    }
+}
+
+fn find_victims(ctx: &mut LeaderContext<'_>, claim: RoomClaim, reclaimable: &mut Reclaimable) -> Option<Vec<Victim>> {
+    let declared = ctx.model.apps.get(&claim.app)?;
+    let spec: &AppSpec = if claim.trial { &declared.current.spec } else { &declared.serving().spec };
+    let mut classes = std::mem::take(&mut ctx.state.classes);
+    let view = ctx.view();
+    let class = take_class(&mut classes, &view, (claim.app, spec), false);
+    let spread = SpreadState::of(&view, claim.app, spec, &class.class, false);
+    let request = PlacementRequest { app: claim.app, spec, spread, trial: claim.trial };
+    // These rules depend on where the previous replica is placed.
+    let count = if spec.spread.is_some() || spec.max_per_node.is_some() { 1 } else { claim.count };
+    let suits = |node| lacks_only_room(&view, node, &request, &class.class);
+    let victims = reclaimable.take(&view, RoomClaim { count, ..claim }, spec.resources, suits);
+    class.put_back(&mut classes);
+    ctx.state.classes = classes;
+    victims
+}
+
+fn give_up(ctx: &mut LeaderContext<'_>, victim: Victim, claimant: AppId) {
+    // The name would tell one tenant about the apps of another.
+    let spec = |app: AppId| ctx.model.apps.get(&app).map(|declared| &declared.current.spec);
+    let other = match spec(claimant).zip(spec(victim.app)) {
+        Some((other, own)) if other.tenant == own.tenant => format!("app {}", other.name),
+        _ => "another app".to_owned(),
+    };
+    let (state, why) = match victim.kind {
+        VictimKind::Idle => ("an idle", format!("it has been idle for {} s", victim.unused_for.0 / 1_000)),
+        VictimKind::Unready => ("an unready", "it is neither ready nor required".to_owned()),
+        VictimKind::Overdue => ("an unready", "its start takes too long".to_owned()),
+        VictimKind::Trial => {
+            let reason =
+                Reason::new(ROOM, format!("{other} needs its room for waiting requests; the trial is repeated"));
+            return retire(ctx, victim.slot, RetirementCause::Outdated, reason, None);
+        }
+        VictimKind::Stalled if ctx.state.replicas.at(victim.slot).retirement.is_some() => return,
+        VictimKind::Stalled => ("a stalled", "its requests get no answers".to_owned()),
+    };
+    let text = format!("{other} needs its room, and {why}");
+    trial::accept_first_revision(ctx, victim.app, victim.slot);
+    retire(ctx, victim.slot, RetirementCause::Surplus, Reason::new(ROOM, text), None);
+    let left = ctx.state.apps.get(&victim.app).map_or(0, |status| status.counts.current + status.counts.outdated);
+    lower_wanted(ctx, victim.app, left, &format!("{other} needs the room of {state} replica"));
+}
