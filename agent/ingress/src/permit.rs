@@ -19,13 +19,17 @@ pub(crate) struct RequestPermit {
     outcome: RequestOutcome,
     counted: Cell<bool>,
     sent_at: Timestamp,
+    /// See `TrackedRequest::ahead`.
+    ahead: Cell<u32>,
     has_response: Cell<bool>,
 }
 
 impl RequestPermit {
     pub(super) fn new(app: Arc<AppIngress>, address: BackendAddress, request: Option<TrackedRequest>) -> Self {
         let (sent_at, has_response) = (app.clock.now(), Cell::new(false));
+        let ahead = Cell::new(request.as_ref().map_or(0, |request| request.ahead));
         Self {
+            ahead,
             app,
             address,
             request,
@@ -38,11 +42,16 @@ impl RequestPermit {
 
     /// Notes that the replica has begun its response, or has accepted a TCP connection.
     pub(crate) fn response_began(&self, is_server_error: bool) {
-        let Some(request) = &self.request else { return };
-        if self.counted.get() && !self.has_response.replace(true) {
-            let response = Response { sent_at: self.sent_at, ahead: request.ahead, is_server_error };
+        if self.request.is_some() && self.counted.get() && !self.has_response.replace(true) {
+            let response = Response { sent_at: self.sent_at, ahead: self.ahead.get(), is_server_error };
             self.app.response_began(self.address.replica(), response);
         }
+    }
+
+    /// Takes in how many requests the owner of a remote replica counts in it, including this one.
+    pub(crate) fn set_total(&self, count: u32) {
+        self.ahead.set(count.saturating_sub(1));
+        self.app.set_total(self.address.replica(), count);
     }
 
     pub(crate) fn app(&self) -> &Arc<AppIngress> {

@@ -33,7 +33,7 @@ impl IngressWorker {
                 self.watch_capacity(permit.app().clone(), *replica, owner.clone());
             }
         })?;
-        permit.app().set_total(*replica, count);
+        permit.set_total(count);
         Ok(stream)
     }
 

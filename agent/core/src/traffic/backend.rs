@@ -100,11 +100,6 @@ impl Backend {
         self.own_requests.saturating_add(others)
     }
 
-    /// The same with the owner's last count, however old it is.
-    pub(super) fn last_known_requests(&self) -> u32 {
-        self.own_requests.saturating_add(self.other_requests)
-    }
-
     /// Tells whether a request may be sent. Requests of other ingresses do not count against the limit: their number is outdated once
     /// `retry_at` has passed, and the owner declines what is too much.
     pub(super) fn accepts(&self, now: Timestamp, limit: Option<u32>) -> bool {

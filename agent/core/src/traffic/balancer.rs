@@ -83,7 +83,8 @@ pub struct Response {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrackedRequest {
     pub ticket: Ticket,
-    /// Requests that were in its replica when it was forwarded. The caller sets it for a request that was held.
+    /// Requests that were in its replica when it was forwarded. The caller sets it for a request that was held, and from the
+    /// count that the owner of a remote replica sends.
     pub ahead: u32,
     since: Timestamp,
     bytes: Bytes,
@@ -401,7 +402,7 @@ impl AppBalancer {
         self.forwarded += 1;
         self.in_replicas += 1;
         let Some(backend) = self.backends.get_mut(&replica) else { return 0 };
-        let ahead = backend.last_known_requests();
+        let ahead = backend.own_requests;
         backend.request_sent();
         backend.last_chosen = self.forwarded;
         ahead

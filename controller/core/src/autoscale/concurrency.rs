@@ -19,6 +19,8 @@ const DEVIATIONS: u64 = 4;
 const BACKLOG_FACTOR: u64 = 3;
 /// With fewer held requests, the expected backlog is less than their number.
 const HELD_FOR_A_TREND: u64 = 8;
+/// Once a replica is ready, held requests are worked off within this part of the hold time.
+const HOLD_PARTS: u64 = 4;
 /// Streams are averaged over this time.
 const STREAM_PERIOD: Millis = Millis(1_000);
 /// Requests that stay open for this long are not a short peak.
@@ -104,7 +106,8 @@ fn with_longer_requests(input: &ConcurrencyInput<'_>, explained: u64) -> u64 {
     let in_stall = if input.is_stalled && input.held > 0 { FEW_REPLICAS } else { 0 };
     // Answers show that it is no stall: long requests have filled the replicas, and short ones wait behind them.
     let are_replicas_filled = input.history.least(LASTING, |sample| sample.in_flight) > filled;
-    let is_blocked = (input.held > 0 || input.is_stalled) && !input.history.is_shrinking(LASTING);
+    let has_queue = input.history.least(LASTING, |sample| sample.held) > 0;
+    let is_blocked = (has_queue || input.is_stalled) && !input.history.is_shrinking(LASTING);
     let for_mix = if input.is_answering && are_replicas_filled && is_blocked { u64::from(input.ready) + 1 } else { 0 };
     least.max(lasting.min(in_stall.max(for_mix) * target))
 }
@@ -157,8 +160,8 @@ fn backlog_milli(input: &ConcurrencyInput<'_>, service_us: u64) -> u64 {
     if input.streaming * 2 > input.in_flight && input.history.least(STREAM_PERIOD, |sample| sample.in_flight) > 0 {
         return input.held * 1_000;
     }
-    let until_refused = Millis(input.hold_time.0.saturating_sub(input.oldest_held.0));
-    let patience = if input.ready > 0 { input.oldest_held.min(Millis(until_refused.0 / 2)) } else { input.oldest_held };
+    let patience =
+        if input.ready > 0 { input.oldest_held.min(Millis(input.hold_time.0 / HOLD_PARTS)) } else { input.oldest_held };
     let within_us = input.start_time.max(patience).max(SHORTEST_PERIOD).0 * 1_000;
     input.held * (service_us.saturating_mul(1_000) / within_us).min(1_000)
 }

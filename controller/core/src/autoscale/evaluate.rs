@@ -48,6 +48,9 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
     let open = status.requests.sample(now, status.counts.measured > 0 && status.counts.just_started == 0);
     let was_used = std::mem::take(&mut status.requests.was_used);
     let starting = status.counts.starting > 0;
+    // A start that an earlier leader began is not measured, so the hold time would fall when it ends.
+    let is_past_hold = open.is_some_and(|open| open.oldest_held > declared.current.spec.traffic.hold.time);
+    let has_waited_for_start = is_past_hold && status.start_time.is_none() && status.counts.current_ready > 0;
     let Some(scaling) = &mut status.scaling else {
         return;
     };
@@ -67,7 +70,8 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
         requests.history.restart();
     }
     let could_grow = scaling.wanted < bounds.max && bounds.concurrency_target().is_some();
-    let holds_longer = requests.held > 0 && (requests.holds_longer || (could_grow && requests.is_stalled(now)));
+    let waits_for_stall = could_grow && requests.is_stalled(now);
+    let holds_longer = requests.held > 0 && (requests.holds_longer || waits_for_stall || has_waited_for_start);
     if std::mem::replace(&mut requests.holds_longer, holds_longer) != holds_longer {
         ctx.state.route_changes.apps.insert(app);
     }

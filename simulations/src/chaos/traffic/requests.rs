@@ -96,7 +96,7 @@ impl Simulation {
             RequestDecision::Forward(replica) => {
                 let app = request.id;
                 request.sent_at = self.now;
-                match self.connect_to_replica(origin, app, replica) {
+                match self.connect_to_replica(number, origin, app, replica) {
                     Ok(reached) => self.enter_program(number, reached),
                     Err(reason) => self.request_declined(number, replica, reason),
                 }
@@ -106,6 +106,7 @@ impl Simulation {
 
     fn connect_to_replica(
         &mut self,
+        number: RequestNumber,
         origin: ServerIndex,
         app: AppId,
         replica: agent::ReplicaId,
@@ -127,6 +128,7 @@ impl Simulation {
             return Err(reason);
         }
         let total = self.servers[owner].ingress.in_flight(app, replica);
+        self.traffic.requests.entry(number).and_modify(|request| request.tracked.ahead = total.saturating_sub(1));
         self.with_balancer(origin, app, |balancer, now| balancer.set_total(now, replica, total));
         Ok((owner, attempt))
     }

@@ -28,6 +28,7 @@ pub(super) struct AppRecord {
     /// Replicas that were not retired at the last observation.
     serving: usize,
     last_start: u64,
+    had_idle_replica_at: u64,
     /// The last start that did not replace a replica.
     last_growth: u64,
     /// Since when it has had requests and no replica, although room could be made.

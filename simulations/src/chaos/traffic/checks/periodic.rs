@@ -60,14 +60,14 @@ impl Simulation {
         // The leader has no service time until the first requests have ended.
         let longest_ms = if app.program.long_permille > 0 { LONG_REQUEST_MS } else { app.program.work_ms };
         let patience = GROWTH_MS + if app.program.work == WorkKind::Requests { 3 * longest_ms } else { 0 };
-        let is_stuck = since.map(|since| since.max(app.record.last_start)).is_some_and(|since| {
+        // A further replica cannot take requests that are queued inside another one.
+        let idle_at = if serving().all(RunningProgram::is_busy) { app.record.had_idle_replica_at } else { self.now };
+        let is_stuck = since.map(|since| since.max(app.record.last_start).max(idle_at)).is_some_and(|since| {
             since + patience <= self.now && self.is_undisturbed(since) && count < max && !self.is_cluster_full(index)
         });
-        // A further replica cannot take requests that are queued inside another one.
-        let is_stuck = is_stuck && serving().all(RunningProgram::is_busy);
         let record = &mut self.traffic.apps[index].record;
         record.overloaded_since = since;
-        record.serving = count;
+        (record.serving, record.had_idle_replica_at) = (count, idle_at);
         self.require_of_app(!is_stuck, 43, index, || format!("{count} replicas are overloaded since {since:?}"));
     }
 
