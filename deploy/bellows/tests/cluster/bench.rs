@@ -1,7 +1,8 @@
 //! Runs the benchmarks with small numbers: they print rows and leave nothing behind.
 
 use super::support::cli::{BELLOWS, text};
-use super::support::machine;
+use super::support::cluster_processes::free_port;
+use super::support::{images, machine};
 use super::*;
 
 pub fn rows(arguments: &[&str]) -> Vec<Value> {
@@ -63,6 +64,15 @@ fn apps_at_zero_are_served_in_little_room() {
     machine(&[]);
     let rows = rows(&["room", "--apps", "8", "--room", "3"]);
     assert_eq!(rows[0]["met"], true, "{rows:?}");
+}
+
+#[test(slow)]
+fn a_program_from_zero_is_measured_beside_the_host() {
+    machine(&["busybox"]);
+    let (folder, port) = (tempfile::tempdir().expect("a temporary folder"), free_port().to_string());
+    let layout = images::busybox_with_script(folder.path(), &format!("exec /bin/httpd -f -p {port} -h /www"));
+    let rows = rows(&["apps", &layout.to_string_lossy(), "--command", "/bin/run", "--port", &port, "--runs", "1"]);
+    assert!(rows[0]["ratio"].is_number() && rows[0]["met"].is_boolean(), "{rows:?}");
 }
 
 /// Checks only the counted rows: on a loaded machine the times may miss their targets.

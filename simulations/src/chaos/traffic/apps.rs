@@ -132,7 +132,7 @@ fn tune_bounds(app: &mut SimulatedApp, random: &mut RandomStream) {
     app.spec.resources = base_spec(0, 100).resources;
     bounds.min = (one_of(random, &[0, 1, 1, 2]) as u32).min(bounds.max);
     bounds.spare = (one_of(random, &[0, 0, 1, 2]) as u32).min(bounds.max);
-    let mut rate = || random.permille(250).then(|| ScalingRate { replicas: 2, per: Millis(3_000) });
+    let mut rate = || random.permille(250).then_some(ScalingRate { replicas: 2, per: Millis(3_000) });
     (bounds.up, bounds.down) = (rate(), rate());
 }
 

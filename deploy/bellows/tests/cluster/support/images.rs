@@ -11,6 +11,18 @@ use bellows_testkit::needs;
 
 /// Creates an OCI layout with busybox and links for its tools.
 pub fn busybox(folder: &Path) -> PathBuf {
+    layout(folder, &busybox_files())
+}
+
+/// The same with a shell script at `/bin/run`.
+pub fn busybox_with_script(folder: &Path, commands: &str) -> PathBuf {
+    let content = Content::Bytes(format!("#!/bin/sh\n{commands}\n").into_bytes());
+    let mut files = busybox_files();
+    files.push(FileSpec { path: "/bin/run".into(), mode: 0o755, content });
+    layout(folder, &files)
+}
+
+fn busybox_files() -> Vec<FileSpec> {
     let program = needs::program("busybox");
     let mut files = executable_with_libraries(&program).expect("busybox is an executable");
     files[0].path = "/bin/busybox".into();
@@ -26,7 +38,7 @@ pub fn busybox(folder: &Path) -> PathBuf {
         mode: 0o644,
         content: Content::Bytes(b"busybox serves\n".to_vec()),
     });
-    layout(folder, &files)
+    files
 }
 
 /// Creates an OCI layout with Debian's nginx: program, libraries and welcome page.
