@@ -109,7 +109,8 @@ fn with_longer_requests(input: &ConcurrencyInput<'_>, explained: u64) -> u64 {
     let has_queue = input.history.least(LASTING, |sample| sample.held) > 0;
     let is_blocked = (has_queue || input.is_stalled) && !input.history.is_shrinking(LASTING);
     let for_mix = if input.is_answering && are_replicas_filled && is_blocked { u64::from(input.ready) + 1 } else { 0 };
-    least.max(lasting.min(in_stall.max(for_mix) * target))
+    // A stall of only some requests looks the same, so it adds no more than a few.
+    least.max(lasting.min(in_stall.max(for_mix) * target).min(filled + FEW_REPLICAS * target))
 }
 
 /// Requests without an answer share a few replicas: they may wait for a start, also for that of an app which this one calls.

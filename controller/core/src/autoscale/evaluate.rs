@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::concurrency::{ConcurrencyInput, ConcurrentRequests, LASTING, concurrent_requests};
 use super::decide::UnorderedStart;
-use super::{memory, policy};
+use super::{hold, memory, policy};
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::ids::AppId;
@@ -48,9 +48,6 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
     let open = status.requests.sample(now, status.counts.measured > 0 && status.counts.just_started == 0);
     let was_used = std::mem::take(&mut status.requests.was_used);
     let starting = status.counts.starting > 0;
-    // A start that an earlier leader began is not measured, so the hold time would fall when it ends.
-    let is_past_hold = open.is_some_and(|open| open.oldest_held > declared.current.spec.traffic.hold.time);
-    let has_waited_for_start = is_past_hold && status.start_time.is_none() && status.counts.current_ready > 0;
     let Some(scaling) = &mut status.scaling else {
         return;
     };
@@ -69,12 +66,6 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
         // Otherwise the next single request would be taken for the return of the earlier load.
         requests.history.restart();
     }
-    let could_grow = scaling.wanted < bounds.max && bounds.concurrency_target().is_some();
-    let waits_for_stall = could_grow && requests.is_stalled(now);
-    let holds_longer = requests.held > 0 && (requests.holds_longer || waits_for_stall || has_waited_for_start);
-    if std::mem::replace(&mut requests.holds_longer, holds_longer) != holds_longer {
-        ctx.state.route_changes.apps.insert(app);
-    }
     if has_changed {
         let reason = scaling.reason.clone();
         ctx.state.to_plan.insert(app);
@@ -82,6 +73,7 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
     } else if scaling.surplus != surplus {
         ctx.state.to_plan.insert(app);
     }
+    hold::update(ctx, declared, bounds, open.map_or(Millis(0), |open| open.oldest_held));
 }
 
 /// Raises the wanted count to the replicas that run.

@@ -3,6 +3,7 @@
 pub mod concurrency;
 pub mod decide;
 pub mod evaluate;
+mod hold;
 pub mod idle_grace;
 pub mod memory;
 pub mod policy;

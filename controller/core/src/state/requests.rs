@@ -34,7 +34,7 @@ pub struct RequestCounts {
     answering: Option<(Timestamp, Timestamp)>,
     /// Since when replicas have had requests and have answered none.
     unanswered_since: Option<Timestamp>,
-    /// The held requests wait for a stall to end, or for room that is being freed. It lasts until the queue is empty, because a shorter
+    /// The held requests wait for a stall to end, for an image, or for room that is being freed. It lasts until the queue is empty, because a shorter
     /// hold time would refuse them just when their replicas start.
     pub holds_longer: bool,
     /// Since when the replicas' owners count more requests than the ingresses have forwarded.

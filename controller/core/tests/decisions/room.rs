@@ -211,3 +211,18 @@ fn idle_replicas_yield_so_that_the_rest_stays_spread() {
         assert_eq!(agent.replicas.values().filter(|one| one.report.app == wide && one.is_running()).count(), 1);
     }
 }
+
+#[test]
+fn requests_are_held_longer_while_the_image_is_pulled() {
+    for (pulls, expected) in [(false, HOLD_TIME), (true, Millis(60_000))] {
+        let mut cluster = cluster_with_room_for(1);
+        let web = declare(&mut cluster, "web", |bounds| bounds.idle_grace = Millis(3_000));
+        assert!(is_served(&mut cluster, web));
+        cluster.run(Millis(10_000));
+        cluster.agents.values_mut().for_each(|agent| (agent.start_takes, agent.pulls) = (Millis(20_000), pulls));
+        cluster.forward(NODE, web, 0);
+        cluster.hold(NODE, web, 1, 1);
+        cluster.run(Millis(3_000));
+        assert_eq!(cluster.agents[&NODE].routes[&web].0.terms.hold.time, expected);
+    }
+}

@@ -96,6 +96,7 @@ pub(crate) struct TrafficWorkload {
     outside_load: BTreeMap<ServerIndex, (u64, u64)>,
     /// When a program last ended on each server.
     last_exits: BTreeMap<ServerIndex, u64>,
+    power_losses: BTreeMap<ServerIndex, u32>,
     drained: Option<ServerIndex>,
     replay: Option<replay::ReplayProgress>,
 }
@@ -112,6 +113,7 @@ impl TrafficWorkload {
             database_stalled_until: 0,
             outside_load: BTreeMap::new(),
             last_exits: BTreeMap::new(),
+            power_losses: BTreeMap::new(),
             drained: None,
             replay: None,
         }

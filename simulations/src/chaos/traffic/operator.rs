@@ -120,6 +120,7 @@ impl Simulation {
             self.counts.count("servers lost power under load");
             self.note_failure("server loses power", server, length);
             self.traffic.apps.iter_mut().for_each(|app| app.record.was_changed = true);
+            *self.traffic.power_losses.entry(server).or_default() += 1;
             self.crash_server(server);
             self.schedule_in(length, SimulationEvent::Boot { server });
         }

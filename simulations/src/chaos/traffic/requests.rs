@@ -39,6 +39,8 @@ pub(super) struct OpenRequest {
     pub(super) reached: Option<(ServerIndex, Attempt)>,
     sent_at: u64,
     has_response: bool,
+    /// Its call of another app has failed, so it gets a server error.
+    has_failed_call: bool,
 }
 
 impl Simulation {
@@ -62,6 +64,7 @@ impl Simulation {
             reached: None,
             sent_at: self.now,
             has_response: false,
+            has_failed_call: false,
         };
         self.traffic.requests.insert(number, request);
         self.carry_out(number, decision);
@@ -158,7 +161,7 @@ impl Simulation {
         request.has_response = true;
         let (origin, app) = (request.origin, request.id);
         let sent_at = self.servers[origin].clock(request.sent_at);
-        let response = Response { sent_at, ahead: request.tracked.ahead, is_server_error: false };
+        let response = Response { sent_at, ahead: request.tracked.ahead, is_server_error: request.has_failed_call };
         self.with_balancer(origin, app, |balancer, now| balancer.response_began(now, replica, response));
     }
 
@@ -181,7 +184,11 @@ impl Simulation {
         }
         match request.requester {
             RequestSender::Client => {}
-            RequestSender::Caller(caller) => self.schedule_work(caller),
+            RequestSender::Caller(caller) => {
+                let has_failed = outcome != RequestOutcome::Answered || request.has_failed_call;
+                self.traffic.requests.entry(caller).and_modify(|caller| caller.has_failed_call = has_failed);
+                self.schedule_work(caller);
+            }
             RequestSender::Replay(index) => self.note_replayed(index, request.arrived, outcome),
         }
     }

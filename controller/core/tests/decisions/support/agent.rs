@@ -43,6 +43,8 @@ pub struct FakeAgent {
     /// Load of other programs.
     pub other_load: Resources,
     pub start_takes: Millis,
+    /// Replicas spend that time pulling their image.
+    pub pulls: bool,
     pub never_ready: bool,
     /// Replicas of this revision crash when they have been ready for this long.
     pub crashes: Option<(SpecDigest, Millis)>,
@@ -235,7 +237,11 @@ impl FakeAgent {
 
     fn start(&mut self, now: Timestamp, report: ReplicaReport) {
         let ready_at = Some(now + self.start_takes);
-        let report = ReplicaReport { attempt: 1, ..report };
+        let report = ReplicaReport {
+            attempt: 1,
+            lifecycle: if self.pulls { Lifecycle::Pulling } else { report.lifecycle },
+            ..report
+        };
         self.replicas.insert(report.id, FakeReplica::new(report, now, ready_at));
     }
 

@@ -94,7 +94,8 @@ fn by_umoci(folder: &Path, layout: &Path, files: &[FileSpec]) {
 fn place(root: &Path, file: &FileSpec) {
     let path = root.join(file.path.strip_prefix("/").expect("paths in images are absolute"));
     let done = std::fs::create_dir_all(path.parent().expect("below the root")).and_then(|()| match &file.content {
-        Content::Bytes(bytes) => std::fs::write(&path, bytes),
+        Content::Bytes(bytes) => std::fs::write(&path, bytes)
+            .and_then(|()| std::fs::set_permissions(&path, std::fs::Permissions::from_mode(file.mode))),
         Content::File(from) => std::fs::copy(from, &path).map(drop),
         Content::Folder => std::fs::create_dir_all(&path)
             .and_then(|()| std::fs::set_permissions(&path, std::fs::Permissions::from_mode(file.mode))),

@@ -63,11 +63,10 @@ impl Simulation {
     fn could_make_room(&self, server: ServerIndex, app: AppIndex) -> bool {
         let mut room: Resources = self.free_room(server);
         let mut taken: BTreeMap<AppIndex, usize> = BTreeMap::new();
+        let is_idle = |one: &RunningProgram| one.was_ready && !one.is_busy() && one.busy_at + IDLE_MS <= self.now;
         for running in self.traffic.programs.values().filter(|running| running.server == server) {
             let other = &self.traffic.apps[running.app];
-            let is_idle = !running.is_busy() && running.busy_at + IDLE_MS <= self.now;
-            let Some(bounds) = other.bounds().filter(|_| is_idle && running.was_ready && !other.record.was_changed)
-            else {
+            let Some(bounds) = other.bounds().filter(|_| is_idle(running) && !other.record.was_changed) else {
                 continue;
             };
             let taken = taken.entry(running.app).or_default();
@@ -75,7 +74,8 @@ impl Simulation {
             let is_ready =
                 |one: &RunningProgram| one.was_ready && one.failed_check_at.is_none_or(|at| at + IDLE_MS <= self.now);
             let ready = self.traffic.programs_of(running.app).filter(|(_, one)| is_ready(one));
-            if ready.count() > *taken + bounds.min.max(bounds.spare) as usize {
+            let idle = self.traffic.programs_of(running.app).filter(|(_, one)| is_idle(one));
+            if ready.count() > *taken + bounds.min as usize && idle.count() > *taken + bounds.spare as usize {
                 *taken += 1;
                 room += other.spec.resources;
             }

@@ -14,6 +14,8 @@ const FEW: u64 = 4;
 const WARM_UP_MS: u64 = 3_000;
 /// A node reports its load within this time.
 const LOAD_REPORT_MS: u64 = 2_500;
+/// The leader avoids a node that it has lost more often.
+const HARMLESS_LOSSES: u32 = 2;
 /// Longer than pulling an image and launching.
 const LAUNCH_MS: u64 = 300;
 /// Start-up CPU has a deadline. It is not shorter than this.
@@ -117,6 +119,7 @@ impl Simulation {
         let unloaded =
             self.open_servers().filter(move |server| !self.was_loaded_from_outside(*server) && !has_changed(*server));
         unloaded
+            .filter(|server| self.traffic.power_losses.get(server).is_none_or(|losses| *losses <= HARMLESS_LOSSES))
             .filter(move |server| self.has_room_for(*server, app) && self.reserved_permille(*server) <= most_permille)
     }
 

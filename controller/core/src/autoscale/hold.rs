@@ -1,0 +1,43 @@
+//! Decides when requests are held for longer than usual, because their replicas come late for a known reason.
+
+use bellows_types::app::Autoscaling;
+use bellows_types::units::Millis;
+
+use crate::context::{ClusterView, LeaderContext};
+use crate::input::Lifecycle;
+use crate::model::App;
+use crate::plan::retire::replicas_of;
+use crate::state::app::AppStatus;
+
+/// Most images are on the node, and their replicas run within this time.
+const USUAL_PULL: Millis = Millis(2_000);
+
+pub(super) fn update(ctx: &mut LeaderContext<'_>, declared: &App, bounds: &Autoscaling, oldest_held: Millis) {
+    let Some(status) = ctx.state.apps.get(&declared.id) else { return };
+    let was_longer = status.requests.holds_longer;
+    let is_longer =
+        status.requests.held > 0 && (was_longer || has_reason(&ctx.view(), (declared, bounds), status, oldest_held));
+    if is_longer != was_longer {
+        ctx.state.apps.entry(declared.id).and_modify(|status| status.requests.holds_longer = is_longer);
+        ctx.state.route_changes.apps.insert(declared.id);
+    }
+}
+
+fn has_reason(
+    view: &ClusterView<'_>,
+    (declared, bounds): (&App, &Autoscaling),
+    status: &AppStatus,
+    oldest_held: Millis,
+) -> bool {
+    if status.counts.current_ready + status.counts.outdated_ready == 0 {
+        let is_pulling = || replicas_of(view, declared.id).any(|(_, one)| one.observed.lifecycle == Lifecycle::Pulling);
+        if oldest_held >= USUAL_PULL && is_pulling() {
+            return true;
+        }
+    } else if status.start_time.is_none() && oldest_held > declared.current.spec.traffic.hold.time {
+        // A start that an earlier leader began is not measured, so the hold time would fall when it ends.
+        return true;
+    }
+    let could_grow = view.wanted(declared.id) < bounds.max && bounds.concurrency_target().is_some();
+    could_grow && status.requests.is_stalled(view.now)
+}
