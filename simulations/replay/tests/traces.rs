@@ -65,6 +65,9 @@ fn counts_are_the_same_in_every_spelling() {
     let texts = [
         COUNTS.replace("time,count\n", ""),
         COUNTS.replace(',', ";"),
+        COUNTS.replace(":00,", ":00+02:00,"),
+        COUNTS.replace(":00,", ":00 +0200,"),
+        COUNTS.replace(":00,", ":00 UTC,"),
         COUNTS.replace(',', " "),
         COUNTS.replace(',', " , "),
         COUNTS.replace(' ', ",").replace("time", "date,time"),

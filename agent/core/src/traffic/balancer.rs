@@ -168,7 +168,7 @@ impl AppBalancer {
         self.meter.stream_began();
         let is_first = self.backends.get_mut(&replica).is_none_or(|backend| backend.responded(now, sent_at));
         if !is_server_error {
-            let took = self.inner_queue.time_without_waiting(now - sent_at, ahead, self.starting.target);
+            let took = self.inner_queue.time_without_waiting(now - sent_at, ahead, self.starting.target, is_first);
             self.meter.note_answer(took, is_first);
         }
     }

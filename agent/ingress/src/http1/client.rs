@@ -23,6 +23,8 @@ use crate::worker::IngressWorker;
 const MAX_HOPS: usize = 32;
 /// Time for sending a response of the ingress.
 const RESPOND_TIMEOUT: Duration = Duration::from_secs(10);
+/// A client that gives up looks like one that only ends its sending direction. The latter does so right after its request.
+const HALF_CLOSE_WITHIN: Duration = Duration::from_millis(250);
 /// Limits of the lingering close (the defaults of nginx): how long the client may send after the last response, in total and without a pause.
 const LINGER_TIME: Duration = Duration::from_secs(30);
 const LINGER_PAUSE: Duration = Duration::from_secs(5);
@@ -209,11 +211,16 @@ impl<S: ByteStream> ClientConnection<S> {
     ) -> Result<Option<RequestPermit>, ErrorResponse> {
         self.stream.deadline().clear();
         let mut permit = std::pin::pin!(held.permit());
+        let held_at = Instant::now();
         poll_fn(|cx| {
             if let Poll::Ready(permit) = permit.as_mut().poll(cx) {
                 return Poll::Ready(permit.map(Some).map_err(|reason| ErrorResponse::unavailable(&reason)));
             }
+            let was_open = !exchange.is_half_closed();
             match exchange.poll_client(cx, inbound) {
+                Ok(()) if was_open && exchange.is_half_closed() && held_at.elapsed() > HALF_CLOSE_WITHIN => {
+                    Poll::Ready(Ok(None))
+                }
                 Ok(()) => Poll::Pending,
                 Err(_) => Poll::Ready(Ok(None)),
             }

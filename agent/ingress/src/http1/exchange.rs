@@ -84,6 +84,10 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
         Ok(())
     }
 
+    pub(crate) fn is_half_closed(&self) -> bool {
+        self.half_closed
+    }
+
     /// Buffers what the client sends, as far as there is space. Fails when the client has disconnected.
     pub(crate) fn poll_client(&mut self, cx: &mut Context<'_>, inbound: &mut PooledBuffer) -> io::Result<()> {
         while !self.half_closed && !inbound.spare().is_empty() {

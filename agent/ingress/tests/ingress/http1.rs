@@ -212,6 +212,25 @@ fn a_held_request_leaves_the_queue_when_its_client_disconnects() {
 }
 
 #[test]
+fn a_client_that_gives_up_leaves_the_queue_and_one_that_has_only_finished_sending_stays() {
+    let server = Server::echo(1);
+    let node = TestNode::new(server.port, TrafficPolicy::default());
+    let held = |count| wait_until(|| node.ingress.demand().iter().any(|(_, demand)| demand.held == count));
+    let mut patient = node.connect();
+    patient.write_all(b"GET /patient HTTP/1.1\r\nHost: h\r\n\r\n").expect("sent");
+    patient.shutdown(std::net::Shutdown::Write).expect("it is connected");
+    let mut impatient = node.connect();
+    impatient.write_all(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n").expect("sent");
+    held(2);
+    impatient.set_read_timeout(Some(std::time::Duration::from_millis(500))).expect("set");
+    assert!(std::io::Read::read(&mut impatient, &mut [0]).is_err());
+    drop(impatient);
+    held(1);
+    node.set_replica(1, false);
+    assert!(read_all(&mut patient).contains("GET /patient"));
+}
+
+#[test]
 fn a_full_queue_causes_503_with_the_reason_and_retry_after() {
     let node = TestNode::new(free_port(), hold_policy(1, 300));
     let mut first = node.connect();

@@ -56,6 +56,8 @@ pub struct ConcurrentRequests {
     pub count: u64,
     /// The part of `count` that only works off held requests.
     pub for_backlog: u64,
+    /// Requests stay open for longer than the service time explains. This is the count without them.
+    pub without_longer: Option<u64>,
     /// The calculation in words.
     pub text: String,
 }
@@ -90,7 +92,8 @@ fn measured(input: &ConcurrencyInput<'_>, service_us: u64) -> ConcurrentRequests
             text += &format!(" + {} {what}", decimal(milli));
         }
     }
-    ConcurrentRequests { count, for_backlog: explained - steady.div_ceil(1_000), text }
+    let without_longer = (count > input.unheard + explained).then_some(input.unheard + explained);
+    ConcurrentRequests { count, without_longer, for_backlog: explained - steady.div_ceil(1_000), text }
 }
 
 /// Adds to the `explained` requests for those that stay open. They may be much longer than usual, which shows only when they end.
@@ -108,7 +111,11 @@ fn with_longer_requests(input: &ConcurrencyInput<'_>, explained: u64) -> u64 {
     let are_replicas_filled = input.history.least(LASTING, |sample| sample.in_flight) > filled;
     let has_queue = input.history.least(LASTING, |sample| sample.held) > 0;
     let is_blocked = (has_queue || input.is_stalled) && !input.history.is_shrinking(LASTING);
-    let for_mix = if input.is_answering && are_replicas_filled && is_blocked { u64::from(input.ready) + 1 } else { 0 };
+    let for_mix = if input.is_answering && are_replicas_filled && is_blocked {
+        u64::from(input.ready.min(input.wanted)) + 1
+    } else {
+        0
+    };
     // A stall of only some requests looks the same, so it adds no more than a few.
     least.max(lasting.min(in_stall.max(for_mix) * target).min(filled + FEW_REPLICAS * target))
 }
@@ -121,7 +128,7 @@ fn unmeasured(input: &ConcurrencyInput<'_>) -> ConcurrentRequests {
     let replicas = FEW_REPLICAS.max(u64::from(input.wanted).saturating_sub(streams.div_ceil(u64::from(input.target))));
     let waiting = (input.held + input.unheard + unanswered).min(replicas * u64::from(input.target));
     let text = format!("the service time is not measured yet, so waiting requests get at most {replicas} replicas");
-    ConcurrentRequests { count: streams + waiting, for_backlog: 0, text }
+    ConcurrentRequests { count: streams + waiting, for_backlog: 0, without_longer: None, text }
 }
 
 /// Returns the longest period that agrees with all shorter ones. A long period averages chance out; a short one shows a change at once.

@@ -158,6 +158,9 @@ fn read_demand(
         .zip(concurrency_target(bounds))
         .map(|(found, target)| found.for_backlog / u64::from(target));
     demand.replicas_for_backlog = u32::try_from(for_backlog.unwrap_or(0)).unwrap_or(u32::MAX);
+    let without_longer = concurrent.as_ref().and_then(|found| found.without_longer).zip(concurrency_target(bounds));
+    demand.replicas_without_longer =
+        without_longer.map(|(count, target)| u32::try_from(count.div_ceil(target.into())).unwrap_or(u32::MAX));
     let calculation = concurrent.as_ref().map(|found| found.text.as_str());
     let usage = |policy: &ScalingPolicy| match policy {
         ScalingPolicy::Cpu { target } => {

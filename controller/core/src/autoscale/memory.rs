@@ -15,22 +15,35 @@ const MAX_SCANNED: u32 = 10_000;
 /// An earlier measurement may be from the start.
 const MEASURED_AFTER: Millis = Millis(1_000);
 
-/// Remembers the least memory that an idle replica of the serving revision has used.
+/// Remembers the least memory that an idle replica of the serving revision has used. It starts again when added replicas have risen above the
+/// target as well, for example by filling a cache.
 pub(super) fn note_idle_memory(state: &mut ClusterState, declared: &App, bounds: &Autoscaling) {
-    let has_policy = bounds.policies.iter().any(|policy| matches!(policy, ScalingPolicy::Memory { .. }));
-    let Some(status) = state.apps.get_mut(&declared.id).filter(|_| has_policy) else { return };
+    let Some(most) = memory_target(bounds).map(|target| target_bytes(declared.current.spec.resources.memory, target))
+    else {
+        return;
+    };
+    let Some(status) = state.apps.get_mut(&declared.id) else { return };
     let Some(scaling) = status.scaling.as_mut().filter(|_| status.counts.measured <= MAX_SCANNED) else { return };
     let revision = declared.serving().number;
     let replicas = status.replicas.values().map(|slot| state.replicas.at(*slot));
-    let idle =
-        replicas.filter(|replica| replica.role == ReplicaRole::Current && is_idle_after_start(&replica.observed));
-    let known = scaling.idle_memory.filter(|(of, _)| *of == revision).map(|(_, memory)| memory);
-    scaling.idle_memory =
-        idle.map(|replica| replica.observed.used.memory).chain(known).min().map(|least| (revision, least));
+    let current = replicas.filter(|replica| replica.role == ReplicaRole::Current).map(|replica| &replica.observed);
+    let started: Vec<&ObservedReplica> = current.filter(|observed| has_started(observed)).collect();
+    let least = started.iter().filter(|observed| is_idle(observed)).map(|observed| observed.used.memory).min();
+    let starts_again =
+        least.is_some() && started.len() > 1 && started.iter().all(|observed| observed.used.memory > most);
+    let known = scaling.idle_memory.filter(|(of, _)| *of == revision && !starts_again).map(|(_, memory)| memory);
+    scaling.idle_memory = least.into_iter().chain(known).min().map(|least| (revision, least));
 }
 
-fn is_idle_after_start(observed: &ObservedReplica) -> bool {
-    has_started(observed) && matches!(observed.activity, Activity::Idle { .. }) && observed.used.memory > Bytes(0)
+pub fn memory_target(bounds: &Autoscaling) -> Option<Permille> {
+    bounds.policies.iter().find_map(|policy| match policy {
+        ScalingPolicy::Memory { target } => Some(*target),
+        _ => None,
+    })
+}
+
+fn is_idle(observed: &ObservedReplica) -> bool {
+    matches!(observed.activity, Activity::Idle { .. }) && observed.used.memory > Bytes(0)
 }
 
 fn has_started(observed: &ObservedReplica) -> bool {

@@ -5,11 +5,15 @@ use bellows_types::capability::STOP_AFTER_JOB;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
+use super::reclaim;
 use super::retire::drain_deadline;
 use crate::context::ClusterView;
 use crate::effect::OrderAction;
+use crate::input::Activity;
 use crate::model::App;
 use crate::state::replica::{Replica, Retirement, RetirementCause, RetirementStage};
+
+const LONGEST_GRACE_FOR_ROOM: Millis = Millis(45_000);
 
 fn is_worker(view: &ClusterView<'_>, replica: &Replica) -> bool {
     let was_worker = || view.state.apps.get(&replica.app).is_some_and(|status| status.is_worker);
@@ -19,7 +23,12 @@ fn is_worker(view: &ClusterView<'_>, replica: &Replica) -> bool {
 /// Returns the time between SIGTERM and SIGKILL for an idle replica. A worker also looks idle while its job waits for I/O.
 pub fn grace_when_idle(view: &ClusterView<'_>, replica: &Replica) -> Millis {
     let (grace, drain_time) = view.stop_times(replica.app);
-    if is_worker(view, replica) { grace + drain_time } else { grace }
+    if !is_worker(view, replica) {
+        return grace;
+    }
+    // Requests that wait for its room are held for a limited time.
+    let most = if reclaim::is_for_room(replica) { grace.max(LONGEST_GRACE_FOR_ROOM) } else { Millis(u64::MAX) };
+    most.min(grace + drain_time)
 }
 
 /// Returns the order that stops a replica without ports between two jobs. Parking does not keep jobs away from it.
@@ -57,10 +66,13 @@ pub fn is_overtaken_by_release(view: &ClusterView<'_>, replica: &Replica, retire
         && drain_deadline(view, replica.node).is_none()
 }
 
-/// Returns when a busy replica is stopped. For the autoscaler, the time starts again while the replica holds its busy mark.
+/// Returns when a busy replica is stopped. For the autoscaler, the time starts again while the replica holds its busy mark. No work is
+/// cut off for the room of another app either.
 pub fn deadline(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> Timestamp {
     let observed = &replica.observed;
-    let marked_at = if observed.busy_mark { Some(view.now) } else { observed.marked_at };
+    let is_busy = matches!(observed.activity, Activity::Busy { .. });
+    let is_protected = observed.busy_mark || (is_busy && reclaim::is_for_room(replica));
+    let marked_at = if is_protected { Some(view.now) } else { observed.marked_at };
     // The mark is read once per heartbeat, so a pause between two jobs may look that long.
     let length = view.stop_times(replica.app).1.max(view.limits.min_observation);
     let extended = marked_at.filter(|_| is_by_autoscaler(view, replica, retirement)).map(|at| at + length);

@@ -78,6 +78,8 @@ pub struct ScalingDemand {
     pub concurrent: u64,
     /// Replicas for them that only work off held requests.
     pub replicas_for_backlog: u32,
+    /// Requests stay open for longer than the service time explains. These replicas would be enough without them.
+    pub replicas_without_longer: Option<u32>,
     /// A request has arrived since the previous reading.
     pub was_used: bool,
 }

@@ -1,9 +1,9 @@
 //! Limits of an app's own file that keep it from handling its load.
 
 use super::View;
-use crate::autoscale::memory::{idle_memory_above, target_bytes};
+use crate::autoscale::memory::{idle_memory_above, memory_target, target_bytes};
 use crate::ids::AppId;
-use bellows_types::app::{Scale, ScalingPolicy};
+use bellows_types::app::Scale;
 use bellows_types::reason::{Reason, count};
 use bellows_types::units::Permille;
 
@@ -13,7 +13,7 @@ const HIGH_THROTTLING: Permille = Permille(250);
 impl View<'_> {
     /// Returns each limit that the app has reached, with what to raise.
     pub(super) fn reached_limits(&self, app: AppId) -> impl Iterator<Item = Reason> + use<> {
-        [self.at_max(app), self.memory_target(app), self.throttling(app)].into_iter().flatten()
+        [self.at_max(app), self.unreachable_memory_target(app), self.throttling(app)].into_iter().flatten()
     }
 
     fn at_max(&self, app: AppId) -> Option<Reason> {
@@ -25,14 +25,11 @@ impl View<'_> {
         })
     }
 
-    fn memory_target(&self, app: AppId) -> Option<Reason> {
+    fn unreachable_memory_target(&self, app: AppId) -> Option<Reason> {
         let spec = &self.model().apps.get(&app)?.current.spec;
         let Scale::Auto(bounds) = &spec.scale else { return None };
         let declared = spec.resources.memory;
-        let target = bounds.policies.iter().find_map(|policy| match policy {
-            ScalingPolicy::Memory { target } => Some(*target),
-            _ => None,
-        })?;
+        let target = memory_target(bounds)?;
         let idle = idle_memory_above(self.app_status(app)?, target_bytes(declared, target))?;
         let percent = target.0 / 10;
         let text = format!(

@@ -128,7 +128,7 @@ fn replicas_that_never_become_ready_yield_but_the_last_one_stays_for_held_reques
         grow(&mut cluster, broken, 2);
         cluster.hold(NODE, broken, held, 0);
         set_never_ready(&mut cluster, false);
-        cluster.run(Millis(5_000));
+        cluster.run(Millis(30_000));
         assert!(is_served(&mut cluster, late));
         cluster.set_in_flight(1, |replica| replica.report.app == late);
         is_served(&mut cluster, later);
@@ -149,8 +149,27 @@ fn a_trial_that_is_not_ready_yields_to_the_working_revision() {
     let trial = cluster.running(web);
     assert_eq!(trial.len(), 1);
     set_never_ready(&mut cluster, false);
+    cluster.hold(NODE, web, 1, 1);
+    cluster.run(Millis(20_000));
+    assert_eq!(cluster.running(web), trial, "it may only be slow");
+    assert_eq!(cluster.agents[&NODE].routes[&web].0.terms.hold.time, Millis(60_000));
     assert!(is_served(&mut cluster, web));
     assert_ne!(cluster.running(web), trial);
+}
+
+#[test]
+fn so_does_the_trial_of_an_app_with_a_declared_count() {
+    let mut cluster = cluster_with_room_for(2);
+    cluster.request(apply(app("fixed", 1)));
+    let (fixed, late) = (cluster.app("fixed"), declare(&mut cluster, "late", |_| {}));
+    cluster.run(Millis(20_000));
+    let good = cluster.running(fixed);
+    set_never_ready(&mut cluster, true);
+    cluster.request(apply(AppSpec { image: "fixed:2".to_owned(), ..app("fixed", 1) }));
+    cluster.run(Millis(35_000));
+    set_never_ready(&mut cluster, false);
+    assert!(is_served(&mut cluster, late));
+    assert_eq!(cluster.running(fixed), good);
 }
 
 #[test]
@@ -165,19 +184,23 @@ fn the_limit_for_scaling_up_does_not_keep_an_app_at_zero() {
 
 #[test]
 fn callers_that_wait_for_an_app_at_zero_give_it_the_room_of_one_replica() {
-    let mut cluster = cluster_with_room_for(4);
-    let [front, back] = ["front", "back"].map(|name| declare(&mut cluster, name, |_| {}));
-    grow(&mut cluster, front, 4);
-    cluster.forward(NODE, front, 20);
-    cluster.set_in_flight(5, |replica| replica.report.app == front);
-    cluster.hold(NODE, back, 20, 20);
-    cluster.run(Millis(10_000));
-    let parked = cluster.agents[&NODE].replicas.values().filter(|replica| replica.report.parked).count();
-    assert_eq!((parked, counts(&cluster, [front, back])), (1, [4, 0]), "no request is cut off");
-    assert_eq!(cluster.agents[&NODE].routes[&back].0.terms.hold.time, HOLD_TIME, "the refusals end those requests");
-    cluster.set_in_flight(0, |replica| replica.report.parked);
-    cluster.run(Millis(3_000));
-    assert_eq!(counts(&cluster, [front, back]), [3, 1]);
+    for answers_per_second in [0, 1] {
+        let mut cluster = cluster_with_room_for(4);
+        let [front, back] = ["front", "back"].map(|name| declare(&mut cluster, name, |_| {}));
+        grow(&mut cluster, front, 4);
+        cluster.set_in_flight(5, |replica| replica.report.app == front);
+        cluster.hold(NODE, back, 20, 20);
+        for second in 0..15 {
+            cluster.forward(NODE, front, 20, second * answers_per_second);
+            cluster.run(Millis(1_000));
+        }
+        let parked = cluster.agents[&NODE].replicas.values().filter(|replica| replica.report.parked).count();
+        assert_eq!((parked, counts(&cluster, [front, back])), (1, [4, 0]), "no request is cut off");
+        assert_eq!(cluster.agents[&NODE].routes[&back].0.terms.hold.time, HOLD_TIME, "the refusals end those requests");
+        cluster.set_in_flight(0, |replica| replica.report.parked);
+        cluster.run(Millis(3_000));
+        assert_eq!(counts(&cluster, [front, back]), [3, 1]);
+    }
 }
 
 #[test]
@@ -220,7 +243,7 @@ fn requests_are_held_longer_while_the_image_is_pulled() {
         assert!(is_served(&mut cluster, web));
         cluster.run(Millis(10_000));
         cluster.agents.values_mut().for_each(|agent| (agent.start_takes, agent.pulls) = (Millis(20_000), pulls));
-        cluster.forward(NODE, web, 0);
+        cluster.forward(NODE, web, 0, 0);
         cluster.hold(NODE, web, 1, 1);
         cluster.run(Millis(3_000));
         assert_eq!(cluster.agents[&NODE].routes[&web].0.terms.hold.time, expected);

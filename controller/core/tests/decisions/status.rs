@@ -121,6 +121,12 @@ fn a_memory_target_below_what_an_idle_replica_uses_adds_no_replicas() {
         }
         assert_eq!(row(&cluster).wanted > 1, has_grown);
         assert_eq!(is_explained(&cluster, "raise `resources.memory`"), !has_grown);
+        // The added replicas come to use as much, although they are idle.
+        for _ in 0..15 {
+            change_report(&mut cluster, |report| report.used.memory = Bytes(spec.resources.memory.0 * 3 / 2));
+            cluster.run(Millis(1_000));
+        }
+        assert_eq!(row(&cluster).wanted, 1);
     }
 }
 

@@ -198,7 +198,12 @@ fn parse_zone(zone: &str) -> Option<i32> {
         Some('-') => -1,
         Some(_) => return None,
     };
-    let digits = offset[1..].split([' ', '[']).next()?.replace(':', "");
+    let (digits, name) = offset[1..].split_once([' ', '[']).unwrap_or((&offset[1..], ""));
+    // A number there is the next column.
+    if !name.is_empty() && !name.trim_start().starts_with(|c: char| c.is_alphabetic() || c == '(') {
+        return None;
+    }
+    let digits = digits.replace(':', "");
     let (hours, minutes) = match (digits.len(), i32::from(digits.parse::<u16>().ok()?)) {
         (1..=2, hours) => (hours, 0),
         (3..=4, both) => (both / 100, both % 100),

@@ -17,8 +17,8 @@ use crate::state::replica::{Reachability, Replica, ReplicaRole, ReplicaSlot, Ret
 
 /// A start is overdue after twice the measured time plus this.
 const START_MARGIN: Millis = Millis(5_000);
-/// A stop is overdue after `stop_grace` plus this.
-const STOP_MARGIN: Millis = Millis(1_000);
+/// A start may take this long without a measured time, or in a new revision. Half of the longer hold time.
+const SLOW_START: Millis = Millis(30_000);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum VictimKind {
@@ -29,14 +29,16 @@ pub(super) enum VictimKind {
     Overdue,
     /// Its requests get no answers. They may wait for the app that needs its room.
     Stalled,
-    /// It tries a new revision, and has not become ready.
+    /// It tries a new revision, and has crashed or is overdue.
     Trial,
+    /// The same before that. It is not ended yet, but a claim can wait for it.
+    StartingTrial,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Victim {
     pub kind: VictimKind,
-    /// Zero unless it is `Idle` or `Unready`.
+    /// Zero unless it is `Idle`, `Unready` or `Trial`.
     pub unused_for: Millis,
     /// The highest goes first. It is `unused_for`, except that the replicas of an app with a spread swap theirs.
     pub rank: Millis,
@@ -59,20 +61,27 @@ pub(super) struct Spare {
 
 /// Returns `None` for an app that keeps all its replicas.
 pub(super) fn candidates(view: &ClusterView<'_>, app: AppId, status: &AppStatus) -> Option<(Vec<Victim>, Spare)> {
-    let Scale::Auto(bounds) = &view.model.apps.get(&app)?.current.spec.scale else { return None };
     let counts = status.counts;
+    let (min, spare) = match &view.model.apps.get(&app)?.current.spec.scale {
+        Scale::Auto(bounds) => (bounds.min, bounds.spare),
+        // Only its trial can go.
+        Scale::Fixed { .. } => (u32::MAX, 0),
+    };
     let (running, ready) = (counts.current + counts.outdated, counts.current_ready + counts.outdated_ready);
-    if running + counts.retiring <= bounds.min && counts.trial == 0 {
+    if running + counts.retiring <= min && counts.trial == 0 {
         return None;
     }
-    let needed = needed(view, app).max(bounds.min);
-    let unready = if status.requests.held > 0 { 0 } else { running.saturating_sub(needed) };
+    let needed = needed(view, app).max(min);
+    // A client that has given up on a slow start tries again. Otherwise apps could take the room from each other for ever.
+    let is_starting = |(_, one): (ReplicaSlot, &Replica)| one.counts().starting > 0 && !is_start_hopeless(status, one);
+    let kept = u32::from(ready == 0 && replicas_of(view, app).any(is_starting));
+    let unready = if status.requests.held > 0 { 0 } else { running.saturating_sub(needed.max(kept)) };
     let victim = |(slot, one): (ReplicaSlot, &Replica)| {
         let (kind, unused_for) = kind_of(view, status, one, unready > 0)?;
         Some(Victim { kind, unused_for, rank: unused_for, slot, app, node: one.node, resources: one.resources })
     };
     // Those that yield already come first, so that no further ones are parked while their requests end.
-    let yielding = replicas_of(view, app).filter(|(_, one)| is_yielding(view, one) && !is_about_to_end(view, one));
+    let yielding = replicas_of(view, app).filter(|(_, one)| is_yielding(view, one) && !is_about_to_end(one));
     let mut found: Vec<Victim> = yielding.filter_map(victim).filter(|one| one.kind == VictimKind::Stalled).collect();
     let parked = u32::try_from(found.len()).unwrap_or(u32::MAX);
     found.extend(
@@ -83,13 +92,29 @@ pub(super) fn candidates(view: &ClusterView<'_>, app: AppId, status: &AppStatus)
     }
     let idle = u32::try_from(found.iter().filter(|one| one.kind == VictimKind::Idle).count()).unwrap_or(u32::MAX);
     let spare = Spare {
-        idle: ready.saturating_sub(bounds.min).min(idle.saturating_sub(bounds.spare)),
+        idle: ready.saturating_sub(min).min(idle.saturating_sub(spare)),
         unneeded: ready.saturating_sub(needed.max(1)),
         unready,
-        overdue: running.saturating_sub(bounds.min.max(1)),
-        stalled: parked + ready.saturating_sub(bounds.min.max(1)),
+        overdue: running.saturating_sub(min.max(1)),
+        stalled: parked + ready.saturating_sub(replicas_without_stall(view, status).unwrap_or(ready).max(min).max(1)),
     };
     Some((found, spare))
+}
+
+/// Returns how many replicas the app needs beside those for requests that get no answers. `None` while it has no such requests.
+fn replicas_without_stall(view: &ClusterView<'_>, status: &AppStatus) -> Option<u32> {
+    let partly = || status.scaling.as_ref()?.reading.demand.replicas_without_longer;
+    status.requests.is_stalled(view.now).then_some(0).or_else(partly)
+}
+
+fn is_start_overdue(status: &AppStatus, replica: &Replica) -> bool {
+    let usual = status.start_time.unwrap_or_default();
+    replica.observed.running_for > usual + usual + START_MARGIN
+}
+
+fn is_start_hopeless(status: &AppStatus, replica: &Replica) -> bool {
+    let observed = &replica.observed;
+    observed.attempt > 1 || (is_start_overdue(status, replica) && observed.running_for > SLOW_START)
 }
 
 /// Returns why a replica could go, and for how long it has been unused.
@@ -99,16 +124,20 @@ fn kind_of(
     replica: &Replica,
     has_surplus: bool,
 ) -> Option<(VictimKind, Millis)> {
-    let (observed, is_stalled) = (&replica.observed, status.requests.is_stalled(view.now));
-    let usual_start = status.start_time.unwrap_or_default();
-    let is_overdue = observed.running_for > usual_start + usual_start + START_MARGIN;
+    let (observed, is_stalled) = (&replica.observed, replicas_without_stall(view, status).is_some());
+    let ready_after = observed.ready_after.unwrap_or_default().min(observed.running_for);
+    let is_unready_trial = replica.role == ReplicaRole::Trial && !observed.ready;
     Some(match idle_for(replica) {
-        _ if replica.role == ReplicaRole::Trial && !observed.ready => (VictimKind::Trial, Millis(0)),
+        _ if is_unready_trial && is_start_hopeless(status, replica) => (VictimKind::Trial, observed.running_for),
+        _ if is_unready_trial => (VictimKind::StartingTrial, Millis(0)),
         _ if !replica.role.gets_requests() => return None,
         _ if replica.was_never_ready() && has_surplus => (VictimKind::Unready, observed.running_for),
-        _ if replica.was_never_ready() && is_overdue => (VictimKind::Overdue, Millis(0)),
+        _ if replica.was_never_ready() && is_start_overdue(status, replica) => (VictimKind::Overdue, Millis(0)),
         Some(time) if !observed.ready => (VictimKind::Unready, time),
-        Some(time) if status.requests.held == 0 => (VictimKind::Idle, time),
+        // A start that waits for I/O also counts as idle time.
+        Some(time) if status.requests.held == 0 => {
+            (VictimKind::Idle, time.min(Millis(observed.running_for.0 - ready_after.0)))
+        }
         None if is_stalled && observed.requests > 0 => (VictimKind::Stalled, Millis(0)),
         Some(_) | None => return None,
     })
@@ -125,11 +154,14 @@ fn rank_for_spread(view: &ClusterView<'_>, app: AppId, of_app: &mut [Victim]) {
     of_app.iter_mut().filter(|victim| is_idle(victim)).zip(ranks).for_each(|(victim, rank)| victim.rank = rank);
 }
 
+pub fn is_for_room(replica: &Replica) -> bool {
+    replica.retirement.as_ref().is_some_and(|retirement| retirement.reason.code == ROOM)
+}
+
 /// Returns whether a replica's room is promised to another app. Its own app's count may rise again at once, when the other replicas are busy.
 pub fn is_yielding(view: &ClusterView<'_>, replica: &Replica) -> bool {
-    let is_for_room = replica.retirement.as_ref().is_some_and(|retirement| retirement.reason.code == ROOM);
-    let Some(status) = view.state.apps.get(&replica.app).filter(|_| is_for_room) else { return false };
-    let is_stalled = status.requests.is_stalled(view.now) && !view.state.awaiting_room.is_empty();
+    let Some(status) = view.state.apps.get(&replica.app).filter(|_| is_for_room(replica)) else { return false };
+    let is_stalled = replicas_without_stall(view, status).is_some() && !view.state.awaiting_room.is_empty();
     is_stalled || (idle_for(replica).is_some() && status.requests.held == 0)
 }
 
@@ -140,13 +172,11 @@ fn idle_for(replica: &Replica) -> Option<Millis> {
     }
 }
 
-pub(super) fn is_about_to_end(view: &ClusterView<'_>, replica: &Replica) -> bool {
+pub(super) fn is_about_to_end(replica: &Replica) -> bool {
     let Some(retirement) = replica.retirement.as_deref() else { return false };
     let was_confirmed_idle = retirement.stage == RetirementStage::StoppingIfIdle;
     let is_unused = was_confirmed_idle || retirement.never_ready || idle_for(replica).is_some();
-    // A worker that has looked idle may take long to finish its job.
-    let is_overdue = view.now > retirement.since + view.stop_times(replica.app).0 + STOP_MARGIN;
-    replica.reachability == Reachability::Reachable && is_unused && !(is_overdue && was_confirmed_idle)
+    replica.reachability == Reachability::Reachable && is_unused
 }
 
 impl Spare {
@@ -156,7 +186,7 @@ impl Spare {
             VictimKind::Unready => self.unready > 0,
             VictimKind::Overdue => self.overdue > 0,
             VictimKind::Stalled => self.stalled > 0,
-            VictimKind::Trial => true,
+            VictimKind::Trial | VictimKind::StartingTrial => true,
         }
     }
 
@@ -164,7 +194,7 @@ impl Spare {
         let less = |count: u32| count.saturating_sub(1);
         let Self { idle, unneeded, unready, overdue, stalled } = self;
         match kind {
-            VictimKind::Trial => self,
+            VictimKind::Trial | VictimKind::StartingTrial => self,
             VictimKind::Unready | VictimKind::Overdue => {
                 Self { unready: less(unready), overdue: less(overdue), ..self }
             }

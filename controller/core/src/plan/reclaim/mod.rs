@@ -19,8 +19,8 @@ use crate::placement::classes::take_class;
 use crate::placement::filters::{PlacementRequest, lacks_only_room};
 use crate::placement::spread::SpreadState;
 use crate::state::replica::RetirementCause;
-pub use candidates::is_yielding;
 use candidates::{Victim, VictimKind};
+pub use candidates::{is_for_room, is_yielding};
 use room::Reclaimable;
 
 /// Reason code of a replica that makes room for another app.
@@ -151,6 +151,7 @@ fn give_up(ctx: &mut LeaderContext<'_>, victim: Victim, claimant: AppId) {
         VictimKind::Idle => ("an idle", format!("it has been idle for {} s", victim.unused_for.0 / 1_000)),
         VictimKind::Unready => ("an unready", "it is neither ready nor required".to_owned()),
         VictimKind::Overdue => ("an unready", "its start takes too long".to_owned()),
+        VictimKind::StartingTrial => return,
         VictimKind::Trial => {
             let reason =
                 Reason::new(ROOM, format!("{other} needs its room for waiting requests; the trial is repeated"));

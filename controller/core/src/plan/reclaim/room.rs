@@ -29,7 +29,7 @@ impl Reclaimable {
         let mut found = Self { victims: Vec::new(), spare: BTreeMap::new(), coming: BTreeMap::new() };
         for (app, status) in &view.state.apps {
             let retiring = status.retiring.iter().filter_map(|id| view.state.replicas.get(*id));
-            for replica in retiring.filter(|replica| is_about_to_end(view, replica)) {
+            for replica in retiring.filter(|replica| is_about_to_end(replica)) {
                 *found.room_on(view, replica.node) += replica.resources;
             }
             if let Some((victims, spare)) = candidates(view, *app, status) {
@@ -71,12 +71,13 @@ impl Reclaimable {
             }
             // These give the claim its first replica, and no more.
             let is_due = match candidate.kind {
-                VictimKind::Stalled | VictimKind::Overdue | VictimKind::Trial => {
+                VictimKind::Stalled | VictimKind::Overdue | VictimKind::Trial | VictimKind::StartingTrial => {
                     claim.urgency == Urgency::Wake && missing == claim.count
                 }
                 VictimKind::Idle | VictimKind::Unready => candidate.unused_for >= least_idle,
             };
-            let is_own = candidate.app == claim.app && candidate.kind != VictimKind::Trial;
+            let is_own =
+                candidate.app == claim.app && !matches!(candidate.kind, VictimKind::Trial | VictimKind::StartingTrial);
             if !is_due || is_own || !suits(candidate.node) {
                 continue;
             }

@@ -16,6 +16,7 @@ use bellows_core::invariants::check;
 use bellows_core::model::command::{Command, Outcome};
 use bellows_core::task::{Task, TaskId};
 use bellows_core::{Config, Core, Rules};
+use bellows_types::request_totals::{AnswerTimes, MeteredRequests};
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Millis, Resources};
 
@@ -283,11 +284,11 @@ impl TestCluster {
         self.change_traffic(node, app, |counts| (counts.held, counts.arrivals) = (held, counts.arrivals + arrivals));
     }
 
-    /// Sets the requests of a node's ingress that are in replicas, and have no answer.
-    pub fn forward(&mut self, node: NodeId, app: AppId, requests: u32) {
-        self.change_traffic(node, app, |counts| {
-            (counts.forwarded, counts.metered) = (Some(requests), Some(Default::default()))
-        });
+    /// Sets the requests of a node's ingress that are in replicas, and how many others were answered so far, each in a millisecond.
+    pub fn forward(&mut self, node: NodeId, app: AppId, requests: u32, answered: u64) {
+        let mut metered = MeteredRequests::default();
+        metered.totals.answers = AnswerTimes { count: answered, total_ms: answered };
+        self.change_traffic(node, app, |counts| (counts.forwarded, counts.metered) = (Some(requests), Some(metered)));
     }
 
     /// The ingress refuses requests that waited too long.

@@ -13,6 +13,8 @@ const MESSAGE_MS: u64 = 200;
 /// The leader learns of a busy mark with the next heartbeat at the latest.
 const HEARTBEAT_MS: u64 = 1_500;
 const SHORTEST_AUTO_GRACE_MS: u64 = 5_000;
+/// The longest time between SIGTERM and SIGKILL for a worker whose room another app needs.
+const GRACE_FOR_ROOM_MS: u64 = 45_000;
 /// Reason codes of releases and drains.
 const REPLACED: [&str; 2] = ["outdated", "drained"];
 
@@ -85,10 +87,11 @@ impl Simulation {
         let Some(running) = self.traffic.programs.get(&attempt).filter(|running| running.job_since.is_some()) else {
             return;
         };
-        let Some((since, _)) = running.retired else { return };
+        let Some((since, code)) = running.retired.clone() else { return };
         let spec = &self.traffic.apps[running.app].spec;
         let is_worker = matches!(running.program.work, WorkKind::Jobs { .. });
-        let is_early = self.now < since + spec.drain_deadline.0 + spec.stop_grace.0;
+        let allowed = spec.drain_deadline.0 + spec.stop_grace.0;
+        let is_early = self.now < since + if code == "room" { allowed.min(GRACE_FOR_ROOM_MS) } else { allowed };
         let holds = !(is_worker && is_early);
         self.require_of_app(holds, 42, running.app, || format!("{} is killed in a job, retired at {since}", attempt.0));
     }
