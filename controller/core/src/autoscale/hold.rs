@@ -1,5 +1,6 @@
 //! Decides when requests are held for longer than usual, because their replicas come late for a known reason.
 
+use bellows_types::ExitStatus;
 use bellows_types::app::Autoscaling;
 use bellows_types::units::Millis;
 
@@ -31,7 +32,10 @@ fn has_reason(
 ) -> bool {
     if status.counts.current_ready + status.counts.outdated_ready == 0 {
         let is_pulling = || replicas_of(view, declared.id).any(|(_, one)| one.observed.lifecycle == Lifecycle::Pulling);
-        if oldest_held >= USUAL_PULL && is_pulling() {
+        // The program has worked, so the cause may be the node, for example its full disk. The replacement avoids that node.
+        let was_not_launched = status.failed_start.is_some_and(|(_, exit)| exit == ExitStatus::NotStarted);
+        let tries_other_node = was_not_launched && declared.last_good.is_some() && status.backoff.level == 1;
+        if tries_other_node || (oldest_held >= USUAL_PULL && is_pulling()) {
             return true;
         }
     } else if status.start_time.is_none() && oldest_held > declared.current.spec.traffic.hold.time {

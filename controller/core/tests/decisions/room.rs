@@ -2,6 +2,7 @@
 
 use bellows_core::Config;
 use bellows_core::ids::{AppId, NodeId};
+use bellows_types::ExitStatus;
 use bellows_types::app::{AppSpec, Autoscaling, Scale, ScalingPolicy, ScalingRate, WhenFull};
 use bellows_types::units::Millis;
 
@@ -246,6 +247,23 @@ fn requests_are_held_longer_while_the_image_is_pulled() {
         cluster.forward(NODE, web, 0, 0);
         cluster.hold(NODE, web, 1, 1);
         cluster.run(Millis(3_000));
+        assert_eq!(cluster.agents[&NODE].routes[&web].0.terms.hold.time, expected);
+    }
+}
+
+#[test]
+fn requests_are_held_longer_when_a_node_could_not_launch_the_replica() {
+    for (exit, expected) in [(ExitStatus::Code(1), HOLD_TIME), (ExitStatus::NotStarted, Millis(60_000))] {
+        let mut cluster = cluster_with_room_for(1);
+        let web = declare(&mut cluster, "web", |bounds| bounds.idle_grace = Millis(3_000));
+        assert!(is_served(&mut cluster, web));
+        cluster.run(Millis(10_000));
+        set_never_ready(&mut cluster, true);
+        cluster.hold(NODE, web, 1, 1);
+        cluster.run(Millis(1_000));
+        let (now, replica) = (cluster.now, cluster.running(web)[0]);
+        cluster.agents.get_mut(&NODE).expect("it has joined").end(now, replica, exit, "crash_loop", "it failed");
+        cluster.run(Millis(1_000));
         assert_eq!(cluster.agents[&NODE].routes[&web].0.terms.hold.time, expected);
     }
 }

@@ -55,7 +55,10 @@ fn over_time(comparison: &ScalerComparison<'_>) -> Markup {
     let step = time_step(length, MAX_POINTS);
     // Each function returns the integral of a line between two times; a point is that divided by the time.
     let line = |integral: &dyn Fn(u64, u64) -> u64| -> Vec<(f64, f64)> {
-        let periods = (0..length).step_by(step as usize).map(|from| (from, length.min(from + step)));
+        // The last point takes the rest, because a short one would show chance as a peak.
+        let count = (length / step).max(1);
+        let periods =
+            (0..count).map(|index| (index * step, if index + 1 == count { length } else { (index + 1) * step }));
         periods.map(|(from, to)| (to as f64, integral(from, to) as f64 / (to - from) as f64)).collect()
     };
     let arrived = |from, to| arrivals.partition_point(|at| *at < from)..arrivals.partition_point(|at| *at < to);

@@ -37,6 +37,8 @@ pub(super) struct AppRecord {
     pub(super) has_answered: bool,
     /// Since when it has had much more work than its replicas can do.
     overloaded_since: Option<u64>,
+    /// That has lasted for long.
+    was_slow: bool,
     /// Since when its replicas have been spread unevenly although there is room.
     skewed_since: Option<u64>,
 }

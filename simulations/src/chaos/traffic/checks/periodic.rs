@@ -13,6 +13,8 @@ use crate::chaos::traffic::{AppIndex, TrafficEvent};
 const INTERVAL_MS: u64 = 500;
 /// CPU use counts 10 s after a start, and a service time is measured within a few requests.
 const GROWTH_MS: u64 = 20_000;
+/// An overload of this length changes the service time of the callers.
+const SLOW_MS: u64 = 10_000;
 /// Enough to move a few replicas, each with its drain deadline.
 const SPREAD_MS: u64 = 45_000;
 
@@ -59,7 +61,9 @@ impl Simulation {
         let since = is_overloaded.then(|| app.record.overloaded_since.unwrap_or(self.now));
         // The leader has no service time until the first requests have ended.
         let longest_ms = if app.program.long_permille > 0 { LONG_REQUEST_MS } else { app.program.work_ms };
-        let patience = GROWTH_MS + if app.program.work == WorkKind::Requests { 3 * longest_ms } else { 0 };
+        // Nor while the requests that have piled up in a loading program are worked off.
+        let loading_ms = if app.program.listens_first { app.program.start_ms } else { 0 };
+        let patience = GROWTH_MS + loading_ms + if app.program.work == WorkKind::Requests { 3 * longest_ms } else { 0 };
         // A further replica cannot take requests that are queued inside another one.
         let idle_at = if serving().all(RunningProgram::is_busy) { app.record.had_idle_replica_at } else { self.now };
         let is_stuck = since.map(|since| since.max(app.record.last_start).max(idle_at)).is_some_and(|since| {
@@ -67,6 +71,7 @@ impl Simulation {
         });
         let record = &mut self.traffic.apps[index].record;
         record.overloaded_since = since;
+        record.was_slow |= since.is_some_and(|since| since + SLOW_MS <= self.now);
         (record.serving, record.had_idle_replica_at) = (count, idle_at);
         self.require_of_app(!is_stuck, 43, index, || format!("{count} replicas are overloaded since {since:?}"));
     }

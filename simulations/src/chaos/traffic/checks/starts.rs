@@ -68,6 +68,8 @@ impl Simulation {
             {
                 return u64::MAX;
             }
+            // Answers that stay slow are the service time.
+            WorkKind::Calls(callee) if self.traffic.apps[callee].record.was_slow => return u64::MAX,
             WorkKind::Calls(callee) => app.program.work_ms + 2 * self.traffic.apps[callee].program.work_ms,
             // Requests wait behind the long ones.
             _ if app.program.long_permille > 0 => LONG_REQUEST_MS,
