@@ -104,8 +104,8 @@ impl Arrivals {
 /// Reports of different nodes about the same moment arrive within this time.
 const REPORT_SKEW: Millis = Millis(500);
 
-/// Queues are being worked off when fewer requests are open than on average during this time.
-const DRAINING: Millis = Millis(1_000);
+/// Queues are being worked off when fewer requests are open than on average during one of these times. The longer one outlasts chance.
+const DRAINING: [Millis; 2] = [Millis(1_000), Millis(3_000)];
 
 /// A shorter time without answers is no stall.
 const SHORTEST_STALL: Millis = Millis(2_000);
@@ -156,7 +156,8 @@ impl RequestCounts {
         match &mut self.start_backlog {
             Some(backlog) => backlog.note_answers(now, answers, first_answers),
             // After a stall, replicas work off their queues for a while. More replicas would not shorten those.
-            None if self.service_time.is_outlier(answers) && self.history.is_shrinking(DRAINING) => {}
+            None if self.service_time.is_outlier(answers)
+                && DRAINING.iter().any(|time| self.history.is_shrinking(*time)) => {}
             None => self.service_time.note(now, answers),
         }
     }
