@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bellows_agent_core::traffic::balancer::TrackedRequest;
 use bellows_agent_core::traffic::{
     Admission, AppBalancer, BackendUpdate, DeclineReason, Demand, Dequeued, LocalReplica, Owner, RequestDecision,
-    RequestOutcome, Response, RoutedApp, Ticket, Unavailable,
+    RequestOutcome, ResponseStart, RoutedApp, Ticket, Unavailable,
 };
 use bellows_agent_core::{AppId, Bytes, ReplicaId, Timestamp};
 use tokio::sync::oneshot;
@@ -302,7 +302,7 @@ impl AppIngress {
         self.release(replica, |balancer, now| balancer.done(now, replica, outcome));
     }
 
-    pub(super) fn response_began(&self, replica: ReplicaId, response: Response) {
+    pub(super) fn response_began(&self, replica: ReplicaId, response: ResponseStart) {
         let now = self.clock.now();
         self.lock().balancer.response_began(now, replica, response);
         self.demand_changed(false);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bellows_agent_core::Timestamp;
 use bellows_agent_core::traffic::balancer::TrackedRequest;
-use bellows_agent_core::traffic::{DeclineReason, RequestOutcome, Response, Ticket, Unavailable};
+use bellows_agent_core::traffic::{DeclineReason, RequestOutcome, ResponseStart, Ticket, Unavailable};
 use tokio::sync::oneshot;
 
 use super::app::{AdmissionResult, AppIngress, BackendAddress};
@@ -43,7 +43,7 @@ impl RequestPermit {
     /// Notes that the replica has begun its response, or has accepted a TCP connection.
     pub(crate) fn response_began(&self, is_server_error: bool) {
         if self.request.is_some() && self.counted.get() && !self.has_response.replace(true) {
-            let response = Response { sent_at: self.sent_at, ahead: self.ahead.get(), is_server_error };
+            let response = ResponseStart { sent_at: self.sent_at, ahead: self.ahead.get(), is_server_error };
             self.app.response_began(self.address.replica(), response);
         }
     }

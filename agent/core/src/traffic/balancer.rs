@@ -71,7 +71,7 @@ pub enum RequestOutcome {
 
 /// The beginning of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Response {
+pub struct ResponseStart {
     /// When the request was forwarded.
     pub sent_at: Timestamp,
     /// See `TrackedRequest::ahead`.
@@ -162,8 +162,8 @@ impl AppBalancer {
     /// Notes that the response to a request of this ingress's own clients has begun. `response_ended` must follow.
     ///
     /// The time of a server error is not a service time: it often is the timeout of something that the app waited for.
-    pub fn response_began(&mut self, now: Timestamp, replica: ReplicaId, response: Response) {
-        let Response { sent_at, ahead, is_server_error } = response;
+    pub fn response_began(&mut self, now: Timestamp, replica: ReplicaId, response: ResponseStart) {
+        let ResponseStart { sent_at, ahead, is_server_error } = response;
         self.advance_meter(now);
         self.meter.stream_began();
         let is_first = self.backends.get_mut(&replica).is_none_or(|backend| backend.responded(now, sent_at));

@@ -27,7 +27,7 @@ pub mod route_table;
 mod sharing;
 pub mod update;
 
-pub use balancer::{Admission, AppBalancer, DeclineReason, Dequeued, RequestDecision, RequestOutcome, Response};
+pub use balancer::{Admission, AppBalancer, DeclineReason, Dequeued, RequestDecision, RequestOutcome, ResponseStart};
 pub use eligibility::{LocalOrigin, VolumeRoute};
 pub use hold::{HoldLimits, Ticket, Unavailable};
 pub use route_table::{

@@ -7,7 +7,6 @@ use bellows_types::units::Millis;
 use crate::context::{ClusterView, LeaderContext};
 use crate::input::Lifecycle;
 use crate::model::App;
-use crate::plan::retire::replicas_of;
 use crate::state::app::AppStatus;
 
 /// Most images are on the node, and their replicas run within this time.
@@ -31,7 +30,8 @@ fn has_reason(
     oldest_held: Millis,
 ) -> bool {
     if status.counts.current_ready + status.counts.outdated_ready == 0 {
-        let is_pulling = || replicas_of(view, declared.id).any(|(_, one)| one.observed.lifecycle == Lifecycle::Pulling);
+        let replicas = || status.replicas.values().map(|slot| view.state.replicas.at(*slot));
+        let is_pulling = || replicas().any(|replica| replica.observed.lifecycle == Lifecycle::Pulling);
         // The program has worked, so the cause may be the node, for example its full disk. The replacement avoids that node.
         let was_not_launched = status.failed_start.is_some_and(|(_, exit)| exit == ExitStatus::NotStarted);
         let tries_other_node = was_not_launched && declared.last_good.is_some() && status.backoff.level == 1;

@@ -3,7 +3,7 @@
 use bellows_agent_core as agent;
 use bellows_agent_core::traffic::balancer::TrackedRequest;
 use bellows_agent_core::traffic::{
-    Admission, AppBalancer, DeclineReason, Dequeued, RequestDecision, RequestOutcome, Response,
+    Admission, AppBalancer, DeclineReason, Dequeued, RequestDecision, RequestOutcome, ResponseStart,
 };
 use bellows_types::AppId;
 
@@ -161,7 +161,8 @@ impl Simulation {
         request.has_response = true;
         let (origin, app) = (request.origin, request.id);
         let sent_at = self.servers[origin].clock(request.sent_at);
-        let response = Response { sent_at, ahead: request.tracked.ahead, is_server_error: request.has_failed_call };
+        let response =
+            ResponseStart { sent_at, ahead: request.tracked.ahead, is_server_error: request.has_failed_call };
         self.with_balancer(origin, app, |balancer, now| balancer.response_began(now, replica, response));
     }
 
