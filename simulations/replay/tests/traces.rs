@@ -120,7 +120,7 @@ fn options_say_what_a_table_means() {
         (two_series, options(|it| it.columns = vec!["B".into()]), vec![10, 20]),
         (two_series, options(|it| it.columns = vec!["2".into(), "3".into()]), vec![11, 22]),
         (two_series, options(|it| it.values = Some(RowMeaning::Requests)), vec![1, 1]),
-        ("0,1\n60,2\n", options(|it| it.values = Some(RowMeaning::Rates)), vec![60, 120]),
+        ("0,1\n60,2\n", options(|it| it.values = Some(RowMeaning::CountsPer(Millis(1_000)))), vec![60, 120]),
         ("0,100\n60,130\n120,4\n180,9\n", options(|it| it.values = Some(RowMeaning::Counter)), vec![30, 4, 5]),
         (COUNTS, options(|it| it.scale = 0.5), vec![60, 0, 15]),
         (COUNTS, options(|it| it.duration = Some(Millis(30_000))), vec![60]),

@@ -142,7 +142,7 @@ impl TraceArgs {
             columns: self.column.clone(),
             values: self.values.map(|kind| match kind {
                 ValueKind::Counts => RowMeaning::Counts,
-                ValueKind::Rates => RowMeaning::Rates,
+                ValueKind::Rates => RowMeaning::CountsPer(Millis(1_000)),
                 ValueKind::Counter => RowMeaning::Counter,
                 ValueKind::Requests => RowMeaning::Requests,
             }),

@@ -55,11 +55,7 @@ fn over_time(comparison: &ScalerComparison<'_>) -> Markup {
     let step = time_step(length, MAX_POINTS);
     // Each function returns the integral of a line between two times; a point is that divided by the time.
     let line = |integral: &dyn Fn(u64, u64) -> u64| -> Vec<(f64, f64)> {
-        // The last point takes the rest, because a short one would show chance as a peak.
-        let count = (length / step).max(1);
-        let periods =
-            (0..count).map(|index| (index * step, if index + 1 == count { length } else { (index + 1) * step }));
-        periods.map(|(from, to)| (to as f64, integral(from, to) as f64 / (to - from) as f64)).collect()
+        periods(length, step).map(|(from, to)| (to as f64, integral(from, to) as f64 / (to - from) as f64)).collect()
     };
     let arrived = |from, to| arrivals.partition_point(|at| *at < from)..arrivals.partition_point(|at| *at < to);
     let demand = [("demand", line(&|from, to| 1_000 * arrived(from, to).len() as u64))];
@@ -82,6 +78,12 @@ fn over_time(comparison: &ScalerComparison<'_>) -> Markup {
         (plot::steps("Late requests per second", legend, &time, &late))
         p.quiet { "Each point is the mean of " (show_length(step)) "." }
     }
+}
+
+/// The last period takes the rest, because a short one would show chance as a peak.
+fn periods(length: u64, step: u64) -> impl Iterator<Item = (u64, u64)> {
+    let count = (length / step).max(1);
+    (0..count).map(move |index| (index * step, if index + 1 == count { length } else { (index + 1) * step }))
 }
 
 fn cost_against_lateness(comparison: &ScalerComparison<'_>) -> Markup {
@@ -112,5 +114,16 @@ fn class(result: &ScalerResult) -> &'static str {
         ComparedScaler::Bellows => "bellows",
         ComparedScaler::HpaModel => "hpa",
         ComparedScaler::KnativeModel => "knative",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_period_of_a_plot_is_never_shorter_than_the_others() {
+        assert_eq!(periods(3_010, 1_000).collect::<Vec<_>>(), [(0, 1_000), (1_000, 2_000), (2_000, 3_010)]);
+        assert_eq!(periods(400, 1_000).collect::<Vec<_>>(), [(0, 400)]);
     }
 }

@@ -114,7 +114,7 @@ impl TableSample {
     pub(super) fn meaning(&self, column: usize, mark: Option<char>) -> Result<RowMeaning, TraceProblem> {
         let name = self.name(column).to_lowercase().replace('_', " ");
         if let Some(period) = query::counted_period(self.name(column))? {
-            return Ok(if period == Millis(1_000) { RowMeaning::Rates } else { RowMeaning::CountsPer(period) });
+            return Ok(RowMeaning::CountsPer(period));
         }
         let per_minute = ["per min", "/min"].iter().any(|unit| name.contains(unit))
             || number::has_minute_unit(name.trim_end_matches([')', ']']));
@@ -127,7 +127,7 @@ impl TableSample {
         let per_second = ["per sec", "/sec"].iter().any(|unit| name.contains(unit))
             || number::has_rate_unit(name.trim_end_matches([')', ']'])) && name.contains('/');
         if per_second || has_word(&name, &RATE_WORDS) || self.cells(column).any(number::has_rate_unit) {
-            return Ok(RowMeaning::Rates);
+            return Ok(RowMeaning::CountsPer(Millis(1_000)));
         }
         let values: Vec<f64> = self.cells(column).filter_map(|cell| number::parse(cell, mark).ok()).collect();
         let falls = values.windows(2).filter(|pair| pair[1] < pair[0]).count();

@@ -57,8 +57,8 @@ impl CountRows {
         let last_ms = rows[rows.len() - 1].ms;
         let (format, intervals, trace_end) = match self.meaning {
             RowMeaning::Counter => ("a counter, read every".to_owned(), increases(&rows), last_ms),
-            RowMeaning::Rates => {
-                let intervals = counted(&rows, interval, Some(Millis(1_000)));
+            RowMeaning::CountsPer(second @ Millis(1_000)) => {
+                let intervals = counted(&rows, interval, Some(second));
                 ("requests per second, every".to_owned(), intervals, after(last_ms, interval))
             }
             RowMeaning::CountsPer(period) if period != interval => (

@@ -73,8 +73,6 @@ impl Default for TraceOptions {
 pub enum RowMeaning {
     /// The number of requests in an interval.
     Counts,
-    /// Requests per second in an interval.
-    Rates,
     /// Requests within this time, whatever the distance between the rows is.
     CountsPer(Millis),
     /// The number of requests so far, as in a Prometheus counter.
