@@ -14,6 +14,7 @@ use crate::clock::SinceBoot;
 use crate::containers::{ContainerRuntime, container_id};
 use crate::convert;
 use crate::event::ReplicaStatus;
+use crate::launch::container_limits;
 
 impl CallServer {
     /// Answers for those of the replicas that are running.
@@ -35,15 +36,14 @@ impl CallServer {
 /// Returns `None` for a replica that has exited in the meantime.
 fn usage(containers: &Arc<dyn ContainerRuntime>, id: ReplicaId, replica: &ReplicaStatus) -> Option<Usage> {
     let stats = containers.stats(&container_id(id, replica.attempt)).ok()?;
-    let limits = replica.spec.as_ref().and_then(|spec| limits(spec));
+    let limits = replica.spec.as_ref().map(|spec| limits(spec));
     Some(wire_usage(id, replica.attempt, stats, limits))
 }
 
 /// A CPU of zero means no limit.
-fn limits(spec: &AppSpec) -> Option<Resources> {
-    let reserved = spec.resources?;
-    let cpu_milli = if spec.no_cpu_limit { 0 } else { spec.cpu_limit_milli.unwrap_or(reserved.cpu_milli) };
-    Some(Resources { cpu_milli, memory_bytes: spec.memory_limit_bytes.unwrap_or(reserved.memory_bytes) })
+fn limits(spec: &AppSpec) -> Resources {
+    let enforced = container_limits(spec);
+    Resources { cpu_milli: if spec.no_cpu_limit { 0 } else { enforced.cpu_milli }, memory_bytes: enforced.memory_bytes }
 }
 
 fn wire_usage(replica: ReplicaId, attempt: u32, stats: handle::Stats, limits: Option<Resources>) -> Usage {
@@ -63,5 +63,20 @@ fn wire_usage(replica: ReplicaId, attempt: u32, stats: handle::Stats, limits: Op
         connections: usage.connections,
         frozen: stats.frozen,
         limits,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limits_are_those_that_the_container_has() {
+        let reserved = Resources { cpu_milli: 100, memory_bytes: 64 << 20 };
+        let plain = AppSpec { resources: Some(reserved), ..AppSpec::default() };
+        assert_eq!(limits(&plain), reserved);
+        let raised = AppSpec { cpu_limit_milli: Some(500), memory_limit_bytes: Some(1 << 30), ..plain.clone() };
+        assert_eq!(limits(&raised), Resources { cpu_milli: 500, memory_bytes: 1 << 30 });
+        assert_eq!(limits(&AppSpec { no_cpu_limit: true, ..plain }), Resources { cpu_milli: 0, ..reserved });
     }
 }
