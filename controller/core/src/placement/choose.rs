@@ -41,6 +41,7 @@ pub fn choose(
         load: status.load(),
         load_age,
         runner_up: runner_up.and_then(load_of),
+        is_runner_up_overloaded: top.second.is_some_and(|(_, key, _)| (key >> OVERLOADED_SHIFT) & 1 == 1),
     })
 }
 

@@ -46,6 +46,9 @@ fn decision_reason(view: &ClusterView<'_>, decision: &PlacementDecision) -> Reas
             text.push_str(&view.node_name(*node));
             text.push_str(" with load ");
             push_permille(&mut text, *load);
+            if decision.is_runner_up_overloaded {
+                text.push_str(" (overloaded)");
+            }
         }
         None if decision.reason == StartReason::Allowance => {}
         None => text.push_str(", no other node had room"),

@@ -77,6 +77,7 @@ pub fn start_allowed(ctx: &mut LeaderContext<'_>, granted: GrantedAllowance) -> 
         load: status.load(),
         load_age: ctx.now - status.measured_at.unwrap_or(ctx.now),
         runner_up: None,
+        is_runner_up_overloaded: false,
     };
     let started = start(ctx, (id, app), declared.serving(), decision);
     report_placed(ctx, app, 1, started.map(|id| (id, node)));

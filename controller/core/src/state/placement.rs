@@ -62,4 +62,6 @@ pub struct PlacementDecision {
     pub load_age: Millis,
     /// The second best node and its load.
     pub runner_up: Option<(NodeId, Permille)>,
+    /// Its load does not show this when other programs on its machine are the cause.
+    pub is_runner_up_overloaded: bool,
 }

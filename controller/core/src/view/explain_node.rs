@@ -37,6 +37,7 @@ impl View<'_> {
             (Liveness::Up, None) => "its load was not measured yet".to_owned(),
             _ => format!("last heard {} ago", now - status.heard),
         }];
+        facts.extend(overload_fact(status));
         facts.extend(self.cluster().and_then(|cluster| drain_progress(&cluster, id, status)));
         let (losses, until) = status.recent_losses;
         if now < until {
@@ -56,6 +57,16 @@ impl View<'_> {
         let answer = format!("removed by {} at {}", removed.by, removed.at.utc());
         Some(Answer::new(format!("What is the state of node {}?", removed.name), answer, facts))
     }
+}
+
+fn overload_fact(status: &NodeStatus) -> Option<String> {
+    let load = status.load();
+    if status.liveness != Liveness::Up || !status.is_overloaded(load) {
+        return None;
+    }
+    let machine = status.measured.machine_cpu.filter(|busy| *busy > load);
+    let cause = machine.map(|busy| format!(", because all programs on its machine use {busy} of the CPU"));
+    Some(format!("overloaded{}: replicas start here only when no lighter node has room", cause.unwrap_or_default()))
 }
 
 fn liveness_word(liveness: Liveness) -> &'static str {

@@ -27,7 +27,7 @@ impl View<'_> {
         facts.extend(self.start_fact(id, status));
         facts.push(bounds_fact(scaling, bounds));
         facts.extend(self.rate_fact(scaling, bounds));
-        facts.extend(unreadable_fact(scaling));
+        facts.extend(unreadable_fact(scaling, status.counts.starting));
         facts.extend(scaling.reading.overloaded.then(|| OVERLOADED.to_owned()));
         facts.extend(filled_fact(scaling, bounds));
         facts.extend(bounds.auto_idle_grace.then(|| automatic_grace_fact(scaling)));
@@ -59,7 +59,7 @@ impl View<'_> {
         let (replicas, in_flight) = (count(status.counts.alive(), "replica", "replicas"), status.counts.in_flight);
         vec![
             format!("requests: {in_flight} in flight in {replicas}"),
-            format!("requests held: {held}; {ingresses} accept requests for it{age}"),
+            format!("requests held: {held}; accepted by {ingresses}{age}"),
         ]
     }
 
@@ -127,10 +127,14 @@ fn filled_fact(scaling: &ScalingState, bounds: &Autoscaling) -> Option<String> {
         .then(|| format!("the open requests fill {kept} replicas: the count does not fall below that meanwhile"))
 }
 
-fn unreadable_fact(scaling: &ScalingState) -> Option<String> {
+fn unreadable_fact(scaling: &ScalingState, starting: u32) -> Option<String> {
     let unreadable = scaling.reading.unreadable;
     if scaling.reading.incomplete {
         return Some("an ingress is about to send its counts: the count does not fall before that".to_owned());
+    }
+    if unreadable > 0 && unreadable == starting {
+        let replicas = count(starting, "replica is", "replicas are");
+        return Some(format!("{replicas} not ready yet: the count does not fall during a start"));
     }
     let sources = count(unreadable, "replica or ingress", "replicas and ingresses");
     (unreadable > 0).then(|| format!("{sources} cannot be read at the moment: the count does not fall meanwhile"))

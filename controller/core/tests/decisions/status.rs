@@ -146,3 +146,20 @@ fn an_app_at_zero_shows_that_it_has_never_started() {
     assert_eq!(cluster.running(web), []);
     assert!(row(&cluster).release.expect("a reason").text.ends_with("before it was ready: exit code 1"));
 }
+
+#[test]
+fn a_node_that_is_avoided_for_other_programs_on_its_machine_says_so() {
+    let mut cluster = running(app("web", 0));
+    let hot = cluster.join("hot", resources(4_000, 4_096), BTreeMap::new());
+    cluster.agents.get_mut(&hot).expect("it has joined").machine_cpu = Some(Permille(970));
+    cluster.run(Millis(2_000));
+    cluster.request(apply(app("web", 1)));
+    cluster.run(Millis(2_000));
+
+    let view = cluster.core.view();
+    let is_overloaded = |node| view.explain_node(node)[0].facts.iter().any(|fact| fact.starts_with("overloaded"));
+    assert_eq!([NodeId(1), hot].map(is_overloaded), [false, true]);
+    let mut replicas = cluster.agents[&NodeId(1)].replicas.values();
+    let reason = &replicas.next().expect("the replica runs on the light node").report.reason.text;
+    assert!(reason.ends_with("next best hot with load 0‰ (overloaded)"), "{reason}");
+}

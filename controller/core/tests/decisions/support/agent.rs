@@ -46,6 +46,7 @@ pub struct FakeAgent {
     /// Replicas spend that time pulling their image.
     pub pulls: bool,
     pub never_ready: bool,
+    pub machine_cpu: Option<Permille>,
     /// Replicas of this revision crash when they have been ready for this long.
     pub crashes: Option<(SpecDigest, Millis)>,
     /// Counts of its ingress, by app.
@@ -270,7 +271,12 @@ impl FakeAgent {
 
     pub fn heartbeat(&mut self, now: Timestamp) -> AgentReport {
         let used = self.replicas.values().fold(self.other_load, |sum, replica| sum + replica.report.used);
-        let usage = Some(NodeUsage { used, pressure: Some(Permille(0)), ..NodeUsage::default() });
+        let usage = Some(NodeUsage {
+            used,
+            pressure: Some(Permille(0)),
+            machine_cpu: self.machine_cpu,
+            ..NodeUsage::default()
+        });
         let (acknowledged, allowances_version) = (self.acknowledged, self.allowances_version);
         let replicas = self.inventory(now);
         AgentReport { acknowledged, usage, replicas, rejected: std::mem::take(&mut self.rejected), allowances_version }
