@@ -96,6 +96,21 @@ fn busy_replicas_and_those_for_min_and_spare_keep_their_room() {
     assert_eq!(counts(&cluster, [busy, least, spare, late]), [0, 1, 1, 1]);
 }
 
+#[test]
+fn an_app_that_is_too_large_ends_nothing_and_does_not_block_a_smaller_one() {
+    let mut cluster = cluster_with_room_for(2);
+    let least = declare(&mut cluster, "least", |bounds| bounds.min = 1);
+    let [idle, small] = ["idle", "small"].map(|name| declare(&mut cluster, name, |_| {}));
+    cluster.request(apply(AppSpec { resources: resources(1_000, 64), ..spec("large", |_| {}) }));
+    let large = cluster.app("large");
+    assert!(is_served(&mut cluster, idle));
+    cluster.hold(NODE, large, 1, 1);
+    cluster.run(Millis(5_000));
+    assert_eq!(counts(&cluster, [least, idle, large]), [1, 1, 0]);
+    assert!(is_served(&mut cluster, small));
+    assert_eq!(counts(&cluster, [least, idle, large, small]), [1, 0, 0, 1]);
+}
+
 /// Holds requests until the app has a replica for each.
 fn grow(cluster: &mut TestCluster, app: AppId, replicas: u32) {
     cluster.hold(NODE, app, replicas, replicas.into());

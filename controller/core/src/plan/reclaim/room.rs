@@ -1,7 +1,7 @@
 //! Chooses the replicas whose end makes room for a claim.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::units::{Millis, Resources};
 
@@ -16,17 +16,20 @@ const IDLE_FOR_REQUESTS: Millis = Millis(1_000);
 const IDLE_FOR_OTHERS: Millis = Millis(5_000);
 
 /// The room that can be had in this pass.
+#[derive(Default)]
 pub(super) struct Reclaimable {
     /// The longest idle first.
     victims: Vec<Victim>,
     spare: BTreeMap<AppId, Spare>,
     /// Room on the nodes where replicas are about to end, less what was given to claims.
     coming: BTreeMap<NodeId, Resources>,
+    /// An upper bound of the room on each node with victims. With it, a claim that cannot be met does not search all victims.
+    most_room: BTreeMap<NodeId, Resources>,
 }
 
 impl Reclaimable {
     pub(super) fn collect(view: &ClusterView<'_>) -> Self {
-        let mut found = Self { victims: Vec::new(), spare: BTreeMap::new(), coming: BTreeMap::new() };
+        let mut found = Self::default();
         for (app, status) in &view.state.apps {
             let retiring = status.retiring.iter().filter_map(|id| view.state.replicas.get(*id));
             for replica in retiring.filter(|replica| is_about_to_end(replica)) {
@@ -38,7 +41,18 @@ impl Reclaimable {
             }
         }
         found.victims.sort_by_key(|replica| Reverse(replica.rank));
+        found.keep_usable(view, Urgency::Wake);
         found
+    }
+
+    /// Forgets the victims that no claim of this or a lower urgency may take.
+    fn keep_usable(&mut self, view: &ClusterView<'_>, urgency: Urgency) {
+        self.victims.retain(|victim| is_due(victim, urgency) && self.spare[&victim.app].allows(victim.kind, urgency));
+        self.most_room.clear();
+        for victim in &self.victims {
+            let room = || self.coming.get(&victim.node).copied().unwrap_or_else(|| free_room(view, victim.node));
+            *self.most_room.entry(victim.node).or_insert_with(room) += victim.resources;
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -46,10 +60,11 @@ impl Reclaimable {
     }
 
     fn room_on(&mut self, view: &ClusterView<'_>, node: NodeId) -> &mut Resources {
-        self.coming.entry(node).or_insert_with(|| view.state.node(node).map(|status| status.free()).unwrap_or_default())
+        self.coming.entry(node).or_insert_with(|| free_room(view, node))
     }
 
     /// Returns the replicas whose end makes room for a claim, beyond the room that is coming anyway. `None` if it gets no room.
+    /// Claims must come in the order of their urgency.
     pub(super) fn take(
         &mut self,
         view: &ClusterView<'_>,
@@ -61,7 +76,11 @@ impl Reclaimable {
         for (_, room) in self.coming.iter_mut().filter(|(node, room)| need.fits(room) && suits(**node)) {
             missing -= use_room(room, need, missing);
         }
-        let least_idle = if claim.urgency <= Urgency::Held { IDLE_FOR_REQUESTS } else { IDLE_FOR_OTHERS };
+        let could_help = |(node, most): (&NodeId, &Resources)| (need.fits(most) && suits(*node)).then_some(*node);
+        let nodes: BTreeSet<NodeId> = self.most_room.iter().filter(|_| missing > 0).filter_map(could_help).collect();
+        if nodes.is_empty() {
+            return (missing < claim.count).then(Vec::new);
+        }
         let mut victims = Vec::new();
         let mut seen: BTreeMap<NodeId, Vec<Victim>> = BTreeMap::new();
         for index in 0..self.victims.len() {
@@ -69,16 +88,11 @@ impl Reclaimable {
             if missing == 0 {
                 break;
             }
-            // These give the claim its first replica, and no more.
-            let is_due = match candidate.kind {
-                VictimKind::Stalled | VictimKind::Overdue | VictimKind::Trial | VictimKind::StartingTrial => {
-                    claim.urgency == Urgency::Wake && missing == claim.count
-                }
-                VictimKind::Idle | VictimKind::Unready => candidate.unused_for >= least_idle,
-            };
+            // The other kinds give the claim its first replica, and no more.
+            let is_needed = matches!(candidate.kind, VictimKind::Idle | VictimKind::Unready) || missing == claim.count;
             let is_own =
                 candidate.app == claim.app && !matches!(candidate.kind, VictimKind::Trial | VictimKind::StartingTrial);
-            if !is_due || is_own || !suits(candidate.node) {
+            if !is_due(&candidate, claim.urgency) || !is_needed || is_own || !nodes.contains(&candidate.node) {
                 continue;
             }
             let on_node = seen.entry(candidate.node).or_default();
@@ -92,12 +106,19 @@ impl Reclaimable {
             }
             missing -= use_room(self.room_on(view, candidate.node), need, missing);
         }
-        self.victims.retain(|replica| victims.iter().all(|victim| victim.slot != replica.slot));
+        let taken: BTreeSet<_> = victims.iter().map(|victim| victim.slot).collect();
+        self.victims.retain(|victim| !taken.contains(&victim.slot));
+        if missing > 0 {
+            self.keep_usable(view, claim.urgency);
+        }
         (missing < claim.count).then_some(victims)
     }
 
     /// Returns those of a node's candidates that free what is lacking. Returns none if they are not enough.
     fn enough_of(&self, candidates: &[Victim], claim: RoomClaim, lacking: Resources) -> Vec<Victim> {
+        if !lacking.fits(&total(candidates)) {
+            return Vec::new();
+        }
         let mut left: BTreeMap<AppId, Spare> = BTreeMap::new();
         let mut may_go = |replica: &Victim| {
             let spare = left.entry(replica.app).or_insert(self.spare[&replica.app]);
@@ -106,7 +127,7 @@ impl Reclaimable {
             is_allowed
         };
         let mut chosen: Vec<Victim> = candidates.iter().copied().filter(|replica| may_go(replica)).collect();
-        let mut freed = chosen.iter().fold(Resources::default(), |sum, replica| sum + replica.resources);
+        let mut freed = total(&chosen);
         if !lacking.fits(&freed) {
             return Vec::new();
         }
@@ -118,6 +139,25 @@ impl Reclaimable {
         }
         chosen
     }
+}
+
+fn is_due(victim: &Victim, urgency: Urgency) -> bool {
+    match victim.kind {
+        VictimKind::Stalled | VictimKind::Overdue | VictimKind::Trial | VictimKind::StartingTrial => {
+            urgency == Urgency::Wake
+        }
+        VictimKind::Idle | VictimKind::Unready => {
+            victim.unused_for >= if urgency <= Urgency::Held { IDLE_FOR_REQUESTS } else { IDLE_FOR_OTHERS }
+        }
+    }
+}
+
+fn free_room(view: &ClusterView<'_>, node: NodeId) -> Resources {
+    view.state.node(node).map(|status| status.free()).unwrap_or_default()
+}
+
+fn total(victims: &[Victim]) -> Resources {
+    victims.iter().fold(Resources::default(), |sum, victim| sum + victim.resources)
 }
 
 /// Takes the room for up to `most` replicas, and returns their number.
