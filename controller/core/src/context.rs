@@ -10,6 +10,7 @@ use crate::model::{App, Model};
 use crate::rules::Rules;
 use crate::state::cluster::{ClusterState, Timer};
 use crate::state::outbox::PendingOrder;
+use crate::state::replica::{Replica, ReplicaSlot};
 use crate::task::{Task, TaskId};
 use bellows_types::app::Scale;
 use bellows_types::reason::Reason;
@@ -164,6 +165,13 @@ impl<'a> ClusterView<'a> {
     /// Returns whether nodes that did not report to this leader yet may run replicas.
     pub fn may_miss_replicas(&self) -> bool {
         self.now < self.state.since + self.limits.unknown_grace && !self.state.is_accounted()
+    }
+
+    /// Returns all replicas of an app, in the order of their ids.
+    pub fn replicas_of(&self, app: AppId) -> impl Iterator<Item = (ReplicaSlot, &'a Replica)> + use<'a> {
+        let state = self.state;
+        let slots = state.apps.get(&app).into_iter().flat_map(|status| status.replicas.values());
+        slots.map(|slot| (*slot, state.replicas.at(*slot)))
     }
 
     /// Returns how many replicas of an app are on a node, lost ones included.

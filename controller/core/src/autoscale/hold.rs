@@ -14,13 +14,9 @@ const USUAL_PULL: Millis = Millis(2_000);
 
 pub(super) fn update(ctx: &mut LeaderContext<'_>, declared: &App, bounds: &Autoscaling, oldest_held: Millis) {
     let Some(status) = ctx.state.apps.get(&declared.id) else { return };
-    let was_longer = status.requests.holds_longer;
-    let is_longer =
-        status.requests.held > 0 && (was_longer || has_reason(&ctx.view(), (declared, bounds), status, oldest_held));
-    if is_longer != was_longer {
-        ctx.state.apps.entry(declared.id).and_modify(|status| status.requests.holds_longer = is_longer);
-        ctx.state.route_changes.apps.insert(declared.id);
-    }
+    let is_longer = status.requests.held > 0
+        && (status.requests.holds_longer || has_reason(&ctx.view(), (declared, bounds), status, oldest_held));
+    ctx.state.set_holds_longer(declared.id, is_longer);
 }
 
 fn has_reason(
@@ -30,8 +26,8 @@ fn has_reason(
     oldest_held: Millis,
 ) -> bool {
     if status.counts.current_ready + status.counts.outdated_ready == 0 {
-        let replicas = || status.replicas.values().map(|slot| view.state.replicas.at(*slot));
-        let is_pulling = || replicas().any(|replica| replica.observed.lifecycle == Lifecycle::Pulling);
+        let replicas = || view.replicas_of(declared.id);
+        let is_pulling = || replicas().any(|(_, replica)| replica.observed.lifecycle == Lifecycle::Pulling);
         // The program has worked, so the cause may be the node, for example its full disk. The replacement avoids that node.
         let was_not_launched = status.failed_start.is_some_and(|(_, exit)| exit == ExitStatus::NotStarted);
         let tries_other_node = was_not_launched && declared.last_good.is_some() && status.backoff.level == 1;

@@ -65,9 +65,12 @@ fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: ReplicaReport)
         restarted: (advanced && observed.attempt > 0).then_some(report.attempt),
         started: observed.lifecycle < Lifecycle::Running && lifecycle == Lifecycle::Running,
         ready: (observed.ready != report.ready && lifecycle < Lifecycle::Stopping).then_some(report.ready),
-        unhealthy: Some(&report.failing_check).filter(|why| !why.is_empty() && **why != observed.unhealthy).cloned(),
+        unhealthy: Some(&report.failing_check)
+            .filter(|why| !why.is_empty() && **why != observed.failures().unhealthy)
+            .cloned(),
     };
-    let lost_process = (report.oom_kills > if advanced { 0 } else { observed.oom_kills }).then_some(before.id);
+    let lost_process =
+        (report.oom_kills > if advanced { 0 } else { observed.failures().oom_kills }).then_some(before.id);
     let parking = before.retirement.as_ref().is_some_and(|one| one.stage == RetirementStage::Parking);
     let is_idle = |activity: Activity| matches!(activity, Activity::Idle { .. });
     let idle_changed = is_idle(observed.activity) != is_idle(report.activity);
@@ -75,9 +78,9 @@ fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: ReplicaReport)
     let (now, parked) = (ctx.now, report.parked);
     // A replica of an earlier leader may have been ready before.
     let saw_start = before.id.fence == ctx.state.fence;
-    let start_time = (saw_start && report.ready && !observed.ever_ready).then_some(report.uptime);
-    if let Some((status, took)) = ctx.state.apps.get_mut(&app).zip(start_time) {
-        status.note_start(took);
+    let has_become_ready = saw_start && report.ready && !observed.ever_ready;
+    if has_become_ready && let Some(status) = ctx.state.apps.get_mut(&app) {
+        status.note_start(report.uptime);
         ctx.state.route_changes.apps.insert(app);
     }
     let is_loading = is_loading(&ctx.view(), ctx.state.replicas.at(slot), &report);
@@ -141,15 +144,15 @@ fn last_order(ctx: &LeaderContext<'_>, replica: &Replica, report: &ReplicaReport
 fn emit_transition(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, transition: Transition) {
     let Transition { subject, restarted, started, ready, unhealthy } = transition;
     if let Some(attempt) = restarted {
-        let observed = &ctx.state.replicas.at(slot).observed;
-        let text = match observed.last_exit {
-            Some(exit) if !observed.unhealthy.is_empty() => {
-                format!("attempt {attempt}: {}; {exit}", observed.unhealthy)
+        let failures = ctx.state.replicas.at(slot).observed.failures();
+        let text = match failures.last_exit {
+            Some(exit) if !failures.unhealthy.is_empty() => {
+                format!("attempt {attempt}: {}; {exit}", failures.unhealthy)
             }
             Some(exit) => format!("attempt {attempt}; the last one ended with: {exit}"),
             None => format!("attempt {attempt} after a crash"),
         };
-        let finished = observed.last_exit == Some(bellows_types::ExitStatus::Code(0)) && observed.unhealthy.is_empty();
+        let finished = failures.last_exit == Some(bellows_types::ExitStatus::Code(0)) && failures.unhealthy.is_empty();
         ctx.emit(EventKind::Restarted, subject, Reason::new(if finished { "finished" } else { "crashed" }, text));
     }
     if started {
@@ -241,22 +244,16 @@ pub fn resume_retirement(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
     ctx.plan_at(app, deadline);
 }
 
-fn write_observed(observed: &mut ObservedReplica, report: ReplicaReport, lifecycle: Lifecycle, now: Timestamp) {
+fn write_observed(observed: &mut ObservedReplica, mut report: ReplicaReport, lifecycle: Lifecycle, now: Timestamp) {
     let same_run = observed.ready && report.attempt == observed.attempt;
-    // An unknown exit is a process that was lost with its agent.
-    if report.attempt > observed.attempt.max(1) && report.last_exit != Some(ExitStatus::Unknown) {
-        // Of a replica that is new to this leader, only the latest crash is known to be recent.
-        let attempts = if observed.attempt == 0 { 1 } else { report.attempt - observed.attempt };
-        observed.crashes.add(attempts, observed.running_for);
-    }
+    write_failures(observed, &mut report);
     observed.cpu_throttled = report.cpu_throttled;
     let was_ready = report.ready || report.lost_readiness;
     let ready_after = observed.ready_after.filter(|_| report.attempt == observed.attempt);
     observed.ready_after = ready_after.filter(|_| !observed.is_loading).or(was_ready.then_some(report.uptime));
-    observed.marked_at = if observed.busy_mark || report.busy_mark { Some(now) } else { observed.marked_at };
+    observed.marked_at = if observed.busy_mark || report.busy_mark { now } else { observed.marked_at };
     observed.busy_mark = report.busy_mark;
     observed.attempt = report.attempt;
-    observed.last_exit = report.last_exit;
     observed.lifecycle = lifecycle;
     observed.ready = report.ready && lifecycle < Lifecycle::Stopping;
     observed.ever_ready |= was_ready;
@@ -265,12 +262,29 @@ fn write_observed(observed: &mut ObservedReplica, report: ReplicaReport, lifecyc
         true => now,
         false => Timestamp(0),
     };
-    observed.unhealthy = report.failing_check;
     observed.parked = report.parked;
     observed.activity = report.activity;
     observed.requests = if let Activity::Busy { requests } = report.activity { requests } else { 0 };
     observed.address = report.address;
     observed.running_for = if lifecycle < Lifecycle::Running { Millis(0) } else { report.uptime };
     observed.used = report.used;
-    observed.oom_kills = report.oom_kills;
+}
+
+fn write_failures(observed: &mut ObservedReplica, report: &mut ReplicaReport) {
+    let has_restarted = report.attempt > observed.attempt.max(1);
+    let has_failed =
+        has_restarted || report.last_exit.is_some() || !report.failing_check.is_empty() || report.oom_kills > 0;
+    if !has_failed && observed.failed.is_none() {
+        return;
+    }
+    let failures = observed.failed.get_or_insert_default();
+    // An unknown exit is a process that was lost with its agent.
+    if has_restarted && report.last_exit != Some(ExitStatus::Unknown) {
+        // Of a replica that is new to this leader, only the latest crash is known to be recent.
+        let attempts = if observed.attempt == 0 { 1 } else { report.attempt - observed.attempt };
+        failures.crashes.add(attempts, observed.running_for);
+    }
+    failures.last_exit = report.last_exit;
+    failures.unhealthy = std::mem::take(&mut report.failing_check);
+    failures.oom_kills = report.oom_kills;
 }

@@ -41,13 +41,13 @@ fn end_replica(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, end: Termination,
     let Termination { exit, reason: why, at, .. } = end;
     let (id, app, node, revision) = (replica.id, replica.app, replica.node, replica.revision);
     if let Some(status) = ctx.state.apps.get_mut(&app) {
-        let crash = if crashed { Some(exit) } else { replica.observed.last_exit };
+        let crash = if crashed { Some(exit) } else { replica.observed.failures().last_exit };
         let failed = crash.map(|exit| (revision, exit)).or(status.failed_start);
         status.failed_start = failed.filter(|_| replica.was_never_ready());
     }
     if crashed && replica.ownership == OwnershipStatus::Declared && replica.role != ReplicaRole::AbandonedTrial {
         failures::note_crash(ctx, app, node, replica.role);
-        let mut streak = replica.observed.crashes;
+        let mut streak = replica.observed.failures().crashes;
         streak.add(1, replica.observed.running_for);
         ctx.state.apps.entry(app).or_default().last_crash_loop =
             Some(CrashLoopEnd { streak, revision, exit, at: ctx.now });

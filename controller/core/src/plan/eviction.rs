@@ -1,6 +1,6 @@
 //! Makes room for a new revision on a full cluster.
 
-use super::retire::{may_retire, replicas_of, retire};
+use super::retire::{may_retire, retire};
 use super::victims::retirement_rank;
 use crate::context::LeaderContext;
 use crate::ids::AppId;
@@ -59,7 +59,8 @@ fn find_victim(ctx: &mut LeaderContext<'_>, app: AppId, revision: &Revision, rol
     let class = take_class(&mut classes, &view, (app, spec), false);
     let spread = SpreadState::of(&view, app, spec, &class.class, false);
     let request = PlacementRequest { app, spec, spread, trial: role == ReplicaRole::Current };
-    let victim = replicas_of(&view, app)
+    let victim = view
+        .replicas_of(app)
         .filter(|(_, replica)| replica.role == role && may_retire(replica))
         .filter(|(_, replica)| fits_instead(&view, replica, &request, &class.class))
         .map(|(slot, replica)| (retirement_rank(&view, replica), slot))

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use bellows_types::app::{AppSpec, Spread};
 
-use super::retire::replicas_of;
 use super::victims::{SpreadDomain, spread_domain, spread_of, victims};
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::{AppId, NodeId};
@@ -68,7 +67,7 @@ fn zone_use<'a>(
         zones.entry(spread_domain(view, spread, node)).or_default().room += u32::from(has_room(view, app, spec, node));
     }
     zones.remove(&SpreadDomain::Label(None));
-    for (_, replica) in replicas_of(view, app).filter(|(_, replica)| replica.counts().current > 0) {
+    for (_, replica) in view.replicas_of(app).filter(|(_, replica)| replica.counts().current > 0) {
         zones.entry(spread_domain(view, spread, replica.node)).or_default().replicas += 1;
     }
     zones

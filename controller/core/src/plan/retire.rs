@@ -24,15 +24,6 @@ pub fn may_retire(replica: &Replica) -> bool {
         && replica.observed.lifecycle < Lifecycle::Stopping
 }
 
-pub fn replicas_of<'a>(
-    view: &ClusterView<'a>,
-    app: AppId,
-) -> impl Iterator<Item = (ReplicaSlot, &'a Replica)> + use<'a> {
-    let state = view.state;
-    let slots = state.apps.get(&app).into_iter().flat_map(|status| status.replicas.values());
-    slots.map(|slot| (*slot, state.replicas.at(*slot)))
-}
-
 /// Retires up to so many current and outdated replicas.
 pub fn retire_surplus(ctx: &mut LeaderContext<'_>, app: AppId, current: u32, outdated: u32) {
     for (count, current) in [(current, true), (outdated, false)] {
@@ -281,7 +272,7 @@ fn swap_for_idle(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, idle_ones: &mut
     };
     let idle_ones = idle_ones.get_or_insert_with(|| {
         let others =
-            replicas_of(&view, replica.app).filter(|(_, one)| one.role == ReplicaRole::Current && may_retire(one));
+            view.replicas_of(replica.app).filter(|(_, one)| one.role == ReplicaRole::Current && may_retire(one));
         others.filter(|(_, one)| is_idle(one)).map(|(slot, _)| slot).collect()
     });
     let spread = spread_of(&view, replica.app);
@@ -348,8 +339,7 @@ pub fn stop_discarded(ctx: &mut LeaderContext<'_>, app: AppId) {
     if !ctx.state.apps.get(&app).is_some_and(|status| status.has_discarded) {
         return;
     }
-    let discarded =
-        replicas_of(&ctx.view(), app).filter(|(_, replica)| replica.ownership == OwnershipStatus::Discarded);
+    let discarded = ctx.view().replicas_of(app).filter(|(_, replica)| replica.ownership == OwnershipStatus::Discarded);
     let slots: Vec<ReplicaSlot> = discarded.map(|(slot, _)| slot).collect();
     ctx.state.apps.entry(app).or_default().has_discarded = !slots.is_empty();
     for slot in slots {
@@ -399,7 +389,7 @@ pub fn expire_drains(ctx: &mut LeaderContext<'_>, app: AppId) {
     let view = ctx.view();
     let due = |replica: &Replica| drain_deadline(&view, replica.node).is_some_and(|deadline| view.now >= deadline);
     let late: Vec<ReplicaSlot> =
-        replicas_of(&view, app).filter(|(_, replica)| due(replica)).map(|(slot, _)| slot).collect();
+        view.replicas_of(app).filter(|(_, replica)| due(replica)).map(|(slot, _)| slot).collect();
     for slot in late {
         let replica = ctx.state.replicas.at(slot);
         let now = ctx.now;

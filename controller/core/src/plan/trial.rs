@@ -8,7 +8,7 @@
 //! A trial replica gets no requests, also when its trial is abandoned. An app's first revision has no trial: there is nothing to protect.
 
 use super::eviction::evict_for_trial;
-use super::retire::{drain_deadline, may_retire, replicas_of, retire};
+use super::retire::{drain_deadline, may_retire, retire};
 use super::start::{report_unplaced, start_replicas};
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
@@ -70,7 +70,9 @@ fn return_room(ctx: &mut LeaderContext<'_>, app: AppId) {
 }
 
 fn end_trials(ctx: &mut LeaderContext<'_>, app: AppId, role: ReplicaRole, count: u32) {
-    let trials: Vec<ReplicaSlot> = replicas_of(&ctx.view(), app)
+    let trials: Vec<ReplicaSlot> = ctx
+        .view()
+        .replicas_of(app)
         .filter(|(_, replica)| replica.role == role && may_retire(replica))
         .map(|(slot, _)| slot)
         .take(count as usize)
@@ -132,7 +134,7 @@ pub fn record_passed_before_restore(ctx: &mut LeaderContext<'_>, app: AppId) -> 
             && replica.id.fence.incarnation != view.model.incarnation
             && (!replica.placement.is_for_trial() || has_replaced_all(&view, declared, replica))
     };
-    let has_passed = replicas_of(&view, app).any(|(_, replica)| is_evidence(replica));
+    let has_passed = view.replicas_of(app).any(|(_, replica)| is_evidence(replica));
     if has_passed {
         ctx.propose(Change::RecordGood { app, revision: number });
         // A proposal can be dropped.
@@ -148,7 +150,7 @@ fn has_replaced_all(view: &ClusterView<'_>, declared: &App, trial: &Replica) -> 
     works
         && matches!(declared.current.spec.scale, Scale::Fixed { .. })
         && declared.wanted > 0
-        && replicas_of(view, declared.id).all(|(_, replica)| replica.id == trial.id)
+        && view.replicas_of(declared.id).all(|(_, replica)| replica.id == trial.id)
         && view.state.nodes().all(|(_, node)| node.ever_heard)
 }
 
@@ -185,7 +187,7 @@ fn find_witness(view: &ClusterView<'_>, declared: &App) -> Option<Witness> {
         Some(Witness { id: replica.id, ready_since, heard })
     };
     let last = status.trial.witness.and_then(|id| view.state.replicas.get(id)).and_then(ready);
-    last.or_else(|| replicas_of(view, declared.id).find_map(|(_, replica)| ready(replica)))
+    last.or_else(|| view.replicas_of(declared.id).find_map(|(_, replica)| ready(replica)))
 }
 
 /// Keeps a first revision that serves when another one is applied before `min_ready` has passed. Must be proposed before that change.
@@ -199,7 +201,7 @@ fn before_apply(ctx: &mut LeaderContext<'_>, spec: &AppSpec) {
     if declared.last_good.is_some() || declared.current.spec.runs_same(spec) {
         return;
     }
-    let working = replicas_of(&ctx.view(), declared.id).find(|(_, replica)| has_worked(replica)).map(|(slot, _)| slot);
+    let working = ctx.view().replicas_of(declared.id).find(|(_, replica)| has_worked(replica)).map(|(slot, _)| slot);
     if let Some(slot) = working {
         accept_first_revision(ctx, declared.id, slot);
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bellows_types::app::Spread;
 use bellows_types::units::Permille;
 
-use super::retire::{may_retire, replicas_of};
+use super::retire::may_retire;
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::rules::RetirementCost;
@@ -59,7 +59,7 @@ pub fn retirement_rank(view: &ClusterView<'_>, replica: &Replica) -> RetirementR
 
 /// Returns up to `count` replicas with this role, the best victim first.
 pub fn victims(view: &ClusterView<'_>, app: AppId, role: ReplicaRole, count: usize) -> Vec<ReplicaSlot> {
-    let candidates = replicas_of(view, app).filter(|(_, replica)| replica.role == role && may_retire(replica));
+    let candidates = view.replicas_of(app).filter(|(_, replica)| replica.role == role && may_retire(replica));
     first_victims(view, app, candidates.map(|(slot, replica)| (retirement_rank(view, replica), slot)).collect(), count)
 }
 
@@ -69,7 +69,7 @@ pub fn future_victims(view: &ClusterView<'_>, app: AppId, count: usize) -> Vec<R
     let rank =
         |one: &Replica| RetirementRank { cost: RetirementCost::Busy(0), load_step: Reverse(0), id: Reverse(one.id) };
     let candidates: Vec<_> =
-        replicas_of(view, app).filter(|(_, one)| is_candidate(one)).map(|(slot, one)| (rank(one), slot)).collect();
+        view.replicas_of(app).filter(|(_, one)| is_candidate(one)).map(|(slot, one)| (rank(one), slot)).collect();
     // At least one replica keeps its full share.
     let count = count.min(candidates.len().saturating_sub(1));
     first_victims(view, app, candidates, count)

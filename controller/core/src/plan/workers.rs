@@ -72,7 +72,8 @@ pub fn deadline(view: &ClusterView<'_>, replica: &Replica, retirement: &Retireme
     let observed = &replica.observed;
     let is_busy = matches!(observed.activity, Activity::Busy { .. });
     let is_protected = observed.busy_mark || (is_busy && reclaim::is_for_room(replica));
-    let marked_at = if is_protected { Some(view.now) } else { observed.marked_at };
+    let marked_at =
+        if is_protected { Some(view.now) } else { Some(observed.marked_at).filter(|at| *at > Timestamp(0)) };
     // The mark is read once per heartbeat, so a pause between two jobs may look that long.
     let length = view.stop_times(replica.app).1.max(view.limits.min_observation);
     let extended = marked_at.filter(|_| is_by_autoscaler(view, replica, retirement)).map(|at| at + length);

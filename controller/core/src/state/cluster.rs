@@ -267,6 +267,14 @@ impl ClusterState {
         }
     }
 
+    /// Sets [`RequestCounts::holds_longer`](super::requests::RequestCounts), and lets the ingresses know of a change.
+    pub fn set_holds_longer(&mut self, app: AppId, is_longer: bool) {
+        let Some(status) = self.apps.get_mut(&app) else { return };
+        if std::mem::replace(&mut status.requests.holds_longer, is_longer) != is_longer {
+            self.route_changes.apps.insert(app);
+        }
+    }
+
     pub fn remove(&mut self, slot: ReplicaSlot) -> Replica {
         let replica = self.replicas.remove(slot);
         let unmeasured = replica.unmeasured(self.measured_after);

@@ -20,6 +20,8 @@ pub struct CrashStreak {
 }
 
 impl CrashStreak {
+    pub const NONE: Self = Self { count: 0, longest_run: Millis(0) };
+
     /// Adds attempts that ended, the first one after `ran_for`.
     pub fn add(&mut self, attempts: u32, ran_for: Millis) {
         *self = match ran_for >= STABLE_AFTER {

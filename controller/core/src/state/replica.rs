@@ -123,8 +123,8 @@ pub enum Reachability {
 pub struct ObservedReplica {
     /// Counts from 1; 0 before the first report.
     pub attempt: u32,
-    /// Exit status of the latest earlier attempt whose end was seen.
-    pub last_exit: Option<ExitStatus>,
+    /// `None` while nothing has failed, which keeps most replicas small. See [`Self::failures`].
+    pub failed: Option<Box<ReplicaFailures>>,
     pub lifecycle: Lifecycle,
     pub ready: bool,
     /// Was ready at least once while this leader watched.
@@ -132,17 +132,12 @@ pub struct ObservedReplica {
     /// It listens, but has answered nothing and has been busy since its start.
     pub is_loading: bool,
     pub busy_mark: bool,
-    /// When it was last known to hold its busy mark.
-    pub marked_at: Option<Timestamp>,
+    /// When it was last known to hold its busy mark; 0 if it never did.
+    pub marked_at: Timestamp,
     /// Age of the current attempt when it was first ready and not loading; zero if it was ready before this leader knew it.
     pub ready_after: Option<Millis>,
     /// Since when it has been ready without a restart; 0 while it is not.
     pub ready_since: Timestamp,
-    /// The health check that fails, or that ended the attempt before this one; empty while all pass.
-    pub unhealthy: String,
-    /// Processes of this attempt that the kernel has killed for lack of memory.
-    pub oom_kills: u64,
-    pub crashes: CrashStreak,
     /// Share of the last seconds in which it reached its CPU limit.
     pub cpu_throttled: Permille,
     pub parked: bool,
@@ -154,6 +149,25 @@ pub struct ObservedReplica {
     pub used: Resources,
     /// Requests in flight, counted by the owner.
     pub requests: u32,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct ReplicaFailures {
+    /// Exit status of the latest earlier attempt whose end was seen.
+    pub last_exit: Option<ExitStatus>,
+    /// The health check that fails, or that ended the attempt before this one; empty while all pass.
+    pub unhealthy: String,
+    /// Processes of this attempt that the kernel has killed for lack of memory.
+    pub oom_kills: u64,
+    pub crashes: CrashStreak,
+}
+
+impl ObservedReplica {
+    pub fn failures(&self) -> &ReplicaFailures {
+        static NONE: ReplicaFailures =
+            ReplicaFailures { last_exit: None, unhealthy: String::new(), oom_kills: 0, crashes: CrashStreak::NONE };
+        self.failed.as_deref().unwrap_or(&NONE)
+    }
 }
 
 #[derive(Clone, Debug, Serialize)]

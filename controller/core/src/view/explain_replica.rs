@@ -29,12 +29,12 @@ impl View<'_> {
         let reason = self.cluster().map(|cluster| placement_reason(&cluster, replica)).unwrap_or_default();
         let observed = &replica.observed;
         let mut facts = vec![format!("state: {}", state_word(replica))];
-        if let Some(exit) = observed.last_exit {
+        if let Some(exit) = observed.failures().last_exit {
             facts.push(format!("attempt {}; the last one ended with: {exit}", observed.attempt));
         }
-        if !observed.unhealthy.is_empty() {
+        if !observed.failures().unhealthy.is_empty() {
             let when = if observed.ready { "was unhealthy" } else { "unhealthy" };
-            facts.push(format!("{when}: {}", observed.unhealthy));
+            facts.push(format!("{when}: {}", observed.failures().unhealthy));
         }
         if let Some(order) = replica.start_order {
             facts.push(format!("its agent has not acknowledged start order {order} yet; its resources are reserved"));

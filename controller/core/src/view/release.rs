@@ -38,7 +38,7 @@ impl View<'_> {
         self.replicas_with(status, ReplicaRole::Current).filter(|replica| replica.retirement.is_none()).find_map(
             |replica| {
                 let observed = &replica.observed;
-                let own = observed.last_exit.map(|exit| (observed.crashes, exit));
+                let own = observed.failures().last_exit.map(|exit| (observed.failures().crashes, exit));
                 let inherited = ended.filter(|end| replica.since >= end.at).map(|end| (end.streak, end.exit));
                 let (streak, exit) =
                     own.into_iter().chain(inherited).find(|(streak, _)| streak.is_ongoing(observed.running_for))?;
@@ -123,8 +123,8 @@ fn failing_replica(replica: &Replica) -> Option<String> {
     if observed.ready {
         return None;
     }
-    let crash = observed.last_exit.filter(|_| observed.attempt > 1).map(|exit| exit.to_string());
-    let check = Some(observed.unhealthy.clone()).filter(|text| !text.is_empty());
+    let crash = observed.failures().last_exit.filter(|_| observed.attempt > 1).map(|exit| exit.to_string());
+    let check = Some(observed.failures().unhealthy.clone()).filter(|text| !text.is_empty());
     match (crash, check) {
         (Some(exit), Some(check)) => Some(format!("{check} (attempt {}, {exit})", observed.attempt)),
         (Some(exit), None) => Some(format!("{exit} (attempt {})", observed.attempt)),

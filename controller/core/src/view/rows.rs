@@ -205,7 +205,7 @@ impl<'a> View<'a> {
             activity: observed.activity,
             address: observed.address.clone(),
             attempt: observed.attempt,
-            last_exit: observed.last_exit,
+            last_exit: observed.failures().last_exit,
             running_for: observed.running_for,
             since: replica.since,
             declared: replica.resources,

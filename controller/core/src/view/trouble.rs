@@ -53,12 +53,13 @@ impl View<'_> {
             .find(|seen| seen.attempt > 2 && seen.running_for < STABLE_AFTER);
         let backs_off =
             [&status.backoff, &status.trial.backoff].iter().any(|backoff| backoff.next_retry(self.now()).is_some());
-        let exit = restarting.and_then(|seen| seen.last_exit).map(|exit| exit.to_string());
+        let exit = restarting.and_then(|seen| seen.failures().last_exit).map(|exit| exit.to_string());
         let exit = exit.or_else(|| {
             status.terminated.back().filter(|_| backs_off).map(|last| exit_with_reason(last.exit, &last.why))
         });
-        let unhealthy =
-            replicas().map(|replica| &replica.observed).find(|seen| !seen.ready && !seen.unhealthy.is_empty());
+        let unhealthy = replicas()
+            .map(|replica| &replica.observed)
+            .find(|seen| !seen.ready && !seen.failures().unhealthy.is_empty());
         let volume = self
             .model()
             .apps
@@ -72,7 +73,7 @@ impl View<'_> {
                 self.lost_secret(app).map(|reason| reason.text).or(failed_trial).or_else(stalled),
             ),
             (TroubleKind::CrashLoop, exit.map(|exit| format!("replicas keep ending: {exit}"))),
-            (TroubleKind::FailingChecks, unhealthy.map(|seen| seen.unhealthy.clone())),
+            (TroubleKind::FailingChecks, unhealthy.map(|seen| seen.failures().unhealthy.clone())),
             (TroubleKind::NoCapacity, status.unplaced.as_ref().map(|unplaced| unplaced.text.clone())),
         ];
         all.into_iter().filter_map(|(kind, cause)| Some((kind, cause?))).collect()

@@ -14,6 +14,7 @@ mod restored_releases;
 mod restored_volumes;
 mod room;
 mod scenarios;
+mod stalls;
 mod status;
 mod support;
 mod validation;

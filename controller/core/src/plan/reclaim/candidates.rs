@@ -10,7 +10,7 @@ use super::{ROOM, Urgency, needed};
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
 use crate::input::Activity;
-use crate::plan::retire::{may_retire, replicas_of};
+use crate::plan::retire::may_retire;
 use crate::plan::victims::{spread_of, victims};
 use crate::state::app::AppStatus;
 use crate::state::replica::{Reachability, Replica, ReplicaRole, ReplicaSlot, RetirementStage};
@@ -74,19 +74,18 @@ pub(super) fn candidates(view: &ClusterView<'_>, app: AppId, status: &AppStatus)
     let needed = needed(view, app).max(min);
     // A client that has given up on a slow start tries again. Otherwise apps could take the room from each other for ever.
     let is_starting = |(_, one): (ReplicaSlot, &Replica)| one.counts().starting > 0 && !is_start_hopeless(status, one);
-    let kept = u32::from(ready == 0 && replicas_of(view, app).any(is_starting));
+    let kept = u32::from(ready == 0 && view.replicas_of(app).any(is_starting));
     let unready = if status.requests.held > 0 { 0 } else { running.saturating_sub(needed.max(kept)) };
     let victim = |(slot, one): (ReplicaSlot, &Replica)| {
         let (kind, unused_for) = kind_of(view, status, one, unready > 0)?;
         Some(Victim { kind, unused_for, rank: unused_for, slot, app, node: one.node, resources: one.resources })
     };
     // Those that yield already come first, so that no further ones are parked while their requests end.
-    let yielding = replicas_of(view, app).filter(|(_, one)| is_yielding(view, one) && !is_about_to_end(one));
+    let yielding = view.replicas_of(app).filter(|(_, one)| is_yielding(view, one) && !is_about_to_end(one));
     let mut found: Vec<Victim> = yielding.filter_map(victim).filter(|one| one.kind == VictimKind::Stalled).collect();
     let parked = u32::try_from(found.len()).unwrap_or(u32::MAX);
-    found.extend(
-        replicas_of(view, app).filter(|(_, one)| may_retire(one) && !one.observed.busy_mark).filter_map(victim),
-    );
+    found
+        .extend(view.replicas_of(app).filter(|(_, one)| may_retire(one) && !one.observed.busy_mark).filter_map(victim));
     if spread_of(view, app).is_some() {
         rank_for_spread(view, app, &mut found);
     }

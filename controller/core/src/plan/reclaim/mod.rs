@@ -103,14 +103,7 @@ pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
     }
     // While room changes hands, the turn of each app at zero will come.
     for claim in claims.iter().filter(|claim| is_room_coming && claim.urgency == Urgency::Wake) {
-        hold_longer(ctx, claim.app);
-    }
-}
-
-fn hold_longer(ctx: &mut LeaderContext<'_>, app: AppId) {
-    let status = ctx.state.apps.get_mut(&app);
-    if status.is_some_and(|status| !std::mem::replace(&mut status.requests.holds_longer, true)) {
-        ctx.state.route_changes.apps.insert(app);
+        ctx.state.set_holds_longer(claim.app, true);
     }
 }
 
