@@ -79,10 +79,7 @@ impl Simulation {
         let loads = callers.map(|caller| caller.load).chain([app.load]);
         // In thousandths of a request. Requests of a second or more count whole in a burst, and so may several bursts.
         let bursts = 1 + work_ms / 10_000;
-        // Without a limit, a burst queues inside a replica, and the ingress measures that wait as service time.
-        let is_queued = app.spec.traffic.limit.is_none() && app.record.has_answered;
-        let turns = |burst: u64| if is_queued { burst.div_ceil(u64::from(app.program.threads)).max(2) } else { 2 };
-        let of_bursts = |burst: u64| bursts * burst * (turns(burst) * work_ms).min(1_000);
+        let of_bursts = |burst: u64| bursts * burst * (2 * work_ms).min(1_000);
         let in_flight: u64 = loads.map(|load| work_ms * 1_000 / load.gap_ms + of_bursts(load.burst)).sum();
         FEW + 1 + (5 * in_flight).div_ceil(1_000 * u64::from(*target))
     }
