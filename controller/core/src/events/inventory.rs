@@ -103,12 +103,12 @@ pub fn report(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, rep
     allowances::confirmed(ctx, node, report.allowances_version);
 }
 
-fn take_reports(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, reports: Vec<ReplicaReport>) {
+fn take_reports(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, mut reports: Vec<ReplicaReport>) {
     let mut ended = Vec::new();
-    for mut report in reports {
+    for report in &mut reports {
         if let Some(end) = report.termination.take() {
             ended.push(report.id);
-            replica_report::ended(ctx, node, report, end);
+            replica_report::ended(ctx, node, std::mem::take(report), end);
         } else {
             replica_report::running(ctx, node, report);
         }

@@ -16,7 +16,8 @@ use bellows_types::reason::{Reason, TRIAL};
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
-pub fn running(ctx: &mut LeaderContext<'_>, node: NodeId, report: ReplicaReport) {
+/// Takes the texts out of the report. It is borrowed, because moving it was a fifth of a heartbeat's work.
+pub fn running(ctx: &mut LeaderContext<'_>, node: NodeId, report: &mut ReplicaReport) {
     // The node's own index is short and in the cache; the index of all replicas is neither.
     let here = ctx.state.node(node).and_then(|status| status.replicas.get(&report.id)).copied();
     match here.or_else(|| ctx.state.replicas.find(report.id)) {
@@ -55,7 +56,7 @@ struct Transition {
 }
 
 /// Runs for each replica in each heartbeat: usually only measured use has changed.
-fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: ReplicaReport) {
+fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: &mut ReplicaReport) {
     let before = ctx.state.replicas.at(slot);
     let (app, observed) = (before.app, &before.observed);
     let advanced = report.attempt > observed.attempt;
@@ -74,7 +75,7 @@ fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: ReplicaReport)
     let parking = before.retirement.as_ref().is_some_and(|one| one.stage == RetirementStage::Parking);
     let is_idle = |activity: Activity| matches!(activity, Activity::Idle { .. });
     let idle_changed = is_idle(observed.activity) != is_idle(report.activity);
-    let obeyed = last_order(ctx, before, &report);
+    let obeyed = last_order(ctx, before, report);
     let (now, parked) = (ctx.now, report.parked);
     // A replica of an earlier leader may have been ready before.
     let saw_start = before.id.fence == ctx.state.fence;
@@ -83,7 +84,7 @@ fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: ReplicaReport)
         status.note_start(report.uptime);
         ctx.state.route_changes.apps.insert(app);
     }
-    let is_loading = is_loading(&ctx.view(), ctx.state.replicas.at(slot), &report);
+    let is_loading = is_loading(&ctx.view(), ctx.state.replicas.at(slot), report);
     ctx.state.change(slot, |replica| {
         replica.observed.is_loading = is_loading;
         write_observed(&mut replica.observed, report, lifecycle, now);
@@ -169,7 +170,7 @@ fn emit_transition(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, transition: T
 }
 
 /// Adds a replica that this leader did not order, or had given up.
-fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId, mut report: ReplicaReport) {
+fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId, report: &mut ReplicaReport) {
     let (id, app, lifecycle) = (report.id, report.app, report.lifecycle);
     let for_trial = report.reason.code == TRIAL;
     let origin = ReplicaOrigin { id, app, revision: report.revision, digest: report.digest, node, for_trial };
@@ -244,9 +245,9 @@ pub fn resume_retirement(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
     ctx.plan_at(app, deadline);
 }
 
-fn write_observed(observed: &mut ObservedReplica, mut report: ReplicaReport, lifecycle: Lifecycle, now: Timestamp) {
+fn write_observed(observed: &mut ObservedReplica, report: &mut ReplicaReport, lifecycle: Lifecycle, now: Timestamp) {
     let same_run = observed.ready && report.attempt == observed.attempt;
-    write_failures(observed, &mut report);
+    write_failures(observed, report);
     observed.cpu_throttled = report.cpu_throttled;
     let was_ready = report.ready || report.lost_readiness;
     let ready_after = observed.ready_after.filter(|_| report.attempt == observed.attempt);
@@ -265,7 +266,7 @@ fn write_observed(observed: &mut ObservedReplica, mut report: ReplicaReport, lif
     observed.parked = report.parked;
     observed.activity = report.activity;
     observed.requests = if let Activity::Busy { requests } = report.activity { requests } else { 0 };
-    observed.address = report.address;
+    observed.address = std::mem::take(&mut report.address);
     observed.running_for = if lifecycle < Lifecycle::Running { Millis(0) } else { report.uptime };
     observed.used = report.used;
 }
