@@ -238,8 +238,6 @@ impl ClusterState {
         let (id, app, node_id) = (replica.id, replica.app, replica.node);
         let counts = replica.counts();
         let (resources, unmeasured) = (replica.resources, replica.unmeasured(self.measured_after));
-        // The id may be that of an allowance, which is used up then.
-        self.release_allowance(node_id, id);
         let routed = replica.route_status().is_some();
         let slot = self.replicas.insert(replica);
         let status = self.apps.entry(app).or_default();
@@ -249,6 +247,10 @@ impl ClusterState {
         status.replicas.insert(id, slot);
         *status.per_node.entry(node_id).or_default() += 1;
         status.update_counts(node_id, &ReplicaCounts::default(), &counts);
+        // The id may be that of an allowance, which is used up then.
+        if status.allowances.contains_key(&id) {
+            self.release_allowance(node_id, id);
+        }
         if let Some(node) = self.node_mut(node_id) {
             node.replicas.insert(id, slot);
             node.reserved += resources;

@@ -70,11 +70,11 @@ pub struct NodeStatus {
     pub measured_at: Option<Timestamp>,
     /// When it was last heard; until then, when this leader began to wait for it.
     pub heard: Timestamp,
-    pub facts: NodeFacts,
-    pub replicas: ReplicaIndex,
-    pub session: Option<AgentSession>,
     /// How often it was lost lately, and until when that worsens its rank.
     pub recent_losses: (u32, Timestamp),
+    pub replicas: ReplicaIndex,
+    pub session: Option<AgentSession>,
+    pub facts: NodeFacts,
     /// The agent that was connected last.
     pub last_agent: Option<AgentIdentity>,
     pub rival: Option<RivalAgent>,
