@@ -19,13 +19,19 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
+use nix::sys::signal::kill;
+use nix::unistd::Pid;
 
 pub(crate) use self::version::StateVersion;
 use self::version::{LATEST_VERSION, RELEASED_VERSION};
 use crate::clock::SinceBoot;
+
+const INHERITED_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+const LOCK_RETRY: Duration = Duration::from_millis(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
@@ -91,7 +97,7 @@ impl StateDir {
         let path = path.canonicalize().map_err(file_error("resolve", path))?;
         // Checked before anything is written, so that the directory of another version stays untouched.
         check_version(&path)?;
-        let lock = take_lock(&path)?;
+        let lock = take_lock(&path, has_process_ended)?;
         if !check_version(&path)? {
             replace_file(&path.join("version"), format!("{RELEASED_VERSION}\n").as_bytes(), 0o644)?;
         }
@@ -139,7 +145,28 @@ fn create_dir(path: &Path) -> Result<(), StateError> {
     builder.create(path).map_err(file_error("create the directory", path))
 }
 
-fn take_lock(dir: &Path) -> Result<Flock<File>, StateError> {
+/// A process that a killed agent was starting shares its lock until `exec`. So the lock may outlive the agent for a moment.
+fn take_lock(dir: &Path, has_ended: impl Fn(&str) -> bool) -> Result<Flock<File>, StateError> {
+    let deadline = Instant::now() + INHERITED_LOCK_TIMEOUT;
+    loop {
+        match try_lock(dir) {
+            Err(StateError::InUse { pid, .. }) if has_ended(&pid) && Instant::now() < deadline => {
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "flock has no time limit, and no event tells of a release"
+                )]
+                std::thread::sleep(LOCK_RETRY);
+            }
+            result => return result,
+        }
+    }
+}
+
+fn has_process_ended(pid: &str) -> bool {
+    pid.parse().is_ok_and(|pid| kill(Pid::from_raw(pid), None) == Err(Errno::ESRCH))
+}
+
+fn try_lock(dir: &Path) -> Result<Flock<File>, StateError> {
     let path = dir.join("lock");
     let open = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
     let file = open.map_err(file_error("open", &path))?;
@@ -152,7 +179,7 @@ fn take_lock(dir: &Path) -> Result<Flock<File>, StateError> {
             write(&mut lock).map_err(file_error("write", &path))?;
             Ok(lock)
         }
-        Err((mut file, nix::errno::Errno::EWOULDBLOCK)) => {
+        Err((mut file, Errno::EWOULDBLOCK)) => {
             let mut pid = String::new();
             file.read_to_string(&mut pid).map_err(file_error("read", &path))?;
             Err(StateError::InUse { path: dir.to_owned(), pid })
@@ -197,6 +224,20 @@ mod tests {
         assert!(second.contains(&format!("in use by process {}", std::process::id())), "{second}");
         drop(first);
         StateDir::open(dir.path()).expect("it is unlocked again");
+    }
+
+    #[test]
+    fn a_lock_that_outlives_its_agent_is_waited_for() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let inherited = std::cell::Cell::new(Some(try_lock(dir.path()).expect("it is unlocked")));
+        let mut agent = std::process::Command::new("true").spawn().expect("it starts");
+        agent.wait().expect("it ends");
+        fs::write(dir.path().join("lock"), agent.id().to_string()).expect("writable");
+        let release_after_first_attempt = |pid: &str| {
+            drop(inherited.take());
+            has_process_ended(pid)
+        };
+        take_lock(dir.path(), release_after_first_attempt).expect("the second attempt gets it");
     }
 
     #[test]
