@@ -50,6 +50,8 @@ where
 struct StreamStats {
     open: Cell<usize>,
     cancelled: RefCell<CancelCounter>,
+    /// Requests count as cancelled when their tasks end, which may be after the last one was accepted.
+    limit_exceeded: tokio::sync::Notify,
 }
 
 struct H2Server {
@@ -79,6 +81,7 @@ impl H2Server {
                     closing = true;
                     connection.graceful_shutdown();
                 }
+                () = self.streams.limit_exceeded.notified() => {}
                 _ = idle_check.tick() => {
                     let was_idle = std::mem::replace(&mut idle, self.streams.open.get() == 0);
                     if was_idle && idle {
@@ -108,6 +111,9 @@ impl H2Server {
             streams.open.set(streams.open.get() - 1);
             if stream.was_cancelled() {
                 streams.cancelled.borrow_mut().add(Instant::now());
+                if streams.cancelled.borrow().exceeds_limit() {
+                    streams.limit_exceeded.notify_one();
+                }
             }
         });
     }
