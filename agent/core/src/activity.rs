@@ -86,7 +86,11 @@ impl ActivityTracker {
 
     /// Returns `None` when the replica is idle.
     pub(crate) fn busy_reason(&self) -> Option<String> {
-        match self.requests {
+        self.busy_reason_with(self.requests)
+    }
+
+    pub(crate) fn busy_reason_with(&self, requests: u32) -> Option<String> {
+        match requests {
             0 => self.usage_busy_reason.clone(),
             requests => Some(format!("{requests} requests are in flight")),
         }

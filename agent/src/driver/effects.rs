@@ -108,8 +108,9 @@ impl Driver {
         if !tracing::enabled!(target: AUDIT_TARGET, tracing::Level::DEBUG) {
             return; // the audit visits every replica
         }
-        let Some(audit) = self.core.audit_victim(replica) else { return };
-        let VictimAudit { app, requests_in_flight: requests, busy_reason, idle_peers: idle_others } = audit;
+        let requests = self.data_plane.in_flight(replica);
+        let Some(audit) = self.core.audit_victim(replica, requests) else { return };
+        let VictimAudit { app, busy_reason, idle_peers: idle_others } = audit;
         let (busy, why) = (busy_reason.is_some(), busy_reason.unwrap_or_default());
         tracing::debug!(target: AUDIT_TARGET, %replica, app = app.0, what = "stopped", requests, busy, idle_others, why);
     }

@@ -1,4 +1,4 @@
-//! Reads the agents' logs about parked and stopped replicas and checks that idle ones were chosen.
+//! Reads the agents' logs about stopped replicas and checks that idle ones were chosen.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,7 +15,6 @@ struct Line {
     /// The time as text. All agents use the same clock and format, so that it can be compared.
     at: String,
     node: usize,
-    stopped: bool,
     busy: bool,
     /// Number of idle replicas of the app on this node, including this one.
     idle: u32,
@@ -48,7 +47,7 @@ pub fn judge(logs: &[&Path], began: &[String], victims: u32) -> Result<VictimAud
     let mut judgement = VictimAudit { shrinks: began.len() as u32, ..VictimAudit::default() };
     for (at, from) in began.iter().enumerate() {
         let within = |line: &&Line| line.at >= *from && began.get(at + 1).is_none_or(|to| line.at < *to);
-        // The first line of each node in a scale-down describes the state at the decision.
+        // The first line of each node in a scale-down describes the state just after the decision.
         let mut first = BTreeMap::new();
         for line in lines.iter().filter(within) {
             first.entry(line.node).or_insert(line.idle);
@@ -58,12 +57,10 @@ pub fn judge(logs: &[&Path], began: &[String], victims: u32) -> Result<VictimAud
     let mut idle = BTreeMap::new();
     for line in &lines {
         idle.insert(line.node, line.idle);
-        if line.stopped {
-            let elsewhere: u32 = idle.iter().filter(|(node, _)| **node != line.node).map(|(_, idle)| *idle).sum();
-            judgement.stopped += 1;
-            judgement.busy += u32::from(line.busy);
-            judgement.wrong += u32::from(line.busy && line.idle_others + elsewhere > 0);
-        }
+        let elsewhere: u32 = idle.iter().filter(|(node, _)| **node != line.node).map(|(_, idle)| *idle).sum();
+        judgement.stopped += 1;
+        judgement.busy += u32::from(line.busy);
+        judgement.wrong += u32::from(line.busy && line.idle_others + elsewhere > 0);
     }
     Ok(judgement)
 }
@@ -76,7 +73,6 @@ fn read(line: &str, node: usize) -> Option<Line> {
     Some(Line {
         at: before.split_whitespace().next()?.to_owned(),
         node,
-        stopped: value("what")?.contains("stopped"),
         busy,
         idle: idle_others + u32::from(!busy),
         idle_others,
@@ -92,23 +88,23 @@ pub fn now() -> String {
 mod tests {
     use super::*;
 
-    fn line(second: u32, what: &str, busy: bool, idle_others: u32) -> String {
+    fn line(second: u32, busy: bool, idle_others: u32) -> String {
         format!(
-            "2026-01-01T00:00:{second:02}.000000Z DEBUG bellows_agent::witness: replica=1.1-4 app=3 what=\"{what}\" requests=0 busy={busy} \
+            "2026-01-01T00:00:{second:02}.000000Z DEBUG bellows_agent::witness: replica=1.1-4 app=3 what=\"stopped\" requests=0 busy={busy} \
              idle_others={idle_others} why=\"\"\n"
         )
     }
 
     #[test]
-    fn the_first_word_of_each_node_is_how_it_stood_and_busy_ends_are_seen() {
+    fn counts_tight_scale_downs_and_busy_victims() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let logs = [folder.path().join("a"), folder.path().join("b")];
-        let one = [line(1, "parked", false, 2), line(2, "parked", true, 1), line(3, "stopped", false, 1)].concat();
-        let other = [line(1, "parked", false, 0), line(4, "stopped", true, 0), line(11, "parked", true, 0)].concat();
+        let one = [line(1, false, 2), line(3, false, 1)].concat();
+        let other = [line(1, false, 0), line(4, true, 0), line(11, false, 0)].concat();
         std::fs::write(&logs[0], one).expect("writable");
         std::fs::write(&logs[1], other).expect("writable");
         let began = ["2026-01-01T00:00:00.500000Z".to_owned(), "2026-01-01T00:00:10.000000Z".to_owned()];
         let judged = judge(&[&logs[0], &logs[1]], &began, 4).expect("readable");
-        assert_eq!(judged, VictimAudit { shrinks: 2, tight: 1, stopped: 2, busy: 1, wrong: 1 });
+        assert_eq!(judged, VictimAudit { shrinks: 2, tight: 1, stopped: 5, busy: 1, wrong: 1 });
     }
 }
