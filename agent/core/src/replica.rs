@@ -189,6 +189,11 @@ impl ManagedReplica {
         observed.phase == Phase::Running && observed.probes.has_started(health) && available
     }
 
+    /// Also while it is not ready any more: the ingress may not have heard of that yet.
+    pub(crate) fn may_get_requests(&self) -> bool {
+        self.spec.ready_port.is_some() && self.observed.was_ready && !self.desired.parked
+    }
+
     pub(crate) fn lifecycle(&self) -> Lifecycle {
         match self.observed.phase {
             // Only the attempt is stopping: another one follows in place.

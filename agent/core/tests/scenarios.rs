@@ -23,6 +23,7 @@ scenario!(higher_fence_persisted_first);
 scenario!(crash_loop);
 scenario!(stop_with_grace_and_kill);
 scenario!(busy_replica_rejects_stop);
+scenario!(ready_replica_rejects_stop);
 scenario!(stop_after_job);
 scenario!(stop_after_job_ends_sooner);
 scenario!(startup_cpu);

@@ -85,7 +85,7 @@ pub fn drain_deadline(view: &ClusterView<'_>, node: NodeId) -> Option<Timestamp>
 }
 
 /// Starts a retirement. A replica that was never ready is stopped without being parked; its owner still rejects the stop if it has
-/// become busy meanwhile.
+/// become ready or busy meanwhile.
 pub fn retire(
     ctx: &mut LeaderContext<'_>,
     slot: ReplicaSlot,
