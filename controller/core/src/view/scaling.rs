@@ -59,7 +59,7 @@ impl View<'_> {
         let (replicas, in_flight) = (count(status.counts.alive(), "replica", "replicas"), status.counts.in_flight);
         vec![
             format!("requests: {in_flight} in flight in {replicas}"),
-            format!("requests held: {held}; accepted by {ingresses}{age}"),
+            format!("requests held: {held}; {ingresses} reporting{age}"),
         ]
     }
 
