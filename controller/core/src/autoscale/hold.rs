@@ -16,7 +16,9 @@ pub(super) fn update(ctx: &mut LeaderContext<'_>, declared: &App, bounds: &Autos
     let Some(status) = ctx.state.apps.get(&declared.id) else { return };
     let is_longer = status.requests.held > 0
         && (status.requests.holds_longer || has_reason(&ctx.view(), (declared, bounds), status, oldest_held));
-    ctx.state.set_holds_longer(declared.id, is_longer);
+    if is_longer != status.requests.holds_longer {
+        ctx.state.set_holds_longer(declared.id, is_longer);
+    }
 }
 
 fn has_reason(
@@ -26,8 +28,8 @@ fn has_reason(
     oldest_held: Millis,
 ) -> bool {
     if status.counts.current_ready + status.counts.outdated_ready == 0 {
-        let replicas = || view.replicas_of(declared.id);
-        let is_pulling = || replicas().any(|(_, replica)| replica.observed.lifecycle == Lifecycle::Pulling);
+        let is_pulling =
+            || view.replicas_of(declared.id).any(|(_, replica)| replica.observed.lifecycle == Lifecycle::Pulling);
         // The program has worked, so the cause may be the node, for example its full disk. The replacement avoids that node.
         let was_not_launched = status.failed_start.is_some_and(|(_, exit)| exit == ExitStatus::NotStarted);
         let tries_other_node = was_not_launched && declared.last_good.is_some() && status.backoff.level == 1;

@@ -2,7 +2,7 @@
 
 use super::classes::ClassOf;
 use super::filters::PlacementRequest;
-use super::rank::{OVERLOADED_SHIFT, SAME_APP_SHIFT, rank};
+use super::rank::{OVERLOADED_SHIFT, SAME_APP_SHIFT, is_overloaded, rank};
 use crate::context::ClusterView;
 use crate::ids::NodeId;
 use crate::state::app::AppStatus;
@@ -41,7 +41,7 @@ pub fn choose(
         load: status.load(),
         load_age,
         runner_up: runner_up.and_then(load_of),
-        is_runner_up_overloaded: top.second.is_some_and(|(_, key, _)| (key >> OVERLOADED_SHIFT) & 1 == 1),
+        is_runner_up_overloaded: top.second.is_some_and(|(_, key, _)| is_overloaded(key)),
     })
 }
 

@@ -55,6 +55,10 @@ impl NodeRank {
     }
 }
 
+pub fn is_overloaded(key: Key) -> bool {
+    (key >> OVERLOADED_SHIFT) & 1 == 1
+}
+
 /// Returns the same number for the same seed (the finisher of splitmix64).
 fn draw(seed: u64, node: NodeId, round: u32) -> u32 {
     let mut z = seed ^ (u64::from(node.0) << 32 | u64::from(round)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
