@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use bellows_agent::{Agent, JoinError, ReplicaShutdown, StartError};
 use bellows_image::Store;
 use bellows_image::build::{BuildConfig, Content, FileSpec};
-use bellows_proto::node::{Acknowledge, Call, LogsCall, call, call_reply, refused_order, to_agent};
+use bellows_proto::node::{Acknowledge, Call, LogsCall, Park, call, call_reply, order, refused_order, to_agent};
 use bellows_proto::types::{Fence, Lifecycle, ended};
 use bellows_runtime::ContainerId;
 use bellows_runtime::handle::ContainerExit;
@@ -73,7 +73,13 @@ async fn a_replica_is_started_stopped_and_acknowledged() {
         .await;
     assert_eq!(heartbeat.replicas[0].used.map(|used| used.memory_bytes), Some(4_096));
 
+    // Until it is parked, a request could arrive between the idle check and the stop signal.
     session.send(orders(1, 2, app(&node.image, "serve", Some(80)), vec![(1, stop_order(true))])).await;
+    let rejected = session.wait_for_report(|report| !report.refused.is_empty()).await;
+    assert_eq!((rejected.refused[0].sequence, rejected.refused[0].why()), (2, refused_order::Why::Busy));
+    session.send(orders(1, 3, app(&node.image, "serve", Some(80)), vec![(1, order::Action::Park(Park {}))])).await;
+    session.wait_for_replica(1, |replica| replica.parked).await;
+    session.send(orders(1, 4, app(&node.image, "serve", Some(80)), vec![(1, stop_order(true))])).await;
     let end = session.wait_for_replica(1, |replica| replica.lifecycle == is(Lifecycle::Ended)).await;
     assert_eq!(end.ended.and_then(|ended| ended.exit), Some(ended::Exit::Signal(15)));
     let limits = node.containers.spec("1-2-1.1").expect("it was launched").limits;

@@ -26,7 +26,7 @@ pub enum OrderAction {
     Park,
     Unpark,
     Stop {
-        /// The agent rejects the order when the replica is busy.
+        /// The agent rejects the order when the replica is busy, or has become ready for requests and is not parked.
         only_if_idle: bool,
         /// Time between SIGTERM and SIGKILL.
         grace: Millis,
