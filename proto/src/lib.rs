@@ -29,6 +29,12 @@ mod bellows {
             tonic::include_proto!("bellows.member.v1");
         }
     }
+    pub mod ingress {
+        /// Version 1.
+        pub mod v1 {
+            tonic::include_proto!("bellows.ingress.v1");
+        }
+    }
     pub mod log {
         /// Version 1.
         pub mod v1 {
@@ -37,6 +43,8 @@ mod bellows {
     }
 }
 
+/// Messages between an agent and its ingress processes.
+pub use bellows::ingress::v1 as ingress;
 /// Stored commands and snapshots.
 pub use bellows::log::v1 as log;
 /// Raft messages between controllers.

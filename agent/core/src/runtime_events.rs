@@ -129,7 +129,7 @@ impl AgentCore {
             Some(_) => activity.busy_reason(),
             None => Some("its use cannot be measured".to_owned()),
         };
-        // The ingress runs in other threads, so a request can arrive between the sample and the stop signal.
+        // The ingress runs in another process, so a request can arrive between the sample and the stop signal.
         let in_rotation = || replica.may_get_requests().then(|| "it has become ready and is not parked".to_owned());
         let busy_reason = busy_reason.or_else(in_rotation);
         let stop_if_idle = replica.desired.stop_if_idle.take();

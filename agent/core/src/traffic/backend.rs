@@ -35,8 +35,10 @@ pub struct Backend {
     pub(super) excluded: bool,
     pub(super) ready: bool,
     pub(super) parked: bool,
-    /// Requests that this ingress has in the replica. For a local replica these are all.
+    /// Requests that this ingress has in the replica. For a local replica these and the next are all.
     pub(super) own_requests: u32,
+    /// Requests that earlier ingress processes of this node still have in a local replica.
+    pub(super) earlier_requests: u32,
     /// Requests of other ingresses, as the owner reported last. Zero for a local replica.
     other_requests: u32,
     counted_at: Timestamp,
@@ -76,6 +78,7 @@ impl Backend {
             ready: false,
             parked: false,
             own_requests: 0,
+            earlier_requests: 0,
             other_requests: 0,
             counted_at: Timestamp(0),
             surplus: false,
@@ -97,14 +100,19 @@ impl Backend {
     /// Returns the number of requests in the replica, as far as this ingress knows.
     pub fn in_flight(&self, now: Timestamp) -> u32 {
         let others = if now - self.counted_at < MAX_COUNT_AGE { self.other_requests } else { 0 };
-        self.own_requests.saturating_add(others)
+        self.counted_requests().saturating_add(others)
+    }
+
+    /// Returns the requests that count against the limit.
+    pub(super) fn counted_requests(&self) -> u32 {
+        self.own_requests.saturating_add(self.earlier_requests)
     }
 
     /// Tells whether a request may be sent. Requests of other ingresses do not count against the limit: their number is outdated once
     /// `retry_at` has passed, and the owner declines what is too much.
     pub(super) fn accepts(&self, now: Timestamp, limit: Option<u32>) -> bool {
         let declined = self.retry_at.is_some_and(|at| at > now);
-        self.is_in_rotation() && !declined && limit.is_none_or(|limit| self.own_requests < limit)
+        self.is_in_rotation() && !declined && limit.is_none_or(|limit| self.counted_requests() < limit)
     }
 
     /// A trial replica gets requests only once the leader routes to it.

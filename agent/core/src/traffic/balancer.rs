@@ -150,7 +150,7 @@ impl AppBalancer {
         match self.backends.get_mut(&replica).filter(local) {
             None => Admission::Declined(DeclineReason::Parked),
             Some(backend) if !backend.accepts(now, self.policy.limit) => {
-                Admission::Declined(DeclineReason::Full(backend.own_requests))
+                Admission::Declined(DeclineReason::Full(backend.counted_requests()))
             }
             Some(backend) => {
                 backend.own_requests += 1;
@@ -206,6 +206,14 @@ impl AppBalancer {
         if let Some(backend) = self.backends.get_mut(&replica) {
             backend.set_total(now, count);
         }
+    }
+
+    /// Takes in how many requests earlier ingress processes still have in a replica of this node. They count against its limit.
+    pub fn set_earlier_requests(&mut self, now: Timestamp, replica: ReplicaId, count: u32) -> Vec<Dequeued> {
+        if let Some(backend) = self.backends.get_mut(&replica) {
+            backend.earlier_requests = count;
+        }
+        self.dequeue(now)
     }
 
     /// The owner of a remote replica reported room after it had declined a request.

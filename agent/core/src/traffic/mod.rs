@@ -4,6 +4,7 @@
 //! one replica as the ingress sees it, [`balance`] the choice between them and [`hold`] the queue. [`balancer`] combines them for one app.
 //! `eligibility` excludes replicas of other apps, and those with outdated data. `sharing` keeps held requests for replicas that are
 //! about to be ready, and `meter` measures times for the autoscaler, without the waits that `inner_queue` estimates.
+//! `combined` sums up the demand at the ingress processes of one node.
 //!
 //! ```text
 //!   arrive ──▶ Forward(replica) ─────────────────────▶ done(replica)
@@ -19,6 +20,7 @@
 pub mod backend;
 mod balance;
 pub mod balancer;
+mod combined;
 mod eligibility;
 pub mod hold;
 mod inner_queue;
@@ -28,6 +30,7 @@ mod sharing;
 pub mod update;
 
 pub use balancer::{Admission, AppBalancer, DeclineReason, Dequeued, RequestDecision, RequestOutcome, ResponseStart};
+pub use combined::{CombinedDemand, IngressId};
 pub use eligibility::{LocalOrigin, VolumeRoute};
 pub use hold::{HoldLimits, Ticket, Unavailable};
 pub use route_table::{

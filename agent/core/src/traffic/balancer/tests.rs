@@ -416,3 +416,15 @@ fn only_requests_of_own_clients_count_as_forwarded() {
     app.admitted_done(at(1), id(1), RequestOutcome::Answered);
     assert_eq!((app.demand().forwarded, app.in_flight(id(1))), (1, 1));
 }
+
+#[test]
+fn requests_of_an_earlier_ingress_count_against_the_limit() {
+    let mut app = app(policy(2), 1);
+    assert_eq!(app.set_earlier_requests(at(0), id(1), 1), []);
+    assert_eq!(forwarded_to(&mut app, 0), Some(1));
+    assert_eq!(app.admit(at(0), id(1)), Admission::Declined(DeclineReason::Full(2)));
+    assert_eq!(arrive(&mut app, 0).1, RequestDecision::Hold);
+    assert_eq!(app.in_flight(id(1)), 1, "each ingress reports its own");
+    let freed = app.set_earlier_requests(at(1), id(1), 0);
+    assert_eq!(freed.iter().map(|one| &one.decision).collect::<Vec<_>>(), [&RequestDecision::Forward(id(1))]);
+}
