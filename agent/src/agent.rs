@@ -6,12 +6,12 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bellows_image::Error as StoreError;
-use bellows_ingress::IngressError;
 use bellows_runtime::handle::{Error as RuntimeError, Runtime, RuntimeConfig};
 use tokio::sync::{mpsc, watch};
 
 use crate::config::{AgentConfig, ReplicaShutdown};
 use crate::containers::{ContainerRuntime, SharedRuntime};
+use crate::data_plane::{DataPlane, DataPlaneError, Survivors};
 use crate::event::DriverEvent;
 use crate::exit_watcher::ExitWatcher;
 use crate::identity::{JoinError, join};
@@ -23,7 +23,6 @@ use crate::port_watcher::PortWatcher;
 use crate::startup::Components;
 use crate::state_dir::{StateDir, StateError};
 use crate::subnet::{self, SubnetChoiceError};
-use crate::traffic::DataPlane;
 
 /// A node reports to its leader once the runtime has prepared its first slots, which takes a tenth of a second, or after this time.
 const MAX_POOL_WAIT: Duration = Duration::from_secs(2);
@@ -31,11 +30,8 @@ const MAX_POOL_WAIT: Duration = Duration::from_secs(2);
 /// How long a refused agent waits for replicas that it was ordered to stop: twice the usual grace period, and a margin.
 const LAST_STOPS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long requests in flight may at least take when the agent ends and its replicas do not; apps may have a longer drain deadline. This is the default time that a request is held, so that
-/// requests held before the shutdown still succeed.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same when the replicas end too.
-const SHORT_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long requests in flight may take when the ingress ends with the agent.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -64,7 +60,7 @@ pub enum StartError {
         source: Box<RuntimeError>,
     },
     #[error("cannot start the ingress")]
-    Ingress(#[from] IngressError),
+    Ingress(#[from] DataPlaneError),
     #[error("cannot serve metrics on {0}: choose another address with --metrics")]
     Metrics(std::net::SocketAddr, #[source] std::io::Error),
     #[error("cannot start a thread")]
@@ -73,13 +69,13 @@ pub enum StartError {
     Boot(#[source] std::io::Error),
 }
 
-/// A running agent. If it is dropped without `shutdown`, its replicas keep running, as after a crash.
+/// A running agent. If it is dropped without `shutdown`, its replicas and its ingress keep running, as after a crash.
 pub struct Agent {
     pub(crate) name: String,
     pub(crate) node: u32,
     pub(crate) state_dir: Arc<StateDir>,
     pub(crate) containers: Arc<dyn ContainerRuntime>,
-    pub(crate) data_plane: Arc<dyn DataPlane>,
+    pub(crate) data_plane: DataPlane,
     pub(crate) queue: Arc<JobQueue>,
     pub(crate) ports: Arc<PortWatcher>,
     pub(crate) exits: Arc<ExitWatcher>,
@@ -119,19 +115,24 @@ impl Agent {
             app_range: config.ingress.as_ref().and_then(|_| subnet::for_apps(identity.range, subnet)),
             ..RuntimeConfig::new(state_dir.runtime(), config.cgroup_parent.clone(), subnet, config.launcher.clone())
         };
-        let start = move || Runtime::start(runtime_config).inspect(|runtime| runtime.await_pool(MAX_POOL_WAIT));
+        let mut survivors = find_survivors(&state_dir).await?;
+        let call_sockets = survivors.take_call_sockets();
+        let start = move || {
+            Runtime::start_with(runtime_config, call_sockets).inspect(|runtime| runtime.await_pool(MAX_POOL_WAIT))
+        };
         let runtime = propagate_panic(tokio::task::spawn_blocking(start).await)
             .map_err(|source| StartError::Runtime { operation: "start", source: Box::new(source) })?;
         subnet::remember(&state_dir, subnet)?;
         let containers = Arc::new(SharedRuntime::new(runtime));
-        Components::new(config, state_dir, identity, containers)?.start().await
+        Components::new(config, state_dir, identity, containers)?.start(survivors).await
     }
 
     /// Starts an agent on another container runtime, for tests without root.
     pub async fn start_on(config: AgentConfig, containers: Arc<dyn ContainerRuntime>) -> Result<Self, StartError> {
         let state_dir = Arc::new(StateDir::open(&config.state)?);
         let identity = join(&config, &state_dir.identity()?).await?;
-        Components::new(config, state_dir, identity, containers)?.start().await
+        let survivors = find_survivors(&state_dir).await?;
+        Components::new(config, state_dir, identity, containers)?.start(survivors).await
     }
 
     /// Returns the name of this node.
@@ -168,13 +169,14 @@ impl Agent {
     }
 
     pub async fn shutdown(self, replicas: ReplicaShutdown) -> Result<(), StartError> {
+        // A node that the cluster refuses gets no more routes, so its ingress must not go on.
+        let is_refused = self.refused.borrow().is_some();
         let Self { containers, data_plane, queue, ports, exits, events, closing, sessions, threads, state_dir, .. } =
             self;
-        let end_requests = move || match replicas {
-            ReplicaShutdown::Leave => data_plane.drain(DRAIN_TIMEOUT),
-            ReplicaShutdown::End => data_plane.shut_down(SHORT_DRAIN_TIMEOUT),
-        };
-        propagate_panic(tokio::task::spawn_blocking(end_requests).await);
+        if replicas == ReplicaShutdown::End || is_refused {
+            let data_plane = data_plane.clone();
+            propagate_panic(tokio::task::spawn_blocking(move || data_plane.stop(DRAIN_TIMEOUT)).await);
+        }
         closing.send_replace(true);
         if sessions.await.is_err() {
             tracing::error!("the task of the sessions had panicked");
@@ -192,6 +194,8 @@ impl Agent {
                     tracing::error!("a thread had panicked");
                 }
             }
+            // Only after the driver, which would take a replica without an ingress for idle.
+            data_plane.leave();
             let result = match replicas {
                 ReplicaShutdown::End => containers.shutdown(),
                 ReplicaShutdown::Leave => {
@@ -205,6 +209,11 @@ impl Agent {
         propagate_panic(tokio::task::spawn_blocking(finish).await)
             .map_err(|source| StartError::Runtime { operation: "shut down", source: Box::new(source) })
     }
+}
+
+async fn find_survivors(state_dir: &Arc<StateDir>) -> Result<Survivors, StateError> {
+    let state_dir = state_dir.clone();
+    propagate_panic(tokio::task::spawn_blocking(move || Survivors::find(&state_dir)).await)
 }
 
 /// Continues a panic of a blocking thread in the task that waits for it.

@@ -1,5 +1,6 @@
 //! Removes what a stopped agent has left running on its server.
 
+use std::path::Path;
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
@@ -7,13 +8,25 @@ use bellows_runtime::handle::{AdoptedContainer, Error as RuntimeError, Runtime, 
 
 use crate::agent::StartError;
 use crate::config::AgentConfig;
+use crate::data_plane::Survivors;
 use crate::state_dir::StateDir;
 use crate::subnet;
 
 /// Time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// Ends all replicas and removes their cgroups, network interfaces and firewall rules. Files stay. Returns the number of ended replicas.
+/// Ends the ingress processes that a stopped agent has left, and returns their number. Their requests may take as long as a replica's end.
+///
+/// Fails while an agent uses the state directory.
+pub fn stop_ingress(state: &Path) -> Result<usize, StartError> {
+    if !state.exists() {
+        return Ok(0);
+    }
+    let state_dir = StateDir::open(state)?;
+    Ok(Survivors::find(&state_dir)?.stop(GRACE))
+}
+
+/// Ends the ingress and all replicas, and removes their cgroups, network interfaces and firewall rules. Files stay. Returns the number of ended replicas.
 ///
 /// Fails while an agent uses the state directory.
 pub fn clean_up(config: AgentConfig) -> Result<usize, StartError> {
@@ -21,6 +34,7 @@ pub fn clean_up(config: AgentConfig) -> Result<usize, StartError> {
         return Ok(0);
     }
     let state_dir = StateDir::open(&config.state)?;
+    Survivors::find(&state_dir)?.stop(Duration::ZERO);
     if !state_dir.runtime().exists() {
         return Ok(0);
     }

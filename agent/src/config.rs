@@ -5,13 +5,16 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bellows_ingress::IngressConfig;
+use bellows_ingress::{IngressConfig, TlsConfig};
 use bellows_runtime::handle::{Capacity, Ipv4Subnet, LauncherCommand};
 
 /// Default of `join_timeout`. A cluster that starts together with this agent is ready within seconds.
 pub const DEFAULT_JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub const DEFAULT_IMAGE_MAX_AGE: Duration = Duration::from_secs(7 * 24 * 3_600);
+
+/// Default of `handover_time`. Most pools of database connections renew each connection within this time.
+pub const DEFAULT_HANDOVER_TIME: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, Clone)]
 pub struct AgentConfig {
@@ -42,9 +45,9 @@ pub struct AgentConfig {
     /// First host user id of the replicas' ranges. Each has 65,536 ids, with one unused between them.
     pub uid_base: u32,
     /// `None`: this node accepts no requests for apps.
-    pub ingress: Option<IngressConfig>,
-    /// Address at which the ingresses of other nodes reach this one. `None`: they cannot.
-    pub links: Option<SocketAddr>,
+    pub ingress: Option<NodeIngress>,
+    /// Address at which the ingresses of other nodes reach this one.
+    pub links: Links,
     /// Where `/metrics` is served.
     pub metrics: Option<SocketAddr>,
     /// Name servers for replicas with egress. `None`: those of the node.
@@ -53,11 +56,45 @@ pub struct AgentConfig {
     pub launcher: LauncherCommand,
 }
 
+/// The ingress of a node, as its agent starts it.
+#[derive(Debug, Clone)]
+pub struct NodeIngress {
+    /// Address that the ports of routes are opened on.
+    pub address: IpAddr,
+    /// Refuses to start when another process uses a shared port. Otherwise this is only logged, once a route needs the port.
+    pub require_shared_ports: bool,
+    pub certificates: Option<TlsConfig>,
+    /// How long a replaced ingress serves its open connections.
+    pub handover_time: Duration,
+    pub command: IngressCommand,
+    /// The agent adds the node's identity.
+    pub settings: IngressConfig,
+}
+
+#[derive(Debug, Clone)]
+pub struct IngressCommand {
+    /// Has the hidden commands of [`bellows_ingress::process`].
+    pub program: PathBuf,
+    /// In the syntax of `$BELLOWS_LOG`.
+    pub log_filter: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Links {
+    /// Other nodes cannot reach this node's replicas.
+    Off,
+    Fixed(SocketAddr),
+    /// Port 7443 of the address towards the controllers. If it is not `required`, the agent also starts when another process uses it.
+    Auto {
+        required: bool,
+    },
+}
+
 /// What happens to the replicas when the agent shuts down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaShutdown {
-    /// End them and remove everything they used.
+    /// End them and the ingress, and remove everything they used.
     End,
-    /// Let them run. The next agent with this state directory adopts them.
+    /// Let them and the ingress run. The next agent with this state directory adopts them.
     Leave,
 }

@@ -1,19 +1,19 @@
 //! The container runtime as the agent uses it. Tests without root replace it by an in-memory one.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::{PoisonError, RwLock};
 
 use bellows_agent_core::ReplicaId;
 use bellows_runtime::handle::{
-    AdoptedContainer, EndedContainer, Error, ExecProcess, ExecStdio, FileCopy, LogFiles, MachineUsage,
+    AdoptedContainer, EndedContainer, Error, ExecProcess, ExecStdio, FileCopy, LogFiles, MachineUsage, NetworkAccess,
     RunningContainer, Runtime, Stats, Usage,
 };
 use bellows_runtime::mount_spec::MountedFile;
 use bellows_runtime::spec::EgressTarget;
-use bellows_runtime::{CallSockets, ContainerId, ContainerLimits, ContainerSpec};
+use bellows_runtime::{ContainerId, ContainerLimits, ContainerSpec};
 
 /// The operations of [`bellows_runtime::Runtime`], which documents them.
 pub trait ContainerRuntime: Send + Sync + 'static {
@@ -51,8 +51,7 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     /// Returns a non-blocking TCP socket in the container's network namespace, not yet connected.
     fn socket(&self, id: &ContainerId) -> Result<OwnedFd, Error>;
     fn address(&self, id: &ContainerId) -> Result<Ipv4Addr, Error>;
-    fn take_call_sockets(&self, id: &ContainerId) -> Result<Option<CallSockets>, Error>;
-    fn send_dns_reply(&self, id: &ContainerId, to: SocketAddrV4, message: &[u8]) -> Result<(), Error>;
+    fn network_access(&self, id: &ContainerId) -> Result<NetworkAccess, Error>;
     fn replace_secret(&self, id: &ContainerId, path: (&Path, &str), file: &MountedFile) -> Result<bool, Error>;
     /// Ends all containers and removes everything the runtime made. No other call may follow.
     fn shutdown(&self) -> Result<(), Error>;
@@ -143,12 +142,8 @@ impl ContainerRuntime for SharedRuntime {
     fn socket(&self, id: &ContainerId) -> Result<OwnedFd, Error> {
         self.with(|runtime| runtime.socket(id))
     }
-    fn take_call_sockets(&self, id: &ContainerId) -> Result<Option<CallSockets>, Error> {
-        self.with(|runtime| runtime.take_call_sockets(id))
-    }
-
-    fn send_dns_reply(&self, id: &ContainerId, to: SocketAddrV4, message: &[u8]) -> Result<(), Error> {
-        self.with(|runtime| runtime.send_dns_reply(id, to, message))
+    fn network_access(&self, id: &ContainerId) -> Result<NetworkAccess, Error> {
+        self.with(|runtime| runtime.network_access(id))
     }
 
     fn replace_secret(&self, id: &ContainerId, path: (&Path, &str), file: &MountedFile) -> Result<bool, Error> {

@@ -20,6 +20,8 @@ const WATCH_AGAIN_AFTER: Duration = Duration::from_secs(1);
 pub(crate) struct ControllerList {
     configured: Vec<String>,
     reported: Mutex<Vec<String>>,
+    /// The address that the leader gives for itself. A single controller reports no other.
+    advertised: Mutex<Option<String>>,
     /// Keeps the reported ones for the next start.
     file: PathBuf,
     tls: ClientTlsConfig,
@@ -32,7 +34,7 @@ impl ControllerList {
             None
         });
         let reported = Mutex::new(stored.unwrap_or_default().lines().map(str::to_owned).collect());
-        Self { configured, reported, file, tls }
+        Self { configured, reported, advertised: Mutex::default(), file, tls }
     }
 
     /// Returns all addresses in random order, so that a member that is cut off from the others does not keep an agent.
@@ -42,6 +44,12 @@ impl ControllerList {
         all.dedup();
         all.shuffle(&mut rand::rng());
         all
+    }
+
+    /// Returns all addresses, those of the flags first and the leader's own last.
+    pub(crate) fn in_order(&self) -> Vec<String> {
+        let leader = self.advertised.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        [&self.configured[..], &self.reported(), leader.as_slice()].concat()
     }
 
     /// Returns the first of these controllers that answers.
@@ -73,6 +81,7 @@ impl ControllerList {
         while followers.is_empty() {
             let Some(update) = updates.message().await? else { return Ok(None) };
             self.store(&update.addresses).await;
+            *self.advertised.lock().unwrap_or_else(PoisonError::into_inner) = Some(update.leader_address.clone());
             followers = update.addresses.into_iter().filter(|address| *address != update.leader_address).collect();
         }
         followers.shuffle(&mut rand::rng());

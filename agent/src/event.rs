@@ -49,6 +49,8 @@ pub(crate) enum DriverEvent {
     ReleaseUnusedImages(oneshot::Sender<BTreeSet<String>>),
     /// The leader names the images to have ready.
     KeepImages(Vec<String>),
+    /// Other nodes reach the ingress at another address now.
+    LinkAddressChanged,
     /// The agent shuts down.
     Close,
     /// A controller refused this node for good. It passes through the driver so that the last orders are handled first.

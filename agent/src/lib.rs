@@ -15,7 +15,7 @@
 //! | `statistics` | request counts for the leader, and the agent's metrics |
 //! | `images` | pulls images and removes unused ones |
 //! | `calls`, `logs`, `log_attempts`, `pending_freezes` | what users request through the controller |
-//! | `data_plane` | connects [`bellows_ingress`], which carries the requests to apps |
+//! | `data_plane` | starts and supervises the process of [`bellows_ingress`], which carries the requests to apps |
 //!
 //! ```text
 //!   session ──▶ ┐                           ┌──▶ journal (first) ──▶ session
@@ -63,10 +63,15 @@ mod volumes;
 mod worker;
 
 pub use agent::{Agent, StartError};
-pub use clean_up::clean_up;
-pub use config::{AgentConfig, DEFAULT_IMAGE_MAX_AGE, DEFAULT_JOIN_TIMEOUT, ReplicaShutdown};
+pub use clean_up::{clean_up, stop_ingress};
+pub use config::{
+    AgentConfig, DEFAULT_HANDOVER_TIME, DEFAULT_IMAGE_MAX_AGE, DEFAULT_JOIN_TIMEOUT, IngressCommand, Links,
+    NodeIngress, ReplicaShutdown,
+};
 pub use containers::ContainerRuntime;
 pub use convert::InvalidMessage;
+pub use data_plane::DataPlaneError;
+pub use data_plane::link_address::addresses_towards;
 pub use identity::JoinError;
 pub use journal::JournalError;
 pub use node_limits::raise_descriptor_limit;

@@ -38,7 +38,7 @@ const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Opens one session after another.
 pub(crate) struct SessionClient {
-    pub(crate) controllers: ControllerList,
+    pub(crate) controllers: Arc<ControllerList>,
     pub(crate) identity: NodeIdentity,
     /// The name with which this node joined.
     pub(crate) name: String,

@@ -1,6 +1,7 @@
 //! Builds an agent from its parts: reads the stored state, adopts what runs, and starts threads and tasks.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
@@ -9,7 +10,6 @@ use bellows_agent_core::{
     AgentCore, AgentCoreConfig, Bytes, CpuMilli, Input, Leadership, Record, ReplicaId, Resources, SpecDigest, units,
 };
 use bellows_image::Store;
-use bellows_ingress::{Ingress, IngressConfig, LinkConfig};
 use bellows_runtime::ContainerId;
 use bellows_runtime::handle::AdoptedContainer;
 use bellows_types::error_chain;
@@ -20,10 +20,10 @@ use tonic::transport::Channel;
 use crate::agent::{Agent, StartError, propagate_panic};
 use crate::calls::CallServer;
 use crate::clock::Clock;
-use crate::config::AgentConfig;
+use crate::config::{AgentConfig, Links};
 use crate::containers::{ContainerRuntime, parse_container_id};
 use crate::controllers::ControllerList;
-use crate::data_plane::ContainerDialer;
+use crate::data_plane::{DataPlane, SupervisorParts, Survivors, link_address};
 use crate::driver::{Driver, LeaderConnection, NodeInfo, VolumeWatch};
 use crate::event::DriverEvent;
 use crate::exit_watcher::ExitWatcher;
@@ -43,7 +43,6 @@ use crate::session::SessionClient;
 use crate::spec_store::SpecStore;
 use crate::state_dir::{StateDir, StateVersion};
 use crate::statistics::StatisticsSource;
-use crate::traffic::{DataPlane, NoIngress};
 use crate::volumes::VolumeStore;
 use crate::worker::{self, Worker, core_exit};
 
@@ -106,6 +105,12 @@ impl StoredState {
     }
 }
 
+/// What was found for the ingress before this start.
+struct IngressStart {
+    survivors: Survivors,
+    link_candidates: Vec<SocketAddr>,
+}
+
 /// What the threads and tasks of an agent share.
 pub(crate) struct Components {
     config: AgentConfig,
@@ -118,6 +123,7 @@ pub(crate) struct Components {
     closing: watch::Sender<bool>,
     exits: Arc<ExitWatcher>,
     clock: Clock,
+    controllers: Arc<ControllerList>,
 }
 
 impl Components {
@@ -129,7 +135,9 @@ impl Components {
     ) -> Result<Self, StartError> {
         let queue = Arc::new(JobQueue::default());
         let exits = ExitWatcher::new(queue.clone()).map_err(|errno| StartError::Thread(errno.into()))?;
+        let file = state_dir.path().join("controllers");
         Ok(Self {
+            controllers: Arc::new(ControllerList::new(config.controllers.clone(), file, identity.tls())),
             config,
             state_dir,
             identity,
@@ -143,14 +151,18 @@ impl Components {
         })
     }
 
-    pub(crate) async fn start(self) -> Result<Agent, StartError> {
+    pub(crate) async fn start(self, survivors: Survivors) -> Result<Agent, StartError> {
         let (config, dir, containers) = (self.config.clone(), self.state_dir.clone(), self.containers.clone());
         let read = move || StoredState::read(&config, &dir, &*containers);
         let stored = propagate_panic(tokio::task::spawn_blocking(read).await)?;
-        self.start_with(stored)
+        let controllers = self.controllers.in_order();
+        let is_auto = matches!(self.config.links, Links::Auto { .. });
+        let find = move || if is_auto { link_address::candidates(&controllers) } else { Vec::new() };
+        let link_candidates = propagate_panic(tokio::task::spawn_blocking(find).await);
+        self.start_with(stored, IngressStart { survivors, link_candidates })
     }
 
-    fn start_with(self, stored: StoredState) -> Result<Agent, StartError> {
+    fn start_with(self, stored: StoredState, ingress: IngressStart) -> Result<Agent, StartError> {
         let StoredState { journal, specs, records, adopted, image_store, volumes, capacity, boot } = stored;
         let now = self.clock.now();
         let last_contact = self.state_dir.last_contact(&boot).map_or(now, |time| self.clock.at(time));
@@ -165,10 +177,8 @@ impl Components {
         let images = Arc::new(Images::new(image_store, controller.clone(), events.clone()));
         let mounts = self.start_mounts(images.clone(), volumes, controller.clone());
         tokio::spawn(failure.clone().watch_task("the maintenance of images", images.clone().maintain()));
-        let data_plane = self.start_data_plane()?;
+        let data_plane = self.start_data_plane(ingress, &controller, &events, &failure)?;
         let statistics = self.start_statistics(data_plane.clone(), controller)?;
-        let forward = forward_demand(data_plane.clone(), events.clone());
-        tokio::spawn(failure.clone().watch_task("the forwarding of demand", forward));
         let driver = Driver {
             core: AgentCore::new(AgentCoreConfig { capacity: Some(capacity), ..AgentCoreConfig::default() }),
             journal,
@@ -238,7 +248,7 @@ impl Components {
 
     fn start_statistics(
         &self,
-        data_plane: Arc<dyn DataPlane>,
+        data_plane: DataPlane,
         leader: watch::Receiver<Option<Channel>>,
     ) -> Result<Arc<StatisticsSource>, StartError> {
         let source = Arc::new(StatisticsSource {
@@ -273,15 +283,7 @@ impl Components {
     }
 
     fn node_info(&self, boot: &str, capacity: Resources) -> NodeInfo {
-        let shared_ports = self.config.ingress.as_ref().map(IngressConfig::all_shared_ports);
-        NodeInfo {
-            boot: boot.to_owned(),
-            capacity,
-            labels: self.config.labels.clone(),
-            node: self.identity.node,
-            ingress: self.config.links.map(|address| address.to_string()).unwrap_or_default(),
-            shared_ports: shared_ports.unwrap_or_default(),
-        }
+        NodeInfo { boot: boot.to_owned(), capacity, labels: self.config.labels.clone() }
     }
 
     fn health_checker(&self, mounts: &Arc<ReplicaMounts>) -> HealthChecker {
@@ -314,16 +316,39 @@ impl Components {
         Ok(threads)
     }
 
-    fn start_data_plane(&self) -> Result<Arc<dyn DataPlane>, StartError> {
-        let Some(config) = &self.config.ingress else { return Ok(Arc::new(NoIngress)) };
-        let identity = self.identity.link_identity();
-        let link = self.config.links.map(|address| LinkConfig { address, identity });
-        let config = IngressConfig {
-            link,
-            name_servers: self.config.name_servers.clone().unwrap_or_default(),
-            ..config.clone()
-        };
-        Ok(Arc::new(Ingress::start(&config, Arc::new(ContainerDialer(self.containers.clone())))?))
+    fn start_data_plane(
+        &self,
+        start: IngressStart,
+        leader: &watch::Receiver<Option<Channel>>,
+        events: &mpsc::Sender<DriverEvent>,
+        failure: &FailureSignal,
+    ) -> Result<DataPlane, StartError> {
+        let Some(mut config) = self.config.ingress.clone() else { return Ok(DataPlane::default()) };
+        config.settings.name_servers = self.config.name_servers.clone().unwrap_or_default();
+        let data_plane = DataPlane::start(SupervisorParts {
+            config,
+            links: self.config.links,
+            link_candidates: start.link_candidates,
+            identity: self.identity.link_identity(),
+            node: self.identity.node,
+            user: bellows_runtime::unused_id(self.config.uid_base),
+            routes_file: self.state_dir.routes(),
+            survivors: start.survivors,
+            containers: self.containers.clone(),
+            clock: self.clock,
+            events: events.clone(),
+            failure: failure.clone(),
+        })?;
+        if matches!(self.config.links, Links::Auto { .. }) {
+            let controllers = self.controllers.clone();
+            self.spawn_until_closing(link_address::follow(
+                controllers,
+                leader.clone(),
+                data_plane.clone(),
+                events.clone(),
+            ));
+        }
+        Ok(data_plane)
     }
 
     fn call_server(&self, mounts: Arc<ReplicaMounts>, events: &mpsc::Sender<DriverEvent>) -> CallServer {
@@ -346,11 +371,7 @@ impl Components {
         channel: watch::Sender<Option<Channel>>,
     ) -> impl Future<Output = ()> + Send + use<> {
         let sessions = SessionClient {
-            controllers: ControllerList::new(
-                self.config.controllers.clone(),
-                self.state_dir.path().join("controllers"),
-                self.identity.tls(),
-            ),
+            controllers: self.controllers.clone(),
             identity: self.identity.clone(),
             name: self.identity.name.clone().unwrap_or_else(|| self.config.name.clone()),
             boot,
@@ -420,21 +441,6 @@ fn live_replicas(records: &[Record]) -> BTreeMap<ReplicaId, SpecDigest> {
 fn highest_leadership(records: &[Record]) -> Leadership {
     let obeyed = |record: &Record| if let Record::Fence(leadership) = record { Some(*leadership) } else { None };
     records.iter().filter_map(obeyed).max().unwrap_or_default()
-}
-
-/// Forwards changed demand from the data plane to the driver until the agent ends.
-async fn forward_demand(data_plane: Arc<dyn DataPlane>, events: mpsc::Sender<DriverEvent>) {
-    loop {
-        let changed = tokio::select! {
-            changed = data_plane.demand_changes() => changed,
-            () = events.closed() => return,
-        };
-        for (app, demand) in changed {
-            if events.send(DriverEvent::Core(Input::Demand { app, demand })).await.is_err() {
-                return;
-            }
-        }
-    }
 }
 
 fn start_driver(

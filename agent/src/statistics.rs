@@ -12,16 +12,17 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tonic::transport::Channel;
 
+use crate::agent::propagate_panic;
 use crate::containers::ContainerRuntime;
+use crate::data_plane::DataPlane;
 use crate::node_limits;
-use crate::traffic::DataPlane;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Between reports of a node without requests.
 const QUIET_INTERVAL: Duration = Duration::from_secs(15);
 
 pub(crate) struct StatisticsSource {
-    pub(crate) data_plane: Arc<dyn DataPlane>,
+    pub(crate) data_plane: DataPlane,
     pub(crate) containers: Arc<dyn ContainerRuntime>,
     pub(crate) leader: watch::Receiver<Option<Channel>>,
     pub(crate) state: PathBuf,
@@ -35,7 +36,8 @@ impl StatisticsSource {
         let mut quiet_until = Instant::now();
         loop {
             tokio::time::sleep(INTERVAL).await;
-            let apps = self.data_plane.take_statistics();
+            let data_plane = self.data_plane.clone();
+            let apps = propagate_panic(tokio::task::spawn_blocking(move || data_plane.take_statistics()).await);
             if apps.is_empty() && Instant::now() < quiet_until {
                 continue;
             }

@@ -18,7 +18,8 @@ pub mod steps;
 pub mod volume;
 
 pub use handle::{Runtime, RuntimeConfig};
+pub use kernel::ids::unused_id;
 #[cfg(feature = "weakened-launcher")]
 pub use net::for_tests as net_for_tests;
-pub use net::{CallSockets, bytes_acknowledged, chains_that_drop_by_default};
+pub use net::{CallSockets, InheritedCallSockets, bytes_acknowledged, chains_that_drop_by_default};
 pub use spec::{ContainerId, ContainerLimits, ContainerSpec, IoLimits, ResourceLimit, User, is_container_sysctl};

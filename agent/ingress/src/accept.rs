@@ -55,7 +55,7 @@ impl IngressWorker {
             EntryPoint::Call(call) => return Some((self.called_app(call)?.1, false)),
         };
         let (protocol, tls) = self.route_table.borrow().protocol(*listen)?;
-        let shared_tls = || self.state.tls.as_ref().is_some_and(|tls| tls.shared_ports.contains(listen));
+        let shared_tls = || self.state.tls.shared_ports.contains(listen);
         Some((protocol, tls || (protocol != Protocol::Tcp && shared_tls())))
     }
 
@@ -103,14 +103,15 @@ impl IngressWorker {
         acceptor: impl Fn(&Tls) -> &TlsAcceptor,
         entry: &EntryPoint,
     ) -> Option<TlsStream<TcpStream>> {
-        let Some(tls) = self.state.tls.clone() else {
+        let tls = &self.state.tls;
+        if tls.certificates.is_empty() {
             tracing::warn!(
                 ?entry,
                 "a route needs TLS, but this agent has no certificates: start it with --certificates FOLDER"
             );
             return None;
-        };
-        match tokio::time::timeout(self.state.timeouts.request_header, Box::pin(acceptor(&tls).accept(stream))).await {
+        }
+        match tokio::time::timeout(self.state.timeouts.request_header, Box::pin(acceptor(tls).accept(stream))).await {
             Ok(Ok(stream)) => return Some(stream),
             Ok(Err(error)) => tracing::debug!(%error, ?entry, "a TLS handshake failed"),
             Err(_) => tracing::debug!(?entry, "a TLS handshake timed out"),

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 
 use super::clock::IngressClock;
 use super::demand::DemandNotifier;
+use super::handover::{DirectRequests, Handover};
 use super::permit::{Forwarded, HeldRequest, RequestPermit};
 use super::statistics::RequestStatistics;
 
@@ -34,11 +35,23 @@ pub(crate) enum BackendAddress {
 }
 
 impl BackendAddress {
+    fn counted_in(&self) -> CountedIn {
+        CountedIn { replica: self.replica(), is_direct: matches!(self, Self::Local { .. }) }
+    }
+
     pub(crate) fn replica(&self) -> ReplicaId {
         match self {
             Self::Local { replica, .. } | Self::Remote { replica, .. } => *replica,
         }
     }
+}
+
+/// The replica in which a request is counted.
+#[derive(Clone, Copy)]
+struct CountedIn {
+    replica: ReplicaId,
+    /// This ingress connects to it.
+    is_direct: bool,
 }
 
 pub(crate) struct AppIngress {
@@ -63,6 +76,7 @@ pub(super) struct AppState {
     /// Replicas of this node whose current attempt has not answered a request.
     unanswered: BTreeSet<ReplicaId>,
     removed: bool,
+    handover: Option<Arc<Handover>>,
 }
 
 pub(crate) enum AdmissionResult {
@@ -99,6 +113,9 @@ impl AppIngress {
     pub(crate) fn admit(self: &Arc<Self>, replica: ReplicaId) -> Result<RequestPermit, DeclineReason> {
         let now = self.clock.now();
         let mut state = self.lock();
+        if state.handover.is_some() {
+            return Err(DeclineReason::Parked); // its next link leads to the successor
+        }
         match state.balancer.admit(now, replica) {
             Admission::Declined(reason) => Err(reason),
             Admission::Admitted => {
@@ -106,7 +123,10 @@ impl AppIngress {
                 drop(state);
                 self.demand_changed(false);
                 let Some(address) = address else {
-                    self.finish_admitted(replica, RequestOutcome::ClientGone);
+                    let counted = CountedIn { replica, is_direct: false };
+                    self.release(counted, |balancer, now| {
+                        balancer.admitted_done(now, replica, RequestOutcome::ClientGone)
+                    });
                     return Err(DeclineReason::Parked);
                 };
                 Ok(RequestPermit::new(self.clone(), address, None))
@@ -203,11 +223,42 @@ impl AppIngress {
     /// Returns the current demand. The next change is reported again.
     pub(crate) fn take_demand(&self) -> Demand {
         self.reported.store(false, Ordering::Release);
-        self.lock().balancer.demand()
+        let state = self.lock();
+        let mut demand = state.balancer.demand();
+        if let Some(handover) = &state.handover {
+            demand.in_flight.iter_mut().for_each(|(replica, count)| *count = handover.count(*replica));
+        }
+        demand
     }
 
+    /// Leaves out the requests that a successor counts.
     pub(crate) fn in_flight(&self, replica: ReplicaId) -> u32 {
-        self.lock().balancer.in_flight(replica)
+        let state = self.lock();
+        state.handover.as_ref().map_or_else(|| state.balancer.in_flight(replica), |handover| handover.count(replica))
+    }
+
+    /// Sends all further requests for replicas of this node to the successor. Only the first call has an effect.
+    pub(crate) fn hand_over(&self, handover: &Arc<Handover>) {
+        let mut state = self.lock();
+        if state.handover.replace(handover.clone()).is_some() {
+            return;
+        }
+        for (replica, count) in state.balancer.demand().in_flight.into_iter().filter(|(_, count)| *count > 0) {
+            handover.add(DirectRequests { app: self.id, replica, count });
+        }
+        // Other ingresses find the free places at the successor.
+        state.capacity_waiters.clear();
+    }
+
+    /// Takes in how many requests earlier ingresses still have in a replica of this node.
+    pub(crate) fn set_earlier_requests(&self, replica: ReplicaId, count: u32) {
+        let now = self.clock.now();
+        let mut state = self.lock();
+        let dequeued = state.balancer.set_earlier_requests(now, replica, count);
+        state.deliver(dequeued);
+        state.notify_capacity(now, replica);
+        drop(state);
+        self.demand_changed(false);
     }
 
     pub(super) fn note_answer(&self, from: &BackendAddress) {
@@ -236,7 +287,8 @@ impl AppIngress {
         let now = self.clock.now();
         let (sender, receiver) = oneshot::channel();
         let mut state = self.lock();
-        if !state.balancer.has_room(now, replica) && state.addresses.contains_key(&replica) {
+        if !state.balancer.has_room(now, replica) && state.addresses.contains_key(&replica) && state.handover.is_none()
+        {
             let waiters = state.capacity_waiters.entry(replica).or_default();
             waiters.retain(|sender| !sender.is_closed());
             waiters.push(sender);
@@ -291,15 +343,16 @@ impl AppIngress {
         let replica = replica?;
         let Some(address) = address else {
             // Balancer and addresses change under one lock, so the replica has just ended.
-            self.finish(replica, RequestOutcome::ClientGone);
+            let counted = CountedIn { replica, is_direct: false };
+            self.release(counted, |balancer, now| balancer.done(now, replica, RequestOutcome::ClientGone));
             return Err(Unavailable::AppRemoved);
         };
         Ok(AdmissionResult::Permitted(RequestPermit::new(self.clone(), address, Some(request))))
     }
 
     /// Ends a request that was counted in a replica.
-    pub(super) fn finish(&self, replica: ReplicaId, outcome: RequestOutcome) {
-        self.release(replica, |balancer, now| balancer.done(now, replica, outcome));
+    pub(super) fn finish(&self, at: &BackendAddress, outcome: RequestOutcome) {
+        self.release(at.counted_in(), |balancer, now| balancer.done(now, at.replica(), outcome));
     }
 
     pub(super) fn response_began(&self, replica: ReplicaId, response: ResponseStart) {
@@ -309,26 +362,27 @@ impl AppIngress {
     }
 
     /// The same as `finish`, for a request whose response has begun.
-    pub(super) fn finish_response(&self, replica: ReplicaId, outcome: RequestOutcome) {
-        self.release(replica, |balancer, now| {
+    pub(super) fn finish_response(&self, at: &BackendAddress, outcome: RequestOutcome) {
+        self.release(at.counted_in(), |balancer, now| {
             balancer.response_ended(now);
-            balancer.done(now, replica, outcome)
+            balancer.done(now, at.replica(), outcome)
         });
     }
 
     /// The same as `finish`, for a request of another ingress.
-    pub(super) fn finish_admitted(&self, replica: ReplicaId, outcome: RequestOutcome) {
-        self.release(replica, |balancer, now| balancer.admitted_done(now, replica, outcome));
+    pub(super) fn finish_admitted(&self, at: &BackendAddress, outcome: RequestOutcome) {
+        self.release(at.counted_in(), |balancer, now| balancer.admitted_done(now, at.replica(), outcome));
     }
 
-    fn release(&self, replica: ReplicaId, done: impl FnOnce(&mut AppBalancer, Timestamp) -> Vec<Dequeued>) {
+    fn release(&self, counted: CountedIn, done: impl FnOnce(&mut AppBalancer, Timestamp) -> Vec<Dequeued>) {
         let now = self.clock.now();
         let mut state = self.lock();
         let dequeued = done(&mut state.balancer, now);
+        state.end_request(counted);
         if !dequeued.is_empty() {
             state.deliver(dequeued);
         }
-        state.notify_capacity(now, replica);
+        state.notify_capacity(now, counted.replica);
         drop(state);
         self.demand_changed(false);
     }
@@ -355,7 +409,23 @@ impl AppState {
     }
 
     fn address(&self, replica: ReplicaId) -> Option<BackendAddress> {
-        self.addresses.get(&replica).cloned()
+        match (self.addresses.get(&replica)?, &self.handover) {
+            (BackendAddress::Local { .. }, Some(handover)) => {
+                Some(BackendAddress::Remote { replica, owner: handover.successor() })
+            }
+            (address, _) => Some(address.clone()),
+        }
+    }
+
+    /// Notes that a request no longer counts in a replica, after the balancer was told.
+    pub(super) fn end_request_at(&self, at: &BackendAddress) {
+        self.end_request(at.counted_in());
+    }
+
+    fn end_request(&self, counted: CountedIn) {
+        if let Some(handover) = self.handover.as_ref().filter(|_| counted.is_direct) {
+            handover.end_request(counted.replica);
+        }
     }
 
     fn update_remote_addresses(&mut self, update: &BackendUpdate) {

@@ -10,11 +10,11 @@ use bellows_runtime::CallSockets;
 use bellows_runtime::handle::Ipv4Subnet;
 use tokio::sync::Notify;
 
-/// Limits the descriptors of the agent that one replica can occupy.
+/// Limits the descriptors of the ingress that one replica can occupy.
 const MAX_CONNECTIONS: u32 = 8_192;
 
 /// A replica as the caller of other apps.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct CallerIdentity {
     pub replica: ReplicaId,
     pub attempt: u32,

@@ -14,9 +14,10 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use super::callers::{AppCall, CallerIdentity, CallingReplica, EntryPoint};
 use super::listeners::ACCEPT_RETRY_DELAY;
 use super::stream::Socket;
+use super::thread_balance::ConnectionGuard;
 use super::worker::IngressWorker;
 
-/// How long calls wait for the leader's list of apps after the agent has started.
+/// How long calls wait for the leader's list of apps after the first start of an agent.
 const ROUTES_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl IngressWorker {
@@ -50,8 +51,10 @@ impl IngressWorker {
                 }
             }
         };
+        let mut shutdown = self.shutdown_signal();
         tokio::select! {
             biased;
+            _ = shutdown.wait_for(Option::is_some) => Ok(()),
             () = caller.ended.notified() => Ok(()),
             result = self.serve_dns(caller, &dns) => result,
             result = accept => result,
@@ -59,6 +62,7 @@ impl IngressWorker {
     }
 
     async fn accept_call(self: Rc<Self>, caller: Arc<CallingReplica>, stream: TcpStream, client: IpAddr) {
+        let _guard = ConnectionGuard::new(self.clone());
         let Ok(SocketAddr::V4(called)) = stream.local_addr() else { return };
         match AppCall::open(caller, *called.ip(), called.port()) {
             Some(call) if (call.address, call.port) == (0, 53) => {

@@ -1,29 +1,25 @@
 //! Settings of an ingress, and why it may not start.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use bellows_agent_core::Millis;
 use bellows_agent_core::traffic::RouteTimeouts;
 
-use super::link::{LinkConfig, LinkError};
-use super::ports::check_available;
-use super::tls::{TlsConfig, TlsError};
+use super::link::{LinkError, LinkIdentity};
+use super::tls::TlsError;
 
 #[derive(Debug, Clone)]
 pub struct IngressConfig {
-    /// Address that all ports are opened on.
-    pub address: IpAddr,
     /// Threads, each with an event loop.
     pub threads: usize,
     /// Ports of routes that name none.
     pub shared_ports: Vec<u16>,
-    /// Refuses to start when another process uses a shared port. Otherwise this is only logged, once a route needs the port.
-    pub require_shared_ports: bool,
-    pub tls: Option<TlsConfig>,
-    /// Connections from and to the ingresses of other nodes.
-    pub link: Option<LinkConfig>,
+    /// The same, with TLS.
+    pub tls_ports: Vec<u16>,
+    /// For connections from and to other ingresses.
+    pub identity: Option<LinkIdentity>,
     pub timeouts: Timeouts,
     /// For names outside the cluster.
     pub name_servers: Vec<IpAddr>,
@@ -76,16 +72,14 @@ impl Default for Timeouts {
 }
 
 impl Default for IngressConfig {
-    /// Listens on port 8080 of all addresses, with one thread for each core.
+    /// Serves port 8080, with one thread for each core.
     fn default() -> Self {
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
-            address: IpAddr::V4(Ipv4Addr::UNSPECIFIED),
             threads,
             shared_ports: vec![8080],
-            require_shared_ports: true,
-            tls: None,
-            link: None,
+            tls_ports: Vec::new(),
+            identity: None,
             timeouts: Timeouts::default(),
             name_servers: Vec::new(),
         }
@@ -93,22 +87,9 @@ impl Default for IngressConfig {
 }
 
 impl IngressConfig {
-    /// Fails at the start if a port is in use, instead of when the first app needs it.
-    pub(super) fn check_ports(&self) -> Result<(), IngressError> {
-        let shared = if self.require_shared_ports { self.all_shared_ports() } else { Vec::new() };
-        let shared = shared.into_iter().map(|port| SocketAddr::new(self.address, port));
-        let shared = shared.map(|address| (address, "--ingress-port, --ingress-tls-port, --ingress"));
-        let link = self.link.as_ref().map(|link| (link.address, "--links"));
-        for (address, flags) in shared.chain(link) {
-            check_available(address).map_err(|source| IngressError::AddressInUse { address, flags, source })?;
-        }
-        Ok(())
-    }
-
     /// Returns the ports of routes that name none, with and without TLS.
     pub fn all_shared_ports(&self) -> Vec<u16> {
-        let secure = self.tls.as_ref().map_or(&[][..], |tls| &tls.shared_ports);
-        self.shared_ports.iter().chain(secure).copied().collect()
+        [&self.shared_ports[..], &self.tls_ports].concat()
     }
 }
 
@@ -121,13 +102,4 @@ pub enum IngressError {
     Link(#[from] LinkError),
     #[error(transparent)]
     Tls(#[from] TlsError),
-    #[error(
-        "cannot listen on {address}: another process uses this port, or the address does not belong to this server. Stop that process, or choose another address or port ({flags})"
-    )]
-    AddressInUse {
-        address: SocketAddr,
-        flags: &'static str,
-        #[source]
-        source: io::Error,
-    },
 }

@@ -9,6 +9,11 @@ pub trait Dialer: Send + Sync + 'static {
     /// Returns an unconnected, non-blocking TCP socket in the network of this attempt. Takes microseconds.
     fn socket(&self, replica: ReplicaId, attempt: u32) -> std::io::Result<OwnedFd>;
 
+    /// Tells whether this attempt still runs. Another tenant's container may get its network afterwards.
+    fn is_running(&self, _replica: ReplicaId, _attempt: u32) -> bool {
+        true
+    }
+
     /// Sends a datagram from the name server's address into the network of this attempt.
     fn send_dns_reply(
         &self,

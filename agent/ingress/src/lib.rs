@@ -5,7 +5,9 @@
 //!
 //! Reading order: `state` and `worker` (what threads share, and what each has), `stream` and `buffer` (connections), `app` and `permit`
 //! (admission of requests), `http1` (the path of most requests), `http2` (translates to and from it), `link` (other nodes), `tcp`,
-//! `calls` and `dns` (between apps).
+//! `calls` and `dns` (between apps), `handover` (after an upgrade).
+//!
+//! [`Ingress`] runs in a process of its own that outlives the agent: see [`process`], [`protocol`] and `sandbox`.
 //!
 //! Only this ingress connects to the replicas of its node, through sockets in their network namespaces ([`Dialer`]). Its request counts are
 //! therefore exact.
@@ -24,6 +26,7 @@ mod demand;
 mod dialer;
 mod dns;
 mod error_response;
+mod handover;
 mod http1;
 mod http2;
 pub mod hyper_baseline;
@@ -33,9 +36,12 @@ mod listeners;
 mod local_replicas;
 mod permit;
 mod ports;
+pub mod process;
+pub mod protocol;
 mod proxy_protocol;
 mod remote;
 mod routes;
+mod sandbox;
 mod state;
 mod statistics;
 mod stream;
@@ -47,21 +53,24 @@ mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::TcpListener;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bellows_agent_core::traffic::{BackendUpdate, Demand, LocalReplica, RouteChange, RoutedApp};
 use bellows_agent_core::{AppId, ReplicaId, Timestamp};
-use bellows_proto::node::{AppStatistics, IngressCertificate};
+use bellows_proto::node::AppStatistics;
 use bellows_runtime::CallSockets;
 use tokio::sync::watch;
 
 pub use callers::CallerIdentity;
 pub use config::{IngressConfig, IngressError, Timeouts};
 pub use dialer::Dialer;
-pub use link::{LinkConfig, LinkError, LinkIdentity};
-pub use tls::{TlsConfig, TlsError};
+pub use handover::{DirectRequestWatch, DirectRequests};
+pub use link::{LinkError, LinkIdentity};
+pub use ports::{ListenerRole, check_available, open_listeners};
+pub use tls::{CertificateFolder, CertificatePem, TlsConfig, TlsError};
 
 use http1::upstream::{ConnectionCounts, ConnectionPool};
 use state::IngressState;
@@ -82,13 +91,14 @@ pub(crate) struct Shutdown {
     deadline: std::time::Instant,
     /// Requests of an app may also continue until its drain deadline, counted from this time.
     drain_since: Option<std::time::Instant>,
+    /// Connections without a request may stay until the deadline, too.
+    keeps_idle_connections: bool,
 }
 
 impl Ingress {
-    /// Starts the threads. Ports are opened when routes need them.
+    /// Starts the threads. They accept connections on the sockets that [`Self::listen`] gets.
     pub fn start(config: &IngressConfig, dialer: Arc<dyn Dialer>) -> Result<Self, IngressError> {
         let state = IngressState::new(config)?;
-        config.check_ports()?;
         let connections = Arc::<ConnectionCounts>::default();
         let (shutdown, shutdown_seen) = watch::channel(None);
         let mut threads = Vec::new();
@@ -98,7 +108,6 @@ impl Ingress {
             let run = move || async move {
                 if number == 0 {
                     tokio::task::spawn_local(expire_held_requests(state.clone()));
-                    state.tls.clone().map(|tls| tokio::task::spawn_local(tls.reload_certificates()));
                 }
                 IngressWorker::run(number, state, ConnectionPool::new(dialer.clone(), connections), dialer, shutdown)
                     .await;
@@ -108,19 +117,44 @@ impl Ingress {
         Ok(Self { state, connections, shutdown, threads: Mutex::new(threads) })
     }
 
-    /// Stops accepting connections and waits until all requests have ended: at most for `within`, or for the drain deadline of their app if
-    /// that is longer.
-    pub fn drain(&self, within: Duration) {
-        let now = std::time::Instant::now();
-        self.stop(Shutdown { deadline: now + within, drain_since: Some(now) });
+    /// Accepts connections on these sockets instead of the earlier ones of this role. With none, it accepts no more.
+    pub fn listen(&self, role: ListenerRole, sockets: Vec<TcpListener>) {
+        self.state.listeners.send_modify(|listeners| match sockets.is_empty() || self.is_stopping() {
+            true => drop(listeners.remove(&role)),
+            false => drop(listeners.insert(role, sockets.into())),
+        });
     }
 
-    /// Stops accepting connections and waits until all requests have ended, at most for `within`.
+    /// Replaces the certificates for clients. If several name one host, the first serves it.
+    pub fn set_certificates(&self, certificates: &[CertificatePem]) {
+        self.state.tls.certificates.replace(certificates);
+    }
+
+    /// Stops accepting connections. Open requests may continue for `within`, or for the drain deadline of their app if that is longer.
     ///
     /// HTTP/1.1 clients get `Connection: close` with their next response, HTTP/2 clients a GOAWAY. Upgraded and raw connections continue
     /// until the deadline.
+    pub fn drain(&self, within: Duration) {
+        let now = std::time::Instant::now();
+        self.stop(Shutdown { deadline: now + within, drain_since: Some(now), keeps_idle_connections: false });
+    }
+
+    /// As [`Self::drain`], but all connections may continue for `within`, also idle ones.
+    pub fn finish_connections(&self, within: Duration) {
+        let deadline = std::time::Instant::now() + within;
+        self.stop(Shutdown { deadline, drain_since: None, keeps_idle_connections: true });
+    }
+
+    /// As [`Self::drain`], without the apps' own deadlines.
+    pub fn finish_requests(&self, within: Duration) {
+        let deadline = std::time::Instant::now() + within;
+        self.stop(Shutdown { deadline, drain_since: None, keeps_idle_connections: false });
+    }
+
+    /// Calls [`Self::finish_requests`] and waits for the end.
     pub fn shut_down(&self, within: Duration) {
-        self.stop(Shutdown { deadline: std::time::Instant::now() + within, drain_since: None });
+        self.finish_requests(within);
+        self.wait_until_stopped();
     }
 
     fn stop(&self, new: Shutdown) {
@@ -131,11 +165,33 @@ impl Ingress {
             }
             earlier
         });
+        self.state.listeners.send_replace(BTreeMap::new());
+    }
+
+    /// Tells whether it accepts no more connections.
+    pub fn is_stopping(&self) -> bool {
+        self.shutdown.borrow().is_some()
+    }
+
+    /// Blocks until the threads have ended. Only one caller waits.
+    pub fn wait_until_stopped(&self) {
         let threads = std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
         for thread in threads {
             if thread.join().is_err() {
                 tracing::error!("a thread of the ingress panicked");
             }
+        }
+    }
+
+    /// Sends all further requests for replicas of this node through the ingress at this address. That one must learn what the result returns.
+    pub fn hand_over(&self, successor: &str) -> DirectRequestWatch {
+        self.state.hand_over(successor)
+    }
+
+    /// Takes in how many requests all earlier ingresses together still have in a replica.
+    pub fn set_earlier_requests(&self, DirectRequests { app, replica, count }: DirectRequests) {
+        if let Some(app) = self.state.existing_app(app) {
+            app.set_earlier_requests(replica, count);
         }
     }
 
@@ -185,11 +241,6 @@ impl Ingress {
         self.state.callers.remove(replica);
     }
 
-    /// Returns the certificate that expires first.
-    pub fn first_certificate_to_end(&self) -> Option<IngressCertificate> {
-        self.state.tls.as_ref()?.first_certificate_to_end()
-    }
-
     /// Returns the counts since the previous call.
     pub fn take_statistics(&self) -> Vec<AppStatistics> {
         let counted = self.state.apps().into_iter().map(|app| (app.id, app.statistics.take()));
@@ -221,10 +272,14 @@ impl Ingress {
             .saturating_add(2 * self.state.callers.connections(replica))
     }
 
-    /// Waits until the demand for apps changes: reported at once when a request is held, otherwise in batches. Only one task may call it.
-    pub async fn demand_changes(&self) -> Vec<(AppId, Demand)> {
-        let apps = self.state.demand.next().await;
-        apps.into_iter().map(|app| (app, self.state.app(app).take_demand())).collect()
+    /// Waits until the demand for apps changes: at once when a request is held, otherwise in batches. Only one task may call it.
+    pub async fn demand_changes(&self) -> Vec<AppId> {
+        self.state.demand.next().await
+    }
+
+    /// Returns the demand for these apps. Their next change is reported again.
+    pub fn demand_for(&self, apps: &[AppId]) -> Vec<(AppId, Demand)> {
+        apps.iter().filter_map(|app| Some((*app, self.state.existing_app(*app)?.take_demand()))).collect()
     }
 
     /// Returns the demand for all apps.

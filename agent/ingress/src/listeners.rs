@@ -1,91 +1,75 @@
-//! Listening ports of a thread.
+//! The listening sockets of a thread.
 
-use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::AbortHandle;
 
 use super::callers::EntryPoint;
-use super::keepalive::enable_keepalive;
 use super::link;
+use super::ports::ListenerRole;
 use super::thread_balance::AcceptedConnection;
 use super::worker::IngressWorker;
 
-/// Connections that may wait to be accepted, for each thread and port. The kernel's default limit is the same.
-const BACKLOG: u32 = 4096;
 /// Pause after a failed accept, which is usually a lack of file descriptors.
 pub(super) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
+/// The sockets of all threads.
+pub(crate) type Listeners = BTreeMap<ListenerRole, Arc<[std::net::TcpListener]>>;
+
+/// Accepts connections on this thread's share of the sockets until it is dropped.
+pub(super) struct Acceptors {
+    sockets: Arc<[std::net::TcpListener]>,
+    tasks: Vec<AbortHandle>,
+}
+
+impl Drop for Acceptors {
+    fn drop(&mut self) {
+        self.tasks.iter().for_each(AbortHandle::abort);
+    }
+}
+
 impl IngressWorker {
-    /// Opens and closes ports after routes have changed. Also retries ports that another process used.
-    pub(super) fn update_listeners(self: &Rc<Self>, mut changed: BTreeSet<u16>) {
-        changed.append(&mut self.failed_ports.borrow_mut());
-        for port in changed {
-            match self.route_table.borrow().has_port(port) {
-                true => self.open_port(port),
-                false => self.close_port(port),
+    pub(super) fn update_listeners(self: &Rc<Self>, wanted: &Listeners) {
+        let mut acceptors = self.acceptors.borrow_mut();
+        acceptors.retain(|role, old| wanted.get(role).is_some_and(|sockets| Arc::ptr_eq(sockets, &old.sockets)));
+        for (role, sockets) in wanted {
+            acceptors.entry(*role).or_insert_with(|| self.accept_on(*role, sockets));
+        }
+    }
+
+    /// An earlier ingress may have had more or fewer threads.
+    fn accept_on(self: &Rc<Self>, role: ListenerRole, sockets: &Arc<[std::net::TcpListener]>) -> Acceptors {
+        let mut tasks = Vec::new();
+        for socket in sockets.iter().skip(self.number).step_by(self.state.threads) {
+            match socket.try_clone().and_then(TcpListener::from_std) {
+                Ok(listener) => {
+                    tasks.push(tokio::task::spawn_local(self.clone().accept(listener, role)).abort_handle())
+                }
+                Err(error) => tracing::error!(?role, %error, "cannot accept connections on a listening socket"),
             }
         }
+        Acceptors { sockets: sockets.clone(), tasks }
     }
 
-    fn open_port(self: &Rc<Self>, port: u16) {
-        let mut listeners = self.listeners.borrow_mut();
-        if listeners.get(&port).is_some_and(|task| !task.is_finished()) {
-            return;
-        }
-        match self.listener(self.state.address, port) {
-            Ok(listener) => {
-                let task = tokio::task::spawn_local(self.clone().accept(listener, port));
-                listeners.insert(port, task.abort_handle());
-            }
-            Err(error) => {
-                self.state.ports.failed(port, &error);
-                self.failed_ports.borrow_mut().insert(port);
-            }
-        }
-    }
-
-    fn close_port(&self, port: u16) {
-        if let Some(task) = self.listeners.borrow_mut().remove(&port) {
-            task.abort();
-        }
-    }
-
-    /// Accepts links from the ingresses of other nodes.
-    pub(super) fn listen_for_links(self: &Rc<Self>) {
-        let Some(link_tls) = self.state.link_tls.clone() else { return };
-        match self.listener(link_tls.address.ip(), link_tls.address.port()) {
-            Ok(listener) => {
-                let task = tokio::task::spawn_local(link::server::serve(self.clone(), listener, link_tls));
-                *self.link_listener.borrow_mut() = Some(task.abort_handle());
-            }
-            Err(error) => self.state.ports.failed(link_tls.address.port(), &error),
-        }
-    }
-
-    /// Opens this thread's own listener. The kernel distributes connections between the listeners of all threads.
-    fn listener(&self, address: IpAddr, port: u16) -> std::io::Result<TcpListener> {
-        let address = SocketAddr::new(address, port);
-        self.state.ports.check_exclusive(address)?;
-        let socket = match address {
-            SocketAddr::V4(_) => TcpSocket::new_v4()?,
-            SocketAddr::V6(_) => TcpSocket::new_v6()?,
-        };
-        socket.set_reuseaddr(true)?;
-        socket.set_reuseport(true)?;
-        enable_keepalive(&socket)?; // accepted connections inherit it
-        socket.bind(address)?;
-        socket.listen(BACKLOG)
-    }
-
-    async fn accept(self: Rc<Self>, listener: TcpListener, port: u16) {
+    async fn accept(self: Rc<Self>, listener: TcpListener, role: ListenerRole) {
         loop {
-            match listener.accept().await {
-                Ok((stream, client)) => self.clone().assign(stream, client.ip(), EntryPoint::Port(port)),
-                Err(error) => {
-                    tracing::warn!(port, %error, "cannot accept a connection");
+            match (listener.accept().await, role) {
+                (Ok((stream, client)), ListenerRole::Routes(port)) => {
+                    self.clone().assign(stream, client.ip(), EntryPoint::Port(port))
+                }
+                (Ok((stream, _)), ListenerRole::Links | ListenerRole::Predecessors) => {
+                    link::server::serve(self.clone(), stream)
+                }
+                // The agent has closed the port.
+                (Err(error), _) if error.kind() == io::ErrorKind::InvalidInput => return,
+                (Err(error), _) => {
+                    tracing::warn!(?role, %error, "cannot accept a connection");
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }

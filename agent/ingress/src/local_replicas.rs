@@ -27,6 +27,10 @@ impl LocalReplicas {
         removed.map(|state| state.app)
     }
 
+    pub(crate) fn ids(&self) -> Vec<ReplicaId> {
+        self.read().keys().copied().collect()
+    }
+
     pub(crate) fn app_of(&self, replica: ReplicaId) -> Option<AppId> {
         self.read().get(&replica).map(|state| state.app)
     }

@@ -76,9 +76,9 @@ impl RequestPermit {
     pub(crate) fn release(&self, outcome: RequestOutcome) {
         match self.request {
             _ if !self.counted.replace(false) => {}
-            Some(_) if self.has_response.get() => self.app.finish_response(self.address.replica(), outcome),
-            Some(_) => self.app.finish(self.address.replica(), outcome),
-            None => self.app.finish_admitted(self.address.replica(), outcome),
+            Some(_) if self.has_response.get() => self.app.finish_response(&self.address, outcome),
+            Some(_) => self.app.finish(&self.address, outcome),
+            None => self.app.finish_admitted(&self.address, outcome),
         }
     }
 
@@ -89,6 +89,7 @@ impl RequestPermit {
         let mut state = app.lock();
         let (decision, dequeued) = state.balancer.declined(now, &mut request, self.address.replica(), reason);
         self.counted.set(false);
+        state.end_request_at(&self.address);
         app.apply(state, request, decision, dequeued)
     }
 }
@@ -139,7 +140,7 @@ impl Drop for HeldRequest {
             self.app.client_gone(self.ticket);
             // Returns a permit that was granted in the meantime.
             if let Ok(Ok(Forwarded { address, .. })) = self.receiver.try_recv() {
-                self.app.finish(address.replica(), RequestOutcome::ClientGone);
+                self.app.finish(&address, RequestOutcome::ClientGone);
             }
         }
     }

@@ -48,6 +48,10 @@ impl RouteLog {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).table.shared_app(app)
     }
 
+    pub(crate) fn has_routes(&self) -> bool {
+        *self.version.borrow() > 0
+    }
+
     pub(crate) fn subscribe(&self) -> RouteSubscription<'_> {
         RouteSubscription { log: self, applied: 0, version: self.version.subscribe() }
     }

@@ -2,59 +2,63 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bellows_agent_core::AppId;
 use bellows_agent_core::traffic::RouteChange;
+use tokio::sync::watch;
 
 use super::app::AppIngress;
 use super::callers::Callers;
 use super::clock::IngressClock;
 use super::config::{IngressConfig, IngressError, Timeouts};
 use super::demand::DemandNotifier;
+use super::handover::{DirectRequestWatch, Handover};
 use super::link::LinkTls;
+use super::listeners::Listeners;
 use super::local_replicas::LocalReplicas;
-use super::ports::PortRegistry;
 use super::routes::RouteLog;
 use super::thread_balance::ThreadBalance;
 use super::tls::Tls;
 
 pub(crate) struct IngressState {
-    pub(crate) address: IpAddr,
+    pub(crate) threads: usize,
     pub(crate) timeouts: Timeouts,
     /// Absent if this ingress has no links to other nodes.
     pub(crate) link_tls: Option<LinkTls>,
-    /// Absent without certificates.
-    pub(crate) tls: Option<Arc<Tls>>,
+    pub(crate) tls: Tls,
     pub(crate) routes: RouteLog,
     pub(crate) demand: Arc<DemandNotifier>,
     pub(crate) thread_balance: ThreadBalance,
     pub(crate) clock: IngressClock,
-    pub(crate) ports: PortRegistry,
+    pub(crate) listeners: watch::Sender<Listeners>,
     pub(crate) local_replicas: LocalReplicas,
     pub(crate) callers: Callers,
     pub(crate) name_servers: Vec<IpAddr>,
     apps: Mutex<BTreeMap<AppId, Arc<AppIngress>>>,
+    /// Set while `apps` is locked.
+    handover: OnceLock<Arc<Handover>>,
 }
 
 impl IngressState {
     pub(crate) fn new(config: &IngressConfig) -> Result<Arc<Self>, IngressError> {
-        let link_tls = config.link.as_ref().map(LinkTls::new).transpose()?;
-        let tls = config.tls.as_ref().map(Tls::new).transpose()?;
+        let link_tls = config.identity.as_ref().map(LinkTls::new).transpose()?;
+        let tls = Tls::new(config.tls_ports.clone())?;
         Ok(Arc::new(Self {
-            address: config.address,
+            threads: config.threads.max(1),
             timeouts: config.timeouts,
             link_tls,
-            tls: tls.map(Arc::new),
+            tls,
             routes: RouteLog::default(),
             demand: Arc::default(),
             thread_balance: ThreadBalance::new(config.threads.max(1)),
             clock: IngressClock::start(),
-            ports: PortRegistry::default(),
+            listeners: watch::Sender::default(),
             local_replicas: LocalReplicas::default(),
             callers: Callers::default(),
             name_servers: config.name_servers.clone(),
             apps: Mutex::default(),
+            handover: OnceLock::new(),
         }))
     }
 
@@ -69,7 +73,19 @@ impl IngressState {
         if let Some(routed) = self.routes.app(id) {
             app.set_app(routed);
         }
+        if let Some(handover) = self.handover.get() {
+            app.hand_over(handover);
+        }
         app
+    }
+
+    /// Sends all further requests for replicas of this node to another ingress.
+    pub(crate) fn hand_over(&self, successor: &str) -> DirectRequestWatch {
+        let apps = self.apps.lock().unwrap_or_else(PoisonError::into_inner);
+        let handover = self.handover.get_or_init(Arc::default);
+        let watch = handover.set_successor(successor);
+        apps.values().for_each(|app| app.hand_over(handover));
+        watch
     }
 
     pub(crate) fn existing_app(&self, app: AppId) -> Option<Arc<AppIngress>> {
@@ -81,7 +97,6 @@ impl IngressState {
     }
 
     pub(crate) fn update_routes(&self, change: RouteChange) {
-        self.ports.forget_failed();
         let affected = self.routes.apply(change);
         let mut apps = self.apps.lock().unwrap_or_else(PoisonError::into_inner);
         let removed: Vec<_> = affected.removed_apps.iter().filter_map(|app| apps.remove(app)).collect();

@@ -56,6 +56,12 @@ impl ThreadBalance {
         (count(&self.0[thread]) >= fewest + 2 + fewest / 8).then_some(least_busy)
     }
 
+    /// Returns the number of connections in all threads.
+    pub(crate) fn connections(&self) -> usize {
+        let count = |load: &ThreadLoad| load.connections.load(Ordering::Relaxed) + MAX_PENDING - load.sender.capacity();
+        self.0.iter().map(count).sum()
+    }
+
     /// Passes a connection to a thread. Returns it if that thread has too many pending ones.
     pub(crate) fn pass_to(&self, thread: usize, connection: AcceptedConnection) -> Result<(), AcceptedConnection> {
         self.0[thread].sender.try_send(connection).map_err(|error| match error {

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use bellows_agent_core::traffic::{IngressRoute, Protocol, RouteChange, RouteTable, RouteTimeouts};
 use bellows_agent_core::{AppId, ReplicaId};
 use tokio::sync::watch;
-use tokio::task::AbortHandle;
 
 use super::Shutdown;
 use super::app::AppIngress;
@@ -21,12 +20,16 @@ use super::http1::upstream::{ConnectionPool, ReplicaPort};
 use super::http2::UpstreamH2Stream;
 use super::http2::pool::H2Pool;
 use super::link::LinkPool;
+use super::listeners::Acceptors;
+use super::ports::ListenerRole;
 use super::state::IngressState;
 
 /// Interval at which idle connections to replicas are checked.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval at which a shutdown checks for open requests.
 const SHUTDOWN_POLL: Duration = Duration::from_millis(5);
+/// The same for a handover, which may take hours.
+const HANDOVER_POLL: Duration = Duration::from_millis(100);
 /// During a shutdown, idle connections stay open for this long: their client may just be sending a request.
 const SHUTDOWN_IDLE_TIME: Duration = Duration::from_millis(200);
 
@@ -41,15 +44,12 @@ pub(crate) struct IngressWorker {
     pub(super) route_table: RefCell<RouteTable>,
     /// Apps that this thread has used, to avoid the shared lock.
     apps: RefCell<BTreeMap<AppId, Arc<AppIngress>>>,
-    pub(super) listeners: RefCell<BTreeMap<u16, AbortHandle>>,
-    /// Ports that routes need and that could not be opened.
-    pub(super) failed_ports: RefCell<BTreeSet<u16>>,
+    pub(super) acceptors: RefCell<BTreeMap<ListenerRole, Acceptors>>,
     pub(super) links: LinkPool,
     /// Remote replicas whose owners were asked to report capacity.
     pub(super) awaiting_capacity: RefCell<BTreeSet<(AppId, ReplicaId)>>,
     shutdown: watch::Receiver<Option<Shutdown>>,
     active: Cell<usize>,
-    pub(super) link_listener: RefCell<Option<AbortHandle>>,
 }
 
 /// Delays a shutdown until it is dropped. Held by requests, raw TCP connections and requests of other ingresses.
@@ -79,38 +79,46 @@ impl IngressWorker {
             has_routes: watch::Sender::new(false),
             route_table: RefCell::default(),
             apps: RefCell::default(),
-            listeners: RefCell::default(),
-            failed_ports: RefCell::default(),
+            acceptors: RefCell::default(),
             links: LinkPool::default(),
             awaiting_capacity: RefCell::default(),
             shutdown: shutdown.clone(),
             active: Cell::new(0),
-            link_listener: RefCell::default(),
         });
         tokio::task::spawn_local(check_deadlines());
         tokio::task::spawn_local(worker.clone().close_idle_connections());
         tokio::task::spawn_local(worker.clone().receive_connections());
-        worker.listen_for_links();
         tokio::task::spawn_local(worker.clone().receive_callers());
-        let mut routes = state.routes.subscribe();
+        tokio::task::spawn_local(worker.clone().follow_routes());
+        if shutdown.wait_for(Option::is_some).await.is_ok() {
+            worker.drain().await;
+        }
+    }
+
+    /// Also runs during a handover: open connections can bring new requests.
+    async fn follow_routes(self: Rc<Self>) {
+        let mut routes = self.state.routes.subscribe();
+        let mut listeners = self.state.listeners.subscribe();
         loop {
-            worker.apply_routes(&routes.take());
+            // A listener is added after its routes. Reading it first ensures that its connections find them.
+            let mut wanted = listeners.borrow_and_update().clone();
+            self.apply_routes(&routes.take());
+            // Until the list of apps is known, connections wait in the kernel.
+            wanted.retain(|role, _| *self.has_routes.borrow() || !matches!(role, ListenerRole::Routes(_)));
+            self.update_listeners(&wanted);
             tokio::select! {
                 exists = routes.changed() => if !exists { return },
-                _ = shutdown.wait_for(Option::is_some) => return worker.drain().await,
+                changed = listeners.changed() => if changed.is_err() { return },
             }
         }
     }
 
-    fn apply_routes(self: &Rc<Self>, changes: &[Arc<RouteChange>]) {
-        let mut ports = BTreeSet::new();
+    fn apply_routes(&self, changes: &[Arc<RouteChange>]) {
         for change in changes {
             let affected = self.route_table.borrow_mut().update(change);
-            ports.extend(affected.ports);
             self.has_routes.send_replace(true);
             affected.removed_apps.iter().for_each(|app| drop(self.apps.borrow_mut().remove(app)));
         }
-        self.update_listeners(ports);
     }
 
     /// Finds the app for a request, and the app's port.
@@ -163,7 +171,7 @@ impl IngressWorker {
         let mut interval = tokio::time::interval(SWEEP_INTERVAL);
         loop {
             interval.tick().await;
-            let out_of_rotation = |replica| !self.state.local_replicas.in_rotation(replica);
+            let out_of_rotation = |replica| self.is_shutting_down() || !self.state.local_replicas.in_rotation(replica);
             self.pool.close_idle(out_of_rotation);
             self.h2_pool.close_idle(out_of_rotation);
         }
@@ -171,7 +179,7 @@ impl IngressWorker {
 
     /// Tells whether open requests still have time during a shutdown.
     fn may_continue(&self) -> bool {
-        let Some(Shutdown { deadline, drain_since }) = *self.shutdown.borrow() else { return true };
+        let Some(Shutdown { deadline, drain_since, .. }) = *self.shutdown.borrow() else { return true };
         let table = self.route_table.borrow();
         let drains = |since: Instant| {
             let apps = self.state.apps().into_iter().filter(|app| app.has_requests());
@@ -181,15 +189,20 @@ impl IngressWorker {
         Instant::now() < deadline || drain_since.is_some_and(drains)
     }
 
-    /// Stops listening and waits for open requests until the deadline.
+    fn keeps_idle_connections(&self) -> bool {
+        self.shutdown.borrow().is_some_and(|shutdown| shutdown.keeps_idle_connections)
+    }
+
+    /// The first thread expires the held requests of all, so it must not end before the others.
+    fn has_work(&self) -> bool {
+        self.active.get() > 0 || (self.keeps_idle_connections() && self.state.thread_balance.connections() > 0)
+    }
+
+    /// Waits for open requests until the deadline.
     async fn drain(&self) {
-        for task in self.listeners.borrow().values().chain(&*self.link_listener.borrow()) {
-            task.abort();
-        }
-        let mut interval = tokio::time::interval(SHUTDOWN_POLL);
         let idle_until = Instant::now() + SHUTDOWN_IDLE_TIME;
-        while (Instant::now() < idle_until || self.active.get() > 0) && self.may_continue() {
-            interval.tick().await;
+        while (Instant::now() < idle_until || self.has_work()) && self.may_continue() {
+            tokio::time::sleep(if self.keeps_idle_connections() { HANDOVER_POLL } else { SHUTDOWN_POLL }).await;
         }
         if self.active.get() > 0 {
             tracing::warn!(requests = self.active.get(), "the ingress stops and aborts requests that are still open");

@@ -96,7 +96,7 @@ impl Driver {
     }
 
     fn stop(&self, replica: ReplicaId, attempt: u32) {
-        self.log_victim(replica);
+        self.log_victim(replica, attempt);
         self.queue.supersede_freeze(replica);
         let spec = self.spec_of(replica);
         // A worker that has just released its busy mark may be about to take its next job.
@@ -104,11 +104,12 @@ impl Driver {
     }
 
     /// Logs what a replica and its peers were doing, so that the choice can be judged later.
-    fn log_victim(&self, replica: ReplicaId) {
+    fn log_victim(&self, replica: ReplicaId, attempt: u32) {
         if !tracing::enabled!(target: AUDIT_TARGET, tracing::Level::DEBUG) {
             return; // the audit visits every replica
         }
-        let requests = self.data_plane.in_flight(replica);
+        let counts = self.data_plane.count(&[(replica, attempt)]).unwrap_or_default();
+        let requests = counts.first().map_or(0, |counts| counts.in_flight);
         let Some(audit) = self.core.audit_victim(replica, requests) else { return };
         let VictimAudit { app, busy_reason, idle_peers: idle_others } = audit;
         let (busy, why) = (busy_reason.is_some(), busy_reason.unwrap_or_default());
@@ -190,7 +191,7 @@ impl Driver {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             inventory: reports(inventory),
             remembered: reports(remembered),
-            ingress_address: self.info.ingress.clone(),
+            ingress_address: self.data_plane.link_address().map(|address| address.to_string()).unwrap_or_default(),
             supports_mounts: true,
             capabilities: capability::all().into_iter().collect(),
             volumes: Some(self.volumes.take_report()),
@@ -219,6 +220,13 @@ impl Driver {
         }
         if sender.messages.try_send(FromAgent { body: Some(body) }).is_err() {
             self.close_session(session, "too many reports wait for the network".to_owned());
+        }
+    }
+
+    /// Only a hello has the address, so it takes a new session.
+    pub(super) fn announce_link_address(&mut self) {
+        if let Some((session, _)) = self.live_session() {
+            self.close_session(session, "the node's address for other nodes has changed".to_owned());
         }
     }
 

@@ -22,6 +22,7 @@ pub(crate) use self::volumes::VolumeWatch;
 use crate::clock::{Clock, SinceBoot};
 use crate::containers::ContainerRuntime;
 use crate::convert::{OrderBatch, run_spec};
+use crate::data_plane::DataPlane;
 use crate::event::{DriverEvent, LeaderGreeting, ReplicaStatus, SessionSender};
 use crate::failure_signal::FailureSignal;
 use crate::health::HealthChecker;
@@ -35,7 +36,6 @@ use crate::pending_freezes::PendingFreezes;
 use crate::port_watcher::PortWatcher;
 use crate::spec_store::SpecStore;
 use crate::state_dir::{StateDir, StateVersion};
-use crate::traffic::DataPlane;
 
 /// Interval of measurements until a leader has set one.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,12 +50,6 @@ pub(crate) struct NodeInfo {
     pub(crate) boot: String,
     pub(crate) capacity: Resources,
     pub(crate) labels: BTreeMap<String, String>,
-    /// Number of this node in the cluster.
-    pub(crate) node: u32,
-    /// Address at which the ingresses of other nodes reach this one. Empty if they cannot.
-    pub(crate) ingress: String,
-    /// Ports of this node's ingress that all apps share.
-    pub(crate) shared_ports: Vec<u16>,
 }
 
 pub(crate) struct Driver {
@@ -71,7 +65,7 @@ pub(crate) struct Driver {
     pub(crate) images: Arc<Images>,
     pub(crate) mounts: Arc<ReplicaMounts>,
     pub(crate) volumes: VolumeWatch,
-    pub(crate) data_plane: Arc<dyn DataPlane>,
+    pub(crate) data_plane: DataPlane,
     pub(crate) health: Arc<HealthChecker>,
     pub(crate) containers: Arc<dyn ContainerRuntime>,
     pub(crate) freezes: PendingFreezes,
@@ -108,6 +102,7 @@ impl Driver {
         self.step([first].into_iter().chain(crate::node_limits::headroom(0).map(Input::Headroom)).collect())?;
         self.restore_egress();
         self.core.running_attempts().for_each(|(replica, attempt)| self.container_started(replica, attempt));
+        self.data_plane.activate();
         self.journal.compact(&self.core.records(), &self.specs)?;
         self.schedule_measurement();
         let mut events = Vec::new();
@@ -170,6 +165,7 @@ impl Driver {
                 DriverEvent::VolumeFrozen { key, frozen } => inputs.extend(self.set_volume_frozen(key, frozen)),
                 DriverEvent::ReleaseUnusedImages(reply) => drop(reply.send(self.core.release_unused_images())),
                 DriverEvent::KeepImages(digests) => self.images.keep(&digests),
+                DriverEvent::LinkAddressChanged => self.announce_link_address(),
                 DriverEvent::Close => open = false,
                 DriverEvent::Refused(cause) => refused = Some(cause),
             }
@@ -254,9 +250,12 @@ impl Driver {
             effects.into_iter().partition(|effect| matches!(effect, Effect::Persist(_)));
         let record = |effect| if let Effect::Persist(record) = effect { Some(record) } else { None };
         self.persist(records.into_iter().filter_map(record).collect())?;
-        for effect in effects {
-            self.perform(effect);
-        }
+        // No request may reach a parked replica once it is reported as such, frozen or stopped.
+        let (endpoints, effects): (Vec<Effect>, Vec<Effect>) =
+            effects.into_iter().partition(|effect| matches!(effect, Effect::PublishEndpoint(_)));
+        endpoints.into_iter().for_each(|effect| self.perform(effect));
+        self.data_plane.confirm();
+        effects.into_iter().for_each(|effect| self.perform(effect));
         if self.refused.borrow().is_some() {
             self.stopping.send_replace(self.core.stopping_count());
         }

@@ -4,42 +4,25 @@ use std::collections::BTreeMap;
 
 use bellows_agent_core::input::ReplicaSample;
 use bellows_agent_core::traffic::{LocalOrigin, LocalReplica};
-use bellows_agent_core::{AppId, Fence, Input, ReplicaEndpoint, ReplicaId, SessionId};
+use bellows_agent_core::{Fence, Input, ReplicaEndpoint, ReplicaId, SessionId};
 use bellows_ingress::CallerIdentity;
 use bellows_types::error_chain;
 
 use super::Driver;
 use crate::containers::container_id;
-use crate::convert::InvalidMessage;
 use crate::launch::egress_targets;
-use crate::traffic::{AllowancePush, EntrancePush, RoutePush, entrance, update};
+use crate::traffic::{AllowancePush, EntrancePush, RoutePush};
 
 impl Driver {
     pub(super) fn update_entrances(&self, push: EntrancePush) {
-        let EntrancePush { fence, session, whole, changed, gone, removed } = push;
-        if !self.is_live(fence, session) {
-            return;
-        }
-        self.data_plane.revoke_nodes(&removed);
-        let shared = &self.info.shared_ports;
-        let entrances = changed.into_iter().map(|changed| entrance(changed, fence, shared));
-        match entrances.collect::<Result<Vec<_>, _>>() {
-            Ok(entrances) => self.data_plane.update_routes(whole, entrances, &gone),
-            Err(error) => log_ignored(&error),
+        if self.is_live(push.fence, push.session) {
+            self.data_plane.update_routes(push);
         }
     }
 
     pub(super) fn update_routes(&self, push: RoutePush) {
-        let RoutePush { fence, session, apps } = push;
-        if !self.is_live(fence, session) {
-            return;
-        }
-        for routes in apps {
-            let app = AppId(routes.app);
-            match update(routes, self.info.node) {
-                Ok(update) => self.data_plane.update_backends(app, update),
-                Err(error) => log_ignored(&error),
-            }
+        if self.is_live(push.fence, push.session) {
+            push.apps.into_iter().for_each(|routes| self.data_plane.update_backends(routes));
         }
     }
 
@@ -59,7 +42,7 @@ impl Driver {
         match *input {
             Input::Launched { replica, attempt, .. } => self.container_started(replica, attempt),
             Input::Exited { replica, .. } | Input::LaunchFailed { replica, .. } => {
-                self.data_plane.remove_caller(replica);
+                self.data_plane.remove_container(replica);
                 self.mounts.ended(replica);
             }
             _ => {}
@@ -88,10 +71,7 @@ impl Driver {
         let Some((app, spec)) = self.core.app_of(replica).zip(self.spec_of(replica)) else { return };
         let (name, tenant, egress) =
             (spec.name.clone(), spec.tenant.clone(), spec.egress || !spec.egress_to.is_empty());
-        // It fails only if the container has already ended.
-        if let Ok(sockets) = self.containers.take_call_sockets(&container_id(replica, attempt)) {
-            self.data_plane.add_caller(CallerIdentity { replica, attempt, app, name, tenant, egress }, sockets);
-        }
+        self.data_plane.add_container(CallerIdentity { replica, attempt, app, name, tenant, egress });
         self.mounts.started(replica, attempt, spec);
     }
 
@@ -114,15 +94,19 @@ impl Driver {
     /// Adds the samples, each with the replica's current requests, so that a replica is never stopped as idle while it serves one.
     /// The data plane's own connections are not reported.
     pub(super) fn add_samples(&self, mut samples: Vec<ReplicaSample>, inputs: &mut Vec<Input>) {
-        for sample in &mut samples {
-            let (replica, requests) = (sample.replica, self.data_plane.in_flight(sample.replica));
-            let own_connections = self.data_plane.connections(replica);
+        let attempts: Vec<_> = samples.iter().map(|sample| (sample.replica, sample.attempt)).collect();
+        let counts = self.data_plane.count(&attempts);
+        if counts.is_none() {
+            // A replica that cannot be measured is not idle.
+            samples.iter_mut().for_each(|sample| sample.counters = None);
+        }
+        for (sample, counts) in samples.iter_mut().zip(counts.unwrap_or_default()) {
             if let Some(counters) = &mut sample.counters {
-                counters.connections = counters.connections.saturating_sub(own_connections);
+                counters.connections = counters.connections.saturating_sub(counts.connections);
             }
-            inputs.push(Input::Requests { replica, requests });
-            if self.data_plane.has_answered(replica, sample.attempt) {
-                inputs.push(Input::Answered { replica, attempt: sample.attempt });
+            inputs.push(Input::Requests { replica: sample.replica, requests: counts.in_flight });
+            if counts.has_answered {
+                inputs.push(Input::Answered { replica: sample.replica, attempt: sample.attempt });
             }
         }
         inputs.push(Input::Sampled { samples });
@@ -131,9 +115,4 @@ impl Driver {
     fn is_live(&self, fence: Fence, session: SessionId) -> bool {
         self.live_session() == Some((session, fence))
     }
-}
-
-/// A newer controller may send what this agent does not know. The earlier routes stay in use.
-fn log_ignored(error: &InvalidMessage) {
-    tracing::error!(error = error_chain(error), "an update of routes was ignored");
 }

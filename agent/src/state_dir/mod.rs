@@ -8,6 +8,8 @@
 //!   contact      when a leader was last in contact: boot id, and milliseconds since that boot
 //!   controllers  addresses that the cluster has reported
 //!   subnet       the replicas' addresses at the last start
+//!   routes       the leader's latest list of apps
+//!   ingress/     one socket for each ingress process
 //!   volumes/     one file for each generation of a volume
 //!   runtime/     owned by the container runtime
 //! ```
@@ -114,6 +116,17 @@ impl StateDir {
 
     pub(crate) fn runtime(&self) -> PathBuf {
         self.path.join("runtime")
+    }
+
+    pub(crate) fn routes(&self) -> PathBuf {
+        self.path.join("routes")
+    }
+
+    /// Returns the directory of the ingresses' sockets. Only its owner can reach them.
+    pub(crate) fn ingress(&self) -> Result<PathBuf, StateError> {
+        let path = self.path.join("ingress");
+        create_dir(&path)?;
+        Ok(path)
     }
 
     /// Returns the directory of keys and certificates. Only its owner can read it.

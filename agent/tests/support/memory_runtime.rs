@@ -4,14 +4,12 @@
 use std::collections::BTreeMap;
 use std::io::{PipeReader, PipeWriter, Write};
 use std::net::Ipv4Addr;
-use std::net::SocketAddrV4;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bellows_agent::ContainerRuntime;
-use bellows_runtime::CallSockets;
 use bellows_runtime::handle::{
     AdoptedContainer, ContainerExit, EndedContainer, Error, ExecProcess, ExecStdio, FileCopy, LaunchTimings, LogFiles,
     MachineUsage, RunningContainer, Stats, Usage,
@@ -187,11 +185,7 @@ impl ContainerRuntime for MemoryRuntime {
         Ok(())
     }
 
-    fn take_call_sockets(&self, id: &ContainerId) -> Result<Option<CallSockets>, Error> {
-        Err(Error::NoSuchContainer(id.clone()))
-    }
-
-    fn send_dns_reply(&self, id: &ContainerId, _: SocketAddrV4, _: &[u8]) -> Result<(), Error> {
+    fn network_access(&self, id: &ContainerId) -> Result<bellows_runtime::handle::NetworkAccess, Error> {
         Err(Error::NoSuchContainer(id.clone()))
     }
 

@@ -36,7 +36,7 @@ pub fn config(dir: &Path, controllers: Vec<String>, token: Option<String>) -> Ag
         subnet: Some("10.251.0.0/24".parse().expect("a subnet")),
         uid_base: 0x1000_0000,
         ingress: None,
-        links: None,
+        links: bellows_agent::Links::Off,
         name_servers: None,
         launcher: LauncherCommand { program: "/proc/self/exe".into(), args: Vec::new() },
         metrics: None,

@@ -55,7 +55,7 @@ impl TestNode {
             uid_base: 0x2000_0000 + isolation::machine_wide_number() * (1 << 26),
             capacity: Some(bellows_runtime::handle::Capacity { cpu_milli: 64_000, memory_bytes: 8 << 30 }),
             ingress: None,
-            links: None,
+            links: bellows_agent::Links::Off,
             launcher: LauncherCommand {
                 program: env!("CARGO_BIN_EXE_bellows-agent-launcher").into(),
                 args: Vec::new(),

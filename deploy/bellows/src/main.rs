@@ -11,6 +11,7 @@ mod cli;
 mod demo;
 mod dev;
 mod download;
+mod ingress;
 mod listing;
 mod logging;
 mod node_fit;
@@ -24,6 +25,7 @@ use std::process::ExitCode;
 
 use bellows_appfile::units;
 use bellows_cli::{connection, execution, failure, globals, output, signals};
+use bellows_ingress::process::{HELPER_COMMAND, INGRESS_COMMAND};
 
 /// Hidden command: the demo app, started inside its containers.
 const DEMO: &str = "demo-app";
@@ -35,6 +37,8 @@ fn main() -> ExitCode {
     }
     match args.get(1).map(OsString::as_os_str).and_then(OsStr::to_str) {
         Some(execution::LAUNCHER) => std::process::exit(bellows_runtime::launch::launcher_main()),
+        Some(INGRESS_COMMAND) => ingress::main(bellows_ingress::process::run_ingress),
+        Some(HELPER_COMMAND) => ingress::main(bellows_ingress::process::run_socket_helper),
         Some(DEMO) => cli::run_demo_app(),
         Some(bellows_local::enter::HOLD) => bellows_local::enter::hold_main(),
         Some(bellows_local::enter::ENTER) => bellows_local::enter::enter_main(),

@@ -35,7 +35,7 @@ pub fn server(command: impl Future<Output = Result<(), Failure>>) -> Result<(), 
 }
 
 /// A server that has lost a thread keeps running without doing all its work. Ending the process lets systemd restart it; replicas keep running.
-fn exit_on_panic() {
+pub fn exit_on_panic() {
     const EXIT_CODE: i32 = 101;
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

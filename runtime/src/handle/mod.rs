@@ -31,13 +31,13 @@ pub use launchers::LauncherError;
 pub use log::{LogPart, LogReader};
 pub use slots::SlotError;
 pub use types::{
-    AdoptedContainer, ContainerExit, EndedContainer, LaunchTimings, LogFiles, MachineUsage, Pressure, RunningContainer,
-    Stats, Usage,
+    AdoptedContainer, ContainerExit, EndedContainer, LaunchTimings, LogFiles, MachineUsage, NetworkAccess, Pressure,
+    RunningContainer, Stats, Usage,
 };
 
 pub use crate::probe::Feature;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, TcpStream};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
@@ -71,6 +71,11 @@ impl Runtime {
     ///
     /// Makes this process a subreaper (PR_SET_CHILD_SUBREAPER), so that containers whose launcher died become its children.
     pub fn start(config: RuntimeConfig) -> Result<Self, Error> {
+        Self::start_with(config, net::InheritedCallSockets::new())
+    }
+
+    /// As [`Self::start`]. Running containers keep the given sockets for their calls to other apps.
+    pub fn start_with(config: RuntimeConfig, call_sockets: net::InheritedCallSockets) -> Result<Self, Error> {
         process_identity::become_subreaper()?;
         crate::launch::raise_open_files();
         let fd_reserve = FdReserve::new().map_err(|source| Error::Machine("a reserve of file descriptors", source))?;
@@ -85,7 +90,9 @@ impl Runtime {
         }
         let launchers = Launchers::start(config.launcher.clone(), config.launchers, &factory.cgroups);
         let launchers = launchers.map_err(Error::Start)?;
+        factory.networks.inherit_call_sockets(call_sockets);
         let adoption = adopt::adopt(&containers, &factory, recorded)?;
+        factory.networks.inherit_call_sockets(net::InheritedCallSockets::new());
         let slots = SlotPool::start(factory, config.pool, &adoption.used_slots)?;
         Ok(Self { config, containers, launchers, slots, adopted: Mutex::new(adoption.containers), fd_reserve })
     }
@@ -286,16 +293,19 @@ impl Runtime {
         Ok(self.slots.factory().networks.restore_egress(&addresses, allowed, targets)?)
     }
 
-    /// Returns, once, the sockets that receive a container's calls to other apps. Containers of released versions have none.
-    pub fn take_call_sockets(&self, id: &ContainerId) -> Result<Option<net::CallSockets>, Error> {
-        Ok(self.containers.get(id)?.lock_slot().as_mut().and_then(|slot| slot.network.calls.as_mut()?.sockets.take()))
-    }
-
-    /// Sends a datagram from the name server's address to a socket in the container.
-    pub fn send_dns_reply(&self, id: &ContainerId, to: SocketAddrV4, message: &[u8]) -> Result<(), Error> {
-        self.containers
-            .get(id)?
-            .with_slot(id, |slot| Ok(self.slots.factory().networks.send_dns_reply(&slot.network, to, message)?))
+    /// Returns duplicates of the descriptors with which another process carries a container's traffic.
+    pub fn network_access(&self, id: &ContainerId) -> Result<NetworkAccess, Error> {
+        let container = self.containers.get(id)?;
+        let duplicate = |network: &net::ContainerNetwork| {
+            let calls = network.calls.as_ref().and_then(|calls| calls.sockets.as_ref());
+            Ok(NetworkAccess {
+                namespace: network.namespace.try_clone()?,
+                init: container.pidfd().try_clone_to_owned()?,
+                calls: calls.map(net::CallSockets::try_clone).transpose()?,
+            })
+        };
+        let failed = |source| Error::Machine("the network of a container", source);
+        container.with_slot(id, |slot| duplicate(&slot.network).map_err(failed))
     }
 
     /// Returns a TCP socket in the container's network namespace, not connected and non-blocking. Takes 2 us.

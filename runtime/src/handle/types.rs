@@ -140,3 +140,14 @@ pub struct LogFiles {
     /// Bytes of output that could not be written, for example because the disk was full.
     pub lost_bytes: u64,
 }
+
+/// What a process needs to carry the traffic of a container.
+#[derive(Debug)]
+pub struct NetworkAccess {
+    /// A later container may get the same namespace and address.
+    pub namespace: OwnedFd,
+    /// A pidfd. The namespace is not reused before it is readable.
+    pub init: OwnedFd,
+    /// Absent if the container cannot call other apps.
+    pub calls: Option<crate::net::CallSockets>,
+}

@@ -32,9 +32,9 @@ pub fn attach(namespace: BorrowedFd<'_>, first: u32, mask: u32) -> io::Result<(O
 }
 
 /// Sets the TCP listener and the UDP socket. The kernel removes a socket from the map when it is closed.
-pub fn set_sockets(map: &OwnedFd, sockets: [&OwnedFd; 2]) -> io::Result<()> {
+pub fn set_sockets(map: &OwnedFd, sockets: [BorrowedFd<'_>; 2]) -> io::Result<()> {
     (0_u32..).zip(sockets).try_for_each(|(key, socket)| {
-        let value = u64::from(number(socket));
+        let value = u64::from(number(&socket));
         bpf(MAP_UPDATE_ELEM, &[pair(number(map), 0), &raw const key as u64, &raw const value as u64]).map(drop)
     })
 }

@@ -1,4 +1,4 @@
-//! Gives what a container sends to the virtual addresses of apps to two sockets of this process.
+//! Gives what a container sends to the virtual addresses of apps to two sockets, which the ingress serves.
 //!
 //! The range is local in the container's namespace, and an `sk_lookup` program selects the sockets. The program is pinned: without it, a
 //! container would reach its own listeners under any app's name while this process restarts.
@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, UdpSocket};
-use std::os::fd::{BorrowedFd, OwnedFd};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, ipproto, socket_with, sockopt};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with, sockopt};
 
 use super::subnet::{Ipv4Subnet, netmask};
 use crate::kernel::sk_lookup;
@@ -31,6 +31,15 @@ pub struct CallSockets {
     pub range: Ipv4Subnet,
 }
 
+impl CallSockets {
+    pub fn try_clone(&self) -> io::Result<Self> {
+        Ok(Self { connections: self.connections.try_clone()?, dns: self.dns.try_clone()?, range: self.range })
+    }
+}
+
+/// Sockets that have outlived an earlier runtime in another process, by the inode of their network namespace.
+pub type InheritedCallSockets = BTreeMap<u64, CallSockets>;
+
 #[derive(Debug)]
 pub struct CallCapture {
     pub range: Ipv4Subnet,
@@ -40,7 +49,7 @@ pub struct CallCapture {
     generation: u32,
     /// A container runs, and needs the pin after this process has ended.
     in_use: bool,
-    /// Until the runtime's user takes them.
+    /// Those of the running container.
     pub sockets: Option<CallSockets>,
 }
 
@@ -65,30 +74,28 @@ impl CallCapture {
         };
         let (connections, dns) = (bound(SocketType::STREAM)?, bound(SocketType::DGRAM)?);
         rustix::net::listen(&connections, 4096)?;
-        sk_lookup::set_sockets(&self.map, [&connections, &dns])?;
-        (self.sockets, self.in_use) =
-            (Some(CallSockets { connections: connections.into(), dns: dns.into(), range: self.range }), true);
+        self.select(CallSockets { connections: connections.into(), dns: dns.into(), range: self.range })
+    }
+
+    /// Uses the sockets that the running container has had until now, so that no waiting call is lost.
+    pub fn reuse_sockets(&mut self, sockets: CallSockets) -> io::Result<()> {
+        let SocketAddr::V4(bound) = sockets.connections.local_addr()? else {
+            return Err(io::ErrorKind::InvalidInput.into());
+        };
+        // The next container gets the next address.
+        self.generation = u32::from(*bound.ip()).wrapping_sub(self.name_server().into()) % self.range.room();
+        self.select(sockets)
+    }
+
+    fn select(&mut self, sockets: CallSockets) -> io::Result<()> {
+        sk_lookup::set_sockets(&self.map, [sockets.connections.as_fd(), sockets.dns.as_fd()])?;
+        self.sockets = Some(sockets);
+        self.in_use = true;
         Ok(())
     }
 
     pub fn release(&mut self) {
         (self.sockets, self.in_use) = (None, false);
-    }
-
-    /// Runs inside the namespace. Uses a raw socket, so that port 53 stays free for the container.
-    pub fn send_dns_reply(&self, to: SocketAddrV4, message: &[u8]) -> io::Result<()> {
-        let length = u16::try_from(message.len() + 8).map_err(io::Error::other)?;
-        // Source port, destination port, length, no checksum.
-        let header = [53, to.port(), length, 0].map(u16::to_be_bytes);
-        let socket = socket_with(
-            AddressFamily::INET,
-            SocketType::RAW,
-            SocketFlags::CLOEXEC | SocketFlags::NONBLOCK,
-            Some(ipproto::UDP),
-        )?;
-        rustix::net::bind(&socket, &SocketAddrV4::new(self.name_server(), 0))?;
-        rustix::net::sendto(&socket, &[header.as_flattened(), message].concat(), SendFlags::empty(), &to)?;
-        Ok(())
     }
 
     pub fn name_server(&self) -> Ipv4Addr {

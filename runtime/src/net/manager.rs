@@ -1,7 +1,7 @@
 //! Creates container networks and holds the host's side of them.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -11,7 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use netlink_sys::protocols::NETLINK_ROUTE;
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
-use super::calls::{self, CallCapture};
+use super::calls::{self, CallCapture, InheritedCallSockets};
 use super::container::{ContainerNetwork, OpenedInside};
 use super::firewall::Firewall;
 use super::netlink::Netlink;
@@ -47,6 +47,8 @@ pub struct NetworkManager {
     app_range: Option<Ipv4Subnet>,
     /// Pins of earlier processes, by the inode of their namespace.
     earlier_pins: BTreeMap<u64, PathBuf>,
+    /// Until their containers are adopted.
+    inherited: Mutex<InheritedCallSockets>,
 }
 
 impl NetworkManager {
@@ -65,6 +67,7 @@ impl NetworkManager {
             generation,
             app_range: None,
             earlier_pins: BTreeMap::new(),
+            inherited: Mutex::default(),
         })
     }
 
@@ -85,19 +88,27 @@ impl NetworkManager {
         }
     }
 
+    /// Sets the sockets that adopted containers keep. Closes those that were set before and are not used.
+    pub fn inherit_call_sockets(&self, sockets: InheritedCallSockets) {
+        *self.inherited.lock().unwrap_or_else(PoisonError::into_inner) = sockets;
+    }
+
+    /// Gives the network with this inode the call sockets that it has had, or else new ones.
+    fn adopt_call_sockets(&self, network: &mut ContainerNetwork, inode: u64) -> Result<(), NetError> {
+        let inherited = self.inherited.lock().unwrap_or_else(PoisonError::into_inner).remove(&inode);
+        match (&mut network.calls, inherited) {
+            (Some(calls), Some(sockets)) if sockets.range == calls.range => calls
+                .reuse_sockets(sockets)
+                .map_err(NetError::configure(network.address, "keep the sockets for calls to other apps")),
+            _ => self.open_call_sockets(network),
+        }
+    }
+
     /// Opens new call sockets for the network's next container.
     pub fn open_call_sockets(&self, network: &mut ContainerNetwork) -> Result<(), NetError> {
         let Some(calls) = &mut network.calls else { return Ok(()) };
         let opened = namespace::run_in_network(self.host.as_fd(), network.namespace.as_fd(), || calls.open_sockets());
         opened.flatten().map_err(NetError::configure(network.address, "open the sockets for calls to other apps"))
-    }
-
-    pub fn send_dns_reply(&self, network: &ContainerNetwork, to: SocketAddrV4, message: &[u8]) -> Result<(), NetError> {
-        let Some(calls) = &network.calls else { return Ok(()) };
-        let sent = namespace::run_in_network(self.host.as_fd(), network.namespace.as_fd(), || {
-            calls.send_dns_reply(to, message)
-        });
-        sent.flatten().map_err(NetError::configure(network.address, "send a DNS reply"))
     }
 
     fn attach_capture(&self, network: &mut ContainerNetwork) -> Result<(), NetError> {
@@ -191,7 +202,7 @@ impl NetworkManager {
         let mut network = ContainerNetwork::new(address, namespace, opened);
         self.attach_capture(&mut network)?;
         // The namespaces of released versions lack the route, so the sockets cannot be bound there.
-        match self.open_call_sockets(&mut network) {
+        match self.adopt_call_sockets(&mut network, found.st_ino) {
             Ok(()) => earlier_pin.into_iter().for_each(|path| calls::unpin(path)),
             Err(error) => {
                 tracing::info!(error = &error as &dyn std::error::Error, "an adopted container cannot call other apps");

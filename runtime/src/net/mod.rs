@@ -26,7 +26,7 @@ mod table;
 mod takeover;
 mod targets;
 
-pub use calls::{CallCapture, CallSockets};
+pub use calls::{CallCapture, CallSockets, InheritedCallSockets};
 pub use connections::tcp_connections;
 pub use container::ContainerNetwork;
 pub use diag::{is_listening, is_listening_here};

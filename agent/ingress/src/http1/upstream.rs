@@ -120,6 +120,10 @@ impl ConnectionPool {
         let address = SocketAddr::V4(SocketAddrV4::new(port.address, port.port));
         let stream = tokio::time::timeout(CONNECT_TIMEOUT, socket.connect(address)).await;
         let stream = stream.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))?;
+        // Checked after the handshake, it proves that this attempt has accepted the connection.
+        if !self.dialer.is_running(port.replica, port.attempt) {
+            return Err(std::io::ErrorKind::ConnectionRefused.into());
+        }
         stream.set_nodelay(true)?;
         Ok(stream)
     }

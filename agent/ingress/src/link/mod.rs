@@ -10,7 +10,6 @@ pub(super) mod server;
 mod stream;
 mod tls;
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use http::HeaderName;
@@ -38,10 +37,3 @@ const HTTP2: HeaderName = HeaderName::from_static("bellows-http2");
 const CAPACITY: HeaderName = HeaderName::from_static("bellows-room");
 /// The owner's count of requests in the replica.
 const IN_FLIGHT: HeaderName = HeaderName::from_static("bellows-in-flight");
-
-#[derive(Debug, Clone)]
-pub struct LinkConfig {
-    /// Address that other ingresses connect to.
-    pub address: SocketAddr,
-    pub identity: LinkIdentity,
-}

@@ -2,7 +2,6 @@
 
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::time::Duration;
 
 use bellows_agent_core::traffic::{DeclineReason, RequestOutcome};
 use bellows_agent_core::{AppId, ReplicaId};
@@ -10,7 +9,7 @@ use bytes::Bytes;
 use h2::server::{Connection, SendResponse};
 use http::{Request, Response, StatusCode};
 use rustls_pki_types::CertificateDer;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
@@ -23,23 +22,18 @@ use crate::buffer::PooledBuffer;
 use crate::http1::upstream::ReplicaPort;
 use crate::http1::upstream_stream::UpstreamStream;
 use crate::permit::RequestPermit;
+use crate::thread_balance::ConnectionGuard;
 use crate::tunnel::tunnel;
 use crate::worker::IngressWorker;
 
-/// Pause after a failed accept, which is usually a lack of file descriptors.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
-
-/// Accepts links from other ingresses for as long as the thread runs.
-pub(crate) async fn serve(worker: Rc<IngressWorker>, listener: TcpListener, tls: LinkTls) {
-    loop {
-        match listener.accept().await {
-            Ok((stream, _)) => drop(tokio::task::spawn_local(serve_link(worker.clone(), stream, tls.clone()))),
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept a link from another node");
-                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-            }
-        }
-    }
+/// Serves a link from another ingress in a task of its own.
+pub(crate) fn serve(worker: Rc<IngressWorker>, stream: TcpStream) {
+    let Some(tls) = worker.state.link_tls.clone() else { return };
+    let guard = ConnectionGuard::new(worker.clone());
+    tokio::task::spawn_local(async move {
+        serve_link(worker, stream, tls).await;
+        drop(guard);
+    });
 }
 
 type Link = Connection<TlsStream<TcpStream>, Bytes>;

@@ -1,7 +1,6 @@
 //! TLS between ingresses. Both ends show a certificate of a node of this cluster.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -11,8 +10,6 @@ use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertSto
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio::sync::watch;
-
-use super::LinkConfig;
 
 /// A node's certificate and key, and the certificate authority of its cluster, in PEM.
 #[derive(Clone)]
@@ -44,18 +41,16 @@ type RevokedNodes = watch::Sender<BTreeSet<u32>>;
 /// TLS settings for accepting and opening links.
 #[derive(Clone)]
 pub(crate) struct LinkTls {
-    /// Address that this ingress accepts links on.
-    pub(crate) address: SocketAddr,
     pub(super) server: Arc<ServerConfig>,
     pub(super) client: Arc<ClientConfig>,
     revoked: Arc<RevokedNodes>,
 }
 
 impl LinkTls {
-    pub(crate) fn new(config: &LinkConfig) -> Result<Self, LinkError> {
+    pub(crate) fn new(identity: &LinkIdentity) -> Result<Self, LinkError> {
         let revoked = Arc::new(watch::channel(BTreeSet::new()).0);
-        let (server, client) = tls_configs(&config.identity, revoked.clone())?;
-        Ok(Self { address: config.address, server, client, revoked })
+        let (server, client) = tls_configs(identity, revoked.clone())?;
+        Ok(Self { server, client, revoked })
     }
 
     /// Rejects the certificates of these nodes from now on.

@@ -1,6 +1,5 @@
-//! A certificate with its key, read from PEM files.
+//! A certificate with its key, parsed from PEM.
 
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -9,7 +8,7 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::extensions::GeneralName;
-use x509_parser::prelude::X509Certificate;
+use x509_parser::prelude::{Validity, X509Certificate};
 
 /// Why certificates cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -58,34 +57,68 @@ pub enum TlsError {
     Setup(#[source] rustls::Error),
 }
 
+/// A certificate with its key, as the agent passes it to the ingress.
+#[derive(Clone, PartialEq, Eq)]
+pub struct CertificatePem {
+    /// For messages: the path of its file.
+    pub name: String,
+    /// The host's own certificate comes first.
+    pub chain: String,
+    pub key: String,
+    /// It also serves the hosts that no certificate names.
+    pub is_default: bool,
+}
+
+impl std::fmt::Debug for CertificatePem {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("CertificatePem").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Certificate {
     pub(super) key: Arc<CertifiedKey>,
     /// Hosts in lower case. May contain wildcards (`*.example`).
     pub(super) names: Vec<String>,
     pub(super) ends_unix_ms: u64,
+    validity: Validity,
 }
 
 impl Certificate {
-    /// Reads a certificate, and the key from the file beside it.
-    pub(super) fn read(path: &Path) -> Result<Self, TlsError> {
-        let chain = read_chain(path)?;
+    /// Also accepts an expired certificate: its clients then see the true cause.
+    pub(super) fn parse(pem: &CertificatePem) -> Result<Self, TlsError> {
+        let path = Path::new(&pem.name);
+        let chain = parse_chain(path, &pem.chain)?;
         let own = chain.first().ok_or_else(|| malformed(path))?;
         let (_, parsed) = x509_parser::parse_x509_certificate(own).map_err(|_| malformed(path))?;
-        check_validity(path, &parsed)?;
         let names = host_names(&parsed);
         if names.is_empty() {
             return Err(TlsError::NoHost { path: path.to_owned() });
         }
         let key_path = path.with_extension("key");
-        let signing = rustls::crypto::ring::sign::any_supported_type(&read_key(&key_path)?);
+        let signing = rustls::crypto::ring::sign::any_supported_type(&parse_key(&key_path, &pem.key)?);
         let signing = signing.map_err(|source| TlsError::UnsupportedKey { path: key_path.clone(), source })?;
         let key = CertifiedKey::new(chain.clone(), signing);
         if key.keys_match().is_err() {
             return Err(TlsError::KeyMismatch { certificate: path.to_owned(), key: key_path });
         }
-        let ends_unix_ms = parsed.validity().not_after.timestamp().unsigned_abs() * 1_000;
-        Ok(Self { key: Arc::new(key), names, ends_unix_ms })
+        let validity = parsed.validity().clone();
+        let ends_unix_ms = validity.not_after.timestamp().unsigned_abs() * 1_000;
+        Ok(Self { key: Arc::new(key), names, ends_unix_ms, validity })
+    }
+
+    /// Fails unless the certificate is valid now.
+    pub(super) fn check_validity(&self, pem: &CertificatePem) -> Result<(), TlsError> {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let now = i64::try_from(now).unwrap_or(i64::MAX);
+        let path = PathBuf::from(&pem.name);
+        if self.validity.not_after.timestamp() < now {
+            return Err(TlsError::Expired { path, day: self.validity.not_after.to_string() });
+        }
+        if self.validity.not_before.timestamp() > now {
+            return Err(TlsError::NotYetValid { path, day: self.validity.not_before.to_string() });
+        }
+        Ok(())
     }
 }
 
@@ -93,38 +126,15 @@ fn malformed(path: &Path) -> TlsError {
     TlsError::Malformed { path: path.to_owned() }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    std::fs::read(path).map_err(|source| TlsError::Read { path: path.to_owned(), source })
-}
-
-fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let bytes = read(path)?;
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
+fn parse_chain(path: &Path, text: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     let none = || TlsError::Pem { path: path.to_owned(), what: "certificate", label: "CERTIFICATE" };
     chain.ok().filter(|chain| !chain.is_empty()).ok_or_else(none)
 }
 
-fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    const OTHER_USERS: u32 = 0o007;
-    let file = std::fs::metadata(path).map_err(|source| TlsError::Read { path: path.to_owned(), source })?;
-    if file.mode() & OTHER_USERS != 0 {
-        return Err(TlsError::ReadableKey { path: path.to_owned(), mode: file.mode() & 0o7777 });
-    }
+fn parse_key(path: &Path, text: &str) -> Result<PrivateKeyDer<'static>, TlsError> {
     let none = |_| TlsError::Pem { path: path.to_owned(), what: "private key", label: "PRIVATE KEY" };
-    PrivateKeyDer::from_pem_slice(&read(path)?).map_err(none)
-}
-
-fn check_validity(path: &Path, certificate: &X509Certificate<'_>) -> Result<(), TlsError> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let now = i64::try_from(now).unwrap_or(i64::MAX);
-    let (path, validity) = (path.to_owned(), certificate.validity());
-    if validity.not_after.timestamp() < now {
-        return Err(TlsError::Expired { path, day: validity.not_after.to_string() });
-    }
-    if validity.not_before.timestamp() > now {
-        return Err(TlsError::NotYetValid { path, day: validity.not_before.to_string() });
-    }
-    Ok(())
+    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(none)
 }
 
 fn host_names(certificate: &X509Certificate<'_>) -> Vec<String> {

@@ -4,165 +4,157 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bellows_proto::node::IngressCertificate;
 use bellows_types::error_chain;
-use rustls::server::{ClientHello, ResolvesServerCert};
-use rustls::sign::CertifiedKey;
 
-use super::certificate::{Certificate, TlsError};
+use super::certificate::{Certificate, CertificatePem, TlsError};
+
+#[derive(Debug, Clone)]
+pub struct TlsConfig {
+    /// Contains NAME.crt and NAME.key for each certificate, in PEM.
+    pub directory: PathBuf,
+    /// NAME of the certificate for clients that send no host name or an unknown one. Not needed if there is only one certificate.
+    pub default: Option<String>,
+}
 
 #[derive(Debug)]
-pub(super) struct CertificateStore {
-    directory: PathBuf,
-    default: Option<String>,
-    certificates: RwLock<CertificateIndex>,
-    files: Mutex<FileStamps>,
+pub struct CertificateFolder {
+    config: TlsConfig,
+    by_path: BTreeMap<PathBuf, LoadedCertificate>,
+    files: FileStamps,
 }
 
 /// Modification time (s, ns), size, inode and mode of each file when it was read.
 type FileStamps = BTreeMap<PathBuf, (i64, i64, u64, u64, u32)>;
 
-#[derive(Debug, Default)]
-struct CertificateIndex {
-    by_path: BTreeMap<PathBuf, Arc<Certificate>>,
-    by_host: BTreeMap<String, Arc<CertifiedKey>>,
-    default: Option<Arc<CertifiedKey>>,
+#[derive(Debug)]
+struct LoadedCertificate {
+    pem: CertificatePem,
+    parsed: Certificate,
 }
 
-impl CertificateStore {
+impl CertificateFolder {
     /// Reads the directory. Logs and leaves out invalid certificates, so that one forgotten file does not take all hosts away. Fails if no
     /// certificate is valid.
-    pub(super) fn read(directory: &Path, default: Option<String>) -> Result<Self, TlsError> {
-        let files = stat_files(directory)?;
+    pub fn read(config: TlsConfig) -> Result<Self, TlsError> {
+        let files = stat_files(&config.directory)?;
         let mut by_path = BTreeMap::new();
         let mut invalid = Vec::new();
         for path in certificate_paths(&files) {
-            match Certificate::read(path) {
-                Ok(certificate) => drop(by_path.insert(path.clone(), Arc::new(certificate))),
+            match LoadedCertificate::read(path) {
+                Ok(certificate) => drop(by_path.insert(path.clone(), certificate)),
                 Err(error) => invalid.push(error),
             }
         }
         if by_path.is_empty() {
-            let empty = || TlsError::EmptyDirectory { path: directory.to_owned() };
+            let empty = || TlsError::EmptyDirectory { path: config.directory.clone() };
             return Err(invalid.into_iter().next().unwrap_or_else(empty));
         }
         for error in invalid {
             tracing::error!(error = error_chain(&error), "invalid certificate: it is not used");
         }
-        check_default(directory, &files, default.as_deref())?;
-        let index = CertificateIndex::new(by_path, default.as_deref());
-        Ok(Self {
-            directory: directory.to_owned(),
-            default,
-            certificates: RwLock::new(index),
-            files: Mutex::new(files),
+        check_default(&config, &files)?;
+        Ok(Self { config, by_path, files })
+    }
+
+    /// Reads changed files. Returns whether the certificates may have changed.
+    pub fn reload(&mut self) -> bool {
+        self.try_reload().unwrap_or_else(|error| {
+            tracing::error!(error = error_chain(&error), "cannot reload certificates: the previous ones stay in use");
+            false
         })
     }
 
-    /// Reads changed files.
-    pub(super) fn reload(&self) {
-        let now = match stat_files(&self.directory) {
-            Ok(now) => now,
-            Err(error) => return log_unchanged(&error),
-        };
-        let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
-        if *files == now {
-            return;
+    fn try_reload(&mut self) -> Result<bool, TlsError> {
+        let now = stat_files(&self.config.directory)?;
+        if self.files == now {
+            return Ok(false);
         }
-        let before = std::mem::replace(&mut *files, now);
-        if let Err(error) = check_default(&self.directory, &files, self.default.as_deref()) {
-            return log_unchanged(&error);
-        }
-        let index = CertificateIndex::new(self.read_changed(&before, &files), self.default.as_deref());
-        *self.certificates.write().unwrap_or_else(PoisonError::into_inner) = index;
-    }
-
-    fn read_changed(&self, before: &FileStamps, now: &FileStamps) -> BTreeMap<PathBuf, Arc<Certificate>> {
-        let current = self.certificates.read().unwrap_or_else(PoisonError::into_inner);
-        let mut by_path = BTreeMap::new();
-        for path in certificate_paths(now) {
-            let previous = current.by_path.get(path);
-            let key = path.with_extension("key");
-            let unchanged = before.get(path) == now.get(path) && before.get(&key) == now.get(&key);
-            let certificate = match previous.filter(|_| unchanged) {
-                Some(certificate) => Some(certificate.clone()),
-                None => read_or_keep(path, previous),
+        let before = std::mem::replace(&mut self.files, now);
+        check_default(&self.config, &self.files)?;
+        let mut earlier = std::mem::take(&mut self.by_path);
+        for path in certificate_paths(&self.files) {
+            let is_unchanged = |path: &PathBuf| before.get(path) == self.files.get(path);
+            let certificate = match earlier.remove(path) {
+                Some(previous) if is_unchanged(path) && is_unchanged(&path.with_extension("key")) => Some(previous),
+                previous => read_or_keep(path, previous),
             };
-            by_path.extend(certificate.map(|certificate| (path.clone(), certificate)));
+            self.by_path.extend(certificate.map(|certificate| (path.clone(), certificate)));
         }
-        by_path
+        Ok(true)
     }
 
-    pub(super) fn first_to_end(&self) -> Option<IngressCertificate> {
-        let index = self.certificates.read().unwrap_or_else(PoisonError::into_inner);
-        let (path, certificate) = index.by_path.iter().min_by_key(|(_, certificate)| certificate.ends_unix_ms)?;
-        Some(IngressCertificate { path: path.display().to_string(), ends_unix_ms: certificate.ends_unix_ms })
+    /// Returns the valid certificates.
+    pub fn certificates(&self) -> Vec<CertificatePem> {
+        let is_default = |path: &Path| match &self.config.default {
+            None => self.by_path.len() == 1,
+            Some(name) => certificate_name(path) == *name,
+        };
+        let all = self.by_path.iter();
+        all.map(|(path, loaded)| CertificatePem { is_default: is_default(path), ..loaded.pem.clone() }).collect()
     }
 
-    fn find(&self, host: Option<&str>) -> Option<Arc<CertifiedKey>> {
-        let index = self.certificates.read().unwrap_or_else(PoisonError::into_inner);
-        let exact = |host: &str| index.by_host.get(&host.to_ascii_lowercase()).cloned();
-        let wildcard = |host: &str| exact(&format!("*.{}", host.split_once('.')?.1));
-        host.and_then(|host| exact(host).or_else(|| wildcard(host))).or_else(|| index.default.clone())
+    pub fn first_to_end(&self) -> Option<IngressCertificate> {
+        let (path, loaded) = self.by_path.iter().min_by_key(|(_, loaded)| loaded.parsed.ends_unix_ms)?;
+        Some(IngressCertificate { path: path.display().to_string(), ends_unix_ms: loaded.parsed.ends_unix_ms })
     }
 }
 
-fn log_unchanged(error: &TlsError) {
-    tracing::error!(error = error_chain(error), "cannot reload certificates: the previous ones stay in use");
+impl LoadedCertificate {
+    /// Reads a certificate, and the key from the file beside it.
+    fn read(path: &Path) -> Result<Self, TlsError> {
+        let chain = read_text(path)?;
+        let key = read_key(&path.with_extension("key"))?;
+        let pem = CertificatePem { name: path.display().to_string(), chain, key, is_default: false };
+        let parsed = Certificate::parse(&pem)?;
+        parsed.check_validity(&pem)?;
+        Ok(Self { pem, parsed })
+    }
 }
 
-fn read_or_keep(path: &Path, previous: Option<&Arc<Certificate>>) -> Option<Arc<Certificate>> {
-    match Certificate::read(path) {
+/// Other text than PEM may be in any encoding.
+fn read_text(path: &Path) -> Result<String, TlsError> {
+    let bytes = std::fs::read(path).map_err(|source| TlsError::Read { path: path.to_owned(), source })?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn read_key(path: &Path) -> Result<String, TlsError> {
+    const OTHER_USERS: u32 = 0o007;
+    let file = std::fs::metadata(path).map_err(|source| TlsError::Read { path: path.to_owned(), source })?;
+    if file.mode() & OTHER_USERS != 0 {
+        return Err(TlsError::ReadableKey { path: path.to_owned(), mode: file.mode() & 0o7777 });
+    }
+    read_text(path)
+}
+
+fn read_or_keep(path: &Path, previous: Option<LoadedCertificate>) -> Option<LoadedCertificate> {
+    match LoadedCertificate::read(path) {
         Ok(certificate) => {
-            let names = certificate.names.join(", ");
+            let names = certificate.parsed.names.join(", ");
             tracing::info!(certificate = %path.display(), names, "loaded a certificate");
-            Some(Arc::new(certificate))
+            Some(certificate)
         }
         Err(error) => {
             let result = if previous.is_some() { "the previous one stays in use" } else { "it is not used" };
             tracing::error!(error = error_chain(&error), "invalid certificate: {result}");
-            previous.cloned()
+            previous
         }
     }
 }
 
 /// Fails if the default certificate does not exist. An invalid one is only left out, like any other.
-fn check_default(directory: &Path, files: &FileStamps, default: Option<&str>) -> Result<(), TlsError> {
-    let Some(name) = default else { return Ok(()) };
-    if certificate_paths(files).any(|path| certificate_name(path) == name) {
+fn check_default(config: &TlsConfig, files: &FileStamps) -> Result<(), TlsError> {
+    let Some(name) = &config.default else { return Ok(()) };
+    if certificate_paths(files).any(|path| certificate_name(path) == *name) {
         return Ok(());
     }
     let available = certificate_paths(files).map(|path| certificate_name(path)).collect::<Vec<_>>().join(", ");
-    Err(TlsError::NoDefault { path: directory.to_owned(), name: name.to_owned(), available })
+    Err(TlsError::NoDefault { path: config.directory.clone(), name: name.clone(), available })
 }
 
 fn certificate_name(path: &Path) -> String {
     path.file_stem().unwrap_or_default().to_string_lossy().into_owned()
-}
-
-impl CertificateIndex {
-    fn new(by_path: BTreeMap<PathBuf, Arc<Certificate>>, default: Option<&str>) -> Self {
-        let chosen = match default {
-            None => by_path.values().next().filter(|_| by_path.len() == 1),
-            Some(name) => by_path.iter().find(|(path, _)| certificate_name(path) == name).map(|(_, one)| one),
-        };
-        let chosen = chosen.map(|certificate| certificate.key.clone());
-        let mut by_host = BTreeMap::new();
-        for certificate in by_path.values() {
-            for host in &certificate.names {
-                by_host.entry(host.clone()).or_insert_with(|| certificate.key.clone());
-            }
-        }
-        Self { by_path, by_host, default: chosen }
-    }
-}
-
-impl ResolvesServerCert for CertificateStore {
-    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.find(hello.server_name())
-    }
 }
 
 fn stat_files(directory: &Path) -> Result<FileStamps, TlsError> {

@@ -4,11 +4,10 @@ use std::io::{Read, Write};
 use std::time::Duration;
 
 use bellows_agent_core::traffic::{IngressRoute, RoutedApp, TrafficPolicy};
-use bellows_ingress::{Ingress, IngressConfig, Timeouts};
+use bellows_ingress::Timeouts;
 
 use crate::support::{
-    APP, LoopbackDialer, Server, TEST_TIMEOUT, TestNode, close, free_port, hold_policy, read_all, read_header,
-    replica_id,
+    APP, Server, TEST_TIMEOUT, TestNode, close, free_port, hold_policy, read_all, read_header, replica_id,
 };
 
 /// Returns what a client receives when the replica sends these bytes.
@@ -81,18 +80,11 @@ fn a_body_above_the_limit_causes_413() {
 
 #[test]
 fn a_port_of_another_process_is_an_error() {
-    let config = |port| {
-        let address = std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
-        IngressConfig { address, shared_ports: vec![port], threads: 1, ..IngressConfig::default() }
-    };
+    let address = |port| std::net::SocketAddr::from(([127, 0, 0, 1], port));
     let node = TestNode::new(free_port(), TrafficPolicy::default()); // its threads share the port with SO_REUSEPORT
-    let error = Ingress::start(&config(node.port), std::sync::Arc::new(LoopbackDialer)).expect_err("the port is taken");
-    assert!(
-        error.to_string().contains("another process uses this port") && error.to_string().contains("--ingress-port"),
-        "{error}"
-    );
-    drop(node);
-    Ingress::start(&config(free_port()), std::sync::Arc::new(LoopbackDialer)).expect("a free one");
+    let error = bellows_ingress::open_listeners(address(node.port), 1).expect_err("the port is taken");
+    assert_eq!(error.kind(), std::io::ErrorKind::AddrInUse);
+    bellows_ingress::open_listeners(address(free_port()), 1).expect("a free one");
 }
 
 #[test]

@@ -193,7 +193,7 @@ fn a_request_is_held_until_a_replica_is_ready() {
     let mut stream = node.connect();
     stream.write_all(b"GET /held HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n").expect("sent");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let demand = runtime.block_on(node.ingress.demand_changes());
+    let demand = node.ingress.demand_for(&runtime.block_on(node.ingress.demand_changes()));
     assert_eq!((demand[0].1.held, demand[0].1.arrivals), (1, 1));
     node.set_replica(1, false);
     assert!(read_all(&mut stream).contains("GET /held"));
@@ -250,7 +250,7 @@ fn a_full_queue_causes_503_with_the_reason_and_retry_after() {
     assert!(response.ends_with("the app has no replica\n"), "{response}");
     let reported = async {
         loop {
-            let demand = node.ingress.demand_changes().await;
+            let demand = node.ingress.demand_for(&node.ingress.demand_changes().await);
             if let Some((_, demand)) = demand.into_iter().find(|(_, demand)| demand.held == 0) {
                 return demand.refused;
             }

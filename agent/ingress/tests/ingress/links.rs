@@ -1,10 +1,10 @@
 //! Links between two ingresses: one receives the requests, the other owns the replica.
 
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, Shutdown, SocketAddr};
+use std::net::{Shutdown, SocketAddr};
 
 use bellows_agent_core::traffic::{Protocol, TrafficPolicy};
-use bellows_ingress::{IngressConfig, LinkConfig, LinkIdentity};
+use bellows_ingress::{IngressConfig, LinkIdentity, ListenerRole};
 use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 
 use crate::http1::wait_until;
@@ -48,10 +48,10 @@ pub fn pair(
     names: [LinkIdentity; 2],
 ) -> (TestNode, TestNode, SocketAddr) {
     let started = names.map(|identity| {
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
-        let link = Some(LinkConfig { address, identity });
-        let config = IngressConfig { link, ..IngressConfig::default() };
-        (TestNode::with_config(app_port, policy.clone(), protocol, config), address)
+        let config = IngressConfig { identity: Some(identity), ..IngressConfig::default() };
+        let node = TestNode::with_config(app_port, policy.clone(), protocol, config);
+        let address = node.listen(ListenerRole::Links, free_port());
+        (node, address)
     });
     let [(entry, _), (owner, address)] = started;
     owner.set_replica(1, false);

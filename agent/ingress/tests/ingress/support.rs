@@ -1,7 +1,7 @@
 //! An ingress on loopback, with servers that stand in for replicas.
 
 use std::io::{Read, Write};
-use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -13,7 +13,7 @@ use bellows_agent_core::traffic::{
     TrafficPolicy,
 };
 use bellows_agent_core::{AppId, Bytes, Fence, Millis, ReplicaId};
-use bellows_ingress::{Dialer, Ingress, IngressConfig, Timeouts};
+use bellows_ingress::{Dialer, Ingress, IngressConfig, ListenerRole, Timeouts, open_listeners};
 
 pub const APP: AppId = AppId(7);
 /// Longer than any step of these tests needs.
@@ -65,8 +65,7 @@ impl TestNode {
     }
 
     fn start(app_port: u16, policy: TrafficPolicy, protocol: Protocol, config: IngressConfig, tls: bool) -> Self {
-        let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let config = IngressConfig { address, threads: 2, shared_ports: Vec::new(), ..config };
+        let config = IngressConfig { threads: 2, shared_ports: Vec::new(), ..config };
         let ingress = Ingress::start(&config, Arc::new(LoopbackDialer));
         let ingress = ingress.expect("an ingress starts");
         let node = Self {
@@ -80,7 +79,15 @@ impl TestNode {
         };
         node.ingress.update_backends(APP, BackendUpdate { version: 1, full: true, policy, ..BackendUpdate::default() });
         node.open();
+        node.listen(ListenerRole::Routes(node.port), node.port);
         node
+    }
+
+    /// Opens a port for the ingress, as its agent does.
+    pub fn listen(&self, role: ListenerRole, port: u16) -> SocketAddr {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        self.ingress.listen(role, open_listeners(address, 2).expect("a free port"));
+        address
     }
 
     fn open(&self) {
@@ -96,7 +103,6 @@ impl TestNode {
         };
         let app = RoutedApp { app: APP, name: "web".to_owned(), routes: vec![route], ..RoutedApp::default() };
         self.ingress.update_routes(true, vec![app], &[]);
-        self.connect();
     }
 
     /// Each thread applies the new limit on its own, shortly afterwards.
@@ -141,20 +147,11 @@ impl TestNode {
         );
     }
 
-    /// Retries, because listeners open a moment after the routes change.
     pub fn connect(&self) -> TcpStream {
         let to = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
-        let until = std::time::Instant::now() + TEST_TIMEOUT;
-        loop {
-            match TcpStream::connect_timeout(&to, TEST_TIMEOUT) {
-                Ok(stream) => {
-                    stream.set_read_timeout(Some(TEST_TIMEOUT)).expect("a read timeout");
-                    return stream;
-                }
-                Err(error) => assert!(std::time::Instant::now() < until, "nothing listens: {error}"),
-            }
-            std::thread::yield_now();
-        }
+        let stream = TcpStream::connect_timeout(&to, TEST_TIMEOUT).expect("the ingress listens");
+        stream.set_read_timeout(Some(TEST_TIMEOUT)).expect("a read timeout");
+        stream
     }
 
     /// Sends a request as it is and reads until the connection ends.

@@ -8,7 +8,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use bellows_agent_core::traffic::{Protocol, TrafficPolicy};
-use bellows_ingress::{Ingress, IngressConfig, TlsConfig};
+use bellows_ingress::{CertificateFolder, IngressConfig, TlsConfig, TlsError};
 use bellows_testkit::needs;
 use rcgen::{CertificateParams, KeyPair};
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -17,7 +17,7 @@ use tempfile::TempDir;
 
 use crate::http1::wait_until;
 use crate::http2::{all, app, run};
-use crate::support::{LoopbackDialer, Server, TestNode, read_bytes, replica_id};
+use crate::support::{Server, TestNode, read_bytes, replica_id};
 
 /// Writes NAME.crt and NAME.key, and returns the certificate.
 fn write_pair(directory: &Path, name: &str, params: CertificateParams) -> CertificateDer<'static> {
@@ -44,16 +44,21 @@ fn host(name: &str) -> CertificateParams {
     CertificateParams::new(vec![name.to_owned()]).expect("a name")
 }
 
+fn read_folder(directory: &Path) -> Result<CertificateFolder, TlsError> {
+    CertificateFolder::read(TlsConfig { directory: directory.to_owned(), default: Some("a".to_owned()) })
+}
+
 fn secure(directory: &Path, app_port: u16, protocol: Protocol) -> TestNode {
-    let tls = TlsConfig { shared_ports: Vec::new(), directory: directory.to_owned(), default: Some("a".to_owned()) };
-    let node = TestNode::with_tls(
-        app_port,
-        TrafficPolicy::default(),
-        protocol,
-        IngressConfig { tls: Some(tls), ..IngressConfig::default() },
-    );
+    let node = TestNode::with_tls(app_port, TrafficPolicy::default(), protocol, IngressConfig::default());
+    node.ingress.set_certificates(&read_folder(directory).expect("a valid certificate").certificates());
     node.set_replica(1, false);
     node
+}
+
+/// Does what the agent does every second.
+fn reload(folder: &mut CertificateFolder, node: &TestNode) {
+    assert!(folder.reload() && !folder.reload());
+    node.ingress.set_certificates(&folder.certificates());
 }
 
 fn client(trusted: &[CertificateDer<'static>], alpn: &[&str]) -> Arc<ClientConfig> {
@@ -214,6 +219,7 @@ fn changed_certificates_are_reloaded_and_invalid_ones_ignored() {
     let first = write_pair(directory.path(), "a", host("a.example"));
     let server = Server::echo(1);
     let node = secure(directory.path(), server.port, Protocol::Http);
+    let mut folder = read_folder(directory.path()).expect("valid");
     let config = Arc::new(trust_all());
     let mut open = connect(&node, &config, "a.example");
     let mut fetch = || {
@@ -227,16 +233,19 @@ fn changed_certificates_are_reloaded_and_invalid_ones_ignored() {
     };
     fetch();
     let second = write_pair(directory.path(), "a", host("a.example"));
-    wait_until(|| shown_certificate(&node, &config, "a.example").as_ref() == Some(&second));
+    reload(&mut folder, &node);
+    assert!(shown_certificate(&node, &config, "a.example").as_ref() == Some(&second));
     assert_ne!(first, second);
     fetch();
     // A key that does not match: the second certificate stays in use, and other valid changes are applied.
     write_key(directory.path(), "a", &KeyPair::generate().expect("a key").serialize_pem());
     let other = write_pair(directory.path(), "other", host("other.example"));
-    wait_until(|| shown_certificate(&node, &config, "other.example").as_ref() == Some(&other));
+    reload(&mut folder, &node);
+    assert!(shown_certificate(&node, &config, "other.example").as_ref() == Some(&other));
     assert_eq!(shown_certificate(&node, &config, "a.example"), Some(second));
     std::fs::remove_file(directory.path().join("other.crt")).expect("removed");
-    wait_until(|| shown_certificate(&node, &config, "other.example").as_ref() != Some(&other));
+    reload(&mut folder, &node);
+    assert!(shown_certificate(&node, &config, "other.example").as_ref() != Some(&other));
 }
 
 /// A change of the directory, and the expected error.
@@ -247,13 +256,7 @@ fn invalid_certificates_prevent_the_start_with_a_reason() {
     let response = |prepare: &dyn Fn(&Path)| {
         let directory = TempDir::new().expect("a directory");
         prepare(directory.path());
-        let tls = TlsConfig {
-            shared_ports: Vec::new(),
-            directory: directory.path().to_owned(),
-            default: Some("a".to_owned()),
-        };
-        let config = IngressConfig { shared_ports: Vec::new(), tls: Some(tls), ..IngressConfig::default() };
-        let error = Ingress::start(&config, Arc::new(LoopbackDialer)).expect_err("it must not begin");
+        let error = read_folder(directory.path()).expect_err("it must not begin");
         let text = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
         text.map(ToString::to_string).collect::<Vec<_>>().join(": ")
     };
@@ -321,8 +324,10 @@ fn an_expired_certificate_is_left_out() {
     let config = Arc::new(trust_all());
     assert_eq!(shown_certificate(&node, &config, "good.example"), Some(good));
     assert_eq!(shown_certificate(&node, &config, "a.example"), None);
+    let mut folder = read_folder(directory.path()).expect("valid");
     let renewed = write_pair(directory.path(), "a", host("a.example"));
-    wait_until(|| shown_certificate(&node, &config, "a.example").as_ref() == Some(&renewed));
+    reload(&mut folder, &node);
+    assert!(shown_certificate(&node, &config, "a.example").as_ref() == Some(&renewed));
 }
 
 #[test]

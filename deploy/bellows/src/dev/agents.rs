@@ -5,7 +5,7 @@ use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
 use std::task::Poll;
 
-use bellows_agent::{Agent, AgentConfig, ReplicaShutdown};
+use bellows_agent::{Agent, AgentConfig, Links, NodeIngress, ReplicaShutdown};
 use bellows_ingress::IngressConfig;
 use bellows_types::error_chain;
 
@@ -38,13 +38,15 @@ pub async fn start(
         subnet: Some(plan.subnet),
         uid_base: plan.uid_base,
         // Starts without the ingress port if another program uses it.
-        ingress: Some(IngressConfig {
+        ingress: Some(NodeIngress {
             address: ingress,
-            shared_ports: vec![INGRESS_PORT],
             require_shared_ports: false,
-            ..IngressConfig::default()
+            certificates: None,
+            handover_time: bellows_agent::DEFAULT_HANDOVER_TIME,
+            command: crate::ingress::command(),
+            settings: IngressConfig { shared_ports: vec![INGRESS_PORT], ..IngressConfig::default() },
         }),
-        links: Some(SocketAddr::from((link_address(plan), LINK_PORT))),
+        links: Links::Fixed(SocketAddr::from((link_address(plan), LINK_PORT))),
         name_servers: None,
         launcher: execution::launcher(),
         metrics: None,

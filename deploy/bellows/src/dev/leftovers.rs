@@ -1,5 +1,6 @@
 //! Removes nodes that an earlier `dev` with this folder had and this one lacks. Agents adopt the others.
 
+use bellows_agent::StartError;
 use bellows_runtime::{Runtime, RuntimeConfig};
 use bellows_types::error_chain;
 
@@ -20,10 +21,11 @@ pub fn remove_node(plan: &NodePlan) -> Result<(), Failure> {
 }
 
 /// Stops everything that runs on a node without an agent.
-pub fn stop_all(plan: &NodePlan) -> Result<(), bellows_runtime::handle::Error> {
-    let runtime = Runtime::start(runtime_config(plan))?;
-    runtime.adopt()?;
-    runtime.shutdown()
+pub fn stop_all(plan: &NodePlan) -> Result<(), StartError> {
+    bellows_agent::stop_ingress(&plan.state)?;
+    let stop = |runtime: Runtime| runtime.adopt().and_then(|_| runtime.shutdown());
+    let stopped = Runtime::start(runtime_config(plan)).and_then(stop);
+    stopped.map_err(|source| StartError::Runtime { operation: "shut down", source: Box::new(source) })
 }
 
 fn runtime_config(plan: &NodePlan) -> RuntimeConfig {

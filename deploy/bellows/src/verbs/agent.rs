@@ -1,10 +1,10 @@
 //! `bellows agent`.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bellows_agent::{Agent, AgentConfig, ReplicaShutdown};
+use bellows_agent::{Agent, AgentConfig, Links, NodeIngress, ReplicaShutdown};
 use bellows_ingress::{IngressConfig, TlsConfig};
 use bellows_runtime::Runtime;
 use bellows_runtime::handle::{Capacity, Feature, Ipv4Subnet};
@@ -21,8 +21,8 @@ const DEFAULT_TLS_PORT: u16 = 8443;
 const DEFAULT_METRICS_PORT: u16 = 7481;
 
 const AFTER: &str = "\
-Needs root. SIGTERM and Ctrl-C stop the agent only: its replicas keep running, and the next agent with the same --state adopts them. \
-An upgrade therefore restarts no replica. To remove a server, run `bellows drain NODE --wait`, then `bellows node rm NODE`.
+Needs root. SIGTERM and Ctrl-C stop the agent only: its replicas and its ingress keep serving, and the next agent with the same --state adopts them. \
+An upgrade therefore restarts no replica and drops no request. To remove a server, run `bellows drain NODE --wait`, then `bellows node rm NODE`.
 
 Examples:
   bellows agent --controller 10.0.0.5:7400 --token \"$TOKEN\" --label zone=a
@@ -32,7 +32,7 @@ Examples:
 
 Logs go to stderr. $BELLOWS_LOG sets the level, for example BELLOWS_LOG=debug.
 
-JSON: one line when the node has joined: {id, node, state, pid}. With --clean-up: {ended_replicas}. With --check: a list of {feature, found, how, why, needed_for, without, mend, required}";
+JSON: one line when the node has joined: {id, node, state, pid}. With --clean-up: {ended_replicas}. With --stop-ingress: {ended_ingresses}. With --check: a list of {feature, found, how, why, needed_for, without, mend, required}";
 
 /// Run an agent, which runs replicas on this server
 #[derive(Args, Debug)]
@@ -43,7 +43,7 @@ pub struct AgentArgs {
     name: Option<String>,
 
     /// Address of a controller; can be repeated, the first that answers is used
-    #[arg(long = "controller", value_name = "HOST:PORT", required_unless_present_any = ["check", "clean_up"], value_parser = controller)]
+    #[arg(long = "controller", value_name = "HOST:PORT", required_unless_present_any = ["check", "clean_up", "stop_ingress"], value_parser = controller)]
     controllers: Vec<String>,
 
     /// Token from `bellows token`; needed for the first start only
@@ -122,6 +122,10 @@ pub struct AgentArgs {
     #[arg(long, value_name = "NAME", requires = "certificates")]
     default_certificate: Option<String>,
 
+    /// After an upgrade or a change of flags, how long the previous ingress keeps its open connections [default: 1h]
+    #[arg(long, value_name = "DURATION", value_parser = units::duration_ms)]
+    handover_time: Option<u64>,
+
     /// DNS server for replicas with `egress`; can be repeated [default: this server's own]
     #[arg(long = "name-server", value_name = "ADDRESS")]
     name_servers: Vec<Ipv4Addr>,
@@ -130,9 +134,13 @@ pub struct AgentArgs {
     #[arg(long)]
     check: bool,
 
-    /// End the replicas that a stopped agent with these flags has left, remove their networks and cgroups, and exit
+    /// End the replicas and the ingress that a stopped agent with these flags has left, remove their networks and cgroups, and exit
     #[arg(long, conflicts_with = "check")]
     clean_up: bool,
+
+    /// End the ingress that a stopped agent with this --state has left, and exit; replicas keep running
+    #[arg(long, conflicts_with_all = ["check", "clean_up"])]
+    stop_ingress: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -151,23 +159,12 @@ fn link_address(text: &str) -> Result<LinkAddress, String> {
 }
 
 /// Returns the address that this server uses to reach one of the controllers.
-fn resolve_link_address(controllers: &[String]) -> Result<SocketAddr, Failure> {
-    const PORT: u16 = 7443;
-    let local_address = |controller: &String| {
-        // Connecting a UDP socket selects the local address without sending anything.
-        let socket = UdpSocket::bind("0.0.0.0:0").or_else(|_| UdpSocket::bind("[::]:0"))?;
-        socket.connect(controller.trim_start_matches("https://"))?;
-        socket.local_addr()
-    };
-    let mut errors = Vec::new();
-    for controller in controllers {
-        match local_address(controller) {
-            Ok(address) => return Ok(SocketAddr::new(address.ip(), PORT)),
-            Err(error) => errors.push(format!("{controller}: {error}")),
-        }
-    }
-    Err(Failure::failed(format!("cannot find this server's address for --links auto: {}", errors.join("; ")))
-        .hint("set it, for example --links 10.0.0.6:7443"))
+fn towards_controller(controllers: &[String], port: u16) -> Result<SocketAddr, Failure> {
+    let address = bellows_agent::addresses_towards(controllers).first().map(|ip| SocketAddr::new(*ip, port));
+    address.ok_or_else(|| {
+        Failure::failed(format!("cannot find this server's address towards {} for --metrics", controllers.join(", ")))
+            .hint("set it, for example --metrics 10.0.0.6:7481")
+    })
 }
 
 /// Parses `HOST:PORT` to a URL.
@@ -196,6 +193,14 @@ pub async fn run(arguments: AgentArgs, globals: &Globals) -> Result<(), Failure>
     if arguments.clean_up {
         let ended = clean_up(arguments)?;
         return output::result(globals, &json!({ "ended_replicas": ended }), &format!("replicas ended: {ended}"));
+    }
+    if arguments.stop_ingress {
+        let ended = bellows_agent::stop_ingress(&arguments.state).map_err(|error| Failure::from_error(&error))?;
+        return output::result(
+            globals,
+            &json!({ "ended_ingresses": ended }),
+            &format!("ingress processes ended: {ended}"),
+        );
     }
     dev::require_kernel(&Runtime::check(store_path(&arguments)))?;
     logging::start();
@@ -228,7 +233,7 @@ fn store_path(arguments: &AgentArgs) -> &Path {
 
 /// Leaves the replicas running for the next agent.
 async fn stop(agent: Agent, signals: &mut ShutdownSignals) -> Result<(), Failure> {
-    tracing::info!("stopping the agent; replicas keep running");
+    tracing::info!("stopping the agent; replicas and the ingress keep running");
     let mut result = Ok(());
     signals.finish(async { result = agent.shutdown(ReplicaShutdown::Leave).await }).await?;
     result.map_err(|error| Failure::from_error(&error))
@@ -245,24 +250,16 @@ fn print_ready(agent: &Agent, globals: &Globals) -> Result<(), Failure> {
 }
 
 fn config(arguments: AgentArgs) -> Result<AgentConfig, Failure> {
+    let ingress = node_ingress(&arguments);
     let name = arguments.name.map_or_else(host_name, Ok)?;
     let capacity = arguments.cpu.zip(arguments.memory);
     let links = match arguments.links {
-        Some(LinkAddress::Auto) => Some(resolve_link_address(&arguments.controllers)?),
-        Some(LinkAddress::Fixed(address)) => Some(address),
-        Some(LinkAddress::Off) => None,
-        None => resolve_link_address(&arguments.controllers)
-            .ok()
-            .filter(|address| std::net::TcpListener::bind(address).is_ok())
-            .or_else(|| {
-                tracing::warn!(
-                    "port 7443 is not available, so requests cannot cross between this node and others: set --links"
-                );
-                None
-            }),
+        Some(LinkAddress::Auto) => Links::Auto { required: true },
+        Some(LinkAddress::Fixed(address)) => Links::Fixed(address),
+        Some(LinkAddress::Off) => Links::Off,
+        None => Links::Auto { required: false },
     };
-    let towards_controller =
-        |port| resolve_link_address(&arguments.controllers).map(|address| Some(SocketAddr::new(address.ip(), port)));
+    let towards_controller = |port| towards_controller(&arguments.controllers, port).map(Some);
     let metrics = match arguments.metrics {
         LinkAddress::Auto => towards_controller(DEFAULT_METRICS_PORT)?,
         // The controller lists this address at /targets, and Prometheus cannot connect to 0.0.0.0.
@@ -270,9 +267,6 @@ fn config(arguments: AgentArgs) -> Result<AgentConfig, Failure> {
         LinkAddress::Fixed(address) => Some(address),
         LinkAddress::Off => None,
     };
-    let tls_ports = if arguments.tls_ports.is_empty() { vec![DEFAULT_TLS_PORT] } else { arguments.tls_ports };
-    let default = arguments.default_certificate;
-    let tls = arguments.certificates.map(|folder| TlsConfig { shared_ports: tls_ports, directory: folder, default });
     Ok(AgentConfig {
         store: arguments.store.unwrap_or_else(|| arguments.state.join("images")),
         state: arguments.state,
@@ -286,12 +280,7 @@ fn config(arguments: AgentArgs) -> Result<AgentConfig, Failure> {
         cgroup_parent: arguments.cgroup.unwrap_or_else(|| format!("bellows-{name}")),
         subnet: arguments.subnet,
         uid_base: arguments.uid_base,
-        ingress: Some(IngressConfig {
-            address: arguments.ingress,
-            shared_ports: arguments.ingress_ports,
-            tls,
-            ..IngressConfig::default()
-        }),
+        ingress: Some(ingress),
         links,
         metrics,
         name_servers: (!arguments.name_servers.is_empty())
@@ -299,6 +288,27 @@ fn config(arguments: AgentArgs) -> Result<AgentConfig, Failure> {
         launcher: execution::launcher(),
         name,
     })
+}
+
+fn node_ingress(arguments: &AgentArgs) -> NodeIngress {
+    let default = arguments.default_certificate.clone();
+    let certificates = arguments.certificates.clone().map(|directory| TlsConfig { directory, default });
+    let tls_ports = match certificates.is_some() && arguments.tls_ports.is_empty() {
+        true => vec![DEFAULT_TLS_PORT],
+        false => arguments.tls_ports.clone(),
+    };
+    NodeIngress {
+        address: arguments.ingress,
+        require_shared_ports: true,
+        certificates,
+        handover_time: arguments.handover_time.map_or(bellows_agent::DEFAULT_HANDOVER_TIME, Duration::from_millis),
+        command: crate::ingress::command(),
+        settings: IngressConfig {
+            shared_ports: arguments.ingress_ports.clone(),
+            tls_ports,
+            ..IngressConfig::default()
+        },
+    }
 }
 
 fn host_name() -> Result<String, Failure> {
@@ -339,7 +349,7 @@ fn table(features: &[Feature]) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use super::{LinkAddress, controller, label, link_address, resolve_link_address};
+    use super::{LinkAddress, controller, label, link_address, towards_controller};
 
     #[test]
     fn addresses_become_urls() {
@@ -355,7 +365,7 @@ mod tests {
         assert_eq!(link_address("auto"), Ok(LinkAddress::Auto));
         assert!(link_address("somewhere").is_err());
         let address =
-            resolve_link_address(&["https://127.0.0.1:7400".to_owned()]).expect("the loopback interface is up");
+            towards_controller(&["https://127.0.0.1:7400".to_owned()], 7443).expect("the loopback interface is up");
         assert_eq!(address.to_string(), "127.0.0.1:7443");
     }
 

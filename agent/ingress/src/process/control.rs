@@ -1,0 +1,277 @@
+//! Applies the messages of the agent, and returns to a new agent what the previous one has given.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::TcpListener;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellows_agent_core::{AppId, ReplicaId};
+use bellows_proto::ingress::from_ingress::Body as Answer;
+use bellows_proto::ingress::{self as wire, to_ingress::Body};
+use bellows_runtime::CallSockets;
+use bellows_types::wire::{InvalidField, convert_each, convert_required};
+
+use super::agent_link::AgentLink;
+use super::networks::{AttemptNetwork, ContainerNetworks};
+use super::succession::{Predecessors, report_to_successor};
+use crate::callers::CallerIdentity;
+use crate::ports::ListenerRole;
+use crate::protocol::{
+    backend_update, call_sockets, endpoint_from_wire, listener_from_wire, listener_to_wire, routed_app,
+};
+use crate::{CertificatePem, Ingress};
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ControlError {
+    #[error("the message is invalid")]
+    Invalid(#[from] InvalidField),
+    #[error("a descriptor is missing")]
+    NoDescriptor,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// The fixed part of what the agent is told.
+pub(super) struct ProcessIdentity {
+    pub(super) fingerprint: String,
+    pub(super) network: String,
+    pub(super) node: u32,
+    pub(super) shared_ports: Vec<u16>,
+    /// The reading end of this process's standard error.
+    pub(super) log: OwnedFd,
+}
+
+pub(super) struct Control {
+    identity: ProcessIdentity,
+    ingress: Arc<Ingress>,
+    networks: Arc<ContainerNetworks>,
+    agent: Arc<AgentLink>,
+    predecessors: Arc<Predecessors>,
+    listeners: BTreeMap<ListenerRole, Vec<TcpListener>>,
+    containers: BTreeMap<ReplicaId, KnownContainer>,
+    /// Replicas that the current agent has named. Absent once it has named all.
+    named: Option<NamedReplicas>,
+    /// An agent has sent its whole state, so connections are accepted.
+    pub(super) is_active: bool,
+}
+
+struct KnownContainer {
+    identity: CallerIdentity,
+    /// Inode of its network namespace.
+    namespace: u64,
+    /// The event loops get duplicates.
+    calls: Option<CallSockets>,
+}
+
+#[derive(Default)]
+struct NamedReplicas {
+    containers: BTreeSet<ReplicaId>,
+    endpoints: BTreeSet<ReplicaId>,
+}
+
+impl Control {
+    pub(super) fn new(
+        identity: ProcessIdentity,
+        ingress: Arc<Ingress>,
+        networks: Arc<ContainerNetworks>,
+        agent: Arc<AgentLink>,
+    ) -> Self {
+        Self {
+            identity,
+            predecessors: Predecessors::new(ingress.clone()),
+            ingress,
+            networks,
+            agent,
+            listeners: BTreeMap::new(),
+            containers: BTreeMap::new(),
+            named: None,
+            is_active: false,
+        }
+    }
+
+    /// Begins the connection with an agent.
+    pub(super) fn greet(&mut self, socket: &Arc<crate::protocol::MessageSocket>) -> io::Result<()> {
+        self.named = Some(NamedReplicas::default());
+        let send = |body, descriptors: &[_]| socket.send(&wire::FromIngress { body: Some(body) }, descriptors);
+        let hello = wire::Hello {
+            fingerprint: self.identity.fingerprint.clone(),
+            network: self.identity.network.clone(),
+            active: self.is_active && !self.ingress.is_stopping(),
+            has_routes: self.ingress.state.routes.has_routes(),
+        };
+        send(Answer::Hello(hello), &[self.identity.log.as_fd()])?;
+        for (role, sockets) in &self.listeners {
+            send(Answer::Listener(listener_to_wire(*role)), &sockets.iter().map(AsFd::as_fd).collect::<Vec<_>>())?;
+        }
+        for container in self.containers.values() {
+            let Some(calls) = &container.calls else { continue };
+            let message = wire::CallSockets { namespace: container.namespace, call_range: calls.range.to_string() };
+            send(Answer::CallSockets(message), &[calls.connections.as_fd(), calls.dns.as_fd()])?;
+        }
+        self.agent.connect(socket.clone(), &self.ingress)
+    }
+
+    pub(super) fn apply(&mut self, body: Body, descriptors: Vec<OwnedFd>) -> Result<(), ControlError> {
+        match body {
+            Body::Settings(_) => return Err(InvalidField::new("settings", "cannot be changed").into()),
+            Body::Routes(update) => self.update_routes(update)?,
+            Body::Backends(routes) => {
+                self.ingress.update_backends(AppId(routes.app), backend_update(routes, self.identity.node)?)
+            }
+            Body::ForgetBackends(app) => self.ingress.forget_remote_replicas(AppId(app)),
+            Body::Container(container) => self.add_container(container, descriptors)?,
+            Body::ContainerEnded(replica) => self.remove_container(replica.try_into()?),
+            Body::Endpoint(endpoint) => {
+                let (app, replica) = endpoint_from_wire(endpoint)?;
+                self.named.iter_mut().for_each(|named| named.endpoints.extend([replica.replica]));
+                self.ingress.update_local_replica(app, replica);
+            }
+            Body::EndpointEnded(replica) => self.ingress.remove_local_replica(replica.try_into()?),
+            Body::Listener(listener) => self.set_listener(listener_from_wire(listener)?, descriptors)?,
+            Body::Certificates(all) => self.set_certificates(all),
+            Body::Count(count) => self.count(count),
+            Body::Activate(wire::Activate {}) => self.activate()?,
+            Body::HandOver(hand_over) => self.hand_over(&hand_over, descriptors)?,
+            Body::Predecessor(wire::Predecessor {}) => self.predecessors.follow(first(descriptors)?)?,
+            Body::StopWithinMs(within) => {
+                self.ingress.finish_requests(Duration::from_millis(within));
+                self.close_listeners();
+            }
+        }
+        Ok(())
+    }
+
+    fn update_routes(&self, update: wire::RouteUpdate) -> Result<(), InvalidField> {
+        self.ingress.revoke_nodes(&update.removed_nodes);
+        let changed = convert_each("apps", update.apps, |app| routed_app(app, &self.identity.shared_ports))?;
+        let gone: Vec<_> = update.gone.into_iter().map(AppId).collect();
+        self.ingress.update_routes(update.whole, changed, &gone);
+        Ok(())
+    }
+
+    fn add_container(&mut self, container: wire::Container, descriptors: Vec<OwnedFd>) -> Result<(), ControlError> {
+        let wire::Container { replica, attempt, app, name, tenant, egress, call_range } = container;
+        let replica = convert_required("replica", replica)?;
+        self.named.iter_mut().for_each(|named| named.containers.extend([replica]));
+        let mut descriptors = descriptors.into_iter();
+        let (namespace, init) = (first(&mut descriptors)?, first(&mut descriptors)?);
+        let calls = (!call_range.is_empty()).then(|| call_sockets(&call_range, descriptors)).transpose()?;
+        if self.containers.get(&replica).is_some_and(|known| known.is_same(attempt, calls.as_ref())) {
+            return Ok(()); // a restarted agent names it again
+        }
+        let inode = rustix::fs::fstat(&namespace).map_err(io::Error::from)?.st_ino;
+        let name_server = calls.as_ref().and_then(|calls| calls.range.address(0));
+        self.networks.add(replica, AttemptNetwork::new(attempt, namespace, init, name_server));
+        if self.ingress.is_stopping() {
+            return Ok(()); // the successor serves its calls
+        }
+        let identity = CallerIdentity { replica, attempt, app: AppId(app), name, tenant, egress };
+        let container = KnownContainer { identity, namespace: inode, calls };
+        let served = if self.is_active { container.serve_calls(&self.ingress) } else { Ok(()) };
+        self.containers.insert(replica, container);
+        Ok(served?)
+    }
+
+    fn remove_container(&mut self, replica: ReplicaId) {
+        self.containers.remove(&replica);
+        self.networks.remove(replica);
+        self.ingress.remove_caller(replica);
+    }
+
+    /// Releases the networks of containers that have ended while no agent reports it.
+    pub(super) fn remove_ended_containers(&mut self) {
+        for replica in self.networks.ended() {
+            self.remove_container(replica);
+            self.ingress.remove_local_replica(replica);
+        }
+    }
+
+    fn set_listener(&mut self, role: ListenerRole, descriptors: Vec<OwnedFd>) -> io::Result<()> {
+        let sockets: Vec<TcpListener> = descriptors.into_iter().map(Into::into).collect();
+        if self.is_active {
+            self.ingress.listen(role, duplicate(&sockets)?);
+        }
+        match sockets.is_empty() || self.ingress.is_stopping() {
+            true => self.listeners.remove(&role),
+            false => self.listeners.insert(role, sockets),
+        };
+        Ok(())
+    }
+
+    fn set_certificates(&self, all: wire::Certificates) {
+        let convert =
+            |wire::Certificate { name, chain, key, default }| CertificatePem { name, chain, key, is_default: default };
+        self.ingress.set_certificates(&all.certificates.into_iter().map(convert).collect::<Vec<_>>());
+    }
+
+    /// Always answers, because answers are matched by their order.
+    fn count(&self, count: wire::Count) {
+        if count.statistics {
+            self.agent.send_statistics(&self.ingress);
+        }
+        let counts = |attempt: wire::Attempt| match convert_required("replica", attempt.replica) {
+            Ok(replica) => wire::AttemptCounts {
+                in_flight: self.ingress.in_flight(replica),
+                connections: self.ingress.connections(replica),
+                has_answered: self.ingress.has_answered(replica, attempt.attempt),
+            },
+            Err(_) => wire::AttemptCounts::default(),
+        };
+        self.agent.send(Answer::Counts(wire::Counts { attempts: count.attempts.into_iter().map(counts).collect() }));
+    }
+
+    fn activate(&mut self) -> io::Result<()> {
+        if let Some(named) = self.named.take() {
+            let unknown: Vec<_> = self.containers.keys().filter(|id| !named.containers.contains(id)).copied().collect();
+            unknown.into_iter().for_each(|replica| self.remove_container(replica));
+            let unknown =
+                self.ingress.state.local_replicas.ids().into_iter().filter(|id| !named.endpoints.contains(id));
+            unknown.for_each(|replica| self.ingress.remove_local_replica(replica));
+        }
+        if std::mem::replace(&mut self.is_active, true) {
+            return Ok(());
+        }
+        for (role, sockets) in &self.listeners {
+            self.ingress.listen(*role, duplicate(sockets)?);
+        }
+        self.containers.values().try_for_each(|container| container.serve_calls(&self.ingress))
+    }
+
+    fn hand_over(&mut self, message: &wire::HandOver, descriptors: Vec<OwnedFd>) -> Result<(), ControlError> {
+        self.ingress.finish_connections(Duration::from_millis(message.within_ms));
+        self.close_listeners();
+        if message.successor.is_empty() {
+            return Ok(());
+        }
+        let socket = first(descriptors)?;
+        Ok(report_to_successor(self.ingress.hand_over(&message.successor), socket)?)
+    }
+
+    /// Without this, connections would wait for an ingress that accepts none, also when the agent has ended.
+    pub(super) fn close_listeners(&mut self) {
+        self.listeners.clear();
+        self.containers.values_mut().for_each(|container| container.calls = None);
+    }
+}
+
+impl KnownContainer {
+    fn is_same(&self, attempt: u32, calls: Option<&CallSockets>) -> bool {
+        let inode = |calls: &CallSockets| rustix::fs::fstat(&calls.connections).map(|file| file.st_ino);
+        self.identity.attempt == attempt && self.calls.as_ref().map(inode) == calls.map(inode)
+    }
+
+    fn serve_calls(&self, ingress: &Ingress) -> io::Result<()> {
+        ingress.add_caller(self.identity.clone(), self.calls.as_ref().map(CallSockets::try_clone).transpose()?);
+        Ok(())
+    }
+}
+
+fn first(descriptors: impl IntoIterator<Item = OwnedFd>) -> Result<OwnedFd, ControlError> {
+    descriptors.into_iter().next().ok_or(ControlError::NoDescriptor)
+}
+
+fn duplicate(sockets: &[TcpListener]) -> io::Result<Vec<TcpListener>> {
+    sockets.iter().map(TcpListener::try_clone).collect()
+}

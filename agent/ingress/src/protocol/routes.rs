@@ -1,0 +1,166 @@
+//! The wire format of routes and replicas.
+
+use bellows_agent_core::traffic::route_table::{IngressRoute, Protocol};
+use bellows_agent_core::traffic::{
+    BackendUpdate, LocalOrigin, LocalReplica, Owner, RoutedApp, RoutedReplica, StartingReplicas, TrafficPolicy,
+    VolumeRoute,
+};
+use bellows_agent_core::{AppId, Bytes, Millis};
+use bellows_proto::ingress::{AppEntrance, Endpoint};
+use bellows_proto::{node as wire, types};
+use bellows_types::app::HoldLimits;
+use bellows_types::wire::{InvalidField, convert_all, convert_each, convert_required, port_number, required};
+use bellows_types::{NodeId, VolumeGeneration};
+
+/// Converts an app's entry points. A route without a port listens on all `shared` ports.
+pub fn routed_app(app: AppEntrance, shared: &[u16]) -> Result<RoutedApp, InvalidField> {
+    let entrance = required("entrance", app.entrance)?;
+    let mut routes = Vec::new();
+    for route in entrance.routes {
+        let declared = entrance.ports.iter().find(|port| port.port == route.port).map(types::Port::protocol);
+        let protocol = match declared {
+            Some(types::port::Protocol::Tcp) => Protocol::Tcp,
+            Some(types::port::Protocol::Http2) => Protocol::Http2,
+            _ => Protocol::Http,
+        };
+        let ports = match port_number("listen", route.listen)? {
+            0 => shared.to_vec(),
+            port => vec![port],
+        };
+        let (host, path, to) =
+            (route.host, route.path.trim_end_matches('/').to_owned(), port_number("port", route.port)?);
+        let max_body = Some(Bytes(route.max_body)).filter(|limit| limit.0 > 0);
+        let timeouts = route.timeouts.unwrap_or_default().into();
+        let route_on = |listen| IngressRoute {
+            listen,
+            host: host.clone(),
+            path: path.clone(),
+            port: to,
+            protocol,
+            tls: route.tls,
+            max_body,
+            timeouts,
+        };
+        routes.extend(ports.into_iter().map(route_on));
+    }
+    let drain_deadline = Millis(entrance.drain_deadline_ms);
+    let generations = entrance.volume_generations.into_iter().map(|(name, number)| (name, VolumeGeneration(number)));
+    let volumes = VolumeRoute {
+        incarnation: app.incarnation,
+        generations: generations.collect(),
+        node: (entrance.volume_node != 0).then_some(NodeId(entrance.volume_node)),
+        is_unconfirmed: entrance.volumes_unconfirmed,
+    };
+    Ok(RoutedApp {
+        app: AppId(entrance.app),
+        name: entrance.name,
+        routes,
+        elastic: entrance.elastic,
+        drain_deadline,
+        tenant: entrance.tenant,
+        address: entrance.address,
+        ports: convert_all("ports", entrance.ports)?,
+        allow: entrance.allow,
+        volumes,
+    })
+}
+
+/// Converts the replicas of an app. `own` is the number of this node.
+pub fn backend_update(app: wire::AppRoutes, own: u32) -> Result<BackendUpdate, InvalidField> {
+    let limit = app.concurrency.and_then(|concurrency| concurrency.limit);
+    let hold = app.hold.map_or_else(HoldLimits::default, Into::into);
+    let replica = |replica: wire::RouteReplica| {
+        let reachable = replica.node == own || !replica.owner.is_empty();
+        let owner = if replica.node == own { Owner::Local } else { Owner::Remote(replica.owner) };
+        let (ready, parked) = (replica.ready && reachable, replica.parked);
+        Ok(RoutedReplica {
+            replica: convert_required("id", replica.id)?,
+            owner,
+            node: NodeId(replica.node),
+            ready,
+            parked,
+            surplus: replica.surplus,
+        })
+    };
+    let policy = TrafficPolicy { limit, hold, slow_start: Millis(app.slow_start_ms) };
+    let removed = convert_all("gone", app.gone)?;
+    let replicas = convert_each("replicas", app.replicas, replica)?;
+    let target = app.concurrency.and_then(|concurrency| concurrency.target).unwrap_or(1);
+    let starting = StartingReplicas { count: app.starting, target };
+    Ok(BackendUpdate {
+        version: app.version,
+        full: app.whole,
+        policy,
+        replicas,
+        removed,
+        wait_reason: app.waiting,
+        starting,
+    })
+}
+
+pub fn endpoint_to_wire(app: AppId, local: LocalReplica) -> Endpoint {
+    let LocalReplica { replica, attempt, address, ready, parked, trial, origin } = local;
+    let LocalOrigin { tenant, name, generations } = origin;
+    let volume_generations = generations.into_iter().map(|(name, generation)| (name, generation.0)).collect();
+    let replica = Some(replica.into());
+    Endpoint { replica, attempt, app: app.0, address, ready, parked, trial, name, tenant, volume_generations }
+}
+
+pub fn endpoint_from_wire(endpoint: Endpoint) -> Result<(AppId, LocalReplica), InvalidField> {
+    let Endpoint { replica, attempt, app, address, ready, parked, trial, name, tenant, volume_generations } = endpoint;
+    let generations = volume_generations.into_iter().map(|(name, number)| (name, VolumeGeneration(number))).collect();
+    let origin = LocalOrigin { tenant, name, generations };
+    let replica = convert_required("replica", replica)?;
+    Ok((AppId(app), LocalReplica { replica, attempt, address, ready, parked, trial, origin }))
+}
+
+#[cfg(test)]
+mod tests {
+    use bellows_agent_core::ReplicaId;
+
+    use super::*;
+
+    fn wire_entrance(listen: u32, protocol: types::port::Protocol) -> AppEntrance {
+        let route = types::Route {
+            listen,
+            host: "a.example".to_owned(),
+            path: "/api/".to_owned(),
+            port: 80,
+            ..types::Route::default()
+        };
+        let port = types::Port { name: String::new(), port: 80, protocol: protocol.into(), proxy_protocol: false };
+        let entrance = wire::Entrance { app: 3, routes: vec![route], ports: vec![port], ..wire::Entrance::default() };
+        AppEntrance { entrance: Some(entrance), incarnation: 1 }
+    }
+
+    #[test]
+    fn a_route_without_a_port_listens_on_all_shared_ports() {
+        let converted =
+            routed_app(wire_entrance(0, types::port::Protocol::Http), &[8080, 8443]).expect("the message is valid");
+        let routes: Vec<_> =
+            converted.routes.iter().map(|route| (route.listen, route.path.as_str(), route.protocol)).collect();
+        assert_eq!(routes, [(8080, "/api", Protocol::Http), (8443, "/api", Protocol::Http)]);
+    }
+
+    #[test]
+    fn a_route_has_the_protocol_of_its_port() {
+        let converted =
+            routed_app(wire_entrance(5432, types::port::Protocol::Tcp), &[8080]).expect("the message is valid");
+        assert_eq!((converted.routes[0].listen, converted.routes[0].protocol), (5432, Protocol::Tcp));
+        assert!(routed_app(wire_entrance(70_000, types::port::Protocol::Http), &[]).is_err());
+    }
+
+    #[test]
+    fn a_replica_on_an_unreachable_node_is_not_ready() {
+        let backend = |node, owner: &str| {
+            let id = wire::RouteReplica::default().id.or(Some(ReplicaId::default().into()));
+            wire::RouteReplica { id, node, owner: owner.to_owned(), ready: true, ..wire::RouteReplica::default() }
+        };
+        let replicas = vec![backend(1, ""), backend(2, ""), backend(3, "n3:7071")];
+        let converted = backend_update(wire::AppRoutes { replicas, ..wire::AppRoutes::default() }, 1)
+            .expect("the message is valid");
+        let ready: Vec<bool> = converted.replicas.iter().map(|backend| backend.ready).collect();
+        assert_eq!(ready, [true, false, true]);
+        assert_eq!(converted.replicas[0].owner, Owner::Local);
+    }
+}

@@ -1,0 +1,199 @@
+//! The leader's routes, kept for the next ingress process. The list of apps is also stored, for a start without a leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+
+use bellows_agent_core::traffic::{RouteChange, RouteTable};
+use bellows_agent_core::{AppId, ReplicaId};
+use bellows_ingress::protocol::routed_app;
+use bellows_proto::ingress::{AppEntrance, RouteUpdate};
+use bellows_proto::node::{AppRoutes, RouteReplica};
+use bellows_types::wire::{InvalidField, convert_each};
+use prost::Message;
+
+/// As many as a leader names.
+const MAX_REMOVED_NODES: usize = 1_000;
+
+#[derive(Default)]
+pub(super) struct KnownRoutes {
+    shared_ports: Vec<u16>,
+    /// The same as the ingress has. It tells the ports, and keeps the generations of volumes from falling.
+    table: RouteTable,
+    /// `None` until a list was read or received.
+    apps: Option<BTreeMap<AppId, AppEntrance>>,
+    removed_nodes: BTreeSet<u32>,
+    backends: BTreeMap<AppId, KnownBackends>,
+    is_unstored: bool,
+}
+
+struct KnownBackends {
+    /// The latest report, without its replicas.
+    report: AppRoutes,
+    replicas: BTreeMap<ReplicaId, RouteReplica>,
+}
+
+impl KnownRoutes {
+    /// Reads the stored list. Without a readable one, the node serves requests once it has reached a leader.
+    pub(super) fn read(file: &Path, shared_ports: Vec<u16>) -> Self {
+        let mut routes = Self { shared_ports, ..Self::default() };
+        let stored = std::fs::read(file).and_then(|bytes| Ok(RouteUpdate::decode(&bytes[..])?));
+        match stored.and_then(|mut update| routes.update(&mut update).map_err(std::io::Error::other)) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                tracing::warn!(path = %file.display(), %error, "ignoring the stored routes; the leader sends them again");
+            }
+            _ => routes.is_unstored = false,
+        }
+        routes
+    }
+
+    /// Applies an update, and raises the generations of volumes in it to those that are known. Returns the apps that were removed.
+    pub(super) fn update(&mut self, update: &mut RouteUpdate) -> Result<Vec<AppId>, InvalidField> {
+        self.removed_nodes.extend(&update.removed_nodes);
+        while self.removed_nodes.len() > MAX_REMOVED_NODES {
+            self.removed_nodes.pop_first();
+        }
+        let changed =
+            convert_each("apps", update.apps.clone(), |app| routed_app(app, &self.shared_ports).map(Arc::new))?;
+        let removed = update.gone.iter().copied().map(AppId).collect();
+        let affected = self.table.update(&RouteChange { full: update.whole, changed, removed });
+        // A partial update is no list of all apps.
+        let mut apps = self.apps.take().or_else(|| update.whole.then(BTreeMap::new));
+        for app in &affected.removed_apps {
+            apps.iter_mut().for_each(|apps| drop(apps.remove(app)));
+            self.backends.remove(app);
+        }
+        for app in &mut update.apps {
+            let Some(id) = self.raise_generations(app) else { continue };
+            apps.iter_mut().for_each(|apps| drop(apps.insert(id, app.clone())));
+        }
+        self.apps = apps;
+        self.is_unstored = true;
+        Ok(affected.removed_apps)
+    }
+
+    fn raise_generations(&self, app: &mut AppEntrance) -> Option<AppId> {
+        let entrance = app.entrance.as_mut()?;
+        let volumes = &self.table.app(AppId(entrance.app))?.volumes;
+        app.incarnation = volumes.incarnation;
+        entrance.volume_node = volumes.node.map_or(0, |node| node.0);
+        entrance.volume_generations =
+            volumes.generations.iter().map(|(name, number)| (name.clone(), number.0)).collect();
+        Some(AppId(entrance.app))
+    }
+
+    /// Returns the update that gives a new ingress all apps.
+    pub(super) fn whole(&self) -> Option<RouteUpdate> {
+        let apps = self.apps.as_ref()?.values().cloned().collect();
+        Some(RouteUpdate {
+            whole: true,
+            apps,
+            gone: Vec::new(),
+            removed_nodes: self.removed_nodes.iter().copied().collect(),
+        })
+    }
+
+    /// Returns the contents for the file if they have changed since the previous call.
+    pub(super) fn take_unstored(&mut self) -> Option<Vec<u8>> {
+        std::mem::take(&mut self.is_unstored).then(|| self.whole()).flatten().map(|whole| whole.encode_to_vec())
+    }
+
+    pub(super) fn mark_unstored(&mut self) {
+        self.is_unstored = true;
+    }
+
+    pub(super) fn has_apps(&self) -> bool {
+        self.apps.as_ref().is_some_and(|apps| !apps.is_empty())
+    }
+
+    pub(super) fn ports(&self) -> impl Iterator<Item = u16> + '_ {
+        self.table.ports()
+    }
+
+    /// Merges a report as the ingress does.
+    pub(super) fn update_backends(&mut self, mut report: AppRoutes) {
+        let app = AppId(report.app);
+        if !report.whole && self.backends.get(&app).is_some_and(|known| report.version <= known.report.version) {
+            return;
+        }
+        let earlier = self.backends.remove(&app).filter(|_| !report.whole);
+        let mut replicas = earlier.map(|known| known.replicas).unwrap_or_default();
+        for gone in report.gone.drain(..).flat_map(ReplicaId::try_from) {
+            replicas.remove(&gone);
+        }
+        let with_id = |replica: RouteReplica| Some((ReplicaId::try_from(replica.id?).ok()?, replica));
+        replicas.extend(report.replicas.drain(..).filter_map(with_id));
+        if !report.removed {
+            self.backends.insert(app, KnownBackends { report, replicas });
+        }
+    }
+
+    pub(super) fn forget_backends(&mut self, app: AppId) {
+        self.backends.remove(&app);
+    }
+
+    /// Returns one whole report for each app.
+    pub(super) fn backends(&self) -> impl Iterator<Item = AppRoutes> + '_ {
+        let whole = |known: &KnownBackends| AppRoutes {
+            whole: true,
+            replicas: known.replicas.values().cloned().collect(),
+            ..known.report.clone()
+        };
+        self.backends.values().map(whole)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bellows_proto::node::Entrance;
+    use bellows_proto::types::Route;
+
+    use super::*;
+
+    fn update(whole: bool, apps: &[(u32, u64)]) -> RouteUpdate {
+        let app = |(app, generation): &(u32, u64)| {
+            let routes = vec![Route { listen: 9_000 + app, port: 80, ..Route::default() }];
+            let volume_generations = BTreeMap::from([("data".to_owned(), *generation)]);
+            let entrance = Entrance { app: *app, routes, volume_generations, ..Entrance::default() };
+            AppEntrance { entrance: Some(entrance), incarnation: 1 }
+        };
+        RouteUpdate { whole, apps: apps.iter().map(app).collect(), ..RouteUpdate::default() }
+    }
+
+    #[test]
+    fn stored_routes_return_with_the_highest_generations() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = dir.path().join("routes");
+        let mut routes = KnownRoutes::read(&file, Vec::new());
+        assert_eq!(routes.whole(), None);
+        routes.update(&mut update(true, &[(1, 5), (2, 1), (3, 1)])).expect("valid");
+        let removed = routes.update(&mut RouteUpdate { gone: vec![3], ..update(false, &[(1, 4)]) }).expect("valid");
+        assert_eq!(removed, [AppId(3)]);
+        std::fs::write(&file, routes.take_unstored().expect("it has changed")).expect("written");
+        assert_eq!(routes.take_unstored(), None);
+        let restored = KnownRoutes::read(&file, Vec::new());
+        assert_eq!(restored.whole(), Some(update(true, &[(1, 5), (2, 1)])));
+        assert_eq!(restored.ports().collect::<Vec<_>>(), [9_001, 9_002]);
+        std::fs::write(&file, "damaged").expect("written");
+        assert_eq!(KnownRoutes::read(&file, Vec::new()).whole(), None);
+    }
+
+    #[test]
+    fn partial_reports_add_up_to_a_whole_one() {
+        let id = |counter| ReplicaId { counter, ..ReplicaId::default() }.into();
+        let report = |version, whole, replicas: &[u64], gone: &[u64]| AppRoutes {
+            version,
+            whole,
+            replicas: replicas.iter().map(|n| RouteReplica { id: Some(id(*n)), ..RouteReplica::default() }).collect(),
+            gone: gone.iter().copied().map(id).collect(),
+            ..AppRoutes::default()
+        };
+        let mut routes = KnownRoutes::default();
+        routes.update_backends(report(7, true, &[1, 2], &[]));
+        routes.update_backends(report(8, false, &[3], &[1]));
+        routes.update_backends(report(8, false, &[4], &[]));
+        assert_eq!(routes.backends().collect::<Vec<_>>(), [report(8, true, &[2, 3], &[])]);
+        routes.update_backends(report(1, true, &[9], &[]));
+        assert_eq!(routes.backends().collect::<Vec<_>>(), [report(1, true, &[9], &[])]);
+    }
+}
