@@ -260,20 +260,23 @@ impl Part {
         Ok(())
     }
 
-    /// Stops the process and selects a copy of the executable in this folder for the next start.
-    pub fn upgrade(&mut self, folder: &Path) -> Result<(), Failure> {
-        self.end()?;
-        let mut name = self.program.file_name().unwrap_or_default().to_owned();
-        name.push("+");
-        let next = folder.join(name);
-        let copied = fs::copy(&self.program, &next).and_then(|_| OpenOptions::new().append(true).open(&next));
-        copied.and_then(|mut file| file.write_all(b"\n")).map_err(failed("upgrade a process of"))?;
+    /// Selects a copy of the executable in this folder for the next start. It replaces an earlier copy, as a package manager would.
+    pub fn install_upgrade(&mut self, folder: &Path) -> Result<(), Failure> {
+        let (staged, next) = (folder.join("bellows.new"), folder.join("bellows"));
+        let copied = fs::copy(&self.program, &staged).and_then(|_| OpenOptions::new().append(true).open(&staged));
+        let changed = copied.and_then(|mut file| file.write_all(b"\n"));
+        changed.and_then(|()| fs::rename(&staged, &next)).map_err(failed("upgrade a process of"))?;
         self.program = next;
         Ok(())
     }
 
+    /// Returns the ingress processes of an agent.
+    pub fn ingresses(&self) -> BTreeSet<Number> {
+        ProcessSelector::Ingress.select(&cgroup::members(&self.cgroup))
+    }
+
     /// Sends SIGTERM and waits.
-    fn end(&mut self) -> Result<(), Failure> {
+    pub fn end(&mut self) -> Result<(), Failure> {
         let reported = i32::try_from(self.child.id()).map(Pid::from_raw).map(|pid| kill(pid, Signal::SIGTERM));
         match self.child.wait() {
             Ok(status) if status.success() => Ok(()),

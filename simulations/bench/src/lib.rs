@@ -59,6 +59,13 @@ enum Benchmark {
         app: std::net::SocketAddr,
         threads: usize,
     },
+    #[command(hide = true)]
+    GrpcServer,
+    #[command(hide = true)]
+    Caller {
+        #[arg(long)]
+        database: bool,
+    },
     Failover(failover::Arguments),
     Soak(failover::soak::SoakArgs),
     Control(control::Arguments),
@@ -80,6 +87,8 @@ pub fn run(arguments: Arguments, globals: &Globals) -> Result<(), Failure> {
         Benchmark::HyperProxy { listen, app, threads } => {
             Ok(bellows_ingress::hyper_baseline::run(listen, app, threads)?)
         }
+        Benchmark::GrpcServer => bellows_cli::execution::client(adopt::apps::serve_grpc()),
+        Benchmark::Caller { database } => bellows_cli::execution::client(adopt::apps::call_apps(database)),
         Benchmark::Thaw(arguments) => rows::print(&thaw::run(&arguments)?, globals),
         Benchmark::Failover(arguments) => print_async(failover::run(arguments, globals), globals),
         Benchmark::Control(arguments) => print_async(control::run(arguments, globals), globals),

@@ -15,7 +15,7 @@ use crate::processes::{Pid, ProcessSelector};
 use crate::servers::{self, ReadyMessage};
 use crate::{cgroup, enter, network, processes, state};
 
-/// Processes that ignore SIGTERM for this long are killed.
+/// Time for processes to end after a signal.
 const GRACE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
@@ -228,7 +228,12 @@ impl Cluster {
     pub fn kill(&self, host: &str, what: ProcessSelector, signal: Signal) -> Result<usize, Error> {
         let host = self.plan.host(host)?;
         let pids = self.processes(host, what);
-        match processes::signal_and_wait(&pids, signal, GRACE) {
+        let mut left = processes::signal_and_wait(&pids, signal, GRACE);
+        if left == 0 && what == ProcessSelector::All {
+            // The agent may have replaced a process before it got its own signal.
+            left = processes::signal_and_wait(&self.processes(host, what), signal, GRACE);
+        }
+        match left {
             0 => Ok(pids.len()),
             left => Err(Error::StillRunning { host: host.name.clone(), left }),
         }
@@ -237,7 +242,9 @@ impl Cluster {
     pub fn processes(&self, host: &Host, what: ProcessSelector) -> BTreeSet<Pid> {
         // Replicas may choose any process name, but they never run in the cgroup of the host's own processes.
         let below = match what {
-            ProcessSelector::Agent | ProcessSelector::Controller => enter::system_cgroup(&self.plan.name, &host.name),
+            ProcessSelector::Agent | ProcessSelector::Controller | ProcessSelector::Ingress => {
+                enter::system_cgroup(&self.plan.name, &host.name)
+            }
             ProcessSelector::Launchers | ProcessSelector::All => self.plan.cgroup(&host.name),
         };
         what.select(&cgroup::members(&below))
@@ -246,17 +253,19 @@ impl Cluster {
     /// Restarts the controller or agent of a host, while its replicas keep running. Returns the new process, unless it
     /// has ended already.
     pub fn restart(&self, host: &str) -> Result<Option<Pid>, Error> {
+        self.restart_as(&self.program, host)
+    }
+
+    /// As [`Self::restart`]. An agent starts from this executable.
+    pub fn restart_as(&self, program: &Path, host: &str) -> Result<Option<Pid>, Error> {
         let host = self.plan.host(host)?;
         let _lock = state::lock(&self.plan.name)?;
-        let running = self.processes(host, server_process(host.role));
-        if processes::signal_and_wait(&running, Signal::TERM, GRACE) > 0 {
-            processes::kill_and_wait(&running, GRACE);
-        }
+        self.kill(host.name.as_str(), server_process(host.role), Signal::TERM)?;
         match host.role {
             HostRole::Member => self.start_member(host, None).map(drop)?,
             HostRole::Agent => {
                 let token = state::token(&self.plan.name)?;
-                let started = servers::serve(&self.program, &self.plan, host, token.as_deref())?;
+                let started = servers::serve(program, &self.plan, host, token.as_deref())?;
                 let _greeting: serde_json::Value = started.greeting()?;
             }
         }

@@ -12,6 +12,8 @@ pub type Pid = u32;
 
 /// Hidden command of the runtime's launchers.
 const LAUNCHER: &str = "runtime-launcher";
+/// Hidden command of an ingress.
+const INGRESS: &str = "ingress-process";
 
 /// Selects processes of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,6 +21,7 @@ pub enum ProcessSelector {
     Agent,
     Controller,
     Launchers,
+    Ingress,
     /// Including replicas, as in a power failure.
     All,
 }
@@ -30,6 +33,7 @@ impl ProcessSelector {
             Self::Agent => "agent",
             Self::Controller => "controller",
             Self::Launchers => LAUNCHER,
+            Self::Ingress => INGRESS,
         };
         command(pid).get(1).is_some_and(|word| word == verb)
     }

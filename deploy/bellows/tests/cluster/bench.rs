@@ -79,7 +79,7 @@ fn a_program_from_zero_is_measured_beside_the_host() {
 #[test(slow)]
 fn replicas_outlive_their_agent_its_launchers_and_its_upgrade() {
     machine(&[]);
-    let rows = rows(&["adopt", "--copies", "30"]);
+    let rows = rows(&["adopt", "--copies", "30", "--only", "replicas"]);
     for blow in ["agent killed", "agent upgraded", "launchers killed"] {
         let of_blow = |row: &&Value| row["name"].as_str().is_some_and(|name| name.starts_with(blow));
         assert_eq!(rows.iter().filter(of_blow).count(), 4, "{rows:#?}");

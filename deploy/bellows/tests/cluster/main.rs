@@ -18,6 +18,7 @@ mod exec;
 mod explain;
 mod failures;
 mod health;
+mod ingress;
 mod kill;
 mod local;
 mod logs;

@@ -13,11 +13,10 @@ use bellows_cli::output::views;
 use bellows_local::processes;
 use bellows_proto::operator as wire;
 use bellows_proto::types::{ReplicaId, ended};
-use clap::Args;
 
-use super::cluster_processes::ClusterOptions;
-use super::rows::Row;
-use super::test_cluster::TestCluster;
+use crate::cluster_processes::ClusterOptions;
+use crate::rows::Row;
+use crate::test_cluster::TestCluster;
 
 /// Name of the app and its image.
 const NAME: &str = "bench-adopt";
@@ -33,19 +32,7 @@ const ANSWER: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Measure how replicas survive the loss of their agent
-///
-/// Kills an agent, kills its launchers, then upgrades it, while replicas serve. Starts its own cluster. Needs root.
-#[derive(Args, Debug)]
-pub struct Arguments {
-    /// Number of replicas
-    #[arg(long = "replicas", visible_alias = "copies", default_value_t = 200, value_parser = clap::value_parser!(u32).range(30..=1000))]
-    replicas: u32,
-}
-
-pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Failure> {
-    bellows_cli::execution::require_root("`bellows bench adopt`")?;
-    let replicas = arguments.replicas;
+pub async fn run(replicas: u32, globals: &Globals) -> Result<Vec<Row>, Failure> {
     let cluster =
         TestCluster::start(globals, ClusterOptions::one_node(u64::from(replicas + 1) * CPU_MILLI + 1000)).await?;
     let mut served = AdoptionTest { cluster, replicas, mark: rand::random(), round: 0 };
@@ -115,7 +102,10 @@ impl AdoptionTest {
         let processes = self.processes();
         match blow {
             Disruption::Kill => self.cluster.processes.agents[0].kill(),
-            Disruption::Upgrade => self.cluster.processes.agents[0].upgrade(self.cluster.processes.state.path())?,
+            Disruption::Upgrade => {
+                self.cluster.processes.agents[0].install_upgrade(self.cluster.processes.state.path())?;
+                self.cluster.processes.agents[0].end()?;
+            }
             Disruption::Launchers => drop(processes::kill_and_wait(&self.cluster.processes.launchers(), TIMEOUT)),
         }
         let answered = before.iter().filter(|replica| dial(replica, &[]).is_ok()).count();

@@ -21,7 +21,7 @@ const LOAD: TrafficKind =
 /// Long enough for a node to count as lost.
 const STEP_TIME: Duration = Duration::from_secs(8);
 
-/// Run three controllers and many agents through releases and faults; fails on leaks and lost requests
+/// Run three controllers and many agents through releases, upgrades and faults; fails on leaks and lost requests
 #[derive(clap::Args, Debug)]
 #[command(
     after_help = "Needs root. Each step is announced on stderr. Requests may fail only while a node is killed or cut off.\n\nExample:\n  bellows bench soak --duration 12h"
@@ -39,6 +39,7 @@ pub struct SoakArgs {
 enum SoakStep {
     Release,
     ChangeSecret,
+    UpgradeAgents,
     KillController,
     CutLeader,
     KillNode,
@@ -67,7 +68,7 @@ async fn soak(SoakArgs { duration, agents }: SoakArgs, globals: &Globals) -> Res
     let (mut served, mut failed, mut usage) = (0, [0, 0], Vec::new());
     while usage.is_empty() || started.elapsed() < Duration::from_millis(duration) {
         let round = usage.len() + 1;
-        for step in [Release, ChangeSecret, KillController, CutLeader, KillNode, CutNode] {
+        for step in [Release, ChangeSecret, UpgradeAgents, KillController, CutLeader, KillNode, CutNode] {
             eprintln!("note: {} s, round {round}: {step:?}", started.elapsed().as_secs());
             let failed = &mut failed[usize::from(matches!(step, KillNode | CutNode))];
             let loads = ["steady.bench", "data.bench"].map(|host| BackgroundLoad::begin(&[LOAD], &[ingress], host));
@@ -85,6 +86,7 @@ async fn soak(SoakArgs { duration, agents }: SoakArgs, globals: &Globals) -> Res
             [
                 used(&hosts, HostRole::Member, ProcessSelector::Controller)?,
                 used(&hosts, HostRole::Agent, ProcessSelector::Agent)?,
+                used(&hosts, HostRole::Agent, ProcessSelector::Ingress)?,
             ]
             .concat(),
         );
@@ -100,6 +102,8 @@ async fn soak(SoakArgs { duration, agents }: SoakArgs, globals: &Globals) -> Res
         ("controller's descriptors", "files"),
         ("agent's memory", "MiB"),
         ("agent's descriptors", "files"),
+        ("ingress's memory", "MiB"),
+        ("ingress's descriptors", "files"),
     ]
     .into_iter()
     .enumerate()
@@ -132,6 +136,7 @@ async fn perform(hosts: &mut LocalHosts, step: SoakStep, round: usize, node: &st
                 SetSecretRequest { tenant: String::new(), name: "key".to_owned(), value: round.to_string().into() };
             return hosts.connection.call(async |client| client.set_secret(request.clone()).await).await.map(drop);
         }
+        SoakStep::UpgradeAgents => return upgrade_agents(hosts).await,
         SoakStep::KillController => hosts.leader().await?.replace("m1", "m2"),
         SoakStep::CutLeader => hosts.leader().await?,
         SoakStep::KillNode | SoakStep::CutNode => node.to_owned(),
@@ -144,6 +149,18 @@ async fn perform(hosts: &mut LocalHosts, step: SoakStep, round: usize, node: &st
     hosts.change(&host, |cluster, host| cluster.cut(host, None)).await?;
     tokio::time::sleep(STEP_TIME).await;
     hosts.change(&host, |cluster, _| cluster.heal(None)).await
+}
+
+/// Upgrades every agent but the first, which shows leaks. Each gets another file, and so replaces its ingress.
+async fn upgrade_agents(hosts: &LocalHosts) -> Result<(), Failure> {
+    let folder = crate::environment::folder()?;
+    let program = folder.path().join("bellows");
+    std::fs::copy(crate::environment::this_executable()?, &program)?;
+    for host in hosts.cluster.plan.of(HostRole::Agent).skip(1) {
+        let program = program.clone();
+        hosts.change(host.name.as_str(), move |cluster, host| cluster.restart_as(&program, host)).await?;
+    }
+    Ok(())
 }
 
 async fn converge(hosts: &mut LocalHosts, nodes: &[String]) -> Result<(), Failure> {

@@ -48,12 +48,14 @@ pub fn exec(arguments: LocalExecArgs, cluster: &Cluster) -> Result<(), Failure> 
 
 #[derive(ValueEnum, Clone, Copy, Debug)]
 enum KillTarget {
-    /// The agent; its replicas keep running
+    /// The agent; its replicas and its ingress keep running
     Agent,
     /// The controller
     Controller,
     /// The agent's launcher processes; it starts new ones
     Launchers,
+    /// The agent's ingress; it starts a new one
+    Ingress,
     /// All processes on the host, including replicas
     All,
 }
@@ -85,6 +87,7 @@ pub fn kill(arguments: KillArgs, cluster: &Cluster, globals: &Globals) -> Result
         KillTarget::Agent => ProcessSelector::Agent,
         KillTarget::Controller => ProcessSelector::Controller,
         KillTarget::Launchers => ProcessSelector::Launchers,
+        KillTarget::Ingress => ProcessSelector::Ingress,
         KillTarget::All => ProcessSelector::All,
     };
     let signal = if arguments.hard { Signal::KILL } else { Signal::TERM };

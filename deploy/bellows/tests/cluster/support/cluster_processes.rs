@@ -82,7 +82,12 @@ impl ClusterProcess {
         let status = self.end();
         assert!(status.success(), "{} ended with {status}: {}", self.name, self.log_tail());
         self.executable = executable.to_owned();
-        self.child = spawn(executable, &self.arguments, &self.log);
+        self.start_again();
+    }
+
+    /// Starts a process that has ended, and waits until it is ready.
+    pub fn start_again(&mut self) {
+        self.child = spawn(&self.executable, &self.arguments, &self.log);
         self.wait_until_ready();
     }
 

@@ -1,5 +1,4 @@
-//! Under load an agent is killed, the controller is killed, and a node is cut off. Only requests that were in progress
-//! at a killed process may fail.
+//! Under load an agent is killed, the controller is killed, and a node is cut off. No request may fail.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -90,9 +89,9 @@ fn end(parts: ClusterProcesses) {
     parts.end();
 }
 
-/// Only requests at the killed agent fail. The next agent adopts its replicas.
+/// The next agent adopts its replicas and its ingress.
 #[test]
-fn a_killed_agent_fails_only_its_own_requests() {
+fn a_killed_agent_fails_no_request() {
     machine(&["busybox"]);
     let mut parts = with_web();
     let running = parts.replica_processes();
@@ -106,7 +105,7 @@ fn a_killed_agent_fails_only_its_own_requests() {
     go_on(Duration::from_secs(1));
     let (served, failed) = load.end();
     println!("agent killed: {served} served, {} failed", failed.len());
-    assert!(served > 100 && failed.len() <= ASKERS, "{served} served, {} failed: {failed:#?}", failed.len());
+    assert!(served > 100 && failed.is_empty(), "{served} served, {} failed: {failed:#?}", failed.len());
     assert_eq!(parts.replica_processes().programs, running.programs, "the same processes as before");
     assert_eq!(ready(&parts.cli.replicas("web")), 4);
     end(parts);

@@ -1,0 +1,224 @@
+//! The ingress as a process of its own: confined, outliving its agent, and replaced without a gap.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::PathBuf;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::support::cli::{BELLOWS, text};
+use super::support::cluster_processes::{ClusterProcesses, free_port};
+use super::support::{http, machine};
+use super::*;
+
+const WEB: &str = "name: web\nimage: busybox\ncommand: [/bin/httpd, -f, -p, \"8080\", -h, /www]\nports: [8080]\nroutes: [{path: /}]\n";
+
+/// One node with a web server, and a TCP server that echoes.
+struct Node {
+    parts: ClusterProcesses,
+    echo: SocketAddr,
+}
+
+impl Node {
+    fn start(agent_flags: &[&str], more_for_echo: &str) -> Self {
+        machine(&["busybox", "curl", "nsenter", "ss"]);
+        let parts = ClusterProcesses::with_own_stores(1, agent_flags);
+        load_busybox(&parts.cli);
+        let echo = SocketAddr::new(parts.ingresses[0].ip(), free_port());
+        let command = "[/bin/busybox, nc, -ll, -p, \"7\", -e, /bin/busybox, cat]";
+        let ports = format!("ports: [{{port: 7, protocol: tcp}}]\nroutes: [{{listen: {}, to: 7}}]", echo.port());
+        parts
+            .cli
+            .apply(&format!("name: echo\nimage: busybox\ncommand: {command}\n{ports}\n{more_for_echo}\n"), &["--wait"]);
+        parts.cli.apply(WEB, &["--wait"]);
+        super::traffic::faults::served(parts.ingresses[0]);
+        Self { parts, echo }
+    }
+
+    /// Makes one attempt only.
+    fn assert_serves(&self) {
+        assert_eq!(http::body(self.parts.ingresses[0], "/"), "busybox serves\n");
+    }
+
+    fn connect(&self) -> TcpStream {
+        let stream = TcpStream::connect_timeout(&self.echo, TIMEOUT).expect("the port is open");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+        stream
+    }
+
+    /// Returns the processes with this name that run as the ingress's user in the test's network.
+    fn processes(&self, name: &str) -> BTreeSet<i32> {
+        let own_network = fs::read_link("/proc/thread-self/ns/net").expect("readable");
+        let is_wanted = |pid: &i32| {
+            fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|comm| comm.trim() == name)
+                && fs::read_link(format!("/proc/{pid}/ns/net")).is_ok_and(|network| network == own_network)
+        };
+        let entries = fs::read_dir("/proc").expect("readable").flatten();
+        entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_wanted).collect()
+    }
+
+    fn only(&self, name: &str) -> i32 {
+        eventually(|| match Vec::from_iter(self.processes(name))[..] {
+            [pid] => Ok(pid),
+            ref other => Err(format!("{name}: {other:?}{}", self.parts.log_tail())),
+        })
+    }
+
+    fn ingress(&self) -> i32 {
+        self.only("bellows-ingress")
+    }
+
+    fn upgrade(&mut self, version: &str) {
+        let next = self.parts.state().join(version);
+        fs::copy(BELLOWS, &next).expect("copied");
+        self.parts.replace("node-1", &next);
+    }
+
+    /// Waits until the previous ingress accepts no more connections.
+    fn wait_for_handover(&self, old: i32) {
+        let sockets = || text(&std::process::Command::new("ss").args(["-Hltnp"]).output().expect("ss runs").stdout);
+        eventually(|| Some(sockets()).filter(|all| all.contains(&format!("pid={old},"))).map_or(Ok(()), Err));
+    }
+}
+
+fn echoes(mut stream: &TcpStream) -> std::io::Result<()> {
+    stream.write_all(b"x")?;
+    stream.read_exact(&mut [0])
+}
+
+fn signal(pid: i32, signal: Signal) {
+    kill(Pid::from_raw(pid), signal).expect("it runs");
+}
+
+#[test]
+fn the_ingress_has_no_root_no_files_and_a_filter() {
+    let node = Node::start(&["--ingress-port", "80"], "");
+    assert_eq!(http::body(SocketAddr::new(node.echo.ip(), 80), "/"), "busybox serves\n");
+    // CAP_SYS_ADMIN and CAP_NET_RAW for the helper.
+    for (pid, capabilities) in [(node.ingress(), 0), (node.only("bellows-sockets"), 1 << 21 | 1 << 13)] {
+        let process = PathBuf::from(format!("/proc/{pid}"));
+        let id = (1 << 28) + 65_536;
+        for thread in fs::read_dir(process.join("task")).expect("readable").flatten() {
+            let status = fs::read_to_string(thread.path().join("status")).expect("readable");
+            let ids = ["Uid", "Gid"].map(|kind| format!("{kind}:\t{id}\t{id}\t{id}\t{id}\n"));
+            let rest = [format!("CapPrm:\t{capabilities:016x}\n"), "Seccomp:\t2\n".into(), "NoNewPrivs:\t1\n".into()];
+            ids.iter().chain(&rest).for_each(|line| assert!(status.contains(line), "{line}{status}"));
+        }
+        assert_eq!(fs::read_dir(process.join("root")).expect("readable").count(), 0);
+        let environment = text(&fs::read(process.join("environ")).expect("readable"));
+        assert!(environment.split_terminator('\0').all(|one| one.starts_with("BELLOWS_LOG=")), "{environment}");
+        for descriptor in fs::read_dir(process.join("fd")).expect("readable").flatten() {
+            let target = fs::read_link(descriptor.path()).unwrap_or_default();
+            let is_own_socket = target.parent().is_some_and(|folder| folder.ends_with("node-1/ingress"));
+            assert!(target.is_relative() || target.as_os_str() == "/dev/null" || is_own_socket, "{target:?}");
+        }
+    }
+    node.parts.clean_up();
+}
+
+#[test]
+fn connections_ports_and_names_outlast_the_agent() {
+    let mut node = Node::start(&[], "");
+    let (ingress, open) = (node.ingress(), node.connect());
+    echoes(&open).expect("it serves");
+    let init = node.parts.replica_processes().inits.into_iter().next().expect("a replica").pid.to_string();
+    assert!(node.parts.agents[0].end().success());
+    node.assert_serves();
+    echoes(&open).and_then(|()| echoes(&node.connect())).expect("old and new connections work without an agent");
+    let call = ["-t", &init, "-n", "-m", "-r", "/bin/busybox", "wget", "-qO-", "http://web:8080/"];
+    let called = std::process::Command::new("nsenter").args(call).output().expect("nsenter runs");
+    assert_eq!(text(&called.stdout), "busybox serves\n", "{called:?}");
+    node.parts.agents[0].start_again();
+    node.parts.until_ready(1);
+    echoes(&open).expect("it stays open");
+    assert_eq!(node.ingress(), ingress);
+    node.parts.clean_up();
+}
+
+#[test]
+fn limits_and_counts_hold_across_upgrades() {
+    let mut node = Node::start(&[], "concurrency: {limit: 1}\nhold: {time: 5m}");
+    let (first, open) = (node.ingress(), node.connect());
+    echoes(&open).expect("it serves");
+    for version in ["second", "third"] {
+        node.upgrade(version);
+        node.wait_for_handover(first);
+        node.assert_serves();
+    }
+    let waiting = node.connect();
+    eventually(|| {
+        let dashboard = field(&node.parts.controller.ready, "dashboard");
+        let metrics = http::curl(&[&format!("{}/metrics", dashboard.trim_end_matches('/'))]);
+        let is_held =
+            |line: &str| line.starts_with("bellows_app_requests_held") && line.contains("echo") && line.ends_with(" 1");
+        let replica = node.parts.cli.replicas("echo").remove(0);
+        (metrics.lines().any(is_held) && replica["requests"] == 1).then_some(()).ok_or(format!("{replica}\n{metrics}"))
+    });
+    // The place is also passed on while no agent runs.
+    node.parts.agents[0].kill();
+    echoes(&open).expect("the first ingress still serves it");
+    drop(open);
+    echoes(&waiting).expect("it gets the place");
+    assert_ne!(node.ingress(), first, "an ingress ends with its last connection");
+    node.parts.clean_up();
+}
+
+#[test]
+fn an_earlier_ingress_ends_at_the_handover_time() {
+    let mut node = Node::start(&["--handover-time", "1s"], "");
+    let (first, mut open) = (node.ingress(), node.connect());
+    echoes(&open).expect("it serves");
+    node.upgrade("second");
+    assert!(
+        open.read(&mut [0]).map_or_else(|error| error.kind() != std::io::ErrorKind::WouldBlock, |count| count == 0)
+    );
+    assert_ne!(node.ingress(), first);
+    echoes(&node.connect()).expect("the new one serves");
+    node.parts.clean_up();
+}
+
+#[test]
+fn a_failed_ingress_is_replaced_while_new_connections_wait() {
+    let node = Node::start(&[], "");
+    let failures = [
+        ("bellows-ingress", Signal::SIGKILL),
+        ("bellows-ingress", Signal::SIGTERM),
+        ("bellows-ingress", Signal::SIGSTOP),
+        ("bellows-sockets", Signal::SIGKILL),
+    ];
+    for (name, sent) in failures {
+        let before = node.ingress();
+        signal(node.only(name), sent);
+        let waiting = (sent == Signal::SIGSTOP).then(|| node.connect());
+        eventually(|| {
+            (!node.processes("bellows-ingress").contains(&before)).then_some(()).ok_or(format!("{name} {sent}"))
+        });
+        node.assert_serves();
+        waiting.iter().for_each(|stream| echoes(stream).expect("the next ingress accepts it"));
+    }
+    node.parts.clean_up();
+}
+
+#[test]
+fn a_node_serves_its_stored_routes_without_a_controller() {
+    let mut node = Node::start(&[], "");
+    assert!(node.parts.agents[0].end().success());
+    node.parts.controller.kill();
+    let state = node.parts.state().join("node-1");
+    let stopped = node.parts.cli.json(&["agent", "--stop-ingress", "--state", &state.to_string_lossy()]);
+    assert_eq!(stopped["ended_ingresses"], 1);
+    assert!(TcpStream::connect_timeout(&node.echo, TIMEOUT).is_err(), "the ports are free");
+    node.parts.agents[0].start_again();
+    super::traffic::faults::served(node.parts.ingresses[0]);
+    echoes(&node.connect()).expect("it serves");
+    node.parts.clean_up();
+}
+
+#[test]
+fn no_request_of_any_protocol_fails_in_restarts_and_upgrades() {
+    machine(&["pg_createcluster"]);
+    let rows = super::bench::rows(&["adopt", "--only", "traffic", "--rounds", "2"]);
+    let failures: Vec<_> = rows.iter().filter(|row| row["unit"] == "failures").collect();
+    assert!(failures.len() == 4 * 5 && failures.iter().all(|row| row["met"] == true), "{rows:#?}");
+}
