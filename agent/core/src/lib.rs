@@ -14,6 +14,7 @@
 //! | `adopt`, `compact` | the state after a restart, and the journal's shortest form |
 //! | [`volumes`] | what a call of the leader changes in the node's volume files |
 //! | [`traffic`] | which replica takes a request |
+//! | [`names`] | what a replica's DNS question means, and which name servers are asked |
 //!
 //! The lifecycle of an attempt only advances. A crash begins the next attempt:
 //!
@@ -41,6 +42,7 @@ pub mod ids;
 mod images;
 pub mod input;
 pub mod journal;
+pub mod names;
 mod orders;
 mod reconcile;
 mod replica;
