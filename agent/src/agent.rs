@@ -99,7 +99,7 @@ impl std::fmt::Debug for Agent {
 
 impl Agent {
     /// Joins the cluster if necessary, adopts running replicas, and connects to the leader. Returns before the first session.
-    pub async fn start(mut config: AgentConfig) -> Result<Self, StartError> {
+    pub async fn start(config: AgentConfig) -> Result<Self, StartError> {
         let uid = nix::unistd::geteuid();
         if !uid.is_root() {
             return Err(StartError::NotRoot { uid: uid.as_raw() });
@@ -111,7 +111,7 @@ impl Agent {
         let runtime_config = RuntimeConfig {
             capacity: config.capacity,
             uid_base: config.uid_base,
-            nameservers: config.name_servers.get_or_insert_with(name_servers::of_this_node).clone(),
+            nameservers: config.name_servers.clone().unwrap_or_else(name_servers::of_this_node),
             app_range: config.ingress.as_ref().and_then(|_| subnet::for_apps(identity.range, subnet)),
             ..RuntimeConfig::new(state_dir.runtime(), config.cgroup_parent.clone(), subnet, config.launcher.clone())
         };

@@ -49,6 +49,7 @@ mod mounts;
 mod name_servers;
 mod node_limits;
 mod node_meter;
+mod node_resolver;
 mod pending_freezes;
 mod port_watcher;
 mod secrets;

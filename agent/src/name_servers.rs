@@ -1,4 +1,5 @@
-//! The name servers for replicas with egress: those of this node that can be reached from another network namespace.
+//! The name servers for replicas with egress on a node that cannot give them the names of apps. They ask these servers themselves, so only
+//! those count that another network namespace can reach. All other replicas ask the ingress (`node_resolver`).
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
@@ -9,16 +10,10 @@ const RESOLVED_UPSTREAMS: &str = "/run/systemd/resolve/resolv.conf";
 /// C libraries ignore further ones.
 const MAX_SERVERS: usize = 3;
 
-/// Reads the node's configuration. Returns an empty list, with a warning, if no server is reachable from replicas.
+/// Reads the node's configuration. Returns an empty list if no server is reachable from replicas.
 pub(crate) fn of_this_node() -> Vec<IpAddr> {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
-    let found = usable(&read(RESOLV_CONF), &read(RESOLVED_UPSTREAMS));
-    if found.is_empty() {
-        tracing::warn!(
-            "no name server in {RESOLV_CONF} is reachable from replicas, so replicas with egress have none: name one with --name-server"
-        );
-    }
-    found
+    usable(&read(RESOLV_CONF), &read(RESOLVED_UPSTREAMS))
 }
 
 /// Returns the servers of the first file, or those of the second if the first has only loopback addresses.

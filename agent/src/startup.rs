@@ -36,6 +36,7 @@ use crate::journal::Journal;
 use crate::log_attempts::{LogAttempt, LogAttempts};
 use crate::mounts::ReplicaMounts;
 use crate::node_meter::NodeMeter;
+use crate::node_resolver;
 use crate::pending_freezes::PendingFreezes;
 use crate::port_watcher::{self, PortWatcher};
 use crate::secrets::SecretCache;
@@ -323,8 +324,7 @@ impl Components {
         events: &mpsc::Sender<DriverEvent>,
         failure: &FailureSignal,
     ) -> Result<DataPlane, StartError> {
-        let Some(mut config) = self.config.ingress.clone() else { return Ok(DataPlane::default()) };
-        config.settings.name_servers = self.config.name_servers.clone().unwrap_or_default();
+        let Some(config) = self.config.ingress.clone() else { return Ok(DataPlane::default()) };
         let data_plane = DataPlane::start(SupervisorParts {
             config,
             links: self.config.links,
@@ -339,6 +339,7 @@ impl Components {
             events: events.clone(),
             failure: failure.clone(),
         })?;
+        self.spawn_until_closing(node_resolver::follow(data_plane.clone(), self.config.name_servers.clone()));
         if matches!(self.config.links, Links::Auto { .. }) {
             let controllers = self.controllers.clone();
             self.spawn_until_closing(link_address::follow(

@@ -11,10 +11,13 @@ use tokio_rustls::server::TlsStream;
 
 use super::callers::EntryPoint;
 use super::http1::client::ClientConnection;
+use super::http1::forwarded::SenderTrust;
 use super::http1::request::ClientInfo;
+use super::proxy_protocol::ProxiedClient;
 use super::stream::Socket;
 use super::thread_balance::ConnectionGuard;
 use super::tls::{Tls, TlsConnection};
+use super::trusted_proxies::{ConnectionSender, read_proxy_header};
 use super::worker::IngressWorker;
 use super::{http2, tcp};
 
@@ -26,14 +29,50 @@ impl IngressWorker {
             return;
         }
         let Some((protocol, tls)) = self.protocol(&entry) else { return Socket::new(stream).reset_on_drop() };
-        let client = ClientInfo { address: client.to_canonical(), tls, grpc: false };
+        let Some(rule) = self.state.trusted_proxies.header_rule(client, &entry, protocol) else {
+            let sender = self.direct_sender(client, &entry);
+            return self.serve_sender(stream, sender, entry, (protocol, tls), guard);
+        };
+        tokio::task::spawn_local(async move {
+            let mut stream = stream;
+            match read_proxy_header(&mut stream, rule, self.state.timeouts).await {
+                Ok(announced) => {
+                    let sender = self.state.trusted_proxies.sender(client, announced);
+                    self.serve_sender(stream, sender, entry, (protocol, tls), guard);
+                }
+                Err(error) => error.log(client, &entry),
+            }
+        });
+    }
+
+    /// Returns the sender of a connection that has no PROXY header.
+    fn direct_sender(&self, peer: IpAddr, entry: &EntryPoint) -> ConnectionSender {
+        let EntryPoint::Call(call) = entry else {
+            return self.state.trusted_proxies.sender(peer, ProxiedClient::Local);
+        };
+        let table = self.route_table.borrow();
+        let same_tenant = table.by_address(call.address).is_some_and(|app| app.tenant == call.caller.identity.tenant);
+        let trust = if same_tenant { SenderTrust::SameTenant } else { SenderTrust::Untrusted };
+        ConnectionSender { address: peer, trust, ends: None }
+    }
+
+    fn serve_sender(
+        self: Rc<Self>,
+        stream: TcpStream,
+        sender: ConnectionSender,
+        entry: EntryPoint,
+        (protocol, tls): (Protocol, bool),
+        guard: ConnectionGuard,
+    ) {
+        let client = ClientInfo { address: sender.address.to_canonical(), tls, grpc: false, trust: sender.trust };
         // Separate tasks: a task is as large as its largest branch, and most connections are idle HTTP ones.
         match (protocol, tls) {
             (Protocol::Tcp, _) => drop(tokio::task::spawn_local(async move {
                 let (Ok(from), Ok(to)) = (stream.peer_addr(), stream.local_addr()) else { return };
+                let ends = sender.ends.unwrap_or([from, to]);
                 match tls {
-                    false => tcp::serve(self, Socket::new(stream), [from, to], entry).await,
-                    true => self.serve_raw_tls(stream, [from, to], entry).await,
+                    false => tcp::serve(self, Socket::new(stream), ends, entry).await,
+                    true => self.serve_raw_tls(stream, ends, entry).await,
                 }
                 drop(guard);
             })),

@@ -10,6 +10,8 @@ use bellows_runtime::CallSockets;
 use bellows_runtime::handle::Ipv4Subnet;
 use tokio::sync::Notify;
 
+use super::resolver::LookupLimits;
+
 /// Limits the descriptors of the ingress that one replica can occupy.
 const MAX_CONNECTIONS: u32 = 8_192;
 
@@ -32,6 +34,7 @@ pub(crate) struct CallingReplica {
     range: Option<Ipv4Subnet>,
     connections: AtomicU32,
     pub(super) ended: Notify,
+    pub(super) lookups: LookupLimits,
 }
 
 impl CallingReplica {
@@ -99,7 +102,13 @@ impl Callers {
         self.remove(identity.replica);
         let range = sockets.as_ref().map(|sockets| sockets.range);
         let (caller, mut table) = (
-            Arc::new(CallingReplica { identity, range, connections: AtomicU32::new(0), ended: Notify::new() }),
+            Arc::new(CallingReplica {
+                identity,
+                range,
+                connections: AtomicU32::new(0),
+                ended: Notify::new(),
+                lookups: LookupLimits::default(),
+            }),
             self.lock(),
         );
         table.all.insert(caller.identity.replica, caller.clone());

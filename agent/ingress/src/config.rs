@@ -1,7 +1,6 @@
 //! Settings of an ingress, and why it may not start.
 
 use std::io;
-use std::net::IpAddr;
 use std::time::Duration;
 
 use bellows_agent_core::Millis;
@@ -9,6 +8,7 @@ use bellows_agent_core::traffic::RouteTimeouts;
 
 use super::link::{LinkError, LinkIdentity};
 use super::tls::TlsError;
+use super::trusted_proxies::TrustedProxies;
 
 #[derive(Debug, Clone)]
 pub struct IngressConfig {
@@ -21,8 +21,7 @@ pub struct IngressConfig {
     /// For connections from and to other ingresses.
     pub identity: Option<LinkIdentity>,
     pub timeouts: Timeouts,
-    /// For names outside the cluster.
-    pub name_servers: Vec<IpAddr>,
+    pub trusted_proxies: TrustedProxies,
 }
 
 /// Timeouts, with a precision of a quarter of a second.
@@ -81,7 +80,7 @@ impl Default for IngressConfig {
             tls_ports: Vec::new(),
             identity: None,
             timeouts: Timeouts::default(),
-            name_servers: Vec::new(),
+            trusted_proxies: TrustedProxies::default(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The name server of the replicas: answers `APP` and `APP.TENANT.internal`, and forwards other names for apps with egress.
+//! The name server of the replicas: answers `APP` and `APP.TENANT.internal`, and looks up other names for apps with egress.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -6,28 +6,28 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hickory_proto::op::{Message, MessageType, OpCode, ResponseCode};
-use hickory_proto::rr::{RData, Record, RecordType};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use bellows_agent_core::names::{NameScope, OutsideName};
+use hickory_proto::op::ResponseCode;
+use hickory_proto::rr::RecordType;
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
 use super::callers::CallingReplica;
+use super::resolver::{DnsQuestion, DnsTransport, read_message, write_message};
 use super::worker::IngressWorker;
 
-/// An address changes only when its app is removed and created again.
-const TTL_SECONDS: u32 = 5;
-/// Unanswered questions of one replica. More wait in its socket.
+/// Questions of one replica that wait for the list of apps. More wait in its socket.
 const MAX_PENDING: usize = 64;
+/// Unanswered questions on one TCP connection.
+const MAX_PIPELINED: usize = 32;
 const MAX_QUESTION_BYTES: usize = 1_232;
-const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 enum Lookup {
     Found(Ipv4Addr),
     Failed(ResponseCode),
-    Outside,
+    Outside(OutsideName),
 }
 
 impl IngressWorker {
@@ -36,97 +36,72 @@ impl IngressWorker {
         while let Ok(permit) = pending.clone().acquire_owned().await {
             let mut question = Vec::with_capacity(MAX_QUESTION_BYTES);
             let (_, SocketAddr::V4(client)) = socket.recv_buf_from(&mut question).await? else { continue };
+            let Some(question) = DnsQuestion::parse(question, DnsTransport::Udp) else { continue };
             let (worker, caller) = (self.clone(), caller.clone());
             tokio::task::spawn_local(async move {
-                if let Some(answer) = worker.answer(&caller, &question, false).await
+                let lookup = worker.look_up(&caller, &question).await;
+                // Outside lookups have a limit of their own, so that the names of apps never wait behind them.
+                drop(permit);
+                if let Some(answer) = worker.answer(&caller, &question, lookup).await
                     && let Err(error) =
                         worker.dialer.send_dns_reply(caller.identity.replica, caller.identity.attempt, client, &answer)
                 {
                     tracing::debug!(%error, "cannot send a DNS reply");
                 }
-                drop(permit);
             });
         }
         Ok(())
     }
 
-    pub(super) async fn serve_dns_stream(&self, caller: &CallingReplica, mut stream: TcpStream) {
-        let mut exchange = async || {
-            let answer = self.answer(caller, &read_message(&mut stream).await.ok()?, true).await?;
-            write_message(&mut stream, &answer).await.ok()
+    /// Answers each question when its answer is known, which may be out of order (RFC 7766, section 6.2.1.1).
+    pub(super) async fn serve_dns_stream(self: &Rc<Self>, caller: &Arc<CallingReplica>, mut stream: TcpStream) {
+        let (mut reader, mut writer) = stream.split();
+        let (sender, mut answers) = mpsc::channel::<Vec<u8>>(MAX_PIPELINED);
+        let receive = async move {
+            while let Ok(slot) = sender.clone().reserve_owned().await
+                && let Ok(Ok(bytes)) = timeout(IDLE_TIMEOUT, read_message(&mut reader, MAX_QUESTION_BYTES)).await
+                && let Some(question) = DnsQuestion::parse(bytes, DnsTransport::Tcp)
+            {
+                let (worker, caller) = (self.clone(), caller.clone());
+                tokio::task::spawn_local(async move {
+                    let lookup = worker.look_up(&caller, &question).await;
+                    if let Some(answer) = worker.answer(&caller, &question, lookup).await {
+                        slot.send(answer);
+                    }
+                });
+            }
         };
-        while let Ok(Some(())) = timeout(IDLE_TIMEOUT, exchange()).await {}
+        let send = async move {
+            while let Some(answer) = answers.recv().await
+                && let Ok(Ok(())) = timeout(IDLE_TIMEOUT, write_message(&mut writer, &answer)).await
+            {}
+        };
+        tokio::join!(receive, send);
     }
 
-    /// Returns `None` for bytes that are not one question.
-    async fn answer(&self, caller: &CallingReplica, bytes: &[u8], over_tcp: bool) -> Option<Vec<u8>> {
-        let Message { metadata, queries, .. } = Message::from_vec(bytes).ok()?;
-        let ([query], MessageType::Query, OpCode::Query) = (&queries[..], metadata.message_type, metadata.op_code)
-        else {
-            return None;
-        };
-        let mut response = Message::response(metadata.id, OpCode::Query);
-        (response.metadata.recursion_desired, response.metadata.recursion_available) =
-            (metadata.recursion_desired, true);
-        match self.look_up(caller, query.name.to_ascii().to_ascii_lowercase().trim_end_matches('.')).await {
-            Lookup::Found(address) if query.query_type == RecordType::A => {
-                response.answers.push(Record::from_rdata(query.name.clone(), TTL_SECONDS, RData::A(address.into())))
+    async fn answer(&self, caller: &CallingReplica, question: &DnsQuestion, lookup: Lookup) -> Option<Vec<u8>> {
+        match lookup {
+            Lookup::Found(address) if question.record_type() == RecordType::A => {
+                question.reply_with_addresses(&[address.into()])
             }
             // NXDOMAIN for AAAA would make musl discard the address, too.
-            Lookup::Found(_) => {}
-            Lookup::Failed(code) => response.metadata.response_code = code,
-            Lookup::Outside => {
-                for server in &self.state.name_servers {
-                    match timeout(UPSTREAM_TIMEOUT, forward((*server, 53).into(), bytes, over_tcp)).await {
-                        Ok(Ok(answer)) => return Some(answer),
-                        failure => tracing::debug!(%server, ?failure, "a name server does not answer"),
-                    }
-                }
-                response.metadata.response_code = ResponseCode::ServFail;
-            }
+            Lookup::Found(_) => question.reply_without_records(ResponseCode::NoError),
+            Lookup::Failed(code) => question.reply_without_records(code),
+            Lookup::Outside(name) => Box::pin(self.state.resolver.resolve(question, &name, &caller.lookups)).await,
         }
-        response.add_query(query.clone()).to_vec().ok()
     }
 
-    async fn look_up(&self, caller: &CallingReplica, name: &str) -> Lookup {
-        let (identity, missing) = (&caller.identity, Lookup::Failed(ResponseCode::NXDomain));
-        let other = if identity.egress { Lookup::Outside } else { Lookup::Failed(ResponseCode::NXDomain) };
-        let full_name = match name.strip_suffix(".internal") {
-            Some(full_name) => full_name.to_owned(),
-            None if name.contains('.') => return other,
-            None => format!("{name}.{}", identity.tenant),
-        };
+    async fn look_up(&self, caller: &CallingReplica, question: &DnsQuestion) -> Lookup {
+        let identity = &caller.identity;
+        let scope = NameScope::of(&question.name(), &identity.tenant, identity.egress);
+        let otherwise = scope.outside.map_or(Lookup::Failed(ResponseCode::NXDomain), Lookup::Outside);
+        let Some(full_name) = scope.app else { return otherwise };
         if !self.wait_for_routes().await {
             return Lookup::Failed(ResponseCode::ServFail);
         }
         let table = self.route_table.borrow();
         // A forbidden app looks like one that does not exist.
         let app = table.by_full_name(&full_name).filter(|app| self.check_permission(identity, app));
-        match app.and_then(|app| caller.address(app.address)) {
-            Some(address) => Lookup::Found(address),
-            None if full_name.rsplit('.').next() == Some(&identity.tenant) => missing,
-            None => other,
-        }
+        app.and_then(|app| caller.address(app.address)).map_or(otherwise, Lookup::Found)
     }
-}
-
-async fn forward(server: SocketAddr, question: &[u8], over_tcp: bool) -> io::Result<Vec<u8>> {
-    if over_tcp {
-        let mut stream = TcpStream::connect(server).await?;
-        write_message(&mut stream, question).await?;
-        return read_message(&mut stream).await;
-    }
-    let (socket, mut answer) = (UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?, Vec::with_capacity(4_096));
-    socket.connect(server).await?;
-    socket.send(question).await?;
-    socket.recv_buf(&mut answer).await.map(|_| answer)
-}
-
-async fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let mut message = vec![0; stream.read_u16().await?.into()];
-    stream.read_exact(&mut message).await.map(|_| message)
-}
-
-async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
-    stream.write_all(&[&(message.len() as u16).to_be_bytes(), message].concat()).await
 }

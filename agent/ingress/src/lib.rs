@@ -40,6 +40,7 @@ pub mod process;
 pub mod protocol;
 mod proxy_protocol;
 mod remote;
+mod resolver;
 mod routes;
 mod sandbox;
 mod state;
@@ -48,6 +49,7 @@ mod stream;
 mod tcp;
 mod thread_balance;
 mod tls;
+mod trusted_proxies;
 mod tunnel;
 mod worker;
 
@@ -58,6 +60,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use bellows_agent_core::names::ResolverConfig;
 use bellows_agent_core::traffic::{BackendUpdate, Demand, LocalReplica, RouteChange, RoutedApp};
 use bellows_agent_core::{AppId, ReplicaId, Timestamp};
 use bellows_proto::node::AppStatistics;
@@ -71,6 +74,7 @@ pub use handover::{DirectRequestWatch, DirectRequests};
 pub use link::{LinkError, LinkIdentity};
 pub use ports::{ListenerRole, check_available, open_listeners};
 pub use tls::{CertificateFolder, CertificatePem, TlsConfig, TlsError};
+pub use trusted_proxies::{ProxyRange, ProxyRangeError, TrustedProxies};
 
 use http1::upstream::{ConnectionCounts, ConnectionPool};
 use state::IngressState;
@@ -234,6 +238,11 @@ impl Ingress {
     /// Serves a container's calls to other apps. Without sockets, it is reported as having no names.
     pub fn add_caller(&self, identity: CallerIdentity, sockets: Option<CallSockets>) {
         self.state.callers.add(identity, sockets);
+    }
+
+    /// Sets how names outside the cluster are looked up. Until the first call, such lookups fail.
+    pub fn set_resolver(&self, config: ResolverConfig) {
+        self.state.resolver.configure(config);
     }
 
     /// Stops serving a container's calls to other apps.

@@ -1,7 +1,6 @@
 //! State that all threads of the ingress share.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bellows_agent_core::AppId;
@@ -17,13 +16,16 @@ use super::handover::{DirectRequestWatch, Handover};
 use super::link::LinkTls;
 use super::listeners::Listeners;
 use super::local_replicas::LocalReplicas;
+use super::resolver::OutsideResolver;
 use super::routes::RouteLog;
 use super::thread_balance::ThreadBalance;
 use super::tls::Tls;
+use super::trusted_proxies::TrustedProxies;
 
 pub(crate) struct IngressState {
     pub(crate) threads: usize,
     pub(crate) timeouts: Timeouts,
+    pub(crate) trusted_proxies: TrustedProxies,
     /// Absent if this ingress has no links to other nodes.
     pub(crate) link_tls: Option<LinkTls>,
     pub(crate) tls: Tls,
@@ -34,7 +36,7 @@ pub(crate) struct IngressState {
     pub(crate) listeners: watch::Sender<Listeners>,
     pub(crate) local_replicas: LocalReplicas,
     pub(crate) callers: Callers,
-    pub(crate) name_servers: Vec<IpAddr>,
+    pub(crate) resolver: OutsideResolver,
     apps: Mutex<BTreeMap<AppId, Arc<AppIngress>>>,
     /// Set while `apps` is locked.
     handover: OnceLock<Arc<Handover>>,
@@ -47,6 +49,7 @@ impl IngressState {
         Ok(Arc::new(Self {
             threads: config.threads.max(1),
             timeouts: config.timeouts,
+            trusted_proxies: config.trusted_proxies.clone(),
             link_tls,
             tls,
             routes: RouteLog::default(),
@@ -56,7 +59,7 @@ impl IngressState {
             listeners: watch::Sender::default(),
             local_replicas: LocalReplicas::default(),
             callers: Callers::default(),
-            name_servers: config.name_servers.clone(),
+            resolver: OutsideResolver::default(),
             apps: Mutex::default(),
             handover: OnceLock::new(),
         }))

@@ -33,6 +33,11 @@ pub(crate) trait ByteStream {
     fn abort(&self) {
         self.expiring().close(CloseMode::Both);
     }
+
+    /// Ends the stream so that the peer sees a failure, at the latest when it is dropped. With TLS and HTTP/2, `abort` does that.
+    fn reset(&self) {
+        self.abort();
+    }
 }
 
 /// A TCP connection.
@@ -117,6 +122,10 @@ impl ByteStream for Rc<Socket> {
 
     fn expiring(&self) -> &dyn Expiring {
         &**self
+    }
+
+    fn reset(&self) {
+        self.reset_on_drop();
     }
 }
 

@@ -21,6 +21,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use bellows_agent_core::names::ResolverConfig;
 use bellows_agent_core::traffic::LocalReplica;
 use bellows_agent_core::{AppId, ReplicaId};
 use bellows_ingress::CallerIdentity;
@@ -62,6 +63,10 @@ impl DataPlane {
 
     pub(crate) fn remove_container(&self, replica: ReplicaId) {
         self.with(|supervisor| supervisor.remove_container(replica));
+    }
+
+    pub(crate) fn set_resolver(&self, config: ResolverConfig) {
+        self.with(|supervisor| supervisor.set_resolver(config));
     }
 
     pub(crate) fn update_routes(&self, push: EntrancePush) {

@@ -10,9 +10,10 @@ use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use bellows_agent_core::names::ResolverConfig;
 use bellows_agent_core::traffic::{IngressId, LocalReplica};
 use bellows_agent_core::{AppId, ReplicaId};
-use bellows_ingress::protocol::{endpoint_to_wire, listener_to_wire};
+use bellows_ingress::protocol::{endpoint_to_wire, listener_to_wire, resolver_to_wire};
 use bellows_ingress::{CallerIdentity, CertificateFolder, CertificatePem, IngressConfig, LinkIdentity, ListenerRole};
 use bellows_proto::ingress::{self as wire, to_ingress::Body};
 use bellows_proto::node::{AppRoutes, IngressCertificate};
@@ -76,6 +77,7 @@ pub(super) struct Supervisor {
     endpoints: BTreeMap<ReplicaId, wire::Endpoint>,
     /// A replica was taken out of rotation, and the processes have not confirmed it.
     is_unconfirmed: bool,
+    resolver: Option<wire::Resolver>,
     certificates: wire::Certificates,
     pub(super) first_certificate_to_end: Option<IngressCertificate>,
 }
@@ -119,6 +121,7 @@ impl Supervisor {
             containers: BTreeMap::new(),
             endpoints: BTreeMap::new(),
             is_unconfirmed: false,
+            resolver: None,
             certificates: wire::Certificates::default(),
             first_certificate_to_end: None,
         };
@@ -167,6 +170,7 @@ impl Supervisor {
         tracing::info!(pid = process.pid(), "started an ingress");
         process.send(Body::Certificates(self.certificates.clone()), &[]);
         self.routes.whole().into_iter().for_each(|whole| process.send(Body::Routes(whole), &[]));
+        self.resolver.iter().for_each(|resolver| process.send(Body::Resolver(resolver.clone()), &[]));
         self.routes.backends().for_each(|routes| process.send(Body::Backends(routes), &[]));
         self.containers.values().for_each(|identity| self.send_container(identity, [&process]));
         self.endpoints.values().for_each(|endpoint| process.send(Body::Endpoint(endpoint.clone()), &[]));
@@ -274,6 +278,12 @@ impl Supervisor {
         self.certificates = wire::Certificates { certificates };
         self.first_certificate_to_end = folder.and_then(CertificateFolder::first_to_end);
         self.send_to_all(&Body::Certificates(self.certificates.clone()));
+    }
+
+    pub(super) fn set_resolver(&mut self, config: ResolverConfig) {
+        let resolver = resolver_to_wire(config);
+        self.send_to_all(&Body::Resolver(resolver.clone()));
+        self.resolver = Some(resolver);
     }
 
     pub(super) fn update_routes(&mut self, push: EntrancePush) {

@@ -58,6 +58,8 @@ pub(crate) enum AfterRequest {
     Close,
     /// Abort it: the client is gone, or must notice that the response is incomplete.
     Abort,
+    /// The same, for a client that notices an incomplete response only by a connection reset.
+    Reset,
 }
 
 impl<S: ByteStream> ClientConnection<S> {
@@ -118,6 +120,10 @@ impl<S: ByteStream> ClientConnection<S> {
                 }
                 AfterRequest::Abort => {
                     self.stream.abort();
+                    return SeriesEnd::Closed;
+                }
+                AfterRequest::Reset => {
+                    self.stream.reset();
                     return SeriesEnd::Closed;
                 }
             }

@@ -76,12 +76,13 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
         Self { connection, body, request, max_body, body_allowance: max_body, header, timeouts, half_closed: false }
     }
 
-    /// Counts forwarded bytes of the body against its limit, including chunk headers.
-    fn charge(&mut self, count: usize) -> Result<(), ExchangeError> {
-        let left = self.body_allowance.checked_sub(count as u64);
+    /// Returns how many of these bytes belong to the body, and counts their content against its limit.
+    fn take_body(&mut self, bytes: &[u8]) -> Result<usize, ExchangeError> {
+        let part = self.body.take_part(bytes).map_err(invalid_body)?;
+        let left = self.body_allowance.checked_sub(part.content_length as u64);
         let too_large = || ExchangeError::Client(ErrorResponse::body_too_large(self.max_body));
         self.body_allowance = left.ok_or_else(too_large)?;
-        Ok(())
+        Ok(part.length)
     }
 
     pub(crate) fn is_half_closed(&self) -> bool {
@@ -118,7 +119,12 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
                 permit.set_outcome(RequestOutcome::Answered);
                 ExchangeResult::Done(after)
             }
-            Err(ExchangeError::Unreachable) => ExchangeResult::Declined(permit, DeclineReason::Unreachable),
+            Err(ExchangeError::Unreachable) => {
+                // The whole body is still in the buffer, and the next attempt takes it again.
+                self.body = self.request.body;
+                self.body_allowance = self.max_body;
+                ExchangeResult::Declined(permit, DeclineReason::Unreachable)
+            }
             Err(ExchangeError::Client(response)) => ExchangeResult::Failed(response),
             Err(ExchangeError::Replica(response)) => {
                 tracing::debug!(%replica, reason = response.reason, "a replica failed a request");
@@ -127,7 +133,8 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
             }
             Err(ExchangeError::Abort(outcome)) => {
                 permit.set_outcome(outcome);
-                ExchangeResult::Done(AfterRequest::Abort)
+                // For HTTP/1.0, a normal end of the connection may be the normal end of the response.
+                ExchangeResult::Done(if self.request.is_http10() { AfterRequest::Reset } else { AfterRequest::Abort })
             }
         }
     }
@@ -169,26 +176,19 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
             );
             inbound.consume(self.request.length);
         }
-        let mut body = self.body;
-        let first = body.take(inbound.filled()).map_err(invalid_body)?;
-        let complete = body.is_complete();
-        let allowance = self.body_allowance;
-        self.charge(first)?;
+        let first = self.take_body(inbound.filled())?;
+        let complete = self.body.is_complete();
         self.connection.set_deadlines(&upstream, self.timeouts.response);
         let sent = send(&upstream, &self.header, &inbound.filled()[..first]).await;
         let retry = RetryCheck { complete, sent_before: upstream.count_sent(self.header.len() + first) };
         if sent.is_err() && retry.is_safe(&upstream) {
             return Err(ExchangeError::Unreachable);
         }
-        self.body = body;
         if !complete {
             inbound.consume(first); // a complete request stays in the buffer for a retry
         }
         let response = self.exchange_bodies(inbound, &upstream, permit, retry, sent.is_ok()).await;
-        if let Err(ExchangeError::Unreachable) = response {
-            self.body_allowance = allowance;
-            self.body = BodyFraming::Length(first as u64);
-        } else if complete {
+        if complete && !matches!(response, Err(ExchangeError::Unreachable)) {
             inbound.consume(first);
         }
         self.finish(inbound, upstream, permit, response?).await
@@ -275,8 +275,7 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
                     Ok(count) => inbound.advance(count),
                 }
             }
-            let count = self.body.take(inbound.filled()).map_err(invalid_body)?;
-            self.charge(count)?;
+            let count = self.take_body(inbound.filled())?;
             self.connection.set_deadlines(upstream, self.timeouts.response);
             if send(upstream, &inbound.filled()[..count], b"").await.is_err() {
                 return Ok(()); // the replica may have responded before it closed the connection

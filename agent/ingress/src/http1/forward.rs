@@ -49,8 +49,16 @@ impl<S: ByteStream> ResponseForwarder<'_, S> {
         let timeout = if is_stream { self.timeouts.stream } else { Some(self.timeouts.body) };
         loop {
             let invalid = |_| self.failed(&header_text, "its chunked encoding is malformed");
-            let count = body.take(buffer.filled()).map_err(invalid)?;
-            self.send_part(&mut header_text, &mut buffer, count).await?;
+            if header.removes_chunks {
+                let mut content = Vec::new();
+                let count = body.take_content(buffer.filled(), &mut content).map_err(invalid)?;
+                buffer.consume(count);
+                self.send(&header_text, &content).await?;
+                header_text.clear();
+            } else {
+                let count = body.take(buffer.filled()).map_err(invalid)?;
+                self.send_part(&mut header_text, &mut buffer, count).await?;
+            }
             self.connection.set_deadlines(self.upstream, timeout);
             if body.is_complete() {
                 return Ok(ForwardedResponse { header, keep_alive, rest: buffer });

@@ -39,21 +39,38 @@ pub(crate) enum ChunkState {
     DataEnd {
         line_feed: bool,
     },
-    /// Within the trailers: bytes of all of them, and of the current line.
-    Trailer {
-        total: u16,
-        line: u16,
+    /// At the start of a trailer or of the last line, or within a trailer's name.
+    TrailerName {
+        read: TrailerCount,
+        empty: bool,
     },
+    TrailerValue(TrailerCount),
     /// Before the LF of a trailer, or of the last line.
     TrailerEnd {
-        total: u16,
+        read: TrailerCount,
         last: bool,
     },
     Complete,
 }
 
+/// The size of the trailers so far.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct TrailerCount {
+    bytes: u16,
+    fields: u8,
+}
+
+/// The bytes at the start of a buffer that belong to a body.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct BodyPart {
+    pub(crate) length: usize,
+    /// The same without chunk headers, line ends and trailers.
+    pub(crate) content_length: usize,
+}
+
 const MAX_EXTENSION: u16 = 256;
 const MAX_TRAILERS: u16 = 8 << 10;
+const MAX_TRAILER_FIELDS: u8 = 128;
 
 impl BodyFraming {
     pub(crate) const NONE: Self = Self::Length(0);
@@ -61,15 +78,31 @@ impl BodyFraming {
 
     /// Returns how many of these bytes belong to the body.
     pub(crate) fn take(&mut self, bytes: &[u8]) -> Result<usize, InvalidChunk> {
-        match self {
+        self.take_part(bytes).map(|part| part.length)
+    }
+
+    pub(crate) fn take_part(&mut self, bytes: &[u8]) -> Result<BodyPart, InvalidChunk> {
+        let length = match self {
             Self::Length(left) => {
                 let count = bytes.len().min(usize::try_from(*left).unwrap_or(usize::MAX));
                 *left -= count as u64;
-                Ok(count)
+                count
             }
-            Self::Chunked(state) => state.take(bytes),
-            Self::UntilClose => Ok(bytes.len()),
+            Self::Chunked(state) => return state.take(bytes),
+            Self::UntilClose => bytes.len(),
+        };
+        Ok(BodyPart { length, content_length: length })
+    }
+
+    /// Like `take`, and appends the content of these bytes to `content`.
+    pub(crate) fn take_content(&mut self, bytes: &[u8], content: &mut Vec<u8>) -> Result<usize, InvalidChunk> {
+        let mut at = 0;
+        while at < bytes.len() && !self.is_complete() {
+            let (taken, data) = self.take_data(&bytes[at..], &mut Vec::new())?;
+            content.extend_from_slice(&bytes[at..][data]);
+            at += taken;
         }
+        Ok(at)
     }
 
     /// Reads up to the end of the first piece of data. Returns the number of bytes read and the range of the data in them. Appends trailer
@@ -82,7 +115,9 @@ impl BodyFraming {
         let mut at = 0;
         while at < bytes.len() && !self.is_complete() {
             match self {
-                Self::Chunked(ChunkState::Trailer { .. } | ChunkState::TrailerEnd { .. }) => trailers.push(bytes[at]),
+                Self::Chunked(
+                    ChunkState::TrailerName { .. } | ChunkState::TrailerValue(_) | ChunkState::TrailerEnd { .. },
+                ) => trailers.push(bytes[at]),
                 Self::Chunked(ChunkState::Data(_)) | Self::Length(_) | Self::UntilClose => {
                     let left = if let Self::Chunked(ChunkState::Data(left)) = self { *left } else { u64::MAX };
                     let most = (bytes.len() - at).min(usize::try_from(left).unwrap_or(usize::MAX));
@@ -102,12 +137,14 @@ impl BodyFraming {
 }
 
 impl ChunkState {
-    fn take(&mut self, bytes: &[u8]) -> Result<usize, InvalidChunk> {
+    fn take(&mut self, bytes: &[u8]) -> Result<BodyPart, InvalidChunk> {
         let mut at = 0;
+        let mut content_length = 0;
         while at < bytes.len() && *self != Self::Complete {
             if let Self::Data(left) = self {
                 let count = (bytes.len() - at).min(usize::try_from(*left).unwrap_or(usize::MAX));
                 at += count;
+                content_length += count;
                 *left -= count as u64;
                 if *left == 0 {
                     *self = Self::DataEnd { line_feed: false };
@@ -117,7 +154,7 @@ impl ChunkState {
                 at += 1;
             }
         }
-        Ok(at)
+        Ok(BodyPart { length: at, content_length })
     }
 
     fn next(self, byte: u8) -> Result<Self, InvalidChunk> {
@@ -132,21 +169,35 @@ impl ChunkState {
             (Self::Extension { size, length }, b'\t' | b' '..=b'~') if length < MAX_EXTENSION => {
                 Ok(Self::Extension { size, length: length + 1 })
             }
-            (Self::SizeEnd { size: 0 }, b'\n') => Ok(Self::Trailer { total: 0, line: 0 }),
+            (Self::SizeEnd { size: 0 }, b'\n') => Ok(Self::TrailerName { read: TrailerCount::default(), empty: true }),
             (Self::SizeEnd { size }, b'\n') => Ok(Self::Data(size)),
             (Self::DataEnd { line_feed: false }, b'\r') => Ok(Self::DataEnd { line_feed: true }),
             (Self::DataEnd { line_feed: true }, b'\n') => Ok(Self::Size { digits: 0, size: 0 }),
-            (Self::Trailer { total, line }, b'\r') => Ok(Self::TrailerEnd { total, last: line == 0 }),
-            // A leading space would continue the previous line (obsolete folding).
-            (Self::Trailer { line: 0, .. }, b'\t' | b' ' | b':') => Err(InvalidChunk),
-            (Self::Trailer { total, line }, b'\t' | b' '..=b'~' | 0x80..) if total < MAX_TRAILERS => {
-                Ok(Self::Trailer { total: total + 1, line: line + 1 })
+            (Self::TrailerName { read, empty: true }, b'\r') => Ok(Self::TrailerEnd { read, last: true }),
+            (Self::TrailerName { read, empty: false }, b':') => Ok(Self::TrailerValue(read.add(1, 1)?)),
+            // Any other line could be folded, or be the start of a request for a reader that expects no trailers.
+            (Self::TrailerName { read, .. }, _) if is_token_byte(byte) => {
+                Ok(Self::TrailerName { read: read.add(1, 0)?, empty: false })
             }
+            (Self::TrailerValue(read), b'\r') => Ok(Self::TrailerEnd { read, last: false }),
+            (Self::TrailerValue(read), b'\t' | b' '..=b'~' | 0x80..) => Ok(Self::TrailerValue(read.add(1, 0)?)),
             (Self::TrailerEnd { last: true, .. }, b'\n') => Ok(Self::Complete),
-            (Self::TrailerEnd { total, .. }, b'\n') => Ok(Self::Trailer { total, line: 0 }),
+            (Self::TrailerEnd { read, .. }, b'\n') => Ok(Self::TrailerName { read, empty: true }),
             _ => Err(InvalidChunk),
         }
     }
+}
+
+impl TrailerCount {
+    fn add(self, bytes: u16, fields: u8) -> Result<Self, InvalidChunk> {
+        let sum = Self { bytes: self.bytes + bytes, fields: self.fields + fields };
+        if sum.bytes <= MAX_TRAILERS && sum.fields <= MAX_TRAILER_FIELDS { Ok(sum) } else { Err(InvalidChunk) }
+    }
+}
+
+/// See RFC 9110, section 5.6.2.
+fn is_token_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
 }
 
 #[cfg(test)]
@@ -196,7 +247,7 @@ mod tests {
 
     #[test]
     fn ambiguous_chunks_are_rejected() {
-        let cases: [&[u8]; 14] = [
+        let cases: [&[u8]; 17] = [
             b"\r\n",
             b"5\nhello\r\n",
             b"5\r\nhello\n0\r\n\r\n",
@@ -211,10 +262,20 @@ mod tests {
             b"0\r\n folded\r\n\r\n",
             b"0\r\na: b\n\r\n",
             b"0\r\n\n",
+            b"0\r\nGET /admin HTTP/1.1\r\nHost: h\r\n\r\n",
+            b"0\r\nname\r\n\r\n",
+            b"0\r\na : b\r\n\r\n",
         ];
         for text in cases {
             assert_eq!(body_length(text), Err(InvalidChunk), "{text:?}");
         }
+    }
+
+    #[test]
+    fn trailers_are_limited() {
+        let with = |trailers: String| body_length(format!("0\r\n{trailers}\r\n").as_bytes()).is_ok();
+        assert!(with("a:\r\n".repeat(128)) && !with("a:\r\n".repeat(129)));
+        assert!(with(format!("a:{}\r\n", "x".repeat(8_190))) && !with(format!("a:{}\r\n", "x".repeat(8_191))));
     }
 
     #[test]

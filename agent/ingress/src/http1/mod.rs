@@ -7,6 +7,7 @@
 pub(super) mod client;
 pub(super) mod exchange;
 pub(super) mod forward;
+pub(super) mod forwarded;
 pub(super) mod framing;
 pub(super) mod hop_by_hop;
 pub(super) mod request;

@@ -8,6 +8,7 @@ use std::mem::MaybeUninit;
 use std::net::{IpAddr, Ipv6Addr};
 use std::ops::Range;
 
+use super::forwarded::{ForwardedFields, SenderTrust, is_forwarded_field};
 use super::framing::BodyFraming;
 use super::hop_by_hop::{ConnectionOptions, is_hop_by_hop};
 use crate::callers::CallerIdentity;
@@ -67,6 +68,7 @@ pub(crate) struct ClientInfo {
     pub(crate) tls: bool,
     /// The client speaks gRPC and expects errors in its form.
     pub(crate) grpc: bool,
+    pub(crate) trust: SenderTrust,
 }
 
 impl RequestHeader {
@@ -95,14 +97,14 @@ impl RequestHeader {
     pub(crate) fn write(&self, bytes: &[u8], client: ClientInfo, caller: Option<&CallerIdentity>, into: &mut Vec<u8>) {
         let at = |span: &Span| &bytes[span.start as usize..span.end as usize];
         let (method, path, host) = (at(&self.method), at(&self.target.span), at(&self.host));
-        // An app responds to HTTP/1.0 without chunks, which such a client would not understand.
-        let version: &[u8] = if self.http10 { b" HTTP/1.0\r\nHost: " } else { b" HTTP/1.1\r\nHost: " };
-        for part in [method, b" ", self.target.prefix, path, version, host, b"\r\n"] {
+        // HTTP/1.0 needs no host, but many servers reject HTTP/1.1 with an empty one.
+        let sent_host: &[u8] = if self.http10 && host.is_empty() { b"localhost" } else { host };
+        for part in [method, b" ", self.target.prefix, path, b" HTTP/1.1\r\nHost: ", sent_host, b"\r\n"] {
             into.extend_from_slice(part);
         }
-        for (name, value) in &self.fields {
-            let (name, value) = (at(name), at(value));
-            if !is_replaced(name) && !is_hop_by_hop(name) && !self.connection.names(name, bytes) {
+        let fields = self.fields.iter().map(|(name, value)| (at(name), at(value)));
+        for (name, value) in fields.clone() {
+            if !self.is_dropped(name) && !is_hop_by_hop(name) && !self.connection.names(name, bytes) {
                 for part in [name, b": ", value, b"\r\n"] {
                     into.extend_from_slice(part);
                 }
@@ -116,22 +118,18 @@ impl RequestHeader {
                 into.extend_from_slice(part);
             }
         }
-        self.write_forwarded_for(bytes, client, into);
-        write_forwarded(client, caller, host, into);
+        ForwardedFields { received: fields, host, client }.write(caller, into);
         into.extend_from_slice(b"\r\n");
     }
 
-    /// Keeps the addresses that earlier proxies wrote, which may be spread over several fields, and appends the client's.
-    fn write_forwarded_for(&self, bytes: &[u8], client: ClientInfo, into: &mut Vec<u8>) {
-        let at = |span: &Span| &bytes[span.start as usize..span.end as usize];
-        into.extend_from_slice(b"X-Forwarded-For: ");
-        let earlier = self.fields.iter().filter(|(name, _)| at(name).eq_ignore_ascii_case(b"x-forwarded-for"));
-        for (_, value) in earlier.filter(|(_, value)| !value.is_empty()) {
-            into.extend_from_slice(at(value));
-            into.extend_from_slice(b", ");
+    /// Tells whether the ingress writes its own value of this field, or none.
+    fn is_dropped(&self, name: &[u8]) -> bool {
+        match name.len() {
+            4 => name.eq_ignore_ascii_case(b"host"),
+            // It has no meaning in HTTP/1.0, and would get one in HTTP/1.1 (RFC 9110, section 10.1.1).
+            6 => self.http10 && name.eq_ignore_ascii_case(b"expect"),
+            _ => is_forwarded_field(name),
         }
-        write_address(client.address, into);
-        into.extend_from_slice(b"\r\n");
     }
 
     /// Returns the path with its query. Empty if the client sent a URL without a path.
@@ -167,46 +165,6 @@ const fn invalid(status: u16, reason: &'static str) -> InvalidRequest {
 
 fn text<'b>(bytes: &'b [u8], span: &Span) -> &'b str {
     std::str::from_utf8(&bytes[span.start as usize..span.end as usize]).unwrap_or_default()
-}
-
-/// Tells whether the ingress writes its own value of this field.
-fn is_replaced(name: &[u8]) -> bool {
-    match name.len() {
-        4 => name.eq_ignore_ascii_case(b"host"),
-        9 => name.eq_ignore_ascii_case(b"forwarded"),
-        15 => name.eq_ignore_ascii_case(b"x-forwarded-for"),
-        16 => name.eq_ignore_ascii_case(b"x-forwarded-host"),
-        17 => name.eq_ignore_ascii_case(b"x-forwarded-proto"),
-        _ => false,
-    }
-}
-
-/// Writes the client's address, protocol and host. What earlier proxies wrote into these fields is dropped.
-fn write_forwarded(client: ClientInfo, caller: Option<&CallerIdentity>, host: &[u8], into: &mut Vec<u8>) {
-    let proto: &[u8] = if client.tls { b"https" } else { b"http" };
-    for part in [b"X-Forwarded-Proto: ", proto, b"\r\nX-Forwarded-Host: ", host, b"\r\nForwarded: for="] {
-        into.extend_from_slice(part);
-    }
-    match (caller, client.address) {
-        // RFC 7239 allows names that begin with an underscore.
-        (Some(caller), _) => {
-            ["_", &caller.name, ".", &caller.tenant].iter().for_each(|part| into.extend_from_slice(part.as_bytes()))
-        }
-        (None, IpAddr::V4(_)) => write_address(client.address, into),
-        (None, IpAddr::V6(_)) => {
-            into.extend_from_slice(b"\"[");
-            write_address(client.address, into);
-            into.extend_from_slice(b"]\"");
-        }
-    }
-    for part in [b";proto=", proto, b";host=\"", host, b"\"\r\n"] {
-        into.extend_from_slice(part);
-    }
-}
-
-fn write_address(address: IpAddr, into: &mut Vec<u8>) {
-    use std::io::Write;
-    write!(into, "{address}").expect("writing to a vector does not fail");
 }
 
 impl fmt::Display for InvalidRequest {
@@ -348,7 +306,7 @@ fn strip_scheme(target: &str) -> Option<&str> {
 }
 
 /// Accepts a name, an IPv4 address or an IPv6 address in brackets, each with an optional port. An empty host is valid (RFC 9110, section 7.2).
-fn is_valid_host(host: &[u8]) -> bool {
+pub(super) fn is_valid_host(host: &[u8]) -> bool {
     let bracket = host.strip_prefix(b"[").and_then(|rest| rest.iter().position(|byte| *byte == b']'));
     let (valid_name, port) = match bracket {
         Some(end) => {
@@ -368,8 +326,8 @@ fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b".-_~%!$&'()*+=".contains(&byte)
 }
 
-/// Parses digits without a sign or spaces.
+/// Parses digits without a sign or spaces. Peers that speak HTTP/2 reject more than 19, even if they are zeros.
 pub(crate) fn parse_number(value: &[u8]) -> Option<u64> {
-    let digits = !value.is_empty() && value.iter().all(u8::is_ascii_digit);
+    let digits = (1..=19).contains(&value.len()) && value.iter().all(u8::is_ascii_digit);
     std::str::from_utf8(value).ok().filter(|_| digits)?.parse().ok()
 }

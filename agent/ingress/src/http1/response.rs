@@ -19,6 +19,8 @@ pub(crate) struct ResponseHeader {
     pub(crate) length: usize,
     pub(crate) status: u16,
     pub(crate) body: BodyFraming,
+    /// The body has chunks, which the client does not understand. It gets their content, and then the end of the connection.
+    pub(crate) removes_chunks: bool,
     /// The replica's connection may be reused.
     pub(crate) persistent: bool,
 }
@@ -57,19 +59,25 @@ impl ResponseHeader {
             Err(_) => return Err(InvalidResponse("the header of its response is malformed")),
         };
         let status = parsed.code.unwrap_or_default();
+        if status < 100 {
+            return Err(InvalidResponse("the status of its response is below 100"));
+        }
         let fields = ResponseFields::parse(parsed.headers, bytes)?;
         if status == 101 && !context.upgrade {
             return Err(InvalidResponse("it switched the protocol without being asked"));
         }
         let body = body_framing(status, context.method, &fields);
         let http10 = parsed.version == Some(0);
-        let persistent = fields.connection.keeps_alive(http10) && body != BodyFraming::UntilClose;
-        if context.http10 && matches!(body, BodyFraming::Chunked(_)) {
-            return Err(InvalidResponse("it responded to an HTTP/1.0 request with a chunked body"));
-        }
-        let keep_alive = context.keep_alive && body != BodyFraming::UntilClose;
+        // HTTP/1.0 has no chunks, so the app may see another end of this response (RFC 9112, section 6.1).
+        let has_clear_end = body != BodyFraming::UntilClose && !(http10 && fields.chunked);
+        let persistent = fields.connection.keeps_alive(http10) && has_clear_end;
+        let removes_chunks = context.http10 && matches!(body, BodyFraming::Chunked(_));
+        let keep_alive = context.keep_alive && body != BodyFraming::UntilClose && !removes_chunks;
         write_status(status, parsed.reason.unwrap_or_default(), into);
         write_fields(parsed.headers, &fields, bytes, status, into);
+        if fields.chunked && !context.http10 && !forbids_framing(status) {
+            into.extend_from_slice(b"Transfer-Encoding: chunked\r\n");
+        }
         if status >= 200 && !fields.date {
             write_date(into); // RFC 9110, section 6.6.1
         }
@@ -79,7 +87,7 @@ impl ResponseHeader {
             into.extend_from_slice(b"Connection: Upgrade\r\n");
         }
         into.extend_from_slice(b"\r\n");
-        Ok(Some((Self { length, status, body, persistent }, keep_alive)))
+        Ok(Some((Self { length, status, body, removes_chunks, persistent }, keep_alive)))
     }
 }
 
@@ -139,8 +147,12 @@ fn write_status(status: u16, reason: &str, into: &mut Vec<u8>) {
     into.extend_from_slice(b"\r\n");
 }
 
-/// Omits `Content-Length` beside chunks, which override it: another reader might prefer the length. Responses without a body by their status
-/// have neither (RFC 9110, section 8.6, and RFC 9112, section 6.1).
+/// Tells whether a response has neither `Content-Length` nor `Transfer-Encoding` (RFC 9110, section 8.6, and RFC 9112, section 6.1).
+fn forbids_framing(status: u16) -> bool {
+    status < 200 || status == 204
+}
+
+/// Omits `Content-Length` beside chunks, which override it: another reader might prefer the length.
 fn write_fields(
     fields: &[httparse::Header<'_>],
     parsed: &ResponseFields,
@@ -148,8 +160,7 @@ fn write_fields(
     status: u16,
     into: &mut Vec<u8>,
 ) {
-    let without_body = status < 200 || status == 204;
-    let mut length_written = parsed.chunked || without_body;
+    let mut length_written = parsed.chunked || forbids_framing(status);
     for field in fields {
         let name = field.name.as_bytes();
         let is_length = name.len() == 14 && name.eq_ignore_ascii_case(b"content-length");
@@ -164,9 +175,6 @@ fn write_fields(
         for part in [name, b": ", field.value, b"\r\n"] {
             into.extend_from_slice(part);
         }
-    }
-    if parsed.chunked && !without_body {
-        into.extend_from_slice(b"Transfer-Encoding: chunked\r\n");
     }
 }
 

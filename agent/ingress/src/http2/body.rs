@@ -6,14 +6,14 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
 use h2::{RecvStream, SendStream};
-use http::HeaderMap;
+use http::{HeaderMap, response};
 
-use super::header;
+use super::header::{self, ClientVersion};
 use crate::http1::framing::BodyFraming;
 
 /// A message received in frames and read as text.
 #[derive(Default)]
-pub(super) struct H2ToH1Body {
+pub(crate) struct H2ToH1Body {
     unread: VecDeque<Bytes>,
     chunked: bool,
     complete: bool,
@@ -21,24 +21,31 @@ pub(super) struct H2ToH1Body {
 
 impl H2ToH1Body {
     /// Starts with a header. `complete` if no body follows.
-    pub(super) fn new(header: Vec<u8>, chunked: bool, complete: bool) -> Self {
+    pub(crate) fn new(header: Vec<u8>, chunked: bool, complete: bool) -> Self {
         Self { unread: VecDeque::from([Bytes::from(header)]), chunked, complete }
     }
 
+    /// Starts with the header of a final response. `complete` if its stream has ended.
+    pub(crate) fn of_response(response: &response::Parts, client: ClientVersion, complete: bool) -> Self {
+        let (header, chunked) = header::response_text(response, client, complete);
+        // Data that the app sends nevertheless would follow the end of the response.
+        Self::new(header, chunked, complete || client.head_request || header::has_no_body(response.status))
+    }
+
     /// Appends the header of an interim response.
-    pub(super) fn push(&mut self, header: Vec<u8>) {
+    pub(crate) fn push(&mut self, header: Vec<u8>) {
         self.unread.push_back(Bytes::from(header));
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.unread.is_empty()
     }
 
-    pub(super) fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.complete
     }
 
-    pub(super) fn read(&mut self, into: &mut [u8]) -> usize {
+    pub(crate) fn read(&mut self, into: &mut [u8]) -> usize {
         let mut filled = 0;
         while let Some(part) = self.unread.front_mut().filter(|_| filled < into.len()) {
             let count = part.len().min(into.len() - filled);
@@ -52,7 +59,7 @@ impl H2ToH1Body {
     }
 
     /// Ready when there is text to read or the message is complete.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, stream: &mut RecvStream) -> Poll<Result<(), h2::Error>> {
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>, stream: &mut RecvStream) -> Poll<Result<(), h2::Error>> {
         while self.unread.is_empty() && !self.complete {
             match ready!(stream.poll_data(cx)).transpose()? {
                 Some(data) => self.add_data(data, stream)?,
@@ -92,29 +99,29 @@ impl H2ToH1Body {
 }
 
 /// A body received as text and sent in frames.
-pub(super) struct H1ToH2Body {
+pub(crate) struct H1ToH2Body {
     framing: BodyFraming,
     trailers: Vec<u8>,
     stream: SendStream<Bytes>,
 }
 
 impl H1ToH2Body {
-    pub(super) fn new(framing: BodyFraming, stream: SendStream<Bytes>) -> Self {
+    pub(crate) fn new(framing: BodyFraming, stream: SendStream<Bytes>) -> Self {
         debug_assert!(!framing.is_complete(), "an empty body is sent with the header");
         Self { framing, trailers: Vec::new(), stream }
     }
 
-    pub(super) fn stream(&mut self) -> &mut SendStream<Bytes> {
+    pub(crate) fn stream(&mut self) -> &mut SendStream<Bytes> {
         &mut self.stream
     }
 
-    pub(super) fn into_stream(self) -> SendStream<Bytes> {
+    pub(crate) fn into_stream(self) -> SendStream<Bytes> {
         self.stream
     }
 
     /// Sends a part of the text, and the end of the stream after the last one. Returns how many bytes were taken, and whether the body is
     /// complete.
-    pub(super) fn poll_send(&mut self, cx: &mut Context<'_>, text: &[u8]) -> Poll<io::Result<(usize, bool)>> {
+    pub(crate) fn poll_send(&mut self, cx: &mut Context<'_>, text: &[u8]) -> Poll<io::Result<(usize, bool)>> {
         let (mut framing, trailers_before) = (self.framing, self.trailers.len());
         let invalid = |_| io::Error::new(io::ErrorKind::InvalidData, "the chunked encoding is malformed");
         let (mut taken, mut data) = framing.take_data(text, &mut self.trailers).map_err(invalid)?;
@@ -147,7 +154,7 @@ impl H1ToH2Body {
     }
 
     /// Handles the end of the text. It completes only a body without length and chunks.
-    pub(super) fn close(&mut self) -> io::Result<()> {
+    pub(crate) fn close(&mut self) -> io::Result<()> {
         if self.framing == BodyFraming::UntilClose {
             self.stream.send_data(Bytes::new(), true).map_err(io::Error::other)?;
         }
@@ -174,7 +181,7 @@ pub(crate) fn poll_capacity(
 }
 
 /// Sends the parts in order with `send`, which may take a part of its argument. Pending only if nothing was sent.
-pub(super) fn poll_each(
+pub(crate) fn poll_each(
     parts: &[IoSlice<'_>],
     mut send: impl FnMut(&[u8]) -> Poll<io::Result<usize>>,
 ) -> Poll<io::Result<usize>> {

@@ -14,7 +14,7 @@ use crate::http1::request::{InvalidRequest, parse_number};
 const MAX_FIELDS: usize = 128 + 16;
 
 /// Returns a request's header as text, and whether its body follows in chunks. `complete` if the request has no body.
-pub(super) fn request_text(request: &request::Parts, complete: bool) -> (Vec<u8>, bool) {
+pub(crate) fn request_text(request: &request::Parts, complete: bool) -> (Vec<u8>, bool) {
     let authority = request.uri.authority().map(|authority| authority.as_str());
     let path = match request.uri.path_and_query() {
         Some(path) => path.as_str(),
@@ -56,14 +56,14 @@ fn write_cookies(headers: &HeaderMap, text: &mut Vec<u8>) {
 
 /// How the client reads the response.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct ClientVersion {
-    pub(super) head_request: bool,
-    /// Such a client does not understand chunks.
-    pub(super) http10: bool,
+pub(crate) struct ClientVersion {
+    pub(crate) head_request: bool,
+    /// Such a client does not understand chunks. Only nodes of earlier releases forward requests as HTTP/1.0.
+    pub(crate) http10: bool,
 }
 
 /// Returns a response's header as text, and whether its body follows in chunks. `complete` if the response has no body.
-pub(super) fn response_text(response: &response::Parts, client: ClientVersion, complete: bool) -> (Vec<u8>, bool) {
+pub(crate) fn response_text(response: &response::Parts, client: ClientVersion, complete: bool) -> (Vec<u8>, bool) {
     let status = response.status;
     let mut text = Vec::with_capacity(512);
     text.extend_from_slice(b"HTTP/1.1 ");
@@ -91,15 +91,15 @@ pub(super) fn response_text(response: &response::Parts, client: ClientVersion, c
 }
 
 /// gRPC sends its status in trailers, so its body needs chunks.
-pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
-fn has_no_body(status: StatusCode) -> bool {
+pub(super) fn has_no_body(status: StatusCode) -> bool {
     status.is_informational() || status == StatusCode::NO_CONTENT || status == StatusCode::NOT_MODIFIED
 }
 
-pub(super) fn write_fields(fields: &HeaderMap, text: &mut Vec<u8>) {
+pub(crate) fn write_fields(fields: &HeaderMap, text: &mut Vec<u8>) {
     for (name, value) in fields {
         write_field(name.as_str().as_bytes(), value.as_bytes(), text);
     }
@@ -116,11 +116,11 @@ fn malformed(reason: &'static str) -> io::Error {
 }
 
 /// A header that was parsed from its text.
-pub(super) struct ParsedHeader<T> {
+pub(crate) struct ParsedHeader<T> {
     /// Size of the text in bytes.
-    pub(super) length: usize,
-    pub(super) body: BodyFraming,
-    pub(super) message: T,
+    pub(crate) length: usize,
+    pub(crate) body: BodyFraming,
+    pub(crate) message: T,
 }
 
 /// `None` if the header is incomplete.
@@ -134,7 +134,7 @@ pub(crate) fn check_target(host: &str, path: &str) -> Result<(), InvalidRequest>
     if valid_host && valid_path { Ok(()) } else { Err(InvalidRequest { status: 400, reason }) }
 }
 
-pub(super) fn parse_request(text: &[u8]) -> ParseResult<(Request<()>, ClientVersion)> {
+pub(crate) fn parse_request(text: &[u8]) -> ParseResult<(Request<()>, ClientVersion)> {
     const MALFORMED: &str = "the header of a request is malformed";
     let mut fields = [httparse::EMPTY_HEADER; MAX_FIELDS];
     let mut parsed = httparse::Request::new(&mut fields);
@@ -157,7 +157,7 @@ pub(super) fn parse_request(text: &[u8]) -> ParseResult<(Request<()>, ClientVers
     Ok(Some(ParsedHeader { length, body: framing.unwrap_or(BodyFraming::NONE), message: (request, client) }))
 }
 
-pub(super) fn parse_response(text: &[u8], head_request: bool) -> ParseResult<Response<()>> {
+pub(crate) fn parse_response(text: &[u8], head_request: bool) -> ParseResult<Response<()>> {
     const MALFORMED: &str = "the header of a response is malformed";
     let mut fields = [httparse::EMPTY_HEADER; MAX_FIELDS];
     let mut parsed = httparse::Response::new(&mut fields);
@@ -177,7 +177,7 @@ pub(super) fn parse_response(text: &[u8], head_request: bool) -> ParseResult<Res
     Ok(Some(ParsedHeader { length, body, message: response }))
 }
 
-pub(super) fn parse_trailers(text: &[u8]) -> io::Result<HeaderMap> {
+pub(crate) fn parse_trailers(text: &[u8]) -> io::Result<HeaderMap> {
     const MALFORMED: &str = "the trailers are malformed";
     let mut fields = [httparse::EMPTY_HEADER; MAX_FIELDS];
     match httparse::parse_headers(text, &mut fields) {

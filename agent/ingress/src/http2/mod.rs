@@ -8,9 +8,9 @@
 //!
 //! Not supported: server push, priorities, and upgrades with `Upgrade: h2c`.
 
-mod body;
+pub(super) mod body;
 mod client_stream;
-mod header;
+pub(super) mod header;
 pub(super) mod pool;
 pub(super) mod server;
 mod upstream_stream;

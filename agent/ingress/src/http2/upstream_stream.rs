@@ -83,9 +83,8 @@ impl UpstreamH2Stream {
                         continue;
                     }
                     let (parts, stream) = ready!(std::pin::Pin::new(future).poll(cx))?.into_parts();
-                    let complete = stream.is_end_stream();
-                    let (header, chunked) = header::response_text(&parts, self.client.get(), complete);
-                    *response = ResponseState::Body(H2ToH1Body::new(header, chunked, complete), stream);
+                    let text = H2ToH1Body::of_response(&parts, self.client.get(), stream.is_end_stream());
+                    *response = ResponseState::Body(text, stream);
                 }
                 ResponseState::Body(text, stream) => {
                     ready!(text.poll(cx, stream))?;

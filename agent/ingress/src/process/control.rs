@@ -19,7 +19,8 @@ use super::succession::{Predecessors, report_to_successor};
 use crate::callers::CallerIdentity;
 use crate::ports::ListenerRole;
 use crate::protocol::{
-    backend_update, call_sockets, endpoint_from_wire, listener_from_wire, listener_to_wire, routed_app,
+    backend_update, call_sockets, endpoint_from_wire, listener_from_wire, listener_to_wire, resolver_from_wire,
+    routed_app,
 };
 use crate::{CertificatePem, Ingress};
 
@@ -131,6 +132,7 @@ impl Control {
             Body::EndpointEnded(replica) => self.ingress.remove_local_replica(replica.try_into()?),
             Body::Listener(listener) => self.set_listener(listener_from_wire(listener)?, descriptors)?,
             Body::Certificates(all) => self.set_certificates(all),
+            Body::Resolver(resolver) => self.ingress.set_resolver(resolver_from_wire(resolver)?),
             Body::Count(count) => self.count(count),
             Body::Activate(wire::Activate {}) => self.activate()?,
             Body::HandOver(hand_over) => self.hand_over(&hand_over, descriptors)?,

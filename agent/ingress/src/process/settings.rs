@@ -5,10 +5,11 @@ use bellows_types::wire::{InvalidField, convert_each, port_number};
 
 use crate::config::{IngressConfig, Timeouts};
 use crate::link::LinkIdentity;
+use crate::trusted_proxies::TrustedProxies;
 
 /// Leaves the fields that are not part of the configuration empty. The timeouts are always the defaults.
 pub fn settings_to_wire(config: &IngressConfig) -> Settings {
-    let IngressConfig { threads, shared_ports, tls_ports, identity, timeouts: _, name_servers } = config.clone();
+    let IngressConfig { threads, shared_ports, tls_ports, identity, timeouts: _, trusted_proxies } = config.clone();
     let identity = identity.map(|identity| NodeIdentity {
         certificate: identity.certificate_pem,
         key: identity.key_pem,
@@ -19,14 +20,15 @@ pub fn settings_to_wire(config: &IngressConfig) -> Settings {
         shared_ports: shared_ports.into_iter().map(Into::into).collect(),
         tls_ports: tls_ports.into_iter().map(Into::into).collect(),
         identity,
-        name_servers: name_servers.iter().map(ToString::to_string).collect(),
+        trusted_proxies: trusted_proxies.ranges.iter().map(ToString::to_string).collect(),
+        proxy_protocol_ports: trusted_proxies.proxy_protocol_ports.into_iter().map(Into::into).collect(),
         ..Settings::default()
     }
 }
 
 pub(super) fn settings_from_wire(settings: Settings) -> Result<IngressConfig, InvalidField> {
     let ports = |field, ports| convert_each(field, ports, |port| port_number("port", port));
-    let address = |text: String| text.parse().map_err(|_| InvalidField::new("address", "is not an IP address"));
+    let range = |text: String| text.parse().map_err(|_| InvalidField::new("range", "is not a range of addresses"));
     let identity = settings.identity.map(|identity| LinkIdentity {
         certificate_pem: identity.certificate,
         key_pem: identity.key,
@@ -38,6 +40,9 @@ pub(super) fn settings_from_wire(settings: Settings) -> Result<IngressConfig, In
         tls_ports: ports("tls_ports", settings.tls_ports)?,
         identity,
         timeouts: Timeouts::default(),
-        name_servers: convert_each("name_servers", settings.name_servers, address)?,
+        trusted_proxies: TrustedProxies {
+            ranges: convert_each("trusted_proxies", settings.trusted_proxies, range)?,
+            proxy_protocol_ports: ports("proxy_protocol_ports", settings.proxy_protocol_ports)?,
+        },
     })
 }

@@ -117,25 +117,19 @@ fn sized_and_chunked_bodies_are_forwarded_both_ways() {
 }
 
 #[test]
-fn responses_to_head_and_http10_requests_are_framed_correctly() {
+fn a_response_to_head_has_a_length_and_no_body() {
     let server = Server::start(1, 0, |mut stream| {
-        let mut request = read_header(&mut stream);
-        while !request.contains(" HTTP/1.0\r\n") {
-            if request.is_empty() {
-                return; // the ingress has closed the connection
-            }
+        while !read_header(&mut stream).is_empty() {
             stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n").expect("answered");
-            request = read_header(&mut stream);
         }
-        stream.write_all(b"HTTP/1.0 200 OK\r\n\r\nuntil the end").expect("answered");
     });
     let node = TestNode::new(server.port, TrafficPolicy::default());
     node.set_replica(1, false);
     let mut stream = node.connect();
-    stream.write_all(b"HEAD / HTTP/1.1\r\nHost: h\r\n\r\n").expect("sent");
-    assert!(read_header(&mut stream).contains("Content-Length: 5"));
-    let response = node.send_raw(b"GET / HTTP/1.0\r\n\r\n");
-    assert!(response.ends_with("Connection: close\r\n\r\nuntil the end"), "{response}");
+    for _ in 0..2 {
+        stream.write_all(b"HEAD / HTTP/1.1\r\nHost: h\r\n\r\n").expect("sent");
+        assert!(read_header(&mut stream).contains("Content-Length: 5"));
+    }
 }
 
 #[test]

@@ -3,12 +3,15 @@
 #[macro_use]
 extern crate bellows_testkit;
 
+mod body_limit;
 mod clients;
 mod ends;
 mod faults;
 mod http1;
+mod http10;
 mod http2;
 mod links;
+mod proxies;
 mod rfc;
 mod smuggling;
 mod support;

@@ -65,18 +65,11 @@ impl TestNode {
     }
 
     fn start(app_port: u16, policy: TrafficPolicy, protocol: Protocol, config: IngressConfig, tls: bool) -> Self {
+        let port = config.trusted_proxies.proxy_protocol_ports.first().copied().unwrap_or_else(free_port);
         let config = IngressConfig { threads: 2, shared_ports: Vec::new(), ..config };
         let ingress = Ingress::start(&config, Arc::new(LoopbackDialer));
         let ingress = ingress.expect("an ingress starts");
-        let node = Self {
-            ingress,
-            port: free_port(),
-            app_port,
-            protocol,
-            tls,
-            max_body: None,
-            timeouts: RouteTimeouts::default(),
-        };
+        let node = Self { ingress, port, app_port, protocol, tls, max_body: None, timeouts: RouteTimeouts::default() };
         node.ingress.update_backends(APP, BackendUpdate { version: 1, full: true, policy, ..BackendUpdate::default() });
         node.open();
         node.listen(ListenerRole::Routes(node.port), node.port);

@@ -392,3 +392,22 @@ fn plain_http_on_a_tls_port_gets_an_alert() {
     stream.write_all(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n").expect("sent");
     assert_eq!(read_bytes(&mut stream, 1), [21], "an alert of TLS");
 }
+
+#[test]
+fn a_proxy_header_precedes_the_handshake() {
+    let directory = TempDir::new().expect("a directory");
+    let certificate = write_pair(directory.path(), "a", host("a.example"));
+    let server = Server::echo(1);
+    let config = crate::proxies::trusting("127.0.0.1");
+    let node = TestNode::with_tls(server.port, TrafficPolicy::default(), Protocol::Http, config);
+    node.ingress.set_certificates(&read_folder(directory.path()).expect("a valid certificate").certificates());
+    node.set_replica(1, false);
+    for (header, address) in [(crate::proxies::V1, "192.0.2.7"), (b"", "127.0.0.1")] {
+        let mut stream = connect(&node, &client(std::slice::from_ref(&certificate), &[]), "a.example");
+        stream.sock.write_all(header).expect("sent");
+        stream.write_all(b"GET / HTTP/1.1\r\nHost: a.example\r\nConnection: close\r\n\r\n").expect("sent");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).expect("a response");
+        assert!(response.contains(&format!("Forwarded: for={address};proto=https;")), "{response}");
+    }
+}

@@ -1,11 +1,11 @@
 //! `bellows agent`.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bellows_agent::{Agent, AgentConfig, Links, NodeIngress, ReplicaShutdown};
-use bellows_ingress::{IngressConfig, TlsConfig};
+use bellows_ingress::{IngressConfig, ProxyRange, TlsConfig, TrustedProxies};
 use bellows_runtime::Runtime;
 use bellows_runtime::handle::{Capacity, Feature, Ipv4Subnet};
 use clap::Args;
@@ -126,9 +126,17 @@ pub struct AgentArgs {
     #[arg(long, value_name = "DURATION", value_parser = units::duration_ms)]
     handover_time: Option<u64>,
 
+    /// Address or range of load balancers whose X-Forwarded-*, Forwarded and PROXY headers are accepted; can be repeated
+    #[arg(long = "trusted-proxy", value_name = "RANGE")]
+    trusted_proxies: Vec<ProxyRange>,
+
+    /// Port on which trusted proxies must send a PROXY header; needed for TCP routes, optional for HTTP; can be repeated
+    #[arg(long = "proxy-protocol-port", value_name = "PORT", requires = "trusted_proxies")]
+    proxy_protocol_ports: Vec<u16>,
+
     /// DNS server for replicas with `egress`; can be repeated [default: this server's own]
     #[arg(long = "name-server", value_name = "ADDRESS")]
-    name_servers: Vec<Ipv4Addr>,
+    name_servers: Vec<IpAddr>,
 
     /// Check this server's kernel and exit; exit code 1 if a required feature is missing
     #[arg(long)]
@@ -283,8 +291,7 @@ fn config(arguments: AgentArgs) -> Result<AgentConfig, Failure> {
         ingress: Some(ingress),
         links,
         metrics,
-        name_servers: (!arguments.name_servers.is_empty())
-            .then(|| arguments.name_servers.into_iter().map(IpAddr::V4).collect()),
+        name_servers: Some(arguments.name_servers).filter(|servers| !servers.is_empty()),
         launcher: execution::launcher(),
         name,
     })
@@ -304,6 +311,10 @@ fn node_ingress(arguments: &AgentArgs) -> NodeIngress {
         handover_time: arguments.handover_time.map_or(bellows_agent::DEFAULT_HANDOVER_TIME, Duration::from_millis),
         command: crate::ingress::command(),
         settings: IngressConfig {
+            trusted_proxies: TrustedProxies {
+                ranges: arguments.trusted_proxies.clone(),
+                proxy_protocol_ports: arguments.proxy_protocol_ports.clone(),
+            },
             shared_ports: arguments.ingress_ports.clone(),
             tls_ports,
             ..IngressConfig::default()

@@ -47,19 +47,8 @@ impl Node {
         stream
     }
 
-    /// Returns the processes with this name that run as the ingress's user in the test's network.
-    fn processes(&self, name: &str) -> BTreeSet<i32> {
-        let own_network = fs::read_link("/proc/thread-self/ns/net").expect("readable");
-        let is_wanted = |pid: &i32| {
-            fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|comm| comm.trim() == name)
-                && fs::read_link(format!("/proc/{pid}/ns/net")).is_ok_and(|network| network == own_network)
-        };
-        let entries = fs::read_dir("/proc").expect("readable").flatten();
-        entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_wanted).collect()
-    }
-
     fn only(&self, name: &str) -> i32 {
-        eventually(|| match Vec::from_iter(self.processes(name))[..] {
+        eventually(|| match Vec::from_iter(processes(name))[..] {
             [pid] => Ok(pid),
             ref other => Err(format!("{name}: {other:?}{}", self.parts.log_tail())),
         })
@@ -82,12 +71,23 @@ impl Node {
     }
 }
 
+/// Returns the processes with this name that run as the ingress's user in the test's network.
+pub fn processes(name: &str) -> BTreeSet<i32> {
+    let own_network = fs::read_link("/proc/thread-self/ns/net").expect("readable");
+    let is_wanted = |pid: &i32| {
+        fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|comm| comm.trim() == name)
+            && fs::read_link(format!("/proc/{pid}/ns/net")).is_ok_and(|network| network == own_network)
+    };
+    let entries = fs::read_dir("/proc").expect("readable").flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_wanted).collect()
+}
+
 fn echoes(mut stream: &TcpStream) -> std::io::Result<()> {
     stream.write_all(b"x")?;
     stream.read_exact(&mut [0])
 }
 
-fn signal(pid: i32, signal: Signal) {
+pub fn signal(pid: i32, signal: Signal) {
     kill(Pid::from_raw(pid), signal).expect("it runs");
 }
 
@@ -179,6 +179,23 @@ fn an_earlier_ingress_ends_at_the_handover_time() {
 }
 
 #[test]
+fn a_trusted_proxy_sends_a_proxy_header() {
+    let node =
+        Node::start(&["--trusted-proxy", "0.0.0.0/0", "--trusted-proxy", "::1", "--proxy-protocol-port", "7007"], "");
+    let ports = "ports: [{port: 7, protocol: tcp, proxy_protocol: true}]\nroutes: [{listen: 7007, to: 7}]";
+    node.parts.cli.apply(&app("named", "[busybox, nc, -ll, -p, '7', -e, /bin/busybox, cat]", ports), &["--wait"]);
+    let address = SocketAddr::new(node.echo.ip(), 7007);
+    let mut stream = eventually(|| TcpStream::connect_timeout(&address, TIMEOUT).map_err(|error| error.to_string()));
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+    stream.write_all(b"PROXY TCP4 192.0.2.7 192.0.2.8 1 2\r\nx").expect("sent");
+    let mut echoed = [0; 29];
+    stream.read_exact(&mut echoed).expect("the app echoes its header");
+    assert_eq!(echoed[16..], [192, 0, 2, 7, 192, 0, 2, 8, 0, 1, 0, 2, b'x']);
+    drop(stream);
+    node.parts.clean_up();
+}
+
+#[test]
 fn a_failed_ingress_is_replaced_while_new_connections_wait() {
     let node = Node::start(&[], "");
     let failures = [
@@ -191,9 +208,7 @@ fn a_failed_ingress_is_replaced_while_new_connections_wait() {
         let before = node.ingress();
         signal(node.only(name), sent);
         let waiting = (sent == Signal::SIGSTOP).then(|| node.connect());
-        eventually(|| {
-            (!node.processes("bellows-ingress").contains(&before)).then_some(()).ok_or(format!("{name} {sent}"))
-        });
+        eventually(|| (!processes("bellows-ingress").contains(&before)).then_some(()).ok_or(format!("{name} {sent}")));
         node.assert_serves();
         waiting.iter().for_each(|stream| echoes(stream).expect("the next ingress accepts it"));
     }

@@ -23,6 +23,7 @@ mod kill;
 mod local;
 mod logs;
 mod members;
+mod names;
 mod not_ready;
 mod operators;
 mod ordinary;

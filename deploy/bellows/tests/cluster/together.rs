@@ -54,6 +54,31 @@ fn apps_call_each_other_by_name_and_other_tenants_need_permission() {
 }
 
 #[test]
+fn only_a_caller_of_the_same_tenant_passes_on_protocol_and_host() {
+    machine(&["busybox"]);
+    let cluster = with_busybox(&["--nodes", "1"]);
+    let cli = &cluster.dev.cli;
+    let script = r##""#!/bin/sh\necho; echo $HTTP_X_FORWARDED_PROTO $HTTP_X_FORWARDED_HOST $HTTP_FORWARDED""##;
+    let fields = format!(
+        "ports: [80]\nallow: [default/web]\nfiles: [{{path: /site/cgi-bin/a, mode: '0755', content: {script}}}]"
+    );
+    for tenant in ["default", "shop"] {
+        cli.apply(&app("api", "[httpd, -f, -h, /site]", &fields), &["--wait", "--tenant", tenant]);
+    }
+    cli.apply(&sleeper("web", 1), WAIT);
+    let claims =
+        "--header 'X-Forwarded-Proto: https' --header 'X-Forwarded-Host: shop.test' --header 'Forwarded: for=_a.b'";
+    let cases = [
+        ("api", r#"https shop.test for=_web.default;proto=https;host="shop.test""#),
+        ("api.shop.internal", r#"http api.shop.internal for=_web.default;proto=http;host="api.shop.internal""#),
+    ];
+    for (host, expected) in cases {
+        until_prints(cli, "web", &format!("busybox wget -qO- {claims} http://{host}/cgi-bin/a"), expected);
+    }
+    cluster.end();
+}
+
+#[test]
 fn secrets_reach_replicas_and_stay_out_of_listings() {
     machine(&["busybox"]);
     let cluster = with_busybox(&["--nodes", "1"]);
