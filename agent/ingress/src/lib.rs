@@ -26,6 +26,8 @@ mod demand;
 mod dialer;
 mod dns;
 mod error_response;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod handover;
 mod http1;
 mod http2;
