@@ -12,8 +12,22 @@ pub struct SyscallTable(Vec<(&'static str, u32)>);
 impl SyscallTable {
     /// Returns the table of this architecture.
     pub fn native() -> Self {
+        Self::parse(TABLE)
+    }
+
+    #[cfg(test)]
+    pub fn x86_64() -> Self {
+        Self::parse(include_str!("syscalls.x86_64.txt"))
+    }
+
+    #[cfg(test)]
+    pub fn aarch64() -> Self {
+        Self::parse(include_str!("syscalls.aarch64.txt"))
+    }
+
+    fn parse(table: &'static str) -> Self {
         let line = |line: &'static str| line.split_once(' ').and_then(|(name, nr)| Some((name, nr.parse().ok()?)));
-        Self(TABLE.lines().filter_map(line).collect())
+        Self(table.lines().filter_map(line).collect())
     }
 
     #[cfg(test)]
@@ -35,7 +49,9 @@ mod tests {
     #[test]
     fn table_is_sorted_and_matches_libc() {
         let all = SyscallTable::native();
-        assert!(all.0.is_sorted() && all.0.len() > 300);
+        for table in [SyscallTable::x86_64(), SyscallTable::aarch64()] {
+            assert!(table.0.is_sorted() && table.0.len() > 300);
+        }
         let some = [
             ("accept4", libc::SYS_accept4),
             ("clone3", libc::SYS_clone3),

@@ -17,8 +17,11 @@ mod list;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use compile::compile;
+
+use super::syscalls::SyscallTable;
 
 /// `struct sock_filter`: one classic BPF instruction.
 #[repr(C)]
@@ -58,6 +61,8 @@ enum SyscallRule {
 pub const NATIVE_ARCH: u32 = 0xc000_003e;
 #[cfg(target_arch = "aarch64")]
 pub const NATIVE_ARCH: u32 = 0xc000_00b7;
+/// Allowed with some arguments only.
+const CONDITIONAL: &str = "clone socket personality";
 /// All CLONE_NEW* flags.
 const NAMESPACE_FLAGS: u32 = 0x7e02_0080;
 /// Kernel crypto API.
@@ -111,36 +116,17 @@ pub fn filter(denied: &[u32], added: &[u32]) -> Vec<Instruction> {
 
 /// Names and numbers of the system calls that the default filter allows, including those that it allows with some arguments only.
 pub fn allowed() -> impl Iterator<Item = (&'static str, u32)> {
-    let conditional =
-        [("clone", libc::SYS_clone), ("socket", libc::SYS_socket), ("personality", libc::SYS_personality)];
-    let listed = list::COMMON.iter().chain(list::LEGACY).map(|(name, nr)| (name.trim_start_matches("SYS_"), *nr));
-    listed.chain(conditional).map(|(name, nr)| (name, nr as u32)).chain(NOT_IN_LIBC.iter().copied())
+    static ALLOWED: LazyLock<Vec<(&str, u32)>> = LazyLock::new(|| allowed_in(&SyscallTable::native()));
+    ALLOWED.iter().copied()
 }
 
-/// In Docker's profile, but not yet in the libc crate. From 424 on all architectures share their numbers.
-const NOT_IN_LIBC: &[(&str, u32)] = &[
-    ("io_pgetevents", if cfg!(target_arch = "x86_64") { 333 } else { 292 }),
-    ("cachestat", 451),
-    ("map_shadow_stack", 453),
-    ("futex_wake", 454),
-    ("futex_wait", 455),
-    ("futex_requeue", 456),
-    ("statmount", 457),
-    ("listmount", 458),
-    ("mseal", 462),
-    ("setxattrat", 463),
-    ("getxattrat", 464),
-    ("listxattrat", 465),
-    ("removexattrat", 466),
-    // The kernel makes programs call this when a debugger probes their functions' returns. Refused, it would crash the probed program.
-    #[cfg(target_arch = "x86_64")]
-    ("uretprobe", 335),
-];
+fn allowed_in(table: &SyscallTable) -> Vec<(&'static str, u32)> {
+    let names = [list::COMMON, list::X86_64_ONLY, CONDITIONAL].into_iter().flat_map(str::split_whitespace);
+    names.filter_map(|name| Some((name, table.number(name)?))).collect()
+}
 
 fn default_rules() -> BTreeMap<u32, SyscallRule> {
-    let mut rules: BTreeMap<u32, SyscallRule> =
-        list::COMMON.iter().chain(list::LEGACY).map(|(_, nr)| (*nr as u32, SyscallRule::Allow)).collect();
-    rules.extend(NOT_IN_LIBC.iter().map(|(_, nr)| (*nr, SyscallRule::Allow)));
+    let mut rules: BTreeMap<u32, SyscallRule> = allowed().map(|(_, nr)| (nr, SyscallRule::Allow)).collect();
     rules.insert(libc::SYS_clone as u32, SyscallRule::WithoutBits(NAMESPACE_FLAGS));
     // With ENOSYS libraries fall back to clone, whose flags the filter can check.
     rules.insert(libc::SYS_clone3 as u32, SyscallRule::Refuse(libc::ENOSYS as u32));

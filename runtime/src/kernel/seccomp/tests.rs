@@ -41,8 +41,7 @@ fn expected(nr: u32, first: u32) -> u32 {
         libc::SYS_clone3 => refuse(libc::ENOSYS),
         libc::SYS_socket => yes(first != 38 && first != 40),
         libc::SYS_personality => yes([0, 8, 0x20000, 0x20008, 0xffff_ffff].contains(&first)),
-        _ if list::COMMON.iter().chain(list::LEGACY).any(|(_, nr)| *nr == number) => yes(true),
-        _ if NOT_IN_LIBC.iter().any(|(_, known)| *known == nr) => yes(true),
+        _ if allowed().any(|(_, known)| known == nr) => yes(true),
         480..0x4000_0000 => refuse(libc::ENOSYS),
         _ => refuse(libc::EPERM),
     }
@@ -125,6 +124,24 @@ fn names_match_dockers_profile() {
         (names.len(), digest.as_str()),
         (309, "d2a4be43e97c32bf8bd1613eaa99d6a59807cecb75a141d8db5658b96a1c5885")
     );
+}
+
+#[test]
+fn both_architectures_allow_the_same_calls() {
+    let [x86_64, aarch64] = [SyscallTable::x86_64(), SyscallTable::aarch64()];
+    for name in [list::COMMON, CONDITIONAL].into_iter().flat_map(str::split_whitespace) {
+        assert!(x86_64.number(name).is_some() && aarch64.number(name).is_some(), "{name}");
+    }
+    for name in list::X86_64_ONLY.split_whitespace() {
+        assert!(x86_64.number(name).is_some() && aarch64.number(name).is_none(), "{name}");
+    }
+    for (name, _) in GRANTABLE.iter().chain(&REQUIRED) {
+        assert!(x86_64.number(name).is_some() && aarch64.number(name).is_some(), "{name}");
+    }
+    // From 424 on, all architectures share their numbers.
+    let newer = |table| allowed_in(table).into_iter().filter(|(_, nr)| *nr >= 424).collect::<Vec<_>>();
+    assert_eq!(newer(&x86_64), newer(&aarch64));
+    assert!(newer(&aarch64).contains(&("fchmodat2", 452)));
 }
 
 #[test]
