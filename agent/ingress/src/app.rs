@@ -409,7 +409,12 @@ impl AppState {
     }
 
     fn address(&self, replica: ReplicaId) -> Option<BackendAddress> {
-        match (self.addresses.get(&replica)?, &self.handover) {
+        let Some(address) = self.addresses.get(&replica) else {
+            // Only the balancer knows the replicas of the fallback route.
+            let Owner::Remote(owner) = &self.balancer.backend(replica)?.owner else { return None };
+            return Some(BackendAddress::Remote { replica, owner: owner.as_str().into() });
+        };
+        match (address, &self.handover) {
             (BackendAddress::Local { .. }, Some(handover)) => {
                 Some(BackendAddress::Remote { replica, owner: handover.successor() })
             }

@@ -65,6 +65,7 @@ impl KnownRoutes {
         }
         for app in &mut update.apps {
             let Some(id) = self.raise_generations(app) else { continue };
+            self.keep_fallback(id, app, apps.as_ref().and_then(|apps| apps.get(&id)));
             apps.iter_mut().for_each(|apps| drop(apps.insert(id, app.clone())));
         }
         self.apps = apps;
@@ -80,6 +81,14 @@ impl KnownRoutes {
         entrance.volume_generations =
             volumes.generations.iter().map(|(name, number)| (name.clone(), number.0)).collect();
         Some(AppId(entrance.app))
+    }
+
+    /// A new leader sends no fallback route at first. The table decides whether the earlier one stays.
+    fn keep_fallback(&self, id: AppId, app: &mut AppEntrance, earlier: Option<&AppEntrance>) {
+        let is_kept = self.table.app(id).is_some_and(|app| app.fallback.is_some());
+        if let Some(entrance) = app.entrance.as_mut().filter(|entrance| is_kept && entrance.fallback.is_none()) {
+            entrance.fallback = earlier.and_then(|earlier| earlier.entrance.as_ref()?.fallback.clone());
+        }
     }
 
     /// Returns the update that gives a new ingress all apps.
@@ -145,7 +154,7 @@ impl KnownRoutes {
 
 #[cfg(test)]
 mod tests {
-    use bellows_proto::node::Entrance;
+    use bellows_proto::node::{Entrance, FallbackRoute};
     use bellows_proto::types::Route;
 
     use super::*;
@@ -176,6 +185,21 @@ mod tests {
         assert_eq!(restored.ports().collect::<Vec<_>>(), [9_001, 9_002]);
         std::fs::write(&file, "damaged").expect("written");
         assert_eq!(KnownRoutes::read(&file, Vec::new()).whole(), None);
+    }
+
+    #[test]
+    fn a_fallback_route_stays_until_the_leader_sends_another() {
+        let with_limit = |limit: Option<u32>| {
+            let mut update = update(true, &[(1, 1)]);
+            let fallback = limit.map(|limit| FallbackRoute { limit: Some(limit), ..FallbackRoute::default() });
+            update.apps[0].entrance.as_mut().expect("it has one").fallback = fallback;
+            update
+        };
+        let mut routes = KnownRoutes::default();
+        for (sent, stored) in [(Some(1), 1), (None, 1), (Some(2), 2)] {
+            routes.update(&mut with_limit(sent)).expect("valid");
+            assert_eq!(routes.whole(), Some(with_limit(Some(stored))));
+        }
     }
 
     #[test]

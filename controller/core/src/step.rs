@@ -296,6 +296,7 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
             prefetch::plan(ctx);
             plan::restore::record_awaited_nodes(ctx);
             routing::mark_unconfirmed(ctx);
+            routing::refresh_fallbacks(ctx);
             plan::volumes::mark_waiting(ctx);
             ctx.state.operations.due = true;
         }

@@ -1,8 +1,9 @@
 //! Routes for the nodes' ingresses, and the traffic that these report.
 
 use bellows_core::input::{AppTraffic, TrafficReport};
-use bellows_core::state::routes::{PublishedApp, RouteReplica, RouteUpdate};
+use bellows_core::state::routes::{PublishedApp, PublishedFallback, RouteReplica, RouteUpdate};
 use bellows_proto::{node as proto, types};
+use bellows_types::app::FallbackReplica;
 use bellows_types::wire::{check_count, convert_each, convert_required, truncated};
 use bellows_types::{AppId, Fence, Millis, NodeId, SessionId};
 
@@ -48,7 +49,18 @@ fn entrance_to_wire(entrance: &PublishedApp) -> proto::Entrance {
             .collect(),
         volume_node: entrance.volume_node.map_or(0, |node| node.0),
         volumes_unconfirmed: entrance.volumes_unconfirmed,
+        fallback: entrance.fallback.as_ref().map(fallback_to_wire),
     }
+}
+
+fn fallback_to_wire(fallback: &PublishedFallback) -> proto::FallbackRoute {
+    let replica = |FallbackReplica { id, node, owner }: &FallbackReplica| proto::FallbackReplica {
+        id: Some((*id).into()),
+        node: node.0,
+        owner: owner.clone(),
+    };
+    let replicas = fallback.replicas.iter().map(replica).collect();
+    proto::FallbackRoute { replicas, limit: fallback.limit, hold: Some(fallback.hold.into()) }
 }
 
 pub(crate) fn routes_to_wire(session: SessionId, fence: Fence, updates: &[RouteUpdate]) -> proto::Routes {

@@ -368,8 +368,9 @@ impl Simulation {
                 self.counts.count("agents probed");
                 self.send_to_agent(index, node, session, ToAgent::Probe { newcomer });
             }
-            // Simulated clients name the app, not a host and a path.
-            Effect::Entrances { .. } => {}
+            Effect::Entrances { node, session, whole, apps, gone, .. } => {
+                self.send_to_agent(index, node, session, ToAgent::Entrances { whole, apps, gone });
+            }
             Effect::Routes { node, session, updates, .. } => {
                 self.send_to_agent(index, node, session, ToAgent::Routes(updates));
             }

@@ -56,6 +56,11 @@ pub(crate) enum ToAgent {
         specs: Vec<(agent::SpecDigest, agent::RunSpec)>,
         orders: Vec<agent::Order>,
     },
+    Entrances {
+        whole: bool,
+        apps: Vec<bellows_core::state::routes::PublishedApp>,
+        gone: Vec<bellows_types::AppId>,
+    },
     Routes(Vec<bellows_core::state::routes::RouteUpdate>),
     Allowances {
         fence: agent::Fence,

@@ -123,7 +123,7 @@ impl SimulatedServer {
             capacity: self.capacity,
             labels: self.labels(),
             version: "0.1.0".to_owned(),
-            ingress: String::new(),
+            ingress: "link".to_owned(),
             allowances: Vec::new(),
             capabilities: bellows_types::capability::all(),
             volumes: Some(self.disk.report()),
@@ -272,7 +272,8 @@ impl Simulation {
                 self.invariants.delivered();
             }
             ToAgent::Routes(updates) if current => self.receive_routes(index, updates),
-            ToAgent::Routes(_) => {}
+            ToAgent::Entrances { whole, apps, gone } if current => self.receive_entrances(index, whole, apps, gone),
+            ToAgent::Routes(_) | ToAgent::Entrances { .. } => {}
             ToAgent::Allowances { fence, session, version, specs, allowances } => {
                 self.agent(index, [agent::Input::Allowances { fence, session, version, specs, allowances }]);
             }
@@ -384,6 +385,7 @@ impl Simulation {
                 self.send_in_session(index, (fence, session), ToController::Report(report));
             }
             agent::Effect::Subscribe { fence, session, apps, dropped } => {
+                dropped.iter().for_each(|app| self.servers[index].ingress.forget_remote(*app));
                 self.send_in_session(index, (fence, session), ToController::Subscribe { apps, dropped });
             }
             agent::Effect::Traffic { fence, session, apps, replicas } => {

@@ -96,6 +96,8 @@ pub struct AppBalancer {
     app: Option<Arc<RoutedApp>>,
     policy: TrafficPolicy,
     version: u64,
+    /// The remote replicas and the policy are those of the leader's reports, not of the app's fallback route.
+    has_report: bool,
     wait_reason: String,
     backends: BTreeMap<ReplicaId, Backend>,
     queue: HoldQueue,
@@ -284,6 +286,7 @@ impl AppBalancer {
         }
         (self.version, self.policy, self.wait_reason) = (update.version, update.policy, update.wait_reason);
         self.starting = update.starting;
+        self.has_report = true;
         update.removed.into_iter().for_each(|id| self.remove(id, false));
         for replica in update.replicas {
             self.update_routed(now, replica);
@@ -295,14 +298,17 @@ impl AppBalancer {
     pub fn set_app(&mut self, now: Timestamp, app: Arc<RoutedApp>) -> Vec<Dequeued> {
         self.backends.values_mut().for_each(|backend| backend.check_origin(Some(&app)));
         self.app = Some(app);
+        self.use_fallback();
         self.dequeue(now)
     }
 
-    /// Forgets the replicas of other nodes until the next full update.
+    /// Forgets the replicas of other nodes until the next full update, except those of the fallback route.
     pub fn forget_remote(&mut self) {
         let remote: Vec<ReplicaId> = self.remote_replicas().collect();
         remote.into_iter().for_each(|id| self.remove(id, false));
         self.version = 0;
+        self.has_report = false;
+        self.use_fallback();
     }
 
     /// Applies this agent's report about a replica of this node. Once it returns, no new request reaches a parked replica.
@@ -485,5 +491,6 @@ impl AppBalancer {
     }
 }
 
+mod fallback;
 #[cfg(test)]
 mod tests;

@@ -60,6 +60,7 @@ impl RoutedApp {
         let mut merged = self.clone();
         if (&self.tenant, &self.name) == (&earlier.tenant, &earlier.name) {
             merged.volumes = self.volumes.after(&earlier.volumes);
+            merged.fallback = merged.fallback.or_else(|| earlier.fallback.clone());
         }
         merged
     }

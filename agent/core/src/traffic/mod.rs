@@ -37,7 +37,7 @@ pub use route_table::{
     AffectedRoutes, IngressRoute, Protocol, RouteChange, RouteMatch, RouteTable, RouteTimeouts, RoutedApp,
 };
 pub use sharing::StartingReplicas;
-pub use update::{BackendUpdate, LocalReplica, Owner, RoutedReplica, TrafficPolicy};
+pub use update::{BackendUpdate, FallbackReplica, FallbackRoute, LocalReplica, Owner, RoutedReplica, TrafficPolicy};
 
 use crate::ids::ReplicaId;
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::eligibility::VolumeRoute;
+use super::update::FallbackRoute;
 use crate::ids::AppId;
 use crate::units::{Bytes, Millis};
 
@@ -43,6 +44,8 @@ pub struct RoutedApp {
     /// Apps of other tenants that may call it.
     pub allow: Vec<String>,
     pub volumes: VolumeRoute,
+    /// `None` if the leader has sent none. The route table then keeps the earlier one.
+    pub fallback: Option<FallbackRoute>,
 }
 
 impl RoutedApp {
@@ -130,7 +133,8 @@ impl RouteTable {
         }
         for app in &change.changed {
             let earlier = self.apps.get(&app.app);
-            let app = match earlier.filter(|earlier| !earlier.volumes.generations.is_empty()) {
+            let app = match earlier.filter(|earlier| !earlier.volumes.generations.is_empty() || app.fallback.is_none())
+            {
                 Some(earlier) => Arc::new(app.after(earlier)),
                 None => app.clone(),
             };

@@ -1,6 +1,7 @@
 //! What an ingress learns about an app's replicas: from the leader about all, from its own agent about those of this node.
 
 use bellows_types::NodeId;
+pub use bellows_types::app::FallbackReplica;
 
 use super::eligibility::LocalOrigin;
 use super::hold::HoldLimits;
@@ -53,6 +54,14 @@ pub struct LocalReplica {
     /// Started to try a new revision. It gets no requests until the leader reports it.
     pub trial: bool,
     pub origin: LocalOrigin,
+}
+
+/// A few replicas of an app that the leader sends to all nodes. They get the requests until the leader reports all replicas to this one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FallbackRoute {
+    /// Can include replicas of this node.
+    pub replicas: Vec<FallbackReplica>,
+    pub policy: TrafficPolicy,
 }
 
 /// The leader's report about an app's replicas.

@@ -2,8 +2,8 @@
 
 use bellows_agent_core::traffic::route_table::{IngressRoute, Protocol};
 use bellows_agent_core::traffic::{
-    BackendUpdate, LocalOrigin, LocalReplica, Owner, RoutedApp, RoutedReplica, StartingReplicas, TrafficPolicy,
-    VolumeRoute,
+    BackendUpdate, FallbackReplica, FallbackRoute, LocalOrigin, LocalReplica, Owner, RoutedApp, RoutedReplica,
+    StartingReplicas, TrafficPolicy, VolumeRoute,
 };
 use bellows_agent_core::{AppId, Bytes, Millis};
 use bellows_proto::ingress::{AppEntrance, Endpoint};
@@ -62,7 +62,17 @@ pub fn routed_app(app: AppEntrance, shared: &[u16]) -> Result<RoutedApp, Invalid
         ports: convert_all("ports", entrance.ports)?,
         allow: entrance.allow,
         volumes,
+        fallback: entrance.fallback.map(fallback_route).transpose()?,
     })
+}
+
+fn fallback_route(route: wire::FallbackRoute) -> Result<FallbackRoute, InvalidField> {
+    let replica = |wire::FallbackReplica { id, node, owner }| {
+        Ok(FallbackReplica { id: convert_required("id", id)?, node: NodeId(node), owner })
+    };
+    let hold = route.hold.map_or_else(HoldLimits::default, Into::into);
+    let policy = TrafficPolicy { limit: route.limit, hold, ..TrafficPolicy::default() };
+    Ok(FallbackRoute { replicas: convert_each("replicas", route.replicas, replica)?, policy })
 }
 
 /// Converts the replicas of an app. `own` is the number of this node.

@@ -88,6 +88,7 @@ pub fn session_started(ctx: &mut LeaderContext<'_>, node: NodeId, session: Sessi
     if has_ingress || !ctx.state.route_changes.published.is_empty() {
         routing::send_all_apps(ctx, node, session);
     }
+    routing::mark_fallbacks_on(ctx, node);
     ctx.state.awaiting_counts.insert(node);
 }
 

@@ -1,6 +1,7 @@
-//! Tells ingresses what they need to route requests: all apps with routes, and to subscribers the replicas of their apps.
+//! Tells ingresses what they need to route requests: all apps with routes and a few replicas of each, and to subscribers all replicas of their apps.
 //! A changed replica updates only its app's table and is sent only to that app's subscribers.
 
+mod fallback;
 mod published;
 mod updates;
 
@@ -11,6 +12,7 @@ use crate::effect::Effect;
 use crate::ids::{AppId, NodeId, ReplicaId, SessionId};
 use crate::state::routes::RouteTable;
 
+pub use fallback::{mark_fallbacks_on, refresh_fallbacks};
 pub use published::{mark_unconfirmed, send_all_apps};
 pub use updates::hold_time;
 
@@ -51,7 +53,12 @@ pub fn unsubscribe(ctx: &mut LeaderContext<'_>, node: NodeId, app: AppId) {
 /// Sends what changed in this step, one message per node.
 pub fn send_changes(ctx: &mut LeaderContext<'_>) {
     let completed = !ctx.state.route_changes.complete && is_complete(&ctx.view());
-    ctx.state.route_changes.complete |= completed;
+    if completed {
+        fallback::refresh_now(ctx);
+        let changes = &mut ctx.state.route_changes;
+        changes.complete = true;
+        changes.apps.extend(&changes.published);
+    }
     let replicas = std::mem::take(&mut ctx.state.route_changes.replicas);
     let apps: BTreeSet<AppId> = std::mem::take(&mut ctx.state.route_changes.apps);
     published::send_changed_apps(ctx, &apps);

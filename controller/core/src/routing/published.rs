@@ -8,7 +8,7 @@ use crate::ids::{AppId, NodeId, SessionId};
 use crate::model::volumes::volume_keys;
 use crate::model::{App, split_key};
 use crate::state::app::AppStatus;
-use crate::state::routes::PublishedApp;
+use crate::state::routes::{PublishedApp, PublishedFallback};
 use bellows_types::app::Scale;
 
 /// Sends all apps to a new session. Agents without an ingress ignore them.
@@ -30,6 +30,10 @@ pub(super) fn send_changed_apps(ctx: &mut LeaderContext<'_>, candidates: &BTreeS
         };
         if status.published == next {
             continue;
+        }
+        let volume_node = |app: &Option<PublishedApp>| app.as_ref().map(|app| app.volume_node);
+        if volume_node(&status.published) != volume_node(&next) {
+            ctx.state.route_changes.fallbacks.insert(*app);
         }
         status.published.clone_from(&next);
         match next {
@@ -97,5 +101,10 @@ fn published_app(view: &ClusterView<'_>, declared: &App) -> Option<PublishedApp>
             .collect(),
         volume_node: volumes.iter().max().map(|((_, node), _)| *node),
         volumes_unconfirmed: view.waits_for_newer_data(declared),
+        fallback: view.state.route_changes.complete.then(|| PublishedFallback {
+            replicas: view.state.apps.get(&declared.id).map(|status| status.fallback.clone()).unwrap_or_default(),
+            limit: newest.traffic.limit,
+            hold: newest.traffic.hold,
+        }),
     })
 }

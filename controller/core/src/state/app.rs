@@ -51,6 +51,8 @@ pub struct AppStatus {
     pub allowances: BTreeMap<ReplicaId, NodeId>,
     /// What every ingress knows of the app's routes.
     pub published: Option<PublishedApp>,
+    /// The replicas that every ingress knows.
+    pub fallback: Vec<bellows_types::app::FallbackReplica>,
     /// Present when policies decide the count.
     pub scaling: Option<ScalingState>,
     pub backoff: CrashBackoff,

@@ -241,8 +241,8 @@ impl ClusterState {
         let routed = replica.route_status().is_some();
         let slot = self.replicas.insert(replica);
         let status = self.apps.entry(app).or_default();
-        if routed && status.routes.is_some() {
-            self.route_changes.replicas.insert((app, id));
+        if routed {
+            self.route_changes.replica_changed(status, app, id);
         }
         status.replicas.insert(id, slot);
         *status.per_node.entry(node_id).or_default() += 1;
@@ -281,9 +281,7 @@ impl ClusterState {
         let replica = self.replicas.remove(slot);
         let unmeasured = replica.unmeasured(self.measured_after);
         if let Some(status) = self.apps.get_mut(&replica.app) {
-            if status.routes.is_some() {
-                self.route_changes.replicas.insert((replica.app, replica.id));
-            }
+            self.route_changes.replica_changed(status, replica.app, replica.id);
             status.replicas.remove(&replica.id);
             status.retiring.remove(&replica.id);
             status.update_counts(replica.node, &replica.counts(), &ReplicaCounts::default());
@@ -313,8 +311,10 @@ impl ClusterState {
         let result = change(replica);
         let after = (replica.counts(), replica.unmeasured(measured_after), replica.retirement.is_some());
         let (id, app, node) = (replica.id, replica.app, replica.node);
-        if route != replica.route_status() && self.apps.get(&app).is_some_and(|status| status.routes.is_some()) {
-            self.route_changes.replicas.insert((app, id));
+        if route != replica.route_status()
+            && let Some(status) = self.apps.get(&app)
+        {
+            self.route_changes.replica_changed(status, app, id);
         }
         if before.1 != after.1
             && let Some(status) = self.node_mut(node)

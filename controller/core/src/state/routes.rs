@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::app::AppStatus;
 use crate::ids::{AppId, NodeId, ReplicaId, VolumeGeneration};
-use bellows_types::app::{Port, Route, Traffic};
+use bellows_types::app::{FallbackReplica, HoldLimits, Port, Route, Traffic};
+use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
 /// An app that has routes, as every ingress knows it.
@@ -30,6 +32,18 @@ pub struct PublishedApp {
     pub volume_node: Option<NodeId>,
     /// A node that has not reported since a restore may have newer generations.
     pub volumes_unconfirmed: bool,
+    /// `None` while a new leader does not know all replicas yet. Ingresses then keep what they have.
+    #[serde(default)]
+    pub fallback: Option<PublishedFallback>,
+}
+
+/// What an ingress uses for an app until it gets a [`RouteUpdate`]. Without a leader it gets none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PublishedFallback {
+    pub replicas: Vec<FallbackReplica>,
+    /// Maximum of concurrent requests in one replica.
+    pub limit: Option<u32>,
+    pub hold: HoldLimits,
 }
 
 /// A change of one app's replicas, sent to the ingresses that subscribed to it.
@@ -98,6 +112,9 @@ pub struct RouteChanges {
     pub apps: BTreeSet<AppId>,
     /// Apps that have routes.
     pub published: BTreeSet<AppId>,
+    /// Apps whose fallback replicas may have to change. They wait for `fallbacks_due`.
+    pub fallbacks: BTreeSet<AppId>,
+    pub fallbacks_due: Timestamp,
     /// Number of updates so far, over all apps: a table that is dropped and made again continues above its old version.
     updates: u32,
     /// The last removed node that all ingresses know of.
@@ -107,6 +124,16 @@ pub struct RouteChanges {
 }
 
 impl RouteChanges {
+    /// Notes that the route status of a replica has changed.
+    pub fn replica_changed(&mut self, status: &AppStatus, app: AppId, replica: ReplicaId) {
+        if status.routes.is_some() {
+            self.replicas.insert((app, replica));
+        }
+        if status.published.is_some() {
+            self.fallbacks.insert(app);
+        }
+    }
+
     /// Returns a version above all earlier ones, also of earlier leaders: the upper half is the term.
     pub fn next_version(&mut self, term: u64) -> u64 {
         self.updates = self.updates.wrapping_add(1);

@@ -5,6 +5,7 @@ mod busy_mark;
 mod convergence;
 mod defaults;
 mod demand;
+mod fallback;
 mod idempotency;
 mod images;
 mod placement;

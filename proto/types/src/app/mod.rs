@@ -29,7 +29,7 @@ pub use mounts::Mounts;
 pub use placement::{Constraint, ConstraintOperator, Spread, WhenFull};
 pub use scale::{Autoscaling, Scale, ScalingPolicy, ScalingRate};
 pub use security::SecurityOptions;
-pub use traffic::{HoldLimits, Port, Protocol, Route, RouteTimeouts, Traffic};
+pub use traffic::{FallbackReplica, HoldLimits, Port, Protocol, Route, RouteTimeouts, Traffic};
 pub use validate::FieldError;
 #[cfg(feature = "wire")]
 pub use wire::check_size;

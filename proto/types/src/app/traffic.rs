@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::bounds::{self, is_host, is_path_prefix};
 use super::validate::{Validator, number};
 use super::{AppSpec, Scale, ScalingPolicy};
+use crate::ids::{NodeId, ReplicaId};
 use crate::units::{Bytes, Millis};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +19,15 @@ pub struct Traffic {
     pub hold: HoldLimits,
     /// A new replica's share of requests grows over this time.
     pub slow_start: Millis,
+}
+
+/// One of the few ready replicas of an app that every node knows, so that it can reach the app without a leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FallbackReplica {
+    pub id: ReplicaId,
+    pub node: NodeId,
+    /// Address of the ingress on its node (`HOST:PORT`).
+    pub owner: String,
 }
 
 /// A combination of port, host and path that leads to an app. Every node accepts its requests.

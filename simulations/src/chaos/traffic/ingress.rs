@@ -1,12 +1,14 @@
 //! The ingress of a server: the real balancers, and their reports and timers as the live ingress runs them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bellows_agent_core as agent;
 use bellows_agent_core::traffic::{
-    AppBalancer, BackendUpdate, Dequeued, LocalReplica, Owner, RoutedReplica, StartingReplicas, Ticket, TrafficPolicy,
+    AppBalancer, BackendUpdate, Dequeued, FallbackRoute, LocalReplica, Owner, RouteChange, RouteTable, RoutedApp,
+    RoutedReplica, StartingReplicas, Ticket, TrafficPolicy,
 };
-use bellows_core::state::routes::{RouteReplica, RouteUpdate};
+use bellows_core::state::routes::{PublishedApp, PublishedFallback, RouteReplica, RouteUpdate};
 use bellows_types::AppId;
 
 use super::TrafficEvent;
@@ -21,6 +23,7 @@ const BATCH_MS: u64 = 50;
 #[derive(Debug, Default)]
 pub(crate) struct SimulatedIngress {
     pub(super) balancers: BTreeMap<AppId, AppBalancer>,
+    routes: RouteTable,
     pub(super) held: BTreeMap<(AppId, Ticket), RequestNumber>,
     /// Other ingresses that wait for room in a replica of this server.
     pub(super) waiting_for_room: BTreeMap<agent::ReplicaId, BTreeSet<ServerIndex>>,
@@ -33,6 +36,28 @@ impl SimulatedIngress {
     pub(crate) fn in_flight(&self, app: AppId, replica: agent::ReplicaId) -> u32 {
         self.balancers.get(&app).map_or(0, |balancer| balancer.in_flight(replica))
     }
+
+    pub(crate) fn forget_remote(&mut self, app: AppId) {
+        self.balancers.entry(app).and_modify(AppBalancer::forget_remote);
+    }
+
+    /// Returns the balancer that the first request for an app would get.
+    pub(super) fn new_balancer(&self, now: agent::Timestamp, app: AppId) -> AppBalancer {
+        let mut balancer = AppBalancer::default();
+        if let Some(routed) = self.routes.app(app) {
+            balancer.set_app(now, Arc::new(routed.clone()));
+        }
+        balancer
+    }
+}
+
+/// Simulated clients name the app, not a host and a path, so only the fallback route matters.
+fn routed_app(app: PublishedApp) -> Arc<RoutedApp> {
+    let fallback = app.fallback.map(|PublishedFallback { replicas, limit, hold }| FallbackRoute {
+        replicas,
+        policy: TrafficPolicy { limit, hold, ..TrafficPolicy::default() },
+    });
+    Arc::new(RoutedApp { app: app.app, name: app.name, fallback, ..RoutedApp::default() })
 }
 
 impl Simulation {
@@ -45,7 +70,8 @@ impl Simulation {
     ) -> R {
         let now = self.servers[server].clock(self.now);
         let ingress = &mut self.servers[server].ingress;
-        let balancer = ingress.balancers.entry(app).or_default();
+        let new = (!ingress.balancers.contains_key(&app)).then(|| ingress.new_balancer(now, app));
+        let balancer = ingress.balancers.entry(app).or_insert_with(|| new.unwrap_or_default());
         let result = call(balancer, now);
         let expiry = balancer.wake_at(now).map(|at| self.now + (at - now).0);
         ingress.unreported.insert(app);
@@ -93,6 +119,25 @@ impl Simulation {
         if expiries.get(&app) == Some(&self.now) {
             expiries.remove(&app);
             self.update_balancer(server, app, AppBalancer::tick);
+        }
+    }
+
+    pub(crate) fn receive_entrances(
+        &mut self,
+        server: ServerIndex,
+        full: bool,
+        apps: Vec<PublishedApp>,
+        removed: Vec<AppId>,
+    ) {
+        let now = self.servers[server].clock(self.now);
+        let change = RouteChange { full, changed: apps.into_iter().map(routed_app).collect(), removed };
+        for routed in self.servers[server].ingress.routes.update(&change).changed_apps {
+            let app = routed.app;
+            let balancer = self.servers[server].ingress.balancers.get_mut(&app);
+            let dequeued = balancer.map(|balancer| balancer.set_app(now, routed)).unwrap_or_default();
+            if !dequeued.is_empty() {
+                self.update_balancer(server, app, |_, _| dequeued);
+            }
         }
     }
 

@@ -57,6 +57,8 @@ pub struct FakeAgent {
     pub unconfirmed: bool,
     /// Apps with routes, as the leader told it.
     pub published: BTreeMap<AppId, PublishedApp>,
+    /// Messages that changed `published`.
+    pub published_messages: u32,
     /// The last update and the replicas of each subscribed app, as the leader told it.
     pub routes: BTreeMap<AppId, (RouteUpdate, BTreeMap<ReplicaId, RouteReplica>)>,
 }
@@ -125,6 +127,7 @@ impl FakeAgent {
     }
 
     pub fn take_published(&mut self, whole: bool, apps: Vec<PublishedApp>, gone: &[AppId]) {
+        self.published_messages += 1;
         if whole {
             self.published.clear();
         }

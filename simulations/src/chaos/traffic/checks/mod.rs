@@ -41,6 +41,8 @@ pub(super) struct AppRecord {
     was_slow: bool,
     /// Since when its replicas have been spread unevenly although there is room.
     skewed_since: Option<u64>,
+    /// Since when a server could not have reached it without a leader.
+    cut_off_since: Option<u64>,
 }
 
 const REMEMBERED_ARRIVALS: usize = 32;

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use bellows_agent_core::Bytes;
+use bellows_agent_core::traffic::RequestDecision;
 use bellows_core::view::settled::Settled;
 use bellows_types::app::Scale;
 
@@ -17,6 +19,8 @@ const GROWTH_MS: u64 = 20_000;
 const SLOW_MS: u64 = 10_000;
 /// Enough to move a few replicas, each with its drain deadline.
 const SPREAD_MS: u64 = 45_000;
+/// A report of the agent, a batch of the leader, and a margin.
+const FALLBACK_MS: u64 = 3_000;
 
 impl Simulation {
     pub(in crate::chaos::traffic) fn observe_apps(&mut self) {
@@ -28,6 +32,7 @@ impl Simulation {
             self.check_growth(app, requests);
             self.check_shares(app);
             self.check_spread(app);
+            self.check_fallback(app);
         }
         self.traffic_at(self.now + INTERVAL_MS, TrafficEvent::Observe);
     }
@@ -120,6 +125,30 @@ impl Simulation {
         record.skewed_since = is_skewed.then(|| record.skewed_since.unwrap_or(self.now));
         let holds = record.skewed_since.is_none_or(|since| self.now < since + SPREAD_MS);
         self.require_of_app(holds, 45, index, || format!("its replicas are spread as {counts:?}"));
+    }
+
+    /// Asks each ingress where it would send its first request for the app if the leader were gone.
+    fn check_fallback(&mut self, index: AppIndex) {
+        let app = &self.traffic.apps[index];
+        let Some(id) = self.app_id(index).filter(|_| !app.spec.ports.is_empty()) else { return };
+        let serves = |one: &RunningProgram| {
+            one.was_ready && one.is_loaded && one.retired.is_none() && one.failed_check_at.is_none()
+        };
+        let reaches_a_replica = |server: usize| {
+            let now = self.servers[server].clock(self.now);
+            let (_, decision) = self.servers[server].ingress.new_balancer(now, id).arrive(now, Bytes(0));
+            self.traffic.programs_of(index).any(|((replica, _), _)| decision == RequestDecision::Forward(*replica))
+        };
+        let is_judged = self.is_undisturbed(self.now) && !app.record.was_changed;
+        let runs = is_judged && self.traffic.programs_of(index).any(|(_, running)| serves(running));
+        let cut_off = (0..self.servers.len()).find(|server| runs && !reaches_a_replica(*server));
+        if runs {
+            self.counts.count("fallback routes checked");
+        }
+        let record = &mut self.traffic.apps[index].record;
+        record.cut_off_since = cut_off.map(|_| record.cut_off_since.unwrap_or(self.now));
+        let holds = record.cut_off_since.is_none_or(|since| self.now < since + FALLBACK_MS);
+        self.require_of_app(holds, 47, index, || format!("server {cut_off:?} knows none of its replicas"));
     }
 
     /// Returns why the apps have not come to rest after their last requests.
