@@ -134,7 +134,10 @@ enum Command {
         folder: std::path::PathBuf,
     },
     Schema(verbs::schema::SchemaArgs),
-    // The hidden commands are dispatched in `main` too.
+    // For `ExecStopPost=` in the agent's unit.
+    #[command(hide = true)]
+    LeaveServiceCgroup,
+    // These hidden commands are dispatched in `main` too.
     #[command(name = "runtime-launcher", hide = true)]
     RuntimeLauncher,
     #[command(name = "demo-app", hide = true)]
@@ -282,6 +285,7 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::Local(arguments) => verbs::local::run(arguments, globals),
         Command::Completions(arguments) => verbs::completions::run(arguments, &mut Cli::command()),
         Command::Schema(arguments) => verbs::schema::run(arguments, globals),
+        Command::LeaveServiceCgroup => crate::service_manager::leave_service_cgroup(),
         Command::Oci { arguments } => Err(oci_not_first(&arguments)),
         Command::RuntimeLauncher | Command::DemoApp(_) | Command::LocalHost | Command::LocalEnter => {
             Err(Failure::usage("this internal command must be the first argument"))

@@ -1,11 +1,23 @@
-//! Tells systemd that a service is ready, so that `systemctl start` waits for it.
+//! What the services do for systemd.
 
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Does nothing if systemd does not wait for this process.
+use crate::failure::Failure;
+
+/// Lets systemd start the agent again while replicas run that were started under the unit of an earlier release.
+pub fn leave_service_cgroup() -> Result<(), Failure> {
+    crate::logging::start();
+    let processes = bellows_runtime::Runtime::leave_service_cgroup().map_err(|error| Failure::from_error(&error))?;
+    if processes > 0 {
+        tracing::info!(processes, "moved the replicas out of the service's cgroup");
+    }
+    Ok(())
+}
+
+/// Tells systemd that the service is ready, so that `systemctl start` returns. Does nothing if systemd does not wait for this process.
 pub fn notify_ready() {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let notified = address(path.as_bytes()).and_then(|address| {

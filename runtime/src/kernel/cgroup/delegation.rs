@@ -3,8 +3,8 @@
 //! Controllers are enabled level by level, and a cgroup that enables them for its children cannot contain processes itself (except the machine's root).
 //! So the agent never lives in a parent of its containers' cgroups. There are three cases:
 //! - The agent runs anywhere, usually in the cgroup of its service. Containers have their own tree at the root.
-//! - systemd delegated a cgroup and started the agent in a leaf below it (`DelegateSubgroup=`). Containers get other cgroups beside that leaf. Without a
-//!   subgroup, systemd could not start the next agent while replicas run.
+//! - systemd delegated a cgroup and started the agent in a leaf below it (`DelegateSubgroup=`). Containers get other cgroups beside that leaf. The
+//!   units of earlier releases do that; [`super::relocation`] says why today's does not.
 //! - The agent runs at the root of a container's cgroup namespace. All processes there are moved into a leaf.
 
 use std::fs;
@@ -43,7 +43,8 @@ pub fn enable(dir: &Path, root: &Path) -> Result<(), CgroupError> {
             if dir != root {
                 return Err(CgroupError::Occupied { path: dir.to_owned(), pids: tree::raw_pids(dir)? });
             }
-            move_processes_to_leaf(dir)?;
+            tree::create(&dir.join(LEAF))?;
+            move_processes(dir, &dir.join(LEAF))?;
             tree::write(&file, &wanted)
         }
         other => other,
@@ -62,17 +63,17 @@ fn controllers(dir: &Path) -> Result<String, CgroupError> {
     Ok(all.map(|name| format!("+{name}")).collect::<Vec<_>>().join(" "))
 }
 
-/// Repeats until no process is left, because processes fork meanwhile.
-fn move_processes_to_leaf(dir: &Path) -> Result<(), CgroupError> {
+/// Repeats until no process is left, because processes fork meanwhile. Returns how many it found.
+pub fn move_processes(dir: &Path, to: &Path) -> Result<usize, CgroupError> {
     const MAX_PASSES: u32 = 100;
-    let leaf = dir.join(LEAF);
-    tree::create(&leaf)?;
-    let procs = leaf.join("cgroup.procs");
+    let procs = to.join("cgroup.procs");
+    let mut found = 0;
     for _ in 0..MAX_PASSES {
         let pids = tree::pids(dir)?;
         if pids.is_empty() {
             break;
         }
+        found += pids.len();
         for pid in pids {
             match tree::write(&procs, &pid.to_string()) {
                 Err(CgroupError::Write { source, .. }) if has_exited(&source) => {}
@@ -81,7 +82,7 @@ fn move_processes_to_leaf(dir: &Path) -> Result<(), CgroupError> {
         }
     }
     match tree::raw_pids(dir)? {
-        left if left.is_empty() => Ok(()),
+        left if left.is_empty() => Ok(found),
         pids => Err(CgroupError::Occupied { path: dir.to_owned(), pids }),
     }
 }

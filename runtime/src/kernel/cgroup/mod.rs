@@ -10,6 +10,7 @@ mod error;
 pub mod favordynmods;
 mod lookup;
 mod probe;
+mod relocation;
 #[cfg(test)]
 mod tests;
 pub mod tree;
@@ -21,6 +22,7 @@ pub use container::{ContainerCgroup, JoinMethod};
 pub use error::CgroupError;
 pub use lookup::{base_of_group, group_of_process};
 pub use probe::{clone_into, controller, device_list, freezer, kill_file};
+pub use relocation::leave_service;
 #[cfg(feature = "weakened-launcher")]
 pub use v1::find as hierarchy_of;
 pub use visible::{VisibleController, visible_controllers};
