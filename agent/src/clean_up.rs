@@ -52,7 +52,7 @@ pub fn clean_up(config: AgentConfig) -> Result<usize, StartError> {
 fn end_containers(runtime: Runtime) -> Result<usize, RuntimeError> {
     let running = runtime.adopt()?.into_iter().filter_map(|container| match container {
         AdoptedContainer::Running(container) => Some(container.id),
-        AdoptedContainer::Ended(_) => None,
+        AdoptedContainer::Ended(_) | AdoptedContainer::Unmanaged(_) => None,
     });
     let running: Vec<_> = running.collect();
     let signal_all = |signal| {

@@ -60,6 +60,7 @@ mod state_dir;
 mod statistics;
 mod subnet;
 mod traffic;
+mod unmanaged;
 mod volumes;
 mod worker;
 

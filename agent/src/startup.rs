@@ -89,6 +89,7 @@ impl StoredState {
     /// Gives running containers their claims, before a session can bring a call.
     fn claim_volumes(&self) {
         let live = live_replicas(&self.records);
+        crate::unmanaged::hold_volumes(&self.adopted, &live, &self.specs, &self.volumes);
         for container in &self.adopted {
             let AdoptedContainer::Running(running) = container else { continue };
             let Some((replica, _)) = parse_container_id(&running.id) else { continue };
@@ -395,6 +396,7 @@ impl Components {
         let id = match &adopted {
             AdoptedContainer::Running(running) => running.id.clone(),
             AdoptedContainer::Ended(ended) => ended.id.clone(),
+            AdoptedContainer::Unmanaged(_) => return None,
         };
         let Some((replica, attempt)) = parse_container_id(&id) else {
             tracing::error!(container = %id, "a container that this agent did not start is in its state directory; it is left alone");
@@ -404,6 +406,7 @@ impl Components {
         let replica_ended = !running && !live.contains_key(&replica);
         self.attempts.found(replica, LogAttempt { number: attempt, running, replica_ended });
         let state = match adopted {
+            AdoptedContainer::Unmanaged(_) => return None,
             AdoptedContainer::Ended(ended) => FoundState::Ended(core_exit(ended.exit)),
             AdoptedContainer::Running(running) => {
                 self.thaw(&running.id);

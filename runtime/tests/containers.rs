@@ -621,6 +621,7 @@ fn containers_outlive_launcher_and_runtime_and_are_adopted() {
         found.insert(match adopted {
             AdoptedContainer::Running(running) => (running.id.to_string(), format!("alive {}", running.pid)),
             AdoptedContainer::Ended(ended) => (ended.id.to_string(), format!("{:?}", ended.exit)),
+            AdoptedContainer::Unmanaged(unmanaged) => panic!("{unmanaged:?}"),
         });
     }
     let expected =

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use bellows_agent_core::{Bytes, ReplicaId};
+use bellows_agent_core::{Bytes, Fence, ReplicaId};
 use bellows_proto::types::VolumeMount;
 use bellows_runtime::volume::{self, OpenVolume, UnmountedVolume};
 use bellows_types::volume::VolumeFileState;
@@ -15,6 +15,9 @@ use super::{StoreState, VolumeError, VolumeStore, inode};
 
 /// A launch waits this long for other work on its volume. Then it fails, and frees its worker thread.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Holds the claims of containers that could not be adopted. No leader gives a replica this id.
+pub(crate) const UNMANAGED: ReplicaId = ReplicaId { fence: Fence { incarnation: 0, term: 0 }, counter: 0 };
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct VolumeClaim {
@@ -101,7 +104,7 @@ impl VolumeStore {
             let label = active.ok_or_else(|| VolumeError::Missing(self.folder.clone()))?;
             let others: Vec<_> = state.users(key).filter(|(user, _)| *user != replica).collect();
             if let Some((other, _)) = others.iter().find(|(_, claim)| !(claim.shared && shared)) {
-                return Err(VolumeError::InUse(*other));
+                return Err(if *other == UNMANAGED { VolumeError::Unmanaged } else { VolumeError::InUse(*other) });
             }
             let lock = match self.try_lock_file(&mut state, key, label.generation, FileWork::Preparation) {
                 Ok(lock) => Some(lock),

@@ -34,6 +34,8 @@ pub(crate) enum VolumeError {
     Missing(PathBuf),
     #[error("replica {0} still uses it")]
     InUse(ReplicaId),
+    #[error("a container that the agent could not adopt may still use it: end the process that the agent's log names")]
+    Unmanaged,
     #[error("it is being {0}; retry when that has finished")]
     Busy(&'static str),
     #[error("the call was cancelled")]

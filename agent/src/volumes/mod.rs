@@ -37,6 +37,7 @@ use bellows_types::volume::{HeldVolume, VolumeFileState, VolumeLabel, VolumeRepo
 use tempfile::NamedTempFile;
 use tokio::sync::watch;
 
+pub(crate) use self::claims::UNMANAGED;
 use self::claims::VolumeClaim;
 pub(crate) use self::error::VolumeError;
 use self::error::failed_to;

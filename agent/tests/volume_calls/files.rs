@@ -2,8 +2,10 @@
 
 use bellows_agent::ReplicaShutdown;
 use bellows_proto::node::VolumeOperation::{Create, Delete, Ensure, Grow, Import, Remove, Send, SetAside, Unspecified};
-use bellows_proto::node::{VolumeCall, VolumeFileState, call_reply};
+use bellows_proto::node::{ReplicaReport, VolumeCall, VolumeFileState, call_reply};
 use bellows_proto::types::Fence;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::leader::{MIB, TestLeader, activate, damage, folder, names, version, volume_call};
 use crate::support::real_node::with_node;
@@ -138,5 +140,39 @@ fn a_file_system_with_errors_is_checked_before_use() {
         // The failed launch has released its claim.
         leader.must(volume_call(SetAside, 0, 0)).await;
         leader.shut_down(ReplicaShutdown::End).await;
+    });
+}
+
+#[test]
+fn the_volume_of_a_container_that_cannot_be_adopted_gets_no_second_writer() {
+    with_node(async |node| {
+        let mut leader = TestLeader::start(&node).await;
+        leader.must(volume_call(Ensure, 0, 16)).await;
+        leader.run(1, 16, "echo kept >note").await;
+        leader.shut_down(ReplicaShutdown::Leave).await;
+        let folders = std::fs::read_dir(node.dir.path().join("state/runtime/containers")).expect("folders");
+        let mut records = folders.map(|folder| folder.expect("a folder").path().join("record"));
+        let record = records.find(|path| std::fs::read(path).is_ok_and(|bytes| bytes.starts_with(b"bellows")));
+        let record = record.expect("the replica's record");
+        let pid = std::fs::read(&record).expect("readable")[8..12].try_into().expect("four bytes");
+        std::fs::write(record, "damaged").expect("written");
+
+        let mut leader = TestLeader::start(&node).await;
+        let is_refused = |replica: &ReplicaReport| format!("{replica:?}").contains("could not adopt");
+        if !leader.hello.inventory.iter().any(is_refused) {
+            leader.session.wait_for_replica(1, is_refused).await;
+        }
+        kill(Pid::from_raw(i32::from_ne_bytes(pid)), Signal::SIGKILL).expect("it still runs");
+        // The agent notices the end a moment later.
+        for counter in 2.. {
+            leader.order_start(counter, 16, "busybox cat note").await;
+            let report = leader.session.wait_for_replica(counter, |one| one.ready || one.ended.is_some()).await;
+            if report.ready {
+                break;
+            }
+            assert!(is_refused(&report) && counter < 200, "{report:?}");
+        }
+        leader.shut_down(ReplicaShutdown::End).await;
+        node.assert_removed();
     });
 }

@@ -1,4 +1,7 @@
 //! Takes over the containers of an earlier runtime with the same state directory: reads their records and checks them against the kernel.
+//!
+//! A problem with one container never fails the start. Its directory stays as it is, and [`super::unmanaged`] keeps its slot while it runs.
+//! A problem of the whole node, such as a lack of descriptors, does fail it: the next start may adopt all containers.
 
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
@@ -13,6 +16,7 @@ use super::container_table::ContainerTable;
 use super::process_identity::{reap_if_zombie, started_unix_ms};
 use super::record::{self, ContainerRecord};
 use super::slots::{Slot, SlotFactory, group_name, group_number};
+use super::unmanaged::{self, UnmanagedSlots};
 use super::{AdoptedContainer, EndedContainer, Error, LaunchTimings, RunningContainer};
 use crate::kernel::cgroup::{self, ContainerCgroup};
 use crate::kernel::process::{exits_within, is_process_gone};
@@ -24,12 +28,22 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub struct Adoption {
     pub containers: Vec<AdoptedContainer>,
+    /// Includes those of `unmanaged`.
     pub used_slots: BTreeSet<u32>,
+    pub unmanaged: UnmanagedSlots,
 }
 
 /// The directories that an earlier runtime left, with their records. Reading them changes nothing.
 #[derive(Debug)]
-pub struct RecordedContainers(Vec<(DirHandle, Option<RecordedContainer>)>);
+pub struct RecordedContainers(Vec<(DirHandle, DirContent)>);
+
+#[derive(Debug)]
+enum DirContent {
+    /// Prepared by the earlier runtime, or not cleaned yet.
+    Free,
+    Unreadable,
+    Recorded(Box<RecordedContainer>),
+}
 
 #[derive(Debug)]
 struct RecordedContainer {
@@ -37,25 +51,27 @@ struct RecordedContainer {
     file: File,
     /// Pidfd of its init if that is alive: a process with the recorded identity, in the current boot.
     init: Option<OwnedFd>,
+    /// The cgroup of its init, if that is not the one of its slot.
+    wrong_cgroup: Option<PathBuf>,
 }
 
 impl RecordedContainers {
-    /// Reads every record. Fails on a record of another version before anything is changed, so its container keeps running.
     pub fn read(table: &ContainerTable) -> Result<Self, Error> {
-        let read = |dir: DirHandle| match read_record(table, &dir.record_path()) {
-            Ok(recorded) => Ok((dir, recorded)),
-            Err(Error::State { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok((dir, None)),
-            Err(error) => Err(error),
+        let read = |dir: DirHandle| {
+            let content = tolerate(&dir.record_path(), read_record(table, &dir.record_path()))?;
+            Ok((dir, content.unwrap_or(DirContent::Unreadable)))
         };
         table.existing_dirs().into_iter().map(read).collect::<Result<_, _>>().map(Self)
     }
 
     /// Returns the directory, in the cgroup tree (v2) or trees (v1), below which the running containers' node cgroup `parent` is. `None` when
-    /// no container runs. Fails when a container runs outside of `parent`, where it would not be found.
-    pub fn cgroup_base(&self, parent: &str) -> Result<Option<PathBuf>, Error> {
+    /// no container runs. Fails when the containers run in their slots of another node cgroup, because then `parent` is wrong.
+    pub fn cgroup_base(&mut self, parent: &str) -> Result<Option<PathBuf>, Error> {
         let mut base: Option<PathBuf> = None;
-        for RecordedContainer { record, init, .. } in self.0.iter().filter_map(|(_, recorded)| recorded.as_ref()) {
-            let Some(init) = init else { continue };
+        let mut outside = None;
+        for (_, content) in &mut self.0 {
+            let DirContent::Recorded(recorded) = content else { continue };
+            let RecordedContainer { record, init: Some(init), wrong_cgroup, .. } = &mut **recorded else { continue };
             let found = cgroup::group_of_process(Path::new(CGROUP_ROOT), record.process.pid).map_err(process_error)?;
             let Some(found) = found else { continue };
             match cgroup::base_of_group(&found, parent, &group_name(record.slot)) {
@@ -63,27 +79,54 @@ impl RecordedContainers {
                 // With cgroup v1 the kernel shows an exiting process in the root group.
                 _ if is_exiting(init.as_fd())? => {}
                 _ => {
-                    let (id, pid, parent) = (record.id.clone(), record.process.pid, parent.to_owned());
-                    return Err(Error::OutsideCgroup { id, pid, found, parent });
+                    if found.ends_with(group_name(record.slot)) {
+                        let (id, pid, parent) = (record.id.clone(), record.process.pid, parent.to_owned());
+                        outside = Some(Error::OutsideCgroup { id, pid, found: found.clone(), parent });
+                    }
+                    *wrong_cgroup = Some(found);
                 }
             }
         }
-        Ok(base)
+        outside.filter(|_| base.is_none()).map_or(Ok(base), Err)
+    }
+
+    /// Returns the directories whose init may run without a record that says so. That of an unfinished launch is to be killed instead.
+    fn without_known_process(&self) -> Vec<DirHandle> {
+        let is_unknown = |content: &DirContent| match content {
+            DirContent::Free | DirContent::Unreadable => true,
+            DirContent::Recorded(recorded) => recorded.record.process.pid != 0,
+        };
+        self.0.iter().filter(|(_, content)| is_unknown(content)).map(|(dir, _)| dir.clone()).collect()
     }
 }
 
-fn read_record(table: &ContainerTable, path: &Path) -> Result<Option<RecordedContainer>, Error> {
-    let failed = |source| Error::State { what: "read", path: path.to_owned(), source };
-    let file = OpenOptions::new().read(true).write(true).open(path).map_err(failed)?;
-    match ContainerRecord::version(&file).map_err(failed)? {
-        Some(found) if found != record::VERSION => {
-            return Err(Error::RecordVersion { path: path.to_owned(), found, known: record::VERSION });
+/// Reports an error that concerns only the container with this record, and returns `None` for it.
+fn tolerate<T>(record: &Path, result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if !error.concerns_the_node() => {
+            let (error, directory) = (&error as &dyn std::error::Error, record.parent().unwrap_or(record).display());
+            tracing::error!(error, %directory, "cannot adopt a container; its directory is kept until you delete it");
+            Ok(None)
         }
-        _ => {}
+        other => other.map(Some),
     }
-    let record = ContainerRecord::read(&file).map_err(failed)?;
-    let recorded = |record| Ok(RecordedContainer { init: find_init(table, &record)?, record, file });
-    record.map(recorded).transpose()
+}
+
+fn read_record(table: &ContainerTable, path: &Path) -> Result<DirContent, Error> {
+    let failed = |source| Error::State { what: "read", path: path.to_owned(), source };
+    let file = match OpenOptions::new().read(true).write(true).open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DirContent::Free),
+        opened => opened.map_err(failed)?,
+    };
+    if ContainerRecord::is_blank(&file).map_err(failed)? {
+        return Ok(DirContent::Free);
+    }
+    if let Some(found) = ContainerRecord::version(&file).map_err(failed)?.filter(|found| *found != record::VERSION) {
+        return Err(Error::RecordVersion { path: path.to_owned(), found, known: record::VERSION });
+    }
+    let record = ContainerRecord::read(&file).map_err(failed)?.ok_or_else(|| Error::RecordDamaged(path.to_owned()))?;
+    let init = find_init(table, &record)?;
+    Ok(DirContent::Recorded(Box::new(RecordedContainer { record, file, init, wrong_cgroup: None })))
 }
 
 /// Returns a pidfd of the container's init if it is alive.
@@ -95,35 +138,125 @@ fn find_init(table: &ContainerTable, record: &ContainerRecord) -> Result<Option<
 }
 
 /// Adopts the recorded containers. Those whose init is alive are running, all others have ended. Removes cgroups without a container.
+///
+/// The cgroups are searched before anything is freed, because a damaged record can look free or ended while its container runs.
 pub fn adopt(table: &ContainerTable, factory: &SlotFactory, recorded: RecordedContainers) -> Result<Adoption, Error> {
     let mut adoption = Adoption::default();
-    let mut ended = Vec::new();
-    for (dir, recorded) in recorded.0 {
-        match recorded {
-            Some(RecordedContainer { record, file, init }) => match init_and_network(record.process.pid, init)? {
-                Some((pidfd, network)) => {
-                    adoption.used_slots.insert(record.slot);
-                    let slot = factory.adopt(record.slot, network)?;
-                    let running = adopt_running(table, slot, &record, pidfd, dir, file)?;
-                    adoption.containers.push(AdoptedContainer::Running(running));
+    let suspects = recorded.without_known_process();
+    let mut others = Vec::new();
+    for (dir, content) in recorded.0 {
+        match content {
+            DirContent::Recorded(recorded) if recorded.init.is_some() => {
+                if adoption.take_over(table, factory, &dir, &recorded)? == Liveness::Ended {
+                    others.push((dir, DirContent::Recorded(recorded)));
                 }
-                None => ended.push((record, dir, file)),
-            },
-            // Free: prepared by the earlier runtime or not cleaned yet.
-            None => table.release_dir(dir)?,
+            }
+            content => others.push((dir, content)),
         }
     }
-    for (record, dir, file) in ended {
-        // A leftover record with the same id: its launch could not be undone, or forgetting it was interrupted.
-        if table.get(&record.id).is_ok() {
-            table.release_dir(dir)?;
-            continue;
-        }
-        let termination = adopt_ended(table, factory, &adoption.used_slots, &record, dir, &file)?;
-        adoption.containers.push(AdoptedContainer::Ended(termination));
+    let dirs_in_use = adoption.unmanaged.search(&factory.cgroups, &adoption.used_slots, &suspects)?;
+    adoption.used_slots.extend(adoption.unmanaged.slots());
+    adoption.containers.extend(adoption.unmanaged.containers()?.into_iter().map(AdoptedContainer::Unmanaged));
+    for (dir, content) in others.into_iter().filter(|(dir, _)| !dirs_in_use.contains(&dir.record_path())) {
+        let path = dir.record_path();
+        let ended = match content {
+            DirContent::Unreadable => continue,
+            DirContent::Recorded(found) if table.get(&found.record.id).is_err() => {
+                adopt_ended(table, factory, &adoption.used_slots, &found.record, dir, &found.file).map(Some)
+            }
+            // A leftover record with the id of a running container: its launch could not be undone, or forgetting it was interrupted.
+            DirContent::Recorded(_) | DirContent::Free => table.release_dir(dir).map(|()| None),
+        };
+        adoption.containers.extend(tolerate(&path, ended)?.flatten().map(AdoptedContainer::Ended));
     }
-    remove_unused_groups(factory, &adoption.used_slots)?;
+    adoption.remove_unused_groups(factory)?;
     Ok(adoption)
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Liveness {
+    Running,
+    Ended,
+}
+
+impl Adoption {
+    /// Adopts a container whose init was alive, or leaves it unmanaged.
+    fn take_over(
+        &mut self,
+        table: &ContainerTable,
+        factory: &SlotFactory,
+        dir: &DirHandle,
+        recorded: &RecordedContainer,
+    ) -> Result<Liveness, Error> {
+        let RecordedContainer { record, init, .. } = recorded;
+        let is_second = recorded.wrong_cgroup.is_none() && self.used_slots.contains(&record.slot);
+        let adopted = match is_second {
+            true => Err(Error::SecondRecord(record.id.clone())),
+            false => try_adopt(table, factory, dir, recorded),
+        };
+        match (tolerate(&dir.record_path(), adopted)?, init) {
+            (Some(None), _) => return Ok(Liveness::Ended),
+            (Some(Some(running)), _) => {
+                self.used_slots.insert(record.slot);
+                self.containers.push(AdoptedContainer::Running(running));
+            }
+            (None, Some(init)) if !is_second => {
+                self.unmanaged.keep(record.slot, record.process.pid, unmanaged::duplicate(init)?, dir);
+            }
+            (None, _) => {}
+        }
+        Ok(Liveness::Running)
+    }
+
+    /// Removes slots that the earlier runtime left. A process in one of them belongs to an unfinished launch, so it is killed.
+    fn remove_unused_groups(&mut self, factory: &SlotFactory) -> Result<(), Error> {
+        for name in factory.cgroups.names()? {
+            let Some(slot) = group_number(&name).filter(|slot| !self.used_slots.contains(slot)) else { continue };
+            match remove_group(factory, slot) {
+                Err(error) if !error.concerns_the_node() => {
+                    let error = &error as &dyn std::error::Error;
+                    tracing::error!(error, slot, "cannot clear a slot; it stays unused until the agent restarts");
+                    self.used_slots.insert(slot);
+                    self.unmanaged.keep_slot(slot);
+                }
+                other => other?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Kills the unmanaged containers and removes their slots.
+pub fn remove_unmanaged(factory: &SlotFactory, unmanaged: &UnmanagedSlots) -> Result<(), Error> {
+    let killed = unmanaged.kill_all();
+    unmanaged.slots().map(|slot| remove_group(factory, slot)).fold(killed, Result::and)
+}
+
+/// Kills what runs in a slot, and removes its cgroup.
+fn remove_group(factory: &SlotFactory, slot: u32) -> Result<(), Error> {
+    let group = factory.cgroups.group(&group_name(slot))?;
+    kill_leftovers(&group)?;
+    Ok(group.remove()?)
+}
+
+/// Returns `None` if the container has ended.
+fn try_adopt(
+    table: &ContainerTable,
+    factory: &SlotFactory,
+    dir: &DirHandle,
+    RecordedContainer { record, file, init, wrong_cgroup }: &RecordedContainer,
+) -> Result<Option<RunningContainer>, Error> {
+    if let Some(found) = wrong_cgroup {
+        return Err(Error::WrongCgroup { id: record.id.clone(), found: found.clone(), slot: record.slot });
+    }
+    if table.get(&record.id).is_ok() {
+        return Err(Error::SecondRecord(record.id.clone()));
+    }
+    let init = init.as_ref().map(unmanaged::duplicate).transpose()?;
+    let Some((pidfd, network)) = init_and_network(record.process.pid, init)? else { return Ok(None) };
+    let file = file.try_clone().map_err(|source| record_error(dir, source))?;
+    let slot = factory.adopt(record.slot, network)?;
+    adopt_running(table, slot, record, pidfd, dir.clone(), file).map(Some)
 }
 
 /// Returns the init and its network namespace. `None` if it has ended since: an exiting process loses its namespaces first.
@@ -180,19 +313,6 @@ fn adopt_ended(
     let termination = conclude(file, oom_kills).map_err(|source| record_error(&dir, source))?;
     table.insert_reaped(termination.clone(), dir);
     Ok(termination)
-}
-
-/// Removes slots that the earlier runtime left. A process in one of them belongs to an unfinished launch without a record, so it is killed.
-fn remove_unused_groups(factory: &SlotFactory, used_slots: &BTreeSet<u32>) -> Result<(), Error> {
-    for name in factory.cgroups.names()? {
-        if group_number(&name).is_none_or(|number| used_slots.contains(&number)) {
-            continue;
-        }
-        let group = factory.cgroups.group(&name)?;
-        kill_leftovers(&group)?;
-        group.remove()?;
-    }
-    Ok(())
 }
 
 /// Kills the processes that a failed launch left in a slot. If this fails, the slot must not be used again.

@@ -77,10 +77,14 @@ pub enum Error {
         source: io::Error,
     },
     /// The record was written by a version of Bellows that communicates with the init differently.
-    #[error(
-        "{path} has container record version {found}, but this version of Bellows only reads {known}: start the Bellows version that wrote it (its containers keep running), or stop those containers and delete that directory"
-    )]
+    #[error("{path} has container record version {found}, but this version of Bellows only reads {known}")]
     RecordVersion { path: PathBuf, found: u8, known: u8 },
+    #[error("the container record {0} is damaged")]
+    RecordDamaged(PathBuf),
+    #[error("container {id} runs in cgroup {found}, but its record names slot {slot}")]
+    WrongCgroup { id: ContainerId, found: PathBuf, slot: u32 },
+    #[error("container {0} has a second record")]
+    SecondRecord(ContainerId),
     /// A recorded container runs outside of the runtime's cgroup, where it would not be found.
     #[error(
         "container {id} runs in cgroup {found}, which is not below {parent}: start the agent with the cgroup it had before (--cgroup), or end process {pid} first"
@@ -107,6 +111,26 @@ pub enum Error {
     LeftoverProcesses { pids: Vec<u32> },
     #[error("cannot read {0}")]
     Machine(&'static str, #[source] io::Error),
+}
+
+impl Error {
+    /// Returns whether the cause is the node's state or configuration, so that it would affect any container.
+    pub(super) fn concerns_the_node(&self) -> bool {
+        const CODES: [i32; 8] = [
+            libc::EMFILE,
+            libc::ENFILE,
+            libc::ENOMEM,
+            libc::ENOBUFS,
+            libc::EAGAIN,
+            libc::ENOSPC,
+            libc::EDQUOT,
+            libc::EROFS,
+        ];
+        let causes = std::iter::successors(Some(self as &dyn std::error::Error), |error| error.source());
+        let mut codes = causes.filter_map(|cause| cause.downcast_ref::<io::Error>()?.raw_os_error());
+        matches!(self, Self::Slot(SlotError::NoAddress { .. } | SlotError::NoIds(_)))
+            || codes.any(|code| CODES.contains(&code))
+    }
 }
 
 /// Returns advice for errors that an operator can resolve.

@@ -22,6 +22,7 @@ mod slots;
 mod start_container;
 mod stats;
 mod types;
+mod unmanaged;
 mod unused_slots;
 
 pub use config::{Capacity, Ipv4Subnet, LauncherCommand, PoolSizes, RuntimeConfig, SubnetError};
@@ -32,7 +33,7 @@ pub use log::{LogPart, LogReader};
 pub use slots::SlotError;
 pub use types::{
     AdoptedContainer, ContainerExit, EndedContainer, LaunchTimings, LogFiles, MachineUsage, NetworkAccess, Pressure,
-    RunningContainer, Stats, Usage,
+    RunningContainer, Stats, UnmanagedContainer, Usage,
 };
 
 pub use crate::probe::Feature;
@@ -62,6 +63,7 @@ pub struct Runtime {
     launchers: Launchers,
     slots: SlotPool,
     adopted: Mutex<Vec<AdoptedContainer>>,
+    unmanaged: unmanaged::UnmanagedSlots,
     fd_reserve: FdReserve,
 }
 
@@ -80,7 +82,7 @@ impl Runtime {
         crate::launch::raise_open_files();
         let fd_reserve = FdReserve::new().map_err(|source| Error::Machine("a reserve of file descriptors", source))?;
         let containers = ContainerTable::open(&config.state)?;
-        let recorded = adopt::RecordedContainers::read(&containers)?;
+        let mut recorded = adopt::RecordedContainers::read(&containers)?;
         let base = recorded.cgroup_base(&config.cgroup_parent)?;
         let root = Path::new(CGROUP_ROOT);
         let cgroups = NodeCgroup::prepare(root, &config.cgroup_parent, config.capacity, base.as_deref())?;
@@ -94,7 +96,8 @@ impl Runtime {
         let adoption = adopt::adopt(&containers, &factory, recorded)?;
         factory.networks.inherit_call_sockets(net::InheritedCallSockets::new());
         let slots = SlotPool::start(factory, config.pool, &adoption.used_slots)?;
-        Ok(Self { config, containers, launchers, slots, adopted: Mutex::new(adoption.containers), fd_reserve })
+        let adopted = Mutex::new(adoption.containers);
+        Ok(Self { config, containers, launchers, slots, adopted, unmanaged: adoption.unmanaged, fd_reserve })
     }
 
     /// Waits until the pool is filled as [`RuntimeConfig::pool`] says or cannot be, at most `limit`. Returns at once when containers run
@@ -117,6 +120,12 @@ impl Runtime {
     /// Probes the kernel's features, without a runtime. `images` is the directory for images; it may not exist yet.
     pub fn check(images: &Path) -> Vec<Feature> {
         crate::probe::features(images)
+    }
+
+    /// Moves the containers of a stopped agent out of its systemd service's cgroup, where they keep systemd from starting the next one. Call it
+    /// from a control process of that service. Returns the number of moved processes.
+    pub fn leave_service_cgroup() -> Result<usize, Error> {
+        Ok(crate::kernel::cgroup::leave_service(Path::new(CGROUP_ROOT))?)
     }
 
     /// Sends a signal to the program by way of its init. 9 acts as [`Self::kill`]. 19 would stop the init and is rejected.
@@ -338,13 +347,14 @@ impl Runtime {
         let running = self.containers.running();
         let killed = running.iter().map(|id| self.kill(id).or_else(ignore_ended)).fold(Ok(()), Result::and);
         let reaped = running.iter().map(|id| self.reap(id).map(drop)).fold(Ok(()), Result::and);
+        let unmanaged_removed = adopt::remove_unmanaged(self.slots.factory(), &self.unmanaged);
         let Self { mut slots, launchers, .. } = self;
         drop(launchers);
         let slots_closed = slots.close();
         let cgroups_removed = slots.factory().cgroups.remove();
         let networks_closed = slots.factory().networks.close();
         let removed = slots_closed.and(cgroups_removed).map_err(Error::from).and(networks_closed.map_err(Error::from));
-        killed.and(reaped).and(removed)
+        killed.and(reaped).and(unmanaged_removed).and(removed)
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::Error;
 use super::machine::now_unix_ms;
-use crate::kernel::process::{ProcStat, exits_within, is_process_gone};
+use crate::kernel::process::{ProcStat, exits_within, is_process_gone, open_process};
 use crate::launch::INIT_NAME;
 
 /// Distinguishes a process from all others of this boot that have had or will have its pid.
@@ -34,12 +34,7 @@ impl ProcessIdentity {
     /// Returns a pidfd if the process exists; it may be a zombie. Reports "does not exist" only on the kernel's word, because a container
     /// whose process is missing is cleaned up.
     fn open(self) -> io::Result<Option<OwnedFd>> {
-        let Some(pid) = rustix::process::Pid::from_raw(self.pid.cast_signed()) else { return Ok(None) };
-        let pidfd = match rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty()) {
-            // No process has this pid, or it is a thread's id.
-            Err(rustix::io::Errno::SRCH | rustix::io::Errno::INVAL) => return Ok(None),
-            other => other?,
-        };
+        let Some(pidfd) = open_process(self.pid)? else { return Ok(None) };
         let found = match self.mark & PIDFD_INODE {
             0 => start_ticks(self.pid)?,
             _ => inode(pidfd.as_fd())?.map(|inode| inode | PIDFD_INODE),

@@ -11,7 +11,7 @@
 //!
 //! The version covers everything that an init and later runtimes must agree on: this file, the log files, the signals that the init handles,
 //! and which ids belong to which slot. An init keeps the version it was started with. A runtime that raises the version must therefore
-//! still read older records, or reject them like newer ones.
+//! still read older records, or leave their containers unmanaged like those of newer ones.
 
 use std::fs::File;
 use std::io;
@@ -82,6 +82,13 @@ impl ContainerRecord {
             Err(error) => Err(error),
             Ok(()) => Ok(Self::parse(&bytes)),
         }
+    }
+
+    /// Returns whether the file was never written, or was blanked.
+    pub fn is_blank(file: &File) -> io::Result<bool> {
+        let mut bytes = [0; 8];
+        file.read_at(&mut bytes, 0)?;
+        Ok(bytes == [0; 8])
     }
 
     /// Returns the version of a record without reading the rest. `None` if there is none.

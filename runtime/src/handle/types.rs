@@ -59,6 +59,18 @@ pub enum AdoptedContainer {
     Running(RunningContainer),
     /// It has ended.
     Ended(EndedContainer),
+    /// It still runs, but could not be taken over.
+    Unmanaged(UnmanagedContainer),
+}
+
+/// A running container whose record is unusable, so that not even its id is certain. It keeps its user ids, address, cgroup and files.
+/// Only [`crate::Runtime::shutdown`] stops it.
+#[derive(Debug)]
+pub struct UnmanagedContainer {
+    /// Process id of its init on the host.
+    pub pid: u32,
+    /// Readable when the container has ended.
+    pub pidfd: OwnedFd,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,10 +3,12 @@
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::BorrowedFd;
+use std::os::fd::{BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
 /// Contents of `/proc/PID/stat`.
 pub struct ProcStat(String);
@@ -37,6 +39,16 @@ impl ProcStat {
     }
 }
 
+/// Returns a pidfd, or `None` if no process has this id. A stored id may be that of a thread by now.
+pub fn open_process(pid: u32) -> io::Result<Option<OwnedFd>> {
+    let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { return Ok(None) };
+    match pidfd_open(pid, PidfdFlags::empty()) {
+        // For a thread's id, older kernels return EINVAL and newer ones ENOENT.
+        Err(Errno::SRCH | Errno::INVAL | Errno::NOENT) => Ok(None),
+        opened => Ok(Some(opened?)),
+    }
+}
+
 /// Waits up to `timeout` for the process to exit. Returns whether it has exited.
 pub fn exits_within(pidfd: BorrowedFd<'_>, timeout: Duration) -> io::Result<bool> {
     let timeout = Timespec { tv_sec: timeout.as_secs().cast_signed(), tv_nsec: timeout.subsec_nanos().into() };
@@ -52,6 +64,14 @@ pub fn is_process_gone(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_id_of_a_process_can_be_opened() {
+        let exists = |pid| open_process(pid).expect("the kernel knows").is_some();
+        let thread = std::thread::spawn(move || exists(rustix::thread::gettid().as_raw_pid().cast_unsigned()));
+        assert!(!thread.join().expect("no panic"));
+        assert_eq!([std::process::id(), 0, i32::MAX as u32, u32::MAX].map(exists), [true, false, false, false]);
+    }
 
     #[test]
     fn fields_are_counted_from_the_last_parenthesis() {

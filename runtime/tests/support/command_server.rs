@@ -148,6 +148,7 @@ fn adopted(all: Vec<AdoptedContainer>) -> String {
     let one = |adopted| match adopted {
         AdoptedContainer::Running(running) => format!("{}=alive:{}", running.id, running.pid),
         AdoptedContainer::Ended(ended) => format!("{}={:?}", ended.id, ended.exit),
+        AdoptedContainer::Unmanaged(unmanaged) => format!("unmanaged:{}", unmanaged.pid),
     };
     let mut all: Vec<String> = all.into_iter().map(one).collect();
     all.sort();

@@ -58,6 +58,11 @@ impl DirHandle {
         self.path.join(RECORD)
     }
 
+    /// Returns the paths of the logs and the record.
+    pub fn files(&self) -> [PathBuf; 3] {
+        files::FILES.map(|name| self.path.join(name))
+    }
+
     fn is_reusable(&self) -> bool {
         !self.exposed.load(Ordering::Relaxed)
     }

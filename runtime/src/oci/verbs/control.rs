@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 
 use oci_spec::runtime::{ContainerState, LinuxResources, Spec, State};
 use rustix::event::{PollFd, PollFlags, poll};
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::process::{Signal, pidfd_send_signal};
 use serde::Serialize;
 
+use crate::kernel::process::open_process;
 use crate::oci::config::VERSION;
 use crate::oci::state::{self, StateFiles, StateRecord};
 use crate::oci::{OciError, hooks, resources};
@@ -164,13 +165,9 @@ pub(super) fn end(record: &StateRecord) -> Result<(), OciError> {
 
 /// Opens the container's first process. Returns `None` after it has exited.
 pub(super) fn pidfd(record: &StateRecord) -> Result<Option<OwnedFd>, OciError> {
-    let Some(pid) = i32::try_from(record.pid).ok().and_then(Pid::from_raw) else { return Ok(None) };
-    let opened = match pidfd_open(pid, PidfdFlags::empty()) {
-        Err(rustix::io::Errno::SRCH) => return Ok(None),
-        other => other.map_err(|error| OciError::kernel("open the container's first process")(error.into()))?,
-    };
+    let opened = open_process(record.pid).map_err(OciError::kernel("open the container's first process"))?;
     // Checked after opening: from then on the process id cannot be reused.
-    Ok(state::is_alive(record).then_some(opened))
+    Ok(opened.filter(|_| state::is_alive(record)))
 }
 
 /// Kills the remaining processes of a container whose first process has exited, and removes its cgroups and files.
