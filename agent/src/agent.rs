@@ -123,6 +123,7 @@ impl Agent {
         let runtime = propagate_panic(tokio::task::spawn_blocking(start).await)
             .map_err(|source| StartError::Runtime { operation: "start", source: Box::new(source) })?;
         subnet::remember(&state_dir, subnet)?;
+        crate::closed_ports::report(&config);
         let containers = Arc::new(SharedRuntime::new(runtime));
         Components::new(config, state_dir, identity, containers)?.start(survivors).await
     }

@@ -28,6 +28,7 @@ mod backoff;
 mod calls;
 mod clean_up;
 mod clock;
+mod closed_ports;
 mod config;
 mod containers;
 mod controllers;

@@ -79,7 +79,7 @@ fn replica_subnet(range: ClusterRange) -> Ipv4Subnet {
 }
 
 fn routes() -> Result<String, StateError> {
-    let path = Path::new("/proc/self/net/route");
+    let path = Path::new(ClusterRange::ROUTES_FILE);
     std::fs::read_to_string(path).map_err(file_error("read", path))
 }
 
@@ -91,7 +91,7 @@ mod tests {
     fn a_routed_range_is_avoided() {
         let cluster = Some(ClusterRange(10, 75));
         assert_eq!(free_range(cluster, ""), cluster);
-        let all_of_ten = "eth0 0000000A 00000000 0001 0 0 0 000000FF 0 0 0";
+        let all_of_ten = "|-- 10.0.0.0\n/8 link UNICAST";
         assert_eq!(free_range(cluster, all_of_ten), Some(ClusterRange(198, 18)));
     }
 

@@ -21,5 +21,6 @@ pub use handle::{Runtime, RuntimeConfig};
 pub use kernel::ids::unused_id;
 #[cfg(feature = "weakened-launcher")]
 pub use net::for_tests as net_for_tests;
-pub use net::{CallSockets, InheritedCallSockets, bytes_acknowledged, chains_that_drop_by_default};
+pub use net::{CallSockets, InheritedCallSockets, bytes_acknowledged};
+pub use net::{ChainManager, DroppingChain, chains_that_block_egress, chains_that_drop_by_default, firewalld};
 pub use spec::{ContainerId, ContainerLimits, ContainerSpec, IoLimits, ResourceLimit, User, is_container_sysctl};

@@ -53,7 +53,7 @@ async fn cluster_range(services: &Services, by: Requester, used: &[String]) -> R
     if let Some(range) = chosen().await? {
         return Ok(Some(range));
     }
-    let routes = std::fs::read_to_string("/proc/self/net/route").unwrap_or_else(|error| {
+    let routes = std::fs::read_to_string(ClusterRange::ROUTES_FILE).unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read this server's routes; the address range is chosen without them");
         String::new()
     });

@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 pub struct ClusterRange(pub u8, pub u8);
 
 impl ClusterRange {
+    /// Lists the IPv4 routes of all tables. `/proc/net/route` has only the main table, which VPN clients such as Tailscale do not use.
+    pub const ROUTES_FILE: &str = "/proc/self/net/fib_trie";
+
     /// Returns the ranges to try, in order. They avoid the defaults of Kubernetes, k3s, Docker and Podman, because service ranges have no
     /// routes that would reveal them. The last two (RFC 2544) are for hosts that route all of 10.0.0.0/8.
     pub fn candidates() -> impl Iterator<Item = Self> {
@@ -27,21 +30,32 @@ impl ClusterRange {
         format!("{}.{}.128.0/17", self.0, self.1)
     }
 
-    /// Returns whether a host uses addresses of this range. `routes` is its `/proc/net/route`.
+    /// Returns whether a host uses addresses of this range. `routes` is the content of its [`Self::ROUTES_FILE`].
     pub fn is_routed(self, routes: &str) -> bool {
         // VPN clients split the default route into two halves, which say nothing about addresses in use.
         const SHORTEST_PREFIX: u32 = 8;
         let first = u32::from(Ipv4Addr::new(self.0, self.1, 0, 0));
-        let overlaps = |(destination, mask): (u32, u32)| {
-            mask.leading_ones() >= SHORTEST_PREFIX && (destination ^ first) & mask & 0xFFFF_0000 == 0
+        let overlaps = |(destination, prefix): &(Ipv4Addr, u32)| {
+            *prefix >= SHORTEST_PREFIX && (u32::from(*destination) ^ first).leading_zeros() >= (*prefix).min(16)
         };
-        routes.lines().filter_map(destination_and_mask).any(overlaps)
+        parse_routes(routes).iter().any(overlaps)
     }
 }
 
-fn destination_and_mask(route: &str) -> Option<(u32, u32)> {
-    let column = |number| u32::from_str_radix(route.split_whitespace().nth(number)?, 16).ok().map(u32::from_be);
-    column(1).zip(column(7))
+/// Returns destinations and prefixes. A line `|-- ADDRESS` is followed by a line `/PREFIX SCOPE TYPE` for each route to that address.
+fn parse_routes(text: &str) -> Vec<(Ipv4Addr, u32)> {
+    let mut routes = Vec::new();
+    let mut destination = None;
+    for line in text.lines() {
+        match line.split_whitespace().collect::<Vec<_>>()[..] {
+            ["|--", address] => destination = address.parse().ok(),
+            // Such a route only passes the lookup on to the next table.
+            [_, _, "THROW", ..] => {}
+            [prefix, ..] => routes.extend(destination.zip(prefix.strip_prefix('/').and_then(|bits| bits.parse().ok()))),
+            [] => {}
+        }
+    }
+    routes
 }
 
 impl fmt::Display for ClusterRange {
@@ -68,15 +82,16 @@ mod tests {
 
     #[test]
     fn routes_into_a_range_are_found() {
-        let is_routed = |destination: &str, mask: &str| {
-            ClusterRange(10, 97)
-                .is_routed(&format!("Iface Destination\neth0\t{destination}\t00000000\t0001\t0\t0\t0\t{mask}\t0\t0\t0"))
+        let is_routed = |destination: &str, route: &str| {
+            let main = "Main:\n  +-- 0.0.0.0/0 3 0 5\n     |-- 0.0.0.0\n        /0 universe UNICAST";
+            ClusterRange(10, 97).is_routed(&format!("{main}\nId 52:\n  |-- {destination}\n     {route}\n"))
         };
-        assert!(is_routed("0010610A", "00F0FFFF"), "10.97.16.0/20");
-        assert!(is_routed("0000000A", "000000FF"), "10.0.0.0/8");
-        assert!(!is_routed("0010630A", "00F0FFFF"), "10.99.16.0/20");
-        assert!(!is_routed("00000000", "00000000"), "the default route");
-        assert!(!is_routed("00000000", "00000080"), "half of the default route");
+        assert!(is_routed("10.97.16.0", "/20 link UNICAST"));
+        assert!(is_routed("10.97.3.4", "/32 host LOCAL"));
+        assert!(is_routed("10.0.0.0", "/24 link UNICAST\n     /8 universe UNICAST"));
+        assert!(!is_routed("10.96.0.0", "/16 link UNICAST"));
+        assert!(!is_routed("10.97.0.0", "/16 universe THROW"));
+        assert!(!is_routed("0.0.0.0", "/1 universe UNICAST"), "half of the default route");
     }
 
     #[test]

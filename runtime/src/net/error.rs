@@ -62,8 +62,14 @@ pub enum NetError {
         #[source]
         source: io::Error,
     },
-    #[error("cannot set net.ipv4.ip_forward, which apps with egress need")]
+    #[error("cannot set net.ipv4.conf.*.forwarding, which apps with egress need")]
     Forwarding(#[source] io::Error),
+    #[error("cannot check or change the routing rule for the addresses {subnet}")]
+    RoutingRule {
+        subnet: Ipv4Subnet,
+        #[source]
+        source: io::Error,
+    },
     #[error("cannot read the network counters of {address}")]
     Counters {
         address: Ipv4Addr,

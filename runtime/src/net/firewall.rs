@@ -8,26 +8,31 @@ use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use rustix::event::{EventfdFlags, eventfd};
 
 use super::conntrack::NEEDS_MODULE;
+use super::host_check::HostCheck;
 use super::netlink::Netlink;
-use super::nftables::{self, Chain, RuleChanges};
+use super::nftables::{self, RuleChanges};
+use super::other_firewalls::{self, DroppingChain};
 use super::range_lock::RangeLock;
 use super::subnet::Ipv4Subnet;
 use super::table::FirewallTable;
-use super::{NetError, conntrack, rules, takeover, targets};
+use super::{NetError, conntrack, routing, rules, takeover, targets};
 use crate::spec::EgressTarget;
 
-/// Changes of rules are noticed at once. The regular check covers lost notifications and the sysctl for forwarding.
+/// Changes of rules are noticed at once. The regular check covers lost notifications, sysctls and routes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Shortest time between two runs of [`HostCheck`]. Every launch with egress changes rules.
+const HOST_CHECK_PAUSE: Duration = Duration::from_secs(1);
 
 /// One runtime's table, in the network namespace of the thread that opened it.
 #[derive(Debug)]
 pub struct Firewall {
+    subnet: Ipv4Subnet,
     table: Arc<FirewallTable>,
     watcher: Watcher,
     /// Addresses from which replicas of earlier processes have opened connections that the kernel still tracks.
@@ -48,8 +53,8 @@ impl Firewall {
             BTreeSet::new()
         }));
         let table = Arc::new(FirewallTable::new(socket, subnet, egress));
-        match table.load().and_then(|()| Watcher::start(Arc::clone(&table), name)) {
-            Ok(watcher) => Ok(Self { table, watcher, earlier_sources, _range: range }),
+        match table.load().and_then(|()| Watcher::start(Arc::clone(&table), subnet)) {
+            Ok(watcher) => Ok(Self { subnet, table, watcher, earlier_sources, _range: range }),
             Err(error) if !existed => Err(table.remove().err().unwrap_or(error)),
             // Keep the rules of an earlier process for its replicas.
             Err(error) => Err(error),
@@ -89,10 +94,10 @@ impl Firewall {
         self.watcher.stop();
     }
 
-    /// Removes the table. A missing table is not an error.
+    /// Removes the table and the routing rule. A missing table is not an error.
     pub fn remove(&self) -> Result<(), NetError> {
         self.watcher.stop();
-        self.table.remove()
+        self.table.remove().and(routing::remove_rule(self.subnet))
     }
 }
 
@@ -101,10 +106,14 @@ pub fn try_rules(subnet: Ipv4Subnet) -> Result<(), NetError> {
     FirewallTable::new(open_socket()?, subnet, None).load()
 }
 
-/// Returns the base chains of all programs that drop packets unless a rule accepts them.
-pub fn chains_that_drop_by_default() -> Result<Vec<Chain>, NetError> {
-    let chains = nftables::chains(&open_socket()?).map_err(NetError::no_tables)?;
-    Ok(chains.into_iter().filter(|chain| chain.drops_by_default).collect())
+/// Returns the base chains of other programs that drop or reject packets unless a rule accepts them.
+pub fn chains_that_drop_by_default() -> Result<Vec<DroppingChain>, NetError> {
+    other_firewalls::dropping_chains(&open_socket()?).map_err(NetError::no_tables)
+}
+
+/// Returns those of [`chains_that_drop_by_default`] that drop the packets of apps with egress.
+pub fn chains_that_block_egress() -> Result<Vec<DroppingChain>, NetError> {
+    other_firewalls::chains_that_block_egress(&open_socket()?).map_err(NetError::no_tables)
 }
 
 pub fn open_socket() -> Result<Netlink, NetError> {
@@ -124,11 +133,12 @@ struct Watcher {
 }
 
 impl Watcher {
-    fn start(table: Arc<FirewallTable>, name: String) -> Result<Self, NetError> {
+    fn start(table: Arc<FirewallTable>, subnet: Ipv4Subnet) -> Result<Self, NetError> {
+        let host = HostCheck::new(subnet, open_socket()?);
         let changes = RuleChanges::subscribe().map_err(NetError::ReadRules)?;
         let stop = Arc::new(eventfd(0, EventfdFlags::CLOEXEC).map_err(|errno| NetError::ReadRules(errno.into()))?);
         let stopped = Arc::clone(&stop);
-        let watch = move || watch(&table, &name, &changes, &stopped);
+        let watch = move || watch(&table, &rules::table(subnet), host, &changes, &stopped);
         let thread =
             std::thread::Builder::new().name("firewall".to_owned()).spawn(watch).map_err(NetError::ReadRules)?;
         Ok(Self { stop, thread: Mutex::new(Some(thread)) })
@@ -149,9 +159,18 @@ impl Drop for Watcher {
     }
 }
 
-fn watch(table: &FirewallTable, name: &str, changes: &RuleChanges, stop: &OwnedFd) {
+fn watch(table: &FirewallTable, name: &str, mut host: HostCheck, changes: &RuleChanges, stop: &OwnedFd) {
+    let mut host_due = Instant::now();
     loop {
-        match changes.wait(stop.as_fd(), CHECK_INTERVAL) {
+        let mut timeout = host_due.saturating_duration_since(Instant::now());
+        if timeout.is_zero() {
+            if let Err(error) = host.run(table) {
+                tracing::error!(error = &error as &dyn std::error::Error, "cannot check the node's network");
+            }
+            host_due = Instant::now() + HOST_CHECK_PAUSE;
+            timeout = CHECK_INTERVAL;
+        }
+        match changes.wait(stop.as_fd(), timeout) {
             Ok(true) => {}
             Ok(false) => return,
             Err(error) => return tracing::error!(%error, "the firewall rules are no longer checked"),

@@ -1,86 +1,159 @@
-//! Forwarding of packets for apps with egress: the sysctl, and other firewalls that drop forwarded packets.
+//! Forwarding of packets for apps with egress, without making the node a router for other machines.
+//!
+//! The kernel forwards a packet if the link on which it arrives has `forwarding` on. Answers to replicas can arrive on any link, so the agent
+//! turns it on for all, and drops what is neither from nor to a replica ([`TransitFilter`]).
+//!
+//! `net.ipv4.ip_forward` stays 0. Docker, a VPN or an administrator who wants routing sets it to 1, and the agent then removes its filter. Had
+//! the agent set it, it could not notice that, and Docker would not add its own filter.
 
+use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
+use std::fs;
 use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
 
-use super::NetError;
 use super::netlink::Netlink;
-use super::nftables::{self, Chain, Expression, INET, IPV4, KernelRule, MetaKey};
-use super::rules::{LINK_PREFIX, TABLE_PREFIX};
+use super::nftables::{self, Chain};
+use super::rules::{LINK_PREFIX, MARKER_CHAIN, TABLE_PREFIX, TRANSIT, TransitFilter};
+use super::{NetError, routing};
 
-const IP_FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
-/// An empty chain with this name in a Bellows table records that forwarding was off before. So the last agent can turn it off again, even if it was
-/// another one, or an earlier process, that turned it on.
-pub const MARKER_CHAIN: &str = "forwarding_was_off";
+/// Has a folder for each link.
+const LINKS: &str = "/proc/sys/net/ipv4/conf";
+/// Its `forwarding` is `net.ipv4.ip_forward`. A change of it overwrites that of all links.
+const ALL: &str = "all";
+/// New links copy its settings.
+const DEFAULT: &str = "default";
+const OFF: &str = "0";
+/// The kernel treats every number but 0 as on. This one tells all agents which links are theirs, also after the firewall rules were lost.
+const ON_FOR_REPLICAS: &str = "2";
+/// Exists with `br_netfilter`, which passes bridged packets through the rules for forwarded ones.
+const BRIDGE_FILTER: &str = "/proc/sys/net/bridge";
 
-pub fn is_on() -> bool {
-    std::fs::read_to_string(IP_FORWARD).is_ok_and(|text| text.trim() == "1")
+/// A node can have thousands of links to replicas. They copy [`DEFAULT`], so a regular check leaves them out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LinkSelection {
+    All,
+    WithoutReplicas,
 }
 
-/// Turns forwarding on. Returns whether it was off before any agent turned it on.
-pub fn turn_on(socket: &Netlink) -> Result<bool, NetError> {
-    if is_on() {
-        return is_marked(socket).map_err(NetError::ReadRules);
+/// Returns the filter that must be loaded before [`turn_on`]. `None` if another program has made the node a router.
+pub fn needed_filter() -> Result<Option<TransitFilter>, NetError> {
+    let read = || {
+        if setting(ALL)?.as_deref() != Some(OFF) {
+            return Ok(None);
+        }
+        let mut routing_links = BTreeSet::new();
+        for link in links(LinkSelection::WithoutReplicas)? {
+            if setting(&link)?.is_some_and(|value| ![OFF, ON_FOR_REPLICAS].contains(&value.as_str())) {
+                routing_links.insert(link);
+            }
+        }
+        let bridges = if Path::new(BRIDGE_FILTER).exists() { routing::bridges()? } else { BTreeSet::new() };
+        Ok(Some(TransitFilter { routing_links, bridges }))
+    };
+    read().map_err(NetError::Forwarding)
+}
+
+/// Turns forwarding on for the links that have it off.
+pub fn turn_on(selection: LinkSelection) -> Result<(), NetError> {
+    let was_off = replace(DEFAULT, OFF, ON_FOR_REPLICAS).map_err(NetError::Forwarding)?;
+    if was_off {
+        tracing::info!("turned on forwarding from and to replicas, because an app has egress");
     }
-    std::fs::write(IP_FORWARD, "1").map_err(NetError::Forwarding)?;
-    tracing::info!("set net.ipv4.ip_forward=1, because an app has egress");
-    Ok(true)
+    let selection = if was_off { LinkSelection::All } else { selection };
+    replace_for(selection, OFF, ON_FOR_REPLICAS).map_err(NetError::Forwarding)
 }
 
-/// Turns forwarding off unless another agent or program still needs it.
-pub fn turn_off(socket: &Netlink) -> Result<(), NetError> {
-    let chains = nftables::chains(socket).map_err(NetError::ReadRules)?;
-    if chains.iter().any(|chain| is_marker(chain) || chain.translates_sources) {
+/// Undoes [`turn_on`], unless an agent with another table than `own_table` needs it.
+pub fn turn_off(socket: &Netlink, own_table: &str) -> Result<(), NetError> {
+    let is_other =
+        |chain: &Chain| chain.name == TRANSIT && chain.table.starts_with(TABLE_PREFIX) && chain.table != own_table;
+    if nftables::chains(socket).map_err(NetError::ReadRules)?.iter().any(is_other) {
         return Ok(());
     }
-    tracing::info!("set net.ipv4.ip_forward=0 again, because no app has egress any more");
-    std::fs::write(IP_FORWARD, "0").map_err(NetError::Forwarding)
-}
-
-fn is_marked(socket: &Netlink) -> io::Result<bool> {
-    Ok(nftables::chains(socket)?.iter().any(is_marker))
-}
-
-fn is_marker(chain: &Chain) -> bool {
-    chain.name == MARKER_CHAIN && chain.table.starts_with(TABLE_PREFIX)
-}
-
-/// Returns the base chains of other programs that drop forwarded IPv4 packets by default.
-pub fn dropping_chains(chains: &[Chain]) -> Vec<Chain> {
-    let is_foreign = |chain: &&Chain| chain.drops_forwarded && !chain.table.starts_with(TABLE_PREFIX);
-    chains.iter().filter(is_foreign).filter(|chain| [INET, IPV4].contains(&chain.family)).cloned().collect()
-}
-
-/// Describes how to allow egress in a chain that drops forwarded packets. Returns `None` if its table already has a rule for Bellows' links.
-pub fn advice(socket: &Netlink, chain: &Chain, chains: &[Chain]) -> io::Result<Option<String>> {
-    let family = if chain.family == INET { "inet" } else { "ip" };
-    if nftables::rules_of(socket, chain.family, &chain.table)?.iter().any(is_for_replicas) {
-        return Ok(None);
+    let was_on = replace(DEFAULT, ON_FOR_REPLICAS, OFF).map_err(NetError::Forwarding)?;
+    if was_on {
+        tracing::info!("turned off forwarding again, because no app has egress any more");
     }
-    let has = |name: &str| chains.iter().any(|other| other.table == chain.table && other.name == name);
-    Ok(Some(if has("DOCKER-USER") {
-        iptables_rules("DOCKER-USER")
-    } else if has("ufw-before-forward") {
-        "add `-A ufw-before-forward -i bw+ -j ACCEPT` to /etc/ufw/before.rules, then run `ufw reload`".to_owned()
-    } else if chain.table == "filter" && chain.name == "FORWARD" {
-        iptables_rules("FORWARD")
-    } else {
-        let insert = format!("nft insert rule {family} {} {}", chain.table, chain.name);
-        format!(
-            "run `{insert} iifname \"bw*\" accept` and `{insert} oifname \"bw*\" ct state established,related accept`"
-        )
-    }))
+    let selection = if was_on { LinkSelection::All } else { LinkSelection::WithoutReplicas };
+    replace_for(selection, ON_FOR_REPLICAS, OFF).map_err(NetError::Forwarding)
 }
 
-/// Recognizes `iifname "bw*"`, and `-i bw+` of iptables.
-fn is_for_replicas(rule: &KernelRule) -> bool {
-    rule.expressions.windows(2).any(|pair| {
-        matches!(pair, [Some(Expression::Meta(MetaKey::InputLink)), Some(Expression::Equal(name))]
-            if name.starts_with(LINK_PREFIX.as_bytes()))
-    })
+/// Returns whether an earlier release has set `net.ipv4.ip_forward` for this table, and no other program seems to rely on it since.
+pub fn was_set_by_release(socket: &Netlink, table: &str) -> io::Result<bool> {
+    let has = |chain| nftables::has_chain(socket, table, chain);
+    if !has(MARKER_CHAIN)? || has(TRANSIT)? || setting(ALL)?.as_deref() == Some(OFF) {
+        return Ok(false);
+    }
+    let is_shared = has_other_nat(socket)?;
+    if is_shared {
+        tracing::warn!(
+            "an earlier version set net.ipv4.ip_forward=1, and another program may rely on it, so this node may route for other \
+             machines: if none needs it, run `sysctl net.ipv4.ip_forward=0`; replicas keep their egress"
+        );
+    }
+    Ok(!is_shared)
 }
 
-fn iptables_rules(chain: &str) -> String {
-    format!(
-        "run `iptables -I {chain} -i bw+ -j ACCEPT` and `iptables -I {chain} -o bw+ -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT`"
-    )
+/// Undoes what [`was_set_by_release`] found. [`turn_on`] must follow for running replicas.
+pub fn stop_routing() -> Result<(), NetError> {
+    tracing::warn!(
+        "setting net.ipv4.ip_forward back to 0, which an earlier version had set: if this node is meant to route for other machines, run \
+         `sysctl net.ipv4.ip_forward=1`"
+    );
+    fs::write(path(ALL.as_ref()), OFF).map_err(NetError::Forwarding)
+}
+
+/// Programs with containers or virtual machines translate their source addresses.
+fn has_other_nat(socket: &Netlink) -> io::Result<bool> {
+    for chain in nftables::chains(socket)? {
+        if chain.translates_sources
+            && !chain.table.starts_with(TABLE_PREFIX)
+            && !nftables::rules_of_chain(socket, &chain)?.is_empty()
+        {
+            return Ok(true);
+        }
+    }
+    let legacy_tables = read_if_exists(Path::new("/proc/thread-self/net/ip_tables_names"))?;
+    Ok(legacy_tables.is_some_and(|names| names.lines().any(|name| name == "nat")))
+}
+
+fn links(selection: LinkSelection) -> io::Result<Vec<OsString>> {
+    let is_left_out = |name: &OsString| {
+        [ALL, DEFAULT, "lo"].iter().any(|other| name == other)
+            || selection == LinkSelection::WithoutReplicas && name.as_bytes().starts_with(LINK_PREFIX.as_bytes())
+    };
+    let names = fs::read_dir(LINKS)?.map(|entry| Ok(entry?.file_name()));
+    names.filter(|name| !name.as_ref().is_ok_and(is_left_out)).collect()
+}
+
+fn replace_for(selection: LinkSelection, from: &str, to: &str) -> io::Result<()> {
+    links(selection)?.iter().try_for_each(|link| replace(link, from, to).map(drop))
+}
+
+/// Returns whether the link had the value `from`. A link can disappear at any time.
+fn replace(link: impl AsRef<OsStr>, from: &str, to: &str) -> io::Result<bool> {
+    if setting(&link)?.as_deref() != Some(from) {
+        return Ok(false);
+    }
+    match fs::write(path(link.as_ref()), to) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        written => written.map(|()| true),
+    }
+}
+
+fn setting(link: impl AsRef<OsStr>) -> io::Result<Option<String>> {
+    read_if_exists(&path(link.as_ref()))
+}
+
+fn read_if_exists(path: &Path) -> io::Result<Option<String>> {
+    match fs::read_to_string(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        text => Ok(Some(text?.trim().to_owned())),
+    }
+}
+
+fn path(link: &OsStr) -> PathBuf {
+    Path::new(LINKS).join(link).join("forwarding")
 }

@@ -12,12 +12,16 @@ mod diag;
 mod dial;
 mod error;
 mod firewall;
+pub mod firewalld;
 mod forwarding;
+mod host_check;
 mod manager;
 mod messages;
 mod netlink;
 mod nftables;
+mod other_firewalls;
 mod range_lock;
+mod routing;
 mod rules;
 mod sockets;
 mod subnet;
@@ -32,9 +36,10 @@ pub use container::ContainerNetwork;
 pub use diag::{is_listening, is_listening_here};
 pub use dial::{bytes_acknowledged, connect, snmp_value, socket_in};
 pub use error::NetError;
-pub use firewall::{chains_that_drop_by_default, try_rules};
+pub use firewall::{chains_that_block_egress, chains_that_drop_by_default, try_rules};
 pub use manager::NetworkManager;
 pub use netlink::Netlink;
+pub use other_firewalls::{ChainManager, DroppingChain};
 pub use sockets::listeners;
 pub use subnet::{Ipv4Subnet, SubnetError};
 
@@ -43,7 +48,6 @@ pub use subnet::{Ipv4Subnet, SubnetError};
 pub mod for_tests {
     pub use super::error::NetError;
     pub use super::firewall::{Firewall, open_socket};
-    pub use super::forwarding::{advice, dropping_chains, is_on as is_forwarding};
     pub use super::nftables::chains;
     pub use super::sysctl::Sysctls;
 }

@@ -171,6 +171,14 @@ impl Netlink {
     }
 }
 
+/// Encodes an attribute with its padding.
+pub fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
+    let length = 4 + value.len();
+    let mut all = [&(length as u16).to_ne_bytes(), &kind.to_ne_bytes(), value].concat();
+    all.resize(length.next_multiple_of(4), 0);
+    all
+}
+
 fn parse_acknowledgement(message: &[u8]) -> io::Result<()> {
     status_of(message).filter(|_| is_status(message)).unwrap_or_else(|| Err(io::ErrorKind::InvalidData.into()))
 }

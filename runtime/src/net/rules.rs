@@ -9,15 +9,16 @@
 //! Apps with egress ([`EgressRules`]) have their addresses in the set `egress`. Connection tracking is used only then, because it costs time for
 //! every packet of the node.
 //!
-//! `tests/firewall/released` has the same rules in the syntax of `nft`, except those for [`Targets`].
+//! `tests/firewall/released` has the same rules in the syntax of `nft`, except those for [`Targets`], [`TransitFilter`] and the segment size.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::net::Ipv4Addr;
+use std::os::unix::ffi::OsStrExt;
 
-use super::forwarding::MARKER_CHAIN;
 use super::nftables::Expression::{
-    Accept, ConnectionState, DestinationType, Drop, Equal, HasReturnRoute, InConstants, InSet, Jump, Load, Mask,
-    Masquerade, Meta, NotEqual, RejectAsProhibited, RejectWithReset,
+    Accept, ClampSegmentSize, ConnectionState, DestinationType, Drop, Equal, HasReturnRoute, InConstants, InSet, Jump,
+    Load, Mask, Masquerade, Meta, NotEqual, RejectAsProhibited, RejectWithReset,
 };
 use super::nftables::{ConstantSet, EncodedRules, Expression, HeaderField, Hook, IPV4, KeyType, MetaKey, Transaction};
 use super::subnet::{Ipv4Subnet, netmask};
@@ -30,8 +31,17 @@ pub struct EgressRules {
     pub addresses: BTreeSet<Ipv4Addr>,
     /// Addresses that may reach only some destinations.
     pub targets: Targets,
-    /// See [`MARKER_CHAIN`].
-    pub forwarding_was_off: bool,
+    /// `None` on a node that is a router anyway.
+    pub transit: Option<TransitFilter>,
+}
+
+/// Drops forwarded packets that are neither from nor to a replica, except those that the node forwarded before the agent turned forwarding on.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TransitFilter {
+    /// Links for which another program has turned forwarding on.
+    pub routing_links: BTreeSet<OsString>,
+    /// Bridges whose own traffic passes the rules for forwarded packets.
+    pub bridges: BTreeSet<OsString>,
 }
 
 impl EgressRules {
@@ -57,6 +67,11 @@ pub const TABLE_PREFIX: &str = "bellows_";
 pub const EGRESS: &str = "egress";
 /// Name of the chain that sends each source in [`EgressRules::targets`] to the chain with its destinations.
 pub const TARGETS: &str = "targets";
+/// Name of the chain with the [`TransitFilter`].
+pub const TRANSIT: &str = "transit";
+/// An empty chain that tells release 5684883 to set `net.ipv4.ip_forward` to 0 when it removes the table. Without [`TRANSIT`] beside it, that
+/// release has set it to 1.
+pub const MARKER_CHAIN: &str = "forwarding_was_off";
 /// The names of all links to replicas begin with this.
 pub const LINK_PREFIX: &str = "bw";
 
@@ -65,6 +80,10 @@ pub const SOURCE_OFFSET: u32 = 12;
 const DESTINATION_OFFSET: u32 = 16;
 /// TCP and UDP have it at the same position.
 pub const DESTINATION_PORT: HeaderField = HeaderField::Transport { offset: 2, bytes: 2 };
+const TCP_FLAGS: HeaderField = HeaderField::Transport { offset: 13, bytes: 1 };
+const SYN: u8 = 0x02;
+const RST: u8 = 0x04;
+const ACK: u8 = 0x10;
 const TCP: u8 = libc::IPPROTO_TCP as u8;
 const UDP: u8 = libc::IPPROTO_UDP as u8;
 const ICMP: u8 = libc::IPPROTO_ICMP as u8;
@@ -122,7 +141,7 @@ pub fn replace_table(
         transaction.add_chain(name, None);
         transaction.flush_chain(name);
     }
-    for name in unneeded.into_iter().filter(|name| *name != MARKER_CHAIN) {
+    for name in unneeded {
         transaction.delete_chain(name);
     }
 }
@@ -132,7 +151,7 @@ pub fn chains(subnet: Ipv4Subnet, egress: Option<&EgressRules>) -> Vec<ChainRule
     let in_subnet = |offset| [ipv4(), in_range(offset, subnet.first(), subnet.prefix(), Equal)].concat();
     let from_replica = [in_subnet(SOURCE_OFFSET), from_replica_link()].concat();
     let to_replica = [in_subnet(DESTINATION_OFFSET), link(MetaKey::OutputLink, LINK_PREFIX, Equal)].concat();
-    let forward = vec![rule([from_replica.clone()], jump("outwards")), rule([to_replica], jump("inwards"))];
+    let forward = vec![rule([from_replica.clone()], jump("outwards")), rule([to_replica.clone()], jump("inwards"))];
     let sources = egress.iter().flat_map(|egress| egress.targets.sources());
     let targets = sources.map(|(source, chain)| source_rule(*source, chain));
     let has_egress = egress.is_some();
@@ -140,7 +159,7 @@ pub fn chains(subnet: Ipv4Subnet, egress: Option<&EgressRules>) -> Vec<ChainRule
         chain("arriving", Some(Hook::RawPrerouting), arriving(subnet)),
         chain("check_source", None, check_source(subnet, has_egress)),
         chain("refuse", None, vec![rule([protocol(TCP)], RejectWithReset), vec![RejectAsProhibited]]),
-        chain("input", Some(Hook::Input), vec![rule([from_replica], jump("node"))]),
+        chain("input", Some(Hook::Input), vec![rule([from_replica.clone()], jump("node"))]),
         chain("node", None, to_node()),
         chain("forward", Some(Hook::Forward), forward),
         chain(TARGETS, None, targets.collect()),
@@ -150,10 +169,35 @@ pub fn chains(subnet: Ipv4Subnet, egress: Option<&EgressRules>) -> Vec<ChainRule
     if let Some(egress) = egress {
         let leaving = [in_subnet(SOURCE_OFFSET), link(MetaKey::OutputLink, LINK_PREFIX, NotEqual)];
         chains.push(chain("translate", Some(Hook::SourceNat), vec![rule(leaving, Masquerade)]));
-        chains.extend(egress.forwarding_was_off.then(|| chain(MARKER_CHAIN, None, Vec::new())));
+        chains.push(chain("segment_size", Some(Hook::Forward), segment_size(from_replica, to_replica)));
+        if let Some(filter) = &egress.transit {
+            chains.push(chain(TRANSIT, Some(Hook::Forward), transit(filter)));
+            chains.push(chain(MARKER_CHAIN, None, Vec::new()));
+        }
         chains.extend(egress.targets.chains().iter().map(|(name, all)| chain(name, None, destination_rules(all))));
     }
     chains
+}
+
+/// A replica's link has an MTU of 1,500. Where the node's route has a lower one, the other side must not send larger segments: it may never
+/// get the ICMP message that says so.
+fn segment_size(from_replica: Rule, to_replica: Rule) -> Vec<Rule> {
+    let is_syn = vec![Load(TCP_FLAGS), Mask(vec![SYN | RST]), Equal(vec![SYN])];
+    [from_replica, to_replica].map(|side| rule([protocol(TCP), is_syn.clone(), side], ClampSegmentSize)).into()
+}
+
+/// Accepts the packets of all agents' replicas. The chain `forward` of each agent decides about its own.
+fn transit(filter: &TransitFilter) -> Vec<Rule> {
+    let named = |direction, name: &OsString| {
+        let mut whole = name.as_bytes().to_vec();
+        whole.resize(libc::IFNAMSIZ, 0);
+        vec![Meta(direction), Equal(whole)]
+    };
+    let directions = [MetaKey::InputLink, MetaKey::OutputLink];
+    let replicas = directions.map(|direction| rule([link(direction, LINK_PREFIX, Equal)], Accept));
+    let routed = filter.routing_links.iter().map(|name| rule([named(MetaKey::InputLink, name)], Accept));
+    let bridged = filter.bridges.iter().map(|name| rule(directions.map(|direction| named(direction, name)), Accept));
+    replicas.into_iter().chain(routed).chain(bridged).chain([rule([ipv4()], Drop)]).collect()
 }
 
 fn arriving(subnet: Ipv4Subnet) -> Vec<Rule> {
@@ -176,9 +220,6 @@ fn check_source(subnet: Ipv4Subnet, has_egress: bool) -> Vec<Rule> {
 
 /// Accepts only answers to what the node sent.
 fn to_node() -> Vec<Rule> {
-    const TCP_FLAGS: HeaderField = HeaderField::Transport { offset: 13, bytes: 1 };
-    const SYN: u8 = 0x02;
-    const ACK: u8 = 0x10;
     const ICMP_TYPE: HeaderField = HeaderField::Transport { offset: 0, bytes: 1 };
     const ECHO_REPLY: u8 = 0;
     const DESTINATION_UNREACHABLE: u8 = 3;

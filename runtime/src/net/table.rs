@@ -9,9 +9,10 @@ use std::net::Ipv4Addr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::conntrack::NEEDS_MODULE;
+use super::forwarding::LinkSelection;
 use super::netlink::Netlink;
-use super::nftables::{self, Chain, EncodedRules, FailedTransaction, Transaction};
-use super::rules::{self, ChainRules, EGRESS, EgressRules};
+use super::nftables::{self, EncodedRules, FailedTransaction, Transaction};
+use super::rules::{self, ChainRules, EGRESS, EgressRules, TransitFilter};
 use super::subnet::Ipv4Subnet;
 use super::targets::{self, Destinations};
 use super::{NetError, conntrack, forwarding};
@@ -27,15 +28,34 @@ pub struct FirewallTable {
 impl FirewallTable {
     /// Changes nothing in the kernel yet.
     pub fn new(socket: Netlink, subnet: Ipv4Subnet, egress: Option<EgressRules>) -> Self {
-        let kernel =
-            KernelTable { subnet, name: rules::table(subnet), socket, loaded: None, handle: 0, reported: Vec::new() };
+        let kernel = KernelTable { subnet, name: rules::table(subnet), socket, loaded: None, handle: 0 };
         Self { kernel: Mutex::new(kernel), egress: Mutex::new(egress) }
     }
 
+    /// Takes over the table of an earlier process, and the forwarding that it has turned on.
     pub fn load(&self) -> Result<(), NetError> {
         let mut kernel = self.kernel();
-        let egress = self.egress().clone();
-        kernel.load(egress.as_ref())
+        let set_by_release =
+            forwarding::was_set_by_release(&kernel.socket, &kernel.name).map_err(NetError::ReadRules)?;
+        let mut egress = self.egress().clone();
+        if let Some(egress) = &mut egress {
+            egress.transit = if set_by_release { Some(TransitFilter::default()) } else { forwarding::needed_filter()? };
+        }
+        kernel.load(egress.as_ref())?;
+        self.egress().clone_from(&egress);
+        if set_by_release {
+            forwarding::stop_routing()?;
+        }
+        match egress {
+            Some(EgressRules { transit: Some(_), .. }) => forwarding::turn_on(LinkSelection::All),
+            Some(_) => Ok(()),
+            // The filter may have been removed while no agent ran.
+            None => forwarding::turn_off(&kernel.socket, &kernel.name),
+        }
+    }
+
+    pub fn has_egress(&self) -> bool {
+        self.egress().is_some()
     }
 
     pub fn set_egress(&self, address: Ipv4Addr, allowed: bool) -> Result<(), NetError> {
@@ -99,21 +119,20 @@ impl FirewallTable {
         self.kernel().end_connections(address);
     }
 
+    /// Turns forwarding off first, because the table has its filter.
     pub fn remove(&self) -> Result<(), NetError> {
         let kernel = self.kernel();
-        let removed = kernel.change(|transaction| transaction.delete_table()).map_err(|failed| failed.error);
-        if !is_missing(&removed) {
-            removed.map_err(NetError::RemoveRules)?;
+        if self.egress().take().is_some() {
+            forwarding::turn_off(&kernel.socket, &kernel.name)?;
         }
-        let forwarding_was_off = self.egress().take().is_some_and(|egress| egress.forwarding_was_off);
-        if forwarding_was_off { forwarding::turn_off(&kernel.socket) } else { Ok(()) }
+        let removed = kernel.change(|transaction| transaction.delete_table()).map_err(|failed| failed.error);
+        if is_missing(&removed) { Ok(()) } else { removed.map_err(NetError::RemoveRules) }
     }
 
     /// Restores what another program changed.
     pub fn check(&self) -> Result<(), NetError> {
         let mut kernel = self.kernel();
         let addresses = self.egress().as_ref().map(|egress| egress.addresses.clone());
-        let has_egress = addresses.is_some();
         let addresses = addresses.unwrap_or_default();
         // A list that was read during a change can be incomplete, so a difference must be found twice.
         let is_changed = || kernel.is_changed(&addresses).map_err(NetError::ReadRules);
@@ -126,35 +145,45 @@ impl FirewallTable {
                 "another program removed or changed the firewall rules that isolate replicas: restored them"
             );
         }
-        if has_egress {
-            if !forwarding::is_on() {
-                tracing::warn!("another program turned off net.ipv4.ip_forward, which apps with egress need");
-                forwarding::turn_on(&kernel.socket)?;
+        Ok(())
+    }
+
+    /// Follows other programs that turn forwarding on or off. Launches wait for it only if the filter changes.
+    pub fn check_forwarding(&self) -> Result<(), NetError> {
+        let Some(loaded) = self.egress().as_ref().map(|egress| egress.transit.clone()) else { return Ok(()) };
+        let needed = forwarding::needed_filter()?;
+        if needed != loaded {
+            self.load_changed(&mut self.kernel(), |egress| egress.transit.clone_from(&needed))?;
+        }
+        match (loaded, needed) {
+            (_, Some(_)) => forwarding::turn_on(LinkSelection::WithoutReplicas)?,
+            (Some(_), None) => {
+                tracing::info!(
+                    "another program set net.ipv4.ip_forward=1: packets of other machines are no longer dropped"
+                )
             }
-            kernel.report_dropping_chains().map_err(NetError::ReadRules)?;
+            (None, None) => {}
         }
         Ok(())
     }
 
     /// Loads the table with a change, and ends the connections of addresses that lose a permission by it. Turns forwarding on for the first app with
-    /// egress. A change that fails is not kept.
+    /// egress, after its filter is loaded. A change that the kernel rejects is not kept.
     fn load_changed(&self, kernel: &mut KernelTable, change: impl FnOnce(&mut EgressRules)) -> Result<(), NetError> {
         let current = self.egress().clone();
         let is_first = current.is_none();
         let mut egress = match current {
             Some(egress) => egress,
-            None => EgressRules { forwarding_was_off: forwarding::turn_on(&kernel.socket)?, ..EgressRules::default() },
+            None => EgressRules { transit: forwarding::needed_filter()?, ..EgressRules::default() },
         };
         change(&mut egress);
-        let loaded = kernel.load(Some(&egress));
-        if loaded.is_err() && is_first && egress.forwarding_was_off {
-            return loaded.and(forwarding::turn_off(&kernel.socket));
-        }
-        loaded?;
+        kernel.load(Some(&egress))?;
+        let turns_on = is_first && egress.transit.is_some();
         let reduced = self.egress().as_ref().map(|before| before.reduced_by(&egress)).unwrap_or_default();
+        let turned_on = if turns_on { forwarding::turn_on(LinkSelection::All) } else { Ok(()) };
         *self.egress() = Some(egress);
         reduced.into_iter().for_each(|address| kernel.end_connections(address));
-        if is_first { kernel.report_dropping_chains().map_err(NetError::ReadRules) } else { Ok(()) }
+        turned_on
     }
 
     fn kernel(&self) -> MutexGuard<'_, KernelTable> {
@@ -175,8 +204,6 @@ struct KernelTable {
     loaded: Option<EncodedRules>,
     /// The table's handle after the last load. It differs if another program has created the table again.
     handle: u64,
-    /// Chains of other programs that were reported, because they drop packets of apps with egress.
-    reported: Vec<Chain>,
 }
 
 impl KernelTable {
@@ -240,28 +267,6 @@ impl KernelTable {
                  {NEEDS_MODULE}"
             );
         }
-    }
-
-    /// Reports once which chains of other programs drop packets of apps with egress, and which rule allows them.
-    fn report_dropping_chains(&mut self) -> io::Result<()> {
-        let chains = nftables::chains(&self.socket)?;
-        let dropping = forwarding::dropping_chains(&chains);
-        let before = std::mem::replace(&mut self.reported, dropping.clone());
-        for chain in dropping.iter().filter(|chain| !before.contains(chain)) {
-            let advice = forwarding::advice(&self.socket, chain, &chains);
-            match advice {
-                Ok(None) => {}
-                Ok(Some(advice)) => tracing::warn!(
-                    "apps with egress cannot reach other machines, because the firewall chain {} of table {} drops forwarded packets: {advice}",
-                    chain.name,
-                    chain.table,
-                ),
-                Err(error) => {
-                    tracing::warn!(error = &error as &dyn std::error::Error, "cannot read the firewall rules")
-                }
-            }
-        }
-        Ok(())
     }
 }
 

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
 
-use super::forwarding::MARKER_CHAIN;
 use super::netlink::Netlink;
 use super::nftables::Expression::{Accept, Equal, InSet, Jump, Load, Mask, Masquerade, Meta};
 use super::nftables::{self, Expression, HeaderField, INET, IPV4, KernelRule, MetaKey};
@@ -32,7 +31,7 @@ pub fn read_egress(socket: &Netlink, table: &str) -> io::Result<Option<EgressRul
     Ok(Some(EgressRules {
         addresses: addresses.into_iter().map(Ipv4Addr::from).collect(),
         targets: read_targets(socket, table, rules)?,
-        forwarding_was_off: nftables::has_chain(socket, table, MARKER_CHAIN)?,
+        transit: None,
     }))
 }
 
@@ -40,7 +39,7 @@ fn read_targets(socket: &Netlink, table: &str, rules: Vec<KernelRule>) -> io::Re
     let mut sources_by_chain = BTreeMap::<_, Vec<_>>::new();
     let mut targets_by_chain = BTreeMap::<_, Vec<_>>::new();
     let mut targets_by_source = BTreeMap::<_, Vec<_>>::new();
-    for KernelRule { chain, expressions } in rules {
+    for KernelRule { chain, expressions, .. } in rules {
         let rule: Vec<_> = expressions.into_iter().collect::<Option<_>>().unwrap_or_default();
         let is_shared = chain.starts_with(CHAIN_PREFIX);
         match parse(&rule) {

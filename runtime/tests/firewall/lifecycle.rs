@@ -1,6 +1,7 @@
 //! Loading, restoring and removing the table, beside other agents and other firewalls.
 
-use bellows_runtime::net_for_tests::{NetError, advice, chains, dropping_chains, is_forwarding, open_socket};
+use bellows_runtime::chains_that_block_egress;
+use bellows_runtime::net_for_tests::NetError;
 use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
 
 use super::support::wait_until;
@@ -103,7 +104,7 @@ fn rules_and_egress_outlive_the_process() {
     second.set_egress(replica(4), false).expect("forbidden");
     assert!(!listed().contains("10.77.16.4"), "the later process knows that the address had egress");
     second.remove().expect("removed");
-    assert!(!is_forwarding(), "turned off by the later process");
+    assert!(!forwards("default"), "turned off by the later process");
 }
 
 /// The addresses need several messages, and the rules are larger than a socket's buffer.
@@ -177,23 +178,19 @@ fn the_last_agent_with_egress_turns_forwarding_off() {
     isolation::own_network();
     set_forwarding(false);
     let firewalls = [SUBNET, "10.77.5.0/24"].map(open);
-    assert!(!is_forwarding());
+    assert!(!forwards("default"));
     firewalls[0].set_egress(replica(1), true).expect("allowed");
     firewalls[1].set_egress(Ipv4Addr::new(10, 77, 5, 1), true).expect("allowed");
     firewalls[0].remove().expect("removed");
-    assert!(is_forwarding(), "the other agent needs it");
+    assert!(forwards("default"), "the other agent needs it");
     firewalls[1].remove().expect("removed");
-    assert!(!is_forwarding());
+    assert!(!forwards("default"));
 }
 
 #[test]
 fn chains_that_drop_egress_come_with_a_rule() {
     own_network_with_nft();
-    let socket = open_socket().expect("a socket");
-    let current_advice = || {
-        let chains = chains(&socket).expect("chains");
-        dropping_chains(&chains).first().and_then(|chain| advice(&socket, chain, &chains).expect("readable"))
-    };
+    let current_advice = || chains_that_block_egress().expect("chains").first().map(|chain| chain.egress_advice());
     let advice = |rules: &str| {
         nft(&format!("flush ruleset\n{rules}"));
         current_advice()
@@ -214,6 +211,14 @@ fn chains_that_drop_egress_come_with_a_rule() {
     nft(own.expect("blocked").split('`').nth(1).expect("a command").strip_prefix("nft ").expect("for nft"));
     assert_eq!(current_advice(), None, "the offered rule allows it");
     assert_eq!(advice("table inet open { chain fw { type filter hook forward priority 0; policy accept; }\n}"), None);
+    let ending = |rule: &str| {
+        advice(&format!("table inet own {{ chain fw {{ type filter hook forward priority 0; {rule}; }}\n}}"))
+    };
+    for (rule, blocks) in
+        [("reject", true), ("counter log drop", true), ("tcp dport 25 reject", false), ("accept", false)]
+    {
+        assert_eq!(ending(rule).is_some(), blocks, "{rule}");
+    }
     assert_eq!(advice("table ip6 six { chain fw { type filter hook forward priority 0; policy drop; }\n}"), None);
 }
 
@@ -223,5 +228,17 @@ fn chains_that_drop_by_default_are_listed() {
     let _firewall = open(SUBNET);
     nft("table ip host { chain in { type filter hook input priority 0; policy drop; }\n chain plain {}\n}");
     let found = bellows_runtime::chains_that_drop_by_default().expect("chains");
-    assert_eq!(found.iter().map(|chain| (&*chain.table, &*chain.name)).collect::<Vec<_>>(), [("host", "in")]);
+    assert_eq!(found.iter().map(|one| (&*one.chain.table, &*one.chain.name)).collect::<Vec<_>>(), [("host", "in")]);
+}
+
+#[test]
+fn a_last_rule_of_iptables_that_rejects_is_found() {
+    needs::programs(&["iptables-nft"]);
+    isolation::own_network();
+    let append = |rule: &str| {
+        run("iptables-nft", &Vec::from_iter(["-A", "FORWARD"].into_iter().chain(rule.split(' '))), "");
+        chains_that_block_egress().expect("chains").first().map(|chain| chain.egress_advice())
+    };
+    assert_eq!(append("-p tcp --dport 25 -j REJECT"), None);
+    assert!(append("-m comment --comment last -j REJECT").expect("blocked").contains("iptables -I FORWARD"));
 }

@@ -4,6 +4,8 @@
 extern crate bellows_testkit;
 
 mod bare;
+mod firewalld;
+mod hosts;
 mod lifecycle;
 mod neighbours;
 mod released;
@@ -34,7 +36,15 @@ fn own_network_with_nft() {
 }
 
 fn set_forwarding(on: bool) {
-    std::fs::write("/proc/sys/net/ipv4/ip_forward", if on { "1" } else { "0" }).expect("the sysctl");
+    // Only a change resets the settings of the links.
+    for value in ["1", if on { "1" } else { "0" }] {
+        std::fs::write("/proc/sys/net/ipv4/ip_forward", value).expect("the sysctl");
+    }
+}
+
+/// Returns whether packets that arrive on a link are forwarded. `all` stands for `net.ipv4.ip_forward`, and `default` for new links.
+fn forwards(link: &str) -> bool {
+    std::fs::read_to_string(format!("/proc/sys/net/ipv4/conf/{link}/forwarding")).expect("the sysctl").trim() != "0"
 }
 
 fn open(subnet: &str) -> Firewall {

@@ -1,6 +1,6 @@
 //! Compares the kernel's rules with those that released versions loaded. `released/make.sh` recorded them.
 //!
-//! The chains for targets are left out. `targets.rs` compares their effect.
+//! The chains for targets, transit and the segment size are left out. `targets.rs` and `hosts.rs` test their effect.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ macro_rules! recording {
 }
 
 const PLAIN: Recording = recording!("plain-20", SUBNET, |_| ());
-const EGRESS: Recording = recording!("egress", SUBNET, allow_all);
+pub const EGRESS: Recording = recording!("egress", SUBNET, allow_all);
 pub const TARGETS: Recording = recording!("targets", SUBNET, allow_targets);
 const RECORDINGS: [Recording; 6] = [
     PLAIN,
@@ -66,8 +66,12 @@ pub fn allow_targets(firewall: &Firewall) {
     firewall.set_egress(replica(35), true).expect("allowed");
 }
 
+fn is_compared(chain: &str) -> bool {
+    !["targets", "transit", "segment_size", "forwarding_was_off"].iter().any(|name| chain.starts_with(name))
+}
+
 fn compared_blocks() -> Vec<String> {
-    blocks(&listed()).into_iter().filter(|block| !block.starts_with("chain targets")).collect()
+    blocks(&listed()).into_iter().filter(|block| block.strip_prefix("chain ").is_none_or(is_compared)).collect()
 }
 
 /// Returns the sets and chains of a listing as the installed `nft` prints them, because its syntax differs between versions.
@@ -122,7 +126,7 @@ fn expressions_by_chain(dump: &str) -> BTreeMap<&str, Vec<Vec<String>>> {
             }
         }
     }
-    chains.retain(|name, _| !name.starts_with("targets"));
+    chains.retain(|name, _| is_compared(name));
     chains
 }
 
@@ -192,9 +196,7 @@ fn a_table_of_the_first_release_gets_todays_rules() {
     for (first_release, today) in
         [(include_str!("released/1fe3d60/plain-20.nft"), PLAIN), (include_str!("released/1fe3d60/egress.nft"), EGRESS)]
     {
-        let mut expected = printed_again(today.listed);
-        // That release did not record whether forwarding was off.
-        expected.retain(|block| !block.starts_with("chain forwarding_was_off"));
+        let expected = printed_again(today.listed);
         nft(first_release);
         let firewall = open(SUBNET);
         assert_eq!(compared_blocks(), expected, "{}", today.name);

@@ -37,7 +37,7 @@ pub fn choose_range(folders: &DevFolders) -> Result<Ipv4Subnet, Failure> {
     if let Some(range) = fs::read_to_string(&file).ok().and_then(|text| parse_range(text.trim()).ok()) {
         return Ok(range);
     }
-    let routes = fs::read_to_string("/proc/net/route").unwrap_or_default();
+    let routes = fs::read_to_string(ClusterRange::ROUTES_FILE).unwrap_or_default();
     let free = CANDIDATES.into_iter().find(|second| is_unused(*second, &routes));
     let Some(second) = free else {
         return Err(Failure::failed("all IP ranges from 10.97.0.0/16 to 10.121.0.0/16 are in use on this machine")

@@ -5,12 +5,14 @@
 use std::ops::RangeInclusive;
 
 use netlink_bindings::nftables::{
-    CmpOps, ExprOps, FibFlags, IterableExprAttrs, MetaKeys, PayloadBase, PushExprAttrs, Registers, RejectInetCode,
-    RejectTypes, VerdictCode,
+    CmpOps, ExprOps, FibFlags, IterableExprAttrs, MetaKeys, PayloadBase, PushExprAttrs, PushExprListAttrs, Registers,
+    RejectInetCode, RejectTypes, VerdictCode,
 };
 use netlink_bindings::traits::Pusher;
+use netlink_bindings::utils::push_header;
 
 use super::push_number;
+use crate::net::netlink::attribute;
 
 /// All expressions use the same register.
 const REGISTER: u32 = Registers::Reg1 as u32;
@@ -43,6 +45,8 @@ pub enum Expression {
     RejectWithReset,
     RejectAsProhibited,
     Masquerade,
+    /// Lowers the TCP option "maximum segment size" to what fits the routes in both directions.
+    ClampSegmentSize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,7 +97,8 @@ pub(super) const CONSTANT_SET_NAME: &[u8] = b"__set%d";
 
 impl Expression {
     /// `set_id` is the id of the set of [`Self::InConstants`]. The encoders complete their attributes when they are dropped.
-    pub(super) fn encode(&self, to: PushExprAttrs<impl Pusher>, set_id: u32) {
+    pub(super) fn encode(&self, list: &mut Vec<u8>, set_id: u32) {
+        let to = PushExprListAttrs::new(&mut *list).nested_elem();
         match self {
             Self::Meta(key) => drop(to.nested_data_meta().push_key(*key as u32).push_dreg(REGISTER)),
             Self::Load(HeaderField::Network { offset, bytes }) => load(to, PayloadBase::NetworkHeader, *offset, *bytes),
@@ -119,6 +124,13 @@ impl Expression {
                 reject.push_icmp_code(RejectInetCode::IcmpxAdminProhibited as u8);
             }
             Self::Masquerade => drop(to.push_name(c"masq")),
+            Self::ClampSegmentSize => {
+                // A list has one element for each step of the kernel, and this takes three.
+                let [mtu, byte_order, option] = CLAMP_STEPS;
+                mtu.encode(to);
+                byte_order.encode(PushExprListAttrs::new(&mut *list).nested_elem());
+                option.encode(PushExprListAttrs::new(list).nested_elem());
+            }
         }
     }
 
@@ -164,6 +176,7 @@ impl Expression {
                 let verdict = immediate.get_data().ok()?.get_verdict().ok()?;
                 match verdict.get_code().ok()? {
                     code if code == VerdictCode::Accept as u32 => Some(Self::Accept),
+                    code if code == VerdictCode::Drop as u32 => Some(Self::Drop),
                     code if code == VerdictCode::Jump as u32 => {
                         Some(Self::Jump(verdict.get_chain().ok()?.to_str().ok()?.to_owned()))
                     }
@@ -173,6 +186,59 @@ impl Expression {
             _ => None,
         }
     }
+}
+
+/// A step that `netlink-bindings` 0.3.5 does not know. The numbers are those of `linux/netfilter/nf_tables.h`.
+struct RawStep {
+    name: &'static std::ffi::CStr,
+    attributes: &'static [(u16, &'static [u8])],
+}
+
+const IN_REGISTER: &[u8] = &REGISTER.to_be_bytes();
+const TWO: &[u8] = &2_u32.to_be_bytes();
+
+const CLAMP_STEPS: [RawStep; 3] = [
+    // Destination register, key NFT_RT_TCPMSS.
+    RawStep { name: c"rt", attributes: &[(1, IN_REGISTER), (2, &3_u32.to_be_bytes())] },
+    // Source and destination register, NFT_BYTEORDER_HTON, length, size of a value.
+    RawStep {
+        name: c"byteorder",
+        attributes: &[(1, IN_REGISTER), (2, IN_REGISTER), (3, &1_u32.to_be_bytes()), (4, TWO), (5, TWO)],
+    },
+    // Source register, TCPOPT_MAXSEG, offset, length, NFT_EXTHDR_OP_TCPOPT. The kernel never raises this option.
+    RawStep {
+        name: c"exthdr",
+        attributes: &[(7, IN_REGISTER), (2, &[2]), (3, TWO), (4, TWO), (6, &1_u32.to_be_bytes())],
+    },
+];
+
+impl RawStep {
+    fn encode(&self, to: PushExprAttrs<impl Pusher>) {
+        const NFTA_EXPR_DATA: u16 = 2 | libc::NLA_F_NESTED as u16;
+        let data: Vec<u8> = self.attributes.iter().flat_map(|(kind, value)| attribute(*kind, value)).collect();
+        let mut to = to.push_name(self.name);
+        push_header(to.as_vec_mut(), NFTA_EXPR_DATA, data.len() as u16);
+        to.as_vec_mut().extend(data);
+    }
+}
+
+/// Returns whether these steps drop or reject every packet.
+pub(super) fn refuses_all<'a>(mut steps: impl Iterator<Item = IterableExprAttrs<'a>>) -> bool {
+    let contains =
+        |step: &IterableExprAttrs<'_>, name: &[u8]| step.get_buf().windows(name.len()).any(|part| part == name);
+    let name =
+        |step: &IterableExprAttrs<'a>| step.get_name().map(std::ffi::CStr::to_bytes).unwrap_or_default().to_vec();
+    let has_no_effect = |step: &IterableExprAttrs<'a>| match &name(step)[..] {
+        b"counter" | b"log" => true,
+        // The extensions of iptables are steps with a name inside.
+        b"match" => contains(step, b"comment\0"),
+        _ => false,
+    };
+    steps.find(|step| !has_no_effect(step)).is_some_and(|step| match &name(&step)[..] {
+        b"reject" => true,
+        b"target" => contains(&step, b"REJECT\0"),
+        _ => Expression::decode(&step) == Some(Expression::Drop),
+    })
 }
 
 fn load(to: PushExprAttrs<impl Pusher>, header: PayloadBase, offset: u32, bytes: u32) {

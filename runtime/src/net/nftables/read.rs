@@ -10,7 +10,7 @@ use netlink_bindings::nftables::{
 };
 use netlink_packet_core::NLM_F_DUMP;
 
-use super::expression::Expression;
+use super::expression::{Expression, refuses_all};
 use super::{INET, attributes, request};
 use crate::net::netlink::Netlink;
 
@@ -22,8 +22,10 @@ pub struct Chain {
     pub name: String,
     /// A base chain that drops packets unless a rule accepts them.
     pub drops_by_default: bool,
-    /// Such a chain for forwarded packets.
-    pub drops_forwarded: bool,
+    /// A base chain for packets to this machine.
+    pub filters_input: bool,
+    /// A base chain for forwarded packets.
+    pub filters_forwarded: bool,
     /// A base chain that translates the source addresses of leaving packets, as programs with containers or virtual machines use.
     pub translates_sources: bool,
 }
@@ -33,6 +35,8 @@ pub struct KernelRule {
     pub chain: String,
     /// `None` stands for an expression that [`Expression::decode`] does not know.
     pub expressions: Vec<Option<Expression>>,
+    /// It drops or rejects without a condition.
+    pub refuses_all: bool,
 }
 
 /// The handle of each rule and its expressions in the kernel's encoding, by chain. For comparisons: rules that were loaded again have other handles.
@@ -86,6 +90,13 @@ pub fn rules_of(socket: &Netlink, family: u8, table: &str) -> io::Result<Vec<Ker
     Ok(dump_rules(socket, family, table)?.iter().map(|rule| parse_rule(rule)).collect())
 }
 
+pub fn rules_of_chain(socket: &Netlink, chain: &Chain) -> io::Result<Vec<KernelRule>> {
+    let filter = PushRuleAttrs::new(Vec::new()).push_table_bytes(chain.table.as_bytes());
+    let filter = filter.push_chain_bytes(chain.name.as_bytes()).end_nested();
+    let rules = socket.dump(&request(libc::NFT_MSG_GETRULE, NLM_F_DUMP, chain.family, &filter))?;
+    Ok(rules.iter().map(|rule| parse_rule(rule)).collect())
+}
+
 /// Returns the values in a set, in no particular order. Fails with `InvalidData` for an element of another kind.
 pub fn keys_of<const BYTES: usize>(socket: &Netlink, table: &str, set: &str) -> io::Result<Vec<[u8; BYTES]>> {
     let name = PushSetelemListAttrs::new(Vec::new()).push_table_bytes(table.as_bytes()).push_set_bytes(set.as_bytes());
@@ -107,10 +118,11 @@ fn dump_rules(socket: &Netlink, family: u8, table: &str) -> io::Result<Vec<Vec<u
 
 fn parse_rule(message: &[u8]) -> KernelRule {
     let rule = RuleAttrs::new(attributes(message));
-    let expressions = rule.get_expressions().into_iter().flat_map(|list| list.get_elem());
+    let expressions = || rule.get_expressions().into_iter().flat_map(|list| list.get_elem());
     KernelRule {
         chain: text(rule.get_chain().ok()),
-        expressions: expressions.map(|one| Expression::decode(&one)).collect(),
+        expressions: expressions().map(|one| Expression::decode(&one)).collect(),
+        refuses_all: refuses_all(expressions()),
     }
 }
 
@@ -124,7 +136,8 @@ fn parse_chain(message: &[u8]) -> Chain {
         table: text(chain.get_table().ok()),
         name: text(chain.get_name().ok()),
         drops_by_default,
-        drops_forwarded: drops_by_default && is_at(libc::NF_INET_FORWARD),
+        filters_input: is_at(libc::NF_INET_LOCAL_IN),
+        filters_forwarded: is_at(libc::NF_INET_FORWARD),
         translates_sources: is_at(libc::NF_INET_POST_ROUTING) && chain.get_type().is_ok_and(|kind| kind == c"nat"),
     }
 }
@@ -151,7 +164,7 @@ mod tests {
     fn recognizes_chains_that_drop_forwarded_packets() {
         let chain = parse_chain(&base_chain(0));
         assert_eq!((chain.family, chain.table.as_str(), chain.name.as_str()), (2, "filter", "FORWARD"));
-        assert!(chain.drops_forwarded && !parse_chain(&base_chain(1)).drops_forwarded);
+        assert!(chain.filters_forwarded && chain.drops_by_default && !parse_chain(&base_chain(1)).drops_by_default);
         assert_eq!(parse_chain(&[]), Chain::default());
     }
 }

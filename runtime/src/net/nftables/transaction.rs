@@ -5,8 +5,8 @@ use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 
 use netlink_bindings::nftables::{
-    PushChainAttrs, PushExprListAttrs, PushRuleAttrs, PushSetAttrs, PushSetelemListAttrs, PushTableAttrs, SetElemFlags,
-    SetFlags, VerdictCode,
+    PushChainAttrs, PushRuleAttrs, PushSetAttrs, PushSetelemListAttrs, PushTableAttrs, SetElemFlags, SetFlags,
+    VerdictCode,
 };
 use netlink_bindings::traits::Pusher;
 use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE};
@@ -118,7 +118,7 @@ impl<'a> Transaction<'a> {
             if let Expression::InConstants(set) = expression {
                 self.add_constant_set(set);
             }
-            expression.encode(PushExprListAttrs::new(list.as_vec_mut()).nested_elem(), self.last_set_id);
+            expression.encode(list.as_vec_mut(), self.last_set_id);
         }
         let needs = expressions.iter().find_map(module_of).unwrap_or(KernelModule::TABLES);
         self.push(libc::NFT_MSG_NEWRULE, NLM_F_CREATE | NLM_F_APPEND, list.end_nested().end_nested(), needs);

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::process::Command;
 
-use bellows_runtime::Runtime;
+use bellows_runtime::{ChainManager, DroppingChain, Runtime, firewalld};
 use bellows_types::error_chain;
 
 use super::Finding;
@@ -12,10 +12,12 @@ use crate::units::show_bytes;
 
 const PORTS: [(u16, &str); 4] =
     [(7400, "--listen"), (7480, "--dashboard"), (7443, "--links"), (8080, "--ingress-port")];
+/// The ports of a controller and of a node to which other machines connect.
+const PUBLIC_PORTS: [&[u16]; 2] = [&[7400], &[7443, 8080, 8443]];
 
 pub(super) fn check(state: &Path) -> Vec<Finding> {
     let mut findings = match nix::unistd::geteuid().is_root() {
-        true => kernel(state).into_iter().chain([firewall()]).collect(),
+        true => kernel(state).into_iter().chain(firewalls()).collect(),
         false => vec![Finding::new("kernel", false, "not checked", "on a server, run it as root").at_worst_a_warning()],
     };
     if let Some(disk) = state.ancestors().find_map(|folder| rustix::fs::statvfs(folder).ok()) {
@@ -65,13 +67,54 @@ fn kernel(state: &Path) -> Vec<Finding> {
     findings
 }
 
-fn firewall() -> Finding {
-    let dropping = match bellows_runtime::chains_that_drop_by_default() {
-        Ok(dropping) => dropping,
-        Err(error) => return Finding::new("firewall", false, error_chain(&error), "run `bellows agent --check`"),
+fn firewalls() -> Vec<Finding> {
+    let chains = bellows_runtime::chains_that_drop_by_default()
+        .and_then(|dropping| Ok((dropping, bellows_runtime::chains_that_block_egress()?)));
+    let (dropping, blocking) = match chains {
+        Ok(chains) => chains,
+        Err(error) => return vec![Finding::new("firewall", false, error_chain(&error), "run `bellows agent --check`")],
     };
-    let names: Vec<_> =
-        dropping.iter().map(|chain| format!("chain {:?} of table {:?}", chain.name, chain.table)).collect();
+    let is_firewalld = |chain: &DroppingChain| chain.manager == ChainManager::Firewalld;
+    let (of_firewalld, others): (Vec<_>, Vec<_>) = dropping.into_iter().partition(is_firewalld);
+    let mut findings = Vec::new();
+    if !of_firewalld.is_empty() {
+        findings.push(firewalld_zones(blocking.iter().any(is_firewalld)));
+    }
+    if findings.is_empty() || !others.is_empty() {
+        findings.push(other_firewalls(&others));
+    }
+    findings
+}
+
+/// Checks the ports of the services that run, or of both before any does. A node opens its shared ports only with the first route.
+fn firewalld_zones(blocks_egress: bool) -> Finding {
+    let running: Vec<_> = PUBLIC_PORTS.into_iter().filter(|ports| ports.iter().copied().any(is_used)).collect();
+    let closed = firewalld::closed_ports(&if running.is_empty() { PUBLIC_PORTS.concat() } else { running.concat() });
+    let mut problems = Vec::new();
+    let mut commands = Vec::new();
+    if !closed.is_empty() {
+        let ports: Vec<String> = closed.iter().map(u16::to_string).collect();
+        problems.push(format!("does not open TCP {} in its default zone", ports.join(", ")));
+        commands.push(format!("`{}`", firewalld::open_command(&closed)));
+    }
+    if blocks_egress {
+        problems.push("rejects the egress of replicas".to_owned());
+        commands.push(format!("`{}`", firewalld::TRUST_COMMAND));
+    }
+    let found = if problems.is_empty() { "allows the ports and egress".to_owned() } else { problems.join(", and ") };
+    Finding::new(
+        "firewall",
+        problems.is_empty(),
+        format!("firewalld {found}"),
+        format!("run {}", commands.join(" and ")),
+    )
+    .at_worst_a_warning()
+}
+
+fn other_firewalls(dropping: &[DroppingChain]) -> Finding {
+    let name =
+        |DroppingChain { chain, .. }: &DroppingChain| format!("chain {:?} of table {:?}", chain.name, chain.table);
+    let names: Vec<_> = dropping.iter().map(name).collect();
     let found =
         format!("drops by default: {}", if names.is_empty() { "no chain".to_owned() } else { names.join(", ") });
     Finding::new(
@@ -83,8 +126,12 @@ fn firewall() -> Finding {
     .at_worst_a_warning()
 }
 
+fn is_used(port: u16) -> bool {
+    TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err()
+}
+
 fn port(number: u16, flag: &str) -> Finding {
-    let user = TcpListener::bind((Ipv4Addr::UNSPECIFIED, number)).is_err().then(|| {
+    let user = is_used(number).then(|| {
         let listed = stdout("ss", &["-Hltnp", &format!("sport = {number}")]).unwrap_or_default();
         listed.split('"').nth(1).unwrap_or("an unknown process").to_owned()
     });
