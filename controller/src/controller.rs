@@ -77,8 +77,8 @@ impl Controller {
                 () = until_stopped(stopped) => Ok(()),
             }
         });
-        let Services { driver, calls, group, uploads, .. } = services.clone();
-        controller.spawn(TaskRunner { driver, calls, group, uploads }.run(tasks));
+        let Services { driver, calls, group, uploads, certificates, .. } = services.clone();
+        controller.spawn(TaskRunner { driver, calls, group, uploads, certificates }.run(tasks));
         controller.spawn(report_health(health, services.driver.leader()));
         controller.spawn(services.group.clone().publish(addresses));
         controller.spawn(services.group.clone().complete_changes());

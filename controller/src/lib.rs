@@ -19,6 +19,7 @@
 mod api;
 mod auth;
 mod calls;
+mod certificates;
 mod clock;
 mod cluster_key;
 mod config;

@@ -101,7 +101,6 @@ impl ControllerParts {
             changing: Default::default(),
         });
         let (addresses, published) = watch::channel(MemberAddresses::default());
-        let (calls, range) = (CallHub::default(), config.range);
         let services = Services {
             driver: handle,
             identity,
@@ -110,11 +109,12 @@ impl ControllerParts {
             history,
             images,
             clock,
-            calls,
+            calls: CallHub::default(),
             telemetry,
             uploads: Default::default(),
+            certificates: Default::default(),
             addresses: published,
-            range,
+            range: config.range,
         };
         let metrics = MetricsSource { registry, metrics };
         Ok(Self { services, driver, tasks, ports, tls, metrics, addresses, restored, joined })

@@ -54,6 +54,11 @@ routes:                   # requests that are sent to the app; every node accept
   - listen: 8000          # port of the nodes; default: the HTTP ports that all apps share
     tls: true             # use TLS with the nodes' certificates; default false
     to: 9090
+  - host: shop.example.org
+    tls: auto             # get and renew a certificate by ACME, and redirect HTTP to HTTPS
+  - host: intranet.example.org
+    tls:
+      secret: web-tls     # the same with your own certificate: a secret with the chain and its key in PEM
 
 concurrency:              # concurrent requests of each replica
   limit: 10               # maximum, further requests wait; default: no limit

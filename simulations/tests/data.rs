@@ -5,10 +5,12 @@ use std::ops::Range;
 use bellows_sim::chaos::{self, ChaosOptions, ChaosReport, InjectedBug, SimulatedWorkload};
 
 /// What 200 seeds must have seen at least ten times each.
-const MUST_FIRE: [&str; 20] = [
+const MUST_FIRE: [&str; 22] = [
     "calls to agents interrupted",
     "cluster backups restored",
     "controllers lost with their disks",
+    "event: certificate issued",
+    "event: certificate order failed",
     "event: key rotated",
     "event: newer data adopted",
     "event: node drained with volumes",

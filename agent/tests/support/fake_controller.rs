@@ -198,6 +198,15 @@ impl Nodes for Service {
         Err(Status::unimplemented("as in releases without registries"))
     }
 
+    type WatchCertificatesStream = tokio_stream::Empty<Result<bellows_proto::node::CertificatesUpdate, Status>>;
+
+    async fn watch_certificates(
+        &self,
+        _: Request<Streaming<bellows_proto::node::CertificatesReport>>,
+    ) -> Result<Response<Self::WatchCertificatesStream>, Status> {
+        Err(Status::unimplemented("this controller has no certificates"))
+    }
+
     type FetchBlobStream = Streamed<BlobChunk>;
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {

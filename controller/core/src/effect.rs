@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{AppId, Fence, NodeId, ReplicaId, SessionId, Token};
 use crate::input::Allowance;
 use crate::model::command::{Command, Outcome};
+use crate::state::certificates::PublishedCertificates;
 use crate::state::routes::{PublishedApp, RouteUpdate};
-use crate::task::{Task, TaskId};
+use crate::task::{HttpChallenge, Task, TaskId};
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 
@@ -98,6 +99,13 @@ pub enum Effect {
         session: SessionId,
         digests: Vec<String>,
     },
+    /// Send the certificates of all routes to all nodes, also to those that connect later. They replace the earlier ones.
+    Certificates(PublishedCertificates),
+    /// The same for the ACME challenges. Each node answers with `Input::ChallengesServed`.
+    Challenges {
+        version: u64,
+        challenges: Vec<HttpChallenge>,
+    },
     /// Run slow work. `Input::TaskEnded` must follow, unless the task is cancelled or this member steps down.
     StartTask {
         id: TaskId,
@@ -173,6 +181,8 @@ pub enum EventKind {
     Brake,
     /// Members, settings, secrets or volumes changed, or an operation started or ended.
     ClusterChanged,
+    /// A certificate was issued or removed, or its order failed.
+    Certificate,
 }
 
 impl EventKind {

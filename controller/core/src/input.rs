@@ -97,6 +97,8 @@ pub enum Input {
     Images { node: NodeId, session: SessionId, report: ImageReport },
     /// The volume files on a node have changed.
     Volumes { node: NodeId, session: SessionId, report: VolumeReport },
+    /// A node answers the challenges of this version.
+    ChallengesServed { node: NodeId, version: u64 },
     /// A task has transferred this much so far.
     TaskProgress { id: TaskId, transferred: Bytes },
     /// Answers `Effect::StartTask`.

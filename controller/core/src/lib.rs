@@ -10,6 +10,7 @@
 //! | `ownership`, `volumes`, `orphans` | whom a replica belongs to, which files it may use, what the declared state lacks |
 //! | `placement` | which node takes a replica |
 //! | `autoscale`, `plan`, `routing` | how many replicas, which ones end, what ingresses know |
+//! | `certificates` | which certificates the nodes serve, and when one is ordered |
 //! | `admission`, `operations` | which requests are accepted, and the phases of work of several steps |
 //! | `events` | reactions to agents and to committed changes |
 //! | `step` | `Core` |
@@ -17,6 +18,7 @@
 
 pub mod admission;
 pub mod autoscale;
+mod certificates;
 pub mod context;
 pub mod effect;
 pub mod events;

@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bellows_types::{AppSpec, Bytes, ClusterRange, Generation, OperationId, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use crate::model::acme::AcmeSettings;
 use crate::model::command::NodeState;
 use crate::model::group::GroupState;
+use crate::model::secrets::CertificateReading;
 use crate::model::{RegistrySettings, SealedSecret};
 
 /// Each with the name that events show.
@@ -35,6 +37,8 @@ pub enum Request {
         apps: Vec<AppRequest>,
         /// Versions of secrets that cannot be the value of a variable.
         unfit_secrets: BTreeSet<u32>,
+        /// The secrets that routes name, by version.
+        certificates: BTreeMap<u32, CertificateReading>,
     },
     Revise {
         tenant: String,
@@ -103,9 +107,16 @@ pub enum Request {
         value: Option<SealedSecret>,
         /// The value is short text.
         fits_variable: bool,
+        /// The value as the certificate of routes.
+        certificate: CertificateReading,
     },
     RemoveSecret {
         key: String,
+    },
+    /// See `AcmeSettings::updated`.
+    UpdateAcmeSettings {
+        add: AcmeSettings,
+        remove: AcmeSettings,
     },
     RotateKey,
     MoveVolume {
@@ -155,6 +166,6 @@ impl Request {
     /// Returns a request that applies these apps, whatever their generations are.
     pub fn apply(specs: impl IntoIterator<Item = AppSpec>) -> Self {
         let apps = specs.into_iter().map(|spec| AppRequest { spec, expected: None, default_memory: false });
-        Self::Apply { apps: apps.collect(), unfit_secrets: BTreeSet::new() }
+        Self::Apply { apps: apps.collect(), unfit_secrets: BTreeSet::new(), certificates: BTreeMap::new() }
     }
 }

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admission::{AdmissionContext, AdmittedAction, AdmittedRequest, admit};
 use crate::autoscale;
+use crate::certificates;
 use crate::context::LeaderContext;
 use crate::effect::Effect;
 use crate::events::inventory::{self, Hello};
@@ -299,6 +300,7 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
             routing::refresh_fallbacks(ctx);
             plan::volumes::mark_waiting(ctx);
             ctx.state.operations.due = true;
+            ctx.state.certificates.due = true;
         }
         Input::Quorum { heard } => {
             let regained = heard && !ctx.state.has_quorum;
@@ -320,11 +322,13 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
             volumes::reported(ctx, node, Some(report))
         }
         Input::Volumes { .. } => {}
+        Input::ChallengesServed { node, version } => certificates::challenges_served(ctx, node, version),
         Input::TaskProgress { id, transferred } => {
             ctx.state.operations.of_task(id).into_iter().for_each(|progress| progress.transferred = transferred);
         }
         Input::TaskEnded { id, result } => {
             plan::volumes::task_ended(ctx, id, &result);
+            certificates::task_ended(ctx, id, &result);
             operations::task_ended(ctx, id, result);
         }
         Input::Disconnected { node, session } => sessions::disconnected(ctx, node, session),
@@ -345,7 +349,10 @@ fn decide(ctx: &mut LeaderContext<'_>, restored: bool) {
     match ctx.view().waits_for_id_skip() {
         true => plan::restore::skip_ids(ctx),
         false if restored => {}
-        false => operations::advance_all(ctx),
+        false => {
+            operations::advance_all(ctx);
+            certificates::advance(ctx);
+        }
     }
     autoscale::evaluate::evaluate_changed(ctx);
     plan::plan_changed_apps(ctx);

@@ -2,11 +2,15 @@
 //!
 //! Every task can be repeated, because a new leader does not know how far the last one came.
 
+use std::collections::BTreeMap;
+
 use bellows_types::volume::{VolumeAction, VolumeLabel};
 use bellows_types::{Bytes, Fence, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::model::SealedSecret;
+use crate::model::acme::{AcmeAccount, AcmeFailure, AcmeSettings, IssuedCertificate};
+use crate::model::secrets::{CertificateReading, SecretVersion};
 
 /// Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -25,11 +29,55 @@ pub enum Task {
         has_generations: bool,
     },
     /// Stores data as a staged file of at least this size.
-    Stage { data: StagedData, node: NodeId, label: VolumeLabel, size: Bytes },
+    Stage {
+        data: StagedData,
+        node: NodeId,
+        label: VolumeLabel,
+        size: Bytes,
+    },
     /// Makes all members store a new key, and then seal with it.
     DistributeKey,
     /// Seals each secret with the newest key.
     ResealSecrets,
+    /// Opens secrets, each with its key, and parses the certificates in them.
+    ReadCertificates(Vec<(String, SecretVersion)>),
+    Acme(AcmeSettings, AcmeStep),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AcmeStep {
+    /// Registers an account, or gives this one the e-mail address of the settings.
+    Register(Option<SealedSecret>),
+    Place {
+        account: SealedSecret,
+        host: String,
+    },
+    /// Asks the authority to validate the order at this URL, and fetches a certificate for a new key.
+    Complete {
+        account: SealedSecret,
+        host: String,
+        url: String,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AcmeResult {
+    Registered(AcmeAccount),
+    /// There is no challenge if the authority remembers an earlier validation.
+    Placed {
+        url: String,
+        challenge: Option<HttpChallenge>,
+    },
+    Issued(IssuedCertificate),
+    Failed(AcmeFailure),
+}
+
+/// An HTTP-01 challenge (RFC 8555, section 8.3).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HttpChallenge {
+    pub host: String,
+    pub token: String,
+    pub key_authorization: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +95,9 @@ pub enum TaskResult {
     Sized(Bytes),
     /// Each secret before and after.
     Resealed(Vec<(SealedSecret, SealedSecret)>),
+    /// By version of the secret.
+    CertificatesRead(BTreeMap<u32, CertificateReading>),
+    Acme(AcmeResult),
     /// A repetition would fail too.
     Failed(String),
     /// A connection broke.

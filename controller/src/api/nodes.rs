@@ -108,6 +108,15 @@ impl Nodes for NodeService {
         Ok(Response::new(self.0.watch_secrets(self.member(&request).await?, request.into_inner())))
     }
 
+    type WatchCertificatesStream = ResponseStream<wire::CertificatesUpdate>;
+
+    async fn watch_certificates(
+        &self,
+        request: Request<Streaming<wire::CertificatesReport>>,
+    ) -> Result<Response<Self::WatchCertificatesStream>, Status> {
+        Ok(Response::new(self.0.watch_certificates(Self::node(&request)?, request.into_inner())))
+    }
+
     type FetchBlobStream = ResponseStream<BlobChunk>;
 
     async fn fetch_blob(

@@ -45,7 +45,7 @@ impl Service<http::Request<Body>> for NodesRouter {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         match request.uri().path().rsplit('/').next() {
-            Some("Session" | "Calls") => self.streaming.call(request),
+            Some("Session" | "Calls" | "WatchCertificates") => self.streaming.call(request),
             _ => self.unary.call(request),
         }
     }

@@ -21,7 +21,7 @@ use super::{Services, TokenUse, backup, executions, logs, problems, releases, se
 use crate::auth::caller;
 use crate::calls::{CallBody, ReplyBody};
 use crate::convert::images::{image_to_wire, registry_to_wire};
-use crate::convert::{settings_from_wire, settings_to_wire};
+use crate::convert::{acme_settings_from_wire, acme_settings_to_wire, settings_from_wire, settings_to_wire};
 use crate::driver::Query;
 use crate::images::blobs;
 use crate::status::ResponseStream;
@@ -331,8 +331,11 @@ impl Operator for OperatorService {
 
     async fn update_settings(&self, request: Request<proto::UpdateSettingsRequest>) -> Answer<Settings> {
         let (by, proto::UpdateSettingsRequest { add, remove }) = with_caller(request)?;
+        let acme =
+            |settings: &Option<Settings>| acme_settings_from_wire(settings.as_ref().and_then(|all| all.acme.clone()));
+        let acme = self.0.update_acme_settings(&by, acme(&add), acme(&remove)).await?;
         let settings = self.0.group.update_settings(&by, settings_from_wire(add), settings_from_wire(remove)).await?;
-        Ok(Response::new(settings_to_wire(settings)))
+        Ok(Response::new(Settings { acme: Some(acme_settings_to_wire(&acme)), ..settings_to_wire(settings) }))
     }
 
     async fn rotate_key(&self, request: Request<proto::RotateKeyRequest>) -> Answer<proto::RotateKeyResponse> {

@@ -136,6 +136,10 @@ fn of_app(core: &Core, telemetry: &TelemetryState, app: AppId) -> Option<(String
     };
     let next_step = match kind {
         TroubleKind::Volume => return Some(cause_and_remedy(&cause)),
+        TroubleKind::Certificate if cause.contains("; run ") => return Some(cause_and_remedy(&cause)),
+        TroubleKind::Certificate => {
+            "check that port 80 of the host leads to the nodes, and `bellows settings ls`".to_owned()
+        }
         TroubleKind::StuckRelease => format!("apply a corrected version, or run `bellows rollback {}`", name()),
         TroubleKind::CrashLoop => format!("read `bellows logs {} --previous`", name()),
         TroubleKind::FailingChecks => format!("compare `health` and `ports` with `bellows logs {}`", name()),

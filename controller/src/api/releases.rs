@@ -49,7 +49,8 @@ impl Services {
         let specs = apps.iter_mut().map(|app| &mut app.spec).collect();
         let image_notices = self.images.resolve_all(specs, request.pull, (!request.dry_run).then_some(by)).await?;
         let unfit_secrets = self.unfit_secrets(&apps).await?;
-        let admitted = Request::Apply { apps, unfit_secrets };
+        let certificates = self.route_certificates(&apps).await?;
+        let admitted = Request::Apply { apps, unfit_secrets, certificates };
         let mut changes = match request.dry_run {
             true => self.dry_run(by, admitted, all_specs).await?,
             false => self.release(by, &request.idempotency_key, admitted).await?,

@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use super::Services;
+use crate::certificates::read_certificate;
 use crate::status::ResponseStream;
 
 const MAX_VARIABLE_BYTES: usize = 32 << 10;
@@ -36,7 +37,8 @@ impl Services {
         let newest = self.driver.read(move |core| core.model().newest_secret(&wanted).cloned()).await?;
         let is_same = newest.is_some_and(|newest| self.unseal(&key, &newest).is_ok_and(|old| old == value));
         let sealed = (!is_same).then(|| self.identity.cluster_key.seal(&secret_purpose(&key), &value));
-        let request = Request::SetSecret { key: key.clone(), value: sealed, fits_variable: fits_a_variable(&value) };
+        let (fits_variable, certificate) = (fits_a_variable(&value), read_certificate(&value));
+        let request = Request::SetSecret { key: key.clone(), value: sealed, fits_variable, certificate };
         self.preview(by, "", request.clone()).await?;
         self.group.lock_out_first_release().await?;
         match self.request(by, "", request).await? {

@@ -22,6 +22,7 @@ use super::nodes_router::NodesRouter;
 use super::operator::OperatorService;
 use crate::auth::{Authority, require_any, require_member};
 use crate::calls::CallHub;
+use crate::certificates::CertificateHub;
 use crate::clock::Clock;
 use crate::driver::Handle;
 use crate::error::StartError;
@@ -55,6 +56,7 @@ pub(crate) struct Services {
     pub(crate) calls: CallHub,
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) uploads: Uploads,
+    pub(crate) certificates: CertificateHub,
     pub(crate) addresses: watch::Receiver<MemberAddresses>,
     /// See `ControllerConfig::range`.
     pub(crate) range: Option<bellows_types::ClusterRange>,

@@ -47,6 +47,7 @@ pub fn settings_to_wire(settings: PermittedOptions) -> Settings {
         calls: list(settings.calls),
         host_folders: list(settings.host_folders),
         writable_host_folders: list(settings.writable_host_folders),
+        acme: None,
     }
 }
 

@@ -14,6 +14,7 @@ use bellows_types::{
 };
 
 use super::Result;
+use super::acme::{acme_change_from_log, acme_change_to_log};
 use super::declarations::{
     adopted_from_log, adopted_to_log, apps_from_log, apps_to_log, awaited_from_log, awaited_to_log,
     declaration_from_log, unknown_node_from_log, unknown_node_to_log,
@@ -105,6 +106,7 @@ fn change_to_log(change: &Change) -> wire::command::Change {
         Change::Adopt { revision, volumes } => Wire::Adopt(adopt_to_log(revision.as_ref(), volumes)),
         Change::AdoptNode(node) => Wire::AdoptNode(unknown_node_to_log(node)),
         Change::RejectNode(node) => Wire::RejectNode(unknown_node_to_log(node)),
+        Change::Acme(change) => Wire::Acme(acme_change_to_log(change)),
     }
 }
 
@@ -175,6 +177,7 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
         }
         Wire::AdoptNode(node) => Change::AdoptNode(unknown_node_from_log(node)),
         Wire::RejectNode(node) => Change::RejectNode(unknown_node_from_log(node)),
+        Wire::Acme(change) => Change::Acme(acme_change_from_log(change)?),
     })
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Outside data is checked here for its form: lengths, counts, enum values and ids. The core checks whether it makes sense.
 
+mod acme;
 mod declarations;
 mod group;
 mod hello;
@@ -24,6 +25,7 @@ use bellows_core::model::command::Command;
 use bellows_types::wire::{InvalidField, check_count, check_text};
 use prost::Message;
 
+pub(crate) use acme::{acme_settings_from_wire, acme_settings_to_wire};
 pub(crate) use group::settings_from_wire;
 pub use group::settings_to_wire;
 pub(crate) use hello::AgentHello;

@@ -13,6 +13,7 @@ use bellows_types::{
 };
 
 use super::Result;
+use super::acme::{acme_from_log, acme_to_log};
 use super::group::{group_from_log, group_to_log};
 use super::images::{registry_from_log, registry_to_log};
 use super::log::{
@@ -23,13 +24,17 @@ use super::mounts::{file_from_log, file_to_log, secrets_from_log, secrets_to_log
 use super::operations::{operation_from_log, operation_to_log};
 
 /// The newest version of the stored form. Later ones are rejected.
-const FORMAT: u32 = 3;
+const FORMAT: u32 = 4;
 
-/// Earlier releases would drop the data of feature levels 3 and 4 silently, so a snapshot with any of it has a format that they reject.
+/// Earlier releases would drop the data of feature levels 3 to 5 silently, so a snapshot with any of it has a format that they reject.
 /// The defaults of level 4 do not count: an earlier release applies its own.
 fn format(model: &Model) -> u32 {
-    if model.apps.values().flat_map(App::history).any(|revision| revision.spec.needs_feature_level_4()) {
+    let specs = || model.apps.values().flat_map(App::history).map(|revision| &revision.spec);
+    if model.acme != Default::default() || specs().any(|spec| spec.has_route_certificates()) {
         return FORMAT;
+    }
+    if specs().any(|spec| spec.needs_feature_level_4()) {
+        return 3;
     }
     let has_counted = model.ids_skipped_for > 0 || model.last_volume_generation.0 > 0 || model.last_operation.0 > 0;
     let has_adopted = !model.skipped_apps.is_empty() || model.apps.values().any(|app| app.skipped_revision.0 > 0);
@@ -70,6 +75,7 @@ pub(crate) fn model_to_log(model: &Model) -> wire::Snapshot {
         replaced_volumes: model.replaced.iter().map(replaced_to_log).collect(),
         removed_nodes: model.removed.iter().map(removed_to_log).collect(),
         ended: model.ended.iter().map(terminated_to_log).collect(),
+        acme: acme_to_log(&model.acme),
     }
 }
 
@@ -116,6 +122,8 @@ pub(crate) fn model_from_log(snapshot: wire::Snapshot) -> Result<Model> {
         operations: running.into_iter().map(|operation| (operation.id, operation)).collect(),
         ended_operations,
         replaced: convert_each("replaced_volumes", snapshot.replaced_volumes, replaced_from_log)?.into_iter().collect(),
+        acme: acme_from_log(snapshot.acme),
+        certificate_claims: Default::default(),
         route_index: Default::default(),
         used_addresses: Default::default(),
     })

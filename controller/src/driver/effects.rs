@@ -48,6 +48,10 @@ impl Driver {
             Effect::KeepImages { node, session, digests } => {
                 self.send(node, session, Body::KeepImages(proto::KeepImages { digests }));
             }
+            Effect::Certificates(all) => self.order_task(TaskOrder::PublishCertificates(all)),
+            Effect::Challenges { version, challenges } => {
+                self.order_task(TaskOrder::PublishChallenges { version, challenges })
+            }
             Effect::StartTask { id, task } => self.order_task(TaskOrder::Start(id, task)),
             Effect::CancelTask { id } => self.order_task(TaskOrder::Cancel(id)),
             Effect::Event(event) => self.record(&event),

@@ -93,6 +93,13 @@ impl Handle {
         self.query(|reply| Query::Membership { node, reply }).await
     }
 
+    /// Fails unless the node has a session with this leader. A removed node has none, and neither has one that obeys another leader.
+    pub(crate) async fn require_session(&self, node: NodeId) -> Result<(), Status> {
+        let _turn = self.agents_turn().await?;
+        let session = self.read(move |core| Some(core.state()?.node(node)?.live_session()?.id)).await?;
+        session.map(drop).ok_or_else(|| Status::unavailable("this node has no session with this leader yet"))
+    }
+
     async fn agents_turn(&self) -> Result<OwnedSemaphorePermit, Status> {
         self.agents_share.clone().acquire_owned().await.map_err(|_| stopping())
     }

@@ -40,6 +40,12 @@ pub(crate) enum DriverMessage {
 pub(crate) enum TaskOrder {
     Start(TaskId, Task),
     Cancel(TaskId),
+    /// See `Effect::Certificates`.
+    PublishCertificates(bellows_core::state::certificates::PublishedCertificates),
+    PublishChallenges {
+        version: u64,
+        challenges: Vec<bellows_core::task::HttpChallenge>,
+    },
     /// This member no longer leads.
     CancelAll,
 }
@@ -54,6 +60,10 @@ pub(crate) enum ChangeResult {
 
 /// Messages of a node's session.
 pub(crate) enum AgentMessage {
+    ChallengesServed {
+        node: NodeId,
+        version: u64,
+    },
     Connecting {
         node: NodeId,
         agent: AgentIdentity,

@@ -74,7 +74,7 @@ fn app_to_wire(core: &Core, row: AppRow) -> wire::App {
         parked,
         unplaced: unplaced.map_or(0, |unplaced| unplaced.count),
         policy: row.bounds.map(|(min, max)| format!("by policy, {min} to {max}")).unwrap_or_default(),
-        reason: with_volume(unplaced_reason.or(row.release), row.volume)
+        reason: both(both(unplaced_reason.or(row.release), row.volume), row.certificate)
             .or(row.limited)
             .or(row.scaling)
             .as_ref()
@@ -86,13 +86,13 @@ fn app_to_wire(core: &Core, row: AppRow) -> wire::App {
     }
 }
 
-/// A full or read-only volume may be the cause of another problem, so both are shown.
-fn with_volume(problem: Option<Reason>, volume: Option<Reason>) -> Option<Reason> {
-    match (problem, volume) {
-        (Some(problem), Some(volume)) if !problem.text.contains(&volume.text) => {
-            Some(Reason { text: format!("{}; {}", problem.text, volume.text), ..problem })
+/// Shows two problems, because one must not hide the other. A full or read-only volume may even be its cause.
+fn both(first: Option<Reason>, second: Option<Reason>) -> Option<Reason> {
+    match (first, second) {
+        (Some(first), Some(second)) if !first.text.contains(&second.text) => {
+            Some(Reason { text: format!("{}; {}", first.text, second.text), ..first })
         }
-        (problem, volume) => problem.or(volume),
+        (first, second) => first.or(second),
     }
 }
 

@@ -9,10 +9,12 @@ use axum::response::IntoResponse;
 use bellows_core::Core;
 use bellows_core::model::split_key;
 use bellows_core::state::node::Liveness;
+use bellows_core::view::certificates::CertificateRow;
 use bellows_core::view::mounts::VolumeRow;
 use bellows_core::view::rows::{AppRow, NodeRow};
 use bellows_core::view::trouble::TroubleKind;
 use bellows_proto::LATENCY_BOUNDS_US;
+use bellows_types::app::CertificateSource;
 use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};
 use serde_json::{Value, json};
 use tonic::Status;
@@ -25,6 +27,8 @@ use crate::telemetry::{AppCounters, ServerState};
 const MAX_APPS: usize = 2_000;
 /// Those with a problem come first.
 const MAX_VOLUMES: usize = 2_000;
+/// Those that end first come first.
+const MAX_CERTIFICATES: usize = 2_000;
 
 type Labels<'a> = &'a [(&'a str, &'a str)];
 
@@ -39,9 +43,9 @@ pub(super) async fn gather(state: &MonitoringState) -> Result<Vec<MetricFamily>,
             .apps()
             .into_iter()
             .map(|app| (view.troubles(app.id), state.apps.get(&app.id).map_or(0, |status| status.requests.held), app));
-        Some((apps.collect::<Vec<_>>(), view.nodes(), view.volumes()))
+        Some((apps.collect::<Vec<_>>(), view.nodes(), view.volumes(), view.certificates()))
     };
-    let (mut apps, nodes, mut volumes) = services.driver.read(read).await?.unwrap_or_default();
+    let (mut apps, nodes, mut volumes, mut certificates) = services.driver.read(read).await?.unwrap_or_default();
     apps.sort_by_key(|(troubles, _, app)| (troubles.is_empty(), app.wanted == 0));
     for (troubles, held, app) in apps.iter().take(MAX_APPS) {
         let counters = services.telemetry.lock().apps.get(&app.id).cloned().unwrap_or_default();
@@ -49,6 +53,8 @@ pub(super) async fn gather(state: &MonitoringState) -> Result<Vec<MetricFamily>,
     }
     volumes.sort_by_key(|volume| volume.problem.is_none());
     volumes.iter().take(MAX_VOLUMES).for_each(|volume| families.add_volume(volume));
+    certificates.sort_by_key(|certificate| certificate.not_after.map_or(u64::MAX, |end| end.0));
+    certificates.iter().take(MAX_CERTIFICATES).for_each(|certificate| families.add_route_certificate(certificate));
     for node in &nodes {
         families.add_node(node, services.telemetry.lock().servers.get(&node.id));
         tokio::task::coop::consume_budget().await;
@@ -146,6 +152,16 @@ impl Families {
             free as f64,
         );
         self.add(("disk_size_bytes", "Size of that disk."), labels, size as f64);
+    }
+
+    fn add_route_certificate(&mut self, certificate: &CertificateRow) {
+        let kind = match certificate.source {
+            CertificateSource::Auto => "acme",
+            CertificateSource::Secret(_) => "secret",
+        };
+        if let Some(end) = certificate.not_after {
+            self.add_certificate(&[("certificate", kind), ("host", &certificate.scope.to_string())], end.0);
+        }
     }
 
     fn add_certificate(&mut self, labels: Labels<'_>, ends_unix_ms: u64) {

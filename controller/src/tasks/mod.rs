@@ -1,4 +1,4 @@
-//! Runs the slow work that the core orders: calls to agents, transfers between them, and steps of a key rotation.
+//! Runs the slow work that the core orders: calls to agents, transfers between them, and steps of key rotations and ACME orders.
 
 mod uploads;
 mod volumes;
@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bellows_core::input::Input;
 use bellows_core::task::{Task, TaskId, TaskResult};
+use bellows_registry::blocking;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tonic::{Code, Status};
@@ -16,6 +17,7 @@ pub(crate) use volumes::{data_of, size_of};
 
 use crate::api::GroupService;
 use crate::calls::CallHub;
+use crate::certificates::{CertificateHub, read_secrets, run_acme_step};
 use crate::driver::{Handle, TaskOrder};
 
 #[derive(Clone)]
@@ -24,6 +26,7 @@ pub(crate) struct TaskRunner {
     pub(crate) calls: CallHub,
     pub(crate) group: Arc<GroupService>,
     pub(crate) uploads: Uploads,
+    pub(crate) certificates: CertificateHub,
 }
 
 impl TaskRunner {
@@ -36,7 +39,12 @@ impl TaskRunner {
                 order = orders.recv() => match order {
                     Some(TaskOrder::Start(id, task)) => drop(running.insert(id, tasks.spawn(self.clone().complete(id, task)))),
                     Some(TaskOrder::Cancel(id)) => running.remove(&id).iter().for_each(AbortHandle::abort),
-                    Some(TaskOrder::CancelAll) => std::mem::take(&mut running).values().for_each(AbortHandle::abort),
+                    Some(TaskOrder::PublishCertificates(all)) => self.certificates.set_certificates(all, &self.group.identity.cluster_key),
+                    Some(TaskOrder::PublishChallenges { version, challenges }) => self.certificates.set_challenges(version, challenges),
+                    Some(TaskOrder::CancelAll) => {
+                        std::mem::take(&mut running).values().for_each(AbortHandle::abort);
+                        self.certificates.clear();
+                    }
                     None => return,
                 },
                 Some(ended) = tasks.join_next() => match ended {
@@ -56,6 +64,14 @@ impl TaskRunner {
             Task::Stage { data, node, label, size } => self.stage(id, data, (node, &label), size).await,
             Task::DistributeKey => self.group.distribute_new_key().await.map(|()| TaskResult::Done),
             Task::ResealSecrets => self.group.reseal_secrets().await.map(TaskResult::Resealed),
+            Task::ReadCertificates(secrets) => {
+                let identity = self.group.identity.clone();
+                Ok(TaskResult::CertificatesRead(blocking(move || read_secrets(&identity.cluster_key, &secrets)).await))
+            }
+            Task::Acme(settings, step) => {
+                let (key, clock) = (&self.group.identity.cluster_key, self.group.clock);
+                Ok(TaskResult::Acme(run_acme_step(settings, &step, key, clock).await))
+            }
         };
         self.report(Input::TaskEnded { id, result: result.unwrap_or_else(failure) }).await;
         id

@@ -23,6 +23,7 @@ pub fn valid_documents() -> Vec<Value> {
         "routes": [
             { "host": "web.example.org", "path": "/api/v1" }, { "listen": 8000, "path": "/", "to": 80, "tls": true, "max_body": "10Mi", "timeouts": { "request": "30s", "idle": "10m", "keep_alive": "75s" } },
             { "listen": 5432, "to": "admin" },
+            { "host": "shop.example.org", "tls": "auto" }, { "listen": 8001, "tls": { "secret": "web-tls" } },
         ],
         "concurrency": { "limit": 10, "target": 7 },
         "hold": { "requests": 1000, "bytes": "16Mi", "time": "10s" }, "slow_start": "5s",

@@ -3,12 +3,13 @@
 use bellows_proto::types::port::Protocol;
 use bellows_proto::types::{Port, Route, RouteTimeouts};
 use bellows_types::app::bounds::{self, is_host, is_path_prefix};
+use bellows_types::app::certificates::{CertificateSource, certificate_problem};
 use serde_json::json;
 
 use super::block::{Block, Field, Problems};
 use super::block_format::BlockFormat;
 use super::collections::long_list;
-use super::scalars::{boolean, duration, non_empty_text, port_number, size};
+use super::scalars::{boolean, duration, keyword_schema, name, non_empty_text, port_number, size};
 use super::value_format::ValueFormat;
 use super::yaml::{YamlValue, shorten};
 
@@ -16,7 +17,17 @@ use super::yaml::{YamlValue, shorten};
 #[derive(Clone, Default)]
 struct RouteFields {
     route: Route,
+    tls: TlsField,
     to: Option<Port>,
+}
+
+/// The field `tls`.
+#[derive(Clone, Default, PartialEq)]
+enum TlsField {
+    #[default]
+    Off,
+    NodeCertificates,
+    Provided(CertificateSource),
 }
 
 /// Returns the format of the routes of an app with these ports.
@@ -36,9 +47,10 @@ fn route(ports: &[Port]) -> ValueFormat<Route> {
     block
         .field("to", port_reference(ports.to_vec()).optional(), |fields| &mut fields.to)
         .describe("Name or number of the app's port [default: the first]");
-    block
-        .field("tls", boolean(), |fields| &mut fields.route.tls)
-        .describe("Whether `listen` uses TLS with the nodes' certificates [default: false]");
+    block.field("tls", tls(), |fields| &mut fields.tls).describe(
+        "`auto` gets a certificate for `host` by ACME, `{secret: NAME}` serves your own; both redirect HTTP to HTTPS. \
+         With `true`, `listen` uses the nodes' certificates [default: false]",
+    );
     block
         .field("max_body", size(bounds::MAX_BODY, "10Mi"), |fields| &mut fields.route.max_body)
         .describe("Maximum size of a request body; larger requests get status 413 [default: no limit]");
@@ -51,15 +63,19 @@ fn route(ports: &[Port]) -> ValueFormat<Route> {
         .build()
         .convert(
             |fields| fields.route,
-            |route| RouteFields { route: route.clone(), to: Some(Port { port: route.port, ..Port::default() }) },
+            |route| RouteFields {
+                route: route.clone(),
+                tls: tls_of(route),
+                to: Some(Port { port: route.port, ..Port::default() }),
+            },
         )
-        .with_schema(json!({ "dependentRequired": { "tls": ["listen"] } }))
+        .with_schema(tls_requirements())
         .named("Route", "Selects requests by port, host and path, and sends them to a port of the app")
 }
 
 /// Sets the route's port, and checks that the other fields fit it.
 fn set_destination(
-    RouteFields { route, to }: &mut RouteFields,
+    RouteFields { route, tls, to }: &mut RouteFields,
     first_port: Option<&Port>,
     block: &Block<'_>,
     problems: &mut Problems<'_>,
@@ -73,12 +89,68 @@ fn set_destination(
         let message = "has a TCP port as its destination, which needs `listen` and cannot have `host` or `path`; set `listen` alone, or change the port's protocol to http";
         return block.reject(problems, message);
     }
-    if block.has("tls") && !block.has("listen") {
-        let message = "has `tls` without `listen`; add `listen`, or remove `tls`: the shared ports use TLS if the nodes have certificates";
+    route.port = port.port;
+    set_tls(route, tls, block, problems)
+}
+
+fn set_tls(route: &mut Route, tls: &TlsField, block: &Block<'_>, problems: &mut Problems<'_>) -> Option<()> {
+    let has_listen = block.has("listen");
+    if let TlsField::Provided(source) = tls {
+        if let Some((problem, advice)) = certificate_problem(source, &route.host, has_listen) {
+            return block.reject(problems, format!("{problem}; {advice}"));
+        }
+        route.certificate = Some(source.into());
+    } else if block.has("tls") && !has_listen {
+        let message = "has `tls` without `listen`; add `listen`, use `tls: auto`, or remove `tls`: the shared ports use TLS if the nodes have certificates";
         return block.reject(problems, message);
     }
-    route.port = port.port;
+    route.tls = has_listen && *tls != TlsField::Off;
     Some(())
+}
+
+fn tls_of(route: &Route) -> TlsField {
+    match route.certificate.clone().map(CertificateSource::try_from) {
+        Some(Ok(source)) => TlsField::Provided(source),
+        _ if route.tls => TlsField::NodeCertificates,
+        _ => TlsField::Off,
+    }
+}
+
+/// Returns the rules of [`set_tls`] as schema keywords.
+fn tls_requirements() -> serde_json::Value {
+    let name = json!({ "not": { "pattern": r"(^|\.)[0-9]+$" } });
+    json!({ "dependentSchemas": { "tls": { "anyOf": [
+        { "properties": { "tls": { "type": "boolean" } }, "required": ["listen"] },
+        { "properties": { "tls": { "not": { "type": "boolean" } }, "host": name }, "required": ["host"] },
+        { "properties": { "tls": { "type": "object" }, "host": false }, "required": ["listen"] },
+    ] } } })
+}
+
+fn tls() -> ValueFormat<TlsField> {
+    let mut block = BlockFormat::<String>::new("fields, for example {secret: web-tls}");
+    block
+        .field("secret", name(), |secret| secret)
+        .required("web-tls")
+        .describe("Name from `bellows secret set`; it holds the certificate chain and its key in PEM");
+    let secret = block.build().named("TlsSecret", "A certificate in a secret");
+    let auto = keyword_schema("auto", "Orders and renews the certificate by ACME");
+    let schema = json!({ "anyOf": [auto, secret.schema(), boolean().schema()] });
+    let read = move |field: &Field<'_>, problems: &mut Problems<'_>| match &field.node.value {
+        YamlValue::Map(_) => secret.read(field, problems).map(CertificateSource::Secret).map(TlsField::Provided),
+        YamlValue::Text(text) | YamlValue::Plain(text) if text == "auto" => {
+            Some(TlsField::Provided(CertificateSource::Auto))
+        }
+        YamlValue::Plain(text) if text.eq_ignore_ascii_case("true") => Some(TlsField::NodeCertificates),
+        YamlValue::Plain(text) if text.eq_ignore_ascii_case("false") => Some(TlsField::Off),
+        _ => field.expected(problems, "auto, {secret: NAME}, true or false"),
+    };
+    let print = |tls: &TlsField| match tls {
+        TlsField::Off => "false".to_owned(),
+        TlsField::NodeCertificates => "true".to_owned(),
+        TlsField::Provided(CertificateSource::Auto) => "auto".to_owned(),
+        TlsField::Provided(CertificateSource::Secret(secret)) => format!("{{secret: {}}}", name().print(secret)),
+    };
+    ValueFormat::new(read, print, schema).named("Tls", "Where the certificate comes from")
 }
 
 fn port_reference(ports: Vec<Port>) -> ValueFormat<Port> {

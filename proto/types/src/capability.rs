@@ -23,6 +23,8 @@ pub const REGISTRIES: &str = "registries";
 pub const ATOMIC_APPLY: &str = "atomic-apply";
 pub const OPERATIONS: &str = "operations";
 pub const ORPHANS: &str = "orphans";
+/// `Route.certificate`, `Settings.acme` and `WatchCertificates`.
+pub const ROUTE_CERTIFICATES: &str = "route-certificates";
 /// `OrderAction::StopAfterJob`. An agent without it would end the session on such an order.
 pub const STOP_AFTER_JOB: &str = "stop-after-job";
 pub const VOLUME_GENERATIONS: &str = "volume-generations";
@@ -42,7 +44,8 @@ pub const BEFORE_NAMES: [&str; 11] = [
     ROUTE_TIMEOUTS,
 ];
 
-const SINCE_NAMES: [&str; 6] = [ATOMIC_APPLY, AUTO_IDLE_GRACE, OPERATIONS, ORPHANS, STOP_AFTER_JOB, VOLUME_GENERATIONS];
+const SINCE_NAMES: [&str; 7] =
+    [ATOMIC_APPLY, AUTO_IDLE_GRACE, OPERATIONS, ORPHANS, ROUTE_CERTIFICATES, STOP_AFTER_JOB, VOLUME_GENERATIONS];
 
 /// Fields that change how a replica runs. The leader or the ingresses carry out the others.
 const OF_REPLICAS: [&str; 6] = [CONTAINER_OPTIONS, CPU_LIMIT, EGRESS_RULES, MEMORY_LIMIT, MOUNTS, PROXY_PROTOCOL];
@@ -76,6 +79,7 @@ impl AppSpec {
             (MOUNTS, self.mounts != Mounts::default()),
             (PROXY_PROTOCOL, self.ports.iter().any(|port| port.proxy_protocol)),
             (RELEASE_TIMES, self.min_ready.is_some() || self.rollback_after.is_some()),
+            (ROUTE_CERTIFICATES, self.has_route_certificates()),
             (ROUTE_TIMEOUTS, self.traffic.routes.iter().any(|route| route.timeouts != RouteTimeouts::default())),
         ];
         used.into_iter().filter_map(|(name, is_used)| is_used.then_some(name))

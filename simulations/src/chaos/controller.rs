@@ -383,6 +383,9 @@ impl Simulation {
             Effect::CloseSession { node, session, .. } => self.close_session(index, node, session),
             // Simulated agents report no images, so the leader sends them no list.
             Effect::KeepImages { .. } => {}
+            // Simulated clients use no TLS.
+            Effect::Certificates(_) => {}
+            Effect::Challenges { version, challenges } => self.send_challenges(index, version, challenges),
             Effect::StartTask { id, task } => self.start_task(index, id, task),
             Effect::CancelTask { id } => self.cancel_task(id),
             Effect::Event(event) => {

@@ -14,7 +14,7 @@ use bellows_core::state::replica::{OwnershipStatus, Reachability, Replica, Repli
 use bellows_types::app::{AppSpec, DisconnectPolicy};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub const INVARIANTS: [(u32, &str); 47] = [
+pub const INVARIANTS: [(u32, &str); 49] = [
     (1, "no agent accepts a lower fence after a higher one"),
     (2, "orders take effect only in the session that carries them"),
     (3, "a term has one leader"),
@@ -62,6 +62,8 @@ pub const INVARIANTS: [(u32, &str); 47] = [
     (45, "a spread holds after every change"),
     (46, "no request is refused at replicas that are at their limit, while the app could have more"),
     (47, "every node knows a replica of every running app, without asking the leader"),
+    (48, "orders of a host that give no certificate are a minute apart, also under different leaders"),
+    (49, "the authority validates a challenge only when the connected nodes answer it, or after the wait for them"),
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]

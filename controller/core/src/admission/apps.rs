@@ -2,16 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellows_types::capability::ROUTE_TIMEOUTS;
+use bellows_types::capability::{ROUTE_CERTIFICATES, ROUTE_TIMEOUTS};
 use bellows_types::{AppSpec, Generation, NodeId};
 
 use super::defaults::with_defaults;
 use super::nodes_for_volumes::VolumePlanner;
-use super::{AdmissionContext, AdmittedAction, AdmittedApp, AdmittedRequest, require_feature_level};
+use super::{AdmissionContext, AdmittedAction, AdmittedApp, AdmittedRequest, certificates, require_feature_level};
 use crate::context::ClusterView;
 use crate::model::checks::check_fields;
 use crate::model::command::{AppDeclaration, Change, Outcome, Refusal};
 use crate::model::permitted::ForbiddenOption;
+use crate::model::secrets::CertificateReading;
 use crate::model::volumes::{VolumeRecord, restore_command, volume_keys};
 use crate::model::{App, object_key, with_tenant_flag};
 use crate::request::AppRequest;
@@ -21,6 +22,7 @@ pub(super) fn apply(
     ctx: &AdmissionContext<'_>,
     apps: Vec<AppRequest>,
     unfit_secrets: &BTreeSet<u32>,
+    readings: &BTreeMap<u32, CertificateReading>,
 ) -> Result<AdmittedRequest, Refusal> {
     let count = apps.len();
     let mut names = BTreeSet::new();
@@ -31,6 +33,7 @@ pub(super) fn apply(
     let requested: Vec<_> = apps.iter().map(|app| ((ctx.view.rules.spec_digest)(&app.spec), app.expected)).collect();
     let declare = |AppRequest { mut spec, expected, default_memory }| {
         complete(ctx, &mut spec, default_memory, unfit_secrets).map_err(|refusal| refusal.of_app(&spec, count))?;
+        certificates::check_routes(&ctx.view, &spec, readings).map_err(|refusal| refusal.of_app(&spec, count))?;
         Ok(declaration(&ctx.view, spec, expected))
     };
     release(ctx, apps.into_iter().map(declare).collect::<Result<_, Refusal>>()?, fingerprint(&requested))
@@ -137,10 +140,11 @@ fn release(
     }
     let mut planner = VolumePlanner::new(*view);
     for app in admitted.iter_mut().filter(|app| app.changed) {
+        certificates::check_feature_level(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         require_feature_level(view, if app.spec.needs_feature_level_2() { 2 } else { 0 })?;
         check_auto_idle_grace(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         app.notices = planner.provide(&app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
-        app.notices.extend(ignored_timeouts(view, &app.spec));
+        app.notices.extend(ignored_route_fields(view, &app.spec));
     }
     let new_volumes = planner.into_new_volumes();
     model.check_apps(&apps, &new_volumes, view.feature_level() >= 3)?;
@@ -197,19 +201,21 @@ fn changes(
         .collect();
     let description = format!("volume {} declared", volumes.keys().cloned().collect::<Vec<_>>().join(" and "));
     let first = (!volumes.is_empty()).then_some(Change::SetVolumes { volumes, description });
-    let is_plain = matches!(&apps[..], [only] if only.spec.mounts == Default::default());
+    let is_plain =
+        matches!(&apps[..], [only] if only.spec.mounts == Default::default() && !only.spec.has_route_certificates());
     match has_level && !is_plain {
         true => first.into_iter().chain([Change::ApplyApps { apps, new_volumes, fingerprint }]).collect(),
         false => first.into_iter().chain(apps.into_iter().map(Change::from)).collect(),
     }
 }
 
-/// Every ingress applies a route's timeouts, so placement cannot avoid an agent that would ignore them.
-fn ignored_timeouts(view: &ClusterView<'_>, spec: &AppSpec) -> Option<String> {
-    spec.required_capabilities().find(|name| *name == ROUTE_TIMEOUTS)?;
-    let (node, _) = view.state.nodes().find(|(_, status)| status.ever_heard && !status.facts.has(ROUTE_TIMEOUTS))?;
-    Some(format!(
-        "the agent of {} is too old for the timeouts of routes, and ignores them; upgrade it",
-        view.node_name(node)
-    ))
+/// Every ingress applies a route's fields, so placement cannot avoid an agent that would ignore them.
+fn ignored_route_fields(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
+    let notice = |(capability, fields): (&str, &str)| {
+        spec.required_capabilities().find(|name| *name == capability)?;
+        let (node, _) = view.state.nodes().find(|(_, status)| status.ever_heard && !status.facts.has(capability))?;
+        let node = view.node_name(node);
+        Some(format!("the agent of {node} is too old for the {fields} of routes, and ignores them; upgrade it"))
+    };
+    [(ROUTE_TIMEOUTS, "timeouts"), (ROUTE_CERTIFICATES, "certificates")].into_iter().filter_map(notice).collect()
 }

@@ -3,6 +3,7 @@
 //! Checks that depend on the declared state are in `model::checks`, and run again when the entry is applied.
 
 mod apps;
+mod certificates;
 mod defaults;
 mod nodes_for_volumes;
 mod orphans;
@@ -85,7 +86,7 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
     }
     let (view, model) = (&ctx.view, ctx.view.model);
     let admission = match request {
-        Request::Apply { apps, unfit_secrets } => apps::apply(ctx, apps, &unfit_secrets)?,
+        Request::Apply { apps, unfit_secrets, certificates } => apps::apply(ctx, apps, &unfit_secrets, &certificates)?,
         Request::Revise { tenant, name, roll_back_to } => {
             apps::revise(ctx, model.find_app(&tenant, &name)?, roll_back_to)?
         }
@@ -110,7 +111,11 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
         Request::CreateToken { hash, expires } => Change::CreateToken { hash, expires }.into(),
         Request::SetGroup { group, description } => Change::SetGroup { group, description }.into(),
         Request::Resume => Change::Resume.into(),
-        Request::SetSecret { key, value, fits_variable } => secrets::set(view, key, value, fits_variable)?,
+        Request::SetSecret { key, value, fits_variable, certificate } => {
+            certificates::check_secret(view, &key, &certificate)?;
+            secrets::set(view, key, value, fits_variable)?
+        }
+        Request::UpdateAcmeSettings { add, remove } => certificates::update_settings(view, add, &remove)?,
         Request::RemoveSecret { key } => secrets::remove(view, key)?.into(),
         Request::RotateKey => start(view, Work::KeyRotation).into(),
         Request::MoveVolume { key, node } => {

@@ -1,5 +1,6 @@
 //! Applies a change of the declared state to the replicas and nodes that it concerns.
 
+use crate::certificates;
 use crate::context::{EventSubject, LeaderContext};
 use crate::effect::{Effect, EventKind, OrderAction};
 use crate::events::{liveness, sessions, terminated, traffic, volumes};
@@ -34,6 +35,7 @@ pub fn model_replaced(ctx: &mut LeaderContext<'_>) {
     }
     let apps: Vec<AppId> = ctx.model.apps.keys().chain(ctx.state.apps.keys()).copied().collect();
     ctx.state.operations.due = true;
+    ctx.state.certificates.outdated = true;
     for app in apps {
         app_changed(ctx, app);
         if let (Some(declared), Some(status)) = (ctx.model.apps.get(&app), ctx.state.apps.get_mut(&app)) {
@@ -68,6 +70,7 @@ pub fn committed(ctx: &mut LeaderContext<'_>, command: &Command, outcome: &Outco
         }
         _ => {}
     }
+    certificates::committed(ctx, change);
     operations::resume(ctx);
 }
 
@@ -136,6 +139,7 @@ fn app_changed(ctx: &mut LeaderContext<'_>, app: AppId) {
     }
     let slots: Vec<ReplicaSlot> = status.replicas.values().copied().collect();
     slots.into_iter().for_each(|slot| re_evaluate_replica(ctx, slot));
+    certificates::app_changed(ctx, app);
     ctx.state.route_changes.apps.insert(app);
     ctx.state.to_plan.insert(app);
 }

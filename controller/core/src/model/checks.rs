@@ -7,6 +7,7 @@ use bellows_types::AppSpec;
 use super::command::{AdoptedRevision, AppDeclaration, OperationStart, Refusal, UnknownNode};
 use super::name_match::nearest;
 use super::operations::{Operation, TransferSource, Work};
+use super::secrets::set_certificate_command;
 use super::volumes::{VolumeRecord, key_in_command, volume_keys};
 use super::{App, Model, object_key, split_key};
 use crate::ids::{Generation, NodeId, OperationId};
@@ -48,6 +49,20 @@ impl Model {
             if self.secret_version(&key, version).is_none() {
                 return Err(Refusal::BadSpec(format!(
                     "spec.secrets[{index}]: version {version} of secret {key} was removed; apply the app's file instead"
+                )));
+            }
+        }
+        let had = |name| {
+            known.is_some_and(|app| {
+                app.current.spec.traffic.routes.iter().any(|old| old.certificate_secret() == Some(name))
+            })
+        };
+        for (index, route) in spec.traffic.routes.iter().enumerate() {
+            let key = route.certificate_secret().filter(|name| !had(*name)).map(|name| object_key(&spec.tenant, name));
+            if let Some(key) = key.filter(|key| !self.secrets.contains_key(key)) {
+                let command = set_certificate_command(&key);
+                return Err(Refusal::BadSpec(format!(
+                    "spec.routes[{index}].tls: there is no secret {key}; run {command}"
                 )));
             }
         }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::acme::AcmeChange;
 use super::operations::{OperationPhase, Work};
 use super::volumes::{VolumeFile, VolumeRecord};
 use super::{TerminatedReplica, with_tenant_flag};
@@ -184,6 +185,8 @@ pub enum Change {
     AdoptNode(UnknownNode),
     /// Treats a node as removed.
     RejectNode(UnknownNode),
+    /// Needs feature level 5.
+    Acme(AcmeChange),
 }
 
 impl Change {

@@ -1,7 +1,9 @@
 //! What operators declared, replicated by Raft. The same on every member at the same log index.
 
+pub mod acme;
 mod addresses;
 pub mod apply;
+mod certificate_claims;
 pub mod checks;
 pub mod command;
 mod derived;
@@ -91,6 +93,10 @@ pub struct Model {
     pub skipped_apps: Vec<(AppId, AppId)>,
     /// Nodes that may have newer data of volumes than this state records, because it was restored from a backup.
     pub awaited_nodes: BTreeSet<NodeId>,
+    #[serde(default)]
+    pub acme: acme::AcmeState,
+    #[serde(skip)]
+    pub certificate_claims: derived::Derived<certificate_claims::CertificateClaims<AppId>>,
     #[serde(skip)]
     pub route_index: RouteIndex,
     #[serde(skip)]

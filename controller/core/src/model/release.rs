@@ -3,7 +3,7 @@
 use super::apply::forget_oldest;
 use super::{App, Revision};
 use crate::ids::RevisionNumber;
-use bellows_types::app::{AppSpec, Scale};
+use bellows_types::app::{AppSpec, Route, Scale};
 
 /// Changes back and forth that are remembered. After more of them replicas may be replaced that could stay.
 const MAX_SAME_RANGES: usize = 16;
@@ -17,6 +17,13 @@ impl App {
     /// Returns the last revision that worked, while the newest one is not known to work.
     pub fn fallback(&self) -> Option<&Revision> {
         self.last_good.as_ref().filter(|good| !self.current.runs_like(good.number))
+    }
+
+    /// Returns the routes that the nodes have. While a new revision is on trial, routes that lead to its new ports follow later.
+    pub fn published_routes(&self) -> &[Route] {
+        let (newest, serving) = (&self.current.spec.traffic.routes, &self.serving().spec);
+        let are_reachable = newest.iter().all(|route| route.protocol(&serving.ports).is_some());
+        if are_reachable { newest } else { &serving.traffic.routes }
     }
 
     /// Returns the specs from which replicas may start without another change by an operator.

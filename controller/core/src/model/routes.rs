@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Model;
+use super::certificate_claims::CertificateClaims;
 use super::route_index::RouteOwners;
 use crate::ids::AppId;
 use bellows_types::app::traffic::conflict;
@@ -21,10 +22,17 @@ impl Model {
         let id = |spec: &&AppSpec| self.app_named(spec).map(|app| app.id);
         let mut replaced: BTreeSet<AppId> = specs.iter().filter(|_| together).filter_map(id).collect();
         let mut earlier = RouteOwners::default();
+        let mut earlier_claims = CertificateClaims::<usize>::default();
         specs.iter().enumerate().find_map(|(index, spec)| {
             replaced.extend(id(spec));
             let among = earlier.find_conflict(spec, |_| false).and_then(|(at, other)| taken(spec, at, specs[other]));
+            let among = among.or_else(|| {
+                earlier_claims
+                    .find_conflict(spec, |_| false)
+                    .map(|conflict| conflict.describe(spec, specs[conflict.owner]))
+            });
             earlier.add(index, spec);
+            earlier_claims.add(index, spec);
             Some((index, among.or_else(|| self.route_conflict(spec, &replaced))?))
         })
     }
@@ -33,6 +41,20 @@ impl Model {
         if spec.traffic.routes.is_empty() {
             return None;
         }
+        self.match_conflict(spec, replaced).or_else(|| self.certificate_conflict(spec, replaced))
+    }
+
+    fn certificate_conflict(&self, spec: &AppSpec, replaced: &BTreeSet<AppId>) -> Option<String> {
+        let claims = self.certificate_claims.get_or_init(|| {
+            let mut claims = CertificateClaims::default();
+            self.apps.values().for_each(|app| claims.add(app.id, &app.current.spec));
+            claims
+        });
+        let conflict = claims.find_conflict(spec, |app| replaced.contains(&app))?;
+        Some(conflict.describe(spec, &self.apps.get(&conflict.owner)?.current.spec))
+    }
+
+    fn match_conflict(&self, spec: &AppSpec, replaced: &BTreeSet<AppId>) -> Option<String> {
         let owners = self.route_index.get_or_init(|| {
             let mut owners = RouteOwners::default();
             self.apps.values().for_each(|app| owners.add(app.id, &app.current.spec));
@@ -44,6 +66,10 @@ impl Model {
 
     /// Replaces the routes of an app by those of its new spec.
     pub(super) fn replace_routes(&mut self, app: AppId, before: Option<&AppSpec>, after: Option<&AppSpec>) {
+        if let Some(claims) = self.certificate_claims.get_mut() {
+            before.into_iter().for_each(|spec| claims.remove(app, spec));
+            after.into_iter().for_each(|spec| claims.add(app, spec));
+        }
         let Some(owners) = self.route_index.get_mut() else { return };
         before.into_iter().for_each(|spec| owners.remove(app, spec));
         after.into_iter().for_each(|spec| owners.add(app, spec));

@@ -22,6 +22,42 @@ pub struct SecretVersion {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealedSecret(pub Vec<u8>);
 
+/// What a secret with a certificate chain and its key says in public.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CertificateFacts {
+    /// DNS names in lower case. The first label may be `*`.
+    pub names: Vec<String>,
+    pub not_before: Timestamp,
+    pub not_after: Timestamp,
+}
+
+/// The error says why the secret is no certificate, for example "has no private key".
+pub type CertificateReading = Result<CertificateFacts, String>;
+
+/// Returns why a secret cannot be served for a route with this host, which may be empty.
+pub fn unfit_certificate(reading: &CertificateReading, host: &str, now: Timestamp) -> Option<String> {
+    let facts = match reading {
+        Ok(facts) => facts,
+        Err(problem) => return Some(problem.clone()),
+    };
+    let parent = host.split_once('.').map(|(_, parent)| parent);
+    let covers = |name: &String| name == host || name.strip_prefix("*.").is_some_and(|rest| Some(rest) == parent);
+    if !host.is_empty() && !facts.names.iter().any(covers) {
+        let names = if facts.names.is_empty() { "no DNS name".to_owned() } else { facts.names.join(", ") };
+        return Some(format!("has a certificate for {names:.200}, not for {host}"));
+    }
+    (facts.not_after <= now).then(|| format!("has a certificate that expired at {}", facts.not_after.utc()))
+}
+
+/// Returns the command that stores a certificate in the secret with this key.
+pub fn set_certificate_command(key: &str) -> String {
+    let (tenant, name) = split_key(key);
+    format!(
+        "`bellows secret set {} --file FILE` with the chain and its key in one PEM file",
+        with_tenant_flag(tenant, name)
+    )
+}
+
 /// Returns the purpose with which a registry's password is sealed.
 pub fn registry_purpose(host: &str) -> String {
     format!("registry/{host}")
@@ -34,8 +70,11 @@ pub fn secret_purpose(key: &str) -> String {
 impl Model {
     pub fn secret_users(&self, key: &str) -> impl Iterator<Item = &App> {
         let (tenant, name) = split_key(key);
-        self.apps_of(tenant)
-            .filter(move |app| app.active_specs().flat_map(|spec| &spec.mounts.secrets).any(|mount| mount.name == name))
+        let uses = move |spec: &AppSpec| {
+            spec.mounts.secrets.iter().any(|mount| mount.name == name)
+                || spec.traffic.routes.iter().any(|route| route.certificate_secret() == Some(name))
+        };
+        self.apps_of(tenant).filter(move |app| app.active_specs().any(uses))
     }
 
     pub fn newest_secret(&self, key: &str) -> Option<&SecretVersion> {
@@ -86,12 +125,13 @@ impl Model {
             .secrets
             .iter()
             .flat_map(|(key, versions)| versions.iter().map(|one| (secret_purpose(key), one.value.clone())));
-        passwords.chain(versions).collect()
+        passwords.chain(versions).chain(self.acme.sealed_secrets()).collect()
     }
 
     pub(super) fn reseal(&mut self, old: &SealedSecret, new: &SealedSecret) {
         let passwords = self.registries.values_mut().map(|settings| &mut settings.password);
         let versions = self.secrets.values_mut().flatten().map(|version| &mut version.value);
-        passwords.chain(versions).filter(|secret| *secret == old).for_each(|secret| secret.clone_from(new));
+        let all = passwords.chain(versions).chain(self.acme.sealed_secrets_mut());
+        all.filter(|secret| *secret == old).for_each(|secret| secret.clone_from(new));
     }
 }

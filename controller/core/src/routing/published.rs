@@ -79,17 +79,15 @@ fn newly_removed_nodes(ctx: &mut LeaderContext<'_>) -> Vec<NodeId> {
     }
 }
 
-/// While a new revision is on trial, the ports are those of the revision that serves. Routes that lead to other ports follow later.
+/// While a new revision is on trial, the ports are those of the revision that serves.
 fn published_app(view: &ClusterView<'_>, declared: &App) -> Option<PublishedApp> {
     let (newest, serving) = (declared.current.spec.as_ref(), declared.serving().spec.as_ref());
-    let reachable = newest.traffic.routes.iter().all(|route| route.protocol(&serving.ports).is_some());
-    let routes = if reachable { &newest.traffic.routes } else { &serving.traffic.routes };
     let volumes: Vec<_> = volume_keys(serving).filter_map(|key| Some((view.newest_generation(&key)?, key))).collect();
     (!serving.ports.is_empty()).then(|| PublishedApp {
         app: declared.id,
         name: newest.name.clone(),
         tenant: newest.tenant.clone(),
-        routes: routes.clone(),
+        routes: declared.published_routes().to_vec(),
         ports: serving.ports.clone(),
         elastic: matches!(newest.scale, Scale::Auto(_)),
         drain_deadline: newest.drain_deadline,

@@ -9,6 +9,7 @@ use serde::Serialize;
 use super::allowance::GrantedAllowance;
 use super::app::AppStatus;
 use super::backoff::ReplacementRateLimiter;
+use super::certificates::CertificatesStatus;
 use super::classes::ClassCache;
 use super::images::ImageLocations;
 use super::node::{Liveness, NodeStatus};
@@ -99,6 +100,7 @@ pub struct ClusterState {
     pub offered_feature_level: u32,
     pub volumes: VolumeStatus,
     pub operations: OperationsStatus,
+    pub certificates: CertificatesStatus,
     /// Counter of the last task id.
     pub last_task: u64,
     /// Specs of replicas from earlier incarnations, as their agents have sent them.
@@ -152,6 +154,7 @@ impl ClusterState {
             offered_feature_level: FEATURE_LEVEL,
             volumes: VolumeStatus::default(),
             operations: OperationsStatus::default(),
+            certificates: CertificatesStatus::default(),
             last_task: 0,
             reported_specs: BTreeMap::new(),
             unknown_nodes: BTreeMap::new(),

@@ -7,6 +7,7 @@ pub mod app;
 pub mod backoff;
 pub mod burst_gaps;
 pub mod candidate_tree;
+pub mod certificates;
 pub mod classes;
 pub mod cluster;
 pub mod crashes;

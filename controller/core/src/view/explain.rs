@@ -55,6 +55,7 @@ impl View<'_> {
             answers.extend(self.explain_refusals(status));
             answers.extend(self.explain_rollout(id, status));
         }
+        answers.extend(self.explain_certificates(declared));
         answers.extend(self.explain_volumes(declared));
         answers.extend(self.explain_image(declared));
         answers.extend(ends);

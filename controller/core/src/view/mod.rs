@@ -1,5 +1,6 @@
 //! What people and programs see. Read only; every row is a value of its own with stable field names.
 
+pub mod certificates;
 pub mod explain;
 mod explain_node;
 mod explain_replica;

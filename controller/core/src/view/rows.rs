@@ -44,6 +44,8 @@ pub struct AppRow {
     pub release: Option<Reason>,
     /// Why it is stopped for a transfer, or what is wrong with one of its volumes.
     pub volume: Option<Reason>,
+    /// Why a route has no certificate, or why its renewal fails.
+    pub certificate: Option<Reason>,
     /// It has not settled even if its wanted replicas are ready: a release is on trial, or replicas keep crashing.
     pub unstable: bool,
     /// It is at `policy.max` and needs more replicas, or its CPU limit throttles it.
@@ -148,6 +150,7 @@ impl<'a> View<'a> {
                 .or_else(|| self.release(id))
                 .or_else(|| self.oom_kill(id)),
             volume: self.volume_reason(declared),
+            certificate: self.certificate_reason(declared),
             unstable: declared.needs_trial() || self.crash_loop(id).is_some(),
             limited: self
                 .reached_limits(id)

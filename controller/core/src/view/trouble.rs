@@ -10,6 +10,7 @@ const STABLE_AFTER: Millis = Millis(60_000);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TroubleKind {
+    Certificate,
     CrashLoop,
     FailingChecks,
     NoCapacity,
@@ -20,6 +21,7 @@ pub enum TroubleKind {
 impl TroubleKind {
     pub fn name(self) -> &'static str {
         match self {
+            Self::Certificate => "certificate",
             Self::CrashLoop => "crash_loop",
             Self::FailingChecks => "failing_checks",
             Self::NoCapacity => "no_capacity",
@@ -66,6 +68,7 @@ impl View<'_> {
             .get(&app)
             .and_then(|app| self.volume_reason(app))
             .filter(|reason| reason.code == "volume");
+        let certificate = self.model().apps.get(&app).and_then(|app| self.certificate_reason(app));
         let all = [
             (TroubleKind::Volume, volume.map(|reason| reason.text)),
             (
@@ -75,6 +78,7 @@ impl View<'_> {
             (TroubleKind::CrashLoop, exit.map(|exit| format!("replicas keep ending: {exit}"))),
             (TroubleKind::FailingChecks, unhealthy.map(|seen| seen.failures().unhealthy.clone())),
             (TroubleKind::NoCapacity, status.unplaced.as_ref().map(|unplaced| unplaced.text.clone())),
+            (TroubleKind::Certificate, certificate.filter(|why| why.code == "certificate_failed").map(|why| why.text)),
         ];
         all.into_iter().filter_map(|(kind, cause)| Some((kind, cause?))).collect()
     }

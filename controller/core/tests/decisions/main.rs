@@ -2,6 +2,7 @@
 
 mod abandoned_trials;
 mod busy_mark;
+mod certificates;
 mod convergence;
 mod defaults;
 mod demand;

@@ -1,5 +1,6 @@
 //! Everything that the core stores survives encoding and decoding.
 
+mod acme;
 mod operations;
 mod specs;
 
@@ -18,6 +19,7 @@ use proptest::option::of;
 use proptest::prelude::*;
 use prost::Message as _;
 
+use self::acme::{acme_change, acme_state};
 use self::operations::{change_of_level_3, operation, volume, volume_file};
 use self::specs::{labels, spec, text, word};
 use super::{command_from_log, command_to_log, model_from_log, model_to_log};
@@ -98,6 +100,7 @@ fn change() -> impl Strategy<Value = Change> {
         (word(), any::<u64>()).prop_map(|(hash, at)| Change::CreateToken { hash, expires: Timestamp(at) }),
         Just(Change::Resume),
         change_of_level_3(),
+        acme_change().prop_map(Change::Acme),
     ]
 }
 
@@ -314,6 +317,14 @@ proptest! {
     }
 
     #[test]
+    fn acme_is_restored_and_rejected_by_earlier_releases(acme in acme_state()) {
+        let model = Model { acme, ..Model::default() };
+        let stored = stored::Snapshot::decode(&*model_to_log(&model).encode_to_vec()).expect("just encoded");
+        prop_assert_eq!(stored.format, if model == Model::default() { 1 } else { 4 });
+        prop_assert_eq!(model_from_log(stored).expect("just converted"), model);
+    }
+
+    #[test]
     fn specs_keep_their_digest(spec in spec()) {
         let bytes = types::AppSpec::from(&*spec).encode_to_vec();
         let back = AppSpec::try_from(types::AppSpec::decode(&*bytes).expect("just encoded")).expect("just converted");
@@ -338,6 +349,6 @@ proptest! {
 
 #[test]
 fn a_newer_snapshot_is_rejected() {
-    let newer = stored::Snapshot { format: 4, ..Default::default() };
-    assert!(model_from_log(newer).expect_err("refused").to_string().starts_with("format: 4 is not known"));
+    let newer = stored::Snapshot { format: 5, ..Default::default() };
+    assert!(model_from_log(newer).expect_err("refused").to_string().starts_with("format: 5 is not known"));
 }

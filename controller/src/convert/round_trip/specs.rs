@@ -39,7 +39,8 @@ fn traffic() -> impl Strategy<Value = Traffic> {
             let max_body = most.map(|most| Bytes(most.get()));
             let timeout = most.map(|most| Millis(most.get()));
             let timeouts = RouteTimeouts { request: timeout, idle: timeout, keep_alive: None };
-            Route { listen, host, path, port, tls, max_body, timeouts }
+            let source = if tls { CertificateSource::Auto } else { CertificateSource::Secret(host.clone()) };
+            Route { listen, host, path, port, tls, max_body, timeouts, certificate: most.map(|_| source) }
         },
     );
     let hold =

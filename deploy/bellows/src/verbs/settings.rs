@@ -1,11 +1,16 @@
 //! `bellows settings`.
 
+use std::path::PathBuf;
+
 use bellows_controller::{PermittedOption, PermittedOptions, settings_to_wire};
 use bellows_proto::operator::UpdateSettingsRequest;
+use bellows_proto::types::{AcmeSettings, Settings};
 use bellows_runtime::names;
+use bellows_types::capability::ROUTE_CERTIFICATES;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use crate::capabilities::LeaderCapabilities;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -13,21 +18,102 @@ use crate::output::{self, Table};
 
 #[derive(Subcommand, Debug)]
 pub enum SettingsCommand {
-    /// List what apps may use beyond the defaults
+    /// List what apps may use beyond the defaults, and the ACME settings
     #[command(
         after_help = "Example:\n  bellows settings ls\n\nJSON: [{setting, tenant, name}]; tenant is null for all tenants"
     )]
     Ls,
-    /// Allow apps a capability, a system call or a host folder
+    /// Allow apps a capability, a system call or a host folder, or set the authority for `tls: auto`
     #[command(
-        after_help = "Example:\n  bellows settings add --allow-capability ops:sys_ptrace\n\nJSON: as `bellows settings ls`"
+        after_help = "Examples:\n  bellows settings add --allow-capability ops:sys_ptrace\n  bellows settings add --acme-email ops@example.org\n\nJSON: as `bellows settings ls`"
     )]
-    Add(AllowFlags),
-    /// Withdraw a permission; apps that have it keep running until they are applied again
+    Add {
+        #[command(flatten)]
+        allow: AllowFlags,
+        #[command(flatten)]
+        acme: AcmeFlags,
+    },
+    /// Withdraw a permission, or reset an ACME setting; apps that have the permission keep running until they are applied again
     #[command(
         after_help = "Example:\n  bellows settings rm --allow-capability ops:sys_ptrace\n\nJSON: as `bellows settings ls`"
     )]
-    Rm(AllowFlags),
+    Rm {
+        #[command(flatten)]
+        allow: AllowFlags,
+        #[command(flatten)]
+        acme: AcmeResetFlags,
+    },
+}
+
+#[derive(Args, Debug)]
+pub struct AcmeFlags {
+    /// Directory of the ACME authority; after a change, all certificates are ordered again [default: Let's Encrypt]
+    #[arg(long, value_name = "URL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    acme_directory: Option<String>,
+
+    /// Further root certificates for connections to that directory, in PEM
+    #[arg(long, value_name = "FILE")]
+    acme_ca: Option<PathBuf>,
+
+    /// Contact address of the cluster's account at the authority
+    #[arg(long, value_name = "ADDRESS", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    acme_email: Option<String>,
+}
+
+#[derive(Args, Debug)]
+pub struct AcmeResetFlags {
+    /// Order certificates from Let's Encrypt
+    #[arg(long)]
+    acme_directory: bool,
+
+    /// Trust only the controllers' system certificates for the directory
+    #[arg(long)]
+    acme_ca: bool,
+
+    /// Give the authority no contact address
+    #[arg(long)]
+    acme_email: bool,
+}
+
+impl AcmeFlags {
+    fn read(self) -> Result<AcmeSettings, Failure> {
+        let read = |path: PathBuf| match std::fs::read_to_string(&path) {
+            Ok(pem) if pem.is_empty() => {
+                Err(Failure::usage(format!("{} is empty", path.display())).hint("pass certificates in PEM"))
+            }
+            Ok(pem) => Ok(pem),
+            Err(error) => Err(Failure::not_found(format!("cannot read {}: {error}", path.display()))),
+        };
+        Ok(AcmeSettings {
+            directory: self.acme_directory.unwrap_or_default(),
+            ca_pem: self.acme_ca.map(read).transpose()?.unwrap_or_default(),
+            email: self.acme_email.unwrap_or_default(),
+        })
+    }
+}
+
+/// The controller resets each field that is not empty.
+impl From<AcmeResetFlags> for AcmeSettings {
+    fn from(flags: AcmeResetFlags) -> Self {
+        let mark = |is_reset| if is_reset { "reset".to_owned() } else { String::new() };
+        Self { directory: mark(flags.acme_directory), ca_pem: mark(flags.acme_ca), email: mark(flags.acme_email) }
+    }
+}
+
+fn to_wire(allow: AllowFlags, acme: AcmeSettings) -> Option<Settings> {
+    let acme = Some(acme).filter(|acme| *acme != AcmeSettings::default());
+    Some(Settings { acme, ..settings_to_wire(allow.into()) })
+}
+
+/// Returns the settings that differ from the defaults, each with its value.
+fn acme_rows(AcmeSettings { directory, ca_pem, email }: AcmeSettings) -> impl Iterator<Item = (&'static str, String)> {
+    let roots = match ca_pem.matches("-----BEGIN CERTIFICATE-----").count() {
+        0 => String::new(),
+        roots => bellows_types::reason::count(roots as u64, "certificate", "certificates"),
+    };
+    [("acme-directory", directory), ("acme-ca", roots), ("acme-email", email)]
+        .into_iter()
+        .filter(|(_, value)| !value.is_empty())
 }
 
 #[derive(Args, Debug)]
@@ -94,13 +180,16 @@ impl From<AllowFlags> for PermittedOptions {
 pub async fn run(command: SettingsCommand, globals: &Globals) -> Result<(), Failure> {
     let request = match command {
         SettingsCommand::Ls => UpdateSettingsRequest::default(),
-        SettingsCommand::Add(flags) => {
-            UpdateSettingsRequest { add: Some(settings_to_wire(flags.into())), remove: None }
+        SettingsCommand::Add { allow, acme } => {
+            UpdateSettingsRequest { add: to_wire(allow, acme.read()?), remove: None }
         }
-        SettingsCommand::Rm(flags) => UpdateSettingsRequest { add: None, remove: Some(settings_to_wire(flags.into())) },
+        SettingsCommand::Rm { allow, acme } => UpdateSettingsRequest { add: None, remove: to_wire(allow, acme.into()) },
     };
-    let settings =
-        Connection::open(globals)?.call(async |client| client.update_settings(request.clone()).await).await?;
+    let mut connection = Connection::open(globals)?;
+    if request.add.iter().chain(&request.remove).any(|settings| settings.acme.is_some()) {
+        LeaderCapabilities::fetch(&mut connection).await?.require(ROUTE_CERTIFICATES, "an ACME setting")?;
+    }
+    let settings = connection.call(async |client| client.update_settings(request.clone()).await).await?;
     let lists = [
         ("allow-capability", settings.capabilities),
         ("allow-call", settings.calls),
@@ -109,6 +198,7 @@ pub async fn run(command: SettingsCommand, globals: &Globals) -> Result<(), Fail
     ];
     let rows =
         lists.into_iter().flat_map(|(setting, list)| list.into_iter().map(move |one| (setting, one.tenant, one.name)));
+    let rows = rows.chain(acme_rows(settings.acme.unwrap_or_default()).map(|(setting, value)| (setting, None, value)));
     if globals.json() {
         return output::json(
             &rows

@@ -5,6 +5,7 @@
 
 pub mod access;
 pub mod bounds;
+pub mod certificates;
 pub mod container;
 pub mod health;
 pub mod limits;
@@ -22,6 +23,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use access::EgressRule;
+pub use certificates::{CertificateScope, CertificateSource};
 pub use container::{ContainerOptions, Ulimit};
 pub use health::{CheckAction, HealthCheck, HealthChecks};
 pub use limits::{DiskRates, ReplicaLimits};
@@ -116,6 +118,7 @@ impl AppSpec {
             || !self.allow.is_empty()
             || !self.labels.is_empty()
             || self.restarts > 0
+            || self.has_route_certificates()
             || self.ports.iter().any(|port| port.proxy_protocol)
             || counts_requests && self.traffic.routes.is_empty()
     }

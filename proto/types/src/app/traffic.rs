@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::bounds::{self, is_host, is_path_prefix};
 use super::validate::{Validator, number};
-use super::{AppSpec, Scale, ScalingPolicy};
+use super::{AppSpec, CertificateSource, Scale, ScalingPolicy};
 use crate::ids::{NodeId, ReplicaId};
 use crate::units::{Bytes, Millis};
 
@@ -47,6 +47,9 @@ pub struct Route {
     pub max_body: Option<Bytes>,
     #[serde(default)]
     pub timeouts: RouteTimeouts,
+    /// Absent: the nodes use their own certificates. Otherwise the shared HTTP ports redirect to HTTPS.
+    #[serde(default)]
+    pub certificate: Option<CertificateSource>,
 }
 
 /// Timeouts of a route. Absent ones have the defaults of the ingress.
@@ -175,6 +178,7 @@ impl AppSpec {
             "add it to `ports`, or use a declared one",
         );
         route.validate_match(validator, &field);
+        route.validate_certificate(validator, &field, earlier);
         let matches_all = route.host.is_empty() && route.path_prefix().is_empty();
         validator.require(
             protocol != Some(Protocol::Tcp) || (matches_all && route.listen.is_some()),
@@ -307,6 +311,7 @@ mod wire {
                 tls: route.tls,
                 max_body: route.max_body.map_or(0, |max| max.0),
                 timeouts: route.timeouts.to_wire(),
+                certificate: route.certificate.as_ref().map(Into::into),
             }
         }
     }
@@ -340,6 +345,7 @@ mod wire {
                 tls: route.tls,
                 max_body: Some(Bytes(route.max_body)).filter(|max| max.0 > 0),
                 timeouts: route.timeouts.unwrap_or_default().into(),
+                certificate: route.certificate.map(TryInto::try_into).transpose()?,
             })
         }
     }

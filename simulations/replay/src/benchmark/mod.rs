@@ -101,6 +101,7 @@ pub fn app(start_time: Millis) -> ReplayedApp {
         path: String::new(),
         port: PORT,
         tls: false,
+        certificate: None,
         max_body: None,
         timeouts: RouteTimeouts::default(),
     };

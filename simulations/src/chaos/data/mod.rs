@@ -1,7 +1,9 @@
 //! The workload with data: volumes, secrets and operations under all faults, with restores of old cluster backups.
 //!
 //! Reading order: `disks` (the files of a server), `tasks` (calls to agents), `operator` (requests and repairs), `backups`, `lost_node`, `checks`.
+//! `authority` adds ACME orders to some seeds.
 
+mod authority;
 mod backups;
 mod checks;
 mod disks;
@@ -40,6 +42,7 @@ pub(crate) struct DataWorkload {
     uploads: BTreeSet<(u64, ControllerIndex, u64)>,
     cancelled: BTreeSet<TaskId>,
     history: checks::DataHistory,
+    authority: authority::SimulatedAuthority,
 }
 
 #[derive(Clone, Debug)]
@@ -48,6 +51,7 @@ pub(crate) enum DataEvent {
     /// Replicas write, and the invariants are checked.
     Write,
     WatchLostNode(lost_node::LostNode),
+    Challenges(authority::ChallengeDelivery),
     TaskStep(Box<RunningTask>),
     TaskEnded {
         controller: ControllerIndex,
@@ -81,6 +85,7 @@ impl DataWorkload {
             uploads: BTreeSet::new(),
             cancelled: BTreeSet::new(),
             history: checks::DataHistory::default(),
+            authority: authority::SimulatedAuthority::new(seed),
         }
     }
 }
@@ -91,6 +96,7 @@ impl Simulation {
             DataEvent::OperatorAction => self.next_operator_action(),
             DataEvent::Write => self.write_and_check(),
             DataEvent::WatchLostNode(lost) => self.watch_lost_node(lost),
+            DataEvent::Challenges(delivery) => self.deliver_challenges(delivery),
             DataEvent::TaskStep(task) => self.step_task(*task),
             DataEvent::TaskEnded { controller, life, id, result } => self.deliver_result(controller, life, id, result),
         }

@@ -5,6 +5,7 @@ use bellows_core::input::Request;
 use bellows_core::model::SealedSecret;
 use bellows_core::model::command::NodeState;
 use bellows_types::app::mounts::{SecretMount, VolumeMount};
+use bellows_types::app::{CertificateSource, Route};
 use bellows_types::{AppSpec, Bytes, CpuMilli, Resources, Timestamp};
 
 use super::{DataEvent, Writes};
@@ -33,7 +34,7 @@ pub(super) const SECRET: &str = "bank/password";
 const VOLUME: Bytes = Bytes(64 << 20);
 
 impl AppFile {
-    fn spec(&self, revision: u32, size: Bytes) -> AppSpec {
+    fn spec(&self, revision: u32, size: Bytes, has_tls: bool) -> AppSpec {
         let mut spec = spec_of(0, revision, self.replicas);
         (spec.tenant, spec.name) = (self.tenant.to_owned(), self.name.to_owned());
         spec.resources = Resources { cpu: CpuMilli(20), memory: Bytes(20 << 20) };
@@ -50,7 +51,22 @@ impl AppFile {
             name,
             ..SecretMount::default()
         }));
+        spec.traffic.routes.extend(has_tls.then(|| self.route()));
         spec
+    }
+
+    /// Apps with the same name share a host.
+    fn route(&self) -> Route {
+        Route {
+            listen: None,
+            host: format!("{}.example.org", self.name),
+            path: format!("/{}", self.tenant),
+            port: 80,
+            tls: false,
+            max_body: None,
+            timeouts: Default::default(),
+            certificate: Some(CertificateSource::Auto),
+        }
     }
 }
 
@@ -111,13 +127,15 @@ impl Simulation {
         let (first, second) = (self.random_file(), self.random_file());
         let both = !std::ptr::eq(first, second) && self.data.random.permille(400);
         let files = std::iter::once(first).chain(both.then_some(second));
-        self.submit(Request::apply(files.map(|file| file.spec(self.data.revision, size))));
+        self.submit(Request::apply(files.map(|file| file.spec(self.data.revision, size, self.data.authority.is_used))));
     }
 
     /// Applies the file of a declared app again.
     pub(super) fn apply_again(&mut self, spec: &AppSpec) {
         let file = APPS.iter().find(|file| (file.tenant, file.name) == (&spec.tenant, &spec.name));
-        self.submit(Request::apply(file.map(|file| file.spec(self.data.revision, VOLUME))));
+        self.submit(Request::apply(
+            file.map(|file| file.spec(self.data.revision, VOLUME, self.data.authority.is_used)),
+        ));
     }
 
     fn remove_app(&mut self) {
@@ -127,7 +145,8 @@ impl Simulation {
 
     pub(super) fn set_secret(&mut self, is_new: bool) {
         let value = is_new.then(|| SealedSecret(self.data.requests.to_be_bytes().to_vec()));
-        self.submit(Request::SetSecret { key: SECRET.to_owned(), value, fits_variable: true });
+        let certificate = Err("has no certificate".to_owned());
+        self.submit(Request::SetSecret { key: SECRET.to_owned(), value, fits_variable: true, certificate });
     }
 
     fn move_volume(&mut self) {

@@ -23,10 +23,13 @@ impl Simulation {
     }
 
     pub(crate) fn start_task(&mut self, controller: ControllerIndex, id: TaskId, task: Task) {
+        if let Task::Acme(_, step) = &task {
+            self.check_acme_step(controller, step);
+        }
         let nodes = match &task {
             Task::Stage { data: StagedData::File { node: from, .. }, node, .. } => vec![*from, *node],
             Task::Volume { node, .. } | Task::Stage { node, .. } => vec![*node],
-            Task::DistributeKey | Task::ResealSecrets => Vec::new(),
+            Task::DistributeKey | Task::ResealSecrets | Task::ReadCertificates(_) | Task::Acme(..) => Vec::new(),
         };
         let streams: Option<Vec<_>> = nodes.into_iter().map(|node| self.live_stream(controller, node)).collect();
         let life = self.controllers[controller].life;
@@ -85,6 +88,9 @@ impl Simulation {
                 }
                 Err(cause) => Err(cause),
             },
+            (Task::Acme(settings, step), ..) => {
+                Ok(TaskResult::Acme(self.run_acme_step(running.controller, &settings, step)))
+            }
             (Task::ResealSecrets, ..) => Ok(self.reseal(running.controller)),
             _ => Ok(TaskResult::Done),
         };

@@ -153,6 +153,7 @@ fn base_spec(index: AppIndex, cpu: u64) -> AppSpec {
         path: String::new(),
         port: 80,
         tls: false,
+        certificate: None,
         max_body: None,
         timeouts: RouteTimeouts::default(),
     }];

@@ -1,5 +1,6 @@
 //! Applies committed commands to the model. Depends only on the model and the command, so all members agree.
 
+mod acme;
 mod apps;
 mod nodes;
 mod operations;
@@ -156,6 +157,7 @@ impl Application<'_> {
             Change::Adopt { revision, volumes } => return self.adopt(revision.as_ref(), volumes),
             Change::AdoptNode(node) => return self.adopt_node(node),
             Change::RejectNode(node) => self.reject_node(node),
+            Change::Acme(change) => self.change_acme(change),
             Change::Resume => self.model.observing = false,
         }
         Ok(Outcome::Done)

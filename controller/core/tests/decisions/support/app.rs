@@ -58,6 +58,7 @@ pub fn route(host: &str) -> Route {
         path: String::new(),
         port: 80,
         tls: false,
+        certificate: None,
         max_body: None,
         timeouts: Default::default(),
     }

@@ -14,7 +14,8 @@ use bellows_core::ids::{
 use bellows_core::input::{AppTraffic, Input, NodeFacts, Request, Requester, TrafficReport};
 use bellows_core::invariants::check;
 use bellows_core::model::command::{Command, Outcome};
-use bellows_core::task::{Task, TaskId};
+use bellows_core::state::certificates::PublishedCertificates;
+use bellows_core::task::{HttpChallenge, Task, TaskId};
 use bellows_core::{Config, Core, Rules};
 use bellows_types::request_totals::{AnswerTimes, MeteredRequests};
 use bellows_types::time::Timestamp;
@@ -30,6 +31,9 @@ pub struct TestCluster {
     pub now: Timestamp,
     pub agents: BTreeMap<NodeId, FakeAgent>,
     pub kept_images: BTreeMap<NodeId, Vec<String>>,
+    pub certificates: PublishedCertificates,
+    /// With their version.
+    pub challenges: (u64, Vec<HttpChallenge>),
     /// Tasks that have not ended.
     pub tasks: BTreeMap<TaskId, Task>,
     pub events: Vec<Event>,
@@ -61,6 +65,8 @@ impl TestCluster {
             now: Timestamp(1_000_000),
             agents: BTreeMap::new(),
             kept_images: BTreeMap::new(),
+            certificates: Vec::new(),
+            challenges: (0, Vec::new()),
             tasks: BTreeMap::new(),
             events: Vec::new(),
             notes: Vec::new(),
@@ -103,6 +109,8 @@ impl TestCluster {
             }
             Effect::Unanswered { why, .. } => self.notes.push(format!("unanswered: {why}")),
             Effect::KeepImages { node, digests, .. } => drop(self.kept_images.insert(node, digests)),
+            Effect::Certificates(all) => self.certificates = all,
+            Effect::Challenges { version, challenges } => self.challenges = (version, challenges),
             Effect::StartTask { id, task } => drop(self.tasks.insert(id, task)),
             Effect::CancelTask { id } => drop(self.tasks.remove(&id)),
             Effect::Event(event) => self.events.push(event),
