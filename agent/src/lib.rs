@@ -53,6 +53,7 @@ mod node_meter;
 mod node_resolver;
 mod pending_freezes;
 mod port_watcher;
+mod route_certificates;
 mod secrets;
 mod session;
 mod spec_store;

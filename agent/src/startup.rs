@@ -39,6 +39,7 @@ use crate::node_meter::NodeMeter;
 use crate::node_resolver;
 use crate::pending_freezes::PendingFreezes;
 use crate::port_watcher::{self, PortWatcher};
+use crate::route_certificates::CertificateFollower;
 use crate::secrets::SecretCache;
 use crate::session::SessionClient;
 use crate::spec_store::SpecStore;
@@ -326,6 +327,7 @@ impl Components {
         failure: &FailureSignal,
     ) -> Result<DataPlane, StartError> {
         let Some(config) = self.config.ingress.clone() else { return Ok(DataPlane::default()) };
+        let certificates = CertificateFollower::read(self.state_dir.certificates());
         let data_plane = DataPlane::start(SupervisorParts {
             config,
             links: self.config.links,
@@ -334,6 +336,7 @@ impl Components {
             node: self.identity.node,
             user: bellows_runtime::unused_id(self.config.uid_base),
             routes_file: self.state_dir.routes(),
+            route_certificates: certificates.certificates(),
             survivors: start.survivors,
             containers: self.containers.clone(),
             clock: self.clock,
@@ -341,6 +344,7 @@ impl Components {
             failure: failure.clone(),
         })?;
         self.spawn_until_closing(node_resolver::follow(data_plane.clone(), self.config.name_servers.clone()));
+        self.spawn_until_closing(certificates.follow(leader.clone(), data_plane.clone()));
         if matches!(self.config.links, Links::Auto { .. }) {
             let controllers = self.controllers.clone();
             self.spawn_until_closing(link_address::follow(

@@ -28,8 +28,13 @@ impl IngressWorker {
             tracing::debug!(%error, "a connection was closed at once");
             return;
         }
+        let mut entry = entry;
+        // Set only if the connection gets the routes of another port than its own.
+        let arrival = self.on_demand_tls(&entry).map(|shared| std::mem::replace(&mut entry, shared));
         let Some((protocol, tls)) = self.protocol(&entry) else { return Socket::new(stream).reset_on_drop() };
-        let Some(rule) = self.state.trusted_proxies.header_rule(client, &entry, protocol) else {
+        let tls = tls || arrival.is_some();
+        let Some(rule) = self.state.trusted_proxies.header_rule(client, arrival.as_ref().unwrap_or(&entry), protocol)
+        else {
             let sender = self.direct_sender(client, &entry);
             return self.serve_sender(stream, sender, entry, (protocol, tls), guard);
         };
@@ -85,6 +90,13 @@ impl IngressWorker {
                 drop(guard);
             })),
         }
+    }
+
+    /// Returns the port whose routes a connection gets, if it has arrived on the TLS port that was opened on demand.
+    fn on_demand_tls(&self, entry: &EntryPoint) -> Option<EntryPoint> {
+        let (tls_port, shared) = self.state.on_demand_tls?;
+        let has_arrived = matches!(entry, EntryPoint::Port(port) if *port == tls_port);
+        (has_arrived && !self.route_table.borrow().has_port(tls_port)).then_some(EntryPoint::Port(shared))
     }
 
     /// Returns the protocol of a connection, and whether it uses TLS.
@@ -143,14 +155,17 @@ impl IngressWorker {
         entry: &EntryPoint,
     ) -> Option<TlsStream<TcpStream>> {
         let tls = &self.state.tls;
-        if tls.certificates.is_empty() {
+        let EntryPoint::Port(port) = *entry else { return None };
+        // A shared port is also open while the first certificate is ordered.
+        if tls.certificates.is_empty() && self.route_table.borrow().protocol(port).is_some_and(|(_, tls)| tls) {
             tracing::warn!(
                 ?entry,
-                "a route needs TLS, but this agent has no certificates: start it with --certificates FOLDER"
+                "a route needs TLS, but this agent has no certificates: start it with --certificates FOLDER, or see `bellows explain APP`"
             );
             return None;
         }
-        match tokio::time::timeout(self.state.timeouts.request_header, Box::pin(acceptor(tls).accept(stream))).await {
+        let handshake = Box::pin(tls.on_port(acceptor(tls), port).accept(stream));
+        match tokio::time::timeout(self.state.timeouts.request_header, handshake).await {
             Ok(Ok(stream)) => return Some(stream),
             Ok(Err(error)) => tracing::debug!(%error, ?entry, "a TLS handshake failed"),
             Err(_) => tracing::debug!(?entry, "a TLS handshake timed out"),

@@ -1,6 +1,7 @@
 //! The port of an app that a route leads to.
 
 use bellows_agent_core::traffic::RouteTimeouts;
+use bellows_agent_core::traffic::route_table::HttpsPolicy;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct AppPort {
@@ -10,4 +11,5 @@ pub(crate) struct AppPort {
     /// Largest request body in bytes.
     pub(crate) max_body: u64,
     pub(crate) timeouts: RouteTimeouts,
+    pub(crate) https: HttpsPolicy,
 }

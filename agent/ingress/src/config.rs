@@ -10,6 +10,8 @@ use super::link::{LinkError, LinkIdentity};
 use super::tls::TlsError;
 use super::trusted_proxies::TrustedProxies;
 
+pub const DEFAULT_TLS_PORT: u16 = 8443;
+
 #[derive(Debug, Clone)]
 pub struct IngressConfig {
     /// Threads, each with an event loop.
@@ -18,6 +20,9 @@ pub struct IngressConfig {
     pub shared_ports: Vec<u16>,
     /// The same, with TLS.
     pub tls_ports: Vec<u16>,
+    /// Serves the routes of the first shared port with TLS. Unlike `tls_ports`, it is opened only when one of them has a certificate,
+    /// and a route with `listen` may take it.
+    pub on_demand_tls_port: Option<u16>,
     /// For connections from and to other ingresses.
     pub identity: Option<LinkIdentity>,
     pub timeouts: Timeouts,
@@ -78,6 +83,7 @@ impl Default for IngressConfig {
             threads,
             shared_ports: vec![8080],
             tls_ports: Vec::new(),
+            on_demand_tls_port: None,
             identity: None,
             timeouts: Timeouts::default(),
             trusted_proxies: TrustedProxies::default(),

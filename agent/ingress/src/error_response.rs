@@ -10,6 +10,7 @@ pub(crate) struct ErrorResponse {
     pub(crate) status: u16,
     /// Seconds.
     pub(crate) retry_after: Option<u32>,
+    location: Option<String>,
     /// One sentence without a full stop.
     pub(crate) reason: String,
 }
@@ -25,7 +26,7 @@ impl ErrorResponse {
     }
 
     fn new(status: u16, reason: impl Into<String>) -> Self {
-        Self { status, retry_after: None, reason: reason.into() }
+        Self { status, retry_after: None, location: None, reason: reason.into() }
     }
 
     pub(crate) fn invalid(error: InvalidRequest) -> Self {
@@ -50,7 +51,20 @@ impl ErrorResponse {
     }
 
     pub(crate) fn unavailable(reason: &Unavailable) -> Self {
-        Self { status: 503, retry_after: Some(reason.retry_after()), reason: reason.to_string() }
+        Self { retry_after: Some(reason.retry_after()), ..Self::new(503, reason.to_string()) }
+    }
+
+    pub(crate) fn redirect(location: String) -> Self {
+        Self { location: Some(location), ..Self::new(308, "this route is served only over HTTPS") }
+    }
+
+    /// The authority ignores the line end after it (RFC 8555, section 8.3).
+    pub(crate) fn key_authorization(text: &str) -> Self {
+        Self::new(200, text)
+    }
+
+    pub(crate) fn unknown_challenge() -> Self {
+        Self::new(404, "this node has no such ACME challenge")
     }
 
     /// The replica may have received a part of the request.
@@ -64,7 +78,7 @@ impl ErrorResponse {
 
     /// Encodes the response for HTTP/1.1. The connection is closed after it.
     pub(crate) fn to_http1(&self, method: MethodKind) -> Vec<u8> {
-        let Self { status, retry_after, reason } = self;
+        let Self { status, retry_after, location, reason } = self;
         let mut text = format!("HTTP/1.1 {status} {}\r\n", reason_phrase(*status)).into_bytes();
         write_date(&mut text);
         if *status == 405 {
@@ -72,6 +86,9 @@ impl ErrorResponse {
         }
         if let Some(seconds) = retry_after {
             text.extend_from_slice(format!("Retry-After: {seconds}\r\n").as_bytes());
+        }
+        if let Some(location) = location {
+            text.extend_from_slice(format!("Location: {location}\r\n").as_bytes());
         }
         let length = reason.len() + 1;
         let rest =
@@ -120,6 +137,8 @@ const ALLOW: &[u8] = b"Allow: GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS\r\n";
 
 fn reason_phrase(status: u16) -> &'static str {
     match status {
+        200 => "OK",
+        308 => "Permanent Redirect",
         400 => "Bad Request",
         404 => "Not Found",
         405 => "Method Not Allowed",

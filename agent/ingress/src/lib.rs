@@ -31,6 +31,7 @@ pub mod fuzzing;
 mod handover;
 mod http1;
 mod http2;
+mod https;
 pub mod hyper_baseline;
 mod keepalive;
 mod link;
@@ -65,12 +66,12 @@ use std::time::Duration;
 use bellows_agent_core::names::ResolverConfig;
 use bellows_agent_core::traffic::{BackendUpdate, Demand, LocalReplica, RouteChange, RoutedApp};
 use bellows_agent_core::{AppId, ReplicaId, Timestamp};
-use bellows_proto::node::AppStatistics;
+use bellows_proto::node::{AcmeChallenge, AppStatistics, RouteCertificate};
 use bellows_runtime::CallSockets;
 use tokio::sync::watch;
 
 pub use callers::CallerIdentity;
-pub use config::{IngressConfig, IngressError, Timeouts};
+pub use config::{DEFAULT_TLS_PORT, IngressConfig, IngressError, Timeouts};
 pub use dialer::Dialer;
 pub use handover::{DirectRequestWatch, DirectRequests};
 pub use link::{LinkError, LinkIdentity};
@@ -134,6 +135,16 @@ impl Ingress {
     /// Replaces the certificates for clients. If several name one host, the first serves it.
     pub fn set_certificates(&self, certificates: &[CertificatePem]) {
         self.state.tls.certificates.replace(certificates);
+    }
+
+    /// Replaces the certificates that the cluster provides for routes.
+    pub fn set_route_certificates(&self, certificates: &[RouteCertificate]) {
+        self.state.tls.certificates.routes.replace(certificates);
+    }
+
+    /// Replaces the challenges that routes with `tls: auto` answer.
+    pub fn set_challenges(&self, challenges: Vec<AcmeChallenge>) {
+        self.state.https.set_challenges(challenges);
     }
 
     /// Stops accepting connections. Open requests may continue for `within`, or for the drain deadline of their app if that is longer.

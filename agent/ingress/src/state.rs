@@ -13,6 +13,7 @@ use super::clock::IngressClock;
 use super::config::{IngressConfig, IngressError, Timeouts};
 use super::demand::DemandNotifier;
 use super::handover::{DirectRequestWatch, Handover};
+use super::https::HttpsResponder;
 use super::link::LinkTls;
 use super::listeners::Listeners;
 use super::local_replicas::LocalReplicas;
@@ -29,6 +30,9 @@ pub(crate) struct IngressState {
     /// Absent if this ingress has no links to other nodes.
     pub(crate) link_tls: Option<LinkTls>,
     pub(crate) tls: Tls,
+    pub(crate) https: HttpsResponder,
+    /// `IngressConfig::on_demand_tls_port`, and the port whose routes it serves.
+    pub(crate) on_demand_tls: Option<(u16, u16)>,
     pub(crate) routes: RouteLog,
     pub(crate) demand: Arc<DemandNotifier>,
     pub(crate) thread_balance: ThreadBalance,
@@ -45,13 +49,15 @@ pub(crate) struct IngressState {
 impl IngressState {
     pub(crate) fn new(config: &IngressConfig) -> Result<Arc<Self>, IngressError> {
         let link_tls = config.identity.as_ref().map(LinkTls::new).transpose()?;
-        let tls = Tls::new(config.tls_ports.clone())?;
+        let tls = Tls::new(config.tls_ports.clone(), config.all_shared_ports())?;
         Ok(Arc::new(Self {
             threads: config.threads.max(1),
             timeouts: config.timeouts,
             trusted_proxies: config.trusted_proxies.clone(),
             link_tls,
             tls,
+            https: HttpsResponder::new(config),
+            on_demand_tls: config.on_demand_tls_port.zip(config.shared_ports.first().copied()),
             routes: RouteLog::default(),
             demand: Arc::default(),
             thread_balance: ThreadBalance::new(config.threads.max(1)),

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bellows_agent_core::traffic::route_table::HttpsPolicy;
 use bellows_agent_core::traffic::{IngressRoute, Protocol, RouteChange, RouteTable, RouteTimeouts};
 use bellows_agent_core::{AppId, ReplicaId};
 use tokio::sync::watch;
@@ -132,15 +133,16 @@ impl IngressWorker {
                     http2: protocol == Protocol::Http2,
                     max_body: u64::MAX,
                     timeouts: RouteTimeouts::default(),
+                    https: HttpsPolicy::Optional,
                 };
                 return Some((self.app(app), port));
             }
         };
         let table = self.route_table.borrow();
         let found = table.find(listen, host, path)?;
-        let IngressRoute { port: number, protocol, max_body, timeouts, .. } = *found.route;
+        let IngressRoute { port: number, protocol, max_body, timeouts, https, .. } = *found.route;
         let max_body = max_body.map_or(u64::MAX, |limit| limit.0);
-        let port = AppPort { number, http2: protocol == Protocol::Http2, max_body, timeouts };
+        let port = AppPort { number, http2: protocol == Protocol::Http2, max_body, timeouts, https };
         Some((self.app(found.app), port))
     }
 

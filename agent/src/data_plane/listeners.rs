@@ -118,7 +118,7 @@ impl ListeningSockets {
 fn failure(role: ListenerRole) -> &'static str {
     match role {
         ListenerRole::Routes(_) => {
-            "cannot listen on a port that an app's route names: free it, or choose another port for the route"
+            "cannot listen on a port that an app's route needs: free it, or choose another port in the route or with --ingress-tls-port"
         }
         ListenerRole::Links => "cannot listen for other nodes: free the port, or choose another one with --links",
         ListenerRole::Predecessors => {

@@ -25,7 +25,7 @@ use bellows_agent_core::names::ResolverConfig;
 use bellows_agent_core::traffic::LocalReplica;
 use bellows_agent_core::{AppId, ReplicaId};
 use bellows_ingress::CallerIdentity;
-use bellows_proto::ingress::{Attempt, AttemptCounts, Count};
+use bellows_proto::ingress::{AcmeChallenges, Attempt, AttemptCounts, Count, RouteCertificates};
 use bellows_proto::node::{AppRoutes, AppStatistics, IngressCertificate};
 
 pub(crate) use self::socket_dir::Survivors;
@@ -71,6 +71,19 @@ impl DataPlane {
 
     pub(crate) fn update_routes(&self, push: EntrancePush) {
         self.with(|supervisor| supervisor.update_routes(push));
+    }
+
+    pub(crate) fn set_route_certificates(&self, certificates: RouteCertificates) {
+        self.with(|supervisor| supervisor.set_route_certificates(certificates));
+    }
+
+    pub(crate) fn set_challenges(&self, challenges: AcmeChallenges) {
+        self.with(|supervisor| supervisor.set_challenges(challenges));
+    }
+
+    /// Blocks, and returns whether every ingress has confirmed all earlier messages in time.
+    pub(crate) fn has_applied_all(&self) -> bool {
+        self.ask(&Count::default()).is_some()
     }
 
     pub(crate) fn update_backends(&self, routes: AppRoutes) {

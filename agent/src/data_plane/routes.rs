@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bellows_agent_core::traffic::{RouteChange, RouteTable};
 use bellows_agent_core::{AppId, ReplicaId};
+use bellows_ingress::IngressConfig;
 use bellows_ingress::protocol::routed_app;
 use bellows_proto::ingress::{AppEntrance, RouteUpdate};
 use bellows_proto::node::{AppRoutes, RouteReplica};
@@ -18,6 +19,9 @@ const MAX_REMOVED_NODES: usize = 1_000;
 #[derive(Default)]
 pub(super) struct KnownRoutes {
     shared_ports: Vec<u16>,
+    on_demand_tls_port: Option<u16>,
+    /// Apps with a certificate on a route of the shared ports.
+    needing_tls: BTreeSet<AppId>,
     /// The same as the ingress has. It tells the ports, and keeps the generations of volumes from falling.
     table: RouteTable,
     /// `None` until a list was read or received.
@@ -35,8 +39,12 @@ struct KnownBackends {
 
 impl KnownRoutes {
     /// Reads the stored list. Without a readable one, the node serves requests once it has reached a leader.
-    pub(super) fn read(file: &Path, shared_ports: Vec<u16>) -> Self {
-        let mut routes = Self { shared_ports, ..Self::default() };
+    pub(super) fn read(file: &Path, config: &IngressConfig) -> Self {
+        let mut routes = Self {
+            shared_ports: config.all_shared_ports(),
+            on_demand_tls_port: config.on_demand_tls_port,
+            ..Self::default()
+        };
         let stored = std::fs::read(file).and_then(|bytes| Ok(RouteUpdate::decode(&bytes[..])?));
         match stored.and_then(|mut update| routes.update(&mut update).map_err(std::io::Error::other)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -56,7 +64,15 @@ impl KnownRoutes {
         let changed =
             convert_each("apps", update.apps.clone(), |app| routed_app(app, &self.shared_ports).map(Arc::new))?;
         let removed = update.gone.iter().copied().map(AppId).collect();
+        let was_blocked = self.blocked_tls_port().is_some();
         let affected = self.table.update(&RouteChange { full: update.whole, changed, removed });
+        self.note_tls_needs(update, &affected.removed_apps);
+        if let Some(port) = self.blocked_tls_port().filter(|_| !was_blocked) {
+            tracing::error!(
+                port,
+                "routes need the shared TLS port, but an app has it as `listen`: change that, or pass --ingress-tls-port"
+            );
+        }
         // A partial update is no list of all apps.
         let mut apps = self.apps.take().or_else(|| update.whole.then(BTreeMap::new));
         for app in &affected.removed_apps {
@@ -71,6 +87,24 @@ impl KnownRoutes {
         self.apps = apps;
         self.is_unstored = true;
         Ok(affected.removed_apps)
+    }
+
+    fn note_tls_needs(&mut self, update: &RouteUpdate, removed: &[AppId]) {
+        self.needing_tls.retain(|app| !removed.contains(app));
+        for entrance in update.apps.iter().filter_map(|app| app.entrance.as_ref()) {
+            match entrance.routes.iter().any(|route| route.listen == 0 && route.certificate.is_some()) {
+                true => self.needing_tls.insert(AppId(entrance.app)),
+                false => self.needing_tls.remove(&AppId(entrance.app)),
+            };
+        }
+    }
+
+    fn needed_tls_port(&self) -> Option<u16> {
+        self.on_demand_tls_port.filter(|_| !self.needing_tls.is_empty())
+    }
+
+    fn blocked_tls_port(&self) -> Option<u16> {
+        self.needed_tls_port().filter(|port| self.table.has_port(*port))
     }
 
     fn raise_generations(&self, app: &mut AppEntrance) -> Option<AppId> {
@@ -116,7 +150,7 @@ impl KnownRoutes {
     }
 
     pub(super) fn ports(&self) -> impl Iterator<Item = u16> + '_ {
-        self.table.ports()
+        self.table.ports().chain(self.needed_tls_port())
     }
 
     /// Merges a report as the ingress does.
@@ -173,18 +207,18 @@ mod tests {
     fn stored_routes_return_with_the_highest_generations() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("routes");
-        let mut routes = KnownRoutes::read(&file, Vec::new());
+        let mut routes = KnownRoutes::read(&file, &IngressConfig::default());
         assert_eq!(routes.whole(), None);
         routes.update(&mut update(true, &[(1, 5), (2, 1), (3, 1)])).expect("valid");
         let removed = routes.update(&mut RouteUpdate { gone: vec![3], ..update(false, &[(1, 4)]) }).expect("valid");
         assert_eq!(removed, [AppId(3)]);
         std::fs::write(&file, routes.take_unstored().expect("it has changed")).expect("written");
         assert_eq!(routes.take_unstored(), None);
-        let restored = KnownRoutes::read(&file, Vec::new());
+        let restored = KnownRoutes::read(&file, &IngressConfig::default());
         assert_eq!(restored.whole(), Some(update(true, &[(1, 5), (2, 1)])));
         assert_eq!(restored.ports().collect::<Vec<_>>(), [9_001, 9_002]);
         std::fs::write(&file, "damaged").expect("written");
-        assert_eq!(KnownRoutes::read(&file, Vec::new()).whole(), None);
+        assert_eq!(KnownRoutes::read(&file, &IngressConfig::default()).whole(), None);
     }
 
     #[test]
@@ -219,5 +253,29 @@ mod tests {
         assert_eq!(routes.backends().collect::<Vec<_>>(), [report(8, true, &[2, 3], &[])]);
         routes.update_backends(report(1, true, &[9], &[]));
         assert_eq!(routes.backends().collect::<Vec<_>>(), [report(1, true, &[9], &[])]);
+    }
+
+    #[test]
+    fn the_tls_port_is_needed_while_a_shared_route_has_a_certificate() {
+        use bellows_proto::types::{CertificateSource, Route, certificate_source::Source};
+        let folder = tempfile::tempdir().expect("a directory");
+        let config = IngressConfig { on_demand_tls_port: Some(8443), ..IngressConfig::default() };
+        let mut routes = KnownRoutes::read(&folder.path().join("routes"), &config);
+        let (auto, secret) = (Source::Auto(Default::default()), Source::Secret("own".to_owned()));
+        let cases = [
+            (0, None, vec![8080]),
+            (0, Some(secret.clone()), vec![8080, 8443]),
+            (9000, Some(secret), vec![9000]),
+            (9000, Some(auto), vec![8080, 9000]),
+        ];
+        for (listen, source, ports) in cases {
+            let certificate = source.map(|source| CertificateSource { source: Some(source) });
+            let route = Route { listen, host: "a.example".to_owned(), port: 80, certificate, ..Route::default() };
+            let entrance = Some(Entrance { app: 1, routes: vec![route], ..Entrance::default() });
+            let mut update =
+                RouteUpdate { apps: vec![AppEntrance { entrance, incarnation: 1 }], ..RouteUpdate::default() };
+            routes.update(&mut update).expect("it is valid");
+            assert_eq!(routes.ports().collect::<Vec<_>>(), ports);
+        }
     }
 }

@@ -49,6 +49,8 @@ pub(crate) struct SupervisorParts {
     /// The user and group of the processes.
     pub(crate) user: u32,
     pub(crate) routes_file: PathBuf,
+    /// As they were stored.
+    pub(crate) route_certificates: wire::RouteCertificates,
     pub(crate) survivors: Survivors,
     pub(crate) containers: Arc<dyn ContainerRuntime>,
     pub(crate) clock: Clock,
@@ -79,6 +81,8 @@ pub(super) struct Supervisor {
     is_unconfirmed: bool,
     resolver: Option<wire::Resolver>,
     certificates: wire::Certificates,
+    route_certificates: wire::RouteCertificates,
+    challenges: wire::AcmeChallenges,
     pub(super) first_certificate_to_end: Option<IngressCertificate>,
 }
 
@@ -115,7 +119,7 @@ impl Supervisor {
             last_start: None,
             phase: SupervisorPhase::Adopting,
             listeners,
-            routes: KnownRoutes::read(&parts.routes_file, settings.all_shared_ports()),
+            routes: KnownRoutes::read(&parts.routes_file, &settings),
             routes_file: Arc::new(Mutex::new(parts.routes_file)),
             has_current_routes: false,
             containers: BTreeMap::new(),
@@ -123,6 +127,8 @@ impl Supervisor {
             is_unconfirmed: false,
             resolver: None,
             certificates: wire::Certificates::default(),
+            route_certificates: parts.route_certificates,
+            challenges: wire::AcmeChallenges::default(),
             first_certificate_to_end: None,
         };
         supervisor.adopt(found).map_err(DataPlaneError::Process)?;
@@ -169,6 +175,8 @@ impl Supervisor {
         self.watch(&process, greeting)?;
         tracing::info!(pid = process.pid(), "started an ingress");
         process.send(Body::Certificates(self.certificates.clone()), &[]);
+        process.send(Body::RouteCertificates(self.route_certificates.clone()), &[]);
+        process.send(Body::Challenges(self.challenges.clone()), &[]);
         self.routes.whole().into_iter().for_each(|whole| process.send(Body::Routes(whole), &[]));
         self.resolver.iter().for_each(|resolver| process.send(Body::Resolver(resolver.clone()), &[]));
         self.routes.backends().for_each(|routes| process.send(Body::Backends(routes), &[]));
@@ -284,6 +292,16 @@ impl Supervisor {
         let resolver = resolver_to_wire(config);
         self.send_to_all(&Body::Resolver(resolver.clone()));
         self.resolver = Some(resolver);
+    }
+
+    pub(super) fn set_route_certificates(&mut self, certificates: wire::RouteCertificates) {
+        self.send_to_all(&Body::RouteCertificates(certificates.clone()));
+        self.route_certificates = certificates;
+    }
+
+    pub(super) fn set_challenges(&mut self, challenges: wire::AcmeChallenges) {
+        self.send_to_all(&Body::Challenges(challenges.clone()));
+        self.challenges = challenges;
     }
 
     pub(super) fn update_routes(&mut self, push: EntrancePush) {

@@ -9,6 +9,7 @@
 //!   controllers  addresses that the cluster has reported
 //!   subnet       the replicas' addresses at the last start
 //!   routes       the leader's latest list of apps
+//!   certificates those of routes, with their keys
 //!   ingress/     one socket for each ingress process
 //!   volumes/     one file for each generation of a volume
 //!   runtime/     owned by the container runtime
@@ -120,6 +121,10 @@ impl StateDir {
 
     pub(crate) fn routes(&self) -> PathBuf {
         self.path.join("routes")
+    }
+
+    pub(crate) fn certificates(&self) -> PathBuf {
+        self.path.join("certificates")
     }
 
     /// Returns the directory of the ingresses' sockets. Only its owner can reach them.

@@ -22,9 +22,22 @@ pub struct IngressRoute {
     pub port: u16,
     pub protocol: Protocol,
     pub tls: bool,
+    pub https: HttpsPolicy,
     /// Largest request body; unlimited if absent.
     pub max_body: Option<Bytes>,
     pub timeouts: RouteTimeouts,
+}
+
+/// Which requests of a route the ingress answers itself, because the cluster provides its certificate.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum HttpsPolicy {
+    /// None.
+    #[default]
+    Optional,
+    /// Those without TLS are redirected, except for ACME challenges.
+    Redirect,
+    /// The same, and the ingress answers the challenges.
+    Acme,
 }
 
 /// An app with its routes.
@@ -274,7 +287,7 @@ fn ends_segment(path: &str, length: usize) -> bool {
 }
 
 /// `a.example:8080` -> `a.example`, `[::1]:80` -> `[::1]`. Also removes the trailing dot of a fully qualified name.
-fn without_port(host: &str) -> &str {
+pub fn without_port(host: &str) -> &str {
     let end = match host.strip_prefix('[') {
         Some(rest) => rest.find(']').map_or(host.len(), |at| at + 2),
         None => host.find(':').unwrap_or(host.len()),

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use bellows_agent_core::traffic::route_table::HttpsPolicy;
+
 use super::exchange::{Exchange, ExchangeResult};
 use super::framing::BodyFraming;
 use super::request::{ClientInfo, InvalidRequest, MAX_HEADER_SIZE, MethodKind, RequestHeader};
@@ -15,6 +17,7 @@ use crate::buffer::PooledBuffer;
 use crate::callers::EntryPoint;
 use crate::error_response::ErrorResponse;
 use crate::http2;
+use crate::https::RoutedRequest;
 use crate::permit::{HeldRequest, RequestPermit};
 use crate::stream::{ByteStream, receive, send};
 use crate::worker::IngressWorker;
@@ -175,6 +178,9 @@ impl<S: ByteStream> ClientConnection<S> {
         let (host, path) = (request.host(inbound.filled()), request.path(inbound.filled()));
         let found = self.worker.find_app(&self.entry, host, path);
         let (app, port) = found.ok_or_else(|| ErrorResponse::no_route(host, path))?;
+        if port.https != HttpsPolicy::Optional {
+            self.require_https(port.https, &request, inbound.filled())?;
+        }
         self.uncounted.set(Some((app.clone(), Instant::now())));
         if self.entry.caller().is_some() && request.hops(inbound.filled()) > MAX_HOPS {
             return Err(ErrorResponse::call_loop(MAX_HOPS));
@@ -206,6 +212,14 @@ impl<S: ByteStream> ClientConnection<S> {
                 ExchangeResult::Declined(permit, reason) => permit.declined(reason),
             };
         }
+    }
+
+    /// Fails with the response if the request does not go to the app.
+    fn require_https(&self, policy: HttpsPolicy, request: &RequestHeader, bytes: &[u8]) -> Result<(), ErrorResponse> {
+        let EntryPoint::Port(listen) = self.entry else { return Ok(()) };
+        let is_https = request.is_https(bytes, self.client);
+        let routed = RoutedRequest { listen, host: request.host(bytes), path: request.path(bytes), is_https };
+        self.worker.state.https.respond(policy, &routed).map_or(Ok(()), Err)
     }
 
     /// Waits for a permit and buffers what the client sends meanwhile. Returns `None` when the client disconnects.

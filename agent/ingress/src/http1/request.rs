@@ -122,6 +122,15 @@ impl RequestHeader {
         into.extend_from_slice(b"\r\n");
     }
 
+    /// Tells whether the client has used TLS: with this node, or with a trusted proxy that says so.
+    pub(crate) fn is_https(&self, bytes: &[u8], client: ClientInfo) -> bool {
+        let at = |span: &Span| &bytes[span.start as usize..span.end as usize];
+        let received = self.fields.iter().map(|(name, value)| (at(name), at(value)));
+        let fields = ForwardedFields { received, host: at(&self.host), client };
+        // Some proxies name the scheme of a WebSocket.
+        client.tls || [&b"https"[..], b"wss"].iter().any(|scheme| fields.origin().proto.eq_ignore_ascii_case(scheme))
+    }
+
     /// Tells whether the ingress writes its own value of this field, or none.
     fn is_dropped(&self, name: &[u8]) -> bool {
         match name.len() {

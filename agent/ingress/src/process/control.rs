@@ -133,6 +133,8 @@ impl Control {
             Body::Listener(listener) => self.set_listener(listener_from_wire(listener)?, descriptors)?,
             Body::Certificates(all) => self.set_certificates(all),
             Body::Resolver(resolver) => self.ingress.set_resolver(resolver_from_wire(resolver)?),
+            Body::RouteCertificates(all) => self.ingress.set_route_certificates(&all.certificates),
+            Body::Challenges(all) => self.ingress.set_challenges(all.challenges),
             Body::Count(count) => self.count(count),
             Body::Activate(wire::Activate {}) => self.activate()?,
             Body::HandOver(hand_over) => self.hand_over(&hand_over, descriptors)?,

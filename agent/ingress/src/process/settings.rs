@@ -9,7 +9,8 @@ use crate::trusted_proxies::TrustedProxies;
 
 /// Leaves the fields that are not part of the configuration empty. The timeouts are always the defaults.
 pub fn settings_to_wire(config: &IngressConfig) -> Settings {
-    let IngressConfig { threads, shared_ports, tls_ports, identity, timeouts: _, trusted_proxies } = config.clone();
+    let IngressConfig { threads, shared_ports, tls_ports, on_demand_tls_port, identity, timeouts: _, trusted_proxies } =
+        config.clone();
     let identity = identity.map(|identity| NodeIdentity {
         certificate: identity.certificate_pem,
         key: identity.key_pem,
@@ -19,6 +20,7 @@ pub fn settings_to_wire(config: &IngressConfig) -> Settings {
         threads: u32::try_from(threads).unwrap_or(u32::MAX),
         shared_ports: shared_ports.into_iter().map(Into::into).collect(),
         tls_ports: tls_ports.into_iter().map(Into::into).collect(),
+        on_demand_tls_port: on_demand_tls_port.map_or(0, Into::into),
         identity,
         trusted_proxies: trusted_proxies.ranges.iter().map(ToString::to_string).collect(),
         proxy_protocol_ports: trusted_proxies.proxy_protocol_ports.into_iter().map(Into::into).collect(),
@@ -38,6 +40,8 @@ pub(super) fn settings_from_wire(settings: Settings) -> Result<IngressConfig, In
         threads: settings.threads as usize,
         shared_ports: ports("shared_ports", settings.shared_ports)?,
         tls_ports: ports("tls_ports", settings.tls_ports)?,
+        on_demand_tls_port: Some(port_number("on_demand_tls_port", settings.on_demand_tls_port)?)
+            .filter(|port| *port != 0),
         identity,
         timeouts: Timeouts::default(),
         trusted_proxies: TrustedProxies {

@@ -1,6 +1,6 @@
 //! The wire format of routes and replicas.
 
-use bellows_agent_core::traffic::route_table::{IngressRoute, Protocol};
+use bellows_agent_core::traffic::route_table::{HttpsPolicy, IngressRoute, Protocol};
 use bellows_agent_core::traffic::{
     BackendUpdate, FallbackReplica, FallbackRoute, LocalOrigin, LocalReplica, Owner, RoutedApp, RoutedReplica,
     StartingReplicas, TrafficPolicy, VolumeRoute,
@@ -12,6 +12,8 @@ use bellows_types::app::HoldLimits;
 use bellows_types::wire::{InvalidField, convert_all, convert_each, convert_required, port_number, required};
 use bellows_types::{NodeId, VolumeGeneration};
 
+use crate::https::CHALLENGE_PATH;
+
 /// Converts an app's entry points. A route without a port listens on all `shared` ports.
 pub fn routed_app(app: AppEntrance, shared: &[u16]) -> Result<RoutedApp, InvalidField> {
     let entrance = required("entrance", app.entrance)?;
@@ -22,6 +24,11 @@ pub fn routed_app(app: AppEntrance, shared: &[u16]) -> Result<RoutedApp, Invalid
             Some(types::port::Protocol::Tcp) => Protocol::Tcp,
             Some(types::port::Protocol::Http2) => Protocol::Http2,
             _ => Protocol::Http,
+        };
+        let https = match route.certificate.as_ref().map(|certificate| &certificate.source) {
+            None => HttpsPolicy::Optional,
+            Some(Some(types::certificate_source::Source::Auto(_))) => HttpsPolicy::Acme,
+            Some(_) => HttpsPolicy::Redirect,
         };
         let ports = match port_number("listen", route.listen)? {
             0 => shared.to_vec(),
@@ -38,10 +45,15 @@ pub fn routed_app(app: AppEntrance, shared: &[u16]) -> Result<RoutedApp, Invalid
             port: to,
             protocol,
             tls: route.tls,
+            https,
             max_body,
             timeouts,
         };
         routes.extend(ports.into_iter().map(route_on));
+        // The authority asks on a shared port, whatever port and path the route has.
+        let for_challenges =
+            |port: &u16| IngressRoute { path: CHALLENGE_PATH.to_owned(), tls: false, ..route_on(*port) };
+        routes.extend(shared.iter().filter(|_| https == HttpsPolicy::Acme).map(for_challenges));
     }
     let drain_deadline = Millis(entrance.drain_deadline_ms);
     let generations = entrance.volume_generations.into_iter().map(|(name, number)| (name, VolumeGeneration(number)));

@@ -1,9 +1,10 @@
 //! TLS connections of clients. `certificate` parses a certificate with its key, `store` selects one for a client, and `connection` is a TLS
-//! stream. The agent reads the certificates with `folder`, because the ingress can open no file.
+//! stream. The agent reads the certificates with `folder`, because the ingress can open no file. Those of `route_certificates` come from the leader.
 
 mod certificate;
 mod connection;
 mod folder;
+mod route_certificates;
 mod store;
 
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use tokio_rustls::TlsAcceptor;
 pub use certificate::{CertificatePem, TlsError};
 pub(super) use connection::TlsConnection;
 pub use folder::{CertificateFolder, TlsConfig};
-use store::CertificateStore;
+use store::{CertificateStore, PortResolver};
 
 pub(super) struct Tls {
     /// Negotiates the version of HTTP.
@@ -22,12 +23,14 @@ pub(super) struct Tls {
     /// For raw TCP: negotiates no protocol.
     pub(super) raw: TlsAcceptor,
     pub(super) shared_ports: Vec<u16>,
+    /// Also those without TLS, whose routes the on-demand port serves.
+    all_shared_ports: Vec<u16>,
     pub(super) certificates: Arc<CertificateStore>,
 }
 
 impl Tls {
     /// Begins without certificates.
-    pub(super) fn new(shared_ports: Vec<u16>) -> Result<Self, TlsError> {
+    pub(super) fn new(shared_ports: Vec<u16>, all_shared_ports: Vec<u16>) -> Result<Self, TlsError> {
         let certificates = Arc::<CertificateStore>::default();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut server = ServerConfig::builder_with_provider(provider)
@@ -39,6 +42,16 @@ impl Tls {
         let raw = TlsAcceptor::from(Arc::new(server.clone()));
         server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let http = TlsAcceptor::from(Arc::new(server));
-        Ok(Self { http, raw, shared_ports, certificates })
+        Ok(Self { http, raw, shared_ports, all_shared_ports, certificates })
+    }
+
+    /// Returns `acceptor`, or one like it with the certificate of this port. A resolver does not learn the port otherwise.
+    pub(super) fn on_port(&self, acceptor: &TlsAcceptor, port: u16) -> TlsAcceptor {
+        // A route may name a shared port in `listen`. Its certificate must not serve the hosts of all other apps there.
+        let of_port = self.certificates.routes.of_port(port).filter(|_| !self.all_shared_ports.contains(&port));
+        let Some(of_port) = of_port else { return acceptor.clone() };
+        let mut server = ServerConfig::clone(acceptor.config());
+        server.cert_resolver = Arc::new(PortResolver { store: self.certificates.clone(), of_port });
+        TlsAcceptor::from(Arc::new(server))
     }
 }

@@ -8,9 +8,21 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
 use super::certificate::{Certificate, CertificatePem};
+use super::route_certificates::RouteCertificateStore;
 
 #[derive(Debug, Default)]
-pub(crate) struct CertificateStore(RwLock<CertificateIndex>);
+pub(crate) struct CertificateStore {
+    /// From the agent's folder.
+    own: RwLock<CertificateIndex>,
+    pub(crate) routes: RouteCertificateStore,
+}
+
+/// Selects the certificate on a port that has one of its own. Only a route's certificate for the client's host comes before it.
+#[derive(Debug)]
+pub(super) struct PortResolver {
+    pub(super) store: Arc<CertificateStore>,
+    pub(super) of_port: Arc<CertifiedKey>,
+}
 
 #[derive(Debug, Default)]
 struct CertificateIndex {
@@ -28,15 +40,15 @@ impl CertificateStore {
                 Err(error) => tracing::error!(error = error_chain(&error), "invalid certificate: it is not used"),
             }
         }
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = index;
+        *self.own.write().unwrap_or_else(PoisonError::into_inner) = index;
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).by_host.is_empty()
+        self.own.read().unwrap_or_else(PoisonError::into_inner).by_host.is_empty() && self.routes.is_empty()
     }
 
     fn find(&self, host: Option<&str>) -> Option<Arc<CertifiedKey>> {
-        let index = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let index = self.own.read().unwrap_or_else(PoisonError::into_inner);
         let exact = |host: &str| index.by_host.get(&host.to_ascii_lowercase()).cloned();
         let wildcard = |host: &str| exact(&format!("*.{}", host.split_once('.')?.1));
         host.and_then(|host| exact(host).or_else(|| wildcard(host))).or_else(|| index.default.clone())
@@ -56,6 +68,13 @@ impl CertificateIndex {
 
 impl ResolvesServerCert for CertificateStore {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.find(hello.server_name())
+        let host = hello.server_name();
+        host.and_then(|host| self.routes.of_host(host)).or_else(|| self.find(host))
+    }
+}
+
+impl ResolvesServerCert for PortResolver {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        hello.server_name().and_then(|host| self.store.routes.of_host(host)).or_else(|| Some(self.of_port.clone()))
     }
 }

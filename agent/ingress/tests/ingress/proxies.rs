@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::net::Shutdown;
 use std::time::Duration;
 
+use bellows_agent_core::traffic::route_table::HttpsPolicy;
 use bellows_agent_core::traffic::{IngressRoute, Protocol, RoutedApp, TrafficPolicy};
 use bellows_ingress::{IngressConfig, ProxyRange, Timeouts, TrustedProxies};
 use bellows_types::app::Port;
@@ -72,6 +73,36 @@ fn the_fields_of_a_trusted_proxy_are_kept_and_completed() {
     ];
     for (fields, expected) in cases {
         assert_eq!(seen(&node.send_raw(&request(b"", fields))), expected);
+    }
+}
+
+#[test]
+fn only_a_trusted_proxy_can_say_that_a_request_needs_no_redirect() {
+    let server = Server::echo(1);
+    let cases = [
+        ("127.0.0.1", CLAIMS, "200"),
+        ("127.0.0.1", "Forwarded: proto=HTTPS\r\n", "200"),
+        ("127.0.0.1", "X-Forwarded-Proto: http\r\n", "308"),
+        ("127.0.0.1", "", "308"),
+        ("192.0.2.1", CLAIMS, "308"),
+    ];
+    for (range, fields, status) in cases {
+        let node = node(&server, Protocol::Http, trusting(range));
+        let route =
+            IngressRoute { listen: node.port, port: server.port, https: HttpsPolicy::Acme, ..IngressRoute::default() };
+        node.ingress.update_routes(
+            true,
+            vec![RoutedApp { app: APP, routes: vec![route], ..RoutedApp::default() }],
+            &[],
+        );
+        // The threads take over the route a moment later. From then on they answer the challenge's path themselves.
+        let challenge = b"GET /.well-known/acme-challenge/a HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n";
+        let end = std::time::Instant::now() + Duration::from_secs(10);
+        while !(0..20).all(|_| node.send_raw(challenge).starts_with("HTTP/1.1 404")) {
+            assert!(std::time::Instant::now() < end, "the route was not applied");
+        }
+        let response = node.send_raw(&request(b"", fields));
+        assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{range} {fields:?}: {response}");
     }
 }
 

@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::task::Poll;
 
 use bellows_agent::{Agent, AgentConfig, Links, NodeIngress, ReplicaShutdown};
+use bellows_ingress::DEFAULT_TLS_PORT;
 use bellows_ingress::IngressConfig;
 use bellows_types::error_chain;
 
@@ -44,7 +45,11 @@ pub async fn start(
             certificates: None,
             handover_time: bellows_agent::DEFAULT_HANDOVER_TIME,
             command: crate::ingress::command(),
-            settings: IngressConfig { shared_ports: vec![INGRESS_PORT], ..IngressConfig::default() },
+            settings: IngressConfig {
+                shared_ports: vec![INGRESS_PORT],
+                on_demand_tls_port: Some(DEFAULT_TLS_PORT),
+                ..IngressConfig::default()
+            },
         }),
         links: Links::Fixed(SocketAddr::from((link_address(plan), LINK_PORT))),
         name_servers: None,

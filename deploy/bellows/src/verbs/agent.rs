@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bellows_agent::{Agent, AgentConfig, Links, NodeIngress, ReplicaShutdown};
-use bellows_ingress::{IngressConfig, ProxyRange, TlsConfig, TrustedProxies};
+use bellows_ingress::{DEFAULT_TLS_PORT, IngressConfig, ProxyRange, TlsConfig, TrustedProxies};
 use bellows_runtime::Runtime;
 use bellows_runtime::handle::{Capacity, Feature, Ipv4Subnet};
 use clap::Args;
@@ -17,7 +17,6 @@ use crate::output::Table;
 use crate::signals::ShutdownSignals;
 use crate::{dev, execution, logging, output, units};
 
-const DEFAULT_TLS_PORT: u16 = 8443;
 const DEFAULT_METRICS_PORT: u16 = 7481;
 
 const AFTER: &str = "\
@@ -114,8 +113,8 @@ pub struct AgentArgs {
     #[arg(long, value_name = "FOLDER")]
     certificates: Option<PathBuf>,
 
-    /// TLS port for routes without `listen`; can be repeated [default with --certificates: 8443]
-    #[arg(long = "ingress-tls-port", value_name = "PORT", requires = "certificates")]
+    /// TLS port for routes without `listen`; can be repeated [default: 8443, with --certificates or once a route has a certificate]
+    #[arg(long = "ingress-tls-port", value_name = "PORT")]
     tls_ports: Vec<u16>,
 
     /// NAME of the certificate for hosts that no certificate covers [default: the only one]
@@ -304,6 +303,7 @@ fn node_ingress(arguments: &AgentArgs) -> NodeIngress {
         true => vec![DEFAULT_TLS_PORT],
         false => arguments.tls_ports.clone(),
     };
+    let is_on_demand = tls_ports.is_empty() && !arguments.ingress_ports.contains(&DEFAULT_TLS_PORT);
     NodeIngress {
         address: arguments.ingress,
         require_shared_ports: true,
@@ -317,6 +317,7 @@ fn node_ingress(arguments: &AgentArgs) -> NodeIngress {
             },
             shared_ports: arguments.ingress_ports.clone(),
             tls_ports,
+            on_demand_tls_port: is_on_demand.then_some(DEFAULT_TLS_PORT),
             ..IngressConfig::default()
         },
     }

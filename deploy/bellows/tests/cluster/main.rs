@@ -33,6 +33,7 @@ mod registries;
 mod released;
 mod releases;
 mod scaling;
+mod tls;
 mod together;
 mod traffic;
 mod tutorial;
