@@ -37,3 +37,12 @@ tests:
           - {labels: '{alertname="BellowsCertificateEnds"}', value: 1}
           - {labels: '{alertname="BellowsDiskAlmostFull"}', value: 1}
           - {labels: '{alertname="BellowsCrashLoop"}', value: 1}
+  - interval: 1m
+    input_series:
+      - {series: 'bellows_app_trouble{kind="certificate"}', values: '1x40'}
+      - {series: 'bellows_certificate_expiry_timestamp_seconds{certificate="acme"}', values: '86400x40'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", alertname=~"BellowsCertificate.*"})
+        eval_time: 35m
+        exp_samples:
+          - {labels: '{alertname="BellowsCertificateFails"}', value: 1}

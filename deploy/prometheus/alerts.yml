@@ -81,12 +81,20 @@ groups:
           summary: No controller answers
           description: "Replicas keep serving. Check `journalctl -u bellows-controller` and the network between Prometheus and the controllers."
       - alert: BellowsCertificateEnds
-        expr: bellows_certificate_expiry_timestamp_seconds - time() < 21 * 86400
+        # The leader renews those from ACME, whose whole lifetime may be shorter than this.
+        expr: bellows_certificate_expiry_timestamp_seconds{certificate!="acme"} - time() < 21 * 86400
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: A certificate ends within 21 days
           description: "The label `certificate` says which. `bellows doctor` and the manual's page on alerts name the remedy."
+      - alert: BellowsCertificateFails
+        expr: max without (instance) (max_over_time(bellows_app_trouble{kind="certificate"}[90s]))
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: A route of {{ $labels.tenant }}/{{ $labels.app }} gets no new certificate
+          description: "`bellows explain APP` shows the cause, the end of the present certificate, and the time of the next order."
       - alert: BellowsVolumeProblem
         expr: max without (instance) (max_over_time(bellows_volume_problem[90s])) > 0
         for: 2m
