@@ -61,6 +61,8 @@ pub enum StartError {
     },
     #[error("cannot start the ingress")]
     Ingress(#[from] DataPlaneError),
+    #[error(transparent)]
+    Link(#[from] bellows_ingress::LinkError),
     #[error("cannot serve metrics on {0}: choose another address with --metrics")]
     Metrics(std::net::SocketAddr, #[source] std::io::Error),
     #[error("cannot start a thread")]

@@ -67,11 +67,20 @@ pub struct NodeIngress {
     /// Refuses to start when another process uses a shared port. Otherwise this is only logged, once a route needs the port.
     pub require_shared_ports: bool,
     pub certificates: Option<TlsConfig>,
+    pub health: Option<HealthAddress>,
     /// How long a replaced ingress serves its open connections.
     pub handover_time: Duration,
     pub command: IngressCommand,
     /// The agent adds the node's identity.
     pub settings: IngressConfig,
+}
+
+/// Where load balancers check the node.
+#[derive(Debug, Clone, Copy)]
+pub struct HealthAddress {
+    pub address: SocketAddr,
+    /// Refuses to start when another process uses it. Otherwise this is only logged.
+    pub required: bool,
 }
 
 #[derive(Debug, Clone)]

@@ -12,7 +12,7 @@
 //! | `job_queue`, `worker`, `containers`, `launch` | blocking calls of the container runtime |
 //! | `exit_watcher`, `port_watcher`, `health`, `node_meter`, `node_limits` | observing replicas and the node |
 //! | `mounts`, `secrets`, `volumes` | what replicas get besides their image |
-//! | `statistics` | request counts for the leader, and the agent's metrics |
+//! | `statistics`, `link_checks` | request counts and unreachable nodes for the leader, and the agent's metrics |
 //! | `images` | pulls images and removes unused ones |
 //! | `calls`, `logs`, `log_attempts`, `pending_freezes` | what users request through the controller |
 //! | `data_plane` | starts and supervises the process of [`bellows_ingress`], which carries the requests to apps |
@@ -44,6 +44,7 @@ mod images;
 mod job_queue;
 mod journal;
 mod launch;
+mod link_checks;
 mod log_attempts;
 mod logs;
 mod mounts;
@@ -69,8 +70,8 @@ mod worker;
 pub use agent::{Agent, StartError};
 pub use clean_up::{clean_up, stop_ingress};
 pub use config::{
-    AgentConfig, DEFAULT_HANDOVER_TIME, DEFAULT_IMAGE_MAX_AGE, DEFAULT_JOIN_TIMEOUT, IngressCommand, Links,
-    NodeIngress, ReplicaShutdown,
+    AgentConfig, DEFAULT_HANDOVER_TIME, DEFAULT_IMAGE_MAX_AGE, DEFAULT_JOIN_TIMEOUT, HealthAddress, IngressCommand,
+    Links, NodeIngress, ReplicaShutdown,
 };
 pub use containers::ContainerRuntime;
 pub use convert::InvalidMessage;

@@ -257,6 +257,10 @@ impl SessionClient {
                     }
                     continue;
                 }
+                Some(to_agent::Body::Notice(notice)) => {
+                    self.statistics.link_peers.send_replace(notice.peers);
+                    DriverEvent::Draining(notice.draining)
+                }
                 body => driver_event(session, body)?,
             };
             if self.send(event).await.is_err() {
@@ -293,7 +297,7 @@ fn driver_event(session: SessionId, body: Option<to_agent::Body>) -> Result<Driv
         Some(to_agent::Body::Allowances(push)) => Ok(DriverEvent::Allowances(traffic::allowance_push(push)?)),
         Some(to_agent::Body::KeepImages(keep)) => Ok(DriverEvent::KeepImages(keep.digests)),
         Some(to_agent::Body::Greeting(_)) => Err(InvalidMessage::new("body", "is a second greeting")),
-        Some(to_agent::Body::Refusal(_) | to_agent::Body::Probe(_)) | None => {
+        Some(to_agent::Body::Refusal(_) | to_agent::Body::Probe(_) | to_agent::Body::Notice(_)) | None => {
             Err(InvalidMessage::new("body", "has an unknown kind"))
         }
     }

@@ -10,6 +10,7 @@ use bellows_agent_core::{
     AgentCore, AgentCoreConfig, Bytes, CpuMilli, Input, Leadership, Record, ReplicaId, Resources, SpecDigest, units,
 };
 use bellows_image::Store;
+use bellows_ingress::LinkChecker;
 use bellows_runtime::ContainerId;
 use bellows_runtime::handle::AdoptedContainer;
 use bellows_types::error_chain;
@@ -33,6 +34,7 @@ use crate::identity::NodeIdentity;
 use crate::images::{Images, NodeStore};
 use crate::job_queue::JobQueue;
 use crate::journal::Journal;
+use crate::link_checks;
 use crate::log_attempts::{LogAttempt, LogAttempts};
 use crate::mounts::ReplicaMounts;
 use crate::node_meter::NodeMeter;
@@ -254,7 +256,15 @@ impl Components {
         data_plane: DataPlane,
         leader: watch::Receiver<Option<Channel>>,
     ) -> Result<Arc<StatisticsSource>, StartError> {
+        let (link_peers, peers) = watch::channel(Vec::new());
+        let (failures, link_failures) = watch::channel(Vec::new());
+        if self.config.ingress.is_some() {
+            let checker = LinkChecker::new(&self.identity.link_identity())?;
+            self.spawn_until_closing(link_checks::run(checker, peers, failures));
+        }
         let source = Arc::new(StatisticsSource {
+            link_peers,
+            link_failures,
             data_plane,
             containers: self.containers.clone(),
             leader,

@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use axum::http::StatusCode;
-use bellows_proto::node::{FromAgent, NodeStatistics, from_agent::Body};
+use bellows_proto::node::{FromAgent, LinkFailure, LinkPeer, NodeStatistics, from_agent::Body};
 use prometheus::{Gauge, Registry, TextEncoder};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tonic::transport::Channel;
 
-use crate::agent::propagate_panic;
 use crate::containers::ContainerRuntime;
 use crate::data_plane::DataPlane;
 use crate::node_limits;
@@ -28,17 +27,21 @@ pub(crate) struct StatisticsSource {
     pub(crate) state: PathBuf,
     pub(crate) certificate_ends_unix_ms: u64,
     pub(crate) metrics_address: Option<SocketAddr>,
+    /// The nodes to check, and those of them that were not reached.
+    pub(crate) link_peers: watch::Sender<Vec<LinkPeer>>,
+    pub(crate) link_failures: watch::Receiver<Vec<LinkFailure>>,
 }
 
 impl StatisticsSource {
     /// Reports for as long as the session lives.
     pub(crate) async fn report(self: Arc<Self>, messages: mpsc::Sender<FromAgent>) {
         let mut quiet_until = Instant::now();
+        let mut link_failures = self.link_failures.clone();
         loop {
             tokio::time::sleep(INTERVAL).await;
             let data_plane = self.data_plane.clone();
-            let apps = propagate_panic(tokio::task::spawn_blocking(move || data_plane.take_statistics()).await);
-            if apps.is_empty() && Instant::now() < quiet_until {
+            let apps = bellows_registry::blocking(move || data_plane.take_statistics()).await;
+            if !link_failures.borrow_and_update().has_changed() && apps.is_empty() && Instant::now() < quiet_until {
                 continue;
             }
             quiet_until = Instant::now() + if apps.is_empty() { QUIET_INTERVAL } else { Duration::ZERO };
@@ -57,6 +60,7 @@ impl StatisticsSource {
             .map_or((0, 0), |disk| (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize));
         NodeStatistics {
             apps: Vec::new(),
+            link_failures: self.link_failures.borrow().clone(),
             disk_free_bytes,
             disk_bytes,
             certificate_ends_unix_ms: self.certificate_ends_unix_ms,

@@ -29,6 +29,7 @@ mod error_response;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod handover;
+mod health;
 mod http1;
 mod http2;
 mod https;
@@ -74,7 +75,7 @@ pub use callers::CallerIdentity;
 pub use config::{DEFAULT_TLS_PORT, IngressConfig, IngressError, Timeouts};
 pub use dialer::Dialer;
 pub use handover::{DirectRequestWatch, DirectRequests};
-pub use link::{LinkError, LinkIdentity};
+pub use link::{LinkCheckError, LinkChecker, LinkError, LinkIdentity};
 pub use ports::{ListenerRole, check_available, open_listeners};
 pub use tls::{CertificateFolder, CertificatePem, TlsConfig, TlsError};
 pub use trusted_proxies::{ProxyRange, ProxyRangeError, TrustedProxies};
@@ -210,6 +211,17 @@ impl Ingress {
         if let Some(app) = self.state.existing_app(app) {
             app.set_earlier_requests(replica, count);
         }
+    }
+
+    /// Sets whether the health address reports a drain.
+    pub fn set_draining(&self, is_draining: bool) {
+        self.state.health.lock().unwrap_or_else(PoisonError::into_inner).is_draining = is_draining;
+    }
+
+    /// Notes whether an agent is connected, for the health address.
+    pub fn set_has_agent(&self, has_agent: bool) {
+        let absent_since = (!has_agent).then(|| self.state.clock.now());
+        self.state.health.lock().unwrap_or_else(PoisonError::into_inner).agent_absent_since = absent_since;
     }
 
     /// Applies changed routes. With `full`, apps that are not in `changed` are removed.

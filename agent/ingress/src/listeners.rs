@@ -66,6 +66,7 @@ impl IngressWorker {
                 (Ok((stream, _)), ListenerRole::Links | ListenerRole::Predecessors) => {
                     link::server::serve(self.clone(), stream)
                 }
+                (Ok((stream, _)), ListenerRole::Health) => self.clone().serve_health_check(stream),
                 // The agent has closed the port.
                 (Err(error), _) if error.kind() == io::ErrorKind::InvalidInput => return,
                 (Err(error), _) => {

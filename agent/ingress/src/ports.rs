@@ -21,6 +21,8 @@ pub enum ListenerRole {
     Links,
     /// Links from earlier ingresses of this node.
     Predecessors,
+    /// Health checks of load balancers.
+    Health,
 }
 
 /// Fails if another process listens on the address, or if it is not one of this server. Returns it with the port that the kernel has chosen for 0.

@@ -29,7 +29,7 @@ impl IngressWorker {
         };
         let opened = self.links.stream(link_tls, owner, (permit.app().id, *replica, port)).await;
         let (stream, count) = opened.inspect_err(|reason| {
-            if *reason != DeclineReason::Unreachable {
+            if matches!(reason, DeclineReason::Full(_) | DeclineReason::Parked) {
                 self.watch_capacity(permit.app().clone(), *replica, owner.clone());
             }
         })?;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bellows_agent_core::AppId;
-use bellows_agent_core::traffic::RouteChange;
+use bellows_agent_core::traffic::{NodeHealth, RouteChange};
 use tokio::sync::watch;
 
 use super::app::AppIngress;
@@ -41,6 +41,7 @@ pub(crate) struct IngressState {
     pub(crate) local_replicas: LocalReplicas,
     pub(crate) callers: Callers,
     pub(crate) resolver: OutsideResolver,
+    pub(crate) health: Mutex<NodeHealth>,
     apps: Mutex<BTreeMap<AppId, Arc<AppIngress>>>,
     /// Set while `apps` is locked.
     handover: OnceLock<Arc<Handover>>,
@@ -66,6 +67,7 @@ impl IngressState {
             local_replicas: LocalReplicas::default(),
             callers: Callers::default(),
             resolver: OutsideResolver::default(),
+            health: Mutex::default(),
             apps: Mutex::default(),
             handover: OnceLock::new(),
         }))

@@ -10,7 +10,6 @@ use tonic::transport::Channel;
 
 use super::listeners::ListeningSockets;
 use super::{DataPlane, DataPlaneError};
-use crate::agent::propagate_panic;
 use crate::config::Links;
 use crate::controllers::ControllerList;
 use crate::event::DriverEvent;
@@ -76,8 +75,8 @@ pub(crate) async fn follow(
 ) {
     while session.wait_for(Option::is_some).await.is_ok() {
         let (addresses, for_thread) = (controllers.in_order(), data_plane.clone());
-        let update = tokio::task::spawn_blocking(move || update(&for_thread, &candidates(&addresses)));
-        if propagate_panic(update.await) && events.send(DriverEvent::LinkAddressChanged).await.is_err() {
+        let update = bellows_registry::blocking(move || update(&for_thread, &candidates(&addresses)));
+        if update.await && events.send(DriverEvent::LinkAddressChanged).await.is_err() {
             return;
         }
         // The controllers may yet report an address beside the one on the loopback interface.

@@ -11,6 +11,7 @@ pub(super) struct ListeningSockets {
     address: IpAddr,
     threads: usize,
     link: Option<SocketAddr>,
+    pub(super) health: Option<SocketAddr>,
     open: BTreeMap<ListenerRole, Vec<TcpListener>>,
     /// Listeners that could not be opened. Each is logged once.
     failed: BTreeSet<ListenerRole>,
@@ -24,7 +25,7 @@ impl ListeningSockets {
     ) -> Self {
         let is_listening = |socket: &TcpListener| rustix::net::sockopt::socket_acceptconn(socket) == Ok(true);
         inherited.retain(|_, sockets| !sockets.is_empty() && sockets.iter().all(is_listening));
-        Self { address, threads, link: None, open: inherited, failed: BTreeSet::new() }
+        Self { address, threads, link: None, health: None, open: inherited, failed: BTreeSet::new() }
     }
 
     /// Fails if another process listens on the address, or if it is not one of this server.
@@ -82,13 +83,14 @@ impl ListeningSockets {
         let mut wanted: BTreeMap<_, _> =
             ports.map(|port| (ListenerRole::Routes(port), SocketAddr::new(self.address, port))).collect();
         wanted.extend(self.link.map(|address| (ListenerRole::Links, address)));
+        wanted.extend(self.health.map(|address| (ListenerRole::Health, address)));
         let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         wanted.insert(ListenerRole::Predecessors, self.address_of(ListenerRole::Predecessors).unwrap_or(any_port));
         wanted
     }
 
     fn try_open(&mut self, role: ListenerRole, address: SocketAddr) -> bool {
-        let threads = if role == ListenerRole::Predecessors { 1 } else { self.threads };
+        let threads = if matches!(role, ListenerRole::Predecessors | ListenerRole::Health) { 1 } else { self.threads };
         match open_listeners(address, threads) {
             Ok(sockets) => {
                 self.failed.remove(&role);
@@ -120,6 +122,7 @@ fn failure(role: ListenerRole) -> &'static str {
         ListenerRole::Routes(_) => {
             "cannot listen on a port that an app's route needs: free it, or choose another port in the route or with --ingress-tls-port"
         }
+        ListenerRole::Health => "cannot listen for the checks of load balancers: free the port, or set --health",
         ListenerRole::Links => "cannot listen for other nodes: free the port, or choose another one with --links",
         ListenerRole::Predecessors => {
             "cannot listen on the loopback interface, so concurrency limits may be exceeded during an upgrade: bring `lo` up"

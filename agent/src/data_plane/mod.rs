@@ -86,6 +86,10 @@ impl DataPlane {
         self.ask(&Count::default()).is_some()
     }
 
+    pub(crate) fn set_draining(&self, is_draining: bool) {
+        self.with(|supervisor| supervisor.set_draining(is_draining));
+    }
+
     pub(crate) fn update_backends(&self, routes: AppRoutes) {
         self.with(|supervisor| supervisor.update_backends(routes));
     }

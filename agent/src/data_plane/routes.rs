@@ -28,6 +28,7 @@ pub(super) struct KnownRoutes {
     apps: Option<BTreeMap<AppId, AppEntrance>>,
     removed_nodes: BTreeSet<u32>,
     backends: BTreeMap<AppId, KnownBackends>,
+    is_draining: Option<bool>,
     is_unstored: bool,
 }
 
@@ -57,6 +58,7 @@ impl KnownRoutes {
 
     /// Applies an update, and raises the generations of volumes in it to those that are known. Returns the apps that were removed.
     pub(super) fn update(&mut self, update: &mut RouteUpdate) -> Result<Vec<AppId>, InvalidField> {
+        self.is_draining = update.draining.or(self.is_draining);
         self.removed_nodes.extend(&update.removed_nodes);
         while self.removed_nodes.len() > MAX_REMOVED_NODES {
             self.removed_nodes.pop_first();
@@ -132,6 +134,7 @@ impl KnownRoutes {
             whole: true,
             apps,
             gone: Vec::new(),
+            draining: self.is_draining,
             removed_nodes: self.removed_nodes.iter().copied().collect(),
         })
     }
@@ -143,6 +146,10 @@ impl KnownRoutes {
 
     pub(super) fn mark_unstored(&mut self) {
         self.is_unstored = true;
+    }
+
+    pub(super) fn set_draining(&mut self, is_draining: bool) {
+        self.is_unstored |= self.is_draining.replace(is_draining) != Some(is_draining);
     }
 
     pub(super) fn has_apps(&self) -> bool {

@@ -105,7 +105,8 @@ impl Supervisor {
             found.iter_mut().filter(|(_, greeting)| greeting.hello.network == spawner.settings.network);
         let inherited = in_this_network.flat_map(|(_, greeting)| std::mem::take(&mut greeting.listeners)).collect();
         let mut listeners = ListeningSockets::new(config.address, settings.threads, inherited);
-        check_shared_ports(&config, &listeners)?;
+        listeners.health = config.health.map(|health| health.address);
+        check_ports(&config, &listeners)?;
         super::link_address::choose_first(parts.links, &parts.link_candidates, &mut listeners)?;
         let (wake, woken) = sync_channel(1);
         let mut supervisor = Self {
@@ -311,6 +312,7 @@ impl Supervisor {
             apps: push.changed.into_iter().map(app).collect(),
             gone: push.gone.iter().map(|app| app.0).collect(),
             removed_nodes: push.removed,
+            draining: None,
         };
         match self.routes.update(&mut update) {
             Ok(removed) => self.inbox.remove_apps(&removed),
@@ -323,6 +325,11 @@ impl Supervisor {
         self.has_current_routes |= update.whole;
         self.send_to_all(&Body::Routes(update));
         self.update_listeners();
+    }
+
+    pub(super) fn set_draining(&mut self, is_draining: bool) {
+        self.routes.set_draining(is_draining);
+        self.send_to_all(&Body::Routes(wire::RouteUpdate { draining: Some(is_draining), ..Default::default() }));
     }
 
     pub(super) fn update_backends(&mut self, routes: AppRoutes) {
@@ -398,10 +405,12 @@ impl Supervisor {
 }
 
 /// Fails at the start if a port is in use, instead of when the first app needs it.
-fn check_shared_ports(config: &NodeIngress, listeners: &ListeningSockets) -> Result<(), DataPlaneError> {
-    let flags = "--ingress-port, --ingress-tls-port, --ingress";
+fn check_ports(config: &NodeIngress, listeners: &ListeningSockets) -> Result<(), DataPlaneError> {
     let ports = config.settings.all_shared_ports().into_iter().filter(|_| config.require_shared_ports);
-    ports.map(|port| SocketAddr::new(config.address, port)).try_for_each(|address| {
+    let shared =
+        ports.map(|port| (SocketAddr::new(config.address, port), "--ingress-port, --ingress-tls-port, --ingress"));
+    let health = config.health.filter(|health| health.required).map(|health| (health.address, "--health"));
+    shared.chain(health).try_for_each(|(address, flags)| {
         listeners.check(address).map_err(|source| DataPlaneError::AddressInUse { address, flags, source })
     })
 }

@@ -165,6 +165,7 @@ impl Driver {
                 DriverEvent::VolumeFrozen { key, frozen } => inputs.extend(self.set_volume_frozen(key, frozen)),
                 DriverEvent::ReleaseUnusedImages(reply) => drop(reply.send(self.core.release_unused_images())),
                 DriverEvent::KeepImages(digests) => self.images.keep(&digests),
+                DriverEvent::Draining(is_draining) => self.data_plane.set_draining(is_draining),
                 DriverEvent::LinkAddressChanged => self.announce_link_address(),
                 DriverEvent::Close => open = false,
                 DriverEvent::Refused(cause) => refused = Some(cause),

@@ -93,6 +93,12 @@ pub enum Effect {
         version: u64,
         allowances: Vec<Allowance>,
     },
+    /// Tell a node about itself.
+    Notice {
+        node: NodeId,
+        session: SessionId,
+        notice: crate::state::routes::NodeNotice,
+    },
     /// Send the images that a node must have ready. They replace the earlier ones.
     KeepImages {
         node: NodeId,

@@ -299,6 +299,7 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
             routing::mark_unconfirmed(ctx);
             routing::refresh_fallbacks(ctx);
             plan::volumes::mark_waiting(ctx);
+            routing::send_notices(ctx);
             ctx.state.operations.due = true;
             ctx.state.certificates.due = true;
         }

@@ -8,6 +8,7 @@ mod forward;
 mod group;
 mod join;
 mod last_log_line;
+mod links;
 mod login;
 mod logs;
 mod members;

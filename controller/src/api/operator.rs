@@ -117,7 +117,12 @@ impl Operator for OperatorService {
     }
 
     async fn list_nodes(&self, _: Request<proto::ListNodesRequest>) -> Answer<proto::ListNodesResponse> {
-        let nodes = self.0.driver.query(Query::Nodes).await?;
+        let mut nodes: Vec<proto::Node> = self.0.driver.query(Query::Nodes).await?;
+        let telemetry = self.0.telemetry.clone();
+        let mut broken = self.0.driver.read(move |core| super::links::broken_links(core, &telemetry.lock())).await?;
+        for node in &mut nodes {
+            node.broken_links = broken.remove(&bellows_types::NodeId(node.id)).unwrap_or_default();
+        }
         Ok(Response::new(proto::ListNodesResponse { nodes }))
     }
 

@@ -49,6 +49,7 @@ fn problem(kind: &str, name: &str, (cause, next_step): (String, String)) -> Clus
 
 fn of_nodes(core: &Core, telemetry: &TelemetryState) -> Vec<ClusterProblem> {
     let mut problems = Vec::new();
+    let broken_links = super::links::broken_links(core, telemetry);
     for (node, status) in core.state().into_iter().flat_map(|state| state.nodes()) {
         let name = core.model().node_name(node);
         let mut add = |cause, next_step: &str| problems.push(problem("node", &name, (cause, next_step.to_owned())));
@@ -66,6 +67,10 @@ fn of_nodes(core: &Core, telemetry: &TelemetryState) -> Vec<ClusterProblem> {
         }
         if let Some((limit, 0)) = status.measured.headroom {
             add(format!("out of {}", limit.name()), &format!("`bellows explain {name}` names the limit to raise"));
+        }
+        let broken = broken_links.get(&node).map_or(&[][..], Vec::as_slice);
+        if let Some((cause, next_step)) = super::links::problem(status, broken, core.model().nodes.len() > 1) {
+            add(cause, &next_step);
         }
         let Some(server) = telemetry.servers.get(&node) else { continue };
         if server.reported.disk_free_bytes < server.reported.disk_bytes / 20 {

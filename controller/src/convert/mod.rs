@@ -30,7 +30,9 @@ pub(crate) use group::settings_from_wire;
 pub use group::settings_to_wire;
 pub(crate) use hello::AgentHello;
 pub(crate) use log::{change_alone_to_log, command_from_log, command_to_log};
-pub(crate) use routes::{entrances_to_wire, routes_to_wire, subscription_from_wire, traffic_report_from_wire};
+pub(crate) use routes::{
+    entrances_to_wire, notice_to_wire, routes_to_wire, subscription_from_wire, traffic_report_from_wire,
+};
 pub(crate) use snapshot::{model_from_log, model_to_log};
 
 type Result<T> = std::result::Result<T, InvalidField>;

@@ -1,7 +1,7 @@
 //! Routes for the nodes' ingresses, and the traffic that these report.
 
 use bellows_core::input::{AppTraffic, TrafficReport};
-use bellows_core::state::routes::{PublishedApp, PublishedFallback, RouteReplica, RouteUpdate};
+use bellows_core::state::routes::{NodeNotice, PublishedApp, PublishedFallback, RouteReplica, RouteUpdate};
 use bellows_proto::{node as proto, types};
 use bellows_types::app::FallbackReplica;
 use bellows_types::wire::{check_count, convert_each, convert_required, truncated};
@@ -61,6 +61,11 @@ fn fallback_to_wire(fallback: &PublishedFallback) -> proto::FallbackRoute {
     };
     let replicas = fallback.replicas.iter().map(replica).collect();
     proto::FallbackRoute { replicas, limit: fallback.limit, hold: Some(fallback.hold.into()) }
+}
+
+pub(crate) fn notice_to_wire(notice: NodeNotice) -> proto::NodeNotice {
+    let peers = notice.peers.into_iter().map(|peer| proto::LinkPeer { node: peer.node.0, address: peer.address });
+    proto::NodeNotice { draining: notice.draining, peers: peers.collect() }
 }
 
 pub(crate) fn routes_to_wire(session: SessionId, fence: Fence, updates: &[RouteUpdate]) -> proto::Routes {

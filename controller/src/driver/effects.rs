@@ -14,7 +14,7 @@ use super::message::{ChangeResult, TaskOrder};
 use super::run::Driver;
 use super::state_size::can_grow;
 use super::view::event_to_wire;
-use crate::convert::{command_to_log, entrances_to_wire};
+use crate::convert::{command_to_log, entrances_to_wire, notice_to_wire};
 use crate::identity::FOUNDER;
 
 impl Driver {
@@ -52,6 +52,7 @@ impl Driver {
             Effect::Challenges { version, challenges } => {
                 self.order_task(TaskOrder::PublishChallenges { version, challenges })
             }
+            Effect::Notice { node, session, notice } => self.send(node, session, Body::Notice(notice_to_wire(notice))),
             Effect::StartTask { id, task } => self.order_task(TaskOrder::Start(id, task)),
             Effect::CancelTask { id } => self.order_task(TaskOrder::Cancel(id)),
             Effect::Event(event) => self.record(&event),

@@ -182,6 +182,8 @@ fn node_to_wire(view: View<'_>, row: NodeRow) -> wire::Node {
         liveness: liveness.into(),
         replicas_with_volumes: if row.state == "draining" { view.replicas_with_volumes(row.id) } else { 0 },
         state: row.state,
+        link_address: row.link_address,
+        broken_links: Vec::new(),
         capacity: Some(row.capacity.into()),
         used: Some(row.used.into()),
         declared: Some(row.reserved.into()),

@@ -18,6 +18,8 @@ use tokio::sync::broadcast;
 /// Agents repeat what still holds every second.
 const CURRENT_FOR: Duration = Duration::from_secs(3);
 const WAITING_FOR: Duration = Duration::from_secs(60);
+/// More than a node is asked to check.
+const MAX_LINK_FAILURES: usize = 32;
 
 pub(crate) struct Telemetry {
     state: Mutex<TelemetryState>,
@@ -86,6 +88,11 @@ impl Telemetry {
                 (counters.refused_calls, counters.last_refusal) =
                     (counters.refused_calls.saturating_add(app.refused_calls), truncated(app.last_refusal));
             }
+        }
+        reported.link_failures.truncate(MAX_LINK_FAILURES);
+        for failure in &mut reported.link_failures {
+            failure.address = truncated(std::mem::take(&mut failure.address));
+            failure.cause = truncated(std::mem::take(&mut failure.cause));
         }
         reported.metrics_address = truncated(reported.metrics_address);
         if let Some(certificate) = &mut reported.ingress_certificate {

@@ -21,6 +21,8 @@ pub const ROUTE_TIMEOUTS: &str = "route-timeouts";
 /// `ApplyRequest.pull`.
 pub const REGISTRIES: &str = "registries";
 pub const ATOMIC_APPLY: &str = "atomic-apply";
+/// `ToAgent.notice`. An agent without it would end the session on such a message.
+pub const NODE_NOTICES: &str = "node-notices";
 pub const OPERATIONS: &str = "operations";
 pub const ORPHANS: &str = "orphans";
 /// `Route.certificate`, `Settings.acme` and `WatchCertificates`.
@@ -44,8 +46,16 @@ pub const BEFORE_NAMES: [&str; 11] = [
     ROUTE_TIMEOUTS,
 ];
 
-const SINCE_NAMES: [&str; 7] =
-    [ATOMIC_APPLY, AUTO_IDLE_GRACE, OPERATIONS, ORPHANS, ROUTE_CERTIFICATES, STOP_AFTER_JOB, VOLUME_GENERATIONS];
+const SINCE_NAMES: [&str; 8] = [
+    ATOMIC_APPLY,
+    AUTO_IDLE_GRACE,
+    NODE_NOTICES,
+    OPERATIONS,
+    ORPHANS,
+    ROUTE_CERTIFICATES,
+    STOP_AFTER_JOB,
+    VOLUME_GENERATIONS,
+];
 
 /// Fields that change how a replica runs. The leader or the ingresses carry out the others.
 const OF_REPLICAS: [&str; 6] = [CONTAINER_OPTIONS, CPU_LIMIT, EGRESS_RULES, MEMORY_LIMIT, MOUNTS, PROXY_PROTOCOL];

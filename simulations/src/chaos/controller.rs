@@ -386,6 +386,8 @@ impl Simulation {
             // Simulated clients use no TLS.
             Effect::Certificates(_) => {}
             Effect::Challenges { version, challenges } => self.send_challenges(index, version, challenges),
+            // It only serves load balancers and diagnosis.
+            Effect::Notice { .. } => {}
             Effect::StartTask { id, task } => self.start_task(index, id, task),
             Effect::CancelTask { id } => self.cancel_task(id),
             Effect::Event(event) => {

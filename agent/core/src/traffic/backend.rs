@@ -52,6 +52,8 @@ pub struct Backend {
     pub(super) last_chosen: u64,
     /// The owner declined a request: the replica is not tried before this time.
     pub(super) retry_at: Option<Timestamp>,
+    /// Why it has declined a request, until it accepts one or becomes ready again.
+    pub(super) last_decline: Option<DeclineReason>,
     /// When its latest request ended.
     pub(super) last_request: Option<Timestamp>,
     /// When this attempt first responded to this ingress.
@@ -86,6 +88,7 @@ impl Backend {
             routed: false,
             last_chosen: 0,
             retry_at: None,
+            last_decline: None,
             last_request: None,
             first_answer: None,
             sent_while_new: 0,
@@ -140,6 +143,7 @@ impl Backend {
     pub(super) fn responded(&mut self, now: Timestamp, sent_at: Timestamp) -> bool {
         let is_first = self.first_answer.is_none_or(|first| first - sent_at > now - first);
         self.first_answer.get_or_insert(now);
+        self.last_decline = None;
         self.sent_while_new = self.sent_while_new.saturating_sub(1);
         is_first
     }
@@ -162,6 +166,7 @@ impl Backend {
     pub(super) fn set_state(&mut self, now: Timestamp, ready: bool, parked: bool) {
         if ready && !self.ready {
             self.ready_since = Some(now);
+            self.last_decline = None;
             self.consecutive_failures = 0;
             self.ejected_until = None;
         }
@@ -178,12 +183,18 @@ impl Backend {
     }
 
     pub(super) fn declined(&mut self, now: Timestamp, reason: DeclineReason) {
-        match reason {
-            DeclineReason::Full(count) => self.set_total(now, count),
-            DeclineReason::Parked => {}
-            DeclineReason::Unreachable => self.failed(now),
-        }
-        let delay = if reason == DeclineReason::Unreachable { RECONNECT_DELAY } else { RECHECK_DELAY };
+        let delay = match reason {
+            DeclineReason::Full(count) => {
+                self.set_total(now, count);
+                RECHECK_DELAY
+            }
+            DeclineReason::Parked => RECHECK_DELAY,
+            DeclineReason::Unreachable | DeclineReason::NoLink(_) => {
+                self.failed(now);
+                RECONNECT_DELAY
+            }
+        };
+        self.last_decline = Some(reason);
         self.retry_at = Some(now + delay);
     }
 
@@ -196,6 +207,7 @@ impl Backend {
     /// Takes in the owner's count of all requests in the replica.
     pub(super) fn set_total(&mut self, now: Timestamp, count: u32) {
         self.counted_at = now;
+        self.last_decline = None;
         self.other_requests = if self.owner == Owner::Local { 0 } else { count.saturating_sub(self.own_requests) };
     }
 

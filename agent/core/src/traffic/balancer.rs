@@ -6,7 +6,8 @@ use std::sync::Arc;
 use super::backend::Backend;
 use super::balance::choose;
 use super::eligibility::BackendOrigin;
-use super::hold::{HoldQueue, Ticket, Unavailable};
+pub use super::hold::LinkFault;
+use super::hold::{HoldQueue, Ticket, Unavailable, hold_reason};
 use super::inner_queue::InnerQueue;
 use super::meter::RequestMeter;
 use super::route_table::RoutedApp;
@@ -54,8 +55,10 @@ pub enum DeclineReason {
     Full(u32),
     /// Parked, not ready, or stopped.
     Parked,
-    /// No connection to the replica or to its owner.
+    /// It accepts no connection.
     Unreachable,
+    /// No connection to its owner.
+    NoLink(LinkFault),
 }
 
 /// How a request ended that had reached a replica.
@@ -259,7 +262,7 @@ impl AppBalancer {
         let mut dequeued = self.dequeue(now);
         for (ticket, waited) in self.queue.overdue(now, &self.policy.hold) {
             self.queue.remove(ticket);
-            let (reason, private_reason) = (self.hold_reason(), self.wait_reason.clone());
+            let (reason, private_reason) = (hold_reason(self.backends.values()), self.wait_reason.clone());
             let decision = self.reject(now, Unavailable::HeldTooLong { waited, reason, private_reason });
             dequeued.push(Dequeued { ticket, decision, ahead: 0 });
         }
@@ -471,22 +474,6 @@ impl AppBalancer {
     fn forget_if_drained(&mut self, replica: ReplicaId) {
         if self.backends.get(&replica).is_some_and(Backend::is_drained) {
             self.backends.remove(&replica);
-        }
-    }
-
-    fn hold_reason(&self) -> String {
-        let (mut starting, mut parked, mut full) = (0, 0, 0);
-        for backend in self.backends.values().filter(|backend| !backend.excluded) {
-            match (backend.ready, backend.parked) {
-                (_, true) => parked += 1,
-                (false, false) => starting += 1,
-                (true, false) => full += 1,
-            }
-        }
-        match (starting + parked + full == 0, full) {
-            (true, _) => "the app has no replica".to_owned(),
-            (false, 0) => format!("no replica is ready ({starting} starting, {parked} parked)"),
-            (false, _) => format!("all {full} ready replicas are at their concurrency limit"),
         }
     }
 }

@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use super::backend::Backend;
+use super::balancer::DeclineReason;
+use super::update::Owner;
 use crate::units::{Bytes, Millis, Timestamp};
 
 pub use bellows_types::app::HoldLimits;
@@ -60,6 +63,59 @@ impl fmt::Display for Unavailable {
             }
             Self::AppRemoved => f.write_str("the app was removed"),
         }
+    }
+}
+
+/// Why there is no connection to the ingress of another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LinkFault {
+    TimedOut,
+    Refused,
+    NoRoute,
+    /// In TLS or HTTP/2.
+    Handshake,
+    /// This node has no certificate, or that one no address.
+    NotConfigured,
+}
+
+impl fmt::Display for LinkFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::TimedOut => "it does not answer; a firewall may drop the packets",
+            Self::Refused => "the connection is refused; nothing listens there, or a firewall rejects it",
+            Self::NoRoute => "there is no route to it, or a firewall rejects the connection",
+            Self::Handshake => "the connection fails after it has opened; another program may have this port",
+            Self::NotConfigured => "its agent runs without --links",
+        })
+    }
+}
+
+/// Returns why none of these replicas accepts a request.
+pub(super) fn hold_reason<'b>(backends: impl Iterator<Item = &'b Backend>) -> String {
+    let (mut starting, mut parked, mut full, mut refusing) = (0, 0, 0, 0);
+    for backend in backends.filter(|backend| !backend.excluded) {
+        match (&backend.owner, backend.last_decline) {
+            _ if backend.parked => parked += 1,
+            (Owner::Remote(address), _) if address.is_empty() => {
+                return format!("a replica's node cannot be reached: {}", LinkFault::NotConfigured);
+            }
+            _ if !backend.ready => starting += 1,
+            (Owner::Remote(address), Some(DeclineReason::NoLink(fault))) => {
+                return format!("a replica's node cannot be reached at {address}: {fault}");
+            }
+            (_, Some(DeclineReason::Unreachable | DeclineReason::NoLink(_))) => refusing += 1,
+            (_, Some(DeclineReason::Parked)) => parked += 1,
+            _ => full += 1,
+        }
+    }
+    match (starting + parked, full, refusing) {
+        (0, 0, 0) => "the app has no replica".to_owned(),
+        (_, 0, 0) => format!("no replica is ready ({starting} starting, {parked} parked)"),
+        (_, _, 0) => format!("all {full} ready replicas are at their concurrency limit"),
+        (_, 0, _) => format!("{refusing} ready replicas accept no connection on this port"),
+        _ => format!(
+            "{refusing} ready replicas accept no connection on this port, {full} are at their concurrency limit"
+        ),
     }
 }
 

@@ -25,14 +25,18 @@ mod eligibility;
 pub mod hold;
 mod inner_queue;
 mod meter;
+mod node_health;
 pub mod route_table;
 mod sharing;
 pub mod update;
 
-pub use balancer::{Admission, AppBalancer, DeclineReason, Dequeued, RequestDecision, RequestOutcome, ResponseStart};
+pub use balancer::{
+    Admission, AppBalancer, DeclineReason, Dequeued, LinkFault, RequestDecision, RequestOutcome, ResponseStart,
+};
 pub use combined::{CombinedDemand, IngressId};
 pub use eligibility::{LocalOrigin, VolumeRoute};
 pub use hold::{HoldLimits, Ticket, Unavailable};
+pub use node_health::NodeHealth;
 pub use route_table::{
     AffectedRoutes, IngressRoute, Protocol, RouteChange, RouteMatch, RouteTable, RouteTimeouts, RoutedApp,
 };

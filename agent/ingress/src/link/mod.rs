@@ -4,6 +4,7 @@
 //! count), or connects the stream to the replica. The stream then carries exactly what a local replica would receive; the owner forwards it
 //! without parsing.
 
+mod check;
 mod ping;
 mod pool;
 pub(super) mod server;
@@ -14,6 +15,7 @@ use std::time::Duration;
 
 use http::HeaderName;
 
+pub use check::{LinkCheckError, LinkChecker};
 pub(crate) use pool::LinkPool;
 pub(crate) use stream::{EndMarker, LinkStream};
 pub(crate) use tls::LinkTls;

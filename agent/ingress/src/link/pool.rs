@@ -6,7 +6,7 @@ use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use bellows_agent_core::traffic::DeclineReason;
+use bellows_agent_core::traffic::{DeclineReason, LinkFault};
 use bellows_agent_core::{AppId, ReplicaId};
 use bytes::Bytes;
 use h2::client::SendRequest;
@@ -14,6 +14,7 @@ use http::{Method, Request, Response, StatusCode};
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 use super::ping::until_unresponsive;
 use super::stream::LinkStream;
@@ -34,15 +35,15 @@ impl LinkPool {
         owner: &Arc<str>,
         (app, replica, port): (AppId, ReplicaId, AppPort),
     ) -> Result<(Rc<LinkStream>, u32), DeclineReason> {
-        let unreachable = |error: &dyn std::fmt::Display| {
+        let unreachable = |error: io::Error| {
             // The next request opens a new link. Open streams of this one continue.
             self.0.borrow_mut().remove(owner);
             tracing::debug!(owner = &**owner, %error, "cannot reach the ingress of another node");
-            DeclineReason::Unreachable
+            DeclineReason::NoLink(fault_of(&error))
         };
         let answered =
             tokio::time::timeout(CONNECT_TIMEOUT, self.request_stream(tls, owner, (app, replica, port))).await;
-        let (response, send) = answered.map_err(|late| unreachable(&late))?.map_err(|error| unreachable(&error))?;
+        let (response, send) = answered.unwrap_or_else(|late| Err(late.into())).map_err(unreachable)?;
         let count = response.headers().get(IN_FLIGHT).and_then(|count| count.to_str().ok()?.parse().ok()).unwrap_or(0);
         match response.status() {
             StatusCode::OK => Ok((LinkStream::new(send, response.into_body()), count)),
@@ -92,10 +93,7 @@ impl LinkPool {
 
     async fn connect(&self, tls: &LinkTls, owner: &Arc<str>) -> io::Result<SendRequest<Bytes>> {
         let stream = TcpStream::connect(&**owner).await?;
-        stream.set_nodelay(true)?;
-        enable_keepalive(&stream)?;
-        let name = ServerName::try_from("bellows-ingress").map_err(io::Error::other)?;
-        let secure = TlsConnector::from(tls.client.clone()).connect(name, stream).await?;
+        let secure = connect_tls(tls, stream).await?;
         let revoked = {
             let (tls, certificates) = (tls.clone(), secure.get_ref().1.peer_certificates().map(to_owned));
             async move { tls.revoked(certificates.as_deref()).await }
@@ -119,6 +117,23 @@ impl LinkPool {
         let link = link.ready().await.map_err(io::Error::other)?;
         self.0.borrow_mut().insert(owner.clone(), link.clone());
         Ok(link)
+    }
+}
+
+pub(super) async fn connect_tls(tls: &LinkTls, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+    stream.set_nodelay(true)?;
+    enable_keepalive(&stream)?;
+    let name = ServerName::try_from("bellows-ingress").map_err(io::Error::other)?;
+    TlsConnector::from(tls.client.clone()).connect(name, stream).await
+}
+
+pub(super) fn fault_of(error: &io::Error) -> LinkFault {
+    use io::ErrorKind::*;
+    match error.kind() {
+        TimedOut => LinkFault::TimedOut,
+        ConnectionRefused => LinkFault::Refused,
+        HostUnreachable | NetworkUnreachable | NetworkDown | AddrNotAvailable | PermissionDenied => LinkFault::NoRoute,
+        _ => LinkFault::Handshake,
     }
 }
 

@@ -120,7 +120,7 @@ struct NodeCertificateVerifier {
 }
 
 /// Returns the node that a certificate was issued to.
-fn node_of(certificate: &CertificateDer<'_>) -> Option<u32> {
+pub(super) fn node_of(certificate: &CertificateDer<'_>) -> Option<u32> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     parsed.subject().iter_common_name().next()?.as_str().ok()?.strip_prefix("node:")?.parse().ok()
 }

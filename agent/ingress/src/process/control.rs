@@ -34,8 +34,8 @@ pub(super) enum ControlError {
     Io(#[from] io::Error),
 }
 
-/// The fixed part of what the agent is told.
-pub(super) struct ProcessIdentity {
+/// What stays the same for the life of the process.
+pub(super) struct IngressFacts {
     pub(super) fingerprint: String,
     pub(super) network: String,
     pub(super) node: u32,
@@ -45,7 +45,7 @@ pub(super) struct ProcessIdentity {
 }
 
 pub(super) struct Control {
-    identity: ProcessIdentity,
+    facts: IngressFacts,
     ingress: Arc<Ingress>,
     networks: Arc<ContainerNetworks>,
     agent: Arc<AgentLink>,
@@ -55,7 +55,7 @@ pub(super) struct Control {
     /// Replicas that the current agent has named. Absent once it has named all.
     named: Option<NamedReplicas>,
     /// An agent has sent its whole state, so connections are accepted.
-    pub(super) is_active: bool,
+    is_active: bool,
 }
 
 struct KnownContainer {
@@ -74,13 +74,13 @@ struct NamedReplicas {
 
 impl Control {
     pub(super) fn new(
-        identity: ProcessIdentity,
+        facts: IngressFacts,
         ingress: Arc<Ingress>,
         networks: Arc<ContainerNetworks>,
         agent: Arc<AgentLink>,
     ) -> Self {
         Self {
-            identity,
+            facts,
             predecessors: Predecessors::new(ingress.clone()),
             ingress,
             networks,
@@ -92,17 +92,27 @@ impl Control {
         }
     }
 
+    /// Ends the connection with an agent. One that has failed during its start does not count as having been there.
+    pub(super) fn agent_left(&mut self) {
+        self.agent.disconnect();
+        if !self.is_active {
+            self.ingress.finish_requests(Duration::ZERO);
+        } else if self.named.is_none() {
+            self.ingress.set_has_agent(false);
+        }
+    }
+
     /// Begins the connection with an agent.
     pub(super) fn greet(&mut self, socket: &Arc<crate::protocol::MessageSocket>) -> io::Result<()> {
         self.named = Some(NamedReplicas::default());
         let send = |body, descriptors: &[_]| socket.send(&wire::FromIngress { body: Some(body) }, descriptors);
         let hello = wire::Hello {
-            fingerprint: self.identity.fingerprint.clone(),
-            network: self.identity.network.clone(),
+            fingerprint: self.facts.fingerprint.clone(),
+            network: self.facts.network.clone(),
             active: self.is_active && !self.ingress.is_stopping(),
             has_routes: self.ingress.state.routes.has_routes(),
         };
-        send(Answer::Hello(hello), &[self.identity.log.as_fd()])?;
+        send(Answer::Hello(hello), &[self.facts.log.as_fd()])?;
         for (role, sockets) in &self.listeners {
             send(Answer::Listener(listener_to_wire(*role)), &sockets.iter().map(AsFd::as_fd).collect::<Vec<_>>())?;
         }
@@ -119,7 +129,7 @@ impl Control {
             Body::Settings(_) => return Err(InvalidField::new("settings", "cannot be changed").into()),
             Body::Routes(update) => self.update_routes(update)?,
             Body::Backends(routes) => {
-                self.ingress.update_backends(AppId(routes.app), backend_update(routes, self.identity.node)?)
+                self.ingress.update_backends(AppId(routes.app), backend_update(routes, self.facts.node)?)
             }
             Body::ForgetBackends(app) => self.ingress.forget_remote_replicas(AppId(app)),
             Body::Container(container) => self.add_container(container, descriptors)?,
@@ -149,7 +159,11 @@ impl Control {
 
     fn update_routes(&self, update: wire::RouteUpdate) -> Result<(), InvalidField> {
         self.ingress.revoke_nodes(&update.removed_nodes);
-        let changed = convert_each("apps", update.apps, |app| routed_app(app, &self.identity.shared_ports))?;
+        update.draining.into_iter().for_each(|is_draining| self.ingress.set_draining(is_draining));
+        if !update.whole && update.apps.is_empty() && update.gone.is_empty() {
+            return Ok(()); // it must not count as a list of apps
+        }
+        let changed = convert_each("apps", update.apps, |app| routed_app(app, &self.facts.shared_ports))?;
         let gone: Vec<_> = update.gone.into_iter().map(AppId).collect();
         self.ingress.update_routes(update.whole, changed, &gone);
         Ok(())
@@ -227,6 +241,7 @@ impl Control {
     }
 
     fn activate(&mut self) -> io::Result<()> {
+        self.ingress.set_has_agent(true);
         if let Some(named) = self.named.take() {
             let unknown: Vec<_> = self.containers.keys().filter(|id| !named.containers.contains(id)).copied().collect();
             unknown.into_iter().for_each(|replica| self.remove_container(replica));

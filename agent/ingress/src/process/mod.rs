@@ -30,7 +30,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::agent_link::AgentLink;
-use self::control::{Control, ProcessIdentity};
+use self::control::{Control, IngressFacts};
 use self::networks::ContainerNetworks;
 pub use self::settings::settings_to_wire;
 use self::socket_helper::SocketHelper;
@@ -129,7 +129,7 @@ impl IngressProcess {
         let Some(to_ingress::Body::Settings(settings)) = message.body else { return Err(missing().into()) };
         let [socket_file, log] = descriptors.try_into().map_err(|_| missing())?;
         let config = settings::settings_from_wire(settings.clone())?;
-        let identity = ProcessIdentity {
+        let facts = IngressFacts {
             fingerprint: settings.fingerprint,
             network: settings.network,
             node: settings.node,
@@ -139,7 +139,7 @@ impl IngressProcess {
         let networks = Arc::new(ContainerNetworks::new(SocketHelper::new(helper.try_clone()?)));
         let ingress = Arc::new(Ingress::start(&config, networks.clone())?);
         let agent = Arc::<AgentLink>::default();
-        let control = Mutex::new(Control::new(identity, ingress.clone(), networks.clone(), agent.clone()));
+        let control = Mutex::new(Control::new(facts, ingress.clone(), networks.clone(), agent.clone()));
         Ok(Self { ingress, networks, agent, control, socket_file, helper })
     }
 
@@ -151,10 +151,7 @@ impl IngressProcess {
                 tracing::warn!(%error, "the connection with the agent failed");
             }
             agent.close();
-            self.agent.disconnect();
-            if !self.control().is_active {
-                self.ingress.finish_requests(Duration::ZERO); // its agent has failed to start
-            }
+            self.control().agent_left();
             agent = Arc::new(MessageSocket::new(accept(agents)?));
         }
     }

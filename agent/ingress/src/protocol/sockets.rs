@@ -13,6 +13,7 @@ pub fn listener_to_wire(role: ListenerRole) -> Listener {
         ListenerRole::Routes(port) => (ListenerKind::Routes, port),
         ListenerRole::Links => (ListenerKind::Links, 0),
         ListenerRole::Predecessors => (ListenerKind::Predecessors, 0),
+        ListenerRole::Health => (ListenerKind::Health, 0),
     };
     Listener { kind: kind.into(), port: port.into() }
 }
@@ -23,6 +24,7 @@ pub fn listener_from_wire(listener: Listener) -> Result<ListenerRole, InvalidFie
         ListenerKind::Routes => ListenerRole::Routes(port_number("port", listener.port)?),
         ListenerKind::Links => ListenerRole::Links,
         ListenerKind::Predecessors => ListenerRole::Predecessors,
+        ListenerKind::Health => ListenerRole::Health,
     })
 }
 

@@ -210,7 +210,11 @@ fn trust_all() -> ClientConfig {
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().expect("versions");
-    config.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate)).with_no_client_auth()
+    let mut config =
+        config.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate)).with_no_client_auth();
+    // A resumed session shows the certificate of the earlier one.
+    config.resumption = rustls::client::Resumption::disabled();
+    config
 }
 
 #[test]

@@ -209,8 +209,16 @@ fn open(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, agent: Ag
     let replaced = status.session.take();
     status.last_agent = Some(agent.clone());
     let (sent, acknowledged) = (OrderSequence(0), OrderSequence(0));
-    let opened =
-        AgentSession { id: session, agent, live: false, sent, acknowledged, allowances_version: 0, since: now };
+    let opened = AgentSession {
+        id: session,
+        agent,
+        live: false,
+        sent,
+        acknowledged,
+        allowances_version: 0,
+        notice: None,
+        since: now,
+    };
     status.session = Some(opened);
     if let Some(old) = replaced {
         let why = "the agent opened a newer connection".to_owned();

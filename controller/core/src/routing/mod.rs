@@ -2,6 +2,7 @@
 //! A changed replica updates only its app's table and is sent only to that app's subscribers.
 
 mod fallback;
+mod notices;
 mod published;
 mod updates;
 
@@ -13,6 +14,7 @@ use crate::ids::{AppId, NodeId, ReplicaId, SessionId};
 use crate::state::routes::RouteTable;
 
 pub use fallback::{mark_fallbacks_on, refresh_fallbacks};
+pub use notices::send_notices;
 pub use published::{mark_unconfirmed, send_all_apps};
 pub use updates::hold_time;
 

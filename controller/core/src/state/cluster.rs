@@ -207,6 +207,7 @@ impl ClusterState {
         if let Some(node) = self.node_mut(id) {
             node.revision = node.revision.wrapping_add(1);
         }
+        self.route_changes.nodes_changed = true;
         self.node_load_changed(id);
     }
 

@@ -104,6 +104,21 @@ pub struct RouteTable {
     pub starting: u32,
 }
 
+/// What a node is told about itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, serde::Deserialize)]
+pub struct NodeNotice {
+    pub draining: bool,
+    /// It checks that it reaches these.
+    pub peers: Vec<LinkPeer>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, serde::Deserialize)]
+pub struct LinkPeer {
+    pub node: NodeId,
+    /// Of its ingress.
+    pub address: String,
+}
+
 /// Changes that are sent at the end of the step.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct RouteChanges {
@@ -121,6 +136,8 @@ pub struct RouteChanges {
     pub last_removed: Option<NodeId>,
     /// All nodes were accounted for, and subscribers know that their replicas are all there are.
     pub complete: bool,
+    /// The state, liveness or session of a node has changed since notices were sent.
+    pub nodes_changed: bool,
 }
 
 impl RouteChanges {

@@ -109,6 +109,8 @@ pub struct NodeRow {
     pub labels: BTreeMap<String, String>,
     /// Of the agent.
     pub version: String,
+    /// Empty if other nodes cannot reach it.
+    pub link_address: String,
 }
 
 impl<'a> View<'a> {
@@ -243,6 +245,7 @@ impl<'a> View<'a> {
             replicas: u32::try_from(status.replicas.len()).unwrap_or(u32::MAX),
             labels: if status.ever_heard { status.facts.labels.clone() } else { declared.labels.clone() },
             version: status.facts.version.clone(),
+            link_address: status.facts.ingress.clone(),
         })
     }
 }

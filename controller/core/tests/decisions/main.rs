@@ -9,6 +9,7 @@ mod demand;
 mod fallback;
 mod idempotency;
 mod images;
+mod notices;
 mod placement;
 mod releases;
 mod restored;

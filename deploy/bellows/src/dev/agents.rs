@@ -43,6 +43,7 @@ pub async fn start(
             address: ingress,
             require_shared_ports: false,
             certificates: None,
+            health: None,
             handover_time: bellows_agent::DEFAULT_HANDOVER_TIME,
             command: crate::ingress::command(),
             settings: IngressConfig {

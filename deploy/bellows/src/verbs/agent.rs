@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bellows_agent::{Agent, AgentConfig, Links, NodeIngress, ReplicaShutdown};
+use bellows_agent::{Agent, AgentConfig, HealthAddress, Links, NodeIngress, ReplicaShutdown};
 use bellows_ingress::{DEFAULT_TLS_PORT, IngressConfig, ProxyRange, TlsConfig, TrustedProxies};
 use bellows_runtime::Runtime;
 use bellows_runtime::handle::{Capacity, Feature, Ipv4Subnet};
@@ -18,6 +18,7 @@ use crate::signals::ShutdownSignals;
 use crate::{dev, execution, logging, output, units};
 
 const DEFAULT_METRICS_PORT: u16 = 7481;
+const DEFAULT_HEALTH_PORT: u16 = 7482;
 
 const AFTER: &str = "\
 Needs root. SIGTERM and Ctrl-C stop the agent only: its replicas and its ingress keep serving, and the next agent with the same --state adopts them. \
@@ -104,6 +105,10 @@ pub struct AgentArgs {
     /// Serve the agent's Prometheus metrics here. `auto` is port 7481 on the interface towards the controller
     #[arg(long, value_name = "ADDRESS:PORT|auto|off", default_value = "off", value_parser = link_address)]
     metrics: LinkAddress,
+
+    /// Address for the health checks of load balancers; they fail during a drain. `auto` is port 7482 of --ingress [default: auto if that port is free]
+    #[arg(long, value_name = "ADDRESS:PORT|auto|off", value_parser = link_address)]
+    health: Option<LinkAddress>,
 
     /// Port for routes without `listen`; can be repeated
     #[arg(long = "ingress-port", value_name = "PORT", default_value = "8080")]
@@ -304,7 +309,13 @@ fn node_ingress(arguments: &AgentArgs) -> NodeIngress {
         false => arguments.tls_ports.clone(),
     };
     let is_on_demand = tls_ports.is_empty() && !arguments.ingress_ports.contains(&DEFAULT_TLS_PORT);
+    let health = match arguments.health {
+        None | Some(LinkAddress::Auto) => Some(SocketAddr::new(arguments.ingress, DEFAULT_HEALTH_PORT)),
+        Some(LinkAddress::Fixed(address)) => Some(address),
+        Some(LinkAddress::Off) => None,
+    };
     NodeIngress {
+        health: health.map(|address| HealthAddress { address, required: arguments.health.is_some() }),
         address: arguments.ingress,
         require_shared_ports: true,
         certificates,

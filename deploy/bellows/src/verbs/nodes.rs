@@ -9,10 +9,10 @@ use crate::globals::Globals;
 use crate::listing::ListFlags;
 use crate::output::Table;
 use crate::output::views::NodeView;
-use crate::units;
+use crate::{output, units};
 
 const AFTER: &str = "\
-Columns: STATE is active, cordoned or draining, followed by `unknown` (no report since the leader changed) or `down`. LOAD is \
+Columns: STATE is active, cordoned or draining, followed by `unknown` (no report since the leader changed), `down`, or `unreachable` (by other nodes). LOAD is \
 used/capacity of the scarcer resource. CPU and MEMORY are used/capacity. DECLARED is the sum of the `resources` of its replicas. \
 STATE also names a limit of the kernel that allows no more replicas.
 
@@ -21,7 +21,8 @@ Examples:
   bellows nodes -o json | jq -r '.[] | select(.ready) | .node'
 
 JSON: a list of {id, node, ready, liveness: up|unknown|down, state: active|cordoned|draining, replicas, load_permille, load_age_ms, \
-pressure_permille, headroom, limited_by, capacity: {cpu_milli, memory_bytes}, used, declared, labels, version}";
+pressure_permille, headroom, limited_by, capacity: {cpu_milli, memory_bytes}, used, declared, labels, version, link_address, \
+broken_links: [{from, cause}]}";
 
 /// List nodes with their load
 #[derive(Args, Debug)]
@@ -62,5 +63,10 @@ fn table(nodes: &[NodeView]) -> Result<(), Failure> {
             labels.join(" "),
         ]);
     }
-    table.print("There are no nodes. `bellows token` shows how a server joins.")
+    table.print("There are no nodes. `bellows token` shows how a server joins.")?;
+    for node in nodes {
+        let (Some(link), Some(address)) = (node.broken_links.first(), &node.link_address) else { continue };
+        output::line(&format!("{} cannot reach {} at {address}: {}", link.from, node.node, link.cause))?;
+    }
+    Ok(())
 }

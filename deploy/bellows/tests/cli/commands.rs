@@ -113,6 +113,8 @@ pub fn some_nodes() -> Vec<Node> {
         labels: [("zone".to_owned(), "a".to_owned())].into(),
         version: "0.1.0".to_owned(),
         replicas_with_volumes: Default::default(),
+        link_address: "10.0.0.6:7443".to_owned(),
+        broken_links: Vec::new(),
     };
     let down = Node {
         id: 2,

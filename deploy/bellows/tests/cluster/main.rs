@@ -20,6 +20,7 @@ mod failures;
 mod health;
 mod ingress;
 mod kill;
+mod links;
 mod local;
 mod logs;
 mod members;

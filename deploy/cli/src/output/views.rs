@@ -88,6 +88,16 @@ pub struct NodeView {
     pub declared: ResourcesView,
     pub labels: std::collections::BTreeMap<String, String>,
     pub version: String,
+    /// Where other nodes reach its replicas.
+    pub link_address: Option<String>,
+    pub broken_links: Vec<BrokenLinkView>,
+}
+
+/// Another node that does not reach this one.
+#[derive(Serialize, Debug)]
+pub struct BrokenLinkView {
+    pub from: String,
+    pub cause: String,
 }
 
 #[derive(Serialize, Debug, Clone, Copy)]
@@ -245,6 +255,12 @@ impl From<operator::Node> for NodeView {
             declared: resources_view(node.declared),
             labels: node.labels,
             version: node.version,
+            link_address: Some(node.link_address).filter(|address| !address.is_empty()),
+            broken_links: node
+                .broken_links
+                .into_iter()
+                .map(|link| BrokenLinkView { from: link.from, cause: link.cause })
+                .collect(),
         }
     }
 }
@@ -253,6 +269,7 @@ impl NodeView {
     /// For tables: the state, and the liveness unless it is up.
     pub fn state_text(&self) -> String {
         match self.liveness {
+            "up" if !self.broken_links.is_empty() => format!("{}, unreachable", self.state),
             "up" => self.state.clone(),
             other => format!("{}, {other}", self.state),
         }

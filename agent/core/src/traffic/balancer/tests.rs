@@ -428,3 +428,21 @@ fn requests_of_an_earlier_ingress_count_against_the_limit() {
     let freed = app.set_earlier_requests(at(1), id(1), 0);
     assert_eq!(freed.iter().map(|one| &one.decision).collect::<Vec<_>>(), [&RequestDecision::Forward(id(1))]);
 }
+
+#[test]
+fn a_rejection_names_the_node_that_cannot_be_reached() {
+    let reason = |declined| {
+        let mut app = AppBalancer::default();
+        app.update(
+            at(0),
+            BackendUpdate { version: 1, full: true, replicas: vec![remote(1)], ..BackendUpdate::default() },
+        );
+        let (mut request, _) = arrive(&mut app, 0);
+        let (decision, _) = app.declined(at(600_000), &mut request, id(1), declined);
+        assert_eq!(decision, RequestDecision::Hold);
+        format!("{:?}", app.tick(at(600_000)))
+    };
+    assert!(reason(DeclineReason::NoLink(LinkFault::TimedOut)).contains("reached at other:1: it does not answer"));
+    assert!(reason(DeclineReason::Unreachable).contains("accept no connection"));
+    assert!(reason(DeclineReason::Full(1)).contains("concurrency limit"));
+}

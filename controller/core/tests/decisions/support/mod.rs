@@ -30,6 +30,7 @@ pub struct TestCluster {
     pub core: Core,
     pub now: Timestamp,
     pub agents: BTreeMap<NodeId, FakeAgent>,
+    pub notices: BTreeMap<NodeId, Vec<bellows_core::state::routes::NodeNotice>>,
     pub kept_images: BTreeMap<NodeId, Vec<String>>,
     pub certificates: PublishedCertificates,
     /// With their version.
@@ -64,6 +65,7 @@ impl TestCluster {
             core: Core::with_rules(config, rules),
             now: Timestamp(1_000_000),
             agents: BTreeMap::new(),
+            notices: BTreeMap::new(),
             kept_images: BTreeMap::new(),
             certificates: Vec::new(),
             challenges: (0, Vec::new()),
@@ -108,6 +110,7 @@ impl TestCluster {
                 self.replies.insert(token.0, outcome);
             }
             Effect::Unanswered { why, .. } => self.notes.push(format!("unanswered: {why}")),
+            Effect::Notice { node, notice, .. } => self.notices.entry(node).or_default().push(notice),
             Effect::KeepImages { node, digests, .. } => drop(self.kept_images.insert(node, digests)),
             Effect::Certificates(all) => self.certificates = all,
             Effect::Challenges { version, challenges } => self.challenges = (version, challenges),

@@ -10,10 +10,10 @@ use bellows_types::error_chain;
 use super::Finding;
 use crate::units::show_bytes;
 
-const PORTS: [(u16, &str); 4] =
-    [(7400, "--listen"), (7480, "--dashboard"), (7443, "--links"), (8080, "--ingress-port")];
 /// The ports of a controller and of a node to which other machines connect.
 const PUBLIC_PORTS: [&[u16]; 2] = [&[7400], &[7443, 8080, 8443]];
+const PORTS: [(u16, &str); 5] =
+    [(7400, "--listen"), (7480, "--dashboard"), (7443, "--links"), (7482, "--health"), (8080, "--ingress-port")];
 
 pub(super) fn check(state: &Path) -> Vec<Finding> {
     let mut findings = match nix::unistd::geteuid().is_root() {
@@ -138,7 +138,7 @@ fn port(number: u16, flag: &str) -> Finding {
     let found = user.as_ref().map_or("free".to_owned(), |user| format!("used by {user}"));
     Finding::new(
         &format!("port {number}"),
-        user.is_none_or(|user| user == "bellows"),
+        user.is_none_or(|user| user == "bellows" || user == "bellows-ingress"),
         found,
         format!("stop it, or choose another port with {flag}"),
     )
