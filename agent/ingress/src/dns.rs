@@ -38,7 +38,10 @@ impl IngressWorker {
             let (_, SocketAddr::V4(client)) = socket.recv_buf_from(&mut question).await? else { continue };
             let Some(question) = DnsQuestion::parse(question, DnsTransport::Udp) else { continue };
             let (worker, caller) = (self.clone(), caller.clone());
+            // An ingress that is replaced still answers the questions that it has read.
+            let active = self.begin_request();
             tokio::task::spawn_local(async move {
+                let _active = active;
                 let lookup = worker.look_up(&caller, &question).await;
                 // Outside lookups have a limit of their own, so that the names of apps never wait behind them.
                 drop(permit);

@@ -65,7 +65,11 @@ impl ListeningSockets {
     /// Opens and closes sockets, and returns the roles whose sockets have changed. With `keep_ports`, no port of a route is closed.
     pub(super) fn update(&mut self, ports: impl Iterator<Item = u16>, keep_ports: bool) -> BTreeSet<ListenerRole> {
         let wanted = self.wanted(ports, keep_ports);
-        let is_wanted = |role: &ListenerRole| wanted.get(role).copied() == self.address_of(*role);
+        // For port 0 the kernel has chosen one.
+        let matches = |(wanted, open): (&SocketAddr, SocketAddr)| {
+            wanted.ip() == open.ip() && [0, open.port()].contains(&wanted.port())
+        };
+        let is_wanted = |role: &ListenerRole| wanted.get(role).zip(self.address_of(*role)).is_some_and(matches);
         let mut changed: BTreeSet<_> = self.roles().filter(|role| !is_wanted(role)).collect();
         changed.iter().for_each(|role| self.close(*role));
         self.failed.retain(|role| wanted.contains_key(role));
@@ -84,8 +88,7 @@ impl ListeningSockets {
             ports.map(|port| (ListenerRole::Routes(port), SocketAddr::new(self.address, port))).collect();
         wanted.extend(self.link.map(|address| (ListenerRole::Links, address)));
         wanted.extend(self.health.map(|address| (ListenerRole::Health, address)));
-        let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        wanted.insert(ListenerRole::Predecessors, self.address_of(ListenerRole::Predecessors).unwrap_or(any_port));
+        wanted.insert(ListenerRole::Predecessors, (Ipv4Addr::LOCALHOST, 0).into());
         wanted
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use bellows_agent_core::traffic::{RouteChange, RouteTable};
+use bellows_agent_core::traffic::{AffectedRoutes, RouteChange, RouteTable};
 use bellows_agent_core::{AppId, ReplicaId};
 use bellows_ingress::IngressConfig;
 use bellows_ingress::protocol::routed_app;
@@ -56,8 +56,8 @@ impl KnownRoutes {
         routes
     }
 
-    /// Applies an update, and raises the generations of volumes in it to those that are known. Returns the apps that were removed.
-    pub(super) fn update(&mut self, update: &mut RouteUpdate) -> Result<Vec<AppId>, InvalidField> {
+    /// Applies an update, and raises the generations of volumes in it to those that are known. Returns what it has affected.
+    pub(super) fn update(&mut self, update: &mut RouteUpdate) -> Result<AffectedRoutes, InvalidField> {
         self.is_draining = update.draining.or(self.is_draining);
         self.removed_nodes.extend(&update.removed_nodes);
         while self.removed_nodes.len() > MAX_REMOVED_NODES {
@@ -88,7 +88,7 @@ impl KnownRoutes {
         }
         self.apps = apps;
         self.is_unstored = true;
-        Ok(affected.removed_apps)
+        Ok(affected)
     }
 
     fn note_tls_needs(&mut self, update: &RouteUpdate, removed: &[AppId]) {
@@ -156,6 +156,10 @@ impl KnownRoutes {
         self.apps.as_ref().is_some_and(|apps| !apps.is_empty())
     }
 
+    pub(super) fn has_port(&self, port: u16) -> bool {
+        self.table.has_port(port)
+    }
+
     pub(super) fn ports(&self) -> impl Iterator<Item = u16> + '_ {
         self.table.ports().chain(self.needed_tls_port())
     }
@@ -217,8 +221,8 @@ mod tests {
         let mut routes = KnownRoutes::read(&file, &IngressConfig::default());
         assert_eq!(routes.whole(), None);
         routes.update(&mut update(true, &[(1, 5), (2, 1), (3, 1)])).expect("valid");
-        let removed = routes.update(&mut RouteUpdate { gone: vec![3], ..update(false, &[(1, 4)]) }).expect("valid");
-        assert_eq!(removed, [AppId(3)]);
+        let affected = routes.update(&mut RouteUpdate { gone: vec![3], ..update(false, &[(1, 4)]) }).expect("valid");
+        assert_eq!(affected.removed_apps, [AppId(3)]);
         std::fs::write(&file, routes.take_unstored().expect("it has changed")).expect("written");
         assert_eq!(routes.take_unstored(), None);
         let restored = KnownRoutes::read(&file, &IngressConfig::default());

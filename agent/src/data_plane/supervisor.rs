@@ -314,8 +314,13 @@ impl Supervisor {
             removed_nodes: push.removed,
             draining: None,
         };
+        let mut has_other_ports = update.whole;
         match self.routes.update(&mut update) {
-            Ok(removed) => self.inbox.remove_apps(&removed),
+            Ok(affected) => {
+                self.inbox.remove_apps(&affected.removed_apps);
+                let is_open = |port| !self.listeners.sockets(ListenerRole::Routes(port)).is_empty();
+                has_other_ports |= affected.ports.iter().any(|port| self.routes.has_port(*port) != is_open(*port));
+            }
             // A newer controller may send what this agent does not know. The earlier routes stay in use.
             Err(error) => {
                 tracing::error!(error = error_chain(&error), "an update of routes was ignored");
@@ -324,7 +329,9 @@ impl Supervisor {
         }
         self.has_current_routes |= update.whole;
         self.send_to_all(&Body::Routes(update));
-        self.update_listeners();
+        if has_other_ports {
+            self.update_listeners();
+        }
     }
 
     pub(super) fn set_draining(&mut self, is_draining: bool) {

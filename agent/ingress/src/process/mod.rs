@@ -68,6 +68,7 @@ fn confine(process: Confined, name: &std::ffi::CStr, id: u32) -> Result<(), Ingr
 
 /// Runs the helper as this user until its ingress has ended.
 pub fn run_socket_helper(user: u32) -> Result<(), IngressProcessError> {
+    sandbox::close_inherited_descriptors()?;
     let ingress = MessageSocket::new(io::stdin().as_fd().try_clone_to_owned()?);
     let home = std::fs::File::open("/proc/self/ns/net")?;
     // At a shutdown of the server, the ingress needs sockets until its last request has ended.
@@ -78,6 +79,7 @@ pub fn run_socket_helper(user: u32) -> Result<(), IngressProcessError> {
 
 /// Runs an ingress as this user until it has stopped.
 pub fn run_ingress(user: u32) -> Result<(), IngressProcessError> {
+    sandbox::close_inherited_descriptors()?;
     let agents = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
     // Agents that connect from now on learn the id of this process from the kernel.
     rustix::net::listen(&agents, 8).map_err(io::Error::from)?;

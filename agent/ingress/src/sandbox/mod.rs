@@ -30,6 +30,21 @@ fn failed<E: Into<io::Error>>(operation: &'static str) -> impl FnOnce(E) -> Sand
     move |source| SandboxError { operation, source: source.into() }
 }
 
+/// Closes what the agent has inherited from the program that started it. Must come before this process opens anything.
+pub(crate) fn close_inherited_descriptors() -> io::Result<()> {
+    let names =
+        std::fs::read_dir("/proc/self/fd")?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()?;
+    let numbers = names.iter().filter_map(|name| name.to_str()?.parse::<std::os::fd::RawFd>().ok());
+    for number in numbers.filter(|number| *number > libc::STDERR_FILENO) {
+        match nix::unistd::close(number) {
+            // The listing had one of them, and is closed already.
+            Ok(()) | Err(nix::errno::Errno::EBADF) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}
+
 /// Confines this process, which must run as root and have one thread. `id` becomes its user and its group.
 pub(crate) fn enter(process: Confined, id: u32) -> Result<(), SandboxError> {
     // Keeps the signals of the agent's terminal away.
