@@ -40,7 +40,7 @@ impl ClusterProcess {
         Self::start_with(Path::new(BELLOWS), name, arguments, log)
     }
 
-    fn start_with(executable: &Path, name: &str, arguments: Vec<OsString>, log: PathBuf) -> (Self, Value) {
+    pub fn start_with(executable: &Path, name: &str, arguments: Vec<OsString>, log: PathBuf) -> (Self, Value) {
         let child = spawn(executable, &arguments, &log);
         let mut part = Self {
             name: name.to_owned(),
@@ -63,7 +63,7 @@ impl ClusterProcess {
         self.child.kill().and_then(|()| self.child.wait()).expect("it is our child");
     }
 
-    fn kill_if_it_runs(&mut self) {
+    pub fn kill_if_it_runs(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {
             self.kill();
         }
@@ -140,6 +140,11 @@ impl ClusterProcess {
 
     pub fn clean_up(&self) -> std::process::Output {
         Command::new(BELLOWS).args(&self.arguments).arg("--clean-up").output().expect("the executable was built")
+    }
+
+    /// Runs its command line with one more flag, until it ends.
+    pub fn run_with(&self, flag: &str) -> std::process::Output {
+        Command::new(&self.executable).args(&self.arguments).arg(flag).output().expect("the executable exists")
     }
 
     /// Returns the end of its log.
