@@ -9,6 +9,8 @@ use crate::failure::Failure;
 
 /// Lets systemd start the agent again while replicas run that were started under the unit of an earlier release.
 pub fn leave_service_cgroup() -> Result<(), Failure> {
+    // Moving many replicas takes longer than the unit allows for a stop.
+    notify("EXTEND_TIMEOUT_USEC=600000000");
     crate::logging::start();
     let processes = bellows_runtime::Runtime::leave_service_cgroup().map_err(|error| Failure::from_error(&error))?;
     if processes > 0 {
@@ -19,13 +21,17 @@ pub fn leave_service_cgroup() -> Result<(), Failure> {
 
 /// Tells systemd that the service is ready, so that `systemctl start` returns. Does nothing if systemd does not wait for this process.
 pub fn notify_ready() {
+    notify("READY=1");
+}
+
+fn notify(message: &str) {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let notified = address(path.as_bytes()).and_then(|address| {
         let socket = UnixDatagram::unbound()?;
-        socket.send_to_addr(b"READY=1", &address)
+        socket.send_to_addr(message.as_bytes(), &address)
     });
     if let Err(error) = notified {
-        tracing::warn!(%error, "cannot notify systemd that this service is ready");
+        tracing::warn!(%error, state = message, "cannot notify systemd");
     }
 }
 
