@@ -89,8 +89,8 @@ fn end(parts: ClusterProcesses) {
     parts.end();
 }
 
-/// The next agent adopts its replicas and its ingress.
-#[test]
+/// The next agent adopts its replicas and its ingress. It runs alone, because the agent must be back before its node counts as lost.
+#[test(alone)]
 fn a_killed_agent_fails_no_request() {
     machine(&["busybox"]);
     let mut parts = with_web();
