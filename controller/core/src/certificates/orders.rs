@@ -4,7 +4,7 @@
 //! record the attempt -> (register -> record the account) -> place -> (publish the challenge) -> complete -> record the result
 //! ```
 //!
-//! The attempt is committed before the authority hears of it. So a leader without a quorum orders nothing, and its successor waits.
+//! The leader commits the attempt before it sends a request to the authority. So a leader without a quorum orders nothing, and its successor waits.
 
 use bellows_types::app::{CertificateScope, CertificateSource};
 use bellows_types::capability::ROUTE_CERTIFICATES;

@@ -104,7 +104,7 @@ pub struct RouteTable {
     pub starting: u32,
 }
 
-/// What a node is told about itself.
+/// The drain state and the link peers that the leader sends to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, serde::Deserialize)]
 pub struct NodeNotice {
     pub draining: bool,

@@ -1,4 +1,4 @@
-//! What each node is told about its drain, and about the links that it checks.
+//! The notices that the leader sends to each node: its drain state, and the links that it checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
