@@ -58,7 +58,8 @@ struct RecordedContainer {
 impl RecordedContainers {
     pub fn read(table: &ContainerTable) -> Result<Self, Error> {
         let read = |dir: DirHandle| {
-            let content = tolerate(&dir.record_path(), read_record(table, &dir.record_path()))?;
+            let path = dir.record_path();
+            let content = tolerate(&path, read_record_twice(table, &path))?;
             Ok((dir, content.unwrap_or(DirContent::Unreadable)))
         };
         table.existing_dirs().into_iter().map(read).collect::<Result<_, _>>().map(Self)
@@ -109,6 +110,18 @@ fn tolerate<T>(record: &Path, result: Result<T, Error>) -> Result<Option<T>, Err
             Ok(None)
         }
         other => other.map(Some),
+    }
+}
+
+/// Tries again after an I/O error. A disk can fail one read, and a container that is not adopted stays unmanaged until the next start.
+fn read_record_twice(table: &ContainerTable, path: &Path) -> Result<DirContent, Error> {
+    match read_record(table, path) {
+        Err(Error::State { source, .. }) if source.raw_os_error() == Some(libc::EIO) => {
+            let error = &source as &dyn std::error::Error;
+            tracing::warn!(error, record = %path.display(), "cannot read a container's record; trying once more");
+            read_record(table, path)
+        }
+        other => other,
     }
 }
 

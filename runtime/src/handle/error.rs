@@ -128,8 +128,10 @@ impl Error {
         ];
         let causes = std::iter::successors(Some(self as &dyn std::error::Error), |error| error.source());
         let mut codes = causes.filter_map(|cause| cause.downcast_ref::<io::Error>()?.raw_os_error());
+        // A bad block of the disk concerns one container's file. The files in /proc and /sys have no blocks.
+        let is_kernel_error = |code| code == libc::EIO && !matches!(self, Self::State { .. });
         matches!(self, Self::Slot(SlotError::NoAddress { .. } | SlotError::NoIds(_)))
-            || codes.any(|code| CODES.contains(&code))
+            || codes.any(|code| CODES.contains(&code) || is_kernel_error(code))
     }
 }
 

@@ -157,13 +157,14 @@ fn every_system_call_of_an_end_is_refused_once() {
 const OF_EACH_KIND: usize = 3;
 
 /// Calls whose failure does not make a start fail, and the consequence.
-const START: [(Actor, i64, &str); 8] = [
+const START: [(Actor, i64, &str); 9] = [
     (Actor::Runtime, libc::SYS_rt_sigaction, "SIGCHLD stays as inherited"),
     (Actor::Runtime, libc::SYS_rt_sigprocmask, "std's own, when it starts a process or thread"),
     (Actor::Runtime, libc::SYS_prlimit64, "the limit of open files stays as it was"),
     (Actor::Runtime, libc::SYS_statx, "std's estimate of a file's size"),
     (Actor::Runtime, libc::SYS_lseek, "the same"),
     (Actor::Runtime, libc::SYS_read, "the start time is taken from the record"),
+    (Actor::Runtime, libc::SYS_pread64, "the record is read again"),
     (Actor::Runtime, libc::SYS_ioctl, "its mounts disappear with its last process"),
     (Actor::Runtime, libc::SYS_fcntl, "std's own check that a descriptor is open"),
 ];
