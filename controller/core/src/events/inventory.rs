@@ -36,6 +36,7 @@ pub fn hello(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, hell
         return;
     };
     open.live = true;
+    let has_moved = status.facts.ingress != facts.ingress;
     let boot_before = std::mem::replace(&mut status.facts, facts).boot;
     let rebooted = !boot_before.is_empty() && boot_before != status.facts.boot;
     // The best estimate of the node's use before its first heartbeat.
@@ -47,6 +48,9 @@ pub fn hello(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, hell
     ctx.state.reported_specs.extend(specs);
     volumes::reported(ctx, node, files);
     liveness::node_up(ctx, node);
+    if has_moved {
+        crate::routing::resend_replicas_on(ctx, node);
+    }
     volumes::node_connected(ctx, node);
     traffic::session_started(ctx, node, session);
     ctx.state.update_accounted();

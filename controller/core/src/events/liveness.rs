@@ -6,6 +6,7 @@ use crate::events::{sessions, traffic};
 use crate::ids::{AppId, NodeId};
 use crate::limits::Limits;
 use crate::plan::{allowances, failures};
+use crate::routing;
 use crate::state::cluster::Timer;
 use crate::state::node::{Liveness, NodeStatus};
 use crate::state::replica::{Reachability, Replica, ReplicaSlot};
@@ -87,6 +88,9 @@ fn node_lost(ctx: &mut LeaderContext<'_>, node: NodeId, silence: Millis) {
     for slot in ctx.state.replicas_on(node) {
         replica_lost(ctx, slot, heard);
     }
+    for slot in ctx.state.replicas_on(node) {
+        routing::give_up_last_resorts(ctx, ctx.state.replicas.at(slot).app);
+    }
     ctx.state.room_freed = true;
     // Replicas that were assumed to run on silent nodes may be missing now.
     ctx.plan_all();
@@ -96,6 +100,7 @@ fn replica_lost(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, heard: Timestamp
     let replica = ctx.state.replicas.at(slot);
     let app = replica.app;
     let until = presumed_running_until(ctx, replica, heard).filter(|until| *until > ctx.now);
+    routing::keep_as_last_resort(ctx, slot);
     ctx.state.change(slot, |replica| {
         replica.reachability = until.map_or(Reachability::Lost, Reachability::PresumedRunning);
         replica.retirement = None;
@@ -122,7 +127,8 @@ pub fn give_up_presumed(ctx: &mut LeaderContext<'_>, app: AppId) {
     for slot in slots {
         let reachability = ctx.state.replicas.at(slot).reachability;
         if matches!(reachability, Reachability::PresumedRunning(until) if until <= ctx.now) {
-            ctx.state.change(slot, |replica| replica.reachability = Reachability::Lost);
+            ctx.state
+                .change(slot, |replica| (replica.reachability, replica.is_last_resort) = (Reachability::Lost, false));
         }
     }
 }

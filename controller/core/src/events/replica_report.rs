@@ -196,6 +196,7 @@ fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId, report: &mut ReplicaReport) 
         role,
         surplus: false,
         reachability: Reachability::Reachable,
+        is_last_resort: false,
         observed: ObservedReplica::default(),
         retirement: None,
     };

@@ -103,8 +103,10 @@ impl Checker<'_> {
         let Some(table) = &status.routes else { return };
         let routed: Vec<(ReplicaId, bool)> =
             table.replicas.iter().map(|(id, route)| (*id, route.ready && !route.parked)).collect();
-        let visible =
-            |one: &&&Replica| counts(one) && one.observed.ever_ready && !is_stopping(one) && one.role.gets_requests();
+        let is_kept = |one: &Replica| one.is_last_resort && one.ownership.counts();
+        let visible = |one: &&&Replica| {
+            (counts(one) || is_kept(one)) && one.observed.ever_ready && !is_stopping(one) && one.role.gets_requests()
+        };
         let takes_requests = |one: &Replica| one.observed.ready && !one.observed.parked && one.retirement.is_none();
         let actual: Vec<(ReplicaId, bool)> =
             replicas.iter().filter(visible).map(|one| (one.id, takes_requests(one))).collect();

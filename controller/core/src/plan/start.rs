@@ -118,6 +118,7 @@ fn start(
         role,
         surplus: false,
         reachability: Reachability::Reachable,
+        is_last_resort: false,
         observed: ObservedReplica::default(),
         retirement: None,
     });

@@ -2,6 +2,7 @@
 //! A changed replica updates only its app's table and is sent only to that app's subscribers.
 
 mod fallback;
+mod last_resort;
 mod notices;
 mod published;
 mod updates;
@@ -14,9 +15,10 @@ use crate::ids::{AppId, NodeId, ReplicaId, SessionId};
 use crate::state::routes::RouteTable;
 
 pub use fallback::{mark_fallbacks_on, refresh_fallbacks};
+pub use last_resort::{give_up_last_resorts, keep_as_last_resort};
 pub use notices::send_notices;
 pub use published::{mark_unconfirmed, send_all_apps};
-pub use updates::hold_time;
+pub use updates::{hold_time, resend_replicas_on};
 
 /// Subscribes a node to an app's replicas, and sends it all that are known.
 pub fn subscribe(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, app: AppId) {

@@ -50,6 +50,18 @@ pub(super) fn send_updates(
     }
 }
 
+/// Sends a node's replicas to their subscribers again, because they hold its earlier address.
+pub fn resend_replicas_on(ctx: &mut LeaderContext<'_>, node: NodeId) {
+    for slot in ctx.state.replicas_on(node) {
+        let Replica { app, id, .. } = *ctx.state.replicas.at(slot);
+        let table = ctx.state.apps.get_mut(&app).and_then(|status| status.routes.as_mut());
+        if let Some(table) = table.filter(|table| table.replicas.contains_key(&id)) {
+            table.moved.insert(id);
+            ctx.state.route_changes.replicas.insert((app, id));
+        }
+    }
+}
+
 /// Updates the app's table. `None` when nothing in it changed.
 fn next_update(ctx: &mut LeaderContext<'_>, app: AppId, replicas: Vec<ReplicaId>, whole: bool) -> Option<RouteUpdate> {
     let terms_changed = refresh_terms(ctx, app);
@@ -63,7 +75,7 @@ fn next_update(ctx: &mut LeaderContext<'_>, app: AppId, replicas: Vec<ReplicaId>
             Some(after) => table.replicas.insert(id, after),
             None => table.replicas.remove(&id),
         };
-        if before != after {
+        if table.moved.remove(&id) || before != after {
             changed.push(id);
         }
     }

@@ -53,6 +53,8 @@ pub struct AppStatus {
     pub published: Option<PublishedApp>,
     /// The replicas that every ingress knows.
     pub fallback: Vec<bellows_types::app::FallbackReplica>,
+    /// Replicas that may have `Replica::is_last_resort`.
+    pub last_resorts: BTreeSet<ReplicaId>,
     /// Present when policies decide the count.
     pub scaling: Option<ScalingState>,
     pub backoff: CrashBackoff,

@@ -35,6 +35,8 @@ pub struct Replica {
     /// The autoscaler needs it only if demand returns. It gets fewer requests, so that it becomes idle.
     pub surplus: bool,
     pub reachability: Reachability,
+    /// It gets requests although its node is lost, because no other replica can take them yet.
+    pub is_last_resort: bool,
     pub observed: ObservedReplica,
     pub retirement: Option<Box<Retirement>>,
 }
@@ -315,11 +317,11 @@ impl Replica {
         self.resources - observed.used
     }
 
-    /// Returns what ingresses receive about it: nothing before it was first ready, and nothing once it stops or is lost.
+    /// Returns what ingresses receive about it: nothing before it was first ready, and nothing once it stops or is given up.
     pub fn route_status(&self) -> Option<RouteStatus> {
         let heard = matches!(self.reachability, Reachability::Reachable | Reachability::Silent);
         let hidden = !self.ownership.counts() || !self.role.gets_requests();
-        if !heard || hidden || self.is_stopping() || !self.observed.ever_ready {
+        if !(heard || self.is_last_resort) || hidden || self.is_stopping() || !self.observed.ever_ready {
             return None;
         }
         let parked = self.observed.parked || self.retirement.is_some();

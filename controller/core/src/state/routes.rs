@@ -94,6 +94,8 @@ pub struct RouteStatus {
 /// Replicas of one app as its subscribers know them.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct RouteTable {
+    /// Replicas whose node has got another address since the last update.
+    pub moved: BTreeSet<ReplicaId>,
     /// Version of the last update.
     pub version: u64,
     pub subscribers: BTreeSet<NodeId>,

@@ -85,11 +85,15 @@ fn only_the_replica_of_a_lost_node_is_replaced() {
 #[test]
 fn a_new_address_of_a_node_is_sent() {
     let mut cluster = cluster(1, 1);
+    let subscriber = cluster.join("n2", resources(1, 1), BTreeMap::new());
+    cluster.forward(subscriber, cluster.app("web"), 1, 1);
     cluster.disconnect(FIRST);
     cluster.agents.get_mut(&FIRST).expect("it joined").facts.ingress = "moved:7071".to_owned();
     cluster.connect(FIRST);
     cluster.run(Millis(1_200));
     assert_eq!(replicas(&cluster, FIRST)[0].owner, "moved:7071");
+    let (_, subscribed) = &cluster.agents[&subscriber].routes[&cluster.app("web")];
+    assert_eq!(Vec::from_iter(subscribed.values().map(|replica| &replica.owner)), ["moved:7071"]);
 }
 
 #[test]
@@ -102,4 +106,34 @@ fn a_new_leader_sends_none_until_it_knows_all_replicas() {
     cluster.wake(NodeId(3));
     cluster.run(Millis(1_500));
     assert_eq!(replicas(&cluster, FIRST).len(), 3);
+}
+
+#[test]
+fn a_replica_of_a_lost_node_stays_in_the_routes_until_it_is_given_up() {
+    let give_ups: [fn(&mut TestCluster); 2] = [
+        |cluster| {
+            cluster.join("n3", resources(64_000, 64_000), BTreeMap::new());
+        },
+        |cluster| drop(cluster.request(scale("web", 0))),
+    ];
+    for give_up in give_ups {
+        let mut cluster = cluster(1, 2);
+        let small = cluster.join("n2", resources(1, 1), BTreeMap::new());
+        let subscribed = |cluster: &TestCluster| {
+            let (_, replicas) = &cluster.agents[&small].routes[&cluster.app("web")];
+            BTreeSet::from_iter(replicas.values().map(|replica| replica.node))
+        };
+        cluster.forward(small, cluster.app("web"), 1, 1);
+        cluster.agents.get_mut(&FIRST).expect("it joined").silent = true;
+        cluster.run(Millis(20_000));
+        assert_eq!([nodes_of(&replicas(&cluster, small)), subscribed(&cluster)], [[FIRST].into(), [FIRST].into()]);
+        assert_eq!(replicas(&cluster, small).len(), 2);
+
+        give_up(&mut cluster);
+        for count in [None, Some(0), Some(1)] {
+            count.into_iter().for_each(|count| drop(cluster.request(scale("web", count))));
+            cluster.run(Millis(3_000));
+            assert!(!nodes_of(&replicas(&cluster, small)).contains(&FIRST) && !subscribed(&cluster).contains(&FIRST));
+        }
+    }
 }
