@@ -74,6 +74,7 @@ fn open(scope: &CertificateScope, source: SealedCertificate, key: &ClusterKey) -
         tracing::error!(%scope, "a certificate was sealed with another cluster.key, and is not served; restore that file");
         return None;
     };
+    let pem = super::pem::normalise(&pem);
     let wire = RouteCertificate { digest: Sha256::digest(&pem).to_vec(), pem, ..scope.into() };
     Some(Arc::new(OpenedCertificate { source, wire }))
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use bellows_core::model::secrets::{CertificateFacts, CertificateReading, SecretVersion, secret_purpose};
 use bellows_types::Timestamp;
-use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::extensions::GeneralName;
@@ -28,23 +27,32 @@ pub(crate) fn read_secrets(
     secrets.iter().map(read).collect()
 }
 
+/// Undoes what editors and `cat` do to PEM files: a byte order mark at the start of each, and a missing line end between two.
+pub(super) fn normalise(pem: &[u8]) -> Vec<u8> {
+    let text = String::from_utf8_lossy(pem).replace('\u{feff}', "");
+    text.replace("----------BEGIN", "-----\n-----BEGIN").into_bytes()
+}
+
 pub(crate) fn read_certificate(pem: &[u8]) -> CertificateReading {
     if pem.len() > MAX_PEM_BYTES {
         return Err("is larger than 64 KiB".to_owned());
     }
+    let pem = &normalise(pem);
     let chain: Vec<_> =
         CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(|_| "is malformed PEM")?;
-    let facts = facts_of(chain.first().ok_or("has no certificate in PEM")?)?;
+    let (facts, public_key) = facts_of(chain.first().ok_or("has no certificate in PEM")?)?;
     let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| "has no private key in PEM, or an encrypted one")?;
     let key = rustls::crypto::ring::sign::any_supported_type(&key)
         .map_err(|_| "has a key other than RSA with 2,048 to 4,096 bits, ECDSA (P-256, P-384) or Ed25519")?;
-    CertifiedKey::new(chain, key)
-        .keys_match()
-        .map_err(|_| "has a key that does not belong to its first certificate")?;
-    Ok(facts)
+    // The check of rustls cannot read certificates of version 1, which `openssl x509 -req` makes.
+    match key.public_key() {
+        Some(own) if *own == *public_key => Ok(facts),
+        _ => Err("has a key that does not belong to its first certificate".to_owned()),
+    }
 }
 
-fn facts_of(certificate: &CertificateDer<'_>) -> CertificateReading {
+/// Also returns its public key.
+fn facts_of(certificate: &CertificateDer<'_>) -> Result<(CertificateFacts, Vec<u8>), String> {
     const MALFORMED: &str = "has a malformed certificate";
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|_| MALFORMED)?;
     let alternative = parsed.subject_alternative_name().map_err(|_| MALFORMED)?;
@@ -54,11 +62,12 @@ fn facts_of(certificate: &CertificateDer<'_>) -> CertificateReading {
     });
     let timestamp = |time: ASN1Time| Timestamp(time.timestamp().max(0).unsigned_abs() * 1_000);
     let validity = parsed.validity();
-    Ok(CertificateFacts {
+    let facts = CertificateFacts {
         names: names.collect(),
         not_before: timestamp(validity.not_before),
         not_after: timestamp(validity.not_after),
-    })
+    };
+    Ok((facts, parsed.public_key().raw.to_vec()))
 }
 
 #[cfg(test)]
@@ -71,9 +80,10 @@ mod tests {
     }
 
     #[test]
-    fn the_key_may_stand_before_or_after_the_chain() {
+    fn files_may_be_joined_in_any_order_and_as_editors_save_them() {
         let (chain, key) = pair("Shop.example.org");
-        for pem in [format!("{chain}{key}"), format!("a comment\n{key}{chain}")] {
+        let saved = format!("\u{feff}{}\u{feff}{key}", chain.trim_end()).replace('\n', "\r\n");
+        for pem in [format!("{chain}{key}"), format!("a comment\n{key}{chain}"), saved] {
             assert_eq!(read_certificate(pem.as_bytes()).expect("valid").names, ["shop.example.org"]);
         }
     }

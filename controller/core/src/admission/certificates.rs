@@ -9,7 +9,7 @@ use super::{AdmittedAction, AdmittedRequest, require_feature_level};
 use crate::context::ClusterView;
 use crate::model::acme::{AcmeChange, AcmeSettings};
 use crate::model::command::{Change, Outcome, Refusal};
-use crate::model::secrets::{CertificateReading, set_certificate_command, unfit_certificate};
+use crate::model::secrets::{CertificateReading, set_certificate_command, unfit_new_certificate};
 use crate::model::{object_key, split_key};
 
 /// Checks the secrets that are new to a host of the app. A certificate that has expired since must not block other changes.
@@ -25,7 +25,7 @@ pub(super) fn check_routes(
         let Some(name) = route.certificate_secret().filter(|_| is_new(route)) else { continue };
         let key = object_key(&spec.tenant, name);
         let reading = view.model.newest_secret(&key).and_then(|newest| readings.get(&newest.version));
-        if let Some(problem) = reading.and_then(|reading| unfit_certificate(reading, &route.host, view.now)) {
+        if let Some(problem) = reading.and_then(|reading| unfit_new_certificate(reading, &route.host, view.now)) {
             let command = set_certificate_command(&key);
             return Err(Refusal::BadSpec(format!("spec.routes[{index}].tls: secret {key} {problem}; run {command}")));
         }
@@ -39,7 +39,7 @@ pub(super) fn check_secret(view: &ClusterView<'_>, key: &str, reading: &Certific
     for app in view.model.secret_users(key) {
         let routes = app.current.spec.traffic.routes.iter().chain(app.published_routes());
         let mut served = routes.filter(|route| route.certificate_secret() == Some(name));
-        if let Some(problem) = served.find_map(|route| unfit_certificate(reading, &route.host, view.now)) {
+        if let Some(problem) = served.find_map(|route| unfit_new_certificate(reading, &route.host, view.now)) {
             let app = &app.current.spec.name;
             return Err(Refusal::BadSpec(format!(
                 "value: app {app} serves secret {name} as its certificate, but the new value {problem}; pass the chain and its key in one PEM file"

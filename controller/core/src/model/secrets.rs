@@ -49,6 +49,16 @@ pub fn unfit_certificate(reading: &CertificateReading, host: &str, now: Timestam
     (facts.not_after <= now).then(|| format!("has a certificate that expired at {}", facts.not_after.utc()))
 }
 
+/// The same for a certificate that would begin to serve now. Clients refuse one whose time has not come.
+pub fn unfit_new_certificate(reading: &CertificateReading, host: &str, now: Timestamp) -> Option<String> {
+    /// For a controller whose clock is behind that of the issuer.
+    const CLOCK_MARGIN: bellows_types::Millis = bellows_types::Millis(300_000);
+    unfit_certificate(reading, host, now).or_else(|| {
+        let early = reading.as_ref().ok().filter(|facts| facts.not_before > now + CLOCK_MARGIN)?;
+        Some(format!("has a certificate that is not valid before {}", early.not_before.utc()))
+    })
+}
+
 /// Returns the command that stores a certificate in the secret with this key.
 pub fn set_certificate_command(key: &str) -> String {
     let (tenant, name) = split_key(key);

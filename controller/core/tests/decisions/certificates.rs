@@ -364,9 +364,13 @@ fn a_secret_is_checked_served_and_replaced_without_a_revision() {
     assert!(refusal(&mut cluster, applied(facts(HOST))).contains("there is no secret default/own"));
     cluster.request(set_secret("default/own", 1, facts(HOST)));
     let expired = facts(HOST).map(|facts| CertificateFacts { not_after: Timestamp(1), ..facts });
-    for (reading, expected) in
-        [(Err("has no key".to_owned()), "has no key"), (facts("*.org"), "not for shop"), (expired, "expired")]
-    {
+    let early = facts(HOST).map(|facts| CertificateFacts { not_before: Timestamp(80 * DAY), ..facts });
+    for (reading, expected) in [
+        (Err("has no key".to_owned()), "has no key"),
+        (facts("*.org"), "not for shop"),
+        (expired, "expired"),
+        (early.clone(), "not valid before"),
+    ] {
         assert!(refusal(&mut cluster, applied(reading)).contains(expected), "{expected}");
     }
     assert_eq!(refusal(&mut cluster, applied(facts("*.example.org"))), "");
@@ -374,6 +378,7 @@ fn a_secret_is_checked_served_and_replaced_without_a_revision() {
     assert_eq!(cluster.served(), [Some(1)]);
 
     assert!(refusal(&mut cluster, set_secret("default/own", 2, facts("other.org"))).contains("app web serves"));
+    assert!(refusal(&mut cluster, set_secret("default/own", 2, early)).contains("not valid before"));
     assert!(refusal(&mut cluster, Request::RemoveSecret { key: "default/own".to_owned() }).contains("app web uses"));
     cluster.request(set_secret("default/own", 2, facts(HOST)));
     cluster.end_first_task(TaskResult::CertificatesRead([(2, facts(HOST))].into()));
