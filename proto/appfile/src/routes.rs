@@ -96,6 +96,9 @@ fn set_destination(
 fn set_tls(route: &mut Route, tls: &TlsField, block: &Block<'_>, problems: &mut Problems<'_>) -> Option<()> {
     let has_listen = block.has("listen");
     if let TlsField::Provided(source) = tls {
+        if route.host.is_empty() && block.has("host") {
+            return None; // an invalid host has been reported
+        }
         if let Some((problem, advice)) = certificate_problem(source, &route.host, has_listen) {
             return block.reject(problems, format!("{problem}; {advice}"));
         }
@@ -158,7 +161,10 @@ fn port_reference(ports: Vec<Port>) -> ValueFormat<Port> {
     let schema = json!({ "anyOf": [number.schema(), { "type": "string", "minLength": 1 }] });
     let read = move |field: &Field<'_>, problems: &mut Problems<'_>| {
         let (port, wanted) = match &field.node.value {
-            YamlValue::Text(name) if !name.is_empty() => (ports.iter().find(|port| port.name == *name), shorten(name)),
+            YamlValue::Text(name) if !name.is_empty() => {
+                let by_number = || ports.iter().find(|port| port.port.to_string() == *name);
+                (ports.iter().find(|port| port.name == *name).or_else(by_number), shorten(name))
+            }
             YamlValue::Plain(_) => {
                 let number = number.read(field, problems)?;
                 (ports.iter().find(|port| port.port == number), number.to_string())
