@@ -36,7 +36,11 @@ impl NameScope {
         match inner.rsplit_once('.') {
             None => Self { app: None, outside: as_asked().filter(|_| inner != tenant) },
             Some((stem, last)) if stem.contains('.') && last == tenant => {
-                Self { app: None, outside: Some(OutsideName::Relative(stem.to_owned())) }
+                let is_long_name = stem
+                    .strip_suffix(".internal")
+                    .and_then(|name| name.rsplit_once('.'))
+                    .is_some_and(|(app, last)| last == tenant && !app.contains('.'));
+                Self { app: None, outside: (!is_long_name).then(|| OutsideName::Relative(stem.to_owned())) }
             }
             Some((stem, last)) => Self {
                 app: (!stem.contains('.')).then(|| inner.to_owned()),
@@ -61,6 +65,7 @@ mod tests {
             ("blue.internal", None, as_asked("blue.internal")),
             ("db.eu", None, as_asked("db.eu")),
             ("db.eu.red.internal", None, Some(OutsideName::Relative("db.eu".to_owned()))),
+            ("api.red.internal.red.internal", None, None),
             ("a.b.compute.internal", None, as_asked("a.b.compute.internal")),
             ("", None, as_asked("")),
         ];
