@@ -1,6 +1,6 @@
 //! Builds an agent from its parts: reads the stored state, adopts what runs, and starts threads and tasks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -172,7 +172,7 @@ impl Components {
         let now = self.clock.now();
         let last_contact = self.state_dir.last_contact(&boot).map_or(now, |time| self.clock.at(time));
         let (leadership, leadership_changes) = watch::channel(highest_leadership(&records));
-        let found = self.adopt_all(adopted, &live_replicas(&records));
+        let found = self.adopt_all(adopted, &live_replicas(&records), &ingress.survivors.unready());
         let first = Input::Adopted { records, found, last_contact, boot: boot.clone() };
         let (events, receiver) = mpsc::channel(MAX_QUEUED_EVENTS);
         let (channel, controller) = watch::channel(None);
@@ -402,11 +402,21 @@ impl Components {
     }
 
     /// Converts the containers that the runtime still knows for the core, and watches for their exits.
-    fn adopt_all(&self, adopted: Vec<AdoptedContainer>, live: &BTreeMap<ReplicaId, SpecDigest>) -> Vec<FoundAttempt> {
-        adopted.into_iter().filter_map(|container| self.adopt(container, live)).collect()
+    fn adopt_all(
+        &self,
+        adopted: Vec<AdoptedContainer>,
+        live: &BTreeMap<ReplicaId, SpecDigest>,
+        unready: &BTreeSet<(ReplicaId, u32)>,
+    ) -> Vec<FoundAttempt> {
+        adopted.into_iter().filter_map(|container| self.adopt(container, live, unready)).collect()
     }
 
-    fn adopt(&self, adopted: AdoptedContainer, live: &BTreeMap<ReplicaId, SpecDigest>) -> Option<FoundAttempt> {
+    fn adopt(
+        &self,
+        adopted: AdoptedContainer,
+        live: &BTreeMap<ReplicaId, SpecDigest>,
+        unready: &BTreeSet<(ReplicaId, u32)>,
+    ) -> Option<FoundAttempt> {
         let id = match &adopted {
             AdoptedContainer::Running(running) => running.id.clone(),
             AdoptedContainer::Ended(ended) => ended.id.clone(),
@@ -428,6 +438,7 @@ impl Components {
                 FoundState::Alive {
                     address: running.address.to_string(),
                     started_at: units::Timestamp(running.started_unix_ms),
+                    was_unready: unready.contains(&(replica, attempt)),
                 }
             }
         };

@@ -95,7 +95,7 @@ impl AgentCore {
     fn adopt_current(&mut self, now: Timestamp, id: ReplicaId, attempt: u32, state: FoundState) {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         match state {
-            FoundState::Alive { address, started_at } => {
+            FoundState::Alive { address, started_at, was_unready } => {
                 let started_at = started_at.min(now);
                 replica.begin_running(started_at, address, ActivityTracker::adopted(now));
                 if let Some(job) = replica.desired.stop.as_mut().and_then(|stop| stop.after_job.as_mut()) {
@@ -103,9 +103,10 @@ impl AgentCore {
                 }
                 // Whether its CPU limit was applied is not on record.
                 replica.observed.startup_cpu = StartupCpu::Until(now);
-                // It stays ready until a check says otherwise.
-                replica.observed.listening = true;
-                replica.observed.probes = ProbeTracker::adopted(&replica.spec.health, started_at, now);
+                // It stays ready, or unready, until a check says otherwise.
+                let health = &replica.spec.health;
+                replica.observed.listening = !was_unready || health.readiness.is_some();
+                replica.observed.probes = ProbeTracker::adopted(health, started_at, now, was_unready);
                 self.watch_port(id);
                 self.unreported.insert(id); // tells the ingress of this node
             }

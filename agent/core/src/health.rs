@@ -210,15 +210,17 @@ impl ProbeTracker {
     }
 
     /// For an attempt that was found running when the agent started. Its startup and readiness checks run at once.
-    pub(crate) fn adopted(health: &Health, started_at: Timestamp, now: Timestamp) -> Self {
+    pub(crate) fn adopted(health: &Health, started_at: Timestamp, now: Timestamp, was_unready: bool) -> Self {
         let mut tracker = Self::new(health, started_at);
         if health.startup.is_some() {
             tracker.startup.due = Some(now);
         } else if health.readiness.is_some() {
             tracker.readiness.due = Some(now);
         }
-        tracker.startup.assume_passed();
-        tracker.readiness.assume_passed();
+        if !was_unready {
+            tracker.startup.assume_passed();
+            tracker.readiness.assume_passed();
+        }
         tracker
     }
 
@@ -453,7 +455,7 @@ mod tests {
     #[test]
     fn an_adopted_attempt_counts_as_ready_until_its_first_result() {
         let health = Health { startup: check(2, 2), readiness: check(2, 2), ..Health::default() };
-        let adopted = || ProbeTracker::adopted(&health, Timestamp(0), Timestamp(9_000));
+        let adopted = || ProbeTracker::adopted(&health, Timestamp(0), Timestamp(9_000), false);
         let record = |tracker: &mut ProbeTracker, probe, outcome| {
             tracker.record(&health, Timestamp(0), Timestamp(9_001), probe, outcome)
         };
@@ -470,5 +472,15 @@ mod tests {
         let mut unready = adopted();
         assert_eq!(record(&mut unready, Probe::Readiness, failed()), ProbeVerdict::Unchanged);
         assert_eq!(unready.readiness(&health), Some(false));
+    }
+
+    #[test]
+    fn an_attempt_that_was_unready_stays_so_and_is_checked_at_once() {
+        let health = Health { readiness: check(1, 2), ..Health::default() };
+        let mut tracker = ProbeTracker::adopted(&health, Timestamp(0), Timestamp(9_000), true);
+        assert_eq!(
+            (tracker.readiness(&health), tracker.start_due(Timestamp(9_000))),
+            (Some(false), vec![Probe::Readiness])
+        );
     }
 }

@@ -163,6 +163,9 @@ pub enum FoundState {
     Alive {
         address: String,
         started_at: Timestamp,
+        /// An ingress that has outlived the previous agent knows it as not ready.
+        #[serde(default)]
+        was_unready: bool,
     },
     /// It exited while no agent was running.
     Ended(ExitStatus),

@@ -164,7 +164,7 @@ impl IngressWorker {
             );
             return None;
         }
-        let handshake = Box::pin(tls.on_port(acceptor(tls), port).accept(stream));
+        let handshake = Box::pin(tls.on_port(acceptor(tls), port, &self.state.routes).accept(stream));
         match tokio::time::timeout(self.state.timeouts.request_header, handshake).await {
             Ok(Ok(stream)) => return Some(stream),
             Ok(Err(error)) => tracing::debug!(%error, ?entry, "a TLS handshake failed"),

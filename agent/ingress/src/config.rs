@@ -27,6 +27,8 @@ pub struct IngressConfig {
     pub identity: Option<LinkIdentity>,
     pub timeouts: Timeouts,
     pub trusted_proxies: TrustedProxies,
+    /// How many descriptors the process may open.
+    pub descriptor_limit: u64,
 }
 
 /// Timeouts, with a precision of a quarter of a second.
@@ -87,6 +89,7 @@ impl Default for IngressConfig {
             identity: None,
             timeouts: Timeouts::default(),
             trusted_proxies: TrustedProxies::default(),
+            descriptor_limit: u64::MAX,
         }
     }
 }

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::AsRawFd;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
@@ -18,6 +19,9 @@ use super::worker::IngressWorker;
 
 /// Pause after a failed accept, which is usually a lack of file descriptors.
 pub(super) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Between two warnings about refused clients.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The sockets of all threads.
 pub(crate) type Listeners = BTreeMap<ListenerRole, Arc<[std::net::TcpListener]>>;
@@ -58,8 +62,21 @@ impl IngressWorker {
     }
 
     async fn accept(self: Rc<Self>, listener: TcpListener, role: ListenerRole) {
+        let mut warned_at: Option<Instant> = None;
         loop {
             match (listener.accept().await, role) {
+                // The kernel returns the lowest free number, so all below it are in use.
+                (Ok((stream, _)), ListenerRole::Routes(port))
+                    if u64::from(stream.as_raw_fd().unsigned_abs()) >= self.state.first_reserved_descriptor =>
+                {
+                    if warned_at.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
+                        warned_at = Some(Instant::now());
+                        tracing::warn!(
+                            port,
+                            "closing new connections of clients: raise the agent's limit of open files"
+                        );
+                    }
+                }
                 (Ok((stream, client)), ListenerRole::Routes(port)) => {
                     self.clone().assign(stream, client.ip(), EntryPoint::Port(port))
                 }

@@ -31,6 +31,14 @@ impl LocalReplicas {
         self.read().keys().copied().collect()
     }
 
+    pub(crate) fn unready_attempts(&self) -> Vec<(ReplicaId, u32)> {
+        let all = self.read();
+        all.values()
+            .filter(|state| !state.replica.ready)
+            .map(|state| (state.replica.replica, state.replica.attempt))
+            .collect()
+    }
+
     pub(crate) fn app_of(&self, replica: ReplicaId) -> Option<AppId> {
         self.read().get(&replica).map(|state| state.app)
     }

@@ -7,7 +7,7 @@ use bellows_agent_core::AppId;
 use bellows_agent_core::traffic::{AffectedRoutes, RouteChange, RouteTable, RoutedApp};
 use tokio::sync::watch;
 
-/// Changes kept for threads that have not applied them yet. A thread that is further behind gets the whole table.
+/// Changed apps kept for threads that have not applied them yet, beside the latest change. A thread that is further behind gets the whole table.
 const MAX_LOG: usize = 1024;
 
 #[derive(Debug)]
@@ -22,6 +22,8 @@ struct LogState {
     table: RouteTable,
     /// The latest changes, oldest first.
     recent: VecDeque<Arc<RouteChange>>,
+    /// The sum of their sizes.
+    recent_size: usize,
     version: u64,
 }
 
@@ -35,8 +37,12 @@ impl RouteLog {
     pub(crate) fn apply(&self, change: RouteChange) -> AffectedRoutes {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let affected = state.table.update(&change);
-        if state.recent.len() == MAX_LOG {
-            state.recent.pop_front();
+        let size = |change: &RouteChange| (change.changed.len() + change.removed.len()).max(1);
+        state.recent_size += size(&change);
+        while state.recent_size > MAX_LOG
+            && let Some(oldest) = state.recent.pop_front()
+        {
+            state.recent_size -= size(&oldest);
         }
         state.recent.push_back(Arc::new(change));
         state.version += 1;
@@ -46,6 +52,10 @@ impl RouteLog {
 
     pub(crate) fn app(&self, app: AppId) -> Option<Arc<RoutedApp>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).table.shared_app(app)
+    }
+
+    pub(crate) fn has_certificate(&self, port: u16, host: &str) -> bool {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).table.has_certificate(port, host)
     }
 
     pub(crate) fn has_routes(&self) -> bool {
@@ -93,6 +103,18 @@ mod tests {
         let routes = vec![IngressRoute { listen: 80, host: format!("h{app}"), ..IngressRoute::default() }];
         let changed = vec![Arc::new(RoutedApp { app: AppId(app), routes, ..RoutedApp::default() })];
         RouteChange { changed, ..RouteChange::default() }
+    }
+
+    #[test]
+    fn large_changes_do_not_pile_up() {
+        let log = RouteLog::default();
+        let all = || RouteChange {
+            full: true,
+            changed: (0..600).flat_map(|app| add(app).changed).collect(),
+            removed: Vec::new(),
+        };
+        (0..5).for_each(|_| drop(log.apply(all())));
+        assert_eq!(log.state.lock().expect("no panic").recent.len(), 1);
     }
 
     #[test]

@@ -26,6 +26,8 @@ use super::trusted_proxies::TrustedProxies;
 pub(crate) struct IngressState {
     pub(crate) threads: usize,
     pub(crate) timeouts: Timeouts,
+    /// Descriptors from this number on are kept for replicas, links, health checks and the agent.
+    pub(crate) first_reserved_descriptor: u64,
     pub(crate) trusted_proxies: TrustedProxies,
     /// Absent if this ingress has no links to other nodes.
     pub(crate) link_tls: Option<LinkTls>,
@@ -33,7 +35,7 @@ pub(crate) struct IngressState {
     pub(crate) https: HttpsResponder,
     /// `IngressConfig::on_demand_tls_port`, and the port whose routes it serves.
     pub(crate) on_demand_tls: Option<(u16, u16)>,
-    pub(crate) routes: RouteLog,
+    pub(crate) routes: Arc<RouteLog>,
     pub(crate) demand: Arc<DemandNotifier>,
     pub(crate) thread_balance: ThreadBalance,
     pub(crate) clock: IngressClock,
@@ -54,12 +56,13 @@ impl IngressState {
         Ok(Arc::new(Self {
             threads: config.threads.max(1),
             timeouts: config.timeouts,
+            first_reserved_descriptor: config.descriptor_limit - config.descriptor_limit / 4,
             trusted_proxies: config.trusted_proxies.clone(),
             link_tls,
             tls,
             https: HttpsResponder::new(config),
             on_demand_tls: config.on_demand_tls_port.zip(config.shared_ports.first().copied()),
-            routes: RouteLog::default(),
+            routes: Arc::default(),
             demand: Arc::default(),
             thread_balance: ThreadBalance::new(config.threads.max(1)),
             clock: IngressClock::start(),

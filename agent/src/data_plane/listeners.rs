@@ -123,7 +123,7 @@ impl ListeningSockets {
 fn failure(role: ListenerRole) -> &'static str {
     match role {
         ListenerRole::Routes(_) => {
-            "cannot listen on a port that an app's route needs: free it, or choose another port in the route or with --ingress-tls-port"
+            "cannot listen on a port that an app's route needs: free it, or choose another one. The node itself has those of --links and --health"
         }
         ListenerRole::Health => "cannot listen for the checks of load balancers: free the port, or set --health",
         ListenerRole::Links => "cannot listen for other nodes: free the port, or choose another one with --links",

@@ -16,7 +16,10 @@ use bellows_agent_core::traffic::IngressId;
 use bellows_ingress::ListenerRole;
 use bellows_ingress::protocol::{MessageSocket, Received, call_sockets, listener_from_wire};
 use bellows_proto::ingress::from_ingress::Body as Report;
-use bellows_proto::ingress::{AppDemand, AttemptCounts, Count, FromIngress, Hello, ToIngress, to_ingress::Body};
+use bellows_proto::ingress::{
+    AppDemand, AttemptCounts, Count, FromIngress, Hello, RouteUpdate, ToIngress, to_ingress::Body,
+};
+use bellows_proto::node::AppRoutes;
 use bellows_runtime::InheritedCallSockets;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
@@ -36,6 +39,8 @@ const MAX_LOG_LINE: u64 = 16 << 10;
 pub(super) struct Greeting {
     pub(super) hello: Hello,
     pub(super) log: Option<OwnedFd>,
+    pub(super) routes: Option<RouteUpdate>,
+    pub(super) backends: Vec<AppRoutes>,
     pub(super) listeners: BTreeMap<ListenerRole, Vec<TcpListener>>,
     pub(super) call_sockets: InheritedCallSockets,
     pub(super) demand: Vec<AppDemand>,
@@ -131,7 +136,7 @@ impl IngressHandle {
         self.0.socket.socket().set_read_timeout(Some(STALL_TIMEOUT))?;
         loop {
             let ended = || io::Error::new(io::ErrorKind::UnexpectedEof, "it has closed its socket");
-            let Received { message, descriptors } = self.0.socket.receive::<FromIngress>()?.ok_or_else(ended)?;
+            let Received { message, descriptors, .. } = self.0.socket.receive::<FromIngress>()?.ok_or_else(ended)?;
             match message.body {
                 Some(Report::Hello(hello)) => (greeting.hello, greeting.log) = (hello, descriptors.into_iter().next()),
                 // Closes the listeners of a later version that this one cannot serve.
@@ -142,6 +147,8 @@ impl IngressHandle {
                     let sockets = call_sockets(&calls.call_range, descriptors.into_iter()).map_err(io::Error::other)?;
                     greeting.call_sockets.insert(calls.namespace, sockets);
                 }
+                Some(Report::Routes(routes)) => greeting.routes = Some(routes),
+                Some(Report::Backends(routes)) => greeting.backends.push(routes),
                 Some(Report::Demand(report)) => greeting.demand.extend(report.apps),
                 Some(Report::Counts(_)) => break,
                 Some(Report::Statistics(_) | Report::Stopping(_)) | None => {}
@@ -188,7 +195,14 @@ impl IngressHandle {
                     self.0.is_stopping.store(true, Ordering::Release);
                     inbox.wake_supervisor();
                 }
-                Some(Report::Hello(_) | Report::Listener(_) | Report::CallSockets(_)) | None => {}
+                Some(
+                    Report::Hello(_)
+                    | Report::Listener(_)
+                    | Report::CallSockets(_)
+                    | Report::Routes(_)
+                    | Report::Backends(_),
+                )
+                | None => {}
             }
         }
         Ok(())

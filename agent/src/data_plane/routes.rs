@@ -1,51 +1,32 @@
 //! The leader's routes, kept for the next ingress process. The list of apps is also stored, for a start without a leader.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use bellows_agent_core::AppId;
 use bellows_agent_core::traffic::{AffectedRoutes, RouteChange, RouteTable};
-use bellows_agent_core::{AppId, ReplicaId};
 use bellows_ingress::IngressConfig;
-use bellows_ingress::protocol::routed_app;
+use bellows_ingress::protocol::{WireRoutes, routed_app};
 use bellows_proto::ingress::{AppEntrance, RouteUpdate};
-use bellows_proto::node::{AppRoutes, RouteReplica};
 use bellows_types::wire::{InvalidField, convert_each};
 use prost::Message;
 
-/// As many as a leader names.
-const MAX_REMOVED_NODES: usize = 1_000;
-
 #[derive(Default)]
 pub(super) struct KnownRoutes {
-    shared_ports: Vec<u16>,
-    on_demand_tls_port: Option<u16>,
+    config: IngressConfig,
     /// Apps with a certificate on a route of the shared ports.
     needing_tls: BTreeSet<AppId>,
     /// The same as the ingress has. It tells the ports, and keeps the generations of volumes from falling.
     table: RouteTable,
-    /// `None` until a list was read or received.
-    apps: Option<BTreeMap<AppId, AppEntrance>>,
-    removed_nodes: BTreeSet<u32>,
-    backends: BTreeMap<AppId, KnownBackends>,
-    is_draining: Option<bool>,
+    pub(super) wire: WireRoutes,
     is_unstored: bool,
-}
-
-struct KnownBackends {
-    /// The latest report, without its replicas.
-    report: AppRoutes,
-    replicas: BTreeMap<ReplicaId, RouteReplica>,
 }
 
 impl KnownRoutes {
     /// Reads the stored list. Without a readable one, the node serves requests once it has reached a leader.
     pub(super) fn read(file: &Path, config: &IngressConfig) -> Self {
-        let mut routes = Self {
-            shared_ports: config.all_shared_ports(),
-            on_demand_tls_port: config.on_demand_tls_port,
-            ..Self::default()
-        };
+        let mut routes = Self { config: config.clone(), ..Self::default() };
         let stored = std::fs::read(file).and_then(|bytes| Ok(RouteUpdate::decode(&bytes[..])?));
         match stored.and_then(|mut update| routes.update(&mut update).map_err(std::io::Error::other)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -58,15 +39,10 @@ impl KnownRoutes {
 
     /// Applies an update, and raises the generations of volumes in it to those that are known. Returns what it has affected.
     pub(super) fn update(&mut self, update: &mut RouteUpdate) -> Result<AffectedRoutes, InvalidField> {
-        self.is_draining = update.draining.or(self.is_draining);
-        self.removed_nodes.extend(&update.removed_nodes);
-        while self.removed_nodes.len() > MAX_REMOVED_NODES {
-            self.removed_nodes.pop_first();
-        }
-        let changed =
-            convert_each("apps", update.apps.clone(), |app| routed_app(app, &self.shared_ports).map(Arc::new))?;
+        let changed = convert_each("apps", update.apps.clone(), |app| routed_app(app, &self.config).map(Arc::new))?;
         let removed = update.gone.iter().copied().map(AppId).collect();
         let was_blocked = self.blocked_tls_port().is_some();
+        let displaced_before = self.displaced_routes();
         let affected = self.table.update(&RouteChange { full: update.whole, changed, removed });
         self.note_tls_needs(update, &affected.removed_apps);
         if let Some(port) = self.blocked_tls_port().filter(|_| !was_blocked) {
@@ -75,20 +51,24 @@ impl KnownRoutes {
                 "routes need the shared TLS port, but an app has it as `listen`: change that, or pass --ingress-tls-port"
             );
         }
-        // A partial update is no list of all apps.
-        let mut apps = self.apps.take().or_else(|| update.whole.then(BTreeMap::new));
-        for app in &affected.removed_apps {
-            apps.iter_mut().for_each(|apps| drop(apps.remove(app)));
-            self.backends.remove(app);
+        for (port, app) in self.displaced_routes().difference(&displaced_before) {
+            tracing::error!(
+                port,
+                app,
+                "a route is not served, because its `listen` is a shared HTTP port: choose another one"
+            );
         }
         for app in &mut update.apps {
             let Some(id) = self.raise_generations(app) else { continue };
-            self.keep_fallback(id, app, apps.as_ref().and_then(|apps| apps.get(&id)));
-            apps.iter_mut().for_each(|apps| drop(apps.insert(id, app.clone())));
+            self.keep_fallback(id, app, self.wire.app(id));
         }
-        self.apps = apps;
+        self.wire.update(update);
         self.is_unstored = true;
         Ok(affected)
+    }
+
+    fn displaced_routes(&self) -> BTreeSet<(u16, String)> {
+        self.table.displaced_routes().map(|(port, app)| (port, app.full_name())).collect()
     }
 
     fn note_tls_needs(&mut self, update: &RouteUpdate, removed: &[AppId]) {
@@ -102,7 +82,7 @@ impl KnownRoutes {
     }
 
     fn needed_tls_port(&self) -> Option<u16> {
-        self.on_demand_tls_port.filter(|_| !self.needing_tls.is_empty())
+        self.config.on_demand_tls_port.filter(|_| !self.needing_tls.is_empty())
     }
 
     fn blocked_tls_port(&self) -> Option<u16> {
@@ -127,21 +107,9 @@ impl KnownRoutes {
         }
     }
 
-    /// Returns the update that gives a new ingress all apps.
-    pub(super) fn whole(&self) -> Option<RouteUpdate> {
-        let apps = self.apps.as_ref()?.values().cloned().collect();
-        Some(RouteUpdate {
-            whole: true,
-            apps,
-            gone: Vec::new(),
-            draining: self.is_draining,
-            removed_nodes: self.removed_nodes.iter().copied().collect(),
-        })
-    }
-
     /// Returns the contents for the file if they have changed since the previous call.
     pub(super) fn take_unstored(&mut self) -> Option<Vec<u8>> {
-        std::mem::take(&mut self.is_unstored).then(|| self.whole()).flatten().map(|whole| whole.encode_to_vec())
+        std::mem::take(&mut self.is_unstored).then(|| self.wire.whole()).flatten().map(|whole| whole.encode_to_vec())
     }
 
     pub(super) fn mark_unstored(&mut self) {
@@ -149,11 +117,8 @@ impl KnownRoutes {
     }
 
     pub(super) fn set_draining(&mut self, is_draining: bool) {
-        self.is_unstored |= self.is_draining.replace(is_draining) != Some(is_draining);
-    }
-
-    pub(super) fn has_apps(&self) -> bool {
-        self.apps.as_ref().is_some_and(|apps| !apps.is_empty())
+        self.is_unstored |= self.wire.is_draining() != Some(is_draining);
+        self.wire.update(&RouteUpdate { draining: Some(is_draining), ..RouteUpdate::default() });
     }
 
     pub(super) fn has_port(&self, port: u16) -> bool {
@@ -163,42 +128,12 @@ impl KnownRoutes {
     pub(super) fn ports(&self) -> impl Iterator<Item = u16> + '_ {
         self.table.ports().chain(self.needed_tls_port())
     }
-
-    /// Merges a report as the ingress does.
-    pub(super) fn update_backends(&mut self, mut report: AppRoutes) {
-        let app = AppId(report.app);
-        if !report.whole && self.backends.get(&app).is_some_and(|known| report.version <= known.report.version) {
-            return;
-        }
-        let earlier = self.backends.remove(&app).filter(|_| !report.whole);
-        let mut replicas = earlier.map(|known| known.replicas).unwrap_or_default();
-        for gone in report.gone.drain(..).flat_map(ReplicaId::try_from) {
-            replicas.remove(&gone);
-        }
-        let with_id = |replica: RouteReplica| Some((ReplicaId::try_from(replica.id?).ok()?, replica));
-        replicas.extend(report.replicas.drain(..).filter_map(with_id));
-        if !report.removed {
-            self.backends.insert(app, KnownBackends { report, replicas });
-        }
-    }
-
-    pub(super) fn forget_backends(&mut self, app: AppId) {
-        self.backends.remove(&app);
-    }
-
-    /// Returns one whole report for each app.
-    pub(super) fn backends(&self) -> impl Iterator<Item = AppRoutes> + '_ {
-        let whole = |known: &KnownBackends| AppRoutes {
-            whole: true,
-            replicas: known.replicas.values().cloned().collect(),
-            ..known.report.clone()
-        };
-        self.backends.values().map(whole)
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use bellows_proto::node::{Entrance, FallbackRoute};
     use bellows_proto::types::Route;
 
@@ -219,17 +154,17 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("routes");
         let mut routes = KnownRoutes::read(&file, &IngressConfig::default());
-        assert_eq!(routes.whole(), None);
+        assert_eq!(routes.wire.whole(), None);
         routes.update(&mut update(true, &[(1, 5), (2, 1), (3, 1)])).expect("valid");
         let affected = routes.update(&mut RouteUpdate { gone: vec![3], ..update(false, &[(1, 4)]) }).expect("valid");
         assert_eq!(affected.removed_apps, [AppId(3)]);
         std::fs::write(&file, routes.take_unstored().expect("it has changed")).expect("written");
         assert_eq!(routes.take_unstored(), None);
         let restored = KnownRoutes::read(&file, &IngressConfig::default());
-        assert_eq!(restored.whole(), Some(update(true, &[(1, 5), (2, 1)])));
+        assert_eq!(restored.wire.whole(), Some(update(true, &[(1, 5), (2, 1)])));
         assert_eq!(restored.ports().collect::<Vec<_>>(), [9_001, 9_002]);
         std::fs::write(&file, "damaged").expect("written");
-        assert_eq!(KnownRoutes::read(&file, &IngressConfig::default()).whole(), None);
+        assert_eq!(KnownRoutes::read(&file, &IngressConfig::default()).wire.whole(), None);
     }
 
     #[test]
@@ -243,27 +178,8 @@ mod tests {
         let mut routes = KnownRoutes::default();
         for (sent, stored) in [(Some(1), 1), (None, 1), (Some(2), 2)] {
             routes.update(&mut with_limit(sent)).expect("valid");
-            assert_eq!(routes.whole(), Some(with_limit(Some(stored))));
+            assert_eq!(routes.wire.whole(), Some(with_limit(Some(stored))));
         }
-    }
-
-    #[test]
-    fn partial_reports_add_up_to_a_whole_one() {
-        let id = |counter| ReplicaId { counter, ..ReplicaId::default() }.into();
-        let report = |version, whole, replicas: &[u64], gone: &[u64]| AppRoutes {
-            version,
-            whole,
-            replicas: replicas.iter().map(|n| RouteReplica { id: Some(id(*n)), ..RouteReplica::default() }).collect(),
-            gone: gone.iter().copied().map(id).collect(),
-            ..AppRoutes::default()
-        };
-        let mut routes = KnownRoutes::default();
-        routes.update_backends(report(7, true, &[1, 2], &[]));
-        routes.update_backends(report(8, false, &[3], &[1]));
-        routes.update_backends(report(8, false, &[4], &[]));
-        assert_eq!(routes.backends().collect::<Vec<_>>(), [report(8, true, &[2, 3], &[])]);
-        routes.update_backends(report(1, true, &[9], &[]));
-        assert_eq!(routes.backends().collect::<Vec<_>>(), [report(1, true, &[9], &[])]);
     }
 
     #[test]

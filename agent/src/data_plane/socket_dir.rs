@@ -1,5 +1,6 @@
 //! The directory with one socket for each ingress process, and the processes that an earlier agent has left.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
@@ -8,6 +9,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bellows_agent_core::ReplicaId;
 use bellows_runtime::InheritedCallSockets;
 use rustix::fs::{Mode, OFlags};
 
@@ -78,6 +80,12 @@ impl Survivors {
     /// Takes the sockets on which running containers call other apps.
     pub(crate) fn take_call_sockets(&mut self) -> InheritedCallSockets {
         self.found.iter_mut().flat_map(|(_, greeting)| std::mem::take(&mut greeting.call_sockets)).collect()
+    }
+
+    /// Returns the attempts that the previous agent has last reported as not ready.
+    pub(crate) fn unready(&self) -> BTreeSet<(ReplicaId, u32)> {
+        let all = self.found.iter().flat_map(|(_, greeting)| &greeting.hello.unready);
+        all.filter_map(|one| Some((one.replica?.try_into().ok()?, one.attempt))).collect()
     }
 
     /// Blocks until all have ended. Their requests may continue for `within`. Returns their number.

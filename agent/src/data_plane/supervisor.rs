@@ -146,17 +146,18 @@ impl Supervisor {
 
     /// Keeps the process that runs this executable with these settings.
     fn adopt(&mut self, found: Vec<(IngressHandle, Greeting)>) -> io::Result<()> {
-        for (process, greeting) in found {
-            let hello = greeting.hello.clone();
+        for (process, mut greeting) in found {
+            let (hello, has_routes) = (greeting.hello.clone(), greeting.routes.is_some());
+            // All processes have got the same updates. The file may lack the latest, and has no lists of replicas.
+            if let Some(Err(error)) = greeting.routes.take().map(|mut routes| self.routes.update(&mut routes)) {
+                tracing::warn!(error = error_chain(&error), "ignoring the routes of an earlier ingress");
+            }
+            greeting.backends.drain(..).for_each(|routes| self.routes.wire.update_backends(routes));
             self.watch(&process, greeting)?;
             if hello.active && hello.fingerprint == self.spawner.settings.fingerprint && self.current.is_none() {
                 tracing::info!(pid = process.pid(), "the ingress of the previous agent continues");
-                // Its own routes may be newer than the stored ones.
-                self.routes
-                    .whole()
-                    .filter(|_| !hello.has_routes)
-                    .into_iter()
-                    .for_each(|whole| process.send(Body::Routes(whole), &[]));
+                let stored = (!has_routes).then(|| self.routes.wire.whole()).flatten();
+                stored.into_iter().for_each(|whole| process.send(Body::Routes(whole), &[]));
                 self.current = Some(process);
             } else {
                 self.earlier.push(process);
@@ -178,9 +179,9 @@ impl Supervisor {
         process.send(Body::Certificates(self.certificates.clone()), &[]);
         process.send(Body::RouteCertificates(self.route_certificates.clone()), &[]);
         process.send(Body::Challenges(self.challenges.clone()), &[]);
-        self.routes.whole().into_iter().for_each(|whole| process.send(Body::Routes(whole), &[]));
+        self.routes.wire.whole().into_iter().for_each(|whole| process.send(Body::Routes(whole), &[]));
         self.resolver.iter().for_each(|resolver| process.send(Body::Resolver(resolver.clone()), &[]));
-        self.routes.backends().for_each(|routes| process.send(Body::Backends(routes), &[]));
+        self.routes.wire.backends().for_each(|routes| process.send(Body::Backends(routes), &[]));
         self.containers.values().for_each(|identity| self.send_container(identity, [&process]));
         self.endpoints.values().for_each(|endpoint| process.send(Body::Endpoint(endpoint.clone()), &[]));
         self.current = Some(process);
@@ -341,11 +342,11 @@ impl Supervisor {
 
     pub(super) fn update_backends(&mut self, routes: AppRoutes) {
         self.send_to_all(&Body::Backends(routes.clone()));
-        self.routes.update_backends(routes);
+        self.routes.wire.update_backends(routes);
     }
 
     pub(super) fn forget_backends(&mut self, app: AppId) {
-        self.routes.forget_backends(app);
+        self.routes.wire.forget_backends(app);
         self.send_to_all(&Body::ForgetBackends(app.0));
     }
 
@@ -395,7 +396,7 @@ impl Supervisor {
     }
 
     pub(super) fn has_nothing_to_serve(&self) -> bool {
-        self.phase == SupervisorPhase::Active && self.containers.is_empty() && !self.routes.has_apps()
+        self.phase == SupervisorPhase::Active && self.containers.is_empty() && !self.routes.wire.has_apps()
     }
 
     /// Ends the supervision, and returns the processes.

@@ -45,7 +45,11 @@ impl SimulatedRuntime {
         let alive = self.processes.iter().map(|(attempt, process)| agent::input::FoundAttempt {
             replica: attempt.0,
             attempt: attempt.1,
-            state: agent::input::FoundState::Alive { address: address_of(*attempt), started_at: clock(process.since) },
+            state: agent::input::FoundState::Alive {
+                address: address_of(*attempt),
+                started_at: clock(process.since),
+                was_unready: false,
+            },
         });
         let ended = self.ended.iter().map(|(attempt, exit)| agent::input::FoundAttempt {
             replica: attempt.0,

@@ -23,6 +23,8 @@ pub struct IngressRoute {
     pub protocol: Protocol,
     pub tls: bool,
     pub https: HttpsPolicy,
+    /// It names a shared port, but has another protocol. It is served only while no other route needs that port.
+    pub yields_port: bool,
     /// Largest request body; unlimited if absent.
     pub max_body: Option<Bytes>,
     pub timeouts: RouteTimeouts,
@@ -82,6 +84,8 @@ impl RoutedApp {
 pub struct RouteTable {
     apps: BTreeMap<AppId, Arc<RoutedApp>>,
     ports: BTreeMap<u16, PortRoutes>,
+    /// The routes with `yields_port`.
+    yielding_ports: BTreeMap<u16, PortRoutes>,
     addresses: BTreeMap<u32, AppId>,
     /// By `APP.TENANT`.
     names: BTreeMap<String, AppId>,
@@ -169,7 +173,7 @@ impl RouteTable {
             self.names.insert(app.full_name(), app.app);
         }
         for (index, route) in app.routes.iter().enumerate() {
-            let hosts = &mut self.ports.entry(route.listen).or_default().0;
+            let hosts = &mut self.index_of(route).entry(route.listen).or_default().0;
             hosts.entry(route.host.clone()).or_default().insert(&route.path, RouteKey { app: app.app, index });
             ports.insert(route.listen);
         }
@@ -179,7 +183,7 @@ impl RouteTable {
         self.addresses.remove(&app.address);
         self.names.remove(&app.full_name());
         for (index, route) in app.routes.iter().enumerate() {
-            let Some(PortRoutes(hosts)) = self.ports.get_mut(&route.listen) else { continue };
+            let Some(PortRoutes(hosts)) = self.index_of(route).get_mut(&route.listen) else { continue };
             if let Some(host) = hosts.get_mut(&route.host) {
                 host.remove(&route.path, RouteKey { app: app.app, index });
                 if host.paths.is_empty() {
@@ -187,22 +191,49 @@ impl RouteTable {
                 }
             }
             if hosts.is_empty() {
-                self.ports.remove(&route.listen);
+                self.index_of(route).remove(&route.listen);
             }
             ports.insert(route.listen);
         }
     }
 
+    fn index_of(&mut self, route: &IngressRoute) -> &mut BTreeMap<u16, PortRoutes> {
+        if route.yields_port { &mut self.yielding_ports } else { &mut self.ports }
+    }
+
+    fn served(&self, port: u16) -> Option<&PortRoutes> {
+        self.ports.get(&port).or_else(|| self.yielding_ports.get(&port))
+    }
+
+    /// Returns the shared ports on which a route is not served, each with its app.
+    pub fn displaced_routes(&self) -> impl Iterator<Item = (u16, &RoutedApp)> {
+        let displaced = self.yielding_ports.iter().filter(|(port, _)| self.ports.contains_key(port));
+        displaced.flat_map(move |(port, PortRoutes(hosts))| {
+            hosts.values().flat_map(HostRoutes::keys).filter_map(move |key| Some((*port, self.app(key.app)?)))
+        })
+    }
+
+    /// Tells whether a route on this port has a certificate of the cluster for this host, which is in lower case.
+    pub fn has_certificate(&self, port: u16, host: &str) -> bool {
+        let routes = self.served(port).and_then(|PortRoutes(hosts)| hosts.get(host));
+        routes.is_some_and(|routes| self.apps_with_certificate(routes).next().is_some())
+    }
+
+    fn apps_with_certificate<'t>(&'t self, routes: &'t HostRoutes) -> impl Iterator<Item = &'t RoutedApp> {
+        let provided = routes.keys().filter_map(|key| self.route(key));
+        provided.filter(|found| found.route.https != HttpsPolicy::Optional).filter_map(|found| self.app(found.app))
+    }
+
     /// Returns the protocol of a port, and whether it uses TLS.
     pub fn protocol(&self, port: u16) -> Option<(Protocol, bool)> {
-        let PortRoutes(hosts) = self.ports.get(&port)?;
+        let PortRoutes(hosts) = self.served(port)?;
         let key = hosts.values().next()?.paths.values().next()?.first()?;
         self.route(*key).map(|found| (found.route.protocol, found.route.tls))
     }
 
     /// Returns the ports to listen on.
     pub fn ports(&self) -> impl Iterator<Item = u16> + '_ {
-        self.ports.keys().copied()
+        self.ports.keys().chain(self.yielding_ports.keys().filter(|port| !self.ports.contains_key(port))).copied()
     }
 
     pub fn app(&self, app: AppId) -> Option<&RoutedApp> {
@@ -222,7 +253,7 @@ impl RouteTable {
     }
 
     pub fn has_port(&self, port: u16) -> bool {
-        self.ports.contains_key(&port)
+        self.served(port).is_some()
     }
 
     /// Returns a change that recreates this table.
@@ -232,15 +263,23 @@ impl RouteTable {
 
     /// Finds the app for a request. A route with a host precedes one without, and a longer path a shorter one. `host` may have any case
     /// and a port.
+    ///
+    /// What a client sends under one tenant's certificate never reaches another tenant's route without a host.
     pub fn find(&self, port: u16, host: &str, path: &str) -> Option<RouteMatch<'_>> {
-        let PortRoutes(hosts) = self.ports.get(&port)?;
+        let PortRoutes(hosts) = self.served(port)?;
         let host = without_port(host);
         let exact = match host.bytes().any(|byte| byte.is_ascii_uppercase()) {
             true => hosts.get(&host.to_ascii_lowercase()),
             false => hosts.get(host),
         };
-        let key = exact.and_then(|routes| routes.find(path)).or_else(|| hosts.get("")?.find(path))?;
-        self.route(key)
+        if let Some(key) = exact.and_then(|routes| routes.find(path)) {
+            return self.route(key);
+        }
+        let for_any_host = self.route(hosts.get("")?.find(path)?)?;
+        let mut owners = exact.into_iter().flat_map(|routes| self.apps_with_certificate(routes));
+        owners
+            .all(|owner| self.app(for_any_host.app).is_some_and(|app| app.tenant == owner.tenant))
+            .then_some(for_any_host)
     }
 
     fn route(&self, key: RouteKey) -> Option<RouteMatch<'_>> {
@@ -249,6 +288,10 @@ impl RouteTable {
 }
 
 impl HostRoutes {
+    fn keys(&self) -> impl Iterator<Item = RouteKey> + '_ {
+        self.paths.values().flatten().copied()
+    }
+
     fn insert(&mut self, path: &str, key: RouteKey) {
         let keys = self.paths.entry(path.to_owned()).or_insert_with(|| {
             *self.lengths.entry(path.len()).or_default() += 1;
@@ -338,6 +381,36 @@ mod tests {
             assert_eq!(table.find(80, host, path).map(|found| found.app), Some(AppId(app)), "{host} {path}");
         }
         assert_eq!(table.find(81, "a.example", "/"), None);
+    }
+
+    #[test]
+    fn a_certificate_covers_only_the_ports_and_the_tenant_of_its_routes() {
+        let secured = IngressRoute { https: HttpsPolicy::Redirect, ..route("a.example", "/app") };
+        let elsewhere = IngressRoute { listen: 81, ..route("", "") };
+        let stranger = RoutedApp { tenant: "other".to_owned(), ..(*app(2, vec![route("", ""), elsewhere])).clone() };
+        let mut table = RouteTable::default();
+        let changed = vec![app(1, vec![secured, route("", "/own"), route("b.example", "/app")]), Arc::new(stranger)];
+        table.update(&RouteChange { changed, ..RouteChange::default() });
+        let requests = [("a.example", "/login"), ("a.example", "/own"), ("b.example", "/login")];
+        let found = requests.map(|(host, path)| table.find(80, host, path).map(|found| found.app.0));
+        assert_eq!(found, [None, Some(1), Some(2)]);
+        let handshakes = [(80, "a.example"), (81, "a.example"), (80, "b.example")];
+        assert_eq!(handshakes.map(|(port, host)| table.has_certificate(port, host)), [true, false, false]);
+    }
+
+    #[test]
+    fn a_tcp_route_has_a_shared_port_only_while_no_other_route_needs_it() {
+        let tcp = IngressRoute { protocol: Protocol::Tcp, yields_port: true, ..route("", "") };
+        let mut table = RouteTable::default();
+        let mut change = |changed, removed| {
+            table.update(&RouteChange { full: false, changed, removed });
+            assert_eq!(Vec::from_iter(table.ports()), [80]);
+            (table.protocol(80), table.find(80, "", "").is_some(), table.displaced_routes().count())
+        };
+        let (as_tcp, as_http) = ((Some((Protocol::Tcp, false)), true, 0), (Some((Protocol::Http, false)), false, 1));
+        assert_eq!(change(vec![app(1, vec![tcp])], vec![]), as_tcp);
+        assert_eq!(change(vec![app(2, vec![route("a.example", "")])], vec![]), as_http);
+        assert_eq!(change(vec![], vec![AppId(2)]), as_tcp);
     }
 
     #[test]

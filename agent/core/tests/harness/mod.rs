@@ -290,7 +290,7 @@ impl Harness {
         let alive = |(replica, attempt): &(ReplicaId, u32)| FoundAttempt {
             replica: *replica,
             attempt: *attempt,
-            state: FoundState::Alive { address: "10.0.0.1".to_owned(), started_at: Timestamp(1) },
+            state: FoundState::Alive { address: "10.0.0.1".to_owned(), started_at: Timestamp(1), was_unready: false },
         };
         let found = self.running.iter().map(alive).collect();
         self.start_core(found)

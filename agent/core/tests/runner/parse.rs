@@ -16,7 +16,7 @@ pub fn found_attempt(word: &str) -> FoundAttempt {
     let (name, state) = word.split_once('=').expect("`ID.ATTEMPT=STATE`");
     let (id, attempt) = name.split_once('.').expect("`ID.ATTEMPT`");
     let state = match state {
-        "alive" => FoundState::Alive { address: "10.0.0.7".to_owned(), started_at: Timestamp(0) },
+        "alive" => FoundState::Alive { address: "10.0.0.7".to_owned(), started_at: Timestamp(0), was_unready: false },
         ended => FoundState::Ended(exit(ended)),
     };
     FoundAttempt { replica: id.parse().expect("a replica id"), attempt: attempt.parse().expect("a number"), state }

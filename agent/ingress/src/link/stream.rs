@@ -87,7 +87,7 @@ impl LinkStream {
     }
 
     fn poll_end(&self, cx: &mut Context<'_>, receive: &mut RecvStream) -> Poll<io::Result<Bytes>> {
-        let trailers = ready!(receive.poll_trailers(cx)).map_err(io::Error::other)?;
+        let trailers = ready!(receive.poll_trailers(cx)).map_err(receive_error)?;
         self.ended.set(true);
         self.end_marker.set(trailers.as_ref().and_then(EndMarker::parse));
         match self.end_marker.get() {
@@ -107,7 +107,7 @@ impl LinkStream {
             Poll::Pending => Poll::Pending,
             Poll::Ready(None) => self.poll_end(cx, &mut receive),
             Poll::Ready(Some(data)) => {
-                let data = data.map_err(io::Error::other)?;
+                let data = data.map_err(receive_error)?;
                 receive.flow_control().release_capacity(data.len()).map_err(io::Error::other)?;
                 Poll::Ready(Ok(data))
             }
@@ -117,6 +117,15 @@ impl LinkStream {
         }
         polled
     }
+}
+
+/// Tells a failure of the whole link from a reset of this stream, which the replica has caused.
+fn receive_error(error: h2::Error) -> io::Error {
+    if error.is_reset() {
+        return io::Error::other(error);
+    }
+    tracing::debug!(%error, "a link to another node failed during a request");
+    io::Error::other("the link to its node broke")
 }
 
 impl Expiring for LinkStream {

@@ -19,10 +19,10 @@ use super::succession::{Predecessors, report_to_successor};
 use crate::callers::CallerIdentity;
 use crate::ports::ListenerRole;
 use crate::protocol::{
-    backend_update, call_sockets, endpoint_from_wire, listener_from_wire, listener_to_wire, resolver_from_wire,
-    routed_app,
+    WireRoutes, backend_update, call_sockets, endpoint_from_wire, listener_from_wire, listener_to_wire,
+    resolver_from_wire, routed_app,
 };
-use crate::{CertificatePem, Ingress};
+use crate::{CertificatePem, Ingress, IngressConfig};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ControlError {
@@ -39,7 +39,7 @@ pub(super) struct IngressFacts {
     pub(super) fingerprint: String,
     pub(super) network: String,
     pub(super) node: u32,
-    pub(super) shared_ports: Vec<u16>,
+    pub(super) config: IngressConfig,
     /// The reading end of this process's standard error.
     pub(super) log: OwnedFd,
 }
@@ -50,6 +50,7 @@ pub(super) struct Control {
     networks: Arc<ContainerNetworks>,
     agent: Arc<AgentLink>,
     predecessors: Arc<Predecessors>,
+    routes: WireRoutes,
     listeners: BTreeMap<ListenerRole, Vec<TcpListener>>,
     containers: BTreeMap<ReplicaId, KnownContainer>,
     /// Replicas that the current agent has named. Absent once it has named all.
@@ -85,6 +86,7 @@ impl Control {
             ingress,
             networks,
             agent,
+            routes: WireRoutes::default(),
             listeners: BTreeMap::new(),
             containers: BTreeMap::new(),
             named: None,
@@ -106,13 +108,16 @@ impl Control {
     pub(super) fn greet(&mut self, socket: &Arc<crate::protocol::MessageSocket>) -> io::Result<()> {
         self.named = Some(NamedReplicas::default());
         let send = |body, descriptors: &[_]| socket.send(&wire::FromIngress { body: Some(body) }, descriptors);
+        let attempt = |(replica, attempt): (ReplicaId, u32)| wire::Attempt { replica: Some(replica.into()), attempt };
         let hello = wire::Hello {
+            unready: self.ingress.state.local_replicas.unready_attempts().into_iter().map(attempt).collect(),
             fingerprint: self.facts.fingerprint.clone(),
             network: self.facts.network.clone(),
             active: self.is_active && !self.ingress.is_stopping(),
-            has_routes: self.ingress.state.routes.has_routes(),
         };
         send(Answer::Hello(hello), &[self.facts.log.as_fd()])?;
+        let routes = self.routes.whole().map(Answer::Routes);
+        routes.into_iter().chain(self.routes.backends().map(Answer::Backends)).try_for_each(|body| send(body, &[]))?;
         for (role, sockets) in &self.listeners {
             send(Answer::Listener(listener_to_wire(*role)), &sockets.iter().map(AsFd::as_fd).collect::<Vec<_>>())?;
         }
@@ -129,9 +134,13 @@ impl Control {
             Body::Settings(_) => return Err(InvalidField::new("settings", "cannot be changed").into()),
             Body::Routes(update) => self.update_routes(update)?,
             Body::Backends(routes) => {
+                self.routes.update_backends(routes.clone());
                 self.ingress.update_backends(AppId(routes.app), backend_update(routes, self.facts.node)?)
             }
-            Body::ForgetBackends(app) => self.ingress.forget_remote_replicas(AppId(app)),
+            Body::ForgetBackends(app) => {
+                self.routes.forget_backends(AppId(app));
+                self.ingress.forget_remote_replicas(AppId(app));
+            }
             Body::Container(container) => self.add_container(container, descriptors)?,
             Body::ContainerEnded(replica) => self.remove_container(replica.try_into()?),
             Body::Endpoint(endpoint) => {
@@ -157,13 +166,26 @@ impl Control {
         Ok(())
     }
 
-    fn update_routes(&self, update: wire::RouteUpdate) -> Result<(), InvalidField> {
+    /// Asks for a successor if this process now lacks a replica or a port. The successor gets the whole state, and has descriptors for it.
+    pub(super) fn recover_from(&self, error: &ControlError) {
+        let lacks_descriptors = match error {
+            ControlError::NoDescriptor => true,
+            ControlError::Io(error) => error.raw_os_error() == Some(libc::EMFILE),
+            ControlError::Invalid(_) => false,
+        };
+        if lacks_descriptors && self.is_active && !self.ingress.is_stopping() {
+            self.agent.send(Answer::Stopping("it has too many open files: raise the agent's limit".to_owned()));
+        }
+    }
+
+    fn update_routes(&mut self, update: wire::RouteUpdate) -> Result<(), InvalidField> {
+        self.routes.update(&update);
         self.ingress.revoke_nodes(&update.removed_nodes);
         update.draining.into_iter().for_each(|is_draining| self.ingress.set_draining(is_draining));
         if !update.whole && update.apps.is_empty() && update.gone.is_empty() {
             return Ok(()); // it must not count as a list of apps
         }
-        let changed = convert_each("apps", update.apps, |app| routed_app(app, &self.facts.shared_ports))?;
+        let changed = convert_each("apps", update.apps, |app| routed_app(app, &self.facts.config))?;
         let gone: Vec<_> = update.gone.into_iter().map(AppId).collect();
         self.ingress.update_routes(update.whole, changed, &gone);
         Ok(())

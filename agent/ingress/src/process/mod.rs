@@ -30,7 +30,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::agent_link::AgentLink;
-use self::control::{Control, IngressFacts};
+use self::control::{Control, ControlError, IngressFacts};
 use self::networks::ContainerNetworks;
 pub use self::settings::settings_to_wire;
 use self::socket_helper::SocketHelper;
@@ -85,9 +85,10 @@ pub fn run_ingress(user: u32) -> Result<(), IngressProcessError> {
     rustix::net::listen(&agents, 8).map_err(io::Error::from)?;
     let helper = std::os::unix::net::UnixStream::from(io::stdout().as_fd().try_clone_to_owned()?);
     helper.set_read_timeout(Some(HELPER_TIMEOUT))?;
+    let descriptor_limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX);
     confine(Confined::Ingress, c"bellows-ingress", user)?;
     let first_agent = MessageSocket::new(agents.accept()?.0);
-    let process = Arc::new(IngressProcess::start(&first_agent, helper.into())?);
+    let process = Arc::new(IngressProcess::start(&first_agent, helper.into(), descriptor_limit)?);
     let for_agents = process.clone();
     spawn("control", move || for_agents.serve_agents(first_agent, &agents))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -125,17 +126,17 @@ struct IngressProcess {
 }
 
 impl IngressProcess {
-    fn start(agent: &MessageSocket, helper: OwnedFd) -> Result<Self, IngressProcessError> {
+    fn start(agent: &MessageSocket, helper: OwnedFd, descriptor_limit: u64) -> Result<Self, IngressProcessError> {
         let missing = || InvalidField::new("settings", "is missing");
-        let Received { message, descriptors } = agent.receive::<ToIngress>()?.ok_or_else(missing)?;
+        let Received { message, descriptors, .. } = agent.receive::<ToIngress>()?.ok_or_else(missing)?;
         let Some(to_ingress::Body::Settings(settings)) = message.body else { return Err(missing().into()) };
         let [socket_file, log] = descriptors.try_into().map_err(|_| missing())?;
-        let config = settings::settings_from_wire(settings.clone())?;
+        let config = settings::settings_from_wire(settings.clone(), descriptor_limit)?;
         let facts = IngressFacts {
             fingerprint: settings.fingerprint,
             network: settings.network,
             node: settings.node,
-            shared_ports: config.all_shared_ports(),
+            config: config.clone(),
             log,
         };
         let networks = Arc::new(ContainerNetworks::new(SocketHelper::new(helper.try_clone()?)));
@@ -160,11 +161,16 @@ impl IngressProcess {
 
     fn serve_agent(&self, agent: &Arc<MessageSocket>) -> io::Result<()> {
         self.control().greet(agent)?;
-        while let Some(Received { message, descriptors }) = agent.receive::<ToIngress>()? {
+        while let Some(Received { message, descriptors, has_lost_descriptors }) = agent.receive::<ToIngress>()? {
             // A later version may send what this one does not know.
             let Some(body) = message.body else { continue };
-            if let Err(error) = self.control().apply(body, descriptors) {
+            let mut control = self.control();
+            // An earlier ingress can still close its listeners without the socket in `HandOver`.
+            let is_unusable = has_lost_descriptors && !matches!(body, to_ingress::Body::HandOver(_));
+            let applied = if is_unusable { Err(ControlError::NoDescriptor) } else { control.apply(body, descriptors) };
+            if let Err(error) = applied {
                 tracing::error!(error = error_chain(&error), "the ingress cannot apply a message of the agent");
+                control.recover_from(&error);
             }
         }
         Ok(())

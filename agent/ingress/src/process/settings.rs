@@ -9,8 +9,16 @@ use crate::trusted_proxies::TrustedProxies;
 
 /// Leaves the fields that are not part of the configuration empty. The timeouts are always the defaults.
 pub fn settings_to_wire(config: &IngressConfig) -> Settings {
-    let IngressConfig { threads, shared_ports, tls_ports, on_demand_tls_port, identity, timeouts: _, trusted_proxies } =
-        config.clone();
+    let IngressConfig {
+        threads,
+        shared_ports,
+        tls_ports,
+        on_demand_tls_port,
+        identity,
+        timeouts: _,
+        descriptor_limit: _,
+        trusted_proxies,
+    } = config.clone();
     let identity = identity.map(|identity| NodeIdentity {
         certificate: identity.certificate_pem,
         key: identity.key_pem,
@@ -28,7 +36,7 @@ pub fn settings_to_wire(config: &IngressConfig) -> Settings {
     }
 }
 
-pub(super) fn settings_from_wire(settings: Settings) -> Result<IngressConfig, InvalidField> {
+pub(super) fn settings_from_wire(settings: Settings, descriptor_limit: u64) -> Result<IngressConfig, InvalidField> {
     let ports = |field, ports| convert_each(field, ports, |port| port_number("port", port));
     let range = |text: String| text.parse().map_err(|_| InvalidField::new("range", "is not a range of addresses"));
     let identity = settings.identity.map(|identity| LinkIdentity {
@@ -44,6 +52,7 @@ pub(super) fn settings_from_wire(settings: Settings) -> Result<IngressConfig, In
             .filter(|port| *port != 0),
         identity,
         timeouts: Timeouts::default(),
+        descriptor_limit,
         trusted_proxies: TrustedProxies {
             ranges: convert_each("trusted_proxies", settings.trusted_proxies, range)?,
             proxy_protocol_ports: ports("proxy_protocol_ports", settings.proxy_protocol_ports)?,

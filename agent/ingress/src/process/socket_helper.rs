@@ -33,7 +33,7 @@ struct SocketAnswer {
 /// Answers requests until the ingress has ended. `home` is the network of the node.
 pub(super) fn serve(ingress: &MessageSocket, home: BorrowedFd<'_>) -> io::Result<()> {
     let enter = |network: BorrowedFd<'_>| move_into_link_name_space(network, Some(LinkNameSpaceType::Network));
-    while let Some(Received { message, descriptors }) = ingress.receive::<SocketRequest>()? {
+    while let Some(Received { message, descriptors, .. }) = ingress.receive::<SocketRequest>()? {
         let network = descriptors.first().ok_or(rustix::io::Errno::BADF);
         let created = network.and_then(|network| enter(network.as_fd())).and_then(|()| create(message));
         // A process in a namespace would keep it, and its address, from being removed.
@@ -75,10 +75,10 @@ impl SocketHelper {
         // A late answer would be taken for that of the next request, and lead into another replica's network.
         let answer = helper.receive::<SocketAnswer>().inspect_err(|_| helper.close())?;
         match answer.ok_or(io::ErrorKind::BrokenPipe)? {
-            Received { message: SocketAnswer { errno: 0 }, descriptors } if descriptors.is_empty() => {
+            Received { message: SocketAnswer { errno: 0 }, descriptors, .. } if descriptors.is_empty() => {
                 Err(rustix::io::Errno::MFILE.into())
             }
-            Received { message: SocketAnswer { errno: 0 }, descriptors } => Ok(descriptors),
+            Received { message: SocketAnswer { errno: 0 }, descriptors, .. } => Ok(descriptors),
             Received { message: SocketAnswer { errno }, .. } => Err(io::Error::from_raw_os_error(errno)),
         }
     }

@@ -28,8 +28,9 @@ pub struct MessageSocket {
 #[derive(Debug)]
 pub struct Received<M> {
     pub message: M,
-    /// Empty if this process could not open all of them.
     pub descriptors: Vec<OwnedFd>,
+    /// This process could not open all descriptors, and has kept none.
+    pub has_lost_descriptors: bool,
 }
 
 impl MessageSocket {
@@ -85,11 +86,12 @@ impl MessageSocket {
         }
         let mut body = vec![0; length];
         (&self.socket).read_exact(&mut body)?;
-        if descriptors.len() != header as u32 as usize {
+        let has_lost_descriptors = descriptors.len() != header as u32 as usize;
+        if has_lost_descriptors {
             tracing::error!("cannot receive sockets: this process has too many open files; raise its limit");
             descriptors.clear();
         }
-        Ok(Some(Received { message: M::decode(&body[..])?, descriptors }))
+        Ok(Some(Received { message: M::decode(&body[..])?, descriptors, has_lost_descriptors }))
     }
 
     /// The descriptors arrive with the first byte of their frame.

@@ -12,10 +12,12 @@ use bellows_types::app::HoldLimits;
 use bellows_types::wire::{InvalidField, convert_all, convert_each, convert_required, port_number, required};
 use bellows_types::{NodeId, VolumeGeneration};
 
+use crate::config::IngressConfig;
 use crate::https::CHALLENGE_PATH;
 
-/// Converts an app's entry points. A route without a port listens on all `shared` ports.
-pub fn routed_app(app: AppEntrance, shared: &[u16]) -> Result<RoutedApp, InvalidField> {
+/// Converts an app's entry points. A route without a port listens on all shared ports.
+pub fn routed_app(app: AppEntrance, config: &IngressConfig) -> Result<RoutedApp, InvalidField> {
+    let shared = config.all_shared_ports();
     let entrance = required("entrance", app.entrance)?;
     let mut routes = Vec::new();
     for route in entrance.routes {
@@ -31,7 +33,7 @@ pub fn routed_app(app: AppEntrance, shared: &[u16]) -> Result<RoutedApp, Invalid
             Some(_) => HttpsPolicy::Redirect,
         };
         let ports = match port_number("listen", route.listen)? {
-            0 => shared.to_vec(),
+            0 => shared.clone(),
             port => vec![port],
         };
         let (host, path, to) =
@@ -46,13 +48,19 @@ pub fn routed_app(app: AppEntrance, shared: &[u16]) -> Result<RoutedApp, Invalid
             protocol,
             tls: route.tls,
             https,
+            yields_port: shared.contains(&listen)
+                && (protocol == Protocol::Tcp || route.tls && !config.tls_ports.contains(&listen)),
             max_body,
             timeouts,
         };
         routes.extend(ports.into_iter().map(route_on));
         // The authority asks on a shared port, whatever port and path the route has.
-        let for_challenges =
-            |port: &u16| IngressRoute { path: CHALLENGE_PATH.to_owned(), tls: false, ..route_on(*port) };
+        let for_challenges = |port: &u16| IngressRoute {
+            path: CHALLENGE_PATH.to_owned(),
+            tls: false,
+            yields_port: false,
+            ..route_on(*port)
+        };
         routes.extend(shared.iter().filter(|_| https == HttpsPolicy::Acme).map(for_challenges));
     }
     let drain_deadline = Millis(entrance.drain_deadline_ms);
@@ -155,10 +163,26 @@ mod tests {
         AppEntrance { entrance: Some(entrance), incarnation: 1 }
     }
 
+    fn with_tls() -> IngressConfig {
+        IngressConfig { tls_ports: vec![8443], ..IngressConfig::default() }
+    }
+
+    #[test]
+    fn a_route_yields_a_shared_port_that_has_another_protocol() {
+        use types::port::Protocol::{Http, Tcp};
+        let cases =
+            [(8443, Tcp, true, true), (8080, Http, true, true), (8443, Http, true, false), (9000, Tcp, false, false)];
+        for (listen, protocol, tls, yields) in cases {
+            let mut app = wire_entrance(listen, protocol);
+            app.entrance.as_mut().expect("it has one").routes[0].tls = tls;
+            assert_eq!(routed_app(app, &with_tls()).expect("valid").routes[0].yields_port, yields, "{listen}");
+        }
+    }
+
     #[test]
     fn a_route_without_a_port_listens_on_all_shared_ports() {
         let converted =
-            routed_app(wire_entrance(0, types::port::Protocol::Http), &[8080, 8443]).expect("the message is valid");
+            routed_app(wire_entrance(0, types::port::Protocol::Http), &with_tls()).expect("the message is valid");
         let routes: Vec<_> =
             converted.routes.iter().map(|route| (route.listen, route.path.as_str(), route.protocol)).collect();
         assert_eq!(routes, [(8080, "/api", Protocol::Http), (8443, "/api", Protocol::Http)]);
@@ -167,9 +191,9 @@ mod tests {
     #[test]
     fn a_route_has_the_protocol_of_its_port() {
         let converted =
-            routed_app(wire_entrance(5432, types::port::Protocol::Tcp), &[8080]).expect("the message is valid");
+            routed_app(wire_entrance(5432, types::port::Protocol::Tcp), &with_tls()).expect("the message is valid");
         assert_eq!((converted.routes[0].listen, converted.routes[0].protocol), (5432, Protocol::Tcp));
-        assert!(routed_app(wire_entrance(70_000, types::port::Protocol::Http), &[]).is_err());
+        assert!(routed_app(wire_entrance(70_000, types::port::Protocol::Http), &with_tls()).is_err());
     }
 
     #[test]

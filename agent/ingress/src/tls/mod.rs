@@ -17,6 +17,8 @@ pub(super) use connection::TlsConnection;
 pub use folder::{CertificateFolder, TlsConfig};
 use store::{CertificateStore, PortResolver};
 
+use crate::routes::RouteLog;
+
 pub(super) struct Tls {
     /// Negotiates the version of HTTP.
     pub(super) http: TlsAcceptor,
@@ -45,13 +47,13 @@ impl Tls {
         Ok(Self { http, raw, shared_ports, all_shared_ports, certificates })
     }
 
-    /// Returns `acceptor`, or one like it with the certificate of this port. A resolver does not learn the port otherwise.
-    pub(super) fn on_port(&self, acceptor: &TlsAcceptor, port: u16) -> TlsAcceptor {
+    /// Returns an acceptor like this one with the certificates of this port's routes. A resolver does not learn the port otherwise.
+    pub(super) fn on_port(&self, acceptor: &TlsAcceptor, port: u16, table: &Arc<RouteLog>) -> TlsAcceptor {
         // A route may name a shared port in `listen`. Its certificate must not serve the hosts of all other apps there.
         let of_port = self.certificates.routes.of_port(port).filter(|_| !self.all_shared_ports.contains(&port));
-        let Some(of_port) = of_port else { return acceptor.clone() };
         let mut server = ServerConfig::clone(acceptor.config());
-        server.cert_resolver = Arc::new(PortResolver { store: self.certificates.clone(), of_port });
+        server.cert_resolver =
+            Arc::new(PortResolver { store: self.certificates.clone(), table: table.clone(), port, of_port });
         TlsAcceptor::from(Arc::new(server))
     }
 }

@@ -9,6 +9,7 @@ use rustls::sign::CertifiedKey;
 
 use super::certificate::{Certificate, CertificatePem};
 use super::route_certificates::RouteCertificateStore;
+use crate::routes::RouteLog;
 
 #[derive(Debug, Default)]
 pub(crate) struct CertificateStore {
@@ -17,11 +18,13 @@ pub(crate) struct CertificateStore {
     pub(crate) routes: RouteCertificateStore,
 }
 
-/// Selects the certificate on a port that has one of its own. Only a route's certificate for the client's host comes before it.
+/// Selects the certificate on one port: that of a route for the client's host on this port, the port's own, or one from the folder.
 #[derive(Debug)]
 pub(super) struct PortResolver {
     pub(super) store: Arc<CertificateStore>,
-    pub(super) of_port: Arc<CertifiedKey>,
+    pub(super) table: Arc<RouteLog>,
+    pub(super) port: u16,
+    pub(super) of_port: Option<Arc<CertifiedKey>>,
 }
 
 #[derive(Debug, Default)]
@@ -68,13 +71,15 @@ impl CertificateIndex {
 
 impl ResolvesServerCert for CertificateStore {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let host = hello.server_name();
-        host.and_then(|host| self.routes.of_host(host)).or_else(|| self.find(host))
+        self.find(hello.server_name())
     }
 }
 
 impl ResolvesServerCert for PortResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        hello.server_name().and_then(|host| self.store.routes.of_host(host)).or_else(|| Some(self.of_port.clone()))
+        let of_host =
+            |host: &str| self.store.routes.of_host(host).filter(|_| self.table.has_certificate(self.port, host));
+        let host = hello.server_name();
+        host.and_then(of_host).or_else(|| self.of_port.clone()).or_else(|| self.store.find(host))
     }
 }

@@ -2,6 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 
 use nix::sys::signal::{Signal, kill};
@@ -13,6 +14,8 @@ use super::support::{http, machine};
 use super::*;
 
 const WEB: &str = "name: web\nimage: busybox\ncommand: [/bin/httpd, -f, -p, \"8080\", -h, /www]\nports: [8080]\nroutes: [{path: /}]\n";
+
+const INGRESS_USER: u32 = (1 << 28) + 65_536;
 
 /// One node with a web server, and a TCP server that echoes.
 struct Node {
@@ -98,7 +101,7 @@ fn the_ingress_has_no_root_no_files_and_a_filter() {
     // CAP_SYS_ADMIN and CAP_NET_RAW for the helper.
     for (pid, capabilities) in [(node.ingress(), 0), (node.only("bellows-sockets"), 1 << 21 | 1 << 13)] {
         let process = PathBuf::from(format!("/proc/{pid}"));
-        let id = (1 << 28) + 65_536;
+        let id = INGRESS_USER;
         for thread in fs::read_dir(process.join("task")).expect("readable").flatten() {
             let status = fs::read_to_string(thread.path().join("status")).expect("readable");
             let ids = ["Uid", "Gid"].map(|kind| format!("{kind}:\t{id}\t{id}\t{id}\t{id}\n"));
@@ -227,6 +230,72 @@ fn a_node_serves_its_stored_routes_without_a_controller() {
     node.parts.agents[0].start_again();
     super::traffic::faults::served(node.parts.ingresses[0]);
     echoes(&node.connect()).expect("it serves");
+    node.parts.clean_up();
+}
+
+#[test]
+fn an_upgrade_without_a_controller_takes_the_routes_of_the_earlier_ingress() {
+    let mut node = Node::start(&[], "");
+    let first = node.ingress();
+    assert!(node.parts.agents[0].end().success());
+    node.parts.controller.kill();
+    fs::remove_file(node.parts.state().join("node-1/routes")).expect("they were stored");
+    let log = node.parts.state().join("log-changed");
+    node.parts.agents[0] = node.parts.agents[0].like("node-1", &log, &[("--ingress-port", "8081")]);
+    eventually(|| (!processes("bellows-ingress").contains(&first)).then_some(()).ok_or("it still runs".to_owned()));
+    assert_eq!(http::body(SocketAddr::new(node.echo.ip(), 8081), "/"), "busybox serves\n");
+    node.parts.clean_up();
+}
+
+#[test]
+fn an_unready_replica_gets_no_request_after_a_restart_of_its_agent() {
+    let mut node = Node::start(&[], "");
+    let check = "health: {readiness: {exec: [/bin/busybox, sleep, '900'], timeout: 1m}}\nhold: {time: 50ms}";
+    let rest = format!("ports: [8080]\nroutes: [{{path: /unready}}]\n{check}");
+    node.parts.cli.apply(&app("unready", "[/bin/httpd, -f, -p, '8080']", &rest), &[]);
+    let answer = |node: &Node| http::curl(&[&format!("http://{}/unready", node.parts.ingresses[0])]);
+    eventually(|| Some(answer(&node)).filter(|text| !text.contains("(1 starting")).map_or(Ok(()), Err));
+    assert!(node.parts.agents[0].end().success());
+    node.parts.agents[0].start_again();
+    node.parts.until_ready(1);
+    assert!(answer(&node).contains("no replica is ready"), "{}", answer(&node));
+    node.parts.clean_up();
+}
+
+#[test]
+fn clients_cannot_use_up_the_descriptors_that_new_replicas_need() {
+    let mut node = Node::start(&[], "");
+    let first = node.ingress();
+    node.parts.agents[0].kill();
+    signal(first, Signal::SIGKILL);
+    node.parts.agents[0].restart_through(&["prlimit", "--nofile=600"]);
+    node.parts.until_ready(1);
+    let ingress = node.ingress();
+    let connect = |_| TcpStream::connect_timeout(&node.parts.ingresses[0], TIMEOUT).expect("the port is open");
+    let mut idle: Vec<_> = (0..650).map(connect).collect();
+    idle[649].set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+    assert_eq!(idle[649].read(&mut [0]).ok(), Some(0), "the last client is refused");
+    let echo = |name, port: u16| {
+        let ports = format!("ports: [{{port: 7, protocol: tcp}}]\nroutes: [{{listen: {port}, to: 7}}]");
+        node.parts.cli.apply(&app(name, "[busybox, nc, -ll, -p, '7', -e, /bin/busybox, cat]", &ports), &["--wait"]);
+        SocketAddr::new(node.echo.ip(), port)
+    };
+    let answers = |address| {
+        let stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
+        stream.set_read_timeout(Some(TIMEOUT)).and_then(|()| echoes(&stream))
+    };
+    let during = echo("during", 7007);
+    idle.clear();
+    eventually(|| answers(during).map_err(|error| error.to_string()));
+    assert_eq!(node.ingress(), ingress);
+
+    // An ingress that runs out of descriptors nevertheless gets a successor.
+    let mut lower = std::process::Command::new("prlimit");
+    lower.args([&format!("--pid={ingress}"), "--nofile=8"]).uid(INGRESS_USER).gid(INGRESS_USER);
+    assert!(lower.status().expect("prlimit runs").success());
+    let after = echo("after", 7008);
+    eventually(|| answers(after).map_err(|error| error.to_string()));
+    assert_ne!(node.ingress(), ingress);
     node.parts.clean_up();
 }
 

@@ -161,6 +161,13 @@ fn a_secret_is_served_replaced_and_kept_without_a_controller() {
     expect_page("shop.test", tls_address(nodes[1]), &first);
     let foreign = request("https", "other.test", tls_address(nodes[0]), "/", &["--insecure"]);
     assert!(foreign.starts_with("curl: (35)"), "the certificate serves only its route: {foreign}");
+    let foreign_port = SocketAddr::new(nodes[0].ip(), free_port());
+    let routes = format!("{{host: other.test}}, {{path: /}}, {{listen: {}, tls: true}}", foreign_port.port());
+    cli.apply(&site("other", &routes), &["--tenant", "other"]);
+    eventually(|| TcpStream::connect_timeout(&foreign_port, TIMEOUT).map(drop).map_err(|error| error.to_string()));
+    let foreign = request("https", "shop.test", foreign_port, "/", &["--insecure"]);
+    assert!(foreign.starts_with("curl: (35)"), "the certificate serves only the ports of its routes: {foreign}");
+    cli.apply(&site("other", "{host: other.test}"), &["--tenant", "other"]);
     let intruder = site("intruder", "{host: other.test, path: /x, tls: {secret: own}}");
     assert!(run_with(&cli, &apply, &intruder).contains("app other of tenant other also has a route"));
 
