@@ -50,6 +50,7 @@ impl DevCluster {
         let (address, page) = (self.controllers[0].address(), self.controllers[0].dashboard_address());
         let request = CreateTokenRequest { valid_ms: TOKEN_LIFETIME_MS };
         let token = connection.call(async |client| client.create_token(request).await).await?.token;
+        stop_surviving_ingresses(config).await?;
         let ingresses = addresses::ingress_addresses(&config.nodes);
         for (plan, ingress) in config.nodes.iter().zip(&ingresses) {
             self.agents.push(agents::start(plan, config, *ingress, address, &token).await?);
@@ -167,6 +168,15 @@ fn link_credential(config: &DevConfig, credential: &Path) -> Result<(), Failure>
         _ => {}
     }
     std::os::unix::fs::symlink(credential, &link).map_err(failed)
+}
+
+/// After `dev` was killed, their ports would look like those of another program.
+async fn stop_surviving_ingresses(config: &DevConfig) -> Result<(), Failure> {
+    for state in config.nodes.iter().map(|node| node.state.clone()) {
+        blocking(move || bellows_agent::stop_ingress(&state).map(drop).map_err(|error| Failure::from_error(&error)))
+            .await?;
+    }
+    Ok(())
 }
 
 async fn remove_other_nodes(config: &DevConfig) -> Result<(), Failure> {

@@ -267,6 +267,10 @@ fn config(arguments: AgentArgs) -> Result<AgentConfig, Failure> {
     let capacity = arguments.cpu.zip(arguments.memory);
     let links = match arguments.links {
         Some(LinkAddress::Auto) => Links::Auto { required: true },
+        // Other nodes cannot connect to 0.0.0.0.
+        Some(LinkAddress::Fixed(address)) if address.ip().is_unspecified() => {
+            Links::Fixed(towards_controller(&arguments.controllers, address.port())?)
+        }
         Some(LinkAddress::Fixed(address)) => Links::Fixed(address),
         Some(LinkAddress::Off) => Links::Off,
         None => Links::Auto { required: false },
