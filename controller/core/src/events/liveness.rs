@@ -89,7 +89,7 @@ fn node_lost(ctx: &mut LeaderContext<'_>, node: NodeId, silence: Millis) {
         replica_lost(ctx, slot, heard);
     }
     for slot in ctx.state.replicas_on(node) {
-        routing::give_up_last_resorts(ctx, ctx.state.replicas.at(slot).app);
+        routing::update_last_resorts(ctx, ctx.state.replicas.at(slot).app);
     }
     ctx.state.room_freed = true;
     // Replicas that were assumed to run on silent nodes may be missing now.
@@ -127,8 +127,8 @@ pub fn give_up_presumed(ctx: &mut LeaderContext<'_>, app: AppId) {
     for slot in slots {
         let reachability = ctx.state.replicas.at(slot).reachability;
         if matches!(reachability, Reachability::PresumedRunning(until) if until <= ctx.now) {
-            ctx.state
-                .change(slot, |replica| (replica.reachability, replica.is_last_resort) = (Reachability::Lost, false));
+            routing::give_up_last_resort(ctx, slot);
+            ctx.state.change(slot, |replica| replica.reachability = Reachability::Lost);
         }
     }
 }

@@ -84,7 +84,7 @@ fn retry_unplaced(ctx: &mut LeaderContext<'_>) {
 }
 
 fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
-    crate::routing::give_up_last_resorts(ctx, app);
+    crate::routing::update_last_resorts(ctx, app);
     retire::stop_discarded(ctx, app);
     if !ctx.model.apps.contains_key(&app) {
         retire::retire_removed_app(ctx, app);

@@ -53,8 +53,10 @@ pub struct AppStatus {
     pub published: Option<PublishedApp>,
     /// The replicas that every ingress knows.
     pub fallback: Vec<bellows_types::app::FallbackReplica>,
-    /// Replicas that may have `Replica::is_last_resort`.
+    /// Replicas that served when their node was lost, and are not replaced yet.
     pub last_resorts: BTreeSet<ReplicaId>,
+    /// Their `Replica::is_last_resort`. `None` after one was added.
+    pub uses_last_resorts: Option<bool>,
     /// Present when policies decide the count.
     pub scaling: Option<ScalingState>,
     pub backoff: CrashBackoff,

@@ -137,3 +137,18 @@ fn a_replica_of_a_lost_node_stays_in_the_routes_until_it_is_given_up() {
         }
     }
 }
+
+#[test]
+fn replicas_that_were_lost_one_after_the_other_are_all_tried() {
+    let mut cluster = cluster(2, 0);
+    let small = cluster.join("n3", resources(1, 1), BTreeMap::new());
+    let mut spec = app("web", 2);
+    (spec.resources, spec.traffic.routes) = (resources(40_000, 128), vec![route("web.example")]);
+    cluster.request(apply(spec));
+    cluster.run(Millis(5_000));
+    for (lost, routed) in [(FIRST, vec![NodeId(2)]), (NodeId(2), vec![FIRST, NodeId(2)])] {
+        cluster.agents.get_mut(&lost).expect("it joined").silent = true;
+        cluster.run(Millis(10_000));
+        assert_eq!(Vec::from_iter(nodes_of(&replicas(&cluster, small))), routed);
+    }
+}
