@@ -10,6 +10,7 @@ use bellows_proto::node::{CertificatesReport, CertificatesUpdate, RouteCertifica
 use bellows_registry::blocking;
 use bellows_types::error_chain;
 use prost::Message;
+use sha2::{Digest, Sha256};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
@@ -43,6 +44,15 @@ impl CertificateFollower {
             }
         }
         follower
+    }
+
+    /// Takes the certificates of an ingress that has outlived the previous agent. The file may lack the latest.
+    pub(crate) fn inherit(&mut self, mut served: RouteCertificates) {
+        // The leader relies on the digests to notice what differs.
+        served.certificates.iter_mut().for_each(|one| one.digest = Sha256::digest(&one.pem).to_vec());
+        let stored = std::mem::take(&mut self.held);
+        self.merge(served.certificates);
+        self.is_unstored |= self.held != stored;
     }
 
     pub(crate) fn certificates(&self) -> RouteCertificates {
@@ -83,8 +93,6 @@ impl CertificateFollower {
         reports.try_send(first).expect("a new channel has room for one message");
         let mut client = NodesClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let mut updates = client.watch_certificates(ReceiverStream::new(outbound)).await?.into_inner();
-        // An ingress that has outlived the previous agent may have other certificates than the file.
-        let mut is_first = true;
         loop {
             let update = tokio::select! {
                 update = updates.message() => update?,
@@ -94,7 +102,7 @@ impl CertificateFollower {
                 }
             };
             let Some(update) = update else { return Ok(()) };
-            let report = self.apply(update, std::mem::take(&mut is_first), data_plane).await;
+            let report = self.apply(update, data_plane).await;
             if let Some(report) = report
                 && reports.send(report).await.is_err()
             {
@@ -105,17 +113,12 @@ impl CertificateFollower {
     }
 
     /// Returns the confirmation of the challenges, if there are some and the ingress has them.
-    async fn apply(
-        &mut self,
-        update: CertificatesUpdate,
-        is_first: bool,
-        data_plane: &DataPlane,
-    ) -> Option<CertificatesReport> {
+    async fn apply(&mut self, update: CertificatesUpdate, data_plane: &DataPlane) -> Option<CertificatesReport> {
         let CertificatesUpdate { changed, challenges, challenges_version } = update;
         let has_changed = !changed.is_empty();
         self.merge(changed);
         self.is_unstored |= has_changed;
-        let certificates = (has_changed || is_first).then(|| self.certificates());
+        let certificates = has_changed.then(|| self.certificates());
         let data_plane = data_plane.clone();
         let is_confirmed = blocking(move || {
             certificates.into_iter().for_each(|certificates| data_plane.set_route_certificates(certificates));

@@ -337,7 +337,8 @@ impl Components {
         failure: &FailureSignal,
     ) -> Result<DataPlane, StartError> {
         let Some(config) = self.config.ingress.clone() else { return Ok(DataPlane::default()) };
-        let certificates = CertificateFollower::read(self.state_dir.certificates());
+        let mut certificates = CertificateFollower::read(self.state_dir.certificates());
+        start.survivors.route_certificates().into_iter().for_each(|served| certificates.inherit(served));
         let data_plane = DataPlane::start(SupervisorParts {
             config,
             links: self.config.links,

@@ -14,6 +14,8 @@ use super::resolver::LookupLimits;
 
 /// Limits the descriptors of the ingress that one replica can occupy.
 const MAX_CONNECTIONS: u32 = 8_192;
+/// Two sockets and two pipes.
+const DESCRIPTORS_PER_CALL: u64 = 6;
 
 /// A replica as the caller of other apps.
 #[derive(Debug, Clone)]
@@ -54,11 +56,17 @@ pub(crate) struct AppCall {
 }
 
 impl AppCall {
-    /// Returns `None` if the replica has too many connections.
-    pub(super) fn open(caller: Arc<CallingReplica>, address: Ipv4Addr, port: u16) -> Option<Self> {
+    /// Returns `None` if the replica has too many connections. It may occupy half of the process's descriptors.
+    pub(super) fn open(
+        caller: Arc<CallingReplica>,
+        address: Ipv4Addr,
+        port: u16,
+        descriptor_limit: u64,
+    ) -> Option<Self> {
         let address = u32::from(address).checked_sub(caller.address(0)?.into())?;
         let open = caller.connections.fetch_add(1, Ordering::Relaxed);
-        Some(Self { caller, address, port }).filter(|_| open < MAX_CONNECTIONS)
+        Some(Self { caller, address, port })
+            .filter(|_| open < MAX_CONNECTIONS && u64::from(open) * DESCRIPTORS_PER_CALL < descriptor_limit / 2)
     }
 }
 

@@ -64,7 +64,7 @@ impl IngressWorker {
     async fn accept_call(self: Rc<Self>, caller: Arc<CallingReplica>, stream: TcpStream, client: IpAddr) {
         let _guard = ConnectionGuard::new(self.clone());
         let Ok(SocketAddr::V4(called)) = stream.local_addr() else { return };
-        match AppCall::open(caller, *called.ip(), called.port()) {
+        match AppCall::open(caller, *called.ip(), called.port(), self.state.descriptor_limit) {
             Some(call) if (call.address, call.port) == (0, 53) => {
                 Box::pin(self.serve_dns_stream(&call.caller, stream)).await
             }

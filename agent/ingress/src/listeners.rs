@@ -65,16 +65,10 @@ impl IngressWorker {
         let mut warned_at: Option<Instant> = None;
         loop {
             match (listener.accept().await, role) {
-                // The kernel returns the lowest free number, so all below it are in use.
-                (Ok((stream, _)), ListenerRole::Routes(port))
-                    if u64::from(stream.as_raw_fd().unsigned_abs()) >= self.state.first_reserved_descriptor =>
-                {
+                (Ok((stream, _)), _) if self.is_in_reserve(&stream, role) => {
                     if warned_at.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
                         warned_at = Some(Instant::now());
-                        tracing::warn!(
-                            port,
-                            "closing new connections of clients: raise the agent's limit of open files"
-                        );
+                        tracing::warn!(?role, "closing new connections: raise the agent's limit of open files");
                     }
                 }
                 (Ok((stream, client)), ListenerRole::Routes(port)) => {
@@ -92,6 +86,13 @@ impl IngressWorker {
                 }
             }
         }
+    }
+
+    /// The last quarter of the descriptors is not for clients, and the last eighth only for replicas and the agent. The kernel returns the
+    /// lowest free number, so all below it are in use.
+    fn is_in_reserve(&self, stream: &TcpStream, role: ListenerRole) -> bool {
+        let eighths = if matches!(role, ListenerRole::Routes(_)) { 6 } else { 7 };
+        u64::from(stream.as_raw_fd().unsigned_abs()) >= self.state.descriptor_limit / 8 * eighths
     }
 
     /// Serves a connection in this thread, or in one that has clearly fewer.

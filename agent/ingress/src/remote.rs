@@ -4,8 +4,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellows_agent_core::ReplicaId;
 use bellows_agent_core::traffic::DeclineReason;
+use bellows_agent_core::{AppId, ReplicaId};
+use bellows_types::NodeId;
 
 use super::app::{AppIngress, BackendAddress};
 use super::app_port::AppPort;
@@ -27,14 +28,28 @@ impl IngressWorker {
         else {
             return Err(DeclineReason::Unreachable);
         };
-        let opened = self.links.stream(link_tls, owner, (permit.app().id, *replica, port)).await;
+        let app = permit.app().id;
+        let volume_node = self.volume_node(app);
+        let opened = self.links.stream(link_tls, owner, (app, *replica, port)).await;
         let (stream, count) = opened.inspect_err(|reason| {
             if matches!(reason, DeclineReason::Full(_) | DeclineReason::Parked) {
                 self.watch_capacity(permit.app().clone(), *replica, owner.clone());
             }
         })?;
+        if let Some(node) = volume_node {
+            if self.volume_node(app).is_some_and(|now| now != node) {
+                return Err(DeclineReason::Parked);
+            }
+            self.volume_streams.add(app, node, &stream);
+        }
         permit.set_total(count);
         Ok(stream)
+    }
+
+    /// Reads the shared table for an app with volumes, because this thread's copy may be older than the choice of the replica.
+    fn volume_node(&self, app: AppId) -> Option<NodeId> {
+        self.route_table.borrow().app(app)?.volumes.node?;
+        self.state.routes.app(app)?.volumes.node
     }
 
     /// Asks an owner that declined a request to report when the replica has capacity. One such call serves all requests held here.

@@ -26,8 +26,7 @@ use super::trusted_proxies::TrustedProxies;
 pub(crate) struct IngressState {
     pub(crate) threads: usize,
     pub(crate) timeouts: Timeouts,
-    /// Descriptors from this number on are kept for replicas, links, health checks and the agent.
-    pub(crate) first_reserved_descriptor: u64,
+    pub(crate) descriptor_limit: u64,
     pub(crate) trusted_proxies: TrustedProxies,
     /// Absent if this ingress has no links to other nodes.
     pub(crate) link_tls: Option<LinkTls>,
@@ -56,7 +55,7 @@ impl IngressState {
         Ok(Arc::new(Self {
             threads: config.threads.max(1),
             timeouts: config.timeouts,
-            first_reserved_descriptor: config.descriptor_limit - config.descriptor_limit / 4,
+            descriptor_limit: config.descriptor_limit,
             trusted_proxies: config.trusted_proxies.clone(),
             link_tls,
             tls,

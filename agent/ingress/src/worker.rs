@@ -20,7 +20,7 @@ use super::dialer::Dialer;
 use super::http1::upstream::{ConnectionPool, ReplicaPort};
 use super::http2::UpstreamH2Stream;
 use super::http2::pool::H2Pool;
-use super::link::LinkPool;
+use super::link::{LinkPool, VolumeStreams};
 use super::listeners::Acceptors;
 use super::ports::ListenerRole;
 use super::state::IngressState;
@@ -47,6 +47,7 @@ pub(crate) struct IngressWorker {
     apps: RefCell<BTreeMap<AppId, Arc<AppIngress>>>,
     pub(super) acceptors: RefCell<BTreeMap<ListenerRole, Acceptors>>,
     pub(super) links: LinkPool,
+    pub(super) volume_streams: VolumeStreams,
     /// Remote replicas whose owners were asked to report capacity.
     pub(super) awaiting_capacity: RefCell<BTreeSet<(AppId, ReplicaId)>>,
     shutdown: watch::Receiver<Option<Shutdown>>,
@@ -82,6 +83,7 @@ impl IngressWorker {
             apps: RefCell::default(),
             acceptors: RefCell::default(),
             links: LinkPool::default(),
+            volume_streams: VolumeStreams::default(),
             awaiting_capacity: RefCell::default(),
             shutdown: shutdown.clone(),
             active: Cell::new(0),
@@ -118,7 +120,12 @@ impl IngressWorker {
         for change in changes {
             let affected = self.route_table.borrow_mut().update(change);
             self.has_routes.send_replace(true);
-            affected.removed_apps.iter().for_each(|app| drop(self.apps.borrow_mut().remove(app)));
+            for app in affected.removed_apps {
+                self.apps.borrow_mut().remove(&app);
+                self.volume_streams.forget(app);
+            }
+            let with_volumes = affected.changed_apps.iter().filter_map(|app| Some((app.app, app.volumes.node?)));
+            with_volumes.for_each(|(app, node)| self.volume_streams.close_outdated(app, node));
         }
     }
 

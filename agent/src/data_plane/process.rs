@@ -17,7 +17,7 @@ use bellows_ingress::ListenerRole;
 use bellows_ingress::protocol::{MessageSocket, Received, call_sockets, listener_from_wire};
 use bellows_proto::ingress::from_ingress::Body as Report;
 use bellows_proto::ingress::{
-    AppDemand, AttemptCounts, Count, FromIngress, Hello, RouteUpdate, ToIngress, to_ingress::Body,
+    AppDemand, AttemptCounts, Count, FromIngress, Hello, RouteCertificates, RouteUpdate, ToIngress, to_ingress::Body,
 };
 use bellows_proto::node::AppRoutes;
 use bellows_runtime::InheritedCallSockets;
@@ -41,6 +41,7 @@ pub(super) struct Greeting {
     pub(super) log: Option<OwnedFd>,
     pub(super) routes: Option<RouteUpdate>,
     pub(super) backends: Vec<AppRoutes>,
+    pub(super) route_certificates: Option<RouteCertificates>,
     pub(super) listeners: BTreeMap<ListenerRole, Vec<TcpListener>>,
     pub(super) call_sockets: InheritedCallSockets,
     pub(super) demand: Vec<AppDemand>,
@@ -149,6 +150,7 @@ impl IngressHandle {
                 }
                 Some(Report::Routes(routes)) => greeting.routes = Some(routes),
                 Some(Report::Backends(routes)) => greeting.backends.push(routes),
+                Some(Report::RouteCertificates(all)) => greeting.route_certificates = Some(all),
                 Some(Report::Demand(report)) => greeting.demand.extend(report.apps),
                 Some(Report::Counts(_)) => break,
                 Some(Report::Statistics(_) | Report::Stopping(_)) | None => {}
@@ -200,7 +202,8 @@ impl IngressHandle {
                     | Report::Listener(_)
                     | Report::CallSockets(_)
                     | Report::Routes(_)
-                    | Report::Backends(_),
+                    | Report::Backends(_)
+                    | Report::RouteCertificates(_),
                 )
                 | None => {}
             }

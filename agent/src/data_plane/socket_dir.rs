@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bellows_agent_core::ReplicaId;
+use bellows_proto::ingress::RouteCertificates;
 use bellows_runtime::InheritedCallSockets;
 use rustix::fs::{Mode, OFlags};
 
@@ -80,6 +81,10 @@ impl Survivors {
     /// Takes the sockets on which running containers call other apps.
     pub(crate) fn take_call_sockets(&mut self) -> InheritedCallSockets {
         self.found.iter_mut().flat_map(|(_, greeting)| std::mem::take(&mut greeting.call_sockets)).collect()
+    }
+
+    pub(crate) fn route_certificates(&self) -> Option<RouteCertificates> {
+        self.found.iter().find_map(|(_, greeting)| greeting.route_certificates.clone())
     }
 
     /// Returns the attempts that the previous agent has last reported as not ready.

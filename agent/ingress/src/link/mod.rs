@@ -10,6 +10,7 @@ mod pool;
 pub(super) mod server;
 mod stream;
 mod tls;
+mod volume_streams;
 
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ pub(crate) use pool::LinkPool;
 pub(crate) use stream::{EndMarker, LinkStream};
 pub(crate) use tls::LinkTls;
 pub use tls::{LinkError, LinkIdentity};
+pub(crate) use volume_streams::VolumeStreams;
 
 /// Time for connecting with both handshakes, and for the answer to a request. A node that needs longer counts as unreachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -51,6 +51,7 @@ pub(super) struct Control {
     agent: Arc<AgentLink>,
     predecessors: Arc<Predecessors>,
     routes: WireRoutes,
+    route_certificates: Option<wire::RouteCertificates>,
     listeners: BTreeMap<ListenerRole, Vec<TcpListener>>,
     containers: BTreeMap<ReplicaId, KnownContainer>,
     /// Replicas that the current agent has named. Absent once it has named all.
@@ -87,6 +88,7 @@ impl Control {
             networks,
             agent,
             routes: WireRoutes::default(),
+            route_certificates: None,
             listeners: BTreeMap::new(),
             containers: BTreeMap::new(),
             named: None,
@@ -118,6 +120,7 @@ impl Control {
         send(Answer::Hello(hello), &[self.facts.log.as_fd()])?;
         let routes = self.routes.whole().map(Answer::Routes);
         routes.into_iter().chain(self.routes.backends().map(Answer::Backends)).try_for_each(|body| send(body, &[]))?;
+        self.route_certificates.iter().try_for_each(|all| send(Answer::RouteCertificates(all.clone()), &[]))?;
         for (role, sockets) in &self.listeners {
             send(Answer::Listener(listener_to_wire(*role)), &sockets.iter().map(AsFd::as_fd).collect::<Vec<_>>())?;
         }
@@ -152,7 +155,10 @@ impl Control {
             Body::Listener(listener) => self.set_listener(listener_from_wire(listener)?, descriptors)?,
             Body::Certificates(all) => self.set_certificates(all),
             Body::Resolver(resolver) => self.ingress.set_resolver(resolver_from_wire(resolver)?),
-            Body::RouteCertificates(all) => self.ingress.set_route_certificates(&all.certificates),
+            Body::RouteCertificates(all) => {
+                self.ingress.set_route_certificates(&all.certificates);
+                self.route_certificates = Some(all);
+            }
             Body::Challenges(all) => self.ingress.set_challenges(all.challenges),
             Body::Count(count) => self.count(count),
             Body::Activate(wire::Activate {}) => self.activate()?,

@@ -245,6 +245,19 @@ fn links_with_a_removed_node_are_closed_and_rejected() {
 }
 
 #[test]
+fn connections_to_a_volume_end_when_it_is_restored_on_another_node() {
+    let server = Server::start(1, 0, |stream| drop(std::io::copy(&mut &stream, &mut &stream)));
+    let (entry, _owner, address) = pair(server.port, TrafficPolicy::default(), Protocol::Tcp, nodes());
+    entry.set_volume_node(Some(0));
+    entry.add_remote_replica(1, 2, TrafficPolicy::default(), address);
+    let stream = entry.connect();
+    let echoes = || (&stream).write_all(b"x").and_then(|()| (&stream).read_exact(&mut [0])).is_ok();
+    assert!(echoes());
+    entry.set_volume_node(Some(5));
+    wait_until(|| !echoes());
+}
+
+#[test]
 fn links_carry_raw_tcp_connections() {
     let server = Server::start(1, 0, |mut stream| {
         let mut all = Vec::new();

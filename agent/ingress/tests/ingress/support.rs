@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bellows_agent_core::traffic::{
     BackendUpdate, HoldLimits, IngressRoute, LocalReplica, Owner, Protocol, RouteTimeouts, RoutedApp, RoutedReplica,
-    TrafficPolicy,
+    TrafficPolicy, VolumeRoute,
 };
 use bellows_agent_core::{AppId, Bytes, Fence, Millis, ReplicaId};
 use bellows_ingress::{Dialer, Ingress, IngressConfig, ListenerRole, Timeouts, open_listeners};
@@ -84,6 +84,11 @@ impl TestNode {
     }
 
     fn open(&self) {
+        self.set_volume_node(None);
+    }
+
+    /// Remote replicas are on node 0.
+    pub fn set_volume_node(&self, node: Option<u32>) {
         let (listen, port, protocol, tls) = (self.port, self.app_port, self.protocol, self.tls);
         let route = IngressRoute {
             listen,
@@ -94,7 +99,8 @@ impl TestNode {
             timeouts: self.timeouts,
             ..IngressRoute::default()
         };
-        let app = RoutedApp { app: APP, name: "web".to_owned(), routes: vec![route], ..RoutedApp::default() };
+        let volumes = VolumeRoute { node: node.map(bellows_types::NodeId), ..VolumeRoute::default() };
+        let app = RoutedApp { app: APP, name: "web".to_owned(), routes: vec![route], volumes, ..RoutedApp::default() };
         self.ingress.update_routes(true, vec![app], &[]);
     }
 
