@@ -145,6 +145,10 @@ impl DataPlane {
         self.with(|supervisor| supervisor.first_certificate_to_end.clone())
     }
 
+    pub(crate) fn ports(&self) -> Option<bellows_proto::node::NodePorts> {
+        self.with(|supervisor| Some(supervisor.ports()))
+    }
+
     /// Returns the address at which other nodes reach the ingress.
     pub(crate) fn link_address(&self) -> Option<SocketAddr> {
         self.with(|supervisor| supervisor.listeners.link_address())

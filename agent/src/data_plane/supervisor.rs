@@ -16,7 +16,7 @@ use bellows_agent_core::{AppId, ReplicaId};
 use bellows_ingress::protocol::{endpoint_to_wire, listener_to_wire, resolver_to_wire};
 use bellows_ingress::{CallerIdentity, CertificateFolder, CertificatePem, IngressConfig, LinkIdentity, ListenerRole};
 use bellows_proto::ingress::{self as wire, to_ingress::Body};
-use bellows_proto::node::{AppRoutes, IngressCertificate};
+use bellows_proto::node::{AppRoutes, IngressCertificate, NodePorts};
 use bellows_runtime::handle::Error as RuntimeError;
 use bellows_types::error_chain;
 use tokio::sync::mpsc;
@@ -49,7 +49,7 @@ pub(crate) struct SupervisorParts {
     /// The user and group of the processes.
     pub(crate) user: u32,
     pub(crate) routes_file: PathBuf,
-    /// As they were stored.
+    /// Those of an earlier ingress, or the stored ones.
     pub(crate) route_certificates: wire::RouteCertificates,
     pub(crate) survivors: Survivors,
     pub(crate) containers: Arc<dyn ContainerRuntime>,
@@ -270,6 +270,17 @@ impl Supervisor {
         for role in roles {
             let sockets: Vec<_> = self.listeners.sockets(role).iter().map(AsFd::as_fd).collect();
             current.send(Body::Listener(listener_to_wire(role)), &sockets);
+        }
+    }
+
+    pub(super) fn ports(&self) -> NodePorts {
+        let wire::Settings { shared_ports, tls_ports, on_demand_tls_port, .. } = &self.spawner.settings;
+        let reserved = [self.listeners.link_address(), self.listeners.address_of(ListenerRole::Health)];
+        NodePorts {
+            http: shared_ports.clone(),
+            tls: tls_ports.clone(),
+            on_demand_tls: *on_demand_tls_port,
+            reserved: reserved.into_iter().flatten().map(|address| address.port().into()).collect(),
         }
     }
 

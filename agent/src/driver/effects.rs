@@ -192,6 +192,7 @@ impl Driver {
             inventory: reports(inventory),
             remembered: reports(remembered),
             ingress_address: self.data_plane.link_address().map(|address| address.to_string()).unwrap_or_default(),
+            ports: self.data_plane.ports(),
             supports_mounts: true,
             capabilities: capability::all().into_iter().collect(),
             volumes: Some(self.volumes.take_report()),

@@ -146,6 +146,22 @@ pub struct NodeFacts {
     /// Of the replicas that another incarnation has started.
     #[serde(default)]
     pub specs: Vec<(SpecDigest, AppSpec)>,
+    /// Empty from earlier agents.
+    #[serde(default)]
+    pub ports: NodePorts,
+}
+
+/// The ports that an agent's flags set.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct NodePorts {
+    /// Shared by the routes without `listen`.
+    pub http: Vec<u16>,
+    /// The same, with TLS.
+    pub tls: Vec<u16>,
+    /// A shared port with TLS that is opened only for routes with a certificate.
+    pub on_demand_tls: Option<u16>,
+    /// For links and health checks.
+    pub reserved: Vec<u16>,
 }
 
 impl NodeFacts {

@@ -128,6 +128,7 @@ impl SimulatedServer {
             capabilities: bellows_types::capability::all(),
             volumes: Some(self.disk.report()),
             specs: Vec::new(),
+            ports: core::input::NodePorts { http: vec![8080], on_demand_tls: Some(8443), ..Default::default() },
         }
     }
 }

@@ -7,6 +7,7 @@ use bellows_types::{AppSpec, Generation, NodeId};
 
 use super::defaults::with_defaults;
 use super::nodes_for_volumes::VolumePlanner;
+use super::ports::PortCheck;
 use super::{AdmissionContext, AdmittedAction, AdmittedApp, AdmittedRequest, certificates, require_feature_level};
 use crate::context::ClusterView;
 use crate::model::checks::check_fields;
@@ -139,6 +140,11 @@ fn release(
         return Ok(AdmittedRequest { apps: admitted, ..AdmittedAction::Answer(outcome).into() });
     }
     let mut planner = VolumePlanner::new(*view);
+    let specs: Vec<&AppSpec> = apps.iter().map(|app| &*app.spec).collect();
+    let ports = PortCheck::new(*view, &specs);
+    if let Some((spec, problem)) = specs.iter().find_map(|spec| Some((spec, ports.problem(spec)?))) {
+        return Err(Refusal::Conflict(problem).of_app(spec, apps.len()));
+    }
     for app in admitted.iter_mut().filter(|app| app.changed) {
         certificates::check_feature_level(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         require_feature_level(view, if app.spec.needs_feature_level_2() { 2 } else { 0 })?;

@@ -7,6 +7,7 @@ mod certificates;
 mod defaults;
 mod nodes_for_volumes;
 mod orphans;
+mod ports;
 mod secrets;
 pub mod transfers;
 

@@ -36,6 +36,7 @@ pub fn hello(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, hell
         return;
     };
     open.live = true;
+    let ports = facts.ports.clone();
     let has_moved = status.facts.ingress != facts.ingress;
     let boot_before = std::mem::replace(&mut status.facts, facts).boot;
     let rebooted = !boot_before.is_empty() && boot_before != status.facts.boot;
@@ -46,6 +47,7 @@ pub fn hello(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, hell
     status.measured_at = Some(now);
     // Before the replicas and the routes, which depend on both.
     ctx.state.reported_specs.extend(specs);
+    ctx.state.route_changes.node_ports.insert(ports);
     volumes::reported(ctx, node, files);
     liveness::node_up(ctx, node);
     if has_moved {

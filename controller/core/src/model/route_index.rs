@@ -56,6 +56,11 @@ impl<T: Copy + PartialEq> RouteOwners<T> {
         })
     }
 
+    pub fn listening_on(&self, port: u16) -> impl Iterator<Item = T> {
+        let from = (Some(port), Kind::Http, String::new(), String::new());
+        self.0.range(from..).take_while(move |((at, ..), _)| *at == Some(port)).map(|(_, owner)| *owner)
+    }
+
     /// Returns the owners that use the port in a way that excludes this route.
     fn of_other_kinds(&self, &(port, kind, ..): &Key) -> impl Iterator<Item = T> {
         let excluded = move |other: &Kind| port.is_some() && (*other != kind || kind == Kind::Tcp);

@@ -54,13 +54,22 @@ impl Model {
         Some(conflict.describe(spec, &self.apps.get(&conflict.owner)?.current.spec))
     }
 
-    fn match_conflict(&self, spec: &AppSpec, replaced: &BTreeSet<AppId>) -> Option<String> {
-        let owners = self.route_index.get_or_init(|| {
+    /// Returns an app that has this port as `listen`.
+    pub fn listener_on(&self, port: u16, ignored: &BTreeSet<AppId>) -> Option<&AppSpec> {
+        let app = self.route_owners().listening_on(port).find(|app| !ignored.contains(app))?;
+        Some(&self.apps.get(&app)?.current.spec)
+    }
+
+    fn route_owners(&self) -> &RouteOwners<AppId> {
+        self.route_index.get_or_init(|| {
             let mut owners = RouteOwners::default();
             self.apps.values().for_each(|app| owners.add(app.id, &app.current.spec));
             owners
-        });
-        let (at, other) = owners.find_conflict(spec, |app| replaced.contains(&app))?;
+        })
+    }
+
+    fn match_conflict(&self, spec: &AppSpec, replaced: &BTreeSet<AppId>) -> Option<String> {
+        let (at, other) = self.route_owners().find_conflict(spec, |app| replaced.contains(&app))?;
         taken(spec, at, &self.apps.get(&other)?.current.spec)
     }
 

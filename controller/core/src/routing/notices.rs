@@ -1,5 +1,7 @@
 //! Tells each node whether it is being drained, and which other nodes it checks its links to.
 
+use std::collections::BTreeSet;
+
 use crate::context::LeaderContext;
 use crate::effect::Effect;
 use crate::ids::NodeId;
@@ -16,6 +18,14 @@ pub fn send_notices(ctx: &mut LeaderContext<'_>) {
     if !std::mem::take(&mut ctx.state.route_changes.nodes_changed) {
         return;
     }
+    ctx.state.route_changes.node_ports = ctx
+        .state
+        .nodes()
+        .map(|(_, status)| &status.facts.ports)
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .cloned()
+        .collect();
     let linked =
         ctx.state.nodes().filter(|(_, status)| status.liveness != Liveness::Lost && !status.facts.ingress.is_empty());
     let mut ring: Vec<_> =

@@ -140,6 +140,8 @@ pub struct RouteChanges {
     pub complete: bool,
     /// The state, liveness or session of a node has changed since notices were sent.
     pub nodes_changed: bool,
+    /// The different settings of the nodes. One that no node has any more is dropped with the next notices.
+    pub node_ports: BTreeSet<crate::input::NodePorts>,
 }
 
 impl RouteChanges {

@@ -11,6 +11,7 @@ mod idempotency;
 mod images;
 mod notices;
 mod placement;
+mod ports;
 mod releases;
 mod restored;
 mod restored_releases;

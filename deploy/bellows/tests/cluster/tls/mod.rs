@@ -168,6 +168,8 @@ fn a_secret_is_served_replaced_and_kept_without_a_controller() {
     let foreign = request("https", "shop.test", foreign_port, "/", &["--insecure"]);
     assert!(foreign.starts_with("curl: (35)"), "the certificate serves only the ports of its routes: {foreign}");
     cli.apply(&site("other", "{host: other.test}"), &["--tenant", "other"]);
+    let on_tls_port = site("other", &format!("{{listen: {TLS_PORT}, tls: true}}"));
+    assert!(run_with(&cli, &apply, &on_tls_port).contains("app web of tenant default needs it"));
     let intruder = site("intruder", "{host: other.test, path: /x, tls: {secret: own}}");
     assert!(run_with(&cli, &apply, &intruder).contains("app other of tenant other also has a route"));
 
@@ -181,24 +183,31 @@ fn a_secret_is_served_replaced_and_kept_without_a_controller() {
     assert_eq!(std::fs::metadata(&stored).expect("it exists").mode() & 0o777, 0o600);
     cluster.controller.kill();
     assert!(cluster.agents[0].end().success());
-    // Other settings make the agent start a new ingress, which has only what was stored.
+    let expect_certificate = || {
+        eventually(|| {
+            let options = ["--cacert", path(&second), "-H", "Host: none.test"];
+            let answer = request("https", "shop.test", tls_address(nodes[0]), "/", &options);
+            if answer.contains("no app has a route") { Ok(()) } else { Err(answer) }
+        });
+    };
+    // A new ingress has what was stored.
+    cli.json(&["agent", "--stop-ingress", "--state", path(&cluster.state().join("node-1"))]);
+    cluster.agents[0].start_again();
+    expect_certificate();
+    // Other settings make the agent start another one, which has what its predecessor had.
+    assert!(cluster.agents[0].end().success());
+    std::fs::remove_file(&stored).expect("it exists");
     let moved = SocketAddr::new(nodes[0].ip(), free_port());
     let (log, port_flag) = (cluster.state().join("log-moved"), moved.port().to_string());
     cluster.agents[0] = cluster.agents[0].like("node-1", &log, &[("--ingress-port", &port_flag)]);
-    eventually(|| TcpStream::connect_timeout(&moved, TIMEOUT).map(drop).map_err(|error| error.to_string()));
     eventually(|| {
-        let answer = request(
-            "https",
-            "shop.test",
-            tls_address(moved),
-            "/",
-            &["--cacert", path(&second), "-H", "Host: none.test"],
-        );
-        if answer.contains("no app has a route") { Ok(()) } else { Err(answer) }
+        Some(curl(&[&format!("http://{moved}/")])).filter(|text| !text.contains("no app has")).map_or(Ok(()), Err)
     });
+    expect_certificate();
 
     cluster.controller.restart();
     cluster.controller.wait_until_ready();
+    eventually(|| has_key().then_some(()).ok_or("it is not stored again".to_owned()));
     cli.json(&["rm", "web"]);
     eventually(|| (!has_key()).then_some(()).ok_or("the key is still stored".to_owned()));
     cluster.clean_up();

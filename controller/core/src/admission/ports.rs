@@ -1,0 +1,100 @@
+//! Refuses routes whose `listen` collides with a port that the agents' flags set. Of two routes that exclude each other, the earlier stays.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bellows_types::app::{Protocol, Route};
+use bellows_types::{AppId, AppSpec};
+
+use crate::context::ClusterView;
+use crate::input::NodePorts;
+
+/// A route with its app.
+type AppRoute<'a> = (&'a AppSpec, &'a Route);
+
+/// The routes that exist once a request is applied.
+pub(super) struct PortCheck<'a> {
+    view: ClusterView<'a>,
+    specs: &'a [&'a AppSpec],
+    replaced: BTreeSet<AppId>,
+    /// One of the request's routes for each `listen`. All routes of a port have the same protocol.
+    listening: BTreeMap<u16, AppRoute<'a>>,
+}
+
+impl<'a> PortCheck<'a> {
+    pub(super) fn new(view: ClusterView<'a>, specs: &'a [&'a AppSpec]) -> Self {
+        let replaced = specs.iter().filter_map(|spec| view.model.app_named(spec)).map(|app| app.id).collect();
+        let listening = specs.iter().copied().flat_map(routes_of).filter_map(|one| Some((one.1.listen?, one)));
+        Self { view, specs, replaced, listening: listening.collect() }
+    }
+
+    /// Checks the routes that are new to the app, so that an earlier collision does not block other changes.
+    pub(super) fn problem(&self, spec: &'a AppSpec) -> Option<String> {
+        let before = self.view.model.app_named(spec).map(|app| &*app.current.spec);
+        let is_known = |route: &Route| {
+            let has_protocol = |before: &AppSpec| route.protocol(&before.ports) == route.protocol(&spec.ports);
+            before.is_some_and(|before| before.traffic.routes.contains(route) && has_protocol(before))
+        };
+        let mut new = spec.traffic.routes.iter().enumerate().filter(|(_, route)| !is_known(route));
+        new.find_map(|(index, route)| {
+            let on_node = |ports| self.as_listener(ports, (spec, route)).or_else(|| self.as_shared(ports, route));
+            let problem = self.view.state.route_changes.node_ports.iter().find_map(on_node)?;
+            Some(format!("spec.routes[{index}]: {problem}"))
+        })
+    }
+
+    fn as_listener(&self, ports: &NodePorts, own @ (_, route): AppRoute<'a>) -> Option<String> {
+        let port = route.listen?;
+        if ports.reserved.contains(&port) {
+            return Some(format!("the agents use port {port} for --links or --health; choose another `listen`"));
+        }
+        let is_shared = ports.http.contains(&port) || ports.tls.contains(&port);
+        if is_shared && route.host.is_empty() && route.certificate.is_some() {
+            return Some(format!(
+                "port {port} is shared by all apps, so it has no certificate of its own; add `host`, or choose another `listen`"
+            ));
+        }
+        if !has_other_protocol(ports, own) && ports.on_demand_tls != Some(port) {
+            return None;
+        }
+        let others = self.view.model.apps.values().filter(|app| !self.replaced.contains(&app.id));
+        let mut all = others.map(|app| &*app.current.spec).chain(self.specs.iter().copied()).flat_map(routes_of);
+        let (other, _) = all.find(|(_, shared)| excludes(ports, own, shared))?;
+        Some(format!(
+            "port {port} is shared by all apps, and app {} of tenant {} needs it; choose another `listen`",
+            other.name, other.tenant
+        ))
+    }
+
+    fn as_shared(&self, ports: &NodePorts, route: &Route) -> Option<String> {
+        ports.http.iter().chain(&ports.tls).chain(&ports.on_demand_tls).find_map(|port| {
+            let existing = || {
+                let spec = self.view.model.listener_on(*port, &self.replaced)?;
+                routes_of(spec).find(|(_, route)| route.listen == Some(*port))
+            };
+            let (other, _) = self.listening.get(port).copied().or_else(existing).filter(|one| excludes(ports, *one, route))?;
+            Some(format!(
+                "it needs the shared port {port}, which app {} of tenant {} has as `listen`; change that route, or give the agents other ports (--ingress-port, --ingress-tls-port)",
+                other.name, other.tenant
+            ))
+        })
+    }
+}
+
+fn routes_of(spec: &AppSpec) -> impl Iterator<Item = AppRoute<'_>> {
+    spec.traffic.routes.iter().map(move |route| (spec, route))
+}
+
+/// Tells whether a route names a shared port for TCP, or a plain one for TLS.
+fn has_other_protocol(ports: &NodePorts, (spec, route): AppRoute<'_>) -> bool {
+    let is_on = |shared: &[u16]| route.listen.is_some_and(|port| shared.contains(&port));
+    let is_tcp = route.protocol(&spec.ports) == Some(Protocol::Tcp);
+    is_on(&ports.http) && (is_tcp || route.tls) || is_on(&ports.tls) && is_tcp
+}
+
+/// Tells whether a route with `listen` and another one cannot both be served. ACME challenges always arrive on a shared port.
+fn excludes(ports: &NodePorts, listener: AppRoute<'_>, other: &Route) -> bool {
+    let has_challenges = other.certificate == Some(bellows_types::app::CertificateSource::Auto);
+    let has_tls_port = listener.1.listen.is_some() && listener.1.listen == ports.on_demand_tls;
+    has_other_protocol(ports, listener) && (other.listen.is_none() || has_challenges)
+        || has_tls_port && other.listen.is_none() && other.certificate.is_some()
+}
