@@ -110,7 +110,7 @@ fn convert(node: NodeId, session: SessionId, message: wire::FromAgent) -> Result
         Some(Body::Hello(hello)) => {
             check_session("hello.session", session, hello.session)?;
             let AgentHello { facts, inventory, remembered } = convert_required("hello", Some(hello))?;
-            Ok(AgentMessage::Hello { node, session, facts, inventory, remembered })
+            Ok(AgentMessage::Hello { node, session, facts: Box::new(facts), inventory, remembered })
         }
         Some(Body::Alive(alive)) => Ok(AgentMessage::Alive { node, session, newcomer: SessionId(alive.nonce) }),
         Some(Body::Report(report)) => {

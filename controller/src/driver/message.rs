@@ -75,7 +75,7 @@ pub(crate) enum AgentMessage {
     Hello {
         node: NodeId,
         session: SessionId,
-        facts: NodeFacts,
+        facts: Box<NodeFacts>,
         inventory: Vec<ReplicaReport>,
         remembered: Vec<ReplicaReport>,
     },
