@@ -100,7 +100,8 @@ impl std::fmt::Debug for Agent {
 }
 
 impl Agent {
-    /// Joins the cluster if necessary, adopts running replicas, and connects to the leader. Returns before the first session.
+    /// Joins the cluster if necessary, adopts running replicas, and connects to the leader. Returns when its ports are open, which may be
+    /// before the first session.
     pub async fn start(config: AgentConfig) -> Result<Self, StartError> {
         let uid = nix::unistd::geteuid();
         if !uid.is_root() {

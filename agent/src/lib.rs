@@ -6,7 +6,7 @@
 //! | --- | --- |
 //! | `agent`, `startup`, `failure_signal`, `clean_up` | start, failure and shutdown; building the parts |
 //! | `driver`, `event` | the loop that owns the core, and the events that it handles |
-//! | `state_dir`, `journal`, `spec_store` | state that outlives the process |
+//! | `state_dir`, `journal`, `spec_store`, `stored_state` | state that outlives the process |
 //! | `identity`, `controllers`, `session` | joining the cluster, and the session with the leader |
 //! | `convert`, `traffic` | the wire protocol's types and the core's |
 //! | `job_queue`, `worker`, `containers`, `launch` | blocking calls of the container runtime |
@@ -61,6 +61,7 @@ mod spec_store;
 mod startup;
 mod state_dir;
 mod statistics;
+mod stored_state;
 mod subnet;
 mod traffic;
 mod unmanaged;

@@ -1,4 +1,4 @@
-//! Builds an agent from its parts: reads the stored state, adopts what runs, and starts threads and tasks.
+//! Builds an agent from its parts: adopts what runs, and starts threads and tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -7,15 +7,14 @@ use std::thread::JoinHandle;
 
 use bellows_agent_core::input::{FoundAttempt, FoundState};
 use bellows_agent_core::{
-    AgentCore, AgentCoreConfig, Bytes, CpuMilli, Input, Leadership, Record, ReplicaId, Resources, SpecDigest, units,
+    AgentCore, AgentCoreConfig, Input, Leadership, Record, ReplicaId, Resources, SpecDigest, units,
 };
-use bellows_image::Store;
 use bellows_ingress::LinkChecker;
 use bellows_runtime::ContainerId;
 use bellows_runtime::handle::AdoptedContainer;
 use bellows_types::error_chain;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tonic::transport::Channel;
 
 use crate::agent::{Agent, StartError, propagate_panic};
@@ -31,9 +30,8 @@ use crate::exit_watcher::ExitWatcher;
 use crate::failure_signal::FailureSignal;
 use crate::health::HealthChecker;
 use crate::identity::NodeIdentity;
-use crate::images::{Images, NodeStore};
+use crate::images::Images;
 use crate::job_queue::JobQueue;
-use crate::journal::Journal;
 use crate::link_checks;
 use crate::log_attempts::{LogAttempt, LogAttempts};
 use crate::mounts::ReplicaMounts;
@@ -44,71 +42,14 @@ use crate::port_watcher::{self, PortWatcher};
 use crate::route_certificates::CertificateFollower;
 use crate::secrets::SecretCache;
 use crate::session::SessionClient;
-use crate::spec_store::SpecStore;
-use crate::state_dir::{StateDir, StateVersion};
+use crate::state_dir::StateDir;
 use crate::statistics::StatisticsSource;
+use crate::stored_state::{StoredState, live_replicas};
 use crate::volumes::VolumeStore;
 use crate::worker::{self, Worker, core_exit};
 
 /// Events that wait for the driver. A burst of a thousand launches makes a few thousand.
 const MAX_QUEUED_EVENTS: usize = 65_536;
-
-/// What was stored before this start, read by a blocking thread.
-struct StoredState {
-    journal: Journal,
-    specs: SpecStore,
-    records: Vec<Record>,
-    adopted: Vec<AdoptedContainer>,
-    image_store: NodeStore,
-    volumes: Arc<VolumeStore>,
-    capacity: Resources,
-    /// Boot id of the server.
-    boot: String,
-}
-
-impl StoredState {
-    fn read(config: &AgentConfig, dir: &StateDir, containers: &dyn ContainerRuntime) -> Result<Self, StartError> {
-        let runtime_error = |operation| move |source| StartError::Runtime { operation, source: Box::new(source) };
-        let mut specs = SpecStore::default();
-        let (journal, records) = Journal::open(&dir.journal(), &mut specs)?;
-        let store_error = |source| StartError::Store { path: config.store.clone(), source };
-        let store = Store::open(&config.store).map_err(store_error)?.for_node();
-        let (pins, is_private) =
-            (store.pins(dir.path()).map_err(store_error)?, store.folder() == dir.path().join("images"));
-        let image_store = NodeStore { store, pins, is_private, max_age: config.image_max_age };
-        let adopted = containers.adopt().map_err(runtime_error("adopt the containers of"))?;
-        let usage = containers.node_usage().map_err(runtime_error("measure this node with"))?;
-        let capacity =
-            Resources { cpu: CpuMilli(usage.capacity_cpu_milli), memory: Bytes(usage.capacity_memory_bytes) };
-        let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").map_err(StartError::Boot)?;
-        let volumes = Arc::new(VolumeStore::open(dir.path().join("volumes"), dir.version.clone()));
-        let boot = boot.trim().to_owned();
-        let stored = Self { journal, specs, records, adopted, image_store, volumes, capacity, boot };
-        stored.claim_volumes();
-        dir.version.reset(stored.needs_latest_version())?;
-        Ok(stored)
-    }
-
-    /// Gives running containers their claims, before a session can bring a call.
-    fn claim_volumes(&self) {
-        let live = live_replicas(&self.records);
-        crate::unmanaged::hold_volumes(&self.adopted, &live, &self.specs, &self.volumes);
-        for container in &self.adopted {
-            let AdoptedContainer::Running(running) = container else { continue };
-            let Some((replica, _)) = parse_container_id(&running.id) else { continue };
-            let Some(spec) = live.get(&replica).and_then(|digest| self.specs.find(digest)) else { continue };
-            for volume in spec.mounts.iter().flat_map(|mounts| &mounts.volumes) {
-                self.volumes.adopt_claim(replica, &spec.tenant, volume);
-            }
-        }
-    }
-
-    /// Specs of ended replicas do not count, because no agent starts those again.
-    fn needs_latest_version(&self) -> bool {
-        let mut specs = live_replicas(&self.records).into_values().filter_map(|digest| self.specs.find(&digest));
-        specs.any(|spec| StateVersion::is_needed_by(spec)) || self.volumes.may_have_labelled_files()
-    }
-}
 
 /// What was found for the ingress before this start.
 struct IngressStart {
@@ -164,10 +105,20 @@ impl Components {
         let is_auto = matches!(self.config.links, Links::Auto { .. });
         let find = move || if is_auto { link_address::candidates(&controllers) } else { Vec::new() };
         let link_candidates = propagate_panic(tokio::task::spawn_blocking(find).await);
-        self.start_with(stored, IngressStart { survivors, link_candidates })
+        let (on_listening, listening) = oneshot::channel();
+        let agent = self.start_with(stored, IngressStart { survivors, link_candidates }, on_listening)?;
+        if listening.await.is_err() {
+            tracing::debug!("the driver has ended before it opened the ports, and reports the cause itself");
+        }
+        Ok(agent)
     }
 
-    fn start_with(self, stored: StoredState, ingress: IngressStart) -> Result<Agent, StartError> {
+    fn start_with(
+        self,
+        stored: StoredState,
+        ingress: IngressStart,
+        on_listening: oneshot::Sender<()>,
+    ) -> Result<Agent, StartError> {
         let StoredState { journal, specs, records, adopted, image_store, volumes, capacity, boot } = stored;
         let now = self.clock.now();
         let last_contact = self.state_dir.last_contact(&boot).map_or(now, |time| self.clock.at(time));
@@ -211,7 +162,7 @@ impl Components {
             stopping,
         };
         let mut threads = self.start_threads(&mounts, &events, &failure, capacity.cpu.0).map_err(StartError::Thread)?;
-        threads.push(start_driver(driver, receiver, first, &failure).map_err(StartError::Thread)?);
+        threads.push(start_driver(driver, receiver, first, on_listening, &failure).map_err(StartError::Thread)?);
         let sessions = self.sessions(boot, leadership_changes, self.call_server(mounts, &events), statistics, channel);
         let sessions = tokio::spawn(failure.watch_task("the session with the controller", sessions));
         Ok(Agent {
@@ -454,19 +405,6 @@ impl Components {
     }
 }
 
-/// Returns the replicas that had not ended when the journal was last written.
-fn live_replicas(records: &[Record]) -> BTreeMap<ReplicaId, SpecDigest> {
-    let mut live = BTreeMap::new();
-    for record in records {
-        match record {
-            Record::Ordered { replica, digest, .. } => drop(live.insert(*replica, *digest)),
-            Record::Ended { replica, .. } | Record::Forgotten { replica } => drop(live.remove(replica)),
-            _ => {}
-        }
-    }
-    live
-}
-
 /// The first session may open before the driver has replayed the journal, and must name the highest fence.
 fn highest_leadership(records: &[Record]) -> Leadership {
     let obeyed = |record: &Record| if let Record::Fence(leadership) = record { Some(*leadership) } else { None };
@@ -477,11 +415,12 @@ fn start_driver(
     driver: Driver,
     receiver: mpsc::Receiver<DriverEvent>,
     first: Input,
+    on_listening: oneshot::Sender<()>,
     failure: &FailureSignal,
 ) -> std::io::Result<JoinHandle<()>> {
     let (handle, signal) = (Handle::current(), failure.clone());
     let run = move || {
-        if let Err(error) = handle.block_on(driver.run(receiver, first)) {
+        if let Err(error) = handle.block_on(driver.run(receiver, first, on_listening)) {
             let cause = error_chain(&error);
             tracing::error!(
                 cause,

@@ -16,7 +16,7 @@ use bellows_proto::types::AppSpec;
 use bellows_runtime::handle::MachineUsage;
 use bellows_types::error_chain;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 pub(crate) use self::volumes::VolumeWatch;
 use crate::clock::{Clock, SinceBoot};
@@ -97,12 +97,16 @@ impl Driver {
         mut self,
         mut receiver: mpsc::Receiver<DriverEvent>,
         first: Input,
+        on_listening: oneshot::Sender<()>,
     ) -> Result<(), JournalError> {
         // The first orders may arrive before the first measurement.
         self.step([first].into_iter().chain(crate::node_limits::headroom(0).map(Input::Headroom)).collect())?;
         self.restore_egress();
         self.core.running_attempts().for_each(|(replica, attempt)| self.container_started(replica, attempt));
         self.data_plane.activate();
+        if on_listening.send(()).is_err() {
+            tracing::debug!("nobody waits for the agent's start any more");
+        }
         self.journal.compact(&self.core.records(), &self.specs)?;
         self.schedule_measurement();
         let mut events = Vec::new();

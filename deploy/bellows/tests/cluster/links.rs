@@ -81,8 +81,7 @@ fn the_health_address_is_open_without_routes_and_fails_during_a_drain() {
     local.json("kill", &["m1"]);
     local.json("kill", &["n1"]);
     local.json("restart", &["n1"]);
-    wait_for("503");
-    assert!(http::get(health, "/").expect("an answer").contains("drained"));
+    assert!(http::get(health, "/").expect("it is open when the agent is ready").contains("drained"));
     local.json("restart", &["m1"]);
     local.cli.json(&["uncordon", "n1"]);
     wait_for("200");

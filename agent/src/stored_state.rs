@@ -1,0 +1,91 @@
+//! Reads what an earlier agent has left: its journal, its containers, images and volumes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bellows_agent_core::{Bytes, CpuMilli, Record, ReplicaId, Resources, SpecDigest};
+use bellows_image::Store;
+use bellows_runtime::handle::AdoptedContainer;
+
+use crate::agent::StartError;
+use crate::config::AgentConfig;
+use crate::containers::{ContainerRuntime, parse_container_id};
+use crate::images::NodeStore;
+use crate::journal::Journal;
+use crate::spec_store::SpecStore;
+use crate::state_dir::{StateDir, StateVersion};
+use crate::volumes::VolumeStore;
+
+/// What was stored before this start, read by a blocking thread.
+pub(crate) struct StoredState {
+    pub(crate) journal: Journal,
+    pub(crate) specs: SpecStore,
+    pub(crate) records: Vec<Record>,
+    pub(crate) adopted: Vec<AdoptedContainer>,
+    pub(crate) image_store: NodeStore,
+    pub(crate) volumes: Arc<VolumeStore>,
+    pub(crate) capacity: Resources,
+    /// Boot id of the server.
+    pub(crate) boot: String,
+}
+
+impl StoredState {
+    pub(crate) fn read(
+        config: &AgentConfig,
+        dir: &StateDir,
+        containers: &dyn ContainerRuntime,
+    ) -> Result<Self, StartError> {
+        let runtime_error = |operation| move |source| StartError::Runtime { operation, source: Box::new(source) };
+        let mut specs = SpecStore::default();
+        let (journal, records) = Journal::open(&dir.journal(), &mut specs)?;
+        let store_error = |source| StartError::Store { path: config.store.clone(), source };
+        let store = Store::open(&config.store).map_err(store_error)?.for_node();
+        let (pins, is_private) =
+            (store.pins(dir.path()).map_err(store_error)?, store.folder() == dir.path().join("images"));
+        let image_store = NodeStore { store, pins, is_private, max_age: config.image_max_age };
+        let adopted = containers.adopt().map_err(runtime_error("adopt the containers of"))?;
+        let usage = containers.node_usage().map_err(runtime_error("measure this node with"))?;
+        let capacity =
+            Resources { cpu: CpuMilli(usage.capacity_cpu_milli), memory: Bytes(usage.capacity_memory_bytes) };
+        let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").map_err(StartError::Boot)?;
+        let volumes = Arc::new(VolumeStore::open(dir.path().join("volumes"), dir.version.clone()));
+        let boot = boot.trim().to_owned();
+        let stored = Self { journal, specs, records, adopted, image_store, volumes, capacity, boot };
+        stored.claim_volumes();
+        dir.version.reset(stored.needs_latest_version())?;
+        Ok(stored)
+    }
+
+    /// Gives running containers their claims, before a session can bring a call.
+    fn claim_volumes(&self) {
+        let live = live_replicas(&self.records);
+        crate::unmanaged::hold_volumes(&self.adopted, &live, &self.specs, &self.volumes);
+        for container in &self.adopted {
+            let AdoptedContainer::Running(running) = container else { continue };
+            let Some((replica, _)) = parse_container_id(&running.id) else { continue };
+            let Some(spec) = live.get(&replica).and_then(|digest| self.specs.find(digest)) else { continue };
+            for volume in spec.mounts.iter().flat_map(|mounts| &mounts.volumes) {
+                self.volumes.adopt_claim(replica, &spec.tenant, volume);
+            }
+        }
+    }
+
+    /// Specs of ended replicas do not count, because no agent starts those again.
+    fn needs_latest_version(&self) -> bool {
+        let mut specs = live_replicas(&self.records).into_values().filter_map(|digest| self.specs.find(&digest));
+        specs.any(|spec| StateVersion::is_needed_by(spec)) || self.volumes.may_have_labelled_files()
+    }
+}
+
+/// Returns the replicas that had not ended when the journal was last written.
+pub(crate) fn live_replicas(records: &[Record]) -> BTreeMap<ReplicaId, SpecDigest> {
+    let mut live = BTreeMap::new();
+    for record in records {
+        match record {
+            Record::Ordered { replica, digest, .. } => drop(live.insert(*replica, *digest)),
+            Record::Ended { replica, .. } | Record::Forgotten { replica } => drop(live.remove(replica)),
+            _ => {}
+        }
+    }
+    live
+}
