@@ -38,8 +38,16 @@ impl KnownRoutes {
     }
 
     /// Applies an update, and raises the generations of volumes in it to those that are known. Returns what it has affected.
+    ///
+    /// If an app is invalid, the update is reduced to its removed nodes and its drain, and only these are applied.
     pub(super) fn update(&mut self, update: &mut RouteUpdate) -> Result<AffectedRoutes, InvalidField> {
-        let changed = convert_each("apps", update.apps.clone(), |app| routed_app(app, &self.config).map(Arc::new))?;
+        let changed = convert_each("apps", update.apps.clone(), |app| routed_app(app, &self.config).map(Arc::new));
+        if changed.is_err() {
+            let removed_nodes = std::mem::take(&mut update.removed_nodes);
+            *update = RouteUpdate { removed_nodes, draining: update.draining, ..RouteUpdate::default() };
+            self.record(update);
+        }
+        let changed = changed?;
         let removed = update.gone.iter().copied().map(AppId).collect();
         let was_blocked = self.blocked_tls_port().is_some();
         let displaced_before = self.displaced_routes();
@@ -62,9 +70,13 @@ impl KnownRoutes {
             let Some(id) = self.raise_generations(app) else { continue };
             self.keep_fallback(id, app, self.wire.app(id));
         }
+        self.record(update);
+        Ok(affected)
+    }
+
+    fn record(&mut self, update: &RouteUpdate) {
         self.wire.update(update);
         self.is_unstored = true;
-        Ok(affected)
     }
 
     fn displaced_routes(&self) -> BTreeSet<(u16, String)> {
@@ -165,6 +177,18 @@ mod tests {
         assert_eq!(restored.ports().collect::<Vec<_>>(), [9_001, 9_002]);
         std::fs::write(&file, "damaged").expect("written");
         assert_eq!(KnownRoutes::read(&file, &IngressConfig::default()).wire.whole(), None);
+    }
+
+    #[test]
+    fn an_invalid_app_does_not_keep_a_node_from_being_removed() {
+        let mut routes = KnownRoutes::default();
+        routes.update(&mut update(true, &[(1, 1)])).expect("valid");
+        routes.take_unstored().expect("it has changed");
+        let mut invalid = RouteUpdate { removed_nodes: vec![7], ..update(true, &[(70_000, 1)]) };
+        routes.update(&mut invalid).expect_err("its port is too high");
+        assert_eq!(invalid, RouteUpdate { removed_nodes: vec![7], ..RouteUpdate::default() });
+        let expected = RouteUpdate { removed_nodes: vec![7], ..update(true, &[(1, 1)]) };
+        assert_eq!(routes.take_unstored(), Some(expected.encode_to_vec()));
     }
 
     #[test]

@@ -334,10 +334,7 @@ impl Supervisor {
                 has_other_ports |= affected.ports.iter().any(|port| self.routes.has_port(*port) != is_open(*port));
             }
             // A newer controller may send what this agent does not know. The earlier routes stay in use.
-            Err(error) => {
-                tracing::error!(error = error_chain(&error), "an update of routes was ignored");
-                update = wire::RouteUpdate { removed_nodes: update.removed_nodes, ..wire::RouteUpdate::default() };
-            }
+            Err(error) => tracing::error!(error = error_chain(&error), "an update of routes was ignored"),
         }
         self.has_current_routes |= update.whole;
         self.send_to_all(&Body::Routes(update));
