@@ -9,6 +9,7 @@ use bellows_agent_core::{AppId, Bytes, Millis};
 use bellows_proto::ingress::{AppEntrance, Endpoint};
 use bellows_proto::{node as wire, types};
 use bellows_types::app::HoldLimits;
+use bellows_types::app::traffic::fits_shared_port;
 use bellows_types::wire::{InvalidField, convert_all, convert_each, convert_required, port_number, required};
 use bellows_types::{NodeId, VolumeGeneration};
 
@@ -49,7 +50,7 @@ pub fn routed_app(app: AppEntrance, config: &IngressConfig) -> Result<RoutedApp,
             tls: route.tls,
             https,
             yields_port: shared.contains(&listen)
-                && (protocol == Protocol::Tcp || route.tls && !config.tls_ports.contains(&listen)),
+                && !fits_shared_port(protocol == Protocol::Tcp, route.tls, config.tls_ports.contains(&listen)),
             max_body,
             timeouts,
         };

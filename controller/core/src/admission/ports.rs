@@ -1,8 +1,10 @@
 //! Refuses routes whose `listen` collides with a port that the agents' flags set. Of two routes that exclude each other, the earlier stays.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellows_types::app::{Protocol, Route};
+use bellows_types::app::traffic::fits_shared_port;
+use bellows_types::app::{CertificateSource, Protocol, Route};
 use bellows_types::{AppId, AppSpec};
 
 use crate::context::ClusterView;
@@ -18,13 +20,15 @@ pub(super) struct PortCheck<'a> {
     replaced: BTreeSet<AppId>,
     /// One of the request's routes for each `listen`. All routes of a port have the same protocol.
     listening: BTreeMap<u16, AppRoute<'a>>,
+    /// One route that needs the shared ports, and one that needs the TLS port that is opened on demand.
+    sharing: OnceCell<[Option<AppRoute<'a>>; 2]>,
 }
 
 impl<'a> PortCheck<'a> {
     pub(super) fn new(view: ClusterView<'a>, specs: &'a [&'a AppSpec]) -> Self {
         let replaced = specs.iter().filter_map(|spec| view.model.app_named(spec)).map(|app| app.id).collect();
         let listening = specs.iter().copied().flat_map(routes_of).filter_map(|one| Some((one.1.listen?, one)));
-        Self { view, specs, replaced, listening: listening.collect() }
+        Self { view, specs, replaced, listening: listening.collect(), sharing: OnceCell::new() }
     }
 
     /// Checks the routes that are new to the app, so that an earlier collision does not block other changes.
@@ -56,13 +60,19 @@ impl<'a> PortCheck<'a> {
         if !has_other_protocol(ports, own) && ports.on_demand_tls != Some(port) {
             return None;
         }
-        let others = self.view.model.apps.values().filter(|app| !self.replaced.contains(&app.id));
-        let mut all = others.map(|app| &*app.current.spec).chain(self.specs.iter().copied()).flat_map(routes_of);
-        let (other, _) = all.find(|(_, shared)| excludes(ports, own, shared))?;
+        let sharing =
+            self.sharing.get_or_init(|| [needs_shared_ports, needs_tls_port].map(|needs| self.find_route(needs)));
+        let (other, _) = sharing.iter().flatten().find(|(_, shared)| excludes(ports, own, shared))?;
         Some(format!(
             "port {port} is shared by all apps, and app {} of tenant {} needs it; choose another `listen`",
             other.name, other.tenant
         ))
+    }
+
+    fn find_route(&self, matches: fn(&Route) -> bool) -> Option<AppRoute<'a>> {
+        let others = self.view.model.apps.values().filter(|app| !self.replaced.contains(&app.id));
+        let all = others.map(|app| &*app.current.spec).chain(self.specs.iter().copied());
+        all.flat_map(routes_of).find(|(_, route)| matches(route))
     }
 
     fn as_shared(&self, ports: &NodePorts, route: &Route) -> Option<String> {
@@ -88,13 +98,20 @@ fn routes_of(spec: &AppSpec) -> impl Iterator<Item = AppRoute<'_>> {
 fn has_other_protocol(ports: &NodePorts, (spec, route): AppRoute<'_>) -> bool {
     let is_on = |shared: &[u16]| route.listen.is_some_and(|port| shared.contains(&port));
     let is_tcp = route.protocol(&spec.ports) == Some(Protocol::Tcp);
-    is_on(&ports.http) && (is_tcp || route.tls) || is_on(&ports.tls) && is_tcp
+    (is_on(&ports.http) || is_on(&ports.tls)) && !fits_shared_port(is_tcp, route.tls, is_on(&ports.tls))
 }
 
-/// Tells whether a route with `listen` and another one cannot both be served. ACME challenges always arrive on a shared port.
+/// Tells whether a route with `listen` and another one cannot both be served.
 fn excludes(ports: &NodePorts, listener: AppRoute<'_>, other: &Route) -> bool {
-    let has_challenges = other.certificate == Some(bellows_types::app::CertificateSource::Auto);
     let has_tls_port = listener.1.listen.is_some() && listener.1.listen == ports.on_demand_tls;
-    has_other_protocol(ports, listener) && (other.listen.is_none() || has_challenges)
-        || has_tls_port && other.listen.is_none() && other.certificate.is_some()
+    has_other_protocol(ports, listener) && needs_shared_ports(other) || has_tls_port && needs_tls_port(other)
+}
+
+/// ACME challenges always arrive on a shared port.
+fn needs_shared_ports(route: &Route) -> bool {
+    route.listen.is_none() || route.certificate == Some(CertificateSource::Auto)
+}
+
+fn needs_tls_port(route: &Route) -> bool {
+    route.listen.is_none() && route.certificate.is_some()
 }

@@ -149,6 +149,11 @@ pub fn conflict(
     tcp || mixed_tls || (&first.host, first.path_prefix()) == (&second.host, second.path_prefix())
 }
 
+/// Returns whether a route whose `listen` is a shared port can be served beside the others there. A shared port serves HTTP.
+pub fn fits_shared_port(is_tcp: bool, route_has_tls: bool, port_has_tls: bool) -> bool {
+    !is_tcp && (port_has_tls || !route_has_tls)
+}
+
 impl AppSpec {
     pub(super) fn validate_traffic(&self, validator: &mut Validator) {
         for index in 0..self.traffic.routes.len() {
