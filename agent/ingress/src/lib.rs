@@ -55,6 +55,7 @@ mod thread_balance;
 mod tls;
 mod trusted_proxies;
 mod tunnel;
+mod warning_limit;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
@@ -15,13 +15,11 @@ use super::callers::EntryPoint;
 use super::link;
 use super::ports::ListenerRole;
 use super::thread_balance::AcceptedConnection;
+use super::warning_limit::WarningLimit;
 use super::worker::IngressWorker;
 
 /// Pause after a failed accept, which is usually a lack of file descriptors.
 pub(super) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
-
-/// Between two warnings about refused clients.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The sockets of all threads.
 pub(crate) type Listeners = BTreeMap<ListenerRole, Arc<[std::net::TcpListener]>>;
@@ -62,12 +60,11 @@ impl IngressWorker {
     }
 
     async fn accept(self: Rc<Self>, listener: TcpListener, role: ListenerRole) {
-        let mut warned_at: Option<Instant> = None;
+        let warnings = WarningLimit::default();
         loop {
             match (listener.accept().await, role) {
                 (Ok((stream, _)), _) if self.is_in_reserve(&stream, role) => {
-                    if warned_at.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
-                        warned_at = Some(Instant::now());
+                    if warnings.allows() {
                         tracing::warn!(?role, "closing new connections: raise the agent's limit of open files");
                     }
                 }

@@ -1,9 +1,7 @@
 //! Finds out who sent a connection: its peer, or the client that a trusted proxy names in a PROXY header.
 
-use std::cell::Cell;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::time::{Duration, Instant};
 
 use bellows_agent_core::traffic::Protocol;
 use ipnet::IpNet;
@@ -15,6 +13,7 @@ use super::callers::EntryPoint;
 use super::config::Timeouts;
 use super::http1::forwarded::SenderTrust;
 use super::proxy_protocol::{self, ConnectionStart, MAX_PROXY_HEADER, ProxiedClient};
+use super::warning_limit::WarningLimit;
 
 /// The load balancers in front of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -118,11 +117,10 @@ impl ProxyHeaderError {
     /// Warns of a wrong setting, at most once a minute in each thread. Health checks that connect and send nothing are normal.
     pub(crate) fn log(&self, proxy: IpAddr, entry: &EntryPoint) {
         thread_local! {
-            static WARNED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
+            static WARNINGS: WarningLimit = WarningLimit::default();
         }
         let is_wrong = matches!(self, Self::Missing | Self::Invalid);
-        if is_wrong && WARNED_AT.get().is_none_or(|at| at.elapsed() > Duration::from_secs(60)) {
-            WARNED_AT.set(Some(Instant::now()));
+        if is_wrong && WARNINGS.with(WarningLimit::allows) {
             tracing::warn!(%proxy, ?entry, error = %self, "closed a connection of a trusted proxy");
         } else {
             tracing::debug!(%proxy, ?entry, error = %self, "closed a connection of a trusted proxy");
