@@ -6,7 +6,6 @@ use std::rc::Rc;
 use bellows_agent_core::traffic::Protocol;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
-use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::callers::EntryPoint;
@@ -16,7 +15,7 @@ use super::http1::request::ClientInfo;
 use super::proxy_protocol::ProxiedClient;
 use super::stream::Socket;
 use super::thread_balance::ConnectionGuard;
-use super::tls::{Tls, TlsConnection};
+use super::tls::TlsConnection;
 use super::trusted_proxies::{ConnectionSender, read_proxy_header};
 use super::worker::IngressWorker;
 use super::{http2, tcp};
@@ -102,7 +101,7 @@ impl IngressWorker {
     /// Returns the protocol of a connection, and whether it uses TLS.
     fn protocol(&self, entry: &EntryPoint) -> Option<(Protocol, bool)> {
         let listen = match entry {
-            EntryPoint::Port(listen) => listen,
+            EntryPoint::Port(port) | EntryPoint::Https { port, .. } => port,
             EntryPoint::Call(call) => return Some((self.called_app(call)?.1, false)),
         };
         let (protocol, tls) = self.route_table.borrow().protocol(*listen)?;
@@ -134,7 +133,11 @@ impl IngressWorker {
 
     /// Serves the version of HTTP that the TLS handshake selects.
     async fn serve_https(self: Rc<Self>, stream: TcpStream, client: ClientInfo, entry: EntryPoint) {
-        let Some(stream) = self.accept_tls(stream, |tls| &tls.http, &entry).await else { return };
+        let Some(stream) = self.accept_tls(stream, &[b"h2", b"http/1.1"], &entry).await else { return };
+        let entry = match (entry, stream.get_ref().1.server_name()) {
+            (EntryPoint::Port(port), Some(name)) => EntryPoint::Https { port, server_name: name.into() },
+            (entry, _) => entry,
+        };
         if stream.get_ref().1.alpn_protocol() == Some(b"h2") {
             Box::pin(http2::server::serve(self, stream, client, entry)).await;
         } else {
@@ -143,7 +146,7 @@ impl IngressWorker {
     }
 
     async fn serve_raw_tls(self: Rc<Self>, stream: TcpStream, ends: [SocketAddr; 2], entry: EntryPoint) {
-        let Some(stream) = self.accept_tls(stream, |tls| &tls.raw, &entry).await else { return };
+        let Some(stream) = self.accept_tls(stream, &[], &entry).await else { return };
         tcp::serve(self, TlsConnection::raw(stream), ends, entry).await;
     }
 
@@ -151,7 +154,7 @@ impl IngressWorker {
     async fn accept_tls(
         &self,
         stream: TcpStream,
-        acceptor: impl Fn(&Tls) -> &TlsAcceptor,
+        protocols: &[&[u8]],
         entry: &EntryPoint,
     ) -> Option<TlsStream<TcpStream>> {
         let tls = &self.state.tls;
@@ -164,7 +167,7 @@ impl IngressWorker {
             );
             return None;
         }
-        let handshake = Box::pin(tls.on_port(acceptor(tls), port, &self.state.routes).accept(stream));
+        let handshake = Box::pin(tls.acceptor(protocols, port, &self.state.routes).accept(stream));
         match tokio::time::timeout(self.state.timeouts.request_header, handshake).await {
             Ok(Ok(stream)) => return Some(stream),
             Ok(Err(error)) => tracing::debug!(%error, ?entry, "a TLS handshake failed"),

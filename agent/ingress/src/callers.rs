@@ -80,13 +80,18 @@ impl Drop for AppCall {
 #[derive(Debug, Clone)]
 pub(crate) enum EntryPoint {
     Port(u16),
+    /// A port after a TLS handshake in which the client has named a host.
+    Https {
+        port: u16,
+        server_name: Arc<str>,
+    },
     Call(Arc<AppCall>),
 }
 
 impl EntryPoint {
     pub(crate) fn caller(&self) -> Option<&CallerIdentity> {
         match self {
-            Self::Port(_) => None,
+            Self::Port(_) | Self::Https { .. } => None,
             Self::Call(call) => Some(&call.caller.identity),
         }
     }

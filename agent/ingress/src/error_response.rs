@@ -50,6 +50,11 @@ impl ErrorResponse {
         Self::new(404, format!("no app has a route for host {host:?} and path {path:?} on this port"))
     }
 
+    /// Browsers repeat the request on a new connection (RFC 9110, section 15.5.20).
+    pub(crate) fn misdirected(host: &str, server_name: &str) -> Self {
+        Self::new(421, format!("this connection was opened for {server_name:?}; open a new one for host {host:?}"))
+    }
+
     pub(crate) fn unavailable(reason: &Unavailable) -> Self {
         Self { retry_after: Some(reason.retry_after()), ..Self::new(503, reason.to_string()) }
     }
@@ -144,6 +149,7 @@ fn reason_phrase(status: u16) -> &'static str {
         405 => "Method Not Allowed",
         408 => "Request Timeout",
         413 => "Content Too Large",
+        421 => "Misdirected Request",
         431 => "Request Header Fields Too Large",
         501 => "Not Implemented",
         502 => "Bad Gateway",

@@ -132,7 +132,7 @@ impl IngressWorker {
     /// Finds the app for a request, and the app's port.
     pub(crate) fn find_app(&self, entry: &EntryPoint, host: &str, path: &str) -> Option<(Arc<AppIngress>, AppPort)> {
         let listen = match entry {
-            EntryPoint::Port(listen) => *listen,
+            EntryPoint::Port(port) | EntryPoint::Https { port, .. } => *port,
             EntryPoint::Call(call) => {
                 let (app, protocol) = self.called_app(call)?;
                 let port = AppPort {

@@ -264,7 +264,7 @@ impl RouteTable {
     /// Finds the app for a request. A route with a host precedes one without, and a longer path a shorter one. `host` may have any case
     /// and a port.
     ///
-    /// What a client sends under one tenant's certificate never reaches another tenant's route without a host.
+    /// A request for a host with one tenant's certificate never matches another tenant's route without a host.
     pub fn find(&self, port: u16, host: &str, path: &str) -> Option<RouteMatch<'_>> {
         let PortRoutes(hosts) = self.served(port)?;
         let host = without_port(host);
@@ -280,6 +280,17 @@ impl RouteTable {
         owners
             .all(|owner| self.app(for_any_host.app).is_some_and(|app| app.tenant == owner.tenant))
             .then_some(for_any_host)
+    }
+
+    /// Tells whether a request that has matched `app` arrived under another tenant's certificate. `server_name` is the host of the TLS
+    /// handshake, in lower case. Browsers use one connection for all hosts that its certificate names.
+    pub fn is_misdirected(&self, port: u16, server_name: &str, host: &str, app: AppId) -> bool {
+        if without_port(host).eq_ignore_ascii_case(server_name) {
+            return false;
+        }
+        let routes = self.served(port).and_then(|PortRoutes(hosts)| hosts.get(server_name));
+        let mut owners = routes.into_iter().flat_map(|routes| self.apps_with_certificate(routes)).peekable();
+        owners.peek().is_some() && !owners.any(|owner| self.app(app).is_some_and(|app| app.tenant == owner.tenant))
     }
 
     fn route(&self, key: RouteKey) -> Option<RouteMatch<'_>> {
@@ -396,6 +407,16 @@ mod tests {
         assert_eq!(found, [None, Some(1), Some(2)]);
         let handshakes = [(80, "a.example"), (81, "a.example"), (80, "b.example")];
         assert_eq!(handshakes.map(|(port, host)| table.has_certificate(port, host)), [true, false, false]);
+        let requests = [
+            ("a.example", "www.a.example", 2, true),
+            ("a.example", "", 2, true),
+            ("a.example", "A.example:80", 2, false),
+            ("a.example", "b.example", 1, false),
+            ("b.example", "c.example", 2, false),
+        ];
+        for (server_name, host, app, expected) in requests {
+            assert_eq!(table.is_misdirected(80, server_name, host, AppId(app)), expected, "{server_name} {host}");
+        }
     }
 
     #[test]

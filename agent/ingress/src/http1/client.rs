@@ -178,6 +178,11 @@ impl<S: ByteStream> ClientConnection<S> {
         let (host, path) = (request.host(inbound.filled()), request.path(inbound.filled()));
         let found = self.worker.find_app(&self.entry, host, path);
         let (app, port) = found.ok_or_else(|| ErrorResponse::no_route(host, path))?;
+        if let EntryPoint::Https { port, server_name } = &self.entry
+            && self.worker.route_table.borrow().is_misdirected(*port, server_name, host, app.id)
+        {
+            return Err(ErrorResponse::misdirected(host, server_name));
+        }
         if port.https != HttpsPolicy::Optional {
             self.require_https(port.https, &request, inbound.filled())?;
         }
@@ -216,7 +221,7 @@ impl<S: ByteStream> ClientConnection<S> {
 
     /// Fails with the response if the request does not go to the app.
     fn require_https(&self, policy: HttpsPolicy, request: &RequestHeader, bytes: &[u8]) -> Result<(), ErrorResponse> {
-        let EntryPoint::Port(listen) = self.entry else { return Ok(()) };
+        let (EntryPoint::Port(listen) | EntryPoint::Https { port: listen, .. }) = self.entry else { return Ok(()) };
         let is_https = request.is_https(bytes, self.client);
         let routed = RoutedRequest { listen, host: request.host(bytes), path: request.path(bytes), is_https };
         self.worker.state.https.respond(policy, &routed).map_or(Ok(()), Err)

@@ -10,6 +10,7 @@ mod store;
 use std::sync::Arc;
 
 use rustls::ServerConfig;
+use rustls::server::ResolvesServerCertUsingSni;
 use tokio_rustls::TlsAcceptor;
 
 pub use certificate::{CertificatePem, TlsError};
@@ -20,10 +21,8 @@ use store::{CertificateStore, PortResolver};
 use crate::routes::RouteLog;
 
 pub(super) struct Tls {
-    /// Negotiates the version of HTTP.
-    pub(super) http: TlsAcceptor,
-    /// For raw TCP: negotiates no protocol.
-    pub(super) raw: TlsAcceptor,
+    /// Without certificates and protocols, which [`Self::acceptor`] adds.
+    server: ServerConfig,
     pub(super) shared_ports: Vec<u16>,
     /// Also those without TLS, whose routes the on-demand port serves.
     all_shared_ports: Vec<u16>,
@@ -33,25 +32,23 @@ pub(super) struct Tls {
 impl Tls {
     /// Begins without certificates.
     pub(super) fn new(shared_ports: Vec<u16>, all_shared_ports: Vec<u16>) -> Result<Self, TlsError> {
-        let certificates = Arc::<CertificateStore>::default();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
             .map_err(TlsError::Setup)?
             .with_no_client_auth()
-            .with_cert_resolver(certificates.clone());
+            .with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
         server.ticketer = rustls::crypto::ring::Ticketer::new().map_err(TlsError::Setup)?;
-        let raw = TlsAcceptor::from(Arc::new(server.clone()));
-        server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        let http = TlsAcceptor::from(Arc::new(server));
-        Ok(Self { http, raw, shared_ports, all_shared_ports, certificates })
+        Ok(Self { server, shared_ports, all_shared_ports, certificates: Arc::default() })
     }
 
-    /// Returns an acceptor like this one with the certificates of this port's routes. A resolver does not learn the port otherwise.
-    pub(super) fn on_port(&self, acceptor: &TlsAcceptor, port: u16, table: &Arc<RouteLog>) -> TlsAcceptor {
+    /// Returns an acceptor that offers these ALPN protocols, with the certificates of this port's routes. A resolver does not learn the port
+    /// otherwise.
+    pub(super) fn acceptor(&self, protocols: &[&[u8]], port: u16, table: &Arc<RouteLog>) -> TlsAcceptor {
         // A route may name a shared port in `listen`. Its certificate must not serve the hosts of all other apps there.
         let of_port = self.certificates.routes.of_port(port).filter(|_| !self.all_shared_ports.contains(&port));
-        let mut server = ServerConfig::clone(acceptor.config());
+        let mut server = self.server.clone();
+        server.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
         server.cert_resolver =
             Arc::new(PortResolver { store: self.certificates.clone(), table: table.clone(), port, of_port });
         TlsAcceptor::from(Arc::new(server))

@@ -7,7 +7,9 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use bellows_agent_core::traffic::{Protocol, TrafficPolicy};
+use bellows_agent_core::AppId;
+use bellows_agent_core::traffic::route_table::{HttpsPolicy, IngressRoute};
+use bellows_agent_core::traffic::{Protocol, RoutedApp, TrafficPolicy};
 use bellows_ingress::{CertificateFolder, IngressConfig, TlsConfig, TlsError};
 use bellows_testkit::needs;
 use rcgen::{CertificateParams, KeyPair};
@@ -126,6 +128,29 @@ fn the_host_selects_the_certificate() {
     }
     drop(stream);
     wait_until(|| node.ingress.in_flight(replica_id(1)) == 0);
+}
+
+#[test]
+fn a_request_under_another_tenants_certificate_is_misdirected() {
+    let directory = TempDir::new().expect("a directory");
+    let names = CertificateParams::new(["a.example", "www.example"].map(str::to_owned)).expect("two names");
+    let certificate = write_pair(directory.path(), "a", names);
+    let server = Server::echo(1);
+    let node = secure(directory.path(), server.port, Protocol::Http);
+    let any_host = IngressRoute { listen: node.port, port: server.port, tls: true, ..IngressRoute::default() };
+    let secured = IngressRoute { host: "a.example".to_owned(), https: HttpsPolicy::Redirect, ..any_host.clone() };
+    let owner = RoutedApp { app: AppId(99), tenant: "shop".to_owned(), routes: vec![secured], ..RoutedApp::default() };
+    node.ingress.update_routes(false, vec![owner], &[]);
+    let config = client(&[certificate], &[]);
+    let status = |server_name| {
+        let mut stream = connect(&node, &config, server_name);
+        stream.write_all(b"GET / HTTP/1.1\r\nHost: www.example\r\nConnection: close\r\n\r\n").expect("sent");
+        let mut start = [0; 12];
+        stream.read_exact(&mut start).expect("a response");
+        start
+    };
+    wait_until(|| &status("a.example") == b"HTTP/1.1 421");
+    assert_eq!(&status("www.example"), b"HTTP/1.1 200");
 }
 
 #[test]
