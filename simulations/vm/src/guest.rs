@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::{Acceleration, ConsoleOutput, Error, Initramfs, Machine, Missing, kernel, modules, qemu};
 
 /// Modules that containers need, unless they are built in. `brd` is the disk in memory.
-const MODULES: [&str; 35] = [
+const MODULES: [&str; 36] = [
     "overlay",
     "veth",
     "bridge",
@@ -35,6 +35,7 @@ const MODULES: [&str; 35] = [
     "nft_redir",
     "nft_limit",
     "nft_log",
+    "nf_log_syslog",
     "nft_fib",
     "nft_fib_inet",
     "nft_compat",
