@@ -1,5 +1,6 @@
 //! Distributes changes of the routes to the threads. Each thread has its own table, so that requests need no shared lock.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -62,36 +63,28 @@ impl RouteLog {
         *self.version.borrow() > 0
     }
 
-    pub(crate) fn subscribe(&self) -> RouteSubscription<'_> {
-        RouteSubscription { log: self, applied: 0, version: self.version.subscribe() }
-    }
-}
-
-/// A thread's position in the log.
-pub(crate) struct RouteSubscription<'l> {
-    log: &'l RouteLog,
-    applied: u64,
-    version: watch::Receiver<u64>,
-}
-
-impl RouteSubscription<'_> {
-    /// Waits for a change. Returns false when the ingress was dropped.
-    pub(crate) async fn changed(&mut self) -> bool {
-        self.version.changed().await.is_ok()
+    /// The receiver is notified of each change.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
+        self.version.subscribe()
     }
 
-    /// Returns the changes since the previous call.
-    pub(crate) fn take(&mut self) -> Vec<Arc<RouteChange>> {
-        self.version.mark_unchanged();
-        let state = self.log.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let missing = usize::try_from(state.version - self.applied).unwrap_or(usize::MAX);
-        self.applied = state.version;
+    /// Returns the changes after `position`, and moves it to the end of the log.
+    pub(crate) fn take(&self, position: &LogPosition) -> Vec<Arc<RouteChange>> {
+        if *self.version.borrow() == position.0.get() {
+            return Vec::new();
+        }
+        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let missing = usize::try_from(state.version - position.0.replace(state.version)).unwrap_or(usize::MAX);
         match state.recent.len().checked_sub(missing) {
             Some(known) => state.recent.range(known..).cloned().collect(),
             None => vec![Arc::new(state.table.snapshot())],
         }
     }
 }
+
+/// Number of changes that a thread has applied.
+#[derive(Debug, Default)]
+pub(crate) struct LogPosition(Cell<u64>);
 
 #[cfg(test)]
 mod tests {
@@ -120,16 +113,16 @@ mod tests {
     #[test]
     fn a_thread_gets_only_new_changes_unless_it_is_far_behind() {
         let log = RouteLog::default();
-        let (mut current, mut late) = (log.subscribe(), log.subscribe());
+        let (current, late) = (LogPosition::default(), LogPosition::default());
         let mut table = RouteTable::default();
         for app in 0..=MAX_LOG as u32 {
             log.apply(add(app));
-            let changes = current.take();
+            let changes = log.take(&current);
             assert_eq!(changes.len(), 1);
             table.update(&changes[0]);
         }
-        assert_eq!(current.take().len(), 0);
-        let [snapshot] = &late.take()[..] else { panic!("one change replaces all") };
+        assert_eq!(log.take(&current).len(), 0);
+        let [snapshot] = &log.take(&late)[..] else { panic!("one change replaces all") };
         assert!(snapshot.full);
         let mut copy = RouteTable::default();
         copy.update(snapshot);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellows_agent_core::traffic::route_table::HttpsPolicy;
-use bellows_agent_core::traffic::{IngressRoute, Protocol, RouteChange, RouteTable, RouteTimeouts};
+use bellows_agent_core::traffic::{IngressRoute, Protocol, RouteTable, RouteTimeouts};
 use bellows_agent_core::{AppId, ReplicaId};
 use tokio::sync::watch;
 
@@ -23,6 +23,7 @@ use super::http2::pool::H2Pool;
 use super::link::{LinkPool, VolumeStreams};
 use super::listeners::Acceptors;
 use super::ports::ListenerRole;
+use super::routes::LogPosition;
 use super::state::IngressState;
 
 /// Interval at which idle connections to replicas are checked.
@@ -43,6 +44,7 @@ pub(crate) struct IngressWorker {
     /// The leader has sent its list of apps.
     pub(super) has_routes: watch::Sender<bool>,
     pub(super) route_table: RefCell<RouteTable>,
+    route_position: LogPosition,
     /// Apps that this thread has used, to avoid the shared lock.
     apps: RefCell<BTreeMap<AppId, Arc<AppIngress>>>,
     pub(super) acceptors: RefCell<BTreeMap<ListenerRole, Acceptors>>,
@@ -80,6 +82,7 @@ impl IngressWorker {
             dialer,
             has_routes: watch::Sender::new(false),
             route_table: RefCell::default(),
+            route_position: LogPosition::default(),
             apps: RefCell::default(),
             acceptors: RefCell::default(),
             links: LinkPool::default(),
@@ -105,20 +108,21 @@ impl IngressWorker {
         loop {
             // A listener is added after its routes. Reading it first ensures that its connections find them.
             let mut wanted = listeners.borrow_and_update().clone();
-            self.apply_routes(&routes.take());
+            self.update_routes();
             // Until the list of apps is known, connections wait in the kernel.
             wanted.retain(|role, _| *self.has_routes.borrow() || !matches!(role, ListenerRole::Routes(_)));
             self.update_listeners(&wanted);
             tokio::select! {
-                exists = routes.changed() => if !exists { return },
+                changed = routes.changed() => if changed.is_err() { return },
                 changed = listeners.changed() => if changed.is_err() { return },
             }
         }
     }
 
-    fn apply_routes(&self, changes: &[Arc<RouteChange>]) {
-        for change in changes {
-            let affected = self.route_table.borrow_mut().update(change);
+    /// Applies the changes that this thread's table lacks.
+    pub(super) fn update_routes(&self) {
+        for change in self.state.routes.take(&self.route_position) {
+            let affected = self.route_table.borrow_mut().update(&change);
             self.has_routes.send_replace(true);
             for app in affected.removed_apps {
                 self.apps.borrow_mut().remove(&app);

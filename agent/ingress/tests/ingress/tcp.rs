@@ -1,13 +1,14 @@
 //! Raw TCP.
 
 use std::io::{Read, Write};
-use std::net::Shutdown;
+use std::net::{Ipv4Addr, Shutdown, TcpStream};
+use std::sync::Arc;
 
-use bellows_agent_core::traffic::{Protocol, RoutedApp, TrafficPolicy};
-use bellows_ingress::IngressConfig;
+use bellows_agent_core::traffic::{BackendUpdate, IngressRoute, Protocol, RoutedApp, TrafficPolicy};
+use bellows_ingress::{Ingress, IngressConfig, ListenerRole, open_listeners};
 
 use crate::http1::wait_until;
-use crate::support::{APP, Server, TestNode, read_all, read_bytes, replica_id};
+use crate::support::{APP, LoopbackDialer, Server, TEST_TIMEOUT, TestNode, read_all, read_bytes, replica_id};
 
 fn node(server: &Server, policy: TrafficPolicy) -> TestNode {
     TestNode::with_config(server.port, policy, Protocol::Tcp, IngressConfig::default())
@@ -96,4 +97,23 @@ fn the_first_byte_of_a_replica_is_its_answer() {
     stream.write_all(b"ping").expect("sent");
     wait_until(|| node.ingress.has_answered(replica_id(1), 1));
     assert!(!node.ingress.has_answered(replica_id(1), 2), "another attempt");
+}
+
+/// The first thread accepts them all and passes most of them to threads that are still starting.
+#[test]
+fn connections_that_waited_for_a_new_ingress_find_their_route_in_every_thread() {
+    const CONNECTIONS: u32 = 32;
+    for _ in 0..50 {
+        let listeners = open_listeners((Ipv4Addr::LOCALHOST, 0).into(), 1).expect("a free port");
+        let address = listeners[0].local_addr().expect("bound");
+        let connect = |_| TcpStream::connect_timeout(&address, TEST_TIMEOUT).expect("the kernel accepts it");
+        let _waiting = Vec::from_iter((0..CONNECTIONS).map(connect));
+        let config = IngressConfig { threads: 8, shared_ports: Vec::new(), ..IngressConfig::default() };
+        let ingress = Ingress::start(&config, Arc::new(LoopbackDialer)).expect("an ingress starts");
+        let route = IngressRoute { listen: address.port(), protocol: Protocol::Tcp, ..IngressRoute::default() };
+        ingress.update_backends(APP, BackendUpdate { version: 1, full: true, ..BackendUpdate::default() });
+        ingress.update_routes(true, vec![RoutedApp { app: APP, routes: vec![route], ..RoutedApp::default() }], &[]);
+        ingress.listen(ListenerRole::Routes(address.port()), listeners);
+        wait_until(|| ingress.demand().iter().any(|(_, demand)| demand.held == CONNECTIONS));
+    }
 }
