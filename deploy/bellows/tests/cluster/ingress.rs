@@ -94,6 +94,15 @@ pub fn signal(pid: i32, signal: Signal) {
     kill(Pid::from_raw(pid), signal).expect("it runs");
 }
 
+/// After `kill` has returned, threads still run until each has received SIGSTOP.
+fn wait_until_stopped(pid: i32) {
+    eventually(|| {
+        let threads = fs::read_dir(format!("/proc/{pid}/task")).expect("it exists").flatten();
+        let mut states = threads.filter_map(|thread| fs::read_to_string(thread.path().join("status")).ok());
+        states.find(|status| !status.contains("State:\tT")).map_or(Ok(()), Err)
+    });
+}
+
 #[test]
 fn the_ingress_has_no_root_no_files_and_a_filter() {
     let node = Node::start(&["--ingress-port", "80"], "");
@@ -210,7 +219,10 @@ fn a_failed_ingress_is_replaced_while_new_connections_wait() {
     for (name, sent) in failures {
         let before = node.ingress();
         signal(node.only(name), sent);
-        let waiting = (sent == Signal::SIGSTOP).then(|| node.connect());
+        let waiting = (sent == Signal::SIGSTOP).then(|| {
+            wait_until_stopped(before);
+            node.connect()
+        });
         eventually(|| (!processes("bellows-ingress").contains(&before)).then_some(()).ok_or(format!("{name} {sent}")));
         node.assert_serves();
         waiting.iter().for_each(|stream| echoes(stream).expect("the next ingress accepts it"));
