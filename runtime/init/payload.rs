@@ -14,6 +14,7 @@ unsafe extern "C" fn entry(stack: *const usize) -> ! {
         b"sleep" => sleep(),
         b"abort" => abort(),
         b"memory" => memory(number),
+        b"hold" => hold(number),
         b"fork" => fork(number),
         b"print" => print(number),
         b"flood" => flood(),
@@ -42,18 +43,41 @@ fn abort() -> ! {
 
 /// Touches `mib` MiB, then exits with 0.
 fn memory(mib: usize) -> ! {
+    touch(map(mib), mib);
+    exit(0)
+}
+
+/// Touches `mib` MiB and listens at port 80. A client sends a number N, and is greeted after the Nth MiB was touched again.
+fn hold(mib: usize) -> ! {
+    let at = map(mib);
+    touch(at, mib);
+    accept(80, |peer| {
+        let mut number = [0_u8; 8];
+        let length = call(nr::READ, peer, &raw mut number as usize, 8);
+        let number = decimal(number.get(..length as usize).unwrap_or(b"0"));
+        if number < mib {
+            touch(at + (number << 20), 1);
+        }
+        greet(peer);
+    })
+}
+
+fn map(mib: usize) -> usize {
     // SAFETY: a new private mapping at an address chosen by the kernel.
     let at = unsafe { syscall(nr::MMAP, [0, mib << 20, 3, 0x22, usize::MAX, 0]) };
     if at < 0 {
         exit(98);
     }
+    at as usize
+}
+
+fn touch(at: usize, mib: usize) {
     let mut offset = 0;
     while offset < mib << 20 {
-        // SAFETY: inside the mapping made above.
-        unsafe { ((at as usize + offset) as *mut u8).write_volatile(1) };
+        // SAFETY: the callers pass a part of a mapping from `map`.
+        unsafe { ((at + offset) as *mut u8).write_volatile(1) };
         offset += 4096;
     }
-    exit(0)
 }
 
 /// Forks up to `wanted` sleeping children and exits with the number of successful forks.
@@ -166,7 +190,7 @@ fn greet(peer: usize) {
     call(nr::WRITE, peer, &raw const greeting as usize, greeting.len());
 }
 
-fn accept(port: usize, then: fn(usize)) -> ! {
+fn accept(port: usize, then: impl Fn(usize)) -> ! {
     let socket = call(nr::SOCKET, 2, 1, 0) as usize;
     let address = [2, 0, (port >> 8) as u8, port as u8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     if call(nr::BIND, socket, &raw const address as usize, 16) < 0 || call(nr::LISTEN, socket, 16, 0) < 0 {

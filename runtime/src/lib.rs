@@ -19,6 +19,7 @@ pub mod volume;
 
 pub use handle::{Runtime, RuntimeConfig};
 pub use kernel::ids::unused_id;
+pub use kernel::swap::SwapArea;
 #[cfg(feature = "weakened-launcher")]
 pub use net::for_tests as net_for_tests;
 pub use net::{CallSockets, InheritedCallSockets, bytes_acknowledged};

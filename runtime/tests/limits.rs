@@ -7,32 +7,18 @@ mod support;
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bellows_runtime::handle::{ContainerExit, Error};
 use bellows_runtime::{ContainerSpec, IoLimits, Runtime};
 use bellows_testkit::needs;
-use support::{test_node, wait_until};
+use bellows_testkit::swap::SwapFile;
+use support::{control_file, test_node, wait_until};
 
 bellows_testkit::main!();
 
-const ROOT: &str = "/sys/fs/cgroup";
 const MIB: u64 = 1 << 20;
-
-/// Returns the path of a control file of a process, given its names in both cgroup versions.
-fn control_file(pid: u32, controller: &str, v1: &str, v2: &str) -> PathBuf {
-    let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).expect("a process");
-    if Path::new(ROOT).join("cgroup.controllers").exists() {
-        let group = text.lines().find_map(|line| line.strip_prefix("0::/")).expect("a line of v2");
-        return Path::new(ROOT).join(group).join(v2);
-    }
-    let of = |line: &str| {
-        let (names, group) = line.split_once(':')?.1.split_once(":/")?;
-        names.split(',').any(|name| name == controller).then(|| Path::new(ROOT).join(controller).join(group).join(v1))
-    };
-    text.lines().find_map(of).expect("a line of the controller")
-}
 
 fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display())).trim().to_owned()
@@ -193,7 +179,7 @@ fn containers_do_not_swap() {
     let runtime = node.start();
     let spec = node.spec("swapper", &["/bin/payload", "sleep"]);
     let pid = runtime.launch(&spec).expect("launched").pid;
-    let own = control_file(pid, "memory", "memory.swappiness", "../memory.swap.max");
+    let own = control_file(pid, "memory", "memory.swappiness", "memory.swap.max");
     let setting = own.exists().then(|| read(&own));
     end(&runtime, &spec);
     runtime.shutdown().expect("shut down");
@@ -210,10 +196,9 @@ fn a_container_is_killed_instead_of_swapped() {
     let runtime = node.start();
     let mut spec = node.spec("swapper", &["/bin/payload", "sleep"]);
     let pid = runtime.launch(&spec).expect("launched").pid;
-    let own = control_file(pid, "memory", "memory.swappiness", "../memory.swap.max");
+    let own = control_file(pid, "memory", "memory.swappiness", "memory.swap.max");
     end(&runtime, &spec);
-    let swap = node.image().join("swap");
-    swap_on(&swap, 64 * MIB);
+    let _swap = SwapFile::add(64);
     let exit = |spec: &ContainerSpec| {
         runtime.launch(spec).expect("launched");
         let exit = runtime.reap(&spec.id).expect("reaped").exit;
@@ -226,24 +211,6 @@ fn a_container_is_killed_instead_of_swapped() {
     // With swap allowed, the same program succeeds.
     fs::write(&own, "max").expect("allowed");
     assert_eq!(exit(&spec), ContainerExit::Code(0));
-    let path = std::ffi::CString::new(swap.as_os_str().as_encoded_bytes()).expect("a path");
-    // SAFETY: valid C string.
-    assert_eq!(unsafe { libc::swapoff(path.as_ptr()) }, 0);
     runtime.shutdown().expect("shut down");
     node.assert_clean();
-}
-
-/// Creates a swap file as `mkswap` does, and enables it.
-fn swap_on(path: &Path, bytes: u64) {
-    const PAGE: usize = 4096;
-    let mut all = vec![0_u8; bytes as usize];
-    all[1024..1028].copy_from_slice(&1_u32.to_le_bytes());
-    all[1028..1032].copy_from_slice(&((bytes / PAGE as u64) as u32 - 1).to_le_bytes());
-    all[PAGE - 10..PAGE].copy_from_slice(b"SWAPSPACE2");
-    fs::write(path, all).expect("a file");
-    File::open(path).expect("the file").sync_all().expect("on the disk");
-    let path = std::ffi::CString::new(path.as_os_str().as_encoded_bytes()).expect("a path");
-    // SAFETY: valid C string.
-    let on = unsafe { libc::swapon(path.as_ptr(), 0) };
-    assert_eq!(on, 0, "{}", std::io::Error::last_os_error());
 }

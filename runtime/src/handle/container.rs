@@ -19,6 +19,7 @@ use super::deferred_unmount::RetainedMounts;
 use super::fd_reserve::FdReserve;
 use super::record::{self, ContainerRecord};
 use super::slots::Slot;
+use super::standby::StandbySync;
 use super::{ContainerExit, EndedContainer, Error, machine};
 use crate::kernel::cgroup::{CgroupError, ContainerCgroup};
 use crate::spec::ContainerId;
@@ -45,6 +46,7 @@ pub struct ContainerHandle {
     tenant: String,
     /// Set before the init is told to end everything, so that no later freeze can stop that.
     killed: AtomicBool,
+    standby: StandbySync,
     /// Taken when the container is reaped.
     slot: Mutex<Option<Slot>>,
 }
@@ -62,7 +64,15 @@ impl ContainerHandle {
 
     pub fn new(pidfd: OwnedFd, mut slot: Slot, record: File, dir: DirHandle, tenant: String) -> Self {
         slot.mounts = RetainedMounts::of(pidfd.as_fd());
-        Self { pidfd, record, dir, tenant, killed: AtomicBool::new(false), slot: Mutex::new(Some(slot)) }
+        Self {
+            pidfd,
+            record,
+            dir,
+            tenant,
+            killed: AtomicBool::new(false),
+            standby: StandbySync::default(),
+            slot: Mutex::new(Some(slot)),
+        }
     }
 
     pub fn pidfd(&self) -> BorrowedFd<'_> {
@@ -79,6 +89,14 @@ impl ContainerHandle {
 
     pub fn tenant(&self) -> &str {
         &self.tenant
+    }
+
+    pub fn standby(&self) -> &StandbySync {
+        &self.standby
+    }
+
+    pub fn is_killed(&self) -> bool {
+        self.killed.load(Ordering::Acquire)
     }
 
     pub fn address(&self, id: &ContainerId) -> Result<Ipv4Addr, Error> {
@@ -124,7 +142,11 @@ impl ContainerHandle {
         }
         self.lift_limit(id, ContainerCgroup::reset_cpu_throttling);
         // A frozen process would handle the signal only when it is thawed some day.
-        self.lift_limit(id, ContainerCgroup::thaw_if_frozen);
+        self.lift_limit(
+            id,
+            |group| if group.is_frozen()? { group.forbid_swap().and(group.freeze(false)) } else { Ok(()) },
+        );
+        self.standby.interrupt_reclaims();
         self.send(signal).map_err(failed)
     }
 
@@ -184,21 +206,22 @@ impl ContainerHandle {
         }
     }
 
-    /// Freezes the container if `wanted` returns true while the slot is locked.
-    pub fn freeze(&self, id: &ContainerId, wanted: impl FnOnce() -> bool) -> Result<(), Error> {
+    /// Freezes the container if `wanted` keeps returning true while the slot is locked.
+    pub fn freeze(&self, id: &ContainerId, wanted: &dyn Fn() -> bool) -> Result<(), Error> {
         self.await_init().map_err(|source| record_error(&self.dir, source))?;
         // A process that has exceeded its CPU quota freezes only after the quota is refilled.
         self.lift_limit(id, ContainerCgroup::reset_cpu_throttling);
         let ended = || self.wait(Some(0)).map_err(|source| Error::Machine("the end of a container", source));
-        self.with_slot(id, |slot| match self.killed.load(Ordering::Acquire) || ended()? {
+        self.with_slot(id, |slot| match self.is_killed() || ended()? {
             true => Err(Error::HasEnded(id.clone())),
-            false if wanted() => Ok(slot.group.freeze(true)?),
+            false if wanted() && slot.group.freeze_while(wanted)? => Ok(()),
             false => Err(Error::FreezeSuperseded(id.clone())),
         })
     }
 
     pub fn thaw(&self, id: &ContainerId) -> Result<(), Error> {
-        self.with_slot(id, |slot| Ok(slot.group.freeze(false)?))
+        self.standby.interrupt_reclaims();
+        self.with_slot(id, |slot| Ok(slot.group.forbid_swap().and(slot.group.freeze(false))?))
     }
 
     /// Waits until the init has been executed or has ended. A launch returns as soon as the program runs; until its init is executed, it uses

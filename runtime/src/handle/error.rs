@@ -35,6 +35,14 @@ pub enum Error {
     /// The container was thawed, signalled or killed between the request to freeze it and the freeze.
     #[error("container {0} was not frozen: it was resumed or stopped in the meantime")]
     FreezeSuperseded(ContainerId),
+    #[error("container {0} was not swapped out: it was woken or stopped in the meantime")]
+    SwapOutCancelled(ContainerId),
+    #[error("cannot inspect or move the memory of container {id}")]
+    Pages {
+        id: ContainerId,
+        #[source]
+        source: io::Error,
+    },
     #[error("container {id} was not started: cannot use the unpacked image {root}")]
     Image {
         id: ContainerId,

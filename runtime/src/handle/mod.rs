@@ -19,6 +19,7 @@ mod process_identity;
 mod record;
 mod rootfs_reuse;
 mod slots;
+mod standby;
 mod start_container;
 mod stats;
 mod types;
@@ -31,6 +32,7 @@ pub use exec::{ExecProcess, ExecStdio, ExecStreams, FileCopy, TerminalSize};
 pub use launchers::LauncherError;
 pub use log::{LogPart, LogReader};
 pub use slots::SlotError;
+pub use standby::SwapOutOptions;
 pub use types::{
     AdoptedContainer, ContainerExit, EndedContainer, LaunchTimings, LogFiles, MachineUsage, NetworkAccess, Pressure,
     RunningContainer, Stats, UnmanagedContainer, Usage,
@@ -197,6 +199,8 @@ impl Runtime {
                 throttled_us: slot.group.throttled_us()?,
                 busy_mark: container.held_busy_mark()?.is_some(),
                 oom_kills: container.own_oom_kills(slot.group.oom_kills()?)?,
+                frozen: slot.group.is_known_frozen()?,
+                compressed_bytes: standby::compressed_bytes(&slot.group)?,
             })
         })
     }
@@ -219,17 +223,6 @@ impl Runtime {
         self.containers.get(id)?.with_slot(id, |slot| Ok(slot.group.set_limits(limits)?))
     }
 
-    /// Asks the kernel to reclaim as much of the container's memory as possible; most effective while it is frozen. Returns the charged
-    /// bytes before and after.
-    pub fn reclaim(&self, id: &ContainerId) -> Result<(u64, u64), Error> {
-        let container = self.containers.get(id)?;
-        let (before, reclaim) =
-            container.with_slot(id, |slot| Ok((slot.group.memory_bytes()?, slot.group.reclaim()?)))?;
-        // Outside the slot's lock, so that a thaw does not wait for this.
-        reclaim.perform()?;
-        container.with_slot(id, |slot| Ok((before, slot.group.memory_bytes()?)))
-    }
-
     /// Returns what the node uses and what it has.
     pub fn node_usage(&self) -> Result<MachineUsage, Error> {
         let usage = machine::usage(&self.slots.factory().cgroups, self.config.capacity)?;
@@ -248,11 +241,11 @@ impl Runtime {
 
     /// Freezes the container if `wanted` still returns true while the slot is locked. A caller that first makes `wanted` false and then
     /// thaws, signals or kills the container can be sure that it stays unfrozen.
-    pub fn freeze_if(&self, id: &ContainerId, wanted: impl FnOnce() -> bool) -> Result<(), Error> {
-        self.containers.get(id)?.freeze(id, wanted)
+    pub fn freeze_if(&self, id: &ContainerId, wanted: impl Fn() -> bool) -> Result<(), Error> {
+        self.containers.get(id)?.freeze(id, &wanted)
     }
 
-    /// Lets a frozen container continue.
+    /// Lets a frozen container continue, and forbids it to swap.
     pub fn thaw(&self, id: &ContainerId) -> Result<(), Error> {
         self.containers.get(id)?.thaw(id)
     }

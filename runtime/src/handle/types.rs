@@ -93,6 +93,10 @@ pub struct Usage {
     pub busy_mark: bool,
     /// Processes that the kernel has killed for lack of memory.
     pub oom_kills: u64,
+    /// Whether the runtime has frozen it.
+    pub frozen: bool,
+    /// Its estimated share of zram's memory, which `memory_bytes` does not include. Zero while it may not swap.
+    pub compressed_bytes: u64,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -271,6 +271,21 @@ pub fn lines(runtime: &Runtime, name: &str) -> Vec<Line> {
         .collect()
 }
 
+/// Returns the path of a control file of a process, given its names in both cgroup versions.
+pub fn control_file(pid: u32, controller: &str, v1: &str, v2: &str) -> PathBuf {
+    const ROOT: &str = "/sys/fs/cgroup";
+    let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).expect("a process");
+    if Path::new(ROOT).join("cgroup.controllers").exists() {
+        let group = text.lines().find_map(|line| line.strip_prefix("0::/")).expect("a line of v2");
+        return Path::new(ROOT).join(group).join(v2);
+    }
+    let of = |line: &str| {
+        let (names, group) = line.split_once(':')?.1.split_once(":/")?;
+        names.split(',').any(|name| name == controller).then(|| Path::new(ROOT).join(controller).join(group).join(v1))
+    };
+    text.lines().find_map(of).expect("a line of the controller")
+}
+
 /// Returns the first child of a process.
 pub fn child_of(pid: u32) -> Option<rustix::process::Pid> {
     let text = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).ok()?;

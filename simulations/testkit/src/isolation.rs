@@ -99,8 +99,8 @@ fn try_lock(number: u32) -> Option<File> {
     }
 }
 
-fn lock_file(number: u32) -> File {
-    let path = std::env::temp_dir().join(format!("bellows-test-{number}.lock"));
+pub(crate) fn lock_file(name: impl std::fmt::Display) -> File {
+    let path = std::env::temp_dir().join(format!("bellows-test-{name}.lock"));
     let file = OpenOptions::new().create(true).append(true).open(&path);
     file.unwrap_or_else(|error| panic!("cannot open {}: {error}", path.display()))
 }

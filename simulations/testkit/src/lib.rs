@@ -24,6 +24,7 @@
 mod harness;
 pub mod isolation;
 pub mod needs;
+pub mod swap;
 
 pub use bellows_testkit_macros::test;
 #[doc(hidden)]

@@ -17,7 +17,7 @@ use built::{TestExecutable, built, guest, packed};
 bellows_testkit::main!();
 
 /// Integration tests of `bellows-runtime` about cgroups. They run with every change, because users have cgroup v2.
-const SHORT_SUITES: [&str; 3] = ["hierarchy", "limits", "settings"];
+const SHORT_SUITES: [&str; 4] = ["hierarchy", "limits", "settings", "standby"];
 
 const LONG_SUITES: [&str; 5] = ["firewall", "shortages", "execute", "containers", "escape"];
 

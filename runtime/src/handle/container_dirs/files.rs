@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use super::{ContainerDir, DirHandle, Error};
 
 pub const RECORD: &str = "record";
+/// Only a container that was in standby has it.
+pub const LEARNED_PAGES: &str = "pages";
 pub const FILES: [&str; 3] = ["out.0", "out.1", RECORD];
 
 /// Asks ext4 to put each directory into an inode group of its own (flag TOPDIR) if the file system has no journal.
@@ -110,7 +112,7 @@ fn remove(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
     };
-    for name in FILES {
+    for name in FILES.into_iter().chain([LEARNED_PAGES]) {
         ignore_missing(fs::remove_file(path.join(name)))?;
     }
     ignore_missing(fs::remove_dir(path))

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
-use self::files::{RECORD, open_or_create};
+use self::files::{LEARNED_PAGES, RECORD, open_or_create};
 use self::worker::{BATCH_SIZE, DirPoolState, REFILL_AT, SharedDirPool};
 use super::Error;
 use super::record::ContainerRecord;
@@ -56,6 +56,10 @@ impl DirHandle {
 
     pub fn record_path(&self) -> PathBuf {
         self.path.join(RECORD)
+    }
+
+    pub fn learned_pages_path(&self) -> PathBuf {
+        self.path.join(LEARNED_PAGES)
     }
 
     /// Returns the paths of the logs and the record.

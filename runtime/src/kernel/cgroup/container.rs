@@ -1,10 +1,11 @@
 //! The cgroup of one container. It is reused by later containers of the same slot.
 
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use super::swap::MemoryController;
 use super::{CgroupError, disk, tree, v1, v2};
 use crate::spec::{ContainerLimits, IoLimits};
 
@@ -22,6 +23,8 @@ pub struct ContainerCgroup {
     applied_io: Mutex<Option<IoLimits>>,
     /// True also if unknown. A frozen cgroup would freeze the next container.
     may_be_frozen: AtomicBool,
+    /// True also if unknown. The next container must not inherit it.
+    may_swap: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -61,27 +64,6 @@ pub enum JoinMethod<'a> {
     CloneInto(&'a File),
 }
 
-/// Asks the kernel to reclaim a cgroup's memory. Separate from [`ContainerCgroup`], because it can take more than 100 ms.
-#[derive(Debug)]
-pub struct ReclaimRequest {
-    path: PathBuf,
-    value: String,
-}
-
-impl ReclaimRequest {
-    /// Blocks until the kernel has reclaimed what it can. Memory that it cannot reclaim is not an error.
-    pub fn perform(&self) -> Result<(), CgroupError> {
-        match tree::write(&self.path, &self.value) {
-            Err(CgroupError::Write { source, .. })
-                if matches!(source.raw_os_error(), Some(libc::EBUSY | libc::EAGAIN)) =>
-            {
-                Ok(())
-            }
-            other => other,
-        }
-    }
-}
-
 macro_rules! each {
     ($version:expr, $group:ident => $do:expr) => {
         match $version {
@@ -107,6 +89,7 @@ impl ContainerCgroup {
             applied: Mutex::new(if is_new { AppliedLimits::Unset } else { AppliedLimits::Unknown }),
             applied_io: Mutex::new(has_no_io_limit.then(IoLimits::default)),
             may_be_frozen: AtomicBool::new(!is_new),
+            may_swap: AtomicBool::new(!is_new),
         }
     }
 
@@ -123,11 +106,12 @@ impl ContainerCgroup {
     }
 
     /// Sets the limits for a container's set-up: like [`Self::set_limits`], but with at least one CPU. Call [`Self::set_limits`] when the program runs.
-    /// Thaws the cgroup if its last container ended frozen.
+    /// Thaws the cgroup and forbids swap if its last container ended frozen or in standby.
     pub fn set_startup_limits(&self, limits: &ContainerLimits) -> Result<(), CgroupError> {
         if self.may_be_frozen.load(Ordering::Acquire) {
             self.freeze(false)?;
         }
+        self.forbid_swap()?;
         let mut applied = self.applied();
         let Some(others) = applied.with_unlimited_cpu() else {
             drop(applied);
@@ -225,9 +209,27 @@ impl ContainerCgroup {
         each!(&self.version, group => group.reset_memory_peak());
     }
 
-    pub fn reclaim(&self) -> Result<ReclaimRequest, CgroupError> {
-        let (path, value) = each!(&self.version, group => group.reclaim())?;
-        Ok(ReclaimRequest { path, value })
+    pub fn memory_controller(&self) -> MemoryController {
+        each!(&self.version, group => group.memory_controller())
+    }
+
+    /// Returns true also if it is unknown.
+    pub fn may_swap(&self) -> bool {
+        self.may_swap.load(Ordering::Acquire)
+    }
+
+    pub fn allow_swap(&self) -> Result<(), CgroupError> {
+        self.may_swap.store(true, Ordering::Release);
+        self.memory_controller().allow_swap()
+    }
+
+    /// Writes nothing if swap is known to be forbidden.
+    pub fn forbid_swap(&self) -> Result<(), CgroupError> {
+        if self.may_swap() {
+            self.memory_controller().forbid_swap()?;
+            self.may_swap.store(false, Ordering::Release);
+        }
+        Ok(())
     }
 
     /// Current number of processes and threads.
@@ -255,13 +257,35 @@ impl ContainerCgroup {
     /// Freezes or thaws all processes and waits until it is done. If freezing fails, all processes continue.
     pub fn freeze(&self, frozen: bool) -> Result<(), CgroupError> {
         if frozen {
-            self.may_be_frozen.store(true, Ordering::Release);
-            let result = each!(&self.version, group => group.freeze(true));
-            return result.or_else(|error| self.freeze(false).and(Err(error)));
+            return self.freeze_while(&|| true).map(drop);
         }
-        each!(&self.version, group => group.freeze(false))?;
+        each!(&self.version, group => group.freeze(false, &|| false))?;
         self.may_be_frozen.store(false, Ordering::Release);
         Ok(())
+    }
+
+    /// Freezes all processes, or lets them continue as soon as `wanted` turns false. Returns whether they are frozen.
+    pub fn freeze_while(&self, wanted: &dyn Fn() -> bool) -> Result<bool, CgroupError> {
+        self.may_be_frozen.store(true, Ordering::Release);
+        match each!(&self.version, group => group.freeze(true, &|| !wanted())) {
+            Ok(()) if wanted() => Ok(true),
+            result => self.freeze(false).and(result).map(|()| false),
+        }
+    }
+
+    /// Thaws the cgroup and forbids swap, each also if the other fails. Returns whether it was frozen.
+    pub fn resume(&self) -> Result<bool, CgroupError> {
+        let forbidden = self.forbid_swap();
+        let was_frozen = self.is_known_frozen()?;
+        if self.may_be_frozen.load(Ordering::Acquire) {
+            self.freeze(false)?;
+        }
+        forbidden.map(|()| was_frozen)
+    }
+
+    /// As [`Self::is_frozen`], but reads nothing if this process has thawed the cgroup or never frozen it.
+    pub fn is_known_frozen(&self) -> Result<bool, CgroupError> {
+        Ok(self.may_be_frozen.load(Ordering::Acquire) && self.is_frozen()?)
     }
 
     /// Returns true also while freezing is in progress.

@@ -11,6 +11,7 @@ pub mod favordynmods;
 mod lookup;
 mod probe;
 mod relocation;
+mod swap;
 #[cfg(test)]
 mod tests;
 pub mod tree;

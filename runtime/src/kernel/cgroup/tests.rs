@@ -99,8 +99,8 @@ fn v2_writes_and_reads_its_files() {
     group.freeze(true).expect("frozen");
     assert_eq!(fake.read("bellows/n1/s3/cgroup.freeze"), "1");
     assert!(group.is_frozen().expect("readable"));
-    group.reclaim().and_then(|reclaim| reclaim.perform()).expect("written");
-    assert_eq!(fake.read("bellows/n1/s3/memory.reclaim"), "4096", "everything charged");
+    group.memory_controller().reclaim_step().expect("written");
+    assert_eq!(fake.read("bellows/n1/s3/memory.reclaim"), "2097152 swappiness=100");
     assert_eq!(group.memory_peak_bytes(), Some(9000));
     group.reset_memory_peak();
     assert!(fake.read("bellows/n1/s3/memory.peak").starts_with('0'));
@@ -125,6 +125,25 @@ fn a_failed_freeze_is_undone_and_the_next_container_starts_thawed() {
     fake.write("bellows/n1/s3/cgroup.freeze", "");
     group.set_startup_limits(&ContainerLimits::default()).expect("limits");
     assert_eq!(fake.read("bellows/n1/s3/cgroup.freeze"), "", "known to be thawed");
+}
+
+#[test]
+fn the_ban_on_swap_moves_from_the_node_to_its_containers_once() {
+    let fake = v2();
+    let limits = || ["", "s3/"].map(|dir| fake.read(&format!("bellows/n1/{dir}memory.swap.max")));
+    fake.write("bellows/n1/memory.swap.max", "0\n");
+    fake.write("bellows/n1/s3/memory.swap.max", "");
+    NodeCgroup::prepare(fake.root(), "bellows/n1", None, None).expect("prepared");
+    assert_eq!(limits(), ["max", "0"]);
+    fake.write("bellows/n1/s3/memory.swap.max", "8");
+    let cgroups = NodeCgroup::prepare(fake.root(), "bellows/n1", None, None).expect("prepared");
+    let group = cgroups.group("s3").expect("a group");
+    assert_eq!(limits(), ["max", "8"], "a container in standby keeps its swap");
+    group.set_startup_limits(&ContainerLimits::default()).expect("limits");
+    assert_eq!(limits(), ["max", "0"]);
+    fake.write("bellows/n1/s3/memory.swap.max", "");
+    group.set_startup_limits(&ContainerLimits::default()).expect("limits");
+    assert_eq!(limits(), ["max", ""], "known to be forbidden");
 }
 
 #[test]
@@ -185,7 +204,7 @@ fn v1_finds_controllers_mounted_together() {
     assert_eq!(fake.read("cpu,cpuacct/n/s1/cpu.shares"), "512");
     assert!(matches!(group.oom_kills(), Ok(4)));
     assert!(matches!(group.cpu_us(), Ok(5000)));
-    group.reclaim().and_then(|reclaim| reclaim.perform()).expect("written");
+    group.memory_controller().reclaim_step().expect("written");
     group.reset_memory_peak();
     assert_eq!(
         [fake.read("memory/n/s1/memory.force_empty"), fake.read("memory/n/s1/memory.max_usage_in_bytes")],

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use super::disk::BlockDevice;
+use super::swap::MemoryController;
 use super::tree::{self, ControlFile, ControlPath};
 use super::{Capacity, CgroupError, devices};
 use crate::spec::{ContainerLimits, IoLimits};
@@ -49,7 +50,7 @@ impl NodeCgroupV1 {
         if let Some(capacity) = capacity {
             self.limit(capacity)?;
         }
-        // Containers inherit it. Without swap, a memory limit bounds real memory.
+        // New cgroups inherit it, and each can change its own. Without swap, a memory limit bounds real memory.
         tree::write_if_exists(&self.dir("memory").join("memory.swappiness"), "0")?;
         match &self.devices {
             Some(root) => allow_devices(&tree::create_all(root, &self.below)?),
@@ -215,7 +216,7 @@ pub struct ContainerCgroupV1 {
     memory_limit: ControlPath,
     memory_usage: ControlFile,
     memory_peak: ControlFile,
-    force_empty: PathBuf,
+    memory_dir: PathBuf,
     oom_control: ControlFile,
     pids_current: ControlPath,
     cpu_usage: Option<ControlFile>,
@@ -250,7 +251,7 @@ impl ContainerCgroupV1 {
             cpu_stat: ControlPath::new(file("cpu", "cpu.stat")),
             memory_limit: ControlPath::new(file("memory", "memory.limit_in_bytes")),
             memory_peak: ControlFile::lazy(file("memory", "memory.max_usage_in_bytes"), true),
-            force_empty: file("memory", "memory.force_empty"),
+            memory_dir: of("memory").unwrap_or_default(),
             memory_usage: ControlFile::lazy(file("memory", "memory.usage_in_bytes"), false),
             oom_control: ControlFile::reading(file("memory", "memory.oom_control"))?,
             pids_current: ControlPath::new(file("pids", "pids.current")),
@@ -336,9 +337,8 @@ impl ContainerCgroupV1 {
         let _ = self.memory_peak.set("0");
     }
 
-    /// Writing to this file makes the kernel reclaim all it can.
-    pub fn reclaim(&self) -> Result<(PathBuf, String), CgroupError> {
-        Ok((self.force_empty.clone(), "0".to_owned()))
+    pub fn memory_controller(&self) -> MemoryController {
+        MemoryController::V1(self.memory_dir.clone())
     }
 
     pub fn processes(&self) -> Result<u64, CgroupError> {
@@ -354,11 +354,11 @@ impl ContainerCgroupV1 {
     }
 
     /// The state passes through FREEZING while tasks are on their way into the freezer; reading it moves it on.
-    pub fn freeze(&self, frozen: bool) -> Result<(), CgroupError> {
+    pub fn freeze(&self, frozen: bool, stop_waiting: &dyn Fn() -> bool) -> Result<(), CgroupError> {
         let wanted = if frozen { "FROZEN" } else { "THAWED" };
         let state = self.freezer.read_write()?;
         state.set(wanted)?;
-        super::wait_for_freezer(self.freezer.path(), wanted, || Ok(state.text()?.trim() == wanted))
+        super::wait_for_freezer(self.freezer.path(), wanted, || Ok(stop_waiting() || state.text()?.trim() == wanted))
     }
 
     pub fn is_frozen(&self) -> Result<bool, CgroupError> {

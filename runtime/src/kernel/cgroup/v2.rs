@@ -5,6 +5,7 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use super::disk::BlockDevice;
+use super::swap::{self, MemoryController};
 use super::tree::{self, ControlFile, ControlPath};
 use super::{Capacity, CgroupError, delegation, devices};
 use crate::spec::{ContainerLimits, IoLimits};
@@ -62,8 +63,7 @@ impl NodeCgroupV2 {
             tree::write(&dir.join("cpu.max"), &quota(capacity.cpu_milli))?;
             tree::write(&dir.join("memory.max"), &capacity.memory_bytes.to_string())?;
         }
-        // Applies to all containers below. Without swap, a memory limit bounds real memory.
-        tree::write_if_exists(&dir.join("memory.swap.max"), "0")?;
+        swap::move_ban_to_containers(&dir)?;
         Ok(dir)
     }
 
@@ -120,6 +120,10 @@ pub struct ContainerCgroupV2 {
 impl ContainerCgroupV2 {
     fn create(dir: PathBuf, devices: Option<&devices::DeviceProgram>) -> Result<Self, CgroupError> {
         let is_new = tree::create(&dir)?;
+        if is_new {
+            // Without swap, a memory limit bounds real memory.
+            MemoryController::V2(dir.clone()).forbid_swap()?;
+        }
         let directory = ControlFile::reading(dir.clone())?;
         let descriptor = directory.file()?.as_fd();
         let attached = devices.map_or(Ok(()), |program| program.attach(descriptor));
@@ -194,9 +198,8 @@ impl ContainerCgroupV2 {
         let _ = self.memory_peak.as_ref().map(|peak| peak.set("0"));
     }
 
-    /// Requests as much as is charged.
-    pub fn reclaim(&self) -> Result<(PathBuf, String), CgroupError> {
-        Ok((self.dir.join("memory.reclaim"), self.memory_bytes()?.to_string()))
+    pub fn memory_controller(&self) -> MemoryController {
+        MemoryController::V2(self.dir.clone())
     }
 
     pub fn processes(&self) -> Result<u64, CgroupError> {
@@ -220,11 +223,11 @@ impl ContainerCgroupV2 {
     }
 
     /// Polls the state in a loop: the kernel delays notifications by up to 10 ms, but the state changes within 25 us.
-    pub fn freeze(&self, frozen: bool) -> Result<(), CgroupError> {
+    pub fn freeze(&self, frozen: bool, stop_waiting: &dyn Fn() -> bool) -> Result<(), CgroupError> {
         let (wanted, message) = (u64::from(frozen), if frozen { "frozen 1" } else { "frozen 0" });
         let events = self.events.reading()?;
         self.freezer.set(&wanted.to_string())?;
-        super::wait_for_freezer(self.events.path(), message, || Ok(events.keyed("frozen")? == wanted))
+        super::wait_for_freezer(self.events.path(), message, || Ok(stop_waiting() || events.keyed("frozen")? == wanted))
     }
 
     pub fn is_frozen(&self) -> Result<bool, CgroupError> {
