@@ -88,7 +88,7 @@ fn doctor_names_the_remedy_and_its_bundle_has_no_secrets() {
     });
     assert_eq!(output.status.code(), Some(1));
     let checks = distinct(&serde_json::from_slice::<Vec<_>>(&output.stdout).expect("a list"), "check");
-    for check in ["kernel", "firewall", "disk", "clock", "port 7400", "credential", "versions"] {
+    for check in ["kernel", "firewall", "disk", "swap", "clock", "port 7400", "credential", "versions"] {
         assert!(checks.contains(check), "{check}: {checks:?}");
     }
     let bundle = text(&std::fs::read(bundle).expect("written"));

@@ -3,6 +3,7 @@
 mod bundle;
 mod cluster;
 mod server;
+mod swap;
 
 use std::path::PathBuf;
 

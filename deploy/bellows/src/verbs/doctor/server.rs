@@ -29,6 +29,7 @@ pub(super) fn check(state: &Path) -> Vec<Finding> {
             "make room, for example with `bellows image prune`",
         ));
     }
+    findings.push(super::swap::check());
     let synchronised = stdout("timedatectl", &["show", "--property=NTPSynchronized", "--value"])
         .is_some_and(|text| text.trim() == "yes");
     findings.push(
