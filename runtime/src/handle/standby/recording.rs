@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 
 use crate::kernel::pages::PageRange;
 
-/// With the kernel's own memory, a standby container then stays below 30 % of an awake one.
+/// Share of the awake memory that pages may fill which one wake has used.
 const BUDGET_PERCENT: u64 = 22;
+/// Share for base and repeated pages. Two workers of Django need 24 %. With the kernel's own memory, the total stays below 30 %.
+const PROVEN_BUDGET_PERCENT: u64 = 25;
 /// A small app needs most of its memory for each request.
 const MIN_BUDGET_BYTES: u64 = 4 << 20;
 /// Bounds the size of a recording.
@@ -38,6 +40,16 @@ pub struct PageUse {
     pub round: u32,
     /// The last swap-out restored it, so its presence does not show that it was used.
     pub is_kept: bool,
+}
+
+/// The lowest ranks are kept. The order of the fields is the policy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct PageRank {
+    is_unproven: bool,
+    /// Newer pages replace a base that a garbage collection has inflated.
+    round: Reverse<u32>,
+    /// Counts the pages of one process and round, so that one worker process cannot displace the others.
+    position: u32,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -79,16 +91,24 @@ impl Recording {
     }
 
     /// Marks the pages to keep, and forgets those of processes that have exited.
-    ///
-    /// Newer pages come first also among base and repeated ones. A base that a garbage collection has inflated is thus replaced over time.
     pub fn choose(&mut self, pids: &[u32], page_bytes: u64) {
-        let budget_bytes = (self.awake_bytes / 100 * BUDGET_PERCENT).clamp(MIN_BUDGET_BYTES, MAX_BUDGET_BYTES);
-        let budget = (budget_bytes / page_bytes) as usize;
-        let mut ranked: Vec<(PageId, PageUse)> = std::mem::take(&mut self.pages).into_iter().collect();
-        ranked.retain(|(page, _)| pids.contains(&page.pid));
-        ranked.sort_by_key(|(_, used)| (used.source == PageSource::Once, Reverse(used.round)));
-        ranked.truncate(budget * REMEMBERED_BUDGETS);
-        let mark = |(rank, (page, used))| (page, PageUse { is_kept: rank < budget, ..used });
+        let budget = |percent: u64| {
+            ((self.awake_bytes / 100 * percent).clamp(MIN_BUDGET_BYTES, MAX_BUDGET_BYTES) / page_bytes) as usize
+        };
+        let mut counts: BTreeMap<(u32, u32), u32> = BTreeMap::new();
+        let mut ranked = Vec::new();
+        for (page, used) in self.pages.iter().filter(|(page, _)| pids.contains(&page.pid)) {
+            let position = counts.entry((page.pid, used.round)).or_default();
+            *position += 1;
+            let is_unproven = used.source == PageSource::Once;
+            ranked.push((PageRank { is_unproven, round: Reverse(used.round), position: *position }, *page, *used));
+        }
+        ranked.sort_by_key(|(rank, ..)| *rank);
+        ranked.truncate(budget(BUDGET_PERCENT) * REMEMBERED_BUDGETS);
+        let mark = |(index, (rank, page, used)): (usize, (PageRank, PageId, PageUse))| {
+            let percent = if rank.is_unproven { BUDGET_PERCENT } else { PROVEN_BUDGET_PERCENT };
+            (page, PageUse { is_kept: index < budget(percent), ..used })
+        };
         self.pages = ranked.into_iter().enumerate().map(mark).collect();
     }
 
@@ -132,7 +152,7 @@ mod tests {
     /// Each wake finds the kept pages and those that it uses.
     fn check(wakes: &[&[u64]], expected: &[u64]) {
         let mut recording = Recording::default();
-        let mut kept = Vec::new();
+        let mut kept: Vec<u64> = Vec::new();
         for used in wakes {
             kept.extend(used.iter().filter(|page| !kept.contains(page)).collect::<Vec<_>>());
             recording.learn(pages(&kept));
@@ -159,10 +179,18 @@ mod tests {
     }
 
     #[test]
+    fn a_large_process_does_not_displace_a_small_one() {
+        let mut recording = Recording::default();
+        recording.learn(pages(&[1, 2, 3, 4, 5]).into_iter().chain([PageId { pid: 8, number: 1 }]));
+        recording.choose(&[7, 8], PAGE_BYTES);
+        assert_eq!(recording.kept().into_values().flatten().collect::<Vec<_>>(), [1..4, 1..2]);
+    }
+
+    #[test]
     fn the_size_follows_the_awake_memory_and_the_living_processes() {
         let mut recording = Recording { awake_bytes: 100 * PAGE_BYTES, ..Recording::default() };
         recording.learn(pages(&(0..100).collect::<Vec<_>>()));
-        assert_eq!((choose(&mut recording).len(), recording.pages.len()), (22, 66));
+        assert_eq!((choose(&mut recording).len(), recording.pages.len()), (25, 66));
         recording.choose(&[8], PAGE_BYTES);
         assert!(recording.pages.is_empty());
     }
