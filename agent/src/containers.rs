@@ -128,7 +128,7 @@ impl ContainerRuntime for SharedRuntime {
         self.with(|runtime| runtime.stats(id))
     }
     fn freeze(&self, id: &ContainerId, wanted: &dyn Fn() -> bool) -> Result<(u64, u64), Error> {
-        self.with(|runtime| runtime.freeze_if(id, wanted).and_then(|()| runtime.reclaim(id)))
+        self.with(|runtime| runtime.freeze_if(id, wanted).and_then(|()| runtime.reclaim_if(id, wanted)))
     }
     fn thaw(&self, id: &ContainerId) -> Result<(), Error> {
         self.with(|runtime| runtime.thaw(id))
