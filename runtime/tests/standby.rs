@@ -176,7 +176,8 @@ fn a_wake_cancels_a_swap_out_at_any_step() {
     let holder = Holder::launch(&node, &runtime, "standby");
     for allowed in (0..).map(|power| 1_u32 << power) {
         let checks = Cell::new(0);
-        let (cancelled, on_cancel) = std::sync::mpsc::channel();
+        // Large enough for all checks after the cancellation: they hold the slot lock, so they must not block.
+        let (cancelled, on_cancel) = std::sync::mpsc::sync_channel(1024);
         let wanted = || {
             checks.set(checks.get() + 1);
             checks.get() <= allowed || cancelled.send(()).is_err()
