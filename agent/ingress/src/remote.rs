@@ -46,10 +46,10 @@ impl IngressWorker {
         Ok(stream)
     }
 
-    /// Reads the shared table for an app with volumes, because this thread's copy may be older than the choice of the replica.
+    /// Updates this thread's table first, because it may be older than the choice of the replica and lack the app's volumes.
     fn volume_node(&self, app: AppId) -> Option<NodeId> {
-        self.route_table.borrow().app(app)?.volumes.node?;
-        self.state.routes.app(app)?.volumes.node
+        self.update_routes();
+        self.route_table.borrow().app(app)?.volumes.node
     }
 
     /// Asks an owner that declined a request to report when the replica has capacity. One such call serves all requests held here.
