@@ -14,6 +14,7 @@ use crate::containers::{ContainerRuntime, SharedRuntime};
 use crate::data_plane::{DataPlane, DataPlaneError, Survivors};
 use crate::event::DriverEvent;
 use crate::exit_watcher::ExitWatcher;
+use crate::failure_signal::propagate_panic;
 use crate::identity::{JoinError, join};
 use crate::job_queue::JobQueue;
 use crate::journal::JournalError;
@@ -218,11 +219,6 @@ impl Agent {
 async fn find_survivors(state_dir: &Arc<StateDir>) -> Result<Survivors, StateError> {
     let state_dir = state_dir.clone();
     propagate_panic(tokio::task::spawn_blocking(move || Survivors::find(&state_dir)).await)
-}
-
-/// Continues a panic of a blocking thread in the task that waits for it.
-pub(crate) fn propagate_panic<T>(joined: Result<T, tokio::task::JoinError>) -> T {
-    joined.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
 async fn wait_for_reason(reason: &mut watch::Receiver<Option<String>>) -> String {

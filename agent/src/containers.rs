@@ -9,7 +9,7 @@ use std::sync::{PoisonError, RwLock};
 use bellows_agent_core::ReplicaId;
 use bellows_runtime::handle::{
     AdoptedContainer, EndedContainer, Error, ExecProcess, ExecStdio, FileCopy, LogFiles, MachineUsage, NetworkAccess,
-    RunningContainer, Runtime, Stats, Usage,
+    RunningContainer, Runtime, Stats, SwapOutOptions, Usage,
 };
 use bellows_runtime::mount_spec::MountedFile;
 use bellows_runtime::spec::EgressTarget;
@@ -44,8 +44,16 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     /// Freezes all processes and lets the kernel reclaim their memory. Undoes it when `wanted` turns false.
     /// Returns the memory before and after, in bytes.
     fn freeze(&self, id: &ContainerId, wanted: &dyn Fn() -> bool) -> Result<(u64, u64), Error>;
-    /// Does nothing for a container that is not frozen.
+    /// Lets a frozen container continue, and forbids it to swap.
     fn thaw(&self, id: &ContainerId) -> Result<(), Error>;
+    /// Moves the memory to swap until `wanted` turns false. Returns what the container costs afterwards, in bytes.
+    fn swap_out(&self, id: &ContainerId, options: SwapOutOptions<'_>, wanted: &dyn Fn() -> bool) -> Result<u64, Error>;
+    /// Forbids swap, thaws the container and sets its limits. Returns whether it was frozen.
+    fn wake(&self, id: &ContainerId, limits: &ContainerLimits) -> Result<bool, Error>;
+    /// Starts to read the learned pages from swap.
+    fn prefetch(&self, id: &ContainerId) -> Result<(), Error>;
+    /// Records the pages that were used since the last swap-out.
+    fn learn_pages(&self, id: &ContainerId) -> Result<(), Error>;
     /// Executes a program in a running container.
     fn execute(&self, spec: &ContainerSpec, how: ExecStdio) -> Result<ExecProcess, Error>;
     /// Returns a non-blocking TCP socket in the container's network namespace, not yet connected.
@@ -132,6 +140,18 @@ impl ContainerRuntime for SharedRuntime {
     }
     fn thaw(&self, id: &ContainerId) -> Result<(), Error> {
         self.with(|runtime| runtime.thaw(id))
+    }
+    fn swap_out(&self, id: &ContainerId, options: SwapOutOptions<'_>, wanted: &dyn Fn() -> bool) -> Result<u64, Error> {
+        self.with(|runtime| runtime.swap_out(id, options, wanted))
+    }
+    fn wake(&self, id: &ContainerId, limits: &ContainerLimits) -> Result<bool, Error> {
+        self.with(|runtime| runtime.wake(id, limits))
+    }
+    fn prefetch(&self, id: &ContainerId) -> Result<(), Error> {
+        self.with(|runtime| runtime.prefetch(id))
+    }
+    fn learn_pages(&self, id: &ContainerId) -> Result<(), Error> {
+        self.with(|runtime| runtime.learn_pages(id))
     }
     fn execute(&self, spec: &ContainerSpec, how: ExecStdio) -> Result<ExecProcess, Error> {
         self.with(|runtime| runtime.execute(spec, how))

@@ -56,6 +56,11 @@ impl Drop for PanicGuard {
     }
 }
 
+/// Continues a panic of a blocking thread in the task that waits for it.
+pub(crate) fn propagate_panic<T>(joined: Result<T, tokio::task::JoinError>) -> T {
+    joined.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -122,6 +122,11 @@ impl JobQueue {
         }
     }
 
+    /// Drops a queued CPU limit, which would undo the limits that the caller is about to set.
+    pub(crate) fn cancel_cpu_limit(&self, replica: ReplicaId) {
+        self.lock().jobs.retain(|job| !matches!(job, Job::LimitCpu { replica: id, .. } if *id == replica));
+    }
+
     /// Returns whether a freeze under way has not been superseded.
     pub(crate) fn is_freeze_wanted(&self, request: u64) -> bool {
         self.lock().active_freezes.iter().any(|freeze| freeze.request == request && !freeze.superseded)

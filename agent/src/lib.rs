@@ -9,7 +9,7 @@
 //! | `state_dir`, `journal`, `spec_store`, `stored_state` | state that outlives the process |
 //! | `identity`, `controllers`, `session` | joining the cluster, and the session with the leader |
 //! | `convert`, `traffic` | the wire protocol's types and the core's |
-//! | `job_queue`, `worker`, `containers`, `launch` | blocking calls of the container runtime |
+//! | `job_queue`, `worker`, `swap_outs`, `containers`, `launch` | blocking calls of the container runtime |
 //! | `exit_watcher`, `port_watcher`, `health`, `node_meter`, `node_limits` | observing replicas and the node |
 //! | `mounts`, `secrets`, `volumes` | what replicas get besides their image |
 //! | `statistics`, `link_checks` | request counts and unreachable nodes for the leader, and the agent's metrics |
@@ -63,6 +63,7 @@ mod state_dir;
 mod statistics;
 mod stored_state;
 mod subnet;
+mod swap_outs;
 mod traffic;
 mod unmanaged;
 mod volumes;

@@ -10,8 +10,8 @@ use bellows_agent_core::Millis;
 use bellows_agent_core::names::ResolverConfig;
 use resolv_conf::ScopedIp;
 
-use crate::agent::propagate_panic;
 use crate::data_plane::DataPlane;
+use crate::failure_signal::propagate_panic;
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const HOSTS: &str = "/etc/hosts";

@@ -10,14 +10,13 @@ use bellows_agent_core::{
     AgentCore, AgentCoreConfig, Input, Leadership, Record, ReplicaId, Resources, SpecDigest, units,
 };
 use bellows_ingress::LinkChecker;
-use bellows_runtime::ContainerId;
 use bellows_runtime::handle::AdoptedContainer;
 use bellows_types::error_chain;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::transport::Channel;
 
-use crate::agent::{Agent, StartError, propagate_panic};
+use crate::agent::{Agent, StartError};
 use crate::calls::CallServer;
 use crate::clock::Clock;
 use crate::config::{AgentConfig, Links};
@@ -27,7 +26,7 @@ use crate::data_plane::{DataPlane, SupervisorParts, Survivors, link_address};
 use crate::driver::{Driver, LeaderConnection, NodeInfo, VolumeWatch};
 use crate::event::DriverEvent;
 use crate::exit_watcher::ExitWatcher;
-use crate::failure_signal::FailureSignal;
+use crate::failure_signal::{FailureSignal, propagate_panic};
 use crate::health::HealthChecker;
 use crate::identity::NodeIdentity;
 use crate::images::Images;
@@ -45,6 +44,7 @@ use crate::session::SessionClient;
 use crate::state_dir::StateDir;
 use crate::statistics::StatisticsSource;
 use crate::stored_state::{StoredState, live_replicas};
+use crate::swap_outs::SwapOuts;
 use crate::volumes::VolumeStore;
 use crate::worker::{self, Worker, core_exit};
 
@@ -120,8 +120,7 @@ impl Components {
         on_listening: oneshot::Sender<()>,
     ) -> Result<Agent, StartError> {
         let StoredState { journal, specs, records, adopted, image_store, volumes, capacity, boot } = stored;
-        let now = self.clock.now();
-        let last_contact = self.state_dir.last_contact(&boot).map_or(now, |time| self.clock.at(time));
+        let last_contact = self.last_contact(&boot);
         let (leadership, leadership_changes) = watch::channel(highest_leadership(&records));
         let found = self.adopt_all(adopted, &live_replicas(&records), &ingress.survivors.unready());
         let first = Input::Adopted { records, found, last_contact, boot: boot.clone() };
@@ -151,6 +150,7 @@ impl Components {
             data_plane: data_plane.clone(),
             containers: self.containers.clone(),
             freezes: PendingFreezes::default(),
+            swap_outs: SwapOuts::new(self.containers.clone()),
             health: Arc::new(self.health_checker(&mounts)),
             runtime: Handle::current(),
             leadership,
@@ -182,6 +182,11 @@ impl Components {
             sessions,
             threads,
         })
+    }
+
+    /// Returns the present time if no leader was in contact during this boot.
+    fn last_contact(&self, boot: &str) -> units::Timestamp {
+        self.state_dir.last_contact(boot).map_or(self.clock.now(), |time| self.clock.at(time))
     }
 
     fn start_mounts(
@@ -385,7 +390,6 @@ impl Components {
             AdoptedContainer::Unmanaged(_) => return None,
             AdoptedContainer::Ended(ended) => FoundState::Ended(core_exit(ended.exit)),
             AdoptedContainer::Running(running) => {
-                self.thaw(&running.id);
                 self.exits.watch(replica, attempt, running.pidfd);
                 FoundState::Alive {
                     address: running.address.to_string(),
@@ -395,13 +399,6 @@ impl Components {
             }
         };
         Some(FoundAttempt { replica, attempt, state })
-    }
-
-    /// Thaws a container that an earlier agent may have frozen. The core assumes that every adopted replica runs.
-    fn thaw(&self, id: &ContainerId) {
-        if let Err(error) = self.containers.thaw(id) {
-            tracing::error!(container = %id, error = error_chain(&error), "cannot thaw an adopted container");
-        }
     }
 }
 

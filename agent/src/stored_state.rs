@@ -70,10 +70,12 @@ impl StoredState {
         }
     }
 
-    /// Specs of ended replicas do not count, because no agent starts those again.
+    /// Specs of ended replicas do not count, because no agent starts those again. Every standby record does, because released agents cannot parse it.
     fn needs_latest_version(&self) -> bool {
         let mut specs = live_replicas(&self.records).into_values().filter_map(|digest| self.specs.find(&digest));
-        specs.any(|spec| StateVersion::is_needed_by(spec)) || self.volumes.may_have_labelled_files()
+        specs.any(|spec| StateVersion::is_needed_by(spec))
+            || self.records.iter().any(|record| matches!(record, Record::Standby { .. }))
+            || self.volumes.may_have_labelled_files()
     }
 }
 

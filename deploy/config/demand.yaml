@@ -9,6 +9,10 @@ policy:
   max: 20
   idle_grace: 30s
   spare: 0                # additional ready replicas for sudden load
+  standby: 2              # started, but out of service and mostly in swap; a request wakes one in milliseconds
+  standby_mode: frozen    # default: running, which lets timers and background work go on
+  warm_up:                # loads the app, and shows which memory its requests use
+    path: /
   concurrency:
     target: 7             # concurrent requests for each replica, including waiting ones
   requests_per_second:

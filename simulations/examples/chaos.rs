@@ -1,4 +1,4 @@
-//! `cargo run --release -p bellows-sim --example chaos -- FIRST END [BUG] [data|traffic] [log]` runs the seeds FIRST..END, optionally
+//! `cargo run --release -p bellows-sim --example chaos -- FIRST END [BUG] [data|traffic] [standby] [log]` runs the seeds FIRST..END, optionally
 //! with an injected bug or another workload, and prints the event log of each seed on request.
 
 use bellows_sim::chaos::{self, ChaosOptions, InjectedBug, SimulatedWorkload};
@@ -15,7 +15,8 @@ fn main() {
         Some(_) => SimulatedWorkload::Traffic,
         None => SimulatedWorkload::Scaling,
     };
-    let options = ChaosOptions { workload, injected_bug, keep_event_log, ..ChaosOptions::default() };
+    let standby = words.iter().any(|word| word == "standby");
+    let options = ChaosOptions { workload, standby, injected_bug, keep_event_log, ..ChaosOptions::default() };
     let begun = std::time::Instant::now();
     if keep_event_log {
         for seed in first..end {

@@ -124,7 +124,7 @@ fn retiring_the_newest_is_found() {
 #[test]
 fn seeds_that_once_failed() {
     for seed in [437, 686, 858, 532, 3676, 4145] {
-        let report = chaos::run(seed..seed + 1, &ChaosOptions::default());
+        let report = chaos::run(seed..seed + 1, &ChaosOptions { standby: false, ..ChaosOptions::default() });
         assert!(report.holds(), "{report}");
     }
 }

@@ -21,6 +21,8 @@ pub(crate) struct ActivityTracker {
     /// In the last complete window.
     throttled: Permille,
     requests: u32,
+    /// When a request last began or ended.
+    last_request: Option<Timestamp>,
     /// Why the usage counters say busy; `None` when they say idle.
     usage_busy_reason: Option<String>,
     idle_since: Timestamp,
@@ -36,6 +38,7 @@ impl ActivityTracker {
             throttling_base: None,
             throttled: Permille(0),
             requests: 0,
+            last_request: None,
             usage_busy_reason: None,
             idle_since: now,
         }
@@ -70,13 +73,25 @@ impl ActivityTracker {
     /// Returns whether the replica changed between busy and idle.
     pub(crate) fn set_requests(&mut self, now: Timestamp, requests: u32) -> bool {
         let was_busy = self.busy_reason().is_some();
-        self.requests = requests;
+        if std::mem::replace(&mut self.requests, requests) != requests {
+            self.last_request = Some(now);
+        }
         self.note_change(was_busy, now)
     }
 
     /// Notes the end of a request, which may have been too short to be seen in flight.
     pub(crate) fn note_request(&mut self, ended: Timestamp) {
         self.idle_since = self.idle_since.max(ended);
+        self.last_request = self.last_request.max(Some(ended));
+    }
+
+    pub(crate) fn last_request(&self) -> Option<Timestamp> {
+        self.last_request
+    }
+
+    /// Returns whether it has a request or holds its busy mark. Unlike CPU use, that must never be interrupted.
+    pub(crate) fn has_work(&self) -> bool {
+        self.requests > 0 || self.latest.busy_mark
     }
 
     /// Returns the requests in flight, as counted by the ingress.

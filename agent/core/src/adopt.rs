@@ -9,6 +9,7 @@ use crate::input::{FoundAttempt, FoundState};
 use crate::journal::Record;
 use crate::replica::{AcceptedStart, ManagedReplica, Phase, StopRequest};
 use crate::report::{ExitStatus, Reason};
+use crate::standby::Standby;
 use crate::startup_cpu::StartupCpu;
 use crate::units::Timestamp;
 
@@ -65,6 +66,12 @@ impl AgentCore {
                     self.remember(ended.report(now));
                 }
             }
+            Record::Standby { replica, terms, stage, knows_pages, order } => {
+                if let Some(replica) = self.replicas.get_mut(&replica) {
+                    replica.standby = Some(Box::new(Standby::replayed(now, terms, stage, knows_pages)));
+                    replica.desired.last_order = order;
+                }
+            }
             Record::Parked { replica: id, .. }
             | Record::Stop { replica: id, .. }
             | Record::Attempt { replica: id, .. }
@@ -108,6 +115,7 @@ impl AgentCore {
                 replica.observed.listening = !was_unready || health.readiness.is_some();
                 replica.observed.probes = ProbeTracker::adopted(health, started_at, now, was_unready);
                 self.watch_port(id);
+                self.adopt_standby(id);
                 self.unreported.insert(id); // tells the ingress of this node
             }
             FoundState::Ended(exit) => {

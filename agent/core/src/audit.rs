@@ -20,11 +20,11 @@ impl AgentCore {
     pub fn audit_victim(&self, id: ReplicaId, requests: u32) -> Option<VictimAudit> {
         let victim = self.replicas.get(&id)?;
         let is_idle_peer = |other: &&ManagedReplica| {
-            let running = other.desired.stop.is_none() && other.observed.phase == Phase::Running;
+            let running = other.desired.stop.is_none() && !other.is_standby() && other.observed.phase == Phase::Running;
             other.id != id && other.app == victim.app && running && other.observed.activity.busy_reason().is_none()
         };
         let idle_peers = u32::try_from(self.replicas.values().filter(is_idle_peer).count()).unwrap_or(u32::MAX);
-        let busy_reason = victim.observed.activity.busy_reason_with(requests);
+        let busy_reason = victim.busy_reason(requests);
         Some(VictimAudit { app: victim.app, busy_reason, idle_peers })
     }
 }

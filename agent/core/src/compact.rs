@@ -40,6 +40,7 @@ fn add_replica(r: &ManagedReplica, records: &mut Vec<Record>) {
     if r.desired.parked {
         records.push(Record::Parked { replica, parked: true, order });
     }
+    records.extend(r.standby_record());
     if let Some(stop) = &r.desired.stop {
         records.push(stop.clone().record(replica, order));
     }

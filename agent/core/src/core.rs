@@ -40,6 +40,8 @@ pub struct AgentCore {
     /// Orders to reject in the next report.
     pub(crate) rejected: Vec<RejectedOrder>,
     pub(crate) demand: DemandState,
+    /// Standby replicas that are to be woken and lack room, oldest request first. Outdated entries do no harm.
+    pub(crate) pending_wakes: Vec<ReplicaId>,
     /// Orders or allowances were taken in this step: a report is due even if nothing changed.
     pub(crate) acknowledge: bool,
     pub(crate) effects: Vec<Effect>,
@@ -65,6 +67,7 @@ impl AgentCore {
             unreported: BTreeSet::new(),
             rejected: Vec::new(),
             demand: DemandState::default(),
+            pending_wakes: Vec::new(),
             acknowledge: false,
             effects: Vec::new(),
         }
@@ -167,6 +170,10 @@ impl AgentCore {
             Input::Checked { replica, attempt, probe, outcome } => self.checked(now, replica, attempt, probe, outcome),
             Input::Answered { replica, attempt } => self.answered(now, replica, attempt),
             Input::BusyMarkReleased { replica, attempt } => self.busy_mark_released(now, replica, attempt),
+            Input::WarmedUp { replica, attempt, failure } => self.warmed_up(now, replica, attempt, failure),
+            Input::SwappedOut { replica, attempt, run, outcome } => {
+                self.swapped_out(now, (replica, attempt), run, outcome)
+            }
             Input::Requests { replica, requests } => self.requests(now, replica, requests),
             Input::Demand { app, demand } => self.demand_changed(now, app, demand),
             Input::Allowances { fence, session, version, specs, allowances } => {
@@ -191,9 +198,16 @@ impl AgentCore {
             self.timers.pop_first();
             self.touched.insert(id);
         }
-        while let Some(id) = self.touched.pop_first() {
-            self.reconcile(now, id);
-            self.limit_cpu_if_started(now, id);
+        loop {
+            while let Some(id) = self.touched.pop_first() {
+                self.advance_standby(now, id);
+                self.reconcile(now, id);
+                self.limit_cpu_if_started(now, id);
+            }
+            self.settle_wakes(now);
+            if self.touched.is_empty() {
+                break;
+            }
         }
         self.publish_endpoints();
     }

@@ -1,12 +1,14 @@
 //! The demand at this node's ingress, on its way to the leader, and the routes that this node is subscribed to.
 
 use bellows_types::Allowance;
+use bellows_types::reason::TRIAL;
 use bellows_types::request_totals::MeteredRequests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::core::AgentCore;
 use crate::effect::Effect;
 use crate::ids::{AppId, ReplicaId};
+use crate::replica::ManagedReplica;
 use crate::traffic::{Demand, RejectedRequests};
 use crate::units::{Millis, Timestamp};
 
@@ -98,7 +100,13 @@ impl AgentCore {
         for (replica, at) in demand.last_requests {
             if let Some(known) = self.replicas.get_mut(&replica) {
                 known.observed.activity.note_request(at);
+                if known.woken_at().is_some_and(|woken| woken < at) {
+                    self.answered_after_wake(now, replica, None);
+                }
             }
+        }
+        for (replica, wake_time) in demand.wake_times {
+            self.answered_after_wake(now, replica, Some(wake_time));
         }
         if !self.demand.apps.contains_key(&app) {
             self.demand.subscribe.insert(app);
@@ -116,6 +124,7 @@ impl AgentCore {
             local.changed_at = now;
             self.demand.changed.insert(app);
         }
+        self.offer_starting_standby(app);
         self.start_by_allowance(now, app);
     }
 
@@ -172,7 +181,9 @@ impl AgentCore {
     }
 
     pub fn was_started_for_trial(&self, id: ReplicaId) -> bool {
-        self.replicas.get(&id).is_some_and(|replica| replica.reason.code == bellows_types::reason::TRIAL)
+        // The leader puts only replicas of the serving revision into standby.
+        let is_on_trial = |replica: &ManagedReplica| replica.reason.code == TRIAL && replica.standby.is_none();
+        self.replicas.get(&id).is_some_and(is_on_trial)
     }
 
     /// Tells the ingress of each changed replica before the leader learns of it: what the leader believes to be parked is parked.

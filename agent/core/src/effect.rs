@@ -3,6 +3,7 @@
 //! Records are written before all other effects of their step, and synced where [`Record::durable`] says so.
 
 use bellows_types::Allowance;
+use bellows_types::app::{StandbyMode, WarmUpRequest};
 use serde::{Deserialize, Serialize};
 
 use crate::demand::AppDemand;
@@ -23,6 +24,8 @@ pub struct ReplicaEndpoint {
     pub ready: bool,
     /// Receives no new requests.
     pub parked: bool,
+    /// A request that no other replica accepts may be counted in it, which wakes it. It is `parked` too.
+    pub standby: bool,
     /// Ended for good: no further attempt follows.
     pub ended: bool,
 }
@@ -70,6 +73,23 @@ pub enum Effect {
     Launch { replica: ReplicaId, attempt: u32, digest: SpecDigest },
     /// The replica has started: apply its own CPU limit.
     LimitCpu { replica: ReplicaId, attempt: u32 },
+    /// The attempt starts in the background: give it the lowest CPU weight, until `LimitCpu` or `Wake`.
+    LowerCpu { replica: ReplicaId, attempt: u32 },
+    /// Send this request once. Answered by `WarmedUp`.
+    WarmUp { replica: ReplicaId, attempt: u32, request: WarmUpRequest },
+    /// Move the attempt's memory to swap. Answered by `SwappedOut`, unless `Wake`, `Stop`, `Kill` or another `SwapOut` cancels it.
+    SwapOut {
+        replica: ReplicaId,
+        attempt: u32,
+        run: u64,
+        mode: StandbyMode,
+        /// Sent in between, to learn which pages requests use.
+        rehearsal: Option<WarmUpRequest>,
+    },
+    /// Forbid swap, thaw the attempt, and give it start-up CPU until `LimitCpu`. A request waits for this.
+    Wake { replica: ReplicaId, attempt: u32 },
+    /// Record the pages that the attempt has used since its wake, so that its next swap-out keeps them.
+    LearnPages { replica: ReplicaId, attempt: u32 },
     /// Send `Listening` when the app begins or stops listening on its port.
     WatchPort {
         replica: ReplicaId,

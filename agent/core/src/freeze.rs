@@ -30,6 +30,11 @@ fn rejection(replica: &ManagedReplica, frozen: bool, force: bool) -> Option<Stri
         let lifecycle = format!("{:?}", replica.lifecycle()).to_lowercase();
         return Some(format!("replica {id} is {lifecycle}: only a running one can be frozen or thawed"));
     }
+    if replica.is_standby() {
+        return Some(format!(
+            "replica {id} is in standby: `policy.standby_mode` decides whether it is frozen, and a request wakes it"
+        ));
+    }
     if frozen && !replica.desired.parked && !force {
         return Some(format!(
             "replica {id} is in rotation, and its clients would wait until it is thawed: only parked replicas are frozen, or any with --force"

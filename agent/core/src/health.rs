@@ -255,6 +255,13 @@ impl ProbeTracker {
         started
     }
 
+    pub(crate) fn postpone(&mut self, until: Timestamp) {
+        for probe in Probe::ALL {
+            let due = &mut self.state(probe).due;
+            *due = due.map(|due| due.max(until));
+        }
+    }
+
     /// Cancels all scheduled checks.
     pub(crate) fn cancel(&mut self) {
         for probe in Probe::ALL {

@@ -70,6 +70,16 @@ pub enum Input {
     Answered { replica: ReplicaId, attempt: u32 },
     /// The attempt does not hold its busy mark. Answers `Effect::WatchBusyMark`.
     BusyMarkReleased { replica: ReplicaId, attempt: u32 },
+    /// Answers `Effect::WarmUp`.
+    WarmedUp { replica: ReplicaId, attempt: u32, failure: Option<String> },
+    /// Answers `Effect::SwapOut`, unless that was cancelled.
+    SwappedOut {
+        replica: ReplicaId,
+        attempt: u32,
+        run: u64,
+        /// The memory that the attempt still takes, with its swap cache and its compressed pages.
+        outcome: Result<Bytes, String>,
+    },
     /// Requests in flight and held changed, as counted by the ingress.
     Requests { replica: ReplicaId, requests: u32 },
     /// The demand for an app at this node's ingress changed.
@@ -148,6 +158,10 @@ pub struct UsageCounters {
     pub busy_mark: bool,
     /// Processes of this attempt that the kernel has killed for lack of memory.
     pub oom_kills: u64,
+    /// Its processes are frozen. Known only while it may swap, like the next field.
+    pub frozen: bool,
+    /// The memory that its pages take in zram.
+    pub compressed: Bytes,
 }
 
 /// An attempt that the runtime still knew when the agent started.

@@ -2,12 +2,13 @@
 //!
 //! The `serde` names are the stored format. They never change, whatever the Rust names do.
 
+use bellows_types::app::StandbyTerms;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{AppId, LastOrder, Leadership, ReplicaId, RevisionNumber, SpecDigest};
 use crate::input::RunSpec;
 use crate::report::{ExitStatus, Reason, Termination};
-use crate::units::{Millis, Timestamp};
+use crate::units::{Bytes, Millis, Timestamp};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
@@ -66,6 +67,21 @@ pub enum Record {
         #[serde(rename = "after_job", default, skip_serializing_if = "Option::is_none")]
         after_job: Option<JobDeadline>,
     },
+    /// The replica is in standby, or has been. Earlier releases cannot read it.
+    #[serde(rename = "Standby")]
+    Standby {
+        #[serde(rename = "replica")]
+        replica: ReplicaId,
+        #[serde(rename = "terms")]
+        terms: StandbyTerms,
+        #[serde(rename = "stage")]
+        stage: StoredStage,
+        /// The runtime has recorded which pages requests use.
+        #[serde(rename = "knows_pages")]
+        knows_pages: bool,
+        #[serde(rename = "obeyed")]
+        order: LastOrder,
+    },
     /// An attempt is about to be launched.
     #[serde(rename = "Attempt")]
     Attempt {
@@ -99,6 +115,27 @@ pub enum Record {
     },
 }
 
+/// Where a replica is between service and standby.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StoredStage {
+    #[serde(rename = "starting")]
+    Starting,
+    #[serde(rename = "swapping_out")]
+    SwappingOut {
+        #[serde(rename = "awake_memory")]
+        awake_memory: Bytes,
+    },
+    #[serde(rename = "swapped_out")]
+    SwappedOut {
+        #[serde(rename = "memory")]
+        memory: Bytes,
+        #[serde(rename = "awake_memory")]
+        awake_memory: Bytes,
+    },
+    #[serde(rename = "awake")]
+    Awake,
+}
+
 /// How long a stop waits for the busy mark to be released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobDeadline {
@@ -122,6 +159,8 @@ impl Record {
             | Self::Ordered { .. }
             | Self::Parked { .. }
             | Self::Stop { .. } => true,
+            // A request waits for a wake, and only a reboot loses a written record, which ends the replica.
+            Self::Standby { .. } => false,
             Self::Attempt { .. } | Self::Ended { .. } | Self::Forgotten { .. } => false,
         }
     }

@@ -10,6 +10,7 @@
 //! | `runtime_events`, `images`, [`health`] | what events of the runtime, image pulls and health checks mean |
 //! | `startup_cpu`, `stop_after_job` | when the CPU limit begins to apply, and when a worker gets its stop signal |
 //! | `activity` | whether a replica is busy |
+//! | `standby`, `swap_out`, `wake`, `wake_room` | when a replica is swapped out and woken, and where the room for a wake comes from |
 //! | `demand`, `allowances` | what the leader learns of requests, and which replicas start without it |
 //! | `adopt`, `compact` | the state after a restart, and the journal's shortest form |
 //! | [`volumes`] | what a call of the leader changes in the node's volume files |
@@ -49,11 +50,15 @@ mod replica;
 pub mod report;
 mod runtime_events;
 mod session;
+mod standby;
 mod startup_cpu;
 mod stop_after_job;
+mod swap_out;
 pub mod traffic;
 pub mod units;
 pub mod volumes;
+mod wake;
+mod wake_room;
 
 pub use bellows_types::app::DisconnectPolicy;
 pub use bellows_types::{Allowance, Order, OrderAction};

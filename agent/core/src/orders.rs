@@ -14,7 +14,7 @@ use crate::units::{Millis, Resources, Timestamp};
 /// What the live replicas of this node take.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Reserved {
-    /// Declared by their apps.
+    /// Declared by their apps, or measured in standby.
     resources: Resources,
     /// Replicas without a process yet, which measurements do not include.
     starting: u32,
@@ -58,7 +58,8 @@ impl AgentCore {
     pub(crate) fn reserved(&self) -> Reserved {
         let mut reserved = Reserved::default();
         for replica in self.replicas.values().filter(|replica| replica.is_live()) {
-            reserved.resources += replica.spec.resources;
+            // A wake comes before a start.
+            reserved.resources += if replica.waits_for_room() { replica.spec.resources } else { replica.reservation() };
             reserved.starting += u32::from(!replica.has_process());
         }
         reserved
@@ -103,6 +104,12 @@ impl AgentCore {
             OrderAction::Start { app, revision, digest } => {
                 let start = AcceptedStart { replica, app, revision, digest, reason, order: id };
                 self.start_replica(now, start, reserved)
+            }
+            OrderAction::Standby(terms) => self.order_standby(now, id, replica, *terms),
+            OrderAction::Wake(terms) => {
+                self.order_wake(now, id, replica, *terms)?;
+                *reserved = self.reserved();
+                Ok(())
             }
             OrderAction::Park => self.park(id, replica),
             OrderAction::Unpark => self.unpark(id, replica),
@@ -168,7 +175,7 @@ impl AgentCore {
     }
 
     /// Returns a live replica, or the rejection. An ended one is reported again.
-    fn live_replica(&mut self, id: ReplicaId) -> Result<&mut ManagedReplica, Rejection> {
+    pub(crate) fn live_replica(&mut self, id: ReplicaId) -> Result<&mut ManagedReplica, Rejection> {
         let text = match self.replicas.get(&id) {
             None => format!("replica {id} is not known on this node"),
             Some(replica) if !replica.is_live() => {
@@ -187,11 +194,18 @@ impl AgentCore {
     }
 
     fn unpark(&mut self, order: LastOrder, id: ReplicaId) -> Result<(), Rejection> {
+        self.return_to_rotation(id)?;
+        self.parked_or_unparked(order, id, false);
+        Ok(())
+    }
+
+    /// Returns whether it was parked.
+    pub(crate) fn return_to_rotation(&mut self, id: ReplicaId) -> Result<bool, Rejection> {
         let replica = self.live_replica(id)?;
         if replica.desired.stop.is_some() {
             return Err((RejectionCause::Failed, format!("replica {id} is being stopped")));
         }
-        replica.desired.parked = false;
+        let was_parked = std::mem::take(&mut replica.desired.parked);
         let was_frozen = std::mem::take(&mut replica.observed.frozen);
         let attempt = replica.observed.attempt;
         if let Some(stop) = replica.desired.stop_if_idle.take() {
@@ -200,8 +214,7 @@ impl AgentCore {
         if was_frozen {
             self.effects.push(Effect::Thaw { replica: id, attempt });
         }
-        self.parked_or_unparked(order, id, false);
-        Ok(())
+        Ok(was_parked)
     }
 
     fn parked_or_unparked(&mut self, order: LastOrder, id: ReplicaId, parked: bool) {

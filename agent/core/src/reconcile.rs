@@ -43,11 +43,11 @@ impl AgentCore {
                 self.timers.insert((until, id));
             }
             NextAction::Pull { under_way } => self.pull(id, under_way),
-            NextAction::Launch => self.launch(id),
+            NextAction::Launch => self.launch(now, id),
             NextAction::RunDueChecks => self.run_due_checks(now, id),
             NextAction::StopDisconnected(delay) => self.stop_disconnected(now, id, delay),
             NextAction::WaitForJob => self.wait_for_job(id),
-            NextAction::SendStopSignal(grace) => self.send_stop_signal(now, id, grace),
+            NextAction::SendStopSignal(grace) => self.stop_when_room(now, id, grace),
             NextAction::Kill => self.kill(id),
             NextAction::End(reason) => {
                 // Between two attempts, the last process was that of the earlier one.
@@ -90,8 +90,8 @@ impl AgentCore {
                 Some(ImageState::Pulling) => NextAction::Pull { under_way: true },
                 Some(ImageState::RetryAt(_)) | None => NextAction::Pull { under_way: false },
             },
-            // A frozen replica cannot answer its checks.
-            Phase::Running if replica.observed.frozen => NextAction::Nothing,
+            // A frozen replica cannot answer its checks, and they would bring the memory of a standby replica back.
+            Phase::Running if replica.observed.frozen || replica.is_asleep() => NextAction::Nothing,
             Phase::Running => match replica.observed.probes.next_due() {
                 Some(due) if due <= now => NextAction::RunDueChecks,
                 Some(due) => NextAction::WaitUntil(due),
@@ -114,7 +114,10 @@ impl AgentCore {
         }
     }
 
-    fn launch(&mut self, id: ReplicaId) {
+    fn launch(&mut self, now: Timestamp, id: ReplicaId) {
+        if !self.reserve_for_restart(now, id) {
+            return;
+        }
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         replica.observed.phase = Phase::Launching;
         let (attempt, digest) = (replica.observed.attempt, replica.digest);

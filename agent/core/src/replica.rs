@@ -7,6 +7,7 @@ use crate::ids::{AppId, LastOrder, ReplicaId, RevisionNumber, SpecDigest};
 use crate::input::RunSpec;
 use crate::journal::{JobDeadline, Record};
 use crate::report::{Activity, ExitStatus, Lifecycle, Reason, ReplicaReport, Termination};
+use crate::standby::Standby;
 use crate::startup_cpu::StartupCpu;
 use crate::units::{Millis, Timestamp};
 
@@ -21,6 +22,8 @@ pub(crate) struct ManagedReplica {
     pub(crate) reason: Reason,
     pub(crate) desired: DesiredState,
     pub(crate) observed: ObservedState,
+    /// Present from its first order about standby on.
+    pub(crate) standby: Option<Box<Standby>>,
     /// What the ingress of this node was told last.
     pub(crate) published: Option<ReplicaEndpoint>,
 }
@@ -159,7 +162,7 @@ impl ManagedReplica {
             started_at: now,
             activity: ActivityTracker::launched(now),
         };
-        Self { id, app, revision, digest, spec, reason, desired, observed, published: None }
+        Self { id, app, revision, digest, spec, reason, desired, observed, standby: None, published: None }
     }
 
     pub(crate) fn begin_running(&mut self, started_at: Timestamp, address: String, activity: ActivityTracker) {
@@ -194,6 +197,14 @@ impl ManagedReplica {
         self.spec.ready_port.is_some() && self.observed.was_ready && !self.desired.parked
     }
 
+    /// Returns `None` when it is idle. The timers and the background work of a standby replica do not count.
+    pub(crate) fn busy_reason(&self, requests: u32) -> Option<String> {
+        let activity = &self.observed.activity;
+        activity
+            .busy_reason_with(requests)
+            .filter(|_| !self.is_standby() || requests > 0 || activity.latest().busy_mark)
+    }
+
     pub(crate) fn lifecycle(&self) -> Lifecycle {
         match self.observed.phase {
             // Only the attempt is stopping: another one follows in place.
@@ -223,6 +234,7 @@ impl ManagedReplica {
             reserved: self.spec.resources,
             reason: self.reason.clone(),
             activity: Activity::default(),
+            standby: self.standby_report(),
             failing_check: observed.failing_check.clone().or_else(|| observed.closed_port.clone()).unwrap_or_default(),
             ..ReplicaReport::default()
         };
@@ -239,7 +251,10 @@ impl ManagedReplica {
         let activity = &self.observed.activity;
         report.address = self.observed.address.clone();
         report.uptime = now - self.observed.started_at;
-        report.activity = activity.activity(now);
+        report.activity = match self.is_asleep() && !activity.has_work() {
+            true => Activity::Idle { duration: now - activity.last_request().unwrap_or(self.observed.started_at) },
+            false => activity.activity(now),
+        };
         report.used = activity.used();
         // Start-up CPU is not load. In full it would make a CPU policy start many more replicas, each with start-up CPU again.
         if self.observed.startup_cpu.applied_after(activity.cpu_measured_since()) {
@@ -267,7 +282,8 @@ impl ManagedReplica {
             attempt: self.observed.attempt,
             address: if running { self.observed.address.clone() } else { String::new() },
             ready: self.is_ready(),
-            parked: self.desired.parked || self.desired.stop.is_some(),
+            parked: self.desired.parked || self.desired.stop.is_some() || self.is_standby(),
+            standby: self.is_wakeable(),
             ended: !self.is_live(),
         })
     }

@@ -24,6 +24,7 @@ impl AgentCore {
             headroom.replicas = headroom.replicas.saturating_sub(1);
         }
         self.watch_port(id);
+        self.lower_cpu_in_background(id);
         self.mark_changed(id);
     }
 
@@ -72,6 +73,8 @@ impl AgentCore {
         if replica.observed.phase != Phase::Running || replica.desired.stop.is_some() {
             return;
         }
+        // The check began before the swap-out, which may have frozen the replica.
+        let outcome = if replica.is_asleep() { CheckOutcome::NotRun } else { outcome };
         let was_ready = replica.is_ready();
         let observed = &mut replica.observed;
         let verdict = observed.probes.record(&replica.spec.health, observed.started_at, now, probe, outcome);
@@ -107,8 +110,12 @@ impl AgentCore {
 
     pub(crate) fn requests(&mut self, now: Timestamp, id: ReplicaId, requests: u32) {
         let Some(replica) = self.replicas.get_mut(&id).filter(|replica| replica.has_process()) else { return };
+        let may_wake = requests > 0 && replica.is_standby();
         if replica.observed.activity.set_requests(now, requests) {
             self.unreported.insert(id);
+        }
+        if may_wake {
+            self.touched.insert(id);
         }
     }
 
@@ -126,7 +133,7 @@ impl AgentCore {
         let activity = &mut replica.observed.activity;
         let changed = counters.is_some_and(|counters| activity.add_sample(now, counters, &config));
         let busy_reason = match counters {
-            Some(_) => activity.busy_reason(),
+            Some(_) => replica.busy_reason(replica.observed.activity.requests()),
             None => Some("its use cannot be measured".to_owned()),
         };
         // The ingress runs in another process, so a request can arrive between the sample and the stop signal.
@@ -140,6 +147,9 @@ impl AgentCore {
             (Some(stop), Some(reason)) => self.reject_stop(id, &stop, reason),
             (Some(stop), None) => self.begin_stop(now, id, stop.order, stop.request),
             (None, _) => {}
+        }
+        if let Some(counters) = counters {
+            self.sampled_in_standby(now, id, &counters);
         }
     }
 
@@ -214,6 +224,7 @@ impl AgentCore {
         if let Some(attempt) = observed.attempt.checked_sub(2).filter(|attempt| *attempt > 0) {
             self.effects.push(Effect::Forget { replica: id, attempt });
         }
+        self.restart_standby(id);
         self.mark_changed(id);
     }
 }

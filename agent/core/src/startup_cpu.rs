@@ -40,6 +40,7 @@ impl AgentCore {
         let Some(replica) = self.replicas.get(&id).filter(|replica| replica.has_process()) else { return };
         let StartupCpu::Until(deadline) = replica.observed.startup_cpu else { return };
         let deadline = if replica.is_ready() { deadline.min(self.deadline_when_ready(now, replica)) } else { deadline };
+        let deadline = deadline.max(replica.recovers_until());
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         if now < deadline {
             replica.observed.startup_cpu = StartupCpu::Until(deadline);

@@ -157,3 +157,30 @@ fn lines_without_later_fields() {
     let ended = r#"{"exit":"Unknown","why":{"code":"","text":""},"at":0}"#;
     assert!(!serde_json::from_str::<Termination>(ended).expect("it can be read").requested);
 }
+
+#[test]
+fn standby() {
+    use bellows_agent_core::journal::StoredStage;
+    use bellows_types::app::{StandbyMode, StandbyTerms, WarmUpRequest};
+
+    let warm_up = Some(WarmUpRequest { port: 80, path: "/".to_owned(), host: "shop".to_owned() });
+    let terms = StandbyTerms { mode: StandbyMode::Frozen, warm_up, may_yield: true };
+    let stages = [
+        (StoredStage::Starting, r#""starting""#),
+        (StoredStage::SwappingOut { awake_memory: Bytes(9) }, r#"{"swapping_out":{"awake_memory":9}}"#),
+        (
+            StoredStage::SwappedOut { memory: Bytes(2), awake_memory: Bytes(9) },
+            r#"{"swapped_out":{"memory":2,"awake_memory":9}}"#,
+        ),
+        (StoredStage::Awake, r#""awake""#),
+    ];
+    let before = concat!(
+        r#"{"Standby":{"replica":{"fence":{"incarnation":1,"term":2},"counter":3},"#,
+        r#""terms":{"mode":"frozen","warm_up":{"port":80,"path":"/","host":"shop"},"may_yield":true},"stage":"#,
+    );
+    let after = r#","knows_pages":true,"obeyed":{"fence":{"incarnation":1,"term":2},"session":4,"sequence":5}}}"#;
+    for (stage, text) in stages {
+        let record = Record::Standby { replica: REPLICA, terms: terms.clone(), stage, knows_pages: true, order: ORDER };
+        check_line(&record, &format!("{before}{text}{after}"));
+    }
+}

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bellows_agent_core::traffic::backend::Backend;
 use bellows_agent_core::traffic::balancer::TrackedRequest;
 use bellows_agent_core::traffic::{
     Admission, AppBalancer, BackendUpdate, DeclineReason, Demand, Dequeued, LocalReplica, Owner, RequestDecision,
@@ -13,53 +14,20 @@ use bellows_agent_core::traffic::{
 use bellows_agent_core::{AppId, Bytes, ReplicaId, Timestamp};
 use tokio::sync::oneshot;
 
+pub(crate) use super::backend_address::BackendAddress;
+use super::backend_address::CountedIn;
 use super::clock::IngressClock;
 use super::demand::DemandNotifier;
 use super::handover::{DirectRequests, Handover};
 use super::permit::{Forwarded, HeldRequest, RequestPermit};
 use super::statistics::RequestStatistics;
 
-/// Where to connect for a replica.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum BackendAddress {
-    Local {
-        replica: ReplicaId,
-        attempt: u32,
-        address: Ipv4Addr,
-    },
-    Remote {
-        replica: ReplicaId,
-        /// `HOST:PORT` of the owner's ingress.
-        owner: Arc<str>,
-    },
-}
-
-impl BackendAddress {
-    fn counted_in(&self) -> CountedIn {
-        CountedIn { replica: self.replica(), is_direct: matches!(self, Self::Local { .. }) }
-    }
-
-    pub(crate) fn replica(&self) -> ReplicaId {
-        match self {
-            Self::Local { replica, .. } | Self::Remote { replica, .. } => *replica,
-        }
-    }
-}
-
-/// The replica in which a request is counted.
-#[derive(Clone, Copy)]
-struct CountedIn {
-    replica: ReplicaId,
-    /// This ingress connects to it.
-    is_direct: bool,
-}
-
 pub(crate) struct AppIngress {
     pub(crate) id: AppId,
     state: Mutex<AppState>,
     /// The latest change of demand is already reported.
     reported: AtomicBool,
-    /// `AppState::unanswered` may have entries. Saves the lock for all later responses.
+    /// `AppState::unanswered` may have entries, or a wake is being measured. Saves the lock for all later responses.
     awaits_answers: AtomicBool,
     demand: Arc<DemandNotifier>,
     pub(super) clock: IngressClock,
@@ -73,6 +41,8 @@ pub(super) struct AppState {
     addresses: BTreeMap<ReplicaId, BackendAddress>,
     /// Other ingresses that wait for capacity in replicas of this node. Dropping a sender notifies its receiver.
     capacity_waiters: BTreeMap<ReplicaId, Vec<oneshot::Sender<()>>>,
+    /// Requests that wait for the wake of replicas of this node. They are notified the same way.
+    pub(super) wake_waiters: BTreeMap<ReplicaId, Vec<oneshot::Sender<()>>>,
     /// Replicas of this node whose current attempt has not answered a request.
     unanswered: BTreeSet<ReplicaId>,
     removed: bool,
@@ -120,8 +90,7 @@ impl AppIngress {
             Admission::Declined(reason) => Err(reason),
             Admission::Admitted => {
                 let address = state.address(replica);
-                drop(state);
-                self.demand_changed(false);
+                self.demand_changed(state);
                 let Some(address) = address else {
                     let counted = CountedIn { replica, is_direct: false };
                     self.release(counted, |balancer, now| {
@@ -142,8 +111,7 @@ impl AppIngress {
         let dequeued = state.balancer.update(now, update);
         state.deliver(dequeued);
         let holds_requests = state.balancer.wake_at(now).is_some();
-        drop(state);
-        self.demand_changed(false);
+        self.demand_changed(state);
         if holds_requests {
             self.demand.queued.notify_one(); // the new policy may hold them for a shorter time
         }
@@ -155,9 +123,8 @@ impl AppIngress {
         let dequeued = state.balancer.set_app(now, app);
         let changed = !dequeued.is_empty();
         state.deliver(dequeued);
-        drop(state);
         if changed {
-            self.demand_changed(false);
+            self.demand_changed(state);
         }
     }
 
@@ -177,12 +144,16 @@ impl AppIngress {
             state.unanswered.insert(id);
             self.awaits_answers.store(true, Ordering::Release);
         }
-        state.addresses.insert(id, BackendAddress::Local { replica: id, attempt, address });
         let dequeued = state.balancer.update_local(now, replica);
+        let awaits_wake = state.balancer.awaits_wake(id);
+        state.addresses.insert(id, BackendAddress::Local { replica: id, attempt, address, awaits_wake });
+        if state.balancer.backend(id).is_some_and(Backend::measures_wake) {
+            self.awaits_answers.store(true, Ordering::Release);
+        }
+        state.wake_waiters.remove(&id);
         state.deliver(dequeued);
         state.notify_capacity(now, id);
-        drop(state);
-        self.demand_changed(false);
+        self.demand_changed(state);
     }
 
     pub(crate) fn remove_local(&self, replica: ReplicaId) {
@@ -191,8 +162,8 @@ impl AppIngress {
         state.addresses.remove(&replica);
         state.unanswered.remove(&replica);
         state.capacity_waiters.remove(&replica);
-        drop(state);
-        self.demand_changed(false);
+        state.wake_waiters.remove(&replica);
+        self.demand_changed(state);
     }
 
     /// Rejects all held and future requests, because the app was removed.
@@ -213,9 +184,8 @@ impl AppIngress {
             state.deliver(dequeued);
         }
         let wake = state.balancer.wake_at(now);
-        drop(state);
         if changed {
-            self.demand_changed(false);
+            self.demand_changed(state);
         }
         wake
     }
@@ -257,8 +227,7 @@ impl AppIngress {
         let dequeued = state.balancer.set_earlier_requests(now, replica, count);
         state.deliver(dequeued);
         state.notify_capacity(now, replica);
-        drop(state);
-        self.demand_changed(false);
+        self.demand_changed(state);
     }
 
     pub(super) fn note_answer(&self, from: &BackendAddress) {
@@ -267,10 +236,15 @@ impl AppIngress {
             return;
         }
         let mut state = self.lock();
+        let mut ends_wake = false;
         if state.is_current_attempt(replica, attempt) {
             state.unanswered.remove(&replica);
+            ends_wake = state.balancer.local_answer_began(self.clock.now(), replica);
         }
-        self.awaits_answers.store(!state.unanswered.is_empty(), Ordering::Release);
+        self.awaits_answers.store(!state.unanswered.is_empty() || state.balancer.measures_wake(), Ordering::Release);
+        if ends_wake {
+            self.demand_changed(state);
+        }
     }
 
     pub(crate) fn has_answered(&self, replica: ReplicaId, attempt: u32) -> bool {
@@ -302,8 +276,7 @@ impl AppIngress {
         let mut state = self.lock();
         let dequeued = state.balancer.reopened(now, replica);
         state.deliver(dequeued);
-        drop(state);
-        self.demand_changed(false);
+        self.demand_changed(state);
     }
 
     /// Takes in the number of requests that the owner of a remote replica reported.
@@ -331,15 +304,16 @@ impl AppIngress {
                 let (sender, receiver) = oneshot::channel();
                 state.held.insert(request.ticket, sender);
                 state.deliver(dequeued);
+                state.balancer.take_wake_request(); // this report is urgent anyway
                 drop(state);
-                self.demand_changed(true);
+                self.reported.store(true, Ordering::Release);
+                self.demand.notify_held(self.id);
                 return Ok(AdmissionResult::Held(HeldRequest::new(self.clone(), request, receiver)));
             }
         };
         let address = replica.as_ref().ok().and_then(|replica| state.address(*replica));
         state.deliver(dequeued);
-        drop(state);
-        self.demand_changed(false);
+        self.demand_changed(state);
         let replica = replica?;
         let Some(address) = address else {
             // Balancer and addresses change under one lock, so the replica has just ended.
@@ -357,8 +331,9 @@ impl AppIngress {
 
     pub(super) fn response_began(&self, replica: ReplicaId, response: ResponseStart) {
         let now = self.clock.now();
-        self.lock().balancer.response_began(now, replica, response);
-        self.demand_changed(false);
+        let mut state = self.lock();
+        state.balancer.response_began(now, replica, response);
+        self.demand_changed(state);
     }
 
     /// The same as `finish`, for a request whose response has begun.
@@ -383,8 +358,7 @@ impl AppIngress {
             state.deliver(dequeued);
         }
         state.notify_capacity(now, counted.replica);
-        drop(state);
-        self.demand_changed(false);
+        self.demand_changed(state);
     }
 
     /// Removes a held request whose client disconnected.
@@ -392,11 +366,13 @@ impl AppIngress {
         let mut state = self.lock();
         state.balancer.client_gone(ticket);
         state.held.remove(&ticket);
-        drop(state);
-        self.demand_changed(false);
+        self.demand_changed(state);
     }
 
-    fn demand_changed(&self, urgent: bool) {
+    /// Releases the lock and has the demand reported: at once if a request waits for a wake.
+    fn demand_changed(&self, mut state: MutexGuard<'_, AppState>) {
+        let urgent = state.balancer.take_wake_request();
+        drop(state);
         if !self.reported.swap(true, Ordering::AcqRel) || urgent {
             self.demand.notify(self.id, urgent);
         }
@@ -404,7 +380,7 @@ impl AppIngress {
 }
 
 impl AppState {
-    fn is_current_attempt(&self, replica: ReplicaId, attempt: u32) -> bool {
+    pub(super) fn is_current_attempt(&self, replica: ReplicaId, attempt: u32) -> bool {
         matches!(self.addresses.get(&replica), Some(BackendAddress::Local { attempt: current, .. }) if *current == attempt)
     }
 

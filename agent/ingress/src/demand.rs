@@ -1,4 +1,4 @@
-//! Collects the apps whose demand changed: reported at once when a request is held, otherwise in batches.
+//! Collects the apps whose demand changed: reported at once when a request is held or wakes a replica, otherwise in batches.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -30,13 +30,18 @@ impl DemandNotifier {
             first
         };
         if urgent {
-            self.holding.lock().unwrap_or_else(PoisonError::into_inner).insert(app);
             self.urgent.notify_one();
-            self.queued.notify_one();
         }
         if urgent || first {
             self.pending.notify_one();
         }
+    }
+
+    /// Reports at once that an app holds a request, and starts the request's timer.
+    pub(crate) fn notify_held(&self, app: AppId) {
+        self.notify(app, true);
+        self.holding.lock().unwrap_or_else(PoisonError::into_inner).insert(app);
+        self.queued.notify_one();
     }
 
     /// Takes the apps that began to hold a request since the previous call.

@@ -15,6 +15,7 @@
 mod accept;
 mod app;
 mod app_port;
+mod backend_address;
 mod buffer;
 mod callers;
 mod calls;
@@ -55,6 +56,7 @@ mod thread_balance;
 mod tls;
 mod trusted_proxies;
 mod tunnel;
+mod wake;
 mod warning_limit;
 mod worker;
 
@@ -307,7 +309,7 @@ impl Ingress {
             .saturating_add(2 * self.state.callers.connections(replica))
     }
 
-    /// Waits until the demand for apps changes: at once when a request is held, otherwise in batches. Only one task may call it.
+    /// Waits until the demand for apps changes: at once when a request is held or wakes a replica, otherwise in batches. Only one task may call it.
     pub async fn demand_changes(&self) -> Vec<AppId> {
         self.state.demand.next().await
     }

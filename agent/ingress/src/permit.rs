@@ -40,6 +40,18 @@ impl RequestPermit {
         }
     }
 
+    /// Waits until a standby replica of this node is awake. No connection to it may be used before, not even an idle one.
+    ///
+    /// The wait is boxed, so that it does not enlarge the future of every request.
+    pub(crate) async fn until_awake(&self) -> Result<(), DeclineReason> {
+        match self.address {
+            BackendAddress::Local { replica, attempt, awaits_wake: true, .. } => {
+                Box::pin(self.app.until_awake(replica, attempt)).await
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Notes that the replica has begun its response, or has accepted a TCP connection.
     pub(crate) fn response_began(&self, is_server_error: bool) {
         if self.request.is_some() && self.counted.get() && !self.has_response.replace(true) {

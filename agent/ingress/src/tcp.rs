@@ -95,7 +95,10 @@ async fn forward<C: TcpClient>(
 ) -> Result<(), (RequestPermit, DeclineReason)> {
     let idle = worker.state.timeouts.for_route(port.timeouts, false).stream;
     match permit.address().clone() {
-        BackendAddress::Local { replica, attempt, address } => {
+        BackendAddress::Local { replica, attempt, address, .. } => {
+            if let Err(reason) = permit.until_awake().await {
+                return Err((permit, reason));
+            }
             let port = ReplicaPort { replica, attempt, address, port: port.number };
             let Ok(upstream) = worker.pool.connect(port).await else {
                 return Err((permit, DeclineReason::Unreachable));

@@ -16,6 +16,7 @@ use super::Driver;
 use crate::containers::container_id;
 use crate::event::DriverEvent;
 use crate::job_queue::Job;
+use crate::swap_outs::SwapOutOrder;
 use crate::traffic::wire_traffic;
 
 /// Log target of the state in which replicas are stopped. `bellows bench traffic` reads it.
@@ -51,6 +52,13 @@ impl Driver {
                     self.queue.push(Job::LimitCpu { replica, attempt, spec });
                 }
             }
+            Effect::LowerCpu { replica, attempt } => self.lower_cpu(replica, attempt),
+            Effect::WarmUp { replica, attempt, request } => self.warm_up(replica, attempt, request),
+            Effect::SwapOut { replica, attempt, run, mode, rehearsal } => {
+                self.swap_out(SwapOutOrder { replica, attempt, mode, rehearsal }, run);
+            }
+            Effect::Wake { replica, attempt } => self.wake(replica, attempt),
+            Effect::LearnPages { replica, attempt } => self.learn_pages(replica, attempt),
             Effect::WatchPort { replica, attempt, port, listening } => {
                 self.ports.add(replica, attempt, port, listening)
             }
@@ -61,6 +69,7 @@ impl Driver {
             Effect::Sample { replica, attempt } => self.queue.push(Job::Sample { replica, attempt }),
             Effect::Stop { replica, attempt, .. } => self.stop(replica, attempt),
             Effect::Kill { replica, attempt } => {
+                self.swap_outs.cancel(replica);
                 self.queue.supersede_freeze(replica);
                 self.queue.push(Job::Kill { replica, attempt });
             }
@@ -95,8 +104,9 @@ impl Driver {
         self.send_event_later(async move { Input::LaunchFailed { replica, attempt, failure } });
     }
 
-    fn stop(&self, replica: ReplicaId, attempt: u32) {
+    fn stop(&mut self, replica: ReplicaId, attempt: u32) {
         self.log_victim(replica, attempt);
+        self.swap_outs.cancel(replica);
         self.queue.supersede_freeze(replica);
         let spec = self.spec_of(replica);
         // A worker that has just released its busy mark may be about to take its next job.
@@ -161,11 +171,12 @@ impl Driver {
         });
     }
 
-    /// Runs a task and sends its input to the driver. The driver never waits for its own queue, which would be a deadlock.
-    fn send_event_later(&self, task: impl Future<Output = Input> + Send + 'static) {
+    /// Runs a task and sends its input, if any, to the driver. The driver never waits for its own queue, which would be a deadlock.
+    pub(super) fn send_event_later(&self, task: impl Future<Output: Into<Option<Input>>> + Send + 'static) {
         let events = self.events.clone();
         let send = async move {
-            if events.send(DriverEvent::Core(task.await)).await.is_err() {
+            let Some(input) = task.await.into() else { return };
+            if events.send(DriverEvent::Core(input)).await.is_err() {
                 tracing::debug!("an event was dropped: the driver has ended");
             }
         };

@@ -3,6 +3,7 @@
 
 mod effects;
 mod routing;
+mod standby;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -36,6 +37,7 @@ use crate::pending_freezes::PendingFreezes;
 use crate::port_watcher::PortWatcher;
 use crate::spec_store::SpecStore;
 use crate::state_dir::{StateDir, StateVersion};
+use crate::swap_outs::SwapOuts;
 
 /// Interval of measurements until a leader has set one.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
@@ -69,6 +71,7 @@ pub(crate) struct Driver {
     pub(crate) health: Arc<HealthChecker>,
     pub(crate) containers: Arc<dyn ContainerRuntime>,
     pub(crate) freezes: PendingFreezes,
+    pub(crate) swap_outs: SwapOuts,
     pub(crate) runtime: Handle,
     pub(crate) leadership: watch::Sender<Leadership>,
     /// For tasks that send their result back.
@@ -99,8 +102,13 @@ impl Driver {
         first: Input,
         on_listening: oneshot::Sender<()>,
     ) -> Result<(), JournalError> {
+        let alive = standby::alive_attempts(&first);
         // The first orders may arrive before the first measurement.
-        self.step([first].into_iter().chain(crate::node_limits::headroom(0).map(Input::Headroom)).collect())?;
+        let inputs: Vec<Input> =
+            [first].into_iter().chain(crate::node_limits::headroom(0).map(Input::Headroom)).collect();
+        let effects = self.core.steps(self.clock.now(), inputs);
+        self.thaw_adopted(alive);
+        self.apply(effects)?;
         self.restore_egress();
         self.core.running_attempts().for_each(|(replica, attempt)| self.container_started(replica, attempt));
         self.data_plane.activate();
@@ -251,6 +259,11 @@ impl Driver {
 
     fn step(&mut self, inputs: Vec<Input>) -> Result<(), JournalError> {
         let effects = self.core.steps(self.clock.now(), inputs);
+        self.apply(effects)
+    }
+
+    fn apply(&mut self, effects: Vec<Effect>) -> Result<(), JournalError> {
+        let effects = self.wake_first(effects);
         let (records, effects): (Vec<Effect>, Vec<Effect>) =
             effects.into_iter().partition(|effect| matches!(effect, Effect::Persist(_)));
         let record = |effect| if let Effect::Persist(record) = effect { Some(record) } else { None };
@@ -269,7 +282,9 @@ impl Driver {
 
     /// An order counts too: its spec may be in the journal from before the version was lowered.
     fn needs_latest_version(&self, record: &Record) -> bool {
-        let (Record::Spec { digest, .. } | Record::Ordered { digest, .. }) = record else { return false };
+        let (Record::Spec { digest, .. } | Record::Ordered { digest, .. }) = record else {
+            return matches!(record, Record::Standby { .. });
+        };
         self.specs.find(digest).is_some_and(|spec| StateVersion::is_needed_by(spec))
     }
 

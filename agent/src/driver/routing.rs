@@ -76,13 +76,13 @@ impl Driver {
     }
 
     pub(super) fn publish_endpoint(&self, endpoint: ReplicaEndpoint) {
-        let ReplicaEndpoint { id: replica, app, attempt, address, ready, parked, ended } = endpoint;
+        let ReplicaEndpoint { id: replica, app, attempt, address, ready, parked, standby, ended } = endpoint;
         if ended {
             return self.data_plane.remove_local_replica(replica);
         }
         let trial = self.core.was_started_for_trial(replica);
         let origin = self.origin_of(replica).unwrap_or_default();
-        let local = LocalReplica { replica, attempt, address, ready, parked, trial, origin };
+        let local = LocalReplica { replica, attempt, address, ready, parked, standby, trial, origin };
         self.data_plane.update_local_replica(app, local);
     }
 

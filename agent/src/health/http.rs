@@ -1,36 +1,69 @@
-//! HTTP health checks: one GET request, judged by the status of its response.
+//! HTTP health checks and warm-up requests: one GET request, judged by the status of its response.
 
-use bellows_proto::types::HttpCheck;
+use std::future::poll_fn;
+use std::pin::Pin;
+
+use bellows_proto::types::{Header, HttpCheck};
+use bellows_types::app::WarmUpRequest;
 use http::header::{HOST, USER_AGENT};
 use http::{HeaderName, HeaderValue, Request};
+use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 const SUCCESS: std::ops::RangeInclusive<u16> = 200..=399;
+/// A warm-up request stops reading here.
+const MAX_BODY_BYTES: usize = 16 << 20;
 
 /// Succeeds for a status from 200 to 399.
 pub(super) async fn get(stream: TcpStream, check: &HttpCheck) -> Result<(), String> {
-    let request = request(check, &stream)?;
+    let request = request(&check.path, "bellows-health", &check.headers, &stream)?;
+    exchange(stream, request, 0).await
+}
+
+/// As [`get`], but reads the body too, so that the app runs all the code that a real request needs.
+pub(super) async fn warm_up(stream: TcpStream, warm_up: &WarmUpRequest) -> Result<(), String> {
+    let host = (!warm_up.host.is_empty()).then(|| Header { name: HOST.to_string(), value: warm_up.host.clone() });
+    let request = request(&warm_up.path, "bellows-warm-up", host.as_slice(), &stream)?;
+    exchange(stream, request, MAX_BODY_BYTES).await
+}
+
+async fn exchange(stream: TcpStream, request: Request<String>, max_body_bytes: usize) -> Result<(), String> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
     // Aborts the connection when this future ends or is dropped.
     let mut tasks = JoinSet::new();
     tasks.spawn(connection);
     let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
     match response.status().as_u16() {
-        status if SUCCESS.contains(&status) => Ok(()),
+        status if SUCCESS.contains(&status) => discard(response.into_body(), max_body_bytes).await,
         status => Err(format!("status {status}")),
     }
 }
 
-fn request(check: &HttpCheck, stream: &TcpStream) -> Result<Request<String>, String> {
+async fn discard(mut body: Incoming, max_bytes: usize) -> Result<(), String> {
+    let mut bytes = 0;
+    while bytes < max_bytes
+        && let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await
+    {
+        bytes += frame.map_err(|error| error.to_string())?.data_ref().map_or(0, |data| data.len());
+    }
+    Ok(())
+}
+
+fn request(
+    path: &str,
+    user_agent: &'static str,
+    extra: &[Header],
+    stream: &TcpStream,
+) -> Result<Request<String>, String> {
     let to = stream.peer_addr().map_err(|error| error.to_string())?.to_string();
-    let mut request = Request::get(&check.path).body(String::new()).map_err(|error| error.to_string())?;
+    let mut request = Request::get(path).body(String::new()).map_err(|error| error.to_string())?;
     let headers = request.headers_mut();
-    headers.insert(USER_AGENT, HeaderValue::from_static("bellows-health"));
+    headers.insert(USER_AGENT, HeaderValue::from_static(user_agent));
     headers.insert(HOST, HeaderValue::try_from(to).map_err(|error| error.to_string())?);
-    for header in &check.headers {
+    for header in extra {
         let name = HeaderName::try_from(&header.name).map_err(|error| error.to_string())?;
         headers.insert(name, HeaderValue::try_from(&header.value).map_err(|error| error.to_string())?);
     }
@@ -40,12 +73,14 @@ fn request(check: &HttpCheck, stream: &TcpStream) -> Result<Request<String>, Str
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bellows_proto::types::Header;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
-    /// Runs a check against a server that sends `response`. Returns its outcome, and the request that the server read.
-    async fn check(response: &'static str) -> (Result<(), String>, String) {
+    /// Runs a client against a server that sends `response`. Returns its outcome, and the request that the server read.
+    async fn run(
+        response: &'static str,
+        client: impl AsyncFnOnce(TcpStream) -> Result<(), String>,
+    ) -> (Result<(), String>, String) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let to = listener.local_addr().expect("an address");
         let server = tokio::spawn(async move {
@@ -58,10 +93,24 @@ mod tests {
             stream.write_all(response.as_bytes()).await.expect("writable");
             String::from_utf8(seen).expect("text")
         });
-        let headers = vec![Header { name: "X-Probe".to_owned(), value: "yes".to_owned() }];
-        let http_check = HttpCheck { port: to.port().into(), path: "/live?full=1".to_owned(), headers };
-        let outcome = get(TcpStream::connect(to).await.expect("it listens"), &http_check).await;
+        let outcome = client(TcpStream::connect(to).await.expect("it listens")).await;
         (outcome, server.await.expect("no panic"))
+    }
+
+    async fn check(response: &'static str) -> (Result<(), String>, String) {
+        let headers = vec![Header { name: "X-Probe".to_owned(), value: "yes".to_owned() }];
+        let http_check = HttpCheck { port: 80, path: "/live?full=1".to_owned(), headers };
+        run(response, async |stream| get(stream, &http_check).await).await
+    }
+
+    #[tokio::test]
+    async fn a_warm_up_names_its_host_and_reads_the_body() {
+        let request = WarmUpRequest { port: 80, path: "/".to_owned(), host: "shop.example".to_owned() };
+        let client = async |stream| warm_up(stream, &request).await;
+        let (outcome, seen) = run("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", client).await;
+        assert_eq!(outcome, Ok(()));
+        assert!(seen.contains("host: shop.example\r\n") && seen.contains("user-agent: bellows-warm-up\r\n"), "{seen}");
+        assert!(run("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nok", client).await.0.is_err(), "cut short");
     }
 
     #[tokio::test]

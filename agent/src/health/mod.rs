@@ -10,12 +10,15 @@ use std::time::Duration;
 use bellows_agent_core::{CheckOutcome, Probe, ReplicaId};
 use bellows_proto::types::check::How;
 use bellows_proto::types::{AppSpec, Check, TcpCheck};
+use bellows_types::app::WarmUpRequest;
 use bellows_types::error_chain;
 use tokio::net::{TcpSocket, TcpStream};
 
 use crate::containers::{ContainerRuntime, container_id};
 use crate::images::Images;
 use crate::mounts::ReplicaMounts;
+
+const WARM_UP_TIMEOUT_MS: u64 = 60_000;
 
 pub(crate) struct HealthChecker {
     pub(crate) node: String,
@@ -56,6 +59,22 @@ impl HealthChecker {
                 CheckOutcome::NotRun
             }
         }
+    }
+
+    /// Sends a warm-up request and reads the whole response.
+    pub(crate) async fn warm_up(
+        &self,
+        replica: ReplicaId,
+        attempt: u32,
+        request: &WarmUpRequest,
+    ) -> Result<(), String> {
+        let exchange = async {
+            let stream = self.connect(replica, attempt, request.port.into()).await?;
+            http::warm_up(stream, request).await.map_err(CheckError::Failed)
+        };
+        within(WARM_UP_TIMEOUT_MS, exchange)
+            .await
+            .map_err(|(CheckError::Failed(message) | CheckError::NotRun(message))| message)
     }
 
     async fn try_check(

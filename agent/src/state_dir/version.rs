@@ -1,5 +1,5 @@
 //! The version of the state directory. Released agents accept only 1, so 2 keeps them away from state that they would misread:
-//! replicas with options that the first release would start without, and volume files with a label.
+//! replicas with options that the first release would start without, standby replicas, and volume files with a label.
 
 use std::fs::File;
 use std::io::Write;

@@ -219,6 +219,8 @@ fn usage_counters(usage: handle::Usage) -> UsageCounters {
         throttled_us: usage.throttled_us,
         busy_mark: usage.busy_mark,
         oom_kills: usage.oom_kills,
+        frozen: usage.frozen,
+        compressed: Bytes(usage.compressed_bytes),
     }
 }
 
@@ -233,7 +235,7 @@ pub(crate) fn core_exit(exit: handle::ContainerExit) -> ExitStatus {
 }
 
 /// Logs a failed operation. A container that has ended needs neither signal nor deletion.
-fn log_failure(operation: &str, id: &ContainerId, result: Result<(), Error>) {
+pub(crate) fn log_failure(operation: &str, id: &ContainerId, result: Result<(), Error>) {
     match result {
         Ok(()) => {}
         Err(Error::NoSuchContainer(_) | Error::HasEnded(_)) => {

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bellows_agent::ContainerRuntime;
 use bellows_runtime::handle::{
     AdoptedContainer, ContainerExit, EndedContainer, Error, ExecProcess, ExecStdio, FileCopy, LaunchTimings, LogFiles,
-    MachineUsage, RunningContainer, Stats, Usage,
+    MachineUsage, RunningContainer, Stats, SwapOutOptions, Usage,
 };
 use bellows_runtime::mount_spec::MountedFile;
 use bellows_runtime::spec::EgressTarget;
@@ -29,6 +29,7 @@ struct Container {
     /// Held while it runs. Dropping it makes `reader` readable, like a pidfd.
     alive: Option<PipeWriter>,
     exit: ContainerExit,
+    frozen: bool,
 }
 
 impl MemoryRuntime {
@@ -55,6 +56,16 @@ impl MemoryRuntime {
             container.exit = exit;
         }
         Ok(())
+    }
+
+    /// Returns whether it was frozen before.
+    fn set_frozen(&self, id: &ContainerId, frozen: bool, wanted: &dyn Fn() -> bool) -> Result<bool, Error> {
+        let mut state = self.lock();
+        let container = state.get_mut(id).ok_or_else(|| Error::NoSuchContainer(id.clone()))?;
+        if !wanted() {
+            return Err(Error::SwapOutCancelled(id.clone()));
+        }
+        Ok(std::mem::replace(&mut container.frozen, frozen))
     }
 
     fn program(&self, id: &ContainerId) -> Result<String, Error> {
@@ -91,7 +102,7 @@ impl ContainerRuntime for MemoryRuntime {
         let mut log = std::fs::File::create(self.logs.join(spec.id.as_str())).expect("a log file");
         writeln!(log, "#{:020} {:020}", 0, 0).expect("written");
         writeln!(log, "1 stdout F hello from {}", spec.id).expect("written");
-        self.lock().insert(spec.id.clone(), Container { spec: spec.clone(), reader, alive, exit });
+        self.lock().insert(spec.id.clone(), Container { spec: spec.clone(), reader, alive, exit, frozen: false });
         Ok(started)
     }
     fn signal(&self, id: &ContainerId, signal: i32) -> Result<(), Error> {
@@ -127,8 +138,8 @@ impl ContainerRuntime for MemoryRuntime {
         Ok(())
     }
     fn usage(&self, id: &ContainerId) -> Result<Usage, Error> {
-        self.program(id)?;
-        Ok(Usage { cpu_us: 1_000, memory_bytes: 4_096, processes: 2, ..Usage::default() })
+        let frozen = self.lock().get(id).ok_or_else(|| Error::NoSuchContainer(id.clone()))?.frozen;
+        Ok(Usage { frozen, cpu_us: 1_000, memory_bytes: 4_096, processes: 2, ..Usage::default() })
     }
     fn held_busy_mark(&self, id: &ContainerId) -> Result<Option<std::os::fd::OwnedFd>, Error> {
         self.program(id).map(|_| None)
@@ -167,6 +178,19 @@ impl ContainerRuntime for MemoryRuntime {
         self.program(id).map(|_| (4_096, 0))
     }
     fn thaw(&self, id: &ContainerId) -> Result<(), Error> {
+        self.set_frozen(id, false, &|| true).map(drop)
+    }
+    fn swap_out(&self, id: &ContainerId, options: SwapOutOptions<'_>, wanted: &dyn Fn() -> bool) -> Result<u64, Error> {
+        self.set_frozen(id, options.freeze, wanted).map(|_| 4_096)
+    }
+    fn wake(&self, id: &ContainerId, limits: &ContainerLimits) -> Result<bool, Error> {
+        self.set_limits(id, limits)?;
+        self.set_frozen(id, false, &|| true)
+    }
+    fn prefetch(&self, id: &ContainerId) -> Result<(), Error> {
+        self.program(id).map(drop)
+    }
+    fn learn_pages(&self, id: &ContainerId) -> Result<(), Error> {
         self.program(id).map(drop)
     }
     fn execute(&self, spec: &ContainerSpec, _: ExecStdio) -> Result<ExecProcess, Error> {

@@ -56,7 +56,7 @@ pub fn retirement_cost(replica: &Replica) -> RetirementCost {
     match observed.activity {
         _ if replica.was_never_ready() => RetirementCost::NeverReady,
         _ if observed.busy_mark => RetirementCost::Marked,
-        _ if observed.parked => RetirementCost::Parked,
+        _ if observed.parked || !replica.is_awake() => RetirementCost::Parked,
         _ if !observed.ready && observed.requests == 0 => RetirementCost::Unready,
         Activity::Idle { duration } => RetirementCost::Idle(Reverse(duration.0 / 1_000)),
         Activity::Busy { requests } => RetirementCost::Busy(requests),

@@ -54,6 +54,7 @@ struct App {
     starting: u32,
     stopping: u32,
     parked: u32,
+    standby: u32,
     unplaced: u32,
     policy: String,
     removing: bool,
@@ -140,6 +141,7 @@ impl App {
             starting: app.starting,
             stopping: app.stopping,
             parked: app.parked,
+            standby: app.standby.map_or(0, |standby| standby.ready),
             unplaced: app.unplaced,
             policy: app.policy,
             removing: app.removing,
@@ -199,6 +201,9 @@ fn liveness_name(liveness: wire::node::Liveness) -> &'static str {
 fn state_name(replica: &wire::Replica) -> &'static str {
     match replica.lifecycle() {
         _ if replica.unknown => "unknown",
+        _ if replica.standby() == wire::replica::Standby::Preparing => "preparing",
+        _ if replica.standby() == wire::replica::Standby::SwappedOut => "standby",
+        _ if replica.standby() == wire::replica::Standby::Waking => "waking",
         types::Lifecycle::Running if replica.parked => "parked",
         types::Lifecycle::Running if replica.ready => "ready",
         types::Lifecycle::Running => "running",

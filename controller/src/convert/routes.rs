@@ -54,10 +54,11 @@ fn entrance_to_wire(entrance: &PublishedApp) -> proto::Entrance {
 }
 
 fn fallback_to_wire(fallback: &PublishedFallback) -> proto::FallbackRoute {
-    let replica = |FallbackReplica { id, node, owner }: &FallbackReplica| proto::FallbackReplica {
+    let replica = |FallbackReplica { id, node, owner, standby }: &FallbackReplica| proto::FallbackReplica {
         id: Some((*id).into()),
         node: node.0,
         owner: owner.clone(),
+        standby: *standby,
     };
     let replicas = fallback.replicas.iter().map(replica).collect();
     proto::FallbackRoute { replicas, limit: fallback.limit, hold: Some(fallback.hold.into()) }
@@ -98,6 +99,7 @@ fn replica_to_wire(replica: &RouteReplica) -> proto::RouteReplica {
         ready: replica.ready,
         parked: replica.parked,
         surplus: replica.surplus,
+        standby: replica.standby,
         address: replica.address.clone(),
     }
 }

@@ -24,14 +24,17 @@ use super::mounts::{file_from_log, file_to_log, secrets_from_log, secrets_to_log
 use super::operations::{operation_from_log, operation_to_log};
 
 /// The newest version of the stored form. Later ones are rejected.
-const FORMAT: u32 = 4;
+const FORMAT: u32 = 5;
 
-/// Earlier releases would drop the data of feature levels 3 to 5 silently, so a snapshot with any of it has a format that they reject.
+/// Earlier releases would drop the data of feature levels 3 to 6 silently, so a snapshot with any of it has a format that they reject.
 /// The defaults of level 4 do not count: an earlier release applies its own.
 fn format(model: &Model) -> u32 {
     let specs = || model.apps.values().flat_map(App::history).map(|revision| &revision.spec);
-    if model.acme != Default::default() || specs().any(|spec| spec.has_route_certificates()) {
+    if specs().any(|spec| spec.standby().is_some()) {
         return FORMAT;
+    }
+    if model.acme != Default::default() || specs().any(|spec| spec.has_route_certificates()) {
+        return 4;
     }
     if specs().any(|spec| spec.needs_feature_level_4()) {
         return 3;

@@ -158,7 +158,12 @@ impl Session {
 fn started_spec(order: &Order) -> Option<SpecKey> {
     match order.action {
         OrderAction::Start { app, revision, digest } => Some((app, revision, digest)),
-        OrderAction::Park | OrderAction::Unpark | OrderAction::Stop { .. } | OrderAction::StopAfterJob { .. } => None,
+        OrderAction::Park
+        | OrderAction::Unpark
+        | OrderAction::Stop { .. }
+        | OrderAction::StopAfterJob { .. }
+        | OrderAction::Standby(_)
+        | OrderAction::Wake(_) => None,
     }
 }
 

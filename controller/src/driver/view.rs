@@ -9,6 +9,7 @@ use bellows_core::state::node::Liveness;
 use bellows_core::step::Core;
 use bellows_core::view::View;
 use bellows_core::view::rows::{AppRow, NodeRow, ReplicaRow};
+use bellows_core::view::standby::StandbyRow;
 use bellows_proto::{operator as wire, types};
 use bellows_types::reason::Reason;
 
@@ -17,7 +18,7 @@ pub(crate) struct Gauges {
     pub(crate) leading: bool,
     pub(crate) nodes: [(&'static str, u64); 3],
     /// Replicas by state.
-    pub(crate) replicas: [(&'static str, u64); 6],
+    pub(crate) replicas: [(&'static str, u64); 7],
     pub(crate) apps: usize,
     pub(crate) sessions: usize,
     pub(crate) term: u64,
@@ -33,7 +34,7 @@ pub(super) fn count_nodes(core: &Core) -> [(&'static str, u64); 3] {
 }
 
 /// Sums the replicas of all apps by state.
-pub(super) fn count_replicas(apps: &[wire::App]) -> [(&'static str, u64); 6] {
+pub(super) fn count_replicas(apps: &[wire::App]) -> [(&'static str, u64); 7] {
     let sum = |figure: fn(&wire::App) -> u32| apps.iter().map(|app| u64::from(figure(app))).sum();
     [
         ("wanted", sum(|app| app.wanted)),
@@ -41,6 +42,7 @@ pub(super) fn count_replicas(apps: &[wire::App]) -> [(&'static str, u64); 6] {
         ("starting", sum(|app| app.starting)),
         ("stopping", sum(|app| app.stopping)),
         ("parked", sum(|app| app.parked)),
+        ("standby", sum(|app| app.standby.map_or(0, |standby| standby.ready + standby.preparing))),
         ("unplaced", sum(|app| app.unplaced)),
     ]
 }
@@ -82,7 +84,21 @@ fn app_to_wire(core: &Core, row: AppRow) -> wire::App {
         spec: known.map(|app| (&*app.current.spec).into()),
         used: Some(row.used.into()),
         unstable: row.unstable,
+        standby: row.standby.is_used().then(|| standby_to_wire(row.standby)),
+        start_ms: row.start_time.map(|time| time.0),
         ..Default::default()
+    }
+}
+
+fn standby_to_wire(row: StandbyRow) -> wire::AppStandby {
+    wire::AppStandby {
+        declared: row.declared,
+        ready: row.ready,
+        preparing: row.preparing,
+        reserved_bytes: row.reserved.0,
+        saved_bytes: row.saved.0,
+        wakes: row.wakes,
+        wake_ms: row.wake_time.map(|time| time.0),
     }
 }
 
@@ -130,7 +146,14 @@ fn tenant_of(core: &Core, app: AppId) -> String {
 }
 
 fn replica_to_wire(row: ReplicaRow) -> wire::Replica {
+    let standby = match row.state.as_str() {
+        "preparing" => wire::replica::Standby::Preparing,
+        "standby" => wire::replica::Standby::SwappedOut,
+        "waking" => wire::replica::Standby::Waking,
+        _ => wire::replica::Standby::Unspecified,
+    };
     wire::Replica {
+        standby: standby.into(),
         id: Some(row.id.into()),
         tenant: row.tenant,
         app: row.app_name,

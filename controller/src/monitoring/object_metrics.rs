@@ -12,6 +12,7 @@ use bellows_core::state::node::Liveness;
 use bellows_core::view::certificates::CertificateRow;
 use bellows_core::view::mounts::VolumeRow;
 use bellows_core::view::rows::{AppRow, NodeRow};
+use bellows_core::view::standby::StandbyRow;
 use bellows_core::view::trouble::TroubleKind;
 use bellows_proto::LATENCY_BOUNDS_US;
 use bellows_types::app::CertificateSource;
@@ -93,6 +94,16 @@ impl Families {
             ("app_calls_refused_total", "Refused calls and name lookups from other apps.", counters.refused_calls),
         ];
         values.into_iter().for_each(|(metric, help, value)| self.add((metric, help), &[tenant, name], value as f64));
+        if let Some(time) = app.start_time {
+            self.add(
+                ("app_start_seconds", "From a replica's start to its first answer."),
+                &[tenant, name],
+                time.0 as f64 / 1e3,
+            );
+        }
+        if app.standby.is_used() {
+            self.add_standby(&[tenant, name], app.standby);
+        }
         for (kind, _) in troubles {
             self.add(
                 ("app_trouble", "1 while the app has this kind of trouble."),
@@ -109,6 +120,23 @@ impl Families {
                 );
             }
             self.add_latencies(&[tenant, name], &counters.responses);
+        }
+    }
+
+    fn add_standby(&mut self, labels: Labels<'_>, standby: StandbyRow) {
+        let values = [
+            ("app_replicas_standby", "Its standby replicas that a request wakes.", standby.ready.into()),
+            ("app_standby_reserved_bytes", "Memory that its standby replicas reserve.", standby.reserved.0),
+            ("app_standby_saved_bytes", "How much less memory they use than awake.", standby.saved.0),
+            ("app_wakes_total", "Wakes of standby replicas.", standby.wakes),
+        ];
+        values.into_iter().for_each(|(metric, help, value)| self.add((metric, help), labels, value as f64));
+        if let Some(time) = standby.wake_time {
+            self.add(
+                ("app_wake_seconds", "From the latest wake's first request to its answer."),
+                labels,
+                time.0 as f64 / 1e3,
+            );
         }
     }
 

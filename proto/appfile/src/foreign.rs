@@ -3,7 +3,7 @@
 use super::yaml::{Position, YamlNode, YamlValue};
 
 /// Fields of Docker Compose and Kubernetes, and what to use instead.
-const FIELDS: [(&str, &str); 22] = [
+const FIELDS: [(&str, &str); 25] = [
     ("volume_mounts", VOLUMES),
     ("mounts", VOLUMES),
     ("environment", "use `env`"),
@@ -26,7 +26,11 @@ const FIELDS: [(&str, &str); 22] = [
     ("scale", "use `replicas`"),
     ("count", "use `replicas`"),
     ("autoscaling", "use `policy`, for example `policy: {max: 10, cpu: {target: 60%}}`"),
+    ("standby", STANDBY),
+    ("standby_mode", STANDBY),
+    ("warm_up", STANDBY),
 ];
+const STANDBY: &str = "it belongs into `policy`, for example `policy: {min: 0, max: 5, standby: 1, warm_up: {path: /}, concurrency: {target: 10}}`";
 const VOLUMES: &str = "use `volumes`, `files`, `host_folders` or `tmpfs`";
 
 /// Returns what to use instead of another tool's field.

@@ -108,12 +108,18 @@ fn command() -> ValueFormat<Vec<String>> {
         .with_schema(json!({ "minItems": 1 }))
 }
 
+pub fn request_path() -> ValueFormat<String> {
+    text(r"^/[A-Za-z0-9._~:/?\[\]@!$&'()*+,;=%-]{0,2047}$")
+        .only(is_request_path, "is not a valid path; start it with \"/\", for example /healthz")
+}
+
 fn http() -> ValueFormat<HttpCheck> {
-    let path = text(r"^/[A-Za-z0-9._~:/?\[\]@!$&'()*+,;=%-]{0,2047}$")
-        .only(is_request_path, "is not a valid path; start it with \"/\", for example /healthz");
     let mut block = BlockFormat::<HttpCheck>::new("fields, for example {port: 8080, path: /healthz}");
     block.field("port", port_number(), |http| &mut http.port).required("8080").describe("Port of the replica");
-    block.field("path", path, |http| &mut http.path).default("/".to_owned()).describe("Path and query [default: {}]");
+    block
+        .field("path", request_path(), |http| &mut http.path)
+        .default("/".to_owned())
+        .describe("Path and query [default: {}]");
     block.field("headers", headers(), |http| &mut http.headers).describe("Additional headers");
     block.build().named("HttpRequest", "An HTTP request to the replica")
 }

@@ -3,13 +3,14 @@
 use bellows_proto::types::app_spec::Scale;
 use bellows_proto::types::policy::Reading;
 use bellows_proto::types::{
-    AppSpec, ConcurrencyPolicy, CpuPolicy, Elastic, MemoryPolicy, Policy, Rate, RequestRatePolicy,
+    AppSpec, ConcurrencyPolicy, CpuPolicy, Elastic, MemoryPolicy, Policy, Rate, RequestRatePolicy, WarmUp,
 };
 use bellows_types::app::bounds::{self, Bounds};
 use serde_json::{Value, json};
 
 use super::block::{Block, Problems};
 use super::block_format::BlockFormat;
+use super::health::request_path;
 use super::scalars::{described_keyword, duration, integer, percent};
 use super::schema::each_required;
 use super::value_format::ValueFormat;
@@ -76,6 +77,7 @@ fn policy() -> ValueFormat<Elastic> {
     block
         .field("spare", replicas(), |policy| &mut policy.spare)
         .describe("Additional ready replicas for sudden load [default: 0]");
+    add_standby(&mut block);
     block
         .field("up", rate().optional(), |policy| &mut policy.up)
         .describe("Maximum rate of scaling up [default: no limit]");
@@ -126,6 +128,28 @@ fn add_idle_grace(block: &mut BlockFormat<Elastic>) {
     };
     block.mapped_field("idle_grace", format, get, set).default(IdleGrace::FixedMs(DEFAULT_IDLE_GRACE_MS)).describe(
         "How long fewer replicas must be enough before surplus ones are stopped; `auto` follows the app's start time and the gaps between its requests [default: {}]",
+    );
+}
+
+fn add_standby(block: &mut BlockFormat<Elastic>) {
+    block.field("standby", replicas(), |policy| &mut policy.standby).describe(
+        "Replicas that are kept started but out of service, with most of their memory in swap; a request wakes one in milliseconds; `max` counts them [default: 0]",
+    );
+    let modes = described_keyword(&[
+        ("running", false, "The processes keep running, and the memory that requests use is kept"),
+        ("frozen", true, "The processes are stopped, and all their memory is moved out"),
+    ]);
+    block.field("standby_mode", modes, |policy| &mut policy.standby_frozen).describe(
+        "`frozen` saves more memory, wakes more slowly, and stops timers and background work [default: running]",
+    );
+    let mut warm_up = BlockFormat::<WarmUp>::new("fields, for example `{path: /}`");
+    warm_up
+        .field("path", request_path(), |warm_up| &mut warm_up.path)
+        .required("/")
+        .describe("Path of a typical page, with an optional query");
+    let warm_up = warm_up.build().named("WarmUp", "A GET request without side effects");
+    block.field("warm_up", warm_up.optional(), |policy| &mut policy.warm_up).describe(
+        "A GET request that the agent sends to standby replicas, to load the app and to learn which memory to keep [default: it learns from real requests]",
     );
 }
 

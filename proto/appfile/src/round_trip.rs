@@ -17,6 +17,7 @@ const NOT_PRINTED: [&str; 1] = ["File.from"];
 /// Returns documents that together have every field with a value that is printed.
 fn examples() -> Vec<Value> {
     let everything = include_str!("../../../deploy/config/everything.yaml");
+    let demand = include_str!("../../../deploy/config/demand.yaml");
     let ulimits: serde_json::Map<_, _> =
         bellows_runtime::ResourceLimit::names().map(|name| (name.to_owned(), json!(1))).collect();
     let rest = json!({
@@ -29,7 +30,8 @@ fn examples() -> Vec<Value> {
         "host_folders": [{ "source": "/srv", "path": "/srv", "writable": true }],
     });
     let mut examples = valid_documents();
-    examples.extend([serde_saphyr::from_str(everything).expect("the example file is YAML"), rest]);
+    let files = [everything, demand].map(|file| serde_saphyr::from_str(file).expect("the example file is YAML"));
+    examples.extend(files.into_iter().chain([rest]));
     examples
 }
 

@@ -27,6 +27,8 @@ pub const OPERATIONS: &str = "operations";
 pub const ORPHANS: &str = "orphans";
 /// `Route.certificate`, `Settings.acme` and `WatchCertificates`.
 pub const ROUTE_CERTIFICATES: &str = "route-certificates";
+/// `policy.standby`, and the orders `Standby` and `Wake`.
+pub const STANDBY: &str = "standby";
 /// `OrderAction::StopAfterJob`. An agent without it would end the session on such an order.
 pub const STOP_AFTER_JOB: &str = "stop-after-job";
 pub const VOLUME_GENERATIONS: &str = "volume-generations";
@@ -46,19 +48,21 @@ pub const BEFORE_NAMES: [&str; 11] = [
     ROUTE_TIMEOUTS,
 ];
 
-const SINCE_NAMES: [&str; 8] = [
+const SINCE_NAMES: [&str; 9] = [
     ATOMIC_APPLY,
     AUTO_IDLE_GRACE,
     NODE_NOTICES,
     OPERATIONS,
     ORPHANS,
     ROUTE_CERTIFICATES,
+    STANDBY,
     STOP_AFTER_JOB,
     VOLUME_GENERATIONS,
 ];
 
 /// Fields that change how a replica runs. The leader or the ingresses carry out the others.
-const OF_REPLICAS: [&str; 6] = [CONTAINER_OPTIONS, CPU_LIMIT, EGRESS_RULES, MEMORY_LIMIT, MOUNTS, PROXY_PROTOCOL];
+const OF_REPLICAS: [&str; 7] =
+    [CONTAINER_OPTIONS, CPU_LIMIT, EGRESS_RULES, MEMORY_LIMIT, MOUNTS, PROXY_PROTOCOL, STANDBY];
 
 /// Returns the capabilities of this version.
 pub fn all() -> BTreeSet<String> {
@@ -91,6 +95,7 @@ impl AppSpec {
             (RELEASE_TIMES, self.min_ready.is_some() || self.rollback_after.is_some()),
             (ROUTE_CERTIFICATES, self.has_route_certificates()),
             (ROUTE_TIMEOUTS, self.traffic.routes.iter().any(|route| route.timeouts != RouteTimeouts::default())),
+            (STANDBY, self.standby().is_some()),
         ];
         used.into_iter().filter_map(|(name, is_used)| is_used.then_some(name))
     }

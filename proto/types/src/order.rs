@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::app::StandbyTerms;
 use crate::ids::{AppId, OrderSequence, ReplicaId, RevisionNumber, SpecDigest};
 use crate::reason::Reason;
 use crate::units::Millis;
@@ -39,6 +40,10 @@ pub enum OrderAction {
         /// SIGKILL is sent this long after the deadline, even if SIGTERM came earlier.
         grace: Millis,
     },
+    /// Puts the replica into standby, or changes its terms there. Ends a `Park`. Only for agents with [`crate::capability::STANDBY`].
+    Standby(Box<StandbyTerms>),
+    /// Takes the replica out of standby as soon as its node has room, or changes its terms while it is awake. Only for the same agents.
+    Wake(Box<StandbyTerms>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,6 +120,8 @@ mod wire {
                 OrderAction::StopAfterJob { deadline, grace } => {
                     Self::StopAfterJob(proto::StopAfterJob { deadline_ms: deadline.0, grace_ms: grace.0 })
                 }
+                OrderAction::Standby(terms) => Self::Standby(terms.as_ref().into()),
+                OrderAction::Wake(terms) => Self::Wake(proto::Wake { terms: Some(terms.as_ref().into()) }),
             }
         }
     }
@@ -135,6 +142,8 @@ mod wire {
                 Action::StopAfterJob(stop) => {
                     Self::StopAfterJob { deadline: Millis(stop.deadline_ms), grace: Millis(stop.grace_ms) }
                 }
+                Action::Standby(terms) => Self::Standby(Box::new(convert_required("standby", Some(terms))?)),
+                Action::Wake(wake) => Self::Wake(Box::new(convert_required("wake.terms", wake.terms)?)),
             })
         }
     }

@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// Code of the start order of a replica that tries a new revision.
 pub const TRIAL: &str = "trial";
+/// Code of a replica that is ended because another one needs its room.
+pub const ROOM: &str = "room";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Reason {

@@ -1,9 +1,12 @@
 //! What an agent reports about its node and replicas.
 
+mod standby;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::standby::{StandbyReport, StandbyState};
 use crate::ids::{AppId, LastOrder, OrderSequence, ReplicaId, RevisionNumber, SpecDigest};
 use crate::order::RejectedOrder;
 use crate::reason::Reason;
@@ -142,6 +145,9 @@ pub struct ReplicaReport {
     /// The attempt has been ready, and is not ready now.
     #[serde(default)]
     pub lost_readiness: bool,
+    /// Present once it has been in standby.
+    #[serde(default)]
+    pub standby: Option<Box<StandbyReport>>,
 }
 
 /// How and why a replica ended.

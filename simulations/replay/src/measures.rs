@@ -13,8 +13,10 @@ pub struct ReplayMeasures {
     pub p50_ms: Option<Millis>,
     pub p95_ms: Option<Millis>,
     pub p99_ms: Option<Millis>,
-    /// The lifetimes of all replicas within the trace's length, including starts and stops.
+    /// The lifetimes of all replicas within the trace's length, including starts and stops, without `standby_replica_ms`.
     pub replica_ms: u64,
+    /// The time that replicas were swapped out in standby. They reserve only the memory that they still use.
+    pub standby_replica_ms: u64,
     pub peak_replicas: u32,
 }
 
@@ -32,12 +34,17 @@ impl ReplayMeasures {
             p95_ms: percentile(95),
             p99_ms: percentile(99),
             replica_ms: replica_ms(&outcome.replicas, 0, length.0),
+            standby_replica_ms: replica_ms(&outcome.standby, 0, length.0),
             peak_replicas: within_trace.map(|(_, replicas)| *replicas).max().unwrap_or(0),
         }
     }
 
     pub fn replica_hours(&self) -> f64 {
         self.replica_ms as f64 / 3_600_000.0
+    }
+
+    pub fn standby_replica_hours(&self) -> f64 {
+        self.standby_replica_ms as f64 / 3_600_000.0
     }
 }
 
@@ -60,7 +67,11 @@ mod tests {
     #[test]
     fn failed_requests_are_late_and_slowest() {
         let latencies = (1..=98).map(|ms| Some(Millis(ms))).chain([None, None]).collect();
-        let outcome = ReplayOutcome { latencies, replicas: vec![(0, 1), (100, 3), (400, 0), (900, 2), (1_200, 9)] };
+        let outcome = ReplayOutcome {
+            latencies,
+            replicas: vec![(0, 1), (100, 3), (400, 0), (900, 2), (1_200, 9)],
+            standby: vec![(0, 2), (100, 0)],
+        };
         let expected = ReplayMeasures {
             late: 10,
             failed: 2,
@@ -68,6 +79,7 @@ mod tests {
             p95_ms: Some(Millis(95)),
             p99_ms: None,
             replica_ms: 100 + 3 * 300 + 2 * 100,
+            standby_replica_ms: 2 * 100,
             peak_replicas: 3,
         };
         assert_eq!(ReplayMeasures::of(&outcome, Millis(90), Millis(1_000)), expected);

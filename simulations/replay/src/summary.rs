@@ -1,5 +1,6 @@
 //! The texts and the JSON document of a comparison. The terminal and the web page show the same ones.
 
+use bellows_sim::chaos;
 use bellows_types::Millis;
 use serde::Serialize;
 
@@ -90,9 +91,18 @@ impl ScalerComparison<'_> {
         ]
     }
 
-    pub fn notes(&self) -> [String; 2] {
+    pub fn notes(&self) -> Vec<String> {
         let terms = format!("Late: failed, or slower than {}. Peak: the most replicas at once.", self.late_after);
-        [terms, MODEL_NOTE.to_owned()]
+        [Some(terms), self.standby_note(), Some(MODEL_NOTE.to_owned())].into_iter().flatten().collect()
+    }
+
+    fn standby_note(&self) -> Option<String> {
+        let delay = chaos::wake_time(self.app.spec.standby()?.mode);
+        let hours: f64 = self.results.iter().map(|result| result.measures.standby_replica_hours()).sum();
+        Some(format!(
+            "Bellows also used {hours:.3} replica-hours in standby, which the table leaves out. \
+             Without swap they take as much memory as awake ones. A wake is assumed to take {delay}."
+        ))
     }
 
     pub(crate) fn late_percent(&self, result: &ScalerResult) -> f64 {

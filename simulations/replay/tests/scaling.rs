@@ -2,9 +2,10 @@
 
 use bellows_replay::benchmark;
 use bellows_replay::comparison::{ComparisonError, ScalerComparison};
+use bellows_replay::measures::ReplayMeasures;
 use bellows_replay::trace::{self, TraceOptions};
 use bellows_sim::chaos;
-use bellows_types::app::{HoldLimits, Scale, ScalingPolicy};
+use bellows_types::app::{HoldLimits, Scale, ScalingPolicy, StandbyMode, StandbyPolicy};
 use bellows_types::units::Millis;
 
 #[test]
@@ -51,4 +52,28 @@ fn a_service_time_above_the_request_timeout_is_refused() {
     app.spec.traffic.routes[0].timeouts.request = Some(Millis(app.service_time.0 - 1));
     let trace = trace::read("t", "1\n2\n".as_bytes(), &TraceOptions::default()).expect("it is valid");
     assert!(matches!(ScalerComparison::run(&app, &trace, Millis(1_000)), Err(ComparisonError::Timeout { .. })));
+}
+
+/// Twelve requests arrive together every two minutes, long after the app has scaled to zero.
+#[test]
+fn standby_replicas_answer_bursts_in_time_although_a_start_takes_five_seconds() {
+    let run = |replicas, mode| {
+        let mut app = benchmark::app(Millis(5_000));
+        app.service_time = Millis(100);
+        let Scale::Auto(bounds) = &mut app.spec.scale else { panic!("the app has a policy") };
+        (bounds.min, bounds.idle_grace, bounds.auto_idle_grace) = (0, Millis(10_000), false);
+        bounds.standby = StandbyPolicy { replicas, mode, warm_up_path: None };
+        let arrivals: Vec<u64> = (0..10).flat_map(|burst| [burst * 120_000; 12]).collect();
+        let outcome = chaos::replay(&app, &arrivals, 1_200_000).expect("the app runs");
+        let fastest = outcome.latencies.iter().flatten().min().copied();
+        (ReplayMeasures::of(&outcome, Millis(1_000), Millis(1_200_000)), fastest)
+    };
+    let (cold, _) = run(0, StandbyMode::Running);
+    assert_eq!((cold.late, cold.standby_replica_ms), (120, 0));
+    for (mode, first_answer) in [(StandbyMode::Running, 110), (StandbyMode::Frozen, 150)] {
+        let (measures, fastest) = run(3, mode);
+        assert_eq!((measures.late, fastest), (0, Some(Millis(first_answer))), "{measures:?}");
+        assert!((3_000_000..=3_700_000).contains(&measures.standby_replica_ms), "{measures:?}");
+        assert!(measures.replica_ms <= 2 * cold.replica_ms, "{measures:?} beside {cold:?}");
+    }
 }

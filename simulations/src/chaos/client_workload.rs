@@ -178,6 +178,7 @@ fn elastic() -> Scale {
         policies,
         up: None,
         down: None,
+        standby: Default::default(),
     })
 }
 
@@ -235,9 +236,11 @@ impl Simulation {
 
     fn apply(&mut self, slot: usize, replicas: u32, what: &'static str) {
         self.counts.count(what);
-        self.clients.revision[slot] += 1;
-        let revision = self.clients.revision[slot];
-        self.request(RequestTarget::App(slot), Request::apply([spec_of(slot, revision, replicas)]));
+        // Some changes of the standby policy come without a release.
+        let is_same = slot == ELASTIC_SLOT && self.standby.is_drawn && self.standby.random.permille(600);
+        self.clients.revision[slot] += u32::from(!is_same);
+        let spec = self.standby.with_policy(spec_of(slot, self.clients.revision[slot], replicas));
+        self.request(RequestTarget::App(slot), Request::apply([spec]));
     }
 
     /// Drains or removes at most a tenth of the servers, so that the declared replicas always fit.

@@ -147,6 +147,11 @@ pub(crate) enum RuntimeEvent {
     Sampled {
         attempt: Attempt,
     },
+    Standby {
+        attempt: Attempt,
+        life: u64,
+        event: super::standby::StandbyEvent,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

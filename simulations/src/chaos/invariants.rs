@@ -14,14 +14,14 @@ use bellows_core::state::replica::{OwnershipStatus, Reachability, Replica, Repli
 use bellows_types::app::{AppSpec, DisconnectPolicy};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub const INVARIANTS: [(u32, &str); 49] = [
+pub const INVARIANTS: [(u32, &str); 55] = [
     (1, "no agent accepts a lower fence after a higher one"),
     (2, "orders take effect only in the session that carries them"),
     (3, "a term has one leader"),
     (4, "members agree on every index of the log"),
     (5, "an acknowledged change is not lost"),
-    (6, "a replica is stopped only by an order with its id, or when disconnected as its app declares"),
-    (7, "the declared resources of a node's processes fit into its capacity"),
+    (6, "a replica is stopped only by an order with its id, in standby, or when disconnected as its app declares"),
+    (7, "the declared resources of a node's processes, less what is swapped out, fit into its capacity"),
     (8, "a replica id is used once, under its leader's fence"),
     (9, "a replica has one process at a time, and none after its stop or end"),
     (10, "an app has no more replicas on a node than max_per_node"),
@@ -64,6 +64,12 @@ pub const INVARIANTS: [(u32, &str); 49] = [
     (47, "every node knows a replica of every running app, without asking the leader"),
     (48, "orders of a host that give no certificate are a minute apart, also under different leaders"),
     (49, "the authority validates a challenge only when the connected nodes answer it, or after the wait for them"),
+    (50, "a wake never takes the reservations of a node beyond its capacity"),
+    (51, "no request is in a replica that is swapped out or frozen"),
+    (52, "no health check runs in standby"),
+    (53, "an outdated standby replica is not woken once its agent has had time to hear of the release"),
+    (54, "no request stays held beside a standby replica whose node has room, also without a leader"),
+    (55, "after the faults the standby is filled as far as max and room allow, and no replica starts, wakes or stops"),
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -189,6 +195,7 @@ fn retirement_rank(replica: &Replica, has_spread: bool) -> u8 {
 fn in_rotation(replica: &Replica) -> bool {
     replica.role == ReplicaRole::Current
         && replica.retirement.is_none()
+        && !replica.is_standby()
         && replica.reachability == Reachability::Reachable
         && replica.ownership == OwnershipStatus::Declared
         && replica.observed.lifecycle < Lifecycle::Stopping
@@ -315,7 +322,8 @@ impl Simulation {
                 self.check_only_writer(number, node, *digest);
             }
             OrderAction::Park => self.check_victim(number, order),
-            OrderAction::Unpark => {}
+            OrderAction::Unpark | OrderAction::Standby(_) => {}
+            OrderAction::Wake(_) => self.check_wake_order(number, order),
             OrderAction::StopAfterJob { .. } => {
                 self.invariants.stops.insert(order.replica);
             }
@@ -357,7 +365,7 @@ impl Simulation {
         let chosen = |retire: &Retirement| {
             retire.cause == RetirementCause::Surplus && retire.since == self.controllers[number].core.now()
         };
-        let surplus = victim.retirement.as_deref().is_some_and(chosen);
+        let surplus = victim.retirement.as_deref().is_some_and(chosen) && !victim.is_standby();
         let Some(seen) = cluster.apps.get(&victim.app).filter(|_| surplus && victim.role == ReplicaRole::Current)
         else {
             return;
@@ -389,6 +397,7 @@ impl Simulation {
             }
             agent::Effect::Report { report, .. } => self.check_reports(server, &report.replicas),
             agent::Effect::Launch { replica, attempt, .. } => self.check_launch(server, (*replica, *attempt)),
+            agent::Effect::Check { replica, attempt, .. } => self.check_health_check(server, (*replica, *attempt)),
             agent::Effect::Stop { replica, .. } | agent::Effect::Kill { replica, .. } => {
                 self.check_stop(server, *replica)
             }
@@ -453,7 +462,7 @@ impl Simulation {
     }
 
     fn check_stop(&mut self, server: ServerIndex, replica: agent::ReplicaId) {
-        if self.invariants.stops.contains(&replica) {
+        if self.invariants.stops.contains(&replica) || self.is_standby_for_agent(server, replica) {
             return;
         }
         let app = self.invariants.issued.get(&replica).map(|issued| issued.app);
@@ -464,7 +473,7 @@ impl Simulation {
     /// Checks a server after a process was added.
     pub(crate) fn check_runtime(&mut self, server: ServerIndex, attempt: Attempt) {
         let known = &self.servers[server];
-        let (declared, capacity) = (known.runtime.declared(), known.capacity);
+        let (declared, capacity) = (known.runtime.reserved(), known.capacity);
         self.invariants
             .require(declared.fits(&capacity), 7, || format!("server {server} has {capacity:?} and runs {declared:?}"));
         let Some(app) = known.runtime.processes.get(&attempt).map(|process| process.app) else { return };

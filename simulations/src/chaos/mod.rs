@@ -13,6 +13,7 @@
 //!
 //! Reading order: `simulation` (event queue and loop), `controller`, `server`, `runtime` (containers of a server),
 //! `network`, `client_workload`, `fault_injector`, `invariants`. `data` and `traffic` are further workloads.
+//! `standby` adds standby replicas to them.
 //!
 //! Commands and snapshots are not serialized: raft carries their index in a list.
 
@@ -35,12 +36,14 @@ mod server;
 mod settling;
 mod simulation;
 mod specs;
+mod standby;
 mod traffic;
 
 pub use invariants::{INVARIANTS, InvariantViolation};
 pub use release::{CrashTime, ReleaseEvent, ReleaseScenario, ReleaseStep};
 pub use report::{ChaosReport, SeedFailure, SeedReport};
 pub use restore::RestoreEvidence;
+pub use standby::wake_time;
 pub use traffic::{ReplayOutcome, ReplayedApp, replay};
 
 use std::ops::Range;
@@ -57,6 +60,8 @@ pub struct ChaosOptions {
     /// Virtual time after the faults within which the cluster must settle.
     pub settle_seconds: u64,
     pub injected_bug: InjectedBug,
+    /// Lets six of ten seeds give their apps standby replicas.
+    pub standby: bool,
     /// Number of seeds that run at the same time. Does not change the result.
     pub threads: usize,
     /// Keeps every line of the event log, not only its hash.
@@ -75,6 +80,7 @@ impl Default for ChaosOptions {
             fault_seconds: 300,
             settle_seconds: 120,
             injected_bug: InjectedBug::None,
+            standby: false,
             threads: 2,
             keep_event_log: false,
             release: None,

@@ -3,6 +3,7 @@
 use super::event::{Attempt, LaunchOutcome, RuntimeEvent, ServerIndex, SimulationEvent};
 use super::release::ReleaseStep;
 use super::simulation::Simulation;
+use super::standby::ProcessStandby;
 use crate::random::RandomStream;
 use bellows_agent_core as agent;
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ pub(crate) struct SimulatedProcess {
     pub(crate) resources: agent::Resources,
     pub(crate) since: u64,
     pub(crate) listens: bool,
+    pub(crate) standby: ProcessStandby,
     /// Whether it ignores SIGTERM.
     ignores_stop: bool,
     busy_until: u64,
@@ -63,17 +65,17 @@ impl SimulatedRuntime {
         self.processes.retain(|_, process| process.stage == ProcessStage::Running);
     }
 
-    pub(crate) fn used(&self) -> agent::Resources {
+    pub(crate) fn used(&self, now: u64) -> agent::Resources {
         let use_of = |process: &SimulatedProcess| agent::Resources {
             cpu: if process.busy_until > process.read_at { process.resources.cpu } else { agent::CpuMilli(2) },
-            memory: process.resources.memory,
+            memory: process.memory(now),
         };
         self.processes.values().fold(agent::Resources::default(), |sum, process| sum + use_of(process))
     }
 
-    /// Returns the sum of the declared resources of all processes.
-    pub(crate) fn declared(&self) -> agent::Resources {
-        self.processes.values().fold(agent::Resources::default(), |sum, process| sum + process.resources)
+    /// Returns the declared resources of all processes, less what swap-outs have freed.
+    pub(crate) fn reserved(&self) -> agent::Resources {
+        self.processes.values().fold(agent::Resources::default(), |sum, process| sum + process.reservation())
     }
 
     pub(crate) fn running(&self) -> Vec<Attempt> {
@@ -82,7 +84,7 @@ impl SimulatedRuntime {
     }
 
     pub(crate) fn set_busy(&mut self, attempt: Attempt, until: u64) {
-        if let Some(process) = self.processes.get_mut(&attempt) {
+        if let Some(process) = self.processes.get_mut(&attempt).filter(|process| !process.standby.is_frozen) {
             process.busy_until = until;
         }
     }
@@ -104,9 +106,17 @@ impl Simulation {
             agent::Effect::Check { replica, attempt, probe } => self.run_check(index, (replica, attempt), probe),
             agent::Effect::WatchBusyMark { replica, attempt } => self.watch_busy_mark(index, (replica, attempt)),
             agent::Effect::LimitCpu { replica, attempt } => self.check_cpu_limit((replica, attempt)),
+            agent::Effect::LowerCpu { replica, attempt } => self.lower_cpu(index, (replica, attempt)),
+            agent::Effect::WarmUp { replica, attempt, .. } => self.warm_up(index, (replica, attempt)),
+            agent::Effect::SwapOut { replica, attempt, run, mode, .. } => {
+                self.begin_swap_out(index, (replica, attempt), run, mode)
+            }
+            agent::Effect::Wake { replica, attempt } => self.wake_process(index, (replica, attempt)),
+            agent::Effect::LearnPages { replica, attempt } => self.learn_pages(index, (replica, attempt)),
             agent::Effect::Stop { replica, attempt, .. } => self.signal(index, (replica, attempt)),
             agent::Effect::Kill { replica, attempt } => {
                 let (attempt, exit) = ((replica, attempt), agent::ExitStatus::Signal(9));
+                self.thaw_for_signal(index, attempt);
                 self.schedule_runtime_event(index, 3, RuntimeEvent::Exits { attempt, exit });
             }
             agent::Effect::Forget { replica, attempt } => {
@@ -164,12 +174,14 @@ impl Simulation {
             resources,
             since: now,
             listens: false,
+            standby: ProcessStandby::default(),
             ignores_stop,
             busy_until: 0,
             cpu_us: 0,
             read_at: now,
         };
         self.servers[index].runtime.processes.insert(attempt, process);
+        self.standby.changed_at = now;
         if slow {
             self.counts.count("launches slow");
         }
@@ -201,6 +213,7 @@ impl Simulation {
     }
 
     fn signal(&mut self, index: ServerIndex, attempt: Attempt) {
+        self.thaw_for_signal(index, attempt);
         if self.signal_program(attempt) {
             return;
         }
@@ -235,6 +248,8 @@ impl Simulation {
             RuntimeEvent::BusyMarkReleased { attempt: (replica, attempt) } => {
                 self.agent(index, [agent::Input::BusyMarkReleased { replica, attempt }]);
             }
+            RuntimeEvent::Standby { life, .. } if life != self.servers[index].life => {}
+            RuntimeEvent::Standby { attempt, event, .. } => self.handle_standby_event(index, attempt, event),
             RuntimeEvent::Checked { attempt: (replica, attempt), probe, outcome } => {
                 self.agent(index, [agent::Input::Checked { replica, attempt, probe, outcome }]);
             }
@@ -277,6 +292,7 @@ impl Simulation {
         let runtime = &mut self.servers[index].runtime;
         let Some(process) = runtime.processes.remove(&attempt) else { return };
         runtime.ended.insert(attempt, exit);
+        self.standby.changed_at = self.now;
         self.end_program(attempt, exit);
         if exit == agent::ExitStatus::Code(1) {
             self.reach_release_step(ReleaseStep::Crashed, process.spec);
@@ -293,12 +309,13 @@ impl Simulation {
         let mut counters = process.map(|process| {
             let busy = process.busy_until.clamp(process.read_at, now) - process.read_at;
             let idle = now - process.read_at - busy;
-            process.cpu_us += busy * process.resources.cpu.0 + idle * 2;
+            process.cpu_us += if process.standby.is_frozen { 0 } else { busy * process.resources.cpu.0 + idle * 2 };
             process.read_at = now;
             agent::input::UsageCounters {
                 oom_kills: 0,
                 cpu_us: process.cpu_us,
-                memory: process.resources.memory,
+                memory: process.memory(now),
+                frozen: process.standby.is_frozen,
                 processes: 1,
                 ..agent::input::UsageCounters::default()
             }

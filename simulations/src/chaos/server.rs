@@ -135,8 +135,8 @@ impl SimulatedServer {
 
 impl Simulation {
     fn agent_config(&self, index: ServerIndex) -> agent::AgentCoreConfig {
-        // Without allowances, the leader's bookkeeping alone must prevent overcommitment.
-        let capacity = self.has_traffic().then_some(self.servers[index].capacity);
+        // Without allowances and wakes, the leader's bookkeeping alone must prevent overcommitment.
+        let capacity = (self.has_traffic() || self.standby.is_drawn).then_some(self.servers[index].capacity);
         agent::AgentCoreConfig { capacity, ..agent::AgentCoreConfig::default() }
     }
 
@@ -326,7 +326,7 @@ impl Simulation {
             self.counts.count("stale loads reported");
             return agent::NodeUsage { age: agent::Millis(now - server.last_load_at), ..server.last_load };
         }
-        let used = server.runtime.used();
+        let used = server.runtime.used(now);
         let used = agent::Resources { cpu: program_cpu.unwrap_or(used.cpu), ..used };
         let noise = agent::Resources { cpu: agent::CpuMilli(self.agent_random.below(100)), memory: agent::Bytes(0) };
         server.last_load = agent::NodeUsage { used: used + noise, ..agent::NodeUsage::default() };

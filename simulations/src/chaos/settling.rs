@@ -28,6 +28,7 @@ impl Simulation {
             Some((invariant, why)) => {
                 self.invariants.settled_since = None;
                 let extra = if self.has_traffic() { TRAFFIC_SETTLE_SECONDS } else { 0 };
+                let extra = extra + if self.standby.is_drawn { super::standby::QUIET_MS / 1_000 } else { 0 };
                 if self.now > (self.options.fault_seconds + self.options.settle_seconds + extra) * 1_000 {
                     self.invariants.violate(invariant, why);
                 }
@@ -75,6 +76,7 @@ impl Simulation {
             .or_else(|| self.unsettled_app(leader))
             .or_else(|| self.unsettled_traffic())
             .map(|why| (17, why))
+            .or_else(|| self.unsettled_standby(leader).map(|why| (55, why)))
     }
 
     pub(crate) fn unsettled_server(&self) -> Option<String> {

@@ -13,6 +13,7 @@ use super::release::ReleaseProgress;
 use super::report::{SeedFailure, SeedReport};
 use super::restore::RestoreProgress;
 use super::server::SimulatedServer;
+use super::standby::StandbyWorkload;
 use super::traffic::{TrafficEvent, TrafficWorkload, draw_capacities};
 use super::{ChaosOptions, INVARIANTS, SimulatedWorkload};
 use crate::random::RandomStream;
@@ -53,6 +54,7 @@ pub(crate) struct Simulation {
     pub(crate) restore: Option<RestoreProgress>,
     pub(crate) data: DataWorkload,
     pub(crate) traffic: TrafficWorkload,
+    pub(crate) standby: StandbyWorkload,
     /// Every spec that an agent has received.
     pub(crate) specs: BTreeMap<SpecDigest, AppSpec>,
     /// Counts restored backups. Members ignore messages of an earlier group.
@@ -107,6 +109,7 @@ impl Simulation {
             restore: options.restore.map(RestoreProgress::new),
             data: DataWorkload::new(seed),
             traffic: TrafficWorkload::new(seed),
+            standby: StandbyWorkload::new(seed, options, capacities.len()),
             specs: BTreeMap::new(),
             raft_group: 0,
             days: 0,

@@ -4,6 +4,7 @@ use super::balancer::DeclineReason;
 use super::eligibility::BackendOrigin;
 use super::route_table::RoutedApp;
 use super::update::Owner;
+use super::wake::{WAKE_TIMEOUT, WakeProgress};
 use crate::ids::ReplicaId;
 use crate::units::{Millis, Timestamp};
 
@@ -35,6 +36,9 @@ pub struct Backend {
     pub(super) excluded: bool,
     pub(super) ready: bool,
     pub(super) parked: bool,
+    /// A request may wake it. `parked` is set too.
+    pub(super) standby: bool,
+    pub(super) wake: WakeProgress,
     /// Requests that this ingress has in the replica. For a local replica these and the next are all.
     pub(super) own_requests: u32,
     /// Requests that earlier ingress processes of this node still have in a local replica.
@@ -79,6 +83,8 @@ impl Backend {
             excluded: false,
             ready: false,
             parked: false,
+            standby: false,
+            wake: WakeProgress::NotRequested,
             own_requests: 0,
             earlier_requests: 0,
             other_requests: 0,
@@ -114,8 +120,66 @@ impl Backend {
     /// Tells whether a request may be sent. Requests of other ingresses do not count against the limit: their number is outdated once
     /// `retry_at` has passed, and the owner declines what is too much.
     pub(super) fn accepts(&self, now: Timestamp, limit: Option<u32>) -> bool {
-        let declined = self.retry_at.is_some_and(|at| at > now);
-        self.is_in_rotation() && !declined && limit.is_none_or(|limit| self.counted_requests() < limit)
+        self.is_in_rotation() && !self.is_backing_off(now) && self.is_below(limit)
+    }
+
+    pub(super) fn is_backing_off(&self, now: Timestamp) -> bool {
+        self.retry_at.is_some_and(|at| at > now)
+    }
+
+    pub(super) fn is_below(&self, limit: Option<u32>) -> bool {
+        limit.is_none_or(|limit| self.counted_requests() < limit)
+    }
+
+    /// Tells whether a request may wait for the replica's wake.
+    ///
+    /// The agent reports a replica as only parked while it frees memory for the wake. Further requests join that wake, because
+    /// another one would need more memory. They do so only briefly: a replica that is about to stop is reported the same way.
+    pub(super) fn can_wake(&self, now: Timestamp) -> bool {
+        let is_waking = self.own_requests > 0 && self.wake.since().is_some_and(|since| now - since < WAKE_TIMEOUT);
+        self.ready && self.parked && !self.excluded && (self.standby || is_waking)
+    }
+
+    /// Takes in the agent's report about a local replica. Returns whether it has entered standby with requests.
+    pub(super) fn set_standby(&mut self, now: Timestamp, standby: bool) -> bool {
+        let was_standby = std::mem::replace(&mut self.standby, standby);
+        if was_standby || !standby {
+            return false;
+        }
+        let has_requests = self.own_requests > 0;
+        self.wake = if has_requests { WakeProgress::Since(now) } else { WakeProgress::NotRequested };
+        has_requests
+    }
+
+    /// Starts to measure a wake, before a request is counted. Returns whether it is the first request in a local standby replica.
+    ///
+    /// The measurement starts again if all earlier requests have left without an answer.
+    pub(super) fn begin_wake(&mut self, now: Timestamp) -> bool {
+        let is_first = self.own_requests == 0 && self.owner == Owner::Local;
+        if is_first && (self.standby || self.measures_wake()) {
+            self.wake = WakeProgress::Since(now);
+        }
+        is_first && self.standby
+    }
+
+    /// Tells whether a request has asked for a wake, and the replica has not answered since.
+    pub fn measures_wake(&self) -> bool {
+        self.wake.since().is_some()
+    }
+
+    /// Returns whether this answer is the first after a wake.
+    pub(super) fn end_wake(&mut self, now: Timestamp) -> bool {
+        let Some(since) = self.wake.since().filter(|_| !self.parked) else { return false };
+        self.wake = WakeProgress::Took(now - since);
+        true
+    }
+
+    /// Marks a remote replica as awake. Without a leader, no report would do so.
+    pub(super) fn admitted_by_owner(&mut self) {
+        if self.standby && self.owner != Owner::Local {
+            self.standby = false;
+            self.parked = false;
+        }
     }
 
     /// A trial replica gets requests only once the leader routes to it.
@@ -130,6 +194,7 @@ impl Backend {
     pub(super) fn set_attempt(&mut self, attempt: u32) {
         if std::mem::replace(&mut self.attempt, attempt) != attempt {
             self.first_answer = None;
+            self.wake = WakeProgress::NotRequested;
         }
     }
 
@@ -188,7 +253,9 @@ impl Backend {
                 self.set_total(now, count);
                 RECHECK_DELAY
             }
-            DeclineReason::Parked => RECHECK_DELAY,
+            // The agent's report has arrived just after the timeout.
+            DeclineReason::NotWoken if self.is_in_rotation() => return,
+            DeclineReason::Parked | DeclineReason::NotWoken => RECHECK_DELAY,
             DeclineReason::Unreachable | DeclineReason::NoLink(_) => {
                 self.failed(now);
                 RECONNECT_DELAY

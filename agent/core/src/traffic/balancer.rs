@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub use self::request::{
+    Admission, DeclineReason, Dequeued, RequestDecision, RequestOutcome, ResponseStart, TrackedRequest,
+};
 use super::backend::Backend;
 use super::balance::choose;
 use super::eligibility::BackendOrigin;
@@ -13,86 +16,13 @@ use super::meter::RequestMeter;
 use super::route_table::RoutedApp;
 use super::sharing::{Sharing, StartingReplicas};
 use super::update::{BackendUpdate, LocalReplica, Owner, RoutedReplica, TrafficPolicy};
+use super::wake::choose_standby;
 use super::{Demand, RejectedRequests};
 use crate::ids::ReplicaId;
 use crate::units::{Bytes, Timestamp};
 
 /// Replicas that may decline a request before it is held.
 const MAX_ATTEMPTS: usize = 3;
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RequestDecision {
-    /// Send the request to this replica. It is counted there until `done` or `declined` is called.
-    Forward(ReplicaId),
-    /// The request is queued. A [`Dequeued`] follows, unless the caller removes it with `client_gone`.
-    Hold,
-    /// Answer with status 503.
-    Reject(Unavailable),
-}
-
-/// The decision about a request that was held.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Dequeued {
-    pub ticket: Ticket,
-    /// `Forward` or `Reject`.
-    pub decision: RequestDecision,
-    /// For `TrackedRequest::ahead`.
-    pub ahead: u32,
-}
-
-/// The owner's answer to an ingress of another node, before any byte reaches the replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Admission {
-    /// The request is counted until `admitted_done` is called.
-    Admitted,
-    Declined(DeclineReason),
-}
-
-/// Why a replica did not accept a request. No byte of the request has reached it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DeclineReason {
-    /// At its limit, with this number of requests.
-    Full(u32),
-    /// Parked, not ready, or stopped.
-    Parked,
-    /// It accepts no connection.
-    Unreachable,
-    /// No connection to its owner.
-    NoLink(LinkFault),
-}
-
-/// How a request ended that had reached a replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RequestOutcome {
-    /// The replica responded, with any status.
-    Answered,
-    /// The replica closed the connection early, timed out, or sent an invalid response.
-    Failed,
-    /// The client disconnected, which says nothing about the replica.
-    ClientGone,
-}
-
-/// The beginning of a response.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ResponseStart {
-    /// When the request was forwarded.
-    pub sent_at: Timestamp,
-    /// See `TrackedRequest::ahead`.
-    pub ahead: u32,
-    pub is_server_error: bool,
-}
-
-/// A request between its arrival and its end. The caller keeps it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TrackedRequest {
-    pub ticket: Ticket,
-    /// Requests that were in its replica when it was forwarded. The caller sets it for a request that was held, and from the
-    /// count that the owner of a remote replica sends.
-    pub ahead: u32,
-    since: Timestamp,
-    bytes: Bytes,
-    tried: Vec<ReplicaId>,
-}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AppBalancer {
@@ -115,6 +45,8 @@ pub struct AppBalancer {
     inner_queue: InnerQueue,
     starting: StartingReplicas,
     sharing: Sharing,
+    /// See [`Self::take_wake_request`].
+    requests_wake: bool,
 }
 
 impl AppBalancer {
@@ -151,13 +83,16 @@ impl AppBalancer {
 
     /// Decides about a request that another ingress wants to send to a replica of this node.
     pub fn admit(&mut self, now: Timestamp, replica: ReplicaId) -> Admission {
-        let local = |backend: &&mut Backend| backend.owner == Owner::Local && backend.accepts(now, None);
+        let local = |backend: &&mut Backend| {
+            backend.owner == Owner::Local && (backend.accepts(now, None) || backend.can_wake(now))
+        };
         match self.backends.get_mut(&replica).filter(local) {
             None => Admission::Declined(DeclineReason::Parked),
-            Some(backend) if !backend.accepts(now, self.policy.limit) => {
+            Some(backend) if !backend.is_below(self.policy.limit) => {
                 Admission::Declined(DeclineReason::Full(backend.counted_requests()))
             }
             Some(backend) => {
+                self.requests_wake |= backend.begin_wake(now);
                 backend.own_requests += 1;
                 Admission::Admitted
             }
@@ -207,9 +142,12 @@ impl AppBalancer {
     }
 
     /// Takes in the number of requests that the owner of a remote replica sent with its answer.
+    ///
+    /// An owner answers only when the replica is awake, so this also ends its standby.
     pub fn set_total(&mut self, now: Timestamp, replica: ReplicaId, count: u32) {
         if let Some(backend) = self.backends.get_mut(&replica) {
             backend.set_total(now, count);
+            backend.admitted_by_owner();
         }
     }
 
@@ -229,7 +167,7 @@ impl AppBalancer {
         self.dequeue(now)
     }
 
-    /// Tells whether a replica of this node would accept a request now.
+    /// Tells whether a replica of this node would accept a request now, without a wake.
     pub fn has_room(&self, now: Timestamp, replica: ReplicaId) -> bool {
         let local = self.backends.get(&replica).filter(|backend| backend.owner == Owner::Local);
         local.is_some_and(|backend| backend.accepts(now, self.policy.limit))
@@ -260,11 +198,16 @@ impl AppBalancer {
             self.sharing = Sharing::Off;
         }
         let mut dequeued = self.dequeue(now);
+        let held = self.queue.len();
         for (ticket, waited) in self.queue.overdue(now, &self.policy.hold) {
             self.queue.remove(ticket);
             let (reason, private_reason) = (hold_reason(self.backends.values()), self.wait_reason.clone());
             let decision = self.reject(now, Unavailable::HeldTooLong { waited, reason, private_reason });
             dequeued.push(Dequeued { ticket, decision, ahead: 0 });
+        }
+        if self.queue.len() < held {
+            // The requests behind the overdue ones may wake a replica.
+            dequeued.extend(self.dequeue(now));
         }
         dequeued
     }
@@ -325,6 +268,7 @@ impl AppBalancer {
         backend.origin = Some(BackendOrigin::Local(replica.origin));
         backend.check_origin(self.app.as_deref());
         backend.set_state(now, replica.ready, replica.parked);
+        self.requests_wake |= backend.set_standby(now, replica.standby);
         self.dequeue(now)
     }
 
@@ -350,6 +294,7 @@ impl AppBalancer {
         Demand {
             in_flight: local().map(|backend| (backend.replica, backend.own_requests)).collect(),
             last_requests: local().filter_map(|backend| Some((backend.replica, backend.last_request?))).collect(),
+            wake_times: local().filter_map(|backend| Some((backend.replica, backend.wake.took()?))).collect(),
             metered: self.meter.read(self.backends.values().map(Backend::unanswered_while_new).sum()),
             forwarded: self.in_replicas,
             held: self.queue.len(),
@@ -368,8 +313,10 @@ impl AppBalancer {
     fn dispatch(&mut self, now: Timestamp, request: &mut TrackedRequest) -> RequestDecision {
         let first = self.queue.first().is_none_or(|held| held > request.ticket);
         let may_forward = first && request.tried.len() < MAX_ATTEMPTS;
-        if let Some(replica) = may_forward.then(|| self.choose(now, self.policy.limit, &request.tried)).flatten() {
-            request.ahead = self.forward(replica);
+        let (limit, tried) = (self.policy.limit, &request.tried);
+        let choose = || self.choose(now, limit, tried).or_else(|| self.choose_standby(now, limit, tried));
+        if let Some(replica) = may_forward.then(choose).flatten() {
+            request.ahead = self.forward(now, replica);
             return RequestDecision::Forward(replica);
         }
         request.tried.clear();
@@ -389,6 +336,16 @@ impl AppBalancer {
 
     fn choose(&self, now: Timestamp, limit: Option<u32>, tried: &[ReplicaId]) -> Option<ReplicaId> {
         choose(self.backends.values(), &self.policy, limit, now, tried)
+    }
+
+    fn choose_standby(&self, now: Timestamp, limit: Option<u32>, tried: &[ReplicaId]) -> Option<ReplicaId> {
+        choose_standby(self.backends.values(), &self.policy, limit, now, tried)
+    }
+
+    /// An overdue request wakes no replica. Otherwise it could alternate for ever between two that do not wake.
+    fn choose_for_held(&self, now: Timestamp, limit: Option<u32>) -> Option<ReplicaId> {
+        let is_in_time = || self.queue.oldest().is_some_and(|since| now < since + self.policy.hold.time);
+        self.choose(now, limit, &[]).or_else(|| is_in_time().then(|| self.choose_standby(now, limit, &[])).flatten())
     }
 
     fn advance_meter(&mut self, now: Timestamp) {
@@ -415,11 +372,12 @@ impl AppBalancer {
     }
 
     /// Counts a request in a replica. Returns how many it has had before.
-    fn forward(&mut self, replica: ReplicaId) -> u32 {
+    fn forward(&mut self, now: Timestamp, replica: ReplicaId) -> u32 {
         self.forwarded += 1;
         self.in_replicas += 1;
         let Some(backend) = self.backends.get_mut(&replica) else { return 0 };
         let ahead = backend.own_requests;
+        self.requests_wake |= backend.begin_wake(now);
         backend.request_sent();
         backend.last_chosen = self.forwarded;
         ahead
@@ -430,12 +388,12 @@ impl AppBalancer {
         let mut dequeued = Vec::new();
         let limit = self.limit_for_held(now);
         while let Some(ticket) = self.queue.first() {
-            let Some(replica) = self.choose(now, limit, &[]) else { break };
+            let Some(replica) = self.choose_for_held(now, limit) else { break };
             self.queue.remove(ticket);
             dequeued.push(Dequeued {
                 ticket,
                 decision: RequestDecision::Forward(replica),
-                ahead: self.forward(replica),
+                ahead: self.forward(now, replica),
             });
         }
         dequeued
@@ -455,6 +413,7 @@ impl AppBalancer {
                 backend.origin = Some(BackendOrigin::Remote(replica.node));
                 backend.check_origin(self.app.as_deref());
                 backend.set_state(now, replica.ready, replica.parked);
+                backend.standby = replica.standby;
             }
         }
         if let Some(backend) = self.backends.get_mut(&replica.replica) {
@@ -479,5 +438,7 @@ impl AppBalancer {
 }
 
 mod fallback;
+mod request;
+mod standby;
 #[cfg(test)]
 mod tests;

@@ -82,7 +82,9 @@ impl AppReports {
         sum.metered.totals = self.totals;
         let mut in_flight = BTreeMap::<ReplicaId, u32>::new();
         let mut last_requests = BTreeMap::<ReplicaId, Timestamp>::new();
+        let mut wake_times = BTreeMap::new();
         for demand in self.latest.values() {
+            wake_times.extend(demand.wake_times.iter().copied());
             sum.forwarded = sum.forwarded.saturating_add(demand.forwarded);
             sum.held = sum.held.saturating_add(demand.held);
             sum.oldest_held = sum.oldest_held.into_iter().chain(demand.oldest_held).min();
@@ -99,6 +101,7 @@ impl AppReports {
                 *last = (*last).max(*at);
             }
         }
+        sum.wake_times = wake_times.into_iter().collect();
         Demand { in_flight: in_flight.into_iter().collect(), last_requests: last_requests.into_iter().collect(), ..sum }
     }
 }

@@ -104,7 +104,7 @@ pub(super) fn hold_reason<'b>(backends: impl Iterator<Item = &'b Backend>) -> St
                 return format!("a replica's node cannot be reached at {address}: {fault}");
             }
             (_, Some(DeclineReason::Unreachable | DeclineReason::NoLink(_))) => refusing += 1,
-            (_, Some(DeclineReason::Parked)) => parked += 1,
+            (_, Some(DeclineReason::Parked | DeclineReason::NotWoken)) => parked += 1,
             _ => full += 1,
         }
     }

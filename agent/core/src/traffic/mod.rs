@@ -4,7 +4,7 @@
 //! one replica as the ingress sees it, [`balance`] the choice between them and [`hold`] the queue. [`balancer`] combines them for one app.
 //! `eligibility` excludes replicas of other apps, and those with outdated data. `sharing` keeps held requests for replicas that are
 //! about to be ready, and `meter` measures times for the autoscaler, without the waits that `inner_queue` estimates.
-//! `combined` sums up the demand at the ingress processes of one node.
+//! `combined` sums up the demand at the ingress processes of one node. `wake` chooses a standby replica when no awake one accepts a request.
 //!
 //! ```text
 //!   arrive ──▶ Forward(replica) ─────────────────────▶ done(replica)
@@ -29,6 +29,7 @@ mod node_health;
 pub mod route_table;
 mod sharing;
 pub mod update;
+mod wake;
 
 pub use balancer::{
     Admission, AppBalancer, DeclineReason, Dequeued, LinkFault, RequestDecision, RequestOutcome, ResponseStart,
@@ -42,6 +43,7 @@ pub use route_table::{
 };
 pub use sharing::StartingReplicas;
 pub use update::{BackendUpdate, FallbackReplica, FallbackRoute, LocalReplica, Owner, RoutedReplica, TrafficPolicy};
+pub use wake::WAKE_TIMEOUT;
 
 use crate::ids::ReplicaId;
 
@@ -65,6 +67,9 @@ pub struct Demand {
     /// When a request last ended in each replica of this node. `in_flight` misses requests that are shorter than a report's delay.
     #[serde(default)]
     pub last_requests: Vec<(ReplicaId, crate::units::Timestamp)>,
+    /// For each replica of this node that a request has woken: the time from that request to the first answer. Absent in standby.
+    #[serde(default)]
+    pub wake_times: Vec<(ReplicaId, crate::units::Millis)>,
 }
 
 /// Requests that an ingress answered with 503.

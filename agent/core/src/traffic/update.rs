@@ -14,6 +14,8 @@ use crate::units::Millis;
 pub struct TrafficPolicy {
     /// Maximum of concurrent requests in one replica.
     pub limit: Option<u32>,
+    /// The app's concurrency target. This many requests share the wake of one standby replica.
+    pub target: Option<u32>,
     pub hold: HoldLimits,
     /// Time in which the share of a new replica grows to its full size.
     pub slow_start: Millis,
@@ -37,6 +39,8 @@ pub struct RoutedReplica {
     pub node: NodeId,
     pub ready: bool,
     pub parked: bool,
+    /// See `LocalReplica::standby`.
+    pub standby: bool,
     /// The autoscaler does not need it any more: it gets requests only when no other replica accepts them.
     pub surplus: bool,
 }
@@ -51,6 +55,8 @@ pub struct LocalReplica {
     pub ready: bool,
     /// Parked or about to stop.
     pub parked: bool,
+    /// It takes only a request that no awake replica accepts, which wakes it. `ready` and `parked` are set too.
+    pub standby: bool,
     /// Started to try a new revision. It gets no requests until the leader reports it.
     pub trial: bool,
     pub origin: LocalOrigin,

@@ -6,7 +6,9 @@ mod show;
 use std::fmt::Write;
 
 use bellows_agent_core::input::{LaunchFailure, StartHeadroom};
-use bellows_agent_core::{AgentCore, AgentCoreConfig, CheckOutcome, Effect, Input, Record, ReplicaId, Timestamp};
+use bellows_agent_core::{
+    AgentCore, AgentCoreConfig, Bytes, CheckOutcome, Effect, Input, Record, ReplicaId, Timestamp,
+};
 use parse::{allowances, demand, exit, fence, found_attempt, image, orders, probe, resources, sample, session};
 use show::show_effect;
 
@@ -18,10 +20,11 @@ struct Runner {
     out: String,
 }
 
-/// Runs a script. Returns it with the effects under each line.
+/// Runs a script. Returns it with the effects under each line. The node has memory for two replicas of `large`, or ten of the others.
 pub fn run(script: &str) -> String {
+    let memory = if script.contains(":large") { 250 << 20 } else { 1_000 };
     let config =
-        AgentCoreConfig { capacity: Some(resources(1_000, 1_000)), max_remembered: 2, ..AgentCoreConfig::default() };
+        AgentCoreConfig { capacity: Some(resources(1_000, memory)), max_remembered: 2, ..AgentCoreConfig::default() };
     let core = AgentCore::new(config.clone());
     let mut runner = Runner { core, config, now: Timestamp(0), journal: Vec::new(), out: String::new() };
     for line in script.lines() {
@@ -80,6 +83,16 @@ impl Runner {
                 },
             },
             "answered" => Input::Answered { replica: replica(1), attempt: number(2) },
+            "warmed-up" => Input::WarmedUp {
+                replica: replica(1),
+                attempt: number(2),
+                failure: words.get(3).map(|_| words[3..].join(" ")),
+            },
+            "swapped-out" => {
+                let outcome =
+                    words[4].parse().map(|mebibytes: u64| Bytes(mebibytes << 20)).map_err(|_| words[4..].join(" "));
+                Input::SwappedOut { replica: replica(1), attempt: number(2), run: number(3).into(), outcome }
+            }
             "mark-released" => Input::BusyMarkReleased { replica: replica(1), attempt: number(2) },
             "requests" => Input::Requests { replica: replica(1), requests: number(2) },
             "demand" => demand(words),

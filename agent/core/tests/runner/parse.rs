@@ -7,6 +7,7 @@ use bellows_agent_core::{
     OrderAction, OrderSequence, Probe, Reason, ReplicaId, Resources, RevisionNumber, RunSpec, SessionId, SpecDigest,
     Timestamp,
 };
+use bellows_types::app::{StandbyMode, StandbyTerms, WarmUpRequest};
 
 pub fn resources(cpu: u64, memory: u64) -> Resources {
     Resources { cpu: CpuMilli(cpu), memory: Bytes(memory) }
@@ -51,38 +52,46 @@ pub fn image(words: &[&str]) -> Input {
     }
 }
 
-/// `cpu_us=N connections=N mark`, or `unreadable`.
+/// `cpu_us=N connections=N mib=N frozen mark`, or `unreadable`.
 pub fn sample(replica: ReplicaId, attempt: u32, words: &[&str]) -> ReplicaSample {
     let mut counters = UsageCounters { memory: Bytes(10), processes: 2, ..UsageCounters::default() };
     for word in words {
         match word.split_once('=') {
             Some(("cpu_us", value)) => counters.cpu_us = value.parse().expect("a number"),
             Some(("connections", value)) => counters.incoming_connections = value.parse().expect("a number"),
+            Some(("mib", value)) => counters.memory = Bytes(value.parse::<u64>().expect("a number") << 20),
+            None if *word == "frozen" => counters.frozen = true,
             _ => counters.busy_mark = *word == "mark",
         }
     }
     ReplicaSample { replica, attempt, counters: (words != ["unreadable"]).then_some(counters) }
 }
 
-/// `orders FENCE SESSION SEQUENCE:VERB:REPLICA[:SPEC] ...`; specs: `web` has a port, `job` has none, `brief` stops without a leader, `huge` exceeds the capacity, `fit` has health checks.
+/// `orders FENCE SESSION SEQUENCE:VERB:REPLICA[:SPEC] ...`; specs: `web` has a port, `job` has none, `brief` stops without a leader, `huge` exceeds the capacity, `fit` has health checks,
+/// `large` has a port, 100 MiB and a liveness check. `standby` and `wake` take the terms `frozen`, `warm` and `yields` in place of a spec.
 pub fn orders(words: &[&str]) -> Input {
     let orders: Vec<Order> = words[3..].iter().map(|word| order(word)).collect();
     // Only where it is used, so that the other snapshots stay short.
-    let checked = words.iter().any(|word| word.ends_with(":fit")).then_some("fit");
+    let checked = ["fit", "large"].into_iter().filter(|name| words.iter().any(|word| word.ends_with(name)));
     let specs =
         ["web", "job", "brief", "huge"].into_iter().chain(checked).map(|name| (digest(name), spec(name))).collect();
     Input::Orders { fence: fence(words[1]), session: session(words[2]), specs, orders }
 }
 
-/// `demand aAPP held=N came=N ID=COUNT ...`.
+/// `demand aAPP held=N came=N ID=COUNT woke:ID=MS ended:ID=TIME ...`.
 pub fn demand(words: &[&str]) -> Input {
     let mut demand = Demand::default();
+    let id = |word: &str| word.parse::<ReplicaId>().expect("a replica id");
     for (name, value) in words[2..].iter().filter_map(|word| word.split_once('=')) {
         let count = value.parse().expect("a number");
         match name {
             "held" => demand.held = count,
             "came" => demand.arrivals = u64::from(count),
-            id => demand.in_flight.push((id.parse().expect("a replica id"), count)),
+            _ => match name.split_once(':') {
+                Some(("woke", replica)) => demand.wake_times.push((id(replica), Millis(count.into()))),
+                Some((_, replica)) => demand.last_requests.push((id(replica), Timestamp(count.into()))),
+                None => demand.in_flight.push((id(name), count)),
+            },
         }
     }
     let app = AppId(words[1].trim_start_matches('a').parse().expect("`aNUMBER`"));
@@ -105,6 +114,8 @@ fn order(word: &str) -> Order {
     let parts: Vec<&str> = word.split(':').collect();
     let action = match parts[1] {
         "start" => OrderAction::Start { app: AppId(1), revision: RevisionNumber(1), digest: digest(parts[3]) },
+        "standby" => OrderAction::Standby(terms(&parts[3..])),
+        "wake" => OrderAction::Wake(terms(&parts[3..])),
         "park" => OrderAction::Park,
         "unpark" => OrderAction::Unpark,
         "stop" => OrderAction::Stop { only_if_idle: false, grace: Millis(1_000) },
@@ -120,11 +131,23 @@ fn order(word: &str) -> Order {
     }
 }
 
+fn terms(words: &[&str]) -> Box<StandbyTerms> {
+    Box::new(StandbyTerms {
+        mode: if words.contains(&"frozen") { StandbyMode::Frozen } else { StandbyMode::Running },
+        warm_up: words.contains(&"warm").then(|| WarmUpRequest { port: 80, path: "/".to_owned(), host: String::new() }),
+        may_yield: words.contains(&"yields"),
+    })
+}
+
 fn digest(name: &str) -> SpecDigest {
     SpecDigest([name.as_bytes()[0]; 32])
 }
 
 fn spec(name: &str) -> RunSpec {
+    if name == "large" {
+        let health = Health { liveness: health().liveness, ..Health::default() };
+        return RunSpec { resources: resources(100, 100 << 20), health, ..spec("web") };
+    }
     RunSpec {
         image: "busybox".to_owned(),
         resources: if name == "huge" { resources(2_000, 10) } else { resources(100, 100) },

@@ -18,8 +18,8 @@ pub fn show_effect(effect: &Effect) -> String {
             let replicas = replicas.iter().map(|(id, count)| format!(" {id}: {count}"));
             format!("traffic {session}{}", apps.chain(replicas).collect::<Vec<_>>().join(";"))
         }
-        Effect::PublishEndpoint(ReplicaEndpoint { id, attempt, ready, parked, ended, .. }) => {
-            let words = [(*ready, " ready"), (*parked, " parked"), (*ended, " ended")];
+        Effect::PublishEndpoint(ReplicaEndpoint { id, attempt, ready, parked, standby, ended, .. }) => {
+            let words = [(*ready, " ready"), (*parked, " parked"), (*standby, " standby"), (*ended, " ended")];
             let words: String = words.iter().filter(|(is, _)| *is).map(|(_, word)| *word).collect();
             format!("publish {id}.{attempt}{words}")
         }
@@ -53,6 +53,14 @@ pub fn show_effect(effect: &Effect) -> String {
         Effect::CloseSession { session, message } => format!("close {session}: {message}"),
         Effect::Pull { image } => format!("pull {image}"),
         Effect::LimitCpu { replica, attempt } => format!("limit cpu of {replica}.{attempt}"),
+        Effect::LowerCpu { replica, attempt } => format!("lower cpu of {replica}.{attempt}"),
+        Effect::WarmUp { replica, attempt, request } => format!("warm up {replica}.{attempt} with {}", request.path),
+        Effect::SwapOut { replica, attempt, run, mode, rehearsal } => {
+            let rehearsal = if rehearsal.is_some() { " with a rehearsal" } else { "" };
+            format!("swap out {replica}.{attempt} run {run} {mode:?}{rehearsal}")
+        }
+        Effect::Wake { replica, attempt } => format!("wake {replica}.{attempt}"),
+        Effect::LearnPages { replica, attempt } => format!("learn the pages of {replica}.{attempt}"),
         Effect::Launch { replica, attempt, .. } => format!("launch {replica}.{attempt}"),
         Effect::WatchPort { replica, attempt, port, .. } => format!("watch {replica}.{attempt} port {port}"),
         Effect::WatchBusyMark { replica, attempt } => format!("watch the busy mark of {replica}.{attempt}"),
@@ -79,6 +87,7 @@ fn show_record(record: &Record) -> String {
         Record::Spec { digest, .. } => format!("spec {digest}"),
         Record::Ordered { replica, .. } => format!("ordered {replica}"),
         Record::Parked { replica, parked, .. } => format!("parked {replica} {parked}"),
+        Record::Standby { replica, stage, .. } => format!("standby {replica} {stage:?}"),
         Record::Stop { replica, reason, .. } => format!("stop {replica}: {reason}"),
         Record::Attempt { replica, attempt, crashes, last_exit } => {
             let last = last_exit.map(|exit| format!(", last exit: {exit}")).unwrap_or_default();
@@ -109,6 +118,12 @@ fn show_replica(r: &ReplicaReport) -> String {
         }
         .expect("writing to a string succeeds");
         write!(text, " running for {} using {} {}", r.uptime, r.used.cpu, r.used.memory)
+            .expect("writing to a string succeeds");
+    }
+    if let Some(standby) = &r.standby {
+        let wake = standby.wake_time.map(|time| format!(", woke in {time}")).unwrap_or_default();
+        let problem = standby.problem.as_ref().map(|problem| format!(", {problem}")).unwrap_or_default();
+        write!(text, " <{:?}, reserves {}{wake}{problem}>", standby.state, standby.reserved.memory)
             .expect("writing to a string succeeds");
     }
     if r.busy_mark {

@@ -146,7 +146,8 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
             BackendAddress::Remote { .. } => {
                 Box::pin(worker.remote_stream(permit, port)).await.map(UpstreamStream::Remote)
             }
-            BackendAddress::Local { replica, attempt, address } => {
+            BackendAddress::Local { replica, attempt, address, .. } => {
+                permit.until_awake().await?;
                 let to = ReplicaPort { replica, attempt, address, port: port.number };
                 let upstream = match port.http2 {
                     false => worker.pool.take(to).await.map(UpstreamStream::Local),

@@ -121,6 +121,9 @@ async fn serve_stream(worker: Rc<IngressWorker>, request: Request<h2::RecvStream
     let BackendAddress::Local { attempt, address, .. } = *permit.address() else {
         return send_status(&mut respond, StatusCode::CONFLICT, 0);
     };
+    if permit.until_awake().await.is_err() {
+        return send_status(&mut respond, StatusCode::CONFLICT, 0);
+    }
     let port = ReplicaPort { replica, attempt, address, port };
     let upstream = match http2 {
         false => worker.pool.take(port).await.map(UpstreamStream::Local),

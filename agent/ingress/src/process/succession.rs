@@ -29,6 +29,7 @@ pub(super) fn report_to_successor(watch: DirectRequestWatch, socket: OwnedFd) ->
                 app: app.0,
                 in_flight: count,
                 last_ended_ago_ms: None,
+                wake_ms: None,
             };
             let message = wire::DirectRequests { replicas: changed.into_iter().map(one).collect() };
             if let Err(error) = successor.send(&message, &[]) {

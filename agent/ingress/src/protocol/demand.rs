@@ -1,7 +1,7 @@
 //! The wire format of demand. It has ages, because the clocks of two processes differ when the server's clock was set between their starts.
 
 use bellows_agent_core::traffic::{Demand, RejectedRequests};
-use bellows_agent_core::{AppId, ReplicaId, Timestamp};
+use bellows_agent_core::{AppId, Millis, ReplicaId, Timestamp};
 use bellows_proto::ingress::{AppDemand, ReplicaRequests};
 use bellows_proto::node::{AppTraffic, RefusedRequest};
 use bellows_types::wire::{InvalidField, convert_required, required};
@@ -9,11 +9,13 @@ use std::collections::BTreeMap;
 
 pub fn demand_to_wire(now: Timestamp, app: AppId, demand: Demand) -> AppDemand {
     let last_requests: BTreeMap<_, _> = demand.last_requests.into_iter().collect();
+    let wake_times: BTreeMap<_, _> = demand.wake_times.into_iter().collect();
     let replica = |(replica, in_flight): (ReplicaId, u32)| ReplicaRequests {
         replica: Some(replica.into()),
         app: app.0,
         in_flight,
         last_ended_ago_ms: last_requests.get(&replica).map(|at| (now - *at).0),
+        wake_ms: wake_times.get(&replica).map(|took| took.0),
     };
     let RejectedRequests { count: refused, why, at } = demand.refused;
     let traffic = AppTraffic {
@@ -47,6 +49,7 @@ pub fn demand_from_wire(now: Timestamp, wire: AppDemand) -> Result<(AppId, Deman
         let replica = convert_required("replica", requests.replica)?;
         demand.in_flight.push((replica, requests.in_flight));
         demand.last_requests.extend(requests.last_ended_ago_ms.map(|age| (replica, before(age))));
+        demand.wake_times.extend(requests.wake_ms.map(|took| (replica, Millis(took))));
     }
     Ok((AppId(traffic.app), demand))
 }
@@ -60,6 +63,7 @@ mod tests {
         let demand = |now: u64| Demand {
             in_flight: vec![(ReplicaId::default(), 2)],
             last_requests: vec![(ReplicaId::default(), Timestamp(now - 30))],
+            wake_times: vec![(ReplicaId::default(), Millis(7))],
             forwarded: 2,
             held: 1,
             arrivals: 9,

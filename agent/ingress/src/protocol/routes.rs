@@ -88,8 +88,8 @@ pub fn routed_app(app: AppEntrance, config: &IngressConfig) -> Result<RoutedApp,
 }
 
 fn fallback_route(route: wire::FallbackRoute) -> Result<FallbackRoute, InvalidField> {
-    let replica = |wire::FallbackReplica { id, node, owner }| {
-        Ok(FallbackReplica { id: convert_required("id", id)?, node: NodeId(node), owner })
+    let replica = |wire::FallbackReplica { id, node, owner, standby }| {
+        Ok(FallbackReplica { id: convert_required("id", id)?, node: NodeId(node), owner, standby })
     };
     let hold = route.hold.map_or_else(HoldLimits::default, Into::into);
     let policy = TrafficPolicy { limit: route.limit, hold, ..TrafficPolicy::default() };
@@ -110,14 +110,15 @@ pub fn backend_update(app: wire::AppRoutes, own: u32) -> Result<BackendUpdate, I
             node: NodeId(replica.node),
             ready,
             parked,
+            standby: replica.standby,
             surplus: replica.surplus,
         })
     };
-    let policy = TrafficPolicy { limit, hold, slow_start: Millis(app.slow_start_ms) };
+    let target = app.concurrency.and_then(|concurrency| concurrency.target);
+    let policy = TrafficPolicy { limit, target, hold, slow_start: Millis(app.slow_start_ms) };
     let removed = convert_all("gone", app.gone)?;
     let replicas = convert_each("replicas", app.replicas, replica)?;
-    let target = app.concurrency.and_then(|concurrency| concurrency.target).unwrap_or(1);
-    let starting = StartingReplicas { count: app.starting, target };
+    let starting = StartingReplicas { count: app.starting, target: target.unwrap_or(1) };
     Ok(BackendUpdate {
         version: app.version,
         full: app.whole,
@@ -130,19 +131,20 @@ pub fn backend_update(app: wire::AppRoutes, own: u32) -> Result<BackendUpdate, I
 }
 
 pub fn endpoint_to_wire(app: AppId, local: LocalReplica) -> Endpoint {
-    let LocalReplica { replica, attempt, address, ready, parked, trial, origin } = local;
+    let LocalReplica { replica, attempt, address, ready, parked, standby, trial, origin } = local;
     let LocalOrigin { tenant, name, generations } = origin;
     let volume_generations = generations.into_iter().map(|(name, generation)| (name, generation.0)).collect();
     let replica = Some(replica.into());
-    Endpoint { replica, attempt, app: app.0, address, ready, parked, trial, name, tenant, volume_generations }
+    Endpoint { replica, attempt, app: app.0, address, ready, parked, standby, trial, name, tenant, volume_generations }
 }
 
 pub fn endpoint_from_wire(endpoint: Endpoint) -> Result<(AppId, LocalReplica), InvalidField> {
-    let Endpoint { replica, attempt, app, address, ready, parked, trial, name, tenant, volume_generations } = endpoint;
+    let Endpoint { replica, attempt, app, address, ready, parked, standby, trial, name, tenant, volume_generations } =
+        endpoint;
     let generations = volume_generations.into_iter().map(|(name, number)| (name, VolumeGeneration(number))).collect();
     let origin = LocalOrigin { tenant, name, generations };
     let replica = convert_required("replica", replica)?;
-    Ok((AppId(app), LocalReplica { replica, attempt, address, ready, parked, trial, origin }))
+    Ok((AppId(app), LocalReplica { replica, attempt, address, ready, parked, standby, trial, origin }))
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ mod links;
 mod proxies;
 mod rfc;
 mod smuggling;
+mod standby;
 mod support;
 mod tcp;
 mod tls;

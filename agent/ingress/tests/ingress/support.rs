@@ -9,8 +9,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bellows_agent_core::traffic::{
-    BackendUpdate, HoldLimits, IngressRoute, LocalReplica, Owner, Protocol, RouteTimeouts, RoutedApp, RoutedReplica,
-    TrafficPolicy, VolumeRoute,
+    BackendUpdate, FallbackRoute, HoldLimits, IngressRoute, LocalReplica, Owner, Protocol, RouteTimeouts, RoutedApp,
+    RoutedReplica, TrafficPolicy, VolumeRoute,
 };
 use bellows_agent_core::{AppId, Bytes, Fence, Millis, ReplicaId};
 use bellows_ingress::{Dialer, Ingress, IngressConfig, ListenerRole, Timeouts, open_listeners};
@@ -89,6 +89,17 @@ impl TestNode {
 
     /// Remote replicas are on node 0.
     pub fn set_volume_node(&self, node: Option<u32>) {
+        let volumes = VolumeRoute { node: node.map(bellows_types::NodeId), ..VolumeRoute::default() };
+        self.ingress.update_routes(true, vec![RoutedApp { volumes, ..self.app() }], &[]);
+    }
+
+    /// Replaces the leader's report with a fallback route.
+    pub fn use_fallback(&self, fallback: FallbackRoute) {
+        self.ingress.update_routes(true, vec![RoutedApp { fallback: Some(fallback), ..self.app() }], &[]);
+        self.ingress.forget_remote_replicas(APP);
+    }
+
+    fn app(&self) -> RoutedApp {
         let (listen, port, protocol, tls) = (self.port, self.app_port, self.protocol, self.tls);
         let route = IngressRoute {
             listen,
@@ -99,9 +110,7 @@ impl TestNode {
             timeouts: self.timeouts,
             ..IngressRoute::default()
         };
-        let volumes = VolumeRoute { node: node.map(bellows_types::NodeId), ..VolumeRoute::default() };
-        let app = RoutedApp { app: APP, name: "web".to_owned(), routes: vec![route], volumes, ..RoutedApp::default() };
-        self.ingress.update_routes(true, vec![app], &[]);
+        RoutedApp { app: APP, name: "web".to_owned(), routes: vec![route], ..RoutedApp::default() }
     }
 
     /// Each thread applies the new limit on its own, shortly afterwards.
@@ -118,6 +127,15 @@ impl TestNode {
 
     /// Adds or updates a replica at 127.0.0.`n`.
     pub fn set_replica(&self, n: u64, parked: bool) {
+        self.update_replica(n, parked, false);
+    }
+
+    /// Like `set_replica`.
+    pub fn set_standby(&self, n: u64) {
+        self.update_replica(n, true, true);
+    }
+
+    fn update_replica(&self, n: u64, parked: bool, standby: bool) {
         let address = format!("127.0.0.{n}");
         self.ingress.update_local_replica(
             APP,
@@ -127,6 +145,7 @@ impl TestNode {
                 address,
                 ready: true,
                 parked,
+                standby,
                 ..LocalReplica::default()
             },
         );

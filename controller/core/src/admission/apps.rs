@@ -148,7 +148,7 @@ fn release(
     for app in admitted.iter_mut().filter(|app| app.changed) {
         certificates::check_feature_level(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         require_feature_level(view, if app.spec.needs_feature_level_2() { 2 } else { 0 })?;
-        check_auto_idle_grace(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
+        check_policy_level(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         app.notices = planner.provide(&app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         app.notices.extend(ignored_route_fields(view, &app.spec));
     }
@@ -170,7 +170,11 @@ fn release(
     Ok(AdmittedRequest { apps: admitted, ..action.into() })
 }
 
-fn check_auto_idle_grace(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
+fn check_policy_level(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
+    if spec.standby().is_some() && view.feature_level() < 6 {
+        let advice = "upgrade all controllers, and start them without --feature-level (`bellows member list`)";
+        return Err(Refusal::BadSpec(format!("spec.policy.standby: it needs feature level 6; {advice}")));
+    }
     if spec.needs_feature_level_4() && view.feature_level() < 4 {
         let advice =
             "set a time, or upgrade all controllers and start them without --feature-level (`bellows member list`)";

@@ -14,6 +14,8 @@ use bellows_types::units::Millis;
 pub enum UnorderedStart {
     Allowance,
     EarlierLeader,
+    /// A request has woken a standby replica.
+    Wake,
 }
 
 /// An automatic grace may grow at any time.
@@ -100,6 +102,7 @@ impl ScalingState {
                 self.up.note(now, required - before);
                 ("allowance_used", "an agent started a replica for waiting requests under its allowance")
             }
+            UnorderedStart::Wake => ("woken", "a request woke a standby replica"),
             UnorderedStart::EarlierLeader => ("inherited", "an earlier leader started replicas after its last record"),
         };
         self.reason = Reason::new(code, format!("{what}: {before} -> {required}"));

@@ -170,6 +170,9 @@ fn read_demand(
         ScalingPolicy::Concurrency { .. } | ScalingPolicy::RequestsPerSecond { .. } => 0,
     };
     let evaluate = |policy| policy::evaluate(policy, (&demand, calculation), usage(policy), resources);
+    // A wake costs next to nothing, so `idle_grace: auto` need not keep replicas that all fit into the standby.
+    let returns_from_standby =
+        bounds.standby.replicas > 0 && wanted.saturating_sub(bounds.min) <= bounds.standby.replicas;
     Some(DemandReading {
         at: view.now,
         policies: bounds.policies.iter().map(evaluate).collect(),
@@ -178,7 +181,7 @@ fn read_demand(
         incomplete: !view.state.awaiting_counts.is_empty(),
         overloaded: status.requests.held > 0 || counts.overloaded > 0,
         filled: filled_replicas(bounds, status),
-        start_time: time_to_first_answer(view.now, status),
+        start_time: if returns_from_standby { Millis(0) } else { time_to_first_answer(view.now, status) },
     })
 }
 
@@ -216,7 +219,7 @@ fn concurrency(
 }
 
 /// Adds the time that a program needs after it listens.
-fn time_to_first_answer(now: Timestamp, status: &AppStatus) -> Millis {
+pub fn time_to_first_answer(now: Timestamp, status: &AppStatus) -> Millis {
     let requests = &status.requests;
     let first_us = requests.first_answer_time.estimate_us().unwrap_or(0);
     let loading_us = first_us.saturating_sub(requests.service_us(now).unwrap_or(0));

@@ -26,7 +26,10 @@ pub(super) fn note_idle_memory(state: &mut ClusterState, declared: &App, bounds:
     let Some(scaling) = status.scaling.as_mut().filter(|_| status.counts.measured <= MAX_SCANNED) else { return };
     let revision = declared.serving().number;
     let replicas = status.replicas.values().map(|slot| state.replicas.at(*slot));
-    let current = replicas.filter(|replica| replica.role == ReplicaRole::Current).map(|replica| &replica.observed);
+    // After a wake, a replica has only the pages that it has used since.
+    let current = replicas
+        .filter(|replica| replica.role == ReplicaRole::Current && replica.standby.is_none())
+        .map(|replica| &replica.observed);
     let started: Vec<&ObservedReplica> = current.filter(|observed| has_started(observed)).collect();
     let least = started.iter().filter(|observed| is_idle(observed)).map(|observed| observed.used.memory).min();
     let starts_again =
@@ -69,7 +72,8 @@ pub(super) fn memory_load(view: &ClusterView<'_>, status: &AppStatus, declared: 
         return status.counts.used_memory;
     }
     let replicas = status.replicas.values().map(|slot| view.state.replicas.at(*slot));
-    let started = replicas.filter(|replica| has_started(&replica.observed) && !replica.is_stopping());
+    let started =
+        replicas.filter(|replica| has_started(&replica.observed) && !replica.is_stopping() && replica.is_awake());
     let loaded = started
         .map(|replica| &replica.observed)
         .filter(|observed| matches!(observed.activity, Activity::Busy { .. }) || observed.used.memory > most);

@@ -158,6 +158,7 @@ fn end_unreported(ctx: &mut LeaderContext<'_>, node: NodeId, reported: &BTreeSet
             ctx.state.change(slot, |replica| {
                 replica.retirement = None;
                 replica.start_order = None;
+                replica.standby.iter_mut().for_each(|standby| standby.order = None);
             });
         } else {
             terminated::end_unreported(ctx, slot, ExitStatus::Unknown, why.clone(), false);

@@ -5,6 +5,7 @@ pub mod inventory;
 pub mod liveness;
 pub mod replica_report;
 pub mod sessions;
+mod standby;
 pub mod terminated;
 pub mod traffic;
 pub mod volumes;

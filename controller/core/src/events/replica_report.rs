@@ -4,7 +4,7 @@ use crate::autoscale::decide::UnorderedStart;
 use crate::autoscale::evaluate::accept_running;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
-use crate::events::terminated;
+use crate::events::{standby, terminated};
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId};
 use crate::input::{Activity, ExitStatus, Lifecycle, ReplicaReport, Termination};
 use crate::state::allowance::ALLOWANCE;
@@ -82,6 +82,7 @@ fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: &mut ReplicaRe
     let has_become_ready = saw_start && report.ready && !observed.ever_ready;
     if has_become_ready && let Some(status) = ctx.state.apps.get_mut(&app) {
         status.note_start(report.uptime);
+        status.standby.awaited_starts += u32::from(status.requests.held > 0);
         ctx.state.route_changes.apps.insert(app);
     }
     let is_loading = is_loading(&ctx.view(), ctx.state.replicas.at(slot), report);
@@ -97,6 +98,7 @@ fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: &mut ReplicaRe
             retirement.stage = RetirementStage::Parked;
         }
     });
+    standby::update(ctx, slot, report, obeyed);
     // A trial replica changes no count when it becomes ready.
     if parking && parked || idle_changed || transition.ready.is_some() {
         ctx.state.to_plan.insert(app);
@@ -199,7 +201,9 @@ fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId, report: &mut ReplicaReport) 
         is_last_resort: false,
         observed: ObservedReplica::default(),
         retirement: None,
+        standby: None,
     };
+    replica.set_standby(standby::take_from(report));
     write_observed(&mut replica.observed, report, lifecycle, ctx.now);
     replica.observed.ready_after = replica.observed.ever_ready.then_some(Millis(0));
     ctx.state.insert(replica);

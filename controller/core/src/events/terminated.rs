@@ -8,10 +8,10 @@ use crate::input::{ExitStatus, ReplicaReport, Termination};
 use crate::model::TerminatedReplica;
 use crate::model::command::Change;
 use crate::placement::reason::placement_reason;
-use crate::plan::{failures, trial};
+use crate::plan::{failures, standby, trial};
 use crate::state::crashes::CrashLoopEnd;
 use crate::state::replica::{OwnershipStatus, ReplicaRole, ReplicaSlot};
-use bellows_types::reason::Reason;
+use bellows_types::reason::{ROOM, Reason};
 
 /// Loads what Raft stores. Once per leader.
 pub fn load_recorded(ctx: &mut LeaderContext<'_>) {
@@ -54,6 +54,9 @@ fn end_replica(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, end: Termination,
         if replica.role == ReplicaRole::Trial {
             trial::failed(ctx, app, Reason::new(&why.code, format!("{exit}: {}", why.text)));
         }
+    }
+    if why.code == ROOM && replica.is_standby() {
+        standby::postpone_refill(ctx, app, standby::REFILL_AFTER_EVICTION);
     }
     let text = format!("{exit}: {}", why.text);
     ctx.emit(EventKind::Ended, EventSubject::replica(app, id, node), Reason::new(&why.code, text));

@@ -51,13 +51,18 @@ impl Checker<'_> {
         let retiring: BTreeSet<ReplicaId> = retiring.map(|replica| replica.id).collect();
         let stored = &status.retiring;
         self.require(retiring == *stored, 3, || format!("{id} retires {stored:?}, actual {retiring:?}"));
+        let standby: BTreeSet<ReplicaId> =
+            replicas.iter().filter(|one| one.standby.is_some()).map(|one| one.id).collect();
+        let stored = &status.standby.replicas;
+        self.require(standby == *stored, 4, || format!("{id} lists {stored:?} for standby, actual {standby:?}"));
     }
 
     fn check_counts(&mut self, id: AppId, status: &AppStatus, replicas: &[&Replica]) {
         let stored = status.counts;
         let count = |filter: &dyn Fn(&Replica) -> bool| replicas.iter().filter(|one| filter(one)).count() as u32;
-        let supply = |one: &Replica| counts(one) && !is_stopping(one) && one.retirement.is_none();
-        let ready = |one: &Replica| one.observed.ready && !one.observed.parked;
+        let stays = |one: &Replica| counts(one) && !is_stopping(one) && one.retirement.is_none();
+        let supply = |one: &Replica| stays(one) && !one.is_standby();
+        let ready = |one: &Replica| one.observed.ready && !one.observed.parked && one.is_awake();
         let known = |one: &Replica| !matches!(one.ownership, OwnershipStatus::Orphan | OwnershipStatus::Discarded);
         let held = |one: &Replica| matches!(one.reachability, Reachability::PresumedRunning(_));
         let rows = [
@@ -75,6 +80,7 @@ impl Checker<'_> {
             ),
             ("trial", stored.trial, count(&|one| supply(one) && one.role == ReplicaRole::Trial)),
             ("abandoned", stored.abandoned, count(&|one| supply(one) && one.role == ReplicaRole::AbandonedTrial)),
+            ("standby", stored.standby, count(&|one| stays(one) && one.is_standby())),
             ("retiring", stored.retiring, count(&|one| counts(one) && !is_stopping(one) && one.retirement.is_some())),
             ("stopping", stored.stopping, count(&|one| counts(one) && is_stopping(one))),
             ("lost", stored.lost, count(&|one| known(one) && one.reachability == Reachability::Lost)),
@@ -83,7 +89,7 @@ impl Checker<'_> {
         for (name, stored, actual) in rows {
             self.require(stored == actual, 3, || format!("{id} has {name} {stored}, actual {actual}"));
         }
-        let works = |one: &Replica| one.observed.ready_after.is_some() && one.role.gets_requests();
+        let works = |one: &Replica| one.observed.ready_after.is_some() && one.role.gets_requests() && one.is_awake();
         let working = replicas.iter().filter(|one| counts(one) && !is_stopping(one) && works(one));
         let cpu = working.fold(CpuMilli(0), |sum, one| sum + one.observed.used.cpu);
         self.require(cpu == stored.used_cpu, 3, || format!("{id} uses {}, actual {cpu}", stored.used_cpu));
@@ -105,9 +111,14 @@ impl Checker<'_> {
             table.replicas.iter().map(|(id, route)| (*id, route.ready && !route.parked)).collect();
         let is_kept = |one: &Replica| one.is_last_resort && one.ownership.counts();
         let visible = |one: &&&Replica| {
-            (counts(one) || is_kept(one)) && one.observed.ever_ready && !is_stopping(one) && one.role.gets_requests()
+            (counts(one) || is_kept(one))
+                && one.observed.ever_ready
+                && !is_stopping(one)
+                && one.role.gets_requests()
+                && (one.is_awake() || one.role == ReplicaRole::Current)
         };
-        let takes_requests = |one: &Replica| one.observed.ready && !one.observed.parked && one.retirement.is_none();
+        let takes_requests =
+            |one: &Replica| one.observed.ready && !one.observed.parked && one.retirement.is_none() && one.is_awake();
         let actual: Vec<(ReplicaId, bool)> =
             replicas.iter().filter(visible).map(|one| (one.id, takes_requests(one))).collect();
         self.require(routed == actual, 16, || format!("{id} is routed to {routed:?}, actual {actual:?}"));
@@ -148,6 +159,7 @@ impl Checker<'_> {
         if self.state.has_quorum && !self.model.observing && self.model.incarnation > 0 {
             self.check_surplus(id, wanted, replicas);
             self.check_missing(id, wanted, status, replicas);
+            self.check_standby(id, &declared.current.spec.scale, status, replicas);
         }
     }
 
@@ -193,11 +205,29 @@ impl Checker<'_> {
             one.ownership == OwnershipStatus::Declared
                 && one.role == ReplicaRole::Current
                 && one.retirement.is_none()
+                && !one.is_standby()
                 && one.observed.lifecycle < Lifecycle::Stopping
                 && one.reachability == Reachability::Reachable
         };
         let count = replicas.iter().filter(takes_requests).count();
         self.require(count <= wanted as usize, 11, || format!("{id} wants {wanted}, {count} take requests"));
+    }
+
+    fn check_standby(&mut self, id: AppId, scale: &Scale, status: &AppStatus, replicas: &[&Replica]) {
+        let is_kept = |one: &&&Replica| {
+            let is_reachable = counts(one) && one.reachability == Reachability::Reachable;
+            one.is_standby() && is_reachable && !is_stopping(one) && one.retirement.is_none()
+        };
+        let outdated = replicas.iter().filter(is_kept).find(|one| one.role != ReplicaRole::Current).map(|one| one.id);
+        self.require(outdated.is_none(), 21, || format!("{outdated:?} is outdated and stays in standby"));
+        let most = match scale {
+            Scale::Auto(bounds) => bounds.standby.replicas.min(bounds.max.saturating_sub(status.counts.current)),
+            Scale::Fixed { .. } => 0,
+        };
+        let kept = replicas.iter().filter(is_kept).count();
+        self.require(kept <= most as usize, 21, || {
+            format!("{id} keeps {kept} replicas in standby, and may keep {most}")
+        });
     }
 
     fn check_missing(&mut self, id: AppId, wanted: u32, status: &AppStatus, replicas: &[&Replica]) {

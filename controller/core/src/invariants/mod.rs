@@ -16,7 +16,7 @@ use crate::state::cluster::ClusterState;
 use crate::state::replica::Replica;
 use crate::step::Core;
 
-pub const INVARIANTS: [(u32, &str); 20] = [
+pub const INVARIANTS: [(u32, &str); 21] = [
     (1, "the declared resources of a node's replicas fit into the node, unless they ran before this leader"),
     (2, "a node's sums are those of its replicas"),
     (3, "an app's counts are those of its replicas"),
@@ -40,6 +40,7 @@ pub const INVARIANTS: [(u32, &str); 20] = [
     (18, "allowances are within `policy.max`, and each id is either a replica's or an allowance's"),
     (19, "while a revision is on trial, at most one replica of the good one is retired for it, and never the last"),
     (20, "while a revision is on trial, only its one trial replica runs it"),
+    (21, "standby replicas run the serving revision, and are within `policy.standby` and `policy.max`"),
 ];
 
 /// An invariant that does not hold.
@@ -152,6 +153,7 @@ mod tests {
             policies,
             up: None,
             down: None,
+            standby: Default::default(),
         };
         let mut core = core();
         let mut declared = core.model().apps[&APP].clone();

@@ -48,6 +48,8 @@ impl Checker<'_> {
         let ordered_at = replicas.iter().filter(|one| one.start_order.is_some()).map(|one| one.since).max();
         let crossed = replicas.iter().filter(|one| by_agent(one) && Some(one.since) >= ordered_at);
         let fits = crossed.fold(status.reserved, |sum, one| sum - one.resources).fits(&status.facts.capacity);
+        // So may a wake, or the growth of a standby replica.
+        let fits = fits || replicas.iter().any(|one| one.standby.is_some());
         let newest = replicas.iter().filter(|replica| replica.start_order.is_some()).map(|replica| replica.id).max();
         self.require(fits || newest.is_none() || status.liveness != Liveness::Up, 1, || {
             let (reserved, capacity) = (status.reserved, status.facts.capacity);

@@ -23,6 +23,7 @@ fn decision_reason(view: &ClusterView<'_>, decision: &PlacementDecision) -> Reas
         StartReason::Rollout => ("take_over", "replaces an outdated replica"),
         StartReason::Trial => (TRIAL, "tries the new revision"),
         StartReason::Allowance => (ALLOWANCE, "wakes the app on a node with an allowance"),
+        StartReason::Standby => ("standby", "started in the background for the standby"),
     };
     let PlacementDecision { rank, load, load_age, runner_up, .. } = decision;
     let name = view.node_name(rank.node);

@@ -1,6 +1,6 @@
 //! Makes room for a new revision on a full cluster.
 
-use super::retire::{may_retire, retire};
+use super::retire::{is_retirable, may_retire, retire};
 use super::victims::retirement_rank;
 use crate::context::LeaderContext;
 use crate::ids::AppId;
@@ -8,8 +8,8 @@ use crate::model::Revision;
 use crate::placement::classes::take_class;
 use crate::placement::filters::{PlacementRequest, fits_instead};
 use crate::placement::spread::SpreadState;
-use crate::state::replica::{ReplicaRole, ReplicaSlot, RetirementCause};
-use bellows_types::reason::Reason;
+use crate::state::replica::{Replica, ReplicaRole, ReplicaSlot, RetirementCause};
+use bellows_types::reason::{ROOM, Reason};
 
 /// Retires one outdated replica when new ones find no room beside the old ones. It waits until all current replicas are ready and none
 /// is retiring, and chooses a node where a new replica then fits: so at most one replica is missing because of this.
@@ -24,7 +24,7 @@ pub fn evict_for_rollout(ctx: &mut LeaderContext<'_>, app: AppId) {
     {
         return;
     }
-    if let Some(slot) = find_victim(ctx, app, declared.serving(), ReplicaRole::Outdated) {
+    if let Some(slot) = find_victim(ctx, app, declared.serving(), ReplicaRole::Outdated, may_retire) {
         evict(ctx, slot, declared.serving());
         if let Some(status) = ctx.state.apps.get_mut(&app) {
             status.evicted_at = Some(counts.current);
@@ -43,7 +43,7 @@ pub fn evict_for_trial(ctx: &mut LeaderContext<'_>, app: AppId) {
     if counts.current_ready < 2 || counts.outdated > 0 || !all_ready || tried {
         return;
     }
-    if let Some(slot) = find_victim(ctx, app, &declared.current, ReplicaRole::Current) {
+    if let Some(slot) = find_victim(ctx, app, &declared.current, ReplicaRole::Current, may_retire) {
         evict(ctx, slot, &declared.current);
         if let Some(status) = ctx.state.apps.get_mut(&app) {
             (status.trial.replaces_one, status.trial.evicted) = (true, true);
@@ -51,8 +51,30 @@ pub fn evict_for_trial(ctx: &mut LeaderContext<'_>, app: AppId) {
     }
 }
 
+/// Retires one standby replica if the trial finds no node, and would fit in its place.
+pub fn evict_standby_for_trial(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let (Some(status), Some(declared)) = (ctx.state.apps.get(&app), ctx.model.apps.get(&app)) else {
+        return;
+    };
+    let counts = status.counts;
+    if status.unplaced.as_ref().is_none_or(|unplaced| !unplaced.trial) || counts.standby == 0 || counts.leaving() > 0 {
+        return;
+    }
+    let is_standby = |replica: &Replica| replica.is_standby() && is_retirable(replica);
+    if let Some(slot) = find_victim(ctx, app, &declared.current, ReplicaRole::Current, is_standby) {
+        let text = format!("it is in standby, and the trial of revision {} needs its place", declared.current.number);
+        retire(ctx, slot, RetirementCause::Surplus, Reason::new(ROOM, text), None);
+    }
+}
+
 /// Returns the replica with the lowest cost on a node where a replica of `revision` would fit instead.
-fn find_victim(ctx: &mut LeaderContext<'_>, app: AppId, revision: &Revision, role: ReplicaRole) -> Option<ReplicaSlot> {
+fn find_victim(
+    ctx: &mut LeaderContext<'_>,
+    app: AppId,
+    revision: &Revision,
+    role: ReplicaRole,
+    may_go: fn(&Replica) -> bool,
+) -> Option<ReplicaSlot> {
     let spec = revision.spec.as_ref();
     let mut classes = std::mem::take(&mut ctx.state.classes);
     let view = ctx.view();
@@ -61,7 +83,7 @@ fn find_victim(ctx: &mut LeaderContext<'_>, app: AppId, revision: &Revision, rol
     let request = PlacementRequest { app, spec, spread, trial: role == ReplicaRole::Current };
     let victim = view
         .replicas_of(app)
-        .filter(|(_, replica)| replica.role == role && may_retire(replica))
+        .filter(|(_, replica)| replica.role == role && may_go(replica))
         .filter(|(_, replica)| fits_instead(&view, replica, &request, &class.class))
         .map(|(slot, replica)| (retirement_rank(&view, replica), slot))
         .min();

@@ -12,6 +12,7 @@ pub mod restore;
 pub mod retire;
 pub mod rollback;
 pub mod rollout;
+pub mod standby;
 pub mod start;
 pub mod surplus;
 pub mod trial;
@@ -91,6 +92,7 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
         allowances::plan(ctx, app);
         return;
     }
+    standby::retire_outdated(ctx, app);
     retire::expire_drains(ctx, app);
     retire::advance_all(ctx, app);
     trial::end_abandoned(ctx, app);
@@ -100,9 +102,17 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
         // Before the others, so that the room that was freed for the trial is left for it.
         trial::plan(ctx, app);
     }
-    let input = plan_input(ctx, app);
     let stops_first = ctx.model.apps.get(&app).is_some_and(|declared| declared.stops_first());
-    let mut plan = if stops_first { ReplicaPlan::stopping_first(&input) } else { ReplicaPlan::compute(&input) };
+    let compute = if stops_first { ReplicaPlan::stopping_first } else { ReplicaPlan::compute };
+    let mut input = plan_input(ctx, app);
+    // A wake does not wait for the back-off, because that replica has started already.
+    let without_standby = compute(&PlanInput { backing_off: 0, ..input });
+    if standby::wake(ctx, app, without_standby.start + without_standby.replace) > 0 {
+        input = plan_input(ctx, app);
+    }
+    let mut plan = compute(&input);
+    plan.replace = standby::limit_starts(&ctx.view(), app, plan.replace);
+    plan.start = standby::limit_starts(&ctx.view(), app, plan.start);
     // The old replica serves on while its successor could not start.
     if stops_first && input.wanted > 0 && plan.retire_outdated > 0 && postpone_for_newer_data(ctx, app) {
         plan.retire_outdated = 0;
@@ -121,6 +131,9 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
     retire::retire_surplus(ctx, app, plan.retire_current, plan.retire_outdated);
     eviction::evict_for_rollout(ctx, app);
     surplus::mark(ctx, app);
+    if !is_being_recorded {
+        standby::plan(ctx, app);
+    }
     allowances::plan(ctx, app);
     trial::record_good(ctx, app);
     rollback::roll_back_if_due(ctx, app);

@@ -67,7 +67,10 @@ fn zone_use<'a>(
         zones.entry(spread_domain(view, spread, node)).or_default().room += u32::from(has_room(view, app, spec, node));
     }
     zones.remove(&SpreadDomain::Label(None));
-    for (_, replica) in view.replicas_of(app).filter(|(_, replica)| replica.counts().current > 0) {
+    // Placement counts standby replicas too.
+    for (_, replica) in
+        view.replicas_of(app).filter(|(_, replica)| replica.counts().current + replica.counts().standby > 0)
+    {
         zones.entry(spread_domain(view, spread, replica.node)).or_default().replicas += 1;
     }
     zones

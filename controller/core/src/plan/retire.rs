@@ -8,7 +8,7 @@ use crate::ids::{AppId, NodeId};
 use crate::input::{Activity, Lifecycle};
 use crate::model::command::NodeState;
 use crate::plan::victims::{spread_domain, spread_of, victims};
-use crate::plan::{reclaim, trial, workers};
+use crate::plan::{reclaim, standby, trial, workers};
 use crate::rules::{RetirementCost, retirement_cost};
 use crate::state::replica::{
     OwnershipStatus, Reachability, Replica, ReplicaRole, ReplicaSlot, Retirement, RetirementCause, RetirementStage,
@@ -16,8 +16,13 @@ use crate::state::replica::{
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 
-/// A replica on a silent node is never stopped, and neither is an orphan.
+/// Standby replicas are not among the candidates, because their end does not change the supply.
 pub fn may_retire(replica: &Replica) -> bool {
+    is_retirable(replica) && !replica.is_standby()
+}
+
+/// A replica on a silent node is never stopped, and neither is an orphan.
+pub fn is_retirable(replica: &Replica) -> bool {
     replica.reachability == Reachability::Reachable
         && replica.retirement.is_none()
         && replica.ownership.counts()
@@ -34,6 +39,10 @@ pub fn retire_surplus(ctx: &mut LeaderContext<'_>, app: AppId, current: u32, out
         for slot in victims(&ctx.view(), app, role, count as usize) {
             if current {
                 trial::accept_first_revision(ctx, app, slot);
+                // It has no requests to wait for, so it need not be parked first.
+                if ctx.state.replicas.at(slot).was_never_ready() && standby::take_in(ctx, slot, true) {
+                    continue;
+                }
             }
             let (cause, reason) = retirement_reason(&ctx.view(), slot, current);
             retire(ctx, slot, cause, reason, None);
@@ -158,7 +167,13 @@ fn advance(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, idle_ones: &mut Optio
         ctx.plan_at(app, deadline);
         return advance(ctx, slot, idle_ones);
     }
-    match retirement.stage {
+    let stage = retirement.stage;
+    let is_surplus = stage == RetirementStage::Parked && retirement.cause == RetirementCause::Surplus;
+    if is_surplus && replica.observed.parked && standby::take_in(ctx, slot, ctx.now >= deadline) {
+        return;
+    }
+    let replica = ctx.state.replicas.at(slot);
+    match stage {
         RetirementStage::Stopping => {}
         _ if ctx.now >= deadline => stop_at_deadline(ctx, slot),
         RetirementStage::Parking | RetirementStage::StoppingIfIdle => {}
@@ -264,7 +279,12 @@ fn swap_for_idle(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, idle_ones: &mut
     let surplus = replica.retirement.as_ref().is_some_and(|one| one.cause == RetirementCause::Surplus);
     // The plan would choose it again at once.
     let is_useless = !replica.observed.ready && replica.observed.requests == 0 && !replica.observed.busy_mark;
-    if !surplus || is_useless || reclaim::is_yielding(&view, replica) || replica.role != ReplicaRole::Current {
+    if !surplus
+        || is_useless
+        || replica.is_standby()
+        || reclaim::is_yielding(&view, replica)
+        || replica.role != ReplicaRole::Current
+    {
         return;
     }
     let is_idle = |one: &Replica| {
@@ -301,6 +321,7 @@ fn may_unpark(view: &ClusterView<'_>, slot: ReplicaSlot) -> bool {
         && replica.reachability == Reachability::Reachable
         && replica.observed.lifecycle < Lifecycle::Stopping
         && replica.retirement.as_deref().is_some_and(early)
+        && replica.is_awake()
         && !reclaim::is_yielding(view, replica)
 }
 
@@ -369,7 +390,7 @@ pub fn retire_removed_app(ctx: &mut LeaderContext<'_>, app: AppId) {
     let reason = Reason::new("app_removed", format!("app {} was removed", status.name));
     for slot in slots {
         let replica = ctx.state.replicas.at(slot);
-        if replica.ownership == OwnershipStatus::AppRemoved && may_retire(replica) {
+        if replica.ownership == OwnershipStatus::AppRemoved && is_retirable(replica) {
             retire(ctx, slot, RetirementCause::AppRemoved, reason.clone(), None);
         }
     }

@@ -16,6 +16,7 @@ use crate::state::app::Unplaced;
 use crate::state::outbox::PendingOrder;
 use crate::state::placement::{PlacementDecision, StartReason};
 use crate::state::replica::{ObservedReplica, OwnershipStatus, PlacementRecord, Reachability, Replica, ReplicaRole};
+use bellows_types::report::StandbyState;
 use bellows_types::{AppSpec, Reason};
 
 /// Below this cost a search is always cheaper than a class of its own.
@@ -121,11 +122,15 @@ fn start(
         is_last_resort: false,
         observed: ObservedReplica::default(),
         retirement: None,
+        standby: None,
     });
     if let Some(status) = ctx.state.node_mut(node) {
         status.draws = status.draws.wrapping_add(1);
     }
     ctx.state.post(node, PendingOrder::Start { slot, sequence });
+    if decision.reason == StartReason::Standby {
+        super::standby::order(ctx, slot, StandbyState::Starting, Reason::new("standby", "it starts in the background"));
+    }
     Some(id)
 }
 

@@ -173,7 +173,8 @@ struct Witness {
 fn find_witness(view: &ClusterView<'_>, declared: &App) -> Option<Witness> {
     let status = view.state.apps.get(&declared.id)?;
     let role = if declared.is_on_trial() { ReplicaRole::Trial } else { ReplicaRole::Current };
-    let candidates = if declared.is_on_trial() { status.counts.trial } else { status.counts.current_ready };
+    let candidates =
+        if declared.is_on_trial() { status.counts.trial } else { status.counts.current_ready + status.counts.standby };
     if candidates == 0 {
         return None;
     }

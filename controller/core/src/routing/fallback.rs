@@ -45,13 +45,15 @@ pub fn mark_fallbacks_on(ctx: &mut LeaderContext<'_>, node: NodeId) {
 }
 
 /// Takes one replica for each node first, and further ones only if there are too few nodes. The earlier choice comes first in both passes, so
-/// the other replicas are not looked at while it is still good.
+/// the other replicas are not looked at while it is still good. Standby replicas fill the places that are left.
 fn choose(view: &ClusterView<'_>, status: &AppStatus) -> Vec<FallbackReplica> {
     let Some(published) = &status.published else { return Vec::new() };
     let mut chosen: Vec<FallbackReplica> = Vec::new();
-    for may_share_node in [false, true] {
+    let passes = [(false, false), (false, true), (true, false), (true, true)];
+    for (standby, may_share_node) in passes.into_iter().filter(|(standby, _)| !standby || status.counts.standby > 0) {
         let earlier = status.fallback.iter().filter_map(|replica| status.replicas.get(&replica.id));
         let replicas = earlier.chain(status.replicas.values()).map(|slot| view.state.replicas.at(*slot));
+        let replicas = replicas.filter(|replica| replica.is_standby() == standby);
         let with_data = replicas.filter(|replica| published.volume_node.is_none_or(|node| node == replica.node));
         let mut candidates = with_data.filter_map(|replica| Some((replica, link_address(view, replica)?)));
         while chosen.len() < REPLICAS {
@@ -60,7 +62,7 @@ fn choose(view: &ClusterView<'_>, status: &AppStatus) -> Vec<FallbackReplica> {
             };
             let next = candidates.find(|(replica, _)| chosen.iter().all(|one| differs(one, replica)));
             let Some((replica, owner)) = next else { break };
-            chosen.push(FallbackReplica { id: replica.id, node: replica.node, owner: owner.to_owned() });
+            chosen.push(FallbackReplica { id: replica.id, node: replica.node, owner: owner.to_owned(), standby });
         }
     }
     chosen.sort_by_key(|replica| replica.id);
@@ -69,6 +71,6 @@ fn choose(view: &ClusterView<'_>, status: &AppStatus) -> Vec<FallbackReplica> {
 
 /// Returns where other nodes send a replica's requests. `None` if it takes none, or if its node has no link.
 fn link_address<'a>(view: &ClusterView<'a>, replica: &Replica) -> Option<&'a str> {
-    replica.route_status().filter(|route| route.ready && !route.parked)?;
+    replica.route_status().filter(|route| route.takes_requests())?;
     Some(view.state.node(replica.node)?.facts.ingress.as_str()).filter(|address| !address.is_empty())
 }

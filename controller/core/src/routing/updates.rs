@@ -144,8 +144,8 @@ pub(super) fn route_update(view: &ClusterView<'_>, app: AppId, whole: bool, ids:
 
 fn route_replica(view: &ClusterView<'_>, replica: &Replica, route: RouteStatus) -> RouteReplica {
     let owner = view.state.node(replica.node).map(|status| status.facts.ingress.clone()).unwrap_or_default();
-    let (id, node, RouteStatus { ready, parked, surplus }) = (replica.id, replica.node, route);
-    RouteReplica { id, node, owner, ready, parked, surplus, address: replica.observed.address.clone() }
+    let (id, node, RouteStatus { ready, parked, surplus, standby }) = (replica.id, replica.node, route);
+    RouteReplica { id, node, owner, ready, parked, surplus, standby, address: replica.observed.address.clone() }
 }
 
 /// Returns why no replica takes requests, for clients that wait; empty when one does.
@@ -166,6 +166,7 @@ fn waiting_reason(view: &ClusterView<'_>, app: AppId) -> String {
     let crashed = status.terminated.back().filter(|_| status.backoff.next_retry(view.now).is_some());
     match (crashed, counts.current + counts.outdated) {
         (Some(last), _) => format!("its replicas crash: {}", last.why),
+        (None, 0) if counts.standby > 0 => "its standby replica is still starting, or waits for room".to_owned(),
         (None, 0) if view.wanted(app) == 0 => "it is scaled to 0 replicas".to_owned(),
         (None, 0) => "its first replica is about to start".to_owned(),
         (None, starting) => {

@@ -12,6 +12,7 @@ use super::requests::RequestCounts;
 use super::rollout::RolloutProgress;
 use super::routes::{PublishedApp, RouteTable};
 use super::scaling::ScalingState;
+use super::standby::AppStandby;
 use super::trial::TrialStatus;
 use crate::ids::{NodeId, ReplicaId, RevisionNumber};
 use crate::model::TerminatedReplica;
@@ -64,6 +65,7 @@ pub struct AppStatus {
     /// The latest replica that has ended crashed without ever being ready.
     pub failed_start: Option<(RevisionNumber, ExitStatus)>,
     pub trial: TrialStatus,
+    pub standby: AppStandby,
     /// First revisions of the serving and of the newest program, to notice when either changes.
     pub runs_since: (RevisionNumber, RevisionNumber),
     /// Replicas that get fewer requests, so that they become idle.

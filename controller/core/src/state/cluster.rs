@@ -26,7 +26,7 @@ use crate::model::TerminatedReplica;
 use crate::model::command::UnknownNode;
 use crate::model::group::FEATURE_LEVEL;
 use bellows_types::time::Timestamp;
-use bellows_types::units::Millis;
+use bellows_types::units::{Millis, Resources};
 use bellows_types::{AppSpec, SpecDigest};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -243,12 +243,14 @@ impl ClusterState {
         let counts = replica.counts();
         let (resources, unmeasured) = (replica.resources, replica.unmeasured(self.measured_after));
         let routed = replica.route_status().is_some();
+        let has_standby = replica.standby.is_some();
         let slot = self.replicas.insert(replica);
         let status = self.apps.entry(app).or_default();
         if routed {
             self.route_changes.replica_changed(status, app, id);
         }
         status.replicas.insert(id, slot);
+        status.standby.replicas.extend(has_standby.then_some(id));
         *status.per_node.entry(node_id).or_default() += 1;
         status.update_counts(node_id, &ReplicaCounts::default(), &counts);
         // The id may be that of an allowance, which is used up then.
@@ -288,6 +290,7 @@ impl ClusterState {
             self.route_changes.replica_changed(status, replica.app, replica.id);
             status.replicas.remove(&replica.id);
             status.retiring.remove(&replica.id);
+            status.standby.replicas.remove(&replica.id);
             status.update_counts(replica.node, &replica.counts(), &ReplicaCounts::default());
             if let Some(count) = status.per_node.get_mut(&replica.node) {
                 *count -= 1;
@@ -312,7 +315,14 @@ impl ClusterState {
         let replica = self.replicas.at_mut(slot);
         let before = (replica.counts(), replica.unmeasured(measured_after), replica.retirement.is_some());
         let route = replica.route_status();
+        let (reserved, had_standby) = (replica.resources, replica.standby.is_some());
+        let role = replica.role;
         let result = change(replica);
+        let has_standby = replica.standby.is_some();
+        // A standby replica has the same counts in every role.
+        if has_standby && replica.role != role {
+            self.to_plan.insert(replica.app);
+        }
         let after = (replica.counts(), replica.unmeasured(measured_after), replica.retirement.is_some());
         let (id, app, node) = (replica.id, replica.app, replica.node);
         if route != replica.route_status()
@@ -329,7 +339,27 @@ impl ClusterState {
         if (before.0, before.2) != (after.0, after.2) {
             self.counts_changed((app, id, node), (before.0, before.2), (after.0, after.2));
         }
+        if had_standby || has_standby {
+            self.standby_changed(slot, reserved);
+        }
         result
+    }
+
+    /// `before`: what the replica has reserved until now.
+    fn standby_changed(&mut self, slot: ReplicaSlot, before: Resources) {
+        let Replica { id, app, node, resources, ref standby, .. } = *self.replicas.at(slot);
+        if let Some(listed) = self.apps.get_mut(&app).map(|status| &mut status.standby.replicas) {
+            if standby.is_some() {
+                listed.insert(id)
+            } else {
+                listed.remove(&id)
+            };
+        }
+        if let Some(status) = self.node_mut(node).filter(|_| resources != before) {
+            status.reserved = status.reserved + resources - before;
+            self.node_load_changed(node);
+            self.room_freed |= !before.fits(&resources);
+        }
     }
 
     /// Each side holds a replica's counts and whether it is retiring.

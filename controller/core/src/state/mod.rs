@@ -28,6 +28,7 @@ pub mod rollout;
 pub mod routes;
 pub mod scaling;
 pub mod service_time;
+pub mod standby;
 pub mod start_backlog;
 pub mod step_limiter;
 pub mod trial;

@@ -48,6 +48,8 @@ pub enum StartReason {
     Trial,
     /// Wakes an app on a node that has an allowance.
     Allowance,
+    /// Starts in the background, to be kept in standby.
+    Standby,
 }
 
 /// The chosen node with the figures that decided. `placement::reason` puts it into words.

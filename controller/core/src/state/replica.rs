@@ -5,6 +5,7 @@ use serde::Serialize;
 use super::crashes::CrashStreak;
 use super::placement::{PlacementDecision, StartReason};
 use super::routes::RouteStatus;
+use super::standby::ReplicaStandby;
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId, RevisionNumber, SpecDigest};
 use crate::input::{Activity, ExitStatus, Lifecycle};
 use bellows_types::reason::{Reason, TRIAL};
@@ -22,7 +23,7 @@ pub struct Replica {
     pub revision: RevisionNumber,
     pub digest: SpecDigest,
     pub node: NodeId,
-    /// Declared resources, reserved on the node.
+    /// Reserved on the node: what its app declares, or what it uses in standby.
     pub resources: Resources,
     /// Why it runs on this node.
     pub placement: PlacementRecord,
@@ -39,6 +40,8 @@ pub struct Replica {
     pub is_last_resort: bool,
     pub observed: ObservedReplica,
     pub retirement: Option<Box<Retirement>>,
+    /// Written by [`Self::set_standby`].
+    pub standby: Option<Box<ReplicaStandby>>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -221,6 +224,8 @@ pub struct ReplicaCounts {
     pub trial: u32,
     /// Replicas of abandoned trials that are not retiring yet.
     pub abandoned: u32,
+    /// In standby or on their way there. They are in none of the counts above.
+    pub standby: u32,
     /// Retiring, but not stopping yet.
     pub retiring: u32,
     pub stopping: u32,
@@ -277,12 +282,13 @@ impl Replica {
         if self.is_stopping() {
             return ReplicaCounts { stopping: 1, ..counts };
         }
-        if observed.ready_after.is_some() && self.role.gets_requests() {
+        if observed.ready_after.is_some() && self.role.gets_requests() && self.is_awake() {
             counts.use_of(observed);
         }
-        let ready = u32::from(observed.ready && !observed.parked);
+        let ready = u32::from(observed.ready && !observed.parked && self.is_awake());
         match (self.retirement.is_some(), self.role) {
             (true, _) => counts.retiring = 1,
+            (false, _) if self.is_standby() => counts.standby = 1,
             (false, ReplicaRole::Current) => {
                 (counts.current, counts.current_ready) = (1, ready);
                 counts.starting = u32::from(self.is_first_start());
@@ -320,12 +326,14 @@ impl Replica {
     /// Returns what ingresses receive about it: nothing before it was first ready, and nothing once it stops or is given up.
     pub fn route_status(&self) -> Option<RouteStatus> {
         let heard = matches!(self.reachability, Reachability::Reachable | Reachability::Silent);
-        let hidden = !self.ownership.counts() || !self.role.gets_requests();
+        let hidden = !self.ownership.counts()
+            || !self.role.gets_requests()
+            || (!self.is_awake() && self.role != ReplicaRole::Current);
         if !(heard || self.is_last_resort) || hidden || self.is_stopping() || !self.observed.ever_ready {
             return None;
         }
-        let parked = self.observed.parked || self.retirement.is_some();
-        Some(RouteStatus { ready: self.observed.ready, parked, surplus: self.surplus })
+        let parked = self.observed.parked || self.retirement.is_some() || !self.is_awake();
+        Some(RouteStatus { ready: self.observed.ready, parked, surplus: self.surplus, standby: self.is_wakeable() })
     }
 }
 
@@ -353,6 +361,7 @@ impl ReplicaCounts {
         each(&mut self.outdated_ready, before.outdated_ready, after.outdated_ready);
         each(&mut self.trial, before.trial, after.trial);
         each(&mut self.abandoned, before.abandoned, after.abandoned);
+        each(&mut self.standby, before.standby, after.standby);
         each(&mut self.retiring, before.retiring, after.retiring);
         each(&mut self.stopping, before.stopping, after.stopping);
         each(&mut self.lost, before.lost, after.lost);
@@ -390,6 +399,6 @@ impl ReplicaCounts {
 
     /// Replicas on nodes that are not lost.
     pub fn alive(&self) -> u32 {
-        self.current + self.trial + self.leaving()
+        self.current + self.trial + self.standby + self.leaving()
     }
 }

@@ -79,6 +79,9 @@ pub struct RouteReplica {
     pub parked: bool,
     /// Gets fewer requests, so that it becomes idle and can be stopped.
     pub surplus: bool,
+    /// A request that no other replica accepts wakes it. It is `parked` too.
+    #[serde(default)]
+    pub standby: bool,
     /// Reachable on its own node only.
     pub address: String,
 }
@@ -89,6 +92,14 @@ pub struct RouteStatus {
     pub ready: bool,
     pub parked: bool,
     pub surplus: bool,
+    pub standby: bool,
+}
+
+impl RouteStatus {
+    /// Returns whether a request can go to it, at once or after a wake.
+    pub fn takes_requests(self) -> bool {
+        self.ready && (!self.parked || self.standby)
+    }
 }
 
 /// Replicas of one app as its subscribers know them.

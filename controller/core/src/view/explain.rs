@@ -49,6 +49,7 @@ impl View<'_> {
             answers.extend(self.explain_release(id));
             answers.extend(self.oom_kill(id).map(|kill| Answer::new("Were processes killed?", kill.text, Vec::new())));
             answers.extend(self.crash_loop(id).map(|why| Answer::new("Why has it not settled?", why, Vec::new())));
+            answers.extend(self.explain_standby(declared, status));
             answers.extend(self.explain_limits(id));
             answers.extend(explain_unplaced(status));
             answers.extend(self.explain_waiting(status));

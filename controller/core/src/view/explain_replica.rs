@@ -29,6 +29,7 @@ impl View<'_> {
         let reason = self.cluster().map(|cluster| placement_reason(&cluster, replica)).unwrap_or_default();
         let observed = &replica.observed;
         let mut facts = vec![format!("state: {}", state_word(replica))];
+        facts.extend(super::standby::replica_facts(replica));
         if let Some(exit) = observed.failures().last_exit {
             facts.push(format!("attempt {}; the last one ended with: {exit}", observed.attempt));
         }

@@ -11,6 +11,7 @@ pub mod release;
 pub mod rows;
 mod scaling;
 pub mod settled;
+pub mod standby;
 pub mod trouble;
 
 use crate::context::ClusterView;

@@ -18,7 +18,7 @@ impl View<'_> {
             return Some(self.trial(declared, status));
         }
         let wanted = self.cluster()?.wanted(app);
-        if status.counts.current_ready >= wanted {
+        if status.counts.current_ready >= wanted && self.unsettled_standby(app).is_none() {
             let text = self.crash_loop(app).or_else(|| never_worked(declared, status).filter(|_| wanted == 0));
             return text.map(|text| Reason::new("failing", text));
         }

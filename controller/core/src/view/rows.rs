@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::View;
+use super::standby::StandbyRow;
 use crate::ids::{AppId, Generation, NodeId, ReplicaId, RevisionNumber};
 use crate::input::{Activity, ExitStatus, Lifecycle};
 use crate::model::apply::state_name;
@@ -14,6 +15,7 @@ use crate::state::node::{Liveness, NodeStatus};
 use crate::state::replica::{OwnershipStatus, Reachability, Replica, ReplicaSlot, RetirementStage};
 use bellows_types::app::{AppSpec, Scale};
 use bellows_types::reason::Reason;
+use bellows_types::report::StandbyState;
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Millis, Permille, Resources};
 
@@ -52,6 +54,9 @@ pub struct AppRow {
     pub limited: Option<Reason>,
     /// Why the count is what it is, when policies decide.
     pub scaling: Option<Reason>,
+    pub standby: StandbyRow,
+    /// How long a new replica takes until its first answer, once that was measured.
+    pub start_time: Option<Millis>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -64,7 +69,7 @@ pub struct ReplicaRow {
     pub revision: RevisionNumber,
     pub node: NodeId,
     pub node_name: String,
-    /// One word: ordered, pulling, starting, running, ready, unready, parked, stopping, unknown, lost, orphan.
+    /// One word: ordered, pulling, starting, running, ready, unready, preparing, standby, waking, parked, stopping, unknown, lost, orphan.
     pub state: String,
     pub lifecycle: Lifecycle,
     pub ready: bool,
@@ -158,6 +163,8 @@ impl<'a> View<'a> {
                 .reached_limits(id)
                 .reduce(|first, next| Reason { text: format!("{}; {}", first.text, next.text), ..first }),
             scaling: status.and_then(|status| status.scaling.as_ref()).map(|scaling| scaling.reason.clone()),
+            standby: self.standby_row(declared),
+            start_time: status.and_then(|status| self.start_time(status)),
         })
     }
 
@@ -205,7 +212,7 @@ impl<'a> View<'a> {
             node_name: self.node_name(replica.node),
             state: state_word(replica).to_owned(),
             lifecycle: observed.lifecycle,
-            ready: observed.ready,
+            ready: observed.ready && replica.is_awake(),
             parked: observed.parked,
             activity: observed.activity,
             address: observed.address.clone(),
@@ -213,7 +220,7 @@ impl<'a> View<'a> {
             last_exit: observed.failures().last_exit,
             running_for: observed.running_for,
             since: replica.since,
-            declared: replica.resources,
+            declared: replica.declared_resources(),
             used: observed.used,
             reason: self.cluster().map(|cluster| placement_reason(&cluster, replica)).unwrap_or_default(),
             ending: replica.retirement.as_ref().map(|retirement| retirement.reason.clone()),
@@ -265,6 +272,9 @@ pub fn state_word(replica: &Replica) -> &'static str {
         Lifecycle::Stopping => "stopping",
         _ if stage >= Some(RetirementStage::StoppingIfIdle) => "stopping",
         _ if observed.parked || stage.is_some() => "parked",
+        _ if replica.standby_state() == Some(StandbyState::SwappedOut) => "standby",
+        _ if replica.standby_state().is_some_and(StandbyState::lacks_room) => "waking",
+        _ if replica.is_standby() => "preparing",
         Lifecycle::Ordered => "ordered",
         Lifecycle::Pulling => "pulling",
         Lifecycle::Starting => "starting",

@@ -56,7 +56,8 @@ impl View<'_> {
         let held = if held.is_empty() { "0".to_owned() } else { held.join(", ") };
         let age = requests.oldest_report().map_or_else(String::new, |at| format!("; oldest report: {} ago", now - at));
         let ingresses = count(requests.ingresses.len() as u64, "ingress", "ingresses");
-        let (replicas, in_flight) = (count(status.counts.alive(), "replica", "replicas"), status.counts.in_flight);
+        let (replicas, in_flight) =
+            (count(status.counts.alive() - status.counts.standby, "replica", "replicas"), status.counts.in_flight);
         vec![
             format!("requests: {in_flight} in flight in {replicas}"),
             format!("requests held: {held}; {ingresses} reporting{age}"),

@@ -11,7 +11,7 @@ use bellows_types::reason::count;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub enum Settled {
-    /// All wanted replicas of the current revision are ready, and no others run.
+    /// All wanted replicas of the current revision are ready, its standby is filled, and no others run.
     Yes,
     /// With the reason.
     NotYet(String),
@@ -76,7 +76,11 @@ impl View<'_> {
                 declared.current.number
             ));
         }
-        match counts.alive().saturating_sub(wanted) {
+        if let Some(why) = self.unsettled_standby(app) {
+            let failure = self.release(app).map(|release| format!("; {}", release.text)).unwrap_or_default();
+            return Settled::NotYet(why + &failure);
+        }
+        match (counts.alive() - counts.standby).saturating_sub(wanted) {
             0 => Settled::Yes,
             surplus => {
                 let surplus = count(surplus, "other has", "others have");

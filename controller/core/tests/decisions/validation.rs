@@ -49,6 +49,7 @@ fn elastic(change: impl Fn(&mut Autoscaling)) -> Scale {
         policies: vec![cpu],
         up: None,
         down: None,
+        standby: Default::default(),
     };
     change(&mut elastic);
     Scale::Auto(elastic)

@@ -37,12 +37,18 @@ impl PageView<'_> {
         let by_status: Vec<_> =
             ["1xx", "2xx", "3xx", "4xx", "5xx"].into_iter().zip(counts.map(|count| count.to_string())).collect();
         let scaling = row.bounds.map_or("fixed".to_owned(), |(min, max)| format!("{min} to {max}"));
-        let state = [
+        let mut state = vec![
             ("Ready", format!("{} of {}", row.ready, row.wanted)),
             ("Scaling", scaling),
             ("Image", row.image),
             ("Uses", format!("{}, {}", cores(row.used.cpu.0), bytes(row.used.memory.0))),
         ];
+        let standby = row.standby;
+        state.extend(standby.is_used().then(|| {
+            ("Standby", format!("{} of {}, saving {}", standby.ready, standby.declared, bytes(standby.saved.0)))
+        }));
+        state.extend(row.start_time.map(|time| ("Start", time.to_string())));
+        state.extend(standby.wake_time.map(|time| ("Wake", time.to_string())));
         let (attention, why, replicas) = (
             self.own_problems("app").await?,
             self.explain(&spec.tenant, &spec.name).await?,

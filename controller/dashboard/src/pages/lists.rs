@@ -58,6 +58,7 @@ impl PageView<'_> {
                 (Some(cause), _) => format!("{TROUBLE}{cause}"),
                 (None, Some(release)) => release.text.clone(),
                 _ if row.ready != row.wanted || row.starting + row.stopping > 0 => "settling".to_owned(),
+                _ if row.wanted == 0 && row.standby.ready > 0 => "in standby".to_owned(),
                 _ => (if row.wanted == 0 { "at zero" } else { "running" }).to_owned(),
             };
             ListedApp { key, state, latest: self.source.traffic(row.id).latest, row }
@@ -76,7 +77,7 @@ impl PageView<'_> {
             html! {
                 td { (link("app", key)) }
                 td.wide.bad[state.starts_with(TROUBLE)] { (sentence(state)) }
-                td { (self.small_plot(row.id, |sample| sample.ready)) (row.ready) "/" (row.wanted) }
+                td { (self.small_plot(row.id, |sample| sample.ready)) (row.ready) "/" (row.wanted) @if row.standby.ready > 0 { " + " (row.standby.ready) " standby" } }
                 td { (self.small_plot(row.id, AppSample::requests)) (format!("{:.1}/s", latest.requests())) }
                 td { (format!("{:.1} ms", latest.p99_ms)) }
                 td { (link("image", &row.image)) }

@@ -349,6 +349,6 @@ proptest! {
 
 #[test]
 fn a_newer_snapshot_is_rejected() {
-    let newer = stored::Snapshot { format: 5, ..Default::default() };
-    assert!(model_from_log(newer).expect_err("refused").to_string().starts_with("format: 5 is not known"));
+    let newer = stored::Snapshot { format: 6, ..Default::default() };
+    assert!(model_from_log(newer).expect_err("refused").to_string().starts_with("format: 6 is not known"));
 }

@@ -62,9 +62,25 @@ fn traffic() -> impl Strategy<Value = Traffic> {
 fn scale() -> impl Strategy<Value = Scale> {
     let elastic =
         (any::<u32>(), any::<u32>(), any::<(u64, bool)>(), any::<u32>(), vec(policy(), 0..5), of(rate()), of(rate()));
-    let elastic = elastic.prop_map(|(min, max, (idle_grace, auto_idle_grace), spare, policies, up, down)| {
-        Autoscaling { min, max, idle_grace: Millis(idle_grace), auto_idle_grace, spare, policies, up, down }
+    let mode = prop_oneof![Just(StandbyMode::Running), Just(StandbyMode::Frozen)];
+    let standby = (any::<u32>(), mode, of("/[a-z]{0,8}")).prop_map(|(replicas, mode, warm_up_path)| StandbyPolicy {
+        replicas,
+        mode,
+        warm_up_path,
     });
+    let elastic = (elastic, standby).prop_map(
+        |((min, max, (idle_grace, auto_idle_grace), spare, policies, up, down), standby)| Autoscaling {
+            min,
+            max,
+            idle_grace: Millis(idle_grace),
+            auto_idle_grace,
+            spare,
+            policies,
+            up,
+            down,
+            standby,
+        },
+    );
     prop_oneof![any::<u32>().prop_map(|replicas| Scale::Fixed { replicas }), elastic.prop_map(Scale::Auto)]
 }
 

@@ -1,6 +1,7 @@
 //! `bellows apps`.
 
 use bellows_proto::operator::ListAppsRequest;
+use bellows_types::Millis;
 use clap::Args;
 
 use crate::connection::Connection;
@@ -9,17 +10,19 @@ use crate::globals::Globals;
 use crate::listing::ListFlags;
 use crate::output::Table;
 use crate::output::views::{self, AppView};
+use crate::units;
 
 const AFTER: &str = "\
 Columns: READY is ready/wanted replicas. STATE is settled, settling, short (some replicas have no node) or removing. SCALED BY is \
-the policy, or `you` when the number of replicas is fixed.
+the policy, or `you` when the number of replicas is fixed. STANDBY appears when an app has standby replicas: how many a request can wake, the memory that they save, and \
+the latest times of a wake and of a start.
 
 Examples:
   bellows apps
   bellows apps -o json | jq '.[] | select(.state == \"short\") | .reason.text'
 
 JSON: a list of {id, app, tenant, image, state, generation, revision, wanted, ready, starting, stopping, parked, unplaced, policy, \
-reason: {code, text}}";
+reason: {code, text}, standby: {declared, ready, preparing, reserved_bytes, saved_bytes, wakes, wake_ms} or null, start_ms}";
 
 /// List apps
 #[derive(Args, Debug)]
@@ -45,14 +48,16 @@ pub async fn run(arguments: AppsArgs, globals: &Globals) -> Result<(), Failure> 
 }
 
 fn table(apps: &[AppView], with_tenant: bool) -> Result<(), Failure> {
-    let headings = ["APP", "READY", "STATE", "SCALED BY", "IMAGE", "REASON"];
+    let with_standby = apps.iter().any(|app| app.standby.is_some());
+    let headings = ["APP", "READY"].into_iter().chain(with_standby.then_some("STANDBY"));
+    let headings = headings.chain(["STATE", "SCALED BY", "IMAGE", "REASON"]);
     let headings: Vec<&str> = with_tenant.then_some("TENANT").into_iter().chain(headings).collect();
     let mut table = Table::new(&headings);
     for app in apps {
         let mut cells = if with_tenant { vec![app.tenant.clone()] } else { Vec::new() };
+        cells.extend([app.app.clone(), format!("{}/{}", app.ready, app.wanted)]);
+        cells.extend(with_standby.then(|| standby_text(app)));
         cells.extend([
-            app.app.clone(),
-            format!("{}/{}", app.ready, app.wanted),
             app.state.to_owned(),
             app.policy.clone().unwrap_or_else(|| "you".to_owned()),
             app.image.clone(),
@@ -61,4 +66,13 @@ fn table(apps: &[AppView], with_tenant: bool) -> Result<(), Failure> {
         table.row(cells);
     }
     table.print("There are no apps. `bellows apply -f FILE` creates one.")
+}
+
+fn standby_text(app: &AppView) -> String {
+    let Some(standby) = app.standby else { return String::new() };
+    let saved = (standby.saved_bytes > 0).then(|| format!("saves {}", units::show_bytes(standby.saved_bytes)));
+    let wake = standby.wake_ms.map(|time| format!("wake {}", Millis(time)));
+    let start = app.start_ms.map(|time| format!("start {}", Millis(time)));
+    let count = format!("{}/{}", standby.ready, standby.declared);
+    [Some(count), saved, wake, start].into_iter().flatten().collect::<Vec<_>>().join(", ")
 }

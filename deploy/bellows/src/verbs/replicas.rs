@@ -15,7 +15,7 @@ use crate::units;
 
 const AFTER: &str = "\
 Columns: STATE is ordered, pulling, starting, running, stopping or ended, followed by `parked` (receives no new requests) or `unknown` \
-(its node does not report). AGE counts from its start.
+(its node does not report). A standby replica is preparing, standby, or waking while it waits for room. AGE counts from its start.
 
 Examples:
   bellows replicas web

@@ -28,6 +28,19 @@ pub struct AppView {
     pub unplaced: u32,
     pub policy: Option<String>,
     pub reason: Option<ReasonView>,
+    pub standby: Option<StandbyView>,
+    pub start_ms: Option<u64>,
+}
+
+#[derive(Serialize, Debug, Clone, Copy)]
+pub struct StandbyView {
+    pub declared: u32,
+    pub ready: u32,
+    pub preparing: u32,
+    pub reserved_bytes: u64,
+    pub saved_bytes: u64,
+    pub wakes: u64,
+    pub wake_ms: Option<u64>,
 }
 
 #[derive(Serialize, Debug)]
@@ -170,7 +183,16 @@ impl From<operator::App> for AppView {
             unplaced: app.unplaced,
             policy: non_empty(app.policy),
             reason: reason(app.reason),
+            standby: app.standby.map(StandbyView::from),
+            start_ms: app.start_ms,
         }
+    }
+}
+
+impl From<operator::AppStandby> for StandbyView {
+    fn from(standby: operator::AppStandby) -> Self {
+        let operator::AppStandby { declared, ready, preparing, reserved_bytes, saved_bytes, wakes, wake_ms } = standby;
+        Self { declared, ready, preparing, reserved_bytes, saved_bytes, wakes, wake_ms }
     }
 }
 
@@ -193,7 +215,12 @@ impl From<operator::Replica> for ReplicaView {
         let activity = replica.activity;
         Self {
             id: replica.id.map(|id| replica_id(&id)).unwrap_or_default(),
-            state: lifecycle(replica.lifecycle()),
+            state: match replica.standby() {
+                operator::replica::Standby::Preparing => "preparing",
+                operator::replica::Standby::SwappedOut => "standby",
+                operator::replica::Standby::Waking => "waking",
+                operator::replica::Standby::Unspecified => lifecycle(replica.lifecycle()),
+            },
             app: replica.app,
             tenant: replica.tenant,
             node: replica.node,

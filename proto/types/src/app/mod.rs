@@ -13,6 +13,7 @@ pub mod mounts;
 pub mod placement;
 pub mod scale;
 pub mod security;
+pub mod standby;
 pub mod traffic;
 pub mod validate;
 #[cfg(feature = "wire")]
@@ -31,6 +32,7 @@ pub use mounts::Mounts;
 pub use placement::{Constraint, ConstraintOperator, Spread, WhenFull};
 pub use scale::{Autoscaling, Scale, ScalingPolicy, ScalingRate};
 pub use security::SecurityOptions;
+pub use standby::{StandbyMode, StandbyPolicy, StandbyTerms, WarmUpRequest};
 pub use traffic::{FallbackReplica, HoldLimits, Port, Protocol, Route, RouteTimeouts, Traffic};
 pub use validate::FieldError;
 #[cfg(feature = "wire")]

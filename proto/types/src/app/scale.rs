@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::bounds;
+use super::standby::StandbyPolicy;
 use super::validate::{Validator, number, percent};
 use crate::units::{Millis, Permille};
 
@@ -35,6 +36,8 @@ pub struct Autoscaling {
     pub up: Option<ScalingRate>,
     #[serde(default)]
     pub down: Option<ScalingRate>,
+    #[serde(default)]
+    pub standby: StandbyPolicy,
 }
 
 /// Limits how fast the wanted count changes: at most `replicas` within any period of length `per`.
@@ -149,6 +152,7 @@ mod wire {
     use proto::policy::Reading;
 
     use super::{Autoscaling, Scale, ScalingPolicy, ScalingRate};
+    use crate::app::StandbyMode;
     use crate::units::{Millis, Permille};
     use crate::wire::{InvalidField, convert_all, required};
 
@@ -165,6 +169,9 @@ mod wire {
                     policies: autoscaling.policies.iter().map(Into::into).collect(),
                     up: autoscaling.up.map(Into::into),
                     down: autoscaling.down.map(Into::into),
+                    standby: autoscaling.standby.replicas,
+                    standby_frozen: autoscaling.standby.mode == StandbyMode::Frozen,
+                    warm_up: autoscaling.standby.warm_up_path.clone().map(|path| proto::WarmUp { path }),
                 }),
             }
         }
@@ -179,6 +186,7 @@ mod wire {
                 proto::app_spec::Scale::Elastic(elastic) => elastic,
             };
             Ok(Self::Auto(Autoscaling {
+                standby: (&elastic).into(),
                 min: elastic.min,
                 max: elastic.max,
                 idle_grace: Millis(elastic.idle_grace_ms),

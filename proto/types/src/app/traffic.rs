@@ -28,6 +28,9 @@ pub struct FallbackReplica {
     pub node: NodeId,
     /// Address of the ingress on its node (`HOST:PORT`).
     pub owner: String,
+    /// It takes only a request that no other replica accepts, which wakes it.
+    #[serde(default)]
+    pub standby: bool,
 }
 
 /// A combination of port, host and path that leads to an app. Every node accepts its requests.

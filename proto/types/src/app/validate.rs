@@ -95,6 +95,7 @@ impl AppSpec {
         self.validate_traffic(&mut validator);
         self.validate_access(&mut validator);
         self.validate_mounts(&mut validator);
+        self.validate_standby(&mut validator);
         self.health.validate(&mut validator);
         self.security.validate(&mut validator);
         self.container.validate(&mut validator);

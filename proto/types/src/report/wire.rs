@@ -99,6 +99,7 @@ impl From<ReplicaReport> for node::ReplicaReport {
             lost_readiness: report.lost_readiness,
             cpu_throttled_permille: report.cpu_throttled.0,
             last_exit: report.last_exit.map(Into::into),
+            standby: report.standby.map(|standby| (*standby).into()),
         }
     }
 }
@@ -139,6 +140,10 @@ impl TryFrom<node::ReplicaReport> for ReplicaReport {
             unanswered: report.unanswered,
             lost_readiness: report.lost_readiness,
             cpu_throttled: Permille(report.cpu_throttled_permille),
+            standby: report
+                .standby
+                .map(|standby| convert_required("standby", Some(standby)).map(Box::new))
+                .transpose()?,
         })
     }
 }

@@ -94,6 +94,7 @@ pub fn app(start_time: Millis) -> ReplayedApp {
         policies: vec![ScalingPolicy::Concurrency { target: 3 }],
         up: None,
         down: None,
+        standby: Default::default(),
     };
     let route = Route {
         listen: None,

@@ -33,7 +33,11 @@ pub(super) fn run<R: ModelRule>(app: &ModelledApp, mut rule: R, arrivals: &[u64]
         starting: VecDeque::new(),
         in_progress: VecDeque::new(),
         history: ConcurrencyHistory::starting_at(0),
-        outcome: ReplayOutcome { latencies: Vec::with_capacity(arrivals.len()), replicas: vec![(0, app.min)] },
+        outcome: ReplayOutcome {
+            latencies: Vec::with_capacity(arrivals.len()),
+            replicas: vec![(0, app.min)],
+            standby: Vec::new(),
+        },
     };
     let mut next_decision = R::PERIOD_MS;
     while queue.now < until || queue.has_requests_left() {

@@ -171,6 +171,7 @@ fn autoscaling(min: u32, max: u32, policy: ScalingPolicy, random: &mut RandomStr
         policies: vec![policy],
         up: None,
         down: None,
+        standby: Default::default(),
     })
 }
 

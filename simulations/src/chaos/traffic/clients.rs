@@ -15,6 +15,7 @@ impl Simulation {
         }
         if !self.traffic.is_replay() {
             self.traffic.apps = draw_apps(&mut self.traffic.random);
+            self.traffic.apps.iter_mut().for_each(|app| self.standby.draw_policy(&mut app.spec));
         }
         self.clients.declared = vec![None; self.traffic.apps.len()];
         (0..self.traffic.apps.len()).for_each(|app| self.apply_app(app));
@@ -26,6 +27,9 @@ impl Simulation {
             self.traffic_at(first, TrafficEvent::ChangePhase { app });
         }
         self.traffic_at(self.now + 20_000, TrafficEvent::OperatorAction);
+        if self.standby.is_drawn {
+            self.traffic_at(self.now + 30_000, TrafficEvent::StandbyAction);
+        }
         self.traffic_at(self.now, TrafficEvent::Observe);
     }
 

@@ -27,6 +27,7 @@ pub(crate) struct SimulatedIngress {
     pub(super) held: BTreeMap<(AppId, Ticket), RequestNumber>,
     /// Other ingresses that wait for room in a replica of this server.
     pub(super) waiting_for_room: BTreeMap<agent::ReplicaId, BTreeSet<ServerIndex>>,
+    pub(super) waiting_for_wake: BTreeMap<agent::ReplicaId, Vec<RequestNumber>>,
     unreported: BTreeSet<AppId>,
     report_at: Option<u64>,
     expiries: BTreeMap<AppId, u64>,
@@ -73,13 +74,14 @@ impl Simulation {
         let new = (!ingress.balancers.contains_key(&app)).then(|| ingress.new_balancer(now, app));
         let balancer = ingress.balancers.entry(app).or_insert_with(|| new.unwrap_or_default());
         let result = call(balancer, now);
+        let report_delay = if balancer.take_wake_request() { 0 } else { BATCH_MS };
         let expiry = balancer.wake_at(now).map(|at| self.now + (at - now).0);
         ingress.unreported.insert(app);
         if let Some(at) = expiry.filter(|at| ingress.expiries.get(&app).is_none_or(|planned| at < planned)) {
             ingress.expiries.insert(app, at);
             self.traffic_at(at, TrafficEvent::ExpireHeld { server, app });
         }
-        self.report_demand_at(server, self.now + BATCH_MS);
+        self.report_demand_at(server, self.now + report_delay);
         result
     }
 
@@ -158,12 +160,18 @@ impl Simulation {
             ready: replica.ready,
             parked: replica.parked,
             surplus: replica.surplus,
+            standby: replica.standby,
         };
         let terms = update.terms;
         BackendUpdate {
             version: update.version,
             full: update.whole,
-            policy: TrafficPolicy { limit: terms.limit, hold: terms.hold, slow_start: terms.slow_start },
+            policy: TrafficPolicy {
+                limit: terms.limit,
+                hold: terms.hold,
+                slow_start: terms.slow_start,
+                target: terms.target,
+            },
             replicas: update.replicas.into_iter().map(routed).collect(),
             removed: update.gone,
             wait_reason: update.waiting,
@@ -172,17 +180,19 @@ impl Simulation {
     }
 
     pub(crate) fn publish_endpoint(&mut self, server: ServerIndex, endpoint: agent::ReplicaEndpoint) {
-        let agent::ReplicaEndpoint { id: replica, app, attempt, address, ready, parked, ended } = endpoint;
+        let agent::ReplicaEndpoint { id: replica, app, attempt, address, ready, parked, standby, ended } = endpoint;
         if ended {
             self.with_balancer(server, app, |balancer, _| balancer.remove_local(replica));
-            return;
+            return self.recheck_wake(server, app, replica);
         }
         if ready {
             self.note_ready((replica, attempt));
         }
         let trial = self.servers[server].agent.as_ref().is_some_and(|core| core.was_started_for_trial(replica));
-        let local = LocalReplica { replica, attempt, address, ready, parked, trial, ..LocalReplica::default() };
+        let local =
+            LocalReplica { replica, attempt, address, ready, parked, standby, trial, ..LocalReplica::default() };
         self.update_balancer(server, app, |balancer, now| balancer.update_local(now, local));
+        self.recheck_wake(server, app, replica);
         self.announce_room(server, app, replica);
     }
 

@@ -18,6 +18,7 @@ mod operator;
 mod programs;
 mod replay;
 mod requests;
+mod standby;
 
 pub(crate) use apps::{MAX_SERVERS, draw_capacities};
 pub(crate) use ingress::SimulatedIngress;
@@ -69,7 +70,11 @@ pub(crate) enum TrafficEvent {
     JobDone {
         attempt: Attempt,
     },
+    WakeTimeout {
+        request: RequestNumber,
+    },
     OperatorAction,
+    StandbyAction,
     Uncordon {
         server: ServerIndex,
     },
@@ -90,6 +95,8 @@ pub(crate) struct TrafficWorkload {
     last_request: RequestNumber,
     /// Until then a failure explains what clients see.
     disturbed_until: u64,
+    /// When all controllers were last stopped, up to their return or another failure.
+    leaderless: std::ops::Range<u64>,
     /// Until then the database of some apps does not answer.
     database_stalled_until: u64,
     /// From when to when another program uses all CPU of a server.
@@ -110,6 +117,7 @@ impl TrafficWorkload {
             requests: BTreeMap::new(),
             last_request: 0,
             disturbed_until: 0,
+            leaderless: 0..0,
             database_stalled_until: 0,
             outside_load: BTreeMap::new(),
             last_exits: BTreeMap::new(),
@@ -123,13 +131,15 @@ impl TrafficWorkload {
         self.replay.is_some()
     }
 
+    /// Leaves out the standby replicas.
     fn programs_of(&self, app: AppIndex) -> impl Iterator<Item = (&Attempt, &RunningProgram)> {
-        self.programs.iter().filter(move |(_, program)| program.app == app)
+        self.programs.iter().filter(move |(_, program)| program.app == app && !program.standby.is_out_of_service())
     }
 }
 
 impl Simulation {
     pub(crate) fn handle_traffic_event(&mut self, event: TrafficEvent) {
+        let Some(event) = self.unless_frozen(event) else { return };
         match event {
             TrafficEvent::Begin => self.begin_traffic(),
             TrafficEvent::ChangePhase { app } => self.change_phase(app),
@@ -141,6 +151,8 @@ impl Simulation {
             TrafficEvent::WorkDone { request } => self.work_done(request),
             TrafficEvent::NextJob { attempt } => self.take_job(attempt),
             TrafficEvent::JobDone { attempt } => self.job_done(attempt),
+            TrafficEvent::WakeTimeout { request } => self.wake_timed_out(request),
+            TrafficEvent::StandbyAction => self.disturb_standby(),
             TrafficEvent::OperatorAction => self.disturb_traffic(),
             TrafficEvent::Uncordon { server } => self.end_drain(server),
             TrafficEvent::Observe => self.observe_apps(),

@@ -126,8 +126,9 @@ impl Simulation {
         }
     }
 
-    fn note_failure(&mut self, what: &'static str, place: usize, length: u64) {
+    pub(super) fn note_failure(&mut self, what: &'static str, place: usize, length: u64) {
         self.event_log.note(self.now, what, place as u64, length);
+        self.traffic.leaderless.end = self.traffic.leaderless.end.min(self.now);
         self.traffic.disturbed_until = self.traffic.disturbed_until.max(self.now + length + RECOVERY_MS);
     }
 }

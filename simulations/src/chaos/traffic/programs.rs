@@ -10,6 +10,7 @@ use super::requests::{RequestNumber, RequestSender};
 use super::{AppIndex, TrafficEvent};
 use crate::chaos::event::{Attempt, RuntimeEvent, ServerIndex};
 use crate::chaos::simulation::Simulation;
+use crate::chaos::standby::ProcessStandby;
 
 /// Time between two jobs of a worker while its queue has some.
 const NEXT_JOB_MS: u64 = 20;
@@ -43,6 +44,14 @@ pub(super) struct RunningProgram {
     pub(super) retired: Option<(u64, String)>,
     pub(super) has_stop_signal: bool,
     pub(super) has_answered: bool,
+    /// A copy from its process.
+    pub(super) standby: ProcessStandby,
+    /// Events that came while it was frozen.
+    pub(super) suspended: Vec<TrafficEvent>,
+    /// Until then it reads its pages back after a wake.
+    pub(super) resumes_at: u64,
+    /// Since when another revision has served.
+    pub(super) outdated_since: Option<u64>,
     is_mark_watched: bool,
     cpu_milli: u64,
     cpu_us: u64,
@@ -63,6 +72,9 @@ impl RunningProgram {
     }
 
     fn current_cpu(&self) -> u64 {
+        if self.standby.is_frozen {
+            return 0;
+        }
         let working = match self.program.work {
             _ if !self.is_loaded => self.cpu_milli,
             WorkKind::Jobs { .. } if self.job_since.is_some() && !self.is_job_waiting => self.cpu_milli,
@@ -84,7 +96,7 @@ impl RunningProgram {
 }
 
 impl Simulation {
-    fn program_mut(&mut self, attempt: Attempt) -> Option<&mut RunningProgram> {
+    pub(super) fn program_mut(&mut self, attempt: Attempt) -> Option<&mut RunningProgram> {
         self.traffic.programs.get_mut(&attempt).map(|running| running.advance(self.now))
     }
 
@@ -109,6 +121,10 @@ impl Simulation {
             retired: None,
             has_stop_signal: false,
             has_answered: false,
+            standby: ProcessStandby::default(),
+            suspended: Vec::new(),
+            resumes_at: 0,
+            outdated_since: None,
             is_mark_watched: false,
             cpu_milli: self.traffic.apps[app].spec.resources.cpu.0,
             cpu_us: 0,
@@ -134,6 +150,7 @@ impl Simulation {
     }
 
     pub(super) fn enter_program(&mut self, number: RequestNumber, (server, attempt): (ServerIndex, Attempt)) {
+        self.check_entered(attempt);
         let has_answered = self.has_answered(attempt);
         if let Some(request) = self.traffic.requests.get_mut(&number) {
             request.reached = Some((server, attempt));
@@ -177,9 +194,12 @@ impl Simulation {
     }
 
     pub(super) fn schedule_work(&mut self, request: RequestNumber) {
-        let Some(app) = self.traffic.requests.get(&request).map(|open| open.app) else { return };
+        let Some(open) = self.traffic.requests.get(&request) else { return };
+        let running = open.reached.and_then(|(_, attempt)| self.traffic.programs.get(&attempt));
+        let begins_at = running.map_or(self.now, |running| running.resumes_at.max(self.now));
+        let app = open.app;
         let length = self.draw_length(self.traffic.apps[app].program);
-        self.traffic_at(self.now + length, TrafficEvent::WorkDone { request });
+        self.traffic_at(begins_at + length, TrafficEvent::WorkDone { request });
     }
 
     pub(super) fn work_done(&mut self, request: RequestNumber) {

@@ -34,6 +34,8 @@ pub struct ReplayOutcome {
     pub latencies: Vec<Option<Millis>>,
     /// Milliseconds since the trace's start, and the replicas alive from then on. The first entry is at 0.
     pub replicas: Vec<(u64, u32)>,
+    /// The same for the replicas that are swapped out in standby. `replicas` has those that still hold their full reservation.
+    pub standby: Vec<(u64, u32)>,
 }
 
 pub(super) struct ReplayProgress {
@@ -50,7 +52,7 @@ pub(super) struct ReplayProgress {
 /// # Errors
 /// The controller has refused the app, or its first replicas did not become ready.
 pub fn replay(app: &ReplayedApp, arrivals: &[u64], until: u64) -> Result<ReplayOutcome, String> {
-    let options = ChaosOptions { workload: SimulatedWorkload::Traffic, ..ChaosOptions::default() };
+    let options = ChaosOptions { workload: SimulatedWorkload::Traffic, standby: false, ..ChaosOptions::default() };
     let mut simulation = Simulation::with_servers(0, &options, &[CAPACITY]);
     let program = ProgramBehavior {
         start_ms: app.start_time.0,
@@ -62,7 +64,7 @@ pub fn replay(app: &ReplayedApp, arrivals: &[u64], until: u64) -> Result<ReplayO
         long_permille: 0,
     };
     simulation.traffic.apps = vec![SimulatedApp::new(runnable(&app.spec), program, ClientLoad::default())];
-    let outcome = ReplayOutcome { latencies: vec![None; arrivals.len()], replicas: Vec::new() };
+    let outcome = ReplayOutcome { latencies: vec![None; arrivals.len()], ..ReplayOutcome::default() };
     simulation.traffic.replay =
         Some(ReplayProgress { arrivals: arrivals.to_vec(), until, next: 0, began_at: None, outcome });
     simulation.schedule_first_events();
@@ -135,10 +137,13 @@ impl Simulation {
     }
 
     pub(super) fn note_replica_count(&mut self) {
-        let count = u32::try_from(self.traffic.programs.len()).unwrap_or(u32::MAX);
         let Some(ReplayProgress { began_at: Some(began_at), outcome, .. }) = &mut self.traffic.replay else { return };
         let at = self.now - *began_at;
-        outcome.replicas.pop_if(|(last, _)| *last == at);
-        outcome.replicas.push((at, count));
+        let standby = self.traffic.programs.values().filter(|running| running.standby.swapped.is_some()).count();
+        let awake = self.traffic.programs.len() - standby;
+        for (changes, count) in [(&mut outcome.replicas, awake), (&mut outcome.standby, standby)] {
+            changes.pop_if(|(last, _)| *last == at);
+            changes.push((at, u32::try_from(count).unwrap_or(u32::MAX)));
+        }
     }
 }

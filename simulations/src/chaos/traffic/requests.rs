@@ -9,6 +9,7 @@ use bellows_types::AppId;
 
 use super::AppIndex;
 use super::ingress::SimulatedIngress;
+use super::standby::AwaitedWake;
 use crate::chaos::event::{Attempt, ServerIndex};
 use crate::chaos::simulation::Simulation;
 
@@ -26,15 +27,16 @@ pub(super) enum RequestSender {
 #[derive(Clone, Debug)]
 pub(super) struct OpenRequest {
     pub(super) app: AppIndex,
-    id: AppId,
+    pub(super) id: AppId,
     pub(super) requester: RequestSender,
     pub(super) arrived: u64,
     pub(super) was_held: bool,
     /// The process that it reached had answered another request before.
     pub(super) met_loaded_process: bool,
     /// The server whose ingress accepted it.
-    origin: ServerIndex,
+    pub(super) origin: ServerIndex,
     tracked: TrackedRequest,
+    pub(super) awaited_wake: Option<AwaitedWake>,
     /// The server and the process that it has reached.
     pub(super) reached: Option<(ServerIndex, Attempt)>,
     sent_at: u64,
@@ -61,6 +63,7 @@ impl Simulation {
             met_loaded_process: false,
             origin,
             tracked,
+            awaited_wake: None,
             reached: None,
             sent_at: self.now,
             has_response: false,
@@ -99,8 +102,9 @@ impl Simulation {
             RequestDecision::Forward(replica) => {
                 let app = request.id;
                 request.sent_at = self.now;
-                match self.connect_to_replica(number, origin, app, replica) {
-                    Ok(reached) => self.enter_program(number, reached),
+                match self.connect_to_replica(origin, app, replica) {
+                    Ok(reached) if self.awaits_wake(reached.0, app, replica) => self.wait_for_wake(number, reached),
+                    Ok(reached) => self.connect_when_awake(number, reached),
                     Err(reason) => self.request_declined(number, replica, reason),
                 }
             }
@@ -109,7 +113,6 @@ impl Simulation {
 
     fn connect_to_replica(
         &mut self,
-        number: RequestNumber,
         origin: ServerIndex,
         app: AppId,
         replica: agent::ReplicaId,
@@ -130,13 +133,20 @@ impl Simulation {
             self.servers[owner].ingress.waiting_for_room.entry(replica).or_default().insert(origin);
             return Err(reason);
         }
-        let total = self.servers[owner].ingress.in_flight(app, replica);
-        self.traffic.requests.entry(number).and_modify(|request| request.tracked.ahead = total.saturating_sub(1));
-        self.with_balancer(origin, app, |balancer, now| balancer.set_total(now, replica, total));
         Ok((owner, attempt))
     }
 
-    fn request_declined(&mut self, number: RequestNumber, replica: agent::ReplicaId, reason: DeclineReason) {
+    pub(super) fn connect_when_awake(&mut self, number: RequestNumber, (owner, attempt): (ServerIndex, Attempt)) {
+        if let Some(request) = self.traffic.requests.get_mut(&number).filter(|request| request.origin != owner) {
+            let (origin, app, replica) = (request.origin, request.id, attempt.0);
+            let total = self.servers[owner].ingress.in_flight(app, replica);
+            request.tracked.ahead = total.saturating_sub(1);
+            self.with_balancer(origin, app, |balancer, now| balancer.set_total(now, replica, total));
+        }
+        self.enter_program(number, (owner, attempt));
+    }
+
+    pub(super) fn request_declined(&mut self, number: RequestNumber, replica: agent::ReplicaId, reason: DeclineReason) {
         let Some(mut request) = self.traffic.requests.remove(&number) else { return };
         let (origin, app) = (request.origin, request.id);
         let (decision, mut dequeued) = self
@@ -156,7 +166,7 @@ impl Simulation {
         let Some(request) = self.traffic.requests.get_mut(&number).filter(|request| !request.has_response) else {
             return;
         };
-        let Some((_, attempt @ (replica, _))) = request.reached else { return };
+        let Some((owner, attempt @ (replica, _))) = request.reached else { return };
         self.traffic.programs.entry(attempt).and_modify(|running| running.has_answered = true);
         request.has_response = true;
         let (origin, app) = (request.origin, request.id);
@@ -164,6 +174,9 @@ impl Simulation {
         let response =
             ResponseStart { sent_at, ahead: request.tracked.ahead, is_server_error: request.has_failed_call };
         self.with_balancer(origin, app, |balancer, now| balancer.response_began(now, replica, response));
+        if self.servers[owner].ingress.balancers.get(&app).is_some_and(AppBalancer::measures_wake) {
+            self.with_balancer(owner, app, |balancer, now| balancer.local_answer_began(now, replica));
+        }
     }
 
     pub(super) fn end_request(&mut self, number: RequestNumber, outcome: RequestOutcome) {
@@ -197,6 +210,11 @@ impl Simulation {
     /// Fails the requests that pass through a server whose agent has ended.
     pub(crate) fn lose_ingress(&mut self, server: ServerIndex) {
         self.servers[server].ingress = SimulatedIngress::default();
+        let waits = |request: &OpenRequest| {
+            request.awaited_wake.is_some_and(|awaited| awaited.owner == server || request.origin == server)
+        };
+        let waiting = self.traffic.requests.iter().filter(|(_, request)| waits(request)).map(|(number, _)| *number);
+        waiting.collect::<Vec<_>>().into_iter().for_each(|number| self.end_wait_for_wake(number));
         let passes = |request: &OpenRequest| {
             request.origin == server || request.reached.is_some_and(|(owner, _)| owner == server)
         };

@@ -19,10 +19,11 @@ impl AppBalancer {
         let removed: Vec<ReplicaId> = self.remote_replicas().filter(|id| !is_named(id)).collect();
         removed.into_iter().for_each(|id| self.remove(id, false));
         self.policy.clone_from(&fallback.policy);
-        for FallbackReplica { id, node, owner } in fallback.replicas.iter().cloned() {
+        for FallbackReplica { id, node, owner, standby } in fallback.replicas.iter().cloned() {
             // A replica of this node becomes local with the agent's report, and stays so.
             let owner = Owner::Remote(owner);
-            let replica = RoutedReplica { replica: id, owner, node, ready: true, parked: false, surplus: false };
+            let replica =
+                RoutedReplica { replica: id, owner, node, ready: true, parked: standby, standby, surplus: false };
             self.update_routed(READY_SINCE, replica);
         }
     }
@@ -50,7 +51,8 @@ mod tests {
 
     /// Each replica is on the node with its number, and takes one request at a time.
     fn app(replicas: &[u32]) -> RoutedApp {
-        let replica = |n: &u32| FallbackReplica { id: id(*n), node: NodeId(*n), owner: format!("n{n}:1") };
+        let replica =
+            |n: &u32| FallbackReplica { id: id(*n), node: NodeId(*n), owner: format!("n{n}:1"), standby: false };
         let policy = TrafficPolicy { limit: Some(1), ..TrafficPolicy::default() };
         let fallback = FallbackRoute { replicas: replicas.iter().map(replica).collect(), policy };
         RoutedApp { fallback: Some(fallback), ..RoutedApp::default() }

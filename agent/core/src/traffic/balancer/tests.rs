@@ -391,7 +391,7 @@ proptest! {
     #[test]
     fn counts_are_exact_limits_hold_and_no_request_is_lost(steps in prop::collection::vec(step(), 1..200)) {
         let hold = HoldLimits { requests: 5, bytes: Bytes(40), time: Millis(300), ..HoldLimits::default() };
-        let mut app = app(TrafficPolicy { limit: Some(3), hold, slow_start: Millis(0) }, 3);
+        let mut app = app(TrafficPolicy { limit: Some(3), hold, ..TrafficPolicy::default() }, 3);
         let mut model = Model::default();
         for step in steps {
             model.apply(&mut app, step);

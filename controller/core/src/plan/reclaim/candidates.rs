@@ -4,13 +4,15 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bellows_types::app::Scale;
+use bellows_types::reason::ROOM;
+use bellows_types::report::StandbyState;
 use bellows_types::units::{Millis, Resources};
 
-use super::{ROOM, Urgency, needed};
+use super::{Urgency, needed};
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
 use crate::input::Activity;
-use crate::plan::retire::may_retire;
+use crate::plan::retire::is_retirable;
 use crate::plan::victims::{spread_of, victims};
 use crate::state::app::AppStatus;
 use crate::state::replica::{Reachability, Replica, ReplicaRole, ReplicaSlot, RetirementStage};
@@ -33,12 +35,16 @@ pub(super) enum VictimKind {
     Trial,
     /// The same before that. It is not ended yet, but a claim can wait for it.
     StartingTrial,
+    /// It starts in the background, with its full reservation.
+    StartingStandby,
+    /// It is swapped out. It frees little, and its end costs a later request a whole start.
+    Standby,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Victim {
     pub kind: VictimKind,
-    /// Zero unless it is `Idle`, `Unready` or `Trial`.
+    /// Zero unless it is `Idle`, `Unready`, `Trial` or `StartingStandby`.
     pub unused_for: Millis,
     /// The highest goes first. It is `unused_for`, except that the replicas of an app with a spread swap theirs.
     pub rank: Millis,
@@ -68,7 +74,7 @@ pub(super) fn candidates(view: &ClusterView<'_>, app: AppId, status: &AppStatus)
         Scale::Fixed { .. } => (u32::MAX, 0),
     };
     let (running, ready) = (counts.current + counts.outdated, counts.current_ready + counts.outdated_ready);
-    if running + counts.retiring <= min && counts.trial == 0 {
+    if running + counts.retiring <= min && counts.trial + counts.standby == 0 {
         return None;
     }
     let needed = needed(view, app).max(min);
@@ -84,8 +90,9 @@ pub(super) fn candidates(view: &ClusterView<'_>, app: AppId, status: &AppStatus)
     let yielding = view.replicas_of(app).filter(|(_, one)| is_yielding(view, one) && !is_about_to_end(one));
     let mut found: Vec<Victim> = yielding.filter_map(victim).filter(|one| one.kind == VictimKind::Stalled).collect();
     let parked = u32::try_from(found.len()).unwrap_or(u32::MAX);
-    found
-        .extend(view.replicas_of(app).filter(|(_, one)| may_retire(one) && !one.observed.busy_mark).filter_map(victim));
+    found.extend(
+        view.replicas_of(app).filter(|(_, one)| is_retirable(one) && !one.observed.busy_mark).filter_map(victim),
+    );
     if spread_of(view, app).is_some() {
         rank_for_spread(view, app, &mut found);
     }
@@ -126,6 +133,12 @@ fn kind_of(
     let (observed, is_stalled) = (&replica.observed, replicas_without_stall(view, status).is_some());
     let ready_after = observed.ready_after.unwrap_or_default().min(observed.running_for);
     let is_unready_trial = replica.role == ReplicaRole::Trial && !observed.ready;
+    match replica.standby_state() {
+        Some(StandbyState::Starting) => return Some((VictimKind::StartingStandby, Millis(u64::MAX))),
+        Some(StandbyState::SwappedOut) => return Some((VictimKind::Standby, Millis(0))),
+        Some(StandbyState::SwappingOut | StandbyState::WaitingForRoom | StandbyState::NoRoom) => return None,
+        Some(StandbyState::Awake) | None => {}
+    }
     Some(match idle_for(replica) {
         _ if is_unready_trial && is_start_hopeless(status, replica) => (VictimKind::Trial, observed.running_for),
         _ if is_unready_trial => (VictimKind::StartingTrial, Millis(0)),
@@ -185,7 +198,7 @@ impl Spare {
             VictimKind::Unready => self.unready > 0,
             VictimKind::Overdue => self.overdue > 0,
             VictimKind::Stalled => self.stalled > 0,
-            VictimKind::Trial | VictimKind::StartingTrial => true,
+            VictimKind::Trial | VictimKind::StartingTrial | VictimKind::StartingStandby | VictimKind::Standby => true,
         }
     }
 
@@ -193,7 +206,7 @@ impl Spare {
         let less = |count: u32| count.saturating_sub(1);
         let Self { idle, unneeded, unready, overdue, stalled } = self;
         match kind {
-            VictimKind::Trial | VictimKind::StartingTrial => self,
+            VictimKind::Trial | VictimKind::StartingTrial | VictimKind::StartingStandby | VictimKind::Standby => self,
             VictimKind::Unready | VictimKind::Overdue => {
                 Self { unready: less(unready), overdue: less(overdue), ..self }
             }

@@ -7,7 +7,7 @@ mod candidates;
 mod room;
 
 use bellows_types::app::{AppSpec, Scale};
-use bellows_types::reason::Reason;
+use bellows_types::reason::{ROOM, Reason};
 use bellows_types::time::Timestamp;
 
 use super::retire::retire;
@@ -22,9 +22,6 @@ use crate::state::replica::RetirementCause;
 use candidates::{Victim, VictimKind};
 pub use candidates::{is_for_room, is_yielding};
 use room::Reclaimable;
-
-/// Reason code of a replica that makes room for another app.
-const ROOM: &str = "room";
 
 /// Why an app needs room. The first is the most urgent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -145,6 +142,10 @@ fn give_up(ctx: &mut LeaderContext<'_>, victim: Victim, claimant: AppId) {
         VictimKind::Unready => ("an unready", "it is neither ready nor required".to_owned()),
         VictimKind::Overdue => ("an unready", "its start takes too long".to_owned()),
         VictimKind::StartingTrial => return,
+        VictimKind::Standby | VictimKind::StartingStandby => {
+            let reason = Reason::new(ROOM, format!("{other} needs its room, and it is in standby"));
+            return retire(ctx, victim.slot, RetirementCause::Surplus, reason, None);
+        }
         VictimKind::Trial => {
             let reason =
                 Reason::new(ROOM, format!("{other} needs its room for waiting requests; the trial is repeated"));

@@ -3,22 +3,26 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use bellows_types::report::StandbyState;
 use bellows_types::units::{Millis, Resources};
 
 use super::candidates::{Spare, Victim, VictimKind, candidates, is_about_to_end};
 use super::{RoomClaim, Urgency};
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
+use crate::state::replica::Reachability;
 
 /// A replica must be idle for this long before it yields to held requests. Between two requests of a busy app it is not unused.
 const IDLE_FOR_REQUESTS: Millis = Millis(1_000);
 /// The same before it yields to an app whose clients do not wait.
 const IDLE_FOR_OTHERS: Millis = Millis(5_000);
+/// A claim waits this long for idle replicas before it ends replicas that are swapped out.
+const WAIT_BEFORE_STANDBY: Millis = Millis(1_500);
 
 /// The room that can be had in this pass.
 #[derive(Default)]
 pub(super) struct Reclaimable {
-    /// The longest idle first.
+    /// The longest idle first. Standby replicas come last, the largest first.
     victims: Vec<Victim>,
     spare: BTreeMap<AppId, Spare>,
     /// Room on the nodes where replicas are about to end, less what was given to claims.
@@ -35,12 +39,23 @@ impl Reclaimable {
             for replica in retiring.filter(|replica| is_about_to_end(replica)) {
                 *found.room_on(view, replica.node) += replica.resources;
             }
+            // If a swap-out frees less than this, a later pass finds the rest.
+            let standby = status.standby.replicas.iter().filter_map(|id| view.state.replicas.get(*id));
+            for replica in standby.filter(|one| {
+                one.standby_state() == Some(StandbyState::SwappingOut)
+                    && one.retirement.is_none()
+                    && one.reachability == Reachability::Reachable
+            }) {
+                *found.room_on(view, replica.node) += replica.resources;
+            }
             if let Some((victims, spare)) = candidates(view, *app, status) {
                 found.victims.extend(victims);
                 found.spare.insert(*app, spare);
             }
         }
-        found.victims.sort_by_key(|replica| Reverse(replica.rank));
+        found.victims.sort_by_key(|one| {
+            (Reverse(one.rank), (one.kind == VictimKind::Standby).then_some(Reverse(one.resources.memory)))
+        });
         found.keep_usable(view, Urgency::Wake);
         found
     }
@@ -88,10 +103,18 @@ impl Reclaimable {
             if missing == 0 {
                 break;
             }
-            // The other kinds give the claim its first replica, and no more.
-            let is_needed = matches!(candidate.kind, VictimKind::Idle | VictimKind::Unready) || missing == claim.count;
-            let is_own =
-                candidate.app == claim.app && !matches!(candidate.kind, VictimKind::Trial | VictimKind::StartingTrial);
+            let is_needed = match candidate.kind {
+                VictimKind::Idle | VictimKind::Unready | VictimKind::StartingStandby => true,
+                VictimKind::Standby => view.now >= claim.since + WAIT_BEFORE_STANDBY,
+                // The other kinds give the claim its first replica, and no more.
+                _ => missing == claim.count,
+            };
+            let is_own = candidate.app == claim.app
+                && match candidate.kind {
+                    VictimKind::Trial | VictimKind::StartingTrial => false,
+                    VictimKind::Standby | VictimKind::StartingStandby => !claim.trial,
+                    _ => true,
+                };
             if !is_due(&candidate, claim.urgency) || !is_needed || is_own || !nodes.contains(&candidate.node) {
                 continue;
             }
@@ -146,6 +169,7 @@ fn is_due(victim: &Victim, urgency: Urgency) -> bool {
         VictimKind::Stalled | VictimKind::Overdue | VictimKind::Trial | VictimKind::StartingTrial => {
             urgency == Urgency::Wake
         }
+        VictimKind::StartingStandby | VictimKind::Standby => true,
         VictimKind::Idle | VictimKind::Unready => {
             victim.unused_for >= if urgency <= Urgency::Held { IDLE_FOR_REQUESTS } else { IDLE_FOR_OTHERS }
         }

@@ -234,7 +234,7 @@ impl FakeAgent {
                 replica.ready_at = None;
                 replica.ends_at = Some((now + Millis(100), ExitStatus::Signal(15), order.reason.clone()));
             }
-            OrderAction::Start { .. } => {}
+            OrderAction::Start { .. } | OrderAction::Standby(_) | OrderAction::Wake(_) => {}
         }
         Ok(())
     }

@@ -43,7 +43,17 @@ pub fn app(name: &str, replicas: u32) -> AppSpec {
 }
 
 pub fn elastic(min: u32, max: u32, idle_grace: Millis, policies: Vec<ScalingPolicy>) -> Autoscaling {
-    Autoscaling { min, max, idle_grace, auto_idle_grace: false, spare: 0, policies, up: None, down: None }
+    Autoscaling {
+        min,
+        max,
+        idle_grace,
+        auto_idle_grace: false,
+        spare: 0,
+        policies,
+        up: None,
+        down: None,
+        standby: Default::default(),
+    }
 }
 
 pub fn spread(by: &str, max_skew: u32, when_full: WhenFull) -> Option<Spread> {

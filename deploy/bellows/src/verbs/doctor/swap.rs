@@ -1,4 +1,4 @@
-//! Checks the swap that frozen replicas use. Bellows never turns swap on itself.
+//! Checks the swap that standby and frozen replicas use. Bellows never turns swap on itself.
 
 use std::fs;
 use std::io;
@@ -27,7 +27,8 @@ pub(super) fn check() -> Finding {
 
 fn judge(areas: &[SwapArea], is_encrypted: impl Fn(&Path) -> bool) -> Finding {
     if areas.is_empty() {
-        let found = "none, so `bellows freeze` frees only the page cache of a replica";
+        let found =
+            "none, so standby replicas wake as fast but save no memory, and `bellows freeze` frees only the page cache";
         return Finding { remedy: ADD_SWAP.to_owned(), ..Finding::new("swap", true, found, "") };
     }
     let is_exposed = |area: &&SwapArea| area.zram_name().is_none() && !is_encrypted(&area.path);
@@ -39,7 +40,7 @@ fn judge(areas: &[SwapArea], is_encrypted: impl Fn(&Path) -> bool) -> Finding {
         return Finding::new("swap", true, found, "");
     }
     let found = format!(
-        "no encryption found for {}, where frozen replicas store their memory, including secrets",
+        "no encryption found for {}, where standby and frozen replicas store their memory, including secrets",
         exposed.join(", ")
     );
     Finding::new("swap", false, found, format!("turn it off with `swapoff`; then {ADD_SWAP}")).at_worst_a_warning()

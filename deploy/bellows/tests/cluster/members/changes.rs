@@ -109,5 +109,5 @@ fn features_switch_on_when_the_last_member_offers_them() {
     }
     eventually(|| (level(&group) == 5).then_some(()).ok_or("still level 1".to_owned()));
     group.kill(2);
-    group.refuses(2, &old, "uses feature level 5");
+    group.refuses(2, &old, "uses feature level 6");
 }

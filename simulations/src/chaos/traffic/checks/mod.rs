@@ -4,6 +4,7 @@
 
 mod periodic;
 mod refusals;
+mod standby;
 mod starts;
 mod stops;
 
@@ -43,6 +44,8 @@ pub(super) struct AppRecord {
     skewed_since: Option<u64>,
     /// Since when a server could not have reached it without a leader.
     cut_off_since: Option<u64>,
+    /// Since when requests have been held beside a standby replica that could be woken.
+    unwoken_since: Option<u64>,
 }
 
 const REMEMBERED_ARRIVALS: usize = 32;
@@ -58,7 +61,7 @@ impl Simulation {
     }
 
     /// Returns whether no failure has affected the time from `since` on.
-    fn is_undisturbed(&self, since: u64) -> bool {
+    pub(super) fn is_undisturbed(&self, since: u64) -> bool {
         since >= self.traffic.disturbed_until
     }
 
@@ -77,7 +80,7 @@ impl Simulation {
     }
 
     fn free_room(&self, server: ServerIndex) -> Resources {
-        self.servers[server].capacity - self.servers[server].runtime.declared()
+        self.servers[server].capacity - self.servers[server].runtime.reserved()
     }
 
     fn has_room_for(&self, server: ServerIndex, app: AppIndex) -> bool {

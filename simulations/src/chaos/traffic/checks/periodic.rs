@@ -24,6 +24,7 @@ const FALLBACK_MS: u64 = 3_000;
 
 impl Simulation {
     pub(in crate::chaos::traffic) fn observe_apps(&mut self) {
+        self.note_outdated_programs();
         let mut open = vec![0; self.traffic.apps.len()];
         self.traffic.requests.values().for_each(|request| open[request.app] += 1);
         for (app, requests) in open.into_iter().enumerate() {
@@ -33,6 +34,7 @@ impl Simulation {
             self.check_shares(app);
             self.check_spread(app);
             self.check_fallback(app);
+            self.check_held_beside_standby(app);
         }
         self.traffic_at(self.now + INTERVAL_MS, TrafficEvent::Observe);
     }
@@ -137,7 +139,7 @@ impl Simulation {
         let reaches_a_replica = |server: usize| {
             let now = self.servers[server].clock(self.now);
             let (_, decision) = self.servers[server].ingress.new_balancer(now, id).arrive(now, Bytes(0));
-            self.traffic.programs_of(index).any(|((replica, _), _)| decision == RequestDecision::Forward(*replica))
+            self.traffic.programs.keys().any(|(replica, _)| decision == RequestDecision::Forward(*replica))
         };
         let is_judged = self.is_undisturbed(self.now) && !app.record.was_changed;
         let runs = is_judged && self.traffic.programs_of(index).any(|(_, running)| serves(running));

@@ -25,6 +25,9 @@ impl Simulation {
     pub(in crate::chaos::traffic) fn check_started(&mut self, attempt: Attempt) {
         let Some(running) = self.traffic.programs.get(&attempt).filter(|_| !self.traffic.is_replay()) else { return };
         let (app, server) = (running.app, running.server);
+        if self.is_standby_for_agent(server, attempt.0) {
+            return self.event_log.note(self.now, "standby replica of an app starts", app as u64, server as u64);
+        }
         let record = &mut self.traffic.apps[app].record;
         record.last_start = self.now;
         if !record.was_changed {
@@ -127,7 +130,7 @@ impl Simulation {
     }
 
     fn reserved_permille(&self, server: ServerIndex) -> u64 {
-        self.servers[server].runtime.declared().cpu.0 * 1_000 / self.servers[server].capacity.cpu.0
+        self.servers[server].runtime.reserved().cpu.0 * 1_000 / self.servers[server].capacity.cpu.0
     }
 
     pub(in crate::chaos::traffic) fn note_ready(&mut self, attempt: Attempt) {

@@ -24,13 +24,13 @@ impl Simulation {
         let Some((_, running)) = attempts.next() else { return };
         match order.action {
             OrderAction::Start { .. } => {}
-            OrderAction::Unpark => running.retired = None,
+            OrderAction::Unpark | OrderAction::Standby(_) | OrderAction::Wake(_) => running.retired = None,
             _ if running.retired.is_some() => {}
             _ => {
                 running.retired = Some((self.now, order.reason.code.clone()));
                 let app = running.app;
                 self.event_log.note(self.now, "replica of an app is retired", app as u64, order.replica.counter);
-                if order.reason.code == "scale_down" {
+                if order.reason.code == "scale_down" && !running.standby.is_out_of_service() {
                     // After the other orders of this step, which may unpark a replica instead.
                     self.traffic_at(self.now, TrafficEvent::CheckScaleDown { app });
                 }

@@ -1,0 +1,255 @@
+//! Room for wakes. A replica leaves standby only when its full reservation fits, so no wake can take the memory of a serving replica.
+//!
+//! Room comes from the cheapest source that is enough: swap-outs that are under way, idle replicas that return to standby, and standby
+//! replicas that are ended. Replicas of apps without standby are the leader's to end.
+
+use std::cmp::Reverse;
+
+use bellows_types::reason::ROOM;
+
+use crate::core::AgentCore;
+use crate::ids::ReplicaId;
+use crate::replica::{ManagedReplica, Phase, StopRequest};
+use crate::report::{ExitStatus, Reason};
+use crate::standby::{Learning, Stage};
+use crate::units::{Millis, Resources, Timestamp};
+
+/// An awake replica returns to standby for another one when it has had no request for this long.
+const UNUSED_FOR: Millis = Millis(200);
+/// A wake waits this long for busy replicas to become idle. Then it ends standby replicas, or the leader looks elsewhere.
+const PATIENCE: Millis = Millis(1_000);
+/// A wake is given up this long after it was last asked for.
+const EXPIRY: Millis = Millis(5_000);
+/// How often a wake or a stop signal that waits for room looks again.
+const RETRY: Millis = Millis(50);
+/// A standby replica that is ended for a wake is killed this long after its stop signal at the latest.
+const GRACE: Millis = Millis(2_000);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Source {
+    /// A standby replica that has grown is swapped out again.
+    Grown,
+    /// An awake replica returns to standby.
+    Unused { uses_cpu: bool, since: Timestamp },
+    /// A replica that starts in the background is ended.
+    Starting(Reverse<ReplicaId>),
+    /// A replica that is swapped out is ended, the largest first.
+    SwappedOut(Reverse<u64>),
+}
+
+impl AgentCore {
+    /// Wakes the waiting replicas that fit, in their order, and frees room for the others.
+    pub(crate) fn settle_wakes(&mut self, now: Timestamp) {
+        if self.pending_wakes.is_empty() {
+            return;
+        }
+        let mut reserved = self.sum(ManagedReplica::reservation);
+        // What is reserved once the swap-outs and stops that are under way have ended, and the wakes so far have begun.
+        let mut planned = self.sum(ManagedReplica::planned_reservation);
+        let mut is_first = true;
+        for id in std::mem::take(&mut self.pending_wakes) {
+            let Some(needed) = self.still_needed(now, id) else { continue };
+            if is_first && self.has_room(reserved, needed) {
+                (reserved, planned) = (reserved + needed, planned + needed);
+                self.wake(now, id);
+                continue;
+            }
+            let freed = self.free_room(now, id, planned, needed);
+            if let Some(freed) = freed {
+                (planned, is_first) = (planned + needed - freed, false);
+            }
+            self.keep_waiting(now, id, freed.is_some());
+        }
+    }
+
+    fn sum(&self, each: fn(&ManagedReplica) -> Resources) -> Resources {
+        self.replicas
+            .values()
+            .filter(|replica| replica.is_live())
+            .fold(Resources::default(), |sum, replica| sum + each(replica))
+    }
+
+    fn has_room(&self, reserved: Resources, needed: Resources) -> bool {
+        self.shortage(reserved, needed) == Resources::default()
+    }
+
+    /// A resource of which nothing more is needed is not short, even if the node is beyond its capacity.
+    fn shortage(&self, reserved: Resources, needed: Resources) -> Resources {
+        let excess = self.config.capacity.map(|capacity| reserved + needed - capacity).unwrap_or_default();
+        Resources {
+            cpu: if needed.cpu.0 > 0 { excess.cpu } else { needed.cpu },
+            memory: if needed.memory.0 > 0 { excess.memory } else { needed.memory },
+        }
+    }
+
+    /// Returns what the wake adds to the replica's reservation. `None` ends the wait.
+    fn still_needed(&mut self, now: Timestamp, id: ReplicaId) -> Option<Resources> {
+        let is_held = self.holds_requests(self.replicas.get(&id)?.app);
+        let replica = self.replicas.get_mut(&id)?;
+        let is_kept = replica.is_live() && replica.desired.stop.is_none() && !replica.desired.parked;
+        let is_requested = is_held || replica.observed.activity.requests() > 0;
+        let needed = replica.spec.resources - replica.reservation();
+        let standby = replica.standby.as_deref_mut()?;
+        let pending = standby.pending_wake.as_mut()?;
+        if is_requested {
+            pending.asked_at = now;
+        }
+        if is_kept && now < pending.asked_at + EXPIRY {
+            return Some(needed);
+        }
+        standby.pending_wake = None;
+        self.unreported.insert(id);
+        None
+    }
+
+    fn keep_waiting(&mut self, now: Timestamp, id: ReplicaId, has_plan: bool) {
+        let Some(pending) = self.standby_mut(id).and_then(|standby| standby.pending_wake.as_mut()) else { return };
+        let is_hopeless = !has_plan && pending.since + PATIENCE <= now;
+        if std::mem::replace(&mut pending.is_hopeless, is_hopeless) != is_hopeless {
+            self.unreported.insert(id);
+        }
+        self.pending_wakes.push(id);
+        self.retry_soon(now, id);
+    }
+
+    /// Equal times are one timer, however many steps ask.
+    fn retry_soon(&mut self, now: Timestamp, id: ReplicaId) {
+        self.timers.insert((Timestamp((now.0 + 1).next_multiple_of(RETRY.0)), id));
+    }
+
+    /// Begins to free what `planned` lacks for a wake, and returns the amount. Changes nothing unless the wake will fit.
+    fn free_room(&mut self, now: Timestamp, id: ReplicaId, planned: Resources, needed: Resources) -> Option<Resources> {
+        let mut shortage = self.shortage(planned, needed);
+        let (mut chosen, mut freed) = (Vec::new(), Resources::default());
+        let mut sources = if shortage == Resources::default() { Vec::new() } else { self.sources(now, id) }.into_iter();
+        while shortage != Resources::default() {
+            let (source, donor, amount) = sources.find(|(.., amount)| shortage - *amount != shortage)?;
+            (shortage, freed) = (shortage - amount, freed + amount);
+            chosen.push((source, donor));
+        }
+        for (source, donor) in chosen {
+            match source {
+                Source::Grown | Source::Unused { .. } => {
+                    self.swap_out(donor);
+                    self.standby_changed(donor);
+                }
+                Source::Starting(_) | Source::SwappedOut(_) => {
+                    self.end_standby(
+                        now,
+                        donor,
+                        ROOM,
+                        &format!("it was in standby, and the wake of {id} needed its room"),
+                    );
+                }
+            }
+        }
+        Some(freed)
+    }
+
+    /// Returns what each other replica can give, the cheapest first.
+    fn sources(&self, now: Timestamp, id: ReplicaId) -> Vec<(Source, ReplicaId, Resources)> {
+        let is_free =
+            |other: &&ManagedReplica| other.is_live() && other.desired.stop.is_none() && !other.waits_for_room();
+        let others = || self.replicas.values().filter(is_free);
+        let pending = self.replicas.get(&id).and_then(|replica| replica.standby.as_ref()?.pending_wake);
+        let is_patient = pending.is_some_and(|pending| now < pending.since + PATIENCE);
+        let spares_standby = is_patient && others().any(ManagedReplica::may_yield);
+        let source = |other: &ManagedReplica| other.as_source(now).map(|(source, amount)| (source, other.id, amount));
+        let is_offered = |(source, ..): &(Source, _, _)| !(spares_standby && matches!(source, Source::SwappedOut(_)));
+        let mut sources: Vec<_> = others().filter_map(source).filter(is_offered).collect();
+        sources.sort_by_key(|(source, donor, _)| (*source, *donor));
+        sources
+    }
+
+    pub(crate) fn end_standby(&mut self, now: Timestamp, id: ReplicaId, code: &str, text: &str) {
+        let Some(replica) = self.replicas.get(&id) else { return };
+        let request = StopRequest::at_once(replica.spec.stop_grace.min(GRACE), Reason::new(code, text));
+        self.begin_stop(now, id, replica.desired.last_order, request);
+    }
+
+    /// A program that shuts down reads much of its memory back. So replicas that are swapped out get their stop signals as far as the
+    /// node has room, and otherwise one at a time. One that has waited for its whole grace period is killed without a signal.
+    pub(crate) fn stop_when_room(&mut self, now: Timestamp, id: ReplicaId, grace: Millis) {
+        let replica = self.replicas.get(&id).filter(|replica| matches!(replica.stage(), Some(Stage::SwappedOut(_))));
+        let Some(needed) = replica.map(|replica| replica.spec.resources - replica.reservation()) else {
+            return self.send_stop_signal(now, id, grace);
+        };
+        let is_stopping =
+            |other: &ManagedReplica| other.is_asleep() && matches!(other.observed.phase, Phase::Stopping { .. });
+        if self.has_room(self.sum(ManagedReplica::reservation), needed) || !self.replicas.values().any(is_stopping) {
+            return self.send_stop_signal(now, id, grace);
+        }
+        let Some(standby) = self.standby_mut(id) else { return };
+        if now < *standby.stop_waits_since.get_or_insert(now) + grace {
+            return self.retry_soon(now, id);
+        }
+        if let Some(replica) = self.replicas.get_mut(&id) {
+            replica.observed.phase = Phase::Stopping { kill_at: now, killed: false };
+        }
+        self.mark_changed(id);
+    }
+
+    /// Returns whether the next attempt of a replica that crashed in standby can begin. Otherwise the replica ends, and the leader
+    /// starts another one where there is room.
+    pub(crate) fn reserve_for_restart(&mut self, now: Timestamp, id: ReplicaId) -> bool {
+        let Some(replica) = self.replicas.get(&id).filter(|replica| replica.needs_room_to_restart()) else {
+            return true;
+        };
+        if !self.has_room(self.sum(ManagedReplica::reservation), replica.spec.resources) {
+            let exit = replica.observed.last_exit.unwrap_or(ExitStatus::Unknown);
+            let text = format!("it ended in standby ({exit}), and its node has no room to start it again");
+            self.end(now, id, exit, Reason::new("crashed_in_standby", text));
+            return false;
+        }
+        if let Some(standby) = self.standby_mut(id) {
+            let is_wanted = standby.pending_wake.take().is_some();
+            standby.stage = if is_wanted { Stage::awake(now, Learning::Done) } else { Stage::STARTING };
+        }
+        self.standby_changed(id);
+        true
+    }
+}
+
+impl ManagedReplica {
+    /// The result of a swap-out is not known before its end. If it frees less than this assumes, more room is freed then.
+    fn planned_reservation(&self) -> Resources {
+        let ends_soon = self.is_standby() && self.desired.stop.as_ref().is_some_and(|stop| stop.grace <= GRACE);
+        match self.stage() {
+            _ if ends_soon => Resources::default(),
+            Some(Stage::SwappingOut) if self.desired.stop.is_none() => Resources::default(),
+            Some(Stage::SwappedOut(swapped)) if swapped.is_repeating => {
+                Resources { memory: swapped.settled.min(self.reservation().memory), ..self.reservation() }
+            }
+            _ => self.reservation(),
+        }
+    }
+
+    fn may_yield(&self) -> bool {
+        self.woken_at().is_some() && self.standby.as_ref().is_some_and(|standby| standby.terms.may_yield)
+    }
+
+    fn as_source(&self, now: Timestamp) -> Option<(Source, Resources)> {
+        let (activity, reservation) = (&self.observed.activity, self.reservation());
+        if self.has_process() && activity.has_work() {
+            return None;
+        }
+        match self.stage()? {
+            Stage::Starting { .. } => Some((Source::Starting(Reverse(self.id)), reservation)),
+            Stage::SwappedOut(swapped) if swapped.is_repeating => None,
+            Stage::SwappedOut(swapped) if swapped.has_grown() && swapped.repeats == 0 => Some((
+                Source::Grown,
+                Resources { memory: reservation.memory - swapped.settled, ..Resources::default() },
+            )),
+            Stage::SwappedOut(_) => Some((Source::SwappedOut(Reverse(reservation.memory.0)), reservation)),
+            Stage::Awake { since, .. } if self.may_yield() && self.is_ready() && !self.observed.frozen => {
+                // The request that it was woken for may be waiting at another node.
+                let answered = activity.last_request().filter(|at| *at > since);
+                let is_unused = answered.map_or(since + PATIENCE, |at| at + UNUSED_FOR) <= now;
+                let source =
+                    Source::Unused { uses_cpu: activity.busy_reason().is_some(), since: answered.unwrap_or(since) };
+                (is_unused && activity.latest().incoming_connections == 0).then_some((source, reservation))
+            }
+            Stage::Awake { .. } | Stage::Crashed | Stage::SwappingOut => None,
+        }
+    }
+}

@@ -1,0 +1,316 @@
+//! Keeps an app's standby replicas: wakes them before any start, takes surplus replicas in, and starts missing ones in the background.
+//!
+//! Standby replicas get only what nothing else needs. They are not part of the wanted count, they never wait as unplaced, and they give
+//! their room and their part of `policy.max` to replicas that serve.
+
+use std::cmp::Reverse;
+
+use super::eviction::evict_standby_for_trial;
+use super::retire::{is_retirable, retire};
+use super::start::start_replicas;
+use crate::context::{ClusterView, EventSubject, LeaderContext};
+use crate::effect::{EventKind, OrderAction};
+use crate::ids::AppId;
+use crate::input::Activity;
+use crate::model::App;
+use crate::state::placement::StartReason;
+use crate::state::replica::{OwnershipStatus, Replica, ReplicaRole, ReplicaSlot, RetirementCause};
+use crate::state::standby::ReplicaStandby;
+use bellows_types::app::{Scale, StandbyMode, StandbyTerms};
+use bellows_types::capability::STANDBY;
+use bellows_types::reason::{ROOM, Reason};
+use bellows_types::report::{StandbyReport, StandbyState};
+use bellows_types::units::Millis;
+
+/// A background start would compete with the first requests of a wake for the disk and the CPU.
+pub const REFILL_AFTER_WAKE: Millis = Millis(2_000);
+/// After a standby replica gave up its room, a new one would probably have to do the same.
+pub const REFILL_AFTER_EVICTION: Millis = Millis(30_000);
+/// Room appears whenever another background start is swapped out.
+const REFILL_RETRY: Millis = Millis(1_000);
+
+/// Ranks standby replicas. The smallest is woken first and retired last. Compared field by field: their order is the policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct StandbyRank {
+    has_no_room: bool,
+    is_wakeable: Reverse<bool>,
+    /// Its code is compiled and its caches are filled.
+    has_served: Reverse<bool>,
+    /// Ingresses wake the oldest first too.
+    id: crate::ids::ReplicaId,
+}
+
+fn rank(replica: &Replica) -> StandbyRank {
+    StandbyRank {
+        has_no_room: replica.standby_state() == Some(StandbyState::NoRoom),
+        is_wakeable: Reverse(replica.is_wakeable()),
+        has_served: Reverse(replica.standby.as_ref().is_some_and(|standby| standby.report.has_served)),
+        id: replica.id,
+    }
+}
+
+/// Returns the replicas that are in standby or have been, and that orders can reach.
+fn reachable<'a>(view: &ClusterView<'a>, app: AppId) -> impl Iterator<Item = (ReplicaSlot, &'a Replica)> + use<'a> {
+    let state = view.state;
+    let ids = state.apps.get(&app).into_iter().flat_map(|status| &status.standby.replicas);
+    let replicas = ids.filter_map(|id| state.replicas.find(*id)).map(|slot| (slot, state.replicas.at(slot)));
+    replicas.filter(|(_, replica)| is_retirable(replica))
+}
+
+/// Returns the standby replicas of the serving revision, the best first.
+fn ranked<'a>(view: &ClusterView<'a>, app: AppId) -> Vec<(ReplicaSlot, &'a Replica)> {
+    let is_kept = |replica: &Replica| replica.is_standby() && replica.role == ReplicaRole::Current;
+    let mut replicas: Vec<_> = reachable(view, app).filter(|(_, replica)| is_kept(replica)).collect();
+    replicas.sort_by_key(|(_, replica)| rank(replica));
+    replicas
+}
+
+/// Returns how many standby replicas the app should have now.
+pub fn target(view: &ClusterView<'_>, app: AppId) -> u32 {
+    let Some(declared) = view.model.apps.get(&app) else { return 0 };
+    let (Scale::Auto(bounds), Some(status)) = (&declared.current.spec.scale, view.state.apps.get(&app)) else {
+        return 0;
+    };
+    if bounds.standby.replicas == 0 || view.is_paused(declared) {
+        return 0;
+    }
+    let most = if declared.stops_first() { 1 } else { bounds.max };
+    let counts = &status.counts;
+    bounds.standby.replicas.min(most.saturating_sub(counts.current + counts.outdated + counts.held))
+}
+
+/// Without `policy.standby`, they keep an agent from putting a replica back.
+pub(super) fn terms(declared: &App) -> StandbyTerms {
+    declared.current.spec.standby_terms(&declared.serving().spec).unwrap_or_default()
+}
+
+/// Orders `Wake` for the state `Awake` and `Standby` for the others, and assumes that state until the agent reports.
+pub(super) fn order(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, state: StandbyState, reason: Reason) -> bool {
+    let replica = ctx.state.replicas.at(slot);
+    let Some(terms) = ctx.model.apps.get(&replica.app).map(terms) else { return false };
+    let is_wake = matches!(state, StandbyState::Awake | StandbyState::WaitingForRoom);
+    let action = if is_wake { OrderAction::Wake } else { OrderAction::Standby };
+    let Some(order) = ctx.order(replica.node, replica.id, action(Box::new(terms.clone())), reason) else {
+        return false;
+    };
+    ctx.state.change(slot, |replica| {
+        let first = StandbyReport { has_served: replica.observed.ready, ..StandbyReport::default() };
+        let report =
+            StandbyReport { state, terms, ..replica.standby.as_ref().map_or(first, |known| known.report.clone()) };
+        let declared = replica.declared_resources();
+        replica.set_standby(Some(Box::new(ReplicaStandby { report, order: Some(order), declared })));
+        (replica.retirement, replica.observed.parked) = (None, false);
+    });
+    true
+}
+
+/// Wakes up to `count` replicas, and returns how many. Only requests and `policy.min` may take room from idle replicas of other apps.
+pub fn wake(ctx: &mut LeaderContext<'_>, app: AppId, count: u32) -> u32 {
+    let view = ctx.view();
+    let Some(status) = view.state.apps.get(&app).filter(|status| count > 0 && status.counts.standby > 0) else {
+        return 0;
+    };
+    let least = match view.model.apps.get(&app).map(|declared| &declared.current.spec.scale) {
+        Some(Scale::Auto(bounds)) => bounds.min,
+        _ => u32::MAX,
+    };
+    let is_urgent = status.requests.held > 0 || status.counts.current < least;
+    let candidates = ranked(&view, app).into_iter().filter(|(_, replica)| !rank(replica).has_no_room);
+    let candidates: Vec<ReplicaSlot> = candidates.map(|(slot, _)| slot).collect();
+    let mut woken = 0;
+    for may_take_room in [false, true].into_iter().take(1 + usize::from(is_urgent)) {
+        for slot in &candidates {
+            let replica = ctx.state.replicas.at(*slot);
+            if woken < count && replica.is_standby() && (may_take_room || has_room_to_wake(&ctx.view(), replica)) {
+                woken += u32::from(wake_one(ctx, *slot));
+            }
+        }
+    }
+    woken
+}
+
+fn has_room_to_wake(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    let needed = replica.declared_resources() - replica.resources;
+    view.state.node(replica.node).is_some_and(|node| needed.fits(&node.free()))
+}
+
+fn wake_one(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) -> bool {
+    let replica = ctx.state.replicas.at(slot);
+    let (app, subject) = (replica.app, EventSubject::replica(replica.app, replica.id, replica.node));
+    let state = if has_room_to_wake(&ctx.view(), replica) { StandbyState::Awake } else { StandbyState::WaitingForRoom };
+    let reason = Reason::new("woken", format!("{} wanted; it leaves standby", ctx.view().wanted(app)));
+    let is_ordered = order(ctx, slot, state, reason.clone());
+    if is_ordered {
+        ctx.emit(EventKind::Unparked, subject, reason);
+        postpone_refill(ctx, app, REFILL_AFTER_WAKE);
+    }
+    is_ordered
+}
+
+/// Returns how many starts may follow the wakes, of `requested`.
+pub fn limit_starts(view: &ClusterView<'_>, app: AppId, requested: u32) -> u32 {
+    let (Some(declared), Some(status)) = (view.model.apps.get(&app), view.state.apps.get(&app)) else {
+        return requested;
+    };
+    if status.counts.standby == 0 || requested == 0 {
+        return requested;
+    }
+    if declared.stops_first() {
+        return 0;
+    }
+    // An unused app needs no cold start beside a replica that its next request wakes.
+    let is_unused = view.wanted(app) == 1 && status.requests.held == 0 && terms(declared).may_yield;
+    if is_unused && reachable(view, app).any(|(_, replica)| replica.is_wakeable()) { 0 } else { requested }
+}
+
+/// Puts a surplus replica into standby instead of stopping it, if there is a place for it. Returns whether it did.
+///
+/// `is_due`: the replica would be stopped now otherwise.
+pub fn take_in(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, is_due: bool) -> bool {
+    let (view, replica) = (ctx.view(), ctx.state.replicas.at(slot));
+    let (app, observed) = (replica.app, &replica.observed);
+    let Some(policy) = view.model.apps.get(&app).and_then(|declared| declared.current.spec.standby()) else {
+        return false;
+    };
+    // Background work goes on in standby, unless the replica is frozen.
+    let is_idle = matches!(observed.activity, Activity::Idle { .. }) || is_due || policy.mode == StandbyMode::Running;
+    let is_sound = observed.ready || (replica.was_never_ready() && observed.attempt <= 1);
+    let is_suited = replica.role == ReplicaRole::Current
+        && replica.ownership == OwnershipStatus::Declared
+        && view.state.node(replica.node).is_some_and(|node| node.facts.has(STANDBY));
+    if !is_suited || !is_sound || !is_idle || observed.requests > 0 || observed.busy_mark || !has_place(&view, replica)
+    {
+        return false;
+    }
+    let subject = EventSubject::replica(app, replica.id, replica.node);
+    let state = if observed.ready { StandbyState::SwappingOut } else { StandbyState::Starting };
+    let reason = Reason::new("standby", "it is not needed now, and is kept in standby");
+    let is_ordered = order(ctx, slot, state, reason.clone());
+    if is_ordered {
+        ctx.emit(EventKind::Parked, subject, reason);
+    }
+    is_ordered
+}
+
+/// A replica that has served takes the place of one that has not.
+fn has_place(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    let Some(counts) = view.state.apps.get(&replica.app).map(|status| status.counts) else { return false };
+    // Until it is parked, it counts against `policy.max` twice.
+    let target = target(view, replica.app).max(u32::from(replica.retirement.is_none() && counts.standby == 0));
+    // Its own app could wake it again before the other one has taken the room.
+    if super::reclaim::is_for_room(replica) {
+        return false;
+    }
+    if replica.is_standby() {
+        return counts.standby < target;
+    }
+    let is_worse = |(_, other): (ReplicaSlot, &Replica)| other.is_standby() && !rank(other).has_served.0;
+    let unserved = || u32::try_from(reachable(view, replica.app).filter(|other| is_worse(*other)).count()).unwrap_or(0);
+    counts.standby < target || (replica.observed.ready && counts.standby - unserved() < target)
+}
+
+/// Retires the standby replicas that must never serve again. Call it before anything is woken.
+pub fn retire_outdated(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let is_outdated = |replica: &Replica| !replica.is_awake() && replica.role != ReplicaRole::Current;
+    let outdated = reachable(&ctx.view(), app).filter(|(_, replica)| is_outdated(replica));
+    for slot in outdated.map(|(slot, _)| slot).collect::<Vec<_>>() {
+        let view = ctx.view();
+        let node = view.state.replicas.at(slot).node;
+        let (cause, reason) = match super::retire::drain_deadline(&view, node) {
+            Some(_) => {
+                let text = format!("it is in standby, and node {} is being drained", view.node_name(node));
+                (RetirementCause::Drained, Reason::new("drained", text))
+            }
+            None => (
+                RetirementCause::Outdated,
+                Reason::new("outdated", "it is in standby, and its revision no longer serves"),
+            ),
+        };
+        retire(ctx, slot, cause, reason, None);
+    }
+}
+
+/// Brings the number and the terms of the standby replicas up to date. Call it after all other starts and retirements.
+pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let Some(declared) = ctx.model.apps.get(&app) else { return };
+    let has_any = ctx.state.apps.get(&app).is_some_and(|status| !status.standby.replicas.is_empty());
+    if !has_any && declared.current.spec.standby().is_none() {
+        return;
+    }
+    evict_standby_for_trial(ctx, app);
+    retire_extra(ctx, declared);
+    let terms = terms(declared);
+    let stale =
+        reachable(&ctx.view(), app).filter_map(|(slot, replica)| Some((slot, &replica.standby.as_ref()?.report)));
+    let stale: Vec<_> =
+        stale.filter(|(_, report)| report.terms != terms).map(|(slot, report)| (slot, report.state)).collect();
+    for (slot, state) in stale {
+        order(ctx, slot, state, Reason::new("standby", "the app's standby settings have changed"));
+    }
+    refill(ctx, declared);
+}
+
+fn retire_extra(ctx: &mut LeaderContext<'_>, declared: &App) {
+    let (view, app, spec) = (ctx.view(), declared.id, &declared.serving().spec);
+    let target = target(&view, app);
+    // These rules can keep the replica that takes its requests from starting, and so from claiming room.
+    let excludes_others = declared.stops_first() || spec.max_per_node.is_some() || spec.spread.is_some();
+    let is_missed = view.state.apps.get(&app).is_some_and(|status| status.counts.current < view.wanted(app));
+    let reason = |(place, (slot, replica)): (u32, (ReplicaSlot, &Replica))| match rank(replica).has_no_room {
+        true if excludes_others && is_missed => Some((slot, Reason::new(ROOM, "its node has no room to wake it"))),
+        _ if place >= target => Some((slot, Reason::new("scale_down", format!("{target} wanted in standby")))),
+        _ => None,
+    };
+    let extra: Vec<_> = (0..).zip(ranked(&view, app)).filter_map(reason).collect();
+    for (slot, reason) in extra {
+        retire(ctx, slot, RetirementCause::Surplus, reason, None);
+    }
+}
+
+/// Returns how many replicas are still to start in the background. Surplus replicas that are being parked will fill their places.
+pub fn missing(view: &ClusterView<'_>, app: AppId) -> u32 {
+    let counts = view.state.apps.get(&app).map(|status| status.counts).unwrap_or_default();
+    target(view, app).saturating_sub(counts.standby + counts.retiring)
+}
+
+/// Returns why no replica starts in the background now, apart from the lack of room.
+pub fn refill_obstacle(view: &ClusterView<'_>, declared: &App) -> Option<&'static str> {
+    let status = view.state.apps.get(&declared.id)?;
+    let counts = &status.counts;
+    let is_replacing = counts.outdated > 0 || (declared.stops_first() && counts.leaving() + counts.lost > 0);
+    Some(match () {
+        () if view.may_miss_replicas() => "not all nodes have reported to this leader yet",
+        () if is_replacing || declared.serving().spec.standby().is_none() => "a release or a drain is under way",
+        () if status.backoff.next_retry(view.now).is_some() => "replicas have crashed",
+        () if counts.current_ready < view.wanted(declared.id) || status.unplaced.is_some() => {
+            "replicas for service come first"
+        }
+        () => return None,
+    })
+}
+
+fn refill(ctx: &mut LeaderContext<'_>, declared: &App) {
+    let (view, app) = (ctx.view(), declared.id);
+    let missing = missing(&view, app);
+    let is_due = view.state.apps.get(&app).is_some_and(|status| status.standby.refill_at <= ctx.now);
+    if missing > 0 && (!is_due || refill_obstacle(&view, declared).is_some()) {
+        return;
+    }
+    // Room that is being freed is promised to other apps.
+    let count = if view.state.awaiting_room.is_disjoint(&view.state.unplaced) { missing } else { 0 };
+    let lacks_room = start_replicas(ctx, app, count, StartReason::Standby) < missing;
+    if lacks_room {
+        postpone_refill(ctx, app, REFILL_RETRY);
+    }
+    if let Some(status) = ctx.state.apps.get_mut(&app) {
+        status.standby.lacks_room = lacks_room;
+    }
+}
+
+pub fn postpone_refill(ctx: &mut LeaderContext<'_>, app: AppId, delay: Millis) {
+    let until = ctx.now + delay;
+    if let Some(status) = ctx.state.apps.get_mut(&app).filter(|status| status.standby.refill_at < until) {
+        status.standby.refill_at = until;
+        ctx.plan_at(app, until);
+    }
+}

@@ -1,0 +1,173 @@
+//! An app's standby replicas: how many there are, what they save, and whether the app would gain from some.
+
+use serde::Serialize;
+
+use super::View;
+use super::explain::Answer;
+use crate::ids::AppId;
+use crate::model::App;
+use crate::plan::standby::{missing, refill_obstacle, target};
+use crate::state::app::AppStatus;
+use crate::state::replica::Replica;
+use bellows_types::app::{Scale, StandbyMode};
+use bellows_types::reason::count;
+use bellows_types::report::StandbyState;
+use bellows_types::units::{Bytes, Millis};
+
+/// Standby is suggested from this start time on. A wake takes up to a tenth of it.
+const SLOW_START: Millis = Millis(200);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct StandbyRow {
+    /// `policy.standby`.
+    pub declared: u32,
+    /// A request wakes them.
+    pub ready: u32,
+    /// They start in the background, or wait for room to wake.
+    pub preparing: u32,
+    /// Memory that they reserve.
+    pub reserved: Bytes,
+    /// How much less they use than while they were awake.
+    pub saved: Bytes,
+    /// Under this leader.
+    pub wakes: u64,
+    /// From the first request of the latest wake until the beginning of its answer.
+    pub wake_time: Option<Millis>,
+}
+
+impl StandbyRow {
+    pub fn is_used(&self) -> bool {
+        self.declared + self.ready + self.preparing > 0
+    }
+}
+
+impl<'a> View<'a> {
+    fn standby_replicas(&self, status: &'a AppStatus) -> impl Iterator<Item = &'a Replica> + use<'a> {
+        let state = self.state();
+        let replicas = status.standby.replicas.iter().filter_map(move |id| state?.replicas.get(*id));
+        replicas.filter(|replica| replica.counts().standby > 0)
+    }
+
+    pub(super) fn standby_row(&self, declared: &App) -> StandbyRow {
+        let mut row = StandbyRow {
+            declared: declared.current.spec.standby().map_or(0, |policy| policy.replicas),
+            ..StandbyRow::default()
+        };
+        let Some(status) = self.app_status(declared.id) else { return row };
+        for replica in self.standby_replicas(status) {
+            *if replica.is_wakeable() { &mut row.ready } else { &mut row.preparing } += 1;
+            row.reserved += replica.resources.memory;
+            row.saved += replica.standby.as_ref().map_or(Bytes(0), |standby| standby.report.saved);
+        }
+        StandbyRow { wakes: status.standby.wakes, wake_time: status.standby.wake_time, ..row }
+    }
+
+    /// Returns how long a new replica takes until its first answer, or until it is ready if that is all that was measured.
+    pub(super) fn start_time(&self, status: &AppStatus) -> Option<Millis> {
+        status.start_time.map(|_| crate::autoscale::evaluate::time_to_first_answer(self.now(), status))
+    }
+
+    /// Returns what `--wait` still waits for. It does not wait for room.
+    pub(super) fn unsettled_standby(&self, app: AppId) -> Option<String> {
+        let (cluster, status) = self.cluster().zip(self.app_status(app))?;
+        let is_done = |replica: &&Replica| replica.standby_state() == Some(StandbyState::SwappedOut);
+        let done = u32::try_from(self.standby_replicas(status).filter(is_done).count()).unwrap_or(u32::MAX);
+        let has_volumes = self.model().apps.get(&app).is_some_and(App::has_volumes);
+        let is_given_up = status.standby.lacks_room && !(has_volumes && self.lacks_volume(app));
+        let expected = status.counts.standby + if is_given_up { 0 } else { missing(&cluster, app) };
+        (done < expected).then(|| format!("{done} of {expected} replicas are in standby"))
+    }
+
+    fn lacks_volume(&self, app: AppId) -> bool {
+        let declared = self.model().apps.get(&app).zip(self.cluster());
+        declared.is_some_and(|(declared, cluster)| cluster.volume_obstacle(app, &declared.serving().spec).is_some())
+    }
+
+    pub(super) fn explain_standby(&self, declared: &App, status: &'a AppStatus) -> Option<Answer> {
+        let Some(policy) = declared.current.spec.standby() else { return self.suggest_standby(declared, status) };
+        let (cluster, row) = (self.cluster()?, self.standby_row(declared));
+        let mode = if policy.mode == StandbyMode::Frozen { "frozen" } else { "running" };
+        let answer = format!(
+            "{} of {} in standby ({mode}), {} preparing; they reserve {} and save {}",
+            row.ready, row.declared, row.preparing, row.reserved, row.saved
+        );
+        let mut facts = Vec::new();
+        let start = self.start_time(status).map(|time| format!("a start takes {time}"));
+        let wake = row.wake_time.map(|time| {
+            format!("the latest of {} took {time} until the answer began", count(row.wakes.max(1), "wake", "wakes"))
+        });
+        facts.extend(start.into_iter().chain(wake));
+        let target = target(&cluster, declared.id);
+        if target < row.declared && !cluster.is_paused(declared) {
+            facts.push(format!("the replicas in service leave {target} of policy.max for the standby"));
+        }
+        facts.extend(self.refill_fact(declared, status));
+        let problem =
+            |replica: &Replica| Some(format!("{}: {}", replica.id, replica.standby.as_ref()?.report.problem.as_ref()?));
+        facts.extend(self.standby_replicas(status).filter_map(problem));
+        let saves_nothing = |replica: &Replica| {
+            let report = replica.standby.as_ref().map(|standby| &standby.report);
+            report.is_some_and(|report| {
+                report.state == StandbyState::SwappedOut && report.saved.0 < report.reserved.memory.0 / 4
+            })
+        };
+        if let Some(replica) = self.standby_replicas(status).find(|replica| saves_nothing(replica)) {
+            let (id, node) = (replica.id, self.node_name(replica.node));
+            facts.push(format!("{id} saves little memory: either it keeps using it, or {node} has no free swap (run `bellows doctor` there)"));
+        }
+        if status.standby.awaited_starts > 0 {
+            let starts = count(status.standby.awaited_starts, "start", "starts");
+            facts.push(format!(
+                "requests have still waited for {starts}; a higher `policy.standby` covers larger bursts"
+            ));
+        }
+        Some(Answer::new("What is in standby?", answer, facts))
+    }
+
+    fn refill_fact(&self, declared: &App, status: &AppStatus) -> Option<String> {
+        let cluster = self.cluster()?;
+        let missing = Some(missing(&cluster, declared.id)).filter(|missing| *missing > 0)?;
+        let why = match refill_obstacle(&cluster, declared) {
+            Some(obstacle) => obstacle.to_owned(),
+            None if status.standby.lacks_room => {
+                cluster.volume_obstacle(declared.id, &declared.serving().spec).unwrap_or_else(|| {
+                    "no node that the app may use has room for a start, which needs the full reservation".to_owned()
+                })
+            }
+            None => format!("the next one starts in {}", status.standby.refill_at - self.now()),
+        };
+        Some(format!("{missing} missing: {why}"))
+    }
+
+    fn suggest_standby(&self, declared: &App, status: &AppStatus) -> Option<Answer> {
+        let spec = &declared.current.spec;
+        let is_suited =
+            matches!(spec.scale, Scale::Auto(_)) && !spec.ports.is_empty() && status.standby.awaited_starts > 0;
+        let start = self.start_time(status).filter(|start| is_suited && *start >= SLOW_START)?;
+        let starts = count(status.standby.awaited_starts, "start", "starts");
+        let answer = format!(
+            "yes: requests have waited for {starts}, and a start takes {start}. With `standby: 1` in the policy, a request wakes a started replica in milliseconds"
+        );
+        Some(Answer::new("Would standby replicas help?", answer, Vec::new()))
+    }
+}
+
+/// Describes a replica's standby for `bellows explain ID`.
+pub(super) fn replica_facts(replica: &Replica) -> Vec<String> {
+    let Some(standby) = replica.standby.as_deref() else { return Vec::new() };
+    let report = &standby.report;
+    let state = match report.state {
+        StandbyState::Starting => {
+            "it starts in the background, and is swapped out when it has loaded its app".to_owned()
+        }
+        StandbyState::SwappingOut => "its memory is being moved to swap; a request wakes it".to_owned(),
+        StandbyState::SwappedOut => {
+            format!("it reserves {} and saves {}; a request wakes it", report.reserved.memory, report.saved)
+        }
+        StandbyState::WaitingForRoom => "its node is freeing the room to wake it".to_owned(),
+        StandbyState::NoRoom => "its node has no room to wake it".to_owned(),
+        StandbyState::Awake => "it is awake".to_owned(),
+    };
+    let wake = report.wake_time.map(|time| format!("its latest wake took {time} until the answer began"));
+    [format!("standby: {state}")].into_iter().chain(wake).chain(report.problem.clone()).collect()
+}

@@ -1,0 +1,110 @@
+//! What an agent reports about a replica that is in standby, or has been.
+
+use serde::{Deserialize, Serialize};
+
+use crate::app::StandbyTerms;
+use crate::units::{Bytes, Millis, Resources};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StandbyState {
+    /// It starts in the background. No request wakes it yet.
+    #[default]
+    Starting,
+    /// Its memory has not been moved out yet. A request wakes it.
+    SwappingOut,
+    SwappedOut,
+    /// It is to be woken, and its agent is freeing the room for that.
+    WaitingForRoom,
+    /// The same, but its agent finds no room to free.
+    NoRoom,
+    /// It was woken, and is in service.
+    Awake,
+}
+
+impl StandbyState {
+    /// Returns whether ingresses may send it a request that no other replica accepts.
+    pub fn is_wakeable(self) -> bool {
+        matches!(self, Self::SwappingOut | Self::SwappedOut)
+    }
+
+    pub fn lacks_room(self) -> bool {
+        matches!(self, Self::WaitingForRoom | Self::NoRoom)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StandbyReport {
+    pub state: StandbyState,
+    pub terms: StandbyTerms,
+    /// What it reserves now: its measured use once it is swapped out, otherwise what it declares.
+    pub reserved: Resources,
+    /// How much less memory it uses than before its swap-out.
+    pub saved: Bytes,
+    /// Its current attempt has answered a client, so its agent knows which pages requests use.
+    pub has_served: bool,
+    /// Counts since the agent started.
+    pub wakes: u32,
+    /// From the first request of its latest wake until the beginning of the answer.
+    pub wake_time: Option<Millis>,
+    /// Why its latest warm-up request or swap-out failed.
+    pub problem: Option<String>,
+}
+
+#[cfg(feature = "wire")]
+mod wire {
+    use bellows_proto::node as proto;
+    use proto::standby_report::State;
+
+    use super::{StandbyReport, StandbyState};
+    use crate::units::{Bytes, Millis};
+    use crate::wire::{InvalidField, convert_required, truncated};
+
+    impl From<StandbyReport> for proto::StandbyReport {
+        fn from(report: StandbyReport) -> Self {
+            let state = match report.state {
+                StandbyState::Starting => State::Starting,
+                StandbyState::SwappingOut => State::SwappingOut,
+                StandbyState::SwappedOut => State::SwappedOut,
+                StandbyState::WaitingForRoom => State::WaitingForRoom,
+                StandbyState::NoRoom => State::NoRoom,
+                StandbyState::Awake => State::Awake,
+            };
+            Self {
+                state: state.into(),
+                terms: Some((&report.terms).into()),
+                reserved: Some(report.reserved.into()),
+                saved_bytes: report.saved.0,
+                has_served: report.has_served,
+                wakes: report.wakes,
+                wake_ms: report.wake_time.map(|time| time.0),
+                problem: report.problem,
+            }
+        }
+    }
+
+    impl TryFrom<proto::StandbyReport> for StandbyReport {
+        type Error = InvalidField;
+
+        fn try_from(report: proto::StandbyReport) -> Result<Self, InvalidField> {
+            let state = match State::try_from(report.state) {
+                Ok(State::Starting) => StandbyState::Starting,
+                Ok(State::SwappingOut) => StandbyState::SwappingOut,
+                Ok(State::SwappedOut) => StandbyState::SwappedOut,
+                Ok(State::WaitingForRoom) => StandbyState::WaitingForRoom,
+                Ok(State::NoRoom) => StandbyState::NoRoom,
+                Ok(State::Awake) => StandbyState::Awake,
+                Ok(State::Unspecified) | Err(_) => return Err(InvalidField::unknown_value("state", report.state)),
+            };
+            Ok(Self {
+                state,
+                terms: convert_required("terms", report.terms)?,
+                reserved: report.reserved.into(),
+                saved: Bytes(report.saved_bytes),
+                has_served: report.has_served,
+                wakes: report.wakes,
+                wake_time: report.wake_ms.map(Millis),
+                problem: report.problem.map(truncated),
+            })
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Standby replicas in every workload: the policies that seeds draw, what the kernel does (`runtime`), and the invariants (`checks`).
+//!
+//! All draws come from a stream of their own, so a seed without standby runs as it did before the feature.
+
+mod checks;
+mod runtime;
+
+pub(crate) use checks::QUIET_MS;
+pub use runtime::wake_time;
+pub(crate) use runtime::{ProcessStandby, StandbyEvent};
+
+use bellows_types::app::{AppSpec, Port, Protocol, Scale, StandbyMode, StandbyPolicy};
+
+use super::{ChaosOptions, InjectedBug};
+use crate::random::RandomStream;
+
+pub(crate) struct StandbyWorkload {
+    pub(crate) random: RandomStream,
+    /// Apps of this seed may have standby replicas.
+    pub(crate) is_drawn: bool,
+    /// One entry for each server.
+    has_swap: Vec<bool>,
+    /// When a process was last launched, woken, taken out of service or ended.
+    pub(crate) changed_at: u64,
+}
+
+impl StandbyWorkload {
+    pub(crate) fn new(seed: u64, options: &ChaosOptions, servers: usize) -> Self {
+        let mut random = RandomStream::new(seed, "standby");
+        let is_scripted = options.release.is_some() || options.restore.is_some();
+        let is_allowed = options.standby && !is_scripted && options.injected_bug == InjectedBug::None;
+        let is_drawn = is_allowed && random.permille(600);
+        let has_swap = (0..servers).map(|_| !is_drawn || random.permille(800)).collect();
+        Self { random, is_drawn, has_swap, changed_at: 0 }
+    }
+
+    /// Replaces the standby policy of an autoscaled app. Three of ten draws remove it.
+    pub(crate) fn draw_policy(&mut self, spec: &mut AppSpec) {
+        let Scale::Auto(bounds) = &mut spec.scale else { return };
+        if !self.is_drawn || spec.ports.is_empty() {
+            return;
+        }
+        let has_http = spec.ports.iter().any(|port| port.protocol == Protocol::Http);
+        let policy = StandbyPolicy {
+            replicas: (self.random.between(1, 3) as u32).min(bounds.max),
+            mode: if self.random.permille(400) { StandbyMode::Frozen } else { StandbyMode::Running },
+            warm_up_path: (has_http && self.random.permille(400)).then(|| "/".to_owned()),
+        };
+        bounds.standby = if self.random.permille(300) { StandbyPolicy::default() } else { policy };
+    }
+
+    /// Like [`Self::draw_policy`], for an app that may lack the port that standby needs.
+    pub(crate) fn with_policy(&mut self, mut spec: AppSpec) -> AppSpec {
+        if self.is_drawn && matches!(spec.scale, Scale::Auto(_)) && spec.ports.is_empty() {
+            spec.ports.push(Port {
+                name: "http".to_owned(),
+                port: 80,
+                protocol: Protocol::Http,
+                proxy_protocol: false,
+            });
+        }
+        self.draw_policy(&mut spec);
+        spec
+    }
+}
