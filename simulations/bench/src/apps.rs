@@ -16,6 +16,7 @@ use tokio::process::Command;
 use super::cluster_processes::ClusterOptions;
 use super::environment;
 use super::rows::{Row, quantile};
+use super::standby::{self, StandbyBenchArgs};
 use super::test_cluster::{TestCluster, poll, within};
 use super::traffic::HttpClient;
 
@@ -32,31 +33,49 @@ mkdir -p "$top/root/proc" "$top/root/dev" "$top/root/sys"; mount -t proc none "$
 mount --rbind /dev "$top/root/dev"; mount --rbind /sys "$top/root/sys"
 echo starting; exec chroot "$top/root" "$@" >/dev/null"#;
 
-/// Measure real programs from zero replicas, beside the same programs started on the host
+const AFTER: &str = "\
+Examples:
+  bellows bench apps --add-swap 8Gi
+  bellows bench apps --add-swap 2Gi --only wake --apps django --image-cache images
+  bellows bench apps shop.tar --port 8000";
+
+/// Measure real programs from standby and from zero replicas
 ///
-/// The apps have default resources. Starts its own cluster. Needs root, and `unshare` from util-linux. On the host, the programs run as
-/// root without a container: use only images that you trust.
+/// Without IMAGE, it measures standby replicas of Node, Django, Tomcat and a large JVM, which takes about 20 minutes. It builds their images
+/// from Debian's packages with apt, and installs nothing. Each request passes through the ingress on a new connection.
+///
+/// With IMAGE, it measures starts from zero with default resources, beside the same programs started on the host. That needs `unshare` from
+/// util-linux. On the host, the programs run as root without a container: use only images that you trust.
+///
+/// Starts its own cluster. Needs root.
 #[derive(Args, Debug)]
+#[command(after_help = AFTER)]
 pub struct Arguments {
     /// OCI layouts or `docker save` archives of HTTP servers
-    #[arg(value_name = "IMAGE", required = true)]
+    #[arg(value_name = "IMAGE", conflicts_with = "StandbyBenchArgs")]
     images: Vec<PathBuf>,
     /// Program to run instead of each image's entrypoint
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", requires = "images", help_heading = "With IMAGE")]
     command: Option<String>,
     /// Port on which the programs listen. It must be free on the host
-    #[arg(long, default_value_t = 8000)]
+    #[arg(long, default_value_t = 8000, requires = "images", help_heading = "With IMAGE")]
     port: u16,
     /// Memory of a replica, if the default is too little
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, value_name = "SIZE", requires = "images", help_heading = "With IMAGE")]
     memory: Option<String>,
     /// Number of starts of each kind
     #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=100))]
+    #[arg(requires = "images", help_heading = "With IMAGE")]
     runs: u32,
+    #[command(flatten, next_help_heading = "Without IMAGE")]
+    standby: StandbyBenchArgs,
 }
 
 pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Failure> {
     bellows_cli::execution::require_root("`bellows bench apps`")?;
+    if arguments.images.is_empty() {
+        return standby::run(&arguments.standby, globals).await;
+    }
     let taken = |error| Failure::failed(format!("cannot use port {} of the host: {error}", arguments.port));
     TcpListener::bind((Ipv4Addr::UNSPECIFIED, arguments.port)).map_err(taken)?;
     let mut cluster = TestCluster::start(globals, ClusterOptions::one_node(2_000)).await?;

@@ -35,7 +35,7 @@ fn v2(path: &Path) -> Option<f64> {
 }
 
 /// Returns its path in the only hierarchy (v2), or in each hierarchy (v1).
-fn everywhere(name: &str) -> Vec<PathBuf> {
+pub fn everywhere(name: &str) -> Vec<PathBuf> {
     let below = fs::read_dir(ROOT).into_iter().flatten().flatten().map(|entry| entry.path());
     let roots = std::iter::once(PathBuf::from(ROOT)).chain(below);
     roots.map(|root| root.join(name)).filter(|path| path.join("cgroup.procs").exists()).collect()

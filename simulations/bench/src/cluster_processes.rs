@@ -155,7 +155,7 @@ impl ClusterProcesses {
     }
 
     /// Returns the cgroup of an agent's replicas.
-    fn cgroup(&self, number: u8) -> String {
+    pub fn cgroup(&self, number: u8) -> String {
         format!("{}-{}", self.tag, node(number))
     }
 

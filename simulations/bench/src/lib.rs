@@ -26,10 +26,13 @@ mod policies;
 mod room;
 mod rows;
 mod scale;
+mod standby;
 mod test_cluster;
 mod thaw;
 mod traffic;
 mod vm;
+
+use std::time::Duration;
 
 use bellows_cli::failure::Failure;
 use bellows_cli::globals::Globals;
@@ -66,6 +69,11 @@ enum Benchmark {
         #[arg(long)]
         database: bool,
     },
+    #[command(hide = true)]
+    LargeDemo {
+        #[arg(long, default_value = "0s", value_parser = bellows_appfile::units::duration_ms)]
+        start_time: u64,
+    },
     Failover(failover::Arguments),
     Soak(failover::soak::SoakArgs),
     Control(control::Arguments),
@@ -89,6 +97,9 @@ pub fn run(arguments: Arguments, globals: &Globals) -> Result<(), Failure> {
         }
         Benchmark::GrpcServer => bellows_cli::execution::client(adopt::apps::serve_grpc()),
         Benchmark::Caller { database } => bellows_cli::execution::client(adopt::apps::call_apps(database)),
+        Benchmark::LargeDemo { start_time } => {
+            bellows_cli::execution::client(standby::large_demo::run(Duration::from_millis(start_time)))
+        }
         Benchmark::Thaw(arguments) => rows::print(&thaw::run(&arguments)?, globals),
         Benchmark::Failover(arguments) => print_async(failover::run(arguments, globals), globals),
         Benchmark::Control(arguments) => print_async(control::run(arguments, globals), globals),

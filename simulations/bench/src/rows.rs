@@ -53,6 +53,13 @@ impl Row {
         Self { met: Some(met), ..self.beside(format!("{name}; bar: at most {times} times it"), value) }
     }
 
+    /// Compares with another value; the maximum is that value plus `margin`.
+    pub fn at_most_plus(self, name: impl std::fmt::Display, value: f64, margin: f64) -> Self {
+        let met = self.value <= value + margin;
+        let name = format!("{name}; bar: at most {margin} {} more", self.unit);
+        Self { met: Some(met), ..self.beside(name, value) }
+    }
+
     /// Compares with another value; the minimum is `times` that value.
     pub fn at_least_times(self, name: impl std::fmt::Display, value: f64, times: f64) -> Self {
         let met = self.value >= value * times;

@@ -99,6 +99,17 @@ impl TestCluster {
         scale(&mut self.connection, &self.tenant, app, replicas).await
     }
 
+    /// Removes an app, and does not wait for its replicas.
+    pub async fn remove(&mut self, app: &str) -> Result<(), Failure> {
+        let request = wire::RemoveAppRequest {
+            tenant: self.tenant.clone(),
+            app: app.to_owned(),
+            idempotency_key: connection::idempotency_key(),
+            ..Default::default()
+        };
+        self.connection.call(async |client| client.remove_app(request.clone()).await).await.map(drop)
+    }
+
     /// Waits until the app has settled at this generation.
     pub async fn settled(&mut self, app: &str, generation: u64) -> Result<(), Failure> {
         let settled = requests::until_settled(&mut self.connection, self.tenant.clone(), app.to_owned(), generation);

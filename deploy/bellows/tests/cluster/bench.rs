@@ -75,6 +75,22 @@ fn a_program_from_zero_is_measured_beside_the_host() {
     assert!(rows[0]["ratio"].is_number() && rows[0]["met"].is_boolean(), "{rows:?}");
 }
 
+/// Measures the demo app, because the others need packages from the network. Times and memory may miss their targets.
+#[test(slow)]
+fn standby_replicas_are_measured_beside_cold_and_awake_ones() {
+    machine(&[]);
+    let parts = ["apps", "--apps=demo", "--only=wake,memory,together,bursts,many", "--standby-time=1s"];
+    let counts = ["--rounds=2", "--starts=1", "--at-once=2", "--bursts=1", "--burst-seconds=2"];
+    // The node has memory for all apps, because the machine may have no swap.
+    let rows = rows(&[&parts[..], &counts, &["--many=3", "--room=4", "--requests=10"]].concat());
+    assert_eq!(rows.len(), 25, "{rows:#?}");
+    assert_eq!(rows.iter().filter(|row| row["met"].is_boolean()).count(), 11, "{rows:#?}");
+    let of_many = |row: &&Value| field(row, "name").starts_with("3 frozen") && row["met"] == true;
+    assert_eq!(rows.iter().filter(of_many).count(), 4, "nothing fails or is killed: {rows:#?}");
+    let mut memory = rows.iter().filter(|row| field(row, "name").contains("memory after"));
+    assert!(memory.all(|row| row["value"].as_f64() > Some(0.0)), "{rows:#?}");
+}
+
 /// Checks only the counted rows: on a loaded machine the times may miss their targets.
 #[test(slow)]
 fn replicas_outlive_their_agent_its_launchers_and_its_upgrade() {

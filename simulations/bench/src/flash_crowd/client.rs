@@ -16,23 +16,18 @@ pub struct Response {
 }
 
 /// Sends each request on a connection of its own and returns when all have been answered.
-pub async fn send(
-    ingress: SocketAddr,
-    host: &'static str,
-    arrivals: Vec<Duration>,
-    service: Duration,
-) -> Vec<Response> {
+pub async fn send(ingress: SocketAddr, host: &str, arrivals: Vec<Duration>, service: Duration) -> Vec<Response> {
     let began = Instant::now();
     let mut requests = JoinSet::new();
     for at in arrivals {
         tokio::time::sleep_until(began + at).await;
-        requests.spawn(request(ingress, host, service));
+        requests.spawn(request(ingress, host.to_owned(), service));
     }
     requests.join_all().await
 }
 
-async fn request(ingress: SocketAddr, host: &str, service: Duration) -> Response {
+async fn request(ingress: SocketAddr, host: String, service: Duration) -> Response {
     let began = Instant::now();
-    let response = HttpClient::new(ingress, host).get(&format!("/slow?ms={}", service.as_millis())).await;
+    let response = HttpClient::new(ingress, &host).get(&format!("/slow?ms={}", service.as_millis())).await;
     Response { took: began.elapsed(), failed: response.is_err() }
 }

@@ -1,7 +1,7 @@
 //! Sends a real flash crowd to an elastic app and compares the result with the rule of Kubernetes' HorizontalPodAutoscaler.
 
 mod arrivals;
-mod client;
+pub mod client;
 mod hpa;
 
 use std::time::{Duration, Instant};

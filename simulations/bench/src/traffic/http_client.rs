@@ -1,7 +1,7 @@
 //! An HTTP client with one keep-alive connection that reads each response completely.
 
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::SinkExt;
@@ -21,6 +21,11 @@ pub struct HttpClient {
     connection: Option<SendRequest<Empty<Bytes>>>,
 }
 
+struct Received {
+    head_at: Instant,
+    body_bytes: usize,
+}
+
 impl HttpClient {
     pub fn new(ingress: SocketAddr, host: &str) -> Self {
         Self { ingress, host: host.to_owned(), connection: None }
@@ -28,15 +33,25 @@ impl HttpClient {
 
     /// Returns the size of a successful response's body, or the error.
     pub async fn get(&mut self, path: &str) -> Result<usize, String> {
-        let try_get = tokio::time::timeout(TIMEOUT, self.try_get(path)).await;
-        let got = try_get.unwrap_or_else(|_| Err(format!("timed out after {TIMEOUT:?}")));
+        self.get_within(path, TIMEOUT).await.map(|received| received.body_bytes)
+    }
+
+    /// Returns the time until the head of a successful response, or the error. It includes opening a connection.
+    pub async fn first_byte(&mut self, path: &str, timeout: Duration) -> Result<Duration, String> {
+        let began = Instant::now();
+        self.get_within(path, timeout).await.map(|received| received.head_at - began)
+    }
+
+    async fn get_within(&mut self, path: &str, timeout: Duration) -> Result<Received, String> {
+        let try_get = tokio::time::timeout(timeout, self.try_get(path)).await;
+        let got = try_get.unwrap_or_else(|_| Err(format!("timed out after {timeout:?}")));
         if got.is_err() {
             self.connection = None;
         }
         got
     }
 
-    async fn try_get(&mut self, path: &str) -> Result<usize, String> {
+    async fn try_get(&mut self, path: &str) -> Result<Received, String> {
         let text = |error: hyper::Error| bellows_types::error_chain(&error);
         let request = Request::get(path).header("host", &self.host).body(Empty::new());
         let request = request.map_err(|error| error.to_string())?;
@@ -46,13 +61,14 @@ impl HttpClient {
         };
         connection.ready().await.map_err(text)?;
         let answer = connection.send_request(request).await.map_err(text)?;
+        let head_at = Instant::now();
         let status = answer.status();
         let body = answer.into_body().collect().await.map_err(text)?.to_bytes();
         if !status.is_success() {
             return Err(format!("{status}: {}", String::from_utf8_lossy(&body).trim()));
         }
         self.connection = Some(connection);
-        Ok(body.len())
+        Ok(Received { head_at, body_bytes: body.len() })
     }
 }
 
