@@ -1,0 +1,100 @@
+//! Standby replicas save memory, and a request wakes them: at any node, without a controller, and after a restart of their agent.
+
+use bellows_testkit::swap::SwapFile;
+
+use super::support::cli::Cli;
+use super::support::cluster_processes::ClusterProcesses;
+use super::support::{http, machine};
+use super::*;
+
+/// Returns an app whose shell holds 8 MB that no request uses.
+fn web(version: u32, policy: &str) -> String {
+    format!(
+        "name: web\nimage: busybox\nports: [8080]\nroutes: [{{host: web.test}}]\nenv: {{VERSION: \"{version}\"}}\n\
+         min_ready: 100ms\nstop_grace: 1s\nresources: {{cpu: 200m, memory: 64Mi, processes: 32}}\n\
+         command: [sh, -c, 'unused=$(yes | head -c 8000000); httpd -f -p 8080 -h /www & wait']\n\
+         policy: {{min: 0, idle_grace: 1s, concurrency: {{target: 4}}, {policy}}}\n"
+    )
+}
+
+fn cluster(nodes: u8) -> ClusterProcesses {
+    machine(&["busybox", "curl"]);
+    let cluster = ClusterProcesses::start(nodes);
+    load_busybox(&cluster.cli);
+    cluster
+}
+
+#[track_caller]
+fn assert_served(ingress: SocketAddr) {
+    assert_eq!(http::curl(&["-H", "Host: web.test", &format!("http://{ingress}/")]), "busybox serves\n");
+}
+
+/// Waits until the app has only these many replicas, all in standby. Returns their ids and attempts.
+fn in_standby(cli: &Cli, count: usize) -> BTreeSet<String> {
+    eventually(|| {
+        let replicas = cli.replicas("web");
+        let is_reached = replicas.len() == count && replicas.iter().all(|replica| replica["state"] == "standby");
+        let ids = replicas.iter().map(|replica| format!("{}.{}", field(replica, "id"), replica["attempt"])).collect();
+        if is_reached { Ok(ids) } else { Err(format!("{replicas:#?}")) }
+    })
+}
+
+fn standby_of(cli: &Cli) -> Value {
+    cli.rows(&["apps"])[0]["standby"].clone()
+}
+
+#[test]
+fn a_frozen_replica_saves_memory_and_wakes_without_a_controller() {
+    let _swap = SwapFile::add(128);
+    let mut cluster = cluster(2);
+    cluster.cli.apply(&web(1, "max: 1, standby: 1, standby_mode: frozen, warm_up: {path: /}"), &["--wait"]);
+    let replicas = in_standby(&cluster.cli, 1);
+    let standby = standby_of(&cluster.cli);
+    assert!(standby["saved_bytes"].as_u64() > Some(6 << 20), "{standby}");
+    assert!(standby["reserved_bytes"].as_u64() < Some(4 << 20), "{standby}");
+
+    for (wakes, ingress) in (1..).zip(cluster.ingresses.clone()) {
+        assert_served(ingress);
+        eventually(|| Some(standby_of(&cluster.cli)).filter(|now| now["wakes"] == wakes).ok_or("no wake".to_owned()));
+        assert_eq!(in_standby(&cluster.cli, 1), replicas);
+    }
+    assert!(standby_of(&cluster.cli)["wake_ms"].is_u64());
+    assert!(cluster.cli.json(&["explain", "web"]).to_string().contains("1 of 1 in standby (frozen)"));
+
+    for agent in &mut cluster.agents {
+        agent.kill();
+        agent.start_again();
+    }
+    cluster.until_ready(2);
+    assert_eq!(in_standby(&cluster.cli, 1), replicas);
+    assert_eq!(cluster.cli.json(&["stats", "web", "--interval", "0s"])["replicas"][0]["frozen"], true);
+
+    cluster.controller.kill();
+    cluster.ingresses.iter().for_each(|ingress| assert_served(*ingress));
+    cluster.controller.start_again();
+    cluster.until_ready(2);
+    assert_eq!(in_standby(&cluster.cli, 1), replicas);
+    cluster.clean_up();
+}
+
+#[test]
+fn the_standby_follows_releases_and_the_policy() {
+    let cluster = cluster(1);
+    let cli = &cluster.cli;
+    cli.apply(&web(1, "max: 3, standby: 2"), &["--wait"]);
+    let first = in_standby(cli, 2);
+    cli.fails(&["freeze", "--force", &field(&cli.replicas("web")[0], "id")], "is in standby");
+
+    cli.apply(&web(2, "max: 3, standby: 2"), &["--wait"]);
+    let second = in_standby(cli, 2);
+    assert!(first.is_disjoint(&second), "{first:?} {second:?}");
+    assert_served(cluster.ingresses[0]);
+    let is_woken = |replica: &Value| second.iter().any(|id| id.starts_with(&field(replica, "id")));
+    assert!(cli.replicas("web").iter().filter(|replica| replica["ready"] == true).all(is_woken));
+
+    cli.apply(&web(2, "max: 3, standby: 1, standby_mode: frozen"), &["--wait"]);
+    in_standby(cli, 1);
+    cli.apply(&web(2, "max: 3"), &["--wait"]);
+    in_standby(cli, 0);
+    cluster.clean_up();
+}
