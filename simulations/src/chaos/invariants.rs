@@ -67,7 +67,7 @@ pub const INVARIANTS: [(u32, &str); 55] = [
     (50, "a wake never takes the reservations of a node beyond its capacity"),
     (51, "no request is in a replica that is swapped out or frozen"),
     (52, "no health check runs in standby"),
-    (53, "an outdated standby replica is not woken once its agent has had time to hear of the release"),
+    (53, "an outdated standby replica is not woken once the stop order has had time to reach its agent"),
     (54, "no request stays held beside a standby replica whose node has room, also without a leader"),
     (55, "after the faults the standby is filled as far as max and room allow, and no replica starts, wakes or stops"),
 ];

@@ -6,7 +6,7 @@ use crate::chaos::standby::ProcessStandby;
 use crate::chaos::traffic::AppIndex;
 use crate::chaos::traffic::programs::RunningProgram;
 
-/// An agent hears of a release within this time.
+/// The orders that follow a release reach an agent within this time.
 const RELEASE_MS: u64 = 1_000;
 /// An ingress tries a replica again a second after it was not woken.
 const WAKE_MS: u64 = 2_000;
