@@ -22,10 +22,13 @@ use super::slots::Slot;
 use super::standby::StandbySync;
 use super::{ContainerExit, EndedContainer, Error, machine};
 use crate::kernel::cgroup::{CgroupError, ContainerCgroup};
+use crate::kernel::threads::has_active_thread;
 use crate::spec::ContainerId;
 
 /// Signal that makes the init kill everything at once. `init/init.rs` has the same number.
 const KILL_ALL: i32 = 40;
+/// How long a signal waits for thawed threads. Threads that have work never come to rest.
+const THAW_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long an init may take to end everything before it is killed itself. Usually it takes 1 ms, with a pipe full of short lines to log
 /// some hundreds.
 const KILL_TIMEOUT_MS: u64 = 2_000;
@@ -142,11 +145,18 @@ impl ContainerHandle {
         }
         self.lift_limit(id, ContainerCgroup::reset_cpu_throttling);
         // A frozen process would handle the signal only when it is thawed some day.
-        self.lift_limit(
-            id,
-            |group| if group.is_frozen()? { group.forbid_swap().and(group.freeze(false)) } else { Ok(()) },
-        );
+        let mut thawed = Vec::new();
+        self.lift_limit(id, |group| {
+            if group.is_frozen()? {
+                group.forbid_swap().and(group.freeze(false))?;
+                thawed = group.pids()?;
+            }
+            Ok(())
+        });
         self.standby.interrupt_reclaims();
+        if let Err(error) = await_rest(&thawed) {
+            tracing::warn!(%id, %error, "cannot read the threads of a thawed container: it gets its signal at once");
+        }
         self.send(signal).map_err(failed)
     }
 
@@ -280,4 +290,18 @@ pub fn conclude(file: &File, oom_kills: Option<u64>) -> io::Result<EndedContaine
         ContainerRecord::set_exit(file, exit, termination.ended_unix_ms)?;
     }
     Ok(termination)
+}
+
+/// Waits until thawed processes are back in the system calls that the freeze interrupted.
+///
+/// Until then each of their threads looks for signals, so any of them may take one that the kernel would give to the main thread. Python, for
+/// one, runs handlers only in its main thread, which would go on waiting. The kernel has no event for this, so it is polled.
+fn await_rest(pids: &[u32]) -> io::Result<()> {
+    let deadline = Instant::now() + THAW_TIMEOUT;
+    for pid in pids {
+        while Instant::now() < deadline && has_active_thread(*pid)? {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+    Ok(())
 }

@@ -16,3 +16,4 @@ pub mod sk_lookup;
 pub mod swap;
 pub mod sys;
 pub mod syscalls;
+pub mod threads;
