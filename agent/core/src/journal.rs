@@ -133,7 +133,10 @@ pub enum StoredStage {
         awake_memory: Bytes,
     },
     #[serde(rename = "awake")]
-    Awake,
+    Awake {
+        #[serde(rename = "awake_memory")]
+        awake_memory: Bytes,
+    },
 }
 
 /// How long a stop waits for the busy mark to be released.

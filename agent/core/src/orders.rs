@@ -58,8 +58,7 @@ impl AgentCore {
     pub(crate) fn reserved(&self) -> Reserved {
         let mut reserved = Reserved::default();
         for replica in self.replicas.values().filter(|replica| replica.is_live()) {
-            // A wake comes before a start.
-            reserved.resources += if replica.waits_for_room() { replica.spec.resources } else { replica.reservation() };
+            reserved.resources += replica.claimed();
             reserved.starting += u32::from(!replica.has_process());
         }
         reserved
@@ -107,8 +106,9 @@ impl AgentCore {
             }
             OrderAction::Standby(terms) => self.order_standby(now, id, replica, *terms),
             OrderAction::Wake(terms) => {
+                let before = self.live_replica(replica)?.claimed();
                 self.order_wake(now, id, replica, *terms)?;
-                *reserved = self.reserved();
+                reserved.resources += self.live_replica(replica)?.claimed() - before;
                 Ok(())
             }
             OrderAction::Park => self.park(id, replica),

@@ -38,9 +38,11 @@ pub(crate) struct Standby {
     pub(crate) awake_memory: Bytes,
     pub(crate) wakes: u32,
     pub(crate) wake_time: Option<Millis>,
-    pub(crate) problem: Option<String>,
-    /// Since when its stop signal has waited for room.
-    pub(crate) stop_waits_since: Option<Timestamp>,
+    pub(crate) warm_up_problem: Option<String>,
+    /// Why the latest swap-out failed.
+    pub(crate) swap_problem: Option<String>,
+    /// When its stop signal was first due. The signal may have to wait for room.
+    pub(crate) stopping_since: Option<Timestamp>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,8 +123,9 @@ impl Standby {
             awake_memory: Bytes(0),
             wakes: 0,
             wake_time: None,
-            problem: None,
-            stop_waits_since: None,
+            warm_up_problem: None,
+            swap_problem: None,
+            stopping_since: None,
         }
     }
 
@@ -131,7 +134,7 @@ impl Standby {
             StoredStage::Starting => (Stage::STARTING, Bytes(0)),
             StoredStage::SwappingOut { awake_memory } => (Stage::SwappingOut, awake_memory),
             StoredStage::SwappedOut { memory, awake_memory } => (Stage::swapped_out(now, memory, 0), awake_memory),
-            StoredStage::Awake => (Stage::awake(now, Learning::Done), Bytes(0)),
+            StoredStage::Awake { awake_memory } => (Stage::awake(now, Learning::Done), awake_memory),
         };
         Self { knows_pages, awake_memory, ..Self::new(terms, stage) }
     }
@@ -185,6 +188,12 @@ impl ManagedReplica {
         }
     }
 
+    /// Returns what a start must leave to it. Room that is being freed for a wake is not for a start.
+    pub(crate) fn claimed(&self) -> Resources {
+        let is_waking = self.standby.as_ref().is_some_and(|standby| standby.state() == StandbyState::WaitingForRoom);
+        if is_waking { self.spec.resources } else { self.reservation() }
+    }
+
     pub(crate) fn standby_report(&self) -> Option<Box<StandbyReport>> {
         let standby = self.standby.as_ref()?;
         let saved = match standby.stage {
@@ -199,7 +208,7 @@ impl ManagedReplica {
             has_served: self.observed.activity.last_request().is_some(),
             wakes: standby.wakes,
             wake_time: standby.wake_time,
-            problem: standby.problem.clone(),
+            problem: standby.swap_problem.as_ref().or(standby.warm_up_problem.as_ref()).cloned(),
         }))
     }
 
@@ -209,7 +218,7 @@ impl ManagedReplica {
             Stage::Starting { .. } | Stage::Crashed => StoredStage::Starting,
             Stage::SwappingOut => StoredStage::SwappingOut { awake_memory },
             Stage::SwappedOut(swapped) => StoredStage::SwappedOut { memory: swapped.settled, awake_memory },
-            Stage::Awake { .. } => StoredStage::Awake,
+            Stage::Awake { .. } => StoredStage::Awake { awake_memory },
         };
         Some(Record::Standby { replica: self.id, terms, stage, knows_pages, order: self.desired.last_order })
     }

@@ -16,6 +16,13 @@ pub(crate) enum StartupCpu {
 }
 
 impl StartupCpu {
+    /// Moves the deadline to `now`. Returns false if start-up CPU has ended already.
+    pub(crate) fn expire(&mut self, now: Timestamp) -> bool {
+        let Self::Until(deadline) = self else { return false };
+        *deadline = now;
+        true
+    }
+
     /// Returns whether the replica had start-up CPU at some time after `since`.
     pub(crate) fn applied_after(self, since: Timestamp) -> bool {
         match self {
@@ -29,8 +36,7 @@ impl AgentCore {
     pub(crate) fn answered(&mut self, now: Timestamp, id: ReplicaId, attempt: u32) {
         let Some(replica) = self.live_attempt(id, attempt) else { return };
         replica.observed.unanswered = false;
-        if let StartupCpu::Until(deadline) = &mut replica.observed.startup_cpu {
-            *deadline = now;
+        if replica.observed.startup_cpu.expire(now) {
             self.touched.insert(id);
         }
     }

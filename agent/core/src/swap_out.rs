@@ -11,7 +11,6 @@ use crate::orders::Rejection;
 use crate::replica::{ManagedReplica, Phase};
 use crate::report::Activity;
 use crate::standby::{Learning, Stage, Standby, SwappedOut, WarmUp};
-use crate::startup_cpu::StartupCpu;
 use crate::units::{Bytes, Millis, Timestamp};
 
 /// A replica that has answered a request or a check, and never becomes idle, counts as loaded this long after it became ready.
@@ -69,6 +68,9 @@ impl AgentCore {
         replica.desired.last_order = order;
         let new = || Box::new(Standby::new(terms.clone(), Stage::awake(now, Learning::Done)));
         let standby = replica.standby.get_or_insert_with(new);
+        if standby.terms.warm_up != terms.warm_up {
+            standby.warm_up_problem = None;
+        }
         Ok(std::mem::replace(&mut standby.terms, terms).mode)
     }
 
@@ -110,7 +112,10 @@ impl AgentCore {
 
     pub(crate) fn warmed_up(&mut self, now: Timestamp, id: ReplicaId, attempt: u32, failure: Option<String>) {
         let standby = self.live_attempt(id, attempt).and_then(|replica| replica.standby.as_deref_mut());
-        let Some(Standby { stage: Stage::Starting { warm_up, .. }, problem, terms, .. }) = standby else { return };
+        let Some(Standby { stage: Stage::Starting { warm_up, .. }, warm_up_problem: problem, terms, .. }) = standby
+        else {
+            return;
+        };
         *warm_up = WarmUp::Done;
         let path = terms.warm_up.as_ref().map_or("", |request| &request.path);
         *problem = failure.map(|failure| format!("the warm-up request GET {path} failed: {failure}"));
@@ -153,15 +158,12 @@ impl AgentCore {
         let Some(standby) = replica.standby.as_deref_mut().filter(|standby| standby.run == run) else { return };
         let repeats = if let Stage::SwappedOut(earlier) = standby.stage { earlier.repeats + 1 } else { 0 };
         standby.knows_pages |=
-            repeats == 0 && outcome.is_ok() && standby.terms.warm_up.is_some() && standby.problem.is_none();
-        let memory = outcome.unwrap_or_else(|error| {
-            standby.problem = Some(format!("its memory could not be moved to swap: {error}"));
-            replica.observed.activity.used().memory
-        });
+            repeats == 0 && outcome.is_ok() && standby.terms.warm_up.is_some() && standby.warm_up_problem.is_none();
+        standby.swap_problem =
+            outcome.as_ref().err().map(|error| format!("its memory could not be moved to swap: {error}"));
+        let memory = outcome.unwrap_or(replica.observed.activity.used().memory);
         standby.stage = Stage::swapped_out(now, memory, repeats);
-        if let StartupCpu::Until(deadline) = &mut replica.observed.startup_cpu {
-            *deadline = now;
-        }
+        replica.observed.startup_cpu.expire(now);
         self.standby_changed(id);
     }
 

@@ -25,19 +25,25 @@ impl AgentCore {
         terms: StandbyTerms,
     ) -> Result<(), Rejection> {
         self.take_terms(now, order, id, terms)?;
-        self.ask_for_wake(now, id);
-        self.standby_changed(id);
+        if self.replicas.get(&id).is_some_and(ManagedReplica::wakes_at_once) {
+            self.wake(now, id);
+        } else {
+            self.ask_for_wake(now, id);
+            self.standby_changed(id);
+        }
         Ok(())
     }
 
     /// Wakes a replica that holds its full reservation at once. Another one waits in line for the room.
     pub(crate) fn ask_for_wake(&mut self, now: Timestamp, id: ReplicaId) {
+        if self.replicas.get(&id).is_some_and(ManagedReplica::wakes_at_once) {
+            return self.wake(now, id);
+        }
         let Some(standby) = self.standby_mut(id) else { return };
         match (standby.stage, &mut standby.pending_wake) {
             (Stage::Awake { .. }, _) => {}
-            (Stage::Starting { .. } | Stage::SwappingOut, _) => self.wake(now, id),
             (_, Some(pending)) => pending.asked_at = now,
-            (Stage::SwappedOut(_) | Stage::Crashed, pending) => {
+            (_, pending) => {
                 *pending = Some(PendingWake { since: now, asked_at: now, is_hopeless: false });
                 self.pending_wakes.retain(|other| *other != id);
                 self.pending_wakes.push(id);
@@ -128,6 +134,10 @@ impl AgentCore {
 }
 
 impl ManagedReplica {
+    fn wakes_at_once(&self) -> bool {
+        matches!(self.stage(), Some(Stage::Starting { .. } | Stage::SwappingOut))
+    }
+
     pub(crate) fn woken_at(&self) -> Option<Timestamp> {
         if let Some(Stage::Awake { since, .. }) = self.stage() { Some(since) } else { None }
     }

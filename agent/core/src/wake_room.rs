@@ -22,8 +22,8 @@ const PATIENCE: Millis = Millis(1_000);
 const EXPIRY: Millis = Millis(5_000);
 /// How often a wake or a stop signal that waits for room looks again.
 const RETRY: Millis = Millis(50);
-/// A standby replica that is ended for a wake is killed this long after its stop signal at the latest.
-const GRACE: Millis = Millis(2_000);
+/// A wake counts on the room of a stopping standby replica for this long. Then the leader also looks elsewhere.
+const PROMPT_STOP: Millis = Millis(2_000);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Source {
@@ -45,7 +45,7 @@ impl AgentCore {
         }
         let mut reserved = self.sum(ManagedReplica::reservation);
         // What is reserved once the swap-outs and stops that are under way have ended, and the wakes so far have begun.
-        let mut planned = self.sum(ManagedReplica::planned_reservation);
+        let mut planned = self.sum(|replica| replica.planned_reservation(now));
         let mut is_first = true;
         for id in std::mem::take(&mut self.pending_wakes) {
             let Some(needed) = self.still_needed(now, id) else { continue };
@@ -62,7 +62,7 @@ impl AgentCore {
         }
     }
 
-    fn sum(&self, each: fn(&ManagedReplica) -> Resources) -> Resources {
+    fn sum(&self, each: impl Fn(&ManagedReplica) -> Resources) -> Resources {
         self.replicas
             .values()
             .filter(|replica| replica.is_live())
@@ -153,7 +153,9 @@ impl AgentCore {
         let others = || self.replicas.values().filter(is_free);
         let pending = self.replicas.get(&id).and_then(|replica| replica.standby.as_ref()?.pending_wake);
         let is_patient = pending.is_some_and(|pending| now < pending.since + PATIENCE);
-        let spares_standby = is_patient && others().any(ManagedReplica::may_yield);
+        // Otherwise one replica that is slow to stop would cost a further one every few seconds.
+        let awaits_stop = self.replicas.values().any(|other| other.is_slow_to_stop(now));
+        let spares_standby = awaits_stop || (is_patient && others().any(ManagedReplica::may_yield));
         let source = |other: &ManagedReplica| other.as_source(now).map(|(source, amount)| (source, other.id, amount));
         let is_offered = |(source, ..): &(Source, _, _)| !(spares_standby && matches!(source, Source::SwappedOut(_)));
         let mut sources: Vec<_> = others().filter_map(source).filter(is_offered).collect();
@@ -163,13 +165,16 @@ impl AgentCore {
 
     pub(crate) fn end_standby(&mut self, now: Timestamp, id: ReplicaId, code: &str, text: &str) {
         let Some(replica) = self.replicas.get(&id) else { return };
-        let request = StopRequest::at_once(replica.spec.stop_grace.min(GRACE), Reason::new(code, text));
+        let request = StopRequest::at_once(replica.spec.stop_grace, Reason::new(code, text));
         self.begin_stop(now, id, replica.desired.last_order, request);
     }
 
     /// A program that shuts down reads much of its memory back. So replicas that are swapped out get their stop signals as far as the
-    /// node has room, and otherwise one at a time. One that has waited for its whole grace period is killed without a signal.
+    /// node has room, and otherwise one at a time. The grace period begins with the signal.
     pub(crate) fn stop_when_room(&mut self, now: Timestamp, id: ReplicaId, grace: Millis) {
+        if let Some(standby) = self.standby_mut(id) {
+            standby.stopping_since.get_or_insert(now);
+        }
         let replica = self.replicas.get(&id).filter(|replica| matches!(replica.stage(), Some(Stage::SwappedOut(_))));
         let Some(needed) = replica.map(|replica| replica.spec.resources - replica.reservation()) else {
             return self.send_stop_signal(now, id, grace);
@@ -179,14 +184,7 @@ impl AgentCore {
         if self.has_room(self.sum(ManagedReplica::reservation), needed) || !self.replicas.values().any(is_stopping) {
             return self.send_stop_signal(now, id, grace);
         }
-        let Some(standby) = self.standby_mut(id) else { return };
-        if now < *standby.stop_waits_since.get_or_insert(now) + grace {
-            return self.retry_soon(now, id);
-        }
-        if let Some(replica) = self.replicas.get_mut(&id) {
-            replica.observed.phase = Phase::Stopping { kill_at: now, killed: false };
-        }
-        self.mark_changed(id);
+        self.retry_soon(now, id);
     }
 
     /// Returns whether the next attempt of a replica that crashed in standby can begin. Otherwise the replica ends, and the leader
@@ -212,8 +210,8 @@ impl AgentCore {
 
 impl ManagedReplica {
     /// The result of a swap-out is not known before its end. If it frees less than this assumes, more room is freed then.
-    fn planned_reservation(&self) -> Resources {
-        let ends_soon = self.is_standby() && self.desired.stop.as_ref().is_some_and(|stop| stop.grace <= GRACE);
+    fn planned_reservation(&self, now: Timestamp) -> Resources {
+        let ends_soon = self.is_standby() && self.desired.stop.is_some() && !self.is_slow_to_stop(now);
         match self.stage() {
             _ if ends_soon => Resources::default(),
             Some(Stage::SwappingOut) if self.desired.stop.is_none() => Resources::default(),
@@ -222,6 +220,11 @@ impl ManagedReplica {
             }
             _ => self.reservation(),
         }
+    }
+
+    fn is_slow_to_stop(&self, now: Timestamp) -> bool {
+        let since = self.standby.as_ref().and_then(|standby| standby.stopping_since);
+        self.is_live() && self.is_standby() && since.is_some_and(|since| since + PROMPT_STOP <= now)
     }
 
     fn may_yield(&self) -> bool {

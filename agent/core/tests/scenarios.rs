@@ -53,5 +53,6 @@ scenario!(standby_ends_for_room);
 scenario!(standby_grows_and_crashes);
 scenario!(standby_held_request_ends_background_start);
 scenario!(standby_room);
+scenario!(standby_slow_stop);
 scenario!(standby_start_and_wake);
 scenario!(standby_stops_one_at_a_time);

@@ -146,7 +146,7 @@ fn digest(name: &str) -> SpecDigest {
 fn spec(name: &str) -> RunSpec {
     if name == "large" {
         let health = Health { liveness: health().liveness, ..Health::default() };
-        return RunSpec { resources: resources(100, 100 << 20), health, ..spec("web") };
+        return RunSpec { resources: resources(100, 100 << 20), health, stop_grace: Millis(5_000), ..spec("web") };
     }
     RunSpec {
         image: "busybox".to_owned(),
