@@ -114,6 +114,12 @@ pub fn lower_wanted(ctx: &mut LeaderContext<'_>, app: AppId, count: u32, why: &s
     }
 }
 
+/// Keeps an elastic app from replacing a replica that has given up its room.
+pub fn lower_wanted_to_running(ctx: &mut LeaderContext<'_>, app: AppId, why: &str) {
+    let running = ctx.state.apps.get(&app).map_or(0, |status| status.counts.current + status.counts.outdated);
+    lower_wanted(ctx, app, running, why);
+}
+
 /// Proposes the decided counts to Raft in one batch, so that a new leader starts with them.
 pub fn record_counts(ctx: &mut LeaderContext<'_>) {
     if ctx.now < ctx.state.counts_recorded_at + ctx.limits.record_counts_every {

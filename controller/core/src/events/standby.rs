@@ -1,18 +1,20 @@
 //! Takes in what an agent reports about a replica's standby. The wanted count follows the wakes that the agent decides.
 
 use crate::autoscale::decide::UnorderedStart;
-use crate::autoscale::evaluate::{accept_running, lower_wanted};
+use crate::autoscale::evaluate::{accept_running, lower_wanted_to_running};
 use crate::context::{EventSubject, LeaderContext};
 use crate::effect::EventKind;
-use crate::ids::OrderSequence;
+use crate::ids::{AppId, OrderSequence};
 use crate::input::ReplicaReport;
 use crate::plan::standby::{REFILL_AFTER_WAKE, postpone_refill};
 use crate::state::replica::ReplicaSlot;
 use crate::state::standby::ReplicaStandby;
 use bellows_types::reason::Reason;
 use bellows_types::report::{StandbyReport, StandbyState};
+use bellows_types::units::Millis;
 
 const NO_ROOM: &str = "a standby replica has no room to wake on its node";
+const YIELDED: &str = "its node needed the room to wake another replica";
 
 pub(super) fn take_from(report: &mut ReplicaReport) -> Option<Box<ReplicaStandby>> {
     let declared = report.reserved;
@@ -34,9 +36,9 @@ pub(super) fn update(
     let (app, state_before, was_standby) = (replica.app, replica.standby_state(), replica.is_standby());
     let subject = EventSubject::replica(app, replica.id, replica.node);
     let next = take_from(report);
-    let (before, after) = (before.map(|before| before.report.clone()), next.as_ref().map(|next| next.report.clone()));
+    let news = next.as_ref().map(|next| StandbyNews::between(before.map(|before| &before.report), &next.report));
     ctx.state.change(slot, |replica| replica.set_standby(next));
-    note_news(ctx, subject, slot, &before.unwrap_or_default(), &after.unwrap_or_default());
+    note_news(ctx, subject, app, news.unwrap_or_default());
     let replica = ctx.state.replicas.at(slot);
     if replica.standby_state() == state_before {
         return;
@@ -53,37 +55,49 @@ pub(super) fn update(
             accept_running(ctx, app, UnorderedStart::Wake);
         }
         (false, true) => {
-            let why = if has_no_room { NO_ROOM } else { "its node needed the room to wake another replica" };
-            match has_no_room {
-                true => ctx.emit(EventKind::Unplaced, subject, Reason::new("no_room_to_wake", why)),
-                false => ctx.emit(
+            let why = if has_no_room {
+                ctx.emit(EventKind::Unplaced, subject, Reason::new("no_room_to_wake", NO_ROOM));
+                NO_ROOM
+            } else {
+                ctx.emit(
                     EventKind::Parked,
                     subject,
-                    Reason::new("standby", format!("it returned to standby: {why}")),
-                ),
-            }
+                    Reason::new("standby", format!("it returned to standby: {YIELDED}")),
+                );
+                YIELDED
+            };
             // Its request may have woken another replica meanwhile. If it is still held, the policies raise the count again.
-            let left = ctx.state.apps.get(&app).map_or(0, |status| status.counts.current + status.counts.outdated);
-            lower_wanted(ctx, app, left, why);
+            lower_wanted_to_running(ctx, app, why);
         }
         (true, true) | (false, false) => {}
     }
 }
 
-fn note_news(
-    ctx: &mut LeaderContext<'_>,
-    subject: EventSubject,
-    slot: ReplicaSlot,
-    before: &StandbyReport,
-    after: &StandbyReport,
-) {
-    if let Some(problem) = after.problem.as_ref().filter(|_| after.problem != before.problem) {
+/// What a report adds to the previous one.
+#[derive(Default)]
+struct StandbyNews {
+    problem: Option<String>,
+    wakes: u32,
+    wake_time: Option<Millis>,
+}
+
+impl StandbyNews {
+    fn between(before: Option<&StandbyReport>, after: &StandbyReport) -> Self {
+        let first = StandbyReport::default();
+        let before = before.unwrap_or(&first);
+        Self {
+            problem: after.problem.as_ref().filter(|_| after.problem != before.problem).cloned(),
+            wakes: after.wakes.saturating_sub(before.wakes),
+            wake_time: after.wake_time.filter(|_| after.wake_time != before.wake_time),
+        }
+    }
+}
+
+fn note_news(ctx: &mut LeaderContext<'_>, subject: EventSubject, app: AppId, news: StandbyNews) {
+    if let Some(problem) = news.problem {
         ctx.emit(EventKind::Unhealthy, subject, Reason::new("standby_problem", problem));
     }
-    let app = ctx.state.replicas.at(slot).app;
     let Some(status) = ctx.state.apps.get_mut(&app) else { return };
-    status.standby.wakes += u64::from(after.wakes.saturating_sub(before.wakes));
-    if after.wake_time != before.wake_time || status.standby.wake_time.is_none() {
-        status.standby.wake_time = after.wake_time.or(status.standby.wake_time);
-    }
+    status.standby.wakes += u64::from(news.wakes);
+    status.standby.wake_time = news.wake_time.or(status.standby.wake_time);
 }

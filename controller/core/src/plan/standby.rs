@@ -298,12 +298,13 @@ fn refill(ctx: &mut LeaderContext<'_>, declared: &App) {
     }
     // Room that is being freed is promised to other apps.
     let count = if view.state.awaiting_room.is_disjoint(&view.state.unplaced) { missing } else { 0 };
-    let lacks_room = start_replicas(ctx, app, count, StartReason::Standby) < missing;
-    if lacks_room {
+    let lacks_volume = missing > 0 && view.volume_obstacle(app, &declared.serving().spec).is_some();
+    let is_short = start_replicas(ctx, app, count, StartReason::Standby) < missing;
+    if is_short {
         postpone_refill(ctx, app, REFILL_RETRY);
     }
     if let Some(status) = ctx.state.apps.get_mut(&app) {
-        status.standby.lacks_room = lacks_room;
+        status.standby.lacks_room = is_short && !lacks_volume;
     }
 }
 

@@ -27,7 +27,7 @@ pub struct AppStandby {
     pub replicas: BTreeSet<ReplicaId>,
     /// No replica starts in the background before this time.
     pub refill_at: Timestamp,
-    /// The latest background start found no node.
+    /// The latest background start found no node, and not because of a volume.
     pub lacks_room: bool,
     /// Wakes that this leader has seen.
     pub wakes: u64,
@@ -38,10 +38,13 @@ pub struct AppStandby {
 }
 
 impl ReplicaStandby {
-    /// A wake that waits for room has the first claim on it, as on its agent.
+    /// A wake for which room is being freed has the first claim on it, as on its agent. One that finds no room has none: the leader
+    /// would have to free the room twice, for the wake and for the start that replaces it.
     pub fn reservation(&self) -> Resources {
         match self.report.state {
-            StandbyState::Starting | StandbyState::SwappedOut if self.order.is_none() => self.report.reserved,
+            StandbyState::Starting | StandbyState::SwappedOut | StandbyState::NoRoom if self.order.is_none() => {
+                self.report.reserved
+            }
             _ => self.declared,
         }
     }

@@ -72,15 +72,8 @@ impl<'a> View<'a> {
         let (cluster, status) = self.cluster().zip(self.app_status(app))?;
         let is_done = |replica: &&Replica| replica.standby_state() == Some(StandbyState::SwappedOut);
         let done = u32::try_from(self.standby_replicas(status).filter(is_done).count()).unwrap_or(u32::MAX);
-        let has_volumes = self.model().apps.get(&app).is_some_and(App::has_volumes);
-        let is_given_up = status.standby.lacks_room && !(has_volumes && self.lacks_volume(app));
-        let expected = status.counts.standby + if is_given_up { 0 } else { missing(&cluster, app) };
+        let expected = status.counts.standby + if status.standby.lacks_room { 0 } else { missing(&cluster, app) };
         (done < expected).then(|| format!("{done} of {expected} replicas are in standby"))
-    }
-
-    fn lacks_volume(&self, app: AppId) -> bool {
-        let declared = self.model().apps.get(&app).zip(self.cluster());
-        declared.is_some_and(|(declared, cluster)| cluster.volume_obstacle(app, &declared.serving().spec).is_some())
     }
 
     pub(super) fn explain_standby(&self, declared: &App, status: &'a AppStatus) -> Option<Answer> {
@@ -127,12 +120,11 @@ impl<'a> View<'a> {
     fn refill_fact(&self, declared: &App, status: &AppStatus) -> Option<String> {
         let cluster = self.cluster()?;
         let missing = Some(missing(&cluster, declared.id)).filter(|missing| *missing > 0)?;
-        let why = match refill_obstacle(&cluster, declared) {
-            Some(obstacle) => obstacle.to_owned(),
+        let obstacle = refill_obstacle(&cluster, declared).map(str::to_owned);
+        let why = match obstacle.or_else(|| cluster.volume_obstacle(declared.id, &declared.serving().spec)) {
+            Some(obstacle) => obstacle,
             None if status.standby.lacks_room => {
-                cluster.volume_obstacle(declared.id, &declared.serving().spec).unwrap_or_else(|| {
-                    "no node that the app may use has room for a start, which needs the full reservation".to_owned()
-                })
+                "no node that the app may use has room for a start, which needs the full reservation".to_owned()
             }
             None => format!("the next one starts in {}", status.standby.refill_at - self.now()),
         };

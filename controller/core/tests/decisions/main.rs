@@ -19,6 +19,7 @@ mod restored_volumes;
 mod room;
 mod scenarios;
 mod stalls;
+mod standby;
 mod status;
 mod support;
 mod validation;

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use bellows_types::app::bounds::{self, Bounds};
 use bellows_types::app::health::{CheckAction, HealthCheck, HealthChecks};
+use bellows_types::app::mounts::VolumeMount;
 use bellows_types::app::{
     AppSpec, Autoscaling, Constraint, ConstraintOperator, DisconnectPolicy, Port, Protocol, ReplicaLimits, Scale,
-    ScalingPolicy, Spread, WhenFull,
+    ScalingPolicy, Spread, StandbyMode, StandbyPolicy, WhenFull,
 };
 use bellows_types::units::{Bytes, CpuMilli, Millis, Permille, Resources};
 
@@ -203,4 +204,29 @@ fn invalid_texts_are_rejected() {
         let faults = spec.validate().expect_err(field);
         assert!(faults.iter().any(|fault| fault.field == field && !fault.fix.is_empty()), "{field}: {faults:?}");
     }
+}
+
+#[test]
+fn standby_is_refused_where_it_cannot_work() {
+    let faults = |replicas, mode, path: Option<&str>, change: fn(&mut AppSpec)| {
+        let standby = StandbyPolicy { replicas, mode, warm_up_path: path.map(str::to_owned) };
+        let mut spec =
+            AppSpec { scale: elastic(|policy| (policy.max, policy.standby) = (3, standby.clone())), ..spec() };
+        spec.ports.push(Port { name: "http".to_owned(), port: 80, protocol: Protocol::Http, proxy_protocol: false });
+        change(&mut spec);
+        spec.validate().err().into_iter().flatten().map(|fault| fault.field).collect::<Vec<_>>()
+    };
+    let (running, frozen) = (StandbyMode::Running, StandbyMode::Frozen);
+    assert_eq!(faults(3, frozen, Some("/"), |_| {}), [""; 0]);
+    assert_eq!(faults(4, running, None, |_| {}), ["policy.standby"]);
+    assert_eq!(faults(0, frozen, Some("/"), |_| {}), ["policy.standby_mode", "policy.warm_up"]);
+    assert_eq!(faults(1, running, None, |spec| spec.ports.clear()), ["policy.standby"]);
+    assert_eq!(faults(1, running, Some("/ HTTP/1.1\r\n"), |_| {}), ["policy.warm_up.path"]);
+    assert_eq!(faults(1, running, Some("/"), |spec| spec.ports[0].protocol = Protocol::Tcp), ["policy.warm_up"]);
+    let add_volume: fn(&mut AppSpec) = |spec| {
+        let (name, path) = ("data".to_owned(), "/data".to_owned());
+        spec.mounts.volumes.push(VolumeMount { name, path, size_bytes: 1 << 30, shared: false });
+    };
+    assert!(faults(2, running, None, add_volume).contains(&"policy.standby".to_owned()));
+    assert!(!faults(1, running, None, add_volume).contains(&"policy.standby".to_owned()));
 }

@@ -12,7 +12,7 @@ use bellows_types::time::Timestamp;
 
 use super::retire::retire;
 use super::trial;
-use crate::autoscale::evaluate::lower_wanted;
+use crate::autoscale::evaluate::{lower_wanted, lower_wanted_to_running};
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::AppId;
 use crate::placement::classes::take_class;
@@ -157,6 +157,5 @@ fn give_up(ctx: &mut LeaderContext<'_>, victim: Victim, claimant: AppId) {
     let text = format!("{other} needs its room, and {why}");
     trial::accept_first_revision(ctx, victim.app, victim.slot);
     retire(ctx, victim.slot, RetirementCause::Surplus, Reason::new(ROOM, text), None);
-    let left = ctx.state.apps.get(&victim.app).map_or(0, |status| status.counts.current + status.counts.outdated);
-    lower_wanted(ctx, victim.app, left, &format!("{other} needs the room of {state} replica"));
+    lower_wanted_to_running(ctx, victim.app, &format!("{other} needs the room of {state} replica"));
 }

@@ -10,9 +10,14 @@ use bellows_core::input::{
     RejectedOrder, RejectionCause, ReplicaReport, Termination, TrafficReport,
 };
 use bellows_core::state::routes::{PublishedApp, RouteReplica, RouteUpdate};
+use bellows_types::app::StandbyTerms;
 use bellows_types::reason::Reason;
+use bellows_types::report::StandbyState;
 use bellows_types::time::Timestamp;
-use bellows_types::units::{Millis, Permille, Resources};
+use bellows_types::units::{Bytes, CpuMilli, Millis, Permille, Resources};
+
+/// What a replica reserves while it is swapped out.
+pub const SWAPPED_OUT: Resources = Resources { cpu: CpuMilli(0), memory: Bytes(16 << 20) };
 
 pub type Declared<'a> = dyn Fn(AppId, SpecDigest) -> Resources + 'a;
 
@@ -88,6 +93,30 @@ impl FakeReplica {
             0 => Activity::Idle { duration: Millis(0) },
             requests => Activity::Busy { requests },
         };
+    }
+
+    pub fn standby_state(&self) -> Option<StandbyState> {
+        self.report.standby.as_ref().map(|standby| standby.state)
+    }
+
+    /// Swap-outs and wakes take no time.
+    pub fn set_standby_state(&mut self, state: StandbyState) {
+        let declared = self.report.reserved;
+        let standby = self.report.standby.get_or_insert_default();
+        let is_woken = standby.state == StandbyState::SwappedOut && state == StandbyState::Awake;
+        standby.wakes += u32::from(is_woken);
+        standby.has_served |= is_woken;
+        standby.state = state;
+        standby.reserved =
+            if matches!(state, StandbyState::Starting | StandbyState::Awake) { declared } else { SWAPPED_OUT };
+        standby.saved = declared.memory - standby.reserved.memory;
+        self.reported = false;
+    }
+
+    fn take_terms(&mut self, terms: &StandbyTerms, state: StandbyState) {
+        self.report.parked = false;
+        self.report.standby.get_or_insert_default().terms.clone_from(terms);
+        self.set_standby_state(state);
     }
 
     fn report(&mut self, now: Timestamp) -> ReplicaReport {
@@ -234,7 +263,12 @@ impl FakeAgent {
                 replica.ready_at = None;
                 replica.ends_at = Some((now + Millis(100), ExitStatus::Signal(15), order.reason.clone()));
             }
-            OrderAction::Start { .. } | OrderAction::Standby(_) | OrderAction::Wake(_) => {}
+            OrderAction::Standby(ref terms) if replica.report.ready => {
+                replica.take_terms(terms, StandbyState::SwappedOut)
+            }
+            OrderAction::Standby(ref terms) => replica.take_terms(terms, StandbyState::Starting),
+            OrderAction::Wake(ref terms) => replica.take_terms(terms, StandbyState::Awake),
+            OrderAction::Start { .. } => {}
         }
         Ok(())
     }
@@ -259,6 +293,9 @@ impl FakeAgent {
                 replica.report.ready = !never_ready;
                 replica.report.address = "10.0.0.2".to_owned();
                 replica.reported = false;
+            }
+            if replica.report.ready && replica.standby_state() == Some(StandbyState::Starting) {
+                replica.set_standby_state(StandbyState::SwappedOut);
             }
             let age = now - replica.since;
             let crashes = self.crashes.is_some_and(|(digest, after)| replica.report.digest == digest && age >= after);
