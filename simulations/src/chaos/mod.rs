@@ -124,10 +124,16 @@ pub enum InjectedBug {
     IgnoreGenerations,
     /// A restored leader continues with the backup's ids and believes those of replicas, as earlier releases did.
     TrustRestoredIds,
+    /// Agents wake standby replicas without looking at the node's capacity.
+    WakeWithoutRoom,
+    /// The runtime leaves a replica in standby when its agent wakes it.
+    SkipWake,
+    /// Ingresses do not learn which replicas a request can wake.
+    HideStandbyRoutes,
 }
 
 impl InjectedBug {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 10] = [
         Self::SkipFenceCheck,
         Self::StopOnAbsence,
         Self::LosePersistedFence,
@@ -135,6 +141,9 @@ impl InjectedBug {
         Self::RetireNewest,
         Self::IgnoreGenerations,
         Self::TrustRestoredIds,
+        Self::WakeWithoutRoom,
+        Self::SkipWake,
+        Self::HideStandbyRoutes,
     ];
 }
 

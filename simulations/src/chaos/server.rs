@@ -136,7 +136,9 @@ impl SimulatedServer {
 impl Simulation {
     fn agent_config(&self, index: ServerIndex) -> agent::AgentCoreConfig {
         // Without allowances and wakes, the leader's bookkeeping alone must prevent overcommitment.
-        let capacity = (self.has_traffic() || self.standby.is_drawn).then_some(self.servers[index].capacity);
+        let is_checked =
+            (self.has_traffic() || self.standby.is_drawn) && self.options.injected_bug != InjectedBug::WakeWithoutRoom;
+        let capacity = is_checked.then_some(self.servers[index].capacity);
         agent::AgentCoreConfig { capacity, ..agent::AgentCoreConfig::default() }
     }
 

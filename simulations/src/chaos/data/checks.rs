@@ -295,7 +295,8 @@ impl Simulation {
         if let Some(running) = core.model().operations.values().next() {
             return Some((27, format!("{} is in phase {:?}", running.describe(core.model()), running.phase)));
         }
-        let running = self.servers.iter().map(|server| server.runtime.processes.len()).sum::<usize>();
+        let processes = self.servers.iter().flat_map(|server| server.runtime.processes.values());
+        let running = processes.filter(|process| !process.standby.is_out_of_service()).count();
         let wanted = core.model().apps.values().map(|app| app.wanted as usize).sum::<usize>();
         let unsettled = core.model().apps.values().find_map(|app| match core.view().settled(app.id, app.generation) {
             Settled::Yes => None,

@@ -127,7 +127,9 @@ impl Simulation {
         let (first, second) = (self.random_file(), self.random_file());
         let both = !std::ptr::eq(first, second) && self.data.random.permille(400);
         let files = std::iter::once(first).chain(both.then_some(second));
-        self.submit(Request::apply(files.map(|file| file.spec(self.data.revision, size, self.data.authority.is_used))));
+        let specs = files.map(|file| file.spec(self.data.revision, size, self.data.authority.is_used));
+        let request = Request::apply(specs.map(|spec| self.standby.with_one_in_standby(spec)));
+        self.submit(request);
     }
 
     /// Applies the file of a declared app again.

@@ -9,9 +9,10 @@ pub(crate) use checks::QUIET_MS;
 pub use runtime::wake_time;
 pub(crate) use runtime::{ProcessStandby, StandbyEvent};
 
-use bellows_types::app::{AppSpec, Port, Protocol, Scale, StandbyMode, StandbyPolicy};
+use bellows_types::app::{AppSpec, Autoscaling, Port, Protocol, Scale, ScalingPolicy, StandbyMode, StandbyPolicy};
+use bellows_types::units::{Millis, Permille};
 
-use super::{ChaosOptions, InjectedBug};
+use super::ChaosOptions;
 use crate::random::RandomStream;
 
 pub(crate) struct StandbyWorkload {
@@ -28,7 +29,7 @@ impl StandbyWorkload {
     pub(crate) fn new(seed: u64, options: &ChaosOptions, servers: usize) -> Self {
         let mut random = RandomStream::new(seed, "standby");
         let is_scripted = options.release.is_some() || options.restore.is_some();
-        let is_allowed = options.standby && !is_scripted && options.injected_bug == InjectedBug::None;
+        let is_allowed = options.standby && !is_scripted;
         let is_drawn = is_allowed && random.permille(600);
         let has_swap = (0..servers).map(|_| !is_drawn || random.permille(800)).collect();
         Self { random, is_drawn, has_swap, changed_at: 0 }
@@ -47,6 +48,25 @@ impl StandbyWorkload {
             warm_up_path: (has_http && self.random.permille(400)).then(|| "/".to_owned()),
         };
         bounds.standby = if self.random.permille(300) { StandbyPolicy::default() } else { policy };
+    }
+
+    /// Lets an app with a fixed count keep one of its replicas in standby instead.
+    pub(crate) fn with_one_in_standby(&mut self, mut spec: AppSpec) -> AppSpec {
+        if let (Scale::Fixed { replicas }, true) = (&spec.scale, self.is_drawn) {
+            let mode = if self.random.permille(500) { StandbyMode::Frozen } else { StandbyMode::Running };
+            spec.scale = Scale::Auto(Autoscaling {
+                min: replicas - self.random.below(2) as u32,
+                max: *replicas,
+                idle_grace: Millis(1_000),
+                auto_idle_grace: false,
+                spare: 0,
+                policies: vec![ScalingPolicy::Cpu { target: Permille(500) }],
+                up: None,
+                down: None,
+                standby: StandbyPolicy { replicas: 1, mode, warm_up_path: None },
+            });
+        }
+        spec
     }
 
     /// Like [`Self::draw_policy`], for an app that may lack the port that standby needs.

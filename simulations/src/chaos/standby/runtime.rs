@@ -3,6 +3,7 @@
 use bellows_agent_core as agent;
 use bellows_types::app::StandbyMode;
 
+use crate::chaos::InjectedBug;
 use crate::chaos::event::{Attempt, RuntimeEvent, ServerIndex};
 use crate::chaos::runtime::SimulatedProcess;
 use crate::chaos::simulation::Simulation;
@@ -107,7 +108,8 @@ impl Simulation {
     }
 
     pub(crate) fn wake_process(&mut self, server: ServerIndex, attempt: Attempt) {
-        let Some(standby) = self.standby_mut(server, attempt) else { return };
+        let is_performed = self.options.injected_bug != InjectedBug::SkipWake;
+        let Some(standby) = self.standby_mut(server, attempt).filter(|_| is_performed) else { return };
         let awake = ProcessStandby { knows_pages: standby.knows_pages, ..ProcessStandby::default() };
         let before = std::mem::replace(standby, awake);
         if !before.is_out_of_service() {

@@ -13,6 +13,7 @@ use bellows_types::AppId;
 
 use super::TrafficEvent;
 use super::requests::RequestNumber;
+use crate::chaos::InjectedBug;
 use crate::chaos::event::ServerIndex;
 use crate::chaos::simulation::Simulation;
 
@@ -160,7 +161,7 @@ impl Simulation {
             ready: replica.ready,
             parked: replica.parked,
             surplus: replica.surplus,
-            standby: replica.standby,
+            standby: replica.standby && self.options.injected_bug != InjectedBug::HideStandbyRoutes,
         };
         let terms = update.terms;
         BackendUpdate {

@@ -64,7 +64,9 @@ impl Simulation {
         let mut room: Resources = self.free_room(server);
         let mut taken: BTreeMap<AppIndex, usize> = BTreeMap::new();
         let is_idle = |one: &RunningProgram| one.was_ready && !one.is_busy() && one.busy_at + IDLE_MS <= self.now;
-        for running in self.traffic.programs.values().filter(|running| running.server == server) {
+        let is_serving_here =
+            |running: &&RunningProgram| running.server == server && !running.standby.is_out_of_service();
+        for running in self.traffic.programs.values().filter(is_serving_here) {
             let other = &self.traffic.apps[running.app];
             let Some(bounds) = other.bounds().filter(|_| is_idle(running) && !other.record.was_changed) else {
                 continue;

@@ -130,7 +130,9 @@ impl Simulation {
     }
 
     fn reserved_permille(&self, server: ServerIndex) -> u64 {
-        self.servers[server].runtime.reserved().cpu.0 * 1_000 / self.servers[server].capacity.cpu.0
+        let (reserved, capacity) = (self.servers[server].runtime.reserved(), self.servers[server].capacity);
+        // Standby replicas reserve only memory.
+        (reserved.cpu.0 * 1_000 / capacity.cpu.0).max(reserved.memory.0 * 1_000 / capacity.memory.0)
     }
 
     pub(in crate::chaos::traffic) fn note_ready(&mut self, attempt: Attempt) {
