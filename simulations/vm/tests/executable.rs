@@ -82,16 +82,42 @@ for look in $(seq 50); do ls /sys/class/net | grep -q ^bw || break; usleep 10000
 echo \"left: $(ls -d /sys/fs/cgroup/bellows-* 2>/dev/null | grep -c .) cgroups, $(ls /sys/class/net | grep -c ^bw) links\"
 ";
 
+/// Wakes a replica of each mode twice. Both must be the replicas that were started at first.
+const STANDBY: &str = "
+mkdir -p /tmp/lib && mount -o bind /tmp/lib /var/lib && export PATH=$PATH:BIN
+dd if=/dev/zero of=/tmp/swap bs=1M count=64 && mkswap /tmp/swap && swapon /tmp/swap
+bellows dev --demo > /tmp/log 2>&1 &
+until bellows replicas demo > /dev/null 2>&1; do kill -0 $! || break; usleep 200000; done
+for mode in running frozen; do
+  policy=\"{min: 0, max: 1, standby: 1, standby_mode: $mode, warm_up: {path: /}, idle_grace: 2s, concurrency: {target: 4}}\"
+  echo \"{name: $mode, image: demo, ports: [8080], routes: [{host: $mode}], policy: $policy}\" | bellows apply -f - --wait
+  first=$(bellows replicas $mode | awk 'NR > 1 { print $1 }')
+  for round in 1 2; do
+    wget -q -O /dev/null --header \"Host: $mode\" http://127.0.0.1:8080/ && echo \"$mode answers $round\"
+    until bellows explain $mode | grep -q \"of $round wake\"; do usleep 200000; done
+    until bellows replicas $mode | grep -q standby; do usleep 200000; done
+  done
+  [ \"$(bellows replicas $mode | awk 'NR > 1 { print $1 }')\" = \"$first\" ] && echo \"$mode was kept\"
+done
+cat $(find /sys/fs/cgroup -path '*bellows-*/s*/memory.swap.current') | awk '$1 > 0 { n++ } END { print n \" use swap\" }'
+kill -INT $! && wait $!; echo \"ended with $?\"; tail -5 /tmp/log
+";
+
 #[test(slow)]
-fn a_cluster_works_with_cgroup_v2() {
+fn standby_works_with_cgroup_v2() {
+    let lines = ["running answers 2", "running was kept", "frozen answers 2", "frozen was kept", "2 use swap"];
+    expect_of_cluster(STANDBY, &lines);
+}
+
+fn expect_of_cluster(script: &str, lines: &[&str]) {
     let bellows = bellows();
     let folder = bellows.parent().unwrap_or(Path::new("/")).display().to_string();
-    let guest = packed(guest().program(&bellows));
-    expect(
-        guest,
-        &CLUSTER.replace("BIN", &folder),
-        &["all are in groups", "scaled", "ended with 0", "left: 0 cgroups, 0 links"],
-    );
+    expect(packed(guest().program(&bellows)), &script.replace("BIN", &folder), lines);
+}
+
+#[test(slow)]
+fn a_cluster_works_with_cgroup_v2() {
+    expect_of_cluster(CLUSTER, &["all are in groups", "scaled", "ended with 0", "left: 0 cgroups, 0 links"]);
 }
 
 #[test(slow)]

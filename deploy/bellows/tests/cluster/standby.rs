@@ -2,7 +2,7 @@
 
 use bellows_testkit::swap::SwapFile;
 
-use super::support::cli::Cli;
+use super::support::cli::{BELLOWS, Cli};
 use super::support::cluster_processes::ClusterProcesses;
 use super::support::{http, machine};
 use super::*;
@@ -60,6 +60,19 @@ fn a_frozen_replica_saves_memory_and_wakes_without_a_controller() {
     }
     assert!(standby_of(&cluster.cli)["wake_ms"].is_u64());
     assert!(cluster.cli.json(&["explain", "web"]).to_string().contains("1 of 1 in standby (frozen)"));
+    let dashboard = field(&cluster.controller.ready, "dashboard");
+    let get = |path: &str| http::curl(&[&format!("{}/{path}", dashboard.trim_end_matches('/'))]);
+    eventually(|| {
+        let metrics = get("metrics");
+        let value = |name: &str| {
+            let line = metrics.lines().find(|line| line.starts_with(&format!("bellows_app_{name}{{")))?;
+            line.rsplit(' ').next()?.parse::<f64>().ok()
+        };
+        let are_counted = (value("replicas_standby"), value("wakes_total")) == (Some(1.0), Some(2.0));
+        let are_measured = ["standby_saved_bytes", "standby_reserved_bytes", "wake_seconds", "start_seconds"];
+        (are_counted && are_measured.iter().all(|name| value(name) > Some(0.0))).then_some(()).ok_or(metrics.clone())
+    });
+    assert!(get("apps").contains("+ 1 standby"), "{}", get("apps"));
 
     for agent in &mut cluster.agents {
         agent.kill();
@@ -96,5 +109,55 @@ fn the_standby_follows_releases_and_the_policy() {
     in_standby(cli, 1);
     cli.apply(&web(2, "max: 3"), &["--wait"]);
     in_standby(cli, 0);
+    cluster.clean_up();
+}
+
+#[test]
+fn requests_of_both_http_versions_wake_a_replica_across_upgrades() {
+    let mut cluster = cluster(1);
+    cluster.cli.apply(&web(1, "max: 1, standby: 1, standby_mode: frozen"), &["--wait"]);
+    let replicas = in_standby(&cluster.cli, 1);
+    let url = format!("http://{}/", cluster.ingresses[0]);
+    for version in ["--http1.1", "--http2-prior-knowledge"] {
+        let next = cluster.state().join(version);
+        fs::copy(BELLOWS, &next).expect("copied");
+        cluster.agents[0].kill();
+        // The ingress keeps this request until an agent wakes the replica.
+        std::thread::scope(|scope| {
+            let request = scope.spawn(|| http::curl(&[version, "-H", "Host: web.test", &url]));
+            cluster.agents[0].start_as(&next);
+            assert_eq!(request.join().expect("curl ran"), "busybox serves\n");
+        });
+        cluster.until_ready(1);
+        assert_eq!(in_standby(&cluster.cli, 1), replicas);
+    }
+    cluster.clean_up();
+}
+
+#[test]
+fn a_frozen_replica_keeps_its_volume_and_never_serves_an_old_secret() {
+    let cluster = cluster(2);
+    let cli = &cluster.cli;
+    let set_secret = |value| assert!(cli.run_with_input(&["secret", "set", "key", "--binary"], value).status.success());
+    let page = || http::curl(&["-H", "Host: web.test", &format!("http://{}/log", cluster.ingresses[0])]);
+    set_secret("first");
+    let file = "name: web\nimage: busybox\nports: [8080]\nroutes: [{host: web.test}]\nmin_ready: 100ms\nstop_grace: 5s\n\
+        volumes: [{name: data, path: /data, size: 16Mi}]\nsecrets: [{name: key, env: KEY}]\n\
+        command: [sh, -c, 'trap \"echo stop >> /data/log; exit\" TERM; echo $KEY >> /data/log; httpd -f -p 8080 -h /data & wait']\n\
+        policy: {min: 0, max: 1, standby: 1, standby_mode: frozen, idle_grace: 1s, concurrency: {target: 4}}\n";
+    cli.apply(file, &["--wait"]);
+    assert_eq!(standby_of(cli)["ready"], 1, "the wait includes the new volume");
+    let first = in_standby(cli, 1);
+
+    set_secret("second");
+    eventually(|| Some(in_standby(cli, 1)).filter(|now| *now != first).ok_or("not replaced".to_owned()));
+    assert_eq!(page(), "first\nstop\nsecond\n");
+
+    in_standby(cli, 1);
+    let other = if cli.replicas("web")[0]["node"] == "node-1" { "node-2" } else { "node-1" };
+    cli.json(&["volume", "move", "data", other]);
+    in_standby(cli, 1);
+    assert_eq!(cli.replicas("web")[0]["node"], other);
+    assert_eq!(page(), "first\nstop\nsecond\nstop\nsecond\n");
     cluster.clean_up();
 }

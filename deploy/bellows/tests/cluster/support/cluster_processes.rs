@@ -81,6 +81,11 @@ impl ClusterProcess {
     fn replace(&mut self, executable: &Path) {
         let status = self.end();
         assert!(status.success(), "{} ended with {status}: {}", self.name, self.log_tail());
+        self.start_as(executable);
+    }
+
+    /// Starts another executable in place of a process that has ended.
+    pub fn start_as(&mut self, executable: &Path) {
         self.executable = executable.to_owned();
         self.start_again();
     }
