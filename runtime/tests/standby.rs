@@ -64,6 +64,11 @@ impl Holder {
         (kib.expect("a line").parse::<u64>().expect("a number") + 512) >> 10
     }
 
+    fn oom_score(&self) -> String {
+        let pid = child_of(self.init).expect("the program").as_raw_pid();
+        fs::read_to_string(format!("/proc/{pid}/oom_score_adj")).expect("a process").trim().to_owned()
+    }
+
     fn may_swap(&self) -> bool {
         let setting = control_file(self.init, "memory", "memory.swappiness", "memory.swap.max");
         fs::read_to_string(setting).expect("the kernel accounts for swap").trim() != "0"
@@ -140,6 +145,7 @@ fn only_the_frozen_container_is_swapped_and_its_slot_is_reset() {
         assert_eq!((holder.resident_mib(), holder.is_frozen(&runtime)), (0, true));
     }
     assert_eq!((serving.resident_mib(), serving.may_swap()), (HELD_MIB, false));
+    assert_eq!([serving.oom_score(), holder.oom_score()], ["500", "1000"]);
 
     drop(runtime);
     let runtime = node.start();
@@ -147,6 +153,7 @@ fn only_the_frozen_container_is_swapped_and_its_slot_is_reset() {
     runtime.prefetch(&holder.spec.id).expect("prefetched");
     assert!(runtime.usage(&holder.spec.id).expect("measured").memory_bytes >= MIB);
     assert!(holder.request(&runtime, 3) && !holder.may_swap());
+    assert_eq!(holder.oom_score(), "500");
     holder.end(&runtime);
 
     runtime.freeze(&serving.spec.id).and_then(|()| runtime.reclaim(&serving.spec.id)).expect("reclaimed");

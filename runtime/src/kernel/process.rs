@@ -56,6 +56,19 @@ pub fn exits_within(pidfd: BorrowedFd<'_>, timeout: Duration) -> io::Result<bool
     Ok(poll(&mut polls, Some(&timeout))? > 0)
 }
 
+/// Changes a process's `oom_score_adj` if it is `from`, so that a value which the program has chosen stays. Ignores a process that has ended.
+pub fn replace_oom_score(pid: u32, from: &str, to: &str) -> io::Result<()> {
+    let path = format!("/proc/{pid}/oom_score_adj");
+    let replace = |score: String| if score.trim() == from { std::fs::write(&path, to) } else { Ok(()) };
+    match std::fs::read_to_string(&path).and_then(replace) {
+        Err(error) if is_process_gone(&error) => Ok(()),
+        other => other,
+    }
+}
+
+/// `oom_score_adj` of containers: they are killed before the node's own processes.
+pub const CONTAINER_OOM_SCORE: &str = "500";
+
 /// Returns whether reading from `/proc/PID` failed because the process no longer exists.
 pub fn is_process_gone(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(libc::ESRCH)

@@ -8,6 +8,8 @@ use std::io;
 
 use super::context::raise_open_files;
 
+use crate::kernel::process::CONTAINER_OOM_SCORE;
+
 const MIB: u64 = 1 << 20;
 const UNLIMITED: u64 = libc::RLIM_INFINITY;
 
@@ -32,7 +34,8 @@ const LIMITS: [(u32, u64, u64); 14] = [
 
 /// Inherited settings in `/proc/self`. OOM score: containers are killed before the node's own processes and cannot lower it. Core dump
 /// content. Login user: none.
-const FILES: [(&str, &str); 3] = [("oom_score_adj", "500"), ("coredump_filter", "0x33"), ("loginuid", "4294967295")];
+const FILES: [(&str, &str); 3] =
+    [("oom_score_adj", CONTAINER_OOM_SCORE), ("coredump_filter", "0x33"), ("loginuid", "4294967295")];
 
 /// Resets this process, which must have one thread, and returns the limit of open files it can grant. Settings that the kernel refuses to
 /// change (missing privileges or features) stay as inherited.

@@ -24,11 +24,15 @@ use super::{Error, Runtime};
 use crate::kernel::cgroup::ContainerCgroup;
 use crate::kernel::interrupt::InterruptTimer;
 use crate::kernel::pages::ProcessMemory;
+use crate::kernel::process::{CONTAINER_OOM_SCORE, replace_oom_score};
 use crate::kernel::swap::compressed_share;
 use crate::spec::{ContainerId, ContainerLimits};
 
 /// A reclaim that is to end is interrupted this often.
 const INTERRUPT_PERIOD: Duration = Duration::from_micros(200);
+
+/// Background work can grow beyond what a container in standby reserves. If memory runs out, it is killed before those that serve.
+const STANDBY_OOM_SCORE: &str = "1000";
 
 #[derive(Clone, Copy, Default)]
 pub struct SwapOutOptions<'a> {
@@ -113,8 +117,9 @@ impl Runtime {
         container.with_slot(id, |slot| {
             // Each step is tried, because a request is on its way. Writing the CPU limit also ends throttling.
             let was_frozen = slot.group.resume();
-            slot.group.set_limits(limits)?;
-            Ok(was_frozen?)
+            let limited = slot.group.set_limits(limits);
+            replace_oom_scores(id, &slot.group, STANDBY_OOM_SCORE, CONTAINER_OOM_SCORE)?;
+            Ok(limited.and(was_frozen)?)
         })
     }
 
@@ -192,6 +197,15 @@ pub fn compressed_bytes(group: &ContainerCgroup) -> Result<u64, Error> {
     }
     let swap = group.memory_controller().swap_usage()?;
     compressed_share(swap.bytes).map_err(|source| Error::Machine("the memory of zram", source))
+}
+
+fn replace_oom_scores(id: &ContainerId, group: &ContainerCgroup, from: &str, to: &str) -> Result<(), Error> {
+    for pid in group.pids()? {
+        if let Err(error) = replace_oom_score(pid, from, to) {
+            tracing::warn!(%id, pid, %error, "cannot set the OOM score of a process to {to}");
+        }
+    }
+    Ok(())
 }
 
 fn memory_error(id: &ContainerId) -> impl Fn(io::Error) -> Error {
