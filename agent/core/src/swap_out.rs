@@ -22,6 +22,8 @@ const REPEAT_AFTER: Millis = Millis(10_000);
 const MAX_REPEAT_DOUBLINGS: u32 = 6;
 /// A replica is swapped out again when it has grown by a quarter and by this much.
 const GROWTH: Bytes = Bytes(1 << 20);
+/// A replica of this size is swapped out again if it has kept more than half of its memory.
+const WORTH_SAVING: Bytes = Bytes(16 << 20);
 
 impl AgentCore {
     pub(crate) fn order_standby(
@@ -174,7 +176,9 @@ impl AgentCore {
         let Some(replica) = replica else { return };
         self.touched.insert(id);
         let may_repeat = !replica.waits_for_room() && replica.observed.activity.busy_reason().is_none();
-        let Some(Standby { stage: Stage::SwappedOut(swapped), terms, .. }) = replica.standby.as_deref_mut() else {
+        let Some(Standby { stage: Stage::SwappedOut(swapped), terms, awake_memory, .. }) =
+            replica.standby.as_deref_mut()
+        else {
             return;
         };
         if now - swapped.since < SAMPLE_DELAY || swapped.is_repeating {
@@ -182,7 +186,9 @@ impl AgentCore {
         }
         swapped.memory = swapped.settled.max(counters.memory + counters.compressed);
         let is_thawed = terms.mode == StandbyMode::Frozen && !counters.frozen;
-        if (is_thawed || (may_repeat && swapped.has_grown())) && swapped.repeat_at() <= now {
+        // Swap may have been added or freed meanwhile.
+        let saves_little = *awake_memory >= WORTH_SAVING && swapped.settled.0 > awake_memory.0 / 2;
+        if (is_thawed || (may_repeat && (swapped.has_grown() || saves_little))) && swapped.repeat_at() <= now {
             self.swap_out(id);
         }
     }

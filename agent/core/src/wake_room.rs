@@ -43,7 +43,7 @@ impl AgentCore {
         if self.pending_wakes.is_empty() {
             return;
         }
-        let mut reserved = self.sum(ManagedReplica::reservation);
+        let mut reserved = self.sum(ManagedReplica::occupied);
         // What is reserved once the swap-outs and stops that are under way have ended, and the wakes so far have begun.
         let mut planned = self.sum(|replica| replica.planned_reservation(now));
         let mut is_first = true;
@@ -88,7 +88,7 @@ impl AgentCore {
         let replica = self.replicas.get_mut(&id)?;
         let is_kept = replica.is_live() && replica.desired.stop.is_none() && !replica.desired.parked;
         let is_requested = is_held || replica.observed.activity.requests() > 0;
-        let needed = replica.spec.resources - replica.reservation();
+        let needed = replica.awake_size() - replica.occupied();
         let standby = replica.standby.as_deref_mut()?;
         let pending = standby.pending_wake.as_mut()?;
         if is_requested {
@@ -176,12 +176,12 @@ impl AgentCore {
             standby.stopping_since.get_or_insert(now);
         }
         let replica = self.replicas.get(&id).filter(|replica| matches!(replica.stage(), Some(Stage::SwappedOut(_))));
-        let Some(needed) = replica.map(|replica| replica.spec.resources - replica.reservation()) else {
+        let Some(needed) = replica.map(|replica| replica.awake_size() - replica.occupied()) else {
             return self.send_stop_signal(now, id, grace);
         };
         let is_stopping =
             |other: &ManagedReplica| other.is_asleep() && matches!(other.observed.phase, Phase::Stopping { .. });
-        if self.has_room(self.sum(ManagedReplica::reservation), needed) || !self.replicas.values().any(is_stopping) {
+        if self.has_room(self.sum(ManagedReplica::occupied), needed) || !self.replicas.values().any(is_stopping) {
             return self.send_stop_signal(now, id, grace);
         }
         self.retry_soon(now, id);
@@ -209,6 +209,25 @@ impl AgentCore {
 }
 
 impl ManagedReplica {
+    /// Returns what it takes while it is awake. An app whose memory limit is above its reservation may have used more than it reserves.
+    fn awake_size(&self) -> Resources {
+        let before = self.standby.as_ref().map(|standby| standby.awake_memory).unwrap_or_default();
+        let memory = self.spec.resources.memory.max(before).max(self.observed.activity.used().memory);
+        Resources { memory, ..self.spec.resources }
+    }
+
+    /// Returns its reservation, or the memory that it takes if that is more.
+    fn occupied(&self) -> Resources {
+        let reservation = self.reservation();
+        match self.stage() {
+            Some(Stage::Crashed) => reservation,
+            Some(Stage::SwappedOut(swapped)) if self.observed.phase == Phase::Running => {
+                Resources { memory: reservation.memory.max(swapped.memory), ..reservation }
+            }
+            _ => self.awake_size(),
+        }
+    }
+
     /// The result of a swap-out is not known before its end. If it frees less than this assumes, more room is freed then.
     fn planned_reservation(&self, now: Timestamp) -> Resources {
         let ends_soon = self.is_standby() && self.desired.stop.is_some() && !self.is_slow_to_stop(now);
@@ -216,9 +235,9 @@ impl ManagedReplica {
             _ if ends_soon => Resources::default(),
             Some(Stage::SwappingOut) if self.desired.stop.is_none() => Resources::default(),
             Some(Stage::SwappedOut(swapped)) if swapped.is_repeating => {
-                Resources { memory: swapped.settled.min(self.reservation().memory), ..self.reservation() }
+                Resources { memory: swapped.settled.min(self.occupied().memory), ..self.occupied() }
             }
-            _ => self.reservation(),
+            _ => self.occupied(),
         }
     }
 
@@ -232,7 +251,7 @@ impl ManagedReplica {
     }
 
     fn as_source(&self, now: Timestamp) -> Option<(Source, Resources)> {
-        let (activity, reservation) = (&self.observed.activity, self.reservation());
+        let (activity, reservation) = (&self.observed.activity, self.occupied());
         if self.has_process() && activity.has_work() {
             return None;
         }

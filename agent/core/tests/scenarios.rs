@@ -52,6 +52,7 @@ scenario!(standby_crashes_on_a_full_node);
 scenario!(standby_ends_for_room);
 scenario!(standby_grows_and_crashes);
 scenario!(standby_held_request_ends_background_start);
+scenario!(standby_larger_than_reserved);
 scenario!(standby_room);
 scenario!(standby_slow_stop);
 scenario!(standby_start_and_wake);
