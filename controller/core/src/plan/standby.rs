@@ -67,6 +67,11 @@ fn ranked<'a>(view: &ClusterView<'a>, app: AppId) -> Vec<(ReplicaSlot, &'a Repli
 
 /// Returns how many standby replicas the app should have now.
 pub fn target(view: &ClusterView<'_>, app: AppId) -> u32 {
+    target_without(view, app, 0)
+}
+
+/// Returns the target once `leaving` replicas have left service.
+fn target_without(view: &ClusterView<'_>, app: AppId, leaving: u32) -> u32 {
     let Some(declared) = view.model.apps.get(&app) else { return 0 };
     let (Scale::Auto(bounds), Some(status)) = (&declared.current.spec.scale, view.state.apps.get(&app)) else {
         return 0;
@@ -76,7 +81,7 @@ pub fn target(view: &ClusterView<'_>, app: AppId) -> u32 {
     }
     let most = if declared.stops_first() { 1 } else { bounds.max };
     let counts = &status.counts;
-    bounds.standby.replicas.min(most.saturating_sub(counts.current + counts.outdated + counts.held))
+    bounds.standby.replicas.min((most + leaving).saturating_sub(counts.current + counts.outdated + counts.held))
 }
 
 /// Without `policy.standby`, they keep an agent from putting a replica back.
@@ -196,7 +201,7 @@ pub fn take_in(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, is_due: bool) -> 
 fn has_place(view: &ClusterView<'_>, replica: &Replica) -> bool {
     let Some(counts) = view.state.apps.get(&replica.app).map(|status| status.counts) else { return false };
     // Until it is parked, it counts against `policy.max` twice.
-    let target = target(view, replica.app).max(u32::from(replica.retirement.is_none() && counts.standby == 0));
+    let target = target_without(view, replica.app, replica.counts().current);
     // Its own app could wake it again before the other one has taken the room.
     if super::reclaim::is_for_room(replica) {
         return false;
