@@ -31,16 +31,20 @@ fn judge(areas: &[SwapArea], is_encrypted: impl Fn(&Path) -> bool) -> Finding {
             "none, so standby replicas wake as fast but save no memory, and `bellows freeze` frees only the page cache";
         return Finding { remedy: ADD_SWAP.to_owned(), ..Finding::new("swap", true, found, "") };
     }
+    let size: u64 = areas.iter().map(|area| area.size_bytes).sum();
+    let free = size.saturating_sub(areas.iter().map(|area| area.used_bytes).sum());
+    let space = format!("{} of {} free", show_bytes(free), show_bytes(size));
+    if free < size / 20 {
+        let found = format!("{space}, so further standby replicas save no memory");
+        return Finding::new("swap", false, found, format!("add swap: {ADD_SWAP}")).at_worst_a_warning();
+    }
     let is_exposed = |area: &&SwapArea| area.zram_name().is_none() && !is_encrypted(&area.path);
     let exposed: Vec<_> = areas.iter().filter(is_exposed).map(|area| area.path.to_string_lossy()).collect();
     if exposed.is_empty() {
-        let size: u64 = areas.iter().map(|area| area.size_bytes).sum();
-        let used: u64 = areas.iter().map(|area| area.used_bytes).sum();
-        let found = format!("{} of {} free", show_bytes(size.saturating_sub(used)), show_bytes(size));
-        return Finding::new("swap", true, found, "");
+        return Finding::new("swap", true, space, "");
     }
     let found = format!(
-        "no encryption found for {}, where standby and frozen replicas store their memory, including secrets",
+        "{space}; no encryption found for {}, where standby and frozen replicas store their memory, including secrets",
         exposed.join(", ")
     );
     Finding::new("swap", false, found, format!("turn it off with `swapoff`; then {ADD_SWAP}")).at_worst_a_warning()
@@ -68,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_unencrypted_swap_is_a_warning() {
+    fn unencrypted_swap_is_a_warning() {
         let check = |paths: &[&str]| {
             let area = |path: &&str| SwapArea { path: path.into(), size_bytes: 1 << 30, used_bytes: 0 };
             let finding = judge(&paths.iter().map(area).collect::<Vec<_>>(), |path| path == Path::new("/dev/dm-0"));
@@ -77,6 +81,13 @@ mod tests {
         assert_eq!(check(&[]), ("ok", true));
         assert_eq!(check(&["/dev/zram0", "/dev/dm-0"]), ("ok", false));
         assert_eq!(check(&["/dev/zram0", "/swapfile"]), ("warning", true));
+    }
+
+    #[test]
+    fn full_swap_is_a_warning() {
+        let area = SwapArea { path: "/dev/zram0".into(), size_bytes: 100 << 20, used_bytes: 99 << 20 };
+        let finding = judge(&[area], |_| true);
+        assert_eq!((finding.result, finding.remedy.starts_with("add swap")), ("warning", true));
     }
 
     #[test]
