@@ -37,18 +37,6 @@ fn forty_seeds_keep_the_rules() {
     assert!(unparked < ended / 2, "replicas are parked and unparked without ending\n{report}");
 }
 
-/// 17: an app woke the replica whose room it had just given up. 25: a wake without room kept the count too high.
-#[test]
-fn standby_replicas_keep_the_rules() {
-    let options = ChaosOptions { workload: SimulatedWorkload::Traffic, standby: true, ..ChaosOptions::default() };
-    let report = chaos::run(16..30, &options);
-    assert!(report.holds(), "{report}");
-    for what in ["starts in the background", "swap-outs", "wakes", "wakes of frozen replicas", "crashes in standby"] {
-        let count = report.counts.get(what).copied().unwrap_or(0);
-        assert!(count >= 5, "{what}: {count} times\n{report}");
-    }
-}
-
 /// 166, 389, 599: a caller's first answers wait for the start of another app. 170: the date changes while a worker finishes its job.
 /// 419: a new leader finds a replica that is too busy for its readiness check. 725: one request follows a burst. 1089, 1100, 4967: queues are
 /// worked off after a stall. 226: the leader changes during a stall.

@@ -72,7 +72,7 @@ pub fn run(arguments: ChaosArgs, globals: &Globals) -> Result<(), Failure> {
         return run_one(&seeds, workload, globals);
     }
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let report = chaos::run(seeds, &ChaosOptions { workload, threads, ..ChaosOptions::default() });
+    let report = chaos::run(seeds, &ChaosOptions { workload, standby: true, threads, ..ChaosOptions::default() });
     if globals.json() {
         output::json(&report)?
     } else {
@@ -93,8 +93,10 @@ fn run_one(seeds: &Range<u64>, workload: SimulatedWorkload, globals: &Globals) -
     if seeds.end - seeds.start != 1 {
         return Err(Failure::usage("--diary works with a single seed, for example --seeds 42..43"));
     }
-    let report =
-        chaos::run_seed(seeds.start, &ChaosOptions { workload, keep_event_log: true, ..ChaosOptions::default() });
+    let report = chaos::run_seed(
+        seeds.start,
+        &ChaosOptions { workload, standby: true, keep_event_log: true, ..ChaosOptions::default() },
+    );
     if globals.json() {
         output::json(&report)?
     } else {

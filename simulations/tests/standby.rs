@@ -1,0 +1,50 @@
+//! Standby replicas keep the invariants in every workload, and the invariants find bugs of standby.
+
+use std::ops::Range;
+
+use bellows_sim::chaos::{self, ChaosOptions, ChaosReport, InjectedBug, SimulatedWorkload};
+
+fn run(workload: SimulatedWorkload, seeds: Range<u64>, injected_bug: InjectedBug) -> ChaosReport {
+    chaos::run(seeds, &ChaosOptions { workload, injected_bug, standby: true, ..ChaosOptions::default() })
+}
+
+fn check(workload: SimulatedWorkload, seeds: Range<u64>, must_happen: &[&str]) {
+    let report = run(workload, seeds, InjectedBug::None);
+    assert!(report.holds(), "{report}");
+    for what in must_happen {
+        let count = report.counts.get(what).copied().unwrap_or(0);
+        assert!(count >= 5, "{what}: {count} times\n{report}");
+    }
+}
+
+/// 17: an app woke the replica whose room it had just given up. 25: a wake without room kept the count too high. 33: it kept idle
+/// replicas from yielding.
+#[test]
+fn with_requests() {
+    let must_happen =
+        ["starts in the background", "swap-outs", "wakes", "wakes of frozen replicas", "crashes in standby"];
+    check(SimulatedWorkload::Traffic, 16..34, &must_happen);
+}
+
+#[test]
+fn with_faults_on_many_nodes() {
+    check(SimulatedWorkload::Scaling, 0..6, &["swap-outs"]);
+}
+
+#[test]
+fn with_volumes_and_restores() {
+    check(SimulatedWorkload::Data, 0..20, &["swap-outs"]);
+}
+
+#[test]
+fn injected_bugs_are_found() {
+    let bugs = [
+        (InjectedBug::WakeWithoutRoom, 16..20, 50),
+        (InjectedBug::SkipWake, 16..20, 51),
+        (InjectedBug::HideStandbyRoutes, 16..20, 54),
+    ];
+    for (bug, seeds, invariant) in bugs {
+        let report = run(SimulatedWorkload::Traffic, seeds, bug);
+        assert!(report.failures.iter().any(|failure| failure.invariant == invariant), "{bug:?}: {report}");
+    }
+}
