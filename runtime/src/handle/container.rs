@@ -295,7 +295,8 @@ pub fn conclude(file: &File, oom_kills: Option<u64>) -> io::Result<EndedContaine
 /// Waits until thawed processes are back in the system calls that the freeze interrupted.
 ///
 /// Until then each of their threads looks for signals, so any of them may take one that the kernel would give to the main thread. Python, for
-/// one, runs handlers only in its main thread, which would go on waiting. The kernel has no event for this, so it is polled.
+/// one, runs handlers only in its main thread, which would go on waiting.
+#[expect(clippy::disallowed_methods, reason = "no event tells that a thread sleeps")]
 fn await_rest(pids: &[u32]) -> io::Result<()> {
     let deadline = Instant::now() + THAW_TIMEOUT;
     for pid in pids {
