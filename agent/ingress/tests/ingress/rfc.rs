@@ -173,7 +173,6 @@ fn a_route_limits_the_time_of_requests_and_idle_connections() {
     node.set_replica(1, false);
     let short = Some(Millis(300));
     node.set_timeouts(RouteTimeouts { request: short, keep_alive: short, idle: None });
-    wait_until(|| node.get("/slow").starts_with("HTTP/1.1 504 "));
     wait_until(|| {
         let mut stream = node.connect();
         stream.write_all(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n").expect("sent");
@@ -182,6 +181,8 @@ fn a_route_limits_the_time_of_requests_and_idle_connections() {
         stream.set_read_timeout(Some(Duration::from_secs(5))).expect("a read timeout");
         stream.read(&mut [0]).is_ok_and(|count| count == 0)
     });
+    // Only now is it known that the timeouts apply. Without them, this request never ends.
+    wait_until(|| node.get("/slow").starts_with("HTTP/1.1 504 "));
 }
 
 #[test]
