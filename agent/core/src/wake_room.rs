@@ -88,7 +88,7 @@ impl AgentCore {
         let replica = self.replicas.get_mut(&id)?;
         let is_kept = replica.is_live() && replica.desired.stop.is_none() && !replica.desired.parked;
         let is_requested = is_held || replica.observed.activity.requests() > 0;
-        let needed = replica.awake_size() - replica.occupied();
+        let needed = replica.needed_to_wake();
         let standby = replica.standby.as_deref_mut()?;
         let pending = standby.pending_wake.as_mut()?;
         if is_requested {
@@ -176,7 +176,7 @@ impl AgentCore {
             standby.stopping_since.get_or_insert(now);
         }
         let replica = self.replicas.get(&id).filter(|replica| matches!(replica.stage(), Some(Stage::SwappedOut(_))));
-        let Some(needed) = replica.map(|replica| replica.awake_size() - replica.occupied()) else {
+        let Some(needed) = replica.map(ManagedReplica::needed_to_wake) else {
             return self.send_stop_signal(now, id, grace);
         };
         let is_stopping =
@@ -226,6 +226,10 @@ impl ManagedReplica {
             }
             _ => self.awake_size(),
         }
+    }
+
+    fn needed_to_wake(&self) -> Resources {
+        self.awake_size() - self.occupied()
     }
 
     /// The result of a swap-out is not known before its end. If it frees less than this assumes, more room is freed then.
