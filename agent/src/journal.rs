@@ -106,8 +106,9 @@ impl Journal {
         if records.iter().any(Record::durable) {
             self.file.sync_data().map_err(file_error("sync", &self.path))?;
         }
-        if self.bytes + RESERVE_BYTES / 2 > self.reserved_to {
-            self.reserve();
+        if self.bytes + RESERVE_BYTES / 2 > self.reserved_to && !self.reserve() {
+            // Standby replicas go on writing records on a full disk. A compaction frees the space of the earlier ones.
+            self.compact_at = 0;
         }
         Ok(())
     }
@@ -116,11 +117,11 @@ impl Journal {
         self.bytes > self.compact_at
     }
 
-    /// Replaces the journal by its shortest form. On a full disk the long one stays, which is not an error.
+    /// Replaces the journal by its shortest form. If the disk has no space for that, the long one stays, which is not an error.
     pub(crate) fn compact(&mut self, records: &[Record], specs: &SpecStore) -> Result<(), JournalError> {
         let next = std::mem::take(&mut self.next_number);
         let lines = self.encode(records, specs)?;
-        match replace_file(&self.path, &lines, 0o600) {
+        match self.replace(&lines) {
             Ok(()) => {}
             Err(error) if error.is_disk_full() => {
                 self.next_number = next;
@@ -137,17 +138,34 @@ impl Journal {
         Ok(())
     }
 
-    /// Reserves disk space behind the end of the file. Some file systems cannot, and a full disk has none: then a later write may fail.
-    fn reserve(&mut self) {
-        let (end, length) = (self.bytes.cast_signed(), RESERVE_BYTES.cast_signed());
-        match fallocate(&self.file, FallocateFlags::FALLOC_FL_KEEP_SIZE, end, length) {
-            Ok(()) | Err(Errno::EOPNOTSUPP) => {}
-            Err(errno) => {
-                tracing::warn!(path = %self.path.display(), %errno, "cannot reserve disk space for the journal: free space on that disk");
+    /// On a full disk, the new file gets the reserved space. Another program may take that space first, so the gain must be large.
+    fn replace(&mut self, lines: &[u8]) -> Result<(), StateError> {
+        let length = lines.len() as u64;
+        let may_use_reserve = length <= RESERVE_BYTES * 3 / 8 && length + RESERVE_BYTES / 4 <= self.bytes;
+        match replace_file(&self.path, lines, 0o600) {
+            Err(error) if error.is_disk_full() && may_use_reserve => {
+                // Truncating a file to its own length frees the blocks behind its end.
+                self.file.set_len(self.bytes).map_err(file_error("free the reserved space of", &self.path))?;
+                replace_file(&self.path, lines, 0o600).inspect_err(|_| {
+                    self.reserve();
+                })
             }
+            result => result,
         }
+    }
+
+    /// Reserves disk space behind the end of the file, if the file system can. Returns false on an error: then a later write may fail.
+    fn reserve(&mut self) -> bool {
         // Also after a failure, so that the next attempt and its warning come only after half of it was written.
         self.reserved_to = self.bytes + RESERVE_BYTES;
+        let (end, length) = (self.bytes.cast_signed(), RESERVE_BYTES.cast_signed());
+        match fallocate(&self.file, FallocateFlags::FALLOC_FL_KEEP_SIZE, end, length) {
+            Ok(()) | Err(Errno::EOPNOTSUPP) => true,
+            Err(errno) => {
+                tracing::warn!(path = %self.path.display(), %errno, "cannot reserve disk space for the journal: free space on that disk");
+                false
+            }
+        }
     }
 
     fn encode(&mut self, records: &[Record], specs: &SpecStore) -> Result<Vec<u8>, JournalError> {
@@ -296,7 +314,7 @@ mod tests {
         assert!(matches!(reopen(&path), Err(JournalError::Damaged { line: 1, .. })));
     }
 
-    /// A tmpfs of 4 MiB, unmounted on drop.
+    /// A file system of a few MiB, unmounted on drop.
     struct SmallDisk(tempfile::TempDir);
 
     impl SmallDisk {
@@ -307,8 +325,16 @@ mod tests {
             Self(dir)
         }
 
+        fn mount_ext4() -> Self {
+            let dir = tempfile::tempdir().expect("a directory");
+            let script = "mkfs.ext4 -q image 8M && mount -o loop image .";
+            let status = std::process::Command::new("sh").args(["-c", script]).current_dir(&dir).status();
+            assert!(status.expect("a shell").success());
+            Self(dir)
+        }
+
         fn fill(&self) {
-            let filler = File::create(self.0.path().join("filler")).expect("a file");
+            let filler = open_to_append(&self.0.path().join("filler")).expect("a file");
             let full = (0..).find_map(|_| (&filler).write_all(&[1; 4096]).err()).expect("the disk becomes full");
             assert_eq!(full.kind(), io::ErrorKind::StorageFull);
         }
@@ -355,6 +381,25 @@ mod tests {
         let full_at = journal.bytes;
         while journal.bytes < full_at + RESERVE_BYTES / 4 {
             journal.append(&many, &spec_store()).expect("space was reserved");
+        }
+    }
+
+    #[test]
+    #[ignore = "needs root: `deploy/test` runs it"]
+    fn compactions_keep_the_journal_writable_on_a_disk_that_stays_full() {
+        let many: Vec<Record> = records().into_iter().cycle().take(300).collect();
+        for disk in [SmallDisk::mount(), SmallDisk::mount_ext4()] {
+            let path = disk.0.path().join("journal");
+            let (mut journal, _) = Journal::open(&path, &mut SpecStore::default()).expect("a new journal");
+            journal.compact(&records(), &spec_store()).expect("compacted");
+            for _ in 0..10 {
+                disk.fill();
+                while !journal.needs_compaction() {
+                    journal.append(&many, &spec_store()).expect("space was reserved");
+                }
+                journal.compact(&records(), &spec_store()).expect("compacted");
+            }
+            assert_eq!(reopen(&path).expect("a valid journal").0, records());
         }
     }
 
