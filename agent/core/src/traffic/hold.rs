@@ -93,9 +93,11 @@ impl fmt::Display for LinkFault {
 /// Returns why none of these replicas accepts a request.
 pub(super) fn hold_reason<'b>(backends: impl Iterator<Item = &'b Backend>) -> String {
     let (mut starting, mut parked, mut full, mut refusing) = (0, 0, 0, 0);
+    let mut unwoken = 0;
     for backend in backends.filter(|backend| !backend.excluded) {
         match (&backend.owner, backend.last_decline) {
-            _ if backend.parked => parked += 1,
+            (_, Some(DeclineReason::NotWoken)) if backend.parked => unwoken += 1,
+            _ if backend.parked && !backend.standby => parked += 1,
             (Owner::Remote(address), _) if address.is_empty() => {
                 return format!("a replica's node cannot be reached: {}", LinkFault::NotConfigured);
             }
@@ -104,11 +106,15 @@ pub(super) fn hold_reason<'b>(backends: impl Iterator<Item = &'b Backend>) -> St
                 return format!("a replica's node cannot be reached at {address}: {fault}");
             }
             (_, Some(DeclineReason::Unreachable | DeclineReason::NoLink(_))) => refusing += 1,
+            _ if backend.standby => unwoken += 1,
             (_, Some(DeclineReason::Parked | DeclineReason::NotWoken)) => parked += 1,
             _ => full += 1,
         }
     }
     match (starting + parked, full, refusing) {
+        (_, 0, 0) if unwoken > 0 => {
+            format!("{unwoken} standby replicas were not woken: their node has no room, or its agent does not run")
+        }
         (0, 0, 0) => "the app has no replica".to_owned(),
         (_, 0, 0) => format!("no replica is ready ({starting} starting, {parked} parked)"),
         (_, _, 0) => format!("all {full} ready replicas are at their concurrency limit"),

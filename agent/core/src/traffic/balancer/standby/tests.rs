@@ -147,7 +147,8 @@ fn the_hold_time_ends_a_request_whose_replicas_never_wake() {
     assert_eq!(second.0, RequestDecision::Forward(id(2)));
     let third = app.declined(at(2_000), &mut request, id(2), DeclineReason::NotWoken);
     assert_eq!(third, (RequestDecision::Hold, Vec::new()));
-    assert!(matches!(decisions(app.tick(at(2_000)))[..], [RequestDecision::Reject(_)]));
+    let [RequestDecision::Reject(why)] = &decisions(app.tick(at(2_000)))[..] else { panic!("it is not rejected") };
+    assert!(why.to_string().contains("2 standby replicas were not woken"), "{why}");
 }
 
 #[test]
