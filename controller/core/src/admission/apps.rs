@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellows_types::capability::{ROUTE_CERTIFICATES, ROUTE_TIMEOUTS};
+use bellows_types::capability::{ROUTE_CERTIFICATES, ROUTE_TIMEOUTS, STANDBY};
 use bellows_types::{AppSpec, Generation, NodeId};
 
 use super::defaults::with_defaults;
@@ -149,6 +149,7 @@ fn release(
         certificates::check_feature_level(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         require_feature_level(view, if app.spec.needs_feature_level_2() { 2 } else { 0 })?;
         check_policy_level(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
+        check_agents_have_standby(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         app.notices = planner.provide(&app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         app.notices.extend(ignored_route_fields(view, &app.spec));
     }
@@ -181,6 +182,20 @@ fn check_policy_level(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refu
         return Err(Refusal::BadSpec(format!("spec.policy.idle_grace: `auto` needs feature level 4; {advice}")));
     }
     Ok(())
+}
+
+/// A changed policy has no trial, so the app would lose the nodes with an earlier agent at once.
+fn check_agents_have_standby(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
+    let had_none = || view.model.app_named(spec).is_some_and(|app| app.current.spec.standby().is_none());
+    if spec.standby().is_none() || !had_none() {
+        return Ok(());
+    }
+    let old = view.state.nodes().find(|(_, status)| status.live_session().is_some() && !status.facts.has(STANDBY));
+    let Some((node, _)) = old else { return Ok(()) };
+    Err(Refusal::BadSpec(format!(
+        "spec.policy.standby: the agent of node {} is too old for it; upgrade all agents first (`bellows nodes`)",
+        view.node_name(node)
+    )))
 }
 
 fn earlier_outcome(ctx: &AdmissionContext<'_>, apps: &[AppDeclaration], fingerprint: u64) -> Option<Outcome> {

@@ -200,3 +200,21 @@ fn a_lower_feature_level_refuses_standby() {
     assert!(cluster.notes.iter().any(|note| note.contains("it needs feature level 6")), "{:?}", cluster.notes);
     assert!(cluster.core.model().apps.is_empty());
 }
+
+#[test]
+fn standby_is_added_to_an_app_only_after_the_upgrade_of_its_agents() {
+    let (mut cluster, web) = cluster_with(8, |bounds| bounds.standby.replicas = 0);
+    cluster.agents.get_mut(&NODE).expect("it has joined").facts.capabilities.remove("standby");
+    cluster.connect(NODE);
+    cluster.run(Millis(1_000));
+    cluster.request(apply(spec("web", |_| {})));
+    assert!(cluster.notes.iter().any(|note| note.contains("node n1 is too old")), "{:?}", cluster.notes);
+    assert!(cluster.core.model().apps[&web].current.spec.standby().is_none());
+
+    cluster.agents.get_mut(&NODE).expect("it has joined").facts.capabilities = bellows_types::capability::all();
+    cluster.connect(NODE);
+    cluster.run(Millis(1_000));
+    cluster.request(apply(spec("web", |_| {})));
+    cluster.run(Millis(20_000));
+    assert_eq!(counts(&cluster, web), (0, 2));
+}
