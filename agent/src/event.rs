@@ -33,6 +33,12 @@ pub(crate) enum DriverEvent {
         replica: ReplicaId,
         reply: oneshot::Sender<Option<ReplicaStatus>>,
     },
+    /// A call is about to run a command in an attempt. The answer comes when it may begin.
+    BeginCommand {
+        replica: ReplicaId,
+        attempt: u32,
+        reply: oneshot::Sender<CommandGuard>,
+    },
     /// A call wants to freeze or thaw a replica.
     Freeze {
         replica: ReplicaId,
@@ -90,3 +96,6 @@ pub(crate) struct SessionSender {
     /// Closes the stream, with a reason for the log.
     pub(crate) close: Option<oneshot::Sender<String>>,
 }
+
+/// Keeps a standby replica thawed until it is dropped, which also happens when its call is aborted.
+pub(crate) type CommandGuard = oneshot::Receiver<()>;

@@ -106,7 +106,7 @@ pub enum Effect {
     Freeze { replica: ReplicaId, attempt: u32, frozen: bool, request: u64 },
     /// Tell the caller that waits for `request` why nothing was frozen or thawed.
     RejectFreeze { request: u64, message: String },
-    /// Thaw before the effects that follow, because the replica receives requests again or must finish its job.
+    /// Thaw before the effects that follow, because the replica has work to do. Cancels its swap-out.
     Thaw { replica: ReplicaId, attempt: u32 },
     /// Read this replica's usage counters now. Answered by `Sampled`.
     Sample { replica: ReplicaId, attempt: u32 },

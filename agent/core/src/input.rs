@@ -105,6 +105,10 @@ pub enum Input {
         /// Identifies the request in the answer.
         request: u64,
     },
+    /// A user is about to run a program in the attempt, or to copy files. It begins after the effects of this step.
+    CommandStarted { replica: ReplicaId, attempt: u32 },
+    /// Follows each `CommandStarted`, also if the command failed.
+    CommandEnded { replica: ReplicaId, attempt: u32 },
     /// A backup has frozen one of the replica's volumes, or all of them are thawed again. Applies to the running attempt.
     VolumeFrozen { replica: ReplicaId, frozen: bool },
     /// The kernel's limits were compared with their use. Comes with every measurement.

@@ -32,6 +32,7 @@ mod activity;
 mod adopt;
 mod allowances;
 pub mod audit;
+mod commands;
 mod compact;
 pub mod config;
 pub mod core;

@@ -92,6 +92,8 @@ pub(crate) struct ObservedState {
     pub(crate) was_ready: bool,
     /// Also while the freeze is under way.
     pub(crate) frozen: bool,
+    /// Commands of users that run in the current attempt. They end with the agent, so they are not stored.
+    pub(crate) commands: u32,
     /// The message of the check that fails now, or that ended the attempt before.
     pub(crate) failing_check: Option<String>,
     /// Set while the current attempt does not listen on its port.
@@ -157,6 +159,7 @@ impl ManagedReplica {
             unanswered: false,
             was_ready: false,
             frozen: false,
+            commands: 0,
             failing_check: None,
             closed_port: None,
             started_at: now,
@@ -172,6 +175,7 @@ impl ManagedReplica {
         self.observed.listening = self.spec.ready_port.is_none();
         self.observed.was_ready = false;
         self.observed.frozen = false;
+        self.observed.commands = 0;
         self.observed.closed_port = None;
         self.observed.probes = ProbeTracker::new(&self.spec.health, started_at);
         self.observed.activity = activity;
@@ -202,7 +206,7 @@ impl ManagedReplica {
         let activity = &self.observed.activity;
         activity
             .busy_reason_with(requests)
-            .filter(|_| !self.is_standby() || requests > 0 || activity.latest().busy_mark)
+            .filter(|_| !self.is_standby() || requests > 0 || activity.latest().busy_mark || self.has_busy_command())
     }
 
     pub(crate) fn lifecycle(&self) -> Lifecycle {
@@ -251,7 +255,7 @@ impl ManagedReplica {
         let activity = &self.observed.activity;
         report.address = self.observed.address.clone();
         report.uptime = now - self.observed.started_at;
-        report.activity = match self.is_asleep() && !activity.has_work() {
+        report.activity = match self.is_asleep() && !activity.has_work() && !self.has_busy_command() {
             true => Activity::Idle { duration: now - activity.last_request().unwrap_or(self.observed.started_at) },
             false => activity.activity(now),
         };

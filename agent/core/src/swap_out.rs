@@ -130,6 +130,7 @@ impl AgentCore {
     /// Begins a swap-out, which takes the place of one that is under way.
     pub(crate) fn swap_out(&mut self, id: ReplicaId) {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
+        let mode = replica.swap_out_mode();
         let Some(standby) = replica.standby.as_deref_mut() else { return };
         match &mut standby.stage {
             Stage::SwappedOut(swapped) => swapped.is_repeating = true,
@@ -144,8 +145,8 @@ impl AgentCore {
         // A rehearsal brings pages back, for which a replica that is swapped out has no reservation.
         let may_rehearse = !standby.knows_pages && standby.stage == Stage::SwappingOut;
         let rehearsal = standby.terms.warm_up.clone().filter(|_| may_rehearse);
-        let (attempt, run, mode) = (replica.observed.attempt, standby.run, standby.terms.mode);
-        self.effects.push(Effect::SwapOut { replica: id, attempt, run, mode, rehearsal });
+        let attempt = replica.observed.attempt;
+        self.effects.push(Effect::SwapOut { replica: id, attempt, run: standby.run, mode, rehearsal });
     }
 
     pub(crate) fn swapped_out(
@@ -176,8 +177,8 @@ impl AgentCore {
         let Some(replica) = replica else { return };
         self.touched.insert(id);
         let may_repeat = !replica.waits_for_room() && replica.observed.activity.busy_reason().is_none();
-        let Some(Standby { stage: Stage::SwappedOut(swapped), terms, awake_memory, .. }) =
-            replica.standby.as_deref_mut()
+        let is_thawed = replica.swap_out_mode() == StandbyMode::Frozen && !counters.frozen;
+        let Some(Standby { stage: Stage::SwappedOut(swapped), awake_memory, .. }) = replica.standby.as_deref_mut()
         else {
             return;
         };
@@ -185,7 +186,6 @@ impl AgentCore {
             return;
         }
         swapped.memory = swapped.settled.max(counters.memory + counters.compressed);
-        let is_thawed = terms.mode == StandbyMode::Frozen && !counters.frozen;
         // Swap may have been added or freed meanwhile.
         let saves_little = *awake_memory >= WORTH_SAVING && swapped.settled.0 > awake_memory.0 / 2;
         if (is_thawed || (may_repeat && (swapped.has_grown() || saves_little))) && swapped.repeat_at() <= now {

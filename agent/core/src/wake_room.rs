@@ -256,7 +256,7 @@ impl ManagedReplica {
 
     fn as_source(&self, now: Timestamp) -> Option<(Source, Resources)> {
         let (activity, reservation) = (&self.observed.activity, self.occupied());
-        if self.has_process() && activity.has_work() {
+        if self.has_process() && (activity.has_work() || self.has_busy_command()) {
             return None;
         }
         match self.stage()? {

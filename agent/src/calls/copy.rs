@@ -21,6 +21,7 @@ impl CallServer {
         let replica = convert::replica(call.replica)?;
         let what = parse(call.copy.unwrap_or_default())?;
         let found = self.find_running(replica).await?;
+        let _command = self.begin_command(replica, found.attempt).await?;
         let (spec, _) = self.container_spec(replica, found).await?;
         let containers = self.containers.clone();
         let start = move || containers.copy(&spec, what).map_err(|error| ExecError::Runtime(Box::new(error)));

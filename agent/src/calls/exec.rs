@@ -70,6 +70,7 @@ impl CallServer {
             return Err(ExecError::NoCommand);
         }
         let replica = self.find_running(id).await?;
+        let _command = self.begin_command(id, replica.attempt).await?;
         let how = execution.terminal.map_or(ExecStdio::Pipes, |window| ExecStdio::Terminal(window_size(window)));
         let reads_input = execution.input;
         let (replies, inputs) = caller.split();

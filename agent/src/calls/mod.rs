@@ -32,7 +32,7 @@ use tonic::transport::Channel;
 
 use crate::backoff::Backoff;
 use crate::containers::ContainerRuntime;
-use crate::event::{DriverEvent, ReplicaStatus};
+use crate::event::{CommandGuard, DriverEvent, ReplicaStatus};
 use crate::images::{ImageError, Images};
 use crate::log_attempts::LogAttempts;
 use crate::mounts::ReplicaMounts;
@@ -184,6 +184,17 @@ impl CallServer {
         if replies.send(CallReply { id, body: Some(body), ..CallReply::default() }).await.is_err() {
             tracing::debug!(id, "the caller has disconnected");
         }
+    }
+
+    /// Waits until the attempt is thawed, if it is frozen in standby.
+    async fn begin_command(&self, replica: ReplicaId, attempt: u32) -> Result<CommandGuard, CallerDisconnected> {
+        let (reply, guard) = oneshot::channel();
+        // Both fail only while the agent shuts down, which ends the stream to the caller too.
+        self.events
+            .send(DriverEvent::BeginCommand { replica, attempt, reply })
+            .await
+            .map_err(|_| CallerDisconnected)?;
+        guard.await.map_err(|_| CallerDisconnected)
     }
 
     /// Returns `None` for a replica that is not known on this node.

@@ -137,7 +137,8 @@ impl Driver {
 
     /// Thaws in this thread, not in a worker: the effects that follow, above all reports to the leader, are true only afterwards.
     /// It takes a tenth of a millisecond.
-    fn thaw(&self, replica: ReplicaId, attempt: u32) -> Result<(), String> {
+    fn thaw(&mut self, replica: ReplicaId, attempt: u32) -> Result<(), String> {
+        self.swap_outs.cancel(replica);
         self.queue.supersede_freeze(replica);
         self.containers.thaw(&container_id(replica, attempt)).map_err(|error| error_chain(&error))
     }

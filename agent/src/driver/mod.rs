@@ -147,6 +147,7 @@ impl Driver {
     fn handle(&mut self, events: Vec<DriverEvent>) -> Result<bool, JournalError> {
         let mut inputs = vec![Input::Tick];
         let (mut open, mut refused) = (true, None);
+        let mut commands = Vec::new();
         for event in events {
             match event {
                 DriverEvent::Core(Input::Sampled { samples }) => self.add_samples(samples, &mut inputs),
@@ -171,6 +172,10 @@ impl Driver {
                 }
                 // The caller may have disconnected.
                 DriverEvent::FindReplica { replica, reply } => drop(reply.send(self.find_replica(replica))),
+                DriverEvent::BeginCommand { replica, attempt, reply } => {
+                    inputs.push(Input::CommandStarted { replica, attempt });
+                    commands.push((reply, self.command_guard(replica, attempt)));
+                }
                 DriverEvent::Freeze { replica, frozen, force, reply } => {
                     inputs.push(self.freezes.add(replica, frozen, force, reply));
                 }
@@ -184,6 +189,7 @@ impl Driver {
             }
         }
         self.step(inputs)?;
+        commands.into_iter().for_each(|(reply, guard)| drop(reply.send(guard)));
         self.report_volumes();
         if refused.is_some() {
             self.stopping.send_replace(self.core.stopping_count());

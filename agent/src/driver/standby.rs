@@ -10,6 +10,7 @@ use bellows_types::app::WarmUpRequest;
 
 use super::Driver;
 use crate::containers::{ContainerRuntime, container_id};
+use crate::event::CommandGuard;
 use crate::failure_signal::propagate_panic;
 use crate::launch::{container_limits, startup_limits};
 use crate::swap_outs::SwapOutOrder;
@@ -80,6 +81,15 @@ impl Driver {
         self.send_event_later(async move {
             swap_out.await.map(|outcome| Input::SwappedOut { replica, attempt, run, outcome })
         });
+    }
+
+    pub(super) fn command_guard(&self, replica: ReplicaId, attempt: u32) -> CommandGuard {
+        let (mut sender, guard) = tokio::sync::oneshot::channel();
+        self.send_event_later(async move {
+            sender.closed().await;
+            Input::CommandEnded { replica, attempt }
+        });
+        guard
     }
 
     pub(super) fn learn_pages(&self, replica: ReplicaId, attempt: u32) {

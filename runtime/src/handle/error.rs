@@ -30,7 +30,7 @@ pub enum Error {
     #[error("cannot {} in container {id}: {}", .failure.step, .failure.cause)]
     Enter { id: ContainerId, failure: StepFailure },
     /// A process that enters a frozen container would be frozen too.
-    #[error("container {0} is frozen: thaw it first, or wake it with a request if it is in standby")]
+    #[error("container {0} is frozen: thaw it first")]
     Frozen(ContainerId),
     /// The container was thawed, signalled or killed between the request to freeze it and the freeze.
     #[error("container {0} was not frozen: it was resumed or stopped in the meantime")]

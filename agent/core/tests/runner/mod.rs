@@ -83,6 +83,8 @@ impl Runner {
                 },
             },
             "answered" => Input::Answered { replica: replica(1), attempt: number(2) },
+            "command-started" => Input::CommandStarted { replica: replica(1), attempt: number(2) },
+            "command-ended" => Input::CommandEnded { replica: replica(1), attempt: number(2) },
             "warmed-up" => Input::WarmedUp {
                 replica: replica(1),
                 attempt: number(2),

@@ -2,7 +2,7 @@
 
 use bellows_testkit::swap::SwapFile;
 
-use super::support::cli::{BELLOWS, Cli};
+use super::support::cli::{BELLOWS, BackgroundProcess, Cli};
 use super::support::cluster_processes::ClusterProcesses;
 use super::support::{http, machine};
 use super::*;
@@ -159,5 +159,33 @@ fn a_frozen_replica_keeps_its_volume_and_never_serves_an_old_secret() {
     in_standby(cli, 1);
     assert_eq!(cli.replicas("web")[0]["node"], other);
     assert_eq!(page(), "first\nstop\nsecond\nstop\nsecond\n");
+    cluster.clean_up();
+}
+
+#[test]
+fn exec_and_cp_thaw_a_frozen_replica_while_they_run() {
+    let cluster = cluster(1);
+    let cli = &cluster.cli;
+    let is_frozen = || cli.json(&["stats", "web", "--interval", "0s"])["replicas"][0]["frozen"] == true;
+    let until_frozen = |frozen| eventually(|| (is_frozen() == frozen).then_some(()).ok_or(format!("not {frozen}")));
+    cli.apply(&web(1, "max: 1, standby: 1, standby_mode: frozen"), &["--wait"]);
+    let replicas = in_standby(cli, 1);
+    let output = cli.run(&["exec", "web", "--", "sh", "-c", "echo thawed"]);
+    assert_eq!(output.stdout, b"thawed\n", "{output:?}");
+    until_frozen(true);
+    let copy = cluster.state().join("index.html");
+    cli.json(&["cp", "web:/www/index.html", copy.to_str().expect("text")]);
+    assert_eq!(fs::read_to_string(copy).expect("copied"), "busybox serves\n");
+    until_frozen(true);
+    assert_eq!(standby_of(cli)["wakes"], 0);
+
+    let command = BackgroundProcess::start(&mut cli.command(&["exec", "web", "--", "sh", "-c", "sleep 600"]));
+    until_frozen(false);
+    assert_served(cluster.ingresses[0]);
+    eventually(|| Some(standby_of(cli)).filter(|now| now["wakes"] == 1).ok_or("no wake".to_owned()));
+    assert_eq!(in_standby(cli, 1), replicas);
+    assert!(!is_frozen(), "the command still runs");
+    drop(command);
+    until_frozen(true);
     cluster.clean_up();
 }

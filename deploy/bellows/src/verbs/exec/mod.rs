@@ -7,6 +7,7 @@ use std::io::{Read, Write};
 
 use bellows_proto::operator::exec_request::Body as RequestBody;
 use bellows_proto::operator::exec_response::Body as ResponseBody;
+use bellows_proto::operator::replica::Standby;
 use bellows_proto::operator::{ExecBegin, ExecRequest, ExecResponse, ListReplicasRequest};
 use bellows_proto::types::input::Part;
 use bellows_proto::types::{self, End, Execution, Exited, Input, NotExecuted};
@@ -141,7 +142,7 @@ fn execution(arguments: &ExecArgs) -> Execution {
     }
 }
 
-/// Returns the replica with this id, or the first ready replica of the app with this name.
+/// Returns the replica with this id, or the first ready replica of the app with this name, or else one in standby.
 pub async fn replica(
     connection: &mut Connection,
     subject: &str,
@@ -155,7 +156,10 @@ pub async fn replica(
     if let Some(id) = id {
         return Ok(views::wire_replica_id(id));
     }
-    response.replicas.into_iter().find(|replica| replica.ready).and_then(|replica| replica.id).ok_or_else(|| {
+    let usable =
+        response.replicas.into_iter().filter(|replica| replica.ready || replica.standby() != Standby::Unspecified);
+    let best = usable.min_by_key(|replica| (!replica.ready, replica.standby() != Standby::SwappedOut));
+    best.and_then(|replica| replica.id).ok_or_else(|| {
         Failure::not_found(format!("app \"{subject}\" has no ready replica")).hint(format!(
             "`bellows replicas {subject}` lists its replicas; `bellows exec ID` works with any running one"
         ))
