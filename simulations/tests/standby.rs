@@ -21,8 +21,14 @@ fn check(workload: SimulatedWorkload, seeds: Range<u64>, must_happen: &[&str]) {
 /// replicas from yielding.
 #[test]
 fn with_requests() {
-    let must_happen =
-        ["starts in the background", "swap-outs", "wakes", "wakes of frozen replicas", "crashes in standby"];
+    let must_happen = [
+        "starts in the background",
+        "swap-outs",
+        "wakes",
+        "wakes of frozen replicas",
+        "crashes in standby",
+        "commands in frozen replicas",
+    ];
     check(SimulatedWorkload::Traffic, 16..34, &must_happen);
 }
 

@@ -112,11 +112,12 @@ impl Simulation {
                 self.begin_swap_out(index, (replica, attempt), run, mode)
             }
             agent::Effect::Wake { replica, attempt } => self.wake_process(index, (replica, attempt)),
+            agent::Effect::Thaw { replica, attempt } => self.thaw_process(index, (replica, attempt)),
             agent::Effect::LearnPages { replica, attempt } => self.learn_pages(index, (replica, attempt)),
             agent::Effect::Stop { replica, attempt, .. } => self.signal(index, (replica, attempt)),
             agent::Effect::Kill { replica, attempt } => {
                 let (attempt, exit) = ((replica, attempt), agent::ExitStatus::Signal(9));
-                self.thaw_for_signal(index, attempt);
+                self.thaw_process(index, attempt);
                 self.schedule_runtime_event(index, 3, RuntimeEvent::Exits { attempt, exit });
             }
             agent::Effect::Forget { replica, attempt } => {
@@ -213,7 +214,7 @@ impl Simulation {
     }
 
     fn signal(&mut self, index: ServerIndex, attempt: Attempt) {
-        self.thaw_for_signal(index, attempt);
+        self.thaw_process(index, attempt);
         if self.signal_program(attempt) {
             return;
         }

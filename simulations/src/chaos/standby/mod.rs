@@ -3,6 +3,7 @@
 //! All draws come from a stream of their own, so a seed without standby runs as it did before the feature.
 
 mod checks;
+mod commands;
 mod runtime;
 
 pub(crate) use checks::QUIET_MS;
@@ -17,6 +18,7 @@ use crate::random::RandomStream;
 
 pub(crate) struct StandbyWorkload {
     pub(crate) random: RandomStream,
+    command_random: RandomStream,
     /// Apps of this seed may have standby replicas.
     pub(crate) is_drawn: bool,
     /// One entry for each server.
@@ -32,7 +34,7 @@ impl StandbyWorkload {
         let is_allowed = options.standby && !is_scripted;
         let is_drawn = is_allowed && random.permille(600);
         let has_swap = (0..servers).map(|_| !is_drawn || random.permille(800)).collect();
-        Self { random, is_drawn, has_swap, changed_at: 0 }
+        Self { random, command_random: RandomStream::new(seed, "commands"), is_drawn, has_swap, changed_at: 0 }
     }
 
     /// Replaces the standby policy of an autoscaled app. Three of ten draws remove it.

@@ -39,6 +39,8 @@ pub(crate) struct SwappedMemory {
 pub(crate) enum StandbyEvent {
     WarmedUp { fails: bool },
     SwappedOut { run: u64 },
+    CommandStarts,
+    CommandEnds,
 }
 
 /// Returns how long a woken replica needs to read its pages back.
@@ -72,7 +74,13 @@ impl Simulation {
         self.servers[server].runtime.processes.get_mut(&attempt).map(|process| &mut process.standby)
     }
 
-    fn schedule_standby_event(&mut self, server: ServerIndex, delay: u64, attempt: Attempt, event: StandbyEvent) {
+    pub(super) fn schedule_standby_event(
+        &mut self,
+        server: ServerIndex,
+        delay: u64,
+        attempt: Attempt,
+        event: StandbyEvent,
+    ) {
         let life = self.servers[server].life;
         self.schedule_runtime_event(server, delay, RuntimeEvent::Standby { attempt, life, event });
     }
@@ -99,6 +107,7 @@ impl Simulation {
         standby.asleep_since.get_or_insert(now);
         if is_first {
             self.standby.changed_at = now;
+            self.draw_command(server, attempt);
         }
         self.counts.count(if is_first { "swap-outs" } else { "swap-outs repeated" });
         self.event_log.note(now, "replica is swapped out on a server", attempt.0.counter, server as u64);
@@ -137,8 +146,8 @@ impl Simulation {
         self.counts.count("used pages recorded");
     }
 
-    /// Cancels the swap-out of a process that gets a signal, and thaws it.
-    pub(crate) fn thaw_for_signal(&mut self, server: ServerIndex, attempt: Attempt) {
+    /// Cancels the swap-out of a process that gets a signal or a command, and thaws it.
+    pub(crate) fn thaw_process(&mut self, server: ServerIndex, attempt: Attempt) {
         let Some(standby) = self.standby_mut(server, attempt).filter(|one| one.asleep_since.is_some()) else { return };
         (standby.swap_out, standby.is_frozen) = (None, false);
         self.update_program_standby(server, attempt);
@@ -151,6 +160,8 @@ impl Simulation {
                 self.agent(server, [agent::Input::WarmedUp { replica: attempt.0, attempt: attempt.1, failure }]);
             }
             StandbyEvent::SwappedOut { run } => self.finish_swap_out(server, attempt, run),
+            StandbyEvent::CommandStarts => self.start_command(server, attempt),
+            StandbyEvent::CommandEnds => self.end_command(server, attempt),
         }
     }
 
