@@ -110,6 +110,30 @@ fn a_full_disk_is_reported_and_launches_continue_when_it_has_space() {
     drop(disk);
 }
 
+/// The directories that are prepared for launches have empty records, and so has that of a launch that failed.
+#[test]
+fn a_runtime_adopts_its_containers_on_a_full_disk() {
+    let node = test_node();
+    own_mounts();
+    let state = &node.config().state;
+    fs::create_dir_all(state).expect("a folder");
+    let disk = Mounted::small_disk(state);
+    let mut first = RemoteRuntime::start(&node);
+    first.ask("start");
+    first.ask(LAUNCH);
+    let written = fs::write(state.join("full"), vec![b'x'; 2 << 20]);
+    assert_eq!(written.map_err(|error| error.kind()), Err(std::io::ErrorKind::StorageFull));
+    fails(&mut first, "launch two /bin/payload sleep", ("State", libc::ENOSPC), &["free space on that disk"]);
+    first.end();
+
+    let mut second = RemoteRuntime::start(&node);
+    second.ask("start");
+    second.ask("end one");
+    fs::remove_file(state.join("full")).expect("room");
+    works_and_leaves_nothing(second, &node);
+    drop(disk);
+}
+
 #[test]
 fn inodes_are_spread_only_on_a_disk_without_a_journal() {
     needs::programs(&["mkfs.ext4", "mount"]);

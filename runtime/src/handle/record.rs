@@ -69,9 +69,12 @@ impl ContainerRecord {
         file.write_all_at(&self.bytes(), 0)
     }
 
-    /// Frees the directory that contains the record.
+    /// Frees the directory that contains the record. Works on a full disk too, where a file that was never written has no block.
     pub fn blank(file: &File) -> io::Result<()> {
-        file.write_all_at(&[0; 8], 0)
+        match file.write_all_at(&[0; 8], 0) {
+            Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT)) => file.set_len(0),
+            written => written,
+        }
     }
 
     /// Reads a record. Returns `None` if the file holds none: the directory is free, or a crash of the machine tore the write.
