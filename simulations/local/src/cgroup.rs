@@ -6,6 +6,8 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
+
 use crate::processes::{self, Pid};
 
 const ROOT: &str = "/sys/fs/cgroup";
@@ -14,6 +16,7 @@ const ROOT: &str = "/sys/fs/cgroup";
 const JOINED: [&str; 5] = ["pids", "cpu", "cpuacct", "memory", "freezer"];
 
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
+const THAW_PERIOD: Duration = Duration::from_millis(100);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -90,17 +93,30 @@ pub fn members(below: &str) -> BTreeSet<Pid> {
 pub fn end(below: &str) -> Result<(), Error> {
     let deadline = Instant::now() + KILL_TIMEOUT;
     loop {
-        thaw(below);
-        let members = members(below);
-        processes::kill_and_wait(&members, deadline.saturating_duration_since(Instant::now()));
+        let left = signal_all(below, Signal::KILL, deadline.saturating_duration_since(Instant::now()));
         let removed = roots(Path::new(ROOT)).into_iter().map(|root| remove(&root.join(below))).find_map(Result::err);
         match removed {
             None => return Ok(()),
             Some((path, source)) if Instant::now() >= deadline => {
-                return Err(Error::NotEmpty { path, left: members.len(), source });
+                return Err(Error::NotEmpty { path, left, source });
             }
             // The kernel reports EBUSY for some microseconds after the last process was killed.
             Some(_) => std::thread::yield_now(),
+        }
+    }
+}
+
+/// Sends a signal to every process in the directory and below it, and returns how many have not ended within `timeout`.
+///
+/// It thaws them again and again, because an agent may freeze a replica until its own end.
+pub fn signal_all(below: &str, signal: Signal, timeout: Duration) -> usize {
+    let deadline = Instant::now() + timeout;
+    let mut signalled = processes::send_signal(&members(below), signal);
+    loop {
+        thaw(below);
+        let left = processes::wait(&mut signalled, THAW_PERIOD);
+        if left == 0 || Instant::now() >= deadline {
+            return left;
         }
     }
 }

@@ -228,11 +228,12 @@ impl Cluster {
     pub fn kill(&self, host: &str, what: ProcessSelector, signal: Signal) -> Result<usize, Error> {
         let host = self.plan.host(host)?;
         let pids = self.processes(host, what);
-        let mut left = processes::signal_and_wait(&pids, signal, GRACE);
-        if left == 0 && what == ProcessSelector::All {
+        let signal_all = || cgroup::signal_all(&self.plan.cgroup(&host.name), signal, GRACE);
+        let left = match what {
             // The agent may have replaced a process before it got its own signal.
-            left = processes::signal_and_wait(&self.processes(host, what), signal, GRACE);
-        }
+            ProcessSelector::All => Some(signal_all()).filter(|left| *left > 0).unwrap_or_else(signal_all),
+            _ => processes::signal_and_wait(&pids, signal, GRACE),
+        };
         match left {
             0 => Ok(pids.len()),
             left => Err(Error::StillRunning { host: host.name.clone(), left }),

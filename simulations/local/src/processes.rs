@@ -52,12 +52,17 @@ pub fn command(pid: Pid) -> Vec<String> {
 
 /// Sends a signal, waits, and returns how many processes have not ended within `timeout`.
 pub fn signal_and_wait(pids: &BTreeSet<Pid>, signal: Signal, timeout: Duration) -> usize {
+    wait(&mut send_signal(pids, signal), timeout)
+}
+
+/// Returns the pidfds of the processes that exist.
+pub fn send_signal(pids: &BTreeSet<Pid>, signal: Signal) -> Vec<OwnedFd> {
     let held: Vec<OwnedFd> = pids.iter().filter_map(|pid| hold(*pid)).collect();
     for process in &held {
         // Fails only for processes that have ended already.
         let _ = pidfd_send_signal(process, signal);
     }
-    wait(held, timeout)
+    held
 }
 
 pub fn kill_and_wait(pids: &BTreeSet<Pid>, timeout: Duration) -> usize {
@@ -69,8 +74,8 @@ fn hold(pid: Pid) -> Option<OwnedFd> {
     pidfd_open(pid, PidfdFlags::empty()).ok()
 }
 
-/// Returns how many processes have not ended within `timeout`.
-fn wait(mut held: Vec<OwnedFd>, timeout: Duration) -> usize {
+/// Removes processes that have ended, and returns how many are left after `timeout`.
+pub fn wait(held: &mut Vec<OwnedFd>, timeout: Duration) -> usize {
     let deadline = Instant::now() + timeout;
     while let Some(first) = held.last() {
         let left = deadline.saturating_duration_since(Instant::now());

@@ -86,6 +86,20 @@ fn invalid_commands_are_rejected(local: &Local) {
     }
 }
 
+/// With cgroup v1, a frozen process ignores SIGKILL until it is thawed.
+#[test]
+fn killing_a_host_ends_its_frozen_replicas() {
+    machine(&["busybox", "nft"]);
+    let local = Local::up(&["--agents", "1"]);
+    load_busybox(&local.cli);
+    let policy = "policy: {min: 0, max: 1, standby: 1, standby_mode: frozen, concurrency: {target: 4}}";
+    local.cli.apply(&app("web", HTTPD, &format!("ports: [8080]\nmin_ready: 100ms\n{policy}")), &["--wait"]);
+    assert_eq!(local.replica_processes("n1").len(), 2, "a program and its init");
+    local.json("kill", &["n1", "-9"]);
+    assert_eq!(local.replica_processes("n1").len(), 0);
+    local.down();
+}
+
 #[test]
 fn a_disconnected_node_is_replaced_and_its_surplus_ends_on_return() {
     machine(&["busybox", "nft"]);
