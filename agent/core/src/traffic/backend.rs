@@ -140,13 +140,15 @@ impl Backend {
         self.ready && self.parked && !self.excluded && (self.standby || is_waking)
     }
 
-    /// Takes in the agent's report about a local replica. Returns whether it has entered standby with requests.
+    /// Takes in a report about the replica. Returns whether a local one has entered standby with requests.
     pub(super) fn set_standby(&mut self, now: Timestamp, standby: bool) -> bool {
         let was_standby = std::mem::replace(&mut self.standby, standby);
         if was_standby || !standby {
             return false;
         }
-        let has_requests = self.own_requests > 0;
+        // It has loaded its app, so the time of its next answer is not part of a start.
+        self.first_answer.get_or_insert(now);
+        let has_requests = self.own_requests > 0 && self.owner == Owner::Local;
         self.wake = if has_requests { WakeProgress::Since(now) } else { WakeProgress::NotRequested };
         has_requests
     }

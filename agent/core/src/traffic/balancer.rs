@@ -413,7 +413,7 @@ impl AppBalancer {
                 backend.origin = Some(BackendOrigin::Remote(replica.node));
                 backend.check_origin(self.app.as_deref());
                 backend.set_state(now, replica.ready, replica.parked);
-                backend.standby = replica.standby;
+                backend.set_standby(now, replica.standby);
             }
         }
         if let Some(backend) = self.backends.get_mut(&replica.replica) {

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use crate::ids::ReplicaId;
 use crate::traffic::{
     Admission, AppBalancer, BackendUpdate, DeclineReason, Dequeued, FallbackReplica, FallbackRoute, HoldLimits,
-    LocalReplica, Owner, RequestDecision, RequestOutcome, RoutedApp, RoutedReplica, TrafficPolicy,
+    LocalReplica, Owner, RequestDecision, RequestOutcome, ResponseStart, RoutedApp, RoutedReplica, TrafficPolicy,
 };
 use crate::units::{Bytes, Millis, Timestamp};
 
@@ -169,4 +169,14 @@ fn an_admission_marks_a_replica_of_the_fallback_route_as_awake() {
     assert!(!app.take_wake_request(), "the owner reports the request");
     app.set_total(at(1), id(2), 1);
     assert_eq!(send(&mut app, 2, 3), "222");
+}
+
+#[test]
+fn the_first_answer_after_a_wake_is_not_part_of_a_start() {
+    for mut app in [app(policy(None, None), &[standby(1)], &[]), app(policy(None, None), &[], &[remote_standby(1)])] {
+        assert_eq!(send(&mut app, 10, 1), "1");
+        app.response_began(at(4_000), id(1), ResponseStart { sent_at: at(10), ahead: 0, is_server_error: false });
+        let totals = app.demand().metered.totals;
+        assert_eq!((totals.first_answers.count, totals.answers.count), (0, 1));
+    }
 }
