@@ -251,7 +251,12 @@ fn joined_causes(state: String, problem: Option<String>) -> String {
 /// Returns for example `; 50 of 50 ready after 1.204 s`.
 pub fn ready_text(result: &WaitResult) -> String {
     let WaitResult { wanted, ready, waited_ms } = result;
-    format!("; {ready} of {wanted} ready after {}.{:03} s", waited_ms / 1_000, waited_ms % 1_000)
+    let state = if (*wanted, *ready) == (0, 0) {
+        "settled with none in service".to_owned()
+    } else {
+        format!("{ready} of {wanted} ready")
+    };
+    format!("; {state} after {}.{:03} s", waited_ms / 1_000, waited_ms % 1_000)
 }
 
 #[cfg(test)]
