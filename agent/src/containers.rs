@@ -8,8 +8,8 @@ use std::sync::{PoisonError, RwLock};
 
 use bellows_agent_core::ReplicaId;
 use bellows_runtime::handle::{
-    AdoptedContainer, EndedContainer, Error, ExecProcess, ExecStdio, FileCopy, LogFiles, MachineUsage, NetworkAccess,
-    RunningContainer, Runtime, Stats, SwapOutOptions, Usage,
+    AdoptedContainer, EndedContainer, Error, ExecProcess, ExecStdio, FileCopy, LogFiles, MachineUsage,
+    MemoryAfterSwapOut, NetworkAccess, RunningContainer, Runtime, Stats, SwapOutOptions, Usage,
 };
 use bellows_runtime::mount_spec::MountedFile;
 use bellows_runtime::spec::EgressTarget;
@@ -47,7 +47,14 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     /// Lets a frozen container continue, and forbids it to swap.
     fn thaw(&self, id: &ContainerId) -> Result<(), Error>;
     /// Moves the memory to swap until `wanted` turns false. Returns what the container costs afterwards, in bytes.
-    fn swap_out(&self, id: &ContainerId, options: SwapOutOptions<'_>, wanted: &dyn Fn() -> bool) -> Result<u64, Error>;
+    fn swap_out(
+        &self,
+        id: &ContainerId,
+        options: SwapOutOptions<'_>,
+        wanted: &dyn Fn() -> bool,
+    ) -> Result<MemoryAfterSwapOut, Error>;
+    /// Sets its limits, and lets the kernel kill it before serving containers, until it is woken.
+    fn lower_priority(&self, id: &ContainerId, limits: &ContainerLimits) -> Result<(), Error>;
     /// Forbids swap, thaws the container and sets its limits. Returns whether it was frozen.
     fn wake(&self, id: &ContainerId, limits: &ContainerLimits) -> Result<bool, Error>;
     /// Starts to read the learned pages from swap.
@@ -141,8 +148,16 @@ impl ContainerRuntime for SharedRuntime {
     fn thaw(&self, id: &ContainerId) -> Result<(), Error> {
         self.with(|runtime| runtime.thaw(id))
     }
-    fn swap_out(&self, id: &ContainerId, options: SwapOutOptions<'_>, wanted: &dyn Fn() -> bool) -> Result<u64, Error> {
+    fn swap_out(
+        &self,
+        id: &ContainerId,
+        options: SwapOutOptions<'_>,
+        wanted: &dyn Fn() -> bool,
+    ) -> Result<MemoryAfterSwapOut, Error> {
         self.with(|runtime| runtime.swap_out(id, options, wanted))
+    }
+    fn lower_priority(&self, id: &ContainerId, limits: &ContainerLimits) -> Result<(), Error> {
+        self.with(|runtime| runtime.lower_priority(id, limits))
     }
     fn wake(&self, id: &ContainerId, limits: &ContainerLimits) -> Result<bool, Error> {
         self.with(|runtime| runtime.wake(id, limits))

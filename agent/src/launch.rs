@@ -129,6 +129,7 @@ pub(crate) fn container_limits(app: &AppSpec) -> ContainerLimits {
             (None, None) => 0,
         },
         memory_bytes: app.memory_limit_bytes.unwrap_or(or(declared.memory_bytes, default.memory_bytes)),
+        reserved_bytes: declared.memory_bytes,
         processes: or(app.processes.into(), default.processes),
         scratch_bytes: or(app.scratch_bytes, default.scratch_bytes),
         log_bytes: or(app.log_bytes, default.log_bytes),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellows_agent_core::input::SwapOutResult;
 use bellows_agent_core::{Bytes, ReplicaId};
 use bellows_runtime::handle::{Error, SwapOutOptions};
 use bellows_types::app::{StandbyMode, WarmUpRequest};
@@ -48,7 +49,7 @@ impl SwapOuts {
         &mut self,
         order: SwapOutOrder,
         health: Arc<HealthChecker>,
-    ) -> impl Future<Output = Option<Result<Bytes, String>>> + Send + use<> {
+    ) -> impl Future<Output = Option<Result<SwapOutResult, String>>> + Send + use<> {
         let (sender, wanted) = watch::channel(());
         self.current.retain(|_, sender| !sender.is_closed());
         self.current.insert(order.replica, sender);
@@ -86,7 +87,7 @@ impl SwapOutTask {
         while wanted.changed().await.is_ok() {}
     }
 
-    fn run(&self) -> Option<Result<Bytes, String>> {
+    fn run(&self) -> Option<Result<SwapOutResult, String>> {
         let SwapOutOrder { replica, attempt, mode, rehearsal } = &self.order;
         let rehearse = rehearsal.as_ref().map(|request| move || Handle::current().block_on(self.rehearse(request)));
         let options = SwapOutOptions {
@@ -95,7 +96,9 @@ impl SwapOutTask {
         };
         match self.containers.swap_out(&container_id(*replica, *attempt), options, &|| self.is_wanted()) {
             _ if !self.is_wanted() => None,
-            Ok(bytes) => Some(Ok(Bytes(bytes))),
+            Ok(swapped) => {
+                Some(Ok(SwapOutResult { memory: Bytes(swapped.bytes), awake_memory: Bytes(swapped.awake_bytes) }))
+            }
             Err(error @ (Error::HasEnded(_) | Error::NoSuchContainer(_))) => Some(Err(error.to_string())),
             Err(error) => {
                 let error = error_chain(&error);

@@ -169,6 +169,9 @@ pub struct ContainerLimits {
     pub cpu_weight: u64,
     /// Includes page cache, tmpfs and kernel memory charged to the container.
     pub memory_bytes: u64,
+    /// Memory that the node has promised to it. Within that, it is killed only after all standby containers.
+    #[serde(default)]
+    pub reserved_bytes: u64,
     /// Processes and threads, including the init.
     pub processes: u64,
     /// Size of the writable layer, which is kept in memory and charged to the container.
@@ -187,6 +190,7 @@ impl Default for ContainerLimits {
             cpu_milli: 1000,
             cpu_weight: 0,
             memory_bytes: 256 << 20,
+            reserved_bytes: 0,
             processes: 256,
             scratch_bytes: 64 << 20,
             log_bytes: 4 << 20,

@@ -48,7 +48,10 @@ impl Holder {
     }
 
     fn swap_out(&self, runtime: &Runtime, options: SwapOutOptions<'_>) -> u64 {
-        runtime.swap_out(&self.spec.id, options, &|| true).expect("swapped out")
+        let swapped = runtime.swap_out(&self.spec.id, options, &|| true).expect("swapped out");
+        // Also when a part is still in swap from an earlier swap-out.
+        assert!((HELD_MIB..2 * HELD_MIB).contains(&(swapped.awake_bytes / MIB)), "{swapped:?}");
+        swapped.bytes
     }
 
     /// Returns whether it was frozen.
@@ -154,6 +157,9 @@ fn only_the_frozen_container_is_swapped_and_its_slot_is_reset() {
     assert!(runtime.usage(&holder.spec.id).expect("measured").memory_bytes >= MIB);
     assert!(holder.request(&runtime, 3) && !holder.may_swap());
     assert_eq!(holder.oom_score(), "500");
+    runtime.lower_priority(&holder.spec.id, &holder.spec.limits).expect("lowered");
+    assert!(holder.oom_score() == "1000" && holder.may_swap());
+    assert!(!holder.wake(&runtime) && holder.oom_score() == "500" && !holder.may_swap());
     holder.end(&runtime);
 
     runtime.freeze(&serving.spec.id).and_then(|()| runtime.reclaim(&serving.spec.id)).expect("reclaimed");
@@ -171,6 +177,20 @@ fn only_the_frozen_container_is_swapped_and_its_slot_is_reset() {
     let next = Holder { init: runtime.launch(&spec).expect("a higher memory limit is accepted").pid, spec };
     assert_eq!(cgroup(&next), slot, "the slot is reused");
     assert!(!next.may_swap() && !next.is_frozen(&runtime));
+    finish(&node, runtime);
+}
+
+#[test]
+fn a_container_that_reserves_most_of_the_node_is_killed_after_those_in_standby() {
+    let node = test_node();
+    let runtime = node.start();
+    let mut spec = node.spec("large", &["/bin/payload", "hold", &HELD_MIB.to_string()]);
+    spec.limits.reserved_bytes = runtime.node_usage().expect("measured").capacity_memory_bytes / 4 * 3;
+    let large = Holder { init: runtime.launch(&spec).expect("launched").pid, spec };
+    assert_eq!(large.oom_score(), "250");
+    runtime.lower_priority(&large.spec.id, &large.spec.limits).expect("lowered");
+    assert_eq!(large.oom_score(), "1000");
+    assert!(!large.wake(&runtime) && large.oom_score() == "250");
     finish(&node, runtime);
 }
 

@@ -4,7 +4,7 @@
 use crate::config::AgentCoreConfig;
 use crate::input::UsageCounters;
 use crate::report::Activity;
-use crate::units::{CpuMilli, Millis, Permille, Resources, Timestamp};
+use crate::units::{Bytes, CpuMilli, Millis, Permille, Resources, Timestamp};
 
 /// Throttling is averaged over this time, so that one expensive request does not show as a problem.
 const THROTTLING_WINDOW: Millis = Millis(5_000);
@@ -83,6 +83,15 @@ impl ActivityTracker {
     pub(crate) fn note_request(&mut self, ended: Timestamp) {
         self.idle_since = self.idle_since.max(ended);
         self.last_request = self.last_request.max(Some(ended));
+    }
+
+    pub(crate) fn restart_idle_time(&mut self, now: Timestamp) {
+        self.idle_since = now;
+    }
+
+    /// Returns the memory that the kernel cannot take from it without swap.
+    pub(crate) fn needed_memory(&self) -> Bytes {
+        self.latest.memory - self.latest.page_cache
     }
 
     pub(crate) fn last_request(&self) -> Option<Timestamp> {

@@ -46,6 +46,10 @@ impl ManagedReplica {
     }
 
     /// Returns whether it does work that counts also in standby. An open shell that does nothing is no such work.
+    pub(crate) fn has_work_in_standby(&self) -> bool {
+        self.observed.activity.has_work() || self.has_busy_command()
+    }
+
     pub(crate) fn has_busy_command(&self) -> bool {
         self.observed.commands > 0 && self.observed.activity.busy_reason().is_some()
     }

@@ -73,7 +73,8 @@ pub enum Effect {
     Launch { replica: ReplicaId, attempt: u32, digest: SpecDigest },
     /// The replica has started: apply its own CPU limit.
     LimitCpu { replica: ReplicaId, attempt: u32 },
-    /// The attempt starts in the background: give it the lowest CPU weight, until `LimitCpu` or `Wake`.
+    /// The attempt starts in the background: give it the lowest CPU weight, until `LimitCpu` or `Wake`. Until `Wake`, the kernel also
+    /// kills it before serving replicas.
     LowerCpu { replica: ReplicaId, attempt: u32 },
     /// Send this request once. Answered by `WarmedUp`.
     WarmUp { replica: ReplicaId, attempt: u32, request: WarmUpRequest },

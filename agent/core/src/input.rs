@@ -73,13 +73,7 @@ pub enum Input {
     /// Answers `Effect::WarmUp`.
     WarmedUp { replica: ReplicaId, attempt: u32, failure: Option<String> },
     /// Answers `Effect::SwapOut`, unless that was cancelled.
-    SwappedOut {
-        replica: ReplicaId,
-        attempt: u32,
-        run: u64,
-        /// The memory that the attempt still takes, with its swap cache and its compressed pages.
-        outcome: Result<Bytes, String>,
-    },
+    SwappedOut { replica: ReplicaId, attempt: u32, run: u64, outcome: Result<SwapOutResult, String> },
     /// Requests in flight and held changed, as counted by the ingress.
     Requests { replica: ReplicaId, requests: u32 },
     /// The demand for an app at this node's ingress changed.
@@ -166,6 +160,8 @@ pub struct UsageCounters {
     pub frozen: bool,
     /// The memory that its pages take in zram.
     pub compressed: Bytes,
+    /// The part of `memory` that caches files. May be zero while `memory` is within its reservation.
+    pub page_cache: Bytes,
 }
 
 /// An attempt that the runtime still knew when the agent started.
@@ -208,4 +204,13 @@ pub struct RunSpec {
     pub on_disconnect: DisconnectPolicy,
     #[serde(rename = "health", default)]
     pub health: Health,
+}
+
+/// Measured by the swap-out itself. Samples may be a second old, and leave out what is in swap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SwapOutResult {
+    /// What the attempt still takes, with its swap cache and its compressed pages.
+    pub memory: Bytes,
+    /// What it would take if it read all of its pages back, without the page cache.
+    pub awake_memory: Bytes,
 }

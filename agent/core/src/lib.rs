@@ -49,6 +49,7 @@ mod orders;
 mod reconcile;
 mod replica;
 pub mod report;
+mod reservation;
 mod runtime_events;
 mod session;
 mod standby;

@@ -255,7 +255,7 @@ impl ManagedReplica {
         let activity = &self.observed.activity;
         report.address = self.observed.address.clone();
         report.uptime = now - self.observed.started_at;
-        report.activity = match self.is_asleep() && !activity.has_work() && !self.has_busy_command() {
+        report.activity = match self.is_asleep() && !self.has_work_in_standby() {
             true => Activity::Idle { duration: now - activity.last_request().unwrap_or(self.observed.started_at) },
             false => activity.activity(now),
         };

@@ -8,8 +8,8 @@
 //!       └─────────────────────────▲
 //! ```
 //!
-//! `swap_out` leads into standby, `wake` out of it, and `wake_room` frees the reservation that a wake needs. Only `SwappedOut` reserves less
-//! than the app declares.
+//! `swap_out` leads into standby, and `wake` out of it. `reservation` says what each stage takes of the node, and `wake_room` frees what a
+//! wake needs.
 
 use bellows_types::app::StandbyTerms;
 use bellows_types::report::{StandbyReport, StandbyState};
@@ -18,10 +18,7 @@ use crate::core::AgentCore;
 use crate::ids::ReplicaId;
 use crate::journal::{Record, StoredStage};
 use crate::replica::{ManagedReplica, Phase};
-use crate::units::{Bytes, CpuMilli, Millis, Resources, Timestamp};
-
-/// Reservations are rounded up to this, so that they change rarely.
-const RESERVATION_STEP: u64 = 256 << 10;
+use crate::units::{Bytes, Millis, Resources, Timestamp};
 
 /// Of a replica that is in standby, or has been.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,8 +31,12 @@ pub(crate) struct Standby {
     pub(crate) knows_pages: bool,
     /// Counts the swap-outs, so that the result of a cancelled one is ignored.
     pub(crate) run: u64,
-    /// Its memory when the latest swap-out from service began.
+    /// Its memory and swap together, as of the latest swap-out.
     pub(crate) awake_memory: Bytes,
+    /// The same after its start in the background, before any request.
+    pub(crate) start_memory: Option<Bytes>,
+    /// It has started in the background, and has not been woken or measured yet.
+    pub(crate) is_fresh: bool,
     pub(crate) wakes: u32,
     pub(crate) wake_time: Option<Millis>,
     pub(crate) warm_up_problem: Option<String>,
@@ -96,8 +97,18 @@ pub(crate) struct PendingWake {
     pub(crate) since: Timestamp,
     /// When a request or an order last asked for it.
     pub(crate) asked_at: Timestamp,
-    /// Nothing can be freed for it.
-    pub(crate) is_hopeless: bool,
+    pub(crate) outlook: RoomOutlook,
+}
+
+/// Where the room for a wake comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RoomOutlook {
+    /// From swap-outs and stops that are expected to end soon.
+    Soon,
+    /// From replicas that are slow to stop.
+    AfterStops,
+    /// This much is lacking, and the agent cannot free it.
+    Short(Resources),
 }
 
 impl Stage {
@@ -121,6 +132,8 @@ impl Standby {
             knows_pages: false,
             run: 0,
             awake_memory: Bytes(0),
+            start_memory: None,
+            is_fresh: false,
             wakes: 0,
             wake_time: None,
             warm_up_problem: None,
@@ -139,10 +152,15 @@ impl Standby {
         Self { knows_pages, awake_memory, ..Self::new(terms, stage) }
     }
 
+    pub(crate) fn outlook(&self) -> Option<RoomOutlook> {
+        self.pending_wake.map(|pending| pending.outlook)
+    }
+
     fn state(&self) -> StandbyState {
-        match (self.pending_wake, self.stage) {
-            (Some(PendingWake { is_hopeless: true, .. }), _) => StandbyState::NoRoom,
-            (Some(_), _) => StandbyState::WaitingForRoom,
+        match (self.outlook(), self.stage) {
+            (Some(RoomOutlook::Soon), _) => StandbyState::WaitingForRoom,
+            (Some(RoomOutlook::AfterStops), _) => StandbyState::WaitingForStops,
+            (Some(RoomOutlook::Short(_)), _) => StandbyState::NoRoom,
             (None, Stage::Starting { .. } | Stage::Crashed) => StandbyState::Starting,
             (None, Stage::SwappingOut) => StandbyState::SwappingOut,
             (None, Stage::SwappedOut(_)) => StandbyState::SwappedOut,
@@ -175,25 +193,6 @@ impl ManagedReplica {
         self.standby.as_ref().is_some_and(|standby| standby.pending_wake.is_some())
     }
 
-    /// Returns what it takes from the node's capacity now.
-    pub(crate) fn reservation(&self) -> Resources {
-        let (declared, activity) = (self.spec.resources, &self.observed.activity);
-        match self.stage() {
-            Some(Stage::Crashed) => Resources::default(),
-            Some(Stage::SwappedOut(swapped)) if self.observed.phase == Phase::Running => Resources {
-                cpu: if activity.busy_reason().is_some() { activity.used().cpu.min(declared.cpu) } else { CpuMilli(0) },
-                memory: Bytes(swapped.memory.0.next_multiple_of(RESERVATION_STEP)).min(declared.memory),
-            },
-            _ => declared,
-        }
-    }
-
-    /// Returns what a start must leave to it. Room that is being freed for a wake is not for a start.
-    pub(crate) fn claimed(&self) -> Resources {
-        let is_waking = self.standby.as_ref().is_some_and(|standby| standby.state() == StandbyState::WaitingForRoom);
-        if is_waking { self.spec.resources } else { self.reservation() }
-    }
-
     pub(crate) fn standby_report(&self) -> Option<Box<StandbyReport>> {
         let standby = self.standby.as_ref()?;
         let saved = match standby.stage {
@@ -203,8 +202,14 @@ impl ManagedReplica {
         Some(Box::new(StandbyReport {
             state: standby.state(),
             terms: standby.terms.clone(),
-            reserved: self.reservation(),
+            reserved: self.claimed(),
+            shortage: if let Some(RoomOutlook::Short(shortage)) = standby.outlook() {
+                shortage
+            } else {
+                Resources::default()
+            },
             saved,
+            start_memory: standby.start_memory,
             has_served: self.observed.activity.last_request().is_some(),
             wakes: standby.wakes,
             wake_time: standby.wake_time,

@@ -5,7 +5,7 @@ use bellows_types::app::{StandbyMode, StandbyTerms};
 use crate::core::AgentCore;
 use crate::effect::Effect;
 use crate::ids::{LastOrder, ReplicaId};
-use crate::input::UsageCounters;
+use crate::input::{SwapOutResult, UsageCounters};
 use crate::journal::Record;
 use crate::orders::Rejection;
 use crate::replica::{ManagedReplica, Phase};
@@ -96,7 +96,11 @@ impl AgentCore {
         else {
             return;
         };
-        let is_overdue = *ready_at.get_or_insert(now) + patience <= now;
+        let ready_at = *ready_at.get_or_insert(now);
+        let is_overdue = ready_at + patience <= now;
+        // A program may have waited for its database until it listened, and load its app now.
+        let is_idle =
+            is_idle && (!replica.observed.unanswered || ready_at <= replica.observed.activity.cpu_measured_since());
         match (*warm_up, terms.warm_up.clone()) {
             (WarmUp::Due, Some(request)) => {
                 *warm_up = WarmUp::Sent;
@@ -136,9 +140,10 @@ impl AgentCore {
             Stage::SwappedOut(swapped) => swapped.is_repeating = true,
             Stage::SwappingOut => {}
             stage => {
+                standby.is_fresh = matches!(stage, Stage::Starting { .. });
                 *stage = Stage::SwappingOut;
-                // A replica that was woken has not got all its pages back.
-                standby.awake_memory = standby.awake_memory.max(replica.observed.activity.used().memory);
+                // The result corrects this estimate. A replica that was woken has not got all its pages back.
+                standby.awake_memory = standby.awake_memory.max(replica.observed.activity.needed_memory());
             }
         }
         standby.run += 1;
@@ -154,7 +159,7 @@ impl AgentCore {
         now: Timestamp,
         (id, attempt): (ReplicaId, u32),
         run: u64,
-        outcome: Result<Bytes, String>,
+        outcome: Result<SwapOutResult, String>,
     ) {
         let replica = self.live_attempt(id, attempt).filter(|replica| replica.observed.phase == Phase::Running);
         let Some(replica) = replica.filter(|replica| replica.is_asleep()) else { return };
@@ -164,7 +169,13 @@ impl AgentCore {
             repeats == 0 && outcome.is_ok() && standby.terms.warm_up.is_some() && standby.warm_up_problem.is_none();
         standby.swap_problem =
             outcome.as_ref().err().map(|error| format!("its memory could not be moved to swap: {error}"));
-        let memory = outcome.unwrap_or(replica.observed.activity.used().memory);
+        let estimate =
+            SwapOutResult { memory: replica.observed.activity.used().memory, awake_memory: standby.awake_memory };
+        if std::mem::take(&mut standby.is_fresh) {
+            standby.start_memory = outcome.as_ref().ok().map(|result| result.awake_memory);
+        }
+        let SwapOutResult { memory, awake_memory } = outcome.unwrap_or(estimate);
+        standby.awake_memory = awake_memory;
         standby.stage = Stage::swapped_out(now, memory, repeats);
         replica.observed.startup_cpu.expire(now);
         self.standby_changed(id);
@@ -178,7 +189,8 @@ impl AgentCore {
         self.touched.insert(id);
         let may_repeat = !replica.waits_for_room() && replica.observed.activity.busy_reason().is_none();
         let is_thawed = replica.swap_out_mode() == StandbyMode::Frozen && !counters.frozen;
-        let Some(Standby { stage: Stage::SwappedOut(swapped), awake_memory, .. }) = replica.standby.as_deref_mut()
+        let Some(Standby { stage: Stage::SwappedOut(swapped), awake_memory, swap_problem, .. }) =
+            replica.standby.as_deref_mut()
         else {
             return;
         };
@@ -188,7 +200,10 @@ impl AgentCore {
         swapped.memory = swapped.settled.max(counters.memory + counters.compressed);
         // Swap may have been added or freed meanwhile.
         let saves_little = *awake_memory >= WORTH_SAVING && swapped.settled.0 > awake_memory.0 / 2;
-        if (is_thawed || (may_repeat && (swapped.has_grown() || saves_little))) && swapped.repeat_at() <= now {
+        let is_worth_it = may_repeat && (swapped.has_grown() || saves_little);
+        // A thaw is not the app's doing, so it waits longer each time only if freezing fails.
+        let freeze_at = if swap_problem.is_some() { swapped.repeat_at() } else { swapped.since + REPEAT_AFTER };
+        if (is_thawed && freeze_at <= now) || (is_worth_it && swapped.repeat_at() <= now) {
             self.swap_out(id);
         }
     }

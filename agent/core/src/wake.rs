@@ -7,7 +7,7 @@ use crate::effect::Effect;
 use crate::ids::{AppId, LastOrder, ReplicaId};
 use crate::orders::Rejection;
 use crate::replica::{ManagedReplica, Phase};
-use crate::standby::{Learning, PendingWake, Stage, Standby};
+use crate::standby::{Learning, PendingWake, RoomOutlook, Stage, Standby};
 use crate::startup_cpu::StartupCpu;
 use crate::units::{Millis, Timestamp};
 
@@ -44,7 +44,7 @@ impl AgentCore {
             (Stage::Awake { .. }, _) => {}
             (_, Some(pending)) => pending.asked_at = now,
             (_, pending) => {
-                *pending = Some(PendingWake { since: now, asked_at: now, is_hopeless: false });
+                *pending = Some(PendingWake { since: now, asked_at: now, outlook: RoomOutlook::Soon });
                 self.pending_wakes.retain(|other| *other != id);
                 self.pending_wakes.push(id);
                 self.unreported.insert(id);
@@ -61,8 +61,11 @@ impl AgentCore {
         let learning =
             if matches!(standby.stage, Stage::SwappedOut(_)) { Learning::AwaitsAnswer } else { Learning::Done };
         (standby.stage, standby.pending_wake) = (Stage::awake(now, learning), None);
+        standby.is_fresh = false;
         standby.wakes += u32::from(was_asleep);
         let observed = &mut replica.observed;
+        // The request that it is woken for may still wait at another node.
+        observed.activity.restart_idle_time(now);
         if observed.phase == Phase::Running {
             if was_asleep {
                 observed.probes.postpone(now + RECOVERY);

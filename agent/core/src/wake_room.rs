@@ -11,7 +11,7 @@ use crate::core::AgentCore;
 use crate::ids::ReplicaId;
 use crate::replica::{ManagedReplica, Phase, StopRequest};
 use crate::report::{ExitStatus, Reason};
-use crate::standby::{Learning, Stage};
+use crate::standby::{Learning, RoomOutlook, Stage};
 use crate::units::{Millis, Resources, Timestamp};
 
 /// An awake replica returns to standby for another one when it has had no request for this long.
@@ -22,7 +22,7 @@ const PATIENCE: Millis = Millis(1_000);
 const EXPIRY: Millis = Millis(5_000);
 /// How often a wake or a stop signal that waits for room looks again.
 const RETRY: Millis = Millis(50);
-/// A wake counts on the room of a stopping standby replica for this long. Then the leader also looks elsewhere.
+/// A stop that takes longer is slow. A wake still waits for it, but the leader also looks elsewhere.
 const PROMPT_STOP: Millis = Millis(2_000);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +37,27 @@ enum Source {
     SwappedOut(Reverse<u64>),
 }
 
+/// What will be reserved on the node when the wakes that have a plan have begun.
+struct RoomPlan {
+    /// Once the swap-outs and the prompt stops have ended. It leaves out the wakes that wait for slow stops.
+    soon: Resources,
+    /// Once the slow stops have ended too.
+    after_stops: Resources,
+    has_slow_stops: bool,
+}
+
+impl RoomPlan {
+    fn add(&mut self, amount: Resources) {
+        self.soon += amount;
+        self.after_stops += amount;
+    }
+
+    fn remove(&mut self, amount: Resources) {
+        self.soon = self.soon - amount;
+        self.after_stops = self.after_stops - amount;
+    }
+}
+
 impl AgentCore {
     /// Wakes the waiting replicas that fit, in their order, and frees room for the others.
     pub(crate) fn settle_wakes(&mut self, now: Timestamp) {
@@ -44,22 +65,38 @@ impl AgentCore {
             return;
         }
         let mut reserved = self.sum(ManagedReplica::occupied);
-        // What is reserved once the swap-outs and stops that are under way have ended, and the wakes so far have begun.
-        let mut planned = self.sum(|replica| replica.planned_reservation(now));
+        let soon = self.sum(|replica| replica.planned_reservation(now));
+        let slow = self.sum(|one| if one.is_slow_to_stop(now) { one.occupied() } else { Resources::default() });
+        let mut plan = RoomPlan { soon, after_stops: soon - slow, has_slow_stops: slow != Resources::default() };
+        // A wake that waits for slow stops, or has no room, does not hold up the later ones.
         let mut is_first = true;
         for id in std::mem::take(&mut self.pending_wakes) {
             let Some(needed) = self.still_needed(now, id) else { continue };
             if is_first && self.has_room(reserved, needed) {
-                (reserved, planned) = (reserved + needed, planned + needed);
+                reserved += needed;
+                plan.add(needed);
                 self.wake(now, id);
                 continue;
             }
-            let freed = self.free_room(now, id, planned, needed);
-            if let Some(freed) = freed {
-                (planned, is_first) = (planned + needed - freed, false);
-            }
-            self.keep_waiting(now, id, freed.is_some());
+            let outlook = self.find_room(now, id, needed, &mut plan);
+            is_first &= outlook != RoomOutlook::Soon;
+            self.keep_waiting(now, id, outlook);
         }
+    }
+
+    /// While replicas are slow to stop, further ones are ended only for what those will not free.
+    fn find_room(&mut self, now: Timestamp, id: ReplicaId, needed: Resources, plan: &mut RoomPlan) -> RoomOutlook {
+        if let Some(freed) = self.free_room(now, id, self.shortage(plan.soon, needed), !plan.has_slow_stops) {
+            plan.add(needed);
+            plan.remove(freed);
+            return RoomOutlook::Soon;
+        }
+        let shortage = self.shortage(plan.after_stops, needed);
+        let freed = if plan.has_slow_stops { self.free_room(now, id, shortage, true) } else { None };
+        let Some(freed) = freed else { return RoomOutlook::Short(shortage) };
+        plan.after_stops += needed;
+        plan.remove(freed);
+        RoomOutlook::AfterStops
     }
 
     fn sum(&self, each: impl Fn(&ManagedReplica) -> Resources) -> Resources {
@@ -91,7 +128,8 @@ impl AgentCore {
         let needed = replica.needed_to_wake();
         let standby = replica.standby.as_deref_mut()?;
         let pending = standby.pending_wake.as_mut()?;
-        if is_requested {
+        // Requests at other nodes cannot ask again while it waits, and replicas have been ended for it.
+        if is_requested || pending.outlook == RoomOutlook::AfterStops {
             pending.asked_at = now;
         }
         if is_kept && now < pending.asked_at + EXPIRY {
@@ -102,10 +140,11 @@ impl AgentCore {
         None
     }
 
-    fn keep_waiting(&mut self, now: Timestamp, id: ReplicaId, has_plan: bool) {
+    fn keep_waiting(&mut self, now: Timestamp, id: ReplicaId, outlook: RoomOutlook) {
         let Some(pending) = self.standby_mut(id).and_then(|standby| standby.pending_wake.as_mut()) else { return };
-        let is_hopeless = !has_plan && pending.since + PATIENCE <= now;
-        if std::mem::replace(&mut pending.is_hopeless, is_hopeless) != is_hopeless {
+        let is_patient = matches!(outlook, RoomOutlook::Short(_)) && now < pending.since + PATIENCE;
+        let outlook = if is_patient { RoomOutlook::Soon } else { outlook };
+        if std::mem::replace(&mut pending.outlook, outlook) != outlook {
             self.unreported.insert(id);
         }
         self.pending_wakes.push(id);
@@ -117,11 +156,17 @@ impl AgentCore {
         self.timers.insert((Timestamp((now.0 + 1).next_multiple_of(RETRY.0)), id));
     }
 
-    /// Begins to free what `planned` lacks for a wake, and returns the amount. Changes nothing unless the wake will fit.
-    fn free_room(&mut self, now: Timestamp, id: ReplicaId, planned: Resources, needed: Resources) -> Option<Resources> {
-        let mut shortage = self.shortage(planned, needed);
+    /// Begins to free what a wake lacks, and returns the amount. Changes nothing unless the wake will fit.
+    fn free_room(
+        &mut self,
+        now: Timestamp,
+        id: ReplicaId,
+        mut shortage: Resources,
+        may_end: bool,
+    ) -> Option<Resources> {
         let (mut chosen, mut freed) = (Vec::new(), Resources::default());
-        let mut sources = if shortage == Resources::default() { Vec::new() } else { self.sources(now, id) }.into_iter();
+        let mut sources =
+            if shortage == Resources::default() { Vec::new() } else { self.sources(now, id, may_end) }.into_iter();
         while shortage != Resources::default() {
             let (source, donor, amount) = sources.find(|(.., amount)| shortage - *amount != shortage)?;
             (shortage, freed) = (shortage - amount, freed + amount);
@@ -146,16 +191,14 @@ impl AgentCore {
         Some(freed)
     }
 
-    /// Returns what each other replica can give, the cheapest first.
-    fn sources(&self, now: Timestamp, id: ReplicaId) -> Vec<(Source, ReplicaId, Resources)> {
+    /// Returns what each other replica can give, the cheapest first. `may_end`: swapped-out replicas may be ended.
+    fn sources(&self, now: Timestamp, id: ReplicaId, may_end: bool) -> Vec<(Source, ReplicaId, Resources)> {
         let is_free =
             |other: &&ManagedReplica| other.is_live() && other.desired.stop.is_none() && !other.waits_for_room();
         let others = || self.replicas.values().filter(is_free);
         let pending = self.replicas.get(&id).and_then(|replica| replica.standby.as_ref()?.pending_wake);
         let is_patient = pending.is_some_and(|pending| now < pending.since + PATIENCE);
-        // Otherwise one replica that is slow to stop would cost a further one every few seconds.
-        let awaits_stop = self.replicas.values().any(|other| other.is_slow_to_stop(now));
-        let spares_standby = awaits_stop || (is_patient && others().any(ManagedReplica::may_yield));
+        let spares_standby = !may_end || (is_patient && others().any(ManagedReplica::may_yield));
         let source = |other: &ManagedReplica| other.as_source(now).map(|(source, amount)| (source, other.id, amount));
         let is_offered = |(source, ..): &(Source, _, _)| !(spares_standby && matches!(source, Source::SwappedOut(_)));
         let mut sources: Vec<_> = others().filter_map(source).filter(is_offered).collect();
@@ -193,7 +236,7 @@ impl AgentCore {
         let Some(replica) = self.replicas.get(&id).filter(|replica| replica.needs_room_to_restart()) else {
             return true;
         };
-        if !self.has_room(self.sum(ManagedReplica::reservation), replica.spec.resources) {
+        if !self.has_room(self.sum(ManagedReplica::claimed), replica.spec.resources) {
             let exit = replica.observed.last_exit.unwrap_or(ExitStatus::Unknown);
             let text = format!("it ended in standby ({exit}), and its node has no room to start it again");
             self.end(now, id, exit, Reason::new("crashed_in_standby", text));
@@ -209,29 +252,6 @@ impl AgentCore {
 }
 
 impl ManagedReplica {
-    /// Returns what it takes while it is awake. An app whose memory limit is above its reservation may have used more than it reserves.
-    fn awake_size(&self) -> Resources {
-        let before = self.standby.as_ref().map(|standby| standby.awake_memory).unwrap_or_default();
-        let memory = self.spec.resources.memory.max(before).max(self.observed.activity.used().memory);
-        Resources { memory, ..self.spec.resources }
-    }
-
-    /// Returns its reservation, or the memory that it takes if that is more.
-    fn occupied(&self) -> Resources {
-        let reservation = self.reservation();
-        match self.stage() {
-            Some(Stage::Crashed) => reservation,
-            Some(Stage::SwappedOut(swapped)) if self.observed.phase == Phase::Running => {
-                Resources { memory: reservation.memory.max(swapped.memory), ..reservation }
-            }
-            _ => self.awake_size(),
-        }
-    }
-
-    fn needed_to_wake(&self) -> Resources {
-        self.awake_size() - self.occupied()
-    }
-
     /// The result of a swap-out is not known before its end. If it frees less than this assumes, more room is freed then.
     fn planned_reservation(&self, now: Timestamp) -> Resources {
         let ends_soon = self.is_standby() && self.desired.stop.is_some() && !self.is_slow_to_stop(now);
@@ -256,7 +276,7 @@ impl ManagedReplica {
 
     fn as_source(&self, now: Timestamp) -> Option<(Source, Resources)> {
         let (activity, reservation) = (&self.observed.activity, self.occupied());
-        if self.has_process() && (activity.has_work() || self.has_busy_command()) {
+        if self.has_process() && self.has_work_in_standby() {
             return None;
         }
         match self.stage()? {

@@ -60,8 +60,8 @@ impl Driver {
         let Some(limits) = self.startup_limits(replica) else { return };
         self.queue.cancel_cpu_limit(replica);
         let id = container_id(replica, attempt);
-        let lowered = self.containers.set_limits(&id, &ContainerLimits { cpu_weight: LOWEST_CPU_WEIGHT, ..limits });
-        log_failure("lower the CPU weight of", &id, lowered);
+        let lowered = self.containers.lower_priority(&id, &ContainerLimits { cpu_weight: LOWEST_CPU_WEIGHT, ..limits });
+        log_failure("lower the priority of", &id, lowered);
     }
 
     fn startup_limits(&self, replica: ReplicaId) -> Option<ContainerLimits> {

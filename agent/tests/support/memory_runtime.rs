@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bellows_agent::ContainerRuntime;
 use bellows_runtime::handle::{
     AdoptedContainer, ContainerExit, EndedContainer, Error, ExecProcess, ExecStdio, FileCopy, LaunchTimings, LogFiles,
-    MachineUsage, RunningContainer, Stats, SwapOutOptions, Usage,
+    MachineUsage, MemoryAfterSwapOut, RunningContainer, Stats, SwapOutOptions, Usage,
 };
 use bellows_runtime::mount_spec::MountedFile;
 use bellows_runtime::spec::EgressTarget;
@@ -180,8 +180,16 @@ impl ContainerRuntime for MemoryRuntime {
     fn thaw(&self, id: &ContainerId) -> Result<(), Error> {
         self.set_frozen(id, false, &|| true).map(drop)
     }
-    fn swap_out(&self, id: &ContainerId, options: SwapOutOptions<'_>, wanted: &dyn Fn() -> bool) -> Result<u64, Error> {
-        self.set_frozen(id, options.freeze, wanted).map(|_| 4_096)
+    fn swap_out(
+        &self,
+        id: &ContainerId,
+        options: SwapOutOptions<'_>,
+        wanted: &dyn Fn() -> bool,
+    ) -> Result<MemoryAfterSwapOut, Error> {
+        self.set_frozen(id, options.freeze, wanted).map(|_| MemoryAfterSwapOut { bytes: 4_096, awake_bytes: 8_192 })
+    }
+    fn lower_priority(&self, id: &ContainerId, limits: &ContainerLimits) -> Result<(), Error> {
+        self.set_limits(id, limits)
     }
     fn wake(&self, id: &ContainerId, limits: &ContainerLimits) -> Result<bool, Error> {
         self.set_limits(id, limits)?;

@@ -15,6 +15,7 @@ mod launchers;
 mod log;
 mod machine;
 mod mounts;
+mod oom_scores;
 mod process_identity;
 mod record;
 mod rootfs_reuse;
@@ -32,7 +33,7 @@ pub use exec::{ExecProcess, ExecStdio, ExecStreams, FileCopy, TerminalSize};
 pub use launchers::LauncherError;
 pub use log::{LogPart, LogReader};
 pub use slots::SlotError;
-pub use standby::SwapOutOptions;
+pub use standby::{MemoryAfterSwapOut, SwapOutOptions};
 pub use types::{
     AdoptedContainer, ContainerExit, EndedContainer, LaunchTimings, LogFiles, MachineUsage, NetworkAccess, Pressure,
     RunningContainer, Stats, UnmanagedContainer, Usage,
@@ -189,9 +190,11 @@ impl Runtime {
         let container = self.containers.get(id)?;
         container.with_slot(id, |slot| {
             let connections = net::tcp_connections(&slot.network, self.slots.factory().networks.host_namespace())?;
+            let memory_bytes = slot.group.memory_bytes()?;
+            let page_cache = || slot.group.memory_controller().page_cache_bytes();
             Ok(Usage {
                 cpu_us: slot.group.cpu_us()?.saturating_sub(slot.cpu_baseline_us),
-                memory_bytes: slot.group.memory_bytes()?,
+                memory_bytes,
                 processes: slot.group.processes()?,
                 connections: connections.established,
                 incoming_connections: connections.incoming,
@@ -201,6 +204,7 @@ impl Runtime {
                 oom_kills: container.own_oom_kills(slot.group.oom_kills()?)?,
                 frozen: slot.group.is_known_frozen()?,
                 compressed_bytes: standby::compressed_bytes(&slot.group)?,
+                page_cache_bytes: (memory_bytes > slot.group.reserved_bytes()).then(page_cache).transpose()?,
             })
         })
     }
@@ -220,7 +224,11 @@ impl Runtime {
     /// the CPU differ.
     pub fn set_limits(&self, id: &ContainerId, limits: &ContainerLimits) -> Result<(), Error> {
         limits.check(id)?;
-        self.containers.get(id)?.with_slot(id, |slot| Ok(slot.group.set_limits(limits)?))
+        self.containers.get(id)?.with_slot(id, |slot| {
+            slot.group.set_limits(limits)?;
+            // Again, for the processes that were being forked during the launch.
+            self.protect(id, &slot.group, limits)
+        })
     }
 
     /// Returns what the node uses and what it has.

@@ -82,6 +82,7 @@ impl Runtime {
         let (running, pidfd) =
             self.with_mounts(slot, spec, |mounts| self.request_launch(slot, rootfs.as_ref(), mounts, spec, dir))?;
         slot.group.set_limits(&spec.limits)?;
+        self.protect(&spec.id, &slot.group, &spec.limits)?;
         let process = ProcessIdentity::of(running.pid, running.pidfd.as_fd())
             .map_err(|source| Error::Machine("the identity of a container's process", source))?;
         ContainerRecord::set_process(&dir.record, process, slot.number, running.started_unix_ms)

@@ -56,10 +56,13 @@ pub fn exits_within(pidfd: BorrowedFd<'_>, timeout: Duration) -> io::Result<bool
     Ok(poll(&mut polls, Some(&timeout))? > 0)
 }
 
-/// Changes a process's `oom_score_adj` if it is `from`, so that a value which the program has chosen stays. Ignores a process that has ended.
-pub fn replace_oom_score(pid: u32, from: &str, to: &str) -> io::Result<()> {
+/// Changes a process's `oom_score_adj` if `is_old` accepts it. Ignores a process that has ended.
+pub fn replace_oom_score(pid: u32, is_old: fn(i16) -> bool, score: i16) -> io::Result<()> {
     let path = format!("/proc/{pid}/oom_score_adj");
-    let replace = |score: String| if score.trim() == from { std::fs::write(&path, to) } else { Ok(()) };
+    let replace = |old: String| match old.trim().parse().is_ok_and(is_old) {
+        true => std::fs::write(&path, score.to_string()),
+        false => Ok(()),
+    };
     match std::fs::read_to_string(&path).and_then(replace) {
         Err(error) if is_process_gone(&error) => Ok(()),
         other => other,
@@ -67,7 +70,7 @@ pub fn replace_oom_score(pid: u32, from: &str, to: &str) -> io::Result<()> {
 }
 
 /// `oom_score_adj` of containers: they are killed before the node's own processes.
-pub const CONTAINER_OOM_SCORE: &str = "500";
+pub const CONTAINER_OOM_SCORE: i16 = 500;
 
 /// Returns whether reading from `/proc/PID` failed because the process no longer exists.
 pub fn is_process_gone(error: &io::Error) -> bool {

@@ -32,18 +32,15 @@ const LIMITS: [(u32, u64, u64); 14] = [
     (libc::RLIMIT_RTTIME, UNLIMITED, UNLIMITED),
 ];
 
-/// Inherited settings in `/proc/self`. OOM score: containers are killed before the node's own processes and cannot lower it. Core dump
-/// content. Login user: none.
-const FILES: [(&str, &str); 3] =
-    [("oom_score_adj", CONTAINER_OOM_SCORE), ("coredump_filter", "0x33"), ("loginuid", "4294967295")];
-
 /// Resets this process, which must have one thread, and returns the limit of open files it can grant. Settings that the kernel refuses to
 /// change (missing privileges or features) stay as inherited.
 pub fn reset() -> u64 {
     for (resource, soft, hard) in LIMITS {
         refused("a limit", limit(resource, soft, hard));
     }
-    for (file, value) in FILES {
+    // Containers are killed before the node's own processes and cannot lower that score. They have no login user.
+    let oom_score = CONTAINER_OOM_SCORE.to_string();
+    for (file, value) in [("oom_score_adj", &*oom_score), ("coredump_filter", "0x33"), ("loginuid", "4294967295")] {
         refused(file, fs::write(format!("/proc/self/{file}"), value));
     }
     for (what, done) in calls() {

@@ -5,7 +5,7 @@ mod show;
 
 use std::fmt::Write;
 
-use bellows_agent_core::input::{LaunchFailure, StartHeadroom};
+use bellows_agent_core::input::{LaunchFailure, StartHeadroom, SwapOutResult};
 use bellows_agent_core::{
     AgentCore, AgentCoreConfig, Bytes, CheckOutcome, Effect, Input, Record, ReplicaId, Timestamp,
 };
@@ -91,8 +91,11 @@ impl Runner {
                 failure: words.get(3).map(|_| words[3..].join(" ")),
             },
             "swapped-out" => {
-                let outcome =
-                    words[4].parse().map(|mebibytes: u64| Bytes(mebibytes << 20)).map_err(|_| words[4..].join(" "));
+                // What is left, and optionally the awake size, in MiB. Other words are an error.
+                let size = |word: &&str| word.parse().ok().map(|mebibytes: u64| Bytes(mebibytes << 20));
+                let awake_memory = words.get(5).and_then(size).unwrap_or_default();
+                let outcome = size(&words[4]).map(|memory| SwapOutResult { memory, awake_memory });
+                let outcome = outcome.ok_or_else(|| words[4..].join(" "));
                 Input::SwappedOut { replica: replica(1), attempt: number(2), run: number(3).into(), outcome }
             }
             "mark-released" => Input::BusyMarkReleased { replica: replica(1), attempt: number(2) },

@@ -52,7 +52,7 @@ pub fn image(words: &[&str]) -> Input {
     }
 }
 
-/// `cpu_us=N connections=N mib=N frozen mark`, or `unreadable`.
+/// `cpu_us=N connections=N mib=N cache=N frozen mark`, or `unreadable`.
 pub fn sample(replica: ReplicaId, attempt: u32, words: &[&str]) -> ReplicaSample {
     let mut counters = UsageCounters { memory: Bytes(10), processes: 2, ..UsageCounters::default() };
     for word in words {
@@ -60,6 +60,7 @@ pub fn sample(replica: ReplicaId, attempt: u32, words: &[&str]) -> ReplicaSample
             Some(("cpu_us", value)) => counters.cpu_us = value.parse().expect("a number"),
             Some(("connections", value)) => counters.incoming_connections = value.parse().expect("a number"),
             Some(("mib", value)) => counters.memory = Bytes(value.parse::<u64>().expect("a number") << 20),
+            Some(("cache", value)) => counters.page_cache = Bytes(value.parse::<u64>().expect("a number") << 20),
             None if *word == "frozen" => counters.frozen = true,
             _ => counters.busy_mark = *word == "mark",
         }

@@ -123,7 +123,11 @@ fn show_replica(r: &ReplicaReport) -> String {
     if let Some(standby) = &r.standby {
         let wake = standby.wake_time.map(|time| format!(", woke in {time}")).unwrap_or_default();
         let problem = standby.problem.as_ref().map(|problem| format!(", {problem}")).unwrap_or_default();
-        write!(text, " <{:?}, reserves {}{wake}{problem}>", standby.state, standby.reserved.memory)
+        let lacks = Some(standby.shortage.memory).filter(|lack| lack.0 > 0).map(|lack| format!(", lacks {lack}"));
+        let lacks = lacks.unwrap_or_default();
+        let start = standby.start_memory.filter(|start| start.0 > 0).map(|start| format!(", started with {start}"));
+        let start = start.unwrap_or_default();
+        write!(text, " <{:?}, reserves {}{lacks}{start}{wake}{problem}>", standby.state, standby.reserved.memory)
             .expect("writing to a string succeeds");
     }
     if r.busy_mark {

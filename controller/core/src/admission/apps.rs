@@ -184,14 +184,16 @@ fn check_policy_level(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refu
     Ok(())
 }
 
-/// A changed policy has no trial, so the app would lose the nodes with an earlier agent at once.
+/// A changed policy has no trial, so the app would lose the nodes with an earlier agent at once. A new app needs one upgraded agent.
 fn check_agents_have_standby(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
-    let had_none = || view.model.app_named(spec).is_some_and(|app| app.current.spec.standby().is_none());
-    if spec.standby().is_none() || !had_none() {
+    let known = view.model.app_named(spec);
+    if spec.standby().is_none() || known.is_some_and(|app| app.current.spec.standby().is_some()) {
         return Ok(());
     }
-    let old = view.state.nodes().find(|(_, status)| status.live_session().is_some() && !status.facts.has(STANDBY));
-    let Some((node, _)) = old else { return Ok(()) };
+    let connected = || view.state.nodes().filter(|(_, status)| status.live_session().is_some());
+    let has_node = known.is_none() && connected().any(|(_, status)| status.facts.has(STANDBY));
+    let old = connected().find(|(_, status)| !status.facts.has(STANDBY));
+    let Some((node, _)) = old.filter(|_| !has_node) else { return Ok(()) };
     Err(Refusal::BadSpec(format!(
         "spec.policy.standby: the agent of node {} is too old for it; upgrade all agents first (`bellows nodes`)",
         view.node_name(node)

@@ -2,15 +2,19 @@
 
 use bellows_types::ExitStatus;
 use bellows_types::app::Autoscaling;
+use bellows_types::report::StandbyState;
 use bellows_types::units::Millis;
 
 use crate::context::{ClusterView, LeaderContext};
 use crate::input::Lifecycle;
 use crate::model::App;
 use crate::state::app::AppStatus;
+use crate::state::replica::Replica;
 
 /// Most images are on the node, and their replicas run within this time.
 const USUAL_PULL: Millis = Millis(2_000);
+/// A wake that still waits after this time is behind other wakes. One that cannot get room has been reported by then.
+const USUAL_WAIT_FOR_ROOM: Millis = Millis(3_000);
 
 pub(super) fn update(ctx: &mut LeaderContext<'_>, declared: &App, bounds: &Autoscaling, oldest_held: Millis) {
     let Some(status) = ctx.state.apps.get(&declared.id) else { return };
@@ -33,7 +37,12 @@ fn has_reason(
         // The program has worked, so the cause may be the node, for example its full disk. The replacement avoids that node.
         let was_not_launched = status.failed_start.is_some_and(|(_, exit)| exit == ExitStatus::NotStarted);
         let tries_other_node = was_not_launched && declared.last_good.is_some() && status.backoff.level == 1;
-        if tries_other_node || (oldest_held >= USUAL_PULL && is_pulling()) {
+        let gets_room = |(_, replica): (_, &Replica)| match replica.standby_state() {
+            Some(StandbyState::WaitingForRoom) => oldest_held >= USUAL_WAIT_FOR_ROOM,
+            state => state == Some(StandbyState::WaitingForStops),
+        };
+        let awaits_wake = || !status.standby.replicas.is_empty() && view.replicas_of(declared.id).any(gets_room);
+        if tries_other_node || (oldest_held >= USUAL_PULL && is_pulling()) || awaits_wake() {
             return true;
         }
     } else if status.start_time.is_none() && oldest_held > declared.current.spec.traffic.hold.time {

@@ -206,7 +206,8 @@ fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId, report: &mut ReplicaReport) 
     replica.set_standby(standby::take_from(report));
     write_observed(&mut replica.observed, report, lifecycle, ctx.now);
     replica.observed.ready_after = replica.observed.ever_ready.then_some(Millis(0));
-    ctx.state.insert(replica);
+    let slot = ctx.state.insert(replica);
+    standby::note_start_memory(ctx, slot);
     ctx.state.to_plan.insert(app);
     if ownership == OwnershipStatus::Discarded {
         ctx.state.apps.entry(app).or_default().has_discarded = true;

@@ -6,14 +6,15 @@ use crate::context::{EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::ids::{AppId, OrderSequence};
 use crate::input::ReplicaReport;
-use crate::plan::standby::{REFILL_AFTER_WAKE, postpone_refill};
-use crate::state::replica::ReplicaSlot;
+use crate::plan::standby::{REFILL_AFTER_WAKE, may_keep, postpone_refill};
+use crate::state::replica::{ReplicaRole, ReplicaSlot};
 use crate::state::standby::ReplicaStandby;
 use bellows_types::reason::Reason;
 use bellows_types::report::{StandbyReport, StandbyState};
 use bellows_types::units::Millis;
 
 const NO_ROOM: &str = "a standby replica has no room to wake on its node";
+const SLOW_STOPS: &str = "the wake of a standby replica waits until other replicas on its node have stopped";
 const YIELDED: &str = "its node needed the room to wake another replica";
 
 pub(super) fn take_from(report: &mut ReplicaReport) -> Option<Box<ReplicaStandby>> {
@@ -30,16 +31,30 @@ pub(super) fn update(
 ) {
     let replica = ctx.state.replicas.at(slot);
     let before = replica.standby.as_deref();
-    if before.is_some_and(|before| before.order > Some(obeyed)) || (before.is_none() && report.standby.is_none()) {
+    if before.is_none() && report.standby.is_none() {
+        return note_if_oversized(ctx, slot);
+    }
+    if before.is_some_and(|before| before.order > Some(obeyed)) {
         return;
     }
     let (app, state_before, was_standby) = (replica.app, replica.standby_state(), replica.is_standby());
     let subject = EventSubject::replica(app, replica.id, replica.node);
-    let next = take_from(report);
+    let mut next = take_from(report);
+    // The agent does not know what the leader has set aside for the start.
+    let is_starting =
+        |next: &&mut Box<ReplicaStandby>| [Some(next.report.state), state_before] == [Some(StandbyState::Starting); 2];
+    if let Some(next) = next.as_mut().filter(is_starting) {
+        next.report.reserved = next.report.reserved.max(replica.resources);
+    }
     let news = next.as_ref().map(|next| StandbyNews::between(before.map(|before| &before.report), &next.report));
     ctx.state.change(slot, |replica| replica.set_standby(next));
     note_news(ctx, subject, app, news.unwrap_or_default());
+    note_start_memory(ctx, slot);
     let replica = ctx.state.replicas.at(slot);
+    let may_succeed = replica.observed.attempt <= 1 && replica.observed.running_for < ctx.limits.max_start_time;
+    if replica.standby_state() == Some(StandbyState::Starting) && may_succeed {
+        ctx.state.background_start_seen_at = Some(ctx.now);
+    }
     if replica.standby_state() == state_before {
         return;
     }
@@ -47,7 +62,11 @@ pub(super) fn update(
     if replica.retirement.is_some() || replica.is_stopping() || replica.standby.is_none() {
         return;
     }
-    let has_no_room = replica.standby_state() == Some(StandbyState::NoRoom);
+    let delay = match replica.standby_state() {
+        Some(StandbyState::NoRoom) => Some(NO_ROOM),
+        Some(StandbyState::WaitingForStops) => Some(SLOW_STOPS),
+        _ => None,
+    };
     match (was_standby, replica.is_standby()) {
         (true, false) => {
             ctx.emit(EventKind::Unparked, subject, Reason::new("woken", "a request woke it from standby"));
@@ -55,9 +74,9 @@ pub(super) fn update(
             accept_running(ctx, app, UnorderedStart::Wake);
         }
         (false, true) => {
-            let why = if has_no_room {
-                ctx.emit(EventKind::Unplaced, subject, Reason::new("no_room_to_wake", NO_ROOM));
-                NO_ROOM
+            let why = if let Some(delay) = delay {
+                ctx.emit(EventKind::Unplaced, subject, Reason::new("no_room_to_wake", delay));
+                delay
             } else {
                 ctx.emit(
                     EventKind::Parked,
@@ -71,6 +90,29 @@ pub(super) fn update(
         }
         (true, true) | (false, false) => {}
     }
+}
+
+fn note_if_oversized(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
+    let replica = ctx.state.replicas.at(slot);
+    let (id, app) = (replica.id, replica.app);
+    let has_standby = || ctx.model.apps.get(&app).is_some_and(|declared| declared.current.spec.standby().is_some());
+    let is_oversized = replica.observed.used.memory > replica.resources.memory && has_standby();
+    if is_oversized
+        && may_keep(&ctx.view(), replica)
+        && let Some(status) = ctx.state.apps.get_mut(&app)
+    {
+        status.standby.oversized.insert(id);
+        ctx.state.to_plan.insert(app);
+    }
+}
+
+pub(super) fn note_start_memory(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
+    let replica = ctx.state.replicas.at(slot);
+    let measured = replica.standby.as_ref().and_then(|standby| standby.report.start_memory);
+    let measured = measured.filter(|_| replica.role == ReplicaRole::Current);
+    let Some((memory, status)) = measured.zip(ctx.state.apps.get_mut(&replica.app)) else { return };
+    let least = status.standby.start_memory_of(replica.digest).map_or(memory, |known| known.min(memory));
+    status.standby.start_memory = Some((replica.digest, least));
 }
 
 /// What a report adds to the previous one.

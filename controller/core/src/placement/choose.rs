@@ -2,6 +2,7 @@
 
 use super::classes::ClassOf;
 use super::filters::PlacementRequest;
+use super::measured::has_unused_memory;
 use super::rank::{OVERLOADED_SHIFT, SAME_APP_SHIFT, is_overloaded, rank};
 use crate::context::ClusterView;
 use crate::ids::NodeId;
@@ -19,7 +20,8 @@ pub fn choose(
     let app = view.state.apps.get(&request.app);
     let clean = app.is_none_or(|app| request.backoff(app).is_clean());
     let by_node = request.spread.as_ref().is_some_and(|spread| spread.by_node);
-    let keys_are_final = class.is_own() && clean && !by_node;
+    let keys_are_final =
+        class.is_own() && clean && !by_node && request.delayed_wakes.is_empty() && !request.is_background;
     let mut top = TopCandidates { view, request, class, app, skew: 0, keys_are_final, best: None, second: None };
     top.search_zones(class);
     let for_image = top.prefer_node_with_image();
@@ -164,11 +166,15 @@ impl TopCandidates<'_> {
             return Some((self.skew, key));
         }
         let (view, request) = (self.view, self.request);
+        if request.is_background && !has_unused_memory(view.state.node(node)?, request.spec) {
+            return None;
+        }
         let Some(app) = self.app else {
             return Some((self.skew, key));
         };
         let here = app.per_node.get(&node).copied().unwrap_or(0);
-        if request.spec.max_per_node.is_some_and(|most| here >= most) || request.backoff(app).is_full(node, view.now) {
+        let is_full = request.backoff(app).is_full(node, view.now) || request.delayed_wakes.contains_key(&node);
+        if is_full || request.spec.max_per_node.is_some_and(|most| here >= most) {
             return None;
         }
         let skew = match &request.spread {

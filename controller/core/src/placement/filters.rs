@@ -1,7 +1,10 @@
 //! Decides which nodes can take a replica. Each rejection names its filter, so that lack of room can be explained.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 
+use super::measured::delayed_wakes;
 use super::spread::SpreadState;
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
@@ -12,6 +15,7 @@ use crate::state::classes::EquivalenceClass;
 use crate::state::node::Liveness;
 use crate::state::replica::Replica;
 use bellows_types::app::{AppSpec, Constraint, ConstraintOperator};
+use bellows_types::units::Resources;
 
 /// Why a node cannot take a replica. The first that applies is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -25,6 +29,8 @@ pub enum Filter {
     OldAgent,
     /// Index of the constraint that its labels do not meet.
     Constraint(usize),
+    /// A standby replica of the app waits there for room to wake.
+    DelayedWake,
     Cpu,
     Memory,
     MaxPerNode,
@@ -43,9 +49,24 @@ pub struct PlacementRequest<'a> {
     pub spread: Option<SpreadState>,
     /// For a replica that tries a new revision.
     pub trial: bool,
+    /// For a start in the background, which gets only memory that is really unused.
+    pub is_background: bool,
+    /// See [`delayed_wakes`].
+    pub delayed_wakes: BTreeMap<NodeId, Resources>,
 }
 
-impl PlacementRequest<'_> {
+impl<'s> PlacementRequest<'s> {
+    pub fn new(
+        view: &ClusterView<'_>,
+        app: AppId,
+        spec: &'s AppSpec,
+        spread: Option<SpreadState>,
+        trial: bool,
+    ) -> Self {
+        let delayed_wakes = if trial { BTreeMap::new() } else { delayed_wakes(view, app, spec) };
+        Self { app, spec, spread, trial, is_background: false, delayed_wakes }
+    }
+
     /// Crashes of a trial do not speak against a node for the revision that works, and the reverse.
     pub fn backoff<'a>(&self, status: &'a AppStatus) -> &'a CrashBackoff {
         if self.trial { &status.trial.backoff } else { &status.backoff }
@@ -94,6 +115,9 @@ pub fn rejection(
     if let Some(filter) = out_of_service(view, node, spec) {
         return Some(filter);
     }
+    if request.delayed_wakes.contains_key(&node) {
+        return Some(Filter::DelayedWake);
+    }
     let free = view.state.node(node)?.free();
     if spec.resources.cpu > free.cpu {
         return Some(Filter::Cpu);
@@ -111,7 +135,9 @@ pub fn lacks_only_room(
     request: &PlacementRequest<'_>,
     class: &EquivalenceClass,
 ) -> bool {
-    out_of_service(view, node, request.spec).is_none() && rejection_by_app(view, node, request, class).is_none()
+    !request.delayed_wakes.contains_key(&node)
+        && out_of_service(view, node, request.spec).is_none()
+        && rejection_by_app(view, node, request, class).is_none()
 }
 
 /// Applies the filters that depend on the app's own replicas.

@@ -102,6 +102,7 @@ impl RejectedNodes {
             Filter::Draining => "draining".to_owned(),
             Filter::NotUp => "not connected".to_owned(),
             Filter::Constraint(at) => spec.constraints.get(at).map_or_else(String::new, unmet),
+            Filter::DelayedWake => "where its standby replica waits for room to wake".to_owned(),
             Filter::Cpu => format!("with too little CPU ({} requested, at most {} free)", requested.cpu, self.free.cpu),
             Filter::Memory => {
                 format!("with too little memory ({} requested, at most {} free)", requested.memory, self.free.memory)
@@ -130,6 +131,9 @@ impl RejectedNodes {
                 format!("check that the server and its agent run (`bellows explain {first}`)")
             }
             Filter::Constraint(at) => spec.constraints.get(at).map_or_else(String::new, constraint_remedy),
+            Filter::DelayedWake => format!(
+                "a wake needs the memory that the replica had while awake; stop replicas there (`bellows explain {first}`), or add a node"
+            ),
             Filter::Cpu => {
                 let (requested, free) = (spec.resources.cpu, self.free.cpu);
                 room_remedy("resources.cpu", "CPU", requested > self.capacity.cpu, (requested, free, self.capacity.cpu))
@@ -190,6 +194,7 @@ fn short_remedy(filter: Filter) -> &'static str {
         Filter::Cordoned | Filter::Draining => "Run `bellows uncordon NODE`",
         Filter::NotUp => "Check the servers that `bellows nodes` shows as not connected",
         Filter::Constraint(_) => "Add a node with that label, or change the constraint",
+        Filter::DelayedWake => "Add a node, or stop other replicas",
         Filter::Cpu => "Add a node, or lower `resources.cpu` or the number of replicas",
         Filter::Memory => "Add a node, or lower `resources.memory` or the number of replicas",
         Filter::MaxPerNode => "Add nodes, or raise `max_per_node`",

@@ -80,7 +80,7 @@ fn find_victim(
     let view = ctx.view();
     let class = take_class(&mut classes, &view, (app, spec), false);
     let spread = SpreadState::of(&view, app, spec, &class.class, false);
-    let request = PlacementRequest { app, spec, spread, trial: role == ReplicaRole::Current };
+    let request = PlacementRequest::new(&view, app, spec, spread, role == ReplicaRole::Current);
     let victim = view
         .replicas_of(app)
         .filter(|(_, replica)| replica.role == role && may_go(replica))

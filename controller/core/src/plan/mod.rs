@@ -111,6 +111,7 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
         input = plan_input(ctx, app);
     }
     let mut plan = compute(&input);
+    let unwoken = u32::from(plan.start + plan.replace > 0 && standby::is_only_replica_delayed(&ctx.view(), app));
     plan.replace = standby::limit_starts(&ctx.view(), app, plan.replace);
     plan.start = standby::limit_starts(&ctx.view(), app, plan.start);
     // The old replica serves on while its successor could not start.
@@ -127,7 +128,7 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
     let to_start = (plan.start + not_unparked).min(limit.saturating_sub(replaced));
     // Without room for a replacement there is none for growth either.
     let started = if replaced == granted { start::start_replicas(ctx, app, to_start, plan.start_reason) } else { 0 };
-    start::report_unplaced(ctx, app, granted - replaced + to_start - started, plan.start_reason);
+    start::report_unplaced(ctx, app, granted - replaced + to_start - started + unwoken, plan.start_reason);
     retire::retire_surplus(ctx, app, plan.retire_current, plan.retire_outdated);
     eviction::evict_for_rollout(ctx, app);
     surplus::mark(ctx, app);

@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 
 use super::eviction::evict_standby_for_trial;
+use super::reclaim::is_for_room;
 use super::retire::{is_retirable, retire};
 use super::start::start_replicas;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
@@ -13,6 +14,7 @@ use crate::effect::{EventKind, OrderAction};
 use crate::ids::AppId;
 use crate::input::Activity;
 use crate::model::App;
+use crate::placement::measured::{has_outgrown_node, placed_spec};
 use crate::state::placement::StartReason;
 use crate::state::replica::{OwnershipStatus, Replica, ReplicaRole, ReplicaSlot, RetirementCause};
 use crate::state::standby::ReplicaStandby;
@@ -26,13 +28,18 @@ use bellows_types::units::Millis;
 pub const REFILL_AFTER_WAKE: Millis = Millis(2_000);
 /// After a standby replica gave up its room, a new one would probably have to do the same.
 pub const REFILL_AFTER_EVICTION: Millis = Millis(30_000);
+/// After a replica has gone into standby for another app, its own app's policy leaves the room to that one for at most this long.
+const YIELD_TIME: Millis = Millis(10_000);
 /// Room appears whenever another background start is swapped out.
 const REFILL_RETRY: Millis = Millis(1_000);
+
+/// From the last report of a start in the background until it is swapped out and its node has measured that.
+const ROOM_APPEARS_WITHIN: Millis = Millis(5_000);
 
 /// Ranks standby replicas. The smallest is woken first and retired last. Compared field by field: their order is the policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct StandbyRank {
-    has_no_room: bool,
+    has_delayed_wake: bool,
     is_wakeable: Reverse<bool>,
     /// Its code is compiled and its caches are filled.
     has_served: Reverse<bool>,
@@ -42,7 +49,7 @@ struct StandbyRank {
 
 fn rank(replica: &Replica) -> StandbyRank {
     StandbyRank {
-        has_no_room: replica.standby_state() == Some(StandbyState::NoRoom),
+        has_delayed_wake: replica.has_delayed_wake(),
         is_wakeable: Reverse(replica.is_wakeable()),
         has_served: Reverse(replica.standby.as_ref().is_some_and(|standby| standby.report.has_served)),
         id: replica.id,
@@ -120,7 +127,11 @@ pub fn wake(ctx: &mut LeaderContext<'_>, app: AppId, count: u32) -> u32 {
         _ => u32::MAX,
     };
     let is_urgent = status.requests.held > 0 || status.counts.current < least;
-    let candidates = ranked(&view, app).into_iter().filter(|(_, replica)| !rank(replica).has_no_room);
+    let is_awaited = view.state.awaiting_room.iter().any(|other| *other != app);
+    if !is_urgent && is_awaited && view.now < status.standby.yields_until {
+        return 0;
+    }
+    let candidates = ranked(&view, app).into_iter().filter(|(_, replica)| !replica.has_delayed_wake());
     let candidates: Vec<ReplicaSlot> = candidates.map(|(slot, _)| slot).collect();
     let mut woken = 0;
     for may_take_room in [false, true].into_iter().take(1 + usize::from(is_urgent)) {
@@ -135,7 +146,7 @@ pub fn wake(ctx: &mut LeaderContext<'_>, app: AppId, count: u32) -> u32 {
 }
 
 fn has_room_to_wake(view: &ClusterView<'_>, replica: &Replica) -> bool {
-    let needed = replica.declared_resources() - replica.resources;
+    let needed = replica.standby.as_ref().map(|standby| standby.needed_to_wake()).unwrap_or_default();
     view.state.node(replica.node).is_some_and(|node| needed.fits(&node.free()))
 }
 
@@ -150,6 +161,12 @@ fn wake_one(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) -> bool {
         postpone_refill(ctx, app, REFILL_AFTER_WAKE);
     }
     is_ordered
+}
+
+/// Returns whether the only replica that the app may have waits for room to wake. It then claims room as an unplaced replica does.
+pub fn is_only_replica_delayed(view: &ClusterView<'_>, app: AppId) -> bool {
+    let stops_first = view.model.apps.get(&app).is_some_and(App::stops_first);
+    stops_first && reachable(view, app).any(|(_, replica)| replica.has_delayed_wake())
 }
 
 /// Returns how many starts may follow the wakes, of `requested`.
@@ -180,9 +197,7 @@ pub fn take_in(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, is_due: bool) -> 
     // Background work goes on in standby, unless the replica is frozen.
     let is_idle = matches!(observed.activity, Activity::Idle { .. }) || is_due || policy.mode == StandbyMode::Running;
     let is_sound = observed.ready || (replica.was_never_ready() && observed.attempt <= 1);
-    let is_suited = replica.role == ReplicaRole::Current
-        && replica.ownership == OwnershipStatus::Declared
-        && view.state.node(replica.node).is_some_and(|node| node.facts.has(STANDBY));
+    let is_suited = may_keep(&view, replica);
     if !is_suited || !is_sound || !is_idle || observed.requests > 0 || observed.busy_mark || !has_place(&view, replica)
     {
         return false;
@@ -190,11 +205,22 @@ pub fn take_in(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, is_due: bool) -> 
     let subject = EventSubject::replica(app, replica.id, replica.node);
     let state = if observed.ready { StandbyState::SwappingOut } else { StandbyState::Starting };
     let reason = Reason::new("standby", "it is not needed now, and is kept in standby");
+    let yields_until = is_for_room(replica).then(|| ctx.now + YIELD_TIME);
     let is_ordered = order(ctx, slot, state, reason.clone());
     if is_ordered {
         ctx.emit(EventKind::Parked, subject, reason);
+        if let Some((status, until)) = ctx.state.apps.get_mut(&app).zip(yields_until) {
+            status.standby.yields_until = until;
+        }
     }
     is_ordered
+}
+
+/// Returns whether the replica may get orders about standby.
+pub fn may_keep(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    replica.role == ReplicaRole::Current
+        && replica.ownership == OwnershipStatus::Declared
+        && view.state.node(replica.node).is_some_and(|node| node.facts.has(STANDBY))
 }
 
 /// A replica that has served takes the place of one that has not.
@@ -202,12 +228,8 @@ fn has_place(view: &ClusterView<'_>, replica: &Replica) -> bool {
     let Some(counts) = view.state.apps.get(&replica.app).map(|status| status.counts) else { return false };
     // Until it is parked, it counts against `policy.max` twice.
     let target = target_without(view, replica.app, replica.counts().current);
-    // Its own app could wake it again before the other one has taken the room.
-    if super::reclaim::is_for_room(replica) {
-        return false;
-    }
     if replica.is_standby() {
-        return counts.standby < target;
+        return counts.standby < target && !is_for_room(replica);
     }
     let is_worse = |(_, other): (ReplicaSlot, &Replica)| other.is_standby() && !rank(other).has_served.0;
     let unserved = || u32::try_from(reachable(view, replica.app).filter(|other| is_worse(*other)).count()).unwrap_or(0);
@@ -252,17 +274,36 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
     for (slot, state) in stale {
         order(ctx, slot, state, Reason::new("standby", "the app's standby settings have changed"));
     }
+    measure_oversized(ctx, app);
     refill(ctx, declared);
+}
+
+/// Sends the terms to replicas that have never been in standby, so that they reserve their measured memory like those that have.
+fn measure_oversized(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let oversized = ctx.state.apps.get_mut(&app).map(|status| std::mem::take(&mut status.standby.oversized));
+    for id in oversized.into_iter().flatten() {
+        let is_due =
+            |replica: &Replica| replica.standby.is_none() && is_retirable(replica) && may_keep(&ctx.view(), replica);
+        if let Some(slot) = ctx.state.replicas.find(id).filter(|slot| is_due(ctx.state.replicas.at(*slot))) {
+            order(ctx, slot, StandbyState::Awake, Reason::new("standby", "it uses more memory than it declares"));
+        }
+    }
 }
 
 fn retire_extra(ctx: &mut LeaderContext<'_>, declared: &App) {
     let (view, app, spec) = (ctx.view(), declared.id, &declared.serving().spec);
     let target = target(&view, app);
-    // These rules can keep the replica that takes its requests from starting, and so from claiming room.
-    let excludes_others = declared.stops_first() || spec.max_per_node.is_some() || spec.spread.is_some();
+    // It can keep the replica that takes its requests from starting: on another node of its zone, or in its place.
+    let placed = placed_spec(&view, app, declared.serving());
+    let excludes_others = |replica: &Replica| match has_outgrown_node(replica, &placed) {
+        true => declared.stops_first() || spec.max_per_node.is_some() || spec.spread.is_some(),
+        false => spec.spread.is_some() && !declared.has_volumes(),
+    };
     let is_missed = view.state.apps.get(&app).is_some_and(|status| status.counts.current < view.wanted(app));
-    let reason = |(place, (slot, replica)): (u32, (ReplicaSlot, &Replica))| match rank(replica).has_no_room {
-        true if excludes_others && is_missed => Some((slot, Reason::new(ROOM, "its node has no room to wake it"))),
+    let reason = |(place, (slot, replica)): (u32, (ReplicaSlot, &Replica))| match replica.standby_state() {
+        Some(StandbyState::NoRoom) if is_missed && excludes_others(replica) => {
+            Some((slot, Reason::new(ROOM, "its node has no room to wake it")))
+        }
         _ if place >= target => Some((slot, Reason::new("scale_down", format!("{target} wanted in standby")))),
         _ => None,
     };
@@ -308,8 +349,10 @@ fn refill(ctx: &mut LeaderContext<'_>, declared: &App) {
     if is_short {
         postpone_refill(ctx, app, REFILL_RETRY);
     }
+    let awaits_other_starts = ctx.state.background_start_seen_at.is_some_and(|at| ctx.now < at + ROOM_APPEARS_WITHIN);
     if let Some(status) = ctx.state.apps.get_mut(&app) {
         status.standby.lacks_room = is_short && !lacks_volume;
+        status.standby.awaits_other_starts = awaits_other_starts;
     }
 }
 

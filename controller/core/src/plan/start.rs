@@ -7,6 +7,7 @@ use crate::model::Revision;
 use crate::placement::choose::choose;
 use crate::placement::classes::take_class;
 use crate::placement::filters::PlacementRequest;
+use crate::placement::measured::{placed_spec, start_memory, unmeasured_reservation};
 use crate::placement::rank::rank;
 use crate::placement::reason::placement_reason;
 use crate::placement::rejections::Rejections;
@@ -29,7 +30,7 @@ pub fn start_replicas(ctx: &mut LeaderContext<'_>, app: AppId, count: u32, reaso
     };
     let trial = reason == StartReason::Trial;
     let revision = if trial { &declared.current } else { declared.serving() };
-    let spec = revision.spec.as_ref();
+    let spec = &*placed_spec(&ctx.view(), app, revision);
     if ctx.view().volume_obstacle(app, spec).is_some() {
         return 0;
     }
@@ -37,7 +38,8 @@ pub fn start_replicas(ctx: &mut LeaderContext<'_>, app: AppId, count: u32, reaso
     let mut classes = std::mem::take(&mut ctx.state.classes);
     let mut class = take_class(&mut classes, &ctx.view(), (app, spec), own);
     let spread = SpreadState::of(&ctx.view(), app, spec, &class.class, class.is_own());
-    let mut request = PlacementRequest { app, spec, spread, trial };
+    let mut request = PlacementRequest::new(&ctx.view(), app, spec, spread, trial);
+    request.is_background = reason == StartReason::Standby;
     let (mut placed, mut last, mut nodes) = (0, None, Vec::new());
     while placed < count {
         let Some(decision) = choose(&ctx.view(), &request, &class, reason) else {
@@ -101,7 +103,11 @@ fn start(
     revision: &Revision,
     decision: PlacementDecision,
 ) -> Option<ReplicaId> {
-    let resources = revision.spec.resources;
+    let view = ctx.view();
+    let resources = match (decision.reason, start_memory(&view, app, revision)) {
+        (StartReason::Standby, None) => unmeasured_reservation(&revision.spec, view.state.node(decision.rank.node)?),
+        _ => placed_spec(&view, app, revision).resources,
+    };
     let role = if decision.reason == StartReason::Trial { ReplicaRole::Trial } else { ReplicaRole::Current };
     let node = decision.rank.node;
     let sequence = ctx.state.next_sequence(node)?;
@@ -129,6 +135,7 @@ fn start(
     }
     ctx.state.post(node, PendingOrder::Start { slot, sequence });
     if decision.reason == StartReason::Standby {
+        ctx.state.background_start_seen_at = Some(ctx.now);
         super::standby::order(ctx, slot, StandbyState::Starting, Reason::new("standby", "it starts in the background"));
     }
     Some(id)
@@ -171,7 +178,7 @@ pub fn report_unplaced(ctx: &mut LeaderContext<'_>, app: AppId, missing: u32, re
         return;
     };
     let revision = if trial { &declared.current } else { declared.serving() };
-    let spec = revision.spec.as_ref();
+    let spec = &*placed_spec(&ctx.view(), app, revision);
     let (code, text, facts, rejected_nodes) = match ctx.view().volume_obstacle(app, spec) {
         Some(obstacle) => ("no_volume", obstacle, Vec::new(), 0),
         None => {
@@ -205,7 +212,8 @@ fn collect_rejections(ctx: &mut LeaderContext<'_>, app: AppId, spec: &AppSpec, t
     let mut classes = std::mem::take(&mut ctx.state.classes);
     let view = ctx.view();
     let class = take_class(&mut classes, &view, (app, spec), false);
-    let request = PlacementRequest { app, spec, spread: SpreadState::of(&view, app, spec, &class.class, false), trial };
+    let spread = SpreadState::of(&view, app, spec, &class.class, false);
+    let request = PlacementRequest::new(&view, app, spec, spread, trial);
     let rejections = Rejections::collect(&view, &request, &class.class);
     class.put_back(&mut classes);
     ctx.state.classes = classes;

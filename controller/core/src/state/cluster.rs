@@ -77,6 +77,8 @@ pub struct ClusterState {
     pub unplaced_retried_at: Timestamp,
     /// From when `plan::reclaim` may run again.
     pub next_reclaim: Timestamp,
+    /// When a replica was last known to start in the background, and likely to succeed.
+    pub background_start_seen_at: Option<Timestamp>,
     /// Apps for which replicas are ending. Room that is freed goes to them alone, although it may be enough only for smaller apps so far.
     pub awaiting_room: BTreeSet<AppId>,
     pub rebalanced_at: Timestamp,
@@ -140,6 +142,7 @@ impl ClusterState {
             room_freed: false,
             unplaced_retried_at: now,
             next_reclaim: now,
+            background_start_seen_at: None,
             awaiting_room: BTreeSet::new(),
             rebalanced_at: now,
             node_changes: NodeChanges::default(),

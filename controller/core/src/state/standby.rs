@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 
 use super::replica::{Reachability, Replica, ReplicaRole};
-use crate::ids::{OrderSequence, ReplicaId};
+use crate::ids::{OrderSequence, ReplicaId, SpecDigest};
 use bellows_types::report::{StandbyReport, StandbyState};
 use bellows_types::time::Timestamp;
-use bellows_types::units::{Millis, Resources};
+use bellows_types::units::{Bytes, Millis, Resources};
 
 /// Of a replica that is in standby, or has been.
 #[derive(Clone, Debug, Serialize)]
@@ -25,10 +25,18 @@ pub struct ReplicaStandby {
 pub struct AppStandby {
     /// Those with a [`ReplicaStandby`].
     pub replicas: BTreeSet<ReplicaId>,
+    /// Others that use more memory than they reserve. Their agents do not know yet that the app has standby replicas.
+    pub oversized: BTreeSet<ReplicaId>,
     /// No replica starts in the background before this time.
     pub refill_at: Timestamp,
+    /// A replica has gone into standby because another app needs its room. Until this time, only requests and `policy.min` take it back.
+    pub yields_until: Timestamp,
     /// The latest background start found no node, and not because of a volume.
     pub lacks_room: bool,
+    /// At that time, other starts in the background were about to free their room.
+    pub awaits_other_starts: bool,
+    /// The least memory that a replica of this spec has needed after its start.
+    pub start_memory: Option<(SpecDigest, Bytes)>,
     /// Wakes that this leader has seen.
     pub wakes: u64,
     /// From the first request of the latest wake until the beginning of its answer.
@@ -42,11 +50,21 @@ impl ReplicaStandby {
     /// would have to free the room twice, for the wake and for the start that replaces it.
     pub fn reservation(&self) -> Resources {
         match self.report.state {
-            StandbyState::Starting | StandbyState::SwappedOut | StandbyState::NoRoom if self.order.is_none() => {
-                self.report.reserved
-            }
-            _ => self.declared,
+            _ if self.order.is_some() => self.declared.max(self.report.reserved),
+            _ => self.report.reserved,
         }
+    }
+
+    /// Returns what a wake adds to its reservation. A replica may use more than it declares.
+    pub fn needed_to_wake(&self) -> Resources {
+        let reserved = self.reservation();
+        self.declared.max(Resources { memory: reserved.memory + self.report.saved, ..reserved }) - reserved
+    }
+}
+
+impl AppStandby {
+    pub fn start_memory_of(&self, digest: SpecDigest) -> Option<Bytes> {
+        self.start_memory.filter(|(measured, _)| *measured == digest).map(|(_, memory)| memory)
     }
 }
 
@@ -58,6 +76,11 @@ impl Replica {
     /// Returns whether it counts as a standby replica. One that is about to wake counts as a replica that is not ready yet.
     pub fn is_standby(&self) -> bool {
         self.standby_state().is_some_and(|state| !matches!(state, StandbyState::Awake | StandbyState::WaitingForRoom))
+    }
+
+    /// Returns whether it is to be woken, and that will not happen soon.
+    pub fn has_delayed_wake(&self) -> bool {
+        self.standby_state().is_some_and(StandbyState::is_delayed)
     }
 
     pub fn is_awake(&self) -> bool {

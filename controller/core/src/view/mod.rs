@@ -22,6 +22,7 @@ use crate::state::cluster::ClusterState;
 use crate::state::node::NodeStatus;
 use crate::step::Core;
 use bellows_types::time::Timestamp;
+use bellows_types::units::{Bytes, CpuMilli, Resources};
 
 /// Queries on a core at one moment.
 #[derive(Clone, Copy)]
@@ -95,6 +96,20 @@ impl<'a> View<'a> {
         let mut terminated = state.apps.values().flat_map(|status| &status.terminated);
         let running = state.replicas.get(replica).map(|replica| replica.node);
         running.or_else(|| terminated.find(|one| one.id == replica).map(|one| one.node))
+    }
+
+    /// Returns the mean of the resources that the replicas declare. Standby replicas count with their full size.
+    pub fn average_replica(&self) -> Option<Resources> {
+        let (mut cpu, mut memory, mut replicas) = (0_u128, 0_u128, 0_u128);
+        for app in self.model().apps.values() {
+            let count = u128::from(self.app_status(app.id).map_or(0, |status| status.counts.alive()));
+            let each = app.serving().spec.resources;
+            cpu += count * u128::from(each.cpu.0);
+            memory += count * u128::from(each.memory.0);
+            replicas += count;
+        }
+        let mean = |sum: u128| u64::try_from(sum.checked_div(replicas)?).ok();
+        Some(Resources { cpu: CpuMilli(mean(cpu)?), memory: Bytes(mean(memory)?) })
     }
 
     /// Returns the planner's own view, so that explanations use the same filters and words as decisions.

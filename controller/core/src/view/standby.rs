@@ -4,8 +4,10 @@ use serde::Serialize;
 
 use super::View;
 use super::explain::Answer;
-use crate::ids::AppId;
+use crate::ids::{AppId, NodeId};
 use crate::model::App;
+use crate::placement::filters::{Filter, out_of_service};
+use crate::placement::measured::placed_spec;
 use crate::plan::standby::{missing, refill_obstacle, target};
 use crate::state::app::AppStatus;
 use crate::state::replica::Replica;
@@ -59,7 +61,10 @@ impl<'a> View<'a> {
             row.reserved += replica.resources.memory;
             row.saved += replica.standby.as_ref().map_or(Bytes(0), |standby| standby.report.saved);
         }
-        StandbyRow { wakes: status.standby.wakes, wake_time: status.standby.wake_time, ..row }
+        // A new leader has seen no wake, but the agents still know the latest one of each replica.
+        let all = status.standby.replicas.iter().filter_map(|id| self.state()?.replicas.get(*id));
+        let reported = || all.filter_map(|replica| replica.standby.as_ref()?.report.wake_time).max();
+        StandbyRow { wakes: status.standby.wakes, wake_time: status.standby.wake_time.or_else(reported), ..row }
     }
 
     /// Returns how long a new replica takes until its first answer, or until it is ready if that is all that was measured.
@@ -67,12 +72,13 @@ impl<'a> View<'a> {
         status.start_time.map(|_| crate::autoscale::evaluate::time_to_first_answer(self.now(), status))
     }
 
-    /// Returns what `--wait` still waits for. It does not wait for room.
+    /// Returns what `--wait` still waits for. It waits for room only while other starts in the background take it.
     pub(super) fn unsettled_standby(&self, app: AppId) -> Option<String> {
         let (cluster, status) = self.cluster().zip(self.app_status(app))?;
         let is_done = |replica: &&Replica| replica.standby_state() == Some(StandbyState::SwappedOut);
         let done = u32::try_from(self.standby_replicas(status).filter(is_done).count()).unwrap_or(u32::MAX);
-        let expected = status.counts.standby + if status.standby.lacks_room { 0 } else { missing(&cluster, app) };
+        let is_full = status.standby.lacks_room && !status.standby.awaits_other_starts;
+        let expected = status.counts.standby + if is_full { 0 } else { missing(&cluster, app) };
         (done < expected).then(|| format!("{done} of {expected} replicas are in standby"))
     }
 
@@ -90,6 +96,13 @@ impl<'a> View<'a> {
             format!("the latest of {} took {time} until the answer began", count(row.wakes.max(1), "wake", "wakes"))
         });
         facts.extend(start.into_iter().chain(wake));
+        let (declares, needs) = (
+            declared.serving().spec.resources.memory,
+            placed_spec(&cluster, declared.id, declared.serving()).resources.memory,
+        );
+        if needs > declares {
+            facts.push(format!("a replica needs {needs} after its start, and new ones are placed by that instead of the declared {declares}"));
+        }
         let target = target(&cluster, declared.id);
         if target < row.declared && !cluster.is_paused(declared) {
             facts.push(format!("the replicas in service leave {target} of policy.max for the standby"));
@@ -123,8 +136,18 @@ impl<'a> View<'a> {
         let obstacle = refill_obstacle(&cluster, declared).map(str::to_owned);
         let why = match obstacle.or_else(|| cluster.volume_obstacle(declared.id, &declared.serving().spec)) {
             Some(obstacle) => obstacle,
+            None if status.standby.lacks_room && status.standby.awaits_other_starts => {
+                "there is no room for a start until others in the background are swapped out".to_owned()
+            }
             None if status.standby.lacks_room => {
-                "no node that the app may use has room for a start, which needs the full reservation".to_owned()
+                let is_old =
+                    |node: &NodeId| out_of_service(&cluster, *node, &declared.serving().spec) == Some(Filter::OldAgent);
+                let old = cluster.state.nodes().map(|(node, _)| node).find(is_old);
+                let old = old.map(|node| {
+                    format!("the agent of {} is too old for this app (upgrade it), and ", self.node_name(node))
+                });
+                old.unwrap_or_default()
+                    + "no node that the app may use has room for a start, which needs the full reservation"
             }
             None => format!("the next one starts in {}", status.standby.refill_at - self.now()),
         };
@@ -157,6 +180,7 @@ pub(super) fn replica_facts(replica: &Replica) -> Vec<String> {
             format!("it reserves {} and saves {}; a request wakes it", report.reserved.memory, report.saved)
         }
         StandbyState::WaitingForRoom => "its node is freeing the room to wake it".to_owned(),
+        StandbyState::WaitingForStops => "it wakes when other replicas on its node have stopped".to_owned(),
         StandbyState::NoRoom => "its node has no room to wake it".to_owned(),
         StandbyState::Awake => "it is awake".to_owned(),
     };

@@ -24,7 +24,7 @@ const SIZE: Bytes = Bytes(32 << 20);
 /// Far longer than a new leader waits for silent nodes.
 const LONG: Millis = Millis(60_000);
 
-fn db(image: &str) -> AppSpec {
+pub fn db(image: &str) -> AppSpec {
     let mut spec = AppSpec { image: image.to_owned(), ..app("db", 1) };
     let volume = VolumeMount { name: "data".to_owned(), path: "/data".to_owned(), size_bytes: SIZE.0, shared: false };
     spec.mounts.volumes.push(volume);
@@ -56,18 +56,25 @@ fn report_files(cluster: &mut TestCluster, node: NodeId, files: Vec<HeldVolume>)
     }
 }
 
+/// Applies an app with the volume of [`db`], which the first node creates.
+pub fn apply_with_new_volume(cluster: &mut TestCluster, spec: AppSpec) {
+    for node in cluster.agents.keys().copied().collect::<Vec<_>>() {
+        set_file(cluster, node, None);
+    }
+    cluster.request(apply(spec));
+    let recorded = cluster.core.model().volumes[KEY].generation;
+    set_file(cluster, HOME, Some(recorded));
+    let (creation, _) = cluster.tasks.pop_first().expect("the volume is being created");
+    cluster.step(Input::TaskEnded { id: creation, result: TaskResult::Sized(SIZE) });
+}
+
 /// Returns a cluster in which `db` has worked on `HOME`, and `AWAY` has just fallen silent.
 fn cluster() -> TestCluster {
     let mut cluster = TestCluster::new(Config::default());
     for (name, node, cpu) in [("n1", HOME, 4_000), ("n2", AWAY, 1)] {
         assert_eq!(cluster.join(name, resources(cpu, 8_192), BTreeMap::new()), node);
-        set_file(&mut cluster, node, None);
     }
-    cluster.request(apply(db("one")));
-    let recorded = cluster.core.model().volumes[KEY].generation;
-    set_file(&mut cluster, HOME, Some(recorded));
-    let (creation, _) = cluster.tasks.pop_first().expect("the volume is being created");
-    cluster.step(Input::TaskEnded { id: creation, result: TaskResult::Sized(SIZE) });
+    apply_with_new_volume(&mut cluster, db("one"));
     cluster.run(Millis(8_000));
     assert!(is_settled(&cluster));
     set_silent(&mut cluster, AWAY);

@@ -2,10 +2,12 @@
 
 use bellows_core::Config;
 use bellows_core::ids::{AppId, NodeId, ReplicaId};
+use bellows_core::view::settled::Settled;
 use bellows_types::app::{AppSpec, Autoscaling, Scale, ScalingPolicy, StandbyMode};
-use bellows_types::report::StandbyState::{self, Awake, NoRoom, SwappedOut};
+use bellows_types::report::StandbyState::{self, Awake, NoRoom, SwappedOut, WaitingForRoom, WaitingForStops};
 use bellows_types::units::{Bytes, Millis};
 
+use crate::restored_volumes::{apply_with_new_volume, db};
 use crate::support::TestCluster;
 use crate::support::agent::{FakeReplica, SWAPPED_OUT};
 use crate::support::app::{app, apply, digest, elastic, resources, route};
@@ -98,9 +100,12 @@ fn a_wake_by_the_agent_is_not_undone() {
 fn a_new_leader_changes_nothing() {
     let (mut cluster, web) = cluster_with(20, |bounds| bounds.min = 1);
     let before = cluster.running(web);
+    let all = cluster.agents.values_mut().flat_map(|agent| agent.replicas.values_mut());
+    all.filter_map(|one| one.report.standby.as_mut()).for_each(|standby| standby.wake_time = Some(Millis(7)));
     cluster.elect_leader();
     cluster.run(Millis(60_000));
     assert_eq!((counts(&cluster, web), cluster.running(web)), ((1, 2), before));
+    assert_eq!(cluster.core.view().app(web).expect("it exists").standby.wake_time, Some(Millis(7)));
 }
 
 #[test]
@@ -134,6 +139,7 @@ fn the_standby_reserves_what_it_uses_and_yields_to_replicas_that_serve() {
     let (mut cluster, web) = cluster_with(2, |bounds| bounds.standby.replicas = 4);
     let row = cluster.core.view().app(web).expect("it exists").standby;
     assert_eq!((row.ready, row.reserved, row.saved), (4, Bytes(4 * SWAPPED_OUT.memory.0), Bytes((4 * 112) << 20)));
+    assert_eq!(cluster.core.view().average_replica(), Some(resources(500, 128)));
 
     cluster.request(apply(app("fixed", 2)));
     cluster.run(Millis(60_000));
@@ -141,36 +147,188 @@ fn the_standby_reserves_what_it_uses_and_yields_to_replicas_that_serve() {
     assert!(explanation(&cluster, web).contains("4 missing: no node that the app may use has room"));
 }
 
-#[test]
-fn a_request_without_room_to_wake_gets_a_replica_on_another_node() {
-    let (mut cluster, web) = cluster_with(1, |bounds| bounds.standby.replicas = 1);
-    let other = cluster.join("n2", resources(64_000, 8_192), Default::default());
-    let id = cluster.running(web)[0];
-    set_state(&mut cluster, id, NoRoom);
+/// Holds a request for an app whose only replica is in standby, and lets its agent report this state. Returns the replica.
+fn delay_wake(cluster: &mut TestCluster, app: AppId, state: StandbyState) -> ReplicaId {
+    let id = cluster.running(app)[0];
+    set_state(cluster, id, state);
     cluster.run(Millis(50));
-    cluster.hold(NODE, web, 1, 1);
-    cluster.run(Millis(1_000));
-    assert!(cluster.agents[&other].replicas.values().any(|one| one.report.ready && one.report.standby.is_none()));
+    cluster.hold(NODE, app, 1, 1);
+    id
 }
 
-#[test]
-fn an_idle_replica_yields_to_a_wake_that_found_no_room() {
-    let (mut cluster, web) = cluster_with(3, |bounds| bounds.standby.replicas = 1);
-    cluster.request(apply(app("fixed", 1)));
-    cluster.request(apply(spec("idle", |bounds| (bounds.standby.replicas, bounds.idle_grace) = (0, Millis(600_000)))));
-    let idle = cluster.app("idle");
+/// Adds an app without standby whose one replica is idle, and would stay for long.
+fn add_idle_app(cluster: &mut TestCluster, name: &str) -> AppId {
+    cluster.request(apply(spec(name, |bounds| (bounds.standby.replicas, bounds.idle_grace) = (0, Millis(600_000)))));
+    let idle = cluster.app(name);
     cluster.hold(NODE, idle, 1, 1);
     cluster.run(Millis(500));
     cluster.hold(NODE, idle, 0, 0);
     cluster.run(Millis(10_000));
-    assert_eq!(counts(&cluster, idle), (1, 0));
+    assert_eq!(counts(cluster, idle), (1, 0));
+    idle
+}
 
+#[test]
+fn a_request_whose_wake_is_delayed_gets_a_replica_on_another_node() {
+    for state in [NoRoom, WaitingForStops] {
+        let (mut cluster, web) = cluster_with(1, |bounds| bounds.standby.replicas = 1);
+        let other = cluster.join("n2", resources(64_000, 8_192), Default::default());
+        delay_wake(&mut cluster, web, state);
+        cluster.run(Millis(1_000));
+        let mut there = cluster.agents[&other].replicas.values();
+        assert!(there.any(|one| one.report.ready && one.report.standby.is_none()), "{state:?}");
+    }
+}
+
+/// With room for 20, the declared resources fit: the replicas use more than they declare, which only their agent counts.
+#[test]
+fn one_idle_replica_yields_to_a_wake_that_found_no_room() {
+    for room in [4, 20] {
+        let (mut cluster, web) = cluster_with(room, |bounds| (bounds.max, bounds.standby.replicas) = (1, 1));
+        cluster.request(apply(app("fixed", 1)));
+        let idle = [add_idle_app(&mut cluster, "first"), add_idle_app(&mut cluster, "second")];
+        let id = delay_wake(&mut cluster, web, NoRoom);
+        cluster.agents.get_mut(&NODE).expect("it joined").stop_takes = Millis(60_000);
+        cluster.run(Millis(5_000));
+        assert_eq!(counts(&cluster, idle[0]), (0, 0), "room for {room}");
+        assert_eq!((cluster.running(web), counts(&cluster, idle[1])), (vec![id], (1, 0)), "room for {room}");
+    }
+}
+
+#[test]
+fn an_idle_replica_gives_its_room_to_another_app_by_going_into_standby() {
+    let (mut cluster, web) =
+        cluster_with(3, |bounds| (bounds.max, bounds.standby.replicas, bounds.idle_grace) = (1, 1, Millis(600_000)));
     let id = cluster.running(web)[0];
-    set_state(&mut cluster, id, NoRoom);
-    cluster.run(Millis(50));
-    cluster.hold(NODE, web, 1, 1);
+    set_state(&mut cluster, id, Awake);
+    cluster.run(Millis(10_000));
+    assert_eq!(counts(&cluster, web), (1, 0));
+
+    cluster.request(apply(AppSpec { resources: resources(500, 300), ..app("large", 1) }));
+    cluster.run(Millis(30_000));
+    assert_eq!((counts(&cluster, cluster.app("large")), counts(&cluster, web)), ((1, 0), (0, 1)));
+    assert_eq!(cluster.running(web), [id]);
+}
+
+#[test]
+fn a_replica_that_has_outgrown_its_node_is_replaced() {
+    for (start_mib, is_replaced) in [(None, true), (Some(200), true), (Some(500), false)] {
+        let (mut cluster, web) = cluster_with(20, |bounds| (bounds.max, bounds.standby.replicas) = (1, 1));
+        for replica in cluster.agents.values_mut().flat_map(|agent| agent.replicas.values_mut()) {
+            replica.awake_memory = Some(Bytes(500 << 20));
+            replica.report.standby.get_or_insert_default().start_memory = start_mib.map(|mib| Bytes(mib << 20));
+        }
+        let id = delay_wake(&mut cluster, web, NoRoom);
+        cluster.run(Millis(3_000));
+        assert_eq!(cluster.running(web).len(), 1, "{start_mib:?}");
+        assert_eq!(cluster.running(web) != [id], is_replaced, "{start_mib:?}");
+    }
+}
+
+#[test]
+fn starts_in_the_background_get_only_memory_that_is_known_to_be_free() {
+    // The node has 1,280 MiB. The app declares 128 MiB, and may use 512.
+    for (other_mib, start_mib, expected) in [(0, None, 3), (0, Some(300), 4), (1_200, None, 0)] {
+        let mut cluster = TestCluster::new(Config::default());
+        cluster.join("n1", resources(64_000, 1_280), Default::default());
+        cluster.agents.get_mut(&NODE).expect("it joined").other_load = resources(0, other_mib);
+        cluster.run(Millis(2_000));
+        let with_standby = |replicas| {
+            let mut web = spec("web", |bounds| (bounds.max, bounds.standby.replicas) = (20, replicas));
+            web.limits.memory_limit = Some(Bytes(512 << 20));
+            apply(web)
+        };
+        cluster.request(with_standby(1));
+        cluster.run(Millis(20_000));
+        let agent = cluster.agents.get_mut(&NODE).expect("it joined");
+        let first = agent.replicas.values_mut().filter_map(|one| one.report.standby.as_mut());
+        first.for_each(|standby| standby.start_memory = start_mib.map(|mib: u64| Bytes(mib << 20)));
+        agent.never_ready = true;
+        cluster.run(Millis(2_000));
+        cluster.request(with_standby(10));
+        cluster.run(Millis(10_000));
+        let starting = replicas(&cluster, cluster.app("web")).filter(|one| !one.report.ready);
+        assert_eq!(starting.count(), expected, "{other_mib} MiB are used, a start needs {start_mib:?}");
+    }
+}
+
+#[test]
+fn an_app_is_not_settled_while_its_standby_waits_for_other_starts() {
+    let (mut cluster, _) = cluster_with(2, |bounds| bounds.standby.replicas = 0);
+    cluster.agents.get_mut(&NODE).expect("it joined").start_takes = Millis(4_000);
+    let names = ["first", "second", "third"];
+    names.into_iter().for_each(|name| drop(cluster.request(apply(spec(name, |bounds| bounds.standby.replicas = 1)))));
+    let is_settled = |cluster: &TestCluster, name| {
+        cluster.core.view().settled(cluster.app(name), cluster.generation(name)) == Settled::Yes
+    };
+    for _ in 0..200 {
+        cluster.run(Millis(100));
+        assert!(names.iter().all(|name| !is_settled(&cluster, name) || counts(&cluster, cluster.app(name)) == (0, 1)));
+    }
+    assert!(names.iter().all(|name| is_settled(&cluster, name)));
+}
+
+#[test]
+fn a_start_waits_for_a_busy_replica_to_return_before_it_ends_standby_replicas() {
+    let (mut cluster, web) = cluster_with(3, |bounds| (bounds.max, bounds.standby.replicas) = (3, 3));
+    let before = cluster.running(web);
+    set_state(&mut cluster, before[0], Awake);
+    cluster.set_in_flight(1, |one| one.report.id == before[0]);
+    cluster.run(Millis(100));
+    cluster.request(apply(AppSpec { resources: resources(500, 250), ..app("large", 1) }));
+    cluster.run(Millis(4_000));
+    assert_eq!(cluster.running(web), before);
     cluster.run(Millis(3_000));
-    assert_eq!(cluster.running(idle), []);
+    assert_eq!((counts(&cluster, cluster.app("large")), counts(&cluster, web)), ((1, 0), (1, 0)));
+}
+
+#[test]
+fn the_agent_measures_a_replica_that_has_started_cold_once_it_uses_more_than_it_reserves() {
+    let (mut cluster, web) = cluster_with(20, |bounds| (bounds.min, bounds.max, bounds.standby.replicas) = (2, 2, 1));
+    let ids = cluster.running(web);
+    let agent = cluster.agents.get_mut(&NODE).expect("it joined");
+    agent.replicas.get_mut(&ids[0]).expect("it runs").report.used = resources(0, 200);
+    cluster.run(Millis(3_000));
+    assert_eq!(replicas(&cluster, web).map(FakeReplica::standby_state).collect::<Vec<_>>(), [Some(Awake), None]);
+    assert_eq!((counts(&cluster, web), cluster.running(web)), ((2, 0), ids));
+}
+
+#[test]
+fn a_replica_with_a_volume_is_not_ended_for_its_own_wake() {
+    let (mut cluster, _) = cluster_with(20, |bounds| bounds.standby.replicas = 0);
+    let with_standby = spec("db", |bounds| (bounds.max, bounds.standby.replicas) = (1, 1));
+    apply_with_new_volume(&mut cluster, AppSpec { mounts: db("busybox").mounts, ..with_standby });
+    cluster.run(Millis(20_000));
+    let (db, idle) = (cluster.app("db"), add_idle_app(&mut cluster, "idle"));
+    let id = delay_wake(&mut cluster, db, NoRoom);
+    cluster.run(Millis(3_000));
+    assert_eq!((cluster.running(db), cluster.running(idle)), (vec![id], vec![]));
+}
+
+#[test]
+fn requests_are_held_longer_while_room_is_freed_for_their_wake() {
+    for (state, seconds) in [(WaitingForStops, 60), (WaitingForRoom, 60), (NoRoom, 10)] {
+        let (mut cluster, _) = cluster_with(20, |bounds| bounds.standby.replicas = 0);
+        let mut shop = spec("shop", |bounds| (bounds.max, bounds.standby.replicas) = (1, 1));
+        (shop.traffic.hold.time, shop.traffic.hold.covers_start) = (Millis(10_000), true);
+        cluster.request(apply(shop));
+        cluster.run(Millis(20_000));
+        let shop = cluster.app("shop");
+        let id = delay_wake(&mut cluster, shop, state);
+        cluster.forward(NODE, shop, 0, 0);
+        cluster.run(Millis(5_000));
+        assert_eq!(cluster.agents[&NODE].routes[&shop].0.terms.hold.time, Millis(seconds * 1_000), "{state:?}");
+        assert_eq!(cluster.running(shop), [id], "{state:?}");
+    }
+}
+
+#[test]
+fn the_leader_ends_no_further_replica_for_a_wake_that_waits_for_stops() {
+    let (mut cluster, web) = cluster_with(2, |bounds| (bounds.max, bounds.standby.replicas) = (1, 1));
+    let idle = add_idle_app(&mut cluster, "idle");
+    let id = delay_wake(&mut cluster, web, WaitingForStops);
+    cluster.run(Millis(5_000));
+    assert_eq!((cluster.running(web), counts(&cluster, idle)), (vec![id], (1, 0)));
 }
 
 #[test]
@@ -210,6 +368,8 @@ fn standby_is_added_to_an_app_only_after_the_upgrade_of_its_agents() {
     cluster.request(apply(spec("web", |_| {})));
     assert!(cluster.notes.iter().any(|note| note.contains("node n1 is too old")), "{:?}", cluster.notes);
     assert!(cluster.core.model().apps[&web].current.spec.standby().is_none());
+    cluster.request(apply(spec("new", |_| {})));
+    assert_eq!(cluster.core.model().apps.len(), 1, "no agent could run a new app");
 
     cluster.agents.get_mut(&NODE).expect("it has joined").facts.capabilities = bellows_types::capability::all();
     cluster.connect(NODE);

@@ -15,7 +15,9 @@ pub enum StandbyState {
     SwappedOut,
     /// It is to be woken, and its agent is freeing the room for that.
     WaitingForRoom,
-    /// The same, but its agent finds no room to free.
+    /// The same, but the room comes from replicas that are slow to stop. A start on another node may be faster.
+    WaitingForStops,
+    /// It is to be woken, but its agent finds no room to free.
     NoRoom,
     /// It was woken, and is in service.
     Awake,
@@ -28,7 +30,12 @@ impl StandbyState {
     }
 
     pub fn lacks_room(self) -> bool {
-        matches!(self, Self::WaitingForRoom | Self::NoRoom)
+        self == Self::WaitingForRoom || self.is_delayed()
+    }
+
+    /// Returns whether its wake will not happen soon, so that the leader looks for room elsewhere.
+    pub fn is_delayed(self) -> bool {
+        matches!(self, Self::WaitingForStops | Self::NoRoom)
     }
 }
 
@@ -36,10 +43,14 @@ impl StandbyState {
 pub struct StandbyReport {
     pub state: StandbyState,
     pub terms: StandbyTerms,
-    /// What it reserves now: its measured use once it is swapped out, otherwise what it declares.
+    /// What a start must leave to it: its measured use once it is swapped out, and its awake size while room is being freed for it.
     pub reserved: Resources,
+    /// In the state `NoRoom`: what its node must free for the wake. Agents count measured memory, so the leader cannot compute it.
+    pub shortage: Resources,
     /// How much less memory it uses than before its swap-out.
     pub saved: Bytes,
+    /// The memory that it needed after its start in the background, before any request.
+    pub start_memory: Option<Bytes>,
     /// Its current attempt has answered a client, so its agent knows which pages requests use.
     pub has_served: bool,
     /// Counts since the agent started.
@@ -66,6 +77,7 @@ mod wire {
                 StandbyState::SwappingOut => State::SwappingOut,
                 StandbyState::SwappedOut => State::SwappedOut,
                 StandbyState::WaitingForRoom => State::WaitingForRoom,
+                StandbyState::WaitingForStops => State::WaitingForStops,
                 StandbyState::NoRoom => State::NoRoom,
                 StandbyState::Awake => State::Awake,
             };
@@ -73,7 +85,9 @@ mod wire {
                 state: state.into(),
                 terms: Some((&report.terms).into()),
                 reserved: Some(report.reserved.into()),
+                shortage: Some(report.shortage.into()),
                 saved_bytes: report.saved.0,
+                start_memory_bytes: report.start_memory.map(|memory| memory.0),
                 has_served: report.has_served,
                 wakes: report.wakes,
                 wake_ms: report.wake_time.map(|time| time.0),
@@ -91,6 +105,7 @@ mod wire {
                 Ok(State::SwappingOut) => StandbyState::SwappingOut,
                 Ok(State::SwappedOut) => StandbyState::SwappedOut,
                 Ok(State::WaitingForRoom) => StandbyState::WaitingForRoom,
+                Ok(State::WaitingForStops) => StandbyState::WaitingForStops,
                 Ok(State::NoRoom) => StandbyState::NoRoom,
                 Ok(State::Awake) => StandbyState::Awake,
                 Ok(State::Unspecified) | Err(_) => return Err(InvalidField::unknown_value("state", report.state)),
@@ -99,7 +114,9 @@ mod wire {
                 state,
                 terms: convert_required("terms", report.terms)?,
                 reserved: report.reserved.into(),
+                shortage: report.shortage.into(),
                 saved: Bytes(report.saved_bytes),
+                start_memory: report.start_memory_bytes.map(Bytes),
                 has_served: report.has_served,
                 wakes: report.wakes,
                 wake_time: report.wake_ms.map(Millis),

@@ -20,19 +20,15 @@ use std::time::Duration;
 use self::recording::Recording;
 use self::swap_out::SwapOut;
 use super::container::ContainerHandle;
-use super::{Error, Runtime};
+use super::{Error, Runtime, oom_scores};
 use crate::kernel::cgroup::ContainerCgroup;
 use crate::kernel::interrupt::InterruptTimer;
 use crate::kernel::pages::ProcessMemory;
-use crate::kernel::process::{CONTAINER_OOM_SCORE, replace_oom_score};
 use crate::kernel::swap::compressed_share;
 use crate::spec::{ContainerId, ContainerLimits};
 
 /// A reclaim that is to end is interrupted this often.
 const INTERRUPT_PERIOD: Duration = Duration::from_micros(200);
-
-/// Background work can grow beyond what a container in standby reserves. If memory runs out, it is killed before those that serve.
-const STANDBY_OOM_SCORE: &str = "1000";
 
 #[derive(Clone, Copy, Default)]
 pub struct SwapOutOptions<'a> {
@@ -46,6 +42,15 @@ impl std::fmt::Debug for SwapOutOptions<'_> {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.debug_struct("SwapOutOptions").field("freeze", &self.freeze).finish_non_exhaustive()
     }
+}
+
+/// A container's memory after a swap-out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryAfterSwapOut {
+    /// What it still takes, including its share of zram.
+    pub bytes: u64,
+    /// What it would take if it read all of its pages back. The page cache is left out, because the kernel can drop it.
+    pub awake_bytes: u64,
 }
 
 /// What the threads share that swap out and wake one container.
@@ -75,8 +80,18 @@ impl StandbySync {
 }
 
 impl Runtime {
-    /// Moves the container's memory to swap, and returns what it costs afterwards, including its share of zram. Reclaims nothing on a machine
-    /// without swap. The container may swap until [`Self::wake`] or [`Self::thaw`].
+    /// Sets the limits of a container that starts for the standby. Until [`Self::wake`], the kernel may swap it when the node's memory
+    /// runs out, and kills it before those that serve.
+    pub fn lower_priority(&self, id: &ContainerId, limits: &ContainerLimits) -> Result<(), Error> {
+        limits.check(id)?;
+        self.containers.get(id)?.with_slot(id, |slot| {
+            slot.group.set_limits(limits)?;
+            slot.group.allow_swap()?;
+            oom_scores::enter_standby(id, &slot.group)
+        })
+    }
+
+    /// Moves the container's memory to swap. Reclaims nothing on a machine without swap. The container may swap until [`Self::wake`] or [`Self::thaw`].
     ///
     /// To cancel it, first make `wanted` false, then wake, thaw, signal or kill the container. It is not frozen or swapped after that.
     pub fn swap_out(
@@ -84,11 +99,16 @@ impl Runtime {
         id: &ContainerId,
         options: SwapOutOptions<'_>,
         wanted: &dyn Fn() -> bool,
-    ) -> Result<u64, Error> {
+    ) -> Result<MemoryAfterSwapOut, Error> {
         let container = self.containers.get(id)?;
         container.standby().interrupt_reclaims();
         SwapOut { id, container: &container, wanted }.run(&options)?;
-        container.with_slot(id, |slot| Ok(slot.group.memory_bytes()? + compressed_bytes(&slot.group)?))
+        container.with_slot(id, |slot| {
+            let (charged, memory) = (slot.group.memory_bytes()?, slot.group.memory_controller());
+            let swap = memory.swap_usage()?;
+            let awake_bytes = (charged + swap.bytes).saturating_sub(swap.cached_bytes + memory.page_cache_bytes()?);
+            Ok(MemoryAfterSwapOut { bytes: charged + compressed_bytes(&slot.group)?, awake_bytes })
+        })
     }
 
     /// Asks the kernel to reclaim as much of the container's memory as possible; most effective while it is frozen. The container may swap
@@ -118,7 +138,7 @@ impl Runtime {
             // Each step is tried, because a request is on its way. Writing the CPU limit also ends throttling.
             let was_frozen = slot.group.resume();
             let limited = slot.group.set_limits(limits);
-            replace_oom_scores(id, &slot.group, STANDBY_OOM_SCORE, CONTAINER_OOM_SCORE)?;
+            oom_scores::leave_standby(id, &slot.group, self.oom_score(limits))?;
             Ok(limited.and(was_frozen)?)
         })
     }
@@ -197,15 +217,6 @@ pub fn compressed_bytes(group: &ContainerCgroup) -> Result<u64, Error> {
     }
     let swap = group.memory_controller().swap_usage()?;
     compressed_share(swap.bytes).map_err(|source| Error::Machine("the memory of zram", source))
-}
-
-fn replace_oom_scores(id: &ContainerId, group: &ContainerCgroup, from: &str, to: &str) -> Result<(), Error> {
-    for pid in group.pids()? {
-        if let Err(error) = replace_oom_score(pid, from, to) {
-            tracing::warn!(%id, pid, %error, "cannot set the OOM score of a process to {to}");
-        }
-    }
-    Ok(())
 }
 
 fn memory_error(id: &ContainerId) -> impl Fn(io::Error) -> Error {

@@ -4,13 +4,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::recording::PagesByProcess;
-use super::{STANDBY_OOM_SCORE, SwapOutOptions, memory_error, replace_oom_scores, scan};
-use crate::handle::Error;
+use super::{SwapOutOptions, memory_error, scan};
 use crate::handle::container::ContainerHandle;
+use crate::handle::{Error, oom_scores};
 use crate::kernel::cgroup::ContainerCgroup;
 use crate::kernel::interrupt::InterruptTimer;
 use crate::kernel::pages::{ProcessMemory, page_bytes};
-use crate::kernel::process::CONTAINER_OOM_SCORE;
 use crate::kernel::swap::SwapArea;
 use crate::spec::ContainerId;
 
@@ -34,7 +33,7 @@ impl SwapOut<'_> {
     /// Swap is allowed also on a machine without any, so that it applies as soon as an operator adds some.
     pub fn run(&self, options: &SwapOutOptions<'_>) -> Result<(), Error> {
         self.allow_swap()?;
-        self.if_wanted(|group| replace_oom_scores(self.id, group, CONTAINER_OOM_SCORE, STANDBY_OOM_SCORE))?;
+        self.if_wanted(|group| oom_scores::enter_standby(self.id, group))?;
         if SwapArea::active().map_err(|source| Error::Machine("the swap areas", source))?.is_empty() {
             return self.set_frozen(options.freeze);
         }

@@ -145,6 +145,11 @@ impl ContainerCgroup {
         Ok(())
     }
 
+    /// Returns `ContainerLimits::reserved_bytes`, or 0 if the limits are not known.
+    pub fn reserved_bytes(&self) -> u64 {
+        if let AppliedLimits::Set(limits) = &*self.applied() { limits.reserved_bytes } else { 0 }
+    }
+
     fn applied(&self) -> MutexGuard<'_, AppliedLimits> {
         self.applied.lock().unwrap_or_else(PoisonError::into_inner)
     }

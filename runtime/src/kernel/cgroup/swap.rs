@@ -76,6 +76,12 @@ impl MemoryController {
         })
     }
 
+    /// Returns the cached pages of files, which the kernel drops before it kills a process. Files in tmpfs are not among them.
+    pub fn page_cache_bytes(&self) -> Result<u64, CgroupError> {
+        let stat = self.stat()?;
+        Ok(stat_value(&stat, "active_file") + stat_value(&stat, "inactive_file"))
+    }
+
     /// Returns whether pages are being written. The kernel can free them only afterwards.
     pub fn is_writing_back(&self) -> Result<bool, CgroupError> {
         let key = if matches!(self, Self::V1(_)) { "writeback" } else { "file_writeback" };

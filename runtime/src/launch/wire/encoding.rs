@@ -167,6 +167,7 @@ fn read_spec(from: &mut PacketReader<'_>) -> io::Result<ContainerSpec> {
             scratch_bytes: from.long()?,
             log_bytes: from.long()?,
             open_files: from.long()?,
+            reserved_bytes: 0, // only the runtime uses it
             // The other limits are not sent: the runtime sets them in the cgroup, not the launcher.
             ..ContainerLimits::default()
         },

@@ -22,6 +22,7 @@ fn full_spec() -> ContainerSpec {
         scratch_bytes: 4,
         log_bytes: 5,
         open_files: 6,
+        reserved_bytes: 0,
         io: IoLimits::default(),
     };
     spec.drop_capabilities = vec![0, 31];

@@ -184,6 +184,7 @@ impl Simulation {
         self.check_swapped_out_program(attempt);
         self.update_program_standby(server, attempt);
         let (replica, attempt) = attempt;
-        self.agent(server, [agent::Input::SwappedOut { replica, attempt, run, outcome: Ok(settled) }]);
+        let outcome = Ok(agent::input::SwapOutResult { memory: settled, awake_memory: declared });
+        self.agent(server, [agent::Input::SwappedOut { replica, attempt, run, outcome }]);
     }
 }

@@ -136,8 +136,9 @@ fn kind_of(
     match replica.standby_state() {
         Some(StandbyState::Starting) => return Some((VictimKind::StartingStandby, Millis(u64::MAX))),
         Some(StandbyState::SwappedOut) => return Some((VictimKind::Standby, Millis(0))),
-        Some(StandbyState::SwappingOut | StandbyState::WaitingForRoom | StandbyState::NoRoom) => return None,
         Some(StandbyState::Awake) | None => {}
+        // It is on its way into standby, or out of it.
+        Some(_) => return None,
     }
     Some(match idle_for(replica) {
         _ if is_unready_trial && is_start_hopeless(status, replica) => (VictimKind::Trial, observed.running_for),

@@ -6,7 +6,7 @@
 mod candidates;
 mod room;
 
-use bellows_types::app::{AppSpec, Scale};
+use bellows_types::app::Scale;
 use bellows_types::reason::{ROOM, Reason};
 use bellows_types::time::Timestamp;
 
@@ -17,6 +17,7 @@ use crate::context::{ClusterView, LeaderContext};
 use crate::ids::AppId;
 use crate::placement::classes::take_class;
 use crate::placement::filters::{PlacementRequest, lacks_only_room};
+use crate::placement::measured::placed_spec;
 use crate::placement::spread::SpreadState;
 use crate::state::replica::RetirementCause;
 use candidates::{Victim, VictimKind};
@@ -115,16 +116,21 @@ fn drop_unneeded(ctx: &mut LeaderContext<'_>) {
 
 fn find_victims(ctx: &mut LeaderContext<'_>, claim: RoomClaim, reclaimable: &mut Reclaimable) -> Option<Vec<Victim>> {
     let declared = ctx.model.apps.get(&claim.app)?;
-    let spec: &AppSpec = if claim.trial { &declared.current.spec } else { &declared.serving().spec };
+    let revision = if claim.trial { &declared.current } else { declared.serving() };
+    let spec = &*placed_spec(&ctx.view(), claim.app, revision);
     let mut classes = std::mem::take(&mut ctx.state.classes);
     let view = ctx.view();
     let class = take_class(&mut classes, &view, (claim.app, spec), false);
     let spread = SpreadState::of(&view, claim.app, spec, &class.class, false);
-    let request = PlacementRequest { app: claim.app, spec, spread, trial: claim.trial };
+    let request = PlacementRequest::new(&view, claim.app, spec, spread, claim.trial);
     // These rules depend on where the previous replica is placed.
     let count = if spec.spread.is_some() || spec.max_per_node.is_some() { 1 } else { claim.count };
     let suits = |node| lacks_only_room(&view, node, &request, &class.class);
-    let victims = reclaimable.take(&view, RoomClaim { count, ..claim }, spec.resources, suits);
+    // A wake is faster than a start. The rest of the claim waits for a later pass, because the wake may be enough.
+    let mut wakes = request.delayed_wakes.iter();
+    let victims = wakes
+        .find_map(|(node, shortage)| reclaimable.take_for_wake(&view, claim, *node, *shortage))
+        .or_else(|| reclaimable.take(&view, RoomClaim { count, ..claim }, spec.resources, suits));
     class.put_back(&mut classes);
     ctx.state.classes = classes;
     victims

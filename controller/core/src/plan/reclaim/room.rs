@@ -10,7 +10,7 @@ use super::candidates::{Spare, Victim, VictimKind, candidates, is_about_to_end};
 use super::{RoomClaim, Urgency};
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
-use crate::state::replica::Reachability;
+use crate::state::replica::{Reachability, Replica};
 
 /// A replica must be idle for this long before it yields to held requests. Between two requests of a busy app it is not unused.
 const IDLE_FOR_REQUESTS: Millis = Millis(1_000);
@@ -18,6 +18,9 @@ const IDLE_FOR_REQUESTS: Millis = Millis(1_000);
 const IDLE_FOR_OTHERS: Millis = Millis(5_000);
 /// A claim waits this long for idle replicas before it ends replicas that are swapped out.
 const WAIT_BEFORE_STANDBY: Millis = Millis(1_500);
+/// The same on a node with awake replicas that return to standby when they are idle. One of them frees as much as several that are
+/// swapped out, and each of those would need room for a start later.
+const WAIT_FOR_RETURNS: Millis = Millis(5_000);
 
 /// The room that can be had in this pass.
 #[derive(Default)]
@@ -29,6 +32,8 @@ pub(super) struct Reclaimable {
     coming: BTreeMap<NodeId, Resources>,
     /// An upper bound of the room on each node with victims. With it, a claim that cannot be met does not search all victims.
     most_room: BTreeMap<NodeId, Resources>,
+    /// See `WAIT_FOR_RETURNS`.
+    with_returns: BTreeSet<NodeId>,
 }
 
 impl Reclaimable {
@@ -41,6 +46,9 @@ impl Reclaimable {
             }
             // If a swap-out frees less than this, a later pass finds the rest.
             let standby = status.standby.replicas.iter().filter_map(|id| view.state.replicas.get(*id));
+            let may_return =
+                |one: &&Replica| !one.is_standby() && one.standby.as_ref().is_some_and(|it| it.report.terms.may_yield);
+            found.with_returns.extend(standby.clone().filter(may_return).map(|replica| replica.node));
             for replica in standby.filter(|one| {
                 one.standby_state() == Some(StandbyState::SwappingOut)
                     && one.retirement.is_none()
@@ -105,6 +113,9 @@ impl Reclaimable {
             }
             let is_needed = match candidate.kind {
                 VictimKind::Idle | VictimKind::Unready | VictimKind::StartingStandby => true,
+                VictimKind::Standby if self.with_returns.contains(&candidate.node) => {
+                    view.now >= claim.since + WAIT_FOR_RETURNS
+                }
                 VictimKind::Standby => view.now >= claim.since + WAIT_BEFORE_STANDBY,
                 // The other kinds give the claim its first replica, and no more.
                 _ => missing == claim.count,
@@ -135,6 +146,23 @@ impl Reclaimable {
             self.keep_usable(view, claim.urgency);
         }
         (missing < claim.count).then_some(victims)
+    }
+
+    /// As [`Self::take`], for a wake that lacks `shortage`. Its agent has counted the room that is free already.
+    pub(super) fn take_for_wake(
+        &mut self,
+        view: &ClusterView<'_>,
+        claim: RoomClaim,
+        node: NodeId,
+        shortage: Resources,
+    ) -> Option<Vec<Victim>> {
+        if shortage == Resources::default() {
+            return Some(Vec::new());
+        }
+        let free = free_room(view, node);
+        let victims = self.take(view, RoomClaim { count: 1, ..claim }, free + shortage, |other| other == node)?;
+        *self.room_on(view, node) += free;
+        Some(victims)
     }
 
     /// Returns those of a node's candidates that free what is lacking. Returns none if they are not enough.

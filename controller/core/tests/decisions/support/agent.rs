@@ -19,6 +19,9 @@ use bellows_types::units::{Bytes, CpuMilli, Millis, Permille, Resources};
 /// What a replica reserves while it is swapped out.
 pub const SWAPPED_OUT: Resources = Resources { cpu: CpuMilli(0), memory: Bytes(16 << 20) };
 
+/// What a wake lacks that has no room.
+const SHORTAGE: Resources = Resources { cpu: CpuMilli(0), memory: Bytes(32 << 20) };
+
 pub type Declared<'a> = dyn Fn(AppId, SpecDigest) -> Resources + 'a;
 
 #[derive(Default)]
@@ -48,6 +51,8 @@ pub struct FakeAgent {
     /// Load of other programs.
     pub other_load: Resources,
     pub start_takes: Millis,
+    /// Beyond the usual 100 ms.
+    pub stop_takes: Millis,
     /// Replicas spend that time pulling their image.
     pub pulls: bool,
     pub never_ready: bool,
@@ -76,11 +81,13 @@ pub struct FakeReplica {
     /// The leader knows its current state.
     pub reported: bool,
     pub idle_since: Timestamp,
+    /// If it differs from the declared memory.
+    pub awake_memory: Option<Bytes>,
 }
 
 impl FakeReplica {
     pub fn new(report: ReplicaReport, now: Timestamp, ready_at: Option<Timestamp>) -> Self {
-        Self { report, ready_at, ends_at: None, since: now, reported: false, idle_since: now }
+        Self { report, ready_at, ends_at: None, since: now, reported: false, idle_since: now, awake_memory: None }
     }
 
     pub fn is_running(&self) -> bool {
@@ -107,9 +114,9 @@ impl FakeReplica {
         standby.wakes += u32::from(is_woken);
         standby.has_served |= is_woken;
         standby.state = state;
-        standby.reserved =
-            if matches!(state, StandbyState::Starting | StandbyState::Awake) { declared } else { SWAPPED_OUT };
-        standby.saved = declared.memory - standby.reserved.memory;
+        standby.reserved = if state.is_wakeable() || state == StandbyState::NoRoom { SWAPPED_OUT } else { declared };
+        standby.shortage = if state == StandbyState::NoRoom { SHORTAGE } else { Resources::default() };
+        standby.saved = self.awake_memory.unwrap_or(declared.memory) - standby.reserved.memory;
         self.reported = false;
     }
 
@@ -261,7 +268,8 @@ impl FakeAgent {
                 replica.report.lifecycle = Lifecycle::Stopping;
                 replica.report.ready = false;
                 replica.ready_at = None;
-                replica.ends_at = Some((now + Millis(100), ExitStatus::Signal(15), order.reason.clone()));
+                replica.ends_at =
+                    Some((now + Millis(100) + self.stop_takes, ExitStatus::Signal(15), order.reason.clone()));
             }
             OrderAction::Standby(ref terms) if replica.report.ready => {
                 replica.take_terms(terms, StandbyState::SwappedOut)

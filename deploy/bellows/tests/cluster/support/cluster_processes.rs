@@ -218,6 +218,14 @@ impl ClusterProcesses {
         })
     }
 
+    /// Gives each node this much memory.
+    pub fn with_memory(agents: u8, memory: &str) -> Self {
+        Self::start_changed(Path::new(BELLOWS), agents, |arguments| {
+            let at = arguments.iter().position(|argument| argument == "--memory").expect("it was given");
+            arguments[at + 1] = memory.into();
+        })
+    }
+
     fn start_changed(executable: &Path, agents: u8, change_agent: impl Fn(&mut Vec<OsString>)) -> Self {
         let state = tempfile::tempdir().expect("a temporary folder");
         let log = state.path().join("log");

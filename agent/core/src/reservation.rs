@@ -1,0 +1,48 @@
+//! What a replica takes of its node's capacity.
+//!
+//! An app may use more memory than it declares, up to its limit. A replica with standby terms counts with its measured memory.
+//! Wakes count that of the other replicas too, because many wakes at once would otherwise get one killed. Starts do not, like the leader.
+
+use crate::replica::{ManagedReplica, Phase};
+use crate::standby::{RoomOutlook, Stage};
+use crate::units::{Bytes, CpuMilli, Resources};
+
+/// Reservations are rounded up to this, so that they change rarely.
+const RESERVATION_STEP: u64 = 256 << 10;
+
+impl ManagedReplica {
+    /// Returns what it takes while it is awake.
+    fn awake_size(&self) -> Resources {
+        let before = self.standby.as_ref().map(|standby| standby.awake_memory).unwrap_or_default();
+        let memory = self.spec.resources.memory.max(before).max(self.observed.activity.needed_memory());
+        Resources { memory, ..self.spec.resources }
+    }
+
+    /// Returns what a wake must leave to it.
+    pub(crate) fn occupied(&self) -> Resources {
+        let (awake, activity) = (self.awake_size(), &self.observed.activity);
+        match self.stage() {
+            Some(Stage::Crashed) => Resources::default(),
+            Some(Stage::SwappedOut(swapped)) if self.observed.phase == Phase::Running => {
+                let is_busy = activity.busy_reason().is_some();
+                let cpu = if is_busy { activity.used().cpu.min(awake.cpu) } else { CpuMilli(0) };
+                let rounded = Bytes(swapped.memory.0.next_multiple_of(RESERVATION_STEP));
+                Resources { cpu, memory: rounded.min(awake.memory.max(swapped.memory)) }
+            }
+            _ => awake,
+        }
+    }
+
+    pub(crate) fn needed_to_wake(&self) -> Resources {
+        self.awake_size() - self.occupied()
+    }
+
+    /// Returns what a start must leave to it. Room that is being freed for a wake is not for a start.
+    pub(crate) fn claimed(&self) -> Resources {
+        match self.standby.as_ref().and_then(|standby| standby.outlook()) {
+            Some(RoomOutlook::Soon | RoomOutlook::AfterStops) => self.awake_size().max(self.occupied()),
+            _ if self.standby.is_some() => self.occupied(),
+            _ => self.spec.resources,
+        }
+    }
+}

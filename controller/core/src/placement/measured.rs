@@ -1,0 +1,61 @@
+//! Corrects the declared memory of apps with standby replicas by what they were measured to need.
+//!
+//! An app may use more than it declares, up to its limit. Each wake causes a start in the background, so standby would fill a node
+//! beyond its memory if these starts counted as declared.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use bellows_types::app::AppSpec;
+use bellows_types::units::{Bytes, Resources};
+
+use crate::context::ClusterView;
+use crate::ids::{AppId, NodeId};
+use crate::model::Revision;
+use crate::state::node::NodeStatus;
+use crate::state::replica::Replica;
+
+pub fn start_memory(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> Option<Bytes> {
+    view.state.apps.get(&app)?.standby.start_memory_of(revision.digest)
+}
+
+/// Returns the spec by which new replicas of a revision are placed.
+pub fn placed_spec<'r>(view: &ClusterView<'_>, app: AppId, revision: &'r Revision) -> Cow<'r, AppSpec> {
+    let spec = revision.spec.as_ref();
+    let measured = start_memory(view, app, revision).filter(|_| spec.standby().is_some());
+    match measured.filter(|memory| *memory > spec.resources.memory) {
+        Some(memory) => Cow::Owned(AppSpec { resources: Resources { memory, ..spec.resources }, ..spec.clone() }),
+        None => Cow::Borrowed(spec),
+    }
+}
+
+/// Returns what is set aside for a start in the background whose need is not known: up to its limit, as far as the node has room.
+pub fn unmeasured_reservation(spec: &AppSpec, node: &NodeStatus) -> Resources {
+    let most = spec.limits.memory_limit.unwrap_or_default().min(node.free().memory);
+    Resources { memory: spec.resources.memory.max(most), ..spec.resources }
+}
+
+/// Returns whether the memory is really free, whatever the replicas on the node declare.
+pub fn has_unused_memory(node: &NodeStatus, spec: &AppSpec) -> bool {
+    node.measured.used.memory + node.unmeasured.memory + spec.resources.memory <= node.facts.capacity.memory
+}
+
+/// Returns the nodes where a wake of the app will not happen soon, and what each must free beyond what it is freeing already.
+///
+/// A start there would not fit either, even if the declared resources say so. Nodes on which it would are left out.
+pub fn delayed_wakes(view: &ClusterView<'_>, app: AppId, spec: &AppSpec) -> BTreeMap<NodeId, Resources> {
+    let ids = view.state.apps.get(&app).into_iter().flat_map(|status| &status.standby.replicas);
+    let replicas = ids.filter_map(|id| view.state.replicas.get(*id));
+    let delayed =
+        replicas.filter(|one| one.has_delayed_wake() && one.counts().standby > 0 && !has_outgrown_node(one, spec));
+    delayed.filter_map(|replica| Some((replica.node, replica.standby.as_ref()?.report.shortage))).collect()
+}
+
+/// Returns whether a replica has grown so much that its node has room for a new one, but not for its wake.
+pub fn has_outgrown_node(replica: &Replica, spec: &AppSpec) -> bool {
+    replica.standby.as_ref().is_some_and(|standby| {
+        let shortage = standby.report.shortage;
+        let room = standby.needed_to_wake() - shortage;
+        shortage.memory.0 > 0 && shortage.cpu.0 == 0 && spec.resources.memory <= room.memory
+    })
+}
