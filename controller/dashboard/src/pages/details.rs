@@ -45,7 +45,8 @@ impl PageView<'_> {
         ];
         let standby = row.standby;
         state.extend(standby.is_used().then(|| {
-            ("Standby", format!("{} of {}, saving {}", standby.ready, standby.declared, bytes(standby.saved.0)))
+            let (reserved, saved) = (bytes(standby.reserved.0), bytes(standby.saved.0));
+            ("Standby", format!("{} of {}, using {reserved}, saving {saved}", standby.ready, standby.declared))
         }));
         state.extend(row.start_time.map(|time| ("Start", time.to_string())));
         state.extend(standby.wake_time.map(|time| ("Wake", time.to_string())));

@@ -14,17 +14,16 @@ use super::view::{PageView, bytes, capacity, cores, link, section, sentence};
 use crate::source::CLUSTER;
 
 const MAX_PROBLEMS: usize = 10;
+const DEFAULT_REPLICA: Resources = Resources { cpu: CpuMilli(100), memory: Bytes(64 << 20) };
 
 impl PageView<'_> {
     pub(super) async fn overview(&self) -> Result<Markup, Status> {
         let (problems, nodes) = tokio::try_join!(self.problems(), self.node_rows())?;
         let up = || nodes.iter().filter(|node| node.liveness == Liveness::Up);
         let sum = |part: fn(&NodeRow) -> Resources| up().map(part).fold(Resources::default(), |sum, one| sum + one);
-        let (booked, replicas) = (sum(|node| node.reserved), up().map(|node| u64::from(node.replicas)).sum::<u64>());
-        let average = Resources {
-            cpu: CpuMilli(booked.cpu.0.checked_div(replicas).unwrap_or(100)),
-            memory: Bytes(booked.memory.0.checked_div(replicas).unwrap_or(64 << 20)),
-        };
+        let booked = sum(|node| node.reserved);
+        let replicas: u64 = up().map(|node| u64::from(node.replicas)).sum();
+        let average = self.read(|core| core.view().average_replica()).await?.unwrap_or(DEFAULT_REPLICA);
         let capacity =
             html! { (capacity(booked, sum(|node| node.used), sum(|node| node.capacity))) (room(&nodes, average)) };
         let (attention, apps) = (self.attention(&problems).await, self.apps(&problems).await?);
