@@ -14,7 +14,7 @@ use bellows_core::state::replica::{OwnershipStatus, Reachability, Replica, Repli
 use bellows_types::app::{AppSpec, DisconnectPolicy};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub const INVARIANTS: [(u32, &str); 56] = [
+pub const INVARIANTS: [(u32, &str); 57] = [
     (1, "no agent accepts a lower fence after a higher one"),
     (2, "orders take effect only in the session that carries them"),
     (3, "a term has one leader"),
@@ -71,6 +71,7 @@ pub const INVARIANTS: [(u32, &str); 56] = [
     (54, "no request stays held beside a standby replica whose node has room, also without a leader"),
     (55, "after the faults the standby is filled as far as max and room allow, and no replica starts, wakes or stops"),
     (56, "a standby replica is not frozen while a user's command runs in it"),
+    (57, "no request is refused within the longer hold time while replicas are being stopped for its wake"),
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use super::event::{Attempt, LaunchOutcome, RuntimeEvent, ServerIndex, SimulationEvent};
 use super::release::ReleaseStep;
 use super::simulation::Simulation;
-use super::standby::ProcessStandby;
+use super::standby::{ProcessStandby, SLOW_STOP_MS};
 use crate::random::RandomStream;
 use bellows_agent_core as agent;
 use std::collections::BTreeMap;
@@ -219,10 +219,11 @@ impl Simulation {
             return;
         }
         let Some(process) = self.servers[index].runtime.processes.get(&attempt) else { return };
-        if process.ignores_stop {
-            return self.counts.count("stop signals ignored");
-        }
-        let delay = self.runtime_random.between(2, 80);
+        let delay = match (self.standby.is_crowded, process.standby.swapped.is_some()) {
+            (true, true) => self.standby.random.between(2, SLOW_STOP_MS),
+            (false, _) if process.ignores_stop => return self.counts.count("stop signals ignored"),
+            _ => self.runtime_random.between(2, 80),
+        };
         self.schedule_runtime_event(index, delay, RuntimeEvent::Exits { attempt, exit: agent::ExitStatus::Code(0) });
     }
 

@@ -80,6 +80,7 @@ impl Simulation {
     pub(crate) fn with_servers(seed: u64, options: &ChaosOptions, capacities: &[Resources]) -> Self {
         let late = if options.workload == SimulatedWorkload::Data { LATE_SERVERS } else { 0 };
         let joining = capacities.len() as u32 - late;
+        let standby = StandbyWorkload::new(seed, options, capacities.len());
         Self {
             seed,
             options: options.clone(),
@@ -91,7 +92,7 @@ impl Simulation {
             controllers: (1..=CONTROLLERS as u64).map(bellows_member::MemberId).map(SimulatedController::new).collect(),
             servers: (0..)
                 .zip(capacities)
-                .map(|(number, capacity)| SimulatedServer::new(seed, number, *capacity))
+                .map(|(number, capacity)| SimulatedServer::new(seed, number, standby.limit_memory(*capacity)))
                 .collect(),
             streams: Vec::new(),
             network: SimulatedNetwork::new(seed),
@@ -109,7 +110,7 @@ impl Simulation {
             restore: options.restore.map(RestoreProgress::new),
             data: DataWorkload::new(seed),
             traffic: TrafficWorkload::new(seed),
-            standby: StandbyWorkload::new(seed, options, capacities.len()),
+            standby,
             specs: BTreeMap::new(),
             raft_group: 0,
             days: 0,

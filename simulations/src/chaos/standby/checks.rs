@@ -4,6 +4,7 @@ use bellows_agent_core as agent;
 use bellows_core::effect::Order;
 use bellows_core::model::Model;
 use bellows_types::app::Scale;
+use bellows_types::report::StandbyState;
 
 use super::ProcessStandby;
 use crate::chaos::event::{Attempt, ControllerIndex, ServerIndex};
@@ -20,11 +21,14 @@ impl Simulation {
 
     /// Returns whether the agent has the replica as a standby replica, also before its first effect.
     pub(crate) fn is_standby_for_agent(&self, server: ServerIndex, replica: agent::ReplicaId) -> bool {
+        self.standby_state(server, replica).is_some_and(|state| state != StandbyState::Awake)
+    }
+
+    pub(crate) fn standby_state(&self, server: ServerIndex, replica: agent::ReplicaId) -> Option<StandbyState> {
         let known = &self.servers[server];
-        let Some(core) = known.agent.as_ref().filter(|_| self.standby.is_drawn) else { return false };
+        let core = known.agent.as_ref().filter(|_| self.standby.is_drawn)?;
         let report = core.inventory(known.clock(self.now)).into_iter().find(|report| report.id == replica);
-        let state = report.and_then(|report| report.standby).map(|standby| standby.state);
-        state.is_some_and(|state| state != bellows_types::report::StandbyState::Awake)
+        Some(report?.standby?.state)
     }
 
     pub(super) fn check_wake(&mut self, server: ServerIndex, attempt: Attempt, before: ProcessStandby) {

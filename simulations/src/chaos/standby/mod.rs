@@ -11,16 +11,21 @@ pub use runtime::wake_time;
 pub(crate) use runtime::{ProcessStandby, StandbyEvent};
 
 use bellows_types::app::{AppSpec, Autoscaling, Port, Protocol, Scale, ScalingPolicy, StandbyMode, StandbyPolicy};
-use bellows_types::units::{Millis, Permille};
+use bellows_types::units::{Bytes, Millis, Permille, Resources};
 
-use super::ChaosOptions;
+use super::{ChaosOptions, SimulatedWorkload};
 use crate::random::RandomStream;
+
+/// The longest shutdown of a standby replica. It is longer than the default hold time.
+pub(crate) const SLOW_STOP_MS: u64 = 14_000;
 
 pub(crate) struct StandbyWorkload {
     pub(crate) random: RandomStream,
     command_random: RandomStream,
     /// Apps of this seed may have standby replicas.
     pub(crate) is_drawn: bool,
+    /// Memory is as scarce as CPU, and standby replicas take long to shut down. So wakes end other replicas, and wait for that.
+    pub(crate) is_crowded: bool,
     /// One entry for each server.
     has_swap: Vec<bool>,
     /// When a process was last launched, woken, taken out of service or ended.
@@ -34,7 +39,21 @@ impl StandbyWorkload {
         let is_allowed = options.standby && !is_scripted;
         let is_drawn = is_allowed && random.permille(600);
         let has_swap = (0..servers).map(|_| !is_drawn || random.permille(800)).collect();
-        Self { random, command_random: RandomStream::new(seed, "commands"), is_drawn, has_swap, changed_at: 0 }
+        let has_traffic = options.workload == SimulatedWorkload::Traffic;
+        let is_crowded = is_drawn && has_traffic && RandomStream::new(seed, "crowded").permille(400);
+        let command_random = RandomStream::new(seed, "commands");
+        Self { random, command_random, is_drawn, is_crowded, has_swap, changed_at: 0 }
+    }
+
+    pub(crate) fn limit_memory(&self, capacity: Resources) -> Resources {
+        if self.is_crowded { Resources { memory: Bytes(capacity.cpu.0 << 20), ..capacity } } else { capacity }
+    }
+
+    /// Call once for each app. A later change would be a release.
+    pub(crate) fn allow_slow_stops(&self, spec: &mut AppSpec) {
+        if self.is_crowded && !spec.ports.is_empty() {
+            spec.stop_grace = Millis(SLOW_STOP_MS + 1_000);
+        }
     }
 
     /// Replaces the standby policy of an autoscaled app. Three of ten draws remove it.

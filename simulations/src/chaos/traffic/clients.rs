@@ -15,7 +15,10 @@ impl Simulation {
         }
         if !self.traffic.is_replay() {
             self.traffic.apps = draw_apps(&mut self.traffic.random);
-            self.traffic.apps.iter_mut().for_each(|app| self.standby.draw_policy(&mut app.spec));
+            for app in &mut self.traffic.apps {
+                self.standby.allow_slow_stops(&mut app.spec);
+                self.standby.draw_policy(&mut app.spec);
+            }
         }
         self.clients.declared = vec![None; self.traffic.apps.len()];
         (0..self.traffic.apps.len()).for_each(|app| self.apply_app(app));

@@ -101,8 +101,8 @@ pub(crate) struct TrafficWorkload {
     database_stalled_until: u64,
     /// From when to when another program uses all CPU of a server.
     outside_load: BTreeMap<ServerIndex, (u64, u64)>,
-    /// When a program last ended on each server.
-    last_exits: BTreeMap<ServerIndex, u64>,
+    /// When a program last ended or was swapped out on each server.
+    last_freed: BTreeMap<ServerIndex, u64>,
     power_losses: BTreeMap<ServerIndex, u32>,
     drained: Option<ServerIndex>,
     replay: Option<replay::ReplayProgress>,
@@ -120,7 +120,7 @@ impl TrafficWorkload {
             leaderless: 0..0,
             database_stalled_until: 0,
             outside_load: BTreeMap::new(),
-            last_exits: BTreeMap::new(),
+            last_freed: BTreeMap::new(),
             power_losses: BTreeMap::new(),
             drained: None,
             replay: None,

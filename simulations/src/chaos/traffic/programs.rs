@@ -279,7 +279,7 @@ impl Simulation {
             self.check_killed(attempt);
         }
         let Some(running) = self.traffic.programs.remove(&attempt) else { return };
-        self.traffic.last_exits.insert(running.server, self.now);
+        self.traffic.last_freed.insert(running.server, self.now);
         self.note_replica_count();
         for number in running.working.into_iter().chain(running.waiting) {
             self.counts.count("requests cut off");

@@ -46,6 +46,8 @@ pub(super) struct AppRecord {
     cut_off_since: Option<u64>,
     /// Since when requests have been held beside a standby replica that could be woken.
     unwoken_since: Option<u64>,
+    /// Since when it has had no replica in service, and a wake that waits for slow stops.
+    awaits_stops_since: Option<u64>,
 }
 
 const REMEMBERED_ARRIVALS: usize = 32;

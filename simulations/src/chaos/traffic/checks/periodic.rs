@@ -35,6 +35,7 @@ impl Simulation {
             self.check_spread(app);
             self.check_fallback(app);
             self.check_held_beside_standby(app);
+            self.note_wait_for_stops(app);
         }
         self.traffic_at(self.now + INTERVAL_MS, TrafficEvent::Observe);
     }

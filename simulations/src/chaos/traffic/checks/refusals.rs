@@ -21,6 +21,7 @@ impl Simulation {
         if !matches!(reason, Unavailable::HeldTooLong { .. }) || !self.is_undisturbed(arrived) {
             return;
         }
+        self.check_refused_during_stops(app, arrived);
         if let Some(since) = self.traffic.apps[app].record.denied_since {
             let unused = self.traffic.programs.values().filter(|running| !running.is_busy());
             let idle: Vec<_> = unused.map(|running| (running.app, running.server, running.busy_at)).collect();

@@ -1,5 +1,7 @@
 //! Checks of standby replicas that need requests.
 
+use bellows_types::report::StandbyState;
+
 use crate::chaos::event::Attempt;
 use crate::chaos::simulation::Simulation;
 use crate::chaos::standby::ProcessStandby;
@@ -12,6 +14,7 @@ const RELEASE_MS: u64 = 1_000;
 const WAKE_MS: u64 = 2_000;
 /// All nodes know of a standby replica within this time.
 const ROUTE_MS: u64 = 3_000;
+const LONGER_HOLD_MS: u64 = 60_000;
 
 impl Simulation {
     pub(in crate::chaos::traffic) fn check_entered(&mut self, attempt: Attempt) {
@@ -23,6 +26,7 @@ impl Simulation {
     pub(crate) fn check_swapped_out_program(&mut self, attempt: Attempt) {
         let Some(running) = self.traffic.programs.get(&attempt) else { return };
         let (app, requests) = (running.app, running.requests());
+        self.traffic.last_freed.insert(running.server, self.now);
         self.require_of_app(requests == 0, 51, app, || format!("{} is swapped out with requests", attempt.0));
     }
 
@@ -57,6 +61,28 @@ impl Simulation {
         self.require_of_app(holds, 54, app, || format!("a request of {oldest:?} is held beside a standby replica"));
     }
 
+    pub(super) fn note_wait_for_stops(&mut self, app: AppIndex) {
+        let all = || self.traffic.programs.iter().filter(|(_, running)| running.app == app);
+        let waits = |(attempt, running): (&Attempt, &RunningProgram)| {
+            self.standby_state(running.server, attempt.0) == Some(StandbyState::WaitingForStops)
+        };
+        let is_waiting =
+            self.standby.is_crowded && all().all(|(_, one)| one.standby.is_out_of_service()) && all().any(waits);
+        let since = &mut self.traffic.apps[app].record.awaits_stops_since;
+        if is_waiting && since.is_none() {
+            self.counts.count("wakes that waited for slow stops");
+        }
+        *since = is_waiting.then(|| since.unwrap_or(self.now));
+    }
+
+    pub(super) fn check_refused_during_stops(&mut self, app: AppIndex, arrived: u64) {
+        let since = self.traffic.apps[app].record.awaits_stops_since.filter(|since| since + ROUTE_MS <= self.now);
+        let holds = since.is_none() || arrived + LONGER_HOLD_MS <= self.now;
+        self.require_of_app(holds, 57, app, || {
+            format!("a request of {arrived} is refused; its wake waits since {since:?}")
+        });
+    }
+
     fn could_wake(&self, app: AppIndex) -> bool {
         let all = || self.traffic.programs.values().filter(|running| running.app == app);
         let is_wakeable = |one: &RunningProgram, known_by: u64| {
@@ -71,11 +97,16 @@ impl Simulation {
         self.is_undisturbed(self.now) && all().any(|one| is_wakeable(one, self.now))
     }
 
-    /// Counts the growth of the other standby replicas, as their agent does.
+    /// Counts the growth of the other standby replicas, and the memory that those read back which shut down, as their agent does.
     fn has_room_to_wake(&self, running: &RunningProgram) -> bool {
         let server = &self.servers[running.server];
         let (mut needed, used) = (server.runtime.reserved(), server.runtime.used(self.now));
         needed.memory = needed.memory.max(used.memory);
+        for other in self.traffic.programs.values().filter(|other| other.server == running.server) {
+            if other.has_stop_signal && other.standby.swapped.is_some() {
+                needed += self.traffic.apps[other.app].spec.resources;
+            }
+        }
         (needed + self.traffic.apps[running.app].spec.resources).fits(&server.capacity)
     }
 }

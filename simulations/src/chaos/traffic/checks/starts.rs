@@ -117,7 +117,7 @@ impl Simulation {
     /// Returns the servers with room for the app, on which at most this share is reserved.
     fn light_servers(&self, app: AppIndex, most_permille: u64) -> impl Iterator<Item = ServerIndex> {
         let has_changed =
-            |server| self.traffic.last_exits.get(&server).is_some_and(|at| self.now < at + LOAD_REPORT_MS);
+            |server| self.traffic.last_freed.get(&server).is_some_and(|at| self.now < at + LOAD_REPORT_MS);
         let unloaded =
             self.open_servers().filter(move |server| !self.was_loaded_from_outside(*server) && !has_changed(*server));
         unloaded
