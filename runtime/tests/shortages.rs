@@ -129,6 +129,7 @@ fn a_runtime_adopts_its_containers_on_a_full_disk() {
     let mut second = RemoteRuntime::start(&node);
     second.ask("start");
     second.ask("end one");
+    wait_until("the orphaned init is reaped", || node.processes().is_empty());
     fs::remove_file(state.join("full")).expect("room");
     works_and_leaves_nothing(second, &node);
     drop(disk);

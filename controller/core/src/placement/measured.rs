@@ -15,6 +15,9 @@ use crate::model::Revision;
 use crate::state::node::NodeStatus;
 use crate::state::replica::Replica;
 
+/// What even an empty node uses, for example for prepared containers. An app that reserves the whole node must still fit.
+const NODE_OVERHEAD: Bytes = Bytes(32 << 20);
+
 pub fn start_memory(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> Option<Bytes> {
     view.state.apps.get(&app)?.standby.start_memory_of(revision.digest)
 }
@@ -37,7 +40,8 @@ pub fn unmeasured_reservation(spec: &AppSpec, node: &NodeStatus) -> Resources {
 
 /// Returns whether the memory is really free, whatever the replicas on the node declare.
 pub fn has_unused_memory(node: &NodeStatus, spec: &AppSpec) -> bool {
-    node.measured.used.memory + node.unmeasured.memory + spec.resources.memory <= node.facts.capacity.memory
+    node.measured.used.memory + node.unmeasured.memory + spec.resources.memory
+        <= node.facts.capacity.memory + NODE_OVERHEAD
 }
 
 /// Returns the nodes where a wake of the app will not happen soon, and what each must free beyond what it is freeing already.

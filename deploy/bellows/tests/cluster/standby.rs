@@ -200,13 +200,14 @@ fn a_request_waits_for_a_slow_stop_that_frees_the_room_for_its_wake() {
     cli.apply(&web(1, "max: 1, standby: 1, standby_mode: frozen"), &["--wait"]);
     let replicas = in_standby(cli, 1);
     let other = "name: other\nimage: busybox\nports: [8080]\nmin_ready: 100ms\nstop_grace: 30s\nresources: {memory: 16Mi}\n\
-        command: [sh, -c, 'trap \"sleep 12; exit\" TERM; httpd -f -p 8080 -h /www & wait']\n\
+        command: [sh, -c, 'trap \"sleep 12; exit 7\" TERM; httpd -f -p 8080 -h /www & wait']\n\
         policy: {min: 0, max: 1, standby: 1, standby_mode: frozen, concurrency: {target: 4}}\n";
     cli.apply(other, &["--wait"]);
 
     let url = format!("http://{}/", cluster.ingresses[0]);
     assert_eq!(http::curl(&["-H", "Host: web.test", &url]), "busybox serves\n");
     assert_eq!(in_standby(cli, 1), replicas);
-    assert!(cli.json(&["explain", "other"]).to_string().contains("exit code 0"), "it had its grace period");
+    let ended = cli.json(&["replicas", "other", "--ended"]).to_string();
+    assert!(ended.contains("\"exit_code\":7"), "it had its grace period: {ended}");
     cluster.clean_up();
 }
