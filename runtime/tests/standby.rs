@@ -21,8 +21,8 @@ bellows_testkit::main!();
 const MIB: u64 = 1 << 20;
 const HELD_MIB: u64 = 12;
 const SWAP_MIB: usize = 32;
-const RUNNING: SwapOutOptions<'static> = SwapOutOptions { freeze: false, rehearse: None };
-const FROZEN: SwapOutOptions<'static> = SwapOutOptions { freeze: true, rehearse: None };
+const RUNNING: SwapOutOptions<'static> = SwapOutOptions { freeze: false, keep_oom_score: false, rehearse: None };
+const FROZEN: SwapOutOptions<'static> = SwapOutOptions { freeze: true, ..RUNNING };
 
 /// A container that holds memory, and uses one MiB of it for each request.
 struct Holder {
@@ -49,8 +49,8 @@ impl Holder {
 
     fn swap_out(&self, runtime: &Runtime, options: SwapOutOptions<'_>) -> u64 {
         let swapped = runtime.swap_out(&self.spec.id, options, &|| true).expect("swapped out");
-        // Also when a part is still in swap from an earlier swap-out.
-        assert!((HELD_MIB..2 * HELD_MIB).contains(&(swapped.awake_bytes / MIB)), "{swapped:?}");
+        // Also when a part is still in swap from an earlier swap-out. The kernel updates its counters in batches.
+        assert!((HELD_MIB - 2..HELD_MIB + 2).contains(&(swapped.awake_bytes / MIB)), "{swapped:?}");
         swapped.bytes
     }
 
@@ -148,6 +148,8 @@ fn only_the_frozen_container_is_swapped_and_its_slot_is_reset() {
         assert_eq!((holder.resident_mib(), holder.is_frozen(&runtime)), (0, true));
     }
     assert_eq!((serving.resident_mib(), serving.may_swap()), (HELD_MIB, false));
+    let anonymous = runtime.usage(&serving.spec.id).expect("measured").anonymous_bytes;
+    assert!(anonymous.is_some_and(|bytes| bytes.abs_diff(HELD_MIB * MIB) < 2 * MIB), "{anonymous:?}");
     assert_eq!([serving.oom_score(), holder.oom_score()], ["500", "1000"]);
 
     drop(runtime);
@@ -188,9 +190,27 @@ fn a_container_that_reserves_most_of_the_node_is_killed_after_those_in_standby()
     spec.limits.reserved_bytes = runtime.node_usage().expect("measured").capacity_memory_bytes / 4 * 3;
     let large = Holder { init: runtime.launch(&spec).expect("launched").pid, spec };
     assert_eq!(large.oom_score(), "250");
+    wait_until("it listens", || runtime.listening(&large.spec.id, 80).expect("it runs"));
+    let usage = runtime.usage(&large.spec.id).expect("measured");
+    assert_eq!(usage.anonymous_bytes, None, "it is within its reservation");
     runtime.lower_priority(&large.spec.id, &large.spec.limits).expect("lowered");
     assert_eq!(large.oom_score(), "1000");
     assert!(!large.wake(&runtime) && large.oom_score() == "250");
+    large.swap_out(&runtime, SwapOutOptions { keep_oom_score: true, ..FROZEN });
+    assert_eq!(large.oom_score(), "250");
+    assert_eq!(Holder::launch(&node, &runtime, "next").oom_score(), "500", "the launcher has kept its score");
+    assert_eq!(fs::read_to_string(format!("/proc/{}/oom_score_adj", large.init)).expect("a process"), "500\n");
+    finish(&node, runtime);
+}
+
+#[test]
+fn a_frozen_container_may_swap_while_it_handles_a_signal() {
+    let node = test_node();
+    let runtime = node.start();
+    let holder = Holder::launch(&node, &runtime, "standby");
+    holder.swap_out(&runtime, FROZEN);
+    runtime.signal(&holder.spec.id, libc::SIGWINCH).expect("sent");
+    assert!(!holder.is_frozen(&runtime) && holder.may_swap());
     finish(&node, runtime);
 }
 

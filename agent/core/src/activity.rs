@@ -91,7 +91,7 @@ impl ActivityTracker {
 
     /// Returns the memory that the kernel cannot take from it without swap.
     pub(crate) fn needed_memory(&self) -> Bytes {
-        self.latest.memory - self.latest.page_cache
+        self.latest.memory - self.latest.cache
     }
 
     pub(crate) fn last_request(&self) -> Option<Timestamp> {

@@ -84,6 +84,8 @@ pub enum Effect {
         attempt: u32,
         run: u64,
         mode: StandbyMode,
+        /// The kernel must not prefer to kill it.
+        keeps_data: bool,
         /// Sent in between, to learn which pages requests use.
         rehearsal: Option<WarmUpRequest>,
     },

@@ -160,8 +160,8 @@ pub struct UsageCounters {
     pub frozen: bool,
     /// The memory that its pages take in zram.
     pub compressed: Bytes,
-    /// The part of `memory` that caches files. May be zero while `memory` is within its reservation.
-    pub page_cache: Bytes,
+    /// The part of `memory` that the kernel can drop. May be zero while `memory` is within its reservation.
+    pub cache: Bytes,
 }
 
 /// An attempt that the runtime still knew when the agent started.
@@ -211,6 +211,6 @@ pub struct RunSpec {
 pub struct SwapOutResult {
     /// What the attempt still takes, with its swap cache and its compressed pages.
     pub memory: Bytes,
-    /// What it would take if it read all of its pages back, without the page cache.
+    /// What it would take if it read all of its pages back, without caches.
     pub awake_memory: Bytes,
 }

@@ -12,7 +12,7 @@ const RESERVATION_STEP: u64 = 256 << 10;
 
 impl ManagedReplica {
     /// Returns what it takes while it is awake.
-    fn awake_size(&self) -> Resources {
+    pub(crate) fn awake_size(&self) -> Resources {
         let before = self.standby.as_ref().map(|standby| standby.awake_memory).unwrap_or_default();
         let memory = self.spec.resources.memory.max(before).max(self.observed.activity.needed_memory());
         Resources { memory, ..self.spec.resources }
@@ -26,8 +26,14 @@ impl ManagedReplica {
             Some(Stage::SwappedOut(swapped)) if self.observed.phase == Phase::Running => {
                 let is_busy = activity.busy_reason().is_some();
                 let cpu = if is_busy { activity.used().cpu.min(awake.cpu) } else { CpuMilli(0) };
-                let rounded = Bytes(swapped.memory.0.next_multiple_of(RESERVATION_STEP));
-                Resources { cpu, memory: rounded.min(awake.memory.max(swapped.memory)) }
+                let to_shut_down = self
+                    .standby
+                    .as_ref()
+                    .filter(|standby| standby.terms.keeps_data)
+                    .map(|standby| standby.awake_memory);
+                let memory = swapped.memory.max(to_shut_down.unwrap_or_default());
+                let rounded = Bytes(memory.0.next_multiple_of(RESERVATION_STEP));
+                Resources { cpu, memory: rounded.min(awake.memory.max(memory)) }
             }
             _ => awake,
         }

@@ -203,6 +203,7 @@ impl ManagedReplica {
             state: standby.state(),
             terms: standby.terms.clone(),
             reserved: self.claimed(),
+            needed_to_wake: self.awake_size() - self.claimed(),
             shortage: if let Some(RoomOutlook::Short(shortage)) = standby.outlook() {
                 shortage
             } else {

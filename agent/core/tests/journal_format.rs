@@ -164,7 +164,7 @@ fn standby() {
     use bellows_types::app::{StandbyMode, StandbyTerms, WarmUpRequest};
 
     let warm_up = Some(WarmUpRequest { port: 80, path: "/".to_owned(), host: "shop".to_owned() });
-    let terms = StandbyTerms { mode: StandbyMode::Frozen, warm_up, may_yield: true };
+    let terms = StandbyTerms { mode: StandbyMode::Frozen, warm_up, may_yield: true, keeps_data: true };
     let stages = [
         (StoredStage::Starting, r#""starting""#),
         (StoredStage::SwappingOut { awake_memory: Bytes(9) }, r#"{"swapping_out":{"awake_memory":9}}"#),
@@ -176,7 +176,7 @@ fn standby() {
     ];
     let before = concat!(
         r#"{"Standby":{"replica":{"fence":{"incarnation":1,"term":2},"counter":3},"#,
-        r#""terms":{"mode":"frozen","warm_up":{"port":80,"path":"/","host":"shop"},"may_yield":true},"stage":"#,
+        r#""terms":{"mode":"frozen","warm_up":{"port":80,"path":"/","host":"shop"},"may_yield":true,"keeps_data":true},"stage":"#,
     );
     let after = r#","knows_pages":true,"obeyed":{"fence":{"incarnation":1,"term":2},"session":4,"sequence":5}}}"#;
     for (stage, text) in stages {

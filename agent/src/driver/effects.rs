@@ -54,8 +54,8 @@ impl Driver {
             }
             Effect::LowerCpu { replica, attempt } => self.lower_cpu(replica, attempt),
             Effect::WarmUp { replica, attempt, request } => self.warm_up(replica, attempt, request),
-            Effect::SwapOut { replica, attempt, run, mode, rehearsal } => {
-                self.swap_out(SwapOutOrder { replica, attempt, mode, rehearsal }, run);
+            Effect::SwapOut { replica, attempt, run, mode, keeps_data, rehearsal } => {
+                self.swap_out(SwapOutOrder { replica, attempt, mode, keeps_data, rehearsal }, run);
             }
             Effect::Wake { replica, attempt } => self.wake(replica, attempt),
             Effect::LearnPages { replica, attempt } => self.learn_pages(replica, attempt),

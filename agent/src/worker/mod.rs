@@ -221,7 +221,7 @@ fn usage_counters(usage: handle::Usage) -> UsageCounters {
         oom_kills: usage.oom_kills,
         frozen: usage.frozen,
         compressed: Bytes(usage.compressed_bytes),
-        page_cache: Bytes(usage.page_cache_bytes.unwrap_or(0)),
+        cache: Bytes(usage.anonymous_bytes.map_or(0, |needed| usage.memory_bytes.saturating_sub(needed))),
     }
 }
 

@@ -148,7 +148,8 @@ impl ContainerHandle {
         let mut thawed = Vec::new();
         self.lift_limit(id, |group| {
             if group.is_frozen()? {
-                group.forbid_swap().and(group.freeze(false))?;
+                // It may go on swapping: a program reads its memory back to shut down, and its node may have no room for all of it.
+                group.freeze(false)?;
                 thawed = group.pids()?;
             }
             Ok(())

@@ -191,7 +191,7 @@ impl Runtime {
         container.with_slot(id, |slot| {
             let connections = net::tcp_connections(&slot.network, self.slots.factory().networks.host_namespace())?;
             let memory_bytes = slot.group.memory_bytes()?;
-            let page_cache = || slot.group.memory_controller().page_cache_bytes();
+            let anonymous = || slot.group.memory_controller().anonymous_bytes();
             Ok(Usage {
                 cpu_us: slot.group.cpu_us()?.saturating_sub(slot.cpu_baseline_us),
                 memory_bytes,
@@ -204,7 +204,7 @@ impl Runtime {
                 oom_kills: container.own_oom_kills(slot.group.oom_kills()?)?,
                 frozen: slot.group.is_known_frozen()?,
                 compressed_bytes: standby::compressed_bytes(&slot.group)?,
-                page_cache_bytes: (memory_bytes > slot.group.reserved_bytes()).then(page_cache).transpose()?,
+                anonymous_bytes: (memory_bytes > slot.group.reserved_bytes()).then(anonymous).transpose()?,
             })
         })
     }

@@ -60,7 +60,7 @@ pub fn sample(replica: ReplicaId, attempt: u32, words: &[&str]) -> ReplicaSample
             Some(("cpu_us", value)) => counters.cpu_us = value.parse().expect("a number"),
             Some(("connections", value)) => counters.incoming_connections = value.parse().expect("a number"),
             Some(("mib", value)) => counters.memory = Bytes(value.parse::<u64>().expect("a number") << 20),
-            Some(("cache", value)) => counters.page_cache = Bytes(value.parse::<u64>().expect("a number") << 20),
+            Some(("cache", value)) => counters.cache = Bytes(value.parse::<u64>().expect("a number") << 20),
             None if *word == "frozen" => counters.frozen = true,
             _ => counters.busy_mark = *word == "mark",
         }
@@ -69,7 +69,7 @@ pub fn sample(replica: ReplicaId, attempt: u32, words: &[&str]) -> ReplicaSample
 }
 
 /// `orders FENCE SESSION SEQUENCE:VERB:REPLICA[:SPEC] ...`; specs: `web` has a port, `job` has none, `brief` stops without a leader, `huge` exceeds the capacity, `fit` has health checks,
-/// `large` has a port, 100 MiB and a liveness check. `standby` and `wake` take the terms `frozen`, `warm` and `yields` in place of a spec.
+/// `large` has a port, 100 MiB and a liveness check. `standby` and `wake` take the terms `frozen`, `warm`, `data` and `yields` in place of a spec.
 pub fn orders(words: &[&str]) -> Input {
     let orders: Vec<Order> = words[3..].iter().map(|word| order(word)).collect();
     // Only where it is used, so that the other snapshots stay short.
@@ -137,6 +137,7 @@ fn terms(words: &[&str]) -> Box<StandbyTerms> {
         mode: if words.contains(&"frozen") { StandbyMode::Frozen } else { StandbyMode::Running },
         warm_up: words.contains(&"warm").then(|| WarmUpRequest { port: 80, path: "/".to_owned(), host: String::new() }),
         may_yield: words.contains(&"yields"),
+        keeps_data: words.contains(&"data"),
     })
 }
 

@@ -55,9 +55,10 @@ pub fn show_effect(effect: &Effect) -> String {
         Effect::LimitCpu { replica, attempt } => format!("limit cpu of {replica}.{attempt}"),
         Effect::LowerCpu { replica, attempt } => format!("lower cpu of {replica}.{attempt}"),
         Effect::WarmUp { replica, attempt, request } => format!("warm up {replica}.{attempt} with {}", request.path),
-        Effect::SwapOut { replica, attempt, run, mode, rehearsal } => {
+        Effect::SwapOut { replica, attempt, run, mode, keeps_data, rehearsal } => {
             let rehearsal = if rehearsal.is_some() { " with a rehearsal" } else { "" };
-            format!("swap out {replica}.{attempt} run {run} {mode:?}{rehearsal}")
+            let data = if *keeps_data { " with data" } else { "" };
+            format!("swap out {replica}.{attempt} run {run} {mode:?}{data}{rehearsal}")
         }
         Effect::Wake { replica, attempt } => format!("wake {replica}.{attempt}"),
         Effect::LearnPages { replica, attempt } => format!("learn the pages of {replica}.{attempt}"),

@@ -59,7 +59,7 @@ pub fn delayed_wakes(view: &ClusterView<'_>, app: AppId, spec: &AppSpec) -> BTre
 pub fn has_outgrown_node(replica: &Replica, spec: &AppSpec) -> bool {
     replica.standby.as_ref().is_some_and(|standby| {
         let shortage = standby.report.shortage;
-        let room = standby.needed_to_wake() - shortage;
+        let room = standby.report.needed_to_wake - shortage;
         shortage.memory.0 > 0 && shortage.cpu.0 == 0 && spec.resources.memory <= room.memory
     })
 }

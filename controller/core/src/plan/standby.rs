@@ -146,7 +146,7 @@ pub fn wake(ctx: &mut LeaderContext<'_>, app: AppId, count: u32) -> u32 {
 }
 
 fn has_room_to_wake(view: &ClusterView<'_>, replica: &Replica) -> bool {
-    let needed = replica.standby.as_ref().map(|standby| standby.needed_to_wake()).unwrap_or_default();
+    let needed = replica.standby.as_ref().map(|standby| standby.report.needed_to_wake).unwrap_or_default();
     view.state.node(replica.node).is_some_and(|node| needed.fits(&node.free()))
 }
 

@@ -54,12 +54,6 @@ impl ReplicaStandby {
             _ => self.report.reserved,
         }
     }
-
-    /// Returns what a wake adds to its reservation. A replica may use more than it declares.
-    pub fn needed_to_wake(&self) -> Resources {
-        let reserved = self.reservation();
-        self.declared.max(Resources { memory: reserved.memory + self.report.saved, ..reserved }) - reserved
-    }
 }
 
 impl AppStandby {

@@ -114,7 +114,7 @@ impl<'a> View<'a> {
         let saves_nothing = |replica: &Replica| {
             let report = replica.standby.as_ref().map(|standby| &standby.report);
             report.is_some_and(|report| {
-                report.state == StandbyState::SwappedOut && report.saved.0 < report.reserved.memory.0 / 4
+                report.state == StandbyState::SwappedOut && report.saved.0 < replica.observed.used.memory.0 / 4
             })
         };
         if let Some(replica) = self.standby_replicas(status).find(|replica| saves_nothing(replica)) {

@@ -46,7 +46,7 @@ impl PageView<'_> {
         let standby = row.standby;
         state.extend(standby.is_used().then(|| {
             let (reserved, saved) = (bytes(standby.reserved.0), bytes(standby.saved.0));
-            ("Standby", format!("{} of {}, using {reserved}, saving {saved}", standby.ready, standby.declared))
+            ("Standby", format!("{} of {}, reserving {reserved}, saving {saved}", standby.ready, standby.declared))
         }));
         state.extend(row.start_time.map(|time| ("Start", time.to_string())));
         state.extend(standby.wake_time.map(|time| ("Wake", time.to_string())));

@@ -37,6 +37,9 @@ pub struct StandbyTerms {
     /// While the replica is awake and idle, its agent may put it back into standby to wake another one.
     #[serde(rename = "may_yield")]
     pub may_yield: bool,
+    /// It has a volume, to which it may write its memory when it stops. It keeps the room for that, and the kernel does not prefer to kill it.
+    #[serde(rename = "keeps_data", default)]
+    pub keeps_data: bool,
 }
 
 /// A GET request that the agent may send to a replica as often as it needs.
@@ -65,7 +68,8 @@ impl AppSpec {
         let (Scale::Auto(bounds), Some(policy)) = (&self.scale, self.standby()) else { return None };
         let warm_up = policy.warm_up_path.as_deref().and_then(|path| serving.warm_up_request(path));
         let warm_up = warm_up.or_else(|| serving.readiness_request());
-        Some(StandbyTerms { mode: policy.mode, warm_up, may_yield: bounds.min == 0 && bounds.spare == 0 })
+        let may_yield = bounds.min == 0 && bounds.spare == 0;
+        Some(StandbyTerms { mode: policy.mode, warm_up, may_yield, keeps_data: !serving.mounts.volumes.is_empty() })
     }
 
     /// Addresses the request like those of clients, because many apps check the host name.
@@ -153,6 +157,7 @@ mod wire {
                 frozen: terms.mode == StandbyMode::Frozen,
                 warm_up: terms.warm_up.clone().map(request),
                 may_yield: terms.may_yield,
+                keeps_data: terms.keeps_data,
             }
         }
     }
@@ -170,6 +175,7 @@ mod wire {
                 mode: StandbyMode::from_wire(terms.frozen),
                 warm_up: terms.warm_up.map(request).transpose()?,
                 may_yield: terms.may_yield,
+                keeps_data: terms.keeps_data,
             })
         }
     }

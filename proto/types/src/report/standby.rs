@@ -45,6 +45,8 @@ pub struct StandbyReport {
     pub terms: StandbyTerms,
     /// What a start must leave to it: its measured use once it is swapped out, and its awake size while room is being freed for it.
     pub reserved: Resources,
+    /// What a wake would add to `reserved`.
+    pub needed_to_wake: Resources,
     /// In the state `NoRoom`: what its node must free for the wake. Agents count measured memory, so the leader cannot compute it.
     pub shortage: Resources,
     /// How much less memory it uses than before its swap-out.
@@ -85,6 +87,7 @@ mod wire {
                 state: state.into(),
                 terms: Some((&report.terms).into()),
                 reserved: Some(report.reserved.into()),
+                needed_to_wake: Some(report.needed_to_wake.into()),
                 shortage: Some(report.shortage.into()),
                 saved_bytes: report.saved.0,
                 start_memory_bytes: report.start_memory.map(|memory| memory.0),
@@ -114,6 +117,7 @@ mod wire {
                 state,
                 terms: convert_required("terms", report.terms)?,
                 reserved: report.reserved.into(),
+                needed_to_wake: report.needed_to_wake.into(),
                 shortage: report.shortage.into(),
                 saved: Bytes(report.saved_bytes),
                 start_memory: report.start_memory_bytes.map(Bytes),

@@ -34,6 +34,8 @@ const INTERRUPT_PERIOD: Duration = Duration::from_micros(200);
 pub struct SwapOutOptions<'a> {
     /// Also freeze the container, and keep none of its pages in memory.
     pub freeze: bool,
+    /// Otherwise the kernel kills it before the containers that serve.
+    pub keep_oom_score: bool,
     /// Sends typical requests to the container, whose pages are then learned. Returns false if they failed.
     pub rehearse: Option<&'a dyn Fn() -> bool>,
 }
@@ -49,7 +51,7 @@ impl std::fmt::Debug for SwapOutOptions<'_> {
 pub struct MemoryAfterSwapOut {
     /// What it still takes, including its share of zram.
     pub bytes: u64,
-    /// What it would take if it read all of its pages back. The page cache is left out, because the kernel can drop it.
+    /// What it would take if it read all of its pages back. Caches are left out, because the kernel can drop them.
     pub awake_bytes: u64,
 }
 
@@ -106,7 +108,7 @@ impl Runtime {
         container.with_slot(id, |slot| {
             let (charged, memory) = (slot.group.memory_bytes()?, slot.group.memory_controller());
             let swap = memory.swap_usage()?;
-            let awake_bytes = (charged + swap.bytes).saturating_sub(swap.cached_bytes + memory.page_cache_bytes()?);
+            let awake_bytes = memory.anonymous_bytes()? + swap.bytes.saturating_sub(swap.cached_bytes);
             Ok(MemoryAfterSwapOut { bytes: charged + compressed_bytes(&slot.group)?, awake_bytes })
         })
     }

@@ -76,10 +76,12 @@ impl MemoryController {
         })
     }
 
-    /// Returns the cached pages of files, which the kernel drops before it kills a process. Files in tmpfs are not among them.
-    pub fn page_cache_bytes(&self) -> Result<u64, CgroupError> {
+    /// Returns the memory that the kernel cannot take back without swap: anonymous pages, files in tmpfs, locked pages.
+    ///
+    /// The kernel's own memory is left out. Most of it caches inodes, and cgroup v1 does not tell that from the rest.
+    pub fn anonymous_bytes(&self) -> Result<u64, CgroupError> {
         let stat = self.stat()?;
-        Ok(stat_value(&stat, "active_file") + stat_value(&stat, "inactive_file"))
+        Ok(["active_anon", "inactive_anon", "unevictable"].into_iter().map(|key| stat_value(&stat, key)).sum())
     }
 
     /// Returns whether pages are being written. The kernel can free them only afterwards.

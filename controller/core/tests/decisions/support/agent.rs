@@ -116,7 +116,9 @@ impl FakeReplica {
         standby.state = state;
         standby.reserved = if state.is_wakeable() || state == StandbyState::NoRoom { SWAPPED_OUT } else { declared };
         standby.shortage = if state == StandbyState::NoRoom { SHORTAGE } else { Resources::default() };
-        standby.saved = self.awake_memory.unwrap_or(declared.memory) - standby.reserved.memory;
+        let awake = Resources { memory: self.awake_memory.unwrap_or(declared.memory), ..declared };
+        standby.needed_to_wake = awake - standby.reserved;
+        standby.saved = standby.needed_to_wake.memory;
         self.reported = false;
     }
 
