@@ -1,8 +1,9 @@
 //! Checks of standby replicas that need requests.
 
 use bellows_types::report::StandbyState;
+use bellows_types::units::Resources;
 
-use crate::chaos::event::Attempt;
+use crate::chaos::event::{Attempt, ServerIndex};
 use crate::chaos::simulation::Simulation;
 use crate::chaos::standby::ProcessStandby;
 use crate::chaos::traffic::AppIndex;
@@ -97,16 +98,19 @@ impl Simulation {
         self.is_undisturbed(self.now) && all().any(|one| is_wakeable(one, self.now))
     }
 
-    /// Counts the growth of the other standby replicas, and the memory that those read back which shut down, as their agent does.
+    /// Returns the resources of the swapped-out programs that have got their stop signal. They reserve them in full again.
+    pub(super) fn shutting_down_in_standby(&self, server: ServerIndex) -> Resources {
+        let all = self.traffic.programs.values().filter(|one| one.server == server);
+        let stopping = all.filter(|one| one.has_stop_signal && one.standby.swapped.is_some());
+        stopping.fold(Resources::default(), |sum, one| sum + self.traffic.apps[one.app].spec.resources)
+    }
+
+    /// Counts the growth of the other standby replicas and their shutdowns, as their agent does.
     fn has_room_to_wake(&self, running: &RunningProgram) -> bool {
         let server = &self.servers[running.server];
         let (mut needed, used) = (server.runtime.reserved(), server.runtime.used(self.now));
         needed.memory = needed.memory.max(used.memory);
-        for other in self.traffic.programs.values().filter(|other| other.server == running.server) {
-            if other.has_stop_signal && other.standby.swapped.is_some() {
-                needed += self.traffic.apps[other.app].spec.resources;
-            }
-        }
+        needed += self.shutting_down_in_standby(running.server);
         (needed + self.traffic.apps[running.app].spec.resources).fits(&server.capacity)
     }
 }

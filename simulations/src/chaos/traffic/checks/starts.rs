@@ -130,7 +130,8 @@ impl Simulation {
     }
 
     fn reserved_permille(&self, server: ServerIndex) -> u64 {
-        let (reserved, capacity) = (self.servers[server].runtime.reserved(), self.servers[server].capacity);
+        let reserved = self.servers[server].runtime.reserved() + self.shutting_down_in_standby(server);
+        let capacity = self.servers[server].capacity;
         // Standby replicas reserve only memory.
         (reserved.cpu.0 * 1_000 / capacity.cpu.0).max(reserved.memory.0 * 1_000 / capacity.memory.0)
     }
