@@ -44,6 +44,8 @@ impl ManagedReplica {
     }
 
     /// Returns what a start must leave to it. Room that is being freed for a wake is not for a start.
+    ///
+    /// A wake that finds no room claims none. Otherwise the leader would free it twice: for the wake, and for a start that replaces it.
     pub(crate) fn claimed(&self) -> Resources {
         match self.standby.as_ref().and_then(|standby| standby.outlook()) {
             Some(RoomOutlook::Soon | RoomOutlook::AfterStops) => self.awake_size().max(self.occupied()),

@@ -12,7 +12,7 @@ use crate::ids::ReplicaId;
 use crate::replica::{ManagedReplica, Phase, StopRequest};
 use crate::report::{ExitStatus, Reason};
 use crate::standby::{Learning, RoomOutlook, Stage};
-use crate::units::{Millis, Resources, Timestamp};
+use crate::units::{Bytes, Millis, Resources, Timestamp};
 
 /// An awake replica returns to standby for another one when it has had no request for this long.
 const UNUSED_FOR: Millis = Millis(200);
@@ -24,6 +24,8 @@ const EXPIRY: Millis = Millis(5_000);
 const RETRY: Millis = Millis(50);
 /// A stop that takes longer is slow. A wake still waits for it, but the leader also looks elsewhere.
 const PROMPT_STOP: Millis = Millis(2_000);
+/// In each second. Page faults read from swap in small pieces.
+const SLOWEST_SWAP_IN: Bytes = Bytes(10 << 20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Source {
@@ -218,6 +220,7 @@ impl AgentCore {
         if let Some(standby) = self.standby_mut(id) {
             standby.stopping_since.get_or_insert(now);
         }
+        let grace = grace + self.replicas.get(&id).map_or(Millis(0), ManagedReplica::time_to_read_back);
         let replica = self.replicas.get(&id).filter(|replica| matches!(replica.stage(), Some(Stage::SwappedOut(_))));
         let Some(needed) = replica.map(ManagedReplica::needed_to_wake) else {
             return self.send_stop_signal(now, id, grace);
@@ -236,7 +239,10 @@ impl AgentCore {
         let Some(replica) = self.replicas.get(&id).filter(|replica| replica.needs_room_to_restart()) else {
             return true;
         };
-        if !self.has_room(self.sum(ManagedReplica::claimed), replica.spec.resources) {
+        // It may have been killed because the node has run out of memory, so it must fit beside what the others really use.
+        let measured = replica.standby.as_ref().and_then(|standby| standby.start_memory).unwrap_or_default();
+        let needed = replica.spec.resources.max(Resources { memory: measured, ..Resources::default() });
+        if !self.has_room(self.sum(|other| other.claimed().max(other.occupied())), needed) {
             let exit = replica.observed.last_exit.unwrap_or(ExitStatus::Unknown);
             let text = format!("it ended in standby ({exit}), and its node has no room to start it again");
             self.end(now, id, exit, Reason::new("crashed_in_standby", text));
@@ -263,6 +269,13 @@ impl ManagedReplica {
             }
             _ => self.occupied(),
         }
+    }
+
+    /// Returns the time that it may need to read its memory from swap, if it saves that when it stops.
+    fn time_to_read_back(&self) -> Millis {
+        let standby = self.standby.as_ref().filter(|standby| standby.terms.keeps_data);
+        let swapped = standby.map_or(Bytes(0), |standby| standby.awake_memory - self.observed.activity.used().memory);
+        Millis(swapped.0 / SLOWEST_SWAP_IN.0 * 1_000)
     }
 
     fn is_slow_to_stop(&self, now: Timestamp) -> bool {

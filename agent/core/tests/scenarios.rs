@@ -54,6 +54,7 @@ scenario!(standby_ends_for_room);
 scenario!(standby_grows_and_crashes);
 scenario!(standby_held_request_ends_background_start);
 scenario!(standby_keeps_room_to_save_its_data);
+scenario!(standby_killed_on_an_overfull_node);
 scenario!(standby_larger_than_reserved);
 scenario!(standby_loads_after_it_listens);
 scenario!(standby_reserves_more_than_declared);

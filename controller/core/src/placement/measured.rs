@@ -22,14 +22,17 @@ pub fn start_memory(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> 
     view.state.apps.get(&app)?.standby.start_memory_of(revision.digest)
 }
 
-/// Returns the spec by which new replicas of a revision are placed.
+/// Returns the resources by which new replicas of a revision are placed.
+pub fn placed_resources(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> Resources {
+    let declared = revision.spec.resources;
+    let measured = start_memory(view, app, revision).filter(|_| revision.spec.standby().is_some());
+    Resources { memory: declared.memory.max(measured.unwrap_or_default()), ..declared }
+}
+
+/// Returns the revision's spec with [`placed_resources`].
 pub fn placed_spec<'r>(view: &ClusterView<'_>, app: AppId, revision: &'r Revision) -> Cow<'r, AppSpec> {
-    let spec = revision.spec.as_ref();
-    let measured = start_memory(view, app, revision).filter(|_| spec.standby().is_some());
-    match measured.filter(|memory| *memory > spec.resources.memory) {
-        Some(memory) => Cow::Owned(AppSpec { resources: Resources { memory, ..spec.resources }, ..spec.clone() }),
-        None => Cow::Borrowed(spec),
-    }
+    let (spec, resources) = (revision.spec.as_ref(), placed_resources(view, app, revision));
+    if resources == spec.resources { Cow::Borrowed(spec) } else { Cow::Owned(AppSpec { resources, ..spec.clone() }) }
 }
 
 /// Returns what is set aside for a start in the background whose need is not known: up to its limit, as far as the node has room.
@@ -50,16 +53,16 @@ pub fn has_unused_memory(node: &NodeStatus, spec: &AppSpec) -> bool {
 pub fn delayed_wakes(view: &ClusterView<'_>, app: AppId, spec: &AppSpec) -> BTreeMap<NodeId, Resources> {
     let ids = view.state.apps.get(&app).into_iter().flat_map(|status| &status.standby.replicas);
     let replicas = ids.filter_map(|id| view.state.replicas.get(*id));
-    let delayed =
-        replicas.filter(|one| one.has_delayed_wake() && one.counts().standby > 0 && !has_outgrown_node(one, spec));
+    let delayed = replicas
+        .filter(|one| one.has_delayed_wake() && one.counts().standby > 0 && !has_outgrown_node(one, spec.resources));
     delayed.filter_map(|replica| Some((replica.node, replica.standby.as_ref()?.report.shortage))).collect()
 }
 
 /// Returns whether a replica has grown so much that its node has room for a new one, but not for its wake.
-pub fn has_outgrown_node(replica: &Replica, spec: &AppSpec) -> bool {
+pub fn has_outgrown_node(replica: &Replica, new_one: Resources) -> bool {
     replica.standby.as_ref().is_some_and(|standby| {
         let shortage = standby.report.shortage;
         let room = standby.report.needed_to_wake - shortage;
-        shortage.memory.0 > 0 && shortage.cpu.0 == 0 && spec.resources.memory <= room.memory
+        shortage.memory.0 > 0 && shortage.cpu.0 == 0 && new_one.memory <= room.memory
     })
 }

@@ -14,7 +14,7 @@ use crate::effect::{EventKind, OrderAction};
 use crate::ids::AppId;
 use crate::input::Activity;
 use crate::model::App;
-use crate::placement::measured::{has_outgrown_node, placed_spec};
+use crate::placement::measured::{has_outgrown_node, placed_resources};
 use crate::state::placement::StartReason;
 use crate::state::replica::{OwnershipStatus, Replica, ReplicaRole, ReplicaSlot, RetirementCause};
 use crate::state::standby::ReplicaStandby;
@@ -294,8 +294,8 @@ fn retire_extra(ctx: &mut LeaderContext<'_>, declared: &App) {
     let (view, app, spec) = (ctx.view(), declared.id, &declared.serving().spec);
     let target = target(&view, app);
     // It can keep the replica that takes its requests from starting: on another node of its zone, or in its place.
-    let placed = placed_spec(&view, app, declared.serving());
-    let excludes_others = |replica: &Replica| match has_outgrown_node(replica, &placed) {
+    let placed = placed_resources(&view, app, declared.serving());
+    let excludes_others = |replica: &Replica| match has_outgrown_node(replica, placed) {
         true => declared.stops_first() || spec.max_per_node.is_some() || spec.spread.is_some(),
         false => spec.spread.is_some() && !declared.has_volumes(),
     };

@@ -7,7 +7,7 @@ use crate::model::Revision;
 use crate::placement::choose::choose;
 use crate::placement::classes::take_class;
 use crate::placement::filters::PlacementRequest;
-use crate::placement::measured::{placed_spec, start_memory, unmeasured_reservation};
+use crate::placement::measured::{placed_resources, placed_spec, start_memory, unmeasured_reservation};
 use crate::placement::rank::rank;
 use crate::placement::reason::placement_reason;
 use crate::placement::rejections::Rejections;
@@ -106,7 +106,7 @@ fn start(
     let view = ctx.view();
     let resources = match (decision.reason, start_memory(&view, app, revision)) {
         (StartReason::Standby, None) => unmeasured_reservation(&revision.spec, view.state.node(decision.rank.node)?),
-        _ => placed_spec(&view, app, revision).resources,
+        _ => placed_resources(&view, app, revision),
     };
     let role = if decision.reason == StartReason::Trial { ReplicaRole::Trial } else { ReplicaRole::Current };
     let node = decision.rank.node;

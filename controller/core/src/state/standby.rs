@@ -17,7 +17,7 @@ pub struct ReplicaStandby {
     pub report: StandbyReport,
     /// An order `Standby` or `Wake` that no report reflects yet.
     pub order: Option<OrderSequence>,
-    /// What it reserves while it is awake.
+    /// What its app declares.
     pub declared: Resources,
 }
 
@@ -46,13 +46,9 @@ pub struct AppStandby {
 }
 
 impl ReplicaStandby {
-    /// A wake for which room is being freed has the first claim on it, as on its agent. One that finds no room has none: the leader
-    /// would have to free the room twice, for the wake and for the start that replaces it.
+    /// The agent computes it. An order that is on its way may need the full size.
     pub fn reservation(&self) -> Resources {
-        match self.report.state {
-            _ if self.order.is_some() => self.declared.max(self.report.reserved),
-            _ => self.report.reserved,
-        }
+        if self.order.is_some() { self.declared.max(self.report.reserved) } else { self.report.reserved }
     }
 }
 

@@ -7,7 +7,7 @@ use super::explain::Answer;
 use crate::ids::{AppId, NodeId};
 use crate::model::App;
 use crate::placement::filters::{Filter, out_of_service};
-use crate::placement::measured::placed_spec;
+use crate::placement::measured::placed_resources;
 use crate::plan::standby::{missing, refill_obstacle, target};
 use crate::state::app::AppStatus;
 use crate::state::replica::Replica;
@@ -96,10 +96,8 @@ impl<'a> View<'a> {
             format!("the latest of {} took {time} until the answer began", count(row.wakes.max(1), "wake", "wakes"))
         });
         facts.extend(start.into_iter().chain(wake));
-        let (declares, needs) = (
-            declared.serving().spec.resources.memory,
-            placed_spec(&cluster, declared.id, declared.serving()).resources.memory,
-        );
+        let declares = declared.serving().spec.resources.memory;
+        let needs = placed_resources(&cluster, declared.id, declared.serving()).memory;
         if needs > declares {
             facts.push(format!("a replica needs {needs} after its start, and new ones are placed by that instead of the declared {declares}"));
         }
