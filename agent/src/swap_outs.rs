@@ -93,7 +93,7 @@ impl SwapOutTask {
         let rehearse = rehearsal.as_ref().map(|request| move || Handle::current().block_on(self.rehearse(request)));
         let options = SwapOutOptions {
             freeze: *mode == StandbyMode::Frozen,
-            keep_oom_score: *keeps_data,
+            keeps_data: *keeps_data,
             rehearse: rehearse.as_ref().map(|rehearse| rehearse as &dyn Fn() -> bool),
         };
         match self.containers.swap_out(&container_id(*replica, *attempt), options, &|| self.is_wanted()) {

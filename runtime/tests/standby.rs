@@ -21,7 +21,7 @@ bellows_testkit::main!();
 const MIB: u64 = 1 << 20;
 const HELD_MIB: u64 = 12;
 const SWAP_MIB: usize = 32;
-const RUNNING: SwapOutOptions<'static> = SwapOutOptions { freeze: false, keep_oom_score: false, rehearse: None };
+const RUNNING: SwapOutOptions<'static> = SwapOutOptions { freeze: false, keeps_data: false, rehearse: None };
 const FROZEN: SwapOutOptions<'static> = SwapOutOptions { freeze: true, ..RUNNING };
 
 /// A container that holds memory, and uses one MiB of it for each request.
@@ -196,8 +196,9 @@ fn a_container_that_reserves_most_of_the_node_is_killed_after_those_in_standby()
     runtime.lower_priority(&large.spec.id, &large.spec.limits).expect("lowered");
     assert_eq!(large.oom_score(), "1000");
     assert!(!large.wake(&runtime) && large.oom_score() == "250");
-    large.swap_out(&runtime, SwapOutOptions { keep_oom_score: true, ..FROZEN });
-    assert_eq!(large.oom_score(), "250");
+    large.swap_out(&runtime, SwapOutOptions { keeps_data: true, ..FROZEN });
+    assert_eq!(large.oom_score(), "1");
+    assert!(large.wake(&runtime) && large.oom_score() == "250");
     assert_eq!(Holder::launch(&node, &runtime, "next").oom_score(), "500", "the launcher has kept its score");
     assert_eq!(fs::read_to_string(format!("/proc/{}/oom_score_adj", large.init)).expect("a process"), "500\n");
     finish(&node, runtime);

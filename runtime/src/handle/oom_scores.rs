@@ -1,7 +1,7 @@
 //! Sets which container the kernel kills first when the node runs out of memory.
 //!
 //! The kernel kills the process with the highest sum of `oom_score_adj` and its share of the memory in thousandths. A serving container
-//! that stays within its reservation has a sum of at most 1,000, so every standby container is killed before it.
+//! that stays within its reservation has a sum of at most 1,000, so every standby container without data is killed before it.
 
 use super::{Error, Runtime};
 use crate::kernel::cgroup::ContainerCgroup;
@@ -9,6 +9,8 @@ use crate::kernel::process::{CONTAINER_OOM_SCORE, replace_oom_score};
 use crate::spec::{ContainerId, ContainerLimits};
 
 const STANDBY_OOM_SCORE: i16 = 1_000;
+/// Above 0, which the node's own processes have.
+const LOWEST_OOM_SCORE: i16 = 1;
 
 impl Runtime {
     /// Returns the `oom_score_adj` of a serving container.
@@ -34,10 +36,9 @@ impl Runtime {
     }
 }
 
-/// Stays above 0, which the node's own processes have.
 fn serving_score(reserved_bytes: u64, node_bytes: u64) -> i16 {
     let share = reserved_bytes.saturating_mul(1_000).div_ceil(node_bytes.max(1));
-    (STANDBY_OOM_SCORE - i16::try_from(share).unwrap_or(i16::MAX)).clamp(1, CONTAINER_OOM_SCORE)
+    (STANDBY_OOM_SCORE - i16::try_from(share).unwrap_or(i16::MAX)).clamp(LOWEST_OOM_SCORE, CONTAINER_OOM_SCORE)
 }
 
 /// A higher score that the program has chosen stays.
@@ -45,8 +46,13 @@ pub(super) fn enter_standby(id: &ContainerId, group: &ContainerCgroup) -> Result
     replace(id, group, |old| old <= CONTAINER_OOM_SCORE, STANDBY_OOM_SCORE)
 }
 
+/// The kernel counts swap as use, so it would choose a large container whose end frees nothing. One that has never served keeps its score.
+pub(super) fn enter_standby_with_data(id: &ContainerId, group: &ContainerCgroup) -> Result<(), Error> {
+    replace(id, group, |old| old <= CONTAINER_OOM_SCORE, LOWEST_OOM_SCORE)
+}
+
 pub(super) fn leave_standby(id: &ContainerId, group: &ContainerCgroup, score: i16) -> Result<(), Error> {
-    replace(id, group, |old| old == STANDBY_OOM_SCORE, score)
+    replace(id, group, |old| [STANDBY_OOM_SCORE, LOWEST_OOM_SCORE].contains(&old), score)
 }
 
 fn replace(id: &ContainerId, group: &ContainerCgroup, is_old: fn(i16) -> bool, score: i16) -> Result<(), Error> {

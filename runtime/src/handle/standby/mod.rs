@@ -34,8 +34,8 @@ const INTERRUPT_PERIOD: Duration = Duration::from_micros(200);
 pub struct SwapOutOptions<'a> {
     /// Also freeze the container, and keep none of its pages in memory.
     pub freeze: bool,
-    /// Otherwise the kernel kills it before the containers that serve.
-    pub keep_oom_score: bool,
+    /// Its memory may hold unsaved data. The kernel kills it after the containers that serve instead of before them.
+    pub keeps_data: bool,
     /// Sends typical requests to the container, whose pages are then learned. Returns false if they failed.
     pub rehearse: Option<&'a dyn Fn() -> bool>,
 }

@@ -33,9 +33,9 @@ impl SwapOut<'_> {
     /// Swap is allowed also on a machine without any, so that it applies as soon as an operator adds some.
     pub fn run(&self, options: &SwapOutOptions<'_>) -> Result<(), Error> {
         self.allow_swap()?;
-        if !options.keep_oom_score {
-            self.if_wanted(|group| oom_scores::enter_standby(self.id, group))?;
-        }
+        let set_scores =
+            if options.keeps_data { oom_scores::enter_standby_with_data } else { oom_scores::enter_standby };
+        self.if_wanted(|group| set_scores(self.id, group))?;
         if SwapArea::active().map_err(|source| Error::Machine("the swap areas", source))?.is_empty() {
             return self.set_frozen(options.freeze);
         }
