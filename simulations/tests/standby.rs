@@ -32,6 +32,12 @@ fn with_requests() {
     check(SimulatedWorkload::Traffic, 16..34, &must_happen);
 }
 
+/// 43: a replica that had just been woken counted as idle for long, and was ended.
+#[test]
+fn on_nodes_that_are_short_of_memory() {
+    check(SimulatedWorkload::Traffic, 42..44, &["wakes that waited for slow stops"]);
+}
+
 #[test]
 fn with_faults_on_many_nodes() {
     check(SimulatedWorkload::Scaling, 0..6, &["swap-outs"]);

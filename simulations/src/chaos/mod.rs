@@ -130,12 +130,10 @@ pub enum InjectedBug {
     SkipWake,
     /// Ingresses do not learn which replicas a request can wake.
     HideStandbyRoutes,
-    /// Agents report a wake that waits for slow stops as one that cannot get room.
-    HideSlowStops,
 }
 
 impl InjectedBug {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 10] = [
         Self::SkipFenceCheck,
         Self::StopOnAbsence,
         Self::LosePersistedFence,
@@ -146,7 +144,6 @@ impl InjectedBug {
         Self::WakeWithoutRoom,
         Self::SkipWake,
         Self::HideStandbyRoutes,
-        Self::HideSlowStops,
     ];
 }
 

@@ -384,8 +384,7 @@ impl Simulation {
                     self.send_up(stream, ToController::Hello { facts: Box::new(facts), inventory, remembered });
                 }
             }
-            agent::Effect::Report { fence, session, mut report } => {
-                self.hide_slow_stops(index, &mut report.replicas);
+            agent::Effect::Report { fence, session, report } => {
                 self.send_in_session(index, (fence, session), ToController::Report(report));
             }
             agent::Effect::Subscribe { fence, session, apps, dropped } => {

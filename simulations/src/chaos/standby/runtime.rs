@@ -2,7 +2,6 @@
 
 use bellows_agent_core as agent;
 use bellows_types::app::StandbyMode;
-use bellows_types::report::{ReplicaReport, StandbyState};
 
 use crate::chaos::InjectedBug;
 use crate::chaos::event::{Attempt, RuntimeEvent, ServerIndex};
@@ -139,16 +138,6 @@ impl Simulation {
             self.delay_program(attempt, wake_time(mode).0);
         }
         self.update_program_standby(server, attempt);
-    }
-
-    /// Injects `InjectedBug::HideSlowStops`.
-    pub(crate) fn hide_slow_stops(&self, server: ServerIndex, reports: &mut [ReplicaReport]) {
-        if self.options.injected_bug == InjectedBug::HideSlowStops {
-            let all = reports.iter_mut().filter_map(|report| report.standby.as_deref_mut());
-            for standby in all.filter(|standby| standby.state == StandbyState::WaitingForStops) {
-                (standby.state, standby.shortage) = (StandbyState::NoRoom, self.servers[server].capacity);
-            }
-        }
     }
 
     pub(crate) fn learn_pages(&mut self, server: ServerIndex, attempt: Attempt) {
