@@ -4,7 +4,7 @@
 //! Wakes count that of the other replicas too, because many wakes at once would otherwise get one killed. Starts do not, like the leader.
 
 use crate::replica::{ManagedReplica, Phase};
-use crate::standby::{RoomOutlook, Stage};
+use crate::standby::{RoomOutlook, Stage, SwappedOut};
 use crate::units::{Bytes, CpuMilli, Resources};
 
 /// Reservations are rounded up to this, so that they change rarely.
@@ -39,8 +39,13 @@ impl ManagedReplica {
         }
     }
 
+    /// Returns what a wake adds to [`Self::occupied`].
+    ///
+    /// It is at least a byte while memory is in swap. Others may have grown into the room that a replica with a volume has kept.
     pub(crate) fn needed_to_wake(&self) -> Resources {
-        self.awake_size() - self.occupied()
+        let is_in_swap = |swapped: SwappedOut| swapped.memory < self.awake_size().memory;
+        let least = matches!(self.stage(), Some(Stage::SwappedOut(swapped)) if is_in_swap(swapped));
+        (self.awake_size() - self.occupied()).max(Resources { memory: Bytes(least.into()), ..Resources::default() })
     }
 
     /// Returns what a start must leave to it. Room that is being freed for a wake is not for a start.

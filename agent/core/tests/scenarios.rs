@@ -59,6 +59,7 @@ scenario!(standby_larger_than_reserved);
 scenario!(standby_loads_after_it_listens);
 scenario!(standby_reserves_more_than_declared);
 scenario!(standby_room);
+scenario!(standby_room_for_data_is_taken);
 scenario!(standby_slow_stop);
 scenario!(standby_start_and_wake);
 scenario!(standby_stops_one_at_a_time);

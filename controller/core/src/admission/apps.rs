@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bellows_types::app::StandbyMode;
 use bellows_types::capability::{ROUTE_CERTIFICATES, ROUTE_TIMEOUTS, STANDBY};
 use bellows_types::{AppSpec, Generation, NodeId};
 
@@ -152,6 +153,7 @@ fn release(
         check_agents_have_standby(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         app.notices = planner.provide(&app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         app.notices.extend(ignored_route_fields(view, &app.spec));
+        app.notices.extend(frozen_with_volume(&app.spec));
     }
     let new_volumes = planner.into_new_volumes();
     model.check_apps(&apps, &new_volumes, view.feature_level() >= 3)?;
@@ -234,6 +236,13 @@ fn changes(
         true => first.into_iter().chain([Change::ApplyApps { apps, new_volumes, fingerprint }]).collect(),
         false => first.into_iter().chain(apps.into_iter().map(Change::from)).collect(),
     }
+}
+
+fn frozen_with_volume(spec: &AppSpec) -> Option<String> {
+    let text = "a frozen replica writes nothing to its volume, so backups and crashes miss what it has not saved yet; \
+        use `standby_mode: running` for a program that saves on a timer, such as Redis";
+    let is_frozen = spec.standby().is_some_and(|policy| policy.mode == StandbyMode::Frozen);
+    (is_frozen && !spec.mounts.volumes.is_empty()).then(|| text.to_owned())
 }
 
 /// Every ingress applies a route's fields, so placement cannot avoid an agent that would ignore them.

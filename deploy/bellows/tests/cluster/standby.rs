@@ -145,7 +145,8 @@ fn a_frozen_replica_keeps_its_volume_and_never_serves_an_old_secret() {
         volumes: [{name: data, path: /data, size: 16Mi}]\nsecrets: [{name: key, env: KEY}]\n\
         command: [sh, -c, 'trap \"echo stop >> /data/log; exit\" TERM; echo $KEY >> /data/log; httpd -f -p 8080 -h /data & wait']\n\
         policy: {min: 0, max: 1, standby: 1, standby_mode: frozen, idle_grace: 1s, concurrency: {target: 4}}\n";
-    cli.apply(file, &["--wait"]);
+    let applied = cli.apply(file, &["--wait"]).to_string();
+    assert!(applied.contains("a frozen replica writes nothing to its volume"), "{applied}");
     assert_eq!(standby_of(cli)["ready"], 1, "the wait includes the new volume");
     let first = in_standby(cli, 1);
 
