@@ -66,12 +66,14 @@ const EXPECTED: [&str; 9] = [
     "left: 0",
 ];
 
+/// Has one node, because three of an unoptimised build overload an emulated CPU.
+///
 /// Expects at least six replicas with two processes each; the demo may have scaled up. `/var/lib` is on the disk in
 /// memory, because images need a file system that supports id-mapped mounts. After SIGTERM nothing may be left.
 const CLUSTER: &str = "
 mkdir -p /tmp/lib && mount -o bind /tmp/lib /var/lib && export PATH=$PATH:BIN
 bellows agent --check
-bellows dev --demo > /tmp/log 2>&1 &
+bellows dev --demo --nodes 1 > /tmp/log 2>&1 &
 until bellows replicas demo > /dev/null 2>&1; do kill -0 $! || break; usleep 200000; done
 printf 'name: fixed\\nimage: demo\\nreplicas: 5\\nresources: {cpu: 100m, memory: 64Mi}\\n' > /tmp/fixed.yaml
 bellows apply -f /tmp/fixed.yaml --wait && bellows replicas fixed
@@ -86,16 +88,17 @@ echo \"left: $(ls -d /sys/fs/cgroup/bellows-* 2>/dev/null | grep -c .) cgroups, 
 const STANDBY: &str = "
 mkdir -p /tmp/lib && mount -o bind /tmp/lib /var/lib && export PATH=$PATH:BIN
 dd if=/dev/zero of=/tmp/swap bs=1M count=64 && mkswap /tmp/swap && swapon /tmp/swap
-bellows dev --demo > /tmp/log 2>&1 &
+bellows dev --demo --nodes 1 > /tmp/log 2>&1 &
 until bellows replicas demo > /dev/null 2>&1; do kill -0 $! || break; usleep 200000; done
+await() { for look in $(seq 30); do bellows $1 $mode | grep -q \"$2\" && return; usleep 200000; done; bellows explain $mode; tail /tmp/log; exit 1; }
 for mode in running frozen; do
   policy=\"{min: 0, max: 1, standby: 1, standby_mode: $mode, warm_up: {path: /}, idle_grace: 2s, concurrency: {target: 4}}\"
   echo \"{name: $mode, image: demo, ports: [8080], routes: [{host: $mode}], policy: $policy}\" | bellows apply -f - --wait
   first=$(bellows replicas $mode | awk 'NR > 1 { print $1 }')
   for round in 1 2; do
     wget -q -O /dev/null --header \"Host: $mode\" http://127.0.0.1:8080/ && echo \"$mode answers $round\"
-    until bellows explain $mode | grep -q \"of $round wake\"; do usleep 200000; done
-    until bellows replicas $mode | grep -q standby; do usleep 200000; done
+    await explain \"of $round wake\"
+    await replicas ' standby  '
   done
   [ \"$(bellows replicas $mode | awk 'NR > 1 { print $1 }')\" = \"$first\" ] && echo \"$mode was kept\"
 done
