@@ -3,6 +3,8 @@
 //! The kernel kills the process with the highest sum of `oom_score_adj` and its share of the memory in thousandths. A serving container
 //! that stays within its reservation has a sum of at most 1,000, so every standby container without data is killed before it.
 
+use std::sync::LazyLock;
+
 use super::{Error, Runtime};
 use crate::kernel::cgroup::ContainerCgroup;
 use crate::kernel::process::{CONTAINER_OOM_SCORE, replace_oom_score};
@@ -12,14 +14,17 @@ const STANDBY_OOM_SCORE: i16 = 1_000;
 /// Above 0, which the node's own processes have.
 const LOWEST_OOM_SCORE: i16 = 1;
 
+/// Read once, so that launches and wakes make no system call for it.
+static MACHINE_BYTES: LazyLock<u64> = LazyLock::new(|| {
+    let info = rustix::system::sysinfo();
+    info.totalram.saturating_mul(info.mem_unit.into())
+});
+
 impl Runtime {
     /// Returns the `oom_score_adj` of a serving container.
     pub(super) fn oom_score(&self, limits: &ContainerLimits) -> i16 {
-        let machine = || {
-            let info = rustix::system::sysinfo();
-            info.totalram.saturating_mul(info.mem_unit.into())
-        };
-        serving_score(limits.reserved_bytes, self.config.capacity.map_or_else(machine, |node| node.memory_bytes))
+        let node_bytes = self.config.capacity.map_or_else(|| *MACHINE_BYTES, |node| node.memory_bytes);
+        serving_score(limits.reserved_bytes, node_bytes)
     }
 
     /// Lowers the score of a container that reserves more than half of the node. Costs the others nothing.
