@@ -173,7 +173,8 @@ impl Checker<'_> {
             good.runs_like(one.revision) && one.retirement.as_deref().is_some_and(retired)
         };
         let count = replicas.iter().filter(sacrificed).count();
-        let serving = status.counts.current + status.counts.outdated + status.counts.held;
+        // The others may have been lost with their node since.
+        let serving = status.counts.current + status.counts.outdated + status.counts.held + status.counts.lost;
         let wanted = status.scaling.as_ref().map_or(declared.wanted, |scaling| scaling.wanted);
         self.require(count == 0 || count == 1 && (serving > 0 || wanted == 0), 19, || {
             format!("{id} retires {count} good replicas for revision {}, {serving} are left", declared.current.number)

@@ -29,6 +29,7 @@ pub(super) struct AppRecord {
     /// Replicas that were not retired at the last observation.
     serving: usize,
     last_start: u64,
+    last_wake: Option<u64>,
     had_idle_replica_at: u64,
     /// The last start that did not replace a replica.
     last_growth: u64,

@@ -37,6 +37,7 @@ impl Simulation {
         let is_late = since.is_some_and(|since| since + RELEASE_MS <= self.now && self.is_undisturbed(since));
         let app = running.app;
         self.traffic.apps[app].record.last_start = self.now;
+        self.traffic.apps[app].record.last_wake = Some(self.now);
         self.require_of_app(!is_late, 53, app, || format!("{} is woken, outdated since {since:?}", attempt.0));
     }
 

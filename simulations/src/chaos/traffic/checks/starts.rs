@@ -1,5 +1,6 @@
 //! Checks of a replica that starts: whether it is needed, where it runs, and how soon it serves.
 
+use bellows_agent_core::traffic::WAKE_TIMEOUT;
 use bellows_types::app::ScalingPolicy;
 
 use crate::chaos::event::{Attempt, ServerIndex};
@@ -46,7 +47,10 @@ impl Simulation {
         let count = self.traffic.programs_of(index).filter(|(_, running)| running.retired.is_none()).count() as u64;
         let arrivals = app.record.arrivals_since_zero;
         let for_one_request = u64::from(bounds.min.max(1 + bounds.spare));
-        let is_first_request = bounds.min + bounds.spare == 0 && arrivals == 1;
+        // A wake that has waited for room may get it just when the leader starts a replica on another node.
+        let is_delayed = |wake: u64| app.record.arrivals.iter().all(|arrived| arrived + WAKE_TIMEOUT.0 <= wake);
+        let crosses_wake = app.record.last_wake.is_some_and(|wake| is_delayed(wake) && self.now <= wake + LAUNCH_MS);
+        let is_first_request = bounds.min + bounds.spare == 0 && arrivals == 1 && !crosses_wake;
         let is_unused = bounds.min + bounds.spare > 0 && app.phase == 0 && app.record.arrivals.is_empty();
         let most = self.most_replicas_needed(index).saturating_add(bounds.spare.into());
         self.require_of_app(count <= 1 || !is_first_request, 32, index, || format!("one request has {count} replicas"));

@@ -24,13 +24,18 @@ impl Simulation {
         let Some((_, running)) = attempts.next() else { return };
         match order.action {
             OrderAction::Start { .. } => {}
-            OrderAction::Unpark | OrderAction::Standby(_) | OrderAction::Wake(_) => running.retired = None,
+            OrderAction::Unpark | OrderAction::Wake(_) => running.retired = None,
+            OrderAction::Standby(_) => {
+                running.retired = None;
+                running.standby_ordered_at = Some(self.now);
+            }
             _ if running.retired.is_some() => {}
             _ => {
                 running.retired = Some((self.now, order.reason.code.clone()));
                 let app = running.app;
                 self.event_log.note(self.now, "replica of an app is retired", app as u64, order.replica.counter);
-                if order.reason.code == "scale_down" && !running.standby.is_out_of_service() {
+                let enters_standby = running.standby_ordered_at.is_some_and(|at| self.now <= at + MESSAGE_MS);
+                if order.reason.code == "scale_down" && !running.standby.is_out_of_service() && !enters_standby {
                     // After the other orders of this step, which may unpark a replica instead.
                     self.traffic_at(self.now, TrafficEvent::CheckScaleDown { app });
                 }
