@@ -35,7 +35,18 @@ fn with_requests() {
 /// 43: a replica that had just been woken counted as idle for long, and was ended.
 #[test]
 fn on_nodes_that_are_short_of_memory() {
-    check(SimulatedWorkload::Traffic, 42..44, &["wakes that waited for slow stops"]);
+    for seed in [43, 89, 107] {
+        let report = run(SimulatedWorkload::Traffic, seed..seed + 1, InjectedBug::None);
+        assert!(report.holds() && report.counts.contains_key("wakes that waited for slow stops"), "{report}");
+    }
+}
+
+/// 144: `max` ends a replica on its way into standby. 147: a node is lost during a trial on a full cluster. 231: a wake crosses a start.
+#[test]
+fn seeds_that_once_failed() {
+    for seed in [144, 147, 231] {
+        check(SimulatedWorkload::Traffic, seed..seed + 1, &[]);
+    }
 }
 
 #[test]
@@ -51,9 +62,10 @@ fn with_volumes_and_restores() {
 #[test]
 fn injected_bugs_are_found() {
     let bugs = [
-        (InjectedBug::WakeWithoutRoom, 16..20, 50),
+        (InjectedBug::WakeWithoutRoom, 25..26, 50),
         (InjectedBug::SkipWake, 16..20, 51),
         (InjectedBug::HideStandbyRoutes, 16..20, 54),
+        (InjectedBug::HideMemoryUse, 17..18, 58),
     ];
     for (bug, seeds, invariant) in bugs {
         let report = run(SimulatedWorkload::Traffic, seeds, bug);

@@ -145,7 +145,7 @@ impl AgentCore {
         self.replicas.get(&replica).map(|replica| (replica.observed.attempt, replica.lifecycle()))
     }
 
-    /// Returns the node's usage when the input was a heartbeat.
+    /// Returns the node's usage when the input was a heartbeat for a leader.
     fn apply(&mut self, now: Timestamp, input: Input) -> Option<NodeUsage> {
         match input {
             Input::Adopted { records, found, last_contact, boot } => {
@@ -186,6 +186,8 @@ impl AgentCore {
             Input::VolumeFrozen { replica, frozen } => self.volume_frozen(now, replica, frozen),
             Input::Headroom(headroom) => self.headroom = Some(headroom),
             Input::Heartbeat { load } => {
+                self.relieve_memory_pressure(now, &load);
+                self.session?;
                 self.unsubscribe_quiet_apps(now);
                 let headroom = self.headroom.as_ref().map(|headroom| (headroom.resource, headroom.replicas));
                 return Some(NodeUsage { headroom, ..load });

@@ -84,7 +84,7 @@ pub enum Effect {
         attempt: u32,
         run: u64,
         mode: StandbyMode,
-        /// The kernel must not prefer to kill it.
+        /// The kernel must kill it last.
         keeps_data: bool,
         /// Sent in between, to learn which pages requests use.
         rehearsal: Option<WarmUpRequest>,

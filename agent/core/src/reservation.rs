@@ -58,4 +58,9 @@ impl ManagedReplica {
             _ => self.spec.resources,
         }
     }
+
+    /// Returns what the restart of a standby replica must leave to it.
+    pub(crate) fn claimed_or_occupied(&self) -> Resources {
+        self.claimed().max(self.occupied())
+    }
 }

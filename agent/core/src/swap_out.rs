@@ -206,7 +206,7 @@ impl AgentCore {
         }
         swapped.memory = swapped.settled.max(counters.memory + counters.compressed);
         // Swap may have been added or freed meanwhile.
-        let saves_little = *awake_memory >= WORTH_SAVING && swapped.settled.0 > awake_memory.0 / 2;
+        let saves_little = *awake_memory >= WORTH_SAVING && swapped.is_mostly_resident(*awake_memory);
         let is_worth_it = may_repeat && (swapped.has_grown() || saves_little);
         // A thaw is not the app's doing, so it waits longer each time only if freezing fails.
         let freeze_at = if swap_problem.is_some() { swapped.repeat_at() } else { swapped.since + REPEAT_AFTER };
@@ -243,6 +243,11 @@ impl AgentCore {
 impl SwappedOut {
     pub(crate) fn has_grown(&self) -> bool {
         self.memory.0 > self.settled.0 + self.settled.0 / 4 + GROWTH.0
+    }
+
+    /// Returns whether its latest swap-out has left more than half of its memory.
+    pub(crate) fn is_mostly_resident(&self, awake_memory: Bytes) -> bool {
+        self.settled.0 > awake_memory.0 / 2
     }
 
     fn repeat_at(&self) -> Timestamp {

@@ -242,7 +242,7 @@ impl AgentCore {
         // It may have been killed because the node has run out of memory, so it must fit beside what the others really use.
         let measured = replica.standby.as_ref().and_then(|standby| standby.start_memory).unwrap_or_default();
         let needed = replica.spec.resources.max(Resources { memory: measured, ..Resources::default() });
-        if !self.has_room(self.sum(|other| other.claimed().max(other.occupied())), needed) {
+        if !self.has_room(self.sum(ManagedReplica::claimed_or_occupied), needed) {
             let exit = replica.observed.last_exit.unwrap_or(ExitStatus::Unknown);
             let text = format!("it ended in standby ({exit}), and its node has no room to start it again");
             self.end(now, id, exit, Reason::new("crashed_in_standby", text));

@@ -168,7 +168,7 @@ impl Driver {
                 DriverEvent::Measured { samples, node, headroom } => {
                     inputs.extend(headroom.map(Input::Headroom));
                     self.add_samples(samples, &mut inputs);
-                    inputs.extend(self.heartbeat(node));
+                    inputs.push(self.heartbeat(node));
                 }
                 // The caller may have disconnected.
                 DriverEvent::FindReplica { replica, reply } => drop(reply.send(self.find_replica(replica))),
@@ -234,19 +234,20 @@ impl Driver {
         specs.into_iter().map(store).collect()
     }
 
-    /// Returns a heartbeat with the node's usage if a leader is connected.
-    fn heartbeat(&mut self, node: Option<MachineUsage>) -> Option<Input> {
+    /// Returns a heartbeat with the node's usage. The core also needs it without a leader.
+    fn heartbeat(&mut self, node: Option<MachineUsage>) -> Input {
         self.schedule_measurement();
         let now = self.clock.now();
         let load = match node {
             Some(node) => self.meter.read(now, node),
             None => self.meter.last_reading(now),
         };
-        self.core.session()?;
-        if let Err(error) = self.state_dir.record_contact(&self.info.boot, SinceBoot::now()) {
+        if self.core.session().is_some()
+            && let Err(error) = self.state_dir.record_contact(&self.info.boot, SinceBoot::now())
+        {
             tracing::error!(error = error_chain(&error), "cannot record the contact with the leader");
         }
-        Some(Input::Heartbeat { load })
+        Input::Heartbeat { load }
     }
 
     /// Adds up to a tenth of jitter, so that agents that started together do not report together.

@@ -6,7 +6,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::standby::{StandbyReport, StandbyState};
+pub use self::standby::{StandbyReport, StandbyState, memory_pressure_threshold};
 use crate::ids::{AppId, LastOrder, OrderSequence, ReplicaId, RevisionNumber, SpecDigest};
 use crate::order::RejectedOrder;
 use crate::reason::Reason;

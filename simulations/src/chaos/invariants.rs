@@ -14,7 +14,7 @@ use bellows_core::state::replica::{OwnershipStatus, Reachability, Replica, Repli
 use bellows_types::app::{AppSpec, DisconnectPolicy};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub const INVARIANTS: [(u32, &str); 57] = [
+pub const INVARIANTS: [(u32, &str); 58] = [
     (1, "no agent accepts a lower fence after a higher one"),
     (2, "orders take effect only in the session that carries them"),
     (3, "a term has one leader"),
@@ -72,6 +72,7 @@ pub const INVARIANTS: [(u32, &str); 57] = [
     (55, "after the faults the standby is filled as far as max and room allow, and no replica starts, wakes or stops"),
     (56, "a standby replica is not frozen while a user's command runs in it"),
     (57, "no request is refused within the longer hold time while replicas are being stopped for its wake"),
+    (58, "a node without swap that is short of memory keeps no idle standby replica beside one that serves"),
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -130,10 +130,12 @@ pub enum InjectedBug {
     SkipWake,
     /// Ingresses do not learn which replicas a request can wake.
     HideStandbyRoutes,
+    /// Agents do not learn how much memory their node uses.
+    HideMemoryUse,
 }
 
 impl InjectedBug {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::SkipFenceCheck,
         Self::StopOnAbsence,
         Self::LosePersistedFence,
@@ -144,6 +146,7 @@ impl InjectedBug {
         Self::WakeWithoutRoom,
         Self::SkipWake,
         Self::HideStandbyRoutes,
+        Self::HideMemoryUse,
     ];
 }
 

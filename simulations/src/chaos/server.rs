@@ -296,7 +296,12 @@ impl Simulation {
         let next = self.agent_random.between(BEAT_MS.0, BEAT_MS.1);
         self.schedule_in(next, SimulationEvent::Heartbeat { server: index, life });
         let inputs = self.sample_inputs(index, samples);
-        self.agent(index, inputs.into_iter().chain([agent::Input::Heartbeat { load }]));
+        let mut seen = load;
+        if self.options.injected_bug == InjectedBug::HideMemoryUse {
+            seen.used.memory = agent::Bytes(0);
+        }
+        self.agent(index, inputs.into_iter().chain([agent::Input::Heartbeat { load: seen }]));
+        self.check_memory_pressure(index, &load);
     }
 
     /// Adds what the ingress knows of each replica, as the live agent does.

@@ -7,7 +7,7 @@ use std::fmt::Write;
 
 use bellows_agent_core::input::{LaunchFailure, StartHeadroom, SwapOutResult};
 use bellows_agent_core::{
-    AgentCore, AgentCoreConfig, Bytes, CheckOutcome, Effect, Input, Record, ReplicaId, Timestamp,
+    AgentCore, AgentCoreConfig, Bytes, CheckOutcome, Effect, Input, NodeUsage, Record, ReplicaId, Timestamp,
 };
 use parse::{allowances, demand, exit, fence, found_attempt, image, orders, probe, resources, sample, session};
 use show::show_effect;
@@ -118,7 +118,12 @@ impl Runner {
                     limited_by,
                 })
             }
-            "heartbeat" => Input::Heartbeat { load: Default::default() },
+            "heartbeat" => {
+                let used_mib = if words.len() > 1 { number(1) } else { 0 };
+                Input::Heartbeat {
+                    load: NodeUsage { used: resources(0, u64::from(used_mib) << 20), ..NodeUsage::default() },
+                }
+            }
             other => panic!("unknown input: {other}"),
         }
     }

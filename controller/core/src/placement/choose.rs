@@ -2,7 +2,6 @@
 
 use super::classes::ClassOf;
 use super::filters::PlacementRequest;
-use super::measured::has_unused_memory;
 use super::rank::{OVERLOADED_SHIFT, SAME_APP_SHIFT, is_overloaded, rank};
 use crate::context::ClusterView;
 use crate::ids::NodeId;
@@ -21,7 +20,7 @@ pub fn choose(
     let clean = app.is_none_or(|app| request.backoff(app).is_clean());
     let by_node = request.spread.as_ref().is_some_and(|spread| spread.by_node);
     let keys_are_final =
-        class.is_own() && clean && !by_node && request.delayed_wakes.is_empty() && !request.is_background;
+        class.is_own() && clean && !by_node && request.delayed_wakes.is_empty() && request.background.is_none();
     let mut top = TopCandidates { view, request, class, app, skew: 0, keys_are_final, best: None, second: None };
     top.search_zones(class);
     let for_image = top.prefer_node_with_image();
@@ -166,7 +165,9 @@ impl TopCandidates<'_> {
             return Some((self.skew, key));
         }
         let (view, request) = (self.view, self.request);
-        if request.is_background && !has_unused_memory(view.state.node(node)?, request.spec) {
+        if let Some(start) = request.background
+            && !start.fits(view.state.node(node)?, request.spec)
+        {
             return None;
         }
         let Some(app) = self.app else {

@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use bellows_types::app::AppSpec;
+use bellows_types::report::memory_pressure_threshold;
 use bellows_types::units::{Bytes, Resources};
 
 use crate::context::ClusterView;
@@ -22,10 +23,16 @@ pub fn start_memory(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> 
     view.state.apps.get(&app)?.standby.start_memory_of(revision.digest)
 }
 
+/// Returns what a replica will need after its start. Until a revision is measured, an earlier one is the best estimate.
+fn expected_memory(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> Option<Bytes> {
+    let (_, measured) = view.state.apps.get(&app)?.standby.start_memory?;
+    Some(measured.min(revision.spec.limits.memory_limit.unwrap_or(revision.spec.resources.memory)))
+}
+
 /// Returns the resources by which new replicas of a revision are placed.
 pub fn placed_resources(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> Resources {
     let declared = revision.spec.resources;
-    let measured = start_memory(view, app, revision).filter(|_| revision.spec.standby().is_some());
+    let measured = expected_memory(view, app, revision).filter(|_| revision.spec.standby().is_some());
     Resources { memory: declared.memory.max(measured.unwrap_or_default()), ..declared }
 }
 
@@ -41,10 +48,23 @@ pub fn unmeasured_reservation(spec: &AppSpec, node: &NodeStatus) -> Resources {
     Resources { memory: spec.resources.memory.max(most), ..spec.resources }
 }
 
-/// Returns whether the memory is really free, whatever the replicas on the node declare.
-pub fn has_unused_memory(node: &NodeStatus, spec: &AppSpec) -> bool {
-    node.measured.used.memory + node.unmeasured.memory + spec.resources.memory
-        <= node.facts.capacity.memory + NODE_OVERHEAD
+#[derive(Clone, Copy, Debug)]
+pub struct BackgroundStart {
+    expected_memory: Option<Bytes>,
+}
+
+impl BackgroundStart {
+    pub fn of(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> Self {
+        Self { expected_memory: expected_memory(view, app, revision) }
+    }
+
+    /// Returns whether the memory is really free, whatever the replicas on the node declare, and the agent would not end the replica at once.
+    pub fn fits(self, node: &NodeStatus, spec: &AppSpec) -> bool {
+        let used = node.measured.used.memory + node.unmeasured.memory;
+        let capacity = node.facts.capacity.memory;
+        used + spec.resources.memory <= capacity + NODE_OVERHEAD
+            && used + self.expected_memory.unwrap_or_default() <= memory_pressure_threshold(capacity)
+    }
 }
 
 /// Returns the nodes where a wake of the app will not happen soon, and what each must free beyond what it is freeing already.

@@ -7,6 +7,7 @@ use crate::ids::AppId;
 use crate::model::Revision;
 use crate::placement::classes::take_class;
 use crate::placement::filters::{PlacementRequest, fits_instead};
+use crate::placement::measured::placed_spec;
 use crate::placement::spread::SpreadState;
 use crate::state::replica::{Replica, ReplicaRole, ReplicaSlot, RetirementCause};
 use bellows_types::reason::{ROOM, Reason};
@@ -75,7 +76,7 @@ fn find_victim(
     role: ReplicaRole,
     may_go: fn(&Replica) -> bool,
 ) -> Option<ReplicaSlot> {
-    let spec = revision.spec.as_ref();
+    let spec = &*placed_spec(&ctx.view(), app, revision);
     let mut classes = std::mem::take(&mut ctx.state.classes);
     let view = ctx.view();
     let class = take_class(&mut classes, &view, (app, spec), false);

@@ -7,7 +7,9 @@ use crate::model::Revision;
 use crate::placement::choose::choose;
 use crate::placement::classes::take_class;
 use crate::placement::filters::PlacementRequest;
-use crate::placement::measured::{placed_resources, placed_spec, start_memory, unmeasured_reservation};
+use crate::placement::measured::{
+    BackgroundStart, placed_resources, placed_spec, start_memory, unmeasured_reservation,
+};
 use crate::placement::rank::rank;
 use crate::placement::reason::placement_reason;
 use crate::placement::rejections::Rejections;
@@ -39,7 +41,7 @@ pub fn start_replicas(ctx: &mut LeaderContext<'_>, app: AppId, count: u32, reaso
     let mut class = take_class(&mut classes, &ctx.view(), (app, spec), own);
     let spread = SpreadState::of(&ctx.view(), app, spec, &class.class, class.is_own());
     let mut request = PlacementRequest::new(&ctx.view(), app, spec, spread, trial);
-    request.is_background = reason == StartReason::Standby;
+    request.background = (reason == StartReason::Standby).then(|| BackgroundStart::of(&ctx.view(), app, revision));
     let (mut placed, mut last, mut nodes) = (0, None, Vec::new());
     while placed < count {
         let Some(decision) = choose(&ctx.view(), &request, &class, reason) else {

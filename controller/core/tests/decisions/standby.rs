@@ -210,10 +210,38 @@ fn an_idle_replica_gives_its_room_to_another_app_by_going_into_standby() {
     assert_eq!(cluster.running(web), [id]);
 }
 
+/// Returns the app `web` with one replica, which declares 128 MiB.
+fn single_with_limit(image: &str, limit_mib: u64) -> AppSpec {
+    let mut web = spec("web", |bounds| (bounds.max, bounds.standby.replicas) = (1, 1));
+    web.limits.memory_limit = Some(Bytes(limit_mib << 20));
+    AppSpec { image: image.to_owned(), ..web }
+}
+
+#[test]
+fn a_new_revision_is_placed_by_the_memory_of_the_previous_one_up_to_its_limit() {
+    // The node has 384 MiB, of which another app takes 128.
+    for (start_mib, limit_mib, is_released) in [(200, 512, true), (250, 512, true), (300, 512, false), (300, 200, true)]
+    {
+        let (mut cluster, web) = cluster_with(3, |bounds| (bounds.max, bounds.standby.replicas) = (1, 1));
+        for replica in cluster.agents.values_mut().flat_map(|agent| agent.replicas.values_mut()) {
+            replica.report.standby.get_or_insert_default().start_memory = Some(Bytes(start_mib << 20));
+        }
+        cluster.request(apply(app("fixed", 1)));
+        cluster.run(Millis(5_000));
+        cluster.request(apply(single_with_limit("new", limit_mib)));
+        cluster.run(Millis(60_000));
+        let expected = digest(if is_released { "new" } else { "busybox" });
+        let running: Vec<_> = replicas(&cluster, web).map(|one| one.report.digest).collect();
+        assert_eq!(running, [expected], "a start needs {start_mib} MiB, the limit is {limit_mib}");
+    }
+}
+
 #[test]
 fn a_replica_that_has_outgrown_its_node_is_replaced() {
     for (start_mib, is_replaced) in [(None, true), (Some(200), true), (Some(500), false)] {
-        let (mut cluster, web) = cluster_with(20, |bounds| (bounds.max, bounds.standby.replicas) = (1, 1));
+        let (mut cluster, web) = cluster_with(20, |bounds| bounds.standby.replicas = 0);
+        cluster.request(apply(single_with_limit("other", 512)));
+        cluster.run(Millis(60_000));
         for replica in cluster.agents.values_mut().flat_map(|agent| agent.replicas.values_mut()) {
             replica.awake_memory = Some(Bytes(500 << 20));
             replica.report.standby.get_or_insert_default().start_memory = start_mib.map(|mib| Bytes(mib << 20));
@@ -228,7 +256,7 @@ fn a_replica_that_has_outgrown_its_node_is_replaced() {
 #[test]
 fn starts_in_the_background_get_only_memory_that_is_known_to_be_free() {
     // The node has 1,280 MiB. The app declares 128 MiB, and may use 512.
-    for (other_mib, start_mib, expected) in [(0, None, 3), (0, Some(300), 4), (1_200, None, 0)] {
+    for (other_mib, start_mib, expected) in [(0, None, 3), (0, Some(300), 4), (900, Some(300), 0), (1_200, None, 0)] {
         let mut cluster = TestCluster::new(Config::default());
         cluster.join("n1", resources(64_000, 1_280), Default::default());
         cluster.agents.get_mut(&NODE).expect("it joined").other_load = resources(0, other_mib);

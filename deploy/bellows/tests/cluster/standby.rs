@@ -212,3 +212,28 @@ fn a_request_waits_for_a_slow_stop_that_frees_the_room_for_its_wake() {
     assert!(ended.contains("\"exit_code\":7"), "it had its grace period: {ended}");
     cluster.clean_up();
 }
+
+/// The standby replica never finishes its start, so the result does not depend on the machine's swap.
+#[test]
+fn a_standby_replica_gets_its_stop_signal_when_a_serving_one_fills_the_node() {
+    machine(&["busybox"]);
+    let cluster = ClusterProcesses::with_memory(1, "512Mi");
+    let cli = &cluster.cli;
+    load_busybox(cli);
+    let grows = "{name: grows, image: busybox, replicas: 1, command: [sleep, '600'], resources: {scratch: 480Mi}}";
+    cli.apply(grows, &["--wait"]);
+    let web = "name: web\nimage: busybox\nports: [8080]\n\
+        command: [sh, -c, 'trap \"exit 7\" TERM; dd if=/dev/zero of=/fill bs=1M count=50; sleep 600 & wait']\n\
+        policy: {min: 0, max: 1, standby: 1, concurrency: {target: 4}}\n";
+    cli.apply(web, &[]);
+    eventually(|| cli.replicas("web").pop().ok_or("no replica".to_owned()));
+
+    let filled = cli.run(&["exec", "grows", "--", "sh", "-c", "dd if=/dev/zero of=/fill bs=1M count=420"]);
+    assert!(filled.status.success(), "{filled:?}");
+    eventually(|| {
+        let ended = cli.json(&["replicas", "web", "--ended"]).to_string();
+        (ended.contains("ran short of memory") && ended.contains("\"exit_code\":7")).then_some(()).ok_or(ended)
+    });
+    assert_eq!(cli.replicas("grows")[0]["attempt"], 1);
+    cluster.clean_up();
+}

@@ -37,7 +37,7 @@ pub struct StandbyTerms {
     /// While the replica is awake and idle, its agent may put it back into standby to wake another one.
     #[serde(rename = "may_yield")]
     pub may_yield: bool,
-    /// It has a volume, to which it may write its memory when it stops. It keeps the room for that, and the kernel does not prefer to kill it.
+    /// It has a volume, to which it may write its memory when it stops. It keeps the room for that, and the kernel kills it last.
     #[serde(rename = "keeps_data", default)]
     pub keeps_data: bool,
 }

@@ -5,6 +5,12 @@ use serde::{Deserialize, Serialize};
 use crate::app::StandbyTerms;
 use crate::units::{Bytes, Millis, Resources};
 
+/// Returns the memory use above which a node's agent ends standby replicas, and the leader starts none there.
+pub fn memory_pressure_threshold(capacity: Bytes) -> Bytes {
+    const MAX_MARGIN: Bytes = Bytes(1 << 30);
+    capacity - Bytes(capacity.0 / 10).min(MAX_MARGIN)
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StandbyState {
     /// It starts in the background. No request wakes it yet.

@@ -4,7 +4,7 @@ use bellows_agent_core as agent;
 use bellows_core::effect::Order;
 use bellows_core::model::Model;
 use bellows_types::app::Scale;
-use bellows_types::report::StandbyState;
+use bellows_types::report::{StandbyState, memory_pressure_threshold};
 
 use super::ProcessStandby;
 use crate::chaos::event::{Attempt, ControllerIndex, ServerIndex};
@@ -42,6 +42,25 @@ impl Simulation {
     pub(crate) fn check_health_check(&mut self, server: ServerIndex, attempt: Attempt) {
         let is_asleep = self.standby_of(server, attempt).asleep_since.is_some();
         self.invariants.require(!is_asleep, 52, || format!("{} gets a health check in standby", attempt.0));
+    }
+
+    /// Call after the agent has got this reading.
+    pub(crate) fn check_memory_pressure(&mut self, server: ServerIndex, load: &agent::NodeUsage) {
+        let known = &self.servers[server];
+        let is_short = load.age.0 == 0 && load.used.memory > memory_pressure_threshold(known.capacity.memory);
+        let Some(core) = known.agent.as_ref().filter(|_| is_short && !self.standby.has_swap[server]) else { return };
+        let reports = core.inventory(known.clock(self.now));
+        let state =
+            |report: &agent::ReplicaReport| report.standby.as_ref().map_or(StandbyState::Awake, |one| one.state);
+        let running = |wanted| {
+            reports.iter().filter(move |one| one.lifecycle == agent::Lifecycle::Running && state(one) == wanted)
+        };
+        let is_freeing = core.stopping_count() > 0 || running(StandbyState::SwappingOut).next().is_some();
+        let kept = running(StandbyState::SwappedOut).find(|one| matches!(one.activity, agent::Activity::Idle { .. }));
+        let Some((kept, serving)) = kept.zip(running(StandbyState::Awake).next()) else { return };
+        self.invariants.require(is_freeing, 58, || {
+            format!("server {server} uses {}, and keeps {} beside {}", load.used.memory, kept.id, serving.id)
+        });
     }
 
     pub(crate) fn check_wake_order(&mut self, leader: ControllerIndex, order: &Order) {

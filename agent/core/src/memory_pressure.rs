@@ -1,0 +1,87 @@
+//! Ends standby replicas when the node's memory runs short.
+//!
+//! Serving replicas may use more than they reserve, and so may other programs on the server. The kernel takes memory from standby replicas
+//! only if there is free swap. Otherwise it drops the code of all programs again and again, and at last kills one without a stop signal.
+
+use std::cmp::Reverse;
+
+use bellows_types::reason::ROOM;
+use bellows_types::report::memory_pressure_threshold;
+
+use crate::core::AgentCore;
+use crate::ids::ReplicaId;
+use crate::replica::ManagedReplica;
+use crate::report::NodeUsage;
+use crate::standby::Stage;
+use crate::units::{Bytes, Millis, Timestamp};
+
+/// A smaller replica is not ended. A complete swap-out leaves about as much.
+const WORTH_ENDING: Bytes = Bytes(4 << 20);
+
+/// The smallest is ended first. Compared field by field: their order is the policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct PressureRank {
+    keeps_data: bool,
+    has_started: bool,
+    memory: Reverse<Bytes>,
+    id: ReplicaId,
+}
+
+impl AgentCore {
+    pub(crate) fn relieve_memory_pressure(&mut self, now: Timestamp, load: &NodeUsage) {
+        // An old reading may include replicas that have ended since.
+        let Some(capacity) = self.config.capacity.filter(|_| load.age == Millis(0)) else { return };
+        let excess = load.used.memory - memory_pressure_threshold(capacity.memory);
+        for id in self.pressure_victims(excess) {
+            let text = format!(
+                "it was in standby, and its node ran short of memory ({} of {} used); add memory or swap there",
+                load.used.memory, capacity.memory
+            );
+            self.end_standby(now, id, ROOM, &text);
+        }
+    }
+
+    /// Returns none while no replica is in service, because then none gains from it.
+    fn pressure_victims(&self, excess: Bytes) -> Vec<ReplicaId> {
+        let running = || self.replicas.values().filter(|replica| replica.has_process());
+        if excess == Bytes(0) || running().all(ManagedReplica::is_standby) {
+            return Vec::new();
+        }
+        let freeing = running().filter(|replica| replica.is_freeing_memory());
+        let mut excess = freeing.fold(excess, |rest, replica| rest - replica.observed.activity.used().memory);
+        let mut ranks: Vec<_> = running().filter_map(ManagedReplica::pressure_rank).collect();
+        ranks.sort();
+        let mut victims = Vec::new();
+        for PressureRank { memory: Reverse(memory), id, .. } in ranks {
+            if excess == Bytes(0) {
+                break;
+            }
+            excess = excess - memory;
+            victims.push(id);
+        }
+        victims
+    }
+}
+
+impl ManagedReplica {
+    fn is_freeing_memory(&self) -> bool {
+        self.stage() == Some(Stage::SwappingOut) || (self.is_standby() && self.desired.stop.is_some())
+    }
+
+    /// Returns `None` for a replica that is mostly in swap: its shutdown would read back more than its end frees.
+    fn pressure_rank(&self) -> Option<PressureRank> {
+        let is_unused = self.desired.stop.is_none() && !self.waits_for_room() && !self.has_work_in_standby();
+        let standby = self.standby.as_ref().filter(|_| is_unused)?;
+        let memory = match standby.stage {
+            Stage::Starting { .. } => self.observed.activity.needed_memory(),
+            Stage::SwappedOut(swapped) if swapped.is_mostly_resident(standby.awake_memory) => swapped.memory,
+            _ => return None,
+        };
+        (memory >= WORTH_ENDING).then_some(PressureRank {
+            keeps_data: standby.terms.keeps_data,
+            has_started: self.is_asleep(),
+            memory: Reverse(memory),
+            id: self.id,
+        })
+    }
+}
