@@ -115,7 +115,7 @@ impl NodeCgroup {
         }
     }
 
-    /// Memory used by all containers, without inactive page cache, which the kernel frees on demand.
+    /// Returns the memory of all containers. Caches count as free, as in the machine's `MemAvailable`.
     pub fn memory_bytes(&self) -> Result<u64, CgroupError> {
         match self {
             Self::V1(node) => node.memory_bytes(),

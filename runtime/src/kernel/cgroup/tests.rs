@@ -43,7 +43,7 @@ fn v2() -> FakeCgroupFs {
         fake.write(&format!("bellows/n1/{file}"), "");
     }
     fake.write("bellows/n1/memory.current", "10000\n");
-    fake.write("bellows/n1/memory.stat", "anon 5000\ninactive_file 4000\nactive_file 1000\n");
+    fake.write("bellows/n1/memory.stat", "anon 5000\ninactive_file 2500\nactive_file 1000\nslab_reclaimable 500\n");
     fake.write("bellows/n1/s3/memory.current", "4096\n");
     fake.write("bellows/n1/s3/memory.events", "low 0\nhigh 0\nmax 7\noom 3\noom_kill 2\noom_group_kill 0\n");
     fake.write("bellows/n1/s3/memory.reclaim", "");
@@ -66,7 +66,7 @@ fn v2_writes_and_reads_its_files() {
     assert_eq!(fake.read("bellows/n1/cpu.max"), "200000 100000");
     assert_eq!(fake.read("bellows/n1/memory.max"), "1073741824");
     assert_eq!(cgroups.names().expect("names"), ["s3"]);
-    assert_eq!(cgroups.memory_bytes().expect("memory"), 6000, "without inactive pages");
+    assert_eq!(cgroups.memory_bytes().expect("memory"), 6000, "without caches");
     let mut group = cgroups.group("s3").expect("a group");
     let limits = ContainerLimits { cpu_milli: 250, memory_bytes: 65_536, processes: 9, ..ContainerLimits::default() };
     group.set_limits(&limits).expect("limits");
@@ -191,11 +191,11 @@ fn v1_finds_controllers_mounted_together() {
     fake.write("memory/n/s1/memory.oom_control", "oom_kill_disable 0\nunder_oom 0\noom_kill 4\n");
     fake.write("cpu,cpuacct/n/s1/cpuacct.usage", "5000000\n");
     fake.write("memory/n/memory.usage_in_bytes", "10000\n");
-    fake.write("memory/n/memory.stat", "inactive_file 1\ntotal_inactive_file 4000\n");
+    fake.write("memory/n/memory.stat", "active_anon 1\ntotal_inactive_anon 3000\ntotal_active_anon 2000\ntotal_active_file 3000\ntotal_unevictable 1000\n");
     let cgroups = NodeCgroup::prepare(fake.root(), "n", None, None).expect("prepared");
     fake.write("freezer/n/s7/freezer.state", "");
     assert_eq!(cgroups.names().expect("names"), ["s1", "s7"], "also those in one hierarchy only");
-    assert_eq!(cgroups.memory_bytes().expect("memory"), 6000, "without inactive pages, own and of children");
+    assert_eq!(cgroups.memory_bytes().expect("memory"), 6000, "without caches, own and of children");
     assert_eq!(freezer(fake.root()).expect("found"), "v1");
     assert!(device_list(fake.root()).is_err() && controller(fake.root(), "io").is_err());
     let mut group = cgroups.group("s1").expect("a group");

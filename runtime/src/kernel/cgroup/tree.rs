@@ -72,9 +72,17 @@ impl ControlFile {
 
     /// Reads the number after `key` from a file with one key on each line.
     pub fn keyed(&self, key: &str) -> Result<u64, CgroupError> {
+        self.keyed_sum(&[key])
+    }
+
+    /// Adds the numbers after these keys, all from one read.
+    pub fn keyed_sum(&self, keys: &[&str]) -> Result<u64, CgroupError> {
         let text = self.text()?;
-        let line = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' '));
-        line.and_then(|value| value.trim().parse().ok()).ok_or_else(|| self.not_a_number())
+        let number = |key: &&str| {
+            let line = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' '));
+            line.and_then(|value| value.trim().parse::<u64>().ok()).ok_or_else(|| self.not_a_number())
+        };
+        keys.iter().map(number).sum()
     }
 
     fn not_a_number(&self) -> CgroupError {

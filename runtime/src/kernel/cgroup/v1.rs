@@ -110,11 +110,10 @@ impl NodeCgroupV1 {
         }
     }
 
-    /// Without inactive page cache, which the kernel frees on demand.
+    /// Leaves out all of the kernel's own memory, because v1 does not tell its caches from the rest.
     pub fn memory_bytes(&self) -> Result<u64, CgroupError> {
-        let dir = self.dir("memory");
-        let used = ControlFile::reading(dir.join("memory.usage_in_bytes"))?.number()?;
-        Ok(used.saturating_sub(ControlFile::reading(dir.join("memory.stat"))?.keyed("total_inactive_file")?))
+        let stat = ControlFile::reading(self.dir("memory").join("memory.stat"))?;
+        stat.keyed_sum(&["total_active_anon", "total_inactive_anon", "total_unevictable"])
     }
 
     pub fn remove(&self) -> Result<(), CgroupError> {

@@ -79,10 +79,10 @@ impl NodeCgroupV2 {
         ControlFile::reading(self.dir.join("cpu.stat"))?.keyed("usage_usec")
     }
 
-    /// Without inactive page cache, which the kernel frees on demand.
     pub fn memory_bytes(&self) -> Result<u64, CgroupError> {
         let used = ControlFile::reading(self.dir.join("memory.current"))?.number()?;
-        Ok(used.saturating_sub(ControlFile::reading(self.dir.join("memory.stat"))?.keyed("inactive_file")?))
+        let stat = ControlFile::reading(self.dir.join("memory.stat"))?;
+        Ok(used.saturating_sub(stat.keyed_sum(&["active_file", "inactive_file", "slab_reclaimable"])?))
     }
 
     pub fn remove(&self) -> Result<(), CgroupError> {
