@@ -35,6 +35,8 @@ pub(crate) struct Standby {
     pub(crate) awake_memory: Bytes,
     /// The same after its start in the background, before any request.
     pub(crate) start_memory: Option<Bytes>,
+    /// The most memory that was measured during its starts in the background.
+    pub(crate) start_peak: Bytes,
     /// It has started in the background, and has not been woken or measured yet.
     pub(crate) is_fresh: bool,
     pub(crate) wakes: u32,
@@ -133,6 +135,7 @@ impl Standby {
             run: 0,
             awake_memory: Bytes(0),
             start_memory: None,
+            start_peak: Bytes(0),
             is_fresh: false,
             wakes: 0,
             wake_time: None,
@@ -154,6 +157,16 @@ impl Standby {
 
     pub(crate) fn outlook(&self) -> Option<RoomOutlook> {
         self.pending_wake.map(|pending| pending.outlook)
+    }
+
+    /// A program with a volume may load all of its data again. Another one starts small, however much it has grown.
+    fn replacement_memory(&self) -> Option<Bytes> {
+        let memory = match self.stage {
+            Stage::Starting { .. } | Stage::Crashed => self.start_peak,
+            _ if self.terms.keeps_data => self.awake_memory,
+            _ => return None,
+        };
+        (memory > Bytes(0)).then_some(memory)
     }
 
     fn state(&self) -> StandbyState {
@@ -211,6 +224,7 @@ impl ManagedReplica {
             },
             saved,
             start_memory: standby.start_memory,
+            replacement_memory: standby.replacement_memory(),
             has_served: self.observed.activity.last_request().is_some(),
             wakes: standby.wakes,
             wake_time: standby.wake_time,

@@ -188,12 +188,15 @@ impl AgentCore {
         self.standby_changed(id);
     }
 
-    /// Follows the memory of a replica that is swapped out, and swaps it out again if it has grown or was thawed.
+    /// Follows the memory of a standby replica, and swaps it out again if it has grown or was thawed.
     pub(crate) fn sampled_in_standby(&mut self, now: Timestamp, id: ReplicaId, counters: &UsageCounters) {
         let replica =
             self.replicas.get_mut(&id).filter(|replica| replica.is_standby() && replica.desired.stop.is_none());
         let Some(replica) = replica else { return };
         self.touched.insert(id);
+        if let Some(Standby { stage: Stage::Starting { .. }, start_peak, .. }) = replica.standby.as_deref_mut() {
+            *start_peak = replica.observed.activity.needed_memory().max(*start_peak);
+        }
         let may_repeat = !replica.waits_for_room() && replica.observed.activity.busy_reason().is_none();
         let is_thawed = replica.swap_out_mode() == StandbyMode::Frozen && !counters.frozen;
         let Some(Standby { stage: Stage::SwappedOut(swapped), awake_memory, swap_problem, .. }) =

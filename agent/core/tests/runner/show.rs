@@ -128,7 +128,8 @@ fn show_replica(r: &ReplicaReport) -> String {
         let lacks = lacks.unwrap_or_default();
         let start = standby.start_memory.filter(|start| start.0 > 0).map(|start| format!(", started with {start}"));
         let start = start.unwrap_or_default();
-        write!(text, " <{:?}, reserves {}{lacks}{start}{wake}{problem}>", standby.state, standby.reserved.memory)
+        let next = standby.replacement_memory.map(|next| format!(", the next needs {next}")).unwrap_or_default();
+        write!(text, " <{:?}, reserves {}{lacks}{start}{next}{wake}{problem}>", standby.state, standby.reserved.memory)
             .expect("writing to a string succeeds");
     }
     if r.busy_mark {

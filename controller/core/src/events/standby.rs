@@ -108,11 +108,15 @@ fn note_if_oversized(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
 
 pub(super) fn note_start_memory(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
     let replica = ctx.state.replicas.at(slot);
-    let measured = replica.standby.as_ref().and_then(|standby| standby.report.start_memory);
-    let measured = measured.filter(|_| replica.role == ReplicaRole::Current);
-    let Some((memory, status)) = measured.zip(ctx.state.apps.get_mut(&replica.app)) else { return };
-    let least = status.standby.start_memory_of(replica.digest).map_or(memory, |known| known.min(memory));
-    status.standby.start_memory = Some((replica.digest, least));
+    let standby = replica.standby.as_ref().filter(|_| replica.role == ReplicaRole::Current);
+    let Some((standby, status)) = standby.zip(ctx.state.apps.get_mut(&replica.app)) else { return };
+    if let Some(memory) = standby.report.start_memory {
+        let least = status.standby.start_memory_of(replica.digest).map_or(memory, |known| known.min(memory));
+        status.standby.start_memory = Some((replica.digest, least));
+    }
+    if let Some(memory) = standby.report.replacement_memory {
+        status.standby.replacement_memory = Some((replica.digest, memory));
+    }
 }
 
 /// What a report adds to the previous one.

@@ -18,6 +18,8 @@ use crate::state::replica::Replica;
 
 /// What even an empty node uses, for example for prepared containers. An app that reserves the whole node must still fit.
 const NODE_OVERHEAD: Bytes = Bytes(32 << 20);
+/// Measurements leave out a program's code and the kernel's memory for it. Without a margin, the trials of many apps would leave no room for those.
+const MAX_TRIAL_MARGIN: Bytes = Bytes(64 << 20);
 
 pub fn start_memory(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> Option<Bytes> {
     view.state.apps.get(&app)?.standby.start_memory_of(revision.digest)
@@ -26,7 +28,16 @@ pub fn start_memory(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> 
 /// Returns what a replica will need after its start. Until a revision is measured, an earlier one is the best estimate.
 fn expected_memory(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> Option<Bytes> {
     let (_, measured) = view.state.apps.get(&app)?.standby.start_memory?;
-    Some(measured.min(revision.spec.limits.memory_limit.unwrap_or(revision.spec.resources.memory)))
+    let is_trial = view.model.apps.get(&app)?.serving().number != revision.number;
+    let with_margin = measured + Bytes(measured.0 / 2).min(MAX_TRIAL_MARGIN);
+    // An app that nearly fills its node must still get new revisions.
+    let has_margin = is_trial && view.state.nodes().any(|(_, node)| with_margin <= node.facts.capacity.memory);
+    let expected = if has_margin { with_margin } else { measured };
+    Some(expected.min(memory_limit(&revision.spec)))
+}
+
+fn memory_limit(spec: &AppSpec) -> Bytes {
+    spec.limits.memory_limit.unwrap_or(spec.resources.memory)
 }
 
 /// Returns the resources by which new replicas of a revision are placed.
@@ -50,12 +61,17 @@ pub fn unmeasured_reservation(spec: &AppSpec, node: &NodeStatus) -> Resources {
 
 #[derive(Clone, Copy, Debug)]
 pub struct BackgroundStart {
-    expected_memory: Option<Bytes>,
+    pub expected_memory: Option<Bytes>,
 }
 
 impl BackgroundStart {
+    /// Also counts what earlier replicas have grown to. That may be too much, so it never delays a start for requests.
     pub fn of(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> Self {
-        Self { expected_memory: expected_memory(view, app, revision) }
+        let reported = view.state.apps.get(&app).and_then(|status| status.standby.replacement_memory);
+        let has_volume = !revision.spec.mounts.volumes.is_empty();
+        let grown = reported.filter(|(digest, _)| has_volume || *digest == revision.digest);
+        let grown = grown.map(|(_, memory)| memory.min(memory_limit(&revision.spec)));
+        Self { expected_memory: expected_memory(view, app, revision).max(grown) }
     }
 
     /// Returns whether the memory is really free, whatever the replicas on the node declare, and the agent would not end the replica at once.

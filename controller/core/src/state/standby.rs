@@ -37,6 +37,8 @@ pub struct AppStandby {
     pub awaits_other_starts: bool,
     /// The least memory that a replica of this spec has needed after its start.
     pub start_memory: Option<(SpecDigest, Bytes)>,
+    /// The latest [`StandbyReport::replacement_memory`], and the spec of its replica.
+    pub replacement_memory: Option<(SpecDigest, Bytes)>,
     /// Wakes that this leader has seen.
     pub wakes: u64,
     /// From the first request of the latest wake until the beginning of its answer.

@@ -7,7 +7,7 @@ use super::explain::Answer;
 use crate::ids::{AppId, NodeId};
 use crate::model::App;
 use crate::placement::filters::{Filter, out_of_service};
-use crate::placement::measured::placed_resources;
+use crate::placement::measured::{BackgroundStart, placed_resources};
 use crate::plan::standby::{missing, refill_obstacle, target};
 use crate::state::app::AppStatus;
 use crate::state::replica::Replica;
@@ -144,8 +144,12 @@ impl<'a> View<'a> {
                 let old = old.map(|node| {
                     format!("the agent of {} is too old for this app (upgrade it), and ", self.node_name(node))
                 });
+                let expected = BackgroundStart::of(&cluster, declared.id, declared.serving()).expected_memory;
+                let expected =
+                    expected.map(|memory| format!(", and {memory} of unused memory beside the node's margin"));
                 old.unwrap_or_default()
                     + "no node that the app may use has room for a start, which needs the full reservation"
+                    + &expected.unwrap_or_default()
             }
             None => format!("the next one starts in {}", status.standby.refill_at - self.now()),
         };

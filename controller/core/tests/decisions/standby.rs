@@ -219,14 +219,15 @@ fn single_with_limit(image: &str, limit_mib: u64) -> AppSpec {
 
 #[test]
 fn a_new_revision_is_placed_by_the_memory_of_the_previous_one_up_to_its_limit() {
-    // The node has 384 MiB, of which another app takes 128.
-    for (start_mib, limit_mib, is_released) in [(200, 512, true), (250, 512, true), (300, 512, false), (300, 200, true)]
-    {
+    // The node has 384 MiB, and each replica of another app takes 128. A trial gets a margin of 64.
+    let cases =
+        [(1, 150, 512, true), (1, 190, 512, true), (1, 200, 512, false), (1, 300, 200, true), (0, 340, 512, true)];
+    for (others, start_mib, limit_mib, is_released) in cases {
         let (mut cluster, web) = cluster_with(3, |bounds| (bounds.max, bounds.standby.replicas) = (1, 1));
         for replica in cluster.agents.values_mut().flat_map(|agent| agent.replicas.values_mut()) {
             replica.report.standby.get_or_insert_default().start_memory = Some(Bytes(start_mib << 20));
         }
-        cluster.request(apply(app("fixed", 1)));
+        cluster.request(apply(app("fixed", others)));
         cluster.run(Millis(5_000));
         cluster.request(apply(single_with_limit("new", limit_mib)));
         cluster.run(Millis(60_000));
@@ -277,6 +278,26 @@ fn starts_in_the_background_get_only_memory_that_is_known_to_be_free() {
         cluster.run(Millis(10_000));
         let starting = replicas(&cluster, cluster.app("web")).filter(|one| !one.report.ready);
         assert_eq!(starting.count(), expected, "{other_mib} MiB are used, a start needs {start_mib:?}");
+    }
+}
+
+#[test]
+fn a_grown_replica_is_replaced_in_the_background_only_when_it_would_fit() {
+    let (mut cluster, web) = cluster_with(4, |bounds| bounds.standby.replicas = 0);
+    cluster.request(apply(single_with_limit("other", 512)));
+    cluster.run(Millis(60_000));
+    for replica in cluster.agents.values_mut().flat_map(|agent| agent.replicas.values_mut()) {
+        replica.report.standby.get_or_insert_default().replacement_memory = Some(Bytes(270 << 20));
+    }
+    cluster.run(Millis(2_000));
+    cluster.request(apply(app("fixed", 4)));
+    cluster.run(Millis(20_000));
+    cluster.request(apply(app("fixed", 0)));
+    for (other_mib, in_standby) in [(260, 0), (100, 1)] {
+        cluster.agents.get_mut(&NODE).expect("it joined").other_load = resources(0, other_mib);
+        cluster.run(Millis(60_000));
+        assert_eq!(counts(&cluster, web), (0, in_standby), "{other_mib} MiB are used");
+        assert_eq!(explanation(&cluster, web).contains("270 MiB of unused memory"), in_standby == 0);
     }
 }
 

@@ -59,6 +59,8 @@ pub struct StandbyReport {
     pub saved: Bytes,
     /// The memory that it needed after its start in the background, before any request.
     pub start_memory: Option<Bytes>,
+    /// The least memory that a replacement will need: what its start has taken so far, or with a volume what it had while awake.
+    pub replacement_memory: Option<Bytes>,
     /// Its current attempt has answered a client, so its agent knows which pages requests use.
     pub has_served: bool,
     /// Counts since the agent started.
@@ -96,6 +98,7 @@ mod wire {
                 needed_to_wake: Some(report.needed_to_wake.into()),
                 shortage: Some(report.shortage.into()),
                 saved_bytes: report.saved.0,
+                replacement_memory_bytes: report.replacement_memory.map(|memory| memory.0),
                 start_memory_bytes: report.start_memory.map(|memory| memory.0),
                 has_served: report.has_served,
                 wakes: report.wakes,
@@ -126,6 +129,7 @@ mod wire {
                 needed_to_wake: report.needed_to_wake.into(),
                 shortage: report.shortage.into(),
                 saved: Bytes(report.saved_bytes),
+                replacement_memory: report.replacement_memory_bytes.map(Bytes),
                 start_memory: report.start_memory_bytes.map(Bytes),
                 has_served: report.has_served,
                 wakes: report.wakes,
