@@ -74,7 +74,7 @@ impl AgentCore {
         let mut is_first = true;
         for id in std::mem::take(&mut self.pending_wakes) {
             let Some(needed) = self.still_needed(now, id) else { continue };
-            if is_first && self.has_room(reserved, needed) {
+            if is_first && self.has_room(reserved - self.overcommit_for_wake(id), needed) {
                 reserved += needed;
                 plan.add(needed);
                 self.wake(now, id);
@@ -88,12 +88,15 @@ impl AgentCore {
 
     /// While replicas are slow to stop, further ones are ended only for what those will not free.
     fn find_room(&mut self, now: Timestamp, id: ReplicaId, needed: Resources, plan: &mut RoomPlan) -> RoomOutlook {
-        if let Some(freed) = self.free_room(now, id, self.shortage(plan.soon, needed), !plan.has_slow_stops) {
+        let overcommit = self.overcommit_for_wake(id);
+        if let Some(freed) =
+            self.free_room(now, id, self.shortage(plan.soon - overcommit, needed), !plan.has_slow_stops)
+        {
             plan.add(needed);
             plan.remove(freed);
             return RoomOutlook::Soon;
         }
-        let shortage = self.shortage(plan.after_stops, needed);
+        let shortage = self.shortage(plan.after_stops - overcommit, needed);
         let freed = if plan.has_slow_stops { self.free_room(now, id, shortage, true) } else { None };
         let Some(freed) = freed else { return RoomOutlook::Short(shortage) };
         plan.after_stops += needed;

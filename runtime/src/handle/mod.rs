@@ -187,6 +187,7 @@ impl Runtime {
     }
 
     fn read_usage(&self, id: &ContainerId) -> Result<Usage, Error> {
+        const SMALL_CONTAINER_BYTES: u64 = 64 << 20;
         let container = self.containers.get(id)?;
         container.with_slot(id, |slot| {
             let connections = net::tcp_connections(&slot.network, self.slots.factory().networks.host_namespace())?;
@@ -204,7 +205,9 @@ impl Runtime {
                 oom_kills: container.own_oom_kills(slot.group.oom_kills()?)?,
                 frozen: slot.group.is_known_frozen()?,
                 compressed_bytes: standby::compressed_bytes(&slot.group)?,
-                anonymous_bytes: (memory_bytes > slot.group.reserved_bytes()).then(anonymous).transpose()?,
+                anonymous_bytes: (memory_bytes > slot.group.reserved_bytes().min(SMALL_CONTAINER_BYTES))
+                    .then(anonymous)
+                    .transpose()?,
             })
         })
     }

@@ -97,7 +97,7 @@ pub struct Usage {
     pub frozen: bool,
     /// Its estimated share of zram's memory, which `memory_bytes` does not include. Zero while it may not swap.
     pub compressed_bytes: u64,
-    /// The part of `memory_bytes` that the kernel cannot drop. Not measured while the container is within its reservation, because that takes long.
+    /// The part of `memory_bytes` that the kernel cannot drop. Not measured for a small container within its reservation, because that takes long.
     #[serde(default)]
     pub anonymous_bytes: Option<u64>,
 }
