@@ -32,19 +32,19 @@ fn with_requests() {
     check(SimulatedWorkload::Traffic, 16..34, &must_happen);
 }
 
-/// 43: a replica that had just been woken counted as idle for long, and was ended.
 #[test]
 fn on_nodes_that_are_short_of_memory() {
-    for seed in [43, 89, 107] {
+    for seed in [42, 73, 89] {
         let report = run(SimulatedWorkload::Traffic, seed..seed + 1, InjectedBug::None);
         assert!(report.holds() && report.counts.contains_key("wakes that waited for slow stops"), "{report}");
     }
 }
 
+/// 43: a replica that had just been woken counted as idle for long, and was ended.
 /// 144: `max` ends a replica on its way into standby. 147: a node is lost during a trial on a full cluster. 231: a wake crosses a start.
 #[test]
 fn seeds_that_once_failed() {
-    for seed in [144, 147, 231] {
+    for seed in [43, 144, 147, 231] {
         check(SimulatedWorkload::Traffic, seed..seed + 1, &[]);
     }
 }

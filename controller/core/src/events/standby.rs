@@ -6,9 +6,11 @@ use crate::context::{EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::ids::{AppId, OrderSequence};
 use crate::input::ReplicaReport;
+use crate::placement::measured::limit_warning;
 use crate::plan::standby::{REFILL_AFTER_WAKE, may_keep, postpone_refill};
 use crate::state::replica::{ReplicaRole, ReplicaSlot};
 use crate::state::standby::ReplicaStandby;
+use bellows_types::app::AppSpec;
 use bellows_types::reason::Reason;
 use bellows_types::report::{StandbyReport, StandbyState};
 use bellows_types::units::Millis;
@@ -46,7 +48,13 @@ pub(super) fn update(
     if let Some(next) = next.as_mut().filter(is_starting) {
         next.report.reserved = next.report.reserved.max(replica.resources);
     }
-    let news = next.as_ref().map(|next| StandbyNews::between(before.map(|before| &before.report), &next.report));
+    let spec = ctx
+        .model
+        .apps
+        .get(&app)
+        .filter(|_| replica.role == ReplicaRole::Current)
+        .map(|declared| declared.serving().spec.as_ref());
+    let news = next.as_ref().map(|next| StandbyNews::between(spec, before.map(|before| &before.report), &next.report));
     ctx.state.change(slot, |replica| replica.set_standby(next));
     note_news(ctx, subject, app, news.unwrap_or_default());
     note_start_memory(ctx, slot);
@@ -128,11 +136,13 @@ struct StandbyNews {
 }
 
 impl StandbyNews {
-    fn between(before: Option<&StandbyReport>, after: &StandbyReport) -> Self {
+    /// `spec` is `None` for an outdated replica.
+    fn between(spec: Option<&AppSpec>, before: Option<&StandbyReport>, after: &StandbyReport) -> Self {
         let first = StandbyReport::default();
         let before = before.unwrap_or(&first);
+        let beyond_limit = || limit_warning(spec.filter(|spec| limit_warning(spec, before).is_none())?, after);
         Self {
-            problem: after.problem.as_ref().filter(|_| after.problem != before.problem).cloned(),
+            problem: after.problem.as_ref().filter(|_| after.problem != before.problem).cloned().or_else(beyond_limit),
             wakes: after.wakes.saturating_sub(before.wakes),
             wake_time: after.wake_time.filter(|_| after.wake_time != before.wake_time),
         }

@@ -20,7 +20,7 @@ pub fn choose(
     let clean = app.is_none_or(|app| request.backoff(app).is_clean());
     let by_node = request.spread.as_ref().is_some_and(|spread| spread.by_node);
     let keys_are_final =
-        class.is_own() && clean && !by_node && request.delayed_wakes.is_empty() && request.background.is_none();
+        class.is_own() && clean && !by_node && request.delayed_wakes.is_empty() && request.unused_memory.is_none();
     let mut top = TopCandidates { view, request, class, app, skew: 0, keys_are_final, best: None, second: None };
     top.search_zones(class);
     let for_image = top.prefer_node_with_image();
@@ -165,8 +165,8 @@ impl TopCandidates<'_> {
             return Some((self.skew, key));
         }
         let (view, request) = (self.view, self.request);
-        if let Some(start) = request.background
-            && !start.fits(view.state.node(node)?, request.spec)
+        if let Some(filter) = request.unused_memory
+            && !filter.fits(view.state.node(node)?, request.spec)
         {
             return None;
         }

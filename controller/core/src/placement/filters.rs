@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::measured::{BackgroundStart, delayed_wakes};
+use super::measured::{UnusedMemoryFilter, delayed_wakes};
 use super::spread::SpreadState;
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
@@ -49,8 +49,8 @@ pub struct PlacementRequest<'a> {
     pub spread: Option<SpreadState>,
     /// For a replica that tries a new revision.
     pub trial: bool,
-    /// For a start in the background, which gets only memory that is really unused.
-    pub background: Option<BackgroundStart>,
+    /// For a start that gets only memory that is really unused.
+    pub unused_memory: Option<UnusedMemoryFilter>,
     /// See [`delayed_wakes`].
     pub delayed_wakes: BTreeMap<NodeId, Resources>,
 }
@@ -64,7 +64,7 @@ impl<'s> PlacementRequest<'s> {
         trial: bool,
     ) -> Self {
         let delayed_wakes = if trial { BTreeMap::new() } else { delayed_wakes(view, app, spec) };
-        Self { app, spec, spread, trial, background: None, delayed_wakes }
+        Self { app, spec, spread, trial, unused_memory: None, delayed_wakes }
     }
 
     /// Crashes of a trial do not speak against a node for the revision that works, and the reverse.

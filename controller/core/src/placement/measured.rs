@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use bellows_types::app::AppSpec;
-use bellows_types::report::memory_pressure_threshold;
+use bellows_types::report::{StandbyReport, memory_pressure_threshold};
 use bellows_types::units::{Bytes, Resources};
 
 use crate::context::ClusterView;
@@ -36,6 +36,15 @@ fn expected_memory(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> O
     Some(expected.min(memory_limit(&revision.spec)))
 }
 
+/// Returns a warning if a replica has more memory than its limit. The kernel does not count the part in swap.
+pub fn limit_warning(spec: &AppSpec, report: &StandbyReport) -> Option<String> {
+    let size = report.reserved.memory + report.needed_to_wake.memory;
+    let limit = memory_limit(spec);
+    (size > limit).then(|| {
+        format!("it has {size} in memory and swap, and is killed if it reads more than its limit of {limit} back; raise `resources.memory_limit`")
+    })
+}
+
 fn memory_limit(spec: &AppSpec) -> Bytes {
     spec.limits.memory_limit.unwrap_or(spec.resources.memory)
 }
@@ -55,23 +64,34 @@ pub fn placed_spec<'r>(view: &ClusterView<'_>, app: AppId, revision: &'r Revisio
 
 /// Returns what is set aside for a start in the background whose need is not known: up to its limit, as far as the node has room.
 pub fn unmeasured_reservation(spec: &AppSpec, node: &NodeStatus) -> Resources {
-    let most = spec.limits.memory_limit.unwrap_or_default().min(node.free().memory);
-    Resources { memory: spec.resources.memory.max(most), ..spec.resources }
+    reservation_up_to(memory_limit(spec), spec, node)
+}
+
+/// Returns the declared resources, with more memory as far as the node has room.
+pub fn reservation_up_to(memory: Bytes, spec: &AppSpec, node: &NodeStatus) -> Resources {
+    Resources { memory: spec.resources.memory.max(memory.min(node.free().memory)), ..spec.resources }
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct BackgroundStart {
+pub struct UnusedMemoryFilter {
     pub expected_memory: Option<Bytes>,
 }
 
-impl BackgroundStart {
+impl UnusedMemoryFilter {
     /// Also counts what earlier replicas have grown to. That may be too much, so it never delays a start for requests.
-    pub fn of(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> Self {
+    pub fn for_background(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> Self {
         let reported = view.state.apps.get(&app).and_then(|status| status.standby.replacement_memory);
         let has_volume = !revision.spec.mounts.volumes.is_empty();
         let grown = reported.filter(|(digest, _)| has_volume || *digest == revision.digest);
         let grown = grown.map(|(_, memory)| memory.min(memory_limit(&revision.spec)));
         Self { expected_memory: expected_memory(view, app, revision).max(grown) }
+    }
+
+    /// Is for a replica whose measured memory fits beside no node's reservations. It may use those that are not in use, as without standby.
+    /// Returns `None` if the revision is placed by what it declares anyway.
+    pub fn for_overcommit(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> Option<Self> {
+        let placed = placed_resources(view, app, revision);
+        (placed != revision.spec.resources).then_some(Self { expected_memory: Some(placed.memory) })
     }
 
     /// Returns whether the memory is really free, whatever the replicas on the node declare, and the agent would not end the replica at once.

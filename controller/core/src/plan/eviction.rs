@@ -7,7 +7,7 @@ use crate::ids::AppId;
 use crate::model::Revision;
 use crate::placement::classes::take_class;
 use crate::placement::filters::{PlacementRequest, fits_instead};
-use crate::placement::measured::placed_spec;
+use crate::placement::measured::{UnusedMemoryFilter, placed_spec};
 use crate::placement::spread::SpreadState;
 use crate::state::replica::{Replica, ReplicaRole, ReplicaSlot, RetirementCause};
 use bellows_types::reason::{ROOM, Reason};
@@ -82,10 +82,16 @@ fn find_victim(
     let class = take_class(&mut classes, &view, (app, spec), false);
     let spread = SpreadState::of(&view, app, spec, &class.class, false);
     let request = PlacementRequest::new(&view, app, spec, spread, role == ReplicaRole::Current);
+    let as_declared = PlacementRequest::new(&view, app, &revision.spec, request.spread.clone(), request.trial);
+    let overcommit = UnusedMemoryFilter::for_overcommit(&view, app, revision);
+    let fits = |old: &Replica| {
+        let is_unused = overcommit.zip(view.state.node(old.node)).is_some_and(|(filter, node)| filter.fits(node, spec));
+        fits_instead(&view, old, if is_unused { &as_declared } else { &request }, &class.class)
+    };
     let victim = view
         .replicas_of(app)
         .filter(|(_, replica)| replica.role == role && may_go(replica))
-        .filter(|(_, replica)| fits_instead(&view, replica, &request, &class.class))
+        .filter(|(_, replica)| fits(replica))
         .map(|(slot, replica)| (retirement_rank(&view, replica), slot))
         .min();
     class.put_back(&mut classes);

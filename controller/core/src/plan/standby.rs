@@ -363,3 +363,12 @@ pub fn postpone_refill(ctx: &mut LeaderContext<'_>, app: AppId, delay: Millis) {
         ctx.plan_at(app, until);
     }
 }
+
+/// Ends the pause of an app whose standby replica has made room for a trial. The short delay lets the new revision begin to serve.
+pub fn resume_refill(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let at = ctx.now + REFILL_RETRY;
+    if let Some(status) = ctx.state.apps.get_mut(&app).filter(|status| at < status.standby.refill_at) {
+        status.standby.refill_at = at;
+        ctx.plan_at(app, at);
+    }
+}

@@ -1,6 +1,6 @@
 //! Starts replicas and reports those that no node can take.
 
-use crate::context::{EventSubject, LeaderContext};
+use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::model::Revision;
@@ -8,7 +8,7 @@ use crate::placement::choose::choose;
 use crate::placement::classes::take_class;
 use crate::placement::filters::PlacementRequest;
 use crate::placement::measured::{
-    BackgroundStart, placed_resources, placed_spec, start_memory, unmeasured_reservation,
+    UnusedMemoryFilter, placed_resources, placed_spec, reservation_up_to, start_memory, unmeasured_reservation,
 };
 use crate::placement::rank::rank;
 use crate::placement::reason::placement_reason;
@@ -30,18 +30,54 @@ pub fn start_replicas(ctx: &mut LeaderContext<'_>, app: AppId, count: u32, reaso
     let Some(declared) = ctx.model.apps.get(&app).filter(|_| count > 0) else {
         return 0;
     };
-    let trial = reason == StartReason::Trial;
-    let revision = if trial { &declared.current } else { declared.serving() };
-    let spec = &*placed_spec(&ctx.view(), app, revision);
-    if ctx.view().volume_obstacle(app, spec).is_some() {
+    let view = ctx.view();
+    let revision = if reason == StartReason::Trial { &declared.current } else { declared.serving() };
+    let spec = &*placed_spec(&view, app, revision);
+    if view.volume_obstacle(app, spec).is_some() {
         return 0;
     }
+    let unused_memory =
+        (reason == StartReason::Standby).then(|| UnusedMemoryFilter::for_background(&view, app, revision));
+    let batch = StartBatch { app, revision, spec, unused_memory, count, reason };
+    let placed = start_batch(ctx, batch);
+    if placed > 0 || !may_overcommit(&ctx.view(), app, reason) {
+        return placed;
+    }
+    let Some(filter) = UnusedMemoryFilter::for_overcommit(&ctx.view(), app, revision) else { return 0 };
+    start_batch(ctx, StartBatch { spec: &revision.spec, unused_memory: Some(filter), count: 1, ..batch })
+}
+
+/// Measured memory must not keep an app from getting its first replica or a new revision. Further replicas can wait for room.
+fn may_overcommit(view: &ClusterView<'_>, app: AppId, reason: StartReason) -> bool {
+    let counts = view.state.apps.get(&app).map(|status| status.counts).unwrap_or_default();
+    match reason {
+        StartReason::Standby => false,
+        StartReason::Trial => true,
+        // A standby replica gets the same room from its agent.
+        _ => counts.current + counts.standby == 0 || counts.outdated > 0,
+    }
+}
+
+#[derive(Clone, Copy)]
+struct StartBatch<'a> {
+    app: AppId,
+    revision: &'a Revision,
+    /// The revision's spec, with the resources that must fit beside a node's reservations.
+    spec: &'a AppSpec,
+    unused_memory: Option<UnusedMemoryFilter>,
+    count: u32,
+    reason: StartReason,
+}
+
+fn start_batch(ctx: &mut LeaderContext<'_>, batch: StartBatch<'_>) -> u32 {
+    let StartBatch { app, revision, spec, unused_memory, count, reason } = batch;
+    let trial = reason == StartReason::Trial;
     let own = needs_own_class(ctx, app, count);
     let mut classes = std::mem::take(&mut ctx.state.classes);
     let mut class = take_class(&mut classes, &ctx.view(), (app, spec), own);
     let spread = SpreadState::of(&ctx.view(), app, spec, &class.class, class.is_own());
     let mut request = PlacementRequest::new(&ctx.view(), app, spec, spread, trial);
-    request.background = (reason == StartReason::Standby).then(|| BackgroundStart::of(&ctx.view(), app, revision));
+    request.unused_memory = unused_memory;
     let (mut placed, mut last, mut nodes) = (0, None, Vec::new());
     while placed < count {
         let Some(decision) = choose(&ctx.view(), &request, &class, reason) else {
@@ -106,9 +142,10 @@ fn start(
     decision: PlacementDecision,
 ) -> Option<ReplicaId> {
     let view = ctx.view();
+    let status = view.state.node(decision.rank.node)?;
     let resources = match (decision.reason, start_memory(&view, app, revision)) {
-        (StartReason::Standby, None) => unmeasured_reservation(&revision.spec, view.state.node(decision.rank.node)?),
-        _ => placed_resources(&view, app, revision),
+        (StartReason::Standby, None) => unmeasured_reservation(&revision.spec, status),
+        _ => reservation_up_to(placed_resources(&view, app, revision).memory, &revision.spec, status),
     };
     let role = if decision.reason == StartReason::Trial { ReplicaRole::Trial } else { ReplicaRole::Current };
     let node = decision.rank.node;

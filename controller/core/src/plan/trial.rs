@@ -114,6 +114,9 @@ pub fn record_good(ctx: &mut LeaderContext<'_>, app: AppId) {
     if witness.heard >= due {
         status.recorded_good = number.0;
         ctx.propose(Change::RecordGood { app, revision: number });
+        if declared.is_on_trial() {
+            super::standby::resume_refill(ctx, app);
+        }
     } else {
         // Without a report from that time, the replica may have crashed since.
         ctx.plan_at(app, due.max(ctx.now + REPORT_POLL));

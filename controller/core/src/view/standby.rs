@@ -7,10 +7,10 @@ use super::explain::Answer;
 use crate::ids::{AppId, NodeId};
 use crate::model::App;
 use crate::placement::filters::{Filter, out_of_service};
-use crate::placement::measured::{BackgroundStart, placed_resources};
+use crate::placement::measured::{UnusedMemoryFilter, limit_warning, placed_resources};
 use crate::plan::standby::{missing, refill_obstacle, target};
 use crate::state::app::AppStatus;
-use crate::state::replica::Replica;
+use crate::state::replica::{Replica, ReplicaRole};
 use bellows_types::app::{Scale, StandbyMode};
 use bellows_types::reason::count;
 use bellows_types::report::StandbyState;
@@ -106,8 +106,12 @@ impl<'a> View<'a> {
             facts.push(format!("the replicas in service leave {target} of policy.max for the standby"));
         }
         facts.extend(self.refill_fact(declared, status));
-        let problem =
-            |replica: &Replica| Some(format!("{}: {}", replica.id, replica.standby.as_ref()?.report.problem.as_ref()?));
+        let problem = |replica: &Replica| {
+            let report = &replica.standby.as_ref()?.report;
+            let warning =
+                limit_warning(&declared.serving().spec, report).filter(|_| replica.role == ReplicaRole::Current);
+            Some(format!("{}: {}", replica.id, warning.as_ref().or(report.problem.as_ref())?))
+        };
         facts.extend(self.standby_replicas(status).filter_map(problem));
         let saves_nothing = |replica: &Replica| {
             let report = replica.standby.as_ref().map(|standby| &standby.report);
@@ -135,7 +139,7 @@ impl<'a> View<'a> {
         let why = match obstacle.or_else(|| cluster.volume_obstacle(declared.id, &declared.serving().spec)) {
             Some(obstacle) => obstacle,
             None if status.standby.lacks_room && status.standby.awaits_other_starts => {
-                "there is no room for a start until others in the background are swapped out".to_owned()
+                "no node has room for a start yet; recent starts in the background may still free some".to_owned()
             }
             None if status.standby.lacks_room => {
                 let is_old =
@@ -144,7 +148,8 @@ impl<'a> View<'a> {
                 let old = old.map(|node| {
                     format!("the agent of {} is too old for this app (upgrade it), and ", self.node_name(node))
                 });
-                let expected = BackgroundStart::of(&cluster, declared.id, declared.serving()).expected_memory;
+                let expected =
+                    UnusedMemoryFilter::for_background(&cluster, declared.id, declared.serving()).expected_memory;
                 let expected =
                     expected.map(|memory| format!(", and {memory} of unused memory beside the node's margin"));
                 old.unwrap_or_default()

@@ -125,6 +125,16 @@ fn a_release_replaces_the_standby_and_a_policy_change_does_not() {
 }
 
 #[test]
+fn the_standby_is_filled_soon_after_a_trial_that_took_its_room() {
+    let (mut cluster, web) = cluster_with(2, |bounds| (bounds.max, bounds.standby.replicas) = (9, 9));
+    assert_eq!(counts(&cluster, web), (0, 9));
+    let unchanged = spec("web", |bounds| (bounds.max, bounds.standby.replicas) = (9, 9));
+    cluster.request(apply(AppSpec { image: "new".to_owned(), ..unchanged }));
+    cluster.run(Millis(25_000));
+    assert!(counts(&cluster, web).1 > 1 && replicas(&cluster, web).all(|one| one.report.digest == digest("new")));
+}
+
+#[test]
 fn a_release_that_crashes_leaves_a_standby_of_the_working_revision() {
     let (mut cluster, web) = cluster_with(20, |_| {});
     cluster.agents.get_mut(&NODE).expect("it joined").crashes = Some((digest("new"), Millis(300)));
@@ -228,6 +238,7 @@ fn a_new_revision_is_placed_by_the_memory_of_the_previous_one_up_to_its_limit() 
             replica.report.standby.get_or_insert_default().start_memory = Some(Bytes(start_mib << 20));
         }
         cluster.request(apply(app("fixed", others)));
+        cluster.agents.get_mut(&NODE).expect("it joined").other_load = resources(0, 128 * u64::from(others));
         cluster.run(Millis(5_000));
         cluster.request(apply(single_with_limit("new", limit_mib)));
         cluster.run(Millis(60_000));
@@ -298,6 +309,46 @@ fn a_grown_replica_is_replaced_in_the_background_only_when_it_would_fit() {
         cluster.run(Millis(60_000));
         assert_eq!(counts(&cluster, web), (0, in_standby), "{other_mib} MiB are used");
         assert_eq!(explanation(&cluster, web).contains("270 MiB of unused memory"), in_standby == 0);
+    }
+}
+
+#[test]
+fn a_trial_and_a_first_replica_may_use_what_others_reserve_and_do_not_use() {
+    for (used_mib, fits) in [(10, true), (380, false)] {
+        let (mut cluster, web) = cluster_with(4, |bounds| bounds.standby.replicas = 0);
+        cluster.request(apply(single_with_limit("old", 512)));
+        cluster.run(Millis(60_000));
+        let agent = cluster.agents.get_mut(&NODE).expect("it joined");
+        agent.other_load = resources(0, used_mib);
+        for replica in agent.replicas.values_mut() {
+            replica.report.standby.get_or_insert_default().start_memory = Some(Bytes(180 << 20));
+        }
+        // This ends the standby replica, and leaves room for the declared 128 MiB.
+        for count in [4, 3] {
+            cluster.request(apply(app("fixed", count)));
+            cluster.run(Millis(20_000));
+        }
+        cluster.hold(NODE, web, 1, 1);
+        cluster.run(Millis(2_000));
+        assert_eq!(counts(&cluster, web), (1, 0), "a start from zero needs only what it declares");
+        cluster.hold(NODE, web, 0, 0);
+        cluster.run(Millis(60_000));
+        cluster.request(apply(single_with_limit("new", 512)));
+        cluster.run(Millis(60_000));
+        assert_eq!(cluster.core.model().apps[&web].is_on_trial(), !fits, "{used_mib} MiB are used");
+    }
+}
+
+#[test]
+fn explain_warns_of_a_replica_that_has_outgrown_its_limit_in_swap() {
+    for (awake_mib, is_warned) in [(128, false), (200, true)] {
+        let (mut cluster, web) = cluster_with(20, |_| {});
+        for replica in cluster.agents.values_mut().flat_map(|agent| agent.replicas.values_mut()) {
+            replica.awake_memory = Some(Bytes(awake_mib << 20));
+            replica.set_standby_state(SwappedOut);
+        }
+        cluster.run(Millis(2_000));
+        assert_eq!(explanation(&cluster, web).contains("its limit of 128 MiB"), is_warned, "{awake_mib}");
     }
 }
 
