@@ -187,6 +187,7 @@ impl AgentCore {
             Input::Headroom(headroom) => self.headroom = Some(headroom),
             Input::Heartbeat { load } => {
                 self.relieve_memory_pressure(now, &load);
+                self.mark_overcommitted();
                 self.session?;
                 self.unsubscribe_quiet_apps(now);
                 let headroom = self.headroom.as_ref().map(|headroom| (headroom.resource, headroom.replicas));

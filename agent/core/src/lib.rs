@@ -11,7 +11,7 @@
 //! | `startup_cpu`, `stop_after_job` | when the CPU limit begins to apply, and when a worker gets its stop signal |
 //! | `activity` | whether a replica is busy |
 //! | `standby`, `swap_out`, `wake`, `wake_room` | when a replica is swapped out and woken, and where the room for a wake comes from |
-//! | `memory_pressure` | which standby replicas end when the node's memory runs short |
+//! | `overcommit`, `memory_pressure` | when a wake may use other reservations, and which standby replicas end when memory runs short |
 //! | `demand`, `allowances` | what the leader learns of requests, and which replicas start without it |
 //! | `adopt`, `compact` | the state after a restart, and the journal's shortest form |
 //! | [`volumes`] | what a call of the leader changes in the node's volume files |
@@ -48,6 +48,7 @@ pub mod journal;
 mod memory_pressure;
 pub mod names;
 mod orders;
+mod overcommit;
 mod reconcile;
 mod replica;
 pub mod report;

@@ -39,6 +39,8 @@ pub(crate) struct Standby {
     pub(crate) start_peak: Bytes,
     /// It has started in the background, and has not been woken or measured yet.
     pub(crate) is_fresh: bool,
+    /// It is awake and uses memory that other replicas reserve, so it claims only its declared resources.
+    pub(crate) overcommits: bool,
     pub(crate) wakes: u32,
     pub(crate) wake_time: Option<Millis>,
     pub(crate) warm_up_problem: Option<String>,
@@ -137,6 +139,7 @@ impl Standby {
             start_memory: None,
             start_peak: Bytes(0),
             is_fresh: false,
+            overcommits: false,
             wakes: 0,
             wake_time: None,
             warm_up_problem: None,

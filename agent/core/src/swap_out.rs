@@ -142,6 +142,7 @@ impl AgentCore {
             stage => {
                 standby.is_fresh = matches!(stage, Stage::Starting { .. });
                 *stage = Stage::SwappingOut;
+                standby.overcommits = false;
                 // The result corrects this estimate. A replica that was woken has not got all its pages back.
                 standby.awake_memory = standby.awake_memory.max(replica.observed.activity.needed_memory());
             }

@@ -104,7 +104,7 @@ impl AgentCore {
         RoomOutlook::AfterStops
     }
 
-    fn sum(&self, each: impl Fn(&ManagedReplica) -> Resources) -> Resources {
+    pub(crate) fn sum(&self, each: impl Fn(&ManagedReplica) -> Resources) -> Resources {
         self.replicas
             .values()
             .filter(|replica| replica.is_live())

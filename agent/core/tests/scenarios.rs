@@ -48,6 +48,7 @@ scenario!(health_checks);
 scenario!(freeze);
 scenario!(frozen_volume);
 scenario!(standby_agent_restart);
+scenario!(standby_beside_an_idle_reservation);
 scenario!(standby_borrows_unused_memory);
 scenario!(standby_commands);
 scenario!(standby_crashes_on_a_full_node);
