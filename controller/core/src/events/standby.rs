@@ -103,9 +103,14 @@ pub(super) fn update(
 fn note_if_oversized(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
     let replica = ctx.state.replicas.at(slot);
     let (id, app) = (replica.id, replica.app);
-    let has_standby = || ctx.model.apps.get(&app).is_some_and(|declared| declared.current.spec.standby().is_some());
-    let is_oversized = replica.observed.used.memory > replica.resources.memory && has_standby();
-    if is_oversized
+    let Some(declared) = ctx.model.apps.get(&app).filter(|declared| declared.current.spec.standby().is_some()) else {
+        return;
+    };
+    let observed = &replica.observed;
+    // What was set aside for its start is an estimate. Its agent's measurement replaces it.
+    let has_started = observed.ready && observed.running_for >= ctx.limits.min_ready;
+    let has_estimate = has_started && replica.resources.memory > declared.serving().spec.resources.memory;
+    if (observed.used.memory > replica.resources.memory || has_estimate)
         && may_keep(&ctx.view(), replica)
         && let Some(status) = ctx.state.apps.get_mut(&app)
     {

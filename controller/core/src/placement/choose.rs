@@ -166,7 +166,7 @@ impl TopCandidates<'_> {
         }
         let (view, request) = (self.view, self.request);
         if let Some(filter) = request.unused_memory
-            && !filter.fits(view.state.node(node)?, request.spec)
+            && !filter.fits(view, node, request.spec)
         {
             return None;
         }

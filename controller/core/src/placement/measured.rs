@@ -28,21 +28,28 @@ pub fn start_memory(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> 
 /// Returns what a replica will need after its start. Until a revision is measured, an earlier one is the best estimate.
 fn expected_memory(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> Option<Bytes> {
     let (_, measured) = view.state.apps.get(&app)?.standby.start_memory?;
-    let is_trial = view.model.apps.get(&app)?.serving().number != revision.number;
-    let with_margin = measured + Bytes(measured.0 / 2).min(MAX_TRIAL_MARGIN);
+    Some(measured.min(memory_limit(&revision.spec)))
+}
+
+fn with_trial_margin(view: &ClusterView<'_>, app: AppId, revision: &Revision, expected: Bytes) -> Bytes {
+    let is_trial = view.model.apps.get(&app).is_some_and(|declared| declared.serving().number != revision.number);
+    let with_margin = (expected + Bytes(expected.0 / 2).min(MAX_TRIAL_MARGIN)).min(memory_limit(&revision.spec));
     // An app that nearly fills its node must still get new revisions.
     let has_margin = is_trial && view.state.nodes().any(|(_, node)| with_margin <= node.facts.capacity.memory);
-    let expected = if has_margin { with_margin } else { measured };
-    Some(expected.min(memory_limit(&revision.spec)))
+    if has_margin { with_margin } else { expected }
 }
 
 /// Returns a warning if a replica has more memory than its limit. The kernel does not count the part in swap.
 pub fn limit_warning(spec: &AppSpec, report: &StandbyReport) -> Option<String> {
-    let size = report.reserved.memory + report.needed_to_wake.memory;
+    let size = awake_size(report);
     let limit = memory_limit(spec);
     (size > limit).then(|| {
         format!("it has {size} in memory and swap, and is killed if it reads more than its limit of {limit} back; raise `resources.memory_limit`")
     })
+}
+
+fn awake_size(report: &StandbyReport) -> Bytes {
+    report.reserved.memory + report.needed_to_wake.memory
 }
 
 fn memory_limit(spec: &AppSpec) -> Bytes {
@@ -53,6 +60,7 @@ fn memory_limit(spec: &AppSpec) -> Bytes {
 pub fn placed_resources(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> Resources {
     let declared = revision.spec.resources;
     let measured = expected_memory(view, app, revision).filter(|_| revision.spec.standby().is_some());
+    let measured = measured.map(|expected| with_trial_margin(view, app, revision, expected));
     Resources { memory: declared.memory.max(measured.unwrap_or_default()), ..declared }
 }
 
@@ -72,6 +80,7 @@ pub fn reservation_up_to(memory: Bytes, spec: &AppSpec, node: &NodeStatus) -> Re
     Resources { memory: spec.resources.memory.max(memory.min(node.free().memory)), ..spec.resources }
 }
 
+/// Rejects nodes by their measured memory.
 #[derive(Clone, Copy, Debug)]
 pub struct UnusedMemoryFilter {
     pub expected_memory: Option<Bytes>,
@@ -87,20 +96,33 @@ impl UnusedMemoryFilter {
         Self { expected_memory: expected_memory(view, app, revision).max(grown) }
     }
 
-    /// Is for a replica whose measured memory fits beside no node's reservations. It may use those that are not in use, as without standby.
+    /// Lets a replica use reservations that are not in use, as without standby, when its measured memory fits on no node.
     /// Returns `None` if the revision is placed by what it declares anyway.
     pub fn for_overcommit(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> Option<Self> {
         let placed = placed_resources(view, app, revision);
-        (placed != revision.spec.resources).then_some(Self { expected_memory: Some(placed.memory) })
+        (placed != revision.spec.resources).then(|| Self { expected_memory: expected_memory(view, app, revision) })
     }
 
     /// Returns whether the memory is really free, whatever the replicas on the node declare, and the agent would not end the replica at once.
-    pub fn fits(self, node: &NodeStatus, spec: &AppSpec) -> bool {
-        let used = node.measured.used.memory + node.unmeasured.memory;
+    pub fn fits(self, view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> bool {
+        let Some(node) = view.state.node(node) else { return false };
         let capacity = node.facts.capacity.memory;
-        used + spec.resources.memory <= capacity + NODE_OVERHEAD
-            && used + self.expected_memory.unwrap_or_default() <= memory_pressure_threshold(capacity)
+        let fits_beside = |used: Bytes| {
+            used + spec.resources.memory <= capacity + NODE_OVERHEAD
+                && used + self.expected_memory.unwrap_or_default() <= memory_pressure_threshold(capacity)
+        };
+        let used = node.measured.used.memory + node.unmeasured.memory;
+        let replicas = node.replicas.values().map(|slot| view.state.replicas.at(*slot));
+        // The first test saves the sum on full nodes.
+        fits_beside(used) && fits_beside(replicas.fold(used, |sum, replica| sum + still_in_swap(replica)))
     }
+}
+
+/// Returns what a woken replica may still read back. Reports tell that only for one that is larger than it declares.
+fn still_in_swap(replica: &Replica) -> Bytes {
+    let size = replica.standby.as_ref().map_or(Bytes(0), |standby| awake_size(&standby.report));
+    let is_known = !replica.is_standby() && size > replica.declared_resources().memory;
+    if is_known { size - replica.observed.used.memory } else { Bytes(0) }
 }
 
 /// Returns the nodes where a wake of the app will not happen soon, and what each must free beyond what it is freeing already.

@@ -85,7 +85,7 @@ fn find_victim(
     let as_declared = PlacementRequest::new(&view, app, &revision.spec, request.spread.clone(), request.trial);
     let overcommit = UnusedMemoryFilter::for_overcommit(&view, app, revision);
     let fits = |old: &Replica| {
-        let is_unused = overcommit.zip(view.state.node(old.node)).is_some_and(|(filter, node)| filter.fits(node, spec));
+        let is_unused = overcommit.is_some_and(|filter| filter.fits(&view, old.node, spec));
         fits_instead(&view, old, if is_unused { &as_declared } else { &request }, &class.class)
     };
     let victim = view

@@ -47,14 +47,12 @@ pub fn start_replicas(ctx: &mut LeaderContext<'_>, app: AppId, count: u32, reaso
     start_batch(ctx, StartBatch { spec: &revision.spec, unused_memory: Some(filter), count: 1, ..batch })
 }
 
-/// Measured memory must not keep an app from getting its first replica or a new revision. Further replicas can wait for room.
+/// A standby replica gets the same room from its agent, and its wake is faster than a start.
 fn may_overcommit(view: &ClusterView<'_>, app: AppId, reason: StartReason) -> bool {
-    let counts = view.state.apps.get(&app).map(|status| status.counts).unwrap_or_default();
     match reason {
         StartReason::Standby => false,
         StartReason::Trial => true,
-        // A standby replica gets the same room from its agent.
-        _ => counts.current + counts.standby == 0 || counts.outdated > 0,
+        _ => view.state.apps.get(&app).is_none_or(|status| status.counts.standby == 0),
     }
 }
 

@@ -25,7 +25,7 @@ pub struct ReplicaStandby {
 pub struct AppStandby {
     /// Those with a [`ReplicaStandby`].
     pub replicas: BTreeSet<ReplicaId>,
-    /// Others that use more memory than they reserve. Their agents do not know yet that the app has standby replicas.
+    /// Others that use or reserve more memory than they declare. Their agents do not know yet that the app has standby replicas.
     pub oversized: BTreeSet<ReplicaId>,
     /// No replica starts in the background before this time.
     pub refill_at: Timestamp,
