@@ -48,12 +48,8 @@ pub(super) fn update(
     if let Some(next) = next.as_mut().filter(is_starting) {
         next.report.reserved = next.report.reserved.max(replica.resources);
     }
-    let spec = ctx
-        .model
-        .apps
-        .get(&app)
-        .filter(|_| replica.role == ReplicaRole::Current)
-        .map(|declared| declared.serving().spec.as_ref());
+    let declared = ctx.model.apps.get(&app).filter(|_| replica.role == ReplicaRole::Current);
+    let spec = declared.map(|declared| declared.serving().spec.as_ref());
     let news = next.as_ref().map(|next| StandbyNews::between(spec, before.map(|before| &before.report), &next.report));
     ctx.state.change(slot, |replica| replica.set_standby(next));
     note_news(ctx, subject, app, news.unwrap_or_default());
@@ -63,13 +59,19 @@ pub(super) fn update(
     if replica.standby_state() == Some(StandbyState::Starting) && may_succeed {
         ctx.state.background_start_seen_at = Some(ctx.now);
     }
-    if replica.standby_state() == state_before {
-        return;
+    if replica.standby_state() != state_before {
+        ctx.state.to_plan.insert(app);
+        follow_state_change(ctx, slot, was_standby);
     }
-    ctx.state.to_plan.insert(app);
+}
+
+/// Adjusts the wanted count when an agent has woken a replica, or has put it back into standby.
+fn follow_state_change(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, was_standby: bool) {
+    let replica = ctx.state.replicas.at(slot);
     if replica.retirement.is_some() || replica.is_stopping() || replica.standby.is_none() {
         return;
     }
+    let (app, subject) = (replica.app, EventSubject::replica(replica.app, replica.id, replica.node));
     let delay = match replica.standby_state() {
         Some(StandbyState::NoRoom) => Some(NO_ROOM),
         Some(StandbyState::WaitingForStops) => Some(SLOW_STOPS),
