@@ -89,10 +89,14 @@ fn favour(group: &Path) {
     weighed.unwrap_or_else(|e| panic!("cannot set the weight of {}: {e}", group.display()));
 }
 
-/// Returns the memory use of a host from the kernel's counter.
+/// Returns the memory of a host's processes from the kernel's counters. Caches are left out, because agents count them as free.
 pub fn memory_bytes(local: &Local, host: &str) -> u64 {
-    let directory = directory(local, host, "memory");
-    let files = ["memory.current", "memory.usage_in_bytes"].map(|name| directory.join(name));
-    let text = files.iter().find_map(|file| fs::read_to_string(file).ok());
-    text.and_then(|text| text.trim().parse().ok()).unwrap_or_else(|| panic!("no counter in {}", directory.display()))
+    let path = directory(local, host, "memory").join("memory.stat");
+    let stat = fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
+    let counter =
+        |key: &str| stat.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.parse::<u64>().ok());
+    let sum = |keys: &[&str]| keys.iter().map(|key| counter(key)).sum::<Option<u64>>();
+    let v1 = sum(&["total_rss", "total_shmem"]);
+    let v2 = sum(&["anon", "shmem", "pagetables", "slab_unreclaimable"]);
+    v1.or(v2).unwrap_or_else(|| panic!("no counters in {}: {stat}", path.display()))
 }
