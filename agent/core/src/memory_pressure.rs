@@ -41,15 +41,19 @@ impl AgentCore {
         }
     }
 
-    /// Returns none while no replica is in service, because then none gains from it.
+    /// While no replica is in service, the margin is only kept for the next wake. That is not worth a start, a replica with a volume,
+    /// or the node's only replica.
     fn pressure_victims(&self, excess: Bytes) -> Vec<ReplicaId> {
         let running = || self.replicas.values().filter(|replica| replica.has_process());
-        if excess == Bytes(0) || running().all(ManagedReplica::is_standby) {
+        if excess == Bytes(0) || running().count() < 2 {
             return Vec::new();
         }
-        let freeing = running().filter(|replica| replica.is_freeing_memory());
+        let is_serving = !running().all(ManagedReplica::is_standby);
+        // A start in the background may still move its memory to swap.
+        let freeing = running().filter(|replica| replica.is_freeing_memory() || !(is_serving || replica.is_asleep()));
         let mut excess = freeing.fold(excess, |rest, replica| rest - replica.observed.activity.used().memory);
         let mut ranks: Vec<_> = running().filter_map(ManagedReplica::pressure_rank).collect();
+        ranks.retain(|rank| is_serving || (rank.has_started && !rank.keeps_data));
         ranks.sort();
         let mut victims = Vec::new();
         for PressureRank { memory: Reverse(memory), id, .. } in ranks {

@@ -59,6 +59,7 @@ scenario!(standby_keeps_room_to_save_its_data);
 scenario!(standby_killed_on_an_overfull_node);
 scenario!(standby_larger_than_reserved);
 scenario!(standby_loads_after_it_listens);
+scenario!(standby_margin_for_the_next_wake);
 scenario!(standby_memory_pressure);
 scenario!(standby_reserves_more_than_declared);
 scenario!(standby_room);

@@ -93,7 +93,8 @@ impl UnusedMemoryFilter {
         let has_volume = !revision.spec.mounts.volumes.is_empty();
         let grown = reported.filter(|(digest, _)| has_volume || *digest == revision.digest);
         let grown = grown.map(|(_, memory)| memory.min(memory_limit(&revision.spec)));
-        Self { expected_memory: expected_memory(view, app, revision).max(grown) }
+        let known = expected_memory(view, app, revision).max(grown);
+        Self { expected_memory: known.or_else(|| smallest_grown_size(view, app)) }
     }
 
     /// Lets a replica use reservations that are not in use, as without standby, when its measured memory fits on no node.
@@ -107,9 +108,11 @@ impl UnusedMemoryFilter {
     pub fn fits(self, view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> bool {
         let Some(node) = view.state.node(node) else { return false };
         let capacity = node.facts.capacity.memory;
+        // An app that reserves a whole node must be able to start once, so that it is measured.
+        let unmeasured = if node.replicas.is_empty() { Bytes(0) } else { spec.resources.memory };
         let fits_beside = |used: Bytes| {
             used + spec.resources.memory <= capacity + NODE_OVERHEAD
-                && used + self.expected_memory.unwrap_or_default() <= memory_pressure_threshold(capacity)
+                && used + self.expected_memory.unwrap_or(unmeasured) <= memory_pressure_threshold(capacity)
         };
         let used = node.measured.used.memory + node.unmeasured.memory;
         let replicas = node.replicas.values().map(|slot| view.state.replicas.at(*slot));
@@ -118,11 +121,21 @@ impl UnusedMemoryFilter {
     }
 }
 
-/// Returns what a woken replica may still read back. Reports tell that only for one that is larger than it declares.
+/// Returns an estimate for an app whose replicas have all started for service.
+fn smallest_grown_size(view: &ClusterView<'_>, app: AppId) -> Option<Bytes> {
+    let ids = &view.state.apps.get(&app)?.standby.replicas;
+    ids.iter().filter_map(|id| grown_size(view.state.replicas.get(*id)?)).min()
+}
+
+/// Returns the memory and swap of a replica in service. Reports tell that only for one that is larger than it declares.
+fn grown_size(replica: &Replica) -> Option<Bytes> {
+    let size = awake_size(&replica.standby.as_ref()?.report);
+    (!replica.is_standby() && size > replica.declared_resources().memory).then_some(size)
+}
+
+/// Returns what a woken replica may still read back.
 fn still_in_swap(replica: &Replica) -> Bytes {
-    let size = replica.standby.as_ref().map_or(Bytes(0), |standby| awake_size(&standby.report));
-    let is_known = !replica.is_standby() && size > replica.declared_resources().memory;
-    if is_known { size - replica.observed.used.memory } else { Bytes(0) }
+    grown_size(replica).unwrap_or_default() - replica.observed.used.memory
 }
 
 /// Returns the nodes where a wake of the app will not happen soon, and what each must free beyond what it is freeing already.

@@ -23,6 +23,8 @@ struct RejectedNodes {
     free: Resources,
     /// The largest capacity among them, by dimension.
     capacity: Resources,
+    /// They lack memory that the app was measured to need, beyond what it declares.
+    is_memory_measured: bool,
 }
 
 /// All nodes that rejected a request, by the first filter that did.
@@ -48,6 +50,13 @@ impl Rejections {
         found
     }
 
+    /// Call if the request had the app's measured memory instead of the declared one.
+    pub fn mark_memory_measured(&mut self) {
+        if let Some(rejected) = self.0.get_mut(&Filter::Memory) {
+            rejected.is_memory_measured = true;
+        }
+    }
+
     pub fn nodes(&self) -> u32 {
         self.0.values().map(|rejected| rejected.count).sum()
     }
@@ -64,7 +73,7 @@ impl Rejections {
             .map(|(filter, rejected)| format!("{} {}", rejected.count, rejected.cause(*filter, spec)))
             .collect();
         let largest = self.0.iter().max_by_key(|(_, rejected)| rejected.count);
-        let remedy = largest.map_or("", |(filter, _)| short_remedy(*filter));
+        let remedy = largest.map_or("", |(filter, rejected)| short_remedy(*filter, rejected.is_memory_measured));
         let nodes = count(self.nodes(), "node", "nodes");
         format!("cannot place {replicas} on {nodes}: {}. {remedy}", causes.join(", "))
     }
@@ -105,7 +114,8 @@ impl RejectedNodes {
             Filter::DelayedWake => "where its standby replica waits for room to wake".to_owned(),
             Filter::Cpu => format!("with too little CPU ({} requested, at most {} free)", requested.cpu, self.free.cpu),
             Filter::Memory => {
-                format!("with too little memory ({} requested, at most {} free)", requested.memory, self.free.memory)
+                let source = if self.is_memory_measured { "expected from measurements" } else { "requested" };
+                format!("with too little memory ({} {source}, at most {} free)", requested.memory, self.free.memory)
             }
             Filter::MaxPerNode => {
                 let most = count(spec.max_per_node.unwrap_or(0), "replica", "replicas");
@@ -138,6 +148,10 @@ impl RejectedNodes {
                 let (requested, free) = (spec.resources.cpu, self.free.cpu);
                 room_remedy("resources.cpu", "CPU", requested > self.capacity.cpu, (requested, free, self.capacity.cpu))
             }
+            Filter::Memory if self.is_memory_measured => format!(
+                "stop replicas there, add a node with {} of free memory, or lower `resources.memory_limit` if the app needs less now",
+                spec.resources.memory
+            ),
             Filter::Memory => {
                 let (requested, free, capacity) = (spec.resources.memory, self.free.memory, self.capacity.memory);
                 room_remedy("resources.memory", "memory", requested > capacity, (requested, free, capacity))
@@ -187,7 +201,7 @@ fn constraint_remedy(constraint: &Constraint) -> String {
     }
 }
 
-fn short_remedy(filter: Filter) -> &'static str {
+fn short_remedy(filter: Filter, is_memory_measured: bool) -> &'static str {
     match filter {
         Filter::NoVolume => "Check the node that `bellows volume ls` shows",
         Filter::OldAgent => "Upgrade the agents",
@@ -196,6 +210,9 @@ fn short_remedy(filter: Filter) -> &'static str {
         Filter::Constraint(_) => "Add a node with that label, or change the constraint",
         Filter::DelayedWake => "Add a node, or stop other replicas",
         Filter::Cpu => "Add a node, or lower `resources.cpu` or the number of replicas",
+        Filter::Memory if is_memory_measured => {
+            "The app uses more than `resources.memory`. Add a node, or stop other replicas"
+        }
         Filter::Memory => "Add a node, or lower `resources.memory` or the number of replicas",
         Filter::MaxPerNode => "Add nodes, or raise `max_per_node`",
         Filter::NoSpreadLabel | Filter::Spread => {

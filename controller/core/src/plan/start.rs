@@ -219,7 +219,10 @@ pub fn report_unplaced(ctx: &mut LeaderContext<'_>, app: AppId, missing: u32, re
     let (code, text, facts, rejected_nodes) = match ctx.view().volume_obstacle(app, spec) {
         Some(obstacle) => ("no_volume", obstacle, Vec::new(), 0),
         None => {
-            let rejections = collect_rejections(ctx, app, spec, trial);
+            let mut rejections = collect_rejections(ctx, app, spec, trial);
+            if spec.resources != revision.spec.resources {
+                rejections.mark_memory_measured();
+            }
             let orphans = ctx.view().orphan_notice(app).map(|notice| format!("{notice}; ")).unwrap_or_default();
             (
                 "no_room",

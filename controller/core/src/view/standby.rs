@@ -123,12 +123,7 @@ impl<'a> View<'a> {
             let (id, node) = (replica.id, self.node_name(replica.node));
             facts.push(format!("{id} saves little memory: either it keeps using it, or {node} has no free swap (run `bellows doctor` there)"));
         }
-        if status.standby.awaited_starts > 0 {
-            let starts = count(status.standby.awaited_starts, "start", "starts");
-            facts.push(format!(
-                "requests have still waited for {starts}; a higher `policy.standby` covers larger bursts"
-            ));
-        }
+        facts.extend(awaited_starts_fact(declared, status));
         Some(Answer::new("What is in standby?", answer, facts))
     }
 
@@ -172,6 +167,17 @@ impl<'a> View<'a> {
         );
         Some(Answer::new("Would standby replicas help?", answer, Vec::new()))
     }
+}
+
+/// Advises a higher `policy.standby` only if the app may have one.
+fn awaited_starts_fact(declared: &App, status: &AppStatus) -> Option<String> {
+    let Scale::Auto(bounds) = &declared.current.spec.scale else { return None };
+    let starts = count(Some(status.standby.awaited_starts).filter(|starts| *starts > 0)?, "start", "starts");
+    let may_grow = bounds.min + bounds.standby.replicas < bounds.max && !declared.current.spec.mounts.has_one_writer();
+    let advice = if may_grow { "a higher `policy.standby` covers larger bursts; " } else { "" };
+    Some(format!(
+        "requests have still waited for {starts}; {advice}`bellows events` shows whether standby replicas were missing"
+    ))
 }
 
 /// Describes a replica's standby for `bellows explain ID`.

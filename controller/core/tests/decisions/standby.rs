@@ -86,6 +86,19 @@ fn scale_up_wakes_first_and_scale_down_keeps_those_that_served() {
 }
 
 #[test]
+fn explain_advises_a_larger_standby_only_if_max_allows_it() {
+    for (max, is_advised) in [(1, false), (5, true)] {
+        let (mut cluster, web) = cluster_with(20, |bounds| (bounds.max, bounds.standby.replicas) = (max, 0));
+        cluster.hold(NODE, web, 1, 1);
+        cluster.run(Millis(2_000));
+        cluster.request(apply(spec("web", |bounds| (bounds.max, bounds.standby.replicas) = (max, 1))));
+        let text = explanation(&cluster, web);
+        assert!(text.contains("requests have still waited for"), "{text}");
+        assert_eq!(text.contains("a higher `policy.standby`"), is_advised, "{text}");
+    }
+}
+
+#[test]
 fn a_wake_by_the_agent_is_not_undone() {
     let (mut cluster, web) = cluster_with(20, |bounds| (bounds.max, bounds.standby.replicas) = (1, 1));
     let first = cluster.running(web);

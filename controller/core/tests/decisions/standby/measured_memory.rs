@@ -81,6 +81,25 @@ fn starts_in_the_background_get_only_memory_that_is_known_to_be_free() {
 }
 
 #[test]
+fn the_first_start_in_the_background_leaves_the_margin() {
+    // The node has 1,280 MiB, and its margin begins at 1,152. The app declares 128 MiB.
+    for (used_mib, serving_mib, in_standby) in [(1_000, 128, 1), (1_050, 128, 0), (900, 200, 1), (1_000, 200, 0)] {
+        let (mut cluster, web) = cluster_with(10, |bounds| (bounds.min, bounds.standby.replicas) = (1, 0));
+        let agent = cluster.agents.get_mut(&NODE).expect("it joined");
+        agent.other_load = resources(0, used_mib - serving_mib);
+        for replica in agent.replicas.values_mut() {
+            replica.report.used = resources(0, serving_mib);
+            replica.awake_memory = Some(Bytes(serving_mib << 20));
+            replica.set_standby_state(Awake);
+        }
+        cluster.run(Millis(2_000));
+        cluster.request(apply(spec("web", |bounds| (bounds.min, bounds.standby.replicas) = (1, 1))));
+        cluster.run(Millis(20_000));
+        assert_eq!(counts(&cluster, web), (1, in_standby), "{used_mib} MiB are used, {serving_mib} by the replica");
+    }
+}
+
+#[test]
 fn a_grown_replica_is_replaced_in_the_background_only_when_it_would_fit() {
     let (mut cluster, web) = cluster_with(4, |bounds| bounds.standby.replicas = 0);
     cluster.request(apply(single_with_limit("other", 512)));
@@ -124,6 +143,9 @@ fn a_trial_and_a_first_replica_may_use_what_others_reserve_and_do_not_use() {
         cluster.request(apply(single_with_limit("new", 512)));
         cluster.run(Millis(60_000));
         assert_eq!(cluster.core.model().apps[&web].is_on_trial(), !fits, "{used_mib} MiB are used");
+        let text = explanation(&cluster, web);
+        assert_eq!(text.contains("expected from measurements"), !fits, "{text}");
+        assert!(!text.contains("lower `resources.memory`"), "{text}");
     }
 }
 
