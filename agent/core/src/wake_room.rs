@@ -18,6 +18,9 @@ use crate::units::{Bytes, Millis, Resources, Timestamp};
 const UNUSED_FOR: Millis = Millis(200);
 /// A wake waits this long for busy replicas to become idle. Then it ends standby replicas, or the leader looks elsewhere.
 const PATIENCE: Millis = Millis(1_000);
+/// It waits this long before it ends more than [`FEW`], because each costs a later request a start. Must be below [`EXPIRY`].
+const LONG_PATIENCE: Millis = Millis(4_000);
+const FEW: usize = 3;
 /// A wake is given up this long after it was last asked for.
 const EXPIRY: Millis = Millis(5_000);
 /// How often a wake or a stop signal that waits for room looks again.
@@ -201,14 +204,27 @@ impl AgentCore {
         let is_free =
             |other: &&ManagedReplica| other.is_live() && other.desired.stop.is_none() && !other.waits_for_room();
         let others = || self.replicas.values().filter(is_free);
-        let pending = self.replicas.get(&id).and_then(|replica| replica.standby.as_ref()?.pending_wake);
-        let is_patient = pending.is_some_and(|pending| now < pending.since + PATIENCE);
-        let spares_standby = !may_end || (is_patient && others().any(ManagedReplica::may_yield));
+        let most_to_end = match (may_end, others().any(ManagedReplica::may_yield)) {
+            (false, _) => 0,
+            (true, true) => self.most_to_end_beside_busy_replicas(now, id),
+            (true, false) => usize::MAX,
+        };
         let source = |other: &ManagedReplica| other.as_source(now).map(|(source, amount)| (source, other.id, amount));
-        let is_offered = |(source, ..): &(Source, _, _)| !(spares_standby && matches!(source, Source::SwappedOut(_)));
-        let mut sources: Vec<_> = others().filter_map(source).filter(is_offered).collect();
+        let mut sources: Vec<_> = others().filter_map(source).collect();
         sources.sort_by_key(|(source, donor, _)| (*source, *donor));
+        let cheaper = sources.partition_point(|(source, ..)| !matches!(source, Source::SwappedOut(_)));
+        sources.truncate(cheaper.saturating_add(most_to_end));
         sources
+    }
+
+    /// Returns how many swapped-out replicas a wake may end, although an awake one may soon return to standby and free more.
+    fn most_to_end_beside_busy_replicas(&self, now: Timestamp, id: ReplicaId) -> usize {
+        let pending = self.replicas.get(&id).and_then(|replica| replica.standby.as_ref()?.pending_wake);
+        match pending.map(|pending| now - pending.since) {
+            Some(waited) if waited < PATIENCE => 0,
+            Some(waited) if waited < LONG_PATIENCE => FEW,
+            _ => usize::MAX,
+        }
     }
 
     pub(crate) fn end_standby(&mut self, now: Timestamp, id: ReplicaId, code: &str, text: &str) {

@@ -68,3 +68,4 @@ scenario!(standby_slow_stop);
 scenario!(standby_start_and_wake);
 scenario!(standby_stops_one_at_a_time);
 scenario!(standby_thawed_by_a_signal);
+scenario!(standby_waits_before_it_ends_many);
