@@ -42,7 +42,10 @@ fn has_reason(
             state => state == Some(StandbyState::WaitingForStops),
         };
         let awaits_wake = || !status.standby.replicas.is_empty() && view.replicas_of(declared.id).any(gets_room);
-        if tries_other_node || (oldest_held >= USUAL_PULL && is_pulling()) || awaits_wake() {
+        // A replica that has been in standby reads its memory back from swap to shut down.
+        let stops_slowly = |(_, replica): (_, &Replica)| replica.is_stopping() && replica.standby.is_some();
+        let awaits_stop = || declared.stops_first() && view.replicas_of(declared.id).any(stops_slowly);
+        if tries_other_node || (oldest_held >= USUAL_PULL && is_pulling()) || awaits_wake() || awaits_stop() {
             return true;
         }
     } else if status.start_time.is_none() && oldest_held > declared.current.spec.traffic.hold.time {

@@ -6,7 +6,7 @@ use crate::context::{EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::ids::{AppId, OrderSequence};
 use crate::input::ReplicaReport;
-use crate::placement::measured::limit_warning;
+use crate::placement::measured::{limit_warning, still_set_aside};
 use crate::plan::standby::{REFILL_AFTER_WAKE, may_keep, postpone_refill};
 use crate::state::replica::{ReplicaRole, ReplicaSlot};
 use crate::state::standby::ReplicaStandby;
@@ -46,7 +46,7 @@ pub(super) fn update(
     let is_starting =
         |next: &&mut Box<ReplicaStandby>| [Some(next.report.state), state_before] == [Some(StandbyState::Starting); 2];
     if let Some(next) = next.as_mut().filter(is_starting) {
-        next.report.reserved = next.report.reserved.max(replica.resources);
+        next.report.reserved = next.report.reserved.max(still_set_aside(&ctx.view(), replica));
     }
     let declared = ctx.model.apps.get(&app).filter(|_| replica.role == ReplicaRole::Current);
     let spec = declared.map(|declared| declared.serving().spec.as_ref());

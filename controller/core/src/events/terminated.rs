@@ -46,7 +46,11 @@ fn end_replica(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, end: Termination,
         status.failed_start = failed.filter(|_| replica.was_never_ready());
     }
     if crashed && replica.ownership == OwnershipStatus::Declared && replica.role != ReplicaRole::AbandonedTrial {
-        failures::note_crash(ctx, app, node, replica.role);
+        if replica.is_standby() {
+            failures::note_crash_in_standby(ctx, app, node);
+        } else {
+            failures::note_crash(ctx, app, node, replica.role);
+        }
         let mut streak = replica.observed.failures().crashes;
         streak.add(1, replica.observed.running_for);
         ctx.state.apps.entry(app).or_default().last_crash_loop =

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bellows_types::app::AppSpec;
 use bellows_types::report::{StandbyReport, memory_pressure_threshold};
-use bellows_types::units::{Bytes, Resources};
+use bellows_types::units::{Bytes, Millis, Resources};
 
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
@@ -20,6 +20,8 @@ use crate::state::replica::Replica;
 const NODE_OVERHEAD: Bytes = Bytes(32 << 20);
 /// Measurements leave out a program's code and the kernel's memory for it. Without a margin, the trials of many apps would leave no room for those.
 const MAX_TRIAL_MARGIN: Bytes = Bytes(64 << 20);
+/// A start in the background keeps its [`unmeasured_reservation`] for this long.
+const UNMEASURED_START: Millis = Millis(30_000);
 
 pub fn start_memory(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> Option<Bytes> {
     view.state.apps.get(&app)?.standby.start_memory_of(revision.digest)
@@ -73,6 +75,14 @@ pub fn placed_spec<'r>(view: &ClusterView<'_>, app: AppId, revision: &'r Revisio
 /// Returns what is set aside for a start in the background whose need is not known: up to its limit, as far as the node has room.
 pub fn unmeasured_reservation(spec: &AppSpec, node: &NodeStatus) -> Resources {
     reservation_up_to(memory_limit(spec), spec, node)
+}
+
+/// Returns what a start in the background keeps of its reservation. One that never ends must not keep other apps out of standby.
+pub fn still_set_aside(view: &ClusterView<'_>, replica: &Replica) -> Resources {
+    let declared = view.model.apps.get(&replica.app).filter(|_| replica.observed.running_for >= UNMEASURED_START);
+    let Some(declared) = declared else { return replica.resources };
+    let expected = placed_resources(view, replica.app, declared.serving()).memory;
+    Resources { memory: expected.min(replica.resources.memory), ..replica.resources }
 }
 
 /// Returns the declared resources, with more memory as far as the node has room.

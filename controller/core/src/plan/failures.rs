@@ -18,16 +18,34 @@ fn backoff(status: &mut AppStatus, role: ReplicaRole) -> &mut CrashBackoff {
 
 /// Delays the replacement of a replica that crashed or could not be started, and ranks its node lower for this app.
 pub fn note_crash(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeId, role: ReplicaRole) {
-    let (now, limits) = (ctx.now, ctx.limits);
     let backoff = backoff(ctx.state.apps.entry(app).or_default(), role);
+    let retry = delay_replacement(backoff, ctx.now, ctx.limits);
+    distrust_node(backoff, node, ctx.now, ctx.limits);
+    ctx.plan_at(app, retry);
+}
+
+/// As [`note_crash`], but delays only starts in the background. Otherwise a request would find an app less available than without standby.
+pub fn note_crash_in_standby(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeId) {
+    let status = ctx.state.apps.entry(app).or_default();
+    let retry = delay_replacement(&mut status.standby.backoff, ctx.now, ctx.limits);
+    distrust_node(&mut status.backoff, node, ctx.now, ctx.limits);
+    ctx.plan_at(app, retry);
+}
+
+/// Returns when the replacement may start.
+fn delay_replacement(backoff: &mut CrashBackoff, now: Timestamp, limits: &Limits) -> Timestamp {
     backoff.level = if now < backoff.last_crash + limits.crash_memory { backoff.level + 1 } else { 1 };
     backoff.last_crash = now;
     let retry = now + Limits::doubled(limits.crash_backoff, limits.max_crash_backoff, backoff.level);
+    backoff.retry_at.retain(|at| *at > now);
     backoff.retry_at.push(retry);
+    retry
+}
+
+fn distrust_node(backoff: &mut CrashBackoff, node: NodeId, now: Timestamp, limits: &Limits) {
     backoff.distrusted.retain(|_, (_, until)| now < *until);
     let crashes = backoff.distrust(node, now) + 1;
     backoff.distrusted.insert(node, (crashes, now + limits.crash_memory));
-    ctx.plan_at(app, retry);
 }
 
 /// Skips a node for a while that measured less room than this leader computed.

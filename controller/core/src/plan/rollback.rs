@@ -28,7 +28,7 @@ pub fn roll_back_if_due(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(status) = ctx.state.apps.get_mut(&app) else {
         return;
     };
-    if !is_running && status.backoff.level == 0 {
+    if !is_running && !status.has_crashed() {
         status.trial.watched_since = None;
         return;
     }

@@ -327,7 +327,9 @@ pub fn refill_obstacle(view: &ClusterView<'_>, declared: &App) -> Option<&'stati
     Some(match () {
         () if view.may_miss_replicas() => "not all nodes have reported to this leader yet",
         () if is_replacing || declared.serving().spec.standby().is_none() => "a release or a drain is under way",
-        () if status.backoff.next_retry(view.now).is_some() => "replicas have crashed",
+        () if [&status.backoff, &status.standby.backoff].iter().any(|one| one.next_retry(view.now).is_some()) => {
+            "replicas have crashed"
+        }
         () if counts.current_ready < view.wanted(declared.id) || status.unplaced.is_some() => {
             "replicas for service come first"
         }

@@ -225,7 +225,7 @@ pub fn accept_first_revision(ctx: &mut LeaderContext<'_>, app: AppId, slot: Repl
     let Some(status) = ctx.state.apps.get_mut(&app) else {
         return;
     };
-    if worked && status.backoff.level == 0 && status.recorded_good < number.0 {
+    if worked && !status.has_crashed() && status.recorded_good < number.0 {
         status.recorded_good = number.0;
         ctx.propose(Change::RecordGood { app, revision: number });
     }

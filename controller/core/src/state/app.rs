@@ -87,6 +87,11 @@ pub struct AppStatus {
 }
 
 impl AppStatus {
+    /// Returns whether a replica of the serving revision has crashed, in service or in standby.
+    pub fn has_crashed(&self) -> bool {
+        self.backoff.level + self.standby.backoff.level > 0
+    }
+
     pub fn note_start(&mut self, took: Millis) {
         let earlier = self.start_time.unwrap_or(took);
         self.start_time = Some(took.max(Millis((3 * earlier.0 + took.0) / 4)));

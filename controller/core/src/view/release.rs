@@ -98,9 +98,13 @@ impl View<'_> {
         let trial = role == ReplicaRole::Trial;
         let restarting = self.replicas_with(status, role).find_map(failing_replica);
         let backoff = if trial { &status.trial.backoff } else { &status.backoff };
+        let in_standby = || {
+            let is_only_standby_missing = !trial && status.counts.current == status.counts.current_ready;
+            self.last_crash(status, &status.standby.backoff, false).filter(|_| is_only_standby_missing)
+        };
         let ended = || self.last_crash(status, backoff, trial);
         let unplaced = || status.unplaced.as_ref().filter(|one| one.trial == trial).map(|one| one.text.clone());
-        restarting.or_else(ended).or_else(unplaced)
+        restarting.or_else(ended).or_else(unplaced).or_else(in_standby)
     }
 
     fn last_crash(&self, status: &AppStatus, backoff: &CrashBackoff, trial: bool) -> Option<String> {

@@ -18,6 +18,8 @@ use bellows_types::units::{Bytes, Millis};
 
 /// Standby is suggested from this start time on. A wake takes up to a tenth of it.
 const SLOW_START: Millis = Millis(200);
+/// From this time on, `explain` says what a start in the background waits for.
+const LONG_START: Millis = Millis(10_000);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct StandbyRow {
@@ -113,6 +115,7 @@ impl<'a> View<'a> {
             Some(format!("{}: {}", replica.id, warning.as_ref().or(report.problem.as_ref())?))
         };
         facts.extend(self.standby_replicas(status).filter_map(problem));
+        facts.extend(self.standby_replicas(status).filter_map(long_start_fact));
         let saves_nothing = |replica: &Replica| {
             let report = replica.standby.as_ref().map(|standby| &standby.report);
             report.is_some_and(|report| {
@@ -167,6 +170,16 @@ impl<'a> View<'a> {
         );
         Some(Answer::new("Would standby replicas help?", answer, Vec::new()))
     }
+}
+
+fn long_start_fact(replica: &Replica) -> Option<String> {
+    let (id, time) = (replica.id, replica.observed.running_for);
+    let why = match replica.observed.ready {
+        true => "it still uses CPU, or has not answered its warm-up request".to_owned(),
+        false => format!("it is not ready (`bellows explain {id}`)"),
+    };
+    let is_long = replica.standby_state() == Some(StandbyState::Starting) && time >= LONG_START;
+    is_long.then(|| format!("{id} has been preparing for {time}: {why}"))
 }
 
 /// Advises a higher `policy.standby` only if the app may have one.

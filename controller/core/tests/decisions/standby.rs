@@ -99,6 +99,22 @@ fn explain_advises_a_larger_standby_only_if_max_allows_it() {
 }
 
 #[test]
+fn crashes_in_the_background_delay_no_start_for_a_request() {
+    let (mut cluster, web) = cluster_with(20, |bounds| bounds.standby.replicas = 0);
+    cluster.agents.get_mut(&NODE).expect("it joined").crashes = Some((digest("busybox"), Millis(300)));
+    cluster.request(apply(spec("web", |bounds| bounds.standby.replicas = 1)));
+    cluster.run(Millis(45_000));
+    assert_eq!(cluster.running(web), [], "the fifth start is due after 75 s");
+    assert!(cluster.core.view().app(web).expect("it exists").unstable);
+    assert!(explanation(&cluster, web).contains("replicas have crashed"));
+
+    cluster.agents.get_mut(&NODE).expect("it joined").crashes = None;
+    cluster.hold(NODE, web, 1, 1);
+    cluster.run(Millis(1_000));
+    assert_eq!(counts(&cluster, web), (1, 0));
+}
+
+#[test]
 fn a_wake_by_the_agent_is_not_undone() {
     let (mut cluster, web) = cluster_with(20, |bounds| (bounds.max, bounds.standby.replicas) = (1, 1));
     let first = cluster.running(web);
@@ -303,6 +319,23 @@ fn requests_are_held_longer_while_room_is_freed_for_their_wake() {
         assert_eq!(cluster.agents[&NODE].routes[&shop].0.terms.hold.time, Millis(seconds * 1_000), "{state:?}");
         assert_eq!(cluster.running(shop), [id], "{state:?}");
     }
+}
+
+#[test]
+fn requests_are_held_longer_while_a_swapped_out_writer_stops_for_a_release() {
+    let (mut cluster, _) = cluster_with(20, |bounds| bounds.standby.replicas = 0);
+    let mut old = spec("db", |bounds| (bounds.max, bounds.standby.replicas) = (1, 1));
+    old.mounts = db("busybox").mounts;
+    (old.traffic.hold.time, old.traffic.hold.covers_start) = (Millis(10_000), true);
+    apply_with_new_volume(&mut cluster, old.clone());
+    cluster.run(Millis(20_000));
+    let db = cluster.app("db");
+    cluster.agents.get_mut(&NODE).expect("it joined").stop_takes = Millis(20_000);
+    cluster.request(apply(AppSpec { image: "new".to_owned(), ..old }));
+    cluster.run(Millis(1_000));
+    cluster.hold(NODE, db, 1, 1);
+    cluster.run(Millis(2_000));
+    assert_eq!(cluster.agents[&NODE].routes[&db].0.terms.hold.time, Millis(60_000));
 }
 
 #[test]

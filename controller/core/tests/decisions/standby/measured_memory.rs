@@ -100,6 +100,22 @@ fn the_first_start_in_the_background_leaves_the_margin() {
 }
 
 #[test]
+fn a_start_that_never_ends_gives_up_what_was_set_aside_for_it() {
+    let mut cluster = TestCluster::new(Config::default());
+    cluster.join("n1", resources(64_000, 512), Default::default());
+    cluster.agents.get_mut(&NODE).expect("it joined").never_ready = true;
+    cluster.request(apply(single_with_limit("stuck", 512)));
+    cluster.run(Millis(10_000));
+    cluster.request(apply(spec("other", |bounds| bounds.standby.replicas = 1)));
+    let (web, other) = (cluster.app("web"), cluster.app("other"));
+    cluster.run(Millis(10_000));
+    assert_eq!(cluster.running(other), []);
+    cluster.run(Millis(20_000));
+    assert_eq!((cluster.running(web).len(), cluster.running(other).len()), (1, 1));
+    assert!(explanation(&cluster, web).contains("has been preparing for"));
+}
+
+#[test]
 fn a_grown_replica_is_replaced_in_the_background_only_when_it_would_fit() {
     let (mut cluster, web) = cluster_with(4, |bounds| bounds.standby.replicas = 0);
     cluster.request(apply(single_with_limit("other", 512)));
