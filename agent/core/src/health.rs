@@ -262,6 +262,16 @@ impl ProbeTracker {
         }
     }
 
+    /// Gives a startup or liveness check that has never succeeded its initial delay and all its failures again.
+    pub(crate) fn extend_start(&mut self, health: &Health, now: Timestamp) {
+        for (state, check) in [(&mut self.startup, &health.startup), (&mut self.liveness, &health.liveness)] {
+            if let Some(check) = check.as_ref().filter(|_| !state.has_succeeded) {
+                state.failures = 0;
+                state.periodic_due = now + check.initial_delay.max(check.period);
+            }
+        }
+    }
+
     /// Cancels all scheduled checks.
     pub(crate) fn cancel(&mut self) {
         for probe in Probe::ALL {

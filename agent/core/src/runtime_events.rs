@@ -76,6 +76,9 @@ impl AgentCore {
         // The check began before the swap-out, which may have frozen the replica.
         let outcome = if replica.is_asleep() { CheckOutcome::NotRun } else { outcome };
         let was_ready = replica.is_ready();
+        if replica.is_loading_in_background(now) {
+            replica.observed.probes.extend_start(&replica.spec.health, now);
+        }
         let observed = &mut replica.observed;
         let verdict = observed.probes.record(&replica.spec.health, observed.started_at, now, probe, outcome);
         let must_report = match verdict {

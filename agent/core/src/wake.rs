@@ -56,6 +56,8 @@ impl AgentCore {
     pub(crate) fn wake(&mut self, now: Timestamp, id: ReplicaId) {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         let was_asleep = replica.is_asleep();
+        // A start that got little CPU looks idle, so even a replica that is swapped out may not have loaded its app.
+        let may_be_loading = replica.observed.unanswered || !replica.is_ready();
         let Some(standby) = replica.standby.as_deref_mut() else { return };
         // After a cancelled swap-out, the pages in memory say nothing about requests.
         let learning =
@@ -69,6 +71,9 @@ impl AgentCore {
         if observed.phase == Phase::Running {
             if was_asleep {
                 observed.probes.postpone(now + RECOVERY);
+            }
+            if may_be_loading {
+                observed.probes.extend_start(&replica.spec.health, now);
             }
             if let StartupCpu::EndedAt(_) = observed.startup_cpu {
                 observed.startup_cpu = StartupCpu::Until(now);

@@ -66,6 +66,8 @@ scenario!(standby_room);
 scenario!(standby_room_for_data_is_taken);
 scenario!(standby_slow_stop);
 scenario!(standby_start_and_wake);
+scenario!(standby_starts_with_little_cpu);
 scenario!(standby_stops_one_at_a_time);
 scenario!(standby_thawed_by_a_signal);
 scenario!(standby_waits_before_it_ends_many);
+scenario!(standby_wakes_before_it_has_loaded);
