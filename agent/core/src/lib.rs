@@ -11,6 +11,7 @@
 //! | `startup_cpu`, `stop_after_job` | when the CPU limit begins to apply, and when a worker gets its stop signal |
 //! | `activity` | whether a replica is busy |
 //! | `standby`, `swap_out`, `wake`, `wake_room` | when a replica is swapped out and woken, and where the room for a wake comes from |
+//! | `background_start` | how long a start for the standby may take |
 //! | `overcommit`, `memory_pressure` | when a wake may use other reservations, and which standby replicas end when memory runs short |
 //! | `demand`, `allowances` | what the leader learns of requests, and which replicas start without it |
 //! | `adopt`, `compact` | the state after a restart, and the journal's shortest form |
@@ -33,6 +34,7 @@ mod activity;
 mod adopt;
 mod allowances;
 pub mod audit;
+mod background_start;
 mod commands;
 mod compact;
 pub mod config;

@@ -34,7 +34,7 @@ impl AgentCore {
         let excess = load.used.memory - memory_pressure_threshold(capacity.memory);
         for id in self.pressure_victims(excess) {
             let text = format!(
-                "it was in standby, and its node ran short of memory ({} of {} used); add memory or swap there",
+                "it was in standby, and its node ran short of memory ({} of {} used); add memory there, or swap if it has none free",
                 load.used.memory, capacity.memory
             );
             self.end_standby(now, id, ROOM, &text);

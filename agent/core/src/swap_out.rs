@@ -11,14 +11,10 @@ use crate::orders::Rejection;
 use crate::replica::{ManagedReplica, Phase};
 use crate::report::Activity;
 use crate::standby::{Learning, Stage, Standby, SwappedOut, WarmUp};
-use crate::units::{Bytes, CpuMilli, Millis, Timestamp};
+use crate::units::{Bytes, Millis, Timestamp};
 
 /// A replica that has answered a request or a check, and never becomes idle, counts as loaded this long after it became ready.
 const BUSY_START: Millis = Millis(10_000);
-/// A start in the background that uses less probably hangs. It is far below the idle threshold, because the start may get little CPU.
-const LEAST_LOADING_CPU: CpuMilli = CpuMilli(2);
-/// After this time, health checks end a start in the background like any other.
-const SLOWEST_START: Millis = Millis(300_000);
 /// A sample that arrives within this time after a swap-out may have been taken before it.
 const SAMPLE_DELAY: Millis = Millis(2_000);
 /// Shortest time between two swap-outs without a wake. Doubles each time, because the app may need the pages that come back.
@@ -91,6 +87,9 @@ impl AgentCore {
     pub(crate) fn advance_start(&mut self, now: Timestamp, id: ReplicaId) {
         if self.is_needed_at_once(id) {
             return self.ask_for_wake(now, id);
+        }
+        if self.end_if_stalled(now, id, false) {
+            return;
         }
         let Some(replica) = self.replicas.get_mut(&id).filter(|replica| replica.is_ready()) else { return };
         let is_idle = matches!(replica.observed.activity.activity(now), Activity::Idle { duration } if duration >= self.config.idle_window);
@@ -264,13 +263,6 @@ impl SwappedOut {
 }
 
 impl ManagedReplica {
-    /// At the lowest CPU priority, a start on a busy node takes longer than the app's health checks allow.
-    pub(crate) fn is_loading_in_background(&self, now: Timestamp) -> bool {
-        let makes_progress = self.observed.activity.used().cpu >= LEAST_LOADING_CPU;
-        let is_in_time = now < self.observed.started_at + SLOWEST_START;
-        matches!(self.stage(), Some(Stage::Starting { .. })) && makes_progress && is_in_time
-    }
-
     pub(crate) fn needs_room_to_restart(&self) -> bool {
         self.stage() == Some(Stage::Crashed)
     }

@@ -52,8 +52,11 @@ impl AgentCore {
         }
     }
 
-    /// The caller has made sure that the node has room.
+    /// The caller has made sure that the node has room. A start that has stalled is ended instead.
     pub(crate) fn wake(&mut self, now: Timestamp, id: ReplicaId) {
+        if self.end_if_stalled(now, id, true) {
+            return self.standby_changed(id);
+        }
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         let was_asleep = replica.is_asleep();
         // A start that got little CPU looks idle, so even a replica that is swapped out may not have loaded its app.

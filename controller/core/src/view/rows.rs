@@ -131,7 +131,7 @@ impl<'a> View<'a> {
         let ready = counts.current_ready + counts.outdated_ready;
         let now = self.now();
         let backing_off = status.map_or(0, |status| status.backoff.retry_at.iter().filter(|at| **at > now).count());
-        let crashes_in_standby = status.is_some_and(|status| status.standby.backoff.next_retry(now).is_some());
+        let is_standby_failing = status.is_some_and(|status| self.is_standby_failing(status));
         Some(AppRow {
             id,
             tenant: spec.tenant.clone(),
@@ -159,7 +159,7 @@ impl<'a> View<'a> {
                 .or_else(|| self.oom_kill(id)),
             volume: self.volume_reason(declared),
             certificate: self.certificate_reason(declared),
-            unstable: declared.needs_trial() || self.crash_loop(id).is_some() || crashes_in_standby,
+            unstable: declared.needs_trial() || self.crash_loop(id).is_some() || is_standby_failing,
             limited: self
                 .reached_limits(id)
                 .reduce(|first, next| Reason { text: format!("{}; {}", first.text, next.text), ..first }),

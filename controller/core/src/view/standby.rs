@@ -20,6 +20,8 @@ use bellows_types::units::{Bytes, Millis};
 const SLOW_START: Millis = Millis(200);
 /// From this time on, `explain` says what a start in the background waits for.
 const LONG_START: Millis = Millis(10_000);
+/// From this time on, an app with such a start is not shown as settled.
+const STUCK_START: Millis = Millis(30_000);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct StandbyRow {
@@ -72,6 +74,12 @@ impl<'a> View<'a> {
     /// Returns how long a new replica takes until its first answer, or until it is ready if that is all that was measured.
     pub(super) fn start_time(&self, status: &AppStatus) -> Option<Millis> {
         status.start_time.map(|_| crate::autoscale::evaluate::time_to_first_answer(self.now(), status))
+    }
+
+    /// Returns whether starts in the background crash, or do not get ready.
+    pub(super) fn is_standby_failing(&self, status: &'a AppStatus) -> bool {
+        let is_stuck = |replica: &Replica| !replica.observed.ready && replica.observed.running_for >= STUCK_START;
+        status.standby.backoff.next_retry(self.now()).is_some() || self.standby_replicas(status).any(is_stuck)
     }
 
     /// Returns what `--wait` still waits for. It waits for room only while other starts in the background take it.

@@ -113,6 +113,7 @@ fn a_start_that_never_ends_gives_up_what_was_set_aside_for_it() {
     cluster.run(Millis(20_000));
     assert_eq!((cluster.running(web).len(), cluster.running(other).len()), (1, 1));
     assert!(explanation(&cluster, web).contains("has been preparing for"));
+    assert!(cluster.core.view().app(web).expect("it exists").unstable);
 }
 
 #[test]
