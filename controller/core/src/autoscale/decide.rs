@@ -31,7 +31,10 @@ impl ScalingState {
         self.reading = reading;
         self.note_required(now, bounds, required, limits);
         if required > before {
-            self.scale_up(now, bounds, required);
+            let allowed = if self.reading.yields_room { before.max(bounds.min) } else { required };
+            if allowed > before {
+                self.scale_up(now, bounds, allowed);
+            }
         } else if self.history.is_full(now, self.idle_grace.max(limits.min_observation)) {
             self.scale_down(now, bounds);
         }

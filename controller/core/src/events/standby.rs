@@ -17,7 +17,9 @@ use bellows_types::units::Millis;
 
 const NO_ROOM: &str = "a standby replica has no room to wake on its node";
 const SLOW_STOPS: &str = "the wake of a standby replica waits until other replicas on its node have stopped";
-const YIELDED: &str = "its node needed the room to wake another replica";
+/// A report does not tell which of the two has happened.
+const YIELDED: &str =
+    "its node needed the room to wake another replica, or was cut off and missed the order to wake it";
 
 pub(super) fn take_from(report: &mut ReplicaReport) -> Option<Box<ReplicaStandby>> {
     let declared = report.reserved;

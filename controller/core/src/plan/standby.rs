@@ -304,6 +304,9 @@ fn retire_extra(ctx: &mut LeaderContext<'_>, declared: &App) {
         Some(StandbyState::NoRoom) if is_missed && excludes_others(replica) => {
             Some((slot, Reason::new(ROOM, "its node has no room to wake it")))
         }
+        _ if view.is_paused(declared) => {
+            Some((slot, Reason::new("scale_down", "its volume is being moved or restored")))
+        }
         _ if place >= target => Some((slot, Reason::new("scale_down", format!("{target} wanted in standby")))),
         _ => None,
     };

@@ -56,6 +56,8 @@ pub struct DemandReading {
     pub filled: u32,
     /// Until a new replica gives its first answer. Zero while that is not measured.
     pub start_time: Millis,
+    /// Its requests get no answers, and it is giving up a replica for another app. The wanted count does not rise meanwhile.
+    pub yields_room: bool,
 }
 
 /// Replicas that one policy requires, with the calculation in words.

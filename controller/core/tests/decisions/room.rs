@@ -220,6 +220,29 @@ fn callers_that_wait_for_an_app_at_zero_give_it_the_room_of_one_replica() {
 }
 
 #[test]
+fn stalled_callers_do_not_take_back_the_room_that_is_freed_for_a_larger_app() {
+    let mut cluster = cluster_with_room_for(4);
+    let [front, back] = ["front", "back"].map(|name| declare(&mut cluster, name, |_| {}));
+    let mut large = (*cluster.core.model().apps[&back].current.spec).clone();
+    large.resources = large.resources + large.resources;
+    cluster.request(apply(large));
+    cluster.run(Millis(20_000));
+    grow(&mut cluster, front, 4);
+    let idle = cluster.running(front)[3];
+    cluster.set_in_flight(5, |replica| replica.report.app == front && replica.report.id != idle);
+    cluster.hold(NODE, back, 15, 15);
+    for _ in 0..15 {
+        cluster.forward(NODE, front, 15, 0);
+        cluster.run(Millis(1_000));
+    }
+    assert_eq!(counts(&cluster, [front, back]), [3, 0]);
+    assert_eq!(cluster.agents[&NODE].routes[&back].0.terms.hold.time, HOLD_TIME);
+    cluster.set_in_flight(0, |replica| replica.report.parked);
+    cluster.run(Millis(3_000));
+    assert_eq!(counts(&cluster, [front, back]), [2, 1]);
+}
+
+#[test]
 fn requests_are_held_longer_while_room_changes_hands() {
     let mut cluster = cluster_with_room_for(1);
     let apps = ["first", "second", "third"].map(|name| declare(&mut cluster, name, |_| {}));

@@ -6,6 +6,8 @@
 mod candidates;
 mod room;
 
+use std::collections::BTreeSet;
+
 use bellows_types::app::Scale;
 use bellows_types::reason::{ROOM, Reason};
 use bellows_types::time::Timestamp;
@@ -87,6 +89,7 @@ pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
     let mut reclaimable = Reclaimable::collect(&ctx.view());
     ctx.state.awaiting_room.clear();
     let mut is_room_coming = false;
+    let mut behind_stalls = BTreeSet::new();
     for claim in &claims {
         if reclaimable.is_empty() {
             break;
@@ -96,12 +99,16 @@ pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
             // A stalled replica may only end once the claim's requests are refused.
             let is_prompt = victims.iter().all(|victim| victim.kind != VictimKind::Stalled);
             is_room_coming |= claim.urgency == Urgency::Wake && is_prompt;
+            behind_stalls.extend((!is_prompt).then_some(claim.app));
             victims.into_iter().for_each(|victim| give_up(ctx, victim, claim.app));
         }
     }
-    // While room changes hands, the turn of each app at zero will come.
-    for claim in claims.iter().filter(|claim| is_room_coming && claim.urgency == Urgency::Wake) {
-        ctx.state.set_holds_longer(claim.app, true);
+    // While room changes hands, the turn of each app at zero will come. A longer hold would only prolong a stall.
+    for claim in claims.iter().filter(|claim| claim.urgency == Urgency::Wake) {
+        let waits_for_stall = behind_stalls.contains(&claim.app);
+        if is_room_coming || waits_for_stall {
+            ctx.state.set_holds_longer(claim.app, !waits_for_stall);
+        }
     }
 }
 
