@@ -144,27 +144,39 @@ impl<'a> View<'a> {
         let obstacle = refill_obstacle(&cluster, declared).map(str::to_owned);
         let why = match obstacle.or_else(|| cluster.volume_obstacle(declared.id, &declared.serving().spec)) {
             Some(obstacle) => obstacle,
-            None if status.standby.lacks_room && status.standby.awaits_other_starts => {
-                "no node has room for a start yet; recent starts in the background may still free some".to_owned()
-            }
-            None if status.standby.lacks_room => {
-                let is_old =
-                    |node: &NodeId| out_of_service(&cluster, *node, &declared.serving().spec) == Some(Filter::OldAgent);
-                let old = cluster.state.nodes().map(|(node, _)| node).find(is_old);
-                let old = old.map(|node| {
-                    format!("the agent of {} is too old for this app (upgrade it), and ", self.node_name(node))
-                });
-                let expected =
-                    UnusedMemoryFilter::for_background(&cluster, declared.id, declared.serving()).expected_memory;
-                let expected =
-                    expected.map(|memory| format!(", and {memory} of unused memory beside the node's margin"));
-                old.unwrap_or_default()
-                    + "no node that the app may use has room for a start, which needs the full reservation"
-                    + &expected.unwrap_or_default()
-            }
+            None if status.standby.lacks_room => self.unplaced_start_cause(declared, status)?,
             None => format!("the next one starts in {}", status.standby.refill_at - self.now()),
         };
         Some(format!("{missing} missing: {why}"))
+    }
+
+    /// Returns why the latest start in the background found no node.
+    fn unplaced_start_cause(&self, declared: &App, status: &AppStatus) -> Option<String> {
+        let (cluster, spec) = (self.cluster()?, &declared.serving().spec);
+        let nodes = || cluster.state.nodes().map(|(node, _)| node);
+        let old = nodes().find(|node| out_of_service(&cluster, *node, spec) == Some(Filter::OldAgent));
+        let old =
+            old.map(|node| format!("the agent of {} is too old for this app (upgrade it), and ", self.node_name(node)));
+        let usable = || nodes().filter(|node| out_of_service(&cluster, *node, spec).is_none());
+        let is_at_limit =
+            |node: NodeId| spec.max_per_node.is_some_and(|most| cluster.replicas_on(declared.id, node) >= most);
+        let cause = if usable().next().is_none() {
+            "no node is in service and meets the app's constraints (`bellows nodes`)".to_owned()
+        } else if usable().all(is_at_limit) {
+            "every node that the app may use has reached `max_per_node`, which counts standby replicas".to_owned()
+        } else if status.standby.awaits_other_starts {
+            "no node has room for a start yet; recent starts in the background may still free some".to_owned()
+        } else {
+            let expected =
+                UnusedMemoryFilter::for_background(&cluster, declared.id, declared.serving()).expected_memory;
+            let expected = expected.map(|memory| format!(", and {memory} of unused memory beside the node's margin"));
+            let which = if spec.spread.is_some() { "that its `spread` allows" } else { "that the app may use" };
+            format!(
+                "no node {which} has room for a start, which needs the full reservation{}",
+                expected.unwrap_or_default()
+            )
+        };
+        Some(old.unwrap_or_default() + &cause)
     }
 
     fn suggest_standby(&self, declared: &App, status: &AppStatus) -> Option<Answer> {
