@@ -7,8 +7,10 @@ use crate::kernel::pages::PageRange;
 
 /// Share of the awake memory that pages may fill which one wake has used.
 const BUDGET_PERCENT: u64 = 22;
-/// Share for base and repeated pages. Two workers of Django need 24 %. With the kernel's own memory, the total stays below 30 %.
+/// Share for base and repeated pages. Two workers of Django need 24 %.
 const PROVEN_BUDGET_PERCENT: u64 = 25;
+/// Share for those pages together with what no swap-out frees, such as page tables. Background work adds up to 3 % later.
+const TOTAL_PERCENT: u64 = 27;
 /// A small app needs most of its memory for each request.
 const MIN_BUDGET_BYTES: u64 = 4 << 20;
 /// Bounds the size of a recording.
@@ -90,8 +92,11 @@ impl Recording {
         self.pages.extend(present.into_iter().map(|page| (page, base)));
     }
 
-    /// Marks the pages to keep, and forgets those of processes that have exited.
-    pub fn choose(&mut self, pids: &[u32], page_bytes: u64) {
+    /// Marks the pages to keep, and forgets those of processes that have exited. `remaining_bytes` is what the swap-out has left.
+    pub fn choose(&mut self, pids: &[u32], remaining_bytes: u64, page_bytes: u64) {
+        let remaining_percent = remaining_bytes * 100 / self.awake_bytes.max(1);
+        let proven_percent =
+            TOTAL_PERCENT.saturating_sub(remaining_percent).clamp(BUDGET_PERCENT, PROVEN_BUDGET_PERCENT);
         let budget = |percent: u64| {
             ((self.awake_bytes / 100 * percent).clamp(MIN_BUDGET_BYTES, MAX_BUDGET_BYTES) / page_bytes) as usize
         };
@@ -106,7 +111,7 @@ impl Recording {
         ranked.sort_by_key(|(rank, ..)| *rank);
         ranked.truncate(budget(BUDGET_PERCENT) * REMEMBERED_BUDGETS);
         let mark = |(index, (rank, page, used)): (usize, (PageRank, PageId, PageUse))| {
-            let percent = if rank.is_unproven { BUDGET_PERCENT } else { PROVEN_BUDGET_PERCENT };
+            let percent = if rank.is_unproven { BUDGET_PERCENT } else { proven_percent };
             (page, PageUse { is_kept: index < budget(percent), ..used })
         };
         self.pages = ranked.into_iter().enumerate().map(mark).collect();
@@ -145,7 +150,7 @@ mod tests {
     }
 
     fn choose(recording: &mut Recording) -> Vec<u64> {
-        recording.choose(&[7], PAGE_BYTES);
+        recording.choose(&[7], 0, PAGE_BYTES);
         recording.kept().into_values().flatten().flatten().collect()
     }
 
@@ -182,7 +187,7 @@ mod tests {
     fn a_large_process_does_not_displace_a_small_one() {
         let mut recording = Recording::default();
         recording.learn(pages(&[1, 2, 3, 4, 5]).into_iter().chain([PageId { pid: 8, number: 1 }]));
-        recording.choose(&[7, 8], PAGE_BYTES);
+        recording.choose(&[7, 8], 0, PAGE_BYTES);
         assert_eq!(recording.kept().into_values().flatten().collect::<Vec<_>>(), [1..4, 1..2]);
     }
 
@@ -191,7 +196,11 @@ mod tests {
         let mut recording = Recording { awake_bytes: 100 * PAGE_BYTES, ..Recording::default() };
         recording.learn(pages(&(0..100).collect::<Vec<_>>()));
         assert_eq!((choose(&mut recording).len(), recording.pages.len()), (25, 66));
-        recording.choose(&[8], PAGE_BYTES);
+        for (remaining, kept) in [(2, 25), (4, 23), (60, 22)] {
+            recording.choose(&[7], remaining * PAGE_BYTES, PAGE_BYTES);
+            assert_eq!(recording.pages.values().filter(|page| page.is_kept).count(), kept, "{remaining} % remain");
+        }
+        recording.choose(&[8], 0, PAGE_BYTES);
         assert!(recording.pages.is_empty());
     }
 }

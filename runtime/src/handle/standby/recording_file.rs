@@ -87,7 +87,7 @@ mod tests {
         let mut recording = Recording { can_learn: true, awake_bytes: 5, ..Recording::default() };
         recording.learn([(1, 4), (1, 5), (2, 6)].map(|(pid, number)| PageId { pid, number }));
         recording.learn([(2, 6), (2, 9), (2, 11)].map(|(pid, number)| PageId { pid, number }));
-        recording.choose(&[1, 2], 1 << 20);
+        recording.choose(&[1, 2], 0, 1 << 20);
         let bytes = encode(&recording);
         assert_eq!(decode_kept(&bytes), Some(recording.kept()));
         assert_eq!(decode(&bytes), Some(recording));

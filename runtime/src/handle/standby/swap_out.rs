@@ -47,8 +47,9 @@ impl SwapOut<'_> {
         // After a rehearsal this also drops what the kernel has read ahead from swap.
         self.reclaim_all_but_files()?;
         let pids = self.pids()?;
+        let remaining = self.if_wanted(|group| Ok(group.memory_bytes()?))?;
         let kept = self.container.update_recording(self.id, |recording| {
-            recording.choose(&pids, page_bytes());
+            recording.choose(&pids, remaining, page_bytes());
             recording.can_learn = true;
             Ok(recording.kept())
         })?;
