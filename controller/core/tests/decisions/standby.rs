@@ -100,11 +100,12 @@ fn explain_advises_a_larger_standby_only_if_max_allows_it() {
 
 #[test]
 fn explain_names_max_per_node_when_that_limits_the_standby() {
-    let (mut cluster, web) = cluster_with(20, |_| {});
-    cluster.request(apply(AppSpec { max_per_node: Some(1), image: "new".to_owned(), ..spec("web", |_| {}) }));
-    cluster.run(Millis(90_000));
-    assert_eq!(counts(&cluster, web), (0, 1));
-    let text = explanation(&cluster, web);
+    let (mut cluster, _) = cluster_with(20, |_| {});
+    cluster.request(apply(AppSpec { max_per_node: Some(1), ..spec("shop", |_| {}) }));
+    cluster.run(Millis(20_000));
+    let shop = cluster.app("shop");
+    assert_eq!(counts(&cluster, shop), (0, 1));
+    let text = explanation(&cluster, shop);
     assert!(text.contains("1 missing: every node that the app may use has reached `max_per_node`"), "{text}");
 }
 
