@@ -52,8 +52,7 @@ impl AgentCore {
         // A start in the background may still move its memory to swap.
         let freeing = running().filter(|replica| replica.is_freeing_memory() || !(is_serving || replica.is_asleep()));
         let mut excess = freeing.fold(excess, |rest, replica| rest - replica.observed.activity.used().memory);
-        let mut ranks: Vec<_> = running().filter_map(ManagedReplica::pressure_rank).collect();
-        ranks.retain(|rank| is_serving || (rank.has_started && !rank.keeps_data));
+        let mut ranks: Vec<_> = running().filter_map(|replica| replica.pressure_rank(is_serving)).collect();
         ranks.sort();
         let mut victims = Vec::new();
         for PressureRank { memory: Reverse(memory), id, .. } in ranks {
@@ -73,7 +72,7 @@ impl ManagedReplica {
     }
 
     /// Returns `None` for a replica that is mostly in swap: its shutdown would read back more than its end frees.
-    fn pressure_rank(&self) -> Option<PressureRank> {
+    fn pressure_rank(&self, is_node_serving: bool) -> Option<PressureRank> {
         let is_unused = self.desired.stop.is_none() && !self.waits_for_room() && !self.has_work_in_standby();
         let standby = self.standby.as_ref().filter(|_| is_unused)?;
         let memory = match standby.stage {
@@ -81,9 +80,11 @@ impl ManagedReplica {
             Stage::SwappedOut(swapped) if swapped.is_mostly_resident(standby.awake_memory) => swapped.memory,
             _ => return None,
         };
-        (memory >= WORTH_ENDING).then_some(PressureRank {
-            keeps_data: standby.terms.keeps_data,
-            has_started: self.is_asleep(),
+        let (keeps_data, has_started) = (standby.terms.keeps_data, self.is_asleep());
+        let may_end = is_node_serving || (has_started && !keeps_data);
+        (may_end && memory >= WORTH_ENDING).then_some(PressureRank {
+            keeps_data,
+            has_started,
             memory: Reverse(memory),
             id: self.id,
         })
