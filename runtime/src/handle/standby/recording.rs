@@ -9,7 +9,7 @@ use crate::kernel::pages::PageRange;
 const BUDGET_PERCENT: u64 = 22;
 /// Share for base and repeated pages. Two workers of Django need 24 %.
 const PROVEN_BUDGET_PERCENT: u64 = 25;
-/// Share for those pages together with what no swap-out frees, such as page tables. Background work adds up to 3 % later.
+/// Share for those pages together with what no swap-out frees, such as page tables. The goal is 30 %, and background work reads more back later.
 const TOTAL_PERCENT: u64 = 27;
 /// A small app needs most of its memory for each request.
 const MIN_BUDGET_BYTES: u64 = 4 << 20;
