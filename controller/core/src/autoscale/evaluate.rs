@@ -13,11 +13,9 @@ use crate::model::command::{Change, Decision};
 use crate::routing::hold_time;
 use crate::state::app::AppStatus;
 use crate::state::load_history::LoadSample;
-use crate::state::replica::Replica;
 use crate::state::requests::OpenRequests;
 use crate::state::scaling::{DemandReading, ScalingDemand};
 use bellows_types::app::{Autoscaling, Scale, ScalingPolicy};
-use bellows_types::reason::ROOM;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
@@ -196,12 +194,10 @@ fn read_demand(
 
 /// A new replica would take the room that is being freed for the app that the requests probably wait for.
 fn yields_room(view: &ClusterView<'_>, app: AppId, status: &AppStatus) -> bool {
-    let is_for_room =
-        |(_, replica): (_, &Replica)| replica.retirement.as_ref().is_some_and(|one| one.reason.code == ROOM);
     status.counts.current > 0
         && status.requests.is_stalled(view.now)
         && view.state.awaiting_room.iter().any(|other| *other != app)
-        && view.replicas_of(app).any(is_for_room)
+        && view.replicas_of(app).any(|(_, replica)| replica.is_retiring_for_room())
 }
 
 fn concurrency_target(bounds: &Autoscaling) -> Option<u32> {

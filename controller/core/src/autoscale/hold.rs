@@ -36,7 +36,7 @@ fn has_reason(
             || view.replicas_of(declared.id).any(|(_, replica)| replica.observed.lifecycle == Lifecycle::Pulling);
         // The program has worked, so the cause may be the node, for example its full disk. The replacement avoids that node.
         let was_not_launched = status.failed_start.is_some_and(|(_, exit)| exit == ExitStatus::NotStarted);
-        let tries_other_node = was_not_launched && declared.last_good.is_some() && status.backoff.level == 1;
+        let tries_other_node = was_not_launched && declared.last_good.is_some() && status.backoff.delay.level == 1;
         let gets_room = |(_, replica): (_, &Replica)| match replica.standby_state() {
             Some(StandbyState::WaitingForRoom) => oldest_held >= USUAL_WAIT_FOR_ROOM,
             state => state == Some(StandbyState::WaitingForStops),

@@ -172,7 +172,7 @@ fn adopt_declaration(status: &mut AppStatus, declared: &App) {
     // Crashes of an earlier revision do not delay a new one.
     if before.0 != serving {
         status.backoff = Default::default();
-        status.standby.backoff = Default::default();
+        status.standby.crash_delay = Default::default();
     }
     if before.1 != newest || serving == newest {
         status.trial = Default::default();

@@ -239,7 +239,7 @@ impl Checker<'_> {
                 && one.reachability != Reachability::Lost
                 && (held || one.observed.lifecycle < Lifecycle::Stopping)
         };
-        let backing_off = status.backoff.retry_at.iter().filter(|at| **at > now).count();
+        let backing_off = status.backoff.delay.retry_at.iter().filter(|at| **at > now).count();
         let total = replicas.iter().filter(present).count() + backing_off;
         let explained = status.unplaced.is_some()
             || now < self.state.replacement_limiter.active_until

@@ -49,6 +49,8 @@ pub struct PlacementRequest<'a> {
     pub spread: Option<SpreadState>,
     /// For a replica that tries a new revision.
     pub trial: bool,
+    /// The spec has the app's measured memory instead of the declared one.
+    pub is_memory_measured: bool,
     /// For a start that gets only memory that is really unused.
     pub unused_memory: Option<UnusedMemoryFilter>,
     /// See [`delayed_wakes`].
@@ -64,7 +66,7 @@ impl<'s> PlacementRequest<'s> {
         trial: bool,
     ) -> Self {
         let delayed_wakes = if trial { BTreeMap::new() } else { delayed_wakes(view, app, spec) };
-        Self { app, spec, spread, trial, unused_memory: None, delayed_wakes }
+        Self { app, spec, spread, trial, is_memory_measured: false, unused_memory: None, delayed_wakes }
     }
 
     /// Crashes of a trial do not speak against a node for the revision that works, and the reverse.
@@ -147,8 +149,7 @@ fn rejection_by_app(
     request: &PlacementRequest<'_>,
     class: &EquivalenceClass,
 ) -> Option<Filter> {
-    let here = view.replicas_on(request.app, node);
-    if request.spec.max_per_node.is_some_and(|most| here >= most) {
+    if has_reached_max_per_node(view, request.app, node, request.spec) {
         return Some(Filter::MaxPerNode);
     }
     if view.state.apps.get(&request.app).is_some_and(|status| request.backoff(status).is_full(node, view.now)) {
@@ -163,6 +164,15 @@ fn rejection_by_app(
     let rejected = spread.zone_excess(class.zone_of(node)?).is_none();
     let labelled = view.label(node, &rule.by).is_some();
     rejected.then_some(if labelled { Filter::Spread } else { Filter::NoSpreadLabel })
+}
+
+pub fn has_reached_max_per_node(view: &ClusterView<'_>, app: AppId, node: NodeId, spec: &AppSpec) -> bool {
+    spec.max_per_node.is_some_and(|most| view.replicas_on(app, node) >= most)
+}
+
+/// A new revision may allow fewer replicas than a node has.
+pub fn exceeds_max_per_node(view: &ClusterView<'_>, app: AppId, node: NodeId, spec: &AppSpec) -> bool {
+    spec.max_per_node.is_some_and(|most| view.replicas_on(app, node) > most)
 }
 
 /// Returns whether a new replica would fit on the node of `old` once that has ended.
@@ -182,8 +192,7 @@ pub fn fits_instead(
     {
         return false;
     }
-    let here = view.replicas_on(request.app, node);
-    let too_many = spec.max_per_node.is_some_and(|most| here > most);
+    let too_many = exceeds_max_per_node(view, request.app, node, spec);
     let too_skewed = request.spread.as_ref().filter(|spread| !spread.relax).is_some_and(|spread| {
         let there = match spread.by_node {
             true => Some(view.staying_on(request.app, node)),

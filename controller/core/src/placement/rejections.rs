@@ -23,7 +23,7 @@ struct RejectedNodes {
     free: Resources,
     /// The largest capacity among them, by dimension.
     capacity: Resources,
-    /// They lack memory that the app was measured to need, beyond what it declares.
+    /// See [`PlacementRequest::is_memory_measured`].
     is_memory_measured: bool,
 }
 
@@ -41,6 +41,7 @@ impl Rejections {
             };
             let rejected = found.0.entry(filter).or_default();
             rejected.count += 1;
+            rejected.is_memory_measured = request.is_memory_measured;
             rejected.free = rejected.free.max(status.free());
             rejected.capacity = rejected.capacity.max(status.facts.capacity);
             if rejected.named.len() < MAX_NAMED {
@@ -48,13 +49,6 @@ impl Rejections {
             }
         }
         found
-    }
-
-    /// Call if the request had the app's measured memory instead of the declared one.
-    pub fn mark_memory_measured(&mut self) {
-        if let Some(rejected) = self.0.get_mut(&Filter::Memory) {
-            rejected.is_memory_measured = true;
-        }
     }
 
     pub fn nodes(&self) -> u32 {

@@ -40,7 +40,7 @@ pub fn evict_for_trial(ctx: &mut LeaderContext<'_>, app: AppId) {
     };
     let counts = status.counts;
     let all_ready = counts.current == counts.current_ready && counts.retiring + counts.stopping + counts.held == 0;
-    let tried = status.trial.evicted || status.trial.backoff.level > 0;
+    let tried = status.trial.evicted || status.trial.backoff.delay.level > 0;
     if counts.current_ready < 2 || counts.outdated > 0 || !all_ready || tried {
         return;
     }

@@ -5,7 +5,7 @@ use crate::effect::EventKind;
 use crate::ids::{AppId, NodeId};
 use crate::limits::Limits;
 use crate::state::app::AppStatus;
-use crate::state::backoff::CrashBackoff;
+use crate::state::backoff::{CrashBackoff, CrashDelay};
 use crate::state::node::{Liveness, NodeStatus};
 use crate::state::replica::ReplicaRole;
 use bellows_types::reason::Reason;
@@ -19,7 +19,7 @@ fn backoff(status: &mut AppStatus, role: ReplicaRole) -> &mut CrashBackoff {
 /// Delays the replacement of a replica that crashed or could not be started, and ranks its node lower for this app.
 pub fn note_crash(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeId, role: ReplicaRole) {
     let backoff = backoff(ctx.state.apps.entry(app).or_default(), role);
-    let retry = delay_replacement(backoff, ctx.now, ctx.limits);
+    let retry = delay_replacement(&mut backoff.delay, ctx.now, ctx.limits);
     distrust_node(backoff, node, ctx.now, ctx.limits);
     ctx.plan_at(app, retry);
 }
@@ -27,18 +27,18 @@ pub fn note_crash(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeId, role: R
 /// As [`note_crash`], but delays only starts in the background. Otherwise a request would find an app less available than without standby.
 pub fn note_crash_in_standby(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeId) {
     let status = ctx.state.apps.entry(app).or_default();
-    let retry = delay_replacement(&mut status.standby.backoff, ctx.now, ctx.limits);
+    let retry = delay_replacement(&mut status.standby.crash_delay, ctx.now, ctx.limits);
     distrust_node(&mut status.backoff, node, ctx.now, ctx.limits);
     ctx.plan_at(app, retry);
 }
 
 /// Returns when the replacement may start.
-fn delay_replacement(backoff: &mut CrashBackoff, now: Timestamp, limits: &Limits) -> Timestamp {
-    backoff.level = if now < backoff.last_crash + limits.crash_memory { backoff.level + 1 } else { 1 };
-    backoff.last_crash = now;
-    let retry = now + Limits::doubled(limits.crash_backoff, limits.max_crash_backoff, backoff.level);
-    backoff.retry_at.retain(|at| *at > now);
-    backoff.retry_at.push(retry);
+fn delay_replacement(delay: &mut CrashDelay, now: Timestamp, limits: &Limits) -> Timestamp {
+    delay.level = if now < delay.last_crash + limits.crash_memory { delay.level + 1 } else { 1 };
+    delay.last_crash = now;
+    let retry = now + Limits::doubled(limits.crash_backoff, limits.max_crash_backoff, delay.level);
+    delay.retry_at.retain(|at| *at > now);
+    delay.retry_at.push(retry);
     retry
 }
 

@@ -168,7 +168,7 @@ fn plan_input(ctx: &mut LeaderContext<'_>, app: AppId) -> PlanInput {
         observed: status.counts,
         assumed: status.assumed,
         unparkable,
-        backing_off: status.backoff.waiting(ctx.now),
+        backing_off: status.backoff.delay.waiting(ctx.now),
         surge: ctx.limits.surge,
     }
 }

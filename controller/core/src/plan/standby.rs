@@ -6,7 +6,6 @@
 use std::cmp::Reverse;
 
 use super::eviction::evict_standby_for_trial;
-use super::reclaim::is_for_room;
 use super::retire::{is_retirable, retire};
 use super::start::start_replicas;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
@@ -205,7 +204,7 @@ pub fn take_in(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, is_due: bool) -> 
     let subject = EventSubject::replica(app, replica.id, replica.node);
     let state = if observed.ready { StandbyState::SwappingOut } else { StandbyState::Starting };
     let reason = Reason::new("standby", "it is not needed now, and is kept in standby");
-    let yields_until = is_for_room(replica).then(|| ctx.now + YIELD_TIME);
+    let yields_until = replica.is_retiring_for_room().then(|| ctx.now + YIELD_TIME);
     let is_ordered = order(ctx, slot, state, reason.clone());
     if is_ordered {
         ctx.emit(EventKind::Parked, subject, reason);
@@ -229,7 +228,7 @@ fn has_place(view: &ClusterView<'_>, replica: &Replica) -> bool {
     // Until it is parked, it counts against `policy.max` twice.
     let target = target_without(view, replica.app, replica.counts().current);
     if replica.is_standby() {
-        return counts.standby < target && !is_for_room(replica);
+        return counts.standby < target && !replica.is_retiring_for_room();
     }
     let is_worse = |(_, other): (ReplicaSlot, &Replica)| other.is_standby() && !rank(other).has_served.0;
     let unserved = || u32::try_from(reachable(view, replica.app).filter(|other| is_worse(*other)).count()).unwrap_or(0);
@@ -330,9 +329,7 @@ pub fn refill_obstacle(view: &ClusterView<'_>, declared: &App) -> Option<&'stati
     Some(match () {
         () if view.may_miss_replicas() => "not all nodes have reported to this leader yet",
         () if is_replacing || declared.serving().spec.standby().is_none() => "a release or a drain is under way",
-        () if [&status.backoff, &status.standby.backoff].iter().any(|one| one.next_retry(view.now).is_some()) => {
-            "replicas have crashed"
-        }
+        () if status.is_backing_off(view.now) => "replicas have crashed",
         () if counts.current_ready < view.wanted(declared.id) || status.unplaced.is_some() => {
             "replicas for service come first"
         }

@@ -219,10 +219,7 @@ pub fn report_unplaced(ctx: &mut LeaderContext<'_>, app: AppId, missing: u32, re
     let (code, text, facts, rejected_nodes) = match ctx.view().volume_obstacle(app, spec) {
         Some(obstacle) => ("no_volume", obstacle, Vec::new(), 0),
         None => {
-            let mut rejections = collect_rejections(ctx, app, spec, trial);
-            if spec.resources != revision.spec.resources {
-                rejections.mark_memory_measured();
-            }
+            let rejections = collect_rejections(ctx, app, revision, spec, trial);
             let orphans = ctx.view().orphan_notice(app).map(|notice| format!("{notice}; ")).unwrap_or_default();
             (
                 "no_room",
@@ -248,12 +245,20 @@ pub fn report_unplaced(ctx: &mut LeaderContext<'_>, app: AppId, missing: u32, re
     }
 }
 
-fn collect_rejections(ctx: &mut LeaderContext<'_>, app: AppId, spec: &AppSpec, trial: bool) -> Rejections {
+/// `spec` is the revision's [`placed_spec`].
+fn collect_rejections(
+    ctx: &mut LeaderContext<'_>,
+    app: AppId,
+    revision: &Revision,
+    spec: &AppSpec,
+    trial: bool,
+) -> Rejections {
     let mut classes = std::mem::take(&mut ctx.state.classes);
     let view = ctx.view();
     let class = take_class(&mut classes, &view, (app, spec), false);
     let spread = SpreadState::of(&view, app, spec, &class.class, false);
-    let request = PlacementRequest::new(&view, app, spec, spread, trial);
+    let is_memory_measured = spec.resources != revision.spec.resources;
+    let request = PlacementRequest { is_memory_measured, ..PlacementRequest::new(&view, app, spec, spread, trial) };
     let rejections = Rejections::collect(&view, &request, &class.class);
     class.put_back(&mut classes);
     ctx.state.classes = classes;

@@ -34,7 +34,7 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(status) = ctx.state.apps.get_mut(&app) else {
         return;
     };
-    let waiting = status.trial.backoff.waiting(ctx.now);
+    let waiting = status.trial.backoff.delay.waiting(ctx.now);
     let running = status.counts.trial;
     // Missing good replicas come first.
     let good_missing = status.unplaced.as_ref().is_some_and(|unplaced| !unplaced.trial);

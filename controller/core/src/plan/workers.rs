@@ -5,7 +5,6 @@ use bellows_types::capability::STOP_AFTER_JOB;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
-use super::reclaim;
 use super::retire::drain_deadline;
 use crate::context::ClusterView;
 use crate::effect::OrderAction;
@@ -27,7 +26,7 @@ pub fn grace_when_idle(view: &ClusterView<'_>, replica: &Replica) -> Millis {
         return grace;
     }
     // Requests that wait for its room are held for a limited time.
-    let most = if reclaim::is_for_room(replica) { grace.max(LONGEST_GRACE_FOR_ROOM) } else { Millis(u64::MAX) };
+    let most = if replica.is_retiring_for_room() { grace.max(LONGEST_GRACE_FOR_ROOM) } else { Millis(u64::MAX) };
     most.min(grace + drain_time)
 }
 
@@ -71,7 +70,7 @@ pub fn is_overtaken_by_release(view: &ClusterView<'_>, replica: &Replica, retire
 pub fn deadline(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> Timestamp {
     let observed = &replica.observed;
     let is_busy = matches!(observed.activity, Activity::Busy { .. });
-    let is_protected = observed.busy_mark || (is_busy && reclaim::is_for_room(replica));
+    let is_protected = observed.busy_mark || (is_busy && replica.is_retiring_for_room());
     let marked_at =
         if is_protected { Some(view.now) } else { Some(observed.marked_at).filter(|at| *at > Timestamp(0)) };
     // The mark is read once per heartbeat, so a pause between two jobs may look that long.

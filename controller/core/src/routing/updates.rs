@@ -163,7 +163,7 @@ fn waiting_reason(view: &ClusterView<'_>, app: AppId) -> String {
     if view.model.apps.get(&app).is_some_and(|declared| view.is_paused(declared)) {
         return "it is stopped while its volume is moved or restored".to_owned();
     }
-    let crashed = status.terminated.back().filter(|_| status.backoff.next_retry(view.now).is_some());
+    let crashed = status.terminated.back().filter(|_| status.backoff.delay.is_pending(view.now));
     match (crashed, counts.current + counts.outdated) {
         (Some(last), _) => format!("its replicas crash: {}", last.why),
         (None, 0) if counts.standby > 0 => "its standby replica is still starting, or waits for room".to_owned(),

@@ -89,7 +89,12 @@ pub struct AppStatus {
 impl AppStatus {
     /// Returns whether a replica of the serving revision has crashed, in service or in standby.
     pub fn has_crashed(&self) -> bool {
-        self.backoff.level + self.standby.backoff.level > 0
+        self.backoff.delay.level + self.standby.crash_delay.level > 0
+    }
+
+    /// Returns whether a replica of the serving revision waits to be replaced after a crash, in service or in standby.
+    pub fn is_backing_off(&self, now: Timestamp) -> bool {
+        self.backoff.delay.is_pending(now) || self.standby.crash_delay.is_pending(now)
     }
 
     pub fn note_start(&mut self, took: Millis) {

@@ -7,21 +7,17 @@ use serde::Serialize;
 use crate::ids::NodeId;
 use bellows_types::time::Timestamp;
 
-/// Recent crashes and rejected starts of one app.
+/// How long the replacements of crashed replicas wait.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct CrashBackoff {
+pub struct CrashDelay {
     /// Crashes in a row.
     pub level: u32,
     pub last_crash: Timestamp,
     /// When each crashed replica may be replaced.
     pub retry_at: Vec<Timestamp>,
-    /// Crashes per node, and until when they worsen its rank for this app.
-    pub distrusted: BTreeMap<NodeId, (u32, Timestamp)>,
-    /// Nodes that rejected a start for lack of room, and until when they are skipped.
-    pub full: BTreeMap<NodeId, Timestamp>,
 }
 
-impl CrashBackoff {
+impl CrashDelay {
     /// Returns how many replacements have to wait, and drops those that are due.
     pub fn waiting(&mut self, now: Timestamp) -> u32 {
         self.retry_at.retain(|at| *at > now);
@@ -32,6 +28,22 @@ impl CrashBackoff {
         self.retry_at.iter().copied().filter(|at| *at > now).min()
     }
 
+    pub fn is_pending(&self, now: Timestamp) -> bool {
+        self.next_retry(now).is_some()
+    }
+}
+
+/// Recent crashes and rejected starts of one app.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct CrashBackoff {
+    pub delay: CrashDelay,
+    /// Crashes per node, and until when they worsen its rank for this app.
+    pub distrusted: BTreeMap<NodeId, (u32, Timestamp)>,
+    /// Nodes that rejected a start for lack of room, and until when they are skipped.
+    pub full: BTreeMap<NodeId, Timestamp>,
+}
+
+impl CrashBackoff {
     /// True when no node has to be skipped or ranked lower.
     pub fn is_clean(&self) -> bool {
         self.distrusted.is_empty() && self.full.is_empty()

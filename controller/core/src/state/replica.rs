@@ -8,7 +8,7 @@ use super::routes::RouteStatus;
 use super::standby::ReplicaStandby;
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId, RevisionNumber, SpecDigest};
 use crate::input::{Activity, ExitStatus, Lifecycle};
-use bellows_types::reason::{Reason, TRIAL};
+use bellows_types::reason::{ROOM, Reason, TRIAL};
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Bytes, CpuMilli, Millis, Permille, Resources};
 
@@ -304,6 +304,11 @@ impl Replica {
     pub fn is_stopping(&self) -> bool {
         let ordered = self.retirement.as_ref().is_some_and(|retirement| retirement.stage == RetirementStage::Stopping);
         ordered || self.observed.lifecycle >= Lifecycle::Stopping
+    }
+
+    /// Returns whether it retires because another replica needs its room.
+    pub fn is_retiring_for_room(&self) -> bool {
+        self.retirement.as_ref().is_some_and(|retirement| retirement.reason.code == ROOM)
     }
 
     fn is_first_start(&self) -> bool {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 
-use super::backoff::CrashBackoff;
+use super::backoff::CrashDelay;
 use super::replica::{Reachability, Replica, ReplicaRole};
 use crate::ids::{OrderSequence, ReplicaId, SpecDigest};
 use bellows_types::report::{StandbyReport, StandbyState};
@@ -30,8 +30,8 @@ pub struct AppStandby {
     pub oversized: BTreeSet<ReplicaId>,
     /// No replica starts in the background before this time.
     pub refill_at: Timestamp,
-    /// Crashes in standby. It has no nodes: the app's own record ranks those lower.
-    pub backoff: CrashBackoff,
+    /// After crashes in standby. It delays only starts in the background.
+    pub crash_delay: CrashDelay,
     /// A replica has gone into standby because another app needs its room. Until this time, only requests and `policy.min` take it back.
     pub yields_until: Timestamp,
     /// The latest background start found no node, and not because of a volume.

@@ -92,8 +92,8 @@ impl View<'_> {
     fn explain_waiting(&self, status: &AppStatus) -> Option<Answer> {
         let (now, state) = (self.now(), self.state()?);
         let mut facts: Vec<String> = Vec::new();
-        for retry in status.backoff.retry_at.iter().filter(|at| **at > now) {
-            let level = status.backoff.level;
+        for retry in status.backoff.delay.retry_at.iter().filter(|at| **at > now) {
+            let level = status.backoff.delay.level;
             facts.push(format!(
                 "replicas that ended early, in a row: {level}; the next replica starts in {}",
                 *retry - now

@@ -5,7 +5,7 @@ use super::trouble::exit_with_reason;
 use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::model::App;
 use crate::state::app::AppStatus;
-use crate::state::backoff::CrashBackoff;
+use crate::state::backoff::CrashDelay;
 use crate::state::replica::{Replica, ReplicaRole};
 use bellows_types::app::Scale;
 use bellows_types::reason::Reason;
@@ -100,15 +100,15 @@ impl View<'_> {
         let backoff = if trial { &status.trial.backoff } else { &status.backoff };
         let in_standby = || {
             let is_only_standby_missing = !trial && status.counts.current == status.counts.current_ready;
-            self.last_crash(status, &status.standby.backoff, false).filter(|_| is_only_standby_missing)
+            self.last_crash(status, &status.standby.crash_delay, false).filter(|_| is_only_standby_missing)
         };
-        let ended = || self.last_crash(status, backoff, trial);
+        let ended = || self.last_crash(status, &backoff.delay, trial);
         let unplaced = || status.unplaced.as_ref().filter(|one| one.trial == trial).map(|one| one.text.clone());
         restarting.or_else(ended).or_else(unplaced).or_else(in_standby)
     }
 
-    fn last_crash(&self, status: &AppStatus, backoff: &CrashBackoff, trial: bool) -> Option<String> {
-        let retry = backoff.next_retry(self.now())?;
+    fn last_crash(&self, status: &AppStatus, delay: &CrashDelay, trial: bool) -> Option<String> {
+        let retry = delay.next_retry(self.now())?;
         let last = status.terminated.back().map(|last| exit_with_reason(last.exit, &last.why));
         let why = status.trial.failure.as_ref().filter(|_| trial).map(ToString::to_string).or(last)?;
         Some(format!("{why}; the next replica starts in {}", retry - self.now()))

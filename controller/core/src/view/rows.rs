@@ -130,7 +130,8 @@ impl<'a> View<'a> {
         let counts = status.map(|status| status.counts).unwrap_or_default();
         let ready = counts.current_ready + counts.outdated_ready;
         let now = self.now();
-        let backing_off = status.map_or(0, |status| status.backoff.retry_at.iter().filter(|at| **at > now).count());
+        let backing_off =
+            status.map_or(0, |status| status.backoff.delay.retry_at.iter().filter(|at| **at > now).count());
         let is_standby_failing = status.is_some_and(|status| self.is_standby_failing(status));
         Some(AppRow {
             id,

@@ -4,9 +4,9 @@ use serde::Serialize;
 
 use super::View;
 use super::explain::Answer;
-use crate::ids::{AppId, NodeId};
+use crate::ids::AppId;
 use crate::model::App;
-use crate::placement::filters::{Filter, out_of_service};
+use crate::placement::filters::{Filter, has_reached_max_per_node, out_of_service};
 use crate::placement::measured::{UnusedMemoryFilter, limit_warning, placed_resources};
 use crate::plan::standby::{missing, refill_obstacle, target};
 use crate::state::app::AppStatus;
@@ -79,7 +79,7 @@ impl<'a> View<'a> {
     /// Returns whether starts in the background crash, or do not get ready.
     pub(super) fn is_standby_failing(&self, status: &'a AppStatus) -> bool {
         let is_stuck = |replica: &Replica| !replica.observed.ready && replica.observed.running_for >= STUCK_START;
-        status.standby.backoff.next_retry(self.now()).is_some() || self.standby_replicas(status).any(is_stuck)
+        status.standby.crash_delay.is_pending(self.now()) || self.standby_replicas(status).any(is_stuck)
     }
 
     /// Returns what `--wait` still waits for. It waits for room only while other starts in the background take it.
@@ -158,11 +158,9 @@ impl<'a> View<'a> {
         let old =
             old.map(|node| format!("the agent of {} is too old for this app (upgrade it), and ", self.node_name(node)));
         let usable = || nodes().filter(|node| out_of_service(&cluster, *node, spec).is_none());
-        let is_at_limit =
-            |node: NodeId| spec.max_per_node.is_some_and(|most| cluster.replicas_on(declared.id, node) >= most);
         let cause = if usable().next().is_none() {
             "no node is in service and meets the app's constraints (`bellows nodes`)".to_owned()
-        } else if usable().all(is_at_limit) {
+        } else if usable().all(|node| has_reached_max_per_node(&cluster, declared.id, node, spec)) {
             "every node that the app may use has reached `max_per_node`, which counts standby replicas".to_owned()
         } else if status.standby.awaits_other_starts {
             "no node has room for a start yet; recent starts in the background may still free some".to_owned()

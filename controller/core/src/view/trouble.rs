@@ -53,9 +53,7 @@ impl View<'_> {
         let restarting = replicas()
             .map(|replica| &replica.observed)
             .find(|seen| seen.attempt > 2 && seen.running_for < STABLE_AFTER);
-        let backs_off = [&status.backoff, &status.trial.backoff, &status.standby.backoff]
-            .iter()
-            .any(|backoff| backoff.next_retry(self.now()).is_some());
+        let backs_off = status.is_backing_off(self.now()) || status.trial.backoff.delay.is_pending(self.now());
         let exit = restarting.and_then(|seen| seen.failures().last_exit).map(|exit| exit.to_string());
         let exit = exit.or_else(|| {
             status.terminated.back().filter(|_| backs_off).map(|last| exit_with_reason(last.exit, &last.why))

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bellows_types::app::Scale;
-use bellows_types::reason::ROOM;
 use bellows_types::report::StandbyState;
 use bellows_types::units::{Millis, Resources};
 
@@ -167,13 +166,11 @@ fn rank_for_spread(view: &ClusterView<'_>, app: AppId, of_app: &mut [Victim]) {
     of_app.iter_mut().filter(|victim| is_idle(victim)).zip(ranks).for_each(|(victim, rank)| victim.rank = rank);
 }
 
-pub fn is_for_room(replica: &Replica) -> bool {
-    replica.retirement.as_ref().is_some_and(|retirement| retirement.reason.code == ROOM)
-}
-
 /// Returns whether a replica's room is promised to another app. Its own app's count may rise again at once, when the other replicas are busy.
 pub fn is_yielding(view: &ClusterView<'_>, replica: &Replica) -> bool {
-    let Some(status) = view.state.apps.get(&replica.app).filter(|_| is_for_room(replica)) else { return false };
+    let Some(status) = view.state.apps.get(&replica.app).filter(|_| replica.is_retiring_for_room()) else {
+        return false;
+    };
     let is_stalled = replicas_without_stall(view, status).is_some() && !view.state.awaiting_room.is_empty();
     is_stalled || (idle_for(replica).is_some() && status.requests.held == 0)
 }

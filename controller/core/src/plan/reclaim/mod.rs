@@ -22,8 +22,8 @@ use crate::placement::filters::{PlacementRequest, lacks_only_room};
 use crate::placement::measured::placed_spec;
 use crate::placement::spread::SpreadState;
 use crate::state::replica::RetirementCause;
+pub use candidates::is_yielding;
 use candidates::{Victim, VictimKind};
-pub use candidates::{is_for_room, is_yielding};
 use room::Reclaimable;
 
 /// Why an app needs room. The first is the most urgent.
