@@ -6,7 +6,7 @@ use crate::context::LeaderContext;
 use crate::ids::AppId;
 use crate::model::Revision;
 use crate::placement::classes::take_class;
-use crate::placement::filters::{PlacementRequest, fits_instead};
+use crate::placement::filters::{PlacementRequest, exceeds_max_per_node, fits_instead};
 use crate::placement::measured::{UnusedMemoryFilter, placed_spec};
 use crate::placement::spread::SpreadState;
 use crate::state::replica::{Replica, ReplicaRole, ReplicaSlot, RetirementCause};
@@ -52,7 +52,7 @@ pub fn evict_for_trial(ctx: &mut LeaderContext<'_>, app: AppId) {
     }
 }
 
-/// Retires one standby replica if the trial finds no node, and would fit in its place.
+/// Retires one standby replica if the trial finds no node, and would fit in its place or is kept out by a lower `max_per_node`.
 pub fn evict_standby_for_trial(ctx: &mut LeaderContext<'_>, app: AppId) {
     let (Some(status), Some(declared)) = (ctx.state.apps.get(&app), ctx.model.apps.get(&app)) else {
         return;
@@ -62,7 +62,12 @@ pub fn evict_standby_for_trial(ctx: &mut LeaderContext<'_>, app: AppId) {
         return;
     }
     let is_standby = |replica: &Replica| replica.is_standby() && is_retirable(replica);
-    if let Some(slot) = find_victim(ctx, app, &declared.current, ReplicaRole::Current, is_standby) {
+    let victim = find_victim(ctx, app, &declared.current, ReplicaRole::Current, is_standby).or_else(|| {
+        let view = ctx.view();
+        let is_excess = |replica: &Replica| exceeds_max_per_node(&view, app, replica.node, &declared.current.spec);
+        view.replicas_of(app).find(|(_, replica)| is_standby(replica) && is_excess(replica)).map(|(slot, _)| slot)
+    });
+    if let Some(slot) = victim {
         let text = format!("it is in standby, and the trial of revision {} needs its place", declared.current.number);
         retire(ctx, slot, RetirementCause::Surplus, Reason::new(ROOM, text), None);
     }

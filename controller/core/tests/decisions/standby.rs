@@ -110,6 +110,23 @@ fn explain_names_max_per_node_when_that_limits_the_standby() {
 }
 
 #[test]
+fn release_that_lowers_max_per_node_ends_the_standby_replicas_in_its_way() {
+    for (min, most, expected) in [(0, 1, (0, 1)), (0, 2, (0, 2)), (1, 2, (1, 1))] {
+        let policy = |bounds: &mut Autoscaling| (bounds.min, bounds.standby.replicas) = (min, 3);
+        let (mut cluster, web) = cluster_with(20, policy);
+        let old = cluster.running(web);
+        let mut changed = AppSpec { max_per_node: Some(most), ..spec("web", policy) };
+        changed.env.insert("VERSION".to_owned(), "2".to_owned());
+        cluster.request(apply(changed));
+        cluster.run(Millis(120_000));
+        let text = explanation(&cluster, web);
+        assert_eq!(counts(&cluster, web), expected, "min {min}, max_per_node {most}: {text}");
+        assert!(cluster.running(web).iter().all(|id| !old.contains(id)), "min {min}, max_per_node {most}: {text}");
+        cluster.assert_replay();
+    }
+}
+
+#[test]
 fn crashes_in_the_background_delay_no_start_for_a_request() {
     let (mut cluster, web) = cluster_with(20, |bounds| bounds.standby.replicas = 0);
     cluster.agents.get_mut(&NODE).expect("it joined").crashes = Some((digest("busybox"), Millis(300)));
