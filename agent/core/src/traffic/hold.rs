@@ -115,7 +115,7 @@ pub(super) fn hold_reason<'b>(backends: impl Iterator<Item = &'b Backend>) -> St
         (_, 0, 0) if unwoken > 0 => {
             format!("{unwoken} standby replicas were not woken: their node has no room, or its agent does not run")
         }
-        (0, 0, 0) => "the app has no replica".to_owned(),
+        (0, 0, 0) => "the app has no ready replica".to_owned(),
         (_, 0, 0) => format!("no replica is ready ({starting} starting, {parked} parked)"),
         (_, _, 0) => format!("all {full} ready replicas are at their concurrency limit"),
         (_, 0, _) => format!("{refusing} ready replicas accept no connection on this port"),

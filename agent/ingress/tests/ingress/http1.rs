@@ -241,7 +241,7 @@ fn a_full_queue_causes_503_with_the_reason_and_retry_after() {
         response.contains("Retry-After: 5\r\n") && response.contains("no replica accepted the request within"),
         "{response}"
     );
-    assert!(response.ends_with("the app has no replica\n"), "{response}");
+    assert!(response.ends_with("the app has no ready replica\n"), "{response}");
     let reported = async {
         loop {
             let demand = node.ingress.demand_for(&node.ingress.demand_changes().await);
@@ -253,7 +253,7 @@ fn a_full_queue_causes_503_with_the_reason_and_retry_after() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let reported = runtime.block_on(async { tokio::time::timeout(crate::support::TEST_TIMEOUT, reported).await });
     let refused = reported.expect("the end of the wait is reported");
-    assert!(refused.count == 2 && refused.why.ends_with("the app has no replica"), "{refused:?}");
+    assert!(refused.count == 2 && refused.why.ends_with("the app has no ready replica"), "{refused:?}");
 }
 
 #[test]

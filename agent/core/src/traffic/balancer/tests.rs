@@ -153,7 +153,7 @@ fn the_queue_is_limited_in_number_bytes_and_time() {
     assert_eq!(app.tick(at(49)), []);
     let [over] = &app.tick(at(50))[..] else { panic!("one request is overdue") };
     let RequestDecision::Reject(why) = &over.decision else { panic!("it is rejected") };
-    assert_eq!(why.to_string(), "no replica accepted the request within 50 ms: the app has no replica");
+    assert_eq!(why.to_string(), "no replica accepted the request within 50 ms: the app has no ready replica");
     let Demand { held, refused, .. } = app.demand();
     assert_eq!((held, refused), (1, RejectedRequests { count: 3, why: why.to_string(), at: at(50) }));
     assert_eq!(app.app_removed().len(), 1);
@@ -168,7 +168,7 @@ fn clients_do_not_see_the_private_reason_of_a_rejection() {
     assert_eq!(arrive(&mut app, 0).1, RequestDecision::Hold);
     let [rejected] = &app.tick(at(10_000))[..] else { panic!("one request is overdue") };
     let RequestDecision::Reject(reason) = &rejected.decision else { panic!("it is rejected") };
-    assert_eq!(reason.to_string(), "no replica accepted the request within 10 s: the app has no replica");
+    assert_eq!(reason.to_string(), "no replica accepted the request within 10 s: the app has no ready replica");
     assert!(app.demand().refused.why.ends_with("; its check printed a password"));
 }
 
