@@ -8,7 +8,7 @@ mod room;
 
 use std::collections::BTreeSet;
 
-use bellows_types::app::Scale;
+use bellows_types::app::{AppSpec, Scale};
 use bellows_types::reason::{ROOM, Reason};
 use bellows_types::time::Timestamp;
 
@@ -18,7 +18,7 @@ use crate::autoscale::evaluate::{lower_wanted, lower_wanted_to_running};
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::AppId;
 use crate::placement::classes::take_class;
-use crate::placement::filters::{PlacementRequest, lacks_only_room};
+use crate::placement::filters::{PlacementRequest, has_reached_max_per_node, lacks_only_room};
 use crate::placement::measured::placed_spec;
 use crate::placement::spread::SpreadState;
 use crate::state::replica::RetirementCause;
@@ -137,10 +137,21 @@ fn find_victims(ctx: &mut LeaderContext<'_>, claim: RoomClaim, reclaimable: &mut
     let mut wakes = request.delayed_wakes.iter();
     let victims = wakes
         .find_map(|(node, shortage)| reclaimable.take_for_wake(&view, claim, *node, *shortage))
-        .or_else(|| reclaimable.take(&view, RoomClaim { count, ..claim }, spec.resources, suits));
+        .or_else(|| reclaimable.take(&view, RoomClaim { count, ..claim }, spec.resources, suits))
+        .or_else(|| own_trial_in_the_way(&view, claim, spec).map(|victim| vec![victim]));
     class.put_back(&mut classes);
     ctx.state.classes = classes;
     victims
+}
+
+/// Returns the app's unready trial, if that takes the last place that `max_per_node` leaves for the working revision.
+fn own_trial_in_the_way(view: &ClusterView<'_>, claim: RoomClaim, spec: &AppSpec) -> Option<Victim> {
+    let status = view.state.apps.get(&claim.app).filter(|status| status.counts.trial > 0)?;
+    let (victims, _) = candidates::candidates(view, claim.app, status).filter(|_| claim.urgency == Urgency::Wake)?;
+    victims.into_iter().find(|victim| {
+        matches!(victim.kind, VictimKind::Trial | VictimKind::StartingTrial)
+            && has_reached_max_per_node(view, claim.app, victim.node, spec)
+    })
 }
 
 fn give_up(ctx: &mut LeaderContext<'_>, victim: Victim, claimant: AppId) {
