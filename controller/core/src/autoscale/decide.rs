@@ -5,7 +5,7 @@ use crate::limits::Limits;
 use crate::state::burst_gaps::BurstGaps;
 use crate::state::scaling::{DemandReading, ScalingState};
 use bellows_types::app::Autoscaling;
-use bellows_types::reason::Reason;
+use bellows_types::reason::{Reason, count};
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
@@ -31,7 +31,7 @@ impl ScalingState {
         self.reading = reading;
         self.note_required(now, bounds, required, limits);
         if required > before {
-            let allowed = if self.reading.yields_room { before.max(bounds.min) } else { required };
+            let allowed = self.reading.most_while_yielding.map_or(required, |most| most.max(bounds.min).min(required));
             if allowed > before {
                 self.scale_up(now, bounds, allowed);
             }
@@ -164,6 +164,10 @@ impl ScalingState {
 
     fn figures(&self, bounds: &Autoscaling) -> String {
         let texts: Vec<&str> = self.reading.policies.iter().map(|policy| policy.text.as_str()).collect();
-        format!("{}, spare {}, between {} and {}", texts.join("; "), bounds.spare, bounds.min, bounds.max)
+        let overdue = match self.reading.overdue_starts {
+            0 => String::new(),
+            starts => format!(", {} from the standby not getting ready", count(starts, "replica", "replicas")),
+        };
+        format!("{}{overdue}, spare {}, between {} and {}", texts.join("; "), bounds.spare, bounds.min, bounds.max)
     }
 }

@@ -1,15 +1,17 @@
 //! Reads the demand of elastic apps and applies the decisions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::concurrency::{ConcurrencyInput, ConcurrentRequests, LASTING, concurrent_requests};
 use super::decide::UnorderedStart;
 use super::{hold, memory, policy};
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
-use crate::ids::AppId;
+use crate::ids::{AppId, NodeId};
 use crate::model::App;
 use crate::model::command::{Change, Decision};
+use crate::placement::filters::free_places;
+use crate::placement::measured::placed_spec;
 use crate::routing::hold_time;
 use crate::state::app::AppStatus;
 use crate::state::load_history::LoadSample;
@@ -188,16 +190,26 @@ fn read_demand(
         overloaded: status.requests.held > 0 || counts.overloaded > 0,
         filled: filled_replicas(bounds, status),
         start_time: if returns_from_standby { Millis(0) } else { time_to_first_answer(view.now, status) },
-        yields_room: yields_room(view, declared.id, status),
+        most_while_yielding: most_while_yielding(view, declared, status),
+        overdue_starts: super::overdue_starts::count(view, declared, status),
     })
 }
 
-/// A new replica would take the room that is being freed for the app that the requests probably wait for.
-fn yields_room(view: &ClusterView<'_>, app: AppId, status: &AppStatus) -> bool {
-    status.counts.current > 0
-        && status.requests.is_stalled(view.now)
-        && view.state.awaiting_room.iter().any(|other| *other != app)
-        && view.replicas_of(app).any(|(_, replica)| replica.is_retiring_for_room())
+/// A further replica would take the room that is being freed for the app that the requests probably wait for.
+fn most_while_yielding(view: &ClusterView<'_>, declared: &App, status: &AppStatus) -> Option<u32> {
+    let (app, running) = (declared.id, status.counts.current);
+    let is_awaited = view.state.awaiting_room.iter().any(|other| *other != app);
+    if running == 0 || !is_awaited || !status.requests.is_stalled(view.now) {
+        return None;
+    }
+    let yielding = view.replicas_of(app).filter(|(_, replica)| replica.is_retiring_for_room());
+    let promised: BTreeSet<NodeId> = yielding.map(|(_, replica)| replica.node).collect();
+    if promised.is_empty() {
+        return None;
+    }
+    let spec = &*placed_spec(view, app, declared.serving());
+    let others = view.state.nodes().filter(|(node, _)| !promised.contains(node));
+    Some(others.fold(running, |sum, (node, _)| sum.saturating_add(free_places(view, app, node, spec))))
 }
 
 fn concurrency_target(bounds: &Autoscaling) -> Option<u32> {

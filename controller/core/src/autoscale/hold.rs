@@ -44,7 +44,8 @@ fn has_reason(
         let awaits_wake = || !status.standby.replicas.is_empty() && view.replicas_of(declared.id).any(gets_room);
         // A replica that has been in standby reads its memory back from swap to shut down.
         let stops_slowly = |(_, replica): (_, &Replica)| replica.is_stopping() && replica.standby.is_some();
-        let awaits_stop = || declared.stops_first() && view.replicas_of(declared.id).any(stops_slowly);
+        let is_place_limited = declared.stops_first() || declared.current.spec.max_per_node.is_some();
+        let awaits_stop = || is_place_limited && view.replicas_of(declared.id).any(stops_slowly);
         if tries_other_node || (oldest_held >= USUAL_PULL && is_pulling()) || awaits_wake() || awaits_stop() {
             return true;
         }

@@ -6,4 +6,5 @@ pub mod evaluate;
 mod hold;
 pub mod idle_grace;
 pub mod memory;
+mod overdue_starts;
 pub mod policy;

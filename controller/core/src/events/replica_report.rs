@@ -7,6 +7,7 @@ use crate::effect::EventKind;
 use crate::events::{standby, terminated};
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId};
 use crate::input::{Activity, ExitStatus, Lifecycle, ReplicaReport, Termination};
+use crate::plan::standby::{REFILL_AFTER_WAKE, postpone_refill};
 use crate::state::allowance::ALLOWANCE;
 use crate::state::replica::{
     ObservedReplica, OwnershipStatus, PlacementRecord, Reachability, Replica, ReplicaOrigin, ReplicaSlot, Retirement,
@@ -82,8 +83,13 @@ fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: &mut ReplicaRe
     let has_become_ready = saw_start && report.ready && !observed.ever_ready;
     if has_become_ready && let Some(status) = ctx.state.apps.get_mut(&app) {
         status.note_start(report.uptime);
-        status.standby.awaited_starts += u32::from(status.requests.held > 0);
+        let was_awaited = status.requests.held > 0;
+        status.standby.awaited_starts += u32::from(was_awaited);
         ctx.state.route_changes.apps.insert(app);
+        // An agent that still counts those requests as held would wake a new start in the background.
+        if was_awaited && ctx.model.apps.get(&app).is_some_and(|declared| declared.current.spec.standby().is_some()) {
+            postpone_refill(ctx, app, REFILL_AFTER_WAKE);
+        }
     }
     let is_loading = is_loading(&ctx.view(), ctx.state.replicas.at(slot), report);
     ctx.state.change(slot, |replica| {

@@ -166,6 +166,16 @@ fn rejection_by_app(
     rejected.then_some(if labelled { Filter::Spread } else { Filter::NoSpreadLabel })
 }
 
+/// Returns how many more replicas of an app a node can take, without regard to its spread.
+pub fn free_places(view: &ClusterView<'_>, app: AppId, node: NodeId, spec: &AppSpec) -> u32 {
+    let Some(status) = view.state.node(node).filter(|_| out_of_service(view, node, spec).is_none()) else { return 0 };
+    let (free, size) = (status.free(), spec.resources);
+    let by_room = [free.cpu.0.checked_div(size.cpu.0), free.memory.0.checked_div(size.memory.0)];
+    let by_limit = spec.max_per_node.map(|most| u64::from(most.saturating_sub(view.replicas_on(app, node))));
+    let least = by_room.into_iter().flatten().chain(by_limit).min();
+    least.and_then(|places| u32::try_from(places).ok()).unwrap_or(u32::MAX)
+}
+
 pub fn has_reached_max_per_node(view: &ClusterView<'_>, app: AppId, node: NodeId, spec: &AppSpec) -> bool {
     spec.max_per_node.is_some_and(|most| view.replicas_on(app, node) >= most)
 }

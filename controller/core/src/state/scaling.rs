@@ -56,8 +56,11 @@ pub struct DemandReading {
     pub filled: u32,
     /// Until a new replica gives its first answer. Zero while that is not measured.
     pub start_time: Millis,
-    /// Its requests get no answers, and it is giving up a replica for another app. The wanted count does not rise meanwhile.
-    pub yields_room: bool,
+    /// Its requests get no answers, and it is giving up a replica for another app. Meanwhile the wanted count rises only to this,
+    /// which fits on the other nodes.
+    pub most_while_yielding: Option<u32>,
+    /// See `autoscale::overdue_starts`. Each one needs another replica beside it.
+    pub overdue_starts: u32,
 }
 
 /// Replicas that one policy requires, with the calculation in words.
@@ -87,11 +90,11 @@ pub struct ScalingDemand {
 }
 
 impl DemandReading {
-    /// Returns what the largest policy requires, at least one replica while there are requests, plus the spare ones.
+    /// Returns what the largest policy requires, at least one replica while there are requests, plus the spare ones and overdue starts.
     pub fn required(&self, spare: u32) -> u32 {
         let largest = self.policies.iter().map(|policy| policy.required).max().unwrap_or(0);
         let least = u32::from(self.demand.held + self.demand.in_flight > 0 || self.demand.was_used);
-        largest.max(least).saturating_add(spare)
+        largest.max(least).saturating_add(spare).saturating_add(self.overdue_starts)
     }
 }
 

@@ -26,6 +26,8 @@ impl View<'_> {
         facts.extend(scaling.reading.policies.iter().map(|policy| format!("demand: {}", policy.text)));
         facts.extend(self.start_fact(id, status));
         facts.push(bounds_fact(scaling, bounds));
+        facts.extend(overdue_fact(scaling));
+        facts.extend(yielding_fact(scaling, bounds));
         facts.extend(self.rate_fact(scaling, bounds));
         facts.extend(unreadable_fact(scaling, status.counts.starting));
         facts.extend(scaling.reading.overloaded.then(|| OVERLOADED.to_owned()));
@@ -120,6 +122,16 @@ fn bounds_fact(scaling: &ScalingState, bounds: &Autoscaling) -> String {
         _ => format!("between {} and {}", bounds.min, bounds.max),
     };
     format!("required: {largest}, with {} spare {required}: {limited}", bounds.spare)
+}
+
+fn overdue_fact(scaling: &ScalingState) -> Option<String> {
+    let starts = count(Some(scaling.reading.overdue_starts).filter(|starts| *starts > 0)?, "replica", "replicas");
+    Some(format!("that includes {starts} from the standby whose start is overdue: requests need another one"))
+}
+
+fn yielding_fact(scaling: &ScalingState, bounds: &Autoscaling) -> Option<String> {
+    let most = scaling.reading.most_while_yielding.filter(|most| *most < scaling.reading.required(bounds.spare))?;
+    Some(format!("its requests get no answers, and another app waits for its room: the count rises only to {most}"))
 }
 
 fn filled_fact(scaling: &ScalingState, bounds: &Autoscaling) -> Option<String> {

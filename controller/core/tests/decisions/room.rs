@@ -154,13 +154,23 @@ fn replicas_that_never_become_ready_yield_but_the_last_one_stays_for_held_reques
 
 #[test]
 fn a_trial_that_is_not_ready_yields_to_the_working_revision() {
-    let mut cluster = cluster_with_room_for(1);
-    let short_grace = |bounds: &mut Autoscaling| bounds.idle_grace = Millis(3_000);
-    let web = declare(&mut cluster, "web", short_grace);
+    check_trial_yields(1, None);
+}
+
+#[test]
+fn a_trial_also_yields_the_last_place_that_max_per_node_allows() {
+    check_trial_yields(5, Some(1));
+}
+
+fn check_trial_yields(room: u64, max_per_node: Option<u32>) {
+    let mut cluster = cluster_with_room_for(room);
+    let first = AppSpec { max_per_node, ..spec("web", |bounds| bounds.idle_grace = Millis(3_000)) };
+    cluster.request(apply(first.clone()));
+    let web = cluster.app("web");
     assert!(is_served(&mut cluster, web));
     cluster.run(Millis(10_000));
     set_never_ready(&mut cluster, true);
-    cluster.request(apply(AppSpec { image: "web:2".to_owned(), ..spec("web", short_grace) }));
+    cluster.request(apply(AppSpec { image: "web:2".to_owned(), ..first }));
     cluster.run(Millis(5_000));
     let trial = cluster.running(web);
     assert_eq!(trial.len(), 1);
@@ -240,6 +250,32 @@ fn stalled_callers_do_not_take_back_the_room_that_is_freed_for_a_larger_app() {
     cluster.set_in_flight(0, |replica| replica.report.parked);
     cluster.run(Millis(3_000));
     assert_eq!(counts(&cluster, [front, back]), [2, 1]);
+}
+
+#[test]
+fn an_app_that_yields_its_room_on_one_node_grows_on_another() {
+    let mut cluster = cluster_with_room_for(4);
+    let [front, back] = ["front", "back"].map(|name| declare(&mut cluster, name, |bounds| bounds.max = 20));
+    let mut large = (*cluster.core.model().apps[&back].current.spec).clone();
+    large.resources = large.resources + large.resources;
+    cluster.request(apply(large));
+    cluster.run(Millis(20_000));
+    grow(&mut cluster, front, 4);
+    cluster.set_in_flight(1, |replica| replica.report.app == front);
+    cluster.hold(NODE, back, 15, 15);
+    let stall = |cluster: &mut TestCluster, requests| {
+        for _ in 0..15 {
+            cluster.forward(NODE, front, requests, 0);
+            cluster.run(Millis(1_000));
+        }
+    };
+    stall(&mut cluster, 4);
+    // It is too small for the app that waits.
+    let small = cluster.join("n2", resources(500, 8_192), Default::default());
+    stall(&mut cluster, 12);
+    assert_eq!(cluster.agents[&small].replicas.values().filter(|replica| replica.is_running()).count(), 1);
+    let text = format!("{:?}", cluster.core.view().explain_app(front));
+    assert!(text.contains("another app waits for its room: the count rises only to 3"), "{text}");
 }
 
 #[test]

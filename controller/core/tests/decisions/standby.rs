@@ -1,6 +1,7 @@
 //! The leader fills an app's standby, wakes before it starts, and follows the wakes that agents decide.
 
 mod measured_memory;
+mod overdue_starts;
 
 use bellows_core::Config;
 use bellows_core::ids::{AppId, NodeId, ReplicaId};

@@ -1,0 +1,35 @@
+//! Starts another replica when requests wait for a start that began in the background and does not get ready.
+//!
+//! That start may have missed its database, or may wait for a migration. The two look the same, so it is not ended.
+
+use bellows_types::units::{CpuMilli, Millis};
+
+use crate::context::ClusterView;
+use crate::model::App;
+use crate::state::app::AppStatus;
+use crate::state::replica::Replica;
+
+/// No start is overdue before this time.
+const SHORTEST_WAIT: Millis = Millis(10_000);
+/// A start that uses this much is loading its app, and a second one would slow it down. An `exec` check uses up to 100m.
+const LOADING_CPU: CpuMilli = CpuMilli(250);
+
+/// Returns how many replicas in service are such starts, while requests wait and none is ready.
+pub(super) fn count(view: &ClusterView<'_>, declared: &App, status: &AppStatus) -> u32 {
+    let counts = &status.counts;
+    if status.requests.held == 0 || counts.current_ready + counts.outdated_ready > 0 {
+        return 0;
+    }
+    let health = &declared.serving().spec.health;
+    let first_check = health.startup.iter().chain(&health.readiness).map(|check| check.initial_delay).max();
+    let usual = status.start_time.unwrap_or_default();
+    let limit = (usual + usual).max(first_check.unwrap_or_default() + SHORTEST_WAIT);
+    let is_overdue = |replica: &&Replica| {
+        let observed = &replica.observed;
+        let is_working = observed.busy_mark || observed.used.cpu >= LOADING_CPU;
+        let is_woken = replica.counts().current > 0 && replica.placement.is_for_standby();
+        is_woken && replica.was_never_ready() && !is_working && observed.running_for >= limit
+    };
+    let replicas = status.standby.replicas.iter().filter_map(|id| view.state.replicas.get(*id));
+    u32::try_from(replicas.filter(is_overdue).count()).unwrap_or(u32::MAX)
+}
