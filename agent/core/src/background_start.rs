@@ -2,8 +2,12 @@
 //!
 //! They get little CPU, so they take longer than health checks allow. They also begin at times when no client would have asked, for
 //! example while the app's database is down. Many servers then keep running without ever becoming ready.
+//!
+//! Such a start looks like one that waits for a migration, and ending that can damage data. So it is ended only after minutes. Until then,
+//! the leader starts another replica for the requests.
 
 use crate::core::AgentCore;
+use crate::health::Check;
 use crate::ids::ReplicaId;
 use crate::replica::{ManagedReplica, Phase};
 use crate::report::Activity;
@@ -14,43 +18,51 @@ use crate::units::{CpuMilli, Millis, Timestamp};
 const LEAST_LOADING_CPU: CpuMilli = CpuMilli(2);
 /// After this time, a start is ended if it fails its health checks or has stalled.
 const SLOWEST_START: Millis = Millis(300_000);
-/// A start has stalled when it is idle and not ready for this long, beyond the initial delays of its checks.
+/// A start that is overdue has stalled when it is idle for this long.
 const STALLED_AFTER: Millis = Millis(10_000);
 
 impl AgentCore {
-    /// Ends a stalled start that is needed, or is too old. Returns whether it did. A new start is never slower than one without standby.
-    pub(crate) fn end_if_stalled(&mut self, now: Timestamp, id: ReplicaId, is_needed: bool) -> bool {
-        let is_due =
-            |replica: &ManagedReplica| replica.has_stalled(now) && (is_needed || replica.is_start_overdue(now));
-        // Only a leader starts the replacement.
-        let ends = self.session.is_some() && self.replicas.get(&id).is_some_and(is_due);
-        if ends {
+    /// Call after a sample. Only a leader starts the replacement, so nothing is ended without one.
+    pub(crate) fn end_if_stalled(&mut self, now: Timestamp, id: ReplicaId) {
+        if self.session.is_some() && self.replicas.get(&id).is_some_and(|replica| replica.has_stalled(now)) {
             self.end_standby(now, id, "unready", "it started in the background, and became idle without getting ready");
         }
-        ends
     }
 }
 
 impl ManagedReplica {
     pub(crate) fn is_loading_in_background(&self, now: Timestamp) -> bool {
-        let makes_progress = self.observed.activity.used().cpu >= LEAST_LOADING_CPU;
-        self.starts_in_background() && makes_progress && !self.is_start_overdue(now)
+        self.starts_in_background() && self.uses_cpu_to_load() && now < self.observed.started_at + SLOWEST_START
     }
 
     fn starts_in_background(&self) -> bool {
         matches!(self.stage(), Some(Stage::Starting { .. })) && self.observed.phase == Phase::Running
     }
 
-    fn is_start_overdue(&self, now: Timestamp) -> bool {
-        self.observed.started_at + SLOWEST_START <= now
+    fn uses_cpu_to_load(&self) -> bool {
+        self.observed.activity.used().cpu >= LEAST_LOADING_CPU
     }
 
     fn has_stalled(&self, now: Timestamp) -> bool {
-        let Activity::Idle { duration } = self.observed.activity.activity(now) else { return false };
-        let checks = self.spec.health.startup.iter().chain(&self.spec.health.readiness);
-        let first_checked =
-            self.observed.started_at + checks.map(|check| check.initial_delay).max().unwrap_or_default();
-        let is_silent = duration.min(now - first_checked) >= STALLED_AFTER;
-        self.starts_in_background() && self.desired.stop.is_none() && !self.is_ready() && is_silent
+        let is_unready = self.observed.phase == Phase::Running && self.desired.stop.is_none() && !self.is_ready();
+        let Some(standby) = self.standby.as_deref().filter(|_| is_unready) else { return false };
+        let is_suspect = match standby.stage {
+            // Idleness proves little at the lowest priority. With a volume, it counts only after a wake.
+            Stage::Starting { .. } => !standby.terms.keeps_data && !self.uses_cpu_to_load(),
+            _ => standby.unready_attempt == Some(self.observed.attempt) && !self.observed.was_ready,
+        };
+        let is_idle =
+            matches!(self.observed.activity.activity(now), Activity::Idle { duration } if duration >= STALLED_AFTER);
+        is_suspect && is_idle && self.observed.started_at + self.allowed_start_time() <= now
+    }
+
+    /// Health checks can declare a longer one.
+    fn allowed_start_time(&self) -> Millis {
+        let health = &self.spec.health;
+        let until_failure = |check: &Check| {
+            Millis(check.initial_delay.0.saturating_add(check.period.0.saturating_mul(check.failures.into())))
+        };
+        let checks = [&health.startup, &health.liveness, &health.readiness];
+        checks.into_iter().flatten().map(until_failure).fold(SLOWEST_START, Millis::max)
     }
 }

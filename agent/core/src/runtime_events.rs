@@ -153,6 +153,7 @@ impl AgentCore {
         }
         if let Some(counters) = counters {
             self.sampled_in_standby(now, id, &counters);
+            self.end_if_stalled(now, id);
         }
     }
 

@@ -39,6 +39,8 @@ pub(crate) struct Standby {
     pub(crate) start_peak: Bytes,
     /// It has started in the background, and has not been woken or measured yet.
     pub(crate) is_fresh: bool,
+    /// The attempt that its latest wake found not ready yet.
+    pub(crate) unready_attempt: Option<u32>,
     /// It is awake and uses memory that other replicas reserve, so it claims only its declared resources.
     pub(crate) overcommits: bool,
     pub(crate) wakes: u32,
@@ -139,6 +141,7 @@ impl Standby {
             start_memory: None,
             start_peak: Bytes(0),
             is_fresh: false,
+            unready_attempt: None,
             overcommits: false,
             wakes: 0,
             wake_time: None,

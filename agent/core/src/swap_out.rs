@@ -88,9 +88,6 @@ impl AgentCore {
         if self.is_needed_at_once(id) {
             return self.ask_for_wake(now, id);
         }
-        if self.end_if_stalled(now, id, false) {
-            return;
-        }
         let Some(replica) = self.replicas.get_mut(&id).filter(|replica| replica.is_ready()) else { return };
         let is_idle = matches!(replica.observed.activity.activity(now), Activity::Idle { duration } if duration >= self.config.idle_window);
         let patience = if replica.observed.unanswered { self.config.startup_cpu_after_ready } else { BUSY_START };

@@ -52,11 +52,8 @@ impl AgentCore {
         }
     }
 
-    /// The caller has made sure that the node has room. A start that has stalled is ended instead.
+    /// The caller has made sure that the node has room.
     pub(crate) fn wake(&mut self, now: Timestamp, id: ReplicaId) {
-        if self.end_if_stalled(now, id, true) {
-            return self.standby_changed(id);
-        }
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         let was_asleep = replica.is_asleep();
         // A start that got little CPU looks idle, so even a replica that is swapped out may not have loaded its app.
@@ -69,6 +66,7 @@ impl AgentCore {
         standby.is_fresh = false;
         standby.wakes += u32::from(was_asleep);
         let observed = &mut replica.observed;
+        standby.unready_attempt = (!observed.was_ready).then_some(observed.attempt);
         // The request that it is woken for may still wait at another node.
         observed.activity.restart_idle_time(now);
         if observed.phase == Phase::Running {

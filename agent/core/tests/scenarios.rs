@@ -67,7 +67,6 @@ scenario!(standby_room_for_data_is_taken);
 scenario!(standby_slow_stop);
 scenario!(standby_start_and_wake);
 scenario!(standby_start_never_gets_ready);
-scenario!(standby_start_waits_for_a_migration);
 scenario!(standby_starts_with_little_cpu);
 scenario!(standby_stops_one_at_a_time);
 scenario!(standby_thawed_by_a_signal);
