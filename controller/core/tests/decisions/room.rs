@@ -7,7 +7,7 @@ use bellows_types::app::{AppSpec, Autoscaling, Scale, ScalingPolicy, ScalingRate
 use bellows_types::units::Millis;
 
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, elastic, resources, route, spread};
+use crate::support::app::{app, apply, elastic, resources, route, spread, startup_check};
 
 const NODE: NodeId = NodeId(1);
 const HOLD_TIME: Millis = Millis(10_000);
@@ -160,6 +160,29 @@ fn a_trial_that_is_not_ready_yields_to_the_working_revision() {
 #[test]
 fn a_trial_also_yields_the_last_place_that_max_per_node_allows() {
     check_trial_yields(5, Some(1));
+}
+
+#[test]
+fn a_trial_keeps_its_place_for_as_long_as_its_startup_check_allows() {
+    for (room, max_per_node) in [(1, None), (5, Some(1))] {
+        let mut cluster = cluster_with_room_for(room);
+        let mut next = AppSpec { max_per_node, ..spec("web", |bounds| bounds.idle_grace = Millis(3_000)) };
+        cluster.request(apply(next.clone()));
+        let web = cluster.app("web");
+        assert!(is_served(&mut cluster, web));
+        cluster.run(Millis(10_000));
+        set_never_ready(&mut cluster, true);
+        next.health.startup = Some(startup_check(Millis(100_000)));
+        cluster.request(apply(next));
+        cluster.run(Millis(5_000));
+        let trial = cluster.running(web);
+        set_never_ready(&mut cluster, false);
+        cluster.hold(NODE, web, 1, 1);
+        cluster.run(Millis(90_000));
+        assert_eq!((trial.len(), cluster.running(web)), (1, trial.clone()));
+        cluster.run(Millis(10_000));
+        assert_ne!(cluster.running(web), trial);
+    }
 }
 
 fn check_trial_yields(room: u64, max_per_node: Option<u32>) {

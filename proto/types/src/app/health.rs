@@ -51,6 +51,15 @@ impl HealthChecks {
         all.into_iter().filter_map(|(name, check)| Some((name, check.as_ref()?)))
     }
 
+    /// Returns how long the checks declare that a start may take: by a startup check, or by an initial delay.
+    pub fn declared_start_time(&self) -> Millis {
+        let runs = self.startup.as_ref().map(|check| {
+            let failures = check.period.0.saturating_mul(check.failure_threshold.into());
+            Millis(check.initial_delay.0.saturating_add(failures))
+        });
+        self.checks().map(|(_, check)| check.initial_delay).chain(runs).max().unwrap_or_default()
+    }
+
     pub(super) fn validate(&self, validator: &mut Validator) {
         for (name, check) in self.checks() {
             let field = format!("health.{name}");

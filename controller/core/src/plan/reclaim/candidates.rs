@@ -78,11 +78,16 @@ pub(super) fn candidates(view: &ClusterView<'_>, app: AppId, status: &AppStatus)
     }
     let needed = needed(view, app).max(min);
     // A client that has given up on a slow start tries again. Otherwise apps could take the room from each other for ever.
-    let is_starting = |(_, one): (ReplicaSlot, &Replica)| one.counts().starting > 0 && !is_start_hopeless(status, one);
+    let is_starting =
+        |(_, one): (ReplicaSlot, &Replica)| one.counts().starting > 0 && !is_start_hopeless(view, status, one);
     let kept = u32::from(ready == 0 && view.replicas_of(app).any(is_starting));
     let unready = if status.requests.held > 0 { 0 } else { running.saturating_sub(needed.max(kept)) };
+    // The replica that stays is the one that began first. The others may only be waiting for its migration.
+    let first_start = view.replicas_of(app).filter(|(_, one)| one.counts().starting > 0);
+    let first_start = first_start.max_by_key(|(_, one)| (one.observed.running_for, Reverse(one.id)));
+    let stays = first_start.filter(|_| kept > 0 || (ready == 0 && status.requests.held > 0)).map(|(slot, _)| slot);
     let victim = |(slot, one): (ReplicaSlot, &Replica)| {
-        let (kind, unused_for) = kind_of(view, status, one, unready > 0)?;
+        let (kind, unused_for) = kind_of(view, status, one, unready > 0).filter(|_| stays != Some(slot))?;
         Some(Victim { kind, unused_for, rank: unused_for, slot, app, node: one.node, resources: one.resources })
     };
     // Those that yield already come first, so that no further ones are parked while their requests end.
@@ -112,14 +117,16 @@ fn replicas_without_stall(view: &ClusterView<'_>, status: &AppStatus) -> Option<
     status.requests.is_stalled(view.now).then_some(0).or_else(partly)
 }
 
-fn is_start_overdue(status: &AppStatus, replica: &Replica) -> bool {
+/// A start may run a migration, so the time that its own health checks declare is respected.
+fn is_start_overdue(view: &ClusterView<'_>, status: &AppStatus, replica: &Replica) -> bool {
     let usual = status.start_time.unwrap_or_default();
-    replica.observed.running_for > usual + usual + START_MARGIN
+    let declared = view.spec_of(&replica.origin()).map(|spec| spec.health.declared_start_time());
+    replica.observed.running_for > (usual + usual + START_MARGIN).max(declared.unwrap_or_default())
 }
 
-fn is_start_hopeless(status: &AppStatus, replica: &Replica) -> bool {
+fn is_start_hopeless(view: &ClusterView<'_>, status: &AppStatus, replica: &Replica) -> bool {
     let observed = &replica.observed;
-    observed.attempt > 1 || (is_start_overdue(status, replica) && observed.running_for > SLOW_START)
+    observed.attempt > 1 || (is_start_overdue(view, status, replica) && observed.running_for > SLOW_START)
 }
 
 /// Returns why a replica could go, and for how long it has been unused.
@@ -140,11 +147,11 @@ fn kind_of(
         Some(_) => return None,
     }
     Some(match idle_for(replica) {
-        _ if is_unready_trial && is_start_hopeless(status, replica) => (VictimKind::Trial, observed.running_for),
+        _ if is_unready_trial && is_start_hopeless(view, status, replica) => (VictimKind::Trial, observed.running_for),
         _ if is_unready_trial => (VictimKind::StartingTrial, Millis(0)),
         _ if !replica.role.gets_requests() => return None,
         _ if replica.was_never_ready() && has_surplus => (VictimKind::Unready, observed.running_for),
-        _ if replica.was_never_ready() && is_start_overdue(status, replica) => (VictimKind::Overdue, Millis(0)),
+        _ if replica.was_never_ready() && is_start_overdue(view, status, replica) => (VictimKind::Overdue, Millis(0)),
         Some(time) if !observed.ready => (VictimKind::Unready, time),
         // A start that waits for I/O also counts as idle time.
         Some(time) if status.requests.held == 0 => {

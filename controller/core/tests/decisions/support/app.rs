@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bellows_core::ids::SpecDigest;
 use bellows_core::input::Request;
+use bellows_types::app::health::{CheckAction, HealthCheck};
 use bellows_types::app::{
     AppSpec, Autoscaling, DisconnectPolicy, Port, Protocol, ReplicaLimits, Route, Scale, ScalingPolicy, Spread,
     WhenFull,
@@ -89,4 +90,16 @@ pub fn scale(name: &str, replicas: u32) -> Request {
 
 pub fn remove(name: &str) -> Request {
     Request::Remove { tenant: "default".to_owned(), name: name.to_owned(), expected: None }
+}
+
+/// Returns a startup check that allows a start this long.
+pub fn startup_check(time: Millis) -> HealthCheck {
+    HealthCheck {
+        action: CheckAction::Tcp { port: 80 },
+        initial_delay: Millis(0),
+        period: Millis(time.0 / 10),
+        timeout: Millis(1_000),
+        success_threshold: 1,
+        failure_threshold: 10,
+    }
 }
