@@ -103,6 +103,7 @@ impl AgentCore {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         match state {
             FoundState::Alive { address, started_at, was_unready } => {
+                let was_unready = was_unready || replica.is_woken_unready();
                 let started_at = started_at.min(now);
                 replica.begin_running(started_at, address, ActivityTracker::adopted(now));
                 if let Some(job) = replica.desired.stop.as_mut().and_then(|stop| stop.after_job.as_mut()) {

@@ -28,6 +28,14 @@ impl AgentCore {
             self.end_standby(now, id, "unready", "it started in the background, and became idle without getting ready");
         }
     }
+
+    /// Call when a replica that was woken during its start has become ready.
+    pub(crate) fn finish_woken_start(&mut self, id: ReplicaId) {
+        if let Some(Stage::Awake { is_unready, .. }) = self.standby_mut(id).map(|standby| &mut standby.stage) {
+            *is_unready = false;
+            self.standby_changed(id);
+        }
+    }
 }
 
 impl ManagedReplica {
@@ -35,7 +43,11 @@ impl ManagedReplica {
         self.starts_in_background() && self.uses_cpu_to_load() && now < self.observed.started_at + SLOWEST_START
     }
 
-    fn starts_in_background(&self) -> bool {
+    pub(crate) fn is_woken_unready(&self) -> bool {
+        matches!(self.stage(), Some(Stage::Awake { is_unready: true, .. }))
+    }
+
+    pub(crate) fn starts_in_background(&self) -> bool {
         matches!(self.stage(), Some(Stage::Starting { .. })) && self.observed.phase == Phase::Running
     }
 
@@ -49,7 +61,7 @@ impl ManagedReplica {
         let is_suspect = match standby.stage {
             // Idleness proves little at the lowest priority. With a volume, it counts only after a wake.
             Stage::Starting { .. } => !standby.terms.keeps_data && !self.uses_cpu_to_load(),
-            _ => standby.unready_attempt == Some(self.observed.attempt) && !self.observed.was_ready,
+            _ => self.is_woken_unready(),
         };
         let is_idle =
             matches!(self.observed.activity.activity(now), Activity::Idle { duration } if duration >= STALLED_AFTER);

@@ -136,6 +136,9 @@ pub enum StoredStage {
     Awake {
         #[serde(rename = "awake_memory")]
         awake_memory: Bytes,
+        /// It was woken during its start, and has not been ready since.
+        #[serde(rename = "is_unready", default, skip_serializing_if = "std::ops::Not::not")]
+        is_unready: bool,
     },
 }
 

@@ -39,8 +39,6 @@ pub(crate) struct Standby {
     pub(crate) start_peak: Bytes,
     /// It has started in the background, and has not been woken or measured yet.
     pub(crate) is_fresh: bool,
-    /// The attempt that its latest wake found not ready yet.
-    pub(crate) unready_attempt: Option<u32>,
     /// It is awake and uses memory that other replicas reserve, so it claims only its declared resources.
     pub(crate) overcommits: bool,
     pub(crate) wakes: u32,
@@ -67,6 +65,8 @@ pub(crate) enum Stage {
         since: Timestamp,
         learning: Learning,
         is_timed: bool,
+        /// It was woken during its start, and has not been ready since.
+        is_unready: bool,
     },
 }
 
@@ -125,7 +125,11 @@ impl Stage {
     }
 
     pub(crate) fn awake(now: Timestamp, learning: Learning) -> Self {
-        Self::Awake { since: now, learning, is_timed: false }
+        Self::Awake { since: now, learning, is_timed: false, is_unready: false }
+    }
+
+    pub(crate) fn woken_unready(now: Timestamp) -> Self {
+        Self::Awake { since: now, learning: Learning::Done, is_timed: false, is_unready: true }
     }
 }
 
@@ -141,7 +145,6 @@ impl Standby {
             start_memory: None,
             start_peak: Bytes(0),
             is_fresh: false,
-            unready_attempt: None,
             overcommits: false,
             wakes: 0,
             wake_time: None,
@@ -156,7 +159,8 @@ impl Standby {
             StoredStage::Starting => (Stage::STARTING, Bytes(0)),
             StoredStage::SwappingOut { awake_memory } => (Stage::SwappingOut, awake_memory),
             StoredStage::SwappedOut { memory, awake_memory } => (Stage::swapped_out(now, memory, 0), awake_memory),
-            StoredStage::Awake { awake_memory } => (Stage::awake(now, Learning::Done), awake_memory),
+            StoredStage::Awake { awake_memory, is_unready: true } => (Stage::woken_unready(now), awake_memory),
+            StoredStage::Awake { awake_memory, is_unready: false } => (Stage::awake(now, Learning::Done), awake_memory),
         };
         Self { knows_pages, awake_memory, ..Self::new(terms, stage) }
     }
@@ -232,6 +236,7 @@ impl ManagedReplica {
             start_memory: standby.start_memory,
             replacement_memory: standby.replacement_memory(),
             has_served: self.observed.activity.last_request().is_some(),
+            is_woken_unready: self.is_woken_unready(),
             wakes: standby.wakes,
             wake_time: standby.wake_time,
             problem: standby.swap_problem.as_ref().or(standby.warm_up_problem.as_ref()).cloned(),
@@ -244,7 +249,7 @@ impl ManagedReplica {
             Stage::Starting { .. } | Stage::Crashed => StoredStage::Starting,
             Stage::SwappingOut => StoredStage::SwappingOut { awake_memory },
             Stage::SwappedOut(swapped) => StoredStage::SwappedOut { memory: swapped.settled, awake_memory },
-            Stage::Awake { .. } => StoredStage::Awake { awake_memory },
+            Stage::Awake { is_unready, .. } => StoredStage::Awake { awake_memory, is_unready },
         };
         Some(Record::Standby { replica: self.id, terms, stage, knows_pages, order: self.desired.last_order })
     }
@@ -275,6 +280,7 @@ impl AgentCore {
         let Some((replica, stage)) = replica.and_then(|replica| Some((replica, replica.stage()?))) else { return };
         let is_requested = replica.observed.activity.requests() > 0 && !replica.desired.parked;
         match stage {
+            Stage::Awake { is_unready: true, .. } if replica.is_ready() => self.finish_woken_start(id),
             Stage::Awake { .. } => self.learn_pages_if_due(now, id),
             Stage::Starting { .. } | Stage::Crashed => self.advance_start(now, id),
             _ if !replica.is_ready() => {

@@ -58,15 +58,16 @@ impl AgentCore {
         let was_asleep = replica.is_asleep();
         // A start that got little CPU looks idle, so even a replica that is swapped out may not have loaded its app.
         let may_be_loading = replica.observed.unanswered || !replica.is_ready();
+        let is_starting = replica.starts_in_background() && !replica.is_ready();
         let Some(standby) = replica.standby.as_deref_mut() else { return };
         // After a cancelled swap-out, the pages in memory say nothing about requests.
         let learning =
             if matches!(standby.stage, Stage::SwappedOut(_)) { Learning::AwaitsAnswer } else { Learning::Done };
-        (standby.stage, standby.pending_wake) = (Stage::awake(now, learning), None);
+        let stage = if is_starting { Stage::woken_unready(now) } else { Stage::awake(now, learning) };
+        (standby.stage, standby.pending_wake) = (stage, None);
         standby.is_fresh = false;
         standby.wakes += u32::from(was_asleep);
         let observed = &mut replica.observed;
-        standby.unready_attempt = (!observed.was_ready).then_some(observed.attempt);
         // The request that it is woken for may still wait at another node.
         observed.activity.restart_idle_time(now);
         if observed.phase == Phase::Running {

@@ -172,7 +172,11 @@ fn standby() {
             StoredStage::SwappedOut { memory: Bytes(2), awake_memory: Bytes(9) },
             r#"{"swapped_out":{"memory":2,"awake_memory":9}}"#,
         ),
-        (StoredStage::Awake { awake_memory: Bytes(9) }, r#"{"awake":{"awake_memory":9}}"#),
+        (StoredStage::Awake { awake_memory: Bytes(9), is_unready: false }, r#"{"awake":{"awake_memory":9}}"#),
+        (
+            StoredStage::Awake { awake_memory: Bytes(9), is_unready: true },
+            r#"{"awake":{"awake_memory":9,"is_unready":true}}"#,
+        ),
     ];
     let before = concat!(
         r#"{"Standby":{"replica":{"fence":{"incarnation":1,"term":2},"counter":3},"#,

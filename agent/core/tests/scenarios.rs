@@ -72,3 +72,4 @@ scenario!(standby_stops_one_at_a_time);
 scenario!(standby_thawed_by_a_signal);
 scenario!(standby_waits_before_it_ends_many);
 scenario!(standby_wakes_before_it_has_loaded);
+scenario!(standby_woken_start_outlasts_the_agent);

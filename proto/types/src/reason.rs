@@ -6,8 +6,6 @@ use serde::{Deserialize, Serialize};
 
 /// Code of the start order of a replica that tries a new revision.
 pub const TRIAL: &str = "trial";
-/// Code of the start order of a replica that starts in the background.
-pub const STANDBY: &str = "standby";
 /// Code of a replica that is ended because another one needs its room.
 pub const ROOM: &str = "room";
 

@@ -88,7 +88,9 @@ fn show_record(record: &Record) -> String {
         Record::Spec { digest, .. } => format!("spec {digest}"),
         Record::Ordered { replica, .. } => format!("ordered {replica}"),
         Record::Parked { replica, parked, .. } => format!("parked {replica} {parked}"),
-        Record::Standby { replica, stage, .. } => format!("standby {replica} {stage:?}"),
+        Record::Standby { replica, stage, .. } => {
+            format!("standby {replica} {stage:?}").replace(", is_unready: false", "")
+        }
         Record::Stop { replica, reason, .. } => format!("stop {replica}: {reason}"),
         Record::Attempt { replica, attempt, crashes, last_exit } => {
             let last = last_exit.map(|exit| format!(", last exit: {exit}")).unwrap_or_default();
@@ -129,8 +131,13 @@ fn show_replica(r: &ReplicaReport) -> String {
         let start = standby.start_memory.filter(|start| start.0 > 0).map(|start| format!(", started with {start}"));
         let start = start.unwrap_or_default();
         let next = standby.replacement_memory.map(|next| format!(", the next needs {next}")).unwrap_or_default();
-        write!(text, " <{:?}, reserves {}{lacks}{start}{next}{wake}{problem}>", standby.state, standby.reserved.memory)
-            .expect("writing to a string succeeds");
+        let unready = if standby.is_woken_unready { ", woken unready" } else { "" };
+        write!(
+            text,
+            " <{:?}, reserves {}{lacks}{start}{next}{wake}{unready}{problem}>",
+            standby.state, standby.reserved.memory
+        )
+        .expect("writing to a string succeeds");
     }
     if r.busy_mark {
         text.push_str(" with busy mark");

@@ -27,7 +27,7 @@ impl ScalingState {
     /// Takes a reading and updates the wanted count. Returns whether it changed.
     pub fn decide(&mut self, now: Timestamp, bounds: &Autoscaling, reading: DemandReading, limits: &Limits) -> bool {
         let before = self.wanted;
-        let required = reading.required(bounds.spare).clamp(bounds.min, bounds.max);
+        let required = reading.required_within(bounds);
         self.reading = reading;
         self.note_required(now, bounds, required, limits);
         if required > before {

@@ -185,7 +185,7 @@ fn read_demand(
         at: view.now,
         policies: bounds.policies.iter().map(evaluate).collect(),
         demand,
-        unreadable: unreadable(view, status, wanted),
+        unreadable: unreadable(view, declared, status, wanted),
         incomplete: !view.state.awaiting_counts.is_empty(),
         overloaded: status.requests.held > 0 || counts.overloaded > 0,
         filled: filled_replicas(bounds, status),
@@ -260,13 +260,14 @@ fn filled_replicas(bounds: &Autoscaling, status: &AppStatus) -> u32 {
 }
 
 /// Counts replicas and ingresses whose load is unknown at the moment.
-fn unreadable(view: &ClusterView<'_>, status: &AppStatus, wanted: u32) -> u32 {
+fn unreadable(view: &ClusterView<'_>, declared: &App, status: &AppStatus, wanted: u32) -> u32 {
     let counts = &status.counts;
     let unknown_nodes = u32::from(view.may_miss_replicas());
     let not_replaced = if counts.current_ready < wanted { counts.lost } else { 0 };
     // The first request after idleness may be gone before its replica is ready, and its client tries again later.
     let since = status.scaling.as_ref().and_then(|scaling| scaling.starting_since);
-    let in_time = since.is_some_and(|since| view.now < since + view.limits.max_start_time);
+    let longest = view.limits.max_start_time.max(declared.serving().spec.health.declared_start_time());
+    let in_time = since.is_some_and(|since| view.now < since + longest);
     let starting = if in_time { counts.starting } else { 0 };
     starting + counts.silent_ready + counts.held + not_replaced + unknown_nodes + status.requests.silent_ingresses()
 }

@@ -1,4 +1,4 @@
-//! Starts another replica when requests wait for a start that began in the background and does not get ready.
+//! Starts another replica in place of a woken one whose start began in the background and does not get ready.
 //!
 //! That start may have missed its database, or may wait for a migration. The two look the same, so it is not ended.
 
@@ -14,10 +14,9 @@ const SHORTEST_WAIT: Millis = Millis(10_000);
 /// A start that uses this much is loading its app, and a second one would slow it down. An `exec` check uses up to 100m.
 const LOADING_CPU: CpuMilli = CpuMilli(250);
 
-/// Returns how many replicas in service are such starts, while requests wait and none is ready.
+/// Returns how many replicas in service are such starts.
 pub(super) fn count(view: &ClusterView<'_>, declared: &App, status: &AppStatus) -> u32 {
-    let counts = &status.counts;
-    if status.requests.held == 0 || counts.current_ready + counts.outdated_ready > 0 {
+    if status.counts.current == status.counts.current_ready {
         return 0;
     }
     let health = &declared.serving().spec.health;
@@ -27,8 +26,8 @@ pub(super) fn count(view: &ClusterView<'_>, declared: &App, status: &AppStatus) 
     let is_overdue = |replica: &&Replica| {
         let observed = &replica.observed;
         let is_working = observed.busy_mark || observed.used.cpu >= LOADING_CPU;
-        let is_woken = replica.counts().current > 0 && replica.placement.is_for_standby();
-        is_woken && replica.was_never_ready() && !is_working && observed.running_for >= limit
+        let is_unready = replica.standby.as_ref().is_some_and(|standby| standby.report.is_woken_unready);
+        is_unready && replica.counts().current > 0 && !is_working && observed.running_for >= limit
     };
     let replicas = status.standby.replicas.iter().filter_map(|id| view.state.replicas.get(*id));
     u32::try_from(replicas.filter(is_overdue).count()).unwrap_or(u32::MAX)

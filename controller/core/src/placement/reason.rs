@@ -4,7 +4,7 @@ use crate::context::ClusterView;
 use crate::state::allowance::ALLOWANCE;
 use crate::state::placement::{PlacementDecision, StartReason};
 use crate::state::replica::{PlacementRecord, Replica};
-use bellows_types::reason::{Reason, STANDBY, TRIAL};
+use bellows_types::reason::{Reason, TRIAL};
 use bellows_types::units::{Millis, Permille};
 
 /// Returns why a replica runs on its node.
@@ -23,7 +23,7 @@ fn decision_reason(view: &ClusterView<'_>, decision: &PlacementDecision) -> Reas
         StartReason::Rollout => ("take_over", "replaces an outdated replica"),
         StartReason::Trial => (TRIAL, "tries the new revision"),
         StartReason::Allowance => (ALLOWANCE, "wakes the app on a node with an allowance"),
-        StartReason::Standby => (STANDBY, "started in the background for the standby"),
+        StartReason::Standby => ("standby", "started in the background for the standby"),
     };
     let PlacementDecision { rank, load, load_age, runner_up, .. } = decision;
     let name = view.node_name(rank.node);

@@ -8,7 +8,7 @@ use super::routes::RouteStatus;
 use super::standby::ReplicaStandby;
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId, RevisionNumber, SpecDigest};
 use crate::input::{Activity, ExitStatus, Lifecycle};
-use bellows_types::reason::{ROOM, Reason, STANDBY, TRIAL};
+use bellows_types::reason::{ROOM, Reason, TRIAL};
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Bytes, CpuMilli, Millis, Permille, Resources};
 
@@ -57,14 +57,6 @@ impl PlacementRecord {
         match self {
             Self::Decided(decision) => decision.reason == StartReason::Trial,
             Self::Reported(reason) => reason.code == TRIAL,
-        }
-    }
-
-    /// Returns whether the replica was started in the background.
-    pub fn is_for_standby(&self) -> bool {
-        match self {
-            Self::Decided(decision) => decision.reason == StartReason::Standby,
-            Self::Reported(reason) => reason.code == STANDBY,
         }
     }
 }

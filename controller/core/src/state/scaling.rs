@@ -7,6 +7,7 @@ use super::required_history::{RequiredHistory, RequiredMean};
 use super::step_limiter::StepLimiter;
 use crate::ids::RevisionNumber;
 use crate::model::CountRecord;
+use bellows_types::app::Autoscaling;
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Bytes, Millis};
@@ -90,11 +91,17 @@ pub struct ScalingDemand {
 }
 
 impl DemandReading {
-    /// Returns what the largest policy requires, at least one replica while there are requests, plus the spare ones and overdue starts.
+    /// Returns what the largest policy requires, at least one replica while there are requests, plus the spare ones.
     pub fn required(&self, spare: u32) -> u32 {
         let largest = self.policies.iter().map(|policy| policy.required).max().unwrap_or(0);
         let least = u32::from(self.demand.held + self.demand.in_flight > 0 || self.demand.was_used);
-        largest.max(least).saturating_add(spare).saturating_add(self.overdue_starts)
+        largest.max(least).saturating_add(spare)
+    }
+
+    /// Applies the bounds. Overdue starts serve nobody, so they come on top while any replica is required.
+    pub fn required_within(&self, bounds: &Autoscaling) -> u32 {
+        let required = self.required(bounds.spare).max(bounds.min);
+        required.saturating_add(if required > 0 { self.overdue_starts } else { 0 }).min(bounds.max)
     }
 }
 

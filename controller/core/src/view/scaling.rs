@@ -67,7 +67,7 @@ impl View<'_> {
     }
 
     fn rate_fact(&self, scaling: &ScalingState, bounds: &Autoscaling) -> Option<String> {
-        let required = scaling.reading.required(bounds.spare).clamp(bounds.min, bounds.max);
+        let required = scaling.reading.required_within(bounds);
         let rate = bounds.up.filter(|_| required > scaling.wanted)?;
         let next = scaling.up.next(bounds.up).filter(|at| *at > self.now())?;
         Some(format!(
@@ -96,7 +96,7 @@ impl View<'_> {
         let observed = scaling.history.full_at(grace.max(limits.min_observation));
         let limited = scaling.down.next(bounds.down).filter(|_| scaling.down.clone().allowed(now, bounds.down) == 0);
         let at = [by_history, by_bursts, inherited, observed, limited].into_iter().flatten().max().unwrap_or(now);
-        match scaling.reading.required(bounds.spare).clamp(bounds.min, bounds.max) >= wanted {
+        match scaling.reading.required_within(bounds) >= wanted {
             true => format!("{begin}; it may fall {grace} after fewer than {wanted} are required"),
             false if at > now => format!("{begin}; it may fall in {} if no more are required until then", at - now),
             false => format!("{begin}; it falls when that is below {wanted}"),
@@ -126,7 +126,7 @@ fn bounds_fact(scaling: &ScalingState, bounds: &Autoscaling) -> String {
 
 fn overdue_fact(scaling: &ScalingState) -> Option<String> {
     let starts = count(Some(scaling.reading.overdue_starts).filter(|starts| *starts > 0)?, "replica", "replicas");
-    Some(format!("that includes {starts} from the standby whose start is overdue: requests need another one"))
+    Some(format!("{starts} from the standby not ready in time: as many more are required, up to policy.max"))
 }
 
 fn yielding_fact(scaling: &ScalingState, bounds: &Autoscaling) -> Option<String> {

@@ -368,6 +368,22 @@ fn requests_are_held_longer_while_a_swapped_out_writer_stops_for_a_release() {
 }
 
 #[test]
+fn requests_are_held_longer_while_a_stop_frees_the_only_place_of_max_per_node() {
+    let (mut cluster, _) = cluster_with(20, |bounds| bounds.standby.replicas = 0);
+    let mut old = AppSpec { max_per_node: Some(1), ..spec("shop", |_| {}) };
+    (old.traffic.hold.time, old.traffic.hold.covers_start) = (Millis(10_000), true);
+    cluster.request(apply(old.clone()));
+    cluster.run(Millis(20_000));
+    let shop = cluster.app("shop");
+    cluster.agents.get_mut(&NODE).expect("it joined").stop_takes = Millis(20_000);
+    cluster.request(apply(AppSpec { image: "new".to_owned(), ..old }));
+    cluster.run(Millis(1_000));
+    cluster.hold(NODE, shop, 1, 1);
+    cluster.run(Millis(2_000));
+    assert_eq!(cluster.agents[&NODE].routes[&shop].0.terms.hold.time, Millis(60_000));
+}
+
+#[test]
 fn the_leader_ends_no_further_replica_for_a_wake_that_waits_for_stops() {
     let (mut cluster, web) = cluster_with(2, |bounds| (bounds.max, bounds.standby.replicas) = (1, 1));
     let idle = add_idle_app(&mut cluster, "idle");

@@ -63,6 +63,8 @@ pub struct StandbyReport {
     pub replacement_memory: Option<Bytes>,
     /// Its current attempt has answered a client, so its agent knows which pages requests use.
     pub has_served: bool,
+    /// It was woken during its start, and has not been ready since.
+    pub is_woken_unready: bool,
     /// Counts since the agent started.
     pub wakes: u32,
     /// From the first request of its latest wake until the beginning of the answer.
@@ -101,6 +103,7 @@ mod wire {
                 replacement_memory_bytes: report.replacement_memory.map(|memory| memory.0),
                 start_memory_bytes: report.start_memory.map(|memory| memory.0),
                 has_served: report.has_served,
+                is_woken_unready: report.is_woken_unready,
                 wakes: report.wakes,
                 wake_ms: report.wake_time.map(|time| time.0),
                 problem: report.problem,
@@ -132,6 +135,7 @@ mod wire {
                 replacement_memory: report.replacement_memory_bytes.map(Bytes),
                 start_memory: report.start_memory_bytes.map(Bytes),
                 has_served: report.has_served,
+                is_woken_unready: report.is_woken_unready,
                 wakes: report.wakes,
                 wake_time: report.wake_ms.map(Millis),
                 problem: report.problem.map(truncated),

@@ -113,6 +113,8 @@ impl FakeReplica {
         let is_woken = standby.state == StandbyState::SwappedOut && state == StandbyState::Awake;
         standby.wakes += u32::from(is_woken);
         standby.has_served |= is_woken;
+        let was_starting = standby.state == StandbyState::Starting || standby.is_woken_unready;
+        standby.is_woken_unready = was_starting && state == StandbyState::Awake && !self.report.ready;
         standby.state = state;
         standby.reserved = if state.is_wakeable() || state == StandbyState::NoRoom { SWAPPED_OUT } else { declared };
         standby.shortage = if state == StandbyState::NoRoom { SHORTAGE } else { Resources::default() };
@@ -301,6 +303,9 @@ impl FakeAgent {
                 (replica.ready_at, replica.since, replica.idle_since) = (None, now, now);
                 replica.report.lifecycle = Lifecycle::Running;
                 replica.report.ready = !never_ready;
+                if let Some(standby) = &mut replica.report.standby {
+                    standby.is_woken_unready &= never_ready;
+                }
                 replica.report.address = "10.0.0.2".to_owned();
                 replica.reported = false;
             }
