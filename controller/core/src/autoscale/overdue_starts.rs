@@ -11,8 +11,10 @@ use crate::state::replica::Replica;
 
 /// No start is overdue before this time.
 const SHORTEST_WAIT: Millis = Millis(10_000);
-/// A start that uses this much is loading its app, and a second one would slow it down. An `exec` check uses up to 100m.
+/// A start that uses more than this, or than half of its declared CPU, is loading its app. A second one would slow it down.
 const LOADING_CPU: CpuMilli = CpuMilli(250);
+/// A server that only answers its health checks uses less.
+const IDLE_CPU: CpuMilli = CpuMilli(20);
 
 /// Returns how many replicas in service are such starts.
 pub(super) fn count(view: &ClusterView<'_>, declared: &App, status: &AppStatus) -> u32 {
@@ -23,9 +25,10 @@ pub(super) fn count(view: &ClusterView<'_>, declared: &App, status: &AppStatus) 
     let first_check = health.startup.iter().chain(&health.readiness).map(|check| check.initial_delay).max();
     let usual = status.start_time.unwrap_or_default();
     let limit = (usual + usual).max(first_check.unwrap_or_default() + SHORTEST_WAIT);
+    let loading_cpu = CpuMilli(declared.serving().spec.resources.cpu.0 / 2).clamp(IDLE_CPU, LOADING_CPU);
     let is_overdue = |replica: &&Replica| {
         let observed = &replica.observed;
-        let is_working = observed.busy_mark || observed.used.cpu >= LOADING_CPU;
+        let is_working = observed.busy_mark || observed.used.cpu > loading_cpu;
         let is_unready = replica.standby.as_ref().is_some_and(|standby| standby.report.is_woken_unready);
         is_unready && replica.counts().current > 0 && !is_working && observed.running_for >= limit
     };
