@@ -68,7 +68,10 @@ impl Simulation {
         let process = processes.find(|((replica, _), _)| *replica == order.replica).map(|(_, process)| process);
         let is_outdated = process.is_some_and(|one| self.is_outdated(self.controllers[leader].core.model(), one));
         // The same order also carries new settings to a replica that is awake.
-        let holds = !is_outdated || order.reason.code != "woken";
+        // After a restore, a release with a volume that the backup lacks goes on serving.
+        let is_from_before_restore =
+            order.replica.fence.incarnation != self.controllers[leader].core.model().incarnation;
+        let holds = !is_outdated || order.reason.code != "woken" || is_from_before_restore;
         self.invariants.require(holds, 53, || format!("the leader wakes {}, which is outdated", order.replica));
     }
 
