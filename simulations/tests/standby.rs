@@ -42,9 +42,10 @@ fn on_nodes_that_are_short_of_memory() {
 
 /// 43: a replica that had just been woken counted as idle for long, and was ended.
 /// 144: `max` ends a replica on its way into standby. 147: a node is lost during a trial on a full cluster. 231: a wake crosses a start.
+/// 458: a replica was frozen with its busy mark, and never stopped.
 #[test]
 fn seeds_that_once_failed() {
-    for seed in [43, 144, 147, 231] {
+    for seed in [43, 144, 147, 231, 458] {
         check(SimulatedWorkload::Traffic, seed..seed + 1, &[]);
     }
 }

@@ -1,12 +1,13 @@
-//! Commands that users run in a replica with `bellows exec` and `bellows cp`.
+//! Work in a standby replica: commands of `bellows exec` and `bellows cp`, and jobs under the busy mark.
 //!
-//! A frozen standby replica is thawed while one runs. It is not woken, because the autoscaler would find it surplus and could stop it.
+//! A frozen replica is thawed while it has any. It is not woken, because the autoscaler would find it surplus and could stop it.
 
 use bellows_types::app::StandbyMode;
 
 use crate::core::AgentCore;
 use crate::effect::Effect;
 use crate::ids::ReplicaId;
+use crate::input::UsageCounters;
 use crate::replica::{ManagedReplica, Phase};
 use crate::standby::{Stage, SwappedOut};
 
@@ -15,16 +16,28 @@ impl AgentCore {
         let Some(replica) = self.live_attempt(id, attempt) else { return };
         let was_frozen = replica.must_be_frozen();
         replica.observed.commands += 1;
-        if !was_frozen {
-            return;
+        if was_frozen {
+            self.thaw_in_standby(id, attempt);
         }
+    }
+
+    /// A job may have begun after the last sample before the freeze. It would never end, and keep the replica from being stopped.
+    pub(crate) fn thaw_if_marked(&mut self, id: ReplicaId, counters: &UsageCounters) {
+        let Some(replica) = self.replicas.get(&id).filter(|_| counters.frozen && counters.busy_mark) else { return };
+        if replica.is_asleep() && !replica.observed.frozen {
+            self.thaw_in_standby(id, replica.observed.attempt);
+        }
+    }
+
+    fn thaw_in_standby(&mut self, id: ReplicaId, attempt: u32) {
+        let Some(replica) = self.replicas.get(&id) else { return };
         let is_swapping_out = matches!(
             replica.stage(),
             Some(Stage::SwappingOut | Stage::SwappedOut(SwappedOut { is_repeating: true, .. }))
         );
         self.effects.push(Effect::Thaw { replica: id, attempt });
         // The thaw cancels it.
-        if is_swapping_out {
+        if is_swapping_out && replica.observed.phase == Phase::Running {
             self.swap_out(id);
         }
     }
@@ -41,7 +54,8 @@ impl AgentCore {
 impl ManagedReplica {
     /// Returns the mode of its next swap-out.
     pub(crate) fn swap_out_mode(&self) -> StandbyMode {
-        let standby = self.standby.as_ref().filter(|_| self.observed.commands == 0);
+        let is_unused = self.observed.commands == 0 && !self.observed.activity.latest().busy_mark;
+        let standby = self.standby.as_ref().filter(|_| is_unused);
         standby.map_or(StandbyMode::Running, |standby| standby.terms.mode)
     }
 

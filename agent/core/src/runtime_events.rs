@@ -152,6 +152,7 @@ impl AgentCore {
             (None, _) => {}
         }
         if let Some(counters) = counters {
+            self.thaw_if_marked(id, &counters);
             self.sampled_in_standby(now, id, &counters);
             self.end_if_stalled(now, id);
         }

@@ -53,6 +53,7 @@ scenario!(standby_borrows_unused_memory);
 scenario!(standby_commands);
 scenario!(standby_crashes_on_a_full_node);
 scenario!(standby_ends_for_room);
+scenario!(standby_frozen_in_a_job);
 scenario!(standby_grows_and_crashes);
 scenario!(standby_held_request_ends_background_start);
 scenario!(standby_keeps_room_to_save_its_data);
