@@ -36,4 +36,5 @@ hostname guest
 echo 1 > /proc/sys/kernel/perf_event_paranoid
 sh /run/script < /dev/null
 echo "the script has ended with $?"
-poweroff -f
+# The host stops the machine when it has read that line. A power-off would drop what the serial port has not sent yet.
+exec sleep 600
