@@ -32,7 +32,7 @@ pub(crate) fn container_spec(
         user: User { uid: user.uid, gid: user.gid, groups: user.groups },
         limits: container_limits(app),
         egress: app.egress,
-        egress_to: egress_targets(app),
+        egress_to: egress_targets(&app.egress_to),
         drop_capabilities: numbers(app, |security| &security.drop_capabilities, names::capability),
         deny_calls: numbers(app, |security| &security.deny_calls, names::syscall),
         add_capabilities: numbers(app, |security| &security.add_capabilities, names::grantable_capability),
@@ -47,8 +47,8 @@ pub(crate) fn container_spec(
     })
 }
 
-pub(crate) fn egress_targets(app: &AppSpec) -> Vec<EgressTarget> {
-    app.egress_to.iter().filter_map(egress_target).collect()
+pub(crate) fn egress_targets(rules: &[EgressRule]) -> Vec<EgressTarget> {
+    rules.iter().filter_map(egress_target).collect()
 }
 
 fn egress_target(rule: &EgressRule) -> Option<EgressTarget> {

@@ -47,6 +47,7 @@ mod launch;
 mod link_checks;
 mod log_attempts;
 mod logs;
+mod metric_sources;
 mod mounts;
 mod name_servers;
 mod node_limits;

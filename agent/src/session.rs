@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::metric_sources::{MetricSources, SourceDialer};
 use bellows_agent_core::{Fence, Input, Leadership, SessionId};
 use bellows_client::{cause, is_certificate_error, leader_address, with_scheme};
 use bellows_proto::PROTOCOL;
@@ -52,6 +53,7 @@ pub(crate) struct SessionClient {
     pub(crate) channel: watch::Sender<Option<Channel>>,
     pub(crate) calls: Arc<CallServer>,
     pub(crate) statistics: Arc<StatisticsSource>,
+    pub(crate) sources: Arc<SourceDialer>,
 }
 
 /// Why a session ended, or could not begin.
@@ -224,8 +226,10 @@ impl SessionClient {
             tasks.spawn(self.statistics.clone().report(messages.clone()));
         }
         tasks.spawn(self.calls.clone().serve(channel.clone()));
+        let (sources, send_readings) = MetricSources::new(self.sources.clone(), messages.clone());
+        tasks.spawn(send_readings);
         let end = tokio::select! {
-            end = self.receive(&mut stream, session, &messages) => end,
+            end = self.receive(&mut stream, session, &messages, sources) => end,
             leader = self.controllers.next_leader(channel, fence) => Ok(Ok(SessionEnd::NotLeader(leader))),
             cause = closed => Ok(Ok(SessionEnd::Lost(cause.unwrap_or_else(|_| "a newer session replaced it".to_owned())))),
         };
@@ -240,6 +244,7 @@ impl SessionClient {
         stream: &mut Streaming<ToAgent>,
         session: SessionId,
         messages: &mpsc::Sender<FromAgent>,
+        mut sources: MetricSources,
     ) -> Result<Result<SessionEnd, Status>, InvalidMessage> {
         loop {
             let body = match stream.message().await {
@@ -255,6 +260,10 @@ impl SessionClient {
                     if messages.try_send(alive).is_err() {
                         tracing::warn!("cannot answer the controller's probe: too many reports wait for the network");
                     }
+                    continue;
+                }
+                Some(to_agent::Body::ReadMetrics(change)) => {
+                    sources.update(change)?;
                     continue;
                 }
                 Some(to_agent::Body::Notice(notice)) => {
@@ -297,9 +306,13 @@ fn driver_event(session: SessionId, body: Option<to_agent::Body>) -> Result<Driv
         Some(to_agent::Body::Allowances(push)) => Ok(DriverEvent::Allowances(traffic::allowance_push(push)?)),
         Some(to_agent::Body::KeepImages(keep)) => Ok(DriverEvent::KeepImages(keep.digests)),
         Some(to_agent::Body::Greeting(_)) => Err(InvalidMessage::new("body", "is a second greeting")),
-        Some(to_agent::Body::Refusal(_) | to_agent::Body::Probe(_) | to_agent::Body::Notice(_)) | None => {
-            Err(InvalidMessage::new("body", "has an unknown kind"))
-        }
+        Some(
+            to_agent::Body::Refusal(_)
+            | to_agent::Body::Probe(_)
+            | to_agent::Body::Notice(_)
+            | to_agent::Body::ReadMetrics(_),
+        )
+        | None => Err(InvalidMessage::new("body", "has an unknown kind")),
     }
 }
 

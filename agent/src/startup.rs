@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
+use crate::metric_sources::SourceDialer;
 use bellows_agent_core::input::{FoundAttempt, FoundState};
 use bellows_agent_core::{
     AgentCore, AgentCoreConfig, Input, Leadership, Record, ReplicaId, Resources, SpecDigest, units,
@@ -353,6 +354,7 @@ impl Components {
             events: calls.events.clone(),
             channel,
             calls: Arc::new(calls),
+            sources: SourceDialer::new(statistics.data_plane.clone()),
             statistics,
         };
         sessions.run(self.closing.subscribe())

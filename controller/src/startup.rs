@@ -66,21 +66,14 @@ impl ControllerParts {
         let metrics = Arc::new(Metrics::register(&registry).map_err(StartError::Metrics)?);
         let history = Arc::new(History::open(&config.state.join(HISTORY)));
         let (member, writer) = open_log(state_dir, identity.id, config)?;
-        let (cluster, leadership_id) = (config.cluster.clone(), rand::random::<u64>().max(1));
+
         let telemetry = Arc::new(Telemetry::new());
         #[expect(clippy::disallowed_methods, reason = "the core runs one task for each volume and operation")]
         let (task_sender, tasks) = mpsc::unbounded_channel();
         let parts = DriverParts {
-            core: CoreConfig {
-                cluster,
-                seed: config.seed,
-                leadership_id,
-                restored,
-                limits: Limits::default(),
-                feature_level: config.feature_level,
-                permitted: config.permitted.clone(),
-            },
+            core: core_config(config, restored),
             rules: config.rules,
+            identity: identity.clone(),
             member,
             writer,
             clock,
@@ -118,6 +111,18 @@ impl ControllerParts {
         };
         let metrics = MetricsSource { registry, metrics };
         Ok(Self { services, driver, tasks, ports, tls, metrics, addresses, restored, joined })
+    }
+}
+
+fn core_config(config: &ControllerConfig, restored: bool) -> CoreConfig {
+    CoreConfig {
+        cluster: config.cluster.clone(),
+        seed: config.seed,
+        leadership_id: rand::random::<u64>().max(1),
+        restored,
+        limits: Limits::default(),
+        feature_level: config.feature_level,
+        permitted: config.permitted.clone(),
     }
 }
 

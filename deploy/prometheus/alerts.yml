@@ -66,6 +66,13 @@ groups:
         annotations:
           summary: The release of {{ $labels.tenant }}/{{ $labels.app }} does not finish
           description: "`bellows explain APP` shows what the new replicas wait for. Apply a corrected file, or use `bellows rollback APP`."
+      - alert: BellowsMetricMissing
+        expr: bellows_app_trouble{kind="metric"} > 0
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: A metric of {{ $labels.tenant }}/{{ $labels.app }} has no value
+          description: "The app does not follow that metric, and does not scale down. `bellows explain APP` shows the cause."
       - alert: BellowsNoCapacity
         expr: bellows_app_trouble{kind="no_capacity"} > 0
         for: 2m

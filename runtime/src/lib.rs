@@ -22,6 +22,6 @@ pub use kernel::ids::unused_id;
 pub use kernel::swap::SwapArea;
 #[cfg(feature = "weakened-launcher")]
 pub use net::for_tests as net_for_tests;
-pub use net::{CallSockets, InheritedCallSockets, bytes_acknowledged};
+pub use net::{CallSockets, EgressRefusal, InheritedCallSockets, bytes_acknowledged, egress_refusal};
 pub use net::{ChainManager, DroppingChain, chains_that_block_egress, chains_that_drop_by_default, firewalld};
 pub use spec::{ContainerId, ContainerLimits, ContainerSpec, IoLimits, ResourceLimit, User, is_container_sysctl};

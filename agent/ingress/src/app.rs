@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bellows_agent_core::traffic::backend::Backend;
-use bellows_agent_core::traffic::balancer::TrackedRequest;
+use bellows_agent_core::traffic::balancer::{NoWakeDecision, TrackedRequest};
 use bellows_agent_core::traffic::{
     Admission, AppBalancer, BackendUpdate, DeclineReason, Demand, Dequeued, LocalReplica, Owner, RequestDecision,
     RequestOutcome, ResponseStart, RoutedApp, Ticket, Unavailable,
@@ -19,7 +19,7 @@ use super::backend_address::CountedIn;
 use super::clock::IngressClock;
 use super::demand::DemandNotifier;
 use super::handover::{DirectRequests, Handover};
-use super::permit::{Forwarded, HeldRequest, RequestPermit};
+use super::permit::{Forwarded, HeldRequest, NoWakeRequest, RequestPermit};
 use super::statistics::RequestStatistics;
 
 pub(crate) struct AppIngress {
@@ -77,6 +77,33 @@ impl AppIngress {
         }
         let (request, decision) = state.balancer.arrive(now, Bytes(bytes as u64));
         self.apply(state, request, decision, Vec::new())
+    }
+
+    pub(crate) fn arrive_without_wake(
+        self: &Arc<Self>,
+        request: NoWakeRequest,
+    ) -> Result<AdmissionResult, Unavailable> {
+        let mut state = self.lock();
+        let decision = state.balancer.arrive_without_wake(self.clock.now(), &request.declined);
+        let NoWakeDecision::Forward(replica) = decision else {
+            drop(state);
+            return if decision == NoWakeDecision::Asleep {
+                Err(Unavailable::Asleep)
+            } else {
+                self.arrive(request.bytes)
+            };
+        };
+        let address = state.address(replica);
+        self.demand_changed(state);
+        let Some(address) = address else {
+            self.finish_without_wake(CountedIn { replica, is_direct: false }, RequestOutcome::ClientGone);
+            return Err(Unavailable::AppRemoved);
+        };
+        Ok(AdmissionResult::Permitted(RequestPermit::without_wake(self.clone(), address, request)))
+    }
+
+    pub(super) fn finish_without_wake(&self, counted: CountedIn, outcome: RequestOutcome) {
+        self.release(counted, |balancer, now| balancer.no_wake_done(now, counted.replica, outcome));
     }
 
     /// Admits a request of another ingress to a replica of this node.

@@ -12,4 +12,6 @@ pub(crate) struct AppPort {
     pub(crate) max_body: u64,
     pub(crate) timeouts: RouteTimeouts,
     pub(crate) https: HttpsPolicy,
+    /// The route has `no_wake`.
+    pub(crate) has_no_wake: bool,
 }

@@ -1,7 +1,7 @@
 //! The replicas of this node as callers of other apps. The socket on which a call arrives identifies its caller.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, TcpStream};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -40,6 +40,16 @@ pub(crate) struct CallingReplica {
 }
 
 impl CallingReplica {
+    fn new(identity: CallerIdentity, range: Option<Ipv4Subnet>) -> Arc<Self> {
+        Arc::new(Self {
+            identity,
+            range,
+            connections: AtomicU32::new(0),
+            ended: Notify::new(),
+            lookups: LookupLimits::default(),
+        })
+    }
+
     /// Returns the virtual address with this number.
     pub(super) fn address(&self, number: u32) -> Option<Ipv4Addr> {
         self.range?.address(number)
@@ -56,6 +66,13 @@ pub(crate) struct AppCall {
 }
 
 impl AppCall {
+    /// For a call that the agent makes for an app.
+    pub(super) fn without_replica(identity: CallerIdentity, address: u32, port: u16) -> Self {
+        let caller = CallingReplica::new(identity, None);
+        caller.connections.fetch_add(1, Ordering::Relaxed);
+        Self { caller, address, port }
+    }
+
     /// Returns `None` if the replica has too many connections. It may occupy half of the process's descriptors.
     pub(super) fn open(
         caller: Arc<CallingReplica>,
@@ -97,10 +114,19 @@ impl EntryPoint {
     }
 }
 
+/// A connection that one thread accepted and another one serves.
+#[derive(Debug)]
+pub(crate) struct AcceptedConnection {
+    pub(crate) stream: TcpStream,
+    pub(crate) client: IpAddr,
+    pub(crate) entry: EntryPoint,
+}
+
 #[derive(Default)]
 pub(crate) struct Callers {
     state: Mutex<CallerTable>,
     added: Notify,
+    connected: Notify,
 }
 
 #[derive(Default)]
@@ -108,22 +134,15 @@ struct CallerTable {
     all: BTreeMap<ReplicaId, Arc<CallingReplica>>,
     /// No thread serves these yet.
     new: Vec<(Arc<CallingReplica>, CallSockets)>,
+    /// Calls of the agent that no thread serves yet. It has at most one open for each metric.
+    connections: Vec<AcceptedConnection>,
 }
 
 impl Callers {
     pub(super) fn add(&self, identity: CallerIdentity, sockets: Option<CallSockets>) {
         self.remove(identity.replica);
         let range = sockets.as_ref().map(|sockets| sockets.range);
-        let (caller, mut table) = (
-            Arc::new(CallingReplica {
-                identity,
-                range,
-                connections: AtomicU32::new(0),
-                ended: Notify::new(),
-                lookups: LookupLimits::default(),
-            }),
-            self.lock(),
-        );
+        let (caller, mut table) = (CallingReplica::new(identity, range), self.lock());
         table.all.insert(caller.identity.replica, caller.clone());
         table.new.extend(sockets.map(|sockets| (caller, sockets)));
         self.added.notify_one();
@@ -137,6 +156,16 @@ impl Callers {
     pub(super) async fn take_new(&self) -> Vec<(Arc<CallingReplica>, CallSockets)> {
         self.added.notified().await;
         std::mem::take(&mut self.lock().new)
+    }
+
+    pub(super) fn add_connection(&self, connection: AcceptedConnection) {
+        self.lock().connections.push(connection);
+        self.connected.notify_one();
+    }
+
+    pub(super) async fn take_connections(&self) -> Vec<AcceptedConnection> {
+        self.connected.notified().await;
+        std::mem::take(&mut self.lock().connections)
     }
 
     pub(super) fn connections(&self, replica: ReplicaId) -> u32 {

@@ -34,6 +34,16 @@ impl IngressWorker {
         }
     }
 
+    pub(super) async fn receive_calls_of_agent(self: Rc<Self>) {
+        loop {
+            for connection in self.state.callers.take_connections().await {
+                // The agent has sent the called app before the call.
+                self.update_routes();
+                self.clone().serve_passed(connection);
+            }
+        }
+    }
+
     async fn serve_caller(self: Rc<Self>, caller: &Arc<CallingReplica>, sockets: CallSockets) -> io::Result<()> {
         let (listener, dns) = (TcpListener::from_std(sockets.connections)?, UdpSocket::from_std(sockets.dns)?);
         let accept = async {

@@ -56,7 +56,10 @@ impl ErrorResponse {
     }
 
     pub(crate) fn unavailable(reason: &Unavailable) -> Self {
-        Self { retry_after: Some(reason.retry_after()), ..Self::new(503, reason.to_string()) }
+        match reason {
+            Unavailable::Asleep => Self::new(200, reason.to_string()),
+            _ => Self { retry_after: Some(reason.retry_after()), ..Self::new(503, reason.to_string()) },
+        }
     }
 
     pub(crate) fn redirect(location: String) -> Self {

@@ -268,6 +268,23 @@ impl Ingress {
         self.state.callers.add(identity, sockets);
     }
 
+    /// Serves a connection as a call of this app to the virtual address with this number, and this port.
+    pub fn serve_call(
+        &self,
+        caller: CallerIdentity,
+        (address, port): (u32, u16),
+        stream: std::net::TcpStream,
+    ) -> std::io::Result<()> {
+        stream.set_nonblocking(true)?;
+        let entry = callers::EntryPoint::Call(Arc::new(callers::AppCall::without_replica(caller, address, port)));
+        self.state.callers.add_connection(callers::AcceptedConnection {
+            client: stream.peer_addr()?.ip(),
+            stream,
+            entry,
+        });
+        Ok(())
+    }
+
     /// Sets how names outside the cluster are looked up. Until the first call, such lookups fail.
     pub fn set_resolver(&self, config: ResolverConfig) {
         self.state.resolver.configure(config);

@@ -11,10 +11,10 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 
+use super::callers::AcceptedConnection;
 use super::callers::EntryPoint;
 use super::link;
 use super::ports::ListenerRole;
-use super::thread_balance::AcceptedConnection;
 use super::warning_limit::WarningLimit;
 use super::worker::IngressWorker;
 
@@ -118,7 +118,7 @@ impl IngressWorker {
         }
     }
 
-    fn serve_passed(self: Rc<Self>, AcceptedConnection { stream, client, entry }: AcceptedConnection) {
+    pub(super) fn serve_passed(self: Rc<Self>, AcceptedConnection { stream, client, entry }: AcceptedConnection) {
         match TcpStream::from_std(stream) {
             Ok(stream) => self.serve(stream, client, entry),
             Err(error) => tracing::warn!(?entry, %error, "cannot take a connection from another thread"),

@@ -3,9 +3,9 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use bellows_agent_core::Timestamp;
 use bellows_agent_core::traffic::balancer::TrackedRequest;
 use bellows_agent_core::traffic::{DeclineReason, RequestOutcome, ResponseStart, Ticket, Unavailable};
+use bellows_agent_core::{ReplicaId, Timestamp};
 use tokio::sync::oneshot;
 
 use super::app::{AdmissionResult, AppIngress, BackendAddress};
@@ -14,8 +14,9 @@ use super::app::{AdmissionResult, AppIngress, BackendAddress};
 pub(crate) struct RequestPermit {
     app: Arc<AppIngress>,
     address: BackendAddress,
-    /// Absent if another ingress sent the request.
+    /// Absent if another ingress sent the request, and with `no_wake`.
     request: Option<TrackedRequest>,
+    no_wake: Option<Box<NoWakeRequest>>,
     outcome: RequestOutcome,
     counted: Cell<bool>,
     sent_at: Timestamp,
@@ -33,11 +34,18 @@ impl RequestPermit {
             app,
             address,
             request,
+            no_wake: None,
             outcome: RequestOutcome::ClientGone,
             counted: Cell::new(true),
             sent_at,
             has_response,
         }
+    }
+
+    pub(super) fn without_wake(app: Arc<AppIngress>, address: BackendAddress, request: NoWakeRequest) -> Self {
+        let mut permit = Self::new(app, address, None);
+        permit.no_wake = Some(Box::new(request));
+        permit
     }
 
     /// Waits until a standby replica of this node is awake. No connection to it may be used before, not even an idle one.
@@ -90,12 +98,19 @@ impl RequestPermit {
             _ if !self.counted.replace(false) => {}
             Some(_) if self.has_response.get() => self.app.finish_response(&self.address, outcome),
             Some(_) => self.app.finish(&self.address, outcome),
+            None if self.no_wake.is_some() => self.app.finish_without_wake(self.address.counted_in(), outcome),
             None => self.app.finish_admitted(&self.address, outcome),
         }
     }
 
     /// Looks for another replica after this one declined the request. No byte of the request may have reached the app.
     pub(crate) fn declined(mut self, reason: DeclineReason) -> Result<AdmissionResult, Unavailable> {
+        if let Some(mut request) = self.no_wake.as_deref().cloned() {
+            request.declined.push(self.address.replica());
+            self.app.lock().balancer.no_wake_declined(self.app.clock.now(), self.address.replica(), reason);
+            self.release(RequestOutcome::ClientGone);
+            return self.app.arrive_without_wake(request);
+        }
         let Some(mut request) = self.request.take() else { return Err(Unavailable::AppRemoved) };
         let (app, now) = (self.app.clone(), self.app.clock.now());
         let mut state = app.lock();
@@ -109,6 +124,20 @@ impl RequestPermit {
 impl Drop for RequestPermit {
     fn drop(&mut self) {
         self.release(self.outcome);
+    }
+}
+
+/// A request that matches its route's `no_wake`.
+#[derive(Clone)]
+pub(crate) struct NoWakeRequest {
+    /// What it would occupy while it is held.
+    pub(super) bytes: usize,
+    pub(super) declined: Vec<ReplicaId>,
+}
+
+impl NoWakeRequest {
+    pub(crate) fn new(bytes: usize) -> Self {
+        Self { bytes, declined: Vec::new() }
     }
 }
 

@@ -3,26 +3,17 @@
 //! The kernel distributes new connections by a hash of their addresses. With a few dozen of them one thread may get twice as many as another
 //! and respond late. A thread with clearly more connections than the least busy one therefore passes new ones to that thread.
 
-use std::net::{IpAddr, TcpStream};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use tokio::sync::mpsc;
 
-use super::callers::EntryPoint;
+use super::callers::AcceptedConnection;
 use super::worker::IngressWorker;
 
 /// Connections that may wait for another thread. The limit keeps a blocked thread from collecting the connections of others.
 const MAX_PENDING: usize = 64;
-
-/// A connection that one thread accepted and another one serves.
-#[derive(Debug)]
-pub(crate) struct AcceptedConnection {
-    pub(crate) stream: TcpStream,
-    pub(crate) client: IpAddr,
-    pub(crate) entry: EntryPoint,
-}
 
 #[derive(Debug)]
 pub(crate) struct ThreadBalance(Vec<ThreadLoad>);
@@ -88,6 +79,8 @@ impl Drop for ConnectionGuard {
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpStream;
+
     use super::*;
 
     fn with(counts: &[usize]) -> ThreadBalance {

@@ -95,6 +95,7 @@ impl IngressWorker {
         tokio::task::spawn_local(worker.clone().close_idle_connections());
         tokio::task::spawn_local(worker.clone().receive_connections());
         tokio::task::spawn_local(worker.clone().receive_callers());
+        tokio::task::spawn_local(worker.clone().receive_calls_of_agent());
         tokio::task::spawn_local(worker.clone().follow_routes());
         if shutdown.wait_for(Option::is_some).await.is_ok() {
             worker.drain().await;
@@ -145,6 +146,7 @@ impl IngressWorker {
                     max_body: u64::MAX,
                     timeouts: RouteTimeouts::default(),
                     https: HttpsPolicy::Optional,
+                    has_no_wake: false,
                 };
                 return Some((self.app(app), port));
             }
@@ -153,8 +155,24 @@ impl IngressWorker {
         let found = table.find(listen, host, path)?;
         let IngressRoute { port: number, protocol, max_body, timeouts, https, .. } = *found.route;
         let max_body = max_body.map_or(u64::MAX, |limit| limit.0);
-        let port = AppPort { number, http2: protocol == Protocol::Http2, max_body, timeouts, https };
+        let port = AppPort {
+            number,
+            http2: protocol == Protocol::Http2,
+            max_body,
+            timeouts,
+            https,
+            has_no_wake: !found.route.no_wake.is_empty(),
+        };
         Some((self.app(found.app), port))
+    }
+
+    /// Returns whether a request matches the `no_wake` of its route.
+    pub(crate) fn is_no_wake(&self, entry: &EntryPoint, host: &str, path: &str, user_agent: &str) -> bool {
+        let (EntryPoint::Port(listen) | EntryPoint::Https { port: listen, .. }) = entry else { return false };
+        let table = self.route_table.borrow();
+        table
+            .find(*listen, host, path)
+            .is_some_and(|found| found.route.no_wake.iter().any(|one| one.matches(path, user_agent)))
     }
 
     pub(super) fn app(&self, app: AppId) -> Arc<AppIngress> {

@@ -22,10 +22,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bellows_agent_core::names::ResolverConfig;
-use bellows_agent_core::traffic::LocalReplica;
+use bellows_agent_core::traffic::{LocalReplica, RoutedApp};
 use bellows_agent_core::{AppId, ReplicaId};
 use bellows_ingress::CallerIdentity;
-use bellows_proto::ingress::{AcmeChallenges, Attempt, AttemptCounts, Count, RouteCertificates};
+use bellows_proto::ingress::{AcmeChallenges, AgentCall, Attempt, AttemptCounts, Count, RouteCertificates};
 use bellows_proto::node::{AppRoutes, AppStatistics, IngressCertificate};
 
 pub(crate) use self::socket_dir::Survivors;
@@ -88,6 +88,20 @@ impl DataPlane {
 
     pub(crate) fn set_draining(&self, is_draining: bool) {
         self.with(|supervisor| supervisor.set_draining(is_draining));
+    }
+
+    /// Takes `APP.TENANT`.
+    pub(crate) fn find_app(&self, full_name: &str) -> Option<Arc<RoutedApp>> {
+        self.with(|supervisor| supervisor.find_app(full_name))
+    }
+
+    /// Lets the ingress serve a connection as a call between apps. Without an ingress, it is closed when the caller drops it.
+    pub(crate) fn call(&self, call: AgentCall, connection: &std::net::TcpStream) {
+        self.with(|supervisor| supervisor.call(call, connection));
+    }
+
+    pub(crate) fn has_ingress(&self) -> bool {
+        self.0.is_some()
     }
 
     pub(crate) fn update_backends(&self, routes: AppRoutes) {

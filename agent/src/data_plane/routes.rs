@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bellows_agent_core::AppId;
-use bellows_agent_core::traffic::{AffectedRoutes, RouteChange, RouteTable};
+use bellows_agent_core::traffic::{AffectedRoutes, RouteChange, RouteTable, RoutedApp};
 use bellows_ingress::IngressConfig;
 use bellows_ingress::protocol::{WireRoutes, routed_app};
 use bellows_proto::ingress::{AppEntrance, RouteUpdate};
@@ -131,6 +131,10 @@ impl KnownRoutes {
     pub(super) fn set_draining(&mut self, is_draining: bool) {
         self.is_unstored |= self.wire.is_draining() != Some(is_draining);
         self.wire.update(&RouteUpdate { draining: Some(is_draining), ..RouteUpdate::default() });
+    }
+
+    pub(super) fn find_app(&self, full_name: &str) -> Option<Arc<RoutedApp>> {
+        self.table.shared_app(self.table.by_full_name(full_name)?.app)
     }
 
     pub(super) fn has_port(&self, port: u16) -> bool {

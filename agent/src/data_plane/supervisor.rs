@@ -348,6 +348,16 @@ impl Supervisor {
         self.send_to_all(&Body::Routes(wire::RouteUpdate { draining: Some(is_draining), ..Default::default() }));
     }
 
+    pub(super) fn find_app(&self, full_name: &str) -> Option<Arc<bellows_agent_core::traffic::RoutedApp>> {
+        self.routes.find_app(full_name)
+    }
+
+    pub(super) fn call(&self, call: wire::AgentCall, connection: &std::net::TcpStream) {
+        if let Some(current) = &self.current {
+            current.send(Body::Call(call), &[connection.as_fd()]);
+        }
+    }
+
     pub(super) fn update_backends(&mut self, routes: AppRoutes) {
         self.send_to_all(&Body::Backends(routes.clone()));
         self.routes.wire.update_backends(routes);

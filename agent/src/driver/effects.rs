@@ -206,7 +206,10 @@ impl Driver {
             ingress_address: self.data_plane.link_address().map(|address| address.to_string()).unwrap_or_default(),
             ports: self.data_plane.ports(),
             supports_mounts: true,
-            capabilities: capability::all().into_iter().collect(),
+            capabilities: capability::all()
+                .into_iter()
+                .filter(|name| name != capability::METRICS || self.data_plane.has_ingress())
+                .collect(),
             volumes: Some(self.volumes.take_report()),
             specs,
             allowances: allowances.iter().map(Into::into).collect(),

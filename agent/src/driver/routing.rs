@@ -57,7 +57,7 @@ impl Driver {
         }
         for (digest, ids) in by_spec {
             let Some(spec) = digest.and_then(|digest| self.specs.find(&digest)) else { continue };
-            if let Err(error) = self.containers.restore_egress(&ids, spec.egress, &egress_targets(spec)) {
+            if let Err(error) = self.containers.restore_egress(&ids, spec.egress, &egress_targets(&spec.egress_to)) {
                 tracing::error!(
                     app = spec.name,
                     error = error_chain(&error),

@@ -12,7 +12,7 @@ use crate::state::cluster::{ClusterState, Timer};
 use crate::state::outbox::PendingOrder;
 use crate::state::replica::{Replica, ReplicaSlot};
 use crate::task::{Task, TaskId};
-use bellows_types::app::Scale;
+use bellows_types::app::{Autoscaling, Scale};
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
@@ -140,14 +140,21 @@ impl<'a> ClusterView<'a> {
         labels.get(key).map(String::as_str)
     }
 
+    /// Returns the app's policy, with the `min` and `max` that its schedule or an override sets now. `None` for a fixed number.
+    pub fn bounds(&self, declared: &'a App) -> Option<&'a Autoscaling> {
+        let Scale::Auto(policy) = &declared.current.spec.scale else { return None };
+        let scaling = self.state.apps.get(&declared.id).and_then(|status| status.scaling.as_ref());
+        Some(scaling.and_then(|scaling| scaling.bounds.policy.as_deref()).unwrap_or(policy))
+    }
+
     /// Returns the number of replicas that the app should have now.
     pub fn wanted(&self, app: AppId) -> u32 {
         let Some(declared) = self.model.apps.get(&app).filter(|declared| !self.is_paused(declared)) else {
             return 0;
         };
-        match &declared.current.spec.scale {
-            Scale::Fixed { .. } => declared.wanted,
-            Scale::Auto(bounds) => {
+        match self.bounds(declared) {
+            None => declared.wanted,
+            Some(bounds) => {
                 let scaling = self.state.apps.get(&app).and_then(|status| status.scaling.as_ref());
                 scaling.map_or(declared.wanted, |scaling| scaling.wanted).clamp(bounds.min, bounds.max)
             }

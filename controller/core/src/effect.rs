@@ -7,6 +7,7 @@ use crate::ids::{AppId, Fence, NodeId, ReplicaId, SessionId, Token};
 use crate::input::Allowance;
 use crate::model::command::{Command, Outcome};
 use crate::state::certificates::PublishedCertificates;
+use crate::state::metrics::MetricAssignment;
 use crate::state::routes::{PublishedApp, RouteUpdate};
 use crate::task::{HttpChallenge, Task, TaskId};
 use bellows_types::reason::Reason;
@@ -105,6 +106,13 @@ pub enum Effect {
         session: SessionId,
         digests: Vec<String>,
     },
+    /// Change which metrics an agent reads.
+    ReadMetrics {
+        node: NodeId,
+        session: SessionId,
+        apps: Vec<MetricAssignment>,
+        stopped: Vec<AppId>,
+    },
     /// Send the certificates of all routes to all nodes, also to those that connect later. They replace the earlier ones.
     Certificates(PublishedCertificates),
     /// The same for the ACME challenges. Each node answers with `Input::ChallengesServed`.
@@ -189,6 +197,8 @@ pub enum EventKind {
     ClusterChanged,
     /// A certificate was issued or removed, or its order failed.
     Certificate,
+    /// A metric cannot be read, or can be read again.
+    Metric,
 }
 
 impl EventKind {

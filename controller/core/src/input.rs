@@ -13,6 +13,7 @@ use crate::model::command::Command;
 pub use crate::request::{AppRequest, Request, Requester};
 use crate::task::{TaskId, TaskResult};
 use bellows_types::app::AppSpec;
+use bellows_types::metric_reading::MetricReading;
 use bellows_types::request_totals::MeteredRequests;
 use bellows_types::units::{Bytes, Millis, Resources};
 use bellows_types::volume::VolumeReport;
@@ -93,6 +94,8 @@ pub enum Input {
     },
     /// Request counts.
     Traffic { node: NodeId, session: SessionId, report: TrafficReport },
+    /// Answers `Effect::ReadMetrics`.
+    Metrics { node: NodeId, session: SessionId, readings: Vec<MetricReading> },
     /// The images on a node. May arrive before `Hello`.
     Images { node: NodeId, session: SessionId, report: ImageReport },
     /// The volume files on a node have changed.

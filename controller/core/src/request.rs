@@ -6,7 +6,7 @@ use bellows_types::{AppSpec, Bytes, ClusterRange, Generation, OperationId, Times
 use serde::{Deserialize, Serialize};
 
 use crate::model::acme::AcmeSettings;
-use crate::model::command::NodeState;
+use crate::model::command::{MetricUpdate, NodeState, OverrideRequest};
 use crate::model::group::GroupState;
 use crate::model::secrets::CertificateReading;
 use crate::model::{RegistrySettings, SealedSecret};
@@ -52,6 +52,8 @@ pub enum Request {
         replicas: u32,
         expected: Option<Generation>,
     },
+    OverrideScale(OverrideRequest),
+    SetMetric(MetricUpdate),
     Remove {
         tenant: String,
         name: String,

@@ -292,6 +292,7 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
     match input {
         Input::Tick => {
             autoscale::evaluate::mark_all(ctx);
+            autoscale::readers::assign(ctx);
             autoscale::evaluate::record_counts(ctx);
             terminated::record(ctx);
             prefetch::plan(ctx);
@@ -318,6 +319,7 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
         Input::Report { node, session, report } => inventory::report(ctx, node, session, report),
         Input::Subscribe { node, session, apps, dropped } => traffic::subscribe(ctx, node, session, apps, dropped),
         Input::Traffic { node, session, report } => traffic::report(ctx, node, session, report),
+        Input::Metrics { node, session, readings } => autoscale::readers::reported(ctx, node, session, readings),
         Input::Images { node, session, report } => prefetch::reported(ctx, node, session, report),
         Input::Volumes { node, session, report } if sessions::is_live(ctx, node, session) => {
             volumes::reported(ctx, node, Some(report))

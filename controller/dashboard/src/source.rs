@@ -88,6 +88,10 @@ pub enum PageAction {
     Scale {
         replicas: u32,
     },
+    /// Overrides a policy with a number for a time. `None` ends that.
+    Override {
+        replicas_for: Option<(u32, Millis)>,
+    },
     Restart,
     /// Revision 0 means the latest earlier one, preferably one that worked.
     RollBack {

@@ -22,6 +22,7 @@ mod problems;
 mod releases;
 mod requests;
 mod sampling;
+mod scaling;
 mod secrets;
 mod server;
 mod session;

@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::arguments::{check_name, checked_key, tenant_or_default};
 use super::forward::FORWARDED_HEADER;
 use super::streams;
-use super::{Services, TokenUse, backup, executions, logs, problems, releases, secrets, stats, token};
+use super::{Services, TokenUse, backup, executions, logs, problems, releases, scaling, secrets, stats, token};
 use crate::auth::caller;
 use crate::calls::{CallBody, ReplyBody};
 use crate::convert::images::{image_to_wire, registry_to_wire};
@@ -82,14 +82,13 @@ impl Operator for OperatorService {
     }
 
     async fn scale(&self, request: Request<proto::ScaleRequest>) -> Answer<proto::AppChanged> {
-        let message = request.get_ref().clone();
-        let change = Change::Scale {
-            tenant: tenant_or_default(message.tenant),
-            name: check_name("app", message.app)?,
-            replicas: message.replicas,
-            expected: message.expected_generation.map(Generation),
-        };
-        Ok(Response::new(self.app_changed(&request, &message.idempotency_key, change).await?))
+        let change = scaling::scale_request(request.get_ref().clone())?;
+        Ok(Response::new(self.app_changed(&request, &request.get_ref().idempotency_key, change).await?))
+    }
+
+    async fn set_metric(&self, request: Request<proto::SetMetricRequest>) -> Answer<proto::SetMetricResponse> {
+        self.change(&request, "", scaling::metric_request(request.get_ref().clone())?).await?;
+        Ok(Response::new(proto::SetMetricResponse {}))
     }
 
     async fn remove_app(&self, request: Request<proto::RemoveAppRequest>) -> Answer<proto::AppChanged> {

@@ -2,6 +2,7 @@
 
 use bellows_core::input::Request;
 use bellows_core::model::command::NodeState;
+use bellows_core::model::command::OverrideRequest;
 use bellows_core::model::{App, split_key};
 use bellows_dashboard::{
     CoreReader, Overview, PageAction, PageHost, SampleResolution, SampleSeries, TrafficSummary, ViewSource,
@@ -139,6 +140,12 @@ impl ViewSource for Services {
             PageAction::Scale { replicas } => {
                 Request::Scale { tenant: tenant.to_owned(), name: app.to_owned(), replicas, expected: None }
             }
+            PageAction::Override { replicas_for } => Request::OverrideScale(OverrideRequest {
+                tenant: tenant.to_owned(),
+                name: app.to_owned(),
+                replicas_for,
+                expected: None,
+            }),
             PageAction::Drain { within } => {
                 Request::SetNodeState { node, state: NodeState::Draining { deadline: self.clock.now() + within } }
             }

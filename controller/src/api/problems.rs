@@ -148,6 +148,9 @@ fn of_app(core: &Core, telemetry: &TelemetryState, app: AppId) -> Option<(String
         TroubleKind::StuckRelease => format!("apply a corrected version, or run `bellows rollback {}`", name()),
         TroubleKind::CrashLoop => format!("read `bellows logs {} --previous`", name()),
         TroubleKind::FailingChecks => format!("compare `health` and `ports` with `bellows logs {}`", name()),
+        TroubleKind::Metric => {
+            format!("check its source, and `policy.metrics`; `bellows explain {}` shows the node that reads it", name())
+        }
         TroubleKind::NoCapacity => format!("`bellows explain {}` shows what each node lacks", name()),
     };
     Some((cause, next_step))

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bellows_core::input::{AgentIdentity, ImageReport};
 use bellows_proto::node as wire;
-use bellows_types::wire::{InvalidField, check_text, convert_required, truncated};
+use bellows_types::wire::{InvalidField, check_text, convert_all, convert_required, truncated};
 use bellows_types::{Leadership, NodeId, SessionId};
 use tokio::sync::oneshot;
 use tonic::{Status, Streaming};
@@ -121,6 +121,9 @@ fn convert(node: NodeId, session: SessionId, message: wire::FromAgent) -> Result
         Some(Body::Images(message)) => Ok(AgentMessage::Images { node, session, report: image_report(message) }),
         Some(Body::Volumes(report)) => {
             Ok(AgentMessage::Volumes { node, session, report: convert_required("volumes", Some(report))? })
+        }
+        Some(Body::MetricReadings(all)) => {
+            Ok(AgentMessage::Metrics { node, session, readings: convert_all("readings", all.readings)? })
         }
         Some(Body::Statistics(statistics)) => Ok(AgentMessage::Statistics { node, statistics }),
         Some(Body::Open(_)) => Err(InvalidField::new("body", "is a second Open")),

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use super::scaling::{
+    metric_update_from_log, metric_update_to_log, override_request_from_log, override_request_to_log,
+};
 use bellows_core::model::command::{AdoptedRevision, Change, Command, Decision, NodeState, Outcome};
 use bellows_core::model::group::GroupState;
 use bellows_core::model::volumes::VolumeRecord;
@@ -45,22 +48,11 @@ fn change_to_log(change: &Change) -> wire::command::Change {
         Change::FoundCluster { cluster, incarnation } => {
             Wire::FoundCluster(wire::FoundCluster { cluster: cluster.clone(), incarnation: *incarnation })
         }
-        Change::ApplyApp { spec, digest, expected } => Wire::ApplyApp(wire::ApplyApp {
-            spec: Some((&**spec).into()),
-            digest: digest.0.to_vec(),
-            expected_generation: generation_to_log(*expected),
-        }),
-        Change::ScaleApp { tenant, name, replicas, expected } => Wire::ScaleApp(wire::ScaleApp {
-            tenant: tenant.clone(),
-            name: name.clone(),
-            replicas: *replicas,
-            expected_generation: generation_to_log(*expected),
-        }),
-        Change::RemoveApp { tenant, name, expected } => Wire::RemoveApp(wire::RemoveApp {
-            tenant: tenant.clone(),
-            name: name.clone(),
-            expected_generation: generation_to_log(*expected),
-        }),
+        Change::ApplyApp { spec, digest, expected } => Wire::ApplyApp(apply_to_log(spec, digest, *expected)),
+        Change::ScaleApp { tenant, name, replicas, expected } => {
+            Wire::ScaleApp(scale_to_log(tenant, name, *replicas, *expected))
+        }
+        Change::RemoveApp { tenant, name, expected } => Wire::RemoveApp(removal_to_log(tenant, name, *expected)),
         Change::RecordWanted { wanted } => Wire::RecordWanted(wanted_to_log(wanted)),
         Change::RecordGood { app, revision } => Wire::RecordGood(wire::RecordGood { app: app.0, revision: revision.0 }),
         Change::RollBack { app, revision } => Wire::RollBack(wire::RollBack { app: app.0, revision: revision.0 }),
@@ -107,7 +99,46 @@ fn change_to_log(change: &Change) -> wire::command::Change {
         Change::AdoptNode(node) => Wire::AdoptNode(unknown_node_to_log(node)),
         Change::RejectNode(node) => Wire::RejectNode(unknown_node_to_log(node)),
         Change::Acme(change) => Wire::Acme(acme_change_to_log(change)),
+        Change::OverrideScale(request) => Wire::OverrideScale(override_request_to_log(request)),
+        Change::SetMetric(update) => Wire::SetMetric(metric_update_to_log(update)),
     }
+}
+
+fn apply_to_log(
+    spec: &bellows_types::AppSpec,
+    digest: &bellows_types::SpecDigest,
+    expected: Option<Generation>,
+) -> wire::ApplyApp {
+    wire::ApplyApp {
+        spec: Some(spec.into()),
+        digest: digest.0.to_vec(),
+        expected_generation: generation_to_log(expected),
+    }
+}
+
+fn scale_to_log(tenant: &str, name: &str, replicas: u32, expected: Option<Generation>) -> wire::ScaleApp {
+    wire::ScaleApp {
+        tenant: tenant.to_owned(),
+        name: name.to_owned(),
+        replicas,
+        expected_generation: generation_to_log(expected),
+    }
+}
+
+fn scale_from_log(wire::ScaleApp { tenant, name, replicas, expected_generation }: wire::ScaleApp) -> Change {
+    Change::ScaleApp { tenant, name, replicas, expected: expected_generation.map(Generation) }
+}
+
+fn removal_to_log(tenant: &str, name: &str, expected: Option<Generation>) -> wire::RemoveApp {
+    wire::RemoveApp {
+        tenant: tenant.to_owned(),
+        name: name.to_owned(),
+        expected_generation: generation_to_log(expected),
+    }
+}
+
+fn removal_from_log(wire::RemoveApp { tenant, name, expected_generation }: wire::RemoveApp) -> Change {
+    Change::RemoveApp { tenant, name, expected: expected_generation.map(Generation) }
 }
 
 fn change_from_log(change: wire::command::Change) -> Result<Change> {
@@ -115,17 +146,8 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
     Ok(match change {
         Wire::FoundCluster(found) => Change::FoundCluster { cluster: found.cluster, incarnation: found.incarnation },
         Wire::ApplyApp(apply) => declaration_from_log(apply)?.into(),
-        Wire::ScaleApp(scale) => Change::ScaleApp {
-            tenant: scale.tenant,
-            name: scale.name,
-            replicas: scale.replicas,
-            expected: scale.expected_generation.map(Generation),
-        },
-        Wire::RemoveApp(remove) => Change::RemoveApp {
-            tenant: remove.tenant,
-            name: remove.name,
-            expected: remove.expected_generation.map(Generation),
-        },
+        Wire::ScaleApp(scale) => scale_from_log(scale),
+        Wire::RemoveApp(removal) => removal_from_log(removal),
         Wire::RecordWanted(record) => Change::RecordWanted { wanted: wanted_from_log(record) },
         Wire::RecordEnded(record) => {
             Change::RecordEnded { ended: convert_each("ended", record.ended, terminated_from_log)? }
@@ -178,6 +200,8 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
         Wire::AdoptNode(node) => Change::AdoptNode(unknown_node_from_log(node)),
         Wire::RejectNode(node) => Change::RejectNode(unknown_node_from_log(node)),
         Wire::Acme(change) => Change::Acme(acme_change_from_log(change)?),
+        Wire::OverrideScale(request) => Change::OverrideScale(override_request_from_log(request)?),
+        Wire::SetMetric(update) => Change::SetMetric(metric_update_from_log(update)),
     })
 }
 

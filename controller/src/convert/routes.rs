@@ -38,6 +38,7 @@ fn entrance_to_wire(entrance: &PublishedApp) -> proto::Entrance {
         tenant: entrance.tenant.clone(),
         routes: entrance.routes.iter().map(Into::into).collect(),
         elastic: entrance.elastic,
+        asleep: entrance.asleep,
         address: entrance.address,
         allow: entrance.allow.clone(),
         ports: entrance.ports.iter().map(Into::into).collect(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::scaling::{override_from_log, override_to_log, pushed_from_log, pushed_to_log};
 use bellows_core::model::volumes::VolumeFile;
 use bellows_core::model::{
     App, CountRecord, IdempotentReply, ImageRecord, MAX_ADDRESS, Model, Node, RemovedNode, Revision,
@@ -24,14 +25,19 @@ use super::mounts::{file_from_log, file_to_log, secrets_from_log, secrets_to_log
 use super::operations::{operation_from_log, operation_to_log};
 
 /// The newest version of the stored form. Later ones are rejected.
-const FORMAT: u32 = 5;
+const FORMAT: u32 = 6;
 
-/// Earlier releases would drop the data of feature levels 3 to 6 silently, so a snapshot with any of it has a format that they reject.
+/// Earlier releases would drop the data of feature levels 3 to 7 silently, so a snapshot with any of it has a format that they reject.
 /// The defaults of level 4 do not count: an earlier release applies its own.
 fn format(model: &Model) -> u32 {
     let specs = || model.apps.values().flat_map(App::history).map(|revision| &revision.spec);
-    if specs().any(|spec| spec.standby().is_some()) {
+    let has_override = model.apps.values().any(|app| app.scale_override.is_some());
+    let has_new_replies = model.keys.iter().any(|reply| reply.change.needs_feature_level_7());
+    if has_override || has_new_replies || specs().any(|spec| spec.field_of_feature_level_7().is_some()) {
         return FORMAT;
+    }
+    if specs().any(|spec| spec.standby().is_some()) {
+        return 5;
     }
     if model.acme != Default::default() || specs().any(|spec| spec.has_route_certificates()) {
         return 4;
@@ -152,6 +158,8 @@ fn app_to_log(app: &App) -> wire::App {
         skipped_revision: app.skipped_revision.0,
         earlier: app.earlier.iter().map(revision_to_log).collect(),
         counted: Some(counted_to_log(&app.counted)),
+        scale_override: app.scale_override.map(override_to_log),
+        pushed: pushed_to_log(&app.pushed),
     }
 }
 
@@ -165,6 +173,8 @@ fn app_from_log(app: wire::App) -> Result<App> {
         wanted: app.wanted,
         address: app.address.unwrap_or(if app.id <= MAX_ADDRESS { app.id } else { 0 }),
         skipped_revision: RevisionNumber(app.skipped_revision),
+        scale_override: app.scale_override.map(override_from_log),
+        pushed: pushed_from_log(app.pushed),
         earlier: convert_each("earlier", app.earlier, revision_from_log)?,
         counted: app.counted.map(counted_from_log).unwrap_or_default(), // of a log from before it was kept
     })

@@ -31,6 +31,7 @@ impl Driver {
             AgentMessage::Traffic { node, session, report } => self.input(Input::Traffic { node, session, report }),
             AgentMessage::Images { node, session, report } => self.input(Input::Images { node, session, report }),
             AgentMessage::Volumes { node, session, report } => self.input(Input::Volumes { node, session, report }),
+            AgentMessage::Metrics { node, session, readings } => self.input(Input::Metrics { node, session, readings }),
             AgentMessage::ChallengesServed { node, version } => self.input(Input::ChallengesServed { node, version }),
             AgentMessage::Statistics { node, statistics } => {
                 self.telemetry.add_report(node, statistics, self.clock.now().0)

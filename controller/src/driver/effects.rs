@@ -4,9 +4,10 @@ use bellows_core::effect::{Effect, Event};
 use bellows_core::ids::Token;
 use bellows_core::input::Input;
 use bellows_core::model::command::{Change, Command, Outcome};
+use bellows_core::state::metrics::MetricAssignment;
 use bellows_member::{ProposeError, Proposed};
 use bellows_proto::node as proto;
-use bellows_types::{Fence, NodeId, Order, OrderAction, ReplicaId, SessionId};
+use bellows_types::{AppId, Fence, NodeId, Order, OrderAction, ReplicaId, SessionId};
 use prost::Message as _;
 use proto::to_agent::Body;
 
@@ -14,7 +15,7 @@ use super::message::{ChangeResult, TaskOrder};
 use super::run::Driver;
 use super::state_size::can_grow;
 use super::view::event_to_wire;
-use crate::convert::{command_to_log, entrances_to_wire, notice_to_wire};
+use crate::convert::{assignment_to_wire, command_to_log, entrances_to_wire, notice_to_wire};
 use crate::identity::FOUNDER;
 
 impl Driver {
@@ -47,6 +48,9 @@ impl Driver {
             }
             Effect::KeepImages { node, session, digests } => {
                 self.send(node, session, Body::KeepImages(proto::KeepImages { digests }));
+            }
+            Effect::ReadMetrics { node, session, apps, stopped } => {
+                self.send_assignments((node, session), apps, &stopped)
             }
             Effect::Certificates(all) => self.order_task(TaskOrder::PublishCertificates(all)),
             Effect::Challenges { version, challenges } => {
@@ -127,6 +131,28 @@ impl Driver {
             restored_unix_ms: self.core.model().restored_at.0,
         };
         self.send(node, session, Body::Greeting(greeting));
+    }
+
+    fn send_assignments(
+        &mut self,
+        (node, session): (NodeId, SessionId),
+        apps: Vec<MetricAssignment>,
+        stopped: &[AppId],
+    ) {
+        /// With their secrets, more could exceed what an agent accepts in one message.
+        const BYTES_PER_MESSAGE: usize = 4 << 20;
+        let mut message = proto::ReadMetrics { apps: Vec::new(), stopped: stopped.iter().map(|app| app.0).collect() };
+        let mut bytes = 0;
+        for app in apps {
+            if bytes > BYTES_PER_MESSAGE {
+                bytes = 0;
+                self.send(node, session, Body::ReadMetrics(std::mem::take(&mut message)));
+            }
+            let app = assignment_to_wire(app, &self.identity.cluster_key);
+            bytes += app.encoded_len();
+            message.apps.push(app);
+        }
+        self.send(node, session, Body::ReadMetrics(message));
     }
 
     fn acknowledge(&mut self, node: NodeId, session: SessionId, ended: &[ReplicaId]) {

@@ -7,6 +7,7 @@ use bellows_core::task::{Task, TaskId};
 use bellows_dashboard::Overview;
 use bellows_member::MemberId;
 use bellows_proto::operator as proto;
+use bellows_types::metric_reading::MetricReading;
 use bellows_types::volume::VolumeReport;
 use bellows_types::{AgentReport, AppId, Leadership, NodeId, ReplicaId, ReplicaReport, SessionId};
 use tokio::sync::oneshot;
@@ -110,6 +111,11 @@ pub(crate) enum AgentMessage {
         node: NodeId,
         session: SessionId,
         report: VolumeReport,
+    },
+    Metrics {
+        node: NodeId,
+        session: SessionId,
+        readings: Vec<MetricReading>,
     },
     Statistics {
         node: NodeId,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::identity::MemberIdentity;
 use bellows_core::Rules;
 use bellows_core::ids::Token;
 use bellows_core::input::Input;
@@ -47,6 +48,7 @@ pub(crate) struct DriverParts {
     pub(crate) clock: Clock,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) peers: Arc<Peers>,
+    pub(crate) identity: Arc<MemberIdentity>,
     pub(crate) history: Arc<History>,
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) tasks: mpsc::UnboundedSender<TaskOrder>,
@@ -58,6 +60,7 @@ pub(super) struct Driver {
     pub(super) clock: Clock,
     pub(super) metrics: Arc<Metrics>,
     pub(super) peers: Arc<Peers>,
+    pub(super) identity: Arc<MemberIdentity>,
     pub(super) sessions: Sessions,
     pub(super) proposals: Proposals,
     pub(super) history: Arc<History>,
@@ -101,6 +104,7 @@ pub(crate) fn start(
         clock: parts.clock,
         metrics: parts.metrics,
         peers: parts.peers,
+        identity: parts.identity,
         sessions: Sessions::default(),
         proposals: Proposals::default(),
         history_until: Timestamp(parts.history.last_event_unix_ms()),

@@ -60,6 +60,7 @@ fn app_to_wire(core: &Core, row: AppRow) -> wire::App {
     let known = core.model().apps.get(&row.id);
     // Replicas that are being retired are parked: they return to rotation when demand rises.
     let parked = seen(core, row.id).map_or(0, |seen| seen.counts.retiring);
+    let policy = row.policy_text().unwrap_or_default();
     let unplaced = row.unplaced.as_ref();
     let unplaced_reason = unplaced.map(|unplaced| Reason::new("unplaced", unplaced.text.clone()));
     wire::App {
@@ -75,8 +76,10 @@ fn app_to_wire(core: &Core, row: AppRow) -> wire::App {
         stopping: row.stopping.saturating_sub(parked),
         parked,
         unplaced: unplaced.map_or(0, |unplaced| unplaced.count),
-        policy: row.bounds.map(|(min, max)| format!("by policy, {min} to {max}")).unwrap_or_default(),
-        reason: both(both(unplaced_reason.or(row.release), row.volume), row.certificate)
+        policy,
+        reason: [row.volume, row.certificate, row.metric]
+            .into_iter()
+            .fold(unplaced_reason.or(row.release), both)
             .or(row.limited)
             .or(row.scaling)
             .as_ref()

@@ -54,6 +54,9 @@ enum Command {
     Agent(Box<verbs::agent::AgentArgs>),
     Apply(verbs::apply::ApplyArgs),
     Scale(verbs::scale::ScaleArgs),
+    /// Push values on which apps scale
+    #[command(subcommand)]
+    Metric(verbs::metric::MetricCommand),
     Diff(verbs::apply::DiffArgs),
     #[command(flatten)]
     Revisions(verbs::revisions::RevisionCommand),
@@ -259,6 +262,7 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::Secret(command) => client(verbs::secret::run(command, globals)),
         Command::Volume(command) => client(verbs::volume::run(command, globals)),
         Command::Operation(command) => client(verbs::operation::run(command, globals)),
+        Command::Metric(command) => client(verbs::metric::run(command, globals)),
         Command::Orphan(command) => client(verbs::orphan::run(command, globals)),
         Command::Revisions(command) => client(verbs::revisions::run(command, globals)),
         Command::Top(arguments) => client(verbs::top::run(arguments, globals)),

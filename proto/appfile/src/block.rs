@@ -131,6 +131,13 @@ impl<'n> Block<'n> {
         self.entries.iter().any(|(key, _)| key_text(key) == Some(name))
     }
 
+    /// Returns whether a field is present and not an empty list.
+    pub fn has_elements(&self, name: &str) -> bool {
+        self.entries.iter().any(|(key, value)| {
+            key_text(key) == Some(name) && !matches!(&value.value, YamlValue::List(items) if items.is_empty())
+        })
+    }
+
     /// Returns how many of these fields the block has.
     pub fn count(&self, names: &[&str]) -> usize {
         names.iter().filter(|name| self.has(name)).count()

@@ -26,6 +26,16 @@ pub fn long_list<V: 'static>(expected: &'static str, item: ValueFormat<V>) -> Va
     styled_list(print::LIST_LINES, expected, item)
 }
 
+/// As [`list`], with a lower limit of elements.
+pub fn short_list<V: 'static>(expected: &'static str, item: ValueFormat<V>, most: usize) -> ValueFormat<Vec<V>> {
+    list(expected, item)
+        .check(move |items, field, problems| match items.len() {
+            count if count > most => field.reject(problems, format!("has {count} elements; use at most {most}")),
+            _ => Some(items),
+        })
+        .with_schema(json!({ "maxItems": most }))
+}
+
 fn styled_list<V: 'static>(style: BlockStyle, expected: &'static str, item: ValueFormat<V>) -> ValueFormat<Vec<V>> {
     let schema = json!({ "type": "array", "items": item.schema() });
     let reader = Rc::new(item);

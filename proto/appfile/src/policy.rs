@@ -1,5 +1,7 @@
 //! `replicas` and the block `policy`: limits of the number of replicas, and the targets that decide between them.
 
+use super::metrics::metrics;
+use super::schedule::schedule;
 use bellows_proto::types::app_spec::Scale;
 use bellows_proto::types::policy::Reading;
 use bellows_proto::types::{
@@ -20,6 +22,10 @@ const DEFAULT_IDLE_GRACE_MS: u64 = 30_000;
 /// Targets that can start the first replica.
 const REQUEST_TARGETS: [&str; 2] = ["concurrency", "requests_per_second"];
 const USAGE_TARGETS: [&str; 2] = ["cpu", "memory"];
+/// These can start the first replica too.
+const OUTSIDE_SIGNALS: [&str; 2] = ["metrics", "schedule"];
+/// A worker that scales on a queue gets its stop signal in the middle of a job, and exits when that is done.
+const WORKER_DRAIN_DEADLINE_MS: u64 = 3_600_000;
 
 pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
     app.mapped_field(
@@ -41,6 +47,12 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
         if block.has("replicas") && block.has("policy") {
             let message = "use either `replicas`, a fixed number, or `policy`, which scales with the load";
             problems.add(block.position_of("policy"), "policy", message);
+        }
+    });
+    app.rule(|app, block, _| {
+        let has_metrics = matches!(&app.scale, Some(Scale::Elastic(policy)) if !policy.metrics.is_empty());
+        if has_metrics && app.ports.is_empty() && !block.has("drain_deadline") {
+            app.drain_deadline_ms = WORKER_DRAIN_DEADLINE_MS;
         }
     });
 }
@@ -68,7 +80,7 @@ fn policy() -> ValueFormat<Elastic> {
     block
         .field("min", replicas(), |policy| &mut policy.min)
         .default(1)
-        .describe("Minimum number of replicas [default: {}]; 0 needs a target for concurrency or requests_per_second");
+        .describe("Minimum number of replicas [default: {}]; 0 needs a target for requests, a metric or a schedule");
     block
         .field("max", at_least_one_replica(), |policy| &mut policy.max)
         .required_or("20", u32::MAX)
@@ -85,6 +97,12 @@ fn policy() -> ValueFormat<Elastic> {
         .field("down", rate().optional(), |policy| &mut policy.down)
         .describe("Maximum rate of scaling down [default: no limit]");
     add_targets(&mut block);
+    block
+        .field("metrics", metrics(), |policy| &mut policy.metrics)
+        .describe("Numbers from outside the replicas, such as the length of a queue");
+    block
+        .field("schedule", schedule(), |policy| &mut policy.schedule)
+        .describe("Recurring periods with another `min` or `max`");
     block.rule(check_consistency);
     // Clients of the API can store the targets in any order.
     block.print_order(|policy| targets(policy).map(|(name, _)| name).collect());
@@ -92,6 +110,8 @@ fn policy() -> ValueFormat<Elastic> {
     let usage = json!({ "anyOf": each_required(&USAGE_TARGETS), "properties": { "min": { "minimum": 1 } } });
     let mut valid_targets = each_required(&REQUEST_TARGETS);
     valid_targets.push(usage);
+    valid_targets
+        .extend(OUTSIDE_SIGNALS.map(|name| json!({ "required": [name], "properties": { name: { "minItems": 1 } } })));
     block
         .build()
         .with_schema(json!({ "anyOf": valid_targets }))
@@ -224,12 +244,14 @@ fn check_consistency(policy: &mut Elastic, block: &Block<'_>, problems: &mut Pro
     let mut reject = |field: &'static str, message: String| {
         problems.add(block.position_of(field), &block.path_of(field), message);
     };
-    let counts_requests = block.count(&REQUEST_TARGETS) > 0;
-    if !counts_requests && block.count(&USAGE_TARGETS) == 0 {
+
+    let has_signals = OUTSIDE_SIGNALS.iter().any(|name| block.has_elements(name));
+    let starts_from_zero = block.count(&REQUEST_TARGETS) > 0 || has_signals;
+    if !starts_from_zero && block.count(&USAGE_TARGETS) == 0 {
         let message = "policy: has no target; add for example `concurrency: {target: 10}` or `cpu: {target: 60%}`";
         reject("cpu", message.to_owned());
     }
-    if min == 0 && !policy.policies.is_empty() && !counts_requests {
+    if min == 0 && !policy.policies.is_empty() && !starts_from_zero {
         let message = "policy.min: 0 needs a target for concurrency or requests_per_second: without replicas there is no CPU or memory use that \
                        could start one";
         reject("min", message.to_owned());
@@ -239,5 +261,14 @@ fn check_consistency(policy: &mut Elastic, block: &Block<'_>, problems: &mut Pro
     }
     if spare > max {
         reject("spare", format!("policy.spare: {spare} is more than policy.max, which is {max}"));
+    }
+    for (index, window) in policy.schedule.iter().enumerate() {
+        let most = window.max.unwrap_or(max);
+        if let Some(least) = window.min.filter(|least| *least > most) {
+            reject(
+                "schedule",
+                format!("policy.schedule[{index}]: min {least} is more than max, which is {most}; raise `max`"),
+            );
+        }
     }
 }

@@ -30,7 +30,9 @@ fn examples() -> Vec<Value> {
         "host_folders": [{ "source": "/srv", "path": "/srv", "writable": true }],
     });
     let mut examples = valid_documents();
-    let files = [everything, demand].map(|file| serde_saphyr::from_str(file).expect("the example file is YAML"));
+    let signals = include_str!("../../../deploy/config/signals.yaml");
+    let files =
+        [everything, demand, signals].map(|file| serde_saphyr::from_str(file).expect("the example file is YAML"));
     examples.extend(files.into_iter().chain([rest]));
     examples
 }

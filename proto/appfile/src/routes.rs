@@ -1,9 +1,13 @@
 //! The list `routes`.
 
+use super::collections::short_list;
+use super::schema::each_required;
+use bellows_proto::types::RequestMatch;
 use bellows_proto::types::port::Protocol;
 use bellows_proto::types::{Port, Route, RouteTimeouts};
 use bellows_types::app::bounds::{self, is_host, is_path_prefix};
 use bellows_types::app::certificates::{CertificateSource, certificate_problem};
+use bellows_types::app::request_match::{MAX_REQUEST_MATCHES, is_user_agent_part};
 use serde_json::json;
 
 use super::block::{Block, Field, Problems};
@@ -57,6 +61,9 @@ fn route(ports: &[Port]) -> ValueFormat<Route> {
     block
         .field("timeouts", timeouts().optional(), |fields| &mut fields.route.timeouts)
         .describe("When the nodes close slow or idle connections");
+    block
+        .field("no_wake", no_wake(), |fields| &mut fields.route.no_wake)
+        .describe("Requests that neither wake the app nor keep it awake; while it has no replica they get status 200");
     let first_port = ports.first().cloned();
     block.final_rule(move |fields, block, problems| set_destination(fields, first_port.as_ref(), block, problems));
     block
@@ -88,6 +95,10 @@ fn set_destination(
     if port.protocol() == Protocol::Tcp && (route.listen == 0 || !route.host.is_empty() || !route.path.is_empty()) {
         let message = "has a TCP port as its destination, which needs `listen` and cannot have `host` or `path`; set `listen` alone, or change the port's protocol to http";
         return block.reject(problems, message);
+    }
+    if port.protocol() == Protocol::Tcp && !route.no_wake.is_empty() {
+        return block
+            .reject(problems, "has a TCP port as its destination, but `no_wake` selects HTTP requests; remove it");
     }
     route.port = port.port;
     set_tls(route, tls, block, problems)
@@ -191,6 +202,27 @@ fn path() -> ValueFormat<String> {
     non_empty_text(r"^/((?!\.{0,2}/)[!$&-.0-;=@-\[\]-~]+/)*((?!\.{1,2}$)[!$&-.0-;=@-\[\]-~]+)?$")
         .only(is_path_prefix, COMPLAINT)
         .with_schema(json!({ "maxLength": bounds::MAX_PATH_BYTES }))
+}
+
+fn no_wake() -> ValueFormat<Vec<RequestMatch>> {
+    const FIELDS: [&str; 2] = ["path", "user_agent"];
+    let user_agent = non_empty_text(r"^[ -~]{1,64}$").only(is_user_agent_part, "must have 1 to 64 ASCII characters");
+    let mut block = BlockFormat::<RequestMatch>::new("fields, for example {path: /healthz}");
+    block
+        .field("path", path(), |selected| &mut selected.path)
+        .describe("Path prefix in complete segments; / matches only itself");
+    block
+        .field("user_agent", user_agent, |selected| &mut selected.user_agent)
+        .describe("A part of the header User-Agent, in any case");
+    block.final_rule(|_, block, problems| match block.count(&FIELDS) {
+        0 => block.reject(problems, "needs `path`, `user_agent` or both"),
+        _ => Some(()),
+    });
+    let selected = block
+        .build()
+        .with_schema(json!({ "anyOf": each_required(&FIELDS) }))
+        .named("RequestMatch", "Requests that have all of these");
+    short_list("a list, for example `- {user_agent: UptimeRobot}`", selected, MAX_REQUEST_MATCHES)
 }
 
 fn timeouts() -> ValueFormat<RouteTimeouts> {

@@ -61,6 +61,14 @@ pub fn non_empty_text(pattern: &str) -> ValueFormat<String> {
 }
 
 impl ValueFormat<String> {
+    /// Rejects texts for which `parse` fails. Its error completes a sentence that begins with the field's name.
+    pub fn parsed_by<T: 'static>(self, parse: fn(&str) -> Result<T, String>) -> Self {
+        self.check(move |text, field, problems| match parse(&text) {
+            Ok(_) => Some(text),
+            Err(problem) => field.reject(problems, problem),
+        })
+    }
+
     /// Rejects other texts with the message `"TEXT" {complaint}`.
     pub fn only(self, is_valid: fn(&str) -> bool, complaint: &'static str) -> Self {
         self.check(move |text, field, problems| match is_valid(&text) {

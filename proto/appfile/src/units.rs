@@ -87,6 +87,18 @@ pub fn cpu_milli(text: &str) -> Result<u64, String> {
     }
 }
 
+/// Parses the value of a metric to thousandths: `200`, `0.5`. Further digits round it up, so that it does not become zero.
+pub fn metric_milli(text: &str) -> Result<u64, String> {
+    let invalid = || format!("\"{text}\" is not a number from 0; expected for example 200 or 0.5");
+    let (whole, fraction) = text.trim().split_once('.').unwrap_or((text.trim(), "0"));
+    if [whole, fraction].iter().any(|part| part.is_empty() || !part.bytes().all(|byte| byte.is_ascii_digit())) {
+        return Err(invalid());
+    }
+    let is_rounded = fraction.bytes().skip(3).any(|digit| digit != b'0');
+    let milli: u64 = format!("{whole}{fraction:0<3.3}").parse().map_err(|_| invalid())?;
+    Ok(milli.saturating_add(is_rounded.into()))
+}
+
 /// Parses a percentage to permille: `60%` or `62.5%`.
 pub fn permille(text: &str) -> Result<u64, String> {
     let invalid = || format!("\"{text}\" is not a percentage; expected for example 60%");

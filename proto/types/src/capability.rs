@@ -15,6 +15,12 @@ pub const EGRESS_RULES: &str = "egress-rules";
 pub const LABELS: &str = "labels";
 pub const MEMORY_LIMIT: &str = "memory-limit";
 pub const MOUNTS: &str = "mounts";
+/// `policy.metrics`, `SetMetric`, and `ToAgent.read_metrics`. An agent has it only with an ingress.
+pub const METRICS: &str = "metrics";
+/// `Route.no_wake`.
+pub const NO_WAKE: &str = "no-wake";
+/// `policy.schedule`, and overrides of a policy.
+pub const SCHEDULES: &str = "schedules";
 pub const PROXY_PROTOCOL: &str = "proxy-protocol";
 pub const RELEASE_TIMES: &str = "release-times";
 pub const ROUTE_TIMEOUTS: &str = "route-timeouts";
@@ -48,9 +54,12 @@ pub const BEFORE_NAMES: [&str; 11] = [
     ROUTE_TIMEOUTS,
 ];
 
-const SINCE_NAMES: [&str; 9] = [
+const SINCE_NAMES: [&str; 12] = [
     ATOMIC_APPLY,
     AUTO_IDLE_GRACE,
+    METRICS,
+    NO_WAKE,
+    SCHEDULES,
     NODE_NOTICES,
     OPERATIONS,
     ORPHANS,
@@ -91,6 +100,9 @@ impl AppSpec {
             (LABELS, !self.labels.is_empty()),
             (MEMORY_LIMIT, self.limits.memory_limit.is_some()),
             (MOUNTS, self.mounts != Mounts::default()),
+            (METRICS, !self.metrics().is_empty()),
+            (NO_WAKE, self.has_no_wake()),
+            (SCHEDULES, !self.schedule().is_empty()),
             (PROXY_PROTOCOL, self.ports.iter().any(|port| port.proxy_protocol)),
             (RELEASE_TIMES, self.min_ready.is_some() || self.rollback_after.is_some()),
             (ROUTE_CERTIFICATES, self.has_route_certificates()),

@@ -9,6 +9,7 @@ pub mod capability;
 mod error_chain;
 pub mod ids;
 pub mod image_name;
+pub mod metric_reading;
 pub mod order;
 pub mod reason;
 pub mod report;

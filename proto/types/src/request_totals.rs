@@ -32,6 +32,9 @@ pub struct MeteredRequests {
     pub in_new_replicas: u32,
     /// Mean time of the answers in the fastest of the latest seconds with answers. A new leader begins with it.
     pub usual_answer_ms: Option<u64>,
+    /// Requests in replicas that match a route's `no_wake`. Only the replicas' owners count them too.
+    #[serde(default)]
+    pub no_wake: u32,
 }
 
 impl AnswerTimes {
@@ -72,6 +75,7 @@ mod wire {
                 streaming: metered.streaming,
                 in_new_replicas: metered.in_new_replicas,
                 usual_answer_ms: metered.usual_answer_ms,
+                no_wake: metered.no_wake,
             }
         }
     }
@@ -89,6 +93,7 @@ mod wire {
                 streaming: metered.streaming,
                 in_new_replicas: metered.in_new_replicas,
                 usual_answer_ms: metered.usual_answer_ms,
+                no_wake: metered.no_wake,
             }
         }
     }

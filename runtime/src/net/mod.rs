@@ -20,6 +20,7 @@ mod messages;
 mod netlink;
 mod nftables;
 mod other_firewalls;
+mod outside;
 mod range_lock;
 mod routing;
 mod rules;
@@ -40,6 +41,7 @@ pub use firewall::{chains_that_block_egress, chains_that_drop_by_default, try_ru
 pub use manager::NetworkManager;
 pub use netlink::Netlink;
 pub use other_firewalls::{ChainManager, DroppingChain};
+pub use outside::{EgressRefusal, egress_refusal};
 pub use sockets::listeners;
 pub use subnet::{Ipv4Subnet, SubnetError};
 

@@ -65,6 +65,10 @@ impl Netlink {
         Ok(rustix::net::netdevice::name_to_index(&self.socket, link)?)
     }
 
+    pub fn name_of(&self, link: u32) -> io::Result<String> {
+        Ok(rustix::net::netdevice::index_to_name(&self.socket, link)?)
+    }
+
     /// Sends a request and returns its answer. Sets the sequence number of all messages in the packet.
     pub fn exchange(&self, packet: &[u8]) -> io::Result<Vec<u8>> {
         let number = self.reserve_numbers(1).to_ne_bytes();

@@ -95,6 +95,22 @@ fn look_up(socket: &Netlink, subnet: Ipv4Subnet) -> io::Result<SubnetRoute> {
     })
 }
 
+/// Returns the name of the link through which the node forwards to an address. `None` if the node itself receives it.
+pub fn route_to(address: std::net::Ipv4Addr) -> io::Result<Option<String>> {
+    /// `struct rtmsg`, in which the route's type is the eighth byte.
+    const ROUTE_BYTES: usize = 12;
+    let socket = Netlink::open(NETLINK_ROUTE).map_err(io::Error::other)?;
+    let body = [&[INET, 32, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0][..], &attribute(libc::RTA_DST, &address.octets())].concat();
+    let answer = socket.get(&message(libc::RTM_GETROUTE, 0, &body))?.ok_or(io::ErrorKind::NetworkUnreachable)?;
+    if answer.get(HEADER_BYTES + 7) != Some(&libc::RTN_UNICAST) {
+        return Ok(None);
+    }
+    let link =
+        answer.get(HEADER_BYTES + ROUTE_BYTES..).and_then(|attributes| find_attribute(attributes, libc::RTA_OIF));
+    let index = link.and_then(|bytes| bytes.try_into().ok()).ok_or(io::ErrorKind::InvalidData)?;
+    socket.name_of(u32::from_ne_bytes(index)).map(Some)
+}
+
 /// The rule uses only routes to single addresses, as replicas have.
 fn rule(kind: u16, flags: u16, subnet: Ipv4Subnet) -> Vec<u8> {
     const FR_ACT_TO_TBL: u8 = 1;

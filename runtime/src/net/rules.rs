@@ -89,7 +89,7 @@ const UDP: u8 = libc::IPPROTO_UDP as u8;
 const ICMP: u8 = libc::IPPROTO_ICMP as u8;
 
 /// Forbidden even with egress: this network, loopback, link-local (cloud metadata services offer credentials there), multicast, reserved.
-const FORBIDDEN: [(Ipv4Addr, u8); 4] = [
+pub const FORBIDDEN: [(Ipv4Addr, u8); 4] = [
     (Ipv4Addr::new(0, 0, 0, 0), 8),
     (Ipv4Addr::new(127, 0, 0, 0), 8),
     (Ipv4Addr::new(169, 254, 0, 0), 16),

@@ -201,7 +201,15 @@ pub async fn register_tiny_image(connection: &mut Connection, store: &Path, name
 /// Returns the new generation.
 pub async fn scale(connection: &mut Connection, tenant: &str, app: &str, replicas: u32) -> Result<u64, Failure> {
     let (tenant, app, idempotency_key) = (tenant.to_owned(), app.to_owned(), connection::idempotency_key());
-    let request = wire::ScaleRequest { tenant, app, replicas, idempotency_key, expected_generation: None };
+    let request = wire::ScaleRequest {
+        for_ms: 0,
+        resume: false,
+        tenant,
+        app,
+        replicas,
+        idempotency_key,
+        expected_generation: None,
+    };
     Ok(connection.call(async |client| client.scale(request.clone()).await).await?.generation)
 }
 

@@ -179,6 +179,8 @@ fn elastic() -> Scale {
         up: None,
         down: None,
         standby: Default::default(),
+        metrics: Vec::new(),
+        schedule: Vec::new(),
     })
 }
 
@@ -434,6 +436,7 @@ pub(crate) fn event_name(event: &Event) -> &'static str {
         EventKind::Certificate if code == "certificate_issued" => "event: certificate issued",
         EventKind::Certificate if code == "certificate_failed" => "event: certificate order failed",
         EventKind::Certificate => "event: certificate",
+        EventKind::Metric => "event: metric",
         EventKind::AppChanged => "event: app changed",
         EventKind::Scaled => "event: scaled",
         EventKind::Placed => "event: placed",

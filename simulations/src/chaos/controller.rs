@@ -382,6 +382,7 @@ impl Simulation {
             }
             Effect::CloseSession { node, session, .. } => self.close_session(index, node, session),
             // Simulated agents report no images, so the leader sends them no list.
+            Effect::ReadMetrics { .. } => {}
             Effect::KeepImages { .. } => {}
             // Simulated clients use no TLS.
             Effect::Certificates(_) => {}

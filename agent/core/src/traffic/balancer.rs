@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub use self::no_wake::NoWakeDecision;
 pub use self::request::{
     Admission, DeclineReason, Dequeued, RequestDecision, RequestOutcome, ResponseStart, TrackedRequest,
 };
@@ -438,6 +439,7 @@ impl AppBalancer {
 }
 
 mod fallback;
+mod no_wake;
 mod request;
 mod standby;
 #[cfg(test)]

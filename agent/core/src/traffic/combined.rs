@@ -91,6 +91,7 @@ impl AppReports {
             let metered = &mut sum.metered;
             metered.streaming = metered.streaming.saturating_add(demand.metered.streaming);
             metered.in_new_replicas = metered.in_new_replicas.saturating_add(demand.metered.in_new_replicas);
+            metered.no_wake = metered.no_wake.saturating_add(demand.metered.no_wake);
             metered.usual_answer_ms = demand.metered.usual_answer_ms.or(metered.usual_answer_ms);
             for (replica, requests) in &demand.in_flight {
                 let all = in_flight.entry(*replica).or_default();

@@ -30,6 +30,8 @@ pub enum Unavailable {
         private_reason: String,
     },
     AppRemoved,
+    /// The request matches `no_wake`, and no replica is wanted. It gets status 200.
+    Asleep,
 }
 
 impl Unavailable {
@@ -48,7 +50,7 @@ impl Unavailable {
         match self {
             Self::QueueFull(_) | Self::QueueBytesFull(_) => 1,
             Self::HeldTooLong { .. } => 5,
-            Self::AppRemoved => 60,
+            Self::AppRemoved | Self::Asleep => 60,
         }
     }
 }
@@ -62,6 +64,7 @@ impl fmt::Display for Unavailable {
                 write!(f, "no replica accepted the request within {waited}: {reason}")
             }
             Self::AppRemoved => f.write_str("the app was removed"),
+            Self::Asleep => f.write_str("the app is scaled to zero, and this request does not wake it"),
         }
     }
 }

@@ -14,6 +14,8 @@ pub(super) struct RequestMeter {
     counted_until: Timestamp,
     streaming: u32,
     fastest: FastestSecond,
+    /// See `MeteredRequests::no_wake`.
+    pub(super) no_wake: u32,
 }
 
 /// Finds the recent second with the fastest answers. Stalls and queues only make answers slower.
@@ -77,6 +79,7 @@ impl RequestMeter {
             streaming: self.streaming,
             in_new_replicas,
             usual_answer_ms: self.fastest.mean_ms(),
+            no_wake: self.no_wake,
         }
     }
 }

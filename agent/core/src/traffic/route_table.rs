@@ -7,6 +7,7 @@ use super::eligibility::VolumeRoute;
 use super::update::FallbackRoute;
 use crate::ids::AppId;
 use crate::units::{Bytes, Millis};
+use bellows_types::app::RequestMatch;
 
 pub use bellows_types::app::{Port, Protocol, RouteTimeouts};
 
@@ -28,6 +29,8 @@ pub struct IngressRoute {
     /// Largest request body; unlimited if absent.
     pub max_body: Option<Bytes>,
     pub timeouts: RouteTimeouts,
+    /// Requests that neither wake the app nor keep it awake.
+    pub no_wake: Vec<RequestMatch>,
 }
 
 /// Which requests of a route the ingress answers itself, because the cluster provides its certificate.
@@ -50,6 +53,8 @@ pub struct RoutedApp {
     pub routes: Vec<IngressRoute>,
     /// Demand may start replicas.
     pub elastic: bool,
+    /// No replica is wanted. The leader says so only for an app with `no_wake`.
+    pub asleep: bool,
     /// How long open requests may continue when the ingress shuts down.
     pub drain_deadline: Millis,
     pub tenant: String,

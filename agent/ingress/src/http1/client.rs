@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use crate::permit::NoWakeRequest;
 use bellows_agent_core::traffic::route_table::HttpsPolicy;
 
 use super::exchange::{Exchange, ExchangeResult};
@@ -198,8 +199,12 @@ impl<S: ByteStream> ClientConnection<S> {
         }
         let timeouts = self.worker.state.timeouts.for_route(port.timeouts, self.client.grpc);
         self.keep_alive.set(timeouts.keep_alive);
+        let is_no_wake =
+            port.has_no_wake && self.worker.is_no_wake(&self.entry, host, path, request.user_agent(inbound.filled()));
         let mut exchange = Exchange::new(self, request, port.max_body, timeouts);
-        let mut admission = app.arrive(inbound.filled().len());
+        let bytes = inbound.filled().len();
+        let mut admission =
+            if is_no_wake { app.arrive_without_wake(NoWakeRequest::new(bytes)) } else { app.arrive(bytes) };
         loop {
             if matches!(admission, Ok(AdmissionResult::Held(_))) {
                 self.worker.note_held(&self.entry, app.id);

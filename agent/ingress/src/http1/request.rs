@@ -150,6 +150,11 @@ impl RequestHeader {
         text(bytes, &self.host)
     }
 
+    pub(crate) fn user_agent<'b>(&self, bytes: &'b [u8]) -> &'b str {
+        let field = self.fields.iter().find(|(name, _)| text(bytes, name).eq_ignore_ascii_case("user-agent"));
+        field.map_or("", |(_, value)| text(bytes, value))
+    }
+
     pub(crate) fn is_http10(&self) -> bool {
         self.http10
     }

@@ -11,7 +11,7 @@ use bellows_agent_core::{AppId, ReplicaId};
 use bellows_proto::ingress::from_ingress::Body as Answer;
 use bellows_proto::ingress::{self as wire, to_ingress::Body};
 use bellows_runtime::CallSockets;
-use bellows_types::wire::{InvalidField, convert_each, convert_required};
+use bellows_types::wire::{InvalidField, convert_each, convert_required, port_number};
 
 use super::agent_link::AgentLink;
 use super::networks::{AttemptNetwork, ContainerNetworks};
@@ -160,6 +160,17 @@ impl Control {
                 self.route_certificates = Some(all);
             }
             Body::Challenges(all) => self.ingress.set_challenges(all.challenges),
+            Body::Call(wire::AgentCall { app, name, tenant, address, port }) => {
+                let identity = CallerIdentity {
+                    replica: ReplicaId::default(),
+                    attempt: 0,
+                    app: AppId(app),
+                    name,
+                    tenant,
+                    egress: false,
+                };
+                self.ingress.serve_call(identity, (address, port_number("port", port)?), first(descriptors)?.into())?;
+            }
             Body::Count(count) => self.count(count),
             Body::Activate(wire::Activate {}) => self.activate()?,
             Body::HandOver(hand_over) => self.hand_over(&hand_over, descriptors)?,

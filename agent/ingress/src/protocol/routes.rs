@@ -53,6 +53,7 @@ pub fn routed_app(app: AppEntrance, config: &IngressConfig) -> Result<RoutedApp,
                 && !fits_shared_port(protocol == Protocol::Tcp, route.tls, config.tls_ports.contains(&listen)),
             max_body,
             timeouts,
+            no_wake: route.no_wake.iter().cloned().map(Into::into).collect(),
         };
         routes.extend(ports.into_iter().map(route_on));
         // The authority asks on a shared port, whatever port and path the route has.
@@ -77,6 +78,7 @@ pub fn routed_app(app: AppEntrance, config: &IngressConfig) -> Result<RoutedApp,
         name: entrance.name,
         routes,
         elastic: entrance.elastic,
+        asleep: entrance.asleep,
         drain_deadline,
         tenant: entrance.tenant,
         address: entrance.address,

@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::app::StandbyMode;
-use bellows_types::capability::{ROUTE_CERTIFICATES, ROUTE_TIMEOUTS, STANDBY};
+use bellows_types::capability::{NO_WAKE, ROUTE_CERTIFICATES, ROUTE_TIMEOUTS, STANDBY};
 use bellows_types::{AppSpec, Generation, NodeId};
 
 use super::defaults::with_defaults;
 use super::nodes_for_volumes::VolumePlanner;
 use super::ports::PortCheck;
-use super::{AdmissionContext, AdmittedAction, AdmittedApp, AdmittedRequest, certificates, require_feature_level};
+use super::{
+    AdmissionContext, AdmittedAction, AdmittedApp, AdmittedRequest, certificates, require_feature_level, signals,
+};
 use crate::context::ClusterView;
 use crate::model::checks::check_fields;
 use crate::model::command::{AppDeclaration, Change, Outcome, Refusal};
@@ -113,7 +115,8 @@ fn complete(
         mount.version = newest.version;
     }
     *spec = with_defaults(&ctx.view, std::mem::take(spec), default_memory);
-    check_fields(spec)
+    check_fields(spec)?;
+    signals::check(&ctx.view, spec)
 }
 
 pub(super) fn check_permitted(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Result<(), Refusal> {
@@ -154,6 +157,7 @@ fn release(
         app.notices = planner.provide(&app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         app.notices.extend(ignored_route_fields(view, &app.spec));
         app.notices.extend(frozen_with_volume(&app.spec));
+        app.notices.extend(signals::missing_reader(view, &app.spec));
     }
     let new_volumes = planner.into_new_volumes();
     model.check_apps(&apps, &new_volumes, view.feature_level() >= 3)?;
@@ -174,9 +178,11 @@ fn release(
 }
 
 fn check_policy_level(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
-    if spec.standby().is_some() && view.feature_level() < 6 {
+    let newest =
+        spec.field_of_feature_level_7().map(|field| (field, 7)).or(spec.standby().map(|_| ("policy.standby", 6)));
+    if let Some((field, level)) = newest.filter(|(_, level)| view.feature_level() < *level) {
         let advice = "upgrade all controllers, and start them without --feature-level (`bellows member list`)";
-        return Err(Refusal::BadSpec(format!("spec.policy.standby: it needs feature level 6; {advice}")));
+        return Err(Refusal::BadSpec(format!("spec.{field}: it needs feature level {level}; {advice}")));
     }
     if spec.needs_feature_level_4() && view.feature_level() < 4 {
         let advice =
@@ -230,8 +236,7 @@ fn changes(
         .collect();
     let description = format!("volume {} declared", volumes.keys().cloned().collect::<Vec<_>>().join(" and "));
     let first = (!volumes.is_empty()).then_some(Change::SetVolumes { volumes, description });
-    let is_plain =
-        matches!(&apps[..], [only] if only.spec.mounts == Default::default() && !only.spec.has_route_certificates());
+    let is_plain = matches!(&apps[..], [only] if only.spec.mounts == Default::default() && !only.spec.has_route_certificates() && only.spec.metrics().is_empty());
     match has_level && !is_plain {
         true => first.into_iter().chain([Change::ApplyApps { apps, new_volumes, fingerprint }]).collect(),
         false => first.into_iter().chain(apps.into_iter().map(Change::from)).collect(),
@@ -253,5 +258,8 @@ fn ignored_route_fields(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
         let node = view.node_name(node);
         Some(format!("the agent of {node} is too old for the {fields} of routes, and ignores them; upgrade it"))
     };
-    [(ROUTE_TIMEOUTS, "timeouts"), (ROUTE_CERTIFICATES, "certificates")].into_iter().filter_map(notice).collect()
+    [(ROUTE_TIMEOUTS, "timeouts"), (ROUTE_CERTIFICATES, "certificates"), (NO_WAKE, "`no_wake`")]
+        .into_iter()
+        .filter_map(notice)
+        .collect()
 }

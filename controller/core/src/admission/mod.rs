@@ -9,6 +9,7 @@ mod nodes_for_volumes;
 mod orphans;
 mod ports;
 mod secrets;
+mod signals;
 pub mod transfers;
 
 use bellows_types::volume::{VolumeFileState, VolumeLabel};
@@ -94,6 +95,8 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
         Request::Scale { tenant, name, replicas, expected } => {
             Change::ScaleApp { tenant, name, replicas, expected }.into()
         }
+        Request::OverrideScale(request) => Change::OverrideScale(request).into(),
+        Request::SetMetric(update) => Change::SetMetric(update).into(),
         Request::Remove { tenant, name, expected } => Change::RemoveApp { tenant, name, expected }.into(),
         Request::SetNodeState { node, state } => {
             Change::SetNodeState { node: find_node(model, &node, ctx.key)?, state }.into()
@@ -152,6 +155,9 @@ fn check_changes(view: &ClusterView<'_>, action: &AdmittedAction) -> Result<(), 
     changes.iter().try_for_each(|change| {
         if change.needs_feature_level_3() {
             require_feature_level(view, 3)?;
+        }
+        if change.needs_feature_level_7() {
+            require_feature_level(view, 7)?;
         }
         match change {
             Change::StartOperation(start) => view.model.check_operation_start(start).map(drop),

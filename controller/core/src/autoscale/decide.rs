@@ -63,7 +63,8 @@ impl ScalingState {
             self.idle_grace = bounds.idle_grace;
         }
         // What cannot be read may be busy: its absence from the sums must not look like idleness.
-        let kept = if unreadable > 0 || incomplete || overloaded { self.wanted } else { filled.min(self.wanted) };
+        let is_unknown = unreadable > 0 || incomplete || !self.reading.missing_metrics.is_empty();
+        let kept = if is_unknown || overloaded { self.wanted } else { filled.min(self.wanted) };
         self.history.note(now, required.max(kept), history_length(bounds));
         self.measured.note(now, required, limits.min_observation);
         self.inherited.take_if(|(_, since)| !bounds.auto_idle_grace || now >= *since + idle_grace::LONGEST);

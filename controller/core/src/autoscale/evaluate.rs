@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::concurrency::{ConcurrencyInput, ConcurrentRequests, LASTING, concurrent_requests};
 use super::decide::UnorderedStart;
-use super::{hold, memory, policy};
+use super::{bounds, hold, memory, metrics, policy};
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::ids::{AppId, NodeId};
@@ -39,9 +39,10 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(declared) = ctx.model.apps.get(&app) else {
         return;
     };
-    let Scale::Auto(bounds) = &declared.current.spec.scale else {
+    let Scale::Auto(policy) = &declared.current.spec.scale else {
         return;
     };
+    bounds::follow_clock(ctx, declared, policy);
     let (now, limits) = (ctx.now, ctx.limits);
     let Some(status) = ctx.state.apps.get_mut(&app) else {
         return;
@@ -55,6 +56,8 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
     };
     scaling.starting_since = starting.then(|| scaling.starting_since.unwrap_or(now));
     let surplus = scaling.surplus;
+    let active = scaling.bounds.policy.clone();
+    let bounds = active.as_deref().unwrap_or(policy);
     let demand = ScalingDemand { in_flight, was_used, ..ScalingDemand::default() };
     memory::note_idle_memory(ctx.state, declared, bounds);
     let Some(reading) = read_demand(&ctx.view(), declared, bounds, demand, open) else {
@@ -75,6 +78,7 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
     } else if scaling.surplus != surplus {
         ctx.state.to_plan.insert(app);
     }
+    metrics::report_changes(ctx, declared);
     hold::update(ctx, declared, bounds, open.map_or(Millis(0), |open| open.oldest_held));
 }
 
@@ -95,7 +99,8 @@ pub fn accept_running(ctx: &mut LeaderContext<'_>, app: AppId, origin: Unordered
     let Some(scaling) = &mut status.scaling else {
         return;
     };
-    if scaling.accept_running(ctx.now, bounds, running, origin) {
+    let active = scaling.bounds.policy.clone();
+    if scaling.accept_running(ctx.now, active.as_deref().unwrap_or(bounds), running, origin) {
         let reason = scaling.reason.clone();
         ctx.emit(EventKind::Scaled, EventSubject::app(app), reason);
     }
@@ -103,13 +108,13 @@ pub fn accept_running(ctx: &mut LeaderContext<'_>, app: AppId, origin: Unordered
 
 /// Lowers the wanted count of an elastic app, because another app needs the room.
 pub fn lower_wanted(ctx: &mut LeaderContext<'_>, app: AppId, count: u32, why: &str) {
-    let Some(Scale::Auto(bounds)) = ctx.model.apps.get(&app).map(|declared| &declared.current.spec.scale) else {
+    let Some(min) = ctx.model.apps.get(&app).and_then(|declared| Some(ctx.view().bounds(declared)?.min)) else {
         return;
     };
     let Some(scaling) = ctx.state.apps.get_mut(&app).and_then(|status| status.scaling.as_mut()) else {
         return;
     };
-    if scaling.yield_room(ctx.now, count.max(bounds.min), why) {
+    if scaling.yield_room(ctx.now, count.max(min), why) {
         let reason = scaling.reason.clone();
         ctx.state.to_plan.insert(app);
         ctx.emit(EventKind::Scaled, EventSubject::app(app), reason);
@@ -177,11 +182,17 @@ fn read_demand(
         ScalingPolicy::Memory { target } => memory::memory_load(view, status, resources.memory, *target).0,
         ScalingPolicy::Concurrency { .. } | ScalingPolicy::RequestsPerSecond { .. } => 0,
     };
-    let evaluate = |policy| policy::evaluate(policy, (&demand, calculation), usage(policy), resources);
+    let evaluate = |policy| {
+        policy::without_last_replica(
+            policy,
+            bounds,
+            policy::evaluate(policy, (&demand, calculation), usage(policy), resources),
+        )
+    };
     // A wake costs next to nothing, so `idle_grace: auto` need not keep replicas that all fit into the standby.
     let returns_from_standby =
         bounds.standby.replicas > 0 && wanted.saturating_sub(bounds.min) <= bounds.standby.replicas;
-    Some(DemandReading {
+    let mut reading = DemandReading {
         at: view.now,
         policies: bounds.policies.iter().map(evaluate).collect(),
         demand,
@@ -192,7 +203,10 @@ fn read_demand(
         start_time: if returns_from_standby { Millis(0) } else { time_to_first_answer(view.now, status) },
         most_while_yielding: most_while_yielding(view, declared, status),
         overdue_starts: super::overdue_starts::count(view, declared, status),
-    })
+        missing_metrics: Vec::new(),
+    };
+    metrics::evaluate(view, declared, status, &mut reading);
+    Some(reading)
 }
 
 /// A further replica would take the room that is being freed for the app that the requests probably wait for.

@@ -1,10 +1,13 @@
 //! Decides how many replicas an elastic app should have: from demand, never from the number of replicas that run.
 
+pub mod bounds;
 pub mod concurrency;
 pub mod decide;
 pub mod evaluate;
 mod hold;
 pub mod idle_grace;
 pub mod memory;
+pub mod metrics;
 mod overdue_starts;
 pub mod policy;
+pub mod readers;

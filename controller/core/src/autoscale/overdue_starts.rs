@@ -1,4 +1,4 @@
-//! Starts another replica in place of a woken one whose start began in the background and does not get ready.
+//! Starts another replica beside a woken one whose start began in the background and does not get ready.
 //!
 //! That start may have missed its database, or may wait for a migration. The two look the same, so it is not ended.
 

@@ -2,7 +2,7 @@
 
 use crate::state::replica::ReplicaCounts;
 use crate::state::scaling::{PolicyResult, ScalingDemand};
-use bellows_types::app::ScalingPolicy;
+use bellows_types::app::{Autoscaling, ScalingPolicy};
 use bellows_types::units::{Bytes, CpuMilli, Permille, Resources};
 
 /// `used`: the CPU or memory that counts for this policy. `calculation`: how `demand.concurrent` came about, unless it is the open requests.
@@ -43,6 +43,14 @@ pub fn evaluate(
             PolicyResult { required, text: format!("requests: {rate} per second / {target} = {required}") }
         }
     }
+}
+
+/// An idle worker uses a little CPU to poll its queue. That must not keep an app from zero that a metric or a schedule starts again.
+pub fn without_last_replica(policy: &ScalingPolicy, bounds: &Autoscaling, result: PolicyResult) -> PolicyResult {
+    if result.required != 1 || bounds.min > 0 || policy.counts_requests() || !bounds.has_metrics_or_schedule() {
+        return result;
+    }
+    PolicyResult { required: 0, text: format!("{}, which does not keep the last replica", result.text) }
 }
 
 /// Returns the CPU that the app's work needs. A replica that started a moment ago counts at most as much as the others on average, and

@@ -1,5 +1,6 @@
 //! Applies a change of the declared state to the replicas and nodes that it concerns.
 
+use crate::autoscale::bounds::lead_time;
 use crate::certificates;
 use crate::context::{EventSubject, LeaderContext};
 use crate::effect::{Effect, EventKind, OrderAction};
@@ -14,6 +15,7 @@ use crate::plan::{allowances, orders, trial};
 use crate::state::app::AppStatus;
 use crate::state::replica::{OwnershipStatus, Reachability, ReplicaRole, ReplicaSlot, RetirementStage};
 use crate::state::scaling::ScalingState;
+use bellows_types::Timestamp;
 use bellows_types::app::Scale;
 use bellows_types::reason::Reason;
 
@@ -70,8 +72,23 @@ pub fn committed(ctx: &mut LeaderContext<'_>, command: &Command, outcome: &Outco
         }
         _ => {}
     }
+    metrics_changed(ctx, change);
     certificates::committed(ctx, change);
     operations::resume(ctx);
+}
+
+/// Passes a pushed value to the autoscaler, and a new version of a secret to the agents that read metrics with it.
+fn metrics_changed(ctx: &mut LeaderContext<'_>, change: &Change) {
+    match change {
+        Change::SetMetric(update) => {
+            ctx.state.to_scale.extend(ctx.model.find_app(&update.tenant, &update.app).map(|app| app.id))
+        }
+        Change::SetSecret { key, .. } => {
+            ctx.state.metric_readers.outdated.extend(ctx.model.secret_users(key).map(|app| app.id))
+        }
+        Change::StartOperation(start) => start.with.iter().for_each(|with| metrics_changed(ctx, with)),
+        _ => {}
+    }
 }
 
 /// A revision that was adopted by an app with another id cannot keep its replicas, so they make room for new ones.
@@ -135,16 +152,17 @@ fn app_changed(ctx: &mut LeaderContext<'_>, app: AppId) {
     volumes::app_changed(ctx, app, ctx.model.apps.get(&app));
     let status = ctx.state.apps.entry(app).or_default();
     if let Some(declared) = ctx.model.apps.get(&app) {
-        adopt_declaration(status, declared);
+        adopt_declaration(ctx.now, status, declared);
     }
     let slots: Vec<ReplicaSlot> = status.replicas.values().copied().collect();
     slots.into_iter().for_each(|slot| re_evaluate_replica(ctx, slot));
     certificates::app_changed(ctx, app);
+    ctx.state.metric_readers.outdated.insert(app);
     ctx.state.route_changes.apps.insert(app);
     ctx.state.to_plan.insert(app);
 }
 
-fn adopt_declaration(status: &mut AppStatus, declared: &App) {
+fn adopt_declaration(now: Timestamp, status: &mut AppStatus, declared: &App) {
     let spec = &declared.current.spec;
     status.evicted_at = None;
     status.name.clone_from(&spec.name);
@@ -156,9 +174,13 @@ fn adopt_declaration(status: &mut AppStatus, declared: &App) {
     }
     match &spec.scale {
         Scale::Fixed { .. } => status.scaling = None,
-        Scale::Auto(bounds) => {
-            let recorded = &declared.counted;
+        Scale::Auto(policy) => {
+            let (recorded, lead) = (&declared.counted, lead_time(declared, status));
             let scaling = status.scaling.get_or_insert_with(|| ScalingState::new(declared.wanted, recorded));
+            scaling.set_metrics(now, &policy.metrics);
+            (scaling.bounds.policy, scaling.bounds.source) = Default::default();
+            scaling.bounds.update(now, declared, policy, lead);
+            let bounds = scaling.bounds.policy.as_deref().unwrap_or(policy);
             let bounded = scaling.wanted.clamp(bounds.min, bounds.max);
             if bounded != scaling.wanted || recorded.at > scaling.decided_at {
                 // The bounds changed after the last decision.

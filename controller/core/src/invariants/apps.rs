@@ -10,7 +10,7 @@ use crate::state::replica::{
     OwnershipStatus, Reachability, Replica, ReplicaRole, Retirement, RetirementCause, RetirementStage,
 };
 use crate::state::scaling::ScalingState;
-use bellows_types::app::{Autoscaling, Scale, ScalingPolicy};
+use bellows_types::app::{Autoscaling, ScalingPolicy};
 use bellows_types::units::CpuMilli;
 
 /// Neither lost, nor an orphan, nor discarded.
@@ -24,7 +24,11 @@ fn is_stopping(replica: &Replica) -> bool {
         || replica.retirement.as_ref().is_some_and(|one| one.stage == RetirementStage::Stopping)
 }
 
-impl Checker<'_> {
+impl<'a> Checker<'a> {
+    fn bounds(&self, app: AppId) -> Option<&'a Autoscaling> {
+        self.core.view().cluster()?.bounds(self.model.apps.get(&app)?)
+    }
+
     pub(super) fn check_apps(&mut self) {
         let state = self.state;
         for (id, status) in &state.apps {
@@ -136,7 +140,7 @@ impl Checker<'_> {
         self.require(listed == actual, 18, || format!("{id} lists allowances {listed:?}, actual {actual:?}"));
         let used = replicas.iter().find(|one| status.allowances.contains_key(&one.id)).map(|one| one.id);
         self.require(used.is_none(), 18, || format!("{used:?} is a replica and still an allowance"));
-        if let Some(Scale::Auto(bounds)) = self.model.apps.get(&id).map(|declared| &declared.current.spec.scale) {
+        if let Some(bounds) = self.bounds(id) {
             self.require(valid <= bounds.max as usize, 18, || format!("{id}: {valid} allowances of {}", bounds.max));
         }
     }
@@ -145,8 +149,8 @@ impl Checker<'_> {
         let Some(declared) = self.model.apps.get(&id) else {
             return;
         };
-        let wanted = match (&declared.current.spec.scale, &status.scaling) {
-            (Scale::Auto(bounds), Some(scaling)) => {
+        let wanted = match (self.bounds(id), &status.scaling) {
+            (Some(bounds), Some(scaling)) => {
                 let within = (bounds.min..=bounds.max).contains(&scaling.wanted);
                 self.require(within, 13, || format!("{id} wants {} outside its bounds", scaling.wanted));
                 self.check_policies(id, bounds, scaling);
@@ -159,7 +163,7 @@ impl Checker<'_> {
         if self.state.has_quorum && !self.model.observing && self.model.incarnation > 0 {
             self.check_surplus(id, wanted, replicas);
             self.check_missing(id, wanted, status, replicas);
-            self.check_standby(id, &declared.current.spec.scale, status, replicas);
+            self.check_standby(id, status, replicas);
         }
     }
 
@@ -214,16 +218,16 @@ impl Checker<'_> {
         self.require(count <= wanted as usize, 11, || format!("{id} wants {wanted}, {count} take requests"));
     }
 
-    fn check_standby(&mut self, id: AppId, scale: &Scale, status: &AppStatus, replicas: &[&Replica]) {
+    fn check_standby(&mut self, id: AppId, status: &AppStatus, replicas: &[&Replica]) {
         let is_kept = |one: &&&Replica| {
             let is_reachable = counts(one) && one.reachability == Reachability::Reachable;
             one.is_standby() && is_reachable && !is_stopping(one) && one.retirement.is_none()
         };
         let outdated = replicas.iter().filter(is_kept).find(|one| one.role != ReplicaRole::Current).map(|one| one.id);
         self.require(outdated.is_none(), 21, || format!("{outdated:?} is outdated and stays in standby"));
-        let most = match scale {
-            Scale::Auto(bounds) => bounds.standby.replicas.min(bounds.max.saturating_sub(status.counts.current)),
-            Scale::Fixed { .. } => 0,
+        let most = match self.bounds(id) {
+            Some(bounds) => bounds.standby.replicas.min(bounds.max.saturating_sub(status.counts.current)),
+            None => 0,
         };
         let kept = replicas.iter().filter(is_kept).count();
         self.require(kept <= most as usize, 21, || {

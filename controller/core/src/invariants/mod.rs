@@ -154,6 +154,8 @@ mod tests {
             up: None,
             down: None,
             standby: Default::default(),
+            metrics: Vec::new(),
+            schedule: Vec::new(),
         };
         let mut core = core();
         let mut declared = core.model().apps[&APP].clone();

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellows_types::AppSpec;
+use bellows_types::app::{AppSpec, MetricPolicy};
 
 use super::command::{AdoptedRevision, AppDeclaration, OperationStart, Refusal, UnknownNode};
 use super::name_match::nearest;
 use super::operations::{Operation, TransferSource, Work};
 use super::secrets::set_certificate_command;
 use super::volumes::{VolumeRecord, key_in_command, volume_keys};
-use super::{App, Model, object_key, split_key};
+use super::{App, Model, object_key, split_key, with_tenant_flag};
 use crate::ids::{Generation, NodeId, OperationId};
 
 impl Model {
@@ -29,6 +29,7 @@ impl Model {
             check_generation(&spec.name, known.map_or(Generation(0), |app| app.generation), *expected)?;
             let checked = check_fields(spec)
                 .and_then(|()| self.check_secrets(spec, known))
+                .and_then(|()| self.check_metric_secrets(spec, known))
                 .and_then(|()| self.check_volumes(spec, known, new_volumes, &users));
             checked.map_err(|refusal| refusal.of_app(spec, apps.len()))?;
             users.extend(volume_keys(spec).map(|key| (key, &spec.name)));
@@ -63,6 +64,25 @@ impl Model {
                 let command = set_certificate_command(&key);
                 return Err(Refusal::BadSpec(format!(
                     "spec.routes[{index}].tls: there is no secret {key}; run {command}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_metric_secrets(&self, spec: &AppSpec, known: Option<&App>) -> Result<(), Refusal> {
+        let had = |name: &str| {
+            known.is_some_and(|app| {
+                app.current.spec.metrics().iter().flat_map(MetricPolicy::secrets).any(|old| old == name)
+            })
+        };
+        for (index, metric) in spec.metrics().iter().enumerate() {
+            if let Some(name) =
+                metric.secrets().find(|name| !had(name) && !self.secrets.contains_key(&object_key(&spec.tenant, name)))
+            {
+                let (key, name) = (object_key(&spec.tenant, name), with_tenant_flag(&spec.tenant, name));
+                return Err(Refusal::BadSpec(format!(
+                    "spec.policy.metrics[{index}]: there is no secret {key}; run `bellows secret set {name}`"
                 )));
             }
         }

@@ -12,10 +12,10 @@ use super::operations::{OperationPhase, Work};
 use super::volumes::{VolumeFile, VolumeRecord};
 use super::{TerminatedReplica, with_tenant_flag};
 use crate::ids::{AppId, Generation, NodeId, OperationId, RevisionNumber, SpecDigest, VolumeGeneration};
-use bellows_types::app::AppSpec;
+use bellows_types::app::{AppSpec, MetricValue};
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
-use bellows_types::units::Bytes;
+use bellows_types::units::{Bytes, Millis};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
@@ -187,6 +187,9 @@ pub enum Change {
     RejectNode(UnknownNode),
     /// Needs feature level 5.
     Acme(AcmeChange),
+    /// This and the following changes need feature level 7.
+    OverrideScale(OverrideRequest),
+    SetMetric(MetricUpdate),
 }
 
 impl Change {
@@ -210,6 +213,11 @@ impl Change {
         )
     }
 
+    /// The same for feature level 7.
+    pub fn needs_feature_level_7(&self) -> bool {
+        matches!(self, Self::OverrideScale(_) | Self::SetMetric(_))
+    }
+
     /// Returns the specs that it declares.
     pub fn specs(&self) -> Vec<&AppSpec> {
         match self {
@@ -219,6 +227,25 @@ impl Change {
             _ => Vec::new(),
         }
     }
+}
+
+/// Gives an app with a policy a number of replicas for a time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OverrideRequest {
+    pub tenant: String,
+    pub name: String,
+    /// The number and the time. `None` ends an override.
+    pub replicas_for: Option<(u32, Millis)>,
+    pub expected: Option<Generation>,
+}
+
+/// A new value of a pushed metric.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MetricUpdate {
+    pub tenant: String,
+    pub app: String,
+    pub name: String,
+    pub value: MetricValue,
 }
 
 /// The fields of [`Change::ApplyApp`].
@@ -329,7 +356,7 @@ pub enum Refusal {
     )]
     WrongGeneration { name: String, expected: Generation, actual: Generation },
     #[error(
-        "app \"{name}\" is scaled by policies between {min} and {max}. Change them with `bellows apply`, or declare `replicas` instead of `policy`"
+        "app \"{name}\" is scaled by policies between {min} and {max}. Override them for a time with `--for 1h`, change them with `bellows apply`, or declare `replicas` instead of `policy`"
     )]
     ScaledByPolicy { name: String, min: u32, max: u32 },
     #[error("app \"{app}\" runs image \"{name}\"; remove or change the app first")]

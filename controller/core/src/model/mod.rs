@@ -28,7 +28,7 @@ use crate::ids::{
 };
 pub use addresses::MAX_ADDRESS;
 use bellows_types::ExitStatus;
-use bellows_types::app::AppSpec;
+use bellows_types::app::{AppSpec, MetricValue};
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Bytes;
@@ -122,6 +122,24 @@ pub struct App {
     pub earlier: Vec<Revision>,
     /// Its next revision has a higher number, because those up to this one may have been used before a restore.
     pub skipped_revision: RevisionNumber,
+    #[serde(default)]
+    pub scale_override: Option<ScaleOverride>,
+    /// By the name of the metric. They are in the log, because no agent could report them to a new leader.
+    #[serde(default)]
+    pub pushed: BTreeMap<String, PushedValue>,
+}
+
+/// A number of replicas that applies instead of a policy. It expires without an entry in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScaleOverride {
+    pub replicas: u32,
+    pub until: Timestamp,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PushedValue {
+    pub value: MetricValue,
+    pub at: Timestamp,
 }
 
 /// Why a wanted count is what it is.

@@ -1,8 +1,9 @@
 //! Which revision of an app serves, and which replicas can stay when another one is applied.
 
 use super::apply::forget_oldest;
-use super::{App, Revision};
+use super::{App, Revision, ScaleOverride};
 use crate::ids::RevisionNumber;
+use bellows_types::Timestamp;
 use bellows_types::app::{AppSpec, Route, Scale};
 
 /// Changes back and forth that are remembered. After more of them replicas may be replaced that could stay.
@@ -59,7 +60,12 @@ impl App {
 
     /// Returns whether applying this spec would change nothing.
     pub fn is_as_declared(&self, spec: &AppSpec) -> bool {
-        *self.current.spec == *spec && next_wanted(&spec.scale, self.wanted) == self.wanted
+        *self.current.spec == *spec && !matches!(spec.scale, Scale::Fixed { replicas } if replicas != self.wanted)
+    }
+
+    /// Returns the override of its policy, unless that has expired.
+    pub fn override_at(&self, now: Timestamp) -> Option<ScaleOverride> {
+        self.scale_override.filter(|one| now < one.until)
     }
 
     /// Keeps the present number of replicas in a spec with a fixed number.
@@ -111,6 +117,6 @@ impl Revision {
 pub(super) fn next_wanted(scale: &Scale, before: u32) -> u32 {
     match scale {
         Scale::Fixed { replicas } => *replicas,
-        Scale::Auto(bounds) => before.clamp(bounds.min, bounds.max),
+        Scale::Auto(bounds) => before.clamp(bounds.min, bounds.highest_max()),
     }
 }

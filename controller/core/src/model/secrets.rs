@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use bellows_types::app::MetricPolicy;
 use bellows_types::app::mounts::SecretMount;
 use bellows_types::{AppSpec, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -83,6 +84,7 @@ impl Model {
         let uses = move |spec: &AppSpec| {
             spec.mounts.secrets.iter().any(|mount| mount.name == name)
                 || spec.traffic.routes.iter().any(|route| route.certificate_secret() == Some(name))
+                || spec.metrics().iter().flat_map(MetricPolicy::secrets).any(|used| used == name)
         };
         self.apps_of(tenant).filter(move |app| app.active_specs().any(uses))
     }

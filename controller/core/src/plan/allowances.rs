@@ -18,7 +18,7 @@ use crate::placement::filters::out_of_service;
 use crate::placement::rank::rank;
 use crate::state::allowance::{Allowance, GrantedAllowance};
 use crate::state::node::NodeStatus;
-use bellows_types::app::{AppSpec, Scale, ScalingPolicy};
+use bellows_types::app::{AppSpec, ScalingPolicy};
 
 /// Gives and withdraws allowances whenever the app is planned.
 pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
@@ -196,7 +196,7 @@ fn nodes_to_allow(view: &ClusterView<'_>, app: AppId) -> Vec<NodeId> {
         return Vec::new();
     };
     let spec = declared.serving().spec.as_ref();
-    let Scale::Auto(bounds) = &declared.current.spec.scale else {
+    let Some(bounds) = view.bounds(declared) else {
         return Vec::new();
     };
     let idle = view.wanted(app) == 0 && status.counts.alive() - status.counts.trial + status.counts.held == 0;

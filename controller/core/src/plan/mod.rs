@@ -23,7 +23,7 @@ pub mod workers;
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::AppId;
 use crate::state::placement::StartReason;
-use bellows_types::app::Scale;
+
 use replica_plan::{PlanInput, ReplicaPlan};
 
 /// Plans every app that changed. Without a quorum nothing may be ordered: the apps stay marked.
@@ -92,6 +92,7 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
         allowances::plan(ctx, app);
         return;
     }
+    crate::routing::mark_asleep(ctx, app);
     standby::retire_outdated(ctx, app);
     retire::expire_drains(ctx, app);
     retire::advance_all(ctx, app);
@@ -178,7 +179,7 @@ fn start_limit(view: &ClusterView<'_>, app: AppId) -> u32 {
     let (Some(declared), Some(status)) = (view.model.apps.get(&app), view.state.apps.get(&app)) else {
         return u32::MAX;
     };
-    let Scale::Auto(bounds) = &declared.current.spec.scale else {
+    let Some(bounds) = view.bounds(declared) else {
         return u32::MAX;
     };
     let allowances = u32::try_from(status.allowances.len()).unwrap_or(u32::MAX);

@@ -233,7 +233,7 @@ fn order_stop(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, only_if_idle: bool
 fn stop_busy_worker(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
     let (view, replica) = (ctx.view(), ctx.state.replicas.at(slot));
     let retirement =
-        replica.retirement.as_deref().filter(|retirement| !workers::is_by_autoscaler(&view, replica, retirement));
+        replica.retirement.as_deref().filter(|retirement| !workers::waits_until_idle(&view, replica, retirement));
     if let Some(action) = retirement.and_then(|retirement| workers::stop_after_job(&view, replica, retirement.deadline))
     {
         order_step(ctx, slot, action, RetirementStage::Stopping);

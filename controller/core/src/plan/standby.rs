@@ -17,7 +17,7 @@ use crate::placement::measured::{has_outgrown_node, placed_resources};
 use crate::state::placement::StartReason;
 use crate::state::replica::{OwnershipStatus, Replica, ReplicaRole, ReplicaSlot, RetirementCause};
 use crate::state::standby::ReplicaStandby;
-use bellows_types::app::{Scale, StandbyMode, StandbyTerms};
+use bellows_types::app::{StandbyMode, StandbyTerms};
 use bellows_types::capability::STANDBY;
 use bellows_types::reason::{ROOM, Reason};
 use bellows_types::report::{StandbyReport, StandbyState};
@@ -79,26 +79,29 @@ pub fn target(view: &ClusterView<'_>, app: AppId) -> u32 {
 /// Returns the target once `leaving` replicas have left service.
 fn target_without(view: &ClusterView<'_>, app: AppId, leaving: u32) -> u32 {
     let Some(declared) = view.model.apps.get(&app) else { return 0 };
-    let (Scale::Auto(bounds), Some(status)) = (&declared.current.spec.scale, view.state.apps.get(&app)) else {
+    let (Some(bounds), Some(status)) = (view.bounds(declared), view.state.apps.get(&app)) else {
         return 0;
     };
     if bounds.standby.replicas == 0 || view.is_paused(declared) {
         return 0;
     }
-    let most = if declared.stops_first() { 1 } else { bounds.max };
+    let most = if declared.stops_first() { bounds.max.min(1) } else { bounds.max };
     let counts = &status.counts;
     bounds.standby.replicas.min((most + leaving).saturating_sub(counts.current + counts.outdated + counts.held))
 }
 
 /// Without `policy.standby`, they keep an agent from putting a replica back.
-pub(super) fn terms(declared: &App) -> StandbyTerms {
-    declared.current.spec.standby_terms(&declared.serving().spec).unwrap_or_default()
+pub(super) fn terms(view: &ClusterView<'_>, declared: &App) -> StandbyTerms {
+    let terms = declared.current.spec.standby_terms(&declared.serving().spec).unwrap_or_default();
+    StandbyTerms { may_yield: terms.may_yield && view.bounds(declared).is_some_and(|bounds| bounds.min == 0), ..terms }
 }
 
 /// Orders `Wake` for the state `Awake` and `Standby` for the others, and assumes that state until the agent reports.
 pub(super) fn order(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, state: StandbyState, reason: Reason) -> bool {
     let replica = ctx.state.replicas.at(slot);
-    let Some(terms) = ctx.model.apps.get(&replica.app).map(terms) else { return false };
+    let Some(terms) = ctx.model.apps.get(&replica.app).map(|declared| terms(&ctx.view(), declared)) else {
+        return false;
+    };
     let is_wake = matches!(state, StandbyState::Awake | StandbyState::WaitingForRoom);
     let action = if is_wake { OrderAction::Wake } else { OrderAction::Standby };
     let Some(order) = ctx.order(replica.node, replica.id, action(Box::new(terms.clone())), reason) else {
@@ -121,10 +124,8 @@ pub fn wake(ctx: &mut LeaderContext<'_>, app: AppId, count: u32) -> u32 {
     let Some(status) = view.state.apps.get(&app).filter(|status| count > 0 && status.counts.standby > 0) else {
         return 0;
     };
-    let least = match view.model.apps.get(&app).map(|declared| &declared.current.spec.scale) {
-        Some(Scale::Auto(bounds)) => bounds.min,
-        _ => u32::MAX,
-    };
+    let least =
+        view.model.apps.get(&app).and_then(|declared| view.bounds(declared)).map_or(u32::MAX, |bounds| bounds.min);
     let is_urgent = status.requests.held > 0 || status.counts.current < least;
     let is_awaited = view.state.awaiting_room.iter().any(|other| *other != app);
     if !is_urgent && is_awaited && view.now < status.standby.yields_until {
@@ -180,7 +181,7 @@ pub fn limit_starts(view: &ClusterView<'_>, app: AppId, requested: u32) -> u32 {
         return 0;
     }
     // An unused app needs no cold start beside a replica that its next request wakes.
-    let is_unused = view.wanted(app) == 1 && status.requests.held == 0 && terms(declared).may_yield;
+    let is_unused = view.wanted(app) == 1 && status.requests.held == 0 && terms(view, declared).may_yield;
     if is_unused && reachable(view, app).any(|(_, replica)| replica.is_wakeable()) { 0 } else { requested }
 }
 
@@ -265,7 +266,7 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
     }
     evict_standby_for_trial(ctx, app);
     retire_extra(ctx, declared);
-    let terms = terms(declared);
+    let terms = terms(&ctx.view(), declared);
     let stale =
         reachable(&ctx.view(), app).filter_map(|(slot, replica)| Some((slot, &replica.standby.as_ref()?.report)));
     let stale: Vec<_> =

@@ -55,6 +55,15 @@ pub fn is_by_autoscaler(view: &ClusterView<'_>, replica: &Replica, retirement: &
         && drain_deadline(view, replica.node).is_none_or(|deadline| view.now < deadline)
 }
 
+/// Returns whether a busy worker keeps running until it is idle. Otherwise it gets its stop signal, and time to finish its job.
+///
+/// Workers such as Celery's poll their queue, so they never look idle. For them, the metric shows that fewer are enough.
+pub fn waits_until_idle(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> bool {
+    let has_metrics =
+        view.model.apps.get(&replica.app).is_some_and(|declared| !declared.current.spec.metrics().is_empty());
+    is_by_autoscaler(view, replica, retirement) && (replica.observed.busy_mark || !has_metrics)
+}
+
 /// Returns whether a release has made a replica outdated that the autoscaler keeps for its busy mark.
 pub fn is_overtaken_by_release(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> bool {
     let is_outdated = |declared: &App| !declared.serving().runs_like(replica.revision);

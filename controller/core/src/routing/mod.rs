@@ -92,3 +92,10 @@ fn resubscribe(ctx: &mut LeaderContext<'_>, app: AppId) {
 fn is_complete(view: &ClusterView<'_>) -> bool {
     view.state.all_accounted || view.now >= view.state.since + view.limits.unknown_grace
 }
+
+/// Lets the ingresses know when an app with `no_wake` has gone to zero, or has left it.
+pub fn mark_asleep(ctx: &mut LeaderContext<'_>, app: AppId) {
+    if ctx.model.apps.get(&app).is_some_and(|declared| declared.current.spec.has_no_wake()) {
+        ctx.state.route_changes.apps.insert(app);
+    }
+}

@@ -90,6 +90,10 @@ fn published_app(view: &ClusterView<'_>, declared: &App) -> Option<PublishedApp>
         routes: declared.published_routes().to_vec(),
         ports: serving.ports.clone(),
         elastic: matches!(newest.scale, Scale::Auto(_)),
+        asleep: newest.has_no_wake()
+            && view.bounds(declared).is_some()
+            && !view.is_paused(declared)
+            && view.wanted(declared.id) == 0,
         drain_deadline: newest.drain_deadline,
         address: declared.address,
         allow: newest.allow.clone(),

@@ -12,6 +12,7 @@ use super::backoff::ReplacementRateLimiter;
 use super::certificates::CertificatesStatus;
 use super::classes::ClassCache;
 use super::images::ImageLocations;
+use super::metrics::MetricReaders;
 use super::node::{Liveness, NodeStatus};
 use super::node_changes::NodeChanges;
 use super::node_names::NodeNames;
@@ -103,6 +104,7 @@ pub struct ClusterState {
     pub volumes: VolumeStatus,
     pub operations: OperationsStatus,
     pub certificates: CertificatesStatus,
+    pub metric_readers: MetricReaders,
     /// Counter of the last task id.
     pub last_task: u64,
     /// Specs of replicas from earlier incarnations, as their agents have sent them.
@@ -158,6 +160,7 @@ impl ClusterState {
             volumes: VolumeStatus::default(),
             operations: OperationsStatus::default(),
             certificates: CertificatesStatus::default(),
+            metric_readers: MetricReaders::default(),
             last_task: 0,
             reported_specs: BTreeMap::new(),
             unknown_nodes: BTreeMap::new(),

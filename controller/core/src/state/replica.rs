@@ -239,6 +239,8 @@ pub struct ReplicaCounts {
     pub starting: u32,
     /// Have been ready, and fail their readiness check while they are busy.
     pub overloaded: u32,
+    /// Hold their busy mark, and are not stopping.
+    pub marked: u32,
     /// Used by the `measured` replicas.
     pub used_cpu: CpuMilli,
     pub used_memory: Bytes,
@@ -285,6 +287,7 @@ impl Replica {
         if observed.ready_after.is_some() && self.role.gets_requests() && self.is_awake() {
             counts.use_of(observed);
         }
+        counts.marked = u32::from(observed.busy_mark);
         let ready = u32::from(observed.ready && !observed.parked && self.is_awake());
         match (self.retirement.is_some(), self.role) {
             (true, _) => counts.retiring = 1,
@@ -374,6 +377,7 @@ impl ReplicaCounts {
         each(&mut self.silent_ready, before.silent_ready, after.silent_ready);
         each(&mut self.starting, before.starting, after.starting);
         each(&mut self.overloaded, before.overloaded, after.overloaded);
+        each(&mut self.marked, before.marked, after.marked);
         each(&mut self.just_started, before.just_started, after.just_started);
         each(&mut self.warming, before.warming, after.warming);
         each(&mut self.measured, before.measured, after.measured);
@@ -389,6 +393,7 @@ impl ReplicaCounts {
             used_cpu: CpuMilli(0),
             used_memory: Bytes(0),
             warming: 0,
+            marked: 0,
             just_started: 0,
             warming_cpu: CpuMilli(0),
             in_flight: 0,

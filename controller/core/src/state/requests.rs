@@ -221,6 +221,9 @@ impl RequestCounts {
     /// That sum counts a client twice when its next request goes to a node that reports sooner. So requests are counted where they arrived.
     /// An excess that lasts is real: it comes through an ingress that this leader does not hear.
     pub fn in_flight(&mut self, now: Timestamp, at_owners: u64) -> u64 {
+        let no_wake =
+            self.ingresses.values().filter_map(|ingress| ingress.metered).map(|metered| u64::from(metered.no_wake));
+        let at_owners = at_owners.saturating_sub(no_wake.sum());
         let forwarded: Option<u64> = self.ingresses.values().map(|ingress| ingress.forwarded.map(u64::from)).sum();
         let forwarded = forwarded.filter(|_| !self.ingresses.is_empty()).unwrap_or(at_owners);
         self.excess_since = (at_owners > forwarded).then(|| self.excess_since.unwrap_or(now));

@@ -20,6 +20,9 @@ pub struct PublishedApp {
     pub ports: Vec<Port>,
     /// Requests may start replicas.
     pub elastic: bool,
+    /// A route has `no_wake`, and no replica is wanted.
+    #[serde(default)]
+    pub asleep: bool,
     /// How long open requests may continue when the agent of an ingress stops.
     pub drain_deadline: Millis,
     /// Number of its virtual address.

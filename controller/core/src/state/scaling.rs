@@ -1,9 +1,13 @@
 //! State of an app that is scaled by policies. `autoscale` decides with it.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 
 use super::burst_gaps::BurstGaps;
+use super::metrics::{MissingMetric, ObservedMetric};
 use super::required_history::{RequiredHistory, RequiredMean};
+use super::schedule::ActiveBounds;
 use super::step_limiter::StepLimiter;
 use crate::ids::RevisionNumber;
 use crate::model::CountRecord;
@@ -39,6 +43,9 @@ pub struct ScalingState {
     pub starting_since: Option<Timestamp>,
     /// With a memory policy: the least that an idle replica of this revision has used.
     pub idle_memory: Option<(RevisionNumber, Bytes)>,
+    pub bounds: ActiveBounds,
+    /// By name.
+    pub metrics: BTreeMap<String, ObservedMetric>,
 }
 
 /// Everything that one decision rests on.
@@ -62,6 +69,8 @@ pub struct DemandReading {
     pub most_while_yielding: Option<u32>,
     /// See `autoscale::overdue_starts`. Each one needs another replica beside it.
     pub overdue_starts: u32,
+    /// The wanted count does not fall while there are some.
+    pub missing_metrics: Vec<MissingMetric>,
 }
 
 /// Replicas that one policy requires, with the calculation in words.
@@ -98,7 +107,7 @@ impl DemandReading {
         largest.max(least).saturating_add(spare)
     }
 
-    /// Applies the bounds. Overdue starts serve nobody, so they come on top while any replica is required.
+    /// Applies the bounds. Overdue starts accept no requests, so each adds one replica while any is required.
     pub fn required_within(&self, bounds: &Autoscaling) -> u32 {
         let required = self.required(bounds.spare).max(bounds.min);
         required.saturating_add(if required > 0 { self.overdue_starts } else { 0 }).min(bounds.max)
@@ -125,6 +134,8 @@ impl ScalingState {
             surplus: 0,
             starting_since: None,
             idle_memory: None,
+            bounds: ActiveBounds::default(),
+            metrics: BTreeMap::new(),
         }
     }
 

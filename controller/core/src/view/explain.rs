@@ -12,7 +12,7 @@ use crate::model::App;
 use crate::model::apply::POLICIES;
 use crate::plan::rollout::blockers;
 use crate::state::app::AppStatus;
-use bellows_types::app::Scale;
+
 use bellows_types::reason::count;
 
 /// Terminated replicas listed for an app. `explain ID` finds the others.
@@ -73,8 +73,9 @@ impl View<'_> {
             "now: {} ready, {} starting, {} stopping, {} lost; generation {}, revision {}",
             row.ready, row.starting, row.stopping, row.lost, row.generation, row.revision
         )];
-        if let Scale::Auto(bounds) = &declared.current.spec.scale {
+        if let Some(bounds) = self.bounds(declared) {
             self.explain_scaling(declared.id, bounds, &mut facts);
+            facts.extend(self.signal_facts(declared));
         }
         Answer::new(format!("Why {} of {}?", count(row.wanted, "replica", "replicas"), row.name), answer, facts)
     }

@@ -3,6 +3,7 @@
 use super::View;
 use crate::autoscale::memory::{idle_memory_above, memory_target, target_bytes};
 use crate::ids::AppId;
+use crate::state::schedule::BoundsSource;
 use bellows_types::app::Scale;
 use bellows_types::reason::{Reason, count};
 use bellows_types::units::Permille;
@@ -17,11 +18,16 @@ impl View<'_> {
     }
 
     fn at_max(&self, app: AppId) -> Option<Reason> {
-        let Scale::Auto(bounds) = &self.model().apps.get(&app)?.current.spec.scale else { return None };
+        let bounds = self.bounds(self.model().apps.get(&app)?)?;
         let scaling = self.app_status(app)?.scaling.as_ref()?;
         let (required, max) = (scaling.reading.required(0), bounds.max);
         (required > max && scaling.wanted >= max).then(|| {
-            Reason::new("at_max", format!("the load requires {required} replicas, but policy.max is {max}; raise it"))
+            let limit = match self.bounds_source(app) {
+                BoundsSource::Policy => format!("policy.max is {max}; raise it"),
+                BoundsSource::Schedule => format!("the schedule allows {max} now; raise its `max`"),
+                BoundsSource::Override { .. } => format!("an override sets {max}; `bellows scale --resume` ends it"),
+            };
+            Reason::new("at_max", format!("the load requires {required} replicas, but {limit}"))
         })
     }
 

@@ -11,6 +11,7 @@ pub mod release;
 pub mod rows;
 mod scaling;
 pub mod settled;
+mod signals;
 pub mod standby;
 pub mod trouble;
 
@@ -21,6 +22,7 @@ use crate::state::app::AppStatus;
 use crate::state::cluster::ClusterState;
 use crate::state::node::NodeStatus;
 use crate::step::Core;
+use bellows_types::app::{Autoscaling, Scale};
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Bytes, CpuMilli, Resources};
 
@@ -56,6 +58,12 @@ impl<'a> View<'a> {
 
     fn app_status(&self, app: AppId) -> Option<&'a AppStatus> {
         self.state()?.apps.get(&app)
+    }
+
+    /// Returns the bounds that apply now. A follower knows only those of the policy.
+    fn bounds(&self, declared: &'a App) -> Option<&'a Autoscaling> {
+        let Scale::Auto(policy) = &declared.current.spec.scale else { return None };
+        self.cluster().map_or(Some(policy), |cluster| cluster.bounds(declared))
     }
 
     fn node_status(&self, node: NodeId) -> Option<&'a NodeStatus> {

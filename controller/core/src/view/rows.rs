@@ -13,7 +13,8 @@ use crate::placement::reason::placement_reason;
 use crate::state::app::Unplaced;
 use crate::state::node::{Liveness, NodeStatus};
 use crate::state::replica::{OwnershipStatus, Reachability, Replica, ReplicaSlot, RetirementStage};
-use bellows_types::app::{AppSpec, Scale};
+use crate::state::schedule::BoundsSource;
+use bellows_types::app::AppSpec;
 use bellows_types::reason::Reason;
 use bellows_types::report::StandbyState;
 use bellows_types::time::Timestamp;
@@ -30,8 +31,11 @@ pub struct AppRow {
     pub last_good: Option<RevisionNumber>,
     pub image: String,
     pub wanted: u32,
-    /// `policy.min` and `policy.max`, when policies decide.
+    /// The `min` and `max` that apply now, when policies decide.
     pub bounds: Option<(u32, u32)>,
+    pub bounds_source: BoundsSource,
+    /// Why a metric has no value.
+    pub metric: Option<Reason>,
     pub ready: u32,
     pub starting: u32,
     /// Parked or stopping.
@@ -57,6 +61,17 @@ pub struct AppRow {
     pub standby: StandbyRow,
     /// How long a new replica takes until its first answer, once that was measured.
     pub start_time: Option<Millis>,
+}
+
+impl AppRow {
+    /// Says what decides the count. `None` for a fixed number.
+    pub fn policy_text(&self) -> Option<String> {
+        self.bounds.map(|(min, max)| match self.bounds_source {
+            BoundsSource::Policy => format!("by policy, {min} to {max}"),
+            BoundsSource::Schedule => format!("by schedule, {min} to {max}"),
+            BoundsSource::Override { until } => format!("overridden with {min} until {}", until.utc()),
+        })
+    }
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -142,10 +157,9 @@ impl<'a> View<'a> {
             last_good: declared.last_good.as_ref().map(|good| good.number),
             image: spec.image.clone(),
             wanted: self.cluster().map_or(declared.wanted, |cluster| cluster.wanted(id)),
-            bounds: match &spec.scale {
-                Scale::Fixed { .. } => None,
-                Scale::Auto(bounds) => Some((bounds.min, bounds.max)),
-            },
+            bounds: self.bounds(declared).map(|bounds| (bounds.min, bounds.max)),
+            bounds_source: self.bounds_source(id),
+            metric: self.metric_trouble(id),
             ready,
             starting: counts.current + counts.outdated + counts.trial - ready,
             stopping: counts.abandoned + counts.retiring + counts.stopping,

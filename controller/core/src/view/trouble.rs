@@ -13,6 +13,7 @@ pub enum TroubleKind {
     Certificate,
     CrashLoop,
     FailingChecks,
+    Metric,
     NoCapacity,
     StuckRelease,
     Volume,
@@ -24,6 +25,7 @@ impl TroubleKind {
             Self::Certificate => "certificate",
             Self::CrashLoop => "crash_loop",
             Self::FailingChecks => "failing_checks",
+            Self::Metric => "metric",
             Self::NoCapacity => "no_capacity",
             Self::StuckRelease => "stuck_release",
             Self::Volume => "volume",
@@ -77,6 +79,7 @@ impl View<'_> {
             (TroubleKind::CrashLoop, exit.map(|exit| format!("replicas keep ending: {exit}"))),
             (TroubleKind::FailingChecks, unhealthy.map(|seen| seen.failures().unhealthy.clone())),
             (TroubleKind::NoCapacity, status.unplaced.as_ref().map(|unplaced| unplaced.text.clone())),
+            (TroubleKind::Metric, self.metric_trouble(app).map(|reason| reason.text)),
             (TroubleKind::Certificate, certificate.filter(|why| why.code == "certificate_failed").map(|why| why.text)),
         ];
         all.into_iter().filter_map(|(kind, cause)| Some((kind, cause?))).collect()

@@ -51,6 +51,8 @@ fn elastic(change: impl Fn(&mut Autoscaling)) -> Scale {
         up: None,
         down: None,
         standby: Default::default(),
+        metrics: Vec::new(),
+        schedule: Vec::new(),
     };
     change(&mut elastic);
     Scale::Auto(elastic)

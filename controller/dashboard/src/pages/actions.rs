@@ -1,5 +1,6 @@
 //! Changes from the dashboard. Each has a page that asks for confirmation.
 
+use bellows_appfile::units::duration_ms;
 use bellows_core::model::{App, split_key};
 use bellows_types::Millis;
 use bellows_types::wire::check_text;
@@ -12,8 +13,10 @@ use crate::source::PageAction;
 const DRAIN_DEADLINE: Millis = Millis(300_000);
 
 /// Name, kind of its object, and what it does.
-const ACTIONS: [(&str, &str, &str); 5] = [
+const ACTIONS: [(&str, &str, &str); 7] = [
     ("scale", "app", "Sets the number of replicas."),
+    ("override", "app", "Sets the number of replicas for a time. Then the policy decides again."),
+    ("resume", "app", "Ends the override, so that the policy decides again."),
     ("restart", "app", "Replaces all replicas, as a release does."),
     ("roll back", "app", "Releases an earlier revision again, with its files and secrets."),
     ("drain", "node", "Moves its replicas to other nodes, except those with volumes. Busy replicas get 5 minutes."),
@@ -50,7 +53,8 @@ impl PageView<'_> {
             p { (effect) @if action == "roll back" && self.get("number") != "0" { " Revision: " (self.get("number")) } }
             form #confirm.choices method="post" action="/action" {
                 @for (name, value) in [("action", action), ("name", self.get("name")), ("key", &key)] { input type="hidden" name=(name) value=(value); }
-                label hidden[action != "scale"] { "Replicas " input type="number" name="number" min="0" required value=(self.get("number")); }
+                label hidden[!matches!(action, "scale" | "override")] { "Replicas " input type="number" name="number" min="0" required value=(self.get("number")); }
+                @if action == "override" { label { "For " input type="text" name="for" size="6" required value="1h"; } }
                 button { "Confirm" }
                 a href=(url(&format!("/{kind}"), &[("name", self.get("name"))])) { "Cancel" }
             }
@@ -65,6 +69,11 @@ impl PageView<'_> {
             self.get("number").parse().map_err(|_| Status::invalid_argument("expected a whole number from 0"))?;
         let change = match action {
             "scale" => PageAction::Scale { replicas: number },
+            "override" => {
+                let length = duration_ms(self.get("for")).map_err(Status::invalid_argument)?;
+                PageAction::Override { replicas_for: Some((number, Millis(length))) }
+            }
+            "resume" => PageAction::Override { replicas_for: None },
             "drain" => PageAction::Drain { within: DRAIN_DEADLINE },
             "uncordon" => PageAction::Uncordon,
             "roll back" => PageAction::RollBack { revision: number },

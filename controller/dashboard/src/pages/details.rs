@@ -5,6 +5,7 @@ use std::time::Duration;
 use bellows_appfile::to_app_file;
 use bellows_core::Core;
 use bellows_core::model::App;
+use bellows_core::state::schedule::BoundsSource;
 use bellows_proto::node::call::Body as CallBody;
 use bellows_proto::node::call_reply::Body as ReplyBody;
 use bellows_proto::node::{LogsCall, StatsCall};
@@ -36,7 +37,7 @@ impl PageView<'_> {
         let counts = self.source.traffic(id).responses;
         let by_status: Vec<_> =
             ["1xx", "2xx", "3xx", "4xx", "5xx"].into_iter().zip(counts.map(|count| count.to_string())).collect();
-        let scaling = row.bounds.map_or("fixed".to_owned(), |(min, max)| format!("{min} to {max}"));
+        let scaling = row.policy_text().unwrap_or_else(|| "fixed".to_owned());
         let mut state = vec![
             ("Ready", format!("{} of {}", row.ready, row.wanted)),
             ("Scaling", scaling),
@@ -63,7 +64,8 @@ impl PageView<'_> {
         Ok(html! {
             (facts(&state))
             p.choices {
-                @if row.bounds.is_none() { (self.action("scale", row.wanted)) }
+                (self.action(if row.bounds.is_none() { "scale" } else { "override" }, row.wanted))
+                @if matches!(row.bounds_source, BoundsSource::Override { .. }) { (self.action("resume", 0)) }
                 (self.action("restart", 0))
                 @if app.current.number.0 > 1 { (self.action("roll back", 0)) }
             }

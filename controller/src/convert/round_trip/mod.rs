@@ -2,6 +2,7 @@
 
 mod acme;
 mod operations;
+mod scaling;
 mod specs;
 
 use std::collections::BTreeMap;
@@ -11,8 +12,10 @@ use bellows_core::model::{
     App, CountRecord, IdempotentReply, ImageRecord, Model, Node, RegistrySettings, RemovedNode, Revision, SealedSecret,
     TerminatedReplica,
 };
+use bellows_core::model::{PushedValue, ScaleOverride};
 use bellows_proto::log as stored;
 use bellows_proto::types;
+use bellows_types::app::MetricValue;
 use bellows_types::*;
 use proptest::collection::{btree_map, vec};
 use proptest::option::of;
@@ -70,6 +73,7 @@ fn change() -> impl Strategy<Value = Change> {
         (any::<(u32, u64)>(), reason()).prop_map(|((replicas, at), why)| Decision { replicas, at: Timestamp(at), why });
     let wanted = btree_map(any::<u32>().prop_map(AppId), decision, 0..4);
     prop_oneof![
+        scaling::change().boxed(),
         (text(), any::<u64>()).prop_map(|(cluster, incarnation)| Change::FoundCluster { cluster, incarnation }),
         (spec(), digest(), expected()).prop_map(|(spec, digest, expected)| Change::ApplyApp { spec, digest, expected }),
         (word(), word(), any::<u32>(), expected()).prop_map(|(tenant, name, replicas, expected)| Change::ScaleApp {
@@ -178,6 +182,8 @@ fn app() -> impl Strategy<Value = App> {
             address: 0,
             skipped_revision: RevisionNumber(wanted / 2),
             earlier: Default::default(),
+            scale_override: (wanted % 2 == 0).then_some(ScaleOverride { replicas: id, until: Timestamp(generation) }),
+            pushed: [(id.to_string(), PushedValue { value: MetricValue(generation), at: Timestamp(id.into()) })].into(),
         },
     )
 }
@@ -349,6 +355,6 @@ proptest! {
 
 #[test]
 fn a_newer_snapshot_is_rejected() {
-    let newer = stored::Snapshot { format: 6, ..Default::default() };
-    assert!(model_from_log(newer).expect_err("refused").to_string().starts_with("format: 6 is not known"));
+    let newer = stored::Snapshot { format: 7, ..Default::default() };
+    assert!(model_from_log(newer).expect_err("refused").to_string().starts_with("format: 7 is not known"));
 }

@@ -40,7 +40,8 @@ fn traffic() -> impl Strategy<Value = Traffic> {
             let timeout = most.map(|most| Millis(most.get()));
             let timeouts = RouteTimeouts { request: timeout, idle: timeout, keep_alive: None };
             let source = if tls { CertificateSource::Auto } else { CertificateSource::Secret(host.clone()) };
-            Route { listen, host, path, port, tls, max_body, timeouts, certificate: most.map(|_| source) }
+            let no_wake = most.iter().map(|_| RequestMatch { path: path.clone(), user_agent: host.clone() }).collect();
+            Route { listen, host, path, port, tls, max_body, timeouts, no_wake, certificate: most.map(|_| source) }
         },
     );
     let hold =
@@ -68,20 +69,25 @@ fn scale() -> impl Strategy<Value = Scale> {
         mode,
         warm_up_path,
     });
-    let elastic = (elastic, standby).prop_map(
-        |((min, max, (idle_grace, auto_idle_grace), spare, policies, up, down), standby)| Autoscaling {
-            min,
-            max,
-            idle_grace: Millis(idle_grace),
-            auto_idle_grace,
-            spare,
-            policies,
-            up,
-            down,
-            standby,
-        },
-    );
-    prop_oneof![any::<u32>().prop_map(|replicas| Scale::Fixed { replicas }), elastic.prop_map(Scale::Auto)]
+    let elastic = (elastic, standby, vec(super::scaling::metric(), 0..3), vec(super::scaling::window(), 0..2))
+        .prop_map(
+            |((min, max, (idle_grace, auto_idle_grace), spare, policies, up, down), standby, metrics, schedule)| {
+                Autoscaling {
+                    metrics,
+                    schedule,
+                    min,
+                    max,
+                    idle_grace: Millis(idle_grace),
+                    auto_idle_grace,
+                    spare,
+                    policies,
+                    up,
+                    down,
+                    standby,
+                }
+            },
+        );
+    prop_oneof![any::<u32>().prop_map(|replicas| Scale::Fixed { replicas }), elastic.prop_map(Scale::Auto)].boxed()
 }
 
 fn port() -> impl Strategy<Value = Port> {

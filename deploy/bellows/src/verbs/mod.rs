@@ -23,6 +23,7 @@ pub mod install;
 pub mod local;
 pub mod logs;
 pub mod member;
+pub mod metric;
 pub mod node_rm;
 pub mod node_state;
 pub mod nodes;

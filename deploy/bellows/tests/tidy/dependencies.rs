@@ -108,7 +108,7 @@ const EVERYWHERE: [&str; 2] = ["bellows-types", "bellows-testkit"];
 
 /// Other crates that pure crates may use outside tests. The raft crate draws its election timeouts from the thread's random source;
 /// `bellows-member` overrides each draw.
-const PURE_MAY_USE: [&str; 6] = ["serde", "strum", "thiserror", "raft", "protobuf", "slog"];
+const PURE_MAY_USE: [&str; 9] = ["serde", "strum", "thiserror", "raft", "protobuf", "slog", "croner", "jiff", "url"];
 
 pub struct Crate {
     name: String,

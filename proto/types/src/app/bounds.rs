@@ -79,6 +79,13 @@ pub const MEMORY_TARGET_PERMILLE: Bounds = bounds(10, 1_000);
 pub const CONCURRENCY: Bounds = bounds(1, 1 << 20);
 /// Requests per second and replica.
 pub const REQUEST_RATE: Bounds = bounds(1, 10_000_000);
+/// Thousandths of a metric's value for each replica.
+pub const METRIC_TARGET_MILLI: Bounds = bounds(1, 1_000_000_000_000_000);
+pub const METRIC_PERIOD_MS: Bounds = bounds(100, HOUR_MS);
+/// Of a pushed value.
+pub const MAX_AGE_MS: Bounds = bounds(SECOND_MS, 31 * DAY_MS);
+/// Length of `bellows scale --for`.
+pub const OVERRIDE_MS: Bounds = bounds(SECOND_MS, 31 * DAY_MS);
 /// Zero: requests that no replica can take are rejected at once.
 pub const HELD_REQUESTS: Bounds = bounds(0, 1 << 20);
 /// Less has no room for one request with its headers.

@@ -9,9 +9,12 @@ pub mod certificates;
 pub mod container;
 pub mod health;
 pub mod limits;
+pub mod metrics;
 pub mod mounts;
 pub mod placement;
+pub mod request_match;
 pub mod scale;
+pub mod schedule;
 pub mod security;
 pub mod standby;
 pub mod traffic;
@@ -28,9 +31,12 @@ pub use certificates::{CertificateScope, CertificateSource};
 pub use container::{ContainerOptions, Ulimit};
 pub use health::{CheckAction, HealthCheck, HealthChecks};
 pub use limits::{DiskRates, ReplicaLimits};
+pub use metrics::{MetricPolicy, MetricSource, MetricValue};
 pub use mounts::Mounts;
 pub use placement::{Constraint, ConstraintOperator, Spread, WhenFull};
+pub use request_match::RequestMatch;
 pub use scale::{Autoscaling, Scale, ScalingPolicy, ScalingRate};
+pub use schedule::ScheduleWindow;
 pub use security::SecurityOptions;
 pub use standby::{StandbyMode, StandbyPolicy, StandbyTerms, WarmUpRequest};
 pub use traffic::{FallbackReplica, HoldLimits, Port, Protocol, Route, RouteTimeouts, Traffic};
@@ -128,6 +134,27 @@ impl AppSpec {
     /// Returns whether controllers below feature level 4 would lose something that the app file says. Defaults do not count.
     pub fn needs_feature_level_4(&self) -> bool {
         matches!(&self.scale, Scale::Auto(bounds) if bounds.auto_idle_grace)
+    }
+
+    /// Returns the first field that controllers below feature level 7 would lose.
+    pub fn field_of_feature_level_7(&self) -> Option<&'static str> {
+        let fields = [
+            ("policy.metrics", !self.metrics().is_empty()),
+            ("policy.schedule", !self.schedule().is_empty()),
+            ("routes.no_wake", self.has_no_wake()),
+        ];
+        fields.into_iter().find_map(|(field, is_used)| is_used.then_some(field))
+    }
+
+    pub fn schedule(&self) -> &[ScheduleWindow] {
+        match &self.scale {
+            Scale::Auto(bounds) => &bounds.schedule,
+            Scale::Fixed { .. } => &[],
+        }
+    }
+
+    pub fn has_no_wake(&self) -> bool {
+        self.traffic.routes.iter().any(|route| !route.no_wake.is_empty())
     }
 
     pub fn scales_to_zero(&self) -> bool {

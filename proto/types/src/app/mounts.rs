@@ -161,7 +161,7 @@ impl AppSpec {
         }
         let (field, most) = match &self.scale {
             Scale::Fixed { replicas } => ("replicas", *replicas),
-            Scale::Auto(bounds) => ("policy.max", bounds.max),
+            Scale::Auto(bounds) => ("policy.max", bounds.highest_max()),
         };
         let problem = format!("{most} replicas cannot use a volume with one writer");
         validator.require(

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::bounds;
+use super::metrics::{MAX_METRICS, MetricPolicy};
+use super::schedule::{MAX_WINDOWS, ScheduleWindow};
 use super::standby::StandbyPolicy;
 use super::validate::{Validator, number, percent};
 use crate::units::{Millis, Permille};
@@ -19,7 +21,7 @@ impl Default for Scale {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Autoscaling {
     pub min: u32,
     pub max: u32,
@@ -38,6 +40,10 @@ pub struct Autoscaling {
     pub down: Option<ScalingRate>,
     #[serde(default)]
     pub standby: StandbyPolicy,
+    #[serde(default)]
+    pub metrics: Vec<MetricPolicy>,
+    #[serde(default)]
+    pub schedule: Vec<ScheduleWindow>,
 }
 
 /// Limits how fast the wanted count changes: at most `replicas` within any period of length `per`.
@@ -93,6 +99,37 @@ impl Autoscaling {
         })
     }
 
+    /// Returns the highest `max` that the schedule can lead to.
+    pub fn highest_max(&self) -> u32 {
+        self.schedule.iter().filter_map(|window| window.max).fold(self.max, u32::max)
+    }
+
+    /// Returns whether something other than requests can start the first replica.
+    pub fn has_metrics_or_schedule(&self) -> bool {
+        !self.metrics.is_empty() || !self.schedule.is_empty()
+    }
+
+    fn validate_metrics_and_schedule(&self, validator: &mut Validator) {
+        if self.metrics.len() > MAX_METRICS || self.schedule.len() > MAX_WINDOWS {
+            let advice = format!("use at most {MAX_METRICS} metrics and {MAX_WINDOWS} windows");
+            return validator.reject("policy", "has too many metrics or windows", advice);
+        }
+        for (index, metric) in self.metrics.iter().enumerate() {
+            let field = format!("policy.metrics[{index}]");
+            let is_new = self.metrics[..index].iter().all(|earlier| earlier.name != metric.name);
+            validator.require(
+                is_new,
+                &field,
+                format!("the name \"{}\" is used twice", metric.name),
+                "give each metric its own name",
+            );
+            metric.validate(validator, &field);
+        }
+        for (index, window) in self.schedule.iter().enumerate() {
+            window.validate(validator, &format!("policy.schedule[{index}]"), self);
+        }
+    }
+
     fn validate(&self, validator: &mut Validator) {
         let Self { min, max, spare, .. } = *self;
         validator.require_range(bounds::REPLICAS, "policy.min", min.into(), number);
@@ -106,12 +143,13 @@ impl Autoscaling {
             "lower spare or raise max",
         );
         validator.require(
-            !self.policies.is_empty(),
+            !self.policies.is_empty() || self.has_metrics_or_schedule(),
             "policy",
             "has no target, so nothing decides the number of replicas",
             "add a target, for example `cpu: {target: 60%}`",
         );
-        let can_start_from_zero = self.policies.iter().any(ScalingPolicy::counts_requests);
+        let can_start_from_zero =
+            self.policies.iter().any(ScalingPolicy::counts_requests) || self.has_metrics_or_schedule();
         validator.require(
             min > 0 || can_start_from_zero || self.policies.is_empty(),
             "policy.min",
@@ -119,6 +157,7 @@ impl Autoscaling {
             "set it to at least 1, or add a target for concurrency or requests_per_second",
         );
         self.policies.iter().for_each(|policy| policy.validate(validator));
+        self.validate_metrics_and_schedule(validator);
         validate_rate(validator, "policy.up", self.up);
         validate_rate(validator, "policy.down", self.down);
     }
@@ -169,6 +208,8 @@ mod wire {
                     policies: autoscaling.policies.iter().map(Into::into).collect(),
                     up: autoscaling.up.map(Into::into),
                     down: autoscaling.down.map(Into::into),
+                    metrics: autoscaling.metrics.iter().map(Into::into).collect(),
+                    schedule: autoscaling.schedule.iter().map(Into::into).collect(),
                     standby: autoscaling.standby.replicas,
                     standby_frozen: autoscaling.standby.mode == StandbyMode::Frozen,
                     warm_up: autoscaling.standby.warm_up_path.clone().map(|path| proto::WarmUp { path }),
@@ -195,6 +236,8 @@ mod wire {
                 policies: convert_all("elastic.policies", elastic.policies)?,
                 up: elastic.up.map(Into::into),
                 down: elastic.down.map(Into::into),
+                metrics: convert_all("elastic.metrics", elastic.metrics)?,
+                schedule: convert_all("elastic.schedule", elastic.schedule)?,
             }))
         }
     }

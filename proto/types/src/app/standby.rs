@@ -68,7 +68,7 @@ impl AppSpec {
         let (Scale::Auto(bounds), Some(policy)) = (&self.scale, self.standby()) else { return None };
         let warm_up = policy.warm_up_path.as_deref().and_then(|path| serving.warm_up_request(path));
         let warm_up = warm_up.or_else(|| serving.readiness_request());
-        let may_yield = bounds.min == 0 && bounds.spare == 0;
+        let may_yield = bounds.min == 0 && bounds.spare == 0 && bounds.metrics.is_empty();
         Some(StandbyTerms { mode: policy.mode, warm_up, may_yield, keeps_data: !serving.mounts.volumes.is_empty() })
     }
 

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::bounds::{self, is_host, is_path_prefix};
+use super::request_match::{MAX_REQUEST_MATCHES, RequestMatch};
 use super::validate::{Validator, number};
 use super::{AppSpec, CertificateSource, Scale, ScalingPolicy};
 use crate::ids::{NodeId, ReplicaId};
@@ -53,6 +54,9 @@ pub struct Route {
     /// Absent: the nodes use their own certificates. Otherwise the shared HTTP ports redirect to HTTPS.
     #[serde(default)]
     pub certificate: Option<CertificateSource>,
+    /// Requests that neither wake the app nor keep it awake.
+    #[serde(default)]
+    pub no_wake: Vec<RequestMatch>,
 }
 
 /// Timeouts of a route. Absent ones have the defaults of the ingress.
@@ -187,6 +191,13 @@ impl AppSpec {
         );
         route.validate_match(validator, &field);
         route.validate_certificate(validator, &field, earlier);
+        route.no_wake.iter().for_each(|selected| selected.validate(validator, &field));
+        validator.require(
+            route.no_wake.len() <= if protocol == Some(Protocol::Tcp) { 0 } else { MAX_REQUEST_MATCHES },
+            &field,
+            "has too many entries in `no_wake`",
+            format!("use at most {MAX_REQUEST_MATCHES}, and none for a TCP port"),
+        );
         let matches_all = route.host.is_empty() && route.path_prefix().is_empty();
         validator.require(
             protocol != Some(Protocol::Tcp) || (matches_all && route.listen.is_some()),
@@ -320,6 +331,7 @@ mod wire {
                 max_body: route.max_body.map_or(0, |max| max.0),
                 timeouts: route.timeouts.to_wire(),
                 certificate: route.certificate.as_ref().map(Into::into),
+                no_wake: route.no_wake.iter().map(Into::into).collect(),
             }
         }
     }
@@ -354,6 +366,7 @@ mod wire {
                 max_body: Some(Bytes(route.max_body)).filter(|max| max.0 > 0),
                 timeouts: route.timeouts.unwrap_or_default().into(),
                 certificate: route.certificate.map(TryInto::try_into).transpose()?,
+                no_wake: convert_all("no_wake", route.no_wake)?,
             })
         }
     }

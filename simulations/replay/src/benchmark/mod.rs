@@ -86,6 +86,8 @@ fn replay(app: &ReplayedApp, load: &NamedLoad) -> Result<LoadResult, ComparisonE
 /// Returns the app of the comparison. The highest load needs 35 of its 100 replicas.
 pub fn app(start_time: Millis) -> ReplayedApp {
     let autoscaling = Autoscaling {
+        metrics: Vec::new(),
+        schedule: Vec::new(),
         min: 1,
         max: 100,
         idle_grace: Millis(30_000),
@@ -105,6 +107,7 @@ pub fn app(start_time: Millis) -> ReplayedApp {
         certificate: None,
         max_body: None,
         timeouts: RouteTimeouts::default(),
+        no_wake: Vec::new(),
     };
     let hold = HoldLimits { time: Millis(30_000), ..HoldLimits::default() };
     let spec = AppSpec {

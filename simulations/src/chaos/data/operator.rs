@@ -65,6 +65,7 @@ impl AppFile {
             tls: false,
             max_body: None,
             timeouts: Default::default(),
+            no_wake: Vec::new(),
             certificate: Some(CertificateSource::Auto),
         }
     }

@@ -85,6 +85,8 @@ impl StandbyWorkload {
                 up: None,
                 down: None,
                 standby: StandbyPolicy { replicas: 1, mode, warm_up_path: None },
+                metrics: Vec::new(),
+                schedule: Vec::new(),
             });
         }
         spec

@@ -156,6 +156,7 @@ fn base_spec(index: AppIndex, cpu: u64) -> AppSpec {
         certificate: None,
         max_body: None,
         timeouts: RouteTimeouts::default(),
+        no_wake: Vec::new(),
     }];
     AppSpec { name, ..spec }
 }
@@ -172,6 +173,8 @@ fn autoscaling(min: u32, max: u32, policy: ScalingPolicy, random: &mut RandomStr
         up: None,
         down: None,
         standby: Default::default(),
+        metrics: Vec::new(),
+        schedule: Vec::new(),
     })
 }
 

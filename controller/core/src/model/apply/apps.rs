@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::scaling::has_pushed_metric;
 use super::{Application, POLICIES, forget_oldest};
 use crate::effect::EventKind;
 use crate::ids::{AppId, Generation, NodeId, RevisionNumber, SpecDigest};
@@ -90,6 +91,8 @@ impl Application<'_> {
             address: self.model.take_address(id),
             earlier: Vec::new(),
             skipped_revision,
+            scale_override: None,
+            pushed: BTreeMap::new(),
         };
         self.model.replace_routes(id, None, Some(&spec));
         self.model.apps.insert(id, app);
@@ -148,6 +151,9 @@ impl Application<'_> {
         if next.proven {
             app.last_good = Some(next.clone());
         }
+        app.pushed.retain(|name, _| has_pushed_metric(&spec, name));
+        app.scale_override
+            .take_if(|old| matches!(spec.scale, Scale::Fixed { .. }) || check_replicas(&spec, old.replicas).is_err());
         let before = std::mem::replace(&mut app.current, next);
         self.model.replace_routes(id, Some(&before.spec), Some(&spec));
         let app = self.app_mut(id);
@@ -169,14 +175,7 @@ impl Application<'_> {
         if let Scale::Auto(bounds) = &app.current.spec.scale {
             return Err(Refusal::ScaledByPolicy { name: name.to_owned(), min: bounds.min, max: bounds.max });
         }
-        if replicas > MAX_REPLICAS {
-            return Err(Refusal::BadSpec(format!("{replicas} replicas are too many; use at most {MAX_REPLICAS}")));
-        }
-        if replicas > 1 && app.current.spec.mounts.has_one_writer() {
-            return Err(Refusal::BadSpec(format!(
-                "app {name} has a volume with one writer; use 0 or 1 replicas, or set `shared: true` on the volume"
-            )));
-        }
+        check_replicas(&app.current.spec, replicas)?;
         if before == replicas {
             return Ok(Outcome::App { app: id, generation, changed: false });
         }
@@ -218,7 +217,7 @@ impl Application<'_> {
         }
     }
 
-    fn count_record(&self, why: Reason) -> CountRecord {
+    pub(super) fn count_record(&self, why: Reason) -> CountRecord {
         CountRecord { at: self.command.at, by: self.command.by.clone(), why }
     }
 
@@ -244,9 +243,22 @@ impl Application<'_> {
         self.model.apps.get(&id).expect("every id in app_names has its app")
     }
 
-    fn app_mut(&mut self, id: AppId) -> &mut App {
+    pub(super) fn app_mut(&mut self, id: AppId) -> &mut App {
         self.model.apps.get_mut(&id).expect("every id in app_names has its app")
     }
+}
+
+pub(super) fn check_replicas(spec: &AppSpec, replicas: u32) -> Result<(), Refusal> {
+    let name = &spec.name;
+    if replicas > MAX_REPLICAS {
+        return Err(Refusal::BadSpec(format!("{replicas} replicas are too many; use at most {MAX_REPLICAS}")));
+    }
+    if replicas > 1 && spec.mounts.has_one_writer() {
+        return Err(Refusal::BadSpec(format!(
+            "app {name} has a volume with one writer; use 0 or 1 replicas, or set `shared: true` on the volume"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns why an app file leads to this count.

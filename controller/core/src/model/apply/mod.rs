@@ -5,6 +5,7 @@ mod apps;
 mod nodes;
 mod operations;
 mod restore;
+mod scaling;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -158,6 +159,8 @@ impl Application<'_> {
             Change::AdoptNode(node) => return self.adopt_node(node),
             Change::RejectNode(node) => self.reject_node(node),
             Change::Acme(change) => self.change_acme(change),
+            Change::OverrideScale(request) => return self.override_scale(request),
+            Change::SetMetric(update) => self.set_metric(update)?,
             Change::Resume => self.model.observing = false,
         }
         Ok(Outcome::Done)

@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use bellows_types::app::Scale;
 use bellows_types::report::StandbyState;
 use bellows_types::units::{Millis, Resources};
 
@@ -67,10 +66,10 @@ pub(super) struct Spare {
 /// Returns `None` for an app that keeps all its replicas.
 pub(super) fn candidates(view: &ClusterView<'_>, app: AppId, status: &AppStatus) -> Option<(Vec<Victim>, Spare)> {
     let counts = status.counts;
-    let (min, spare) = match &view.model.apps.get(&app)?.current.spec.scale {
-        Scale::Auto(bounds) => (bounds.min, bounds.spare),
+    let (min, spare) = match view.bounds(view.model.apps.get(&app)?) {
+        Some(bounds) => (bounds.min, bounds.spare),
         // Only its trial can go.
-        Scale::Fixed { .. } => (u32::MAX, 0),
+        None => (u32::MAX, 0),
     };
     let (running, ready) = (counts.current + counts.outdated, counts.current_ready + counts.outdated_ready);
     if running + counts.retiring <= min && counts.trial + counts.standby == 0 {

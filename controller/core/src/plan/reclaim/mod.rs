@@ -8,7 +8,7 @@ mod room;
 
 use std::collections::BTreeSet;
 
-use bellows_types::app::{AppSpec, Scale};
+use bellows_types::app::AppSpec;
 use bellows_types::reason::{ROOM, Reason};
 use bellows_types::time::Timestamp;
 
@@ -59,10 +59,7 @@ fn claim_of(view: &ClusterView<'_>, app: AppId) -> Option<RoomClaim> {
     let (declared, status) = (view.model.apps.get(&app)?, view.state.apps.get(&app)?);
     let unplaced = status.unplaced.as_ref().filter(|unplaced| unplaced.rejected_nodes > 0)?;
     let counts = status.counts;
-    let least = match &declared.current.spec.scale {
-        Scale::Fixed { .. } => view.wanted(app),
-        Scale::Auto(bounds) => bounds.min,
-    };
+    let least = view.bounds(declared).map_or(view.wanted(app), |bounds| bounds.min);
     let urgency = match status.requests.held > 0 && !unplaced.trial {
         true if counts.current + counts.outdated == 0 => Urgency::Wake,
         true => Urgency::Held,

@@ -54,6 +54,8 @@ pub fn elastic(min: u32, max: u32, idle_grace: Millis, policies: Vec<ScalingPoli
         up: None,
         down: None,
         standby: Default::default(),
+        metrics: Vec::new(),
+        schedule: Vec::new(),
     }
 }
 
@@ -72,6 +74,7 @@ pub fn route(host: &str) -> Route {
         certificate: None,
         max_body: None,
         timeouts: Default::default(),
+        no_wake: Vec::new(),
     }
 }
 

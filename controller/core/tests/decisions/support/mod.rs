@@ -15,6 +15,7 @@ use bellows_core::input::{AppTraffic, Input, NodeFacts, Request, Requester, Traf
 use bellows_core::invariants::check;
 use bellows_core::model::command::{Command, Outcome};
 use bellows_core::state::certificates::PublishedCertificates;
+use bellows_core::state::metrics::MetricAssignment;
 use bellows_core::task::{HttpChallenge, Task, TaskId};
 use bellows_core::{Config, Core, Rules};
 use bellows_types::request_totals::{AnswerTimes, MeteredRequests};
@@ -33,6 +34,8 @@ pub struct TestCluster {
     pub notices: BTreeMap<NodeId, Vec<bellows_core::state::routes::NodeNotice>>,
     pub kept_images: BTreeMap<NodeId, Vec<String>>,
     pub certificates: PublishedCertificates,
+    /// The latest assignment of each app.
+    pub metric_readers: BTreeMap<AppId, (NodeId, SessionId, MetricAssignment)>,
     /// With their version.
     pub challenges: (u64, Vec<HttpChallenge>),
     /// Tasks that have not ended.
@@ -68,6 +71,7 @@ impl TestCluster {
             notices: BTreeMap::new(),
             kept_images: BTreeMap::new(),
             certificates: Vec::new(),
+            metric_readers: BTreeMap::new(),
             challenges: (0, Vec::new()),
             tasks: BTreeMap::new(),
             events: Vec::new(),
@@ -112,6 +116,10 @@ impl TestCluster {
             Effect::Unanswered { why, .. } => self.notes.push(format!("unanswered: {why}")),
             Effect::Notice { node, notice, .. } => self.notices.entry(node).or_default().push(notice),
             Effect::KeepImages { node, digests, .. } => drop(self.kept_images.insert(node, digests)),
+            Effect::ReadMetrics { node, session, apps, stopped } => {
+                self.metric_readers.retain(|app, (reader, ..)| *reader != node || !stopped.contains(app));
+                self.metric_readers.extend(apps.into_iter().map(|one| (one.app, (node, session, one))));
+            }
             Effect::Certificates(all) => self.certificates = all,
             Effect::Challenges { version, challenges } => self.challenges = (version, challenges),
             Effect::StartTask { id, task } => drop(self.tasks.insert(id, task)),

@@ -1,0 +1,143 @@
+//! Connects to a source as a replica of the app would: to other apps through the ingress, and to other hosts only if its egress allows it.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, ToSocketAddrs};
+use std::sync::Arc;
+
+use bellows_agent_core::names::NameScope;
+use bellows_proto::node::MetricAssignment;
+use bellows_registry::blocking;
+use bellows_runtime::egress_refusal;
+use bellows_types::app::metrics::SourceOptions;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Mutex, Semaphore};
+
+use super::{SourceResult, tls};
+use crate::data_plane::DataPlane;
+use crate::launch::egress_targets;
+
+/// A lookup blocks its thread, also after its reading has timed out.
+const MAX_LOOKUPS: usize = 128;
+
+pub(super) trait SourceStream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> SourceStream for T {}
+
+pub(crate) struct SourceDialer {
+    data_plane: DataPlane,
+    /// Makes the pairs of TCP sockets of which the ingress gets one end.
+    loopback: Mutex<Option<TcpListener>>,
+    lookups: Arc<Semaphore>,
+}
+
+/// The network and the secrets of one app.
+#[derive(Clone)]
+pub(super) struct SourceNetwork {
+    pub(super) dialer: Arc<SourceDialer>,
+    pub(super) app: Arc<MetricAssignment>,
+}
+
+impl SourceDialer {
+    pub(crate) fn new(data_plane: DataPlane) -> Arc<Self> {
+        Arc::new(Self { data_plane, loopback: Mutex::default(), lookups: Arc::new(Semaphore::new(MAX_LOOKUPS)) })
+    }
+
+    async fn socket_pair(&self) -> io::Result<(TcpStream, std::net::TcpStream)> {
+        let mut loopback = self.loopback.lock().await;
+        let listener = match &mut *loopback {
+            Some(listener) => listener,
+            unopened => unopened.insert(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?),
+        };
+        let own = TcpStream::connect(listener.local_addr()?).await?;
+        loop {
+            // Any program of the node can connect to this port.
+            let (accepted, from) = listener.accept().await?;
+            if from == own.local_addr()? {
+                return Ok((own, accepted.into_std()?));
+            }
+        }
+    }
+}
+
+impl SourceNetwork {
+    pub(super) async fn connect(
+        &self,
+        (host, port): (&str, u16),
+        has_tls: bool,
+        options: &SourceOptions,
+    ) -> SourceResult<Box<dyn SourceStream>> {
+        let stream =
+            self.connect_tcp(host, port).await.map_err(|cause| format!("cannot connect to {host}:{port}: {cause}"))?;
+        stream.set_nodelay(true).map_err(|error| error.to_string())?;
+        if !has_tls {
+            return Ok(Box::new(stream));
+        }
+        Ok(Box::new(tls::handshake(stream, host, self.secret(options.ca_secret.as_ref())?).await?))
+    }
+
+    async fn connect_tcp(&self, host: &str, port: u16) -> SourceResult<TcpStream> {
+        if let Ok(address) = host.parse() {
+            return self.connect_outside(&[SocketAddrV4::new(address, port)]).await;
+        }
+        let has_egress = self.app.egress || !self.app.egress_to.is_empty();
+        let scope = NameScope::of(host.trim_end_matches('.'), &self.app.tenant, has_egress);
+        if let Some(name) = scope.app
+            && let Some(stream) = self.call_app(name, port).await?
+        {
+            return Ok(stream);
+        }
+        if scope.outside.is_none() {
+            return Err(
+                "there is no such app that this one may call; a host outside the cluster needs `egress`".to_owned()
+            );
+        }
+        self.connect_outside(&self.look_up(host, port).await?).await
+    }
+
+    /// Returns `None` if there is no such app, or it does not allow the call.
+    async fn call_app(&self, full_name: String, port: u16) -> SourceResult<Option<TcpStream>> {
+        let (data_plane, caller) = (self.dialer.data_plane.clone(), self.app.clone());
+        let called = blocking(move || data_plane.find_app(&full_name)).await;
+        let Some(called) = called.filter(|called| called.allows(&caller.tenant, &caller.name)) else { return Ok(None) };
+        if called.ports.iter().all(|declared| declared.port != port) {
+            return Err(format!("app {} does not have this port; add it to its `ports`", called.name));
+        }
+        let (own, other) = self.dialer.socket_pair().await.map_err(|error| error.to_string())?;
+        let call = bellows_proto::ingress::AgentCall {
+            app: caller.app,
+            name: caller.name.clone(),
+            tenant: caller.tenant.clone(),
+            address: called.address,
+            port: port.into(),
+        };
+        let data_plane = self.dialer.data_plane.clone();
+        blocking(move || data_plane.call(call, &other)).await;
+        Ok(Some(own))
+    }
+
+    /// Replicas have only IPv4.
+    async fn look_up(&self, host: &str, port: u16) -> SourceResult<Vec<SocketAddrV4>> {
+        let permit = self.dialer.lookups.clone().acquire_owned().await.map_err(|error| error.to_string())?;
+        let target = (host.to_owned(), port);
+        let (found, _permit) = blocking(move || (target.to_socket_addrs(), permit)).await;
+        let only_ipv4 = |address| if let SocketAddr::V4(address) = address { Some(address) } else { None };
+        Ok(found.map_err(|error| error.to_string())?.filter_map(only_ipv4).collect())
+    }
+
+    /// The address that was checked is the one that is used, whatever the name resolves to later.
+    async fn connect_outside(&self, addresses: &[SocketAddrV4]) -> SourceResult<TcpStream> {
+        let targets = egress_targets(&self.app.egress_to);
+        let mut failure = "the name has no IPv4 address".to_owned();
+        for address in addresses {
+            failure = match egress_refusal(self.app.egress, &targets, *address) {
+                Ok(None) => match TcpStream::connect(address).await {
+                    Ok(stream) => return Ok(stream),
+                    Err(error) => error.to_string(),
+                },
+                Ok(Some(refusal)) => refusal.to_string(),
+                Err(error) => error.to_string(),
+            };
+        }
+        Err(failure)
+    }
+}

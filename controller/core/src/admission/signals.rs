@@ -1,0 +1,31 @@
+//! Checks the metrics and the schedule of an app. Other versions may parse them differently, so applying an entry does not repeat this.
+
+use bellows_types::AppSpec;
+use bellows_types::app::MetricSource;
+use bellows_types::app::metrics::parse_url;
+use bellows_types::capability::METRICS;
+
+use crate::context::ClusterView;
+use crate::model::command::Refusal;
+
+pub(super) fn check(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
+    for (index, window) in spec.schedule().iter().enumerate() {
+        let invalid = |(field, problem)| Refusal::BadSpec(format!("spec.policy.schedule[{index}].{field}: {problem}"));
+        window.phase(view.now).map_err(invalid)?;
+    }
+    for (index, metric) in spec.metrics().iter().enumerate() {
+        if let MetricSource::Prometheus { url, .. } | MetricSource::Http { url, .. } = &metric.source {
+            parse_url(url)
+                .map_err(|problem| Refusal::BadSpec(format!("spec.policy.metrics[{index}]: its URL {problem}")))?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns a notice if no agent could read the app's metrics.
+pub(super) fn missing_reader(view: &ClusterView<'_>, spec: &AppSpec) -> Option<String> {
+    let is_read = spec.metrics().iter().any(|metric| !metric.is_pushed());
+    let mut heard = view.state.nodes().filter(|(_, status)| status.ever_heard).peekable();
+    (is_read && heard.peek().is_some() && !heard.any(|(_, status)| status.facts.has(METRICS)))
+        .then(|| "no agent can read its metrics; upgrade the agents, and run them with an ingress".to_owned())
+}

@@ -1,0 +1,75 @@
+//! Metrics, schedules and overrides.
+
+use bellows_core::model::command::{Change, MetricUpdate, OverrideRequest};
+use bellows_types::app::metrics::{RedisQueue, RedisSource, SourceOptions};
+use bellows_types::app::{MetricPolicy, MetricSource, MetricValue, ScheduleWindow};
+use bellows_types::{Generation, Millis};
+use proptest::collection::vec;
+use proptest::option::of;
+use proptest::prelude::*;
+
+const NAME: &str = "[a-z]{1,6}";
+
+fn options() -> impl Strategy<Value = SourceOptions> {
+    (any::<u64>(), of(NAME), of(NAME), of(NAME), of(NAME)).prop_map(
+        |(period, username, password_secret, token_secret, ca_secret)| SourceOptions {
+            period: Millis(period),
+            username,
+            password_secret,
+            token_secret,
+            ca_secret,
+        },
+    )
+}
+
+pub(super) fn metric() -> impl Strategy<Value = MetricPolicy> {
+    let queue = prop_oneof![
+        (NAME, vec(NAME, 0..3)).prop_map(|(key, in_progress)| RedisQueue::List { key, in_progress }),
+        (NAME, of(NAME)).prop_map(|(key, group)| RedisQueue::Stream { key, group }),
+    ];
+    let redis = (NAME, any::<(u32, bool)>(), queue).prop_map(|(address, (database, tls), queue)| RedisSource {
+        address,
+        database,
+        tls,
+        queue,
+    });
+    let source = prop_oneof![
+        (redis, options()).prop_map(|(redis, options)| MetricSource::Redis(redis, options)),
+        (NAME, NAME, options()).prop_map(|(url, query, options)| MetricSource::Prometheus { url, query, options }),
+        (NAME, NAME, options()).prop_map(|(url, field, options)| MetricSource::Http { url, field, options }),
+        any::<u64>().prop_map(|age| MetricSource::Pushed { max_age: Millis(age) }),
+    ];
+    (NAME, any::<(u64, Option<u32>)>(), source)
+        .prop_map(|(name, (target, fallback), source)| MetricPolicy {
+            name,
+            target: MetricValue(target),
+            fallback,
+            source,
+        })
+        .boxed()
+}
+
+pub(super) fn window() -> impl Strategy<Value = ScheduleWindow> {
+    (NAME, NAME, NAME, any::<(Option<u32>, Option<u32>)>())
+        .prop_map(|(start, end, time_zone, (min, max))| ScheduleWindow { start, end, time_zone, min, max })
+}
+
+pub(super) fn change() -> impl Strategy<Value = Change> {
+    let replicas_for = of((any::<u32>(), (1..u64::MAX).prop_map(Millis)));
+    prop_oneof![
+        (NAME, NAME, replicas_for, of(any::<u64>().prop_map(Generation))).prop_map(
+            |(tenant, name, replicas_for, expected)| Change::OverrideScale(OverrideRequest {
+                tenant,
+                name,
+                replicas_for,
+                expected
+            })
+        ),
+        (NAME, NAME, NAME, any::<u64>()).prop_map(|(tenant, app, name, value)| Change::SetMetric(MetricUpdate {
+            tenant,
+            app,
+            name,
+            value: MetricValue(value)
+        })),
+    ]
+}
