@@ -34,6 +34,7 @@ mod registries;
 mod released;
 mod releases;
 mod scaling;
+mod signals;
 mod standby;
 mod tls;
 mod together;

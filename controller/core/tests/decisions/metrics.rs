@@ -1,0 +1,192 @@
+//! Apps scale on metrics that agents read, or that clients push.
+
+use bellows_core::Config;
+use bellows_core::ids::{AppId, NodeId};
+use bellows_core::input::{Input, Request};
+use bellows_core::model::SealedSecret;
+use bellows_core::model::command::{MetricUpdate, Outcome};
+use bellows_core::view::trouble::TroubleKind;
+use bellows_types::app::metrics::SourceOptions;
+use bellows_types::app::{AppSpec, Autoscaling, MetricPolicy, MetricSource, MetricValue, Scale};
+use bellows_types::metric_reading::MetricReading;
+use bellows_types::{Activity, Millis};
+
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, elastic, remove, resources};
+
+const GRACE: Millis = Millis(5_000);
+
+fn polled(password_secret: Option<&str>) -> MetricSource {
+    let options = SourceOptions {
+        period: Millis(1_000),
+        password_secret: password_secret.map(str::to_owned),
+        ..SourceOptions::default()
+    };
+    MetricSource::Http { url: "http://queue".to_owned(), field: String::new(), options }
+}
+
+fn worker(source: MetricSource, fallback: Option<u32>) -> AppSpec {
+    let metric = MetricPolicy { name: "backlog".to_owned(), target: MetricValue::whole(10), fallback, source };
+    let policy = Autoscaling { metrics: vec![metric], ..elastic(0, 20, GRACE, Vec::new()) };
+    AppSpec { scale: Scale::Auto(policy), ports: Vec::new(), drain_deadline: Millis(600_000), ..app("worker", 0) }
+}
+
+fn two_nodes() -> TestCluster {
+    let mut cluster = TestCluster::new(Config::default());
+    for name in ["n1", "n2"] {
+        cluster.join(name, resources(8_000, 8_192), Default::default());
+    }
+    cluster
+}
+
+fn cluster_with(spec: AppSpec) -> (TestCluster, AppId) {
+    let mut cluster = two_nodes();
+    cluster.request(apply(spec));
+    cluster.run(Millis(200));
+    let app = cluster.app("worker");
+    (cluster, app)
+}
+
+/// The assigned agent reports this once a second.
+fn read(cluster: &mut TestCluster, app: AppId, result: Result<u64, &str>, seconds: u64) {
+    for _ in 0..seconds {
+        let (node, session, assignment) = cluster.metric_readers[&app].clone();
+        let result = result.map(MetricValue::whole).map_err(str::to_owned);
+        let readings = vec![MetricReading { app, version: assignment.version, name: "backlog".to_owned(), result }];
+        cluster.step(Input::Metrics { node, session, readings });
+        cluster.run(Millis(1_000));
+    }
+}
+
+fn trouble(cluster: &TestCluster, app: AppId) -> Option<String> {
+    cluster.core.view().troubles(app).into_iter().find(|(kind, _)| *kind == TroubleKind::Metric).map(|(_, cause)| cause)
+}
+
+fn reader(cluster: &TestCluster, app: AppId) -> NodeId {
+    cluster.metric_readers[&app].0
+}
+
+#[test]
+fn a_backlog_scales_from_zero_and_back() {
+    let (mut cluster, app) = cluster_with(worker(polled(None), None));
+    for (backlog, seconds, replicas) in
+        [(0, 3, 0), (1, 1, 1), (200, 1, 20), (900, 1, 20), (31, 3, 20), (31, 5, 4), (0, 8, 0)]
+    {
+        read(&mut cluster, app, Ok(backlog), seconds);
+        assert_eq!(cluster.running(app).len(), replicas, "with {backlog} jobs");
+    }
+    cluster.request(remove("worker"));
+    cluster.run(Millis(200));
+    assert!(cluster.metric_readers.is_empty());
+    cluster.assert_replay();
+}
+
+#[test]
+fn a_failed_or_stale_reading_never_scales_down() {
+    let (mut cluster, app) = cluster_with(worker(polled(None), Some(2)));
+    read(&mut cluster, app, Ok(50), 2);
+    read(&mut cluster, app, Err("the value is NaN"), 30);
+    assert_eq!(cluster.running(app).len(), 5);
+    assert!(trouble(&cluster, app).is_some_and(|cause| cause.contains("the value is NaN")));
+    read(&mut cluster, app, Ok(50), 1);
+    assert_eq!(trouble(&cluster, app), None);
+    cluster.run(Millis(60_000));
+    assert_eq!(cluster.running(app).len(), 5);
+    assert!(trouble(&cluster, app).is_some_and(|cause| cause.contains("has sent no reading")));
+    let codes =
+        cluster.events.iter().map(|event| event.reason.code.to_string()).filter(|code| code.starts_with("metric_"));
+    assert_eq!(codes.collect::<Vec<_>>(), ["metric_missing", "metric_read", "metric_missing"]);
+}
+
+#[test]
+fn the_fallback_applies_only_to_a_failure_that_lasts() {
+    let (mut cluster, app) = cluster_with(worker(polled(None), Some(3)));
+    read(&mut cluster, app, Ok(0), 1);
+    read(&mut cluster, app, Err("refused"), 5);
+    assert_eq!(cluster.running(app).len(), 0);
+    read(&mut cluster, app, Err("refused"), 7);
+    assert_eq!(cluster.running(app).len(), 3);
+    read(&mut cluster, app, Ok(0), 8);
+    assert_eq!(cluster.running(app).len(), 0);
+}
+
+#[test]
+fn another_agent_takes_over_from_one_that_is_gone_or_fails() {
+    let (mut cluster, app) = cluster_with(worker(polled(None), None));
+    let first = reader(&cluster, app);
+    read(&mut cluster, app, Err("no route to host"), 17);
+    let second = reader(&cluster, app);
+    assert_ne!(first, second);
+    read(&mut cluster, app, Ok(20), 20);
+    assert_eq!(reader(&cluster, app), second);
+    cluster.disconnect(second);
+    cluster.run(Millis(100));
+    assert_eq!(reader(&cluster, app), first);
+}
+
+#[test]
+fn a_new_leader_keeps_the_count_until_it_has_a_reading() {
+    let (mut cluster, app) = cluster_with(worker(polled(None), None));
+    read(&mut cluster, app, Ok(70), 1);
+    cluster.elect_leader();
+    cluster.run(Millis(30_000));
+    assert_eq!(cluster.running(app).len(), 7);
+    read(&mut cluster, app, Ok(0), 8);
+    assert_eq!(cluster.running(app).len(), 0);
+}
+
+#[test]
+fn a_secret_must_exist_and_its_new_version_reaches_the_reader() {
+    let mut cluster = two_nodes();
+    let spec = worker(polled(Some("password")), None);
+    assert!(matches!(cluster.request(apply(spec.clone())), Some(Outcome::Refused(_))));
+    let key = || "default/password".to_owned();
+    for value in [b"old", b"new"] {
+        let sealed = SealedSecret(value.to_vec());
+        cluster.request(Request::SetSecret {
+            key: key(),
+            value: Some(sealed.clone()),
+            fits_variable: true,
+            certificate: Err(String::new()),
+        });
+        cluster.request(apply(spec.clone()));
+        cluster.run(Millis(200));
+        assert_eq!(cluster.metric_readers[&cluster.app("worker")].2.secrets["password"].value, sealed);
+    }
+    assert!(matches!(cluster.request(Request::RemoveSecret { key: key() }), Some(Outcome::Refused(_))));
+}
+
+#[test]
+fn a_pushed_value_outlives_the_leader_and_counts_until_its_max_age() {
+    let (mut cluster, app) = cluster_with(worker(MetricSource::Pushed { max_age: Millis(60_000) }, None));
+    let push = |cluster: &mut TestCluster, name: &str, value| {
+        let (tenant, app, name) = ("default".to_owned(), "worker".to_owned(), name.to_owned());
+        cluster.request(Request::SetMetric(MetricUpdate { tenant, app, name, value: MetricValue::whole(value) }))
+    };
+    assert!(matches!(push(&mut cluster, "other", 1), Some(Outcome::Refused(_))));
+    push(&mut cluster, "backlog", 80);
+    cluster.run(Millis(500));
+    assert_eq!(cluster.running(app).len(), 8);
+    push(&mut cluster, "backlog", 30);
+    cluster.elect_leader();
+    cluster.run(Millis(20_000));
+    assert_eq!((cluster.running(app).len(), trouble(&cluster, app)), (3, None));
+    cluster.run(Millis(60_000));
+    assert_eq!(cluster.running(app).len(), 3);
+    assert!(trouble(&cluster, app).is_some_and(|cause| cause.contains("`max_age`")));
+    assert!(cluster.metric_readers.is_empty());
+}
+
+#[test]
+fn replicas_with_the_busy_mark_count_and_workers_that_only_poll_are_stopped() {
+    let (mut cluster, app) = cluster_with(worker(polled(None), None));
+    read(&mut cluster, app, Ok(60), 2);
+    let marked = cluster.running(app)[..2].to_vec();
+    for (id, replica) in cluster.agents.values_mut().flat_map(|agent| &mut agent.replicas) {
+        replica.report.activity = Activity::Busy { requests: 0 };
+        replica.report.busy_mark = marked.contains(id);
+    }
+    read(&mut cluster, app, Ok(0), 20);
+    assert_eq!(cluster.running(app), marked);
+    assert_eq!(cluster.core.view().app(app).map(|row| row.wanted), Some(2));
+}

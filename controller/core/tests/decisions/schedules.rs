@@ -1,0 +1,126 @@
+//! Schedules and overrides change an app's bounds for a time.
+
+use bellows_core::Config;
+use bellows_core::ids::{AppId, NodeId};
+use bellows_core::input::Request;
+use bellows_core::model::command::{Outcome, OverrideRequest};
+use bellows_types::app::{AppSpec, Autoscaling, RequestMatch, Scale, ScalingPolicy, ScheduleWindow};
+use bellows_types::{Millis, Timestamp};
+
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, elastic, resources, route};
+
+const NODE: NodeId = NodeId(1);
+
+/// The test cluster begins on 1 January 1970 at 00:16:40 UTC. The window is open in these minutes of each hour.
+fn window(start: u32, end: u32, min: Option<u32>, max: Option<u32>) -> ScheduleWindow {
+    ScheduleWindow {
+        start: format!("{start} * * * *"),
+        end: format!("{end} * * * *"),
+        time_zone: "UTC".to_owned(),
+        min,
+        max,
+    }
+}
+
+fn web(min: u32, schedule: Vec<ScheduleWindow>) -> AppSpec {
+    let policy =
+        Autoscaling { schedule, ..elastic(min, 4, Millis(10_000), vec![ScalingPolicy::Concurrency { target: 1 }]) };
+    let mut spec = AppSpec { scale: Scale::Auto(policy), ..app("web", 0) };
+    spec.traffic.routes.push(route("web.example"));
+    spec
+}
+
+fn cluster_with(spec: AppSpec, start_takes: Millis) -> (TestCluster, AppId) {
+    let mut cluster = TestCluster::new(Config::default());
+    cluster.join("n1", resources(16_000, 8_192), Default::default());
+    cluster.agents.values_mut().for_each(|agent| agent.start_takes = start_takes);
+    cluster.request(apply(spec));
+    let app = cluster.app("web");
+    (cluster, app)
+}
+
+fn ready_at(cluster: &mut TestCluster, app: AppId, minute: u64, second: u64) -> u32 {
+    cluster.run(Timestamp((minute * 60 + second) * 1_000) - cluster.now);
+    cluster.core.view().app(app).map_or(0, |row| row.ready)
+}
+
+fn set_override(cluster: &mut TestCluster, name: &str, replicas_for: Option<(u32, Millis)>) -> Option<Outcome> {
+    let request = OverrideRequest { tenant: "default".to_owned(), name: name.to_owned(), replicas_for, expected: None };
+    cluster.request(Request::OverrideScale(request))
+}
+
+#[test]
+fn replicas_are_ready_at_the_start_of_a_window_whichever_leader_has_it() {
+    let (mut cluster, app) = cluster_with(web(0, vec![window(20, 22, Some(6), Some(8))]), Millis(20_000));
+    assert_eq!(ready_at(&mut cluster, app, 17, 50), 0);
+    // The measured start would allow a later beginning, but the replicas stay.
+    for second in [0, 20, 40] {
+        assert_eq!(ready_at(&mut cluster, app, 18, 30 + second), 6);
+    }
+    assert_eq!(ready_at(&mut cluster, app, 20, 0), 6);
+    let replicas = cluster.running(app);
+    cluster.elect_leader();
+    assert_eq!(ready_at(&mut cluster, app, 21, 59), 6);
+    assert_eq!(cluster.running(app), replicas);
+    assert_eq!(ready_at(&mut cluster, app, 22, 1), 4, "policy.max applies again");
+    assert_eq!(ready_at(&mut cluster, app, 22, 15), 0);
+    cluster.assert_replay();
+}
+
+#[test]
+fn a_window_that_lowers_the_bounds_applies_only_from_its_start() {
+    let (mut cluster, app) = cluster_with(web(3, vec![window(18, 19, None, Some(0))]), Millis(200));
+    assert_eq!(ready_at(&mut cluster, app, 17, 59), 3);
+    assert_eq!(ready_at(&mut cluster, app, 18, 1), 0);
+    cluster.hold(NODE, app, 5, 5);
+    assert_eq!(ready_at(&mut cluster, app, 18, 20), 0);
+    cluster.hold(NODE, app, 0, 0);
+    assert_eq!(ready_at(&mut cluster, app, 18, 59), 3, "they are ready at its end");
+}
+
+#[test]
+fn the_highest_bounds_of_open_windows_apply() {
+    let schedule = vec![window(10, 20, Some(2), None), window(15, 18, Some(5), Some(5))];
+    let (mut cluster, app) = cluster_with(web(0, schedule), Millis(200));
+    assert_eq!(ready_at(&mut cluster, app, 17, 0), 5);
+    assert_eq!(ready_at(&mut cluster, app, 18, 30), 2);
+}
+
+#[test]
+fn an_override_survives_a_release_and_a_leader_and_ends_by_itself() {
+    let (mut cluster, app) = cluster_with(web(1, Vec::new()), Millis(200));
+    set_override(&mut cluster, "web", Some((9, Millis(80_000))));
+    assert_eq!(ready_at(&mut cluster, app, 16, 45), 9);
+    assert!(matches!(cluster.request(apply(web(1, Vec::new()))), Some(Outcome::App { changed: false, .. })));
+    cluster.request(apply(AppSpec { image: "new".to_owned(), ..web(1, Vec::new()) }));
+    assert_eq!(ready_at(&mut cluster, app, 17, 10), 9);
+    cluster.elect_leader();
+    assert_eq!(ready_at(&mut cluster, app, 17, 55), 9);
+    assert_eq!(ready_at(&mut cluster, app, 18, 20), 1);
+}
+
+#[test]
+fn an_override_with_zero_ignores_requests_until_it_is_ended() {
+    let (mut cluster, app) = cluster_with(web(2, Vec::new()), Millis(200));
+    set_override(&mut cluster, "web", Some((0, Millis(3_600_000))));
+    cluster.hold(NODE, app, 1, 1);
+    assert_eq!(ready_at(&mut cluster, app, 17, 0), 0);
+    assert!(matches!(set_override(&mut cluster, "web", None), Some(Outcome::App { changed: true, .. })));
+    assert_eq!(ready_at(&mut cluster, app, 17, 1), 2);
+    assert!(matches!(set_override(&mut cluster, "web", None), Some(Outcome::App { changed: false, .. })));
+    cluster.request(apply(crate::support::app::app("fixed", 1)));
+    assert!(matches!(set_override(&mut cluster, "fixed", Some((2, Millis(60_000)))), Some(Outcome::Refused(_))));
+}
+
+#[test]
+fn ingresses_know_when_an_app_with_no_wake_is_at_zero() {
+    let mut spec = web(0, Vec::new());
+    spec.traffic.routes[0].no_wake.push(RequestMatch { path: "/healthz".to_owned(), ..RequestMatch::default() });
+    let (mut cluster, app) = cluster_with(spec, Millis(200));
+    for (held, seconds, is_asleep) in [(0, 1, true), (1, 1, false), (0, 20, true)] {
+        cluster.hold(NODE, app, held, held.into());
+        cluster.run(Millis(seconds * 1_000));
+        assert_eq!(cluster.agents[&NODE].published[&app].asleep, is_asleep, "{held} held");
+    }
+}
