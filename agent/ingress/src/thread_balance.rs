@@ -81,6 +81,8 @@ impl Drop for ConnectionGuard {
 mod tests {
     use std::net::TcpStream;
 
+    use crate::callers::EntryPoint;
+
     use super::*;
 
     fn with(counts: &[usize]) -> ThreadBalance {

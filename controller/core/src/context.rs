@@ -140,6 +140,10 @@ impl<'a> ClusterView<'a> {
         labels.get(key).map(String::as_str)
     }
 
+    pub fn priority(&self, app: AppId) -> i32 {
+        self.model.apps.get(&app).map_or(0, |declared| declared.current.spec.priority)
+    }
+
     /// Returns the app's policy, with the `min` and `max` that its schedule or an override sets now. `None` for a fixed number.
     pub fn bounds(&self, declared: &'a App) -> Option<&'a Autoscaling> {
         let Scale::Auto(policy) = &declared.current.spec.scale else { return None };

@@ -71,7 +71,7 @@ pub struct Limits {
     /// know yet, and as much for clocks that differ.
     pub cut_off_margin: Millis,
     pub retry_unplaced_every: Millis,
-    /// How often apps with a `spread` are compared with the nodes that are in service.
+    /// How often rebalancing looks for moves.
     pub rebalance_every: Millis,
     /// How often the counts of policies are proposed to Raft.
     pub record_counts_every: Millis,

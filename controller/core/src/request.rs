@@ -54,6 +54,7 @@ pub enum Request {
     },
     OverrideScale(OverrideRequest),
     SetMetric(MetricUpdate),
+    SetRebalancing(bool),
     Remove {
         tenant: String,
         name: String,

@@ -195,10 +195,18 @@ impl Core {
         let (cluster, restored) = (self.config.cluster.clone(), self.config.restored);
         self.as_leader(effects, |ctx| {
             match ctx.model.incarnation {
-                0 => ctx.propose(Change::FoundCluster { cluster, incarnation: 1 }),
+                0 => ctx.propose(Change::FoundCluster {
+                    cluster,
+                    incarnation: 1,
+                    rebalances: ctx.state.offered_feature_level >= 7,
+                }),
                 copied if restored => {
                     let incarnation = copied + incarnation_step(ctx.state.leadership_id);
-                    ctx.propose(Change::FoundCluster { cluster: ctx.model.cluster.clone(), incarnation });
+                    ctx.propose(Change::FoundCluster {
+                        cluster: ctx.model.cluster.clone(),
+                        incarnation,
+                        rebalances: false,
+                    });
                 }
                 _ => {}
             }

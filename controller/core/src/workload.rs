@@ -52,7 +52,7 @@ impl Workload {
             let labels = zone(node);
             inputs.push(log.commit(Change::JoinNode { name: format!("node{node}"), machine: machine(node), labels }));
         }
-        inputs.push(log.commit(Change::FoundCluster { cluster: "bench".to_owned(), incarnation: 1 }));
+        inputs.push(log.commit(Change::FoundCluster { cluster: "bench".to_owned(), incarnation: 1, rebalances: true }));
         inputs.push(Input::BecameLeader { term: 1 });
         for node in 1..=self.nodes {
             let (node, session) = (NodeId(node), SessionId(u64::from(node)));

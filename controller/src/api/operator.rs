@@ -86,6 +86,10 @@ impl Operator for OperatorService {
         Ok(Response::new(self.app_changed(&request, &request.get_ref().idempotency_key, change).await?))
     }
 
+    async fn rebalance(&self, request: Request<proto::RebalanceRequest>) -> Answer<proto::RebalanceResponse> {
+        self.0.rebalance(&caller(&request)?.name(), request.into_inner()).await.map(Response::new)
+    }
+
     async fn set_metric(&self, request: Request<proto::SetMetricRequest>) -> Answer<proto::SetMetricResponse> {
         self.change(&request, "", scaling::metric_request(request.get_ref().clone())?).await?;
         Ok(Response::new(proto::SetMetricResponse {}))

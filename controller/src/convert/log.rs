@@ -45,9 +45,11 @@ pub(crate) fn command_from_log(command: wire::Command) -> Result<Command> {
 fn change_to_log(change: &Change) -> wire::command::Change {
     use wire::command::Change as Wire;
     match change {
-        Change::FoundCluster { cluster, incarnation } => {
-            Wire::FoundCluster(wire::FoundCluster { cluster: cluster.clone(), incarnation: *incarnation })
-        }
+        Change::FoundCluster { cluster, incarnation, rebalances } => Wire::FoundCluster(wire::FoundCluster {
+            cluster: cluster.clone(),
+            incarnation: *incarnation,
+            rebalances: *rebalances,
+        }),
         Change::ApplyApp { spec, digest, expected } => Wire::ApplyApp(apply_to_log(spec, digest, *expected)),
         Change::ScaleApp { tenant, name, replicas, expected } => {
             Wire::ScaleApp(scale_to_log(tenant, name, *replicas, *expected))
@@ -100,6 +102,7 @@ fn change_to_log(change: &Change) -> wire::command::Change {
         Change::RejectNode(node) => Wire::RejectNode(unknown_node_to_log(node)),
         Change::Acme(change) => Wire::Acme(acme_change_to_log(change)),
         Change::OverrideScale(request) => Wire::OverrideScale(override_request_to_log(request)),
+        Change::SetRebalancing(is_on) => Wire::SetRebalancing(*is_on),
         Change::SetMetric(update) => Wire::SetMetric(metric_update_to_log(update)),
     }
 }
@@ -144,7 +147,9 @@ fn removal_from_log(wire::RemoveApp { tenant, name, expected_generation }: wire:
 fn change_from_log(change: wire::command::Change) -> Result<Change> {
     use wire::command::Change as Wire;
     Ok(match change {
-        Wire::FoundCluster(found) => Change::FoundCluster { cluster: found.cluster, incarnation: found.incarnation },
+        Wire::FoundCluster(wire::FoundCluster { cluster, incarnation, rebalances }) => {
+            Change::FoundCluster { cluster, incarnation, rebalances }
+        }
         Wire::ApplyApp(apply) => declaration_from_log(apply)?.into(),
         Wire::ScaleApp(scale) => scale_from_log(scale),
         Wire::RemoveApp(removal) => removal_from_log(removal),
@@ -201,6 +206,7 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
         Wire::RejectNode(node) => Change::RejectNode(unknown_node_from_log(node)),
         Wire::Acme(change) => Change::Acme(acme_change_from_log(change)?),
         Wire::OverrideScale(request) => Change::OverrideScale(override_request_from_log(request)?),
+        Wire::SetRebalancing(is_on) => Change::SetRebalancing(is_on),
         Wire::SetMetric(update) => Change::SetMetric(metric_update_from_log(update)),
     })
 }

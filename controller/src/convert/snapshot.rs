@@ -85,6 +85,7 @@ pub(crate) fn model_to_log(model: &Model) -> wire::Snapshot {
         removed_nodes: model.removed.iter().map(removed_to_log).collect(),
         ended: model.ended.iter().map(terminated_to_log).collect(),
         acme: acme_to_log(&model.acme),
+        rebalances: model.rebalances,
     }
 }
 
@@ -132,6 +133,7 @@ pub(crate) fn model_from_log(snapshot: wire::Snapshot) -> Result<Model> {
         ended_operations,
         replaced: convert_each("replaced_volumes", snapshot.replaced_volumes, replaced_from_log)?.into_iter().collect(),
         acme: acme_from_log(snapshot.acme),
+        rebalances: snapshot.rebalances,
         certificate_claims: Default::default(),
         route_index: Default::default(),
         used_addresses: Default::default(),

@@ -76,6 +76,7 @@ enum Command {
     Drain(verbs::node_state::DrainArgs),
     Cordon(verbs::node_state::CordonArgs),
     Uncordon(verbs::node_state::UncordonArgs),
+    Rebalance(verbs::rebalance::RebalanceArgs),
     /// Remove nodes
     #[command(subcommand)]
     Node(NodeCommand),
@@ -263,6 +264,7 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::Volume(command) => client(verbs::volume::run(command, globals)),
         Command::Operation(command) => client(verbs::operation::run(command, globals)),
         Command::Metric(command) => client(verbs::metric::run(command, globals)),
+        Command::Rebalance(arguments) => client(verbs::rebalance::run(arguments, globals)),
         Command::Orphan(command) => client(verbs::orphan::run(command, globals)),
         Command::Revisions(command) => client(verbs::revisions::run(command, globals)),
         Command::Top(arguments) => client(verbs::top::run(arguments, globals)),

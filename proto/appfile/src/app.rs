@@ -21,7 +21,7 @@ const DESCRIPTION: &str =
 const PRINT_ORDER: &str = "name tenant labels image command args env replicas policy resources \
     user workdir hostname read_only init shm_size ulimits sysctls security \
     ports routes concurrency hold slow_start allow egress files secrets volumes host_folders tmpfs \
-    health constraints spread max_per_node stop_grace drain_deadline min_ready rollback_after when_cut_off";
+    health constraints spread max_per_node priority disruption_budget stop_grace drain_deadline min_ready rollback_after when_cut_off";
 
 thread_local! {
     /// The format of one document.

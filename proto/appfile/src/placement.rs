@@ -1,14 +1,15 @@
 //! Where replicas may run: `constraints`, `spread`, `max_per_node` and `when_cut_off`.
 
 use bellows_proto::types::constraint::Operator;
+use bellows_proto::types::disruption_budget::Amount;
 use bellows_proto::types::spread::WhenFull;
-use bellows_proto::types::{AppSpec, Constraint, Spread};
+use bellows_proto::types::{AppSpec, Constraint, DisruptionBudget, Spread};
 use bellows_types::app::bounds;
 use serde_json::{Value, json};
 
 use super::block_format::BlockFormat;
 use super::collections::{list, long_list};
-use super::scalars::{boolean, described_keyword, duration, integer, keyword_schema, label_key, scalar};
+use super::scalars::{boolean, described_keyword, duration, integer, keyword_schema, label_key, percent, scalar};
 use super::schema;
 use super::value_format::ValueFormat;
 use super::yaml::YamlValue;
@@ -22,8 +23,47 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
     app.field("spread", spread().optional(), |app| &mut app.spread).describe(SPREAD);
     app.field("max_per_node", integer(bounds::PER_NODE, "2").optional(), |app| &mut app.max_per_node)
         .describe("Maximum number of replicas on one node");
+    app.field("priority", priority(), |app| &mut app.priority).describe(
+        "On a full cluster, the app takes room from apps with a lower priority, also from busy replicas [default: 0]",
+    );
+    app.field("disruption_budget", disruption_budget().optional(), |app| &mut app.disruption_budget).describe("How many replicas releases, drains and rebalancing replace at a time, as a number or a share [default: 25% start at a time, however many are still ending]");
     app.field("when_cut_off", when_cut_off(), |app| &mut app.stop_after_cut_off_ms)
         .describe("What an agent does when it loses all controllers [default: keep_running]");
+}
+
+fn priority() -> ValueFormat<i32> {
+    const MOST: i32 = bounds::MAX_PRIORITY;
+    ValueFormat::new(
+        |field, problems| {
+            let number =
+                if let YamlValue::Plain(text) = &field.node.value { text.replace('_', "").parse().ok() } else { None };
+            number
+                .filter(|number| (-MOST..=MOST).contains(number))
+                .or_else(|| field.expected(problems, &format!("a whole number from -{MOST} to {MOST}, for example 10")))
+        },
+        i32::to_string,
+        json!({ "type": "integer", "format": "int32", "minimum": -MOST, "maximum": MOST }),
+    )
+}
+
+fn disruption_budget() -> ValueFormat<DisruptionBudget> {
+    let (replicas, share) = (integer::<u32>(bounds::MAX_REPLICAS, "1"), percent(bounds::BUDGET_PERMILLE, "25%"));
+    let schema = json!({ "anyOf": [replicas.schema(), share.schema()] });
+    ValueFormat::new(
+        move |field, problems| {
+            let amount = match &field.node.value {
+                YamlValue::Text(_) => share.read(field, problems).map(Amount::Permille),
+                _ => replicas.read(field, problems).map(Amount::Replicas),
+            };
+            amount.map(|amount| DisruptionBudget { amount: Some(amount) })
+        },
+        |budget| match budget.amount {
+            Some(Amount::Replicas(replicas)) => replicas.to_string(),
+            Some(Amount::Permille(share)) => super::units::show_permille(share.into()),
+            None => String::new(),
+        },
+        schema,
+    )
 }
 
 /// The field of each operator, and the name and description of its schema.

@@ -19,6 +19,8 @@ pub const MOUNTS: &str = "mounts";
 pub const METRICS: &str = "metrics";
 /// `Route.no_wake`.
 pub const NO_WAKE: &str = "no-wake";
+/// `priority`, `disruption_budget` and `Rebalance`.
+pub const REBALANCING: &str = "rebalancing";
 /// `policy.schedule`, and overrides of a policy.
 pub const SCHEDULES: &str = "schedules";
 pub const PROXY_PROTOCOL: &str = "proxy-protocol";
@@ -54,8 +56,9 @@ pub const BEFORE_NAMES: [&str; 11] = [
     ROUTE_TIMEOUTS,
 ];
 
-const SINCE_NAMES: [&str; 12] = [
+const SINCE_NAMES: [&str; 13] = [
     ATOMIC_APPLY,
+    REBALANCING,
     AUTO_IDLE_GRACE,
     METRICS,
     NO_WAKE,
@@ -104,6 +107,7 @@ impl AppSpec {
             (NO_WAKE, self.has_no_wake()),
             (SCHEDULES, !self.schedule().is_empty()),
             (PROXY_PROTOCOL, self.ports.iter().any(|port| port.proxy_protocol)),
+            (REBALANCING, self.priority != 0 || self.disruption_budget.is_some()),
             (RELEASE_TIMES, self.min_ready.is_some() || self.rollback_after.is_some()),
             (ROUTE_CERTIFICATES, self.has_route_certificates()),
             (ROUTE_TIMEOUTS, self.traffic.routes.iter().any(|route| route.timeouts != RouteTimeouts::default())),

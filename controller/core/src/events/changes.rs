@@ -205,11 +205,15 @@ pub(super) fn re_evaluate_replica(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot
     let replica = ctx.state.replicas.at(slot);
     let was_reachable_orphan =
         replica.ownership == OwnershipStatus::Orphan && replica.reachability == Reachability::Reachable;
+    let is_moving =
+        ctx.state.apps.get(&replica.app).is_some_and(|status| status.moves.running.contains_key(&replica.id));
     match ctx.view().classify(&replica.origin()) {
         _ if replica.ownership == OwnershipStatus::Discarded => {}
         (OwnershipStatus::Discarded, _) => discard(ctx, slot),
         // Its stop was ordered while it belonged to an app.
         (OwnershipStatus::Orphan, _) if replica.retirement.is_some() => {}
+        // It stays outdated until its move is complete or given up.
+        (OwnershipStatus::Declared, ReplicaRole::Current) if is_moving => {}
         (ownership, role) => ctx.state.change(slot, |replica| (replica.ownership, replica.role) = (ownership, role)),
     }
     if was_reachable_orphan {

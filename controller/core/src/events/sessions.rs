@@ -125,7 +125,7 @@ fn start_incarnation(
     let cluster = ctx.model.cluster.clone();
     // Random, because this agent may not have seen an incarnation that an earlier restore has started from the same one.
     let step = incarnation_step(ctx.state.leadership_id);
-    ctx.propose(Change::FoundCluster { cluster, incarnation: highest + step });
+    ctx.propose(Change::FoundCluster { cluster, incarnation: highest + step, rebalances: false });
     let why = format!(
         "node {name} has obeyed another leader (fence {obeyed}) than this one (fence {own}): this controller was replaced, or its state comes from an older copy and it starts a new incarnation"
     );

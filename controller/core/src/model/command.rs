@@ -35,6 +35,9 @@ pub enum Change {
         cluster: String,
         /// 1, or one more than that of the restored backup.
         incarnation: u64,
+        /// Counts only for a new cluster.
+        #[serde(default)]
+        rebalances: bool,
     },
     /// Declares an app, or a new revision of it.
     ApplyApp {
@@ -190,6 +193,7 @@ pub enum Change {
     /// This and the following changes need feature level 7.
     OverrideScale(OverrideRequest),
     SetMetric(MetricUpdate),
+    SetRebalancing(bool),
 }
 
 impl Change {
@@ -215,7 +219,7 @@ impl Change {
 
     /// The same for feature level 7.
     pub fn needs_feature_level_7(&self) -> bool {
-        matches!(self, Self::OverrideScale(_) | Self::SetMetric(_))
+        matches!(self, Self::OverrideScale(_) | Self::SetMetric(_) | Self::SetRebalancing(_))
     }
 
     /// Returns the specs that it declares.

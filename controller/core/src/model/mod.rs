@@ -95,6 +95,9 @@ pub struct Model {
     pub awaited_nodes: BTreeSet<NodeId>,
     #[serde(default)]
     pub acme: acme::AcmeState,
+    /// The leader moves replicas to even out the cluster.
+    #[serde(default)]
+    pub rebalances: bool,
     #[serde(skip)]
     pub certificate_claims: derived::Derived<certificate_claims::CertificateClaims<AppId>>,
     #[serde(skip)]

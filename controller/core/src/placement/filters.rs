@@ -1,6 +1,6 @@
 //! Decides which nodes can take a replica. Each rejection names its filter, so that lack of room can be explained.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
@@ -33,6 +33,8 @@ pub enum Filter {
     DelayedWake,
     Cpu,
     Memory,
+    /// Replicas are preempted there for another app.
+    Promised,
     MaxPerNode,
     /// It lacks the label of the spread.
     NoSpreadLabel,
@@ -55,6 +57,8 @@ pub struct PlacementRequest<'a> {
     pub unused_memory: Option<UnusedMemoryFilter>,
     /// See [`delayed_wakes`].
     pub delayed_wakes: BTreeMap<NodeId, Resources>,
+    /// Nodes for which [`is_promised`] holds.
+    pub promised: BTreeSet<NodeId>,
 }
 
 impl<'s> PlacementRequest<'s> {
@@ -66,13 +70,21 @@ impl<'s> PlacementRequest<'s> {
         trial: bool,
     ) -> Self {
         let delayed_wakes = if trial { BTreeMap::new() } else { delayed_wakes(view, app, spec) };
-        Self { app, spec, spread, trial, is_memory_measured: false, unused_memory: None, delayed_wakes }
+        let promised = view.state.promised.keys().copied().filter(|node| is_promised(view, *node, app)).collect();
+        Self { app, spec, spread, trial, is_memory_measured: false, unused_memory: None, delayed_wakes, promised }
     }
 
     /// Crashes of a trial do not speak against a node for the revision that works, and the reverse.
     pub fn backoff<'a>(&self, status: &'a AppStatus) -> &'a CrashBackoff {
         if self.trial { &status.trial.backoff } else { &status.backoff }
     }
+}
+
+/// Returns whether a node's room is kept for another app. Otherwise a preempted app would start again in the room of its first replica,
+/// while the second one is still ending.
+pub fn is_promised(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
+    let waits = |other: &AppId| view.state.unplaced.contains(other) && view.priority(*other) >= view.priority(app);
+    view.state.promised.get(&node).is_some_and(|apps| !apps.contains(&app) && apps.iter().any(waits))
 }
 
 /// Applies the filters that do not depend on the replicas on the node.
@@ -149,6 +161,9 @@ fn rejection_by_app(
     request: &PlacementRequest<'_>,
     class: &EquivalenceClass,
 ) -> Option<Filter> {
+    if request.promised.contains(&node) {
+        return Some(Filter::Promised);
+    }
     if has_reached_max_per_node(view, request.app, node, request.spec) {
         return Some(Filter::MaxPerNode);
     }

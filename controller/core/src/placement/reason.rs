@@ -21,6 +21,7 @@ fn decision_reason(view: &ClusterView<'_>, decision: &PlacementDecision) -> Reas
         StartReason::Growth => ("least_loaded", "more replicas were wanted"),
         StartReason::Replacement => ("replacement", "replaces a replica on a lost node"),
         StartReason::Rollout => ("take_over", "replaces an outdated replica"),
+        StartReason::Rebalance => ("rebalance", "replaces a replica that is moved to even out the cluster"),
         StartReason::Trial => (TRIAL, "tries the new revision"),
         StartReason::Allowance => (ALLOWANCE, "wakes the app on a node with an allowance"),
         StartReason::Standby => ("standby", "started in the background for the standby"),
@@ -51,7 +52,7 @@ fn decision_reason(view: &ClusterView<'_>, decision: &PlacementDecision) -> Reas
                 text.push_str(" (overloaded)");
             }
         }
-        None if decision.reason == StartReason::Allowance => {}
+        None if matches!(decision.reason, StartReason::Allowance | StartReason::Rebalance) => {}
         None => text.push_str(", no other node had room"),
     }
     if decision.for_image {

@@ -105,6 +105,7 @@ impl RejectedNodes {
             Filter::Draining => "draining".to_owned(),
             Filter::NotUp => "not connected".to_owned(),
             Filter::Constraint(at) => spec.constraints.get(at).map_or_else(String::new, unmet),
+            Filter::Promised => "whose room is being freed for another app".to_owned(),
             Filter::DelayedWake => "where its standby replica waits for room to wake".to_owned(),
             Filter::Cpu => format!("with too little CPU ({} requested, at most {} free)", requested.cpu, self.free.cpu),
             Filter::Memory => {
@@ -150,6 +151,7 @@ impl RejectedNodes {
                 let (requested, free, capacity) = (spec.resources.memory, self.free.memory, self.capacity.memory);
                 room_remedy("resources.memory", "memory", requested > capacity, (requested, free, capacity))
             }
+            Filter::Promised => "wait until that app has started, add a node, or raise `priority`".to_owned(),
             Filter::MaxPerNode => "raise `max_per_node`, or add nodes".to_owned(),
             Filter::NoSpreadLabel => "start these agents with that label (`--label`), or change `spread.by`".to_owned(),
             Filter::Spread => "free room in the other zones, raise `max_skew`, or set `when_full: relax`".to_owned(),
@@ -202,7 +204,7 @@ fn short_remedy(filter: Filter, is_memory_measured: bool) -> &'static str {
         Filter::Cordoned | Filter::Draining => "Run `bellows uncordon NODE`",
         Filter::NotUp => "Check the servers that `bellows nodes` shows as not connected",
         Filter::Constraint(_) => "Add a node with that label, or change the constraint",
-        Filter::DelayedWake => "Add a node, or stop other replicas",
+        Filter::DelayedWake | Filter::Promised => "Add a node, or stop other replicas",
         Filter::Cpu => "Add a node, or lower `resources.cpu` or the number of replicas",
         Filter::Memory if is_memory_measured => {
             "The app uses more than `resources.memory`. Add a node, or stop other replicas"

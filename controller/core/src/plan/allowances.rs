@@ -14,7 +14,7 @@ use crate::context::{ClusterView, LeaderContext};
 use crate::effect::Effect;
 use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::model::App;
-use crate::placement::filters::out_of_service;
+use crate::placement::filters::{is_promised, out_of_service};
 use crate::placement::rank::rank;
 use crate::state::allowance::{Allowance, GrantedAllowance};
 use crate::state::node::NodeStatus;
@@ -77,6 +77,7 @@ fn may_order(view: &ClusterView<'_>, granted: &GrantedAllowance) -> bool {
         && image_holder.is_none_or(|first| first == node)
         && view.replicas_on(allowance.app, node) == 0
         && has_room(view, node, spec)
+        && !is_promised(view, node, allowance.app)
 }
 
 fn has_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> bool {

@@ -21,7 +21,11 @@ pub fn evict_for_rollout(ctx: &mut LeaderContext<'_>, app: AppId) {
     let counts = status.counts;
     let all_ready = counts.current == counts.current_ready && counts.retiring + counts.stopping + counts.held == 0;
     let replaced = status.evicted_at.is_none_or(|current| counts.current > current);
-    if counts.outdated == 0 || status.unplaced.as_ref().is_none_or(|unplaced| unplaced.trial) || !all_ready || !replaced
+    if counts.outdated == 0
+        || !status.moves.running.is_empty()
+        || status.unplaced.as_ref().is_none_or(|unplaced| unplaced.trial)
+        || !all_ready
+        || !replaced
     {
         return;
     }

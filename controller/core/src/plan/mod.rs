@@ -67,6 +67,7 @@ fn plan_marked(ctx: &mut LeaderContext<'_>) {
 fn retry_unplaced(ctx: &mut LeaderContext<'_>) {
     let state = &mut *ctx.state;
     if state.unplaced.is_empty() {
+        state.promised.clear();
         state.room_freed = false;
         return;
     }
@@ -93,6 +94,7 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
         return;
     }
     crate::routing::mark_asleep(ctx, app);
+    rebalance::follow_moves(ctx, app);
     standby::retire_outdated(ctx, app);
     retire::expire_drains(ctx, app);
     retire::advance_all(ctx, app);
@@ -171,6 +173,7 @@ fn plan_input(ctx: &mut LeaderContext<'_>, app: AppId) -> PlanInput {
         unparkable,
         backing_off: status.backoff.delay.waiting(ctx.now),
         surge: ctx.limits.surge,
+        budget: ctx.model.apps.get(&app).and_then(|declared| declared.current.spec.disruption_budget),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::state::placement::StartReason;
 use crate::state::replica::ReplicaCounts;
+use bellows_types::app::DisruptionBudget;
 use bellows_types::units::Permille;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -15,8 +16,9 @@ pub struct PlanInput {
     pub unparkable: u32,
     /// Crashed or rejected; their replacements wait for the back-off.
     pub backing_off: u32,
-    /// Replicas allowed above `wanted` during a rollout.
+    /// Replicas allowed above `wanted` during a rollout, unless the app has a budget.
     pub surge: Permille,
+    pub budget: Option<DisruptionBudget>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -71,10 +73,12 @@ impl ReplicaPlan {
     }
 }
 
-/// Returns at least 1, so that a rollout of a small app can proceed.
+/// Returns how many replicas may run above the wanted count. A declared budget also counts the old ones that have not ended yet.
 fn surge(input: &PlanInput) -> u32 {
-    let extra = u64::from(input.wanted) * u64::from(input.surge.0) / 1_000;
-    u32::try_from(extra).unwrap_or(u32::MAX).max(1)
+    match input.budget {
+        Some(budget) => budget.of(input.wanted).saturating_sub(input.observed.retiring + input.observed.stopping),
+        None => DisruptionBudget::Share(input.surge).of(input.wanted),
+    }
 }
 
 #[cfg(test)]

@@ -64,9 +64,10 @@ fn retirement_reason(view: &ClusterView<'_>, slot: ReplicaSlot, current: bool) -
         return (RetirementCause::Drained, Reason::new("drained", text));
     }
     let serving = view.model.apps.get(&app).map(|declared| declared.serving());
-    if let Some(spread) = spread_of(view, app).filter(|_| serving.is_some_and(|one| one.runs_like(replica.revision))) {
-        let text = format!("the spread over \"{}\" was uneven; its replacement is ready", spread.by);
-        return (RetirementCause::Surplus, Reason::new("spread", text));
+    let moved = view.state.apps.get(&app).and_then(|status| status.moves.running.get(&replica.id));
+    if let Some(moved) = moved.filter(|_| serving.is_some_and(|one| one.runs_like(replica.revision))) {
+        let text = format!("{}; it is replaced on {}", moved.reason.text, view.node_name(moved.to));
+        return (RetirementCause::Moved, Reason { text, ..moved.reason.clone() });
     }
     let number = serving.map_or(0, |serving| serving.number.0);
     let text = format!("revision {number} replaces revision {}", replica.revision);
@@ -108,8 +109,8 @@ pub fn retire(
     let (grace, drain_time) = ctx.view().stop_times(app);
     let deadline = deadline.unwrap_or(ctx.now + drain_time);
     // An idle surplus replica is parked first, because demand may return.
-    let after_job =
-        workers::stop_after_job(&ctx.view(), replica, deadline).filter(|_| cause != RetirementCause::Surplus);
+    let after_job = workers::stop_after_job(&ctx.view(), replica, deadline)
+        .filter(|_| !matches!(cause, RetirementCause::Surplus | RetirementCause::Moved));
     let (stage, action) = if deadline <= ctx.now || !ctx.rules.park_first {
         (RetirementStage::Stopping, OrderAction::Stop { only_if_idle: false, grace })
     } else if let Some(action) = after_job {
@@ -316,7 +317,10 @@ pub fn unparkable(view: &ClusterView<'_>, app: AppId) -> u32 {
 
 fn may_unpark(view: &ClusterView<'_>, slot: ReplicaSlot) -> bool {
     let replica = view.state.replicas.at(slot);
-    let early = |one: &Retirement| one.cause != RetirementCause::AppRemoved && one.stage <= RetirementStage::Parked;
+    let early = |one: &Retirement| {
+        !matches!(one.cause, RetirementCause::AppRemoved | RetirementCause::Preempted)
+            && one.stage <= RetirementStage::Parked
+    };
     replica.role == ReplicaRole::Current
         && replica.reachability == Reachability::Reachable
         && replica.observed.lifecycle < Lifecycle::Stopping

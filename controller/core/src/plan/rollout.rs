@@ -96,6 +96,16 @@ pub fn blockers(view: &ClusterView<'_>, app: AppId) -> String {
     if counts.retiring + counts.stopping > 0 {
         texts.push(format!("{} stopping", count(counts.retiring + counts.stopping, "replica is", "replicas are")));
     }
+    let budget = view.model.apps.get(&app).and_then(|declared| declared.current.spec.disruption_budget);
+    texts.extend(budget.map(|budget| format!("`disruption_budget` allows {} at a time", budget.of(view.wanted(app)))));
+    texts.extend(
+        status
+            .moves
+            .running
+            .values()
+            .next()
+            .map(|one| format!("rebalancing moves replicas, because {}", one.reason.text)),
+    );
     if texts.is_empty() {
         texts.push("new replicas are about to start".to_owned());
     }

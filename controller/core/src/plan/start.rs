@@ -105,13 +105,18 @@ fn start_batch(ctx: &mut LeaderContext<'_>, batch: StartBatch<'_>) -> u32 {
 
 /// Orders the replica of an allowance. The agent starts it once, whether or not it has used the allowance already.
 pub fn start_allowed(ctx: &mut LeaderContext<'_>, granted: GrantedAllowance) -> bool {
-    let (Allowance { id, app, .. }, node) = (granted.allowance, granted.node);
+    let Allowance { id, app, .. } = granted.allowance;
+    start_on(ctx, (id, app), granted.node, StartReason::Allowance)
+}
+
+/// Orders a replica of the serving revision on a node that the caller has chosen.
+pub fn start_on(ctx: &mut LeaderContext<'_>, (id, app): (ReplicaId, AppId), node: NodeId, reason: StartReason) -> bool {
     let (Some(declared), Some(status)) = (ctx.model.apps.get(&app), ctx.state.node(node)) else {
         return false;
     };
     let decision = PlacementDecision {
-        rank: rank(&ctx.view(), node, 0, 0),
-        reason: StartReason::Allowance,
+        rank: rank(&ctx.view(), node, ctx.view().staying_on(app, node), 0),
+        reason,
         for_image: false,
         load: status.load(),
         load_age: ctx.now - status.measured_at.unwrap_or(ctx.now),

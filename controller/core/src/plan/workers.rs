@@ -61,7 +61,16 @@ pub fn is_by_autoscaler(view: &ClusterView<'_>, replica: &Replica, retirement: &
 pub fn waits_until_idle(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> bool {
     let has_metrics =
         view.model.apps.get(&replica.app).is_some_and(|declared| !declared.current.spec.metrics().is_empty());
-    is_by_autoscaler(view, replica, retirement) && (replica.observed.busy_mark || !has_metrics)
+    is_only_moved(view, replica, retirement)
+        || (is_by_autoscaler(view, replica, retirement) && (replica.observed.busy_mark || !has_metrics))
+}
+
+/// Returns whether the replica ends only to even out the cluster.
+fn is_only_moved(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> bool {
+    retirement.cause == RetirementCause::Moved
+        && view.model.apps.get(&replica.app).is_some_and(|declared| declared.serving().runs_like(replica.revision))
+        && view.wanted(replica.app) > 0
+        && drain_deadline(view, replica.node).is_none()
 }
 
 /// Returns whether a release has made a replica outdated that the autoscaler keeps for its busy mark.
@@ -75,15 +84,16 @@ pub fn is_overtaken_by_release(view: &ClusterView<'_>, replica: &Replica, retire
 }
 
 /// Returns when a busy replica is stopped. For the autoscaler, the time starts again while the replica holds its busy mark. No work is
-/// cut off for the room of another app either.
+/// cut off for a move either, or for an app that may only take idle replicas.
 pub fn deadline(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> Timestamp {
     let observed = &replica.observed;
     let is_busy = matches!(observed.activity, Activity::Busy { .. });
-    let is_protected = observed.busy_mark || (is_busy && replica.is_retiring_for_room());
+    let is_moved = is_only_moved(view, replica, retirement);
+    let is_protected = observed.busy_mark || (is_busy && (is_moved || replica.is_retiring_for_room()));
     let marked_at =
         if is_protected { Some(view.now) } else { Some(observed.marked_at).filter(|at| *at > Timestamp(0)) };
     // The mark is read once per heartbeat, so a pause between two jobs may look that long.
     let length = view.stop_times(replica.app).1.max(view.limits.min_observation);
-    let extended = marked_at.filter(|_| is_by_autoscaler(view, replica, retirement)).map(|at| at + length);
+    let extended = marked_at.filter(|_| is_moved || is_by_autoscaler(view, replica, retirement)).map(|at| at + length);
     extended.map_or(retirement.deadline, |extended| extended.max(retirement.deadline))
 }

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::backoff::CrashBackoff;
 use super::crashes::CrashLoopEnd;
+use super::rebalance::AppMoves;
 use super::replica::ReplicaCounts;
 use super::replica_index::ReplicaIndex;
 use super::requests::RequestCounts;
@@ -66,6 +67,7 @@ pub struct AppStatus {
     pub failed_start: Option<(RevisionNumber, ExitStatus)>,
     pub trial: TrialStatus,
     pub standby: AppStandby,
+    pub moves: AppMoves,
     /// First revisions of the serving and of the newest program, to notice when either changes.
     pub runs_since: (RevisionNumber, RevisionNumber),
     /// Replicas that get fewer requests, so that they become idle.

@@ -18,6 +18,7 @@ use super::node_changes::NodeChanges;
 use super::node_names::NodeNames;
 use super::operations::OperationsStatus;
 use super::outbox::{PendingOrder, PendingOrders};
+use super::rebalance::NodeBalance;
 use super::replica::{Replica, ReplicaCounts, ReplicaSlot};
 use super::replica_store::ReplicaStore;
 use super::routes::RouteChanges;
@@ -82,7 +83,10 @@ pub struct ClusterState {
     pub background_start_seen_at: Option<Timestamp>,
     /// Apps for which replicas are ending. Room that is freed goes to them alone, although it may be enough only for smaller apps so far.
     pub awaiting_room: BTreeSet<AppId>,
+    /// Nodes on which replicas are preempted, and the apps that get their room.
+    pub promised: BTreeMap<NodeId, BTreeSet<AppId>>,
     pub rebalanced_at: Timestamp,
+    pub balance: BTreeMap<NodeId, NodeBalance>,
     #[serde(skip)]
     pub node_changes: NodeChanges,
     /// Candidate nodes in order. Derived from the rest.
@@ -147,6 +151,8 @@ impl ClusterState {
             background_start_seen_at: None,
             awaiting_room: BTreeSet::new(),
             rebalanced_at: now,
+            balance: BTreeMap::new(),
+            promised: BTreeMap::new(),
             node_changes: NodeChanges::default(),
             classes: ClassCache::default(),
             timers: BTreeSet::new(),

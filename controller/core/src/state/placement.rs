@@ -50,6 +50,8 @@ pub enum StartReason {
     Allowance,
     /// Starts in the background, to be kept in standby.
     Standby,
+    /// Replaces a replica that rebalancing moves.
+    Rebalance,
 }
 
 /// The chosen node with the figures that decided. `placement::reason` puts it into words.

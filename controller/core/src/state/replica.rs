@@ -199,6 +199,10 @@ pub enum RetirementCause {
     Outdated,
     Drained,
     Discarded,
+    /// An app with a higher priority, or one below its minimum, needs its room.
+    Preempted,
+    /// Rebalancing has replaced it. It ends only when it is idle.
+    Moved,
 }
 
 /// Only advances, except that a rejected stop returns it to `Parked`.

@@ -7,11 +7,12 @@ use serde::Serialize;
 
 use super::View;
 use super::rows::AppRow;
-use crate::ids::AppId;
+use crate::ids::{AppId, ReplicaId};
 use crate::model::App;
 use crate::model::apply::POLICIES;
 use crate::plan::rollout::blockers;
 use crate::state::app::AppStatus;
+use crate::state::rebalance::RunningMove;
 
 use bellows_types::reason::count;
 
@@ -51,9 +52,10 @@ impl View<'_> {
             answers.extend(self.crash_loop(id).map(|why| Answer::new("Why has it not settled?", why, Vec::new())));
             answers.extend(self.explain_standby(declared, status));
             answers.extend(self.explain_limits(id));
-            answers.extend(explain_unplaced(status));
+            answers.extend(self.explain_unplaced(id, status));
             answers.extend(self.explain_waiting(status));
             answers.extend(self.explain_refusals(status));
+            answers.extend(self.explain_moves(status));
             answers.extend(self.explain_rollout(id, status));
         }
         answers.extend(self.explain_certificates(declared));
@@ -143,6 +145,15 @@ impl View<'_> {
         Some(Answer::new("Why do outdated replicas run?", answer, Vec::new()))
     }
 
+    fn explain_moves(&self, status: &AppStatus) -> Option<Answer> {
+        let line = |(id, one): (&ReplicaId, &RunningMove)| {
+            format!("{id} moves to {}, because {}", self.node_name(one.to), one.reason.text)
+        };
+        let facts: Vec<String> = status.moves.running.iter().map(line).collect();
+        let answer = "rebalancing replaces them; each ends when its replacement is ready and it is idle";
+        (!facts.is_empty()).then(|| Answer::new("Why do replicas move?", answer, facts))
+    }
+
     fn explain_ends(&self, status: &AppStatus) -> Option<Answer> {
         let known = Some(status.terminated.len()).filter(|known| *known > 0)?;
         let listed = known.min(MAX_LISTED_ENDS);
@@ -153,17 +164,21 @@ impl View<'_> {
         let lines = status.terminated.iter().rev().take(listed).map(|one| self.terminated_line(one)).collect();
         Some(Answer::new("Which replicas ended, and why?", answer, lines))
     }
-}
 
-fn explain_unplaced(status: &AppStatus) -> Option<Answer> {
-    let unplaced = status.unplaced.as_ref()?;
-    let question = format!("Why is there no node for {}?", count(unplaced.count, "replica", "replicas"));
-    let answer = match unplaced.rejected_nodes {
-        0 => unplaced.text.clone(),
-        nodes => {
-            let nodes = count(nodes, "node has", "nodes have");
-            format!("{nodes} rejected them since {}, each for the first reason that applies", unplaced.since.utc())
+    fn explain_unplaced(&self, id: AppId, status: &AppStatus) -> Option<Answer> {
+        let unplaced = status.unplaced.as_ref()?;
+        let question = format!("Why is there no node for {}?", count(unplaced.count, "replica", "replicas"));
+        let answer = match unplaced.rejected_nodes {
+            0 => unplaced.text.clone(),
+            nodes => {
+                let nodes = count(nodes, "node has", "nodes have");
+                format!("{nodes} rejected them since {}, each for the first reason that applies", unplaced.since.utc())
+            }
+        };
+        let mut facts = unplaced.facts.clone();
+        if self.state()?.awaiting_room.contains(&id) {
+            facts.push("replicas of other apps are ending to make room".to_owned());
         }
-    };
-    Some(Answer::new(question, answer, unplaced.facts.clone()))
+        Some(Answer::new(question, answer, facts))
+    }
 }

@@ -7,6 +7,7 @@ mod explain_replica;
 mod images;
 mod limits;
 pub mod mounts;
+pub mod moves;
 pub mod release;
 pub mod rows;
 mod scaling;

@@ -13,6 +13,8 @@ mod metrics;
 mod notices;
 mod placement;
 mod ports;
+mod priority;
+mod rebalance;
 mod releases;
 mod restored;
 mod restored_releases;

@@ -153,7 +153,7 @@ impl Comparison {
     fn new(nodes: u32, seed: u64) -> Self {
         let core = Core::new(Config { seed, ..Config::default() });
         let mut new = Self { core, now: Timestamp(1_000_000), index: 0, counts: BTreeMap::new(), compared: 0 };
-        new.commit(Change::FoundCluster { cluster: "test".to_owned(), incarnation: 1 });
+        new.commit(Change::FoundCluster { cluster: "test".to_owned(), incarnation: 1, rebalances: false });
         new.core.step(new.now, Input::BecameLeader { term: 1 });
         (1..=nodes).for_each(|node| new.join(node));
         for app in 1..=6 {

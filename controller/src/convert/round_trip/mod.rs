@@ -74,7 +74,11 @@ fn change() -> impl Strategy<Value = Change> {
     let wanted = btree_map(any::<u32>().prop_map(AppId), decision, 0..4);
     prop_oneof![
         scaling::change().boxed(),
-        (text(), any::<u64>()).prop_map(|(cluster, incarnation)| Change::FoundCluster { cluster, incarnation }),
+        (text(), any::<u64>()).prop_map(|(cluster, incarnation)| Change::FoundCluster {
+            cluster,
+            incarnation,
+            rebalances: incarnation % 2 == 0
+        }),
         (spec(), digest(), expected()).prop_map(|(spec, digest, expected)| Change::ApplyApp { spec, digest, expected }),
         (word(), word(), any::<u32>(), expected()).prop_map(|(tenant, name, replicas, expected)| Change::ScaleApp {
             tenant,

@@ -57,6 +57,7 @@ pub(super) fn window() -> impl Strategy<Value = ScheduleWindow> {
 pub(super) fn change() -> impl Strategy<Value = Change> {
     let replicas_for = of((any::<u32>(), (1..u64::MAX).prop_map(Millis)));
     prop_oneof![
+        any::<bool>().prop_map(Change::SetRebalancing),
         (NAME, NAME, replicas_for, of(any::<u64>().prop_map(Generation))).prop_map(
             |(tenant, name, replicas_for, expected)| Change::OverrideScale(OverrideRequest {
                 tenant,

@@ -482,6 +482,10 @@ impl Operator for MockService {
         Err(Status::unimplemented("tested with a real controller"))
     }
 
+    async fn rebalance(&self, _: Request<RebalanceRequest>) -> RpcResult<RebalanceResponse> {
+        Err(Status::unimplemented("tested with a real controller"))
+    }
+
     async fn set_metric(&self, _: Request<SetMetricRequest>) -> RpcResult<SetMetricResponse> {
         Err(Status::unimplemented("tested with a real controller"))
     }

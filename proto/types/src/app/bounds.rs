@@ -31,6 +31,9 @@ pub const REPLICAS: Bounds = bounds(0, 1_000_000);
 pub const MAX_REPLICAS: Bounds = bounds(1, REPLICAS.max);
 pub const PER_NODE: Bounds = bounds(1, REPLICAS.max);
 pub const SKEW: Bounds = bounds(1, REPLICAS.max);
+pub const BUDGET_PERMILLE: Bounds = bounds(1, 1_000);
+/// The lowest priority is its negative.
+pub const MAX_PRIORITY: i32 = 1_000_000;
 
 /// 10m is 1 ms in each 100 ms, the smallest quota of a cgroup.
 pub const CPU_MILLI: Bounds = bounds(10, 4_096_000);

@@ -33,7 +33,7 @@ pub use health::{CheckAction, HealthCheck, HealthChecks};
 pub use limits::{DiskRates, ReplicaLimits};
 pub use metrics::{MetricPolicy, MetricSource, MetricValue};
 pub use mounts::Mounts;
-pub use placement::{Constraint, ConstraintOperator, Spread, WhenFull};
+pub use placement::{Constraint, ConstraintOperator, DisruptionBudget, Spread, WhenFull};
 pub use request_match::RequestMatch;
 pub use scale::{Autoscaling, Scale, ScalingPolicy, ScalingRate};
 pub use schedule::ScheduleWindow;
@@ -81,6 +81,11 @@ pub struct AppSpec {
     pub constraints: Vec<Constraint>,
     pub spread: Option<Spread>,
     pub max_per_node: Option<u32>,
+    /// On a full cluster, an app takes room from those with a lower one.
+    #[serde(default)]
+    pub priority: i32,
+    #[serde(default)]
+    pub disruption_budget: Option<DisruptionBudget>,
     pub on_disconnect: DisconnectPolicy,
     #[serde(default)]
     pub traffic: Traffic,
@@ -142,6 +147,8 @@ impl AppSpec {
             ("policy.metrics", !self.metrics().is_empty()),
             ("policy.schedule", !self.schedule().is_empty()),
             ("routes.no_wake", self.has_no_wake()),
+            ("priority", self.priority != 0),
+            ("disruption_budget", self.disruption_budget.is_some()),
         ];
         fields.into_iter().find_map(|(field, is_used)| is_used.then_some(field))
     }
@@ -169,6 +176,8 @@ impl AppSpec {
         same_rules.constraints.clone_from(&self.constraints);
         same_rules.spread.clone_from(&self.spread);
         same_rules.max_per_node = self.max_per_node;
+        same_rules.priority = self.priority;
+        same_rules.disruption_budget = self.disruption_budget;
         same_rules.stop_grace = self.stop_grace;
         same_rules.drain_deadline = self.drain_deadline;
         same_rules.min_ready = self.min_ready;

@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::bounds::{self, is_label_key};
-use super::validate::{Validator, number};
+use super::validate::{Validator, number, percent};
+use crate::units::Permille;
 
 /// A condition on a node's labels.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -44,6 +45,36 @@ pub enum WhenFull {
     Refuse,
 }
 
+/// How many replicas releases, drains and rebalancing replace at a time, from the start of a replacement until the old replica has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DisruptionBudget {
+    Replicas(u32),
+    /// Of the wanted replicas.
+    Share(Permille),
+}
+
+impl DisruptionBudget {
+    /// Returns at least 1, so that a small app can be released.
+    pub fn of(self, wanted: u32) -> u32 {
+        match self {
+            Self::Replicas(replicas) => replicas,
+            Self::Share(share) => u32::try_from(u64::from(wanted) * u64::from(share.0) / 1_000).unwrap_or(u32::MAX),
+        }
+        .max(1)
+    }
+
+    pub(super) fn validate(self, validator: &mut Validator) {
+        match self {
+            Self::Replicas(replicas) => {
+                validator.require_range(bounds::MAX_REPLICAS, "disruption_budget", replicas.into(), number)
+            }
+            Self::Share(share) => {
+                validator.require_range(bounds::BUDGET_PERMILLE, "disruption_budget", share.0.into(), percent)
+            }
+        }
+    }
+}
+
 impl Constraint {
     pub(super) fn validate(&self, validator: &mut Validator, field: &str) {
         validate_label(validator, field, &self.label);
@@ -81,8 +112,31 @@ mod wire {
     use bellows_proto::types as proto;
     use proto::constraint::Operator;
 
-    use super::{Constraint, ConstraintOperator, Spread, WhenFull};
-    use crate::wire::InvalidField;
+    use proto::disruption_budget::Amount;
+
+    use super::{Constraint, ConstraintOperator, DisruptionBudget, Permille, Spread, WhenFull};
+    use crate::wire::{InvalidField, required};
+
+    impl From<DisruptionBudget> for proto::DisruptionBudget {
+        fn from(budget: DisruptionBudget) -> Self {
+            let amount = match budget {
+                DisruptionBudget::Replicas(replicas) => Amount::Replicas(replicas),
+                DisruptionBudget::Share(share) => Amount::Permille(share.0),
+            };
+            Self { amount: Some(amount) }
+        }
+    }
+
+    impl TryFrom<proto::DisruptionBudget> for DisruptionBudget {
+        type Error = InvalidField;
+
+        fn try_from(budget: proto::DisruptionBudget) -> Result<Self, InvalidField> {
+            Ok(match required("disruption_budget", budget.amount)? {
+                Amount::Replicas(replicas) => Self::Replicas(replicas),
+                Amount::Permille(share) => Self::Share(Permille(share)),
+            })
+        }
+    }
 
     impl From<&Constraint> for proto::Constraint {
         fn from(constraint: &Constraint) -> Self {

@@ -146,6 +146,14 @@ impl AppSpec {
     }
 
     fn validate_placement(&self, validator: &mut Validator) {
+        let most = bounds::MAX_PRIORITY;
+        validator.require(
+            (-most..=most).contains(&self.priority),
+            "priority",
+            "is out of range",
+            format!("use a value between -{most} and {most}"),
+        );
+        self.disruption_budget.iter().for_each(|budget| budget.validate(validator));
         if let Some(max) = self.max_per_node {
             validator.require_range(bounds::PER_NODE, "max_per_node", max.into(), number);
         }

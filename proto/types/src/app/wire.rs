@@ -71,6 +71,8 @@ impl From<&AppSpec> for proto::AppSpec {
             rollback_after_ms: spec.rollback_after.map(|length| length.0),
             constraints: spec.constraints.iter().map(Into::into).collect(),
             spread: spec.spread.as_ref().map(Into::into),
+            priority: spec.priority,
+            disruption_budget: spec.disruption_budget.map(Into::into),
             max_per_node: spec.max_per_node,
             stop_after_cut_off_ms: match spec.on_disconnect {
                 DisconnectPolicy::KeepRunning => None,
@@ -122,6 +124,8 @@ impl TryFrom<proto::AppSpec> for AppSpec {
             rollback_after: spec.rollback_after_ms.map(Millis),
             constraints: convert_all("constraints", spec.constraints)?,
             spread: spec.spread.map(TryInto::try_into).transpose()?,
+            priority: spec.priority,
+            disruption_budget: spec.disruption_budget.map(TryInto::try_into).transpose()?,
             max_per_node: spec.max_per_node,
             on_disconnect: match spec.stop_after_cut_off_ms {
                 None => DisconnectPolicy::KeepRunning,

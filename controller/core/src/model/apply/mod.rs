@@ -112,7 +112,7 @@ impl Application<'_> {
             Change::SetNodeState { node, state } => return self.set_node_state(*node, *state),
             Change::RemoveNode { node } => return self.remove_node(*node),
             Change::RemoveImage { name } => return self.remove_image(name),
-            Change::FoundCluster { cluster, incarnation } => self.found(cluster, *incarnation),
+            Change::FoundCluster { cluster, incarnation, rebalances } => self.found(cluster, *incarnation, *rebalances),
             Change::RecordWanted { wanted } => {
                 wanted.iter().for_each(|(app, decision)| self.record_wanted(*app, decision));
             }
@@ -161,6 +161,7 @@ impl Application<'_> {
             Change::Acme(change) => self.change_acme(change),
             Change::OverrideScale(request) => return self.override_scale(request),
             Change::SetMetric(update) => self.set_metric(update)?,
+            Change::SetRebalancing(is_on) => self.set_rebalancing(*is_on),
             Change::Resume => self.model.observing = false,
         }
         Ok(Outcome::Done)
@@ -172,7 +173,8 @@ impl Application<'_> {
     }
 
     /// A higher incarnation follows a restored copy. A repetition changes nothing.
-    fn found(&mut self, cluster: &str, incarnation: u64) {
+    fn found(&mut self, cluster: &str, incarnation: u64, rebalances: bool) {
+        self.model.rebalances |= rebalances && self.model.incarnation == 0;
         if incarnation > self.model.incarnation {
             self.model.incarnation = incarnation;
             self.model.cluster = cluster.to_owned();
@@ -182,6 +184,13 @@ impl Application<'_> {
     fn set_secret(&mut self, key: &str, value: Option<SealedSecret>) {
         let text = self.model.set_secret(key, value, self.command.at);
         self.audit(EventKind::ClusterChanged, None, None, "secret_changed", text);
+    }
+
+    fn set_rebalancing(&mut self, is_on: bool) {
+        if std::mem::replace(&mut self.model.rebalances, is_on) != is_on {
+            let text = format!("rebalancing is turned {}", if is_on { "on" } else { "off" });
+            self.audit(EventKind::ClusterChanged, None, None, "cluster_changed", text);
+        }
     }
 
     fn register_image(&mut self, name: &str, image: ImageRecord) {

@@ -6,14 +6,15 @@ use std::collections::BTreeMap;
 use bellows_types::report::StandbyState;
 use bellows_types::units::{Millis, Resources};
 
-use super::{Urgency, needed};
+use super::preemption::above_min;
+use super::{RoomClaim, Urgency, needed};
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
 use crate::input::Activity;
 use crate::plan::retire::is_retirable;
 use crate::plan::victims::{spread_of, victims};
 use crate::state::app::AppStatus;
-use crate::state::replica::{Reachability, Replica, ReplicaRole, ReplicaSlot, RetirementStage};
+use crate::state::replica::{Reachability, Replica, ReplicaRole, ReplicaSlot, RetirementCause, RetirementStage};
 
 /// A start is overdue after twice the measured time plus this.
 const START_MARGIN: Millis = Millis(5_000);
@@ -37,6 +38,8 @@ pub(super) enum VictimKind {
     StartingStandby,
     /// It is swapped out. It frees little, and its end costs a later request a whole start.
     Standby,
+    /// Any replica in service. See `preemption`.
+    Working,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -48,12 +51,13 @@ pub(super) struct Victim {
     pub rank: Millis,
     pub slot: ReplicaSlot,
     pub app: AppId,
+    pub priority: i32,
     pub node: NodeId,
     pub resources: Resources,
 }
 
 /// How many replicas of each kind an app may give up.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Spare {
     idle: u32,
     /// The idle ones that may go for `Urgency::Growth`.
@@ -61,6 +65,7 @@ pub(super) struct Spare {
     unready: u32,
     overdue: u32,
     stalled: u32,
+    above_min: u32,
 }
 
 /// Returns `None` for an app that keeps all its replicas.
@@ -75,7 +80,7 @@ pub(super) fn candidates(view: &ClusterView<'_>, app: AppId, status: &AppStatus)
     if running + counts.retiring <= min && counts.trial + counts.standby == 0 {
         return None;
     }
-    let needed = needed(view, app).max(min);
+    let (needed, priority) = (needed(view, app).max(min), view.priority(app));
     // A client that has given up on a slow start tries again. Otherwise apps could take the room from each other for ever.
     let is_starting =
         |(_, one): (ReplicaSlot, &Replica)| one.counts().starting > 0 && !is_start_hopeless(view, status, one);
@@ -87,7 +92,16 @@ pub(super) fn candidates(view: &ClusterView<'_>, app: AppId, status: &AppStatus)
     let stays = first_start.filter(|_| kept > 0 || (ready == 0 && status.requests.held > 0)).map(|(slot, _)| slot);
     let victim = |(slot, one): (ReplicaSlot, &Replica)| {
         let (kind, unused_for) = kind_of(view, status, one, unready > 0).filter(|_| stays != Some(slot))?;
-        Some(Victim { kind, unused_for, rank: unused_for, slot, app, node: one.node, resources: one.resources })
+        Some(Victim {
+            kind,
+            unused_for,
+            rank: unused_for,
+            slot,
+            app,
+            priority,
+            node: one.node,
+            resources: one.resources,
+        })
     };
     // Those that yield already come first, so that no further ones are parked while their requests end.
     let yielding = view.replicas_of(app).filter(|(_, one)| is_yielding(view, one) && !is_about_to_end(one));
@@ -101,13 +115,23 @@ pub(super) fn candidates(view: &ClusterView<'_>, app: AppId, status: &AppStatus)
     }
     let idle = u32::try_from(found.iter().filter(|one| one.kind == VictimKind::Idle).count()).unwrap_or(u32::MAX);
     let spare = Spare {
-        idle: ready.saturating_sub(min).min(idle.saturating_sub(spare)),
+        above_min: above_min(view, app, status),
+        idle: ready.saturating_sub(min.max(kept_for_metrics(view, app, status))).min(idle.saturating_sub(spare)),
         unneeded: ready.saturating_sub(needed.max(1)),
         unready,
         overdue: running.saturating_sub(min.max(1)),
         stalled: parked + ready.saturating_sub(replicas_without_stall(view, status).unwrap_or(ready).max(min).max(1)),
     };
     Some((found, spare))
+}
+
+/// A worker looks idle while its job waits for I/O. Its metrics know better, and without a value none of its replicas counts as unneeded.
+fn kept_for_metrics(view: &ClusterView<'_>, app: AppId, status: &AppStatus) -> u32 {
+    match status.scaling.as_ref().filter(|scaling| status.is_worker && !scaling.metrics.is_empty()) {
+        Some(scaling) if scaling.reading.missing_metrics.is_empty() => needed(view, app),
+        Some(_) => u32::MAX,
+        None => 0,
+    }
 }
 
 /// Returns how many replicas the app needs beside those for requests that get no answers. `None` while it has no such requests.
@@ -192,29 +216,35 @@ pub(super) fn is_about_to_end(replica: &Replica) -> bool {
     let Some(retirement) = replica.retirement.as_deref() else { return false };
     let was_confirmed_idle = retirement.stage == RetirementStage::StoppingIfIdle;
     let is_unused = was_confirmed_idle || retirement.never_ready || idle_for(replica).is_some();
-    replica.reachability == Reachability::Reachable && is_unused
+    replica.reachability == Reachability::Reachable && (is_unused || retirement.cause == RetirementCause::Preempted)
 }
 
 impl Spare {
-    pub(super) fn allows(self, kind: VictimKind, urgency: Urgency) -> bool {
-        match kind {
-            VictimKind::Idle => self.idle > 0 && (self.unneeded > 0 || urgency < Urgency::Growth),
+    /// An app with a higher priority gives up only what it does not need. It would take the rest back at once.
+    pub(super) fn allows(self, victim: &Victim, claim: RoomClaim) -> bool {
+        let (is_lower, is_higher) = (victim.priority < claim.priority.0, victim.priority > claim.priority.0);
+        match victim.kind {
+            VictimKind::Idle => self.idle > 0 && (self.unneeded > 0 || (claim.urgency < Urgency::Growth && !is_higher)),
             VictimKind::Unready => self.unready > 0,
+            VictimKind::StartingStandby => true,
+            _ if is_higher => false,
+            VictimKind::Working => (is_lower && claim.lacking > 0) || (claim.below_min > 0 && self.above_min > 0),
             VictimKind::Overdue => self.overdue > 0,
             VictimKind::Stalled => self.stalled > 0,
-            VictimKind::Trial | VictimKind::StartingTrial | VictimKind::StartingStandby | VictimKind::Standby => true,
+            VictimKind::Trial | VictimKind::StartingTrial | VictimKind::Standby => true,
         }
     }
 
     pub(super) fn without(self, kind: VictimKind) -> Self {
         let less = |count: u32| count.saturating_sub(1);
-        let Self { idle, unneeded, unready, overdue, stalled } = self;
+        let Self { idle, unneeded, unready, overdue, stalled, above_min } = self;
         match kind {
             VictimKind::Trial | VictimKind::StartingTrial | VictimKind::StartingStandby | VictimKind::Standby => self,
             VictimKind::Unready | VictimKind::Overdue => {
-                Self { unready: less(unready), overdue: less(overdue), ..self }
+                Self { unready: less(unready), overdue: less(overdue), above_min: less(above_min), ..self }
             }
-            VictimKind::Idle | VictimKind::Stalled => Self {
+            VictimKind::Idle | VictimKind::Stalled | VictimKind::Working => Self {
+                above_min: less(above_min),
                 idle: less(idle),
                 unneeded: less(unneeded),
                 overdue: less(overdue),

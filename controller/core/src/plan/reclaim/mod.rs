@@ -1,12 +1,15 @@
-//! Takes room back from idle replicas for apps that have none. This is the one part of the plan that looks across apps.
+//! Takes room back for apps that have none: from idle replicas, and then from working ones of less important apps.
+//! This is the one part of the plan that looks across apps.
 //!
 //! It runs only while replicas are unplaced. Allowances need no taking back, because they reserve nothing. `candidates` finds the
 //! replicas that an app can give up, and `room` chooses among them for a claim.
 
 mod candidates;
+mod preemption;
 mod room;
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::app::AppSpec;
 use bellows_types::reason::{ROOM, Reason};
@@ -41,11 +44,31 @@ enum Urgency {
 /// Unplaced replicas that are needed now. Compared field by field: their order is the policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RoomClaim {
+    priority: Reverse<i32>,
+    is_wake: Reverse<bool>,
+    is_below_min: Reverse<bool>,
     urgency: Urgency,
     since: Timestamp,
     pub app: AppId,
     count: u32,
     trial: bool,
+    /// For this many replicas it preempts apps of a lower priority.
+    lacking: u32,
+    /// For this many it also preempts apps of the same priority that have more than their minimum.
+    below_min: u32,
+}
+
+impl RoomClaim {
+    /// Returns a claim that may take whatever one of the two may take.
+    fn or(self, other: Self) -> Self {
+        Self {
+            priority: self.priority.min(other.priority),
+            urgency: self.urgency.min(other.urgency),
+            lacking: self.lacking.max(other.lacking),
+            below_min: self.below_min.max(other.below_min),
+            ..self
+        }
+    }
 }
 
 /// Returns the claims, the most urgent first.
@@ -67,7 +90,26 @@ fn claim_of(view: &ClusterView<'_>, app: AppId) -> Option<RoomClaim> {
         false => Urgency::Growth,
     };
     let count = if unplaced.trial { 1 } else { unplaced.count.min(needed(view, app).saturating_sub(counts.current)) };
-    (count > 0).then_some(RoomClaim { urgency, since: unplaced.since, app, count, trial: unplaced.trial })
+    let running = counts.current + counts.outdated;
+    // A release of several replicas can use the room of its own.
+    let lacking = if unplaced.trial {
+        u32::from(running < 2)
+    } else {
+        needed(view, app).saturating_sub(running).max(u32::from(running == 1 && counts.outdated == 1))
+    };
+    let below_min = if unplaced.trial { 0 } else { least.saturating_sub(running) };
+    (count > 0).then_some(RoomClaim {
+        priority: Reverse(view.priority(app)),
+        is_wake: Reverse(urgency == Urgency::Wake),
+        is_below_min: Reverse(below_min > 0),
+        urgency,
+        since: unplaced.since,
+        app,
+        count,
+        trial: unplaced.trial,
+        lacking,
+        below_min,
+    })
 }
 
 /// Returns the wanted count without the replicas that are only kept for the idle grace.
@@ -79,20 +121,36 @@ fn needed(view: &ClusterView<'_>, app: AppId) -> u32 {
 
 pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
     let claims = claims(&ctx.view());
-    if claims.is_empty() {
+    // For each claim, what it or a later one may take.
+    let mut remaining: Vec<RoomClaim> = claims
+        .iter()
+        .rev()
+        .scan(None, |all: &mut Option<RoomClaim>, claim| Some(*all.insert(all.map_or(*claim, |later| claim.or(later)))))
+        .collect();
+    remaining.reverse();
+    let Some(strongest) = remaining.first() else {
+        ctx.state.promised.clear();
         return ctx.state.awaiting_room.clear();
-    }
+    };
     drop_unneeded(ctx);
-    let mut reclaimable = Reclaimable::collect(&ctx.view());
+    let mut reclaimable = Reclaimable::collect(&ctx.view(), *strongest);
+    let mut promised = BTreeMap::new();
     ctx.state.awaiting_room.clear();
     let mut is_room_coming = false;
     let mut behind_stalls = BTreeSet::new();
-    for claim in &claims {
+    for (claim, remaining) in claims.iter().zip(&remaining) {
         if reclaimable.is_empty() {
             break;
         }
+        reclaimable.begin_claim(*remaining);
         if let Some(victims) = find_victims(ctx, *claim, &mut reclaimable) {
             ctx.state.awaiting_room.insert(claim.app);
+            for node in reclaimable.used_nodes() {
+                let preempts = victims.iter().any(|victim| victim.node == node && victim.kind == VictimKind::Working);
+                if preempts || ctx.state.promised.get(&node).is_some_and(|apps| apps.contains(&claim.app)) {
+                    promised.entry(node).or_insert_with(BTreeSet::new).insert(claim.app);
+                }
+            }
             // A stalled replica may only end once the claim's requests are refused.
             let is_prompt = victims.iter().all(|victim| victim.kind != VictimKind::Stalled);
             is_room_coming |= claim.urgency == Urgency::Wake && is_prompt;
@@ -100,6 +158,7 @@ pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
             victims.into_iter().for_each(|victim| give_up(ctx, victim, claim.app));
         }
     }
+    ctx.state.promised = promised;
     // While room changes hands, the turn of each app at zero will come. A longer hold would only prolong a stall.
     for claim in claims.iter().filter(|claim| claim.urgency == Urgency::Wake) {
         let waits_for_stall = behind_stalls.contains(&claim.app);
@@ -143,8 +202,9 @@ fn find_victims(ctx: &mut LeaderContext<'_>, claim: RoomClaim, reclaimable: &mut
 
 /// Returns the app's unready trial, if that takes the last place that `max_per_node` leaves for the working revision.
 fn own_trial_in_the_way(view: &ClusterView<'_>, claim: RoomClaim, spec: &AppSpec) -> Option<Victim> {
-    let status = view.state.apps.get(&claim.app).filter(|status| status.counts.trial > 0)?;
-    let (victims, _) = candidates::candidates(view, claim.app, status).filter(|_| claim.urgency == Urgency::Wake)?;
+    let status =
+        view.state.apps.get(&claim.app).filter(|status| status.counts.trial > 0 && claim.urgency == Urgency::Wake)?;
+    let (victims, _) = candidates::candidates(view, claim.app, status)?;
     victims.into_iter().find(|victim| {
         matches!(victim.kind, VictimKind::Trial | VictimKind::StartingTrial)
             && has_reached_max_per_node(view, claim.app, victim.node, spec)
@@ -162,6 +222,7 @@ fn give_up(ctx: &mut LeaderContext<'_>, victim: Victim, claimant: AppId) {
         VictimKind::Idle => ("an idle", format!("it has been idle for {} s", victim.unused_for.0 / 1_000)),
         VictimKind::Unready => ("an unready", "it is neither ready nor required".to_owned()),
         VictimKind::Overdue => ("an unready", "its start takes too long".to_owned()),
+        VictimKind::Working => return preempt(ctx, victim, claimant, &other),
         VictimKind::StartingTrial => return,
         VictimKind::Standby | VictimKind::StartingStandby => {
             let reason = Reason::new(ROOM, format!("{other} needs its room, and it is in standby"));
@@ -179,4 +240,15 @@ fn give_up(ctx: &mut LeaderContext<'_>, victim: Victim, claimant: AppId) {
     trial::accept_first_revision(ctx, victim.app, victim.slot);
     retire(ctx, victim.slot, RetirementCause::Surplus, Reason::new(ROOM, text), None);
     lower_wanted_to_running(ctx, victim.app, &format!("{other} needs the room of {state} replica"));
+}
+
+fn preempt(ctx: &mut LeaderContext<'_>, victim: Victim, claimant: AppId, other: &str) {
+    let why = match ctx.view().priority(claimant) > victim.priority {
+        true => "has a higher priority",
+        false => "has less than its minimum",
+    };
+    let text = format!("{other} needs its room, and {why}");
+    trial::accept_first_revision(ctx, victim.app, victim.slot);
+    retire(ctx, victim.slot, RetirementCause::Preempted, Reason::new(ROOM, text), None);
+    lower_wanted_to_running(ctx, victim.app, &format!("{other} {why}, and needs the room of a replica"));
 }

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::preemption::working_replicas;
 use bellows_types::report::StandbyState;
 use bellows_types::units::{Millis, Resources};
 
@@ -16,16 +17,15 @@ use crate::state::replica::{Reachability, Replica};
 const IDLE_FOR_REQUESTS: Millis = Millis(1_000);
 /// The same before it yields to an app whose clients do not wait.
 const IDLE_FOR_OTHERS: Millis = Millis(5_000);
-/// A claim waits this long for idle replicas before it ends replicas that are swapped out.
+/// A claim waits this long for idle replicas before it ends replicas that are swapped out, or that work.
 const WAIT_BEFORE_STANDBY: Millis = Millis(1_500);
 /// The same on a node with awake replicas that return to standby when they are idle. One of them frees as much as several that are
 /// swapped out, and each of those would need room for a start later.
 const WAIT_FOR_RETURNS: Millis = Millis(5_000);
 
 /// The room that can be had in this pass.
-#[derive(Default)]
 pub(super) struct Reclaimable {
-    /// The longest idle first. Standby replicas come last, the largest first.
+    /// The longest idle first, then standby replicas from the largest on, then working replicas.
     victims: Vec<Victim>,
     spare: BTreeMap<AppId, Spare>,
     /// Room on the nodes where replicas are about to end, less what was given to claims.
@@ -34,11 +34,24 @@ pub(super) struct Reclaimable {
     most_room: BTreeMap<NodeId, Resources>,
     /// See `WAIT_FOR_RETURNS`.
     with_returns: BTreeSet<NodeId>,
+    /// Stands for the current claim and all later ones.
+    remaining: RoomClaim,
+    /// Where the current claim gets room.
+    used: BTreeSet<NodeId>,
 }
 
 impl Reclaimable {
-    pub(super) fn collect(view: &ClusterView<'_>) -> Self {
-        let mut found = Self::default();
+    pub(super) fn collect(view: &ClusterView<'_>, strongest: RoomClaim) -> Self {
+        let mut found = Self {
+            victims: Vec::new(),
+            spare: BTreeMap::new(),
+            coming: BTreeMap::new(),
+            most_room: BTreeMap::new(),
+            with_returns: BTreeSet::new(),
+            remaining: strongest,
+            used: BTreeSet::new(),
+        };
+        let mut working = Vec::new();
         for (app, status) in &view.state.apps {
             let retiring = status.retiring.iter().filter_map(|id| view.state.replicas.get(*id));
             for replica in retiring.filter(|replica| is_about_to_end(replica)) {
@@ -60,17 +73,33 @@ impl Reclaimable {
                 found.victims.extend(victims);
                 found.spare.insert(*app, spare);
             }
+            working.extend(working_replicas(view, *app, status, strongest));
         }
         found.victims.sort_by_key(|one| {
             (Reverse(one.rank), (one.kind == VictimKind::Standby).then_some(Reverse(one.resources.memory)))
         });
-        found.keep_usable(view, Urgency::Wake);
+        working.sort_unstable_by_key(|(rank, _)| *rank);
+        for (_, victim) in working {
+            found.spare.entry(victim.app).or_default();
+            found.victims.push(victim);
+        }
+        found.keep_usable(view);
         found
     }
 
-    /// Forgets the victims that no claim of this or a lower urgency may take.
-    fn keep_usable(&mut self, view: &ClusterView<'_>, urgency: Urgency) {
-        self.victims.retain(|victim| is_due(victim, urgency) && self.spare[&victim.app].allows(victim.kind, urgency));
+    pub(super) fn begin_claim(&mut self, remaining: RoomClaim) {
+        self.remaining = remaining;
+        self.used.clear();
+    }
+
+    pub(super) fn used_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.used.iter().copied()
+    }
+
+    /// Forgets the victims that no remaining claim may take.
+    fn keep_usable(&mut self, view: &ClusterView<'_>) {
+        let claim = self.remaining;
+        self.victims.retain(|victim| is_due(victim, claim.urgency) && self.spare[&victim.app].allows(victim, claim));
         self.most_room.clear();
         for victim in &self.victims {
             let room = || self.coming.get(&victim.node).copied().unwrap_or_else(|| free_room(view, victim.node));
@@ -87,7 +116,6 @@ impl Reclaimable {
     }
 
     /// Returns the replicas whose end makes room for a claim, beyond the room that is coming anyway. `None` if it gets no room.
-    /// Claims must come in the order of their urgency.
     pub(super) fn take(
         &mut self,
         view: &ClusterView<'_>,
@@ -96,7 +124,8 @@ impl Reclaimable {
         suits: impl Fn(NodeId) -> bool,
     ) -> Option<Vec<Victim>> {
         let mut missing = claim.count;
-        for (_, room) in self.coming.iter_mut().filter(|(node, room)| need.fits(room) && suits(**node)) {
+        for (node, room) in self.coming.iter_mut().filter(|(node, room)| need.fits(room) && suits(**node)) {
+            self.used.extend((missing > 0).then_some(*node));
             missing -= use_room(room, need, missing);
         }
         let could_help = |(node, most): (&NodeId, &Resources)| (need.fits(most) && suits(*node)).then_some(*node);
@@ -104,48 +133,68 @@ impl Reclaimable {
         if nodes.is_empty() {
             return (missing < claim.count).then(Vec::new);
         }
-        let mut victims = Vec::new();
+        let (mut victims, mut taken) = (Vec::new(), BTreeSet::new());
         let mut seen: BTreeMap<NodeId, Vec<Victim>> = BTreeMap::new();
         for index in 0..self.victims.len() {
             let candidate = self.victims[index];
             if missing == 0 {
                 break;
             }
-            let is_needed = match candidate.kind {
-                VictimKind::Idle | VictimKind::Unready | VictimKind::StartingStandby => true,
-                VictimKind::Standby if self.with_returns.contains(&candidate.node) => {
-                    view.now >= claim.since + WAIT_FOR_RETURNS
-                }
-                VictimKind::Standby => view.now >= claim.since + WAIT_BEFORE_STANDBY,
-                // The other kinds give the claim its first replica, and no more.
-                _ => missing == claim.count,
+            let placed = claim.count - missing;
+            let rest = RoomClaim {
+                lacking: claim.lacking.saturating_sub(placed),
+                below_min: claim.below_min.saturating_sub(placed),
+                ..claim
             };
-            let is_own = candidate.app == claim.app
-                && match candidate.kind {
-                    VictimKind::Trial | VictimKind::StartingTrial => false,
-                    VictimKind::Standby | VictimKind::StartingStandby => !claim.trial,
-                    _ => true,
-                };
-            if !is_due(&candidate, claim.urgency) || !is_needed || is_own || !nodes.contains(&candidate.node) {
+            if !nodes.contains(&candidate.node)
+                || taken.contains(&candidate.slot)
+                || !self.is_offered(view, &candidate, rest, placed)
+            {
                 continue;
             }
             let on_node = seen.entry(candidate.node).or_default();
+            // A replica is listed again as a working one, for claims that may take it whether or not it is spare.
+            if candidate.kind == VictimKind::Working {
+                on_node.retain(|other| other.slot != candidate.slot);
+            }
             on_node.push(candidate);
             let room = *self.room_on(view, candidate.node);
-            for victim in self.enough_of(on_node, claim, need - room) {
+            for victim in self.enough_of(on_node, rest, need - room) {
                 on_node.retain(|other| other.slot != victim.slot);
                 *self.room_on(view, victim.node) += victim.resources;
                 self.spare.entry(victim.app).and_modify(|spare| *spare = spare.without(victim.kind));
+                self.used.insert(victim.node);
+                taken.insert(victim.slot);
                 victims.push(victim);
             }
             missing -= use_room(self.room_on(view, candidate.node), need, missing);
         }
-        let taken: BTreeSet<_> = victims.iter().map(|victim| victim.slot).collect();
         self.victims.retain(|victim| !taken.contains(&victim.slot));
         if missing > 0 {
-            self.keep_usable(view, claim.urgency);
+            self.keep_usable(view);
         }
         (missing < claim.count).then_some(victims)
+    }
+
+    /// Returns whether a claim that has room for `placed` replicas considers this candidate now.
+    fn is_offered(&self, view: &ClusterView<'_>, candidate: &Victim, claim: RoomClaim, placed: u32) -> bool {
+        let wait = if self.with_returns.contains(&candidate.node) { WAIT_FOR_RETURNS } else { WAIT_BEFORE_STANDBY };
+        let is_needed = match candidate.kind {
+            VictimKind::Idle | VictimKind::Unready | VictimKind::StartingStandby => true,
+            VictimKind::Standby => view.now >= claim.since + wait,
+            VictimKind::Working => {
+                view.now >= claim.since + wait && self.spare[&candidate.app].allows(candidate, claim)
+            }
+            // The other kinds give the claim its first replica, and no more.
+            _ => placed == 0,
+        };
+        let is_own = candidate.app == claim.app
+            && match candidate.kind {
+                VictimKind::Trial | VictimKind::StartingTrial => false,
+                VictimKind::Standby | VictimKind::StartingStandby => !claim.trial,
+                _ => true,
+            };
+        is_due(candidate, claim.urgency) && is_needed && !is_own
     }
 
     /// As [`Self::take`], for a wake that lacks `shortage`. Its agent has counted the room that is free already.
@@ -173,7 +222,7 @@ impl Reclaimable {
         let mut left: BTreeMap<AppId, Spare> = BTreeMap::new();
         let mut may_go = |replica: &Victim| {
             let spare = left.entry(replica.app).or_insert(self.spare[&replica.app]);
-            let is_allowed = spare.allows(replica.kind, claim.urgency);
+            let is_allowed = spare.allows(replica, claim);
             *spare = spare.without(replica.kind);
             is_allowed
         };
@@ -197,7 +246,7 @@ fn is_due(victim: &Victim, urgency: Urgency) -> bool {
         VictimKind::Stalled | VictimKind::Overdue | VictimKind::Trial | VictimKind::StartingTrial => {
             urgency == Urgency::Wake
         }
-        VictimKind::StartingStandby | VictimKind::Standby => true,
+        VictimKind::StartingStandby | VictimKind::Standby | VictimKind::Working => true,
         VictimKind::Idle | VictimKind::Unready => {
             victim.unused_for >= if urgency <= Urgency::Held { IDLE_FOR_REQUESTS } else { IDLE_FOR_OTHERS }
         }

@@ -1,0 +1,103 @@
+//! Moves replicas to repair a `spread`, to relieve nodes that stay overloaded, and to use nodes that are nearly empty.
+//!
+//! A move starts the replacement on a chosen node, and makes the old replica outdated. The app's plan then retires it when the
+//! replacement is ready. `projection` checks and adds up the moves of one round; `spread` and `load` find them.
+
+mod load;
+mod projection;
+mod spread;
+
+use bellows_types::{AppId, Millis, Reason, ReplicaId};
+
+use self::projection::Projection;
+pub use self::projection::{PlannedMove, RebalanceScope};
+use super::start::start_on;
+use crate::context::{ClusterView, EventSubject, LeaderContext};
+use crate::effect::EventKind;
+use crate::state::placement::StartReason;
+use crate::state::rebalance::RunningMove;
+use crate::state::replica::{Reachability, ReplicaRole};
+
+/// An app whose replacement has failed is not moved for this long.
+const PAUSE_AFTER_FAILURE: Millis = Millis(600_000);
+
+/// Starts the moves that are due, once per `Limits::rebalance_every`.
+pub fn plan(ctx: &mut LeaderContext<'_>) {
+    let is_due = ctx.now >= ctx.state.rebalanced_at + ctx.limits.rebalance_every;
+    if !is_due || !ctx.model.rebalances || ctx.view().may_miss_replicas() {
+        return;
+    }
+    ctx.state.rebalanced_at = ctx.now;
+    load::observe_nodes(ctx);
+    let projection = project(ctx.view(), RebalanceScope::Due);
+    let (moves, unhelped) = (projection.moves, projection.unhelped);
+    load::note_round(ctx, &moves, &unhelped);
+    moves.into_iter().for_each(|planned| start_move(ctx, planned));
+}
+
+/// Returns the moves that would follow if nothing else changed, whether or not rebalancing is on.
+pub fn all_moves(view: ClusterView<'_>) -> Vec<PlannedMove> {
+    project(view, RebalanceScope::All).moves
+}
+
+/// An uneven spread risks an outage, and an overloaded node slows requests down. So these come before an even use of the nodes.
+fn project(view: ClusterView<'_>, scope: RebalanceScope) -> Projection<'_> {
+    let mut projection = Projection::new(view, scope);
+    spread::repair(&mut projection);
+    load::relieve_overloaded(&mut projection);
+    load::fill_underused(&mut projection);
+    projection
+}
+
+fn start_move(ctx: &mut LeaderContext<'_>, PlannedMove { slot, to, reason, .. }: PlannedMove) {
+    let replica = ctx.state.replicas.at(slot);
+    let (app, id, from) = (replica.app, replica.id, replica.node);
+    let replacement = ctx.state.next_replica_id();
+    if !start_on(ctx, (replacement, app), to, StartReason::Rebalance) {
+        return;
+    }
+    let text = format!("it moves to {}, because {}", ctx.view().node_name(to), reason.text);
+    ctx.emit(EventKind::Rollout, EventSubject::replica(app, id, from), Reason::new("rebalance", text));
+    ctx.state
+        .apps
+        .entry(app)
+        .or_default()
+        .moves
+        .running
+        .insert(id, RunningMove { replacement, to, reason, since: ctx.now });
+    ctx.state.change(slot, |replica| replica.role = ReplicaRole::Outdated);
+}
+
+/// Forgets complete moves, and gives up those whose replacement does not work. Call it before the app's replicas are counted.
+pub fn follow_moves(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let view = ctx.view();
+    let Some(status) = view.state.apps.get(&app).filter(|status| !status.moves.running.is_empty()) else { return };
+    let running = status.moves.running.iter();
+    let ended: Vec<ReplicaId> = running.filter(|(id, one)| has_ended(&view, **id, one)).map(|(id, _)| *id).collect();
+    for id in ended {
+        let moves = &mut ctx.state.apps.entry(app).or_default().moves;
+        moves.running.remove(&id);
+        let Some(slot) = ctx.state.replicas.find(id) else { continue };
+        let origin = ctx.state.replicas.at(slot).origin();
+        let role = ctx.view().classify(&origin).1;
+        ctx.state.change(slot, |replica| replica.role = role);
+        ctx.state.apps.entry(app).or_default().moves.paused_until = ctx.now + PAUSE_AFTER_FAILURE;
+        let text = format!("its move is given up, and none of this app follows for {PAUSE_AFTER_FAILURE}");
+        ctx.emit(EventKind::Rollout, EventSubject::replica(app, id, origin.node), Reason::new("move_given_up", text));
+    }
+}
+
+fn has_ended(view: &ClusterView<'_>, id: ReplicaId, running: &RunningMove) -> bool {
+    let Some(replica) = view.state.replicas.get(id) else { return true };
+    if replica.retirement.is_some() || replica.is_stopping() {
+        return false;
+    }
+    let declared = view.spec_of(&replica.origin()).map(|spec| spec.health.declared_start_time()).unwrap_or_default();
+    let is_in_time = view.now < running.since + view.limits.max_start_time.max(declared);
+    let works = view.state.replicas.get(running.replacement).is_some_and(|new| {
+        let is_staying =
+            new.role == ReplicaRole::Current && new.retirement.is_none() && new.reachability != Reachability::Lost;
+        is_staying && new.observed.attempt <= 1 && (new.observed.ready || is_in_time)
+    });
+    !works
+}

@@ -1,0 +1,159 @@
+//! Rebalancing evens out the cluster with few moves, and one budget limits it, drains and releases.
+
+use bellows_core::Config;
+use bellows_core::ids::{AppId, NodeId};
+use bellows_core::input::Request;
+use bellows_core::model::command::NodeState;
+use bellows_types::Millis;
+use bellows_types::app::{AppSpec, DisruptionBudget, WhenFull};
+
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, resources, spread};
+
+fn join(cluster: &mut TestCluster, name: &str) -> NodeId {
+    cluster.join(name, resources(8_000, 8_192), Default::default())
+}
+
+fn two_nodes_with(spec: AppSpec, config: Config) -> (TestCluster, AppId) {
+    let mut cluster = TestCluster::new(config);
+    join(&mut cluster, "n1");
+    join(&mut cluster, "n2");
+    cluster.run(Millis(1_000));
+    cluster.request(apply(spec));
+    cluster.run(Millis(8_000));
+    let app = cluster.app("web");
+    (cluster, app)
+}
+
+fn per_node(cluster: &TestCluster) -> Vec<usize> {
+    cluster
+        .agents
+        .values()
+        .map(|agent| agent.replicas.values().filter(|replica| replica.is_running()).count())
+        .collect()
+}
+
+fn moves(cluster: &TestCluster) -> usize {
+    cluster
+        .events
+        .iter()
+        .filter(|event| event.reason.code == "rebalance" && event.reason.text.starts_with("it moves"))
+        .count()
+}
+
+/// Returns the fewest replicas that took requests, and the most that ran.
+fn watch(cluster: &mut TestCluster, app: AppId, seconds: u64) -> (u32, usize) {
+    let (mut fewest, mut most) = (u32::MAX, 0);
+    for _ in 0..seconds * 20 {
+        cluster.run(Millis(50));
+        fewest = fewest.min(cluster.core.view().app(app).map_or(0, |row| row.ready));
+        most = most.max(cluster.running(app).len());
+    }
+    (fewest, most)
+}
+
+#[test]
+fn a_new_node_is_filled_with_the_fewest_moves_and_replacements_come_first() {
+    let (mut cluster, web) = two_nodes_with(app("web", 12), Config::default());
+    join(&mut cluster, "n3");
+    assert_eq!(watch(&mut cluster, web, 30), (12, 15));
+    assert_eq!((per_node(&cluster), moves(&cluster)), (vec![4, 4, 4], 4));
+    cluster.elect_leader();
+    cluster.run(Millis(60_000));
+    assert_eq!(moves(&cluster), 4);
+    cluster.assert_replay();
+}
+
+#[test]
+fn an_upgraded_cluster_only_shows_its_moves_until_it_is_turned_on() {
+    let (mut cluster, _) = two_nodes_with(app("web", 12), Config { feature_level: 6, ..Config::default() });
+    let (index, model) = (cluster.core.applied(), Box::new(cluster.core.model().clone()));
+    cluster.core = bellows_core::Core::with_rules(Config::default(), *cluster.core.rules());
+    cluster.step(bellows_core::input::Input::Restored { index, model });
+    cluster.elect_leader();
+    join(&mut cluster, "n3");
+    cluster.run(Millis(30_000));
+    let planned = cluster.core.view().moves();
+    assert!(planned.iter().all(|one| one.to == "n3" && !one.is_started), "{planned:?}");
+    assert_eq!((per_node(&cluster), planned.len()), (vec![6, 6, 0], 4));
+    cluster.request(Request::SetRebalancing(true));
+    cluster.run(Millis(30_000));
+    assert_eq!(per_node(&cluster), [4, 4, 4]);
+}
+
+#[test]
+fn a_replica_that_gets_busy_during_its_move_is_never_cut_off() {
+    let (mut cluster, web) = two_nodes_with(app("web", 4), Config::default());
+    let before = cluster.running(web);
+    join(&mut cluster, "n3");
+    while moves(&cluster) == 0 {
+        cluster.run(Millis(10));
+    }
+    cluster.set_in_flight(1, |replica| before.contains(&replica.report.id));
+    cluster.run(Millis(60_000));
+    assert_eq!(per_node(&cluster), [2, 2, 1]);
+    cluster.set_in_flight(0, |_| true);
+    cluster.run(Millis(3_000));
+    assert_eq!((cluster.running(web).len(), moves(&cluster)), (4, 1));
+}
+
+#[test]
+fn working_replicas_stay_where_they_are() {
+    let (mut cluster, _) = two_nodes_with(AppSpec { ports: Vec::new(), ..app("web", 12) }, Config::default());
+    cluster.set_in_flight(1, |_| true);
+    join(&mut cluster, "n3");
+    cluster.run(Millis(40_000));
+    assert_eq!(per_node(&cluster), [6, 6, 0]);
+}
+
+#[test]
+fn a_move_is_given_up_when_its_replacement_fails() {
+    let (mut cluster, web) = two_nodes_with(app("web", 4), Config::default());
+    let before = cluster.running(web);
+    let broken = join(&mut cluster, "n3");
+    cluster.agents.entry(broken).or_default().rejects = Some(bellows_types::RejectionCause::NoRoom);
+    assert_eq!(watch(&mut cluster, web, 60).0, 4);
+    assert_eq!((cluster.running(web), moves(&cluster)), (before, 1));
+}
+
+#[test]
+fn a_node_that_stays_overloaded_is_relieved_and_not_filled_again() {
+    let (mut cluster, _) = two_nodes_with(app("web", 4), Config::default());
+    let set_use = |cluster: &mut TestCluster, other_cpu| {
+        let agent = cluster.agents.entry(NodeId(1)).or_default();
+        agent.other_load = resources(other_cpu, 0);
+        agent.replicas.values_mut().for_each(|replica| replica.report.used = resources(500, 64));
+    };
+    set_use(&mut cluster, 7_000);
+    cluster.run(Millis(25_000));
+    assert_eq!(per_node(&cluster), [2, 2]);
+    cluster.run(Millis(60_000));
+    assert_eq!(per_node(&cluster), [0, 4]);
+    set_use(&mut cluster, 0);
+    cluster.run(Millis(40_000));
+    assert_eq!(moves(&cluster), 2);
+}
+
+#[test]
+fn a_spread_is_repaired_without_waiting() {
+    let (mut cluster, _) =
+        two_nodes_with(AppSpec { spread: spread("node", 1, WhenFull::Relax), ..app("web", 6) }, Config::default());
+    join(&mut cluster, "n3");
+    cluster.run(Millis(8_000));
+    assert_eq!((per_node(&cluster), moves(&cluster)), (vec![2, 2, 2], 2));
+}
+
+#[test]
+fn one_budget_covers_moves_drains_and_releases() {
+    let spec = AppSpec { disruption_budget: Some(DisruptionBudget::Replicas(2)), ..app("web", 12) };
+    let (mut cluster, web) = two_nodes_with(spec.clone(), Config::default());
+    join(&mut cluster, "n3");
+    cluster.agents.values_mut().for_each(|agent| agent.stop_takes = Millis(1_500));
+    assert_eq!(watch(&mut cluster, web, 25), (12, 14));
+    let deadline = cluster.now + Millis(600_000);
+    cluster.request(Request::SetNodeState { node: "n1".to_owned(), state: NodeState::Draining { deadline } });
+    cluster.request(apply(AppSpec { image: "new".to_owned(), ..spec }));
+    let (fewest, most) = watch(&mut cluster, web, 30);
+    assert_eq!((fewest, most), (12, 15), "the trial replica comes on top");
+    assert_eq!(per_node(&cluster), [0, 6, 6]);
+}
