@@ -38,6 +38,8 @@ pub struct ControllerConfig {
     pub seed: u64,
     /// `Rules::default()` in production; benchmarks compare others.
     pub rules: Rules,
+    /// In the order in which they are tried. Used while this controller leads.
+    pub pools: Vec<bellows_types::pool::PoolSpec>,
 }
 
 impl ControllerConfig {
@@ -59,6 +61,7 @@ impl ControllerConfig {
             range: None,
             seed: rand::random(),
             rules: Rules::default(),
+            pools: Vec::new(),
         }
     }
 

@@ -25,7 +25,7 @@ use crate::monitoring;
 use crate::origin::Origin;
 use crate::startup::ControllerParts;
 use crate::state_dir::CREDENTIAL;
-use crate::tasks::TaskRunner;
+use crate::tasks::{ProviderRunner, TaskRunner};
 
 /// A new member reports that it is ready when it votes, or after this time if it is still copying images.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -78,7 +78,17 @@ impl Controller {
             }
         });
         let Services { driver, calls, group, uploads, certificates, .. } = services.clone();
-        controller.spawn(TaskRunner { driver, calls, group, uploads, certificates }.run(tasks));
+        controller.spawn(
+            TaskRunner {
+                driver,
+                calls,
+                group,
+                uploads,
+                certificates,
+                providers: ProviderRunner::new(services.clone()),
+            }
+            .run(tasks),
+        );
         controller.spawn(report_health(health, services.driver.leader()));
         controller.spawn(services.group.clone().publish(addresses));
         controller.spawn(services.group.clone().complete_changes());

@@ -121,6 +121,7 @@ fn core_config(config: &ControllerConfig, restored: bool) -> CoreConfig {
         leadership_id: rand::random::<u64>().max(1),
         restored,
         limits: Limits::default(),
+        pools: config.pools.clone(),
         feature_level: config.feature_level,
         permitted: config.permitted.clone(),
     }

@@ -140,6 +140,12 @@ impl<'a> ClusterView<'a> {
         labels.get(key).map(String::as_str)
     }
 
+    /// Returns whether the app is one replica that speaks plain TCP. That is usually a cache or a queue, whose data would end with it.
+    pub fn is_single_server(&self, app: &App) -> bool {
+        self.wanted(app.id) == 1
+            && app.serving().spec.ports.iter().any(|port| port.protocol == bellows_types::app::Protocol::Tcp)
+    }
+
     pub fn priority(&self, app: AppId) -> i32 {
         self.model.apps.get(&app).map_or(0, |declared| declared.current.spec.priority)
     }

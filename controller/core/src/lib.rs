@@ -11,6 +11,7 @@
 //! | `placement` | which node takes a replica |
 //! | `autoscale`, `plan`, `routing` | how many replicas, which ones end, what ingresses know |
 //! | `certificates` | which certificates the nodes serve, and when one is ordered |
+//! | `pools` | which servers are created and deleted |
 //! | `admission`, `operations` | which requests are accepted, and the phases of work of several steps |
 //! | `events` | reactions to agents and to committed changes |
 //! | `step` | `Core` |
@@ -33,6 +34,7 @@ mod ownership;
 mod pairs;
 pub mod placement;
 pub mod plan;
+mod pools;
 mod request;
 pub mod routing;
 pub mod rules;

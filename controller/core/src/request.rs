@@ -55,6 +55,8 @@ pub enum Request {
     OverrideScale(OverrideRequest),
     SetMetric(MetricUpdate),
     SetRebalancing(bool),
+    /// Lets node pools delete servers again after a restored backup.
+    ResumePools,
     Remove {
         tenant: String,
         name: String,

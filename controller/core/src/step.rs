@@ -27,9 +27,12 @@ use crate::model::permitted::PermittedOptions;
 use crate::model::volumes::VolumeRecord;
 use crate::operations;
 use crate::plan::{self, allowances, orders, prefetch};
+use crate::pools;
 use crate::routing;
 use crate::rules::Rules;
 use crate::state::cluster::ClusterState;
+use crate::state::pools::PoolsStatus;
+use bellows_types::pool::PoolSpec;
 use bellows_types::time::Timestamp;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +50,9 @@ pub struct Config {
     pub feature_level: u32,
     /// What apps may use while the cluster has stored no settings.
     pub permitted: PermittedOptions,
+    /// In the order in which they are tried.
+    #[serde(default)]
+    pub pools: Vec<PoolSpec>,
 }
 
 impl Default for Config {
@@ -59,6 +65,7 @@ impl Default for Config {
             restored: false,
             feature_level: FEATURE_LEVEL,
             permitted: PermittedOptions::default(),
+            pools: Vec::new(),
         }
     }
 }
@@ -191,6 +198,7 @@ impl Core {
         let mut state = ClusterState::new(fence, self.now, self.config.limits.measured_after);
         state.leadership_id = self.config.leadership_id;
         state.offered_feature_level = self.config.feature_level;
+        state.pools = PoolsStatus::new(&self.config.pools);
         self.state = Some(state);
         let (cluster, restored) = (self.config.cluster.clone(), self.config.restored);
         self.as_leader(effects, |ctx| {
@@ -340,6 +348,7 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
         Input::TaskEnded { id, result } => {
             plan::volumes::task_ended(ctx, id, &result);
             certificates::task_ended(ctx, id, &result);
+            pools::task_ended(ctx, id, &result);
             operations::task_ended(ctx, id, result);
         }
         Input::Disconnected { node, session } => sessions::disconnected(ctx, node, session),
@@ -367,6 +376,9 @@ fn decide(ctx: &mut LeaderContext<'_>, restored: bool) {
     }
     autoscale::evaluate::evaluate_changed(ctx);
     plan::plan_changed_apps(ctx);
+    if !restored {
+        pools::advance(ctx);
+    }
     orders::send(ctx);
     routing::send_changes(ctx);
     allowances::send(ctx);

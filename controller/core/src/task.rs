@@ -1,9 +1,10 @@
 //! Slow work that the leader hands to its driver. The bytes of volumes and the cluster key never pass through the core.
 //!
-//! Every task can be repeated, because a new leader does not know how far the last one came.
+//! Every task but the creation of a server can be repeated, because a new leader does not know how far the last one came.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use bellows_types::pool::PoolSpec;
 use bellows_types::volume::{VolumeAction, VolumeLabel};
 use bellows_types::{Bytes, Fence, NodeId};
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,15 @@ pub enum Task {
     /// Opens secrets, each with its key, and parses the certificates in them.
     ReadCertificates(Vec<(String, SecretVersion)>),
     Acme(AcmeSettings, AcmeStep),
+    Provider(Box<PoolSpec>, ProviderCall),
+}
+
+/// A run of a pool's provider, with the key of a server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProviderCall {
+    List,
+    Create(String),
+    Delete(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,6 +108,8 @@ pub enum TaskResult {
     /// By version of the secret.
     CertificatesRead(BTreeMap<u32, CertificateReading>),
     Acme(AcmeResult),
+    /// The keys of a pool's servers.
+    Listed(BTreeSet<String>),
     /// A repetition would fail too.
     Failed(String),
     /// A connection broke.

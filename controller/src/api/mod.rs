@@ -18,6 +18,7 @@ mod operations;
 mod operator;
 mod orphans;
 mod pages;
+mod pools;
 mod problems;
 mod releases;
 mod requests;

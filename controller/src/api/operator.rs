@@ -90,6 +90,14 @@ impl Operator for OperatorService {
         self.0.rebalance(&caller(&request)?.name(), request.into_inner()).await.map(Response::new)
     }
 
+    async fn list_pools(&self, _: Request<proto::ListPoolsRequest>) -> Answer<proto::ListPoolsResponse> {
+        self.0.list_pools().await.map(Response::new)
+    }
+
+    async fn resume_pools(&self, request: Request<proto::ResumePoolsRequest>) -> Answer<proto::ListPoolsResponse> {
+        self.0.resume_pools(&caller(&request)?.name()).await.map(Response::new)
+    }
+
     async fn set_metric(&self, request: Request<proto::SetMetricRequest>) -> Answer<proto::SetMetricResponse> {
         self.change(&request, "", scaling::metric_request(request.get_ref().clone())?).await?;
         Ok(Response::new(proto::SetMetricResponse {}))

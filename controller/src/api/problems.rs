@@ -31,6 +31,9 @@ pub(super) async fn list(services: &Services) -> Result<Vec<ClusterProblem>, Sta
         let telemetry = telemetry.lock();
         problems.extend(of_nodes(core, &telemetry));
         problems.extend(of_data(core));
+        for pool in core.view().pools() {
+            problems.extend(pool.problems.iter().map(|text| problem("pool", &pool.name, cause_and_remedy(text))));
+        }
         for app in core.model().apps.values() {
             let spec = &app.current.spec;
             problems.extend(

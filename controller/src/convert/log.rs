@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::pools::{pool_change_from_log, pool_change_to_log};
 use super::scaling::{
     metric_update_from_log, metric_update_to_log, override_request_from_log, override_request_to_log,
 };
@@ -103,6 +104,7 @@ fn change_to_log(change: &Change) -> wire::command::Change {
         Change::Acme(change) => Wire::Acme(acme_change_to_log(change)),
         Change::OverrideScale(request) => Wire::OverrideScale(override_request_to_log(request)),
         Change::SetRebalancing(is_on) => Wire::SetRebalancing(*is_on),
+        Change::Pool(change) => Wire::Pool(pool_change_to_log(change)),
         Change::SetMetric(update) => Wire::SetMetric(metric_update_to_log(update)),
     }
 }
@@ -207,6 +209,7 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
         Wire::Acme(change) => Change::Acme(acme_change_from_log(change)?),
         Wire::OverrideScale(request) => Change::OverrideScale(override_request_from_log(request)?),
         Wire::SetRebalancing(is_on) => Change::SetRebalancing(is_on),
+        Wire::Pool(change) => Change::Pool(pool_change_from_log(change)?),
         Wire::SetMetric(update) => Change::SetMetric(metric_update_from_log(update)),
     })
 }

@@ -10,6 +10,7 @@ pub(crate) mod images;
 mod log;
 mod mounts;
 mod operations;
+mod pools;
 mod rejection;
 #[cfg(test)]
 mod released;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::pools::{pool_servers_to_log, pools_from_log};
 use super::scaling::{override_from_log, override_to_log, pushed_from_log, pushed_to_log};
 use bellows_core::model::volumes::VolumeFile;
 use bellows_core::model::{
@@ -33,7 +34,11 @@ fn format(model: &Model) -> u32 {
     let specs = || model.apps.values().flat_map(App::history).map(|revision| &revision.spec);
     let has_override = model.apps.values().any(|app| app.scale_override.is_some());
     let has_new_replies = model.keys.iter().any(|reply| reply.change.needs_feature_level_7());
-    if has_override || has_new_replies || specs().any(|spec| spec.field_of_feature_level_7().is_some()) {
+    if has_override
+        || has_new_replies
+        || model.pools != Default::default()
+        || specs().any(|spec| spec.field_of_feature_level_7().is_some())
+    {
         return FORMAT;
     }
     if specs().any(|spec| spec.standby().is_some()) {
@@ -86,6 +91,8 @@ pub(crate) fn model_to_log(model: &Model) -> wire::Snapshot {
         ended: model.ended.iter().map(terminated_to_log).collect(),
         acme: acme_to_log(&model.acme),
         rebalances: model.rebalances,
+        pool_servers: pool_servers_to_log(&model.pools),
+        pools_resumed_for: model.pools.resumed_for,
     }
 }
 
@@ -134,6 +141,7 @@ pub(crate) fn model_from_log(snapshot: wire::Snapshot) -> Result<Model> {
         replaced: convert_each("replaced_volumes", snapshot.replaced_volumes, replaced_from_log)?.into_iter().collect(),
         acme: acme_from_log(snapshot.acme),
         rebalances: snapshot.rebalances,
+        pools: pools_from_log(snapshot.pool_servers, snapshot.pools_resumed_for)?,
         certificate_claims: Default::default(),
         route_index: Default::default(),
         used_addresses: Default::default(),

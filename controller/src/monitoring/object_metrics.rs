@@ -11,6 +11,7 @@ use bellows_core::model::split_key;
 use bellows_core::state::node::Liveness;
 use bellows_core::view::certificates::CertificateRow;
 use bellows_core::view::mounts::VolumeRow;
+use bellows_core::view::pools::PoolRow;
 use bellows_core::view::rows::{AppRow, NodeRow};
 use bellows_core::view::standby::StandbyRow;
 use bellows_core::view::trouble::TroubleKind;
@@ -60,6 +61,7 @@ pub(super) async fn gather(state: &MonitoringState) -> Result<Vec<MetricFamily>,
         families.add_node(node, services.telemetry.lock().servers.get(&node.id));
         tokio::task::coop::consume_budget().await;
     }
+    services.driver.read(|core| core.view().pools()).await?.iter().for_each(|pool| families.add_pool(pool));
     families.add(
         ("metrics_omitted_apps", "Apps beyond the limit, which have no metrics."),
         &[],
@@ -138,6 +140,19 @@ impl Families {
                 time.0 as f64 / 1e3,
             );
         }
+    }
+
+    fn add_pool(&mut self, pool: &PoolRow) {
+        let (name, mut states) = (("pool", &*pool.name), BTreeMap::from([("active", 0)]));
+        pool.servers.iter().for_each(|server| *states.entry(server.state).or_default() += 1);
+        for (state, count) in states {
+            self.add(("pool_servers", "Servers of the node pool."), &[name, ("state", state)], count.into());
+        }
+        self.add(
+            ("pool_problem", "1 while its provider fails, or it waits for an operator."),
+            &[name],
+            (!pool.problems.is_empty()).into(),
+        );
     }
 
     fn add_volume(&mut self, volume: &VolumeRow) {

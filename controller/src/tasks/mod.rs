@@ -1,5 +1,6 @@
-//! Runs the slow work that the core orders: calls to agents, transfers between them, and steps of key rotations and ACME orders.
+//! Runs the slow work that the core orders: calls to agents, transfers between them, steps of key rotations and ACME orders, and the providers of node pools.
 
+mod providers;
 mod uploads;
 mod volumes;
 
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use bellows_core::input::Input;
 use bellows_core::task::{Task, TaskId, TaskResult};
 use bellows_registry::blocking;
+pub(crate) use providers::ProviderRunner;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tonic::{Code, Status};
@@ -27,6 +29,7 @@ pub(crate) struct TaskRunner {
     pub(crate) group: Arc<GroupService>,
     pub(crate) uploads: Uploads,
     pub(crate) certificates: CertificateHub,
+    pub(crate) providers: ProviderRunner,
 }
 
 impl TaskRunner {
@@ -62,6 +65,7 @@ impl TaskRunner {
                 self.change_file(node, &label, action, has_generations).await
             }
             Task::Stage { data, node, label, size } => self.stage(id, data, (node, &label), size).await,
+            Task::Provider(pool, call) => self.providers.run(&pool, call).await,
             Task::DistributeKey => self.group.distribute_new_key().await.map(|()| TaskResult::Done),
             Task::ResealSecrets => self.group.reseal_secrets().await.map(TaskResult::Resealed),
             Task::ReadCertificates(secrets) => {

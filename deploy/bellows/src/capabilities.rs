@@ -17,6 +17,10 @@ impl LeaderCapabilities {
         Ok(Self(capability::of_peer(status.capabilities, status.members > 0)))
     }
 
+    pub fn has(&self, name: &str) -> bool {
+        self.0.contains(name)
+    }
+
     /// `what` names the option or app that needs it.
     pub fn require(&self, name: &str, what: &str) -> Result<(), Failure> {
         match self.0.contains(name) {

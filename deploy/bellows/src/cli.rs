@@ -77,6 +77,9 @@ enum Command {
     Cordon(verbs::node_state::CordonArgs),
     Uncordon(verbs::node_state::UncordonArgs),
     Rebalance(verbs::rebalance::RebalanceArgs),
+    /// Show the node pools, which add and delete servers
+    #[command(subcommand, after_help = verbs::pool::AFTER)]
+    Pool(verbs::pool::PoolCommand),
     /// Remove nodes
     #[command(subcommand)]
     Node(NodeCommand),
@@ -265,6 +268,7 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::Operation(command) => client(verbs::operation::run(command, globals)),
         Command::Metric(command) => client(verbs::metric::run(command, globals)),
         Command::Rebalance(arguments) => client(verbs::rebalance::run(arguments, globals)),
+        Command::Pool(command) => client(verbs::pool::run(command, globals)),
         Command::Orphan(command) => client(verbs::orphan::run(command, globals)),
         Command::Revisions(command) => client(verbs::revisions::run(command, globals)),
         Command::Top(arguments) => client(verbs::top::run(arguments, globals)),

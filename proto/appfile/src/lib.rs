@@ -43,6 +43,7 @@ mod metrics;
 mod mounts;
 mod placement;
 mod policy;
+mod pools;
 mod ports;
 mod print;
 mod resources;
@@ -67,6 +68,7 @@ mod tests;
 use bellows_proto::types::AppSpec;
 
 pub use block::Problem;
+pub use pools::parse_pools;
 pub use schema::AppSchema;
 
 /// Parses all apps of a text. Paths in it are relative to `file`.

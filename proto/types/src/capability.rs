@@ -21,6 +21,8 @@ pub const METRICS: &str = "metrics";
 pub const NO_WAKE: &str = "no-wake";
 /// `priority`, `disruption_budget` and `Rebalance`.
 pub const REBALANCING: &str = "rebalancing";
+/// `ListPools` and `ResumePools`.
+pub const POOLS: &str = "pools";
 /// `policy.schedule`, and overrides of a policy.
 pub const SCHEDULES: &str = "schedules";
 pub const PROXY_PROTOCOL: &str = "proxy-protocol";
@@ -56,8 +58,9 @@ pub const BEFORE_NAMES: [&str; 11] = [
     ROUTE_TIMEOUTS,
 ];
 
-const SINCE_NAMES: [&str; 13] = [
+const SINCE_NAMES: [&str; 14] = [
     ATOMIC_APPLY,
+    POOLS,
     REBALANCING,
     AUTO_IDLE_GRACE,
     METRICS,

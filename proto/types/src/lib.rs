@@ -11,6 +11,7 @@ pub mod ids;
 pub mod image_name;
 pub mod metric_reading;
 pub mod order;
+pub mod pool;
 pub mod reason;
 pub mod report;
 pub mod request_totals;

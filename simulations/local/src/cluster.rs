@@ -16,7 +16,7 @@ use crate::servers::{self, ReadyMessage};
 use crate::{cgroup, enter, network, processes, state};
 
 /// Time for processes to end after a signal.
-const GRACE: Duration = Duration::from_secs(10);
+pub(crate) const GRACE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -46,6 +46,10 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
+    #[error(transparent)]
+    Plan(#[from] crate::plan::PlanError),
+    #[error(transparent)]
+    Name(#[from] crate::names::NameError),
     #[error(transparent)]
     Cgroup(#[from] cgroup::Error),
     #[error(transparent)]

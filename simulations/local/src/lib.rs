@@ -13,7 +13,7 @@
 //! processes of the cgroup therefore removes everything, even after the tool that created it has crashed.
 //!
 //! Reading order: [`names`], [`plan`] (hosts and addresses), [`faults`] (partitions, slow links and their rules), [`cluster`] (the
-//! commands), then [`cgroup`], [`processes`], [`enter`], [`network`], [`servers`], [`state`].
+//! commands), [`provider`] (hosts for node pools), then [`cgroup`], [`processes`], [`enter`], [`network`], [`servers`], [`state`].
 //!
 //! Hosts share the process, mount and user namespaces of the machine, so that all processes are visible from outside. There is one
 //! controller; names, addresses and the plan allow for more.
@@ -26,6 +26,7 @@ pub mod names;
 pub mod network;
 pub mod plan;
 pub mod processes;
+pub mod provider;
 pub mod servers;
 pub mod state;
 

@@ -122,6 +122,22 @@ pub struct Host {
     pub labels: BTreeMap<String, String>,
     /// First user id of its replicas.
     pub uid_base: u32,
+    /// Set if a node pool has ordered it.
+    #[serde(default)]
+    pub server: Option<OrderedServer>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrderedServer {
+    pub pool: String,
+    /// May be too long for the name of a host.
+    pub key: String,
+}
+
+impl Host {
+    pub fn node_name(&self) -> &str {
+        self.server.as_ref().map_or(self.name.as_str(), |server| &server.key)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -130,6 +146,9 @@ pub struct Plan {
     pub range: Range,
     /// Controllers first.
     pub hosts: Vec<Host>,
+    /// Number of the agent that was added last.
+    #[serde(default)]
+    pub last_agent: u8,
 }
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -170,7 +189,21 @@ impl Plan {
             }
             hosts.push(agent(range, spec, number));
         }
-        Ok(Self { name, range, hosts })
+        Ok(Self { name, range, hosts, last_agent: 0 })
+    }
+
+    /// Adds an agent. An address is used again as late as possible, because other hosts remember its link address for a while.
+    pub fn add(&mut self, spec: &HostSpec, server: OrderedServer) -> Result<Host, PlanError> {
+        if self.hosts.iter().any(|host| host.name == spec.name) {
+            return Err(PlanError::DuplicateName(spec.name.clone()));
+        }
+        let numbers = (0..MAX_AGENTS).map(|step| ((u32::from(self.last_agent) + step) % MAX_AGENTS + 1) as u8);
+        let mut free =
+            numbers.filter(|number| self.hosts.iter().all(|host| host.uid_base != u32::from(*number) * UID_STEP));
+        self.last_agent = free.next().ok_or(PlanError::TooMany { requested: MAX_AGENTS as usize + 1 })?;
+        let host = Host { server: Some(server), ..agent(self.range, spec, self.last_agent) };
+        self.hosts.push(host.clone());
+        Ok(host)
     }
 
     /// Returns the same plan with addresses of another range.
@@ -183,10 +216,12 @@ impl Plan {
 
     pub fn host(&self, text: &str) -> Result<&Host, UnknownHost> {
         let names = || self.hosts.iter().map(|host| host.name.as_str());
-        self.hosts.iter().find(|host| host.name.as_str() == text).ok_or_else(|| UnknownHost {
-            cluster: self.name.clone(),
-            text: text.to_owned(),
-            nearest: nearest(text, names()).map(str::to_owned),
+        self.hosts.iter().find(|host| host.name.as_str() == text || host.node_name() == text).ok_or_else(|| {
+            UnknownHost {
+                cluster: self.name.clone(),
+                text: text.to_owned(),
+                nearest: nearest(text, names()).map(str::to_owned),
+            }
         })
     }
 
@@ -208,7 +243,7 @@ impl Plan {
 fn member(range: Range, index: u8) -> Host {
     let name = format!("m{}", index + 1).parse().expect("it is a valid name");
     let address = range.address(FIRST_MEMBER + index);
-    Host { name, role: HostRole::Member, address, size: None, labels: BTreeMap::new(), uid_base: 0 }
+    Host { name, role: HostRole::Member, address, size: None, labels: BTreeMap::new(), uid_base: 0, server: None }
 }
 
 fn agent(range: Range, spec: &HostSpec, number: u8) -> Host {
@@ -219,6 +254,7 @@ fn agent(range: Range, spec: &HostSpec, number: u8) -> Host {
         size: Some(spec.size),
         labels: spec.labels.clone(),
         uid_base: u32::from(number) * UID_STEP,
+        server: None,
     }
 }
 

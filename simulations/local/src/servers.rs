@@ -86,6 +86,12 @@ pub fn serve(program: &Path, plan: &Plan, host: &Host, token: Option<&str>) -> R
         HostRole::Member => member(plan, host),
         HostRole::Agent => agent(plan, host),
     });
+    if host.role == HostRole::Member {
+        // So that a pool can name its provider as `bellows`.
+        let rest = std::env::var_os("PATH").unwrap_or_default();
+        let folders = program.parent().map(Path::to_owned).into_iter().chain(std::env::split_paths(&rest));
+        command.env("PATH", std::env::join_paths(folders).unwrap_or_else(|_| rest.clone()));
+    }
     // Not a flag, because the program may be an earlier release.
     command.env("BELLOWS_IGNORE_MACHINE_LOAD", "true");
     command.env_remove("BELLOWS_TOKEN");
@@ -120,13 +126,18 @@ fn member(plan: &Plan, host: &Host) -> Vec<String> {
         .chain(&reached)
         .map(|word| (*word).to_owned())
         .chain(founder.map(|founder| format!("--join={founder}")))
+        .chain(
+            Some(state::pools_file(&plan.name))
+                .filter(|file| file.exists())
+                .map(|file| format!("--pools={}", file.display())),
+        )
         .collect()
 }
 
 fn agent(plan: &Plan, host: &Host) -> Vec<String> {
     let state = plan.folder(&host.name).join("agent").display().to_string();
     let (cgroup, users) = (plan.cgroup(&host.name), host.uid_base.to_string());
-    let words = ["agent", "--output", "json", "--name", host.name.as_str(), "--state", &state, "--cgroup", &cgroup];
+    let words = ["agent", "--output", "json", "--name", host.node_name(), "--state", &state, "--cgroup", &cgroup];
     let links = format!("{}:{LINKS_PORT}", host.address);
     let more = ["--uid-base", &users, "--subnet", REPLICA_SUBNET, "--links", &links];
     let mut words: Vec<String> = words.iter().chain(&more).map(|word| (*word).to_owned()).collect();

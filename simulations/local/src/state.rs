@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::faults::Faults;
-use crate::names::ClusterName;
+use crate::names::{ClusterName, HostName};
 use crate::plan::Plan;
 
 const PLAN: &str = "cluster.json";
@@ -65,6 +65,23 @@ pub fn remove(cluster: &ClusterName) -> Result<bool, Error> {
     // Fails while other clusters exist.
     let _ = path.parent().map(fs::remove_dir);
     Ok(was_there)
+}
+
+/// Removes the folder and the log of a host.
+pub fn remove_host(plan: &Plan, host: &HostName) -> Result<(), Error> {
+    let (folder, log) = (plan.folder(host), plan.name.folder().join(format!("{host}.log")));
+    let unless_missing = |error: io::Error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) };
+    fs::remove_dir_all(&folder).or_else(unless_missing).map_err(failed("remove", &folder))?;
+    fs::remove_file(&log).or_else(unless_missing).map_err(failed("remove", &log))
+}
+
+/// The controllers get this file as `--pools`, if it exists.
+pub fn pools_file(cluster: &ClusterName) -> PathBuf {
+    cluster.folder().join("pools.yaml")
+}
+
+pub fn copy_pools_file(cluster: &ClusterName, from: &Path) -> Result<(), Error> {
+    fs::copy(from, pools_file(cluster)).map(drop).map_err(failed("copy", from))
 }
 
 pub fn save_plan(plan: &Plan) -> Result<(), Error> {

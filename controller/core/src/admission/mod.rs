@@ -115,6 +115,7 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
         Request::CreateToken { hash, expires } => Change::CreateToken { hash, expires }.into(),
         Request::SetGroup { group, description } => Change::SetGroup { group, description }.into(),
         Request::SetRebalancing(is_on) => Change::SetRebalancing(is_on).into(),
+        Request::ResumePools => crate::pools::resume(view).into(),
         Request::Resume => Change::Resume.into(),
         Request::SetSecret { key, value, fits_variable, certificate } => {
             certificates::check_secret(view, &key, &certificate)?;

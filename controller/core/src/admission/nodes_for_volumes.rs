@@ -82,8 +82,10 @@ impl<'a> VolumePlanner<'a> {
         let view = self.view;
         let taken = |node: &NodeId| self.reserved.get(node).map(|taken| taken.cpu).unwrap_or_default();
         let mut ranked: Vec<_> = view.state.nodes().map(|(node, status)| (taken(&node), status.load(), node)).collect();
-        // Agents that know generations come first, so that new volumes get ids.
-        ranked.sort_unstable_by_key(|rank| (view.state.volumes.disk(rank.2).is_none(), *rank));
+        // Agents that know generations come first, so that new volumes get ids. A volume would keep a pool from deleting its server.
+        ranked.sort_by_cached_key(|rank| {
+            (view.state.volumes.disk(rank.2).is_none(), view.model.pool_server_of(rank.2).is_some(), *rank)
+        });
         let mut problems = Vec::new();
         for (.., node) in ranked {
             match veto(node).map_or_else(|| self.take_node(node, spec, bytes), Err) {

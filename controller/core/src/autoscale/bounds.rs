@@ -9,7 +9,7 @@ use bellows_types::{Millis, Reason, Timestamp};
 use crate::context::{EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::model::App;
-use crate::state::app::AppStatus;
+use crate::state::cluster::ClusterState;
 use crate::state::schedule::{ActiveBounds, BoundsSource, WindowStatus};
 
 /// Covers the pull of an image, and the search for room on a full cluster.
@@ -19,8 +19,8 @@ const UNMEASURED_LEAD: Millis = Millis(120_000);
 
 /// Follows the clock, and moves the wanted count into the new bounds at once.
 pub(super) fn follow_clock(ctx: &mut LeaderContext<'_>, declared: &App, policy: &Autoscaling) {
+    let (now, lead) = (ctx.now, lead_time(ctx.state, declared));
     let Some(status) = ctx.state.apps.get_mut(&declared.id) else { return };
-    let (now, lead) = (ctx.now, lead_time(declared, status));
     let Some(scaling) = &mut status.scaling else { return };
     let (earlier_source, before) = (scaling.bounds.source, scaling.wanted);
     let Some((min, max)) = scaling.bounds.update(now, declared, policy, lead) else { return };
@@ -37,12 +37,14 @@ pub(super) fn follow_clock(ctx: &mut LeaderContext<'_>, declared: &App, policy: 
     ctx.emit(EventKind::Scaled, EventSubject::app(declared.id), reason);
 }
 
-/// Returns how long before a window its replicas start.
-pub fn lead_time(declared: &App, status: &AppStatus) -> Millis {
-    match status.start_time {
+/// Returns how long before a window its replicas start. A pool may have to add servers for them first.
+pub fn lead_time(state: &ClusterState, declared: &App) -> Millis {
+    let spec = &declared.serving().spec;
+    let start = match state.apps.get(&declared.id).and_then(|status| status.start_time) {
         Some(took) => took + took + LEAD_MARGIN,
-        None => UNMEASURED_LEAD.max(declared.serving().spec.health.declared_start_time() + LEAD_MARGIN),
-    }
+        None => UNMEASURED_LEAD.max(spec.health.declared_start_time() + LEAD_MARGIN),
+    };
+    start + state.pools.boot_time_for(spec)
 }
 
 impl ActiveBounds {

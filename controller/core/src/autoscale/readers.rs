@@ -11,7 +11,7 @@ use crate::context::{ClusterView, LeaderContext};
 use crate::effect::Effect;
 use crate::model::command::NodeState;
 use crate::model::{App, object_key};
-use crate::placement::filters::is_met;
+
 use crate::state::metrics::{AssignedReader, MetricAssignment};
 
 /// The cause of a failure may be the node's own network.
@@ -51,7 +51,10 @@ fn reassign(ctx: &mut LeaderContext<'_>, app: AppId, order: &mut Option<ReaderOr
     let version = earlier.as_ref().map_or(0, |reader| reader.assignment.version);
     let wanted = declared.and_then(|declared| Some((declared, assignment_of(&view, declared, version)?)));
     let chosen = wanted.as_ref().and_then(|(declared, _)| match &earlier {
-        Some(reader) if is_working(&view, reader) && is_suited(&view, declared, reader.node) => {
+        Some(reader)
+            if is_working(&view, reader)
+                && (is_suited(&view, declared, reader.node) || waits_for_pool(&view, declared)) =>
+        {
             Some((reader.node, reader.session))
         }
         _ => choose(
@@ -111,7 +114,14 @@ fn is_working(view: &ClusterView<'_>, reader: &AssignedReader) -> bool {
 
 /// Constraints may keep an app away from nodes that must not get its secrets, or that cannot reach its sources.
 fn is_suited(view: &ClusterView<'_>, declared: &App, node: NodeId) -> bool {
-    declared.current.spec.constraints.iter().all(|constraint| is_met(constraint, view.label(node, &constraint.label)))
+    declared.current.spec.constraints.iter().all(|constraint| constraint.is_met(view.label(node, &constraint.label)))
+}
+
+/// Returns whether only a server that a pool has yet to add meets the constraints. Without a reading, none would be added.
+fn waits_for_pool(view: &ClusterView<'_>, declared: &App) -> bool {
+    view.state.pools.pools.iter().any(|pool| pool.spec.suits(&declared.current.spec))
+        && !view.may_miss_replicas()
+        && view.state.nodes().all(|(node, _)| view.is_gone(node) || !is_suited(view, declared, node))
 }
 
 fn reader_order(view: &ClusterView<'_>) -> ReaderOrder {
@@ -133,7 +143,9 @@ fn choose(
     order: &mut ReaderOrder,
 ) -> Option<(NodeId, SessionId)> {
     let most = if view.may_miss_replicas() { MAX_APPS_BEFORE_ALL_REPORT } else { usize::MAX };
-    let mut suited = order.iter().filter(|(_, apps, node, _)| *apps < most && is_suited(view, declared, *node));
+    let takes_any = waits_for_pool(view, declared);
+    let mut suited =
+        order.iter().filter(|(_, apps, node, _)| *apps < most && (takes_any || is_suited(view, declared, *node)));
     let entry = match failed.filter(|node| view.is_connected(*node)) {
         Some(failed) => suited.min_by_key(|(_, _, node, _)| (*node <= failed, *node)),
         None => suited.next(),

@@ -15,9 +15,9 @@ use crate::plan::{allowances, orders, trial};
 use crate::state::app::AppStatus;
 use crate::state::replica::{OwnershipStatus, Reachability, ReplicaRole, ReplicaSlot, RetirementStage};
 use crate::state::scaling::ScalingState;
-use bellows_types::Timestamp;
 use bellows_types::app::Scale;
 use bellows_types::reason::Reason;
+use bellows_types::{Millis, Timestamp};
 
 /// Runs when this member becomes the leader.
 pub fn start_leading(ctx: &mut LeaderContext<'_>) {
@@ -56,6 +56,7 @@ pub fn committed(ctx: &mut LeaderContext<'_>, command: &Command, outcome: &Outco
     volumes_of_change(ctx, change, outcome).iter().for_each(|key| volumes::changed(ctx, key));
     match change {
         Change::SkipIds { .. } => model_replaced(ctx),
+        Change::Pool(change) => ctx.state.pools.note_committed(&change.key),
         Change::RejectNode(node) => drop(ctx.state.unknown_nodes.remove(&node.id)),
         Change::Adopt { revision: Some(adopted), .. } => discard_under_other_id(ctx, adopted),
         Change::StartOperation(start) => start.with.iter().for_each(|with| {
@@ -150,9 +151,10 @@ fn apps_and_nodes_changed(ctx: &mut LeaderContext<'_>, change: &Change, outcome:
 fn app_changed(ctx: &mut LeaderContext<'_>, app: AppId) {
     ctx.state.classes.remove_app(app);
     volumes::app_changed(ctx, app, ctx.model.apps.get(&app));
+    let declared = ctx.model.apps.get(&app).map(|declared| (declared, lead_time(ctx.state, declared)));
     let status = ctx.state.apps.entry(app).or_default();
-    if let Some(declared) = ctx.model.apps.get(&app) {
-        adopt_declaration(ctx.now, status, declared);
+    if let Some((declared, lead)) = declared {
+        adopt_declaration(ctx.now, status, declared, lead);
     }
     let slots: Vec<ReplicaSlot> = status.replicas.values().copied().collect();
     slots.into_iter().for_each(|slot| re_evaluate_replica(ctx, slot));
@@ -162,7 +164,7 @@ fn app_changed(ctx: &mut LeaderContext<'_>, app: AppId) {
     ctx.state.to_plan.insert(app);
 }
 
-fn adopt_declaration(now: Timestamp, status: &mut AppStatus, declared: &App) {
+fn adopt_declaration(now: Timestamp, status: &mut AppStatus, declared: &App, lead: Millis) {
     let spec = &declared.current.spec;
     status.evicted_at = None;
     status.name.clone_from(&spec.name);
@@ -175,7 +177,7 @@ fn adopt_declaration(now: Timestamp, status: &mut AppStatus, declared: &App) {
     match &spec.scale {
         Scale::Fixed { .. } => status.scaling = None,
         Scale::Auto(policy) => {
-            let (recorded, lead) = (&declared.counted, lead_time(declared, status));
+            let recorded = &declared.counted;
             let scaling = status.scaling.get_or_insert_with(|| ScalingState::new(declared.wanted, recorded));
             scaling.set_metrics(now, &policy.metrics);
             (scaling.bounds.policy, scaling.bounds.source) = Default::default();

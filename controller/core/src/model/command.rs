@@ -194,6 +194,7 @@ pub enum Change {
     OverrideScale(OverrideRequest),
     SetMetric(MetricUpdate),
     SetRebalancing(bool),
+    Pool(super::pools::PoolChange),
 }
 
 impl Change {
@@ -219,7 +220,7 @@ impl Change {
 
     /// The same for feature level 7.
     pub fn needs_feature_level_7(&self) -> bool {
-        matches!(self, Self::OverrideScale(_) | Self::SetMetric(_) | Self::SetRebalancing(_))
+        matches!(self, Self::OverrideScale(_) | Self::SetMetric(_) | Self::SetRebalancing(_) | Self::Pool(_))
     }
 
     /// Returns the specs that it declares.

@@ -12,6 +12,7 @@ mod images;
 mod name_match;
 pub mod operations;
 pub mod permitted;
+pub mod pools;
 mod release;
 pub mod route_index;
 pub mod routes;
@@ -98,6 +99,8 @@ pub struct Model {
     /// The leader moves replicas to even out the cluster.
     #[serde(default)]
     pub rebalances: bool,
+    #[serde(default)]
+    pub pools: pools::PoolRecords,
     #[serde(skip)]
     pub certificate_claims: derived::Derived<certificate_claims::CertificateClaims<AppId>>,
     #[serde(skip)]

@@ -14,7 +14,7 @@ use crate::state::backoff::CrashBackoff;
 use crate::state::classes::EquivalenceClass;
 use crate::state::node::Liveness;
 use crate::state::replica::Replica;
-use bellows_types::app::{AppSpec, Constraint, ConstraintOperator};
+use bellows_types::app::{AppSpec, Constraint};
 use bellows_types::units::Resources;
 
 /// Why a node cannot take a replica. The first that applies is reported.
@@ -114,7 +114,7 @@ fn unable(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Option<Filter
     if !spec.agent_capabilities().all(|name| status.facts.has(name)) {
         return Some(Filter::OldAgent);
     }
-    let unmet = |constraint: &Constraint| !is_met(constraint, view.label(node, &constraint.label));
+    let unmet = |constraint: &Constraint| !constraint.is_met(view.label(node, &constraint.label));
     spec.constraints.iter().position(unmet).map(Filter::Constraint)
 }
 
@@ -227,14 +227,4 @@ pub fn fits_instead(
         there.is_none_or(|there| if is_counted { spread.excess_instead(there) > 0 } else { spread.excess(there) > 0 })
     });
     !too_many && !too_skewed
-}
-
-pub fn is_met(constraint: &Constraint, value: Option<&str>) -> bool {
-    let listed = || value.is_some_and(|value| constraint.values.iter().any(|one| one == value));
-    match constraint.operator {
-        ConstraintOperator::In => listed(),
-        ConstraintOperator::NotIn => !listed(),
-        ConstraintOperator::Exists => value.is_some(),
-        ConstraintOperator::NotExists => value.is_none(),
-    }
 }

@@ -18,6 +18,7 @@ use super::node_changes::NodeChanges;
 use super::node_names::NodeNames;
 use super::operations::OperationsStatus;
 use super::outbox::{PendingOrder, PendingOrders};
+use super::pools::PoolsStatus;
 use super::rebalance::NodeBalance;
 use super::replica::{Replica, ReplicaCounts, ReplicaSlot};
 use super::replica_store::ReplicaStore;
@@ -109,6 +110,7 @@ pub struct ClusterState {
     pub operations: OperationsStatus,
     pub certificates: CertificatesStatus,
     pub metric_readers: MetricReaders,
+    pub pools: PoolsStatus,
     /// Counter of the last task id.
     pub last_task: u64,
     /// Specs of replicas from earlier incarnations, as their agents have sent them.
@@ -167,6 +169,7 @@ impl ClusterState {
             operations: OperationsStatus::default(),
             certificates: CertificatesStatus::default(),
             metric_readers: MetricReaders::default(),
+            pools: PoolsStatus::default(),
             last_task: 0,
             reported_specs: BTreeMap::new(),
             unknown_nodes: BTreeMap::new(),

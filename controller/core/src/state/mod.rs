@@ -20,6 +20,7 @@ pub mod node_names;
 pub mod operations;
 pub mod outbox;
 pub mod placement;
+pub mod pools;
 pub mod rebalance;
 pub mod replica;
 pub mod replica_index;

@@ -176,6 +176,7 @@ impl View<'_> {
             }
         };
         let mut facts = unplaced.facts.clone();
+        facts.extend(self.state()?.pools.notes.get(&id).filter(|note| !note.is_empty()).cloned());
         if self.state()?.awaiting_room.contains(&id) {
             facts.push("replicas of other apps are ending to make room".to_owned());
         }

@@ -38,6 +38,7 @@ impl View<'_> {
             _ => format!("last heard {} ago", now - status.heard),
         }];
         facts.extend(overload_fact(status));
+        facts.extend(self.pool_fact(id));
         facts.extend(self.cluster().and_then(|cluster| drain_progress(&cluster, id, status)));
         let (losses, until) = status.recent_losses;
         if now < until {

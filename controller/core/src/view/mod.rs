@@ -8,6 +8,7 @@ mod images;
 mod limits;
 pub mod mounts;
 pub mod moves;
+pub mod pools;
 pub mod release;
 pub mod rows;
 mod scaling;

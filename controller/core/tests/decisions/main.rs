@@ -12,6 +12,7 @@ mod images;
 mod metrics;
 mod notices;
 mod placement;
+mod pools;
 mod ports;
 mod priority;
 mod rebalance;

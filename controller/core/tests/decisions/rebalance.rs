@@ -107,6 +107,19 @@ fn working_replicas_stay_where_they_are() {
 }
 
 #[test]
+fn the_only_replica_of_a_tcp_server_stays() {
+    let (mut cluster, _) = two_nodes_with(app("web", 0), Config::default());
+    for number in 0..6 {
+        let mut spec = app(&format!("cache-{number}"), 1);
+        spec.ports[0].protocol = bellows_types::app::Protocol::Tcp;
+        cluster.request(apply(spec));
+    }
+    join(&mut cluster, "n3");
+    cluster.run(Millis(30_000));
+    assert_eq!(per_node(&cluster), [3, 3, 0]);
+}
+
+#[test]
 fn a_move_is_given_up_when_its_replacement_fails() {
     let (mut cluster, web) = two_nodes_with(app("web", 4), Config::default());
     let before = cluster.running(web);

@@ -327,6 +327,14 @@ proptest! {
     }
 
     #[test]
+    fn pools_are_restored_and_rejected_by_earlier_releases(pools in scaling::pool_records()) {
+        let model = Model { pools, rebalances: true, ..Model::default() };
+        let stored = stored::Snapshot::decode(&*model_to_log(&model).encode_to_vec()).expect("just encoded");
+        prop_assert_eq!(stored.format, 6);
+        prop_assert_eq!(model_from_log(stored).expect("just converted"), model);
+    }
+
+    #[test]
     fn acme_is_restored_and_rejected_by_earlier_releases(acme in acme_state()) {
         let model = Model { acme, ..Model::default() };
         let stored = stored::Snapshot::decode(&*model_to_log(&model).encode_to_vec()).expect("just encoded");

@@ -1,9 +1,12 @@
-//! Metrics, schedules and overrides.
+//! Metrics, schedules, overrides and node pools.
 
 use bellows_core::model::command::{Change, MetricUpdate, OverrideRequest};
+use bellows_core::model::pools::{PoolChange, PoolRecords, PoolServer, PoolStep, ServerPhase};
+use bellows_types::Timestamp;
 use bellows_types::app::metrics::{RedisQueue, RedisSource, SourceOptions};
 use bellows_types::app::{MetricPolicy, MetricSource, MetricValue, ScheduleWindow};
 use bellows_types::{Generation, Millis};
+use proptest::collection::btree_map;
 use proptest::collection::vec;
 use proptest::option::of;
 use proptest::prelude::*;
@@ -58,6 +61,7 @@ pub(super) fn change() -> impl Strategy<Value = Change> {
     let replicas_for = of((any::<u32>(), (1..u64::MAX).prop_map(Millis)));
     prop_oneof![
         any::<bool>().prop_map(Change::SetRebalancing),
+        (NAME, pool_step(), NAME).prop_map(|(key, step, why)| Change::Pool(PoolChange { key, step, why })),
         (NAME, NAME, replicas_for, of(any::<u64>().prop_map(Generation))).prop_map(
             |(tenant, name, replicas_for, expected)| Change::OverrideScale(OverrideRequest {
                 tenant,
@@ -73,4 +77,35 @@ pub(super) fn change() -> impl Strategy<Value = Change> {
             value: MetricValue(value)
         })),
     ]
+}
+
+fn phase() -> impl Strategy<Value = ServerPhase> {
+    proptest::sample::select(vec![
+        ServerPhase::Creating,
+        ServerPhase::Active,
+        ServerPhase::Draining,
+        ServerPhase::Deleting,
+    ])
+}
+
+fn pool_step() -> impl Strategy<Value = PoolStep> {
+    prop_oneof![
+        NAME.prop_map(|pool| PoolStep::Order { pool }),
+        any::<u64>().prop_map(|at| PoolStep::Drain { deadline: Timestamp(at) }),
+        Just(PoolStep::Keep),
+        phase().prop_map(|from| PoolStep::Delete { from }),
+        Just(PoolStep::Forget),
+        btree_map(NAME, NAME, 0..3).prop_map(|adopted| PoolStep::Resume { adopted }),
+    ]
+}
+
+pub(super) fn pool_records() -> impl Strategy<Value = PoolRecords> {
+    let server = (NAME, phase(), any::<(u64, u64)>()).prop_map(|(pool, phase, (ordered, since))| PoolServer {
+        pool,
+        phase,
+        ordered: Timestamp(ordered),
+        since: Timestamp(since),
+    });
+    (btree_map(NAME, server, 1..3), any::<u64>())
+        .prop_map(|(servers, resumed_for)| PoolRecords { servers, resumed_for })
 }

@@ -36,6 +36,7 @@ pub struct TestController {
 pub fn config(dir: &Path) -> ControllerConfig {
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     ControllerConfig {
+        pools: Vec::new(),
         state: dir.join("state"),
         listen: any,
         dashboard: any,

@@ -16,6 +16,16 @@ pub fn load(path: &Path, tenant: &str) -> Result<Vec<AppSpec>, Failure> {
     parse(&name, &text, tenant).map_err(|problems| invalid_file(&name, problems))
 }
 
+/// Reads the node pools of a controller.
+pub fn load_pools(path: &Path) -> Result<Vec<bellows_types::pool::PoolSpec>, Failure> {
+    let name = path.display().to_string();
+    bellows_appfile::parse_pools(&name, &text::read(path, &name)?).map_err(|problems| {
+        Failure::usage(format!("{name} does not describe node pools correctly"))
+            .problems(problems)
+            .hint("`bellows pool --help` shows a complete pool")
+    })
+}
+
 fn invalid_file(name: &str, problems: Vec<Problem>) -> Failure {
     let message = match problems.len() {
         1 => format!("{name} has a mistake; nothing was sent"),

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use bellows_proto::operator::{AppChanged, AppToApply, ApplyAppsRequest, ApplyRequest, ListNodesRequest};
+use bellows_proto::operator::{ListPoolsRequest, Node};
 use bellows_proto::types::{AppSpec, app_spec};
 use bellows_types::capability::REGISTRIES;
 use clap::Args;
@@ -109,9 +110,19 @@ pub async fn diff(DiffArgs { files, exit_code }: DiffArgs, globals: &Globals) ->
     if exit_code && changes.iter().any(|change| change.changed) { Err(Failure::of_program(1)) } else { Ok(()) }
 }
 
-/// Fails if no node can ever run one of the apps.
+/// Fails if no node, and no server of a pool, can ever run one of the apps.
 async fn check_nodes(connection: &mut Connection, specs: &[AppSpec]) -> Result<(), Failure> {
-    let nodes = connection.call(async |client| client.list_nodes(ListNodesRequest {}).await).await?.nodes;
+    let mut nodes = connection.call(async |client| client.list_nodes(ListNodesRequest {}).await).await?.nodes;
+    if specs.iter().any(|spec| no_fitting_node(spec, &nodes).is_some())
+        && LeaderCapabilities::fetch(connection).await?.has(bellows_types::capability::POOLS)
+    {
+        let pools = connection.call(async |client| client.list_pools(ListPoolsRequest {}).await).await?.pools;
+        nodes.extend(pools.into_iter().filter(|pool| pool.max > 0).map(|pool| Node {
+            capacity: pool.size,
+            labels: pool.labels,
+            ..Node::default()
+        }));
+    }
     match specs.iter().find_map(|spec| Some((&spec.name, no_fitting_node(spec, &nodes)?))) {
         Some((name, reason)) => Err(Failure::failed(format!("no node can ever run app \"{name}\": {reason}"))
             .hint("change `resources` or `constraints`, or add a node")),

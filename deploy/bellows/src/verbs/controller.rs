@@ -81,6 +81,9 @@ pub struct ControllerArgs {
     #[arg(long, value_name = "LEVEL", default_value_t = FEATURE_LEVEL, value_parser = clap::value_parser!(u32).range(1..=i64::from(FEATURE_LEVEL)))]
     feature_level: u32,
 
+    /// File with node pools, which add and delete servers; give every controller the same one
+    #[arg(long, value_name = "FILE")]
+    pools: Option<PathBuf>,
     #[command(flatten)]
     allowed: super::settings::AllowFlags,
 }
@@ -88,7 +91,7 @@ pub struct ControllerArgs {
 pub async fn run(arguments: ControllerArgs, globals: &Globals) -> Result<(), Failure> {
     logging::start();
     let mut signals = ShutdownSignals::install()?;
-    let mut controller = Controller::start(config(arguments)).await.map_err(|error| Failure::from_error(&error))?;
+    let mut controller = Controller::start(config(arguments)?).await.map_err(|error| Failure::from_error(&error))?;
     print_ready(&controller, globals).await?;
     service_manager::notify_ready();
     let failure = tokio::select! {
@@ -100,8 +103,9 @@ pub async fn run(arguments: ControllerArgs, globals: &Globals) -> Result<(), Fai
     failure.map_or(Ok(()), |error| Err(Failure::from_error(&error)))
 }
 
-fn config(arguments: ControllerArgs) -> ControllerConfig {
-    ControllerConfig {
+fn config(arguments: ControllerArgs) -> Result<ControllerConfig, Failure> {
+    Ok(ControllerConfig {
+        pools: arguments.pools.as_deref().map(crate::appfile::load_pools).transpose()?.unwrap_or_default(),
         store: arguments.store.unwrap_or_else(|| arguments.state.join("images")),
         state: arguments.state,
         listen: arguments.listen,
@@ -116,7 +120,7 @@ fn config(arguments: ControllerArgs) -> ControllerConfig {
         range: arguments.range,
         seed: rand::random(),
         rules: Rules::default(),
-    }
+    })
 }
 
 async fn print_ready(controller: &Controller, globals: &Globals) -> Result<(), Failure> {

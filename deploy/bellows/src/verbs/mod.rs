@@ -30,6 +30,7 @@ pub mod nodes;
 pub mod oci;
 pub mod operation;
 pub mod orphan;
+pub mod pool;
 pub mod rebalance;
 pub mod recovery;
 pub mod registry;

@@ -119,6 +119,21 @@ fn streamed<T: Send + 'static>(items: Vec<T>) -> Streamed<T> {
     Box::pin(tokio_stream::iter(items.into_iter().map(Ok)))
 }
 
+/// Methods that are tested with a real controller. `async_trait` does not expand macros, so these have the form that it produces.
+macro_rules! not_mocked {
+    ($($name:ident($request:ty) -> $response:ty;)*) => {$(
+        fn $name<'own: 'call, 'call>(
+            &'own self,
+            _: Request<$request>,
+        ) -> std::pin::Pin<Box<dyn Future<Output = RpcResult<$response>> + Send + 'call>>
+        where
+            Self: 'call,
+        {
+            Box::pin(async { Err(Status::unimplemented("tested with a real controller")) })
+        }
+    )*};
+}
+
 #[tonic::async_trait]
 impl Operator for MockService {
     async fn apply(&self, request: Request<ApplyRequest>) -> RpcResult<AppChanged> {
@@ -353,30 +368,6 @@ impl Operator for MockService {
 
     type PullImageStream = tokio_stream::Empty<Result<PullProgress, Status>>;
 
-    async fn pull_image(&self, _: Request<PullImageRequest>) -> RpcResult<Self::PullImageStream> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn inspect_image(&self, _: Request<InspectImageRequest>) -> RpcResult<InspectImageResponse> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn prune_images(&self, _: Request<PruneImagesRequest>) -> RpcResult<StoreReports> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn verify_images(&self, _: Request<VerifyImagesRequest>) -> RpcResult<StoreReports> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn update_registry(&self, _: Request<UpdateRegistryRequest>) -> RpcResult<Registry> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn list_registries(&self, _: Request<ListRegistriesRequest>) -> RpcResult<ListRegistriesResponse> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
     async fn remove_image(&self, request: Request<RemoveImageRequest>) -> RpcResult<RemoveImageResponse> {
         self.record("RemoveImage", request.get_ref())?;
         Ok(Response::new(RemoveImageResponse {}))
@@ -392,81 +383,9 @@ impl Operator for MockService {
         Ok(Response::new(crate::commands::some_status()))
     }
 
-    async fn list_members(&self, _: Request<ListMembersRequest>) -> RpcResult<ListMembersResponse> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn create_member_token(&self, _: Request<CreateMemberTokenRequest>) -> RpcResult<CreateTokenResponse> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn remove_member(&self, _: Request<RemoveMemberRequest>) -> RpcResult<RemoveMemberResponse> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn update_settings(&self, _: Request<UpdateSettingsRequest>) -> RpcResult<bellows_proto::types::Settings> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn rotate_key(&self, _: Request<RotateKeyRequest>) -> RpcResult<RotateKeyResponse> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
     type BackupStream = tonic::codegen::BoxStream<bellows_proto::types::BlobChunk>;
 
-    async fn backup(&self, _: Request<BackupRequest>) -> RpcResult<Self::BackupStream> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn list_revisions(&self, _: Request<ListRevisionsRequest>) -> RpcResult<ListRevisionsResponse> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn revise(&self, _: Request<ReviseRequest>) -> RpcResult<AppChanged> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn set_secret(&self, _: Request<SetSecretRequest>) -> RpcResult<Secret> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn list_secrets(&self, _: Request<TenantRequest>) -> RpcResult<ListSecretsResponse> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn remove_secret(&self, _: Request<ObjectRequest>) -> RpcResult<Removed> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn list_volumes(&self, _: Request<TenantRequest>) -> RpcResult<VolumeList> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn remove_volume(&self, _: Request<ObjectRequest>) -> RpcResult<Removed> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
     type BackupVolumeStream = tonic::codegen::BoxStream<bellows_proto::types::BlobChunk>;
-
-    async fn backup_volume(&self, _: Request<ObjectRequest>) -> RpcResult<Self::BackupVolumeStream> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn restore_volume(&self, _: Request<tonic::Streaming<RestoreVolumeRequest>>) -> RpcResult<VolumeList> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn move_volume(&self, _: Request<VolumeTarget>) -> RpcResult<VolumeList> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn create_login(&self, _: Request<CreateLoginRequest>) -> RpcResult<CreateLoginResponse> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn list_problems(&self, _: Request<ListProblemsRequest>) -> RpcResult<ListProblemsResponse> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
 
     async fn apply_apps(&self, request: Request<ApplyAppsRequest>) -> RpcResult<ApplyAppsResponse> {
         self.record("ApplyApps", request.get_ref())?;
@@ -474,31 +393,39 @@ impl Operator for MockService {
         Ok(Response::new(ApplyAppsResponse { apps: apps.collect() }))
     }
 
-    async fn list_operations(&self, _: Request<ListOperationsRequest>) -> RpcResult<ListOperationsResponse> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn cancel_operation(&self, _: Request<CancelOperationRequest>) -> RpcResult<Operation> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn rebalance(&self, _: Request<RebalanceRequest>) -> RpcResult<RebalanceResponse> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn set_metric(&self, _: Request<SetMetricRequest>) -> RpcResult<SetMetricResponse> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn list_orphans(&self, _: Request<ListOrphansRequest>) -> RpcResult<ListOrphansResponse> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn adopt_orphan(&self, _: Request<OrphanRequest>) -> RpcResult<OrphanResolved> {
-        Err(Status::unimplemented("tested with a real controller"))
-    }
-
-    async fn remove_orphan(&self, _: Request<OrphanRequest>) -> RpcResult<OrphanResolved> {
-        Err(Status::unimplemented("tested with a real controller"))
+    not_mocked! {
+        pull_image(PullImageRequest) -> Self::PullImageStream;
+        inspect_image(InspectImageRequest) -> InspectImageResponse;
+        prune_images(PruneImagesRequest) -> StoreReports;
+        verify_images(VerifyImagesRequest) -> StoreReports;
+        update_registry(UpdateRegistryRequest) -> Registry;
+        list_registries(ListRegistriesRequest) -> ListRegistriesResponse;
+        list_members(ListMembersRequest) -> ListMembersResponse;
+        create_member_token(CreateMemberTokenRequest) -> CreateTokenResponse;
+        remove_member(RemoveMemberRequest) -> RemoveMemberResponse;
+        update_settings(UpdateSettingsRequest) -> bellows_proto::types::Settings;
+        rotate_key(RotateKeyRequest) -> RotateKeyResponse;
+        backup(BackupRequest) -> Self::BackupStream;
+        list_revisions(ListRevisionsRequest) -> ListRevisionsResponse;
+        revise(ReviseRequest) -> AppChanged;
+        set_secret(SetSecretRequest) -> Secret;
+        list_secrets(TenantRequest) -> ListSecretsResponse;
+        remove_secret(ObjectRequest) -> Removed;
+        list_volumes(TenantRequest) -> VolumeList;
+        remove_volume(ObjectRequest) -> Removed;
+        backup_volume(ObjectRequest) -> Self::BackupVolumeStream;
+        restore_volume(tonic::Streaming<RestoreVolumeRequest>) -> VolumeList;
+        move_volume(VolumeTarget) -> VolumeList;
+        create_login(CreateLoginRequest) -> CreateLoginResponse;
+        list_problems(ListProblemsRequest) -> ListProblemsResponse;
+        list_operations(ListOperationsRequest) -> ListOperationsResponse;
+        cancel_operation(CancelOperationRequest) -> Operation;
+        rebalance(RebalanceRequest) -> RebalanceResponse;
+        set_metric(SetMetricRequest) -> SetMetricResponse;
+        list_orphans(ListOrphansRequest) -> ListOrphansResponse;
+        adopt_orphan(OrphanRequest) -> OrphanResolved;
+        remove_orphan(OrphanRequest) -> OrphanResolved;
+        list_pools(ListPoolsRequest) -> ListPoolsResponse;
+        resume_pools(ResumePoolsRequest) -> ListPoolsResponse;
     }
 }

@@ -40,7 +40,7 @@ fn set_secret(cli: &Cli, name: &str, value: &str) {
     assert!(output.status.success(), "{output:?}");
 }
 
-fn until_replicas(cli: &Cli, app: &str, count: usize) {
+pub fn until_replicas(cli: &Cli, app: &str, count: usize) {
     eventually(|| {
         let replicas = cli.replicas(app);
         (replicas.len() == count && ready(&replicas) == count)
@@ -81,7 +81,7 @@ fn workers_follow_redis_lists_and_streams_over_tls() {
     cli.apply(&worker("rq", "redis: {address: queue, list: 'rq:queue:mail', password: {secret: password}}"), &[]);
     let secured = "address: 'queue:6380', tls: true, ca: {secret: authority}, password: {secret: password}";
     cli.apply(&worker("events", &format!("redis: {{{secured}, stream: events, group: workers}}")), &[]);
-    until_explained(cli, "rq", "Password authentication failed");
+    until_explained(cli, "rq", "invalid username-password pair");
     set_secret(cli, "password", "open\n");
 
     redis("RPUSH rq:queue:mail a b c d e");

@@ -75,7 +75,24 @@ impl DisruptionBudget {
     }
 }
 
+impl super::AppSpec {
+    /// Returns whether a node with these labels meets the constraints.
+    pub fn accepts_labels(&self, labels: &std::collections::BTreeMap<String, String>) -> bool {
+        self.constraints.iter().all(|one| one.is_met(labels.get(&one.label).map(String::as_str)))
+    }
+}
+
 impl Constraint {
+    pub fn is_met(&self, value: Option<&str>) -> bool {
+        let listed = || value.is_some_and(|value| self.values.iter().any(|one| one == value));
+        match self.operator {
+            ConstraintOperator::In => listed(),
+            ConstraintOperator::NotIn => !listed(),
+            ConstraintOperator::Exists => value.is_some(),
+            ConstraintOperator::NotExists => value.is_none(),
+        }
+    }
+
     pub(super) fn validate(&self, validator: &mut Validator, field: &str) {
         validate_label(validator, field, &self.label);
         let takes_values = matches!(self.operator, ConstraintOperator::In | ConstraintOperator::NotIn);

@@ -29,7 +29,11 @@ impl Simulation {
         let nodes = match &task {
             Task::Stage { data: StagedData::File { node: from, .. }, node, .. } => vec![*from, *node],
             Task::Volume { node, .. } | Task::Stage { node, .. } => vec![*node],
-            Task::DistributeKey | Task::ResealSecrets | Task::ReadCertificates(_) | Task::Acme(..) => Vec::new(),
+            Task::DistributeKey
+            | Task::ResealSecrets
+            | Task::ReadCertificates(_)
+            | Task::Acme(..)
+            | Task::Provider(..) => Vec::new(),
         };
         let streams: Option<Vec<_>> = nodes.into_iter().map(|node| self.live_stream(controller, node)).collect();
         let life = self.controllers[controller].life;

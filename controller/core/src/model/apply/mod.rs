@@ -4,6 +4,7 @@ mod acme;
 mod apps;
 mod nodes;
 mod operations;
+mod pools;
 mod restore;
 mod scaling;
 mod volumes;
@@ -122,13 +123,7 @@ impl Application<'_> {
             }
             Change::RecordGood { app, revision } => self.record_good(*app, *revision),
             Change::RollBack { app, revision } => self.roll_back(*app, *revision)?,
-            Change::RegisterImage { name, digest, size, source } => {
-                let at = self.command.at;
-                self.register_image(
-                    name,
-                    ImageRecord { digest: digest.clone(), size: *size, source: source.clone(), at },
-                );
-            }
+            Change::RegisterImage { name, digest, size, source } => self.register_image(name, digest, *size, source),
             Change::SetRegistry { host, settings } => self.set_registry(host, settings),
             Change::CreateToken { hash, expires } => {
                 let now = self.command.at;
@@ -161,6 +156,7 @@ impl Application<'_> {
             Change::Acme(change) => self.change_acme(change),
             Change::OverrideScale(request) => return self.override_scale(request),
             Change::SetMetric(update) => self.set_metric(update)?,
+            Change::Pool(change) => return self.change_pool(change),
             Change::SetRebalancing(is_on) => self.set_rebalancing(*is_on),
             Change::Resume => self.model.observing = false,
         }
@@ -193,7 +189,8 @@ impl Application<'_> {
         }
     }
 
-    fn register_image(&mut self, name: &str, image: ImageRecord) {
+    fn register_image(&mut self, name: &str, digest: &str, size: bellows_types::Bytes, source: &str) {
+        let image = ImageRecord { digest: digest.to_owned(), size, source: source.to_owned(), at: self.command.at };
         let text = format!("image {name} stored as {}", image.digest);
         self.model.images.insert(name.to_owned(), image);
         self.audit(EventKind::ImageChanged, None, None, "image_stored", text);

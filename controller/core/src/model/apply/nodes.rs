@@ -7,6 +7,7 @@ use crate::effect::EventKind;
 use crate::ids::NodeId;
 use crate::limits::MAX_REMOVED_NODES;
 use crate::model::command::{NodeState, Outcome, Refusal};
+use crate::model::pools::ServerPhase;
 use crate::model::{Node, RemovedNode};
 
 impl Application<'_> {
@@ -24,6 +25,11 @@ impl Application<'_> {
             node.labels = labels;
             return Ok(Outcome::Node { node: node.id });
         }
+        if self.model.pools.servers.get(name).is_some_and(|server| server.phase == ServerPhase::Deleting) {
+            return Err(Refusal::Conflict(format!(
+                "its pool is deleting server {name}, so it cannot join; if it was too late, raise the pool's `join_timeout`"
+            )));
+        }
         self.model.last_node.0 += 1;
         Ok(self.insert_node(self.model.last_node, name, machine, labels))
     }
@@ -35,6 +41,7 @@ impl Application<'_> {
         machine: &str,
         labels: BTreeMap<String, String>,
     ) -> Outcome {
+        self.set_server_phase(name, ServerPhase::Active);
         let (name, machine) = (name.to_owned(), machine.to_owned());
         let text = format!("node {name} joined");
         let node = Node { id, name, machine, labels, state: NodeState::Active, joined: self.command.at };
@@ -50,7 +57,9 @@ impl Application<'_> {
         };
         let changed = node.state != state;
         node.state = state;
-        let text = format!("node {} is now {}", node.name, state_name(state));
+        let (text, name) = (format!("node {} is now {}", node.name, state_name(state)), node.name.clone());
+        // The pool must not end a drain that an operator has asked for.
+        self.set_server_phase(&name, ServerPhase::Active);
         if changed {
             self.audit(EventKind::NodeChanged, None, Some(id), state_name(state), text);
         }
@@ -62,6 +71,8 @@ impl Application<'_> {
             return Err(unknown_node(id));
         };
         self.model.node_names.remove(&node.name);
+        // The leader no longer knows whether the server has data, so its pool must not delete it.
+        self.model.pools.servers.remove(&node.name);
         self.model.awaited_nodes.remove(&id);
         // These volumes have no data yet, so the next `apply` may choose another node.
         self.model.volumes.retain(|_, volume| volume.node != id || volume.is_created());

@@ -20,8 +20,8 @@ const UNDERUSED_FOR: Millis = Millis(10_000);
 const MODERATE_LOAD: Permille = Permille(700);
 /// A replica that uses less of its node would not relieve it. In millionths.
 const NOTICEABLE_USE: u64 = 10_000;
-/// Covers the start of a slow app, after which its next replicas may move.
-const FILLS_FOR: Millis = Millis(600_000);
+/// After the last move to a node has ended, the next ones may begin within this time.
+const FILLS_FOR: Millis = Millis(20_000);
 /// Load that comes and goes must not make replicas move back and forth.
 const SKIPPED_AFTER_RELIEF: Millis = Millis(3_600_000);
 const SKIPPED_AFTER_SEARCH: Millis = Millis(30_000);
@@ -41,6 +41,11 @@ pub(super) fn observe_nodes(ctx: &mut LeaderContext<'_>) {
         (node, balance)
     });
     ctx.state.balance = balance.collect();
+    for running in ctx.state.apps.values().flat_map(|status| status.moves.running.values()) {
+        if let Some(balance) = ctx.state.balance.get_mut(&running.to).filter(|balance| now < balance.fills_until) {
+            balance.fills_until = now + FILLS_FOR;
+        }
+    }
 }
 
 fn average_share(nodes: impl Iterator<Item = (Resources, Resources)>) -> u64 {
@@ -83,6 +88,13 @@ impl Projection<'_> {
 
     fn is_skipped(&self, node: NodeId) -> bool {
         self.view.now < self.balance(node).skipped_until
+    }
+
+    /// Its pool has more servers than it needs, and drains the emptiest ones.
+    fn may_be_deleted(&self, node: NodeId) -> bool {
+        let pools = &self.view.state.pools;
+        let position = self.view.model.pool_server_of(node).and_then(|server| pools.position(&server.pool));
+        position.is_some_and(|at| !pools.pools[at].unneeded_since.is_empty())
     }
 
     fn is_overloaded(&self, node: NodeId) -> bool {
@@ -157,7 +169,9 @@ pub(super) fn fill_underused(projection: &mut Projection<'_>) {
     let is_due = |(Reverse(reserved), node): &&(Reverse<u64>, NodeId)| {
         let balance = projection.balance(*node);
         let is_underused = reserved * 2 < average && projection.has_lasted(balance.underused_since, UNDERUSED_FOR);
-        (is_underused || projection.view.now < balance.fills_until) && !projection.is_skipped(*node)
+        (is_underused || projection.view.now < balance.fills_until)
+            && !projection.is_skipped(*node)
+            && !projection.may_be_deleted(*node)
     };
     let mut emptiest: BTreeSet<_> = fullest.iter().filter(is_due).map(|(reserved, node)| (reserved.0, *node)).collect();
     let (mut movable, mut unhelped) = (BTreeMap::new(), Vec::new());

@@ -242,7 +242,11 @@ fn budget(view: &ClusterView<'_>, app: AppId, scope: RebalanceScope) -> u32 {
     let (Some(declared), Some(status)) = (view.model.apps.get(&app), view.state.apps.get(&app)) else { return 0 };
     let (counts, wanted) = (status.counts, view.wanted(app));
     let is_released = declared.is_on_trial() || counts.outdated as usize > status.moves.running.len();
-    if keeps_data_on_node(declared) || is_released || view.now < status.moves.paused_until {
+    if keeps_data_on_node(declared)
+        || view.is_single_server(declared)
+        || is_released
+        || view.now < status.moves.paused_until
+    {
         return 0;
     }
     if scope == RebalanceScope::All {

@@ -3,6 +3,7 @@
 mod faults;
 mod hosts;
 mod processes;
+mod provider;
 mod status;
 mod up;
 
@@ -55,6 +56,7 @@ enum LocalCommand {
     Slow(faults::SlowArgs),
     Kill(processes::KillArgs),
     Restart(processes::RestartArgs),
+    Provider(provider::ProviderArgs),
 }
 
 fn cluster_name(text: &str) -> Result<ClusterName, NameError> {
@@ -66,6 +68,7 @@ pub fn run(arguments: LocalArgs, globals: &Globals) -> Result<(), Failure> {
     let name = arguments.name;
     match arguments.command {
         LocalCommand::Up(arguments) => up::run(arguments, name, globals),
+        LocalCommand::Provider(arguments) => provider::run(arguments),
         LocalCommand::Down(_) => processes::down(&name, globals),
         LocalCommand::Status(_) => status::run(&open(&name)?, globals),
         LocalCommand::Exec(arguments) => processes::exec(arguments, &open(&name)?),

@@ -51,7 +51,7 @@ async fn nodes(cluster: &Cluster, globals: &Globals) -> Result<BTreeMap<String, 
 }
 
 fn document(seen: &HostStatus, nodes: &BTreeMap<String, NodeView>) -> serde_json::Value {
-    let node = nodes.get(seen.host.name.as_str()).map(|node| {
+    let node = nodes.get(seen.host.node_name()).map(|node| {
         json!({
             "liveness": node.liveness, "state": node.state,
             "replicas": node.replicas, "load_permille": node.load_permille,
@@ -75,7 +75,7 @@ fn table(hosts: &[HostStatus], nodes: &BTreeMap<String, NodeView>) -> Result<(),
     let headings = ["HOST", "ADDRESS", "RUNS", ">PID", ">PROCESSES", "CUT FROM", ">RATE", ">LOSS", "NODE", ">LOAD"];
     let mut table = Table::new(&headings);
     for seen in hosts {
-        let node = nodes.get(seen.host.name.as_str());
+        let node = nodes.get(seen.host.node_name());
         table.row(vec![
             seen.host.name.to_string(),
             seen.host.address.to_string(),

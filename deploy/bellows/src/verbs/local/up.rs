@@ -1,6 +1,6 @@
 //! `bellows local up`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -64,6 +64,9 @@ pub struct UpArgs {
     /// IP addresses of the hosts, a /24 [default: the first free one in 10.98.0.0/16]
     #[arg(long, value_name = "SUBNET", value_parser = parse_range)]
     range: Option<Range>,
+    /// File with node pools for the controllers; `provider: [bellows, local, provider]` adds hosts to this cluster
+    #[arg(long, value_name = "FILE")]
+    pools: Option<PathBuf>,
 }
 
 fn parse_range(text: &str) -> Result<Range, RangeError> {
@@ -73,6 +76,7 @@ fn parse_range(text: &str) -> Result<Range, RangeError> {
 pub fn run(arguments: UpArgs, name: ClusterName, globals: &Globals) -> Result<(), Failure> {
     require_kernel(&Runtime::check(&name.folder()))?;
     cluster::require_nft().map_err(failure)?;
+    arguments.pools.as_deref().map(crate::appfile::load_pools).transpose()?;
     let hosts = hosts::plan_hosts(arguments.agents, arguments.hosts, arguments.cpu, arguments.memory)?;
     // A placeholder: `Cluster::make` picks the first free range if none was given.
     let range = arguments.range.or_else(|| Range::candidates().next()).expect("there are candidate ranges");
@@ -81,15 +85,25 @@ pub fn run(arguments: UpArgs, name: ClusterName, globals: &Globals) -> Result<()
     if cluster::exists(&plan.name) {
         return Err(failure(Error::Exists(plan.name)));
     }
-    execution::client(create(plan, arguments.range, program()?, globals))
+    execution::client(create(
+        LocalSetup { plan, range: arguments.range, pools: arguments.pools, program: program()? },
+        globals,
+    ))
 }
 
-async fn create(plan: Plan, range: Option<Range>, program: PathBuf, globals: &Globals) -> Result<(), Failure> {
+struct LocalSetup {
+    plan: Plan,
+    range: Option<Range>,
+    pools: Option<PathBuf>,
+    program: PathBuf,
+}
+
+async fn create(setup: LocalSetup, globals: &Globals) -> Result<(), Failure> {
     logging::start_quiet();
     let started = Instant::now();
-    let name = plan.name.clone();
+    let name = setup.plan.name.clone();
     let mut signals = ShutdownSignals::install()?;
-    let (cluster, dashboard) = match start_unless_interrupted(plan, range, program, &mut signals).await {
+    let (cluster, dashboard) = match start_unless_interrupted(setup, &mut signals).await {
         Ok(started) => started,
         // Another process created a cluster with this name meanwhile: do not remove it.
         Err(error @ Error::Exists(_)) => return Err(failure(error)),
@@ -107,16 +121,14 @@ async fn create(plan: Plan, range: Option<Range>, program: PathBuf, globals: &Gl
 
 /// Returns the cluster and its dashboard's address when all servers are ready. After an error, the caller removes what exists.
 async fn start_unless_interrupted(
-    plan: Plan,
-    range: Option<Range>,
-    program: PathBuf,
+    setup: LocalSetup,
     signals: &mut ShutdownSignals,
 ) -> Result<(Cluster, String), Error> {
-    let name = plan.name.clone();
+    let name = setup.plan.name.clone();
     let proceed = Arc::new(AtomicBool::new(true));
     let mut starting = tokio::task::spawn_blocking({
         let proceed = proceed.clone();
-        move || start(plan, range, &program, &proceed)
+        move || start(setup, &proceed)
     });
     tokio::select! {
         started = &mut starting => resume_panic(started),
@@ -136,8 +148,12 @@ fn resume_panic<T>(joined: Result<T, tokio::task::JoinError>) -> T {
 }
 
 /// Blocks until all servers are ready.
-fn start(plan: Plan, range: Option<Range>, program: &Path, proceed: &AtomicBool) -> Result<(Cluster, String), Error> {
-    let cluster = Cluster::make(plan, range, program, &|| proceed.load(Ordering::Relaxed))?;
+fn start(
+    LocalSetup { plan, range, pools, program }: LocalSetup,
+    proceed: &AtomicBool,
+) -> Result<(Cluster, String), Error> {
+    let cluster = Cluster::make(plan, range, &program, &|| proceed.load(Ordering::Relaxed))?;
+    pools.map_or(Ok(()), |file| bellows_local::state::copy_pools_file(&cluster.plan.name, &file))?;
     let greeting = cluster.start_members()?;
     cluster.start_agents()?;
     Ok((cluster, greeting.dashboard))

@@ -1,0 +1,132 @@
+//! Node pools: adds servers for replicas that find no room, and drains and deletes those that are not needed.
+//!
+//! `servers` tells the state of each server, and `lifecycle` takes it to the next one. `grow` and `shrink` decide how many there are, by
+//! trying placements in a `packing`.
+//!
+//! A server is created once: only by the leader that recorded it. None is leaked, because its record stays until the provider's list lacks it.
+
+mod grow;
+mod lifecycle;
+mod packing;
+pub(crate) mod servers;
+mod shrink;
+
+use bellows_types::pool::PROVIDER_TIMEOUT;
+use bellows_types::{Millis, Reason};
+
+use self::packing::Packing;
+use self::servers::{ServerState, all_servers};
+pub(crate) use self::shrink::why_pinned;
+use crate::context::{ClusterView, EventSubject, LeaderContext};
+use crate::effect::EventKind;
+use crate::model::command::Change;
+use crate::model::pools::{PoolChange, PoolStep};
+use crate::task::{ProviderCall, Task, TaskId, TaskResult};
+
+const CHECK_EVERY: Millis = Millis(1_000);
+const SHRINK_EVERY: Millis = Millis(5_000);
+/// Clouds limit the rate of calls.
+const LIST_EVERY: Millis = Millis(60_000);
+const LIST_WHILE_CHANGING_EVERY: Millis = Millis(5_000);
+/// A proposal that is not committed by then is lost.
+const PROPOSAL_TIME: Millis = Millis(30_000);
+/// Another leader's call of `create` has ended by then.
+const CREATE_ENDS_WITHIN: Millis = Millis(PROVIDER_TIMEOUT.0 + 10_000);
+/// Providers that run at a time, for each pool.
+const MAX_CALLS: usize = 50;
+
+pub fn advance(ctx: &mut LeaderContext<'_>) {
+    let view = ctx.view();
+    if view.state.pools.pools.is_empty() || view.now < view.state.pools.due || !may_act(&view) {
+        return;
+    }
+    ctx.state.pools.due = ctx.now + CHECK_EVERY;
+    lifecycle::advance(ctx);
+    list_if_due(ctx);
+    if ctx.now < ctx.state.pools.growth_due {
+        return;
+    }
+    ctx.state.pools.growth_due = ctx.now + CHECK_EVERY;
+    let view = ctx.view();
+    let servers = all_servers(&view);
+    let mut packing = Packing::new(view, &servers);
+    let growth = grow::plan(&mut packing, &servers);
+    let unneeded = (view.now >= view.state.pools.shrinking_due).then(|| shrink::find_unneeded(packing, &servers));
+    grow::carry_out(ctx, growth);
+    if let Some(unneeded) = unneeded {
+        ctx.state.pools.shrinking_due = ctx.now + SHRINK_EVERY;
+        shrink::carry_out(ctx, unneeded);
+    }
+}
+
+/// Until all nodes have reported, their room looks missing.
+fn may_act(view: &ClusterView<'_>) -> bool {
+    let is_leading =
+        view.state.has_quorum && view.model.incarnation > 0 && !view.model.observing && !view.waits_for_id_skip();
+    is_leading && view.feature_level() >= 7 && !view.may_miss_replicas()
+}
+
+fn list_if_due(ctx: &mut LeaderContext<'_>) {
+    let servers = all_servers(&ctx.view());
+    let changes = |state| matches!(state, ServerState::Starting | ServerState::Failed | ServerState::Deleting);
+    let is_changing: Vec<bool> =
+        servers.iter().map(|servers| servers.iter().any(|server| changes(server.state))).collect();
+    for (at, is_changing) in is_changing.into_iter().enumerate() {
+        let pool = &ctx.state.pools.pools[at];
+        let pause = if is_changing || pool.list_error.is_some() { LIST_WHILE_CHANGING_EVERY } else { LIST_EVERY };
+        if pool.list_task.is_none() && pool.list_began.is_none_or(|began| ctx.now >= began + pause) {
+            let task = call(ctx, at, ProviderCall::List);
+            let pool = &mut ctx.state.pools.pools[at];
+            (pool.list_task, pool.list_began) = (Some(task), Some(ctx.now));
+        }
+    }
+}
+
+fn call(ctx: &mut LeaderContext<'_>, pool: usize, call: ProviderCall) -> TaskId {
+    ctx.start_task(Task::Provider(Box::new(ctx.state.pools.pools[pool].spec.clone()), call))
+}
+
+fn propose(ctx: &mut LeaderContext<'_>, key: String, step: PoolStep, why: String) {
+    ctx.state.pools.servers.entry(key.clone()).or_default().proposed_until = ctx.now + PROPOSAL_TIME;
+    ctx.propose(Change::Pool(PoolChange { key, step, why }));
+}
+
+fn report_failure(ctx: &mut LeaderContext<'_>, text: String) {
+    ctx.emit(EventKind::NodeChanged, EventSubject::default(), Reason::new("provider_failed", text));
+}
+
+/// Takes in a result. Does nothing if the task was not a provider's.
+pub fn task_ended(ctx: &mut LeaderContext<'_>, task: TaskId, result: &TaskResult) {
+    let error = match result {
+        TaskResult::Failed(cause) | TaskResult::Interrupted(cause) => Some(cause.clone()),
+        _ => None,
+    };
+    let (now, status) = (ctx.now, &mut ctx.state.pools);
+    let (subject, earlier) = if let Some(pool) = status.pools.iter_mut().find(|pool| pool.list_task == Some(task)) {
+        if let (TaskResult::Listed(keys), Some(began)) = (result, pool.list_began) {
+            pool.listing = Some(crate::state::pools::ServerListing { keys: keys.clone(), began });
+        }
+        pool.list_task = None;
+        (format!("pool {}", pool.spec.name), std::mem::replace(&mut pool.list_error, error.clone()))
+    } else if let Some((key, progress)) = status.servers.iter_mut().find(|(_, progress)| progress.task == Some(task)) {
+        (progress.task, progress.call_ended) = (None, Some(now));
+        (format!("server {key}"), std::mem::replace(&mut progress.error, error.clone()))
+    } else {
+        return;
+    };
+    status.due = now;
+    if let Some(error) = error.filter(|_| earlier.is_none()) {
+        report_failure(ctx, format!("{subject}: {error}"));
+    }
+}
+
+/// Returns the change that allows deletions again. Nodes that a pool has added after the backup become its servers again.
+pub fn resume(view: &ClusterView<'_>) -> Change {
+    let mut adopted = std::collections::BTreeMap::new();
+    for pool in &view.state.pools.pools {
+        let listed = pool.listing.iter().flat_map(|listing| &listing.keys);
+        let own = listed.filter(|key| pool.spec.is_key(key) && view.model.node_names.contains_key(*key));
+        adopted.extend(own.map(|key| (key.clone(), pool.spec.name.clone())));
+    }
+    Change::Pool(PoolChange { key: String::new(), step: PoolStep::Resume { adopted }, why: String::new() })
+}

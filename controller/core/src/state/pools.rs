@@ -1,0 +1,111 @@
+//! What this leader knows of the node pools beyond their records.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bellows_types::pool::PoolSpec;
+use bellows_types::{AppId, AppSpec, Millis, Timestamp};
+use serde::Serialize;
+
+use crate::task::TaskId;
+
+/// Until this leader has seen a server of the pool join.
+const UNMEASURED_BOOT: Millis = Millis(180_000);
+
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct PoolsStatus {
+    /// In the order of the configuration.
+    pub pools: Vec<PoolStatus>,
+    /// By key.
+    pub servers: BTreeMap<String, ServerProgress>,
+    /// The next time to look at the servers, and for missing room.
+    pub due: Timestamp,
+    pub growth_due: Timestamp,
+    pub shrinking_due: Timestamp,
+    /// Counts the keys that this leader has made.
+    pub last_key: u64,
+    /// What the pools do for each app with unplaced replicas.
+    pub notes: BTreeMap<AppId, String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct PoolStatus {
+    pub spec: PoolSpec,
+    /// The latest one that has succeeded.
+    pub listing: Option<ServerListing>,
+    /// Of the latest attempt.
+    pub list_error: Option<String>,
+    pub list_task: Option<TaskId>,
+    pub list_began: Option<Timestamp>,
+    /// Why the latest server did not join. `None` once another one has.
+    pub failure: Option<String>,
+    /// In a row.
+    pub failures: u32,
+    /// No server is ordered before this time.
+    pub paused_until: Timestamp,
+    /// From the order of the latest server until it joined.
+    pub boot_time: Option<Millis>,
+    /// Entry `n` says since when more than `n` servers are unneeded. Which ones these are changes with each placement.
+    pub unneeded_since: Vec<Timestamp>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct ServerListing {
+    pub keys: BTreeSet<String>,
+    /// When the provider was started.
+    pub began: Timestamp,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct ServerProgress {
+    /// Position of its pool, if this leader has ordered it. No other leader creates it.
+    pub ordered_for: Option<usize>,
+    /// A step is proposed, and no other one follows before this time or its commit.
+    pub proposed_until: Timestamp,
+    pub has_create_begun: bool,
+    pub has_delete_begun: bool,
+    pub task: Option<TaskId>,
+    /// When the latest call ended.
+    pub call_ended: Option<Timestamp>,
+    /// Of the latest call.
+    pub error: Option<String>,
+    /// The pool has counted its join, or its failure.
+    pub is_counted: bool,
+    /// Since when its draining node has no replica.
+    pub empty_since: Option<Timestamp>,
+}
+
+impl PoolsStatus {
+    pub fn new(specs: &[PoolSpec]) -> Self {
+        let pools = specs.iter().map(|spec| PoolStatus { spec: spec.clone(), ..PoolStatus::default() });
+        Self { pools: pools.collect(), ..Self::default() }
+    }
+
+    pub fn position(&self, name: &str) -> Option<usize> {
+        self.pools.iter().position(|pool| pool.spec.name == name)
+    }
+
+    pub fn note_committed(&mut self, key: &str) {
+        self.due = Timestamp(0);
+        if let Some(progress) = self.servers.get_mut(key) {
+            progress.proposed_until = Timestamp(0);
+        }
+    }
+
+    /// Returns how long a server for this app may take. Zero if no pool has one.
+    pub fn boot_time_for(&self, app: &AppSpec) -> Millis {
+        let suited = self.pools.iter().filter(|pool| pool.spec.suits(app));
+        suited.map(|pool| pool.boot_time.unwrap_or(UNMEASURED_BOOT)).max().unwrap_or_default()
+    }
+}
+
+impl PoolStatus {
+    /// Returns the keys that the provider lists now. `None` while that is not known.
+    pub fn current_listing(&self) -> Option<&ServerListing> {
+        self.listing.as_ref().filter(|_| self.list_error.is_none())
+    }
+
+    /// Returns whether a listing that began after `since` lacks the key.
+    pub fn lacks(&self, key: &str, since: Timestamp) -> bool {
+        self.listing.as_ref().is_some_and(|listing| listing.began > since && !listing.keys.contains(key))
+    }
+}

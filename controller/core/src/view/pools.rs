@@ -1,0 +1,132 @@
+//! The node pools and their servers, for `bellows pool ls` and `explain`.
+
+use std::collections::BTreeMap;
+
+use bellows_types::NodeId;
+use bellows_types::pool::PoolSpec;
+
+use super::View;
+use crate::context::ClusterView;
+use crate::pools::servers::{NodesWithData, ObservedServer, ServerState, all_servers, creation_failure};
+use crate::pools::why_pinned;
+use crate::state::pools::PoolStatus;
+
+#[derive(Clone, Debug, Default)]
+pub struct PoolRow {
+    pub name: String,
+    /// `None` if servers are recorded for a pool that this leader is not configured with.
+    pub spec: Option<PoolSpec>,
+    pub servers: Vec<PoolServerRow>,
+    /// Each as "cause; what to do".
+    pub problems: Vec<String>,
+}
+
+#[derive(Clone, Debug)]
+pub struct PoolServerRow {
+    pub key: String,
+    pub state: &'static str,
+    pub detail: String,
+}
+
+impl View<'_> {
+    pub fn pools(&self) -> Vec<PoolRow> {
+        let Some(view) = self.cluster() else { return Vec::new() };
+        let data = NodesWithData::new(&view);
+        let configured = view.state.pools.pools.iter().zip(all_servers(&view)).map(|(pool, servers)| {
+            let shown = servers.iter().filter(|server| server.state != ServerState::Deleted);
+            let row = |server: &ObservedServer<'_>| PoolServerRow {
+                key: server.key.to_owned(),
+                state: server.state.into(),
+                detail: detail(&view, &data, pool, server),
+            };
+            PoolRow {
+                name: pool.spec.name.clone(),
+                spec: Some(pool.spec.clone()),
+                servers: shown.map(row).collect(),
+                problems: problems(&view, pool, &servers),
+            }
+        });
+        configured.chain(unconfigured(&view)).collect()
+    }
+
+    pub(super) fn pool_fact(&self, node: NodeId) -> Option<String> {
+        let (record, name) = (self.model().pool_server_of(node)?, self.node_name(node));
+        let pool = self.pools().into_iter().find(|pool| pool.name == record.pool)?;
+        let server = pool.servers.into_iter().find(|server| server.key == name)?;
+        Some(format!("a server of pool {}: {}", record.pool, server.detail))
+    }
+}
+
+fn unconfigured(view: &ClusterView<'_>) -> impl Iterator<Item = PoolRow> {
+    let mut pools: BTreeMap<&str, Vec<PoolServerRow>> = BTreeMap::new();
+    for (key, record) in
+        view.model.pools.servers.iter().filter(|(_, record)| view.state.pools.position(&record.pool).is_none())
+    {
+        let row = PoolServerRow {
+            key: key.clone(),
+            state: ServerState::Foreign.into(),
+            detail: "the leader leaves it alone".to_owned(),
+        };
+        pools.entry(&record.pool).or_default().push(row);
+    }
+    let problem = "the leader is not configured with this pool; start every controller with the same --pools";
+    pools.into_iter().map(|(name, servers)| PoolRow {
+        name: name.to_owned(),
+        spec: None,
+        servers,
+        problems: vec![problem.to_owned()],
+    })
+}
+
+fn detail(view: &ClusterView<'_>, data: &NodesWithData, pool: &PoolStatus, server: &ObservedServer<'_>) -> String {
+    let age = server.record.map(|record| view.now - record.ordered).unwrap_or_default();
+    let replicas = server.node.and_then(|node| view.state.node(node)).map_or(0, |status| status.replicas.len());
+    let pinned = server.node.and_then(|node| match server.state {
+        ServerState::Active => why_pinned(view, data, node),
+        _ => data.obstacle(view, node),
+    });
+    match (server.state, pinned) {
+        (_, Some(why)) => format!("it stays, because {why}"),
+        (ServerState::Starting, _) => format!("ordered {age} ago; it has {} to join", pool.spec.join_timeout),
+        (ServerState::Failed, _) => {
+            server.record.and_then(|record| creation_failure(view, pool, server.key, record)).unwrap_or_default()
+        }
+        (ServerState::Active, _) => match pool.unneeded_since.first() {
+            Some(since) => format!(
+                "the pool has {} more than it needs, and drains the emptiest in {}",
+                pool.unneeded_since.len(),
+                *since + pool.spec.unneeded_after - view.now
+            ),
+            None => "it is needed for replicas, `headroom` or `min`".to_owned(),
+        },
+        (ServerState::Cordoned, _) => "it stays while it is cordoned".to_owned(),
+        (ServerState::Draining, _) => {
+            format!("it is deleted when its replicas and clients are gone; replicas left: {replicas}")
+        }
+        (ServerState::Lost, _) => {
+            format!("it is deleted {} after it was last heard, if most nodes are up", pool.spec.join_timeout)
+        }
+        (ServerState::Deleting | ServerState::Deleted, _) => server
+            .progress
+            .and_then(|progress| progress.error.clone())
+            .unwrap_or_else(|| "the provider has yet to drop it from its list".to_owned()),
+        (ServerState::Foreign, _) => {
+            "the pool has no record of it: it counts for `max`, and is never deleted".to_owned()
+        }
+    }
+}
+
+fn problems(view: &ClusterView<'_>, pool: &PoolStatus, servers: &[ObservedServer<'_>]) -> Vec<String> {
+    let one_clause = |text: &String| text.replace("; ", ", ");
+    let mut deleting = servers.iter().filter(|server| server.state == ServerState::Deleting);
+    let undeleted = deleting
+        .find_map(|server| Some((server.key, server.progress.filter(|own| own.has_delete_begun)?.error.as_ref()?)));
+    let all = [
+        (view.feature_level() < 7).then(|| "pools need feature level 7; upgrade all controllers, and start them without --feature-level".to_owned()),
+        pool.list_error.as_ref().map(|error| format!("{}; repair the provider, because no server is deleted meanwhile", one_clause(error))),
+        pool.failure.as_ref().map(|failure| format!("{}; check the provider and the server's start-up script", one_clause(failure))),
+        undeleted.map(|(key, error)| format!("server {key}: {}; repair the provider, or delete the server yourself", one_clause(error))),
+        view.model.is_deletion_paused().then(|| "no server is deleted since a backup was restored; adopt the nodes of `bellows orphan ls`, then run `bellows pool resume`".to_owned()),
+    ];
+    all.into_iter().flatten().collect()
+}

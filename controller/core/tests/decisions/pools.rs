@@ -1,0 +1,218 @@
+//! Node pools order each server once, and delete only those that hold nothing. The simulator covers random faults.
+
+use std::collections::BTreeSet;
+
+use bellows_core::Config;
+use bellows_core::ids::NodeId;
+use bellows_core::input::{Input, Request};
+use bellows_core::model::command::{NodeState, Outcome};
+use bellows_core::task::{ProviderCall, Task, TaskResult};
+use bellows_types::app::{AppSpec, Constraint, ConstraintOperator};
+use bellows_types::pool::{PoolHeadroom, PoolSpec};
+use bellows_types::volume::{HeldVolume, VolumeFileState, VolumeLabel, VolumeReport};
+use bellows_types::{Bytes, Millis};
+
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, resources, scale};
+
+/// One fixed node and a pool. Each has room for two replicas.
+struct PoolCluster {
+    cluster: TestCluster,
+    listed: BTreeSet<String>,
+    created: Vec<String>,
+    deleted: Vec<String>,
+    does_list_fail: bool,
+}
+
+fn pool() -> PoolSpec {
+    let labels = [("kind".to_owned(), "cloud".to_owned())].into();
+    PoolSpec {
+        name: "burst".to_owned(),
+        size: resources(1_000, 1_024),
+        labels,
+        max: 3,
+        join_timeout: Millis(200_000),
+        unneeded_after: Millis(10_000),
+        ..PoolSpec::default()
+    }
+}
+
+impl PoolCluster {
+    fn new(pool: PoolSpec, spec: AppSpec) -> Self {
+        let mut cluster = TestCluster::new(Config { pools: vec![pool], ..Config::default() });
+        cluster.join("n1", resources(1_000, 1_024), Default::default());
+        cluster.run(Millis(100));
+        cluster.request(apply(spec));
+        Self { cluster, listed: BTreeSet::new(), created: Vec::new(), deleted: Vec::new(), does_list_fail: false }
+    }
+
+    fn with_servers(replicas: u32) -> Self {
+        let mut own = Self::new(pool(), app("web", replicas));
+        own.run(5);
+        for key in own.created.clone() {
+            own.join(&key);
+        }
+        own.run(7);
+        own
+    }
+
+    fn run(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            self.cluster.run(Millis(1_000));
+            for (id, task) in std::mem::take(&mut self.cluster.tasks) {
+                let Task::Provider(_, call) = task else { continue };
+                let result = self.answer(call);
+                self.cluster.step(Input::TaskEnded { id, result });
+            }
+        }
+    }
+
+    fn answer(&mut self, call: ProviderCall) -> TaskResult {
+        match call {
+            ProviderCall::List if self.does_list_fail => return TaskResult::Failed("no access".to_owned()),
+            ProviderCall::List => return TaskResult::Listed(self.listed.clone()),
+            ProviderCall::Create(key) => {
+                self.listed.insert(key.clone());
+                self.created.push(key);
+            }
+            ProviderCall::Delete(key) => {
+                self.listed.remove(&key);
+                self.deleted.push(key);
+            }
+        }
+        TaskResult::Done
+    }
+
+    fn join(&mut self, key: &str) -> NodeId {
+        self.cluster.join(key, pool().size, pool().labels)
+    }
+
+    fn running(&self) -> usize {
+        self.cluster.running(self.cluster.app("web")).len()
+    }
+
+    fn explained(&self) -> String {
+        format!(
+            "{:?} {:?}",
+            self.cluster.core.view().explain_app(self.cluster.app("web")),
+            self.cluster.core.view().pools()
+        )
+    }
+}
+
+#[test]
+fn servers_follow_the_replicas_up_to_the_maximum() {
+    let mut own = PoolCluster::with_servers(5);
+    assert_eq!((own.created.len(), own.running()), (2, 5));
+    own.cluster.request(scale("web", 20));
+    own.run(5);
+    assert!(own.created.len() == 3 && own.explained().contains("has reached its `max` of 3"), "{}", own.explained());
+    own.join(&own.created[2].clone());
+    own.cluster.request(scale("web", 3));
+    own.run(45);
+    assert_eq!((own.listed.len(), own.cluster.core.model().nodes.len(), own.running()), (1, 2, 3));
+    own.cluster.assert_replay();
+}
+
+#[test]
+fn no_server_is_ordered_for_a_replica_that_would_not_run_on_it() {
+    let elsewhere = Constraint { label: "gpu".to_owned(), operator: ConstraintOperator::Exists, values: Vec::new() };
+    let cases = [
+        (AppSpec { resources: resources(2_000, 128), ..app("web", 1) }, "are too small"),
+        (AppSpec { constraints: vec![elsewhere], ..app("web", 1) }, "do not meet the `constraints`"),
+    ];
+    for (spec, expected) in cases {
+        let mut own = PoolCluster::new(pool(), spec);
+        own.run(6);
+        assert!(own.created.is_empty() && own.explained().contains(expected), "{}", own.explained());
+    }
+}
+
+#[test]
+fn a_provider_that_delivers_smaller_servers_gets_no_further_orders() {
+    let mut own = PoolCluster::new(
+        PoolSpec { size: resources(4_000, 1_024), ..pool() },
+        AppSpec { resources: resources(2_000, 128), ..app("web", 1) },
+    );
+    own.run(5);
+    own.join(&own.created[0].clone());
+    own.run(6);
+    assert!(own.created.len() == 1 && own.explained().contains("correct its provider"), "{}", own.explained());
+}
+
+#[test]
+fn headroom_and_the_minimum_are_kept_without_replicas() {
+    for (spec, servers) in
+        [(PoolSpec { min: 1, ..pool() }, 1), (PoolSpec { headroom: PoolHeadroom::Servers(2), ..pool() }, 2)]
+    {
+        let mut own = PoolCluster::new(spec, app("web", 0));
+        own.run(4);
+        for key in own.created.clone() {
+            own.join(&key);
+        }
+        own.run(40);
+        assert_eq!((own.created.len(), own.cluster.core.model().nodes.len()), (servers, servers + 1));
+    }
+}
+
+#[test]
+fn a_new_leader_orders_no_server_again_and_deletes_one_that_never_joins() {
+    let mut own = PoolCluster::new(pool(), app("web", 4));
+    own.run(5);
+    own.cluster.elect_leader();
+    own.run(190);
+    assert_eq!((own.created.len(), own.deleted.len()), (1, 0));
+    own.run(20);
+    assert_eq!((own.created.len(), &own.deleted[..]), (2, &own.created[..1]));
+    let late = Request::Join { name: own.created[0].clone(), machine: "late".to_owned(), labels: Default::default() };
+    assert!(matches!(own.cluster.request(late), Some(Outcome::Refused(_))));
+}
+
+#[test]
+fn nothing_is_deleted_while_the_list_fails() {
+    let mut own = PoolCluster::with_servers(4);
+    own.does_list_fail = true;
+    own.cluster.request(scale("web", 1));
+    own.run(60);
+    assert!(own.deleted.is_empty() && own.explained().contains("no access"), "{}", own.explained());
+    own.does_list_fail = false;
+    own.run(35);
+    assert_eq!(own.deleted, own.created);
+}
+
+#[test]
+fn a_server_stays_that_has_data_is_cordoned_or_is_not_the_pools() {
+    let mut own = PoolCluster::with_servers(6);
+    own.listed.insert("burst-0123456789".to_owned());
+    own.join("burst-0123456789");
+    let label = VolumeLabel { key: "default/data".to_owned(), id: Default::default(), generation: Default::default() };
+    let file = HeldVolume { label, state: VolumeFileState::SetAside, size: Bytes(1 << 30), usage: None, problem: None };
+    let (node, report) = (NodeId(2), VolumeReport { files: vec![file], ..VolumeReport::default() });
+    let session = own.cluster.agents[&node].session.expect("it is connected");
+    own.cluster.step(Input::Volumes { node, session, report });
+    own.cluster.request(Request::SetNodeState { node: own.created[1].clone(), state: NodeState::Cordoned });
+    own.cluster.request(scale("web", 0));
+    own.run(70);
+    own.cluster.agents.entry(node).or_default().silent = true;
+    own.run(220);
+    assert!(own.deleted.is_empty() && own.explained().contains("it has data of a volume"), "{}", own.explained());
+}
+
+#[test]
+fn after_a_restore_deletion_waits_for_an_operator() {
+    let mut own = PoolCluster::with_servers(4);
+    let (index, model) = (own.cluster.core.applied(), Box::new(own.cluster.core.model().clone()));
+    own.cluster.core = bellows_core::Core::with_rules(
+        Config { restored: true, ..own.cluster.core.config().clone() },
+        *own.cluster.core.rules(),
+    );
+    own.cluster.step(Input::Restored { index, model });
+    own.cluster.elect_leader();
+    own.run(2);
+    own.cluster.request(scale("web", 1));
+    own.run(50);
+    assert!(own.deleted.is_empty() && own.explained().contains("bellows pool resume"), "{}", own.explained());
+    own.cluster.request(Request::ResumePools);
+    own.run(35);
+    assert_eq!(own.deleted, own.created);
+}

@@ -1,0 +1,92 @@
+//! `bellows pool`.
+
+use bellows_proto::operator::{ListPoolsRequest, Pool, ResumePoolsRequest};
+use bellows_types::capability::POOLS;
+use clap::Subcommand;
+use serde_json::{Value, json};
+
+use crate::capabilities::LeaderCapabilities;
+use crate::connection::Connection;
+use crate::failure::Failure;
+use crate::globals::Globals;
+use crate::output::{self, Table};
+use crate::units::{show_bytes, show_cpu};
+
+pub const AFTER: &str = "\
+Pools are set with `bellows controller --pools FILE`, one YAML document for each:
+
+  name: burst
+  size: {cpu: 4, memory: 15Gi}      # what one server offers to replicas
+  labels: {zone: a}
+  min: 0
+  max: 20
+  headroom: 20%                     # or a number of servers
+  join_timeout: 10m
+  unneeded_after: 5m
+  provider: [/usr/local/bin/my-provider]      # is run with `create KEY`, `delete KEY` and `list`
+
+Example:
+  bellows pool ls";
+
+#[derive(Subcommand, Debug)]
+pub enum PoolCommand {
+    /// List the pools and their servers
+    #[command(
+        after_help = "Example:\n  bellows pool ls\n\nJSON: a list of {pool, cpu_milli, memory_bytes, labels, min, max, problems, servers: [{key, state, detail}]}"
+    )]
+    Ls,
+    /// Let the pools delete servers again after a restored backup
+    #[command(
+        after_help = "Adopt the nodes of `bellows orphan ls` first: those that a pool has added become its servers again.\n\nExample:\n  bellows pool resume\n\nJSON: as `bellows pool ls`"
+    )]
+    Resume,
+}
+
+pub async fn run(command: PoolCommand, globals: &Globals) -> Result<(), Failure> {
+    let mut connection = Connection::open(globals)?;
+    LeaderCapabilities::fetch(&mut connection).await?.require(POOLS, "node pools")?;
+    let pools = match command {
+        PoolCommand::Ls => connection.call(async |client| client.list_pools(ListPoolsRequest {}).await).await?.pools,
+        PoolCommand::Resume => {
+            connection.call(async |client| client.resume_pools(ResumePoolsRequest {}).await).await?.pools
+        }
+    };
+    if globals.json() { output::json(&pools.iter().map(view).collect::<Value>()) } else { print(&pools) }
+}
+
+fn view(pool: &Pool) -> Value {
+    let servers: Value =
+        pool.servers.iter().map(|one| json!({ "key": one.key, "state": one.state, "detail": one.detail })).collect();
+    json!({
+        "pool": pool.name, "cpu_milli": pool.size.map(|size| size.cpu_milli),
+        "memory_bytes": pool.size.map(|size| size.memory_bytes), "labels": pool.labels,
+        "min": pool.min, "max": pool.max, "problems": pool.problems, "servers": servers,
+    })
+}
+
+fn print(pools: &[Pool]) -> Result<(), Failure> {
+    let mut table = Table::new(&["POOL", ">SERVERS", ">MIN", ">MAX", ">CPU", ">MEMORY", "LABELS"]);
+    let mut servers = Table::new(&["SERVER", "STATE", "DETAIL"]);
+    for pool in pools {
+        let (cpu, memory) =
+            pool.size.map(|size| (show_cpu(size.cpu_milli), show_bytes(size.memory_bytes))).unwrap_or_default();
+        let labels: Vec<String> = pool.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        table.row(vec![
+            pool.name.clone(),
+            pool.servers.len().to_string(),
+            pool.min.to_string(),
+            pool.max.to_string(),
+            cpu,
+            memory,
+            labels.join(" "),
+        ]);
+        pool.servers.iter().for_each(|one| servers.row(vec![one.key.clone(), one.state.clone(), one.detail.clone()]));
+        pool.problems.iter().for_each(|problem| eprintln!("warning: pool {}: {problem}", pool.name));
+    }
+    table.print("There are no node pools; `bellows pool --help` shows how to add one.")?;
+    if pools.iter().all(|pool| pool.servers.is_empty()) {
+        return Ok(());
+    }
+    output::line("")?;
+    servers.print("")
+}

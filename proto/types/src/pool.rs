@@ -1,0 +1,63 @@
+//! Node pools: groups of equal servers that the leader creates and deletes through a provider program.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::app::AppSpec;
+use crate::units::{Millis, Permille, Resources};
+
+/// A provider that has not ended after this time is killed.
+pub const PROVIDER_TIMEOUT: Millis = Millis(120_000);
+/// Leaves room for the rest of a key in a DNS label.
+pub const MAX_POOL_NAME_BYTES: usize = 40;
+const KEY_DIGITS: usize = 10;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoolSpec {
+    pub name: String,
+    /// What one server offers to replicas.
+    pub size: Resources,
+    pub labels: BTreeMap<String, String>,
+    pub min: u32,
+    pub max: u32,
+    pub headroom: PoolHeadroom,
+    /// From the order of a server until it must have joined.
+    pub join_timeout: Millis,
+    /// How long a server must have been unneeded before it is drained.
+    pub unneeded_after: Millis,
+    /// A program and its first arguments.
+    pub provider: Vec<String>,
+}
+
+/// Room that stays free on the nodes that have the pool's labels.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PoolHeadroom {
+    #[default]
+    None,
+    Servers(u32),
+    /// Of what is reserved there.
+    Share(Permille),
+}
+
+impl PoolSpec {
+    /// Returns a server's key, which is also the name of its node.
+    pub fn key(&self, random: u64) -> String {
+        format!("{}-{:0KEY_DIGITS$x}", self.name, random >> (64 - 4 * KEY_DIGITS))
+    }
+
+    pub fn is_key(&self, text: &str) -> bool {
+        let digits = text.strip_prefix(&self.name).and_then(|rest| rest.strip_prefix('-'));
+        digits.is_some_and(|digits| digits.len() == KEY_DIGITS && digits.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    }
+
+    /// Returns whether an empty server could run a replica of the app.
+    pub fn suits(&self, app: &AppSpec) -> bool {
+        app.resources.fits(&self.size) && app.accepts_labels(&self.labels)
+    }
+
+    /// Returns whether a node with these labels counts for the headroom.
+    pub fn has_labels(&self, labels: &BTreeMap<String, String>) -> bool {
+        self.labels.iter().all(|(key, value)| labels.get(key) == Some(value))
+    }
+}
