@@ -1,6 +1,8 @@
 //! Checks of a replica that starts: whether it is needed, where it runs, and how soon it serves.
 
 use bellows_agent_core::traffic::WAKE_TIMEOUT;
+use bellows_core::state::placement::StartReason;
+use bellows_core::state::replica::PlacementRecord;
 use bellows_types::app::ScalingPolicy;
 
 use crate::chaos::event::{Attempt, ServerIndex};
@@ -29,7 +31,9 @@ impl Simulation {
         if self.is_standby_for_agent(server, attempt.0) {
             return self.event_log.note(self.now, "standby replica of an app starts", app as u64, server as u64);
         }
+        let is_moving = self.is_moving(app);
         let record = &mut self.traffic.apps[app].record;
+        record.was_changed |= is_moving;
         record.last_start = self.now;
         if !record.was_changed {
             record.last_growth = self.now;
@@ -39,6 +43,20 @@ impl Simulation {
             self.check_count(app);
             self.traffic_at(self.now + LAUNCH_MS, TrafficEvent::CheckPlacement { attempt });
         }
+    }
+
+    /// Returns whether rebalancing replaces a replica of the app. As in a release, one more runs meanwhile.
+    fn is_moving(&self, app: AppIndex) -> bool {
+        let status = self
+            .leader()
+            .zip(self.app_id(app))
+            .and_then(|(leader, id)| self.controllers[leader].core.state()?.apps.get(&id));
+        status.is_some_and(|status| !status.moves.running.is_empty())
+    }
+
+    fn is_replacement_of_move(&self, (replica, _): Attempt) -> bool {
+        let known = self.leader().and_then(|leader| self.controllers[leader].core.state()?.replicas.get(replica));
+        known.is_some_and(|one| matches!(&one.placement, PlacementRecord::Decided(decision) if decision.reason == StartReason::Rebalance))
     }
 
     fn check_count(&mut self, index: AppIndex) {
@@ -108,7 +126,9 @@ impl Simulation {
             .traffic
             .programs_of(app)
             .filter(|(_, one)| one.server == server && one.retired.is_none() && one.started_at <= started_at);
-        let is_shared = here.count() > 1 && !self.traffic.apps[app].record.was_changed;
+        // A move goes to the node that is being filled.
+        let is_shared =
+            here.count() > 1 && !self.traffic.apps[app].record.was_changed && !self.is_replacement_of_move(attempt);
         let unused = self.light_servers(app, 100).find(|other| is_shared && !runs_app(*other));
         self.require_of_app(light.is_none(), 34, app, || {
             format!("a replica starts on the overloaded server {server}, and server {light:?} is light")
