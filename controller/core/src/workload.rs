@@ -124,7 +124,7 @@ impl Workload {
         u64::from(self.requests) * u64::from(self.replicas_each)
     }
 
-    fn spec(&self, app: u32) -> AppSpec {
+    pub fn spec(&self, app: u32) -> AppSpec {
         let spread = Spread { by: "zone".to_owned(), max_skew: 1, when_full: WhenFull::Refuse };
         AppSpec {
             name: name(app),

@@ -1,0 +1,203 @@
+//! Connects one core with its agents and the cloud.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bellows_core::effect::Effect;
+use bellows_core::ids::{AppId, Leadership, LogIndex, NodeId, OrderSequence, SessionId, Token};
+use bellows_core::input::{AgentIdentity, Input, NodeFacts, Request, Requester, TrafficReport};
+use bellows_core::model::command::Outcome;
+use bellows_core::task::Task;
+use bellows_core::{Config, Core};
+use bellows_types::pool::PoolSpec;
+use bellows_types::{Millis, Resources, Timestamp};
+
+use super::agent::SimpleAgent;
+use super::cloud::SimulatedCloud;
+
+/// Monday, 5 January 2026, 00:00 UTC.
+const BEGIN: Timestamp = Timestamp(1_767_571_200_000);
+
+pub(super) struct ElasticCluster {
+    pub core: Core,
+    pub now: Timestamp,
+    pub agents: BTreeMap<NodeId, SimpleAgent>,
+    pub cloud: SimulatedCloud,
+    /// How often each reason has been the cause of an event.
+    pub reasons: BTreeMap<String, u64>,
+    /// Started by rebalancing.
+    pub moves: u64,
+    /// The leader fails when it has made this many more proposals. Whether the last one is committed comes second.
+    pub fails_after: Option<(u64, bool)>,
+    pub term: u64,
+    inbox: VecDeque<Input>,
+    reply: Option<Outcome>,
+    last_index: u64,
+    last_session: u64,
+}
+
+impl ElasticCluster {
+    pub fn new(seed: u64, pools: Vec<PoolSpec>) -> Self {
+        let mut cluster = Self {
+            core: Core::new(Config { seed, pools, ..Config::default() }),
+            now: BEGIN,
+            agents: BTreeMap::new(),
+            cloud: SimulatedCloud::new(seed),
+            reasons: BTreeMap::new(),
+            moves: 0,
+            fails_after: None,
+            term: 1,
+            inbox: VecDeque::new(),
+            reply: None,
+            last_index: 0,
+            last_session: 0,
+        };
+        cluster.step(Input::BecameLeader { term: 1 });
+        cluster
+    }
+
+    /// Also takes in everything that follows from the input.
+    pub fn step(&mut self, input: Input) {
+        self.inbox.push_back(input);
+        while let Some(input) = self.inbox.pop_front() {
+            for effect in self.core.step(self.now, input) {
+                self.perform(effect);
+                if let Some((_, is_committed)) = self.fails_after.take_if(|(left, _)| *left == 0) {
+                    self.change_leader(is_committed);
+                    break;
+                }
+            }
+        }
+    }
+
+    fn change_leader(&mut self, commits_last: bool) {
+        self.inbox.retain(|input| matches!(input, Input::Committed { .. }));
+        if !commits_last {
+            self.inbox.pop_back();
+        }
+        self.term += 1;
+        self.inbox.push_front(Input::SteppedDown);
+        self.inbox.push_back(Input::BecameLeader { term: self.term });
+        self.agents.values_mut().for_each(|agent| agent.session = None);
+        self.cloud.forget_lists();
+    }
+
+    fn perform(&mut self, effect: Effect) {
+        match effect {
+            Effect::Propose { token, command } => {
+                self.last_index += 1;
+                self.inbox.push_back(Input::Committed { index: LogIndex(self.last_index), token, command });
+                self.fails_after.iter_mut().for_each(|(left, _)| *left = left.saturating_sub(1));
+            }
+            Effect::Reply { outcome, .. } => self.reply = Some(outcome),
+            Effect::Event(event) => {
+                self.moves += u64::from(event.reason.text.starts_with("it moves to"));
+                *self.reasons.entry(event.reason.code).or_default() += 1;
+            }
+            Effect::StartTask { id, task: Task::Provider(pool, call) } => self.cloud.begin(self.now, id, *pool, call),
+            Effect::Greet { node, .. }
+            | Effect::Orders { node, .. }
+            | Effect::Acknowledge { node, .. }
+            | Effect::CloseSession { node, .. } => self.deliver(node, effect),
+            _ => {}
+        }
+    }
+
+    fn deliver(&mut self, node: NodeId, effect: Effect) {
+        let Some(agent) = self.agents.get_mut(&node) else { return };
+        match effect {
+            Effect::Greet { session, fence, .. } => {
+                (agent.session, agent.acknowledged) = (Some((session, fence)), OrderSequence(0));
+                agent.rejected.clear();
+                let (facts, inventory) = (agent.facts.clone(), agent.reports().cloned().collect());
+                self.inbox.push_back(Input::Hello { node, session, facts, inventory, remembered: Vec::new() });
+            }
+            Effect::Orders { orders, .. } => {
+                if !self.core.model().nodes.contains_key(&node) {
+                    self.cloud.violations.push(format!("{} was removed while it ran replicas", agent.name));
+                }
+                orders.into_iter().for_each(|order| agent.obey(self.now, self.core.model(), order));
+            }
+            Effect::Acknowledge { ended, .. } => ended.iter().for_each(|id| drop(agent.replicas.remove(id))),
+            Effect::CloseSession { retry: false, .. } => drop(self.agents.remove(&node)),
+            _ => agent.session = None,
+        }
+    }
+
+    /// Returns `None` if the leader has failed meanwhile.
+    pub fn request(&mut self, request: Request) -> Option<Outcome> {
+        self.step(Input::Request {
+            token: Token(1),
+            by: Requester::Operator("admin".to_owned()),
+            key: String::new(),
+            request,
+        });
+        self.reply.take()
+    }
+
+    pub fn join(&mut self, name: &str, capacity: Resources, labels: BTreeMap<String, String>) -> Option<NodeId> {
+        let request = Request::Join { name: name.to_owned(), machine: name.to_owned(), labels: labels.clone() };
+        // An agent tries again.
+        let outcome = self.request(request.clone()).or_else(|| self.request(request));
+        let Some(Outcome::Node { node }) = outcome else { return None };
+        let facts =
+            NodeFacts { capacity, labels, capabilities: bellows_types::capability::all(), ..NodeFacts::default() };
+        self.agents.insert(node, SimpleAgent { name: name.to_owned(), facts, ..SimpleAgent::default() });
+        Some(node)
+    }
+
+    /// Lets one second pass.
+    pub fn advance(&mut self) {
+        self.now = self.now + Millis(1_000);
+        while let Some((id, result)) = self.cloud.finish_call(self.now) {
+            self.step(Input::TaskEnded { id, result });
+        }
+        for (key, pool) in self.cloud.take_booted(self.now) {
+            self.join(&key, pool.size, pool.labels);
+        }
+        for node in self.agents.keys().copied().collect::<Vec<_>>() {
+            self.run_agent(node);
+        }
+        self.step(Input::Tick);
+    }
+
+    fn run_agent(&mut self, node: NodeId) {
+        let Some(agent) = self.agents.get_mut(&node) else { return };
+        agent.advance(self.now);
+        if let Some((session, _)) = agent.session {
+            let report = agent.heartbeat();
+            return self.step(Input::Report { node, session, report });
+        }
+        self.last_session += 1;
+        let (session, name) = (SessionId(self.last_session), agent.name.clone());
+        let agent = AgentIdentity { machine: name.clone(), name, ..AgentIdentity::default() };
+        self.step(Input::Connecting { node, session, agent, obeyed: Leadership::default() });
+        self.step(Input::Traffic { node, session, report: TrafficReport::default() });
+    }
+
+    pub fn run(&mut self, seconds: u64) {
+        (0..seconds).for_each(|_| self.advance());
+    }
+
+    /// Returns after how many seconds the condition held. `None` if it did not within `most`.
+    pub fn run_until(&mut self, most: u64, holds: impl Fn(&Self) -> bool) -> Option<u64> {
+        (1..=most).find(|_| {
+            self.advance();
+            holds(self)
+        })
+    }
+
+    pub fn app(&self, name: &str) -> AppId {
+        self.core.view().find_app("default", name).map(|app| app.id).unwrap_or_default()
+    }
+
+    /// Returns the wanted replicas of all apps that take no requests, as the agents see it.
+    pub fn missing_replicas(&self) -> u32 {
+        let mut serving: BTreeMap<AppId, u32> = BTreeMap::new();
+        let replicas = self.agents.values().flat_map(SimpleAgent::reports);
+        replicas
+            .filter(|report| report.ready && !report.parked)
+            .for_each(|report| *serving.entry(report.app).or_default() += 1);
+        let Some(view) = self.core.view().cluster() else { return u32::MAX };
+        view.model.apps.keys().map(|app| view.wanted(*app).saturating_sub(serving.get(app).copied().unwrap_or(0))).sum()
+    }
+}

@@ -1,0 +1,13 @@
+//! Runs the leader's decisions about pools, priorities and rebalancing in steps of one second, with simple agents and a cloud.
+//!
+//! Messages take no time and are never lost, which makes it fast enough for a week or for a thousand nodes. `chaos` covers the network.
+
+mod agent;
+mod cloud;
+mod cluster;
+mod faults;
+mod scenarios;
+mod traffic;
+
+pub use faults::{FaultRunCounts, run_with_faults};
+pub use scenarios::{EvenOutcome, PoolCycleOutcome, PoolReplayOutcome, even_out, grow_and_shrink, replay_with_pool};

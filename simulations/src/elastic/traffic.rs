@@ -1,0 +1,114 @@
+//! Requests for one app through one ingress, as a flow: what the replicas cannot answer within a second waits for the next one.
+
+use bellows_core::ids::{AppId, NodeId, SessionId};
+use bellows_core::input::{Activity, AppTraffic, Input, TrafficReport};
+use bellows_types::request_totals::{AnswerTimes, MeteredRequests};
+use bellows_types::{CpuMilli, Millis};
+
+use super::cluster::ElasticCluster;
+use crate::random::RandomStream;
+
+pub(super) const SERVICE_MS: u64 = 100;
+/// Requests that one replica works on at once.
+const THREADS: u64 = 10;
+const PER_REPLICA_SECOND: u64 = THREADS * 1_000 / SERVICE_MS;
+/// Requests that would wait longer are refused.
+const HOLD_SECONDS: u64 = 10;
+
+pub(super) struct RequestFlow {
+    pub arrivals: u64,
+    /// They were still waiting at the end of the second in which they arrived.
+    pub late: u64,
+    app: AppId,
+    ingress: NodeId,
+    subscribed_in: Option<SessionId>,
+    waiting: u64,
+    metered: MeteredRequests,
+    random: RandomStream,
+}
+
+impl RequestFlow {
+    pub fn new(app: AppId, ingress: NodeId) -> Self {
+        Self {
+            arrivals: 0,
+            late: 0,
+            app,
+            ingress,
+            subscribed_in: None,
+            waiting: 0,
+            metered: MeteredRequests::default(),
+            random: RandomStream::new(1, "arrivals"),
+        }
+    }
+
+    /// Lets a minute pass. The seconds vary as those of independent clients do.
+    pub fn run_minute(
+        &mut self,
+        cluster: &mut ElasticCluster,
+        requests: u64,
+        mut each_second: impl FnMut(&ElasticCluster),
+    ) {
+        for second in 0..60 {
+            let mean = requests * (second + 1) / 60 - requests * second / 60;
+            // The sum of twelve uniform draws is about normal, with the width of one draw as its deviation.
+            let deviation = mean.isqrt();
+            let noise: u64 = (0..12).map(|_| self.random.between(0, deviation)).sum();
+            self.run_second(cluster, (mean + noise).saturating_sub(6 * deviation));
+            each_second(cluster);
+        }
+    }
+
+    fn run_second(&mut self, cluster: &mut ElasticCluster, arrivals: u64) {
+        let own = cluster
+            .agents
+            .values_mut()
+            .flat_map(|agent| agent.replicas.values_mut())
+            .map(|(report, _)| report)
+            .filter(|report| report.app == self.app);
+        let (serving, others): (Vec<_>, Vec<_>) = own.partition(|report| report.ready && !report.parked);
+        let capacity = serving.len() as u64 * PER_REPLICA_SECOND;
+        let served = capacity.min(self.waiting + arrivals);
+        self.waiting += arrivals;
+        self.waiting -= served;
+        (self.arrivals, self.late) = (self.arrivals + arrivals, self.late + arrivals.min(self.waiting));
+        self.waiting = self.waiting.min(capacity * HOLD_SECONDS);
+        let (in_flight, count) = (served * SERVICE_MS / 1_000, serving.len() as u64);
+        for (place, report) in (0..).zip(serving) {
+            report.used.cpu = CpuMilli(report.reserved.cpu.0 * served / capacity);
+            report.activity = match u32::try_from((in_flight + place) / count).unwrap_or(u32::MAX) {
+                0 => Activity::Idle { duration: Millis(0) },
+                requests => Activity::Busy { requests },
+            };
+        }
+        for report in others.into_iter().filter(|report| matches!(report.activity, Activity::Busy { .. })) {
+            (report.activity, report.used.cpu) = (Activity::default(), CpuMilli(0));
+        }
+        self.metered.totals.open_ms += served * SERVICE_MS + self.waiting * 1_000;
+        self.metered.totals.answers.add(AnswerTimes { count: served, total_ms: served * SERVICE_MS });
+        cluster.advance();
+        self.report(cluster, in_flight, Millis((self.waiting * 1_000).checked_div(capacity).unwrap_or(0)));
+    }
+
+    fn report(&mut self, cluster: &mut ElasticCluster, in_flight: u64, oldest_held: Millis) {
+        let (node, app) = (self.ingress, self.app);
+        let Some((session, _)) = cluster.agents.get(&node).and_then(|agent| agent.session) else { return };
+        if self.subscribed_in.replace(session) != Some(session) {
+            cluster.step(Input::Subscribe { node, session, apps: vec![app], dropped: Vec::new() });
+        }
+        let (forwarded, held) = (u32::try_from(in_flight).ok(), u32::try_from(self.waiting).unwrap_or(u32::MAX));
+        let counts = AppTraffic {
+            app,
+            forwarded,
+            held,
+            arrivals: self.arrivals,
+            oldest_held,
+            metered: Some(self.metered),
+            ..AppTraffic::default()
+        };
+        cluster.step(Input::Traffic {
+            node,
+            session,
+            report: TrafficReport { apps: vec![counts], replicas: Vec::new() },
+        });
+    }
+}

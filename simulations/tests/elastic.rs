@@ -1,0 +1,51 @@
+//! Pools, priorities and rebalancing over hours of virtual time. `bellows bench elastic` runs the same at full size.
+
+use std::collections::BTreeSet;
+
+use bellows_sim::elastic::{even_out, grow_and_shrink, replay_with_pool, run_with_faults};
+use bellows_types::pool::PoolHeadroom;
+
+/// Requests per minute that rise from `low` to `high`, and fall again.
+fn wave(minutes: u64, low: u64, high: u64) -> Vec<u64> {
+    (0..minutes).map(|minute| low + (high - low) * 2 * minute.min(minutes - minute) / minutes).collect()
+}
+
+#[test]
+fn pools_keep_their_promises_under_faults() {
+    let mut reasons = BTreeSet::new();
+    for seed in 0..8 {
+        let counts = run_with_faults(seed).unwrap_or_else(|problem| panic!("seed {seed}: {problem}"));
+        assert!(counts.leaders > 1 && counts.servers_created > 1, "{counts:?}");
+        reasons.extend(counts.reasons.into_keys());
+    }
+    for reason in ["server_kept", "server_unneeded", "provider_failed", "room", "rebalance", "bounds_changed"] {
+        assert!(reasons.contains(reason), "no {reason} in {reasons:?}");
+    }
+}
+
+#[test]
+fn empty_nodes_are_filled_once() {
+    for (loaded, empty) in [(2, 1), (20, 10), (9, 1)] {
+        let outcome = even_out(loaded, empty, &wave(30, 6_000, 60_000));
+        assert!(outcome.seconds.is_some_and(|seconds| seconds <= 60), "{outcome:?}");
+        assert!(outcome.moves * 10 <= outcome.necessary_moves * 12, "{outcome:?}");
+        assert_eq!((outcome.most_missing, outcome.later_moves), (0, 0), "{outcome:?}");
+    }
+}
+
+#[test]
+fn a_pool_orders_what_is_needed_and_drains_without_a_gap() {
+    let outcome = grow_and_shrink(70);
+    assert!(outcome.seconds_to_grow.is_some_and(|seconds| seconds < 90), "{outcome:?}");
+    assert_eq!((outcome.servers_created, outcome.nodes_left, outcome.most_missing), (69, 35, 0), "{outcome:?}");
+}
+
+#[test]
+fn a_pool_with_headroom_follows_a_wave_of_requests() {
+    let trace = [wave(90, 10_000, 200_000), vec![10_000; 150]].concat();
+    let outcome = replay_with_pool(&trace, PoolHeadroom::Servers(1));
+    assert!(
+        outcome.late * 1_000 < outcome.requests && outcome.server_seconds * 2 < outcome.peak_server_seconds,
+        "{outcome:?}"
+    );
+}
