@@ -76,6 +76,8 @@ pub struct ClusterProcesses {
     /// The ingress address of each node.
     pub ingresses: Vec<SocketAddr>,
     options: ClusterOptions,
+    /// The controller's address and a join token.
+    join: [String; 2],
     tag: String,
     pub state: TempDir,
 }
@@ -88,17 +90,35 @@ impl ClusterProcesses {
         let (leader, ready) = ControllerProcess::start(program, options, state.path(), &tag)?;
         let listen = field(&ready, "controller")?.trim_start_matches("https://").to_owned();
         let (token, port) = (field(&ready, "token")?, free_port()?);
-        let ingresses = (1..=options.nodes).map(|number| SocketAddr::from((Ipv4Addr::new(127, 0, 0, number), port)));
         let credential = PathBuf::from(field(&ready, "credential")?);
-        let ingresses: Vec<SocketAddr> = ingresses.collect();
-        let mut cluster = Self { leader, agents: Vec::new(), credential, ingresses, options, tag, state };
-        for number in 1..=options.nodes {
-            let arguments = cluster.arguments(number, [&listen, &token])?;
-            let (part, _) =
-                Part::start(program, &node(number), arguments, (cluster.state.path(), &cluster.tag), options.log)?;
-            cluster.agents.push(part);
-        }
+        let mut cluster = Self {
+            leader,
+            agents: Vec::new(),
+            credential,
+            ingresses: Vec::new(),
+            options: ClusterOptions { nodes: 0, ..options },
+            join: [listen, token],
+            tag,
+            state,
+        };
+        (0..options.nodes).try_for_each(|_| cluster.add_agent(program, port))?;
         Ok(cluster)
+    }
+
+    /// Returns when it is ready. Its ingress listens on `port`.
+    pub fn add_agent(&mut self, program: &Path, port: u16) -> Result<(), Failure> {
+        self.options.nodes += 1;
+        let number = self.options.nodes;
+        self.ingresses.push(SocketAddr::from((Ipv4Addr::new(127, 0, 0, number), port)));
+        let arguments = self.arguments(number, [&self.join[0], &self.join[1]])?;
+        let (part, _) =
+            Part::start(program, &node(number), arguments, (self.state.path(), &self.tag), self.options.log)?;
+        self.agents.push(part);
+        Ok(())
+    }
+
+    pub fn controller_cgroup(&self) -> String {
+        format!("{}/controller", self.tag)
     }
 
     /// Sends SIGKILL to the controller.

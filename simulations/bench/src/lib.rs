@@ -10,6 +10,7 @@ mod control;
 mod controller_group;
 mod crun;
 mod dev_cluster;
+mod elastic;
 mod endurance;
 mod environment;
 mod etcd;
@@ -52,6 +53,7 @@ enum Benchmark {
     Apply(apply::Arguments),
     Apps(apps::Arguments),
     Room(room::Arguments),
+    Elastic(elastic::Arguments),
     Adopt(adopt::Arguments),
     Traffic(traffic::Arguments),
     Images(images::Arguments),
@@ -108,6 +110,7 @@ pub fn run(arguments: Arguments, globals: &Globals) -> Result<(), Failure> {
         Benchmark::Apply(arguments) => print_async(apply::run(arguments, globals), globals),
         Benchmark::Apps(arguments) => print_async(apps::run(arguments, globals), globals),
         Benchmark::Room(arguments) => print_async(room::run(arguments, globals), globals),
+        Benchmark::Elastic(arguments) => print_async(elastic::run(arguments, globals), globals),
         Benchmark::Scale(arguments) => scale::run(arguments, globals),
         Benchmark::FlashCrowd(arguments) => print_async(flash_crowd::run(arguments, globals), globals),
         Benchmark::Images(arguments) => print_async(images::run(arguments, globals), globals),

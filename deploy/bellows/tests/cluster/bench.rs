@@ -136,3 +136,10 @@ fn the_dashboard_is_measured_in_a_browser() {
     let rows = rows(&["dashboard", "--nodes=20", "--replicas=100", "--apps=2", "--watch=1s"]);
     assert_eq!(rows.iter().filter(|row| row["unit"] == "ms" && row["value"].as_f64() > Some(0.0)).count(), 5);
 }
+
+#[test(slow)]
+fn a_third_node_is_filled_under_requests() {
+    machine(&[]);
+    let rows = rows(&["elastic", "--only", "even,large,faults", "--nodes", "12", "--seeds", "1"]);
+    assert!(rows.len() == 13 && rows.iter().all(|row| row["met"] != false), "{rows:#?}");
+}

@@ -76,6 +76,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "bellows-registry",
             "bellows-cli",
             "bellows-replay",
+            "bellows-sim",
             "bellows-local",
             "bellows-vm",
         ],

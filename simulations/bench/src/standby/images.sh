@@ -119,6 +119,29 @@ exec postgres -h 0.0.0.0 -k /tmp -c jit=off -c shared_buffers=16MB "$@"
 SH
 }
 
+build_queue() {
+    unpack redis-server python3-rq
+    cat >"$root/app/tasks.py" <<'PY'
+import time, rq
+
+def work(number):
+    redis = rq.get_current_job().connection
+    redis.incr("started")
+    time.sleep(0.5)
+    redis.sadd("done", number)
+PY
+    cat >"$root/app/produce.py" <<'PY'
+import signal, sys, redis, rq
+
+queue = rq.Queue("jobs", connection=redis.Redis("queue"))
+queue.enqueue_many([queue.prepare_data("tasks.work", (number,)) for number in range(int(sys.argv[1]))])
+signal.pause()
+PY
+    chroot "$root" sh -c 'python3 -m compileall -q /usr/lib/python3* /app'
+    program worker <<<'exec rq worker --url redis://queue jobs'
+    program produce <<<'exec python3 produce.py "$@"'
+}
+
 "build_$name"
 cd "$work"
 tar -C "$root" -cf layer.tar .

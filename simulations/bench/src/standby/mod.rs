@@ -6,7 +6,7 @@ mod charges;
 mod cluster;
 mod first_byte;
 mod idle_memory;
-mod images;
+pub mod images;
 pub mod large_demo;
 mod many;
 mod programs;
