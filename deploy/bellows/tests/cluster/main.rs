@@ -30,6 +30,7 @@ mod operators;
 mod ordinary;
 mod parked;
 mod placement;
+mod recipes;
 mod registries;
 mod released;
 mod releases;
