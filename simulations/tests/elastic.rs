@@ -13,7 +13,8 @@ fn wave(minutes: u64, low: u64, high: u64) -> Vec<u64> {
 #[test]
 fn pools_keep_their_promises_under_faults() {
     let mut reasons = BTreeSet::new();
-    for seed in 0..8 {
+    // 127: most nodes are lost.
+    for seed in (0..8).chain([127]) {
         let counts = run_with_faults(seed).unwrap_or_else(|problem| panic!("seed {seed}: {problem}"));
         assert!(counts.leaders > 1 && counts.servers_created > 1, "{counts:?}");
         reasons.extend(counts.reasons.into_keys());
@@ -48,4 +49,11 @@ fn a_pool_with_headroom_follows_a_wave_of_requests() {
         outcome.late * 1_000 < outcome.requests && outcome.server_seconds * 2 < outcome.peak_server_seconds,
         "{outcome:?}"
     );
+}
+
+#[test]
+fn headroom_serves_a_jump_while_servers_boot() {
+    let late = |headroom| replay_with_pool(&[10_000, 50_000, 50_000, 50_000], headroom).late;
+    let (without, with) = (late(PoolHeadroom::None), late(PoolHeadroom::Servers(2)));
+    assert!(without > 40_000 && with * 2 < without, "{without} and {with} are late");
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bellows_types::{AppId, AppSpec, Millis};
 
 use super::packing::{Bin, Packing};
-use super::servers::{ObservedServer, ServerState};
+use super::servers::{ObservedServer, PoolServerState};
 use super::{MAX_CALLS, propose};
 use crate::context::{ClusterView, LeaderContext};
 use crate::model::pools::{PoolStep, ServerPhase};
@@ -73,7 +73,8 @@ impl<'a> PoolSupply<'a> {
     fn new(view: &ClusterView<'a>, status: &'a PoolStatus, servers: &'a [ObservedServer<'a>]) -> Self {
         let count = |filter: &dyn Fn(&ObservedServer<'_>) -> bool| servers.iter().filter(|one| filter(one)).count();
         let is_own_drain = |one: &&ObservedServer<'_>| {
-            one.state == ServerState::Draining && one.record.is_some_and(|record| record.phase == ServerPhase::Draining)
+            one.state == PoolServerState::Draining
+                && one.record.is_some_and(|record| record.phase == ServerPhase::Draining)
         };
         // Its replicas count as unplaced, or have their replacements.
         let bin = |one: &'a ObservedServer<'a>| {
@@ -92,13 +93,13 @@ impl<'a> PoolSupply<'a> {
         };
         let below_max = (status.spec.max as usize).saturating_sub(count(&|one| one.may_exist));
         let calls = count(&|one| {
-            one.state == ServerState::Starting
+            one.state == PoolServerState::Starting
                 && one.progress.is_some_and(|own| own.ordered_for.is_some() && own.call_ended.is_none())
         });
         // The first list shows the servers that no record has.
         let may_order = view.now >= status.paused_until && (status.listing.is_some() || status.list_error.is_some());
         let is_sample = |one: &&ObservedServer<'_>| {
-            one.state == ServerState::Active && one.progress.is_some_and(|own| own.ordered_for.is_some())
+            one.state == PoolServerState::Active && one.progress.is_some_and(|own| own.ordered_for.is_some())
         };
         Self {
             status,

@@ -2,7 +2,7 @@
 
 use bellows_types::{Millis, NodeId};
 
-use super::servers::{NodesWithData, ObservedServer, ServerState, all_servers, creation_failure};
+use super::servers::{NodesWithData, ObservedServer, PoolServerState, all_servers, creation_failure};
 use super::{CREATE_ENDS_WITHIN, MAX_CALLS, call, propose};
 use crate::context::{ClusterView, LeaderContext};
 use crate::limits::Limits;
@@ -18,6 +18,8 @@ const LONGEST_PAUSE: Millis = Millis(600_000);
 const EMPTY_BEFORE_DELETION: Millis = Millis(10_000);
 /// For the clients whose requests pass through the node's ingress.
 const LONGEST_WAIT_FOR_CLIENTS: Millis = Millis(300_000);
+/// Added to the time after which a lost server is deleted, while most nodes are lost.
+const WAIT_IN_MINORITY: Millis = Millis(1_800_000);
 const RETRY_DELETE_AFTER: Millis = Millis(15_000);
 /// A drain that has not ended by then is given up, long before its deadline would stop replicas without a replacement.
 pub(super) const LONGEST_DRAIN: Millis = Millis(12 * 3_600_000);
@@ -34,17 +36,15 @@ enum ServerAction {
 struct ServerJudge<'a> {
     view: ClusterView<'a>,
     data: NodesWithData,
-    /// Otherwise the leader itself may be cut off.
-    are_most_nodes_up: bool,
+    nodes_up: usize,
 }
 
 pub(super) fn advance(ctx: &mut LeaderContext<'_>) {
     let (now, records) = (ctx.now, &ctx.model.pools.servers);
     ctx.state.pools.servers.retain(|key, progress| records.contains_key(key) || now < progress.proposed_until);
     let view = ctx.view();
-    let up = view.state.nodes().filter(|(_, status)| status.liveness == Liveness::Up).count();
-    let judge =
-        ServerJudge { view, data: NodesWithData::new(&view), are_most_nodes_up: up * 2 >= view.state.node_count() };
+    let nodes_up = view.state.nodes().filter(|(_, status)| status.liveness == Liveness::Up).count();
+    let judge = ServerJudge { view, data: NodesWithData::new(&view), nodes_up };
     let mut actions = Vec::new();
     for (at, servers) in all_servers(&view).into_iter().enumerate() {
         let mut calls =
@@ -66,21 +66,21 @@ impl ServerJudge<'_> {
         let progress = server.progress.cloned().unwrap_or_default();
         let is_uncounted = progress.ordered_for.is_some() && !progress.is_counted;
         match server.state {
-            ServerState::Starting if progress.ordered_for.is_some() && !progress.has_create_begun => {
+            PoolServerState::Starting if progress.ordered_for.is_some() && !progress.has_create_begun => {
                 Some(ServerAction::Create)
             }
-            ServerState::Active if is_uncounted => Some(ServerAction::NoteJoin(view.now - record.ordered)),
-            ServerState::Lost if is_uncounted => {
+            PoolServerState::Active if is_uncounted => Some(ServerAction::NoteJoin(view.now - record.ordered)),
+            PoolServerState::Lost if is_uncounted => {
                 Some(ServerAction::NoteFailure("it has joined, and has not connected".to_owned()))
             }
             _ if progress.task.is_some() => None,
-            ServerState::Failed if is_uncounted => {
+            PoolServerState::Failed if is_uncounted => {
                 creation_failure(view, pool, server.key, record).map(ServerAction::NoteFailure)
             }
-            ServerState::Failed => self.delete(pool, server, creation_failure(view, pool, server.key, record)?),
-            ServerState::Lost => self.next_of_lost(pool, server),
-            ServerState::Draining => self.next_of_draining(pool, server, record),
-            ServerState::Deleting => {
+            PoolServerState::Failed => self.delete(pool, server, creation_failure(view, pool, server.key, record)?),
+            PoolServerState::Lost => self.next_of_lost(pool, server),
+            PoolServerState::Draining => self.next_of_draining(pool, server, record),
+            PoolServerState::Deleting => {
                 let last_attempt = progress.call_ended.filter(|_| progress.has_delete_begun);
                 let after = last_attempt.map_or(record.since.min(view.now), |ended| ended + RETRY_DELETE_AFTER);
                 let is_listed = pool
@@ -88,7 +88,7 @@ impl ServerJudge<'_> {
                     .is_some_and(|listing| listing.began > after && listing.keys.contains(server.key));
                 (is_listed && !view.model.is_deletion_paused()).then_some(ServerAction::CallDelete)
             }
-            ServerState::Deleted if view.now >= record.ordered + pool.spec.join_timeout + CREATE_ENDS_WITHIN => {
+            PoolServerState::Deleted if view.now >= record.ordered + pool.spec.join_timeout + CREATE_ENDS_WITHIN => {
                 pool.current_listing().map(|_| ServerAction::Propose(PoolStep::Forget, String::new()))
             }
             _ if progress.empty_since.is_some() => Some(ServerAction::NoteEmpty(false)),
@@ -103,9 +103,14 @@ impl ServerJudge<'_> {
         let status = self.view.state.node(server.node?)?;
         let has_never_connected =
             !status.ever_heard && server.progress.is_some_and(|progress| progress.ordered_for.is_some());
-        let is_due =
-            self.view.now >= status.heard + pool.spec.join_timeout && (self.are_most_nodes_up || has_never_connected);
-        is_due.then(|| self.delete(pool, server, format!("its node was lost for {}", pool.spec.join_timeout)))?
+        // The fewer nodes the leader hears, the more likely it is cut off itself, while the others serve on.
+        let wait = match self.nodes_up {
+            up if has_never_connected || up * 2 >= self.view.state.node_count() => pool.spec.join_timeout,
+            0 => return None,
+            _ => pool.spec.join_timeout + WAIT_IN_MINORITY,
+        };
+        (self.view.now >= status.heard + wait)
+            .then(|| self.delete(pool, server, format!("its node was lost for {wait}")))?
     }
 
     fn next_of_draining(

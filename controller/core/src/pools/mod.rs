@@ -15,7 +15,7 @@ use bellows_types::pool::PROVIDER_TIMEOUT;
 use bellows_types::{Millis, Reason};
 
 use self::packing::Packing;
-use self::servers::{ServerState, all_servers};
+use self::servers::{PoolServerState, all_servers};
 pub(crate) use self::shrink::why_pinned;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
@@ -68,7 +68,8 @@ fn may_act(view: &ClusterView<'_>) -> bool {
 
 fn list_if_due(ctx: &mut LeaderContext<'_>) {
     let servers = all_servers(&ctx.view());
-    let changes = |state| matches!(state, ServerState::Starting | ServerState::Failed | ServerState::Deleting);
+    let changes =
+        |state| matches!(state, PoolServerState::Starting | PoolServerState::Failed | PoolServerState::Deleting);
     let is_changing: Vec<bool> =
         servers.iter().map(|servers| servers.iter().any(|server| changes(server.state))).collect();
     for (at, is_changing) in is_changing.into_iter().enumerate() {

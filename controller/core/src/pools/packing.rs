@@ -7,7 +7,7 @@ use bellows_types::app::{Spread, WhenFull};
 use bellows_types::pool::{PoolHeadroom, PoolSpec};
 use bellows_types::{AppId, AppSpec, Bytes, CpuMilli, NodeId, Resources};
 
-use super::servers::{ObservedServer, ServerState};
+use super::servers::{ObservedServer, PoolServerState};
 use crate::context::ClusterView;
 use crate::model::command::NodeState;
 use crate::placement::filters::is_promised;
@@ -84,7 +84,7 @@ impl<'a> Packing<'a> {
         });
         for (pool, servers) in view.state.pools.pools.iter().zip(servers) {
             bins.extend(
-                servers.iter().filter(|one| one.state == ServerState::Starting).map(|_| Bin::of_pool(&pool.spec)),
+                servers.iter().filter(|one| one.state == PoolServerState::Starting).map(|_| Bin::of_pool(&pool.spec)),
             );
         }
         Self { view, bins, added: BTreeMap::new(), first_bins: BTreeMap::new(), checks: 0 }

@@ -14,7 +14,7 @@ use crate::state::pools::{PoolStatus, ServerProgress};
 /// Programs see these names in snake case, so they must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
-pub enum ServerState {
+pub enum PoolServerState {
     /// Ordered, and not connected yet.
     Starting,
     /// It was not created, or has not joined in time.
@@ -33,7 +33,7 @@ pub enum ServerState {
 #[derive(Clone, Copy, Debug)]
 pub struct ObservedServer<'a> {
     pub key: &'a str,
-    pub state: ServerState,
+    pub state: PoolServerState,
     pub record: Option<&'a PoolServer>,
     pub progress: Option<&'a ServerProgress>,
     pub node: Option<NodeId>,
@@ -47,9 +47,9 @@ impl ObservedServer<'_> {
     /// Returns whether it counts for the pool's `min`, once the proposed step is committed.
     pub fn is_serving(&self) -> bool {
         match self.state {
-            ServerState::Starting => true,
-            ServerState::Active => !self.is_changing,
-            ServerState::Draining => self.is_changing,
+            PoolServerState::Starting => true,
+            PoolServerState::Active => !self.is_changing,
+            PoolServerState::Draining => self.is_changing,
             _ => false,
         }
     }
@@ -79,12 +79,12 @@ pub fn all_servers<'a>(view: &ClusterView<'a>) -> Vec<Vec<ObservedServer<'a>>> {
         .filter(|(key, progress)| view.now < progress.proposed_until && !records.contains_key(*key))
     {
         if let Some(at) = progress.ordered_for.filter(|_| !progress.has_create_begun) {
-            all[at].push(unrecorded(key.as_str(), ServerState::Starting, Some(progress)));
+            all[at].push(unrecorded(key.as_str(), PoolServerState::Starting, Some(progress)));
         }
     }
     for (servers, pool) in all.iter_mut().zip(&status.pools) {
         let foreign = pool.listing.iter().flat_map(|listing| &listing.keys).filter(|key| !records.contains_key(*key));
-        servers.extend(foreign.map(|key| unrecorded(key.as_str(), ServerState::Foreign, None)));
+        servers.extend(foreign.map(|key| unrecorded(key.as_str(), PoolServerState::Foreign, None)));
     }
     all
 }
@@ -97,17 +97,18 @@ fn observe<'a>(view: &ClusterView<'a>, pool: &PoolStatus, key: &'a str, record: 
     let is_unlisted = !is_called && pool.lacks(key, since);
     let status = node.and_then(|node| view.state.node(node.id));
     let state = match (record.phase, node.map(|node| node.state)) {
-        (ServerPhase::Deleting, None) if is_unlisted => ServerState::Deleted,
-        (ServerPhase::Deleting, None) => ServerState::Deleting,
-        (_, None) if !is_called && creation_failure(view, pool, key, record).is_some() => ServerState::Failed,
-        (_, None) => ServerState::Starting,
-        (_, Some(NodeState::Cordoned)) => ServerState::Cordoned,
-        _ if status.is_none_or(|status| status.liveness == Liveness::Lost) => ServerState::Lost,
-        (_, Some(NodeState::Draining { .. })) => ServerState::Draining,
-        _ if status.is_some_and(|status| !status.ever_heard) => ServerState::Starting,
-        (_, Some(NodeState::Active)) => ServerState::Active,
+        (ServerPhase::Deleting, None) if is_unlisted => PoolServerState::Deleted,
+        (ServerPhase::Deleting, None) => PoolServerState::Deleting,
+        (_, None) if !is_called && creation_failure(view, pool, key, record).is_some() => PoolServerState::Failed,
+        (_, None) => PoolServerState::Starting,
+        (_, Some(NodeState::Cordoned)) => PoolServerState::Cordoned,
+        _ if status.is_none_or(|status| status.liveness == Liveness::Lost) => PoolServerState::Lost,
+        (_, Some(NodeState::Draining { .. })) => PoolServerState::Draining,
+        _ if status.is_some_and(|status| !status.ever_heard) => PoolServerState::Starting,
+        (_, Some(NodeState::Active)) => PoolServerState::Active,
     };
-    let may_exist = !is_unlisted || !matches!(state, ServerState::Deleted | ServerState::Failed | ServerState::Lost);
+    let may_exist =
+        !is_unlisted || !matches!(state, PoolServerState::Deleted | PoolServerState::Failed | PoolServerState::Lost);
     let is_changing = progress.is_some_and(|progress| view.now < progress.proposed_until);
     ObservedServer {
         key,

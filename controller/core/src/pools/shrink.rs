@@ -7,7 +7,7 @@ use bellows_types::{NodeId, Resources};
 use super::lifecycle::LONGEST_DRAIN;
 use super::packing::{PackedReplica, Packing, scaled};
 use super::propose;
-use super::servers::{NodesWithData, ObservedServer, ServerState};
+use super::servers::{NodesWithData, ObservedServer, PoolServerState};
 use crate::context::{ClusterView, LeaderContext};
 use crate::model::command::NodeState;
 use crate::model::pools::PoolStep;
@@ -30,13 +30,13 @@ pub(super) fn find_unneeded<'a>(mut packing: Packing<'a>, servers: &[Vec<Observe
         .map(|(pool, servers)| {
             servers
                 .iter()
-                .filter(|one| one.state == ServerState::Active && one.is_serving())
+                .filter(|one| one.state == PoolServerState::Active && one.is_serving())
                 .count()
                 .saturating_sub(pool.spec.min as usize)
         })
         .collect();
     let by_pool = servers.iter().enumerate().flat_map(|(at, servers)| servers.iter().map(move |one| (at, one)));
-    let active = by_pool.filter(|(_, one)| one.state == ServerState::Active && !one.is_changing);
+    let active = by_pool.filter(|(_, one)| one.state == PoolServerState::Active && !one.is_changing);
     let candidates: BTreeMap<NodeId, (usize, &str)> =
         active.filter_map(|(at, one)| Some((one.node?, (at, one.key)))).collect();
     let mut totals = OpenTotals::of(&packing);

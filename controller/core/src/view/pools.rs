@@ -7,7 +7,7 @@ use bellows_types::pool::PoolSpec;
 
 use super::View;
 use crate::context::ClusterView;
-use crate::pools::servers::{NodesWithData, ObservedServer, ServerState, all_servers, creation_failure};
+use crate::pools::servers::{NodesWithData, ObservedServer, PoolServerState, all_servers, creation_failure};
 use crate::pools::why_pinned;
 use crate::state::pools::PoolStatus;
 
@@ -33,7 +33,7 @@ impl View<'_> {
         let Some(view) = self.cluster() else { return Vec::new() };
         let data = NodesWithData::new(&view);
         let configured = view.state.pools.pools.iter().zip(all_servers(&view)).map(|(pool, servers)| {
-            let shown = servers.iter().filter(|server| server.state != ServerState::Deleted);
+            let shown = servers.iter().filter(|server| server.state != PoolServerState::Deleted);
             let row = |server: &ObservedServer<'_>| PoolServerRow {
                 key: server.key.to_owned(),
                 state: server.state.into(),
@@ -64,7 +64,7 @@ fn unconfigured(view: &ClusterView<'_>) -> impl Iterator<Item = PoolRow> {
     {
         let row = PoolServerRow {
             key: key.clone(),
-            state: ServerState::Foreign.into(),
+            state: PoolServerState::Foreign.into(),
             detail: "the leader leaves it alone".to_owned(),
         };
         pools.entry(&record.pool).or_default().push(row);
@@ -82,16 +82,16 @@ fn detail(view: &ClusterView<'_>, data: &NodesWithData, pool: &PoolStatus, serve
     let age = server.record.map(|record| view.now - record.ordered).unwrap_or_default();
     let replicas = server.node.and_then(|node| view.state.node(node)).map_or(0, |status| status.replicas.len());
     let pinned = server.node.and_then(|node| match server.state {
-        ServerState::Active => why_pinned(view, data, node),
+        PoolServerState::Active => why_pinned(view, data, node),
         _ => data.obstacle(view, node),
     });
     match (server.state, pinned) {
         (_, Some(why)) => format!("it stays, because {why}"),
-        (ServerState::Starting, _) => format!("ordered {age} ago; it has {} to join", pool.spec.join_timeout),
-        (ServerState::Failed, _) => {
+        (PoolServerState::Starting, _) => format!("ordered {age} ago; it has {} to join", pool.spec.join_timeout),
+        (PoolServerState::Failed, _) => {
             server.record.and_then(|record| creation_failure(view, pool, server.key, record)).unwrap_or_default()
         }
-        (ServerState::Active, _) => match pool.unneeded_since.first() {
+        (PoolServerState::Active, _) => match pool.unneeded_since.first() {
             Some(since) => format!(
                 "the pool has {} more than it needs, and drains the emptiest in {}",
                 pool.unneeded_since.len(),
@@ -99,18 +99,18 @@ fn detail(view: &ClusterView<'_>, data: &NodesWithData, pool: &PoolStatus, serve
             ),
             None => "it is needed for replicas, `headroom` or `min`".to_owned(),
         },
-        (ServerState::Cordoned, _) => "it stays while it is cordoned".to_owned(),
-        (ServerState::Draining, _) => {
+        (PoolServerState::Cordoned, _) => "it stays while it is cordoned".to_owned(),
+        (PoolServerState::Draining, _) => {
             format!("it is deleted when its replicas and clients are gone; replicas left: {replicas}")
         }
-        (ServerState::Lost, _) => {
-            format!("it is deleted {} after it was last heard, if most nodes are up", pool.spec.join_timeout)
+        (PoolServerState::Lost, _) => {
+            format!("it is deleted {} after it was last heard, or later if most nodes are lost", pool.spec.join_timeout)
         }
-        (ServerState::Deleting | ServerState::Deleted, _) => server
+        (PoolServerState::Deleting | PoolServerState::Deleted, _) => server
             .progress
             .and_then(|progress| progress.error.clone())
             .unwrap_or_else(|| "the provider has yet to drop it from its list".to_owned()),
-        (ServerState::Foreign, _) => {
+        (PoolServerState::Foreign, _) => {
             "the pool has no record of it: it counts for `max`, and is never deleted".to_owned()
         }
     }
@@ -118,7 +118,7 @@ fn detail(view: &ClusterView<'_>, data: &NodesWithData, pool: &PoolStatus, serve
 
 fn problems(view: &ClusterView<'_>, pool: &PoolStatus, servers: &[ObservedServer<'_>]) -> Vec<String> {
     let one_clause = |text: &String| text.replace("; ", ", ");
-    let mut deleting = servers.iter().filter(|server| server.state == ServerState::Deleting);
+    let mut deleting = servers.iter().filter(|server| server.state == PoolServerState::Deleting);
     let undeleted = deleting
         .find_map(|server| Some((server.key, server.progress.filter(|own| own.has_delete_begun)?.error.as_ref()?)));
     let all = [
