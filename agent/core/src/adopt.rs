@@ -115,6 +115,11 @@ impl AgentCore {
                 let health = &replica.spec.health;
                 replica.observed.listening = !was_unready || health.readiness.is_some();
                 replica.observed.probes = ProbeTracker::adopted(health, started_at, now, was_unready);
+                if let Some(uptime) = replica.desired.stop.as_ref().and_then(|stop| stop.kill_uptime) {
+                    replica.observed.phase = Phase::Stopping { kill_at: started_at + uptime, killed: false };
+                    self.unreported.insert(id);
+                    return;
+                }
                 self.watch_port(id);
                 self.adopt_standby(id);
                 self.unreported.insert(id); // tells the ingress of this node
@@ -134,8 +139,8 @@ impl ManagedReplica {
     fn replay(&mut self, record: Record) {
         match record {
             Record::Parked { parked, order, .. } => (self.desired.parked, self.desired.last_order) = (parked, order),
-            Record::Stop { grace, reason, order, after_job, .. } => {
-                self.desired.stop = Some(StopRequest { grace, reason, after_job });
+            Record::Stop { grace, reason, order, after_job, kill_uptime, .. } => {
+                self.desired.stop = Some(StopRequest { grace, reason, after_job, kill_uptime });
                 self.desired.last_order = order;
             }
             Record::Attempt { attempt, crashes, last_exit, .. } => {

@@ -66,6 +66,9 @@ pub enum Record {
         /// Set when the stop signal waits for the end of a job. Earlier releases ignore it, and send the signal at once.
         #[serde(rename = "after_job", default, skip_serializing_if = "Option::is_none")]
         after_job: Option<JobDeadline>,
+        /// Set when the stop signal of a long stop has been sent: how long the process will have run when it is killed.
+        #[serde(rename = "kill_uptime", default, skip_serializing_if = "Option::is_none")]
+        kill_uptime: Option<Millis>,
     },
     /// The replica is in standby, or has been. Earlier releases cannot read it.
     #[serde(rename = "Standby")]
@@ -159,12 +162,9 @@ impl Record {
     /// what can be observed again need only be written.
     pub fn durable(&self) -> bool {
         match self {
-            Self::Fence(_)
-            | Self::Boot(_)
-            | Self::Spec { .. }
-            | Self::Ordered { .. }
-            | Self::Parked { .. }
-            | Self::Stop { .. } => true,
+            Self::Fence(_) | Self::Boot(_) | Self::Spec { .. } | Self::Ordered { .. } | Self::Parked { .. } => true,
+            // An earlier record has the decision.
+            Self::Stop { kill_uptime, .. } => kill_uptime.is_none(),
             // A request waits for a wake, and only a reboot loses a written record, which ends the replica.
             Self::Standby { .. } => false,
             Self::Attempt { .. } | Self::Ended { .. } | Self::Forgotten { .. } => false,

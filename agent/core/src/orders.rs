@@ -119,7 +119,13 @@ impl AgentCore {
             OrderAction::StopAfterJob { deadline, grace } => {
                 let uptime = self.replicas.get(&replica).map_or(Millis(0), |known| now - known.observed.started_at);
                 let after_job = Some(JobDeadline { ordered_at: now, uptime, length: deadline });
-                self.stop_replica(now, id, replica, false, StopRequest { grace, reason, after_job })
+                self.stop_replica(
+                    now,
+                    id,
+                    replica,
+                    false,
+                    StopRequest { after_job, ..StopRequest::at_once(grace, reason) },
+                )
             }
         }
     }
@@ -251,9 +257,12 @@ impl AgentCore {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         replica.desired.last_order = order;
         replica.desired.stop_if_idle = None;
-        let request = replica.desired.stop.take().filter(|earlier| !request.replaces(earlier, now)).unwrap_or(request);
+        let was_signalled = replica.desired.stop.as_ref().is_some_and(|earlier| earlier.kill_uptime.is_some());
+        let mut request =
+            replica.desired.stop.take().filter(|earlier| !request.replaces(earlier, now)).unwrap_or(request);
         if let Phase::Stopping { kill_at, .. } = &mut replica.observed.phase {
             *kill_at = request.kill_at(now).min(*kill_at);
+            request.kill_uptime = was_signalled.then(|| *kill_at - replica.observed.started_at);
         }
         replica.desired.stop = Some(request.clone());
         self.persist(request.record(id, order));

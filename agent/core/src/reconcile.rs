@@ -11,6 +11,9 @@ use crate::replica::{ManagedReplica, Phase, StopRequest};
 use crate::report::{ExitStatus, Reason, Termination};
 use crate::units::{Millis, Timestamp};
 
+/// A restarted agent repeats the signal of a stop with at most this grace, in case the first one was not delivered.
+const SHORT_STOP: Millis = Millis(15_000);
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum NextAction {
     /// Wait for the next input.
@@ -138,8 +141,15 @@ impl AgentCore {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         let (kill_at, attempt) = (now + grace, replica.observed.attempt);
         replica.observed.phase = Phase::Stopping { kill_at, killed: false };
+        // Many workers take a second signal as the order to abort their job.
+        let is_long = grace > SHORT_STOP && !replica.is_asleep();
+        let record = replica.desired.stop.as_mut().filter(|_| is_long).map(|stop| {
+            stop.kill_uptime = Some(kill_at - replica.observed.started_at);
+            stop.clone().record(id, replica.desired.last_order)
+        });
         self.timers.insert((kill_at, id));
         self.effects.push(Effect::Stop { replica: id, attempt, grace });
+        record.into_iter().for_each(|record| self.persist(record));
         self.unreported.insert(id);
     }
 

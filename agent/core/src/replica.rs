@@ -43,11 +43,13 @@ pub(crate) struct StopRequest {
     pub(crate) reason: Reason,
     /// Set when the stop signal waits for the end of a job.
     pub(crate) after_job: Option<JobDeadline>,
+    /// See `Record::Stop`.
+    pub(crate) kill_uptime: Option<Millis>,
 }
 
 impl StopRequest {
     pub(crate) fn at_once(grace: Millis, reason: Reason) -> Self {
-        Self { grace, reason, after_job: None }
+        Self { grace, reason, after_job: None, kill_uptime: None }
     }
 
     /// Returns when the stop signal is due at the latest, if it was not sent before `now`.
@@ -65,8 +67,8 @@ impl StopRequest {
     }
 
     pub(crate) fn record(self, replica: ReplicaId, order: LastOrder) -> Record {
-        let Self { grace, reason, after_job } = self;
-        Record::Stop { replica, grace, reason, order, after_job }
+        let Self { grace, reason, after_job, kill_uptime } = self;
+        Record::Stop { replica, grace, reason, order, after_job, kill_uptime }
     }
 }
 

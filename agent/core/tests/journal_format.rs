@@ -88,7 +88,7 @@ fn orders() {
         ),
     );
     check_line(
-        &Record::Stop { replica, grace: Millis(10_000), reason, order, after_job: None },
+        &Record::Stop { replica, grace: Millis(10_000), reason, order, after_job: None, kill_uptime: None },
         concat!(
             r#"{"Stop":{"replica":{"fence":{"incarnation":1,"term":2},"counter":3},"grace":10000,"#,
             r#""reason":{"code":"least_loaded","text":"it has the most room"},"#,
@@ -101,7 +101,14 @@ fn orders() {
 fn a_stop_after_a_job_and_the_kind_of_a_check() {
     let after_job = Some(JobDeadline { ordered_at: Timestamp(7), uptime: Millis(8), length: Millis(9) });
     check_line(
-        &Record::Stop { replica: REPLICA, grace: Millis(1), reason: Reason::new("a", "b"), order: ORDER, after_job },
+        &Record::Stop {
+            replica: REPLICA,
+            grace: Millis(1),
+            reason: Reason::new("a", "b"),
+            order: ORDER,
+            after_job,
+            kill_uptime: None,
+        },
         concat!(
             r#"{"Stop":{"replica":{"fence":{"incarnation":1,"term":2},"counter":3},"grace":1,"reason":{"code":"a","text":"b"},"#,
             r#""obeyed":{"fence":{"incarnation":1,"term":2},"session":4,"sequence":5},"after_job":{"ordered_at":7,"uptime":8,"length":9}}}"#,

@@ -26,6 +26,7 @@ scenario!(busy_replica_rejects_stop);
 scenario!(ready_replica_rejects_stop);
 scenario!(stop_after_job);
 scenario!(stop_after_job_ends_sooner);
+scenario!(stop_signal_is_sent_once);
 scenario!(startup_cpu);
 scenario!(park_and_unpark);
 scenario!(unmentioned_replicas_keep_running);

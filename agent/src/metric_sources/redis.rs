@@ -16,12 +16,30 @@ use super::{MAX_ANSWER_BYTES, SourceResult};
 
 /// An open connection would keep an outdated replica of the server running, and would go on reading it.
 const MAX_CONNECTION_AGE: Duration = Duration::from_secs(5);
-/// Unread entries are counted up to this number when the server does not know how many there are.
-const MAX_COUNTED_ENTRIES: usize = 50;
+/// Counts the entries after an id on the server, because Redis has no command that returns only their number. It stops after 10,000
+/// entries or 4 MB, so that it does not block the server.
+const COUNT_UNREAD: &str = "
+local last, count, bytes = ARGV[1], 0, 0
+while count < 10000 and bytes < 4000000 do
+  local from = last
+  for _, entry in ipairs(redis.call('XRANGE', KEYS[1], from, '+', 'COUNT', 101)) do
+    if entry[1] ~= from then
+      last, count = entry[1], count + 1
+      for _, text in ipairs(entry[2]) do bytes = bytes + #text end
+    end
+  end
+  if last == from then break end
+end
+return count";
+
+/// Celery keeps the tasks that have a priority in these further lists.
+const CELERY_PRIORITIES: [&str; 3] = ["\x06\x163", "\x06\x166", "\x06\x169"];
 
 pub(super) struct RedisConnection {
     commands: MultiplexedConnection,
     opened: Instant,
+    /// Celery has declared the list as one of its queues.
+    is_celery: bool,
     _socket: JoinSet<()>,
 }
 
@@ -36,7 +54,7 @@ pub(super) async fn read(
         None => connect(network, source, options).await?,
     };
     let jobs = match &source.queue {
-        RedisQueue::List { key, in_progress } => count_list(&mut connection.commands, key, in_progress).await,
+        RedisQueue::List { key, in_progress } => count_list(&mut connection, key, in_progress).await,
         RedisQueue::Stream { key, group } => count_stream(&mut connection.commands, key, group.as_deref()).await,
     };
     let is_used_again = connection.opened.elapsed() + super::duration(options.period) < MAX_CONNECTION_AGE;
@@ -62,10 +80,24 @@ async fn connect(
     // The whole reading has a timeout.
     let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
     let opened = MultiplexedConnection::new_with_config(&info, limited, config).await;
-    let (commands, driver) = opened.map_err(|error| failure(source, &error))?;
+    let (mut commands, driver) = opened.map_err(|error| failure(source, &error))?;
     let mut socket = JoinSet::new();
     socket.spawn(driver);
-    Ok(RedisConnection { commands, opened: Instant::now(), _socket: socket })
+    let is_celery = match &source.queue {
+        RedisQueue::List { key, .. } => {
+            key == "celery" || has_celery_binding(&mut commands, key).await.map_err(|error| failure(source, &error))?
+        }
+        RedisQueue::Stream { .. } => false,
+    };
+    Ok(RedisConnection { commands, opened: Instant::now(), is_celery, _socket: socket })
+}
+
+async fn has_celery_binding(redis: &mut MultiplexedConnection, list: &str) -> RedisResult<bool> {
+    match cmd("EXISTS").arg(format!("_kombu.binding.{list}")).query_async(redis).await {
+        // The user may be allowed to read only its list.
+        Err(error) if error.code() == Some("NOPERM") => Ok(false),
+        result => result,
+    }
 }
 
 fn failure(source: &RedisSource, error: &redis::RedisError) -> String {
@@ -78,18 +110,26 @@ fn failure(source: &RedisSource, error: &redis::RedisError) -> String {
 }
 
 /// Returns where RQ and Celery keep the jobs that workers have taken from this list.
-fn usual_in_progress(list: &str) -> Vec<String> {
+fn usual_in_progress(list: &str, is_celery: bool) -> Vec<String> {
     match list.strip_prefix("rq:queue:") {
         Some(queue) => vec![format!("rq:wip:{queue}")],
-        None if list == "celery" => vec!["unacked".to_owned()],
+        None if is_celery => vec!["unacked".to_owned()],
         None => Vec::new(),
     }
 }
 
-async fn count_list(redis: &mut MultiplexedConnection, list: &str, in_progress: &[String]) -> RedisResult<u64> {
+async fn count_list(connection: &mut RedisConnection, list: &str, in_progress: &[String]) -> RedisResult<u64> {
+    let (redis, is_celery) = (&mut connection.commands, connection.is_celery);
     // The list comes first, so that a job that is taken meanwhile counts twice instead of not at all.
     let mut jobs: u64 = cmd("LLEN").arg(list).query_async(redis).await?;
-    let usual = if in_progress.is_empty() { usual_in_progress(list) } else { Vec::new() };
+    if is_celery || in_progress.iter().any(|key| key == "unacked") {
+        let mut lengths = redis::pipe();
+        for suffix in CELERY_PRIORITIES {
+            lengths.cmd("LLEN").arg(format!("{list}{suffix}"));
+        }
+        jobs = lengths.query_async::<Vec<u64>>(redis).await?.into_iter().fold(jobs, u64::saturating_add);
+    }
+    let usual = if in_progress.is_empty() { usual_in_progress(list, is_celery) } else { Vec::new() };
     for key in in_progress.iter().chain(&usual) {
         let command = match cmd("TYPE").arg(key).query_async::<String>(redis).await?.as_str() {
             "none" => continue,
@@ -111,14 +151,12 @@ async fn count_stream(redis: &mut MultiplexedConnection, stream: &str, group: Op
     let Some(found) = groups.iter().find(|one| field::<String>(one, "name").is_some_and(|name| name == group)) else {
         return Ok(length);
     };
-    // Redis before 7 has no `lag`, and later versions do not know it after deletions.
+    // Redis before 7 has no `lag`, and later versions do not know it after deletions, or for a group that began at the end.
     let unread = match field::<u64>(found, "lag") {
         Some(lag) => lag.min(length),
         None => {
-            let after = format!("({}", field::<String>(found, "last-delivered-id").unwrap_or_default());
-            let entries: Vec<Value> =
-                cmd("XRANGE").arg((stream, after, "+", "COUNT", MAX_COUNTED_ENTRIES)).query_async(redis).await?;
-            if entries.len() < MAX_COUNTED_ENTRIES { entries.len() as u64 } else { length }
+            let last = field::<String>(found, "last-delivered-id").unwrap_or_default();
+            cmd("EVAL").arg((COUNT_UNREAD, 1, stream, last)).query_async(redis).await?
         }
     };
     Ok(unread.saturating_add(field(found, "pending").unwrap_or(0)))

@@ -4,7 +4,7 @@ use std::sync::{Arc, LazyLock};
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{CertificateError, ClientConfig, Error, RootCertStore};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -41,5 +41,21 @@ pub(super) async fn handshake(
     connector
         .connect(name, stream)
         .await
-        .map_err(|error| format!("TLS with {host} has failed: {error}; a private authority needs `ca`"))
+        .map_err(|error| format!("TLS with {host} has failed: {error}{}", advice(&error, ca_pem.is_some())))
+}
+
+fn advice(error: &std::io::Error, has_ca: bool) -> &'static str {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)) if has_ca => {
+            "; `ca` does not hold the authority of its certificate"
+        }
+        Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => "; a private authority needs `ca`",
+        // rustls has no variant for this.
+        Some(Error::InvalidCertificate(CertificateError::Other(other)))
+            if other.to_string().contains("CaUsedAsEndEntity") =>
+        {
+            "; make its self-signed certificate with `-addext basicConstraints=critical,CA:FALSE`, and give that as `ca`"
+        }
+        _ => "",
+    }
 }

@@ -103,7 +103,7 @@ fn add_time_fields(app: &mut BlockFormat<AppSpec>) {
         .describe("Time between SIGTERM and SIGKILL [default: {}]");
     app.field("drain_deadline", duration(bounds::DRAIN_DEADLINE_MS, "2m"), |app| &mut app.drain_deadline_ms)
         .default(120_000)
-        .describe("How long a replica may finish its requests or jobs before it is stopped [default: {}; 1h for an app with `metrics` and without ports]");
+        .describe("How long a replica may finish its requests or jobs before it is stopped [default: {}; 1h for an app with `metrics` and without `routes`]");
     app.field("min_ready", duration(bounds::MIN_READY_MS, "5s").optional(), |app| &mut app.min_ready_ms)
         .describe("How long a replica of a new revision must stay ready before the others are replaced [default: 5s]");
     app.field("rollback_after", duration(bounds::ROLLBACK_AFTER_MS, "5m").optional(), |app| &mut app.rollback_after_ms)

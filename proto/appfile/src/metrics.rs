@@ -164,6 +164,9 @@ fn redis() -> ValueFormat<RedisSource> {
     block.field("tls", boolean(), |redis| &mut redis.tls).describe("Connects with TLS [default: false]");
     add_options(&mut block, 250);
     block.final_rule(|_, block, problems| match (block.has("list"), block.has("stream")) {
+        _ if block.has("ca") && !block.has("tls") => {
+            block.reject(problems, "has `ca`, and would connect without TLS; add `tls: true`")
+        }
         (true, false) if block.has("group") => block.reject(problems, "has `group`, which needs `stream`; remove it"),
         (false, true) if block.has("in_progress") => {
             block.reject(problems, "has `in_progress`, which needs `list`; use `group`")
@@ -171,7 +174,7 @@ fn redis() -> ValueFormat<RedisSource> {
         (true, false) | (false, true) => Some(()),
         _ => block.reject(problems, "needs exactly one of list, stream"),
     });
-    let rules = json!({ "oneOf": each_required(&["list", "stream"]), "dependentRequired": { "group": ["stream"], "in_progress": ["list"] } });
+    let rules = json!({ "oneOf": each_required(&["list", "stream"]), "dependentRequired": { "group": ["stream"], "in_progress": ["list"], "ca": ["tls"] } });
     block.build().with_schema(rules).named("RedisSource", "A Redis list or stream")
 }
 

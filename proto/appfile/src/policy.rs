@@ -51,7 +51,7 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
     });
     app.rule(|app, block, _| {
         let has_metrics = matches!(&app.scale, Some(Scale::Elastic(policy)) if !policy.metrics.is_empty());
-        if has_metrics && app.ports.is_empty() && !block.has("drain_deadline") {
+        if has_metrics && !block.has_elements("routes") && !block.has("drain_deadline") {
             app.drain_deadline_ms = WORKER_DRAIN_DEADLINE_MS;
         }
     });

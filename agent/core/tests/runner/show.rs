@@ -91,6 +91,9 @@ fn show_record(record: &Record) -> String {
         Record::Standby { replica, stage, .. } => {
             format!("standby {replica} {stage:?}").replace(", is_unready: false", "")
         }
+        Record::Stop { replica, kill_uptime: Some(uptime), .. } => {
+            format!("signalled {replica}, to be killed after {uptime} of uptime")
+        }
         Record::Stop { replica, reason, .. } => format!("stop {replica}: {reason}"),
         Record::Attempt { replica, attempt, crashes, last_exit } => {
             let last = last_exit.map(|exit| format!(", last exit: {exit}")).unwrap_or_default();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::model::App;
 use bellows_types::capability::MOUNTS;
 use bellows_types::{AppSpec, Bytes, NodeId, Resources};
 
@@ -83,8 +84,14 @@ impl<'a> VolumePlanner<'a> {
         let taken = |node: &NodeId| self.reserved.get(node).map(|taken| taken.cpu).unwrap_or_default();
         let mut ranked: Vec<_> = view.state.nodes().map(|(node, status)| (taken(&node), status.load(), node)).collect();
         // Agents that know generations come first, so that new volumes get ids. A volume would keep a pool from deleting its server.
+        let is_full = |node| view.state.node(node).is_none_or(|status| !spec.resources.fits(&status.free()));
         ranked.sort_by_cached_key(|rank| {
-            (view.state.volumes.disk(rank.2).is_none(), view.model.pool_server_of(rank.2).is_some(), *rank)
+            (
+                view.state.volumes.disk(rank.2).is_none(),
+                is_full(rank.2),
+                view.model.pool_server_of(rank.2).is_some(),
+                *rank,
+            )
         });
         let mut problems = Vec::new();
         for (.., node) in ranked {
@@ -113,7 +120,7 @@ impl<'a> VolumePlanner<'a> {
             Some(Filter::OldAgent) => "has an agent that is too old; upgrade it".to_owned(),
             Some(_) => "does not meet the app's `constraints`".to_owned(),
             None if !status.facts.has(MOUNTS) => "has an agent that is too old; upgrade it".to_owned(),
-            None if !(spec.resources + reserved).fits(&status.free()) => {
+            None if !(spec.resources + reserved).fits(&(status.free() + obtainable_room(&self.view, node, spec))) => {
                 "has too little free CPU or memory for the app's `resources`".to_owned()
             }
             None => {
@@ -208,4 +215,18 @@ fn unchecked_nodes(view: &ClusterView<'_>, key: &str) -> Option<String> {
             names.join(", ")
         )
     })
+}
+
+/// Returns the room on a node that an app gets by its priority, or because a pool adds servers for the replicas that are there.
+fn obtainable_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Resources {
+    let can_move = |other: &App| {
+        let has_pool =
+            view.state.pools.pools.iter().any(|pool| pool.spec.max > 0 && pool.spec.suits(&other.serving().spec));
+        has_pool && view.model.rebalances && !other.has_volumes() && !view.is_single_server(other)
+    };
+    let yields = |other: &App| other.current.spec.priority < spec.priority || can_move(other);
+    let replicas = view.state.replicas_on(node).into_iter().map(|slot| view.state.replicas.at(slot));
+    replicas
+        .filter(|one| view.model.apps.get(&one.app).is_some_and(yields))
+        .fold(Resources::default(), |sum, one| sum + one.resources)
 }

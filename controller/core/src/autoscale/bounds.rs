@@ -84,13 +84,16 @@ impl ActiveBounds {
         }
     }
 
-    /// A higher `min` that applies soon applies already. So replicas are also ready at the end of a window that has lowered it.
+    /// A higher `min` that applies soon applies already. So replicas are also ready at the end of a window that has lowered it,
+    /// unless that window's `max` forbids them.
     fn scheduled(&self, policy: &Autoscaling) -> Option<(u32, u32)> {
         let now = self.bounds_of(policy, WindowStatus::is_open);
         let (min, max) = now.unwrap_or((policy.min, policy.max));
         let changes = self.windows.iter().filter(|status| status.is_preparing).map(|status| status.phase.until());
         let after = |at: Timestamp| self.bounds_of(policy, |status| status.is_open() != (status.phase.until() <= at));
         let soon = changes.map(|at| after(at).map_or(policy.min, |(min, _)| min)).max();
+        let is_capped = self.windows.iter().any(|status| status.is_open() && status.window.max == Some(max));
+        let soon = soon.map(|soon| if is_capped { soon.min(max) } else { soon });
         soon.filter(|soon| *soon > min).map(|soon| (soon, max.max(soon))).or(now)
     }
 

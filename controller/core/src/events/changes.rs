@@ -169,7 +169,7 @@ fn adopt_declaration(now: Timestamp, status: &mut AppStatus, declared: &App, lea
     status.evicted_at = None;
     status.name.clone_from(&spec.name);
     (status.stop_grace, status.drain_deadline) = (spec.stop_grace, spec.drain_deadline);
-    status.is_worker = declared.serving().spec.ports.is_empty();
+    status.is_worker = declared.serving().spec.takes_jobs();
     if declared.stops_first() && !status.is_worker {
         // New requests are held while the old replica drains. Most of their time is left for its stop and the next start.
         status.drain_deadline.0 = spec.drain_deadline.0.min(spec.traffic.hold.time.0 / 4);

@@ -76,6 +76,11 @@ fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: &mut ReplicaRe
     let parking = before.retirement.as_ref().is_some_and(|one| one.stage == RetirementStage::Parking);
     let is_idle = |activity: Activity| matches!(activity, Activity::Idle { .. });
     let idle_changed = is_idle(observed.activity) != is_idle(report.activity);
+    // A parked worker that stays busy waits only for its requests.
+    let has_lost_requests = report.parked
+        && report.activity == Activity::Busy { requests: 0 }
+        && before.retirement.is_some()
+        && ctx.state.apps.get(&app).is_some_and(|status| status.is_worker);
     let obeyed = last_order(ctx, before, report);
     let (now, parked) = (ctx.now, report.parked);
     // A replica of an earlier leader may have been ready before.
@@ -106,7 +111,7 @@ fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: &mut ReplicaRe
     });
     standby::update(ctx, slot, report, obeyed);
     // A trial replica changes no count when it becomes ready.
-    if parking && parked || idle_changed || transition.ready.is_some() {
+    if parking && parked || has_lost_requests || idle_changed || transition.ready.is_some() {
         ctx.state.to_plan.insert(app);
     }
     if let Some(id) = lost_process {

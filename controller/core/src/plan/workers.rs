@@ -16,7 +16,7 @@ const LONGEST_GRACE_FOR_ROOM: Millis = Millis(45_000);
 
 fn is_worker(view: &ClusterView<'_>, replica: &Replica) -> bool {
     let was_worker = || view.state.apps.get(&replica.app).is_some_and(|status| status.is_worker);
-    view.spec_of(&replica.origin()).map_or_else(was_worker, |spec| spec.ports.is_empty())
+    view.spec_of(&replica.origin()).map_or_else(was_worker, |spec| spec.takes_jobs())
 }
 
 /// Returns the time between SIGTERM and SIGKILL for an idle replica. A worker also looks idle while its job waits for I/O.
@@ -30,9 +30,12 @@ pub fn grace_when_idle(view: &ClusterView<'_>, replica: &Replica) -> Millis {
     most.min(grace + drain_time)
 }
 
-/// Returns the order that stops a replica without ports between two jobs. Parking does not keep jobs away from it.
+/// Returns the order that stops a worker between two jobs. Parking does not keep jobs away from it.
 pub fn stop_after_job(view: &ClusterView<'_>, replica: &Replica, deadline: Timestamp) -> Option<OrderAction> {
+    let has_ports = view.spec_of(&replica.origin()).is_some_and(|spec| !spec.ports.is_empty());
+    let may_have_requests = has_ports && (!replica.observed.parked || replica.observed.requests > 0);
     if !is_worker(view, replica)
+        || may_have_requests
         || replica.was_never_ready()
         || !view.state.node(replica.node)?.facts.has(STOP_AFTER_JOB)
     {

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use crate::plan::rebalance::replicas_in_the_way;
 use bellows_types::{AppId, AppSpec, Millis};
 
 use super::packing::{Bin, Packing};
@@ -12,7 +13,7 @@ use crate::context::{ClusterView, LeaderContext};
 use crate::model::pools::{PoolStep, ServerPhase};
 use crate::placement::measured::placed_spec;
 use crate::state::app::Unplaced;
-use crate::state::pools::PoolStatus;
+use crate::state::pools::{DeliveredServer, PoolStatus};
 
 /// Idle replicas of other apps have made room by then, if they can.
 const UNPLACED_FOR: Millis = Millis(2_000);
@@ -32,8 +33,6 @@ struct PoolSupply<'a> {
     orders_left: usize,
     serving: usize,
     is_at_max: bool,
-    /// One that this leader has ordered. It shows what the provider really delivers.
-    sample: Option<&'a ObservedServer<'a>>,
 }
 
 pub(super) fn plan<'a>(packing: &mut Packing<'a>, servers: &'a [Vec<ObservedServer<'a>>]) -> Growth {
@@ -56,7 +55,9 @@ pub(super) fn plan<'a>(packing: &mut Packing<'a>, servers: &'a [Vec<ObservedServ
     unplaced.sort_by_key(|(app, one)| (Reverse(view.priority(*app)), one.since));
     unplaced.into_iter().for_each(|(app, one)| growth.add_for_app(packing, &mut supplies, app, one));
     for (at, supply) in supplies.iter_mut().enumerate() {
-        let missing = packing.servers_for_headroom(&supply.status.spec);
+        let (spec, sample) = (&supply.status.spec, supply.status.recent_server(view.now));
+        let would_count = sample.is_none_or(|server| spec.has_labels(&server.facts.labels));
+        let missing = if would_count { packing.servers_for_headroom(spec) } else { 0 };
         growth.add_empty(packing, (at, supply), missing, "the pool has less than its `headroom`");
         let is_first = packing.bins.is_empty() && !view.model.apps.is_empty();
         growth.add_empty(
@@ -98,16 +99,12 @@ impl<'a> PoolSupply<'a> {
         });
         // The first list shows the servers that no record has.
         let may_order = view.now >= status.paused_until && (status.listing.is_some() || status.list_error.is_some());
-        let is_sample = |one: &&ObservedServer<'_>| {
-            one.state == PoolServerState::Active && one.progress.is_some_and(|own| own.ordered_for.is_some())
-        };
         Self {
             status,
             draining: servers.iter().filter(|one| !one.is_changing).filter(is_own_drain).filter_map(bin).collect(),
             orders_left: if may_order { below_max.min(MAX_CALLS.saturating_sub(calls)) } else { 0 },
             serving: count(&|one| one.is_serving()),
             is_at_max: below_max == 0,
-            sample: servers.iter().filter(is_sample).max_by_key(|one| one.record.map(|record| record.ordered)),
         }
     }
 
@@ -133,14 +130,13 @@ impl<'a> PoolSupply<'a> {
                 if spec.accepts_labels(&pool.labels) { "are too small" } else { "do not meet the `constraints`" };
             return Some(format!("the servers of pool {} {what}", pool.name));
         }
-        let (sample, facts) = self.sample.and_then(|sample| Some((sample, &view.state.node(sample.node?)?.facts)))?;
+        let DeliveredServer { key, facts, .. } = self.status.recent_server(view.now)?;
         let suits = spec.resources.fits(&facts.capacity)
             && spec.accepts_labels(&facts.labels)
             && spec.agent_capabilities().all(|name| facts.has(name));
         (!suits).then(|| {
             format!(
-                "server {} lacks the size, labels or version that pool {} promises; correct its provider",
-                sample.key, pool.name
+                "server {key} lacked the size, labels or version that pool {} promises; correct its provider. The pool tries again after an hour", pool.name
             )
         })
     }
@@ -179,12 +175,35 @@ impl Growth {
         unplaced: &Unplaced,
     ) {
         let view = packing.view;
-        // An app with a volume runs only on that volume's node.
-        let Some(declared) = view.model.apps.get(&app).filter(|declared| !declared.has_volumes()) else { return };
-        let spec = &*placed_spec(&view, app, if unplaced.trial { &declared.current } else { declared.serving() });
+        let Some(declared) = view.model.apps.get(&app) else { return };
+        if !declared.has_volumes() {
+            let spec = placed_spec(&view, app, if unplaced.trial { &declared.current } else { declared.serving() });
+            let note = self.add_replicas(packing, supplies, (app, &spec), unplaced.count);
+            self.notes.insert(app, note);
+            return;
+        }
+        // It runs only on the node of its volumes, so others have to leave that node.
+        let Some((home, slots)) = replicas_in_the_way(view, app) else { return };
+        packing.bins.iter_mut().filter(|bin| bin.node == Some(home)).for_each(|bin| bin.free = Default::default());
+        for other in slots.into_iter().filter_map(|slot| view.model.apps.get(&view.state.replicas.at(slot).app)) {
+            let note =
+                self.add_replicas(packing, supplies, (other.id, &placed_spec(&view, other.id, other.serving())), 1);
+            self.notes.insert(app, format!("other replicas have to leave {}: {note}", view.node_name(home)));
+        }
+    }
+
+    /// Returns what the pools do for these replicas.
+    fn add_replicas<'a>(
+        &mut self,
+        packing: &mut Packing<'a>,
+        supplies: &mut [PoolSupply<'a>],
+        (app, spec): (AppId, &AppSpec),
+        count: u32,
+    ) -> String {
+        let view = packing.view;
         let mismatches: Vec<Option<String>> = supplies.iter().map(|supply| supply.mismatch(&view, spec)).collect();
         let mut placed = 0;
-        while placed < unplaced.count && packing.has_checks_left() {
+        while placed < count && packing.has_checks_left() {
             if packing.place(app, spec, spec.resources).is_none() {
                 let counts = packing.counts_beside_pools(app, spec);
                 let mut order: Vec<usize> = (0..supplies.len()).filter(|at| mismatches[*at].is_none()).collect();
@@ -196,17 +215,17 @@ impl Growth {
                 self.additions.push((
                     at,
                     supplies[at].take_bin(),
-                    format!("replicas of {}/{} find no room", spec.tenant, spec.name),
+                    format!("replicas of {}/{} need room", spec.tenant, spec.name),
                 ));
             }
             placed += 1;
         }
         let obstacles =
             supplies.iter().zip(mismatches).map(|(supply, mismatch)| mismatch.unwrap_or_else(|| supply.obstacle()));
-        let obstacles = obstacles.filter(|_| placed < unplaced.count && packing.has_checks_left());
+        let obstacles = obstacles.filter(|_| placed < count && packing.has_checks_left());
         let coming = (placed > 0)
             .then(|| format!("{placed} will fit on servers that are starting, or in room that is being freed"));
-        self.notes.insert(app, coming.into_iter().chain(obstacles).collect::<Vec<_>>().join("; "));
+        coming.into_iter().chain(obstacles).collect::<Vec<_>>().join("; ")
     }
 }
 

@@ -5,10 +5,11 @@ use bellows_types::{Millis, NodeId};
 use super::servers::{NodesWithData, ObservedServer, PoolServerState, all_servers, creation_failure};
 use super::{CREATE_ENDS_WITHIN, MAX_CALLS, call, propose};
 use crate::context::{ClusterView, LeaderContext};
+use crate::input::NodeFacts;
 use crate::limits::Limits;
 use crate::model::pools::{PoolServer, PoolStep, ServerPhase};
 use crate::state::node::Liveness;
-use crate::state::pools::PoolStatus;
+use crate::state::pools::{DeliveredServer, PoolStatus};
 use crate::task::ProviderCall;
 
 /// After a server has failed. Doubled with each further one.
@@ -28,7 +29,7 @@ enum ServerAction {
     Create,
     CallDelete,
     Propose(PoolStep, String),
-    NoteJoin(Millis),
+    NoteJoin(Millis, Box<NodeFacts>),
     NoteFailure(String),
     NoteEmpty(bool),
 }
@@ -69,7 +70,10 @@ impl ServerJudge<'_> {
             PoolServerState::Starting if progress.ordered_for.is_some() && !progress.has_create_begun => {
                 Some(ServerAction::Create)
             }
-            PoolServerState::Active if is_uncounted => Some(ServerAction::NoteJoin(view.now - record.ordered)),
+            PoolServerState::Active if is_uncounted => Some(ServerAction::NoteJoin(
+                view.now - record.ordered,
+                Box::new(view.state.node(server.node?)?.facts.clone()),
+            )),
             PoolServerState::Lost if is_uncounted => {
                 Some(ServerAction::NoteFailure("it has joined, and has not connected".to_owned()))
             }
@@ -157,7 +161,8 @@ fn perform(ctx: &mut LeaderContext<'_>, at: usize, key: String, action: ServerAc
     let (now, status) = (ctx.now, &mut ctx.state.pools);
     let (pool, progress) = (&mut status.pools[at], status.servers.entry(key.clone()).or_default());
     match action {
-        ServerAction::NoteJoin(took) => {
+        ServerAction::NoteJoin(took, facts) => {
+            pool.latest_server = Some(DeliveredServer { key, facts: *facts, joined: now });
             progress.is_counted = true;
             (pool.boot_time, pool.failure, pool.failures) = (Some(took), None, 0);
         }

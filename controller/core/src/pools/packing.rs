@@ -181,6 +181,17 @@ impl<'a> Packing<'a> {
         counts
     }
 
+    /// Returns whether the app keeps the zone of a closed bin, or, if it is spread by node, two nodes.
+    pub fn keeps_zones(&mut self, closed: usize, app: AppId, spec: &AppSpec) -> bool {
+        let Some(spread) = spec.spread.as_ref().filter(|_| self.view.wanted(app) > 1) else { return true };
+        let counts = self.zone_counts(app, spec, spread);
+        match self.zone(closed, spread) {
+            Some(BinZone::Bin(_)) => counts.len() > 1,
+            Some(zone) => counts.contains_key(&zone),
+            None => true,
+        }
+    }
+
     /// Returns the app's replicas in the zone that each pool is in.
     pub fn counts_beside_pools(&mut self, app: AppId, spec: &AppSpec) -> Vec<u32> {
         let pools = &self.view.state.pools.pools;

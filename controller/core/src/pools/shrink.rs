@@ -1,8 +1,8 @@
 //! Decides which servers are drained: those whose replicas fit on the other nodes, with the headroom to spare.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use bellows_types::{NodeId, Resources};
+use bellows_types::{AppId, NodeId, Resources};
 
 use super::lifecycle::LONGEST_DRAIN;
 use super::packing::{PackedReplica, Packing, scaled};
@@ -123,7 +123,12 @@ fn try_closing(packing: &mut Packing<'_>, bin: usize, node: NodeId) -> bool {
     let mut changed: Vec<_> = placed.iter().map(|one| packing.bins[one.bin].labels).chain([labels]).collect();
     changed.sort_unstable();
     changed.dedup();
-    let is_unneeded = is_complete && changed.into_iter().all(|labels| has_headroom(packing, labels));
+    let apps: BTreeSet<AppId> = placed.iter().map(|one| one.app).collect();
+    let model = packing.view.model;
+    let mut apps = apps.iter().filter_map(|app| model.apps.get(app));
+    let is_unneeded = is_complete
+        && apps.all(|app| packing.keeps_zones(bin, app.id, &app.serving().spec))
+        && changed.into_iter().all(|labels| has_headroom(packing, labels));
     if !is_unneeded {
         packing.undo(&placed);
         packing.bins[bin].is_open = true;

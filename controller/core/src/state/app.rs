@@ -30,7 +30,7 @@ pub struct AppStatus {
     pub stop_grace: Millis,
     /// A parked replica that stays busy is stopped after this time.
     pub drain_deadline: Millis,
-    /// It has no ports.
+    /// See `AppSpec::takes_jobs`.
     pub is_worker: bool,
     /// All replicas, also lost ones.
     pub replicas: ReplicaIndex,

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::input::NodeFacts;
 use bellows_types::pool::PoolSpec;
 use bellows_types::{AppId, AppSpec, Millis, Timestamp};
 use serde::Serialize;
@@ -10,6 +11,8 @@ use crate::task::TaskId;
 
 /// Until this leader has seen a server of the pool join.
 const UNMEASURED_BOOT: Millis = Millis(180_000);
+/// After this time the provider may have been corrected, and another server is tried.
+const DELIVERY_COUNTS_FOR: Millis = Millis(3_600_000);
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct PoolsStatus {
@@ -44,8 +47,17 @@ pub struct PoolStatus {
     pub paused_until: Timestamp,
     /// From the order of the latest server until it joined.
     pub boot_time: Option<Millis>,
+    /// Shows what the provider really delivers.
+    pub latest_server: Option<DeliveredServer>,
     /// Entry `n` says since when more than `n` servers are unneeded. Which ones these are changes with each placement.
     pub unneeded_since: Vec<Timestamp>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct DeliveredServer {
+    pub key: String,
+    pub facts: NodeFacts,
+    pub joined: Timestamp,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -99,6 +111,10 @@ impl PoolsStatus {
 }
 
 impl PoolStatus {
+    pub fn recent_server(&self, now: Timestamp) -> Option<&DeliveredServer> {
+        self.latest_server.as_ref().filter(|server| now < server.joined + DELIVERY_COUNTS_FOR)
+    }
+
     /// Returns the keys that the provider lists now. `None` while that is not known.
     pub fn current_listing(&self) -> Option<&ServerListing> {
         self.listing.as_ref().filter(|_| self.list_error.is_none())

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::state::pools::DeliveredServer;
 use bellows_types::NodeId;
 use bellows_types::pool::PoolSpec;
 
@@ -97,7 +98,7 @@ fn detail(view: &ClusterView<'_>, data: &NodesWithData, pool: &PoolStatus, serve
                 pool.unneeded_since.len(),
                 *since + pool.spec.unneeded_after - view.now
             ),
-            None => "it is needed for replicas, `headroom` or `min`".to_owned(),
+            None => "it is needed for replicas, a `spread`, `headroom` or `min`".to_owned(),
         },
         (PoolServerState::Cordoned, _) => "it stays while it is cordoned".to_owned(),
         (PoolServerState::Draining, _) => {
@@ -126,7 +127,18 @@ fn problems(view: &ClusterView<'_>, pool: &PoolStatus, servers: &[ObservedServer
         pool.list_error.as_ref().map(|error| format!("{}; repair the provider, because no server is deleted meanwhile", one_clause(error))),
         pool.failure.as_ref().map(|failure| format!("{}; check the provider and the server's start-up script", one_clause(failure))),
         undeleted.map(|(key, error)| format!("server {key}: {}; repair the provider, or delete the server yourself", one_clause(error))),
-        view.model.is_deletion_paused().then(|| "no server is deleted since a backup was restored; adopt the nodes of `bellows orphan ls`, then run `bellows pool resume`".to_owned()),
+        pool.latest_server.as_ref().and_then(|server| difference(&pool.spec, server)),
+view.model.is_deletion_paused().then(|| "no server is deleted since a backup was restored; adopt the nodes of `bellows orphan ls`, then run `bellows pool resume`".to_owned()),
     ];
     all.into_iter().flatten().collect()
+}
+
+/// The size of a cloud's servers varies a little.
+fn difference(spec: &PoolSpec, DeliveredServer { key, facts, .. }: &DeliveredServer) -> Option<String> {
+    let (size, promised) = (facts.capacity, spec.size);
+    let what = match size.cpu < promised.cpu || size.memory.0 < promised.memory.0 - promised.memory.0 / 20 {
+        true => format!("has only {} CPU and {} of memory", size.cpu, size.memory),
+        false => (!spec.has_labels(&facts.labels)).then(|| "lacks labels of the pool".to_owned())?,
+    };
+    Some(format!("server {key} {what}; correct the provider or the pool"))
 }

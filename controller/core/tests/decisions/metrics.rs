@@ -190,3 +190,24 @@ fn replicas_with_the_busy_mark_count_and_workers_that_only_poll_are_stopped() {
     assert_eq!(cluster.running(app), marked);
     assert_eq!(cluster.core.view().app(app).map(|row| row.wanted), Some(2));
 }
+
+#[test]
+fn a_worker_with_a_port_is_stopped_like_one_without_once_its_requests_have_ended() {
+    let (mut cluster, app) = cluster_with(AppSpec { ports: app("web", 0).ports, ..worker(polled(None), None) });
+    read(&mut cluster, app, Ok(10), 2);
+    cluster.set_in_flight(1, |_| true);
+    cluster.request(apply(AppSpec {
+        image: "new".to_owned(),
+        ..cluster.core.model().apps[&app].current.spec.as_ref().clone()
+    }));
+    let old = cluster.running(app)[0];
+    read(&mut cluster, app, Ok(10), 12);
+    assert!(cluster.running(app).contains(&old));
+    cluster
+        .agents
+        .values_mut()
+        .filter_map(|agent| agent.replicas.get_mut(&old))
+        .for_each(|replica| replica.report.activity = Activity::Busy { requests: 0 });
+    read(&mut cluster, app, Ok(10), 3);
+    assert!(!cluster.running(app).contains(&old), "it would take jobs until its deadline");
+}

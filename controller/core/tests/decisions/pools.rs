@@ -2,11 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use crate::restored_volumes::{apply_with_new_volume, db};
+use crate::support::app::spread;
 use bellows_core::Config;
 use bellows_core::ids::NodeId;
 use bellows_core::input::{Input, Request};
 use bellows_core::model::command::{NodeState, Outcome};
 use bellows_core::task::{ProviderCall, Task, TaskResult};
+use bellows_types::app::WhenFull;
 use bellows_types::app::{AppSpec, Constraint, ConstraintOperator};
 use bellows_types::pool::{PoolHeadroom, PoolSpec};
 use bellows_types::volume::{HeldVolume, VolumeFileState, VolumeLabel, VolumeReport};
@@ -136,8 +139,13 @@ fn a_provider_that_delivers_smaller_servers_gets_no_further_orders() {
     );
     own.run(5);
     own.join(&own.created[0].clone());
-    own.run(6);
-    assert!(own.created.len() == 1 && own.explained().contains("correct its provider"), "{}", own.explained());
+    own.run(60);
+    assert!(own.deleted == own.created && own.created.len() == 1, "{}", own.explained());
+    assert!(
+        own.explained().contains("correct its provider") && own.explained().contains("has only 1"),
+        "{}",
+        own.explained()
+    );
 }
 
 #[test]
@@ -215,4 +223,30 @@ fn after_a_restore_deletion_waits_for_an_operator() {
     own.cluster.request(Request::ResumePools);
     own.run(35);
     assert_eq!(own.deleted, own.created);
+}
+
+#[test]
+fn the_last_server_of_a_zone_stays_for_a_spread() {
+    for by in ["kind", "node"] {
+        let mut own = PoolCluster::with_servers(4);
+        own.cluster.request(apply(AppSpec {
+            spread: spread(by, 1, WhenFull::Relax),
+            resources: resources(100, 128),
+            ..app("web", 4)
+        }));
+        own.run(60);
+        assert_eq!((own.running(), own.deleted.len()), (4, 0), "{by}: {}", own.explained());
+    }
+}
+
+#[test]
+fn others_leave_the_full_node_of_a_volume_for_a_new_server() {
+    let mut own = PoolCluster::new(pool(), app("web", 2));
+    own.run(2);
+    apply_with_new_volume(&mut own.cluster, db("first"));
+    own.run(8);
+    assert_eq!(own.created.len(), 1, "{:?}", own.cluster.notes);
+    own.join(&own.created[0].clone());
+    own.run(8);
+    assert_eq!((own.running(), own.cluster.running(own.cluster.app("db")).len()), (2, 1));
 }

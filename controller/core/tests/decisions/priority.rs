@@ -1,8 +1,11 @@
 //! On a full cluster, higher priorities preempt lower ones, and minimums come first among equals.
 
+use crate::support::app::digest;
 use bellows_core::Config;
 use bellows_core::effect::EventKind;
 use bellows_core::ids::{AppId, NodeId};
+use bellows_core::input::Request;
+use bellows_core::model::command::NodeState;
 use bellows_types::Millis;
 use bellows_types::app::{AppSpec, Scale, ScalingPolicy};
 
@@ -140,4 +143,29 @@ fn a_request_wakes_a_higher_priority_on_a_cluster_full_of_fixed_replicas() {
     cluster.hold(NodeId(1), web, 1, 1);
     cluster.run(Millis(3_000));
     assert_eq!(counts(&cluster, [batch, web]), [1, 1]);
+}
+
+#[test]
+fn a_drain_preempts_before_it_ends_the_higher_priority() {
+    let mut cluster = cluster(&[2]);
+    let high = declare(&mut cluster, fixed("high", 2, 1));
+    cluster.join("n2", resources(1_000, 8_192), Default::default());
+    cluster.run(Millis(100));
+    let low = declare(&mut cluster, fixed("low", 2, 0));
+    let state = NodeState::Draining { deadline: cluster.now + Millis(600_000) };
+    cluster.request(Request::SetNodeState { node: "n1".to_owned(), state });
+    cluster.run(Millis(15_000));
+    assert_eq!((counts(&cluster, [high, low]), cluster.agents[&NodeId(1)].replicas.len()), ([2, 0], 0));
+}
+
+#[test]
+fn a_release_that_crashes_preempts_only_once() {
+    let mut cluster = cluster(&[2]);
+    declare(&mut cluster, fixed("high", 1, 1));
+    let low = declare(&mut cluster, fixed("low", 1, 0));
+    cluster.run(Millis(6_000));
+    cluster.agents.values_mut().for_each(|agent| agent.crashes = Some((digest("broken"), Millis(100))));
+    declare(&mut cluster, AppSpec { image: "broken".to_owned(), ..fixed("high", 1, 1) });
+    cluster.run(Millis(60_000));
+    assert_eq!((counts(&cluster, [low]), parked(&cluster)), ([1], 1));
 }

@@ -76,7 +76,11 @@ fn a_window_that_lowers_the_bounds_applies_only_from_its_start() {
     cluster.hold(NODE, app, 5, 5);
     assert_eq!(ready_at(&mut cluster, app, 18, 20), 0);
     cluster.hold(NODE, app, 0, 0);
-    assert_eq!(ready_at(&mut cluster, app, 18, 59), 3, "they are ready at its end");
+    assert_eq!(ready_at(&mut cluster, app, 18, 59), 0, "its max holds until its end");
+    assert_eq!(ready_at(&mut cluster, app, 19, 1), 3);
+    cluster.request(apply(web(3, vec![window(20, 22, Some(0), None)])));
+    assert_eq!(ready_at(&mut cluster, app, 20, 30), 0);
+    assert_eq!(ready_at(&mut cluster, app, 21, 59), 3, "without a max, they are ready at its end");
 }
 
 #[test]

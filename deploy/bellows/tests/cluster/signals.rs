@@ -104,6 +104,20 @@ fn workers_follow_redis_lists_and_streams_over_tls() {
     redis("XREADGROUP GROUP workers one STREAMS events >");
     redis("XACK events workers 2-0 4-0");
     until_replicas(cli, "events", 0);
+
+    // A group that begins at the end has no lag either. The entries are larger than an answer may be.
+    let fill = |count: u32| redis(&format!("-r {count} XADD large * job {}", "x".repeat(10_000)));
+    fill(300);
+    redis("XGROUP CREATE large workers $");
+    fill(160);
+    cli.apply(&worker("events", &format!("redis: {{{secured}, stream: large, group: workers}}")), &[]);
+    until_explained(cli, "events", "jobs: 160 / 2");
+
+    redis("RPUSH mail\x06\x163 urgent");
+    redis("SADD _kombu.binding.mail mail");
+    redis("HSET unacked tag job");
+    cli.apply(&worker("rq", "redis: {address: queue, list: mail, password: {secret: password}}"), &[]);
+    until_explained(cli, "rq", "jobs: 2 / 2");
     cluster.end();
 }
 

@@ -71,7 +71,8 @@ impl Page<'_> {
             }
             let reference = field["$ref"].as_str().unwrap_or_default();
             let inner = if nested { self.rows(&format!("{prefix}{name}."), field, true) } else { String::new() };
-            let twin = described.iter().find(|(known, _)| !inner.is_empty() && *known == reference);
+            let twin =
+                described.iter().find(|(known, _)| !inner.is_empty() && !reference.is_empty() && *known == reference);
             let value = twin.map_or_else(|| self.value(field), |(_, twin)| format!("fields, as in `{prefix}{twin}`"));
             let cells = [format!("`{prefix}{name}`"), value, default, meaning].map(|cell| cell.replace('|', "\\|"));
             writeln!(rows, "| {} |", cells.join(" | ")).expect("a string takes all text");

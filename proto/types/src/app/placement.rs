@@ -76,6 +76,11 @@ impl DisruptionBudget {
 }
 
 impl super::AppSpec {
+    /// Returns whether its replicas fetch their own work. One that scales on metrics may have a port for checks or statistics.
+    pub fn takes_jobs(&self) -> bool {
+        self.ports.is_empty() || (!self.metrics().is_empty() && self.traffic.routes.is_empty())
+    }
+
     /// Returns whether a node with these labels meets the constraints.
     pub fn accepts_labels(&self, labels: &std::collections::BTreeMap<String, String>) -> bool {
         self.constraints.iter().all(|one| one.is_met(labels.get(&one.label).map(String::as_str)))

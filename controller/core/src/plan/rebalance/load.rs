@@ -60,7 +60,7 @@ pub(super) fn note_round(ctx: &mut LeaderContext<'_>, moves: &[PlannedMove], unh
     for planned in moves {
         let from = ctx.state.replicas.at(planned.slot).node;
         match planned.cause {
-            MoveCause::Spread => {}
+            MoveCause::Volume | MoveCause::Spread => {}
             MoveCause::Underused => ctx.state.balance.entry(planned.to).or_default().fills_until = now + FILLS_FOR,
             // The next moves wait until the effect of these is measured.
             MoveCause::Overloaded => drop(
@@ -151,8 +151,9 @@ fn relieve(projection: &mut Projection<'_>, node: NodeId, lightest: &mut BTreeSe
         }
         let replica = projection.replica(slot);
         let mut light = lightest.iter().take_while(|(load, _)| *load < MODERATE_LOAD);
-        let found =
-            projection.is_movable(slot).then(|| light.find(|(_, to)| projection.accepts(*to, replica, MODERATE_LOAD)));
+        let found = projection
+            .is_movable(slot)
+            .then(|| light.find(|(_, to)| projection.accepts(*to, replica, Some(MODERATE_LOAD))));
         let Some(target @ (_, to)) = found.flatten().copied() else { continue };
         let reason = Reason::new("overloaded", format!("node {} stayed overloaded", projection.view.node_name(node)));
         projection.add(PlannedMove { slot, to, cause: MoveCause::Overloaded, reason });
@@ -209,7 +210,7 @@ fn best_replica(projection: &mut Projection<'_>, slots: &mut Vec<ReplicaSlot>, t
         let surplus =
             projection.count_on(replica.app, replica.node).saturating_sub(projection.count_on(replica.app, to));
         let size = share(replica.resources, target.capacity);
-        (evens_out && surplus > 0 && projection.accepts(to, replica, MODERATE_LOAD)).then_some((
+        (evens_out && surplus > 0 && projection.accepts(to, replica, Some(MODERATE_LOAD))).then_some((
             surplus,
             size,
             Reverse(replica.observed.requests),

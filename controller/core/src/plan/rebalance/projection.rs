@@ -32,6 +32,7 @@ pub enum RebalanceScope {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MoveCause {
+    Volume,
     Spread,
     Overloaded,
     Underused,
@@ -180,7 +181,7 @@ impl<'a> Projection<'a> {
 
     /// Returns whether a node can take a replacement, and its load then stays below `most`. A replica that works is not given up for one
     /// on a node that is unreliable.
-    pub fn accepts(&mut self, to: NodeId, replica: &Replica, most: Permille) -> bool {
+    pub fn accepts(&mut self, to: NodeId, replica: &Replica, most: Option<Permille>) -> bool {
         self.checks += 1;
         let (view, app) = (&self.view, replica.app);
         let found = (self.nodes.get(&to), view.state.node(to), view.model.apps.get(&app), view.state.apps.get(&app));
@@ -190,8 +191,7 @@ impl<'a> Projection<'a> {
         let load = node.load_with(replica.observed.used);
         to != replica.node
             && placed_resources(view, app, declared.serving()).fits(&node.free)
-            && load < most
-            && !status.is_overloaded(load)
+            && most.is_none_or(|most| load < most && !status.is_overloaded(load))
             && spec.max_per_node.is_none_or(|limit| view.replicas_on(app, to) + arrived < limit)
             && status.distrust() + backoff.distrust(to, view.now) == 0
             && !backoff.is_full(to, view.now)

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::app::Spread;
-use bellows_types::{AppId, NodeId, Permille, Reason};
+use bellows_types::{AppId, NodeId, Reason};
 
 use super::projection::{MoveCause, PlannedMove, Projection};
 use crate::placement::filters::out_of_service;
@@ -79,8 +79,7 @@ fn movable_by_zone<'a>(
 
 fn best_node(projection: &mut Projection<'_>, slot: ReplicaSlot, nodes: &[NodeId]) -> Option<NodeId> {
     let replica = projection.replica(slot);
-    let able: Vec<NodeId> =
-        nodes.iter().copied().filter(|node| projection.accepts(*node, replica, Permille(1_000))).collect();
+    let able: Vec<NodeId> = nodes.iter().copied().filter(|node| projection.accepts(*node, replica, None)).collect();
     able.into_iter()
         .min_by_key(|node| (projection.count_on(replica.app, *node), projection.nodes[node].reserved_share()))
 }

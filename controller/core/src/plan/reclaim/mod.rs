@@ -11,11 +11,12 @@ mod room;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::model::pools::ServerPhase;
 use bellows_types::app::AppSpec;
 use bellows_types::reason::{ROOM, Reason};
 use bellows_types::time::Timestamp;
 
-use super::retire::retire;
+use super::retire::{drain_deadline, retire};
 use super::trial;
 use crate::autoscale::evaluate::{lower_wanted, lower_wanted_to_running};
 use crate::context::{ClusterView, LeaderContext};
@@ -90,10 +91,10 @@ fn claim_of(view: &ClusterView<'_>, app: AppId) -> Option<RoomClaim> {
         false => Urgency::Growth,
     };
     let count = if unplaced.trial { 1 } else { unplaced.count.min(needed(view, app).saturating_sub(counts.current)) };
-    let running = counts.current + counts.outdated;
-    // A release of several replicas can use the room of its own.
+    let running = (counts.current + counts.outdated).saturating_sub(on_drained_nodes(view, app));
+    // A release of several replicas can use the room of its own. A trial that has failed is not worth another replica's end.
     let lacking = if unplaced.trial {
-        u32::from(running < 2)
+        u32::from(running < 2 && status.trial.backoff.delay.level == 0)
     } else {
         needed(view, app).saturating_sub(running).max(u32::from(running == 1 && counts.outdated == 1))
     };
@@ -110,6 +111,15 @@ fn claim_of(view: &ClusterView<'_>, app: AppId) -> Option<RoomClaim> {
         lacking,
         below_min,
     })
+}
+
+/// Counts the replicas that an operator's drain will end. A pool ends its own drain when room is missing.
+fn on_drained_nodes(view: &ClusterView<'_>, app: AppId) -> u32 {
+    let is_drained = |node| {
+        drain_deadline(view, node).is_some()
+            && view.model.pool_server_of(node).is_none_or(|server| server.phase != ServerPhase::Draining)
+    };
+    view.replicas_of(app).filter(|(_, one)| is_drained(one.node)).map(|(_, one)| one.counts().outdated).sum()
 }
 
 /// Returns the wanted count without the replicas that are only kept for the idle grace.
