@@ -146,6 +146,11 @@ impl<'a> ClusterView<'a> {
             && app.serving().spec.ports.iter().any(|port| port.protocol == bellows_types::app::Protocol::Tcp)
     }
 
+    /// A trial replica would take jobs, so none starts while an override or a schedule allows no replica.
+    pub fn needs_trial(&self, declared: &App) -> bool {
+        declared.needs_trial() && self.bounds(declared).is_none_or(|bounds| bounds.max > 0)
+    }
+
     pub fn priority(&self, app: AppId) -> i32 {
         self.model.apps.get(&app).map_or(0, |declared| declared.current.spec.priority)
     }

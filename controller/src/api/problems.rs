@@ -59,6 +59,9 @@ fn of_nodes(core: &Core, telemetry: &TelemetryState) -> Vec<ClusterProblem> {
         if status.liveness == Liveness::Lost {
             let volumes: Vec<&str> = core.model().volumes_on(node).map(String::as_str).collect();
             let next_step = match &volumes[..] {
+                [] if core.model().pool_server_of(node).is_some() => {
+                    format!("wait until its pool replaces it, or run `bellows drain {name}` to have it deleted now")
+                }
                 [] => format!("check the server and its agent, or run `bellows node rm {name}`"),
                 _ => format!(
                     "check the server and its agent. It has the only data of {}: if it is gone, run `bellows volume restore` for each, then `bellows node rm {name}`",

@@ -72,7 +72,11 @@ fn pool() -> ValueFormat<PoolSpec> {
         .describe("Creates, lists and deletes servers");
     block.rule(|pool, block, problems| {
         if pool.min > pool.max && block.has("max") {
-            problems.add(block.position_of("min"), "min", format!("is above `max`, which is {}; lower it", pool.max));
+            problems.add(
+                block.position_of("min"),
+                "min",
+                format!("`min` is above `max`, which is {}; lower it", pool.max),
+            );
         }
         if let Some(key) = pool.labels.iter().find_map(|(key, value)| (!is_label_key(value)).then_some(key)) {
             problems.add(

@@ -344,7 +344,7 @@ pub fn unpark(ctx: &mut LeaderContext<'_>, app: AppId, count: u32) -> u32 {
     done
 }
 
-fn unpark_one(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, reason: Reason) -> bool {
+pub(super) fn unpark_one(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, reason: Reason) -> bool {
     let replica = ctx.state.replicas.at(slot);
     let (id, node, app) = (replica.id, replica.node, replica.app);
     let ordered = ctx.order(node, id, OrderAction::Unpark, reason.clone()).is_some();

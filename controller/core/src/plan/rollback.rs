@@ -24,7 +24,7 @@ pub fn roll_back_if_due(ctx: &mut LeaderContext<'_>, app: AppId) {
     {
         return;
     }
-    let is_running = declared.needs_trial() || view.wanted(app) > 0;
+    let is_running = view.needs_trial(declared) || view.wanted(app) > 0;
     let Some(status) = ctx.state.apps.get_mut(&app) else {
         return;
     };

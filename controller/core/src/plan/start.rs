@@ -225,10 +225,12 @@ pub fn report_unplaced(ctx: &mut LeaderContext<'_>, app: AppId, missing: u32, re
         Some(obstacle) => ("no_volume", obstacle, Vec::new(), 0),
         None => {
             let rejections = collect_rejections(ctx, app, revision, spec, trial);
+            let note = ctx.state.pools.notes.get(&app).filter(|note| !note.is_empty());
+            let pools = note.map(|note| format!(". Node pools: {note}")).unwrap_or_default();
             let orphans = ctx.view().orphan_notice(app).map(|notice| format!("{notice}; ")).unwrap_or_default();
             (
                 "no_room",
-                orphans + &rejections.summary(spec, missing),
+                orphans + &rejections.summary(spec, missing) + &pools,
                 rejections.facts(&ctx.view(), spec),
                 rejections.nodes(),
             )

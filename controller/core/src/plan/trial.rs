@@ -28,7 +28,7 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(declared) = ctx.model.apps.get(&app) else {
         return;
     };
-    let wanted = u32::from(declared.needs_trial() && !ctx.view().is_paused(declared));
+    let wanted = u32::from(ctx.view().needs_trial(declared) && !ctx.view().is_paused(declared));
     // A node that did not report to this leader yet may run the trial.
     let unknown_nodes = ctx.view().may_miss_replicas();
     let Some(status) = ctx.state.apps.get_mut(&app) else {

@@ -69,7 +69,7 @@ pub fn waits_until_idle(view: &ClusterView<'_>, replica: &Replica, retirement: &
 }
 
 /// Returns whether the replica ends only to even out the cluster.
-fn is_only_moved(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> bool {
+pub(super) fn is_only_moved(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> bool {
     retirement.cause == RetirementCause::Moved
         && view.model.apps.get(&replica.app).is_some_and(|declared| declared.serving().runs_like(replica.revision))
         && view.wanted(replica.app) > 0

@@ -1,5 +1,6 @@
 //! Takes each server to its next phase: creates it, gives it up, or deletes it.
 
+use crate::model::command::NodeState;
 use bellows_types::{Millis, NodeId};
 
 use super::servers::{NodesWithData, ObservedServer, PoolServerState, all_servers, creation_failure};
@@ -103,6 +104,10 @@ impl ServerJudge<'_> {
     fn next_of_lost(&self, pool: &PoolStatus, server: &ObservedServer<'_>) -> Option<ServerAction> {
         if !server.may_exist {
             return self.delete(pool, server, "its node is lost, and the provider does not list it".to_owned());
+        }
+        let is_drained = matches!(self.view.model.nodes.get(&server.node?)?.state, NodeState::Draining { .. });
+        if is_drained && server.record?.phase == ServerPhase::Active {
+            return self.delete(pool, server, "its node is lost, and an operator has drained it".to_owned());
         }
         let status = self.view.state.node(server.node?)?;
         let has_never_connected =

@@ -174,7 +174,9 @@ impl<'a> View<'a> {
                 .or_else(|| self.oom_kill(id)),
             volume: self.volume_reason(declared),
             certificate: self.certificate_reason(declared),
-            unstable: declared.needs_trial() || self.crash_loop(id).is_some() || is_standby_failing,
+            unstable: self.cluster().is_some_and(|cluster| cluster.needs_trial(declared))
+                || self.crash_loop(id).is_some()
+                || is_standby_failing,
             limited: self
                 .reached_limits(id)
                 .reduce(|first, next| Reason { text: format!("{}; {}", first.text, next.text), ..first }),

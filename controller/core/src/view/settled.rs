@@ -56,7 +56,7 @@ impl View<'_> {
         if let Some(why) = self.unsettled_volume(declared) {
             return Settled::NotYet(why);
         }
-        if declared.needs_trial()
+        if self.cluster().is_some_and(|cluster| cluster.needs_trial(declared))
             && let Some(release) = self.release(app)
         {
             return Settled::NotYet(release.text);

@@ -211,3 +211,13 @@ fn a_worker_with_a_port_is_stopped_like_one_without_once_its_requests_have_ended
     read(&mut cluster, app, Ok(10), 3);
     assert!(!cluster.running(app).contains(&old), "it would take jobs until its deadline");
 }
+
+#[test]
+fn workers_are_not_moved_while_their_metric_shows_jobs() {
+    let (mut cluster, app) = cluster_with(worker(polled(None), None));
+    read(&mut cluster, app, Ok(60), 3);
+    let before = cluster.running(app);
+    cluster.join("n3", resources(8_000, 8_192), Default::default());
+    read(&mut cluster, app, Ok(60), 30);
+    assert_eq!(cluster.running(app), before);
+}

@@ -250,3 +250,14 @@ fn others_leave_the_full_node_of_a_volume_for_a_new_server() {
     own.run(8);
     assert_eq!((own.running(), own.cluster.running(own.cluster.app("db")).len()), (2, 1));
 }
+
+#[test]
+fn a_lost_server_is_deleted_at_once_when_an_operator_drains_it() {
+    let mut own = PoolCluster::with_servers(8);
+    own.cluster.agents.values_mut().skip(1).for_each(|agent| agent.silent = true);
+    own.run(20);
+    let state = NodeState::Draining { deadline: own.cluster.now + Millis(300_000) };
+    own.cluster.request(Request::SetNodeState { node: own.created[0].clone(), state });
+    own.run(20);
+    assert_eq!((&own.deleted[..], own.created.len()), (&own.created[..1], 4));
+}

@@ -98,6 +98,20 @@ fn a_replica_that_gets_busy_during_its_move_is_never_cut_off() {
 }
 
 #[test]
+fn a_move_is_given_up_when_its_replica_stays_busy() {
+    let (mut cluster, web) = two_nodes_with(app("web", 4), Config::default());
+    let before = cluster.running(web);
+    join(&mut cluster, "n3");
+    while moves(&cluster) == 0 {
+        cluster.run(Millis(10));
+    }
+    cluster.set_in_flight(1, |replica| before.contains(&replica.report.id));
+    cluster.run(Millis(150_000));
+    assert_eq!((cluster.running(web), moves(&cluster)), (before, 1));
+    assert_eq!(cluster.core.view().app(web).map(|row| row.ready), Some(4));
+}
+
+#[test]
 fn working_replicas_stay_where_they_are() {
     let (mut cluster, _) = two_nodes_with(AppSpec { ports: Vec::new(), ..app("web", 12) }, Config::default());
     cluster.set_in_flight(1, |_| true);

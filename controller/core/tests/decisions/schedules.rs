@@ -128,3 +128,17 @@ fn ingresses_know_when_an_app_with_no_wake_is_at_zero() {
         assert_eq!(cluster.agents[&NODE].published[&app].asleep, is_asleep, "{held} held");
     }
 }
+
+#[test]
+fn no_trial_starts_while_an_override_allows_no_replica() {
+    let (mut cluster, app) = cluster_with(web(1, Vec::new()), Millis(200));
+    cluster.run(Millis(7_000));
+    set_override(&mut cluster, "web", Some((0, Millis(20_000))));
+    cluster.request(apply(AppSpec { image: "new".to_owned(), ..web(1, Vec::new()) }));
+    for _ in 0..15 {
+        cluster.run(Millis(1_000));
+        assert_eq!(cluster.running(app), []);
+    }
+    cluster.run(Millis(15_000));
+    assert!(!cluster.core.model().apps[&app].is_on_trial() && cluster.running(app).len() == 1);
+}

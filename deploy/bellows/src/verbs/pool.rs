@@ -44,7 +44,7 @@ pub enum PoolCommand {
 
 pub async fn run(command: PoolCommand, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
-    LeaderCapabilities::fetch(&mut connection).await?.require(POOLS, "node pools")?;
+    LeaderCapabilities::fetch(&mut connection).await?.require(POOLS, "`bellows pool`")?;
     let pools = match command {
         PoolCommand::Ls => connection.call(async |client| client.list_pools(ListPoolsRequest {}).await).await?.pools,
         PoolCommand::Resume => {

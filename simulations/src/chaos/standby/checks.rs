@@ -71,7 +71,9 @@ impl Simulation {
         // After a restore, a release with a volume that the backup lacks goes on serving.
         let is_from_before_restore =
             order.replica.fence.incarnation != self.controllers[leader].core.model().incarnation;
-        let holds = !is_outdated || order.reason.code != "woken" || is_from_before_restore;
+        let has_volume =
+            process.and_then(|one| self.specs.get(&one.spec)).is_some_and(|spec| !spec.mounts.volumes.is_empty());
+        let holds = !is_outdated || order.reason.code != "woken" || (is_from_before_restore && has_volume);
         self.invariants.require(holds, 53, || format!("the leader wakes {}, which is outdated", order.replica));
     }
 

@@ -66,7 +66,7 @@ impl Application<'_> {
     }
 
     fn resume_pools(&mut self, adopted: &BTreeMap<String, String>) -> Outcome {
-        if !self.model.is_deletion_paused() {
+        if self.model.incarnation <= 1 {
             return Outcome::Done;
         }
         let (model, at) = (&mut *self.model, self.command.at);

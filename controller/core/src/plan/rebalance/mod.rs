@@ -8,20 +8,24 @@ mod projection;
 mod spread;
 mod volumes;
 
+use super::retire::unpark_one;
 use bellows_types::{AppId, Millis, Reason, ReplicaId};
 
 use self::projection::Projection;
 pub use self::projection::{PlannedMove, RebalanceScope};
 pub use self::volumes::replicas_in_the_way;
 use super::start::start_on;
+use super::workers::is_only_moved;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::state::placement::StartReason;
 use crate::state::rebalance::RunningMove;
-use crate::state::replica::{Reachability, ReplicaRole};
+use crate::state::replica::{Reachability, ReplicaRole, RetirementStage};
 
-/// An app whose replacement has failed is not moved for this long.
-const PAUSE_AFTER_FAILURE: Millis = Millis(600_000);
+/// An app is not moved for this long after a move was given up.
+const PAUSE_AFTER_FAILURE: Millis = Millis(1_800_000);
+/// A parked replica that is still busy then has work of its own, or connections that stay open.
+const LONGEST_WAIT_FOR_IDLE: Millis = Millis(120_000);
 
 /// Starts the moves that are due, once per `Limits::rebalance_every`.
 pub fn plan(ctx: &mut LeaderContext<'_>) {
@@ -30,6 +34,10 @@ pub fn plan(ctx: &mut LeaderContext<'_>) {
         return;
     }
     ctx.state.rebalanced_at = ctx.now;
+    // A move can also end because time has passed.
+    ctx.state
+        .to_plan
+        .extend(ctx.state.apps.iter().filter(|(_, status)| !status.moves.running.is_empty()).map(|(app, _)| *app));
     load::observe_nodes(ctx);
     let projection = project(ctx.view(), RebalanceScope::Due);
     let (moves, unhelped) = (projection.moves, projection.unhelped);
@@ -71,7 +79,8 @@ fn start_move(ctx: &mut LeaderContext<'_>, PlannedMove { slot, to, reason, .. }:
     ctx.state.change(slot, |replica| replica.role = ReplicaRole::Outdated);
 }
 
-/// Forgets complete moves, and gives up those whose replacement does not work. Call it before the app's replicas are counted.
+/// Forgets complete moves, and gives up those whose replacement does not work or whose replica stays busy.
+/// Call it before the app's replicas are counted.
 pub fn follow_moves(ctx: &mut LeaderContext<'_>, app: AppId) {
     let view = ctx.view();
     let Some(status) = view.state.apps.get(&app).filter(|status| !status.moves.running.is_empty()) else { return };
@@ -81,6 +90,9 @@ pub fn follow_moves(ctx: &mut LeaderContext<'_>, app: AppId) {
         let moves = &mut ctx.state.apps.entry(app).or_default().moves;
         moves.running.remove(&id);
         let Some(slot) = ctx.state.replicas.find(id) else { continue };
+        if ctx.state.replicas.at(slot).retirement.is_some() {
+            unpark_one(ctx, slot, Reason::new("busy", "it does not become idle, so it is not moved"));
+        }
         let origin = ctx.state.replicas.at(slot).origin();
         let role = ctx.view().classify(&origin).1;
         ctx.state.change(slot, |replica| replica.role = role);
@@ -93,7 +105,11 @@ pub fn follow_moves(ctx: &mut LeaderContext<'_>, app: AppId) {
 fn has_ended(view: &ClusterView<'_>, id: ReplicaId, running: &RunningMove) -> bool {
     let Some(replica) = view.state.replicas.get(id) else { return true };
     if replica.retirement.is_some() || replica.is_stopping() {
-        return false;
+        let parked = replica
+            .retirement
+            .as_ref()
+            .filter(|one| one.stage == RetirementStage::Parked && is_only_moved(view, replica, one));
+        return parked.is_some_and(|one| view.now >= one.since + LONGEST_WAIT_FOR_IDLE);
     }
     let declared = view.spec_of(&replica.origin()).map(|spec| spec.health.declared_start_time()).unwrap_or_default();
     let is_in_time = view.now < running.since + view.limits.max_start_time.max(declared);

@@ -244,6 +244,7 @@ fn budget(view: &ClusterView<'_>, app: AppId, scope: RebalanceScope) -> u32 {
     let is_released = declared.is_on_trial() || counts.outdated as usize > status.moves.running.len();
     if keeps_data_on_node(declared)
         || view.is_single_server(declared)
+        || has_jobs(status)
         || is_released
         || view.now < status.moves.paused_until
     {
@@ -258,6 +259,12 @@ fn budget(view: &ClusterView<'_>, app: AppId, scope: RebalanceScope) -> u32 {
     }
     let budget = declared.current.spec.disruption_budget.unwrap_or(DisruptionBudget::Share(view.limits.surge));
     budget.of(wanted).saturating_sub(counts.retiring + counts.stopping)
+}
+
+/// A worker looks idle while its job waits for I/O. Its metrics know better.
+fn has_jobs(status: &AppStatus) -> bool {
+    let scaling = status.scaling.as_ref().filter(|scaling| status.is_worker && !scaling.metrics.is_empty());
+    scaling.is_some_and(|scaling| scaling.reading.required(0) > 0 || !scaling.reading.missing_metrics.is_empty())
 }
 
 fn keeps_data_on_node(declared: &App) -> bool {
