@@ -101,7 +101,7 @@ async fn has_celery_binding(redis: &mut MultiplexedConnection, list: &str) -> Re
 }
 
 fn failure(source: &RedisSource, error: &redis::RedisError) -> String {
-    let advice = if error.is_io_error() {
+    let advice = if error.is_io_error() || error.kind() == redis::ErrorKind::Parse {
         "; check that it runs, `tls`, and that an app's port has `protocol: tcp`"
     } else {
         ""

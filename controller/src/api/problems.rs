@@ -155,7 +155,7 @@ fn of_app(core: &Core, telemetry: &TelemetryState, app: AppId) -> Option<(String
         TroubleKind::CrashLoop => format!("read `bellows logs {} --previous`", name()),
         TroubleKind::FailingChecks => format!("compare `health` and `ports` with `bellows logs {}`", name()),
         TroubleKind::Metric => {
-            format!("check its source, and `policy.metrics`; `bellows explain {}` shows the node that reads it", name())
+            format!("check its source, and `policy.metrics`; `bellows explain {}` shows the details", name())
         }
         TroubleKind::NoCapacity => format!("`bellows explain {}` shows what each node lacks", name()),
     };

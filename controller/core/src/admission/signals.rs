@@ -11,7 +11,13 @@ use crate::model::command::Refusal;
 pub(super) fn check(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
     for (index, window) in spec.schedule().iter().enumerate() {
         let invalid = |(field, problem)| Refusal::BadSpec(format!("spec.policy.schedule[{index}].{field}: {problem}"));
-        window.phase(view.now).map_err(invalid)?;
+        let phase = window.phase(view.now).map_err(invalid)?;
+        if !window.ever_opens(phase) {
+            return Err(invalid((
+                "end",
+                "is at the same times as `start`, so the window is never open; change one".to_owned(),
+            )));
+        }
     }
     for (index, metric) in spec.metrics().iter().enumerate() {
         if let MetricSource::Prometheus { url, .. } | MetricSource::Http { url, .. } = &metric.source {

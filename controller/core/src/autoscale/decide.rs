@@ -169,6 +169,7 @@ impl ScalingState {
             0 => String::new(),
             starts => format!(", {} from the standby not getting ready", count(starts, "replica", "replicas")),
         };
-        format!("{}{overdue}, spare {}, between {} and {}", texts.join("; "), bounds.spare, bounds.min, bounds.max)
+        let demand = if texts.is_empty() { "no target".to_owned() } else { texts.join("; ") };
+        format!("{demand}{overdue}, spare {}, between {} and {}", bounds.spare, bounds.min, bounds.max)
     }
 }

@@ -15,6 +15,7 @@ use crate::plan::{allowances, orders, trial};
 use crate::state::app::AppStatus;
 use crate::state::replica::{OwnershipStatus, Reachability, ReplicaRole, ReplicaSlot, RetirementStage};
 use crate::state::scaling::ScalingState;
+use crate::state::schedule::BoundsSource;
 use bellows_types::app::Scale;
 use bellows_types::reason::Reason;
 use bellows_types::{Millis, Timestamp};
@@ -187,6 +188,13 @@ fn adopt_declaration(now: Timestamp, status: &mut AppStatus, declared: &App, lea
             if bounded != scaling.wanted || recorded.at > scaling.decided_at {
                 // The bounds changed after the last decision.
                 (scaling.reason, scaling.decided_at) = (recorded.why.clone(), recorded.at);
+            }
+            let has_expired =
+                scaling.reason.code == "overridden" && declared.scale_override.is_some_and(|old| now >= old.until);
+            if has_expired || (scaling.bounds.source == BoundsSource::Schedule && bounded != scaling.wanted) {
+                let cause = if has_expired { "the override has expired" } else { "a window of the schedule applies" };
+                let text = format!("{cause}; between {} and {}", bounds.min, bounds.max);
+                (scaling.reason, scaling.decided_at) = (Reason::new("bounds_changed", text), now);
             }
             scaling.wanted = bounded;
         }

@@ -145,7 +145,8 @@ impl<'a> PoolSupply<'a> {
         let PoolStatus { spec, failure, .. } = self.status;
         match failure {
             _ if self.is_at_max => format!("pool {} has reached its `max` of {}", spec.name, spec.max),
-            Some(failure) => format!("pool {} pauses, because {failure}", spec.name),
+            // Clients of the app see this text, so it leaves out what the provider has printed.
+            Some(_) => format!("pool {} pauses after a failure that `bellows pool ls` shows", spec.name),
             None if self.orders_left == 0 => format!("pool {} waits for its provider", spec.name),
             None => format!("a server of pool {} would not help the `spread`", spec.name),
         }

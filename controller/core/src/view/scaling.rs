@@ -6,6 +6,7 @@ use crate::ids::AppId;
 use crate::routing::hold_time;
 use crate::state::app::AppStatus;
 use crate::state::scaling::ScalingState;
+use crate::state::schedule::BoundsSource;
 use bellows_types::app::{Autoscaling, ScalingPolicy};
 use bellows_types::reason::count;
 
@@ -117,6 +118,9 @@ fn bounds_fact(scaling: &ScalingState, bounds: &Autoscaling) -> String {
     let required = scaling.reading.required(bounds.spare);
     let largest = required - bounds.spare.min(required);
     let limited = match required {
+        _ if scaling.bounds.source != BoundsSource::Policy => {
+            format!("between {} and {} for now, instead of the policy's bounds", bounds.min, bounds.max)
+        }
         over if over > bounds.max => format!("limited by policy.max ({})", bounds.max),
         under if under < bounds.min => format!("raised to policy.min ({})", bounds.min),
         _ => format!("between {} and {}", bounds.min, bounds.max),

@@ -142,3 +142,21 @@ fn no_trial_starts_while_an_override_allows_no_replica() {
     cluster.run(Millis(15_000));
     assert!(!cluster.core.model().apps[&app].is_on_trial() && cluster.running(app).len() == 1);
 }
+
+#[test]
+fn a_window_that_ends_whenever_it_starts_is_refused() {
+    let (mut cluster, _) = cluster_with(web(0, Vec::new()), Millis(200));
+    let never = ScheduleWindow { end: "31 */1 * * *".to_owned(), ..window(31, 0, Some(1), None) };
+    assert!(matches!(cluster.request(apply(web(0, vec![never]))), Some(Outcome::Refused(_))));
+}
+
+#[test]
+fn a_new_leader_does_not_show_an_expired_override() {
+    let (mut cluster, app) = cluster_with(web(1, Vec::new()), Millis(200));
+    set_override(&mut cluster, "web", Some((1, Millis(1_000))));
+    cluster.step(bellows_core::input::Input::SteppedDown);
+    cluster.now = cluster.now + Millis(2_000);
+    cluster.elect_leader();
+    let answer = cluster.core.view().explain_app(app).remove(0).answer;
+    assert!(answer.contains("the override has expired"), "{answer}");
+}

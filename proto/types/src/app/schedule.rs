@@ -56,6 +56,13 @@ impl ScheduleWindow {
         })
     }
 
+    /// Returns whether it is open now, or after one of its next starts. A start at the time of an end does not open it.
+    pub fn ever_opens(&self, now: WindowPhase) -> bool {
+        const TRIED_STARTS: usize = 400;
+        let phases = std::iter::successors(Some(now), |phase| self.phase(phase.until()).ok());
+        phases.take(TRIED_STARTS).any(|phase| matches!(phase, WindowPhase::Open { .. }))
+    }
+
     /// Returns the bounds while it is open. A lower `max` also lowers the policy's `min`.
     pub fn bounds(&self, policy: &Autoscaling) -> (u32, u32) {
         let max = self.max.unwrap_or(policy.max);
