@@ -49,7 +49,7 @@ impl SimulatedCloud {
     pub fn begin(&mut self, now: Timestamp, id: TaskId, pool: PoolSpec, call: ProviderCall) {
         let violation = match &call {
             ProviderCall::Create(key) if !self.created.insert(key.clone()) => Some(format!("{key} is created twice")),
-            ProviderCall::Delete(key) if !self.created.contains(key) => {
+            ProviderCall::Delete(key) if self.servers.contains_key(key) && !self.created.contains(key) => {
                 Some(format!("{key} is deleted, which no pool has created"))
             }
             ProviderCall::Delete(key) if self.unlisted.contains(&pool.name) => {

@@ -37,7 +37,11 @@ pub fn run_with_faults(seed: u64) -> Result<FaultRunCounts, String> {
     let zone = |name: &str| BTreeMap::from([("zone".to_owned(), name.to_owned())]);
     let headroom = random.pick(&[PoolHeadroom::None, PoolHeadroom::Servers(1)]).unwrap_or_default();
     let pools = vec![
-        PoolSpec { labels: zone("a"), headroom, ..pool("small", 4, 20) },
+        PoolSpec {
+            labels: zone("a").into_iter().chain([("kind".to_owned(), "small".to_owned())]).collect(),
+            headroom,
+            ..pool("small", 4, 20)
+        },
         PoolSpec { labels: zone("b"), min: 1, ..pool("large", 8, 20) },
     ];
     let mut cluster = ElasticCluster::new(seed, pools.clone());
@@ -157,8 +161,10 @@ fn settle(cluster: &mut ElasticCluster) -> Result<(), String> {
     require(cluster.cloud.servers.len() + 1 == cluster.agents.len(), &state(cluster, "a server is no node"))?;
     let activity =
         |cluster: &ElasticCluster| (cluster.moves, cluster.cloud.created.len(), cluster.reasons.get("room").copied());
-    let before = activity(cluster);
+    let kept = |cluster: &ElasticCluster| cluster.reasons.get("server_kept").copied().unwrap_or(0);
+    let (before, kept_before) = (activity(cluster), kept(cluster));
     run_checked(cluster, QUIET_SECONDS)?;
+    require(kept(cluster) <= kept_before + 2, &state(cluster, "drains are taken back again and again"))?;
     require(
         before == activity(cluster),
         &state(cluster, &format!("it does not come to rest, from {before:?} to {:?}", activity(cluster))),
@@ -167,9 +173,10 @@ fn settle(cluster: &mut ElasticCluster) -> Result<(), String> {
         cluster.request(Request::Remove { tenant: "default".to_owned(), name, expected: None });
     }
     run_checked(cluster, QUIET_SECONDS)?;
+    let kept = 2 + usize::from(cluster.core.config().pools[0].headroom != PoolHeadroom::None);
     require(
-        cluster.cloud.servers.len() == 2 && cluster.cloud.servers.contains_key(FOREIGN),
-        &state(cluster, "more than the `min` is left"),
+        cluster.cloud.servers.len() == kept && cluster.cloud.servers.contains_key(FOREIGN),
+        &state(cluster, "more than `min` and `headroom` is left"),
     )
 }
 

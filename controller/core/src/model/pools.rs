@@ -80,6 +80,10 @@ impl Model {
         self.pools.servers.get(&self.nodes.get(&node)?.name)
     }
 
+    pub fn is_drained_by_pool(&self, node: NodeId) -> bool {
+        self.pool_server_of(node).is_some_and(|server| server.phase == ServerPhase::Draining)
+    }
+
     /// Returns the nodes that have data of a volume, or are about to get some. A node may come twice.
     pub fn nodes_with_data(&self) -> impl Iterator<Item = NodeId> {
         let targets = self.operations.values().filter_map(|running| Some(running.transfer()?.to));

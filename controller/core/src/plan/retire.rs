@@ -106,8 +106,8 @@ pub fn retire(
     let replica = ctx.state.replicas.at(slot);
     let (id, node, app) = (replica.id, replica.node, replica.app);
     let never_ready = replica.was_never_ready();
-    let (grace, drain_time) = ctx.view().stop_times(app);
-    let deadline = deadline.unwrap_or(ctx.now + drain_time);
+    let grace = ctx.view().stop_times(app).0;
+    let deadline = deadline.unwrap_or(ctx.now + workers::drain_time(&ctx.view(), replica));
     // An idle surplus replica is parked first, because demand may return.
     let after_job = workers::stop_after_job(&ctx.view(), replica, deadline)
         .filter(|_| !matches!(cause, RetirementCause::Surplus | RetirementCause::Moved));

@@ -13,15 +13,25 @@ use crate::model::App;
 use crate::state::replica::{Replica, Retirement, RetirementCause, RetirementStage};
 
 const LONGEST_GRACE_FOR_ROOM: Millis = Millis(45_000);
+/// Nobody has asked for the drain of a pool, and nobody waits for it.
+const SHORTEST_DRAIN_FOR_POOL: Millis = Millis(3_600_000);
 
 fn is_worker(view: &ClusterView<'_>, replica: &Replica) -> bool {
     let was_worker = || view.state.apps.get(&replica.app).is_some_and(|status| status.is_worker);
     view.spec_of(&replica.origin()).map_or_else(was_worker, |spec| spec.takes_jobs())
 }
 
+/// Returns how long a retiring replica may finish its work.
+pub fn drain_time(view: &ClusterView<'_>, replica: &Replica) -> Millis {
+    let declared = view.stop_times(replica.app).1;
+    let is_unhurried =
+        view.model.is_drained_by_pool(replica.node) && is_worker(view, replica) && !replica.was_never_ready();
+    if is_unhurried { declared.max(SHORTEST_DRAIN_FOR_POOL) } else { declared }
+}
+
 /// Returns the time between SIGTERM and SIGKILL for an idle replica. A worker also looks idle while its job waits for I/O.
 pub fn grace_when_idle(view: &ClusterView<'_>, replica: &Replica) -> Millis {
-    let (grace, drain_time) = view.stop_times(replica.app);
+    let (grace, drain_time) = (view.stop_times(replica.app).0, drain_time(view, replica));
     if !is_worker(view, replica) {
         return grace;
     }

@@ -57,7 +57,7 @@ pub(super) fn plan<'a>(packing: &mut Packing<'a>, servers: &'a [Vec<ObservedServ
     for (at, supply) in supplies.iter_mut().enumerate() {
         let (spec, sample) = (&supply.status.spec, supply.status.recent_server(view.now));
         let would_count = sample.is_none_or(|server| spec.has_labels(&server.facts.labels));
-        let missing = if would_count { packing.servers_for_headroom(spec) } else { 0 };
+        let missing = if would_count { packing.servers_for_headroom(spec, Default::default()) } else { 0 };
         growth.add_empty(packing, (at, supply), missing, "the pool has less than its `headroom`");
         let is_first = packing.bins.is_empty() && !view.model.apps.is_empty();
         growth.add_empty(
@@ -235,6 +235,7 @@ pub(super) fn carry_out(ctx: &mut LeaderContext<'_>, Growth { additions, notes }
     for (at, kept, why) in additions {
         ctx.state.pools.pools[at].unneeded_since.clear();
         if let Some(key) = kept {
+            ctx.state.pools.pools[at].cancelled_drains += 1;
             propose(ctx, key, PoolStep::Keep, why);
             continue;
         }

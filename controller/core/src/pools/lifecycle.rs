@@ -93,6 +93,10 @@ impl ServerJudge<'_> {
                     .is_some_and(|listing| listing.began > after && listing.keys.contains(server.key));
                 (is_listed && !view.model.is_deletion_paused()).then_some(ServerAction::CallDelete)
             }
+            // A list that is wrong must not leak it.
+            PoolServerState::Deleted if !progress.has_delete_begun => (pool.current_listing().is_some()
+                && !view.model.is_deletion_paused())
+            .then_some(ServerAction::CallDelete),
             PoolServerState::Deleted if view.now >= record.ordered + pool.spec.join_timeout + CREATE_ENDS_WITHIN => {
                 pool.current_listing().map(|_| ServerAction::Propose(PoolStep::Forget, String::new()))
             }
@@ -158,7 +162,12 @@ fn has_clients(view: &ClusterView<'_>, node: NodeId) -> bool {
 
 fn perform(ctx: &mut LeaderContext<'_>, at: usize, key: String, action: ServerAction) {
     let task = match action {
-        ServerAction::Propose(step, why) => return propose(ctx, key, step, why),
+        ServerAction::Propose(step, why) => {
+            if step == (PoolStep::Delete { from: ServerPhase::Draining }) {
+                ctx.state.pools.pools[at].cancelled_drains = 0;
+            }
+            return propose(ctx, key, step, why);
+        }
         ServerAction::Create => Some(call(ctx, at, ProviderCall::Create(key.clone()))),
         ServerAction::CallDelete => Some(call(ctx, at, ProviderCall::Delete(key.clone()))),
         _ => None,

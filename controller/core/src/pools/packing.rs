@@ -203,8 +203,8 @@ impl<'a> Packing<'a> {
         pools.iter().map(|pool| pool.spec.labels.get(&spread.by).map_or(u32::MAX, count)).collect()
     }
 
-    /// Returns how many more servers the pool's headroom needs.
-    pub fn servers_for_headroom(&mut self, spec: &PoolSpec) -> u64 {
+    /// Returns how many more servers the pool's headroom needs, if its nodes also get `more` to run.
+    pub fn servers_for_headroom(&mut self, spec: &PoolSpec, more: Resources) -> u64 {
         if spec.headroom == PoolHeadroom::None {
             return 0;
         }
@@ -213,6 +213,7 @@ impl<'a> Packing<'a> {
         let (capacity, free) = bins.fold(Default::default(), |(capacity, free): (Resources, Resources), bin| {
             (capacity + bin.capacity, free + bin.free)
         });
+        let free = free - more;
         let wanted = match spec.headroom {
             PoolHeadroom::None => Resources::default(),
             PoolHeadroom::Servers(servers) => scaled(spec.size, u64::from(servers) * 1_000),

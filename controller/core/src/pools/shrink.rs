@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellows_types::{AppId, NodeId, Resources};
+use crate::state::pools::PoolStatus;
+use bellows_types::{AppId, NodeId, Resources, Timestamp};
 
 use super::lifecycle::LONGEST_DRAIN;
 use super::packing::{PackedReplica, Packing, scaled};
@@ -40,13 +41,14 @@ pub(super) fn find_unneeded<'a>(mut packing: Packing<'a>, servers: &[Vec<Observe
     let candidates: BTreeMap<NodeId, (usize, &str)> =
         active.filter_map(|(at, one)| Some((one.node?, (at, one.key)))).collect();
     let mut totals = OpenTotals::of(&packing);
+    let mut strays = vec![Resources::default(); pools.len()];
     for bin in (0..packing.bins.len()).rev() {
         let candidate = packing.bins[bin].node.filter(|_| packing.bins[bin].is_open && packing.bins[bin].received == 0);
         let Some((node, &(at, key))) = candidate.and_then(|node| Some((node, candidates.get(&node)?))) else {
             continue;
         };
         let is_free = spare[at] > 0 && packing.has_checks_left() && why_pinned(&view, &data, node).is_none();
-        if is_free && totals.can_lose(&packing, bin) && try_closing(&mut packing, bin, node) {
+        if is_free && totals.can_lose(&packing, bin) && try_closing(&mut packing, bin, node, &mut strays) {
             totals.lose(packing.bins[bin].capacity);
             spare[at] -= 1;
             unneeded[at].push(key.to_owned());
@@ -112,24 +114,30 @@ fn replicas_on<'a>(view: &ClusterView<'a>, node: NodeId) -> impl Iterator<Item =
     state.node(node).into_iter().flat_map(|status| status.replicas.values()).map(|slot| state.replicas.at(*slot))
 }
 
-fn try_closing(packing: &mut Packing<'_>, bin: usize, node: NodeId) -> bool {
-    let has_headroom = |packing: &mut Packing<'_>, labels| {
-        let pools = packing.view.state.pools.pools.iter().filter(|pool| pool.spec.has_labels(labels));
-        pools.into_iter().all(|pool| packing.servers_for_headroom(&pool.spec) == 0)
-    };
+/// `strays` holds, for each pool, the replicas that were packed on other nodes and could run on its own. The real placement prefers the
+/// emptiest node, so they would use up its headroom.
+fn try_closing(packing: &mut Packing<'_>, bin: usize, node: NodeId, strays: &mut Vec<Resources>) -> bool {
+    let (model, pools) = (packing.view.model, &packing.view.state.pools.pools);
     packing.bins[bin].is_open = false;
     let (placed, is_complete) = move_replicas(packing, node);
-    let labels = packing.bins[bin].labels;
-    let mut changed: Vec<_> = placed.iter().map(|one| packing.bins[one.bin].labels).chain([labels]).collect();
-    changed.sort_unstable();
-    changed.dedup();
     let apps: BTreeSet<AppId> = placed.iter().map(|one| one.app).collect();
-    let model = packing.view.model;
-    let mut apps = apps.iter().filter_map(|app| model.apps.get(app));
-    let is_unneeded = is_complete
-        && apps.all(|app| packing.keeps_zones(bin, app.id, &app.serving().spec))
-        && changed.into_iter().all(|labels| has_headroom(packing, labels));
-    if !is_unneeded {
+    let mut is_unneeded = is_complete
+        && apps
+            .iter()
+            .filter_map(|app| model.apps.get(app))
+            .all(|app| packing.keeps_zones(bin, app.id, &app.serving().spec));
+    let mut more = strays.clone();
+    for (PoolStatus { spec, .. }, more) in pools.iter().zip(&mut more) {
+        let is_own = |at: usize| spec.has_labels(packing.bins[at].labels);
+        let suited =
+            || placed.iter().filter(|one| model.apps.get(&one.app).is_some_and(|app| spec.suits(&app.serving().spec)));
+        suited().filter(|one| !is_own(one.bin)).for_each(|one| *more += one.size);
+        let is_affected = is_own(bin) || suited().next().is_some();
+        is_unneeded = is_unneeded && (!is_affected || packing.servers_for_headroom(spec, *more) == 0);
+    }
+    if is_unneeded {
+        *strays = more;
+    } else {
         packing.undo(&placed);
         packing.bins[bin].is_open = true;
     }
@@ -154,13 +162,21 @@ fn move_replicas(packing: &mut Packing<'_>, node: NodeId) -> (Vec<PackedReplica>
 
 pub(super) fn carry_out(ctx: &mut LeaderContext<'_>, unneeded: Vec<Vec<String>>) {
     for (at, keys) in unneeded.into_iter().enumerate() {
+        let is_empty = |key: &String| {
+            ctx.model
+                .node_named(key)
+                .and_then(|node| ctx.state.node(node.id))
+                .is_some_and(|status| status.replicas.is_empty())
+        };
+        let empty = keys.iter().take_while(|key| is_empty(key)).count();
         let (now, pool) = (ctx.now, &mut ctx.state.pools.pools[at]);
         pool.unneeded_since.resize(keys.len(), now);
         if pool.current_listing().is_none() || ctx.model.is_deletion_paused() {
             continue;
         }
-        let wait = pool.spec.unneeded_after;
-        let due = pool.unneeded_since.iter().take_while(|since| now >= **since + wait).count();
+        let (wait, longer) = (pool.spec.unneeded_after, pool.wait_before_drain());
+        let is_due = |(place, since): &(usize, &Timestamp)| now >= **since + if *place < empty { wait } else { longer };
+        let due = pool.unneeded_since.iter().enumerate().take_while(is_due).count();
         pool.unneeded_since.drain(..due);
         for key in keys.into_iter().take(due) {
             let step = PoolStep::Drain { deadline: now + LONGEST_DRAIN + LONGEST_DRAIN };

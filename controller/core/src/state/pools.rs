@@ -11,6 +11,7 @@ use crate::task::TaskId;
 
 /// Until this leader has seen a server of the pool join.
 const UNMEASURED_BOOT: Millis = Millis(180_000);
+const MAX_DRAIN_DOUBLINGS: u32 = 6;
 /// After this time the provider may have been corrected, and another server is tried.
 const DELIVERY_COUNTS_FOR: Millis = Millis(3_600_000);
 
@@ -51,6 +52,8 @@ pub struct PoolStatus {
     pub latest_server: Option<DeliveredServer>,
     /// Entry `n` says since when more than `n` servers are unneeded. Which ones these are changes with each placement.
     pub unneeded_since: Vec<Timestamp>,
+    /// Drains that were taken back since the last one that led to a deletion.
+    pub cancelled_drains: u32,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -111,6 +114,11 @@ impl PoolsStatus {
 }
 
 impl PoolStatus {
+    /// The real placement may not fit where the planned one did. Each attempt restarts replicas, so attempts become rarer.
+    pub fn wait_before_drain(&self) -> Millis {
+        Millis(self.spec.unneeded_after.0 << self.cancelled_drains.min(MAX_DRAIN_DOUBLINGS))
+    }
+
     pub fn recent_server(&self, now: Timestamp) -> Option<&DeliveredServer> {
         self.latest_server.as_ref().filter(|server| now < server.joined + DELIVERY_COUNTS_FOR)
     }

@@ -12,6 +12,9 @@ use crate::pools::servers::{NodesWithData, ObservedServer, PoolServerState, all_
 use crate::pools::why_pinned;
 use crate::state::pools::PoolStatus;
 
+/// A cloud's list may lag behind.
+const LISTED_WITHIN: bellows_types::Millis = bellows_types::Millis(30_000);
+
 #[derive(Clone, Debug, Default)]
 pub struct PoolRow {
     pub name: String,
@@ -93,10 +96,13 @@ fn detail(view: &ClusterView<'_>, data: &NodesWithData, pool: &PoolStatus, serve
             server.record.and_then(|record| creation_failure(view, pool, server.key, record)).unwrap_or_default()
         }
         (PoolServerState::Active, _) => match pool.unneeded_since.first() {
+            Some(_) if pool.current_listing().is_none() || view.model.is_deletion_paused() => {
+                "the pool has more than it needs, and may not delete any now".to_owned()
+            }
             Some(since) => format!(
-                "the pool has {} more than it needs, and drains the emptiest in {}",
+                "the pool has {} more than it needs, and drains the emptiest within {}",
                 pool.unneeded_since.len(),
-                *since + pool.spec.unneeded_after - view.now
+                *since + pool.wait_before_drain() - view.now
             ),
             None => "it is needed for replicas, a `spread`, `headroom` or `min`".to_owned(),
         },
@@ -122,12 +128,18 @@ fn problems(view: &ClusterView<'_>, pool: &PoolStatus, servers: &[ObservedServer
     let mut deleting = servers.iter().filter(|server| server.state == PoolServerState::Deleting);
     let undeleted = deleting
         .find_map(|server| Some((server.key, server.progress.filter(|own| own.has_delete_begun)?.error.as_ref()?)));
+    let is_omitted = |server: &&ObservedServer<'_>| {
+        server.state == PoolServerState::Active
+            && server.record.is_some_and(|record| pool.lacks(server.key, record.since + LISTED_WITHIN))
+    };
+    let omitted = servers.iter().find(is_omitted);
     let all = [
         (view.feature_level() < 7).then(|| "pools need feature level 7; upgrade all controllers, and start them without --feature-level".to_owned()),
         pool.list_error.as_ref().map(|error| format!("{}; repair the provider, because no server is deleted meanwhile", one_clause(error))),
         pool.failure.as_ref().map(|failure| format!("{}; check the provider and the server's start-up script", one_clause(failure))),
         undeleted.map(|(key, error)| format!("server {key}: {}; repair the provider, or delete the server yourself", one_clause(error))),
-        pool.latest_server.as_ref().and_then(|server| difference(&pool.spec, server)),
+        omitted.map(|server| format!("`list` lacks server {}, whose node is connected; correct the provider", server.key)),
+pool.latest_server.as_ref().and_then(|server| difference(&pool.spec, server)),
 view.model.is_deletion_paused().then(|| "no server is deleted since a backup was restored; adopt the nodes of `bellows orphan ls`, then run `bellows pool resume`".to_owned()),
     ];
     all.into_iter().flatten().collect()

@@ -241,14 +241,20 @@ fn the_last_server_of_a_zone_stays_for_a_spread() {
 
 #[test]
 fn others_leave_the_full_node_of_a_volume_for_a_new_server() {
-    let mut own = PoolCluster::new(pool(), app("web", 2));
+    let mut own = PoolCluster::new(pool(), app("web", 1));
+    let stays = Constraint { label: "kind".to_owned(), operator: ConstraintOperator::NotExists, values: Vec::new() };
+    own.cluster.request(apply(AppSpec {
+        constraints: vec![stays],
+        resources: resources(500, 512),
+        ..app("larger", 1)
+    }));
     own.run(2);
     apply_with_new_volume(&mut own.cluster, db("first"));
     own.run(8);
     assert_eq!(own.created.len(), 1, "{:?}", own.cluster.notes);
     own.join(&own.created[0].clone());
     own.run(8);
-    assert_eq!((own.running(), own.cluster.running(own.cluster.app("db")).len()), (2, 1));
+    assert_eq!((own.running(), own.cluster.running(own.cluster.app("db")).len()), (1, 1));
 }
 
 #[test]
@@ -260,4 +266,66 @@ fn a_lost_server_is_deleted_at_once_when_an_operator_drains_it() {
     own.cluster.request(Request::SetNodeState { node: own.created[0].clone(), state });
     own.run(20);
     assert_eq!((&own.deleted[..], own.created.len()), (&own.created[..1], 4));
+}
+
+#[test]
+fn a_server_that_the_list_omits_is_reported_and_still_deleted() {
+    let mut own = PoolCluster::with_servers(4);
+    own.listed.clear();
+    own.run(65);
+    assert!(own.explained().contains("whose node is connected"), "{}", own.explained());
+    own.cluster.request(scale("web", 1));
+    own.run(90);
+    assert_eq!(own.deleted, own.created);
+}
+
+#[test]
+fn headroom_and_rebalancing_come_to_rest() {
+    for headroom in [PoolHeadroom::Servers(1), PoolHeadroom::Share(bellows_types::Permille(500))] {
+        let mut own = PoolCluster::new(PoolSpec { headroom, ..pool() }, app("web", 4));
+        for _ in 0..20 {
+            own.run(5);
+            let new: Vec<String> = own
+                .listed
+                .iter()
+                .filter(|key| !own.cluster.agents.values().any(|agent| agent.name == **key))
+                .cloned()
+                .collect();
+            for key in new {
+                own.join(&key);
+            }
+        }
+        let restarts = own
+            .cluster
+            .events
+            .iter()
+            .filter(|event| ["server_kept", "rebalance"].contains(&event.reason.code.as_str()))
+            .count();
+        assert!(own.listed.len() == 2 && restarts <= 2, "{restarts}: {}", own.explained());
+    }
+}
+
+#[test]
+fn a_worker_has_an_hour_when_the_pool_drains_its_server() {
+    let mut own = PoolCluster::new(pool(), AppSpec { ports: Vec::new(), ..app("web", 3) });
+    own.run(5);
+    let node = own.join(&own.created[0].clone());
+    own.run(3);
+    own.cluster.agents.entry(node).or_default().stop_takes = Millis(600_000);
+    own.cluster
+        .agents
+        .entry(node)
+        .or_default()
+        .replicas
+        .values_mut()
+        .for_each(|replica| replica.set_requests(Default::default(), 1));
+    own.run(2);
+    own.cluster.request(scale("web", 1));
+    own.run(25);
+    let view = own.cluster.core.view().cluster().expect("it leads");
+    let retirement = view
+        .replicas_of(own.cluster.app("web"))
+        .find_map(|(_, replica)| replica.retirement.clone())
+        .expect("one is ending");
+    assert_eq!(retirement.deadline - retirement.since, Millis(3_600_000));
 }

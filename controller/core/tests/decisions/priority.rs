@@ -169,3 +169,17 @@ fn a_release_that_crashes_preempts_only_once() {
     cluster.run(Millis(60_000));
     assert_eq!((counts(&cluster, [low]), parked(&cluster)), ([1], 1));
 }
+
+#[test]
+fn a_worker_that_finishes_a_long_job_is_not_waited_for() {
+    let mut cluster = cluster(&[2]);
+    let low = declare(&mut cluster, fixed("low", 1, 0));
+    declare(&mut cluster, AppSpec { ports: Vec::new(), ..fixed("worker", 1, 0) });
+    cluster.agents.values_mut().for_each(|agent| agent.stop_takes = Millis(600_000));
+    cluster.request(crate::support::app::scale("worker", 0));
+    cluster.run(Millis(1_000));
+    cluster.agents.values_mut().for_each(|agent| agent.stop_takes = Millis(0));
+    let high = declare(&mut cluster, fixed("high", 1, 1));
+    cluster.run(Millis(8_000));
+    assert_eq!(counts(&cluster, [low, high]), [0, 1]);
+}

@@ -106,7 +106,9 @@ fn a_move_is_given_up_when_its_replica_stays_busy() {
         cluster.run(Millis(10));
     }
     cluster.set_in_flight(1, |replica| before.contains(&replica.report.id));
-    cluster.run(Millis(150_000));
+    cluster.run(Millis(5_000));
+    cluster.set_in_flight(2, |replica| !replica.report.parked);
+    cluster.run(Millis(145_000));
     assert_eq!((cluster.running(web), moves(&cluster)), (before, 1));
     assert_eq!(cluster.core.view().app(web).map(|row| row.ready), Some(4));
 }

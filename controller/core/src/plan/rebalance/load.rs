@@ -5,6 +5,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use bellows_types::pool::{PoolHeadroom, PoolSpec};
 use bellows_types::{Millis, NodeId, Permille, Reason, Resources, Timestamp};
 
 use super::projection::{MoveCause, PlannedMove, Projection, RebalanceScope, is_in_service, share};
@@ -97,6 +98,15 @@ impl Projection<'_> {
         position.is_some_and(|at| !pools.pools[at].unneeded_since.is_empty())
     }
 
+    /// The pool would order another server for such a move.
+    fn would_use_headroom(&self, from: NodeId, to: NodeId) -> bool {
+        let counts_for = |pool: &PoolSpec, node| {
+            self.view.state.node(node).is_some_and(|status| pool.has_labels(&status.facts.labels))
+        };
+        let mut pools = self.view.state.pools.pools.iter().map(|pool| &pool.spec);
+        pools.any(|pool| pool.headroom != PoolHeadroom::None && counts_for(pool, to) && !counts_for(pool, from))
+    }
+
     fn is_overloaded(&self, node: NodeId) -> bool {
         self.view
             .state
@@ -180,6 +190,9 @@ pub(super) fn fill_underused(projection: &mut Projection<'_>) {
     {
         let mut sources = fullest.iter().take_while(|(reserved, _)| reserved.0 > average);
         let found = sources.find_map(|source @ (_, from)| {
+            if projection.would_use_headroom(*from, to) {
+                return None;
+            }
             let slots = movable.entry(*from).or_insert_with(|| projection.movable_on(*from));
             Some((*source, best_replica(projection, slots, to)?))
         });

@@ -8,7 +8,7 @@ mod projection;
 mod spread;
 mod volumes;
 
-use super::retire::unpark_one;
+use super::retire::{may_retire, retire, unpark_one};
 use bellows_types::{AppId, Millis, Reason, ReplicaId};
 
 use self::projection::Projection;
@@ -20,7 +20,7 @@ use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::state::placement::StartReason;
 use crate::state::rebalance::RunningMove;
-use crate::state::replica::{Reachability, ReplicaRole, RetirementStage};
+use crate::state::replica::{Reachability, ReplicaRole, RetirementCause, RetirementStage};
 
 /// An app is not moved for this long after a move was given up.
 const PAUSE_AFTER_FAILURE: Millis = Millis(1_800_000);
@@ -88,7 +88,7 @@ pub fn follow_moves(ctx: &mut LeaderContext<'_>, app: AppId) {
     let ended: Vec<ReplicaId> = running.filter(|(id, one)| has_ended(&view, **id, one)).map(|(id, _)| *id).collect();
     for id in ended {
         let moves = &mut ctx.state.apps.entry(app).or_default().moves;
-        moves.running.remove(&id);
+        let replacement = moves.running.remove(&id).map(|running| running.replacement);
         let Some(slot) = ctx.state.replicas.find(id) else { continue };
         if ctx.state.replicas.at(slot).retirement.is_some() {
             unpark_one(ctx, slot, Reason::new("busy", "it does not become idle, so it is not moved"));
@@ -96,6 +96,19 @@ pub fn follow_moves(ctx: &mut LeaderContext<'_>, app: AppId) {
         let origin = ctx.state.replicas.at(slot).origin();
         let role = ctx.view().classify(&origin).1;
         ctx.state.change(slot, |replica| replica.role = role);
+        // The plan might choose the old replica again, because parking has left it without requests.
+        let replacement = replacement.and_then(|id| ctx.state.replicas.find(id));
+        if let Some(new) =
+            replacement.filter(|new| role == ReplicaRole::Current && may_retire(ctx.state.replicas.at(*new)))
+        {
+            retire(
+                ctx,
+                new,
+                RetirementCause::Surplus,
+                Reason::new("move_given_up", "the replica that it was to replace stays"),
+                None,
+            );
+        }
         ctx.state.apps.entry(app).or_default().moves.paused_until = ctx.now + PAUSE_AFTER_FAILURE;
         let text = format!("its move is given up, and none of this app follows for {PAUSE_AFTER_FAILURE}");
         ctx.emit(EventKind::Rollout, EventSubject::replica(app, id, origin.node), Reason::new("move_given_up", text));

@@ -7,7 +7,7 @@ use bellows_types::{AppId, NodeId, Reason};
 use super::projection::{MoveCause, PlannedMove, Projection, RebalanceScope};
 use crate::context::ClusterView;
 use crate::placement::measured::placed_resources;
-use crate::state::replica::ReplicaSlot;
+use crate::state::replica::{Replica, ReplicaSlot};
 
 pub(super) fn make_room(projection: &mut Projection<'_>) {
     for app in &projection.view.state.unplaced {
@@ -43,6 +43,7 @@ fn in_the_way(projection: &mut Projection<'_>, app: AppId) -> Option<(NodeId, Ve
     let node = *projection.nodes.get(&home)?;
     let mut lacking = placed_resources(&view, app, serving) - (node.capacity - node.reserved);
     let mut slots = projection.movable_on(home);
+    slots.retain(|slot| has_other_place(projection, projection.replica(*slot)));
     slots.sort_by_key(|slot| {
         Reverse((projection.replica(*slot).resources.memory, projection.replica(*slot).resources.cpu))
     });
@@ -52,4 +53,13 @@ fn in_the_way(projection: &mut Projection<'_>, app: AppId) -> Option<(NodeId, Ve
         lacking != before
     });
     (lacking == Default::default()).then_some((home, slots))
+}
+
+/// Returns whether another node has room for the replica, or a pool could add one.
+fn has_other_place(projection: &mut Projection<'_>, replica: &Replica) -> bool {
+    let view = projection.view;
+    let Some(declared) = view.model.apps.get(&replica.app) else { return false };
+    let nodes: Vec<NodeId> = projection.nodes.keys().copied().collect();
+    view.state.pools.pools.iter().any(|pool| pool.spec.max > 0 && pool.spec.suits(&declared.serving().spec))
+        || nodes.into_iter().any(|node| projection.accepts(node, replica, None))
 }

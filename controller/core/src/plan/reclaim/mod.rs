@@ -11,7 +11,6 @@ mod room;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::pools::ServerPhase;
 use bellows_types::app::AppSpec;
 use bellows_types::reason::{ROOM, Reason};
 use bellows_types::time::Timestamp;
@@ -115,10 +114,7 @@ fn claim_of(view: &ClusterView<'_>, app: AppId) -> Option<RoomClaim> {
 
 /// Counts the replicas that an operator's drain will end. A pool ends its own drain when room is missing.
 fn on_drained_nodes(view: &ClusterView<'_>, app: AppId) -> u32 {
-    let is_drained = |node| {
-        drain_deadline(view, node).is_some()
-            && view.model.pool_server_of(node).is_none_or(|server| server.phase != ServerPhase::Draining)
-    };
+    let is_drained = |node| drain_deadline(view, node).is_some() && !view.model.is_drained_by_pool(node);
     view.replicas_of(app).filter(|(_, one)| is_drained(one.node)).map(|(_, one)| one.counts().outdated).sum()
 }
 

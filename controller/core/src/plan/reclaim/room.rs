@@ -54,7 +54,9 @@ impl Reclaimable {
         let mut working = Vec::new();
         for (app, status) in &view.state.apps {
             let retiring = status.retiring.iter().filter_map(|id| view.state.replicas.get(*id));
-            for replica in retiring.filter(|replica| is_about_to_end(replica)) {
+            for replica in retiring
+                .filter(|replica| is_about_to_end(replica) && !(status.is_worker && is_in_long_job(view, replica)))
+            {
                 *found.room_on(view, replica.node) += replica.resources;
             }
             // If a swap-out frees less than this, a later pass finds the rest.
@@ -239,6 +241,12 @@ impl Reclaimable {
         }
         chosen
     }
+}
+
+/// A worker that outlasts its stop signal may need an hour. One that ends for a claim still counts, or more and more would be ended.
+fn is_in_long_job(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    !replica.is_retiring_for_room()
+        && replica.retirement.as_ref().is_some_and(|one| view.now >= one.since + IDLE_FOR_OTHERS)
 }
 
 fn is_due(victim: &Victim, urgency: Urgency) -> bool {
