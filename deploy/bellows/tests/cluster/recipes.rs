@@ -32,7 +32,7 @@ fn recipe(heading: &str) -> String {
 }
 
 fn load_python(cli: &Cli, names: &[&str], more: &[PathBuf]) {
-    let python = fs::canonicalize(needs::program("python3")).expect("it is installed");
+    let python = fs::canonicalize("/usr/bin/python3").expect("it is installed");
     let library = fs::read_dir(Path::new("/usr/lib").join(python.file_name().expect("a file"))).expect("installed");
     let modules = library.flatten().filter(|entry| !entry.file_name().to_string_lossy().starts_with("config-"));
     let paths: Vec<PathBuf> =
@@ -59,7 +59,8 @@ fn the_web_app_sleeps_and_the_office_app_follows_the_clock() {
             .then_some(())
             .ok_or("it is awake".to_owned())
     });
-    assert!(get("web.example.org", "Firefox").contains("Directory listing"));
+    let page = get("web.example.org", "Firefox");
+    assert!(page.contains("Directory listing"), "{page} {:?}", cli.run(&["logs", "web"]));
     until_replicas(cli, "web", 0);
 
     let office = recipe("Office hours");
@@ -86,17 +87,19 @@ fn celery_workers_do_every_job_and_end() {
     let cluster = with_busybox(&["--nodes", "2", "--memory", "2Gi"]);
     let cli = &cluster.dev.cli;
     let programs = ["redis-server", "redis-cli"].map(needs::program);
-    load_python(
-        cli,
-        &["redis:7", "my-worker:1"],
-        &[&programs[..], &[PACKAGES.into(), "/usr/share/zoneinfo/UTC".into()]].concat(),
-    );
+    let zones =
+        ["UTC", "tzdata.zi", "zone1970.tab", "iso3166.tab"].map(|name| Path::new("/usr/share/zoneinfo").join(name));
+    load_python(cli, &["redis:7", "my-worker:1"], &[&programs[..], &zones, &[PACKAGES.into()]].concat());
     cli.apply(&recipe("A queue worker").replace("max: 20", "max: 2"), &["--wait", "--timeout", "2m"]);
     until_replicas(cli, "worker", 0);
     let send = "import tasks, signal; [tasks.work.delay() for _ in range(12)]; signal.pause()";
     cli.apply(&format!("name: producer\nimage: my-worker:1\ncommand: [python3, -c, '{send}']\n"), &[]);
-    until_replicas(cli, "worker", 2);
-    let done = || text(&cli.run(&["exec", "queue", "--", "redis-cli", "GET", "done"]).stdout).trim().to_owned();
+    eventually(|| {
+        (cli.replicas("worker").len() == 2)
+            .then_some(())
+            .ok_or_else(|| format!("{:?}", cli.run(&["logs", "producer", "--previous"])))
+    });
+    let done = || text(&cli.exec("queue", &["redis-cli", "GET", "done"]).stdout).trim().to_owned();
     eventually(|| (done() == "12").then_some(()).ok_or_else(|| text(&cli.run(&["logs", "worker"]).stdout)));
     until_replicas(cli, "worker", 0);
     assert_eq!(done(), "12");
@@ -129,7 +132,7 @@ fn a_pool_adds_real_hosts_through_a_change_of_leader_and_deletes_them() {
     let members = cli.rows(&["member", "list"]);
     let leader = members.iter().find(|member| member["role"] == "leader").expect("one leads");
     until_replicas(cli, "web", 6);
-    local.json("kill", &[&format!("m{}", field(leader, "id")), "-9"]);
+    local.json("kill", &[&field(leader, "id"), "-9"]);
     cli.json(&["scale", "web", "1"]);
     eventually(|| {
         servers()

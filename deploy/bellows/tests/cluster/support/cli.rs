@@ -63,6 +63,13 @@ impl Cli {
         list.unwrap_or_else(|| panic!("bellows {} printed no list: {document}", arguments.join(" "))).clone()
     }
 
+    /// Runs a program in a replica. Unlike [`Self::run`], it adds no words at the end.
+    pub fn exec(&self, app: &str, program: &[&str]) -> Output {
+        let mut command = Command::new(BELLOWS);
+        command.args(["exec", app, "--"]).args(program).env("BELLOWS_CREDENTIAL", &self.credential);
+        command.stdin(Stdio::null()).output().expect("the executable was built")
+    }
+
     pub fn replicas(&self, app: &str) -> Vec<Value> {
         self.rows(&["replicas", app])
     }
