@@ -16,11 +16,11 @@ use super::{MAX_ANSWER_BYTES, SourceResult};
 
 /// An open connection would keep an outdated replica of the server running, and would go on reading it.
 const MAX_CONNECTION_AGE: Duration = Duration::from_secs(5);
-/// Counts the entries after an id on the server, because Redis has no command that returns only their number. It stops after 10,000
-/// entries or 4 MB, so that it does not block the server.
+/// Counts the entries after an id on the server, because Redis has no command that returns only their number. It stops after the given
+/// number of entries or 4 MB, so that it does not block the server.
 const COUNT_UNREAD: &str = "
 local last, count, bytes = ARGV[1], 0, 0
-while count < 10000 and bytes < 4000000 do
+while count < tonumber(ARGV[2]) and bytes < 4000000 do
   local from = last
   for _, entry in ipairs(redis.call('XRANGE', KEYS[1], from, '+', 'COUNT', 101)) do
     if entry[1] ~= from then
@@ -31,6 +31,7 @@ while count < 10000 and bytes < 4000000 do
   if last == from then break end
 end
 return count";
+const MAX_COUNTED_ENTRIES: u32 = 10_000;
 
 /// Celery keeps the tasks that have a priority in these further lists.
 const CELERY_PRIORITIES: [&str; 3] = ["\x06\x163", "\x06\x166", "\x06\x169"];
@@ -151,15 +152,24 @@ async fn count_stream(redis: &mut MultiplexedConnection, stream: &str, group: Op
     let Some(found) = groups.iter().find(|one| field::<String>(one, "name").is_some_and(|name| name == group)) else {
         return Ok(length);
     };
-    // Redis before 7 has no `lag`, and later versions do not know it after deletions, or for a group that began at the end.
+    let last = field::<String>(found, "last-delivered-id").unwrap_or_default();
     let unread = match field::<u64>(found, "lag") {
-        Some(lag) => lag.min(length),
-        None => {
-            let last = field::<String>(found, "last-delivered-id").unwrap_or_default();
-            cmd("EVAL").arg((COUNT_UNREAD, 1, stream, last)).query_async(redis).await?
-        }
+        Some(0) => 0,
+        // The lag goes on counting deleted entries after the group has passed them, which would keep a worker running for ever.
+        Some(lag) => match count_unread(redis, stream, &last, 1).await {
+            Ok(0) => 0,
+            // The user may not be allowed to run scripts.
+            Err(error) if error.code() != Some("NOPERM") => return Err(error),
+            _ => lag.min(length),
+        },
+        // Redis before 7 has no `lag`, and later versions do not know it after deletions, or for a group that began at the end.
+        None => count_unread(redis, stream, &last, MAX_COUNTED_ENTRIES).await?,
     };
     Ok(unread.saturating_add(field(found, "pending").unwrap_or(0)))
+}
+
+async fn count_unread(redis: &mut MultiplexedConnection, stream: &str, last: &str, limit: u32) -> RedisResult<u64> {
+    cmd("EVAL").arg((COUNT_UNREAD, 1, stream, last, limit)).query_async(redis).await
 }
 
 fn field<T: FromRedisValue>(group: &BTreeMap<String, Value>, name: &str) -> Option<T> {

@@ -71,9 +71,9 @@ fn workers_follow_redis_lists_and_streams_over_tls() {
         &["--wait"],
     );
     let redis = |command: &str| {
-        let mut arguments = vec!["exec", "queue", "--", "/bin/redis-cli", "--no-auth-warning", "-e", "-a", "open"];
+        let mut arguments = vec!["/bin/redis-cli", "--no-auth-warning", "-e", "-a", "open"];
         arguments.extend(command.split(' '));
-        let output = cli.run(&arguments);
+        let output = cli.exec("queue", &arguments);
         assert!(output.status.success(), "{command}: {output:?}");
     };
     set_secret(cli, "password", "wrong");
@@ -102,6 +102,7 @@ fn workers_follow_redis_lists_and_streams_over_tls() {
     redis("XDEL events 3-0");
     until_explained(cli, "events", "jobs: 2 / 2");
     redis("XREADGROUP GROUP workers one STREAMS events >");
+    // Redis 7.0 now reports the deleted entry as a lag of 1.
     redis("XACK events workers 2-0 4-0");
     until_replicas(cli, "events", 0);
 
