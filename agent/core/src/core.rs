@@ -163,6 +163,7 @@ impl AgentCore {
             }
             Input::ImageFailed { image, retry, message } => self.image_failed(now, image, retry, &message),
             Input::Launched { replica, attempt, address } => self.launched(now, replica, attempt, address),
+            Input::StopSignalSent { replica, attempt } => self.stop_signal_sent(now, replica, attempt),
             Input::LaunchFailed { replica, attempt, failure } => self.launch_failed(now, replica, attempt, failure),
             Input::Exited { replica, attempt, exit } => self.exited(now, replica, attempt, exit),
             Input::PortClosed { replica, attempt, message } => self.port_closed(replica, attempt, message),

@@ -49,6 +49,8 @@ pub enum Input {
         retry: bool,
         message: String,
     },
+    /// The runtime has carried out `Effect::Stop`.
+    StopSignalSent { replica: ReplicaId, attempt: u32 },
     /// The attempt's program was executed.
     Launched {
         replica: ReplicaId,

@@ -11,7 +11,7 @@ use crate::replica::{ManagedReplica, Phase, StopRequest};
 use crate::report::{ExitStatus, Reason, Termination};
 use crate::units::{Millis, Timestamp};
 
-/// A restarted agent repeats the signal of a stop with at most this grace, in case the first one was not delivered.
+/// A restarted agent repeats the signal of a stop with at most this grace, so that such stops need no second record.
 const SHORT_STOP: Millis = Millis(15_000);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,16 +141,20 @@ impl AgentCore {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         let (kill_at, attempt) = (now + grace, replica.observed.attempt);
         replica.observed.phase = Phase::Stopping { kill_at, killed: false };
-        // Many workers take a second signal as the order to abort their job.
-        let is_long = grace > SHORT_STOP && !replica.is_asleep();
-        let record = replica.desired.stop.as_mut().filter(|_| is_long).map(|stop| {
-            stop.kill_uptime = Some(kill_at - replica.observed.started_at);
-            stop.clone().record(id, replica.desired.last_order)
-        });
         self.timers.insert((kill_at, id));
         self.effects.push(Effect::Stop { replica: id, attempt, grace });
-        record.into_iter().for_each(|record| self.persist(record));
         self.unreported.insert(id);
+    }
+
+    /// Records the signal, so that a restarted agent does not repeat it: many workers take a second one as the order to abort their
+    /// job. A record written before the signal could outlast an agent that never sent it.
+    pub(crate) fn stop_signal_sent(&mut self, now: Timestamp, id: ReplicaId, attempt: u32) {
+        let Some(replica) = self.live_attempt(id, attempt).filter(|replica| !replica.is_asleep()) else { return };
+        let Phase::Stopping { kill_at, .. } = replica.observed.phase else { return };
+        let Some(stop) = replica.desired.stop.as_mut().filter(|_| kill_at > now + SHORT_STOP) else { return };
+        stop.kill_uptime = Some(kill_at - replica.observed.started_at);
+        let record = stop.clone().record(id, replica.desired.last_order);
+        self.persist(record);
     }
 
     fn kill(&mut self, id: ReplicaId) {

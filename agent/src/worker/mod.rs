@@ -135,7 +135,11 @@ impl Worker {
         let image = spec.and_then(|spec| self.images.ready(&spec.image_digest).ok());
         let signal = image.and_then(|image| image.config.stop_signal).unwrap_or(SIGTERM);
         let id = container_id(replica, attempt);
-        log_failure("signal", &id, self.containers.signal(&id, signal));
+        let sent = self.containers.signal(&id, signal);
+        if sent.is_ok() {
+            self.send_input(Input::StopSignalSent { replica, attempt });
+        }
+        log_failure("signal", &id, sent);
     }
 
     fn kill(&self, replica: ReplicaId, attempt: u32) {

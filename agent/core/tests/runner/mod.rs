@@ -99,6 +99,7 @@ impl Runner {
                 Input::SwappedOut { replica: replica(1), attempt: number(2), run: number(3).into(), outcome }
             }
             "mark-released" => Input::BusyMarkReleased { replica: replica(1), attempt: number(2) },
+            "signal-sent" => Input::StopSignalSent { replica: replica(1), attempt: number(2) },
             "requests" => Input::Requests { replica: replica(1), requests: number(2) },
             "demand" => demand(words),
             "allowances" => allowances(words),
