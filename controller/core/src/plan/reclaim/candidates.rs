@@ -56,6 +56,19 @@ pub(super) struct Victim {
     pub resources: Resources,
 }
 
+impl Victim {
+    pub(super) fn new(
+        slot: ReplicaSlot,
+        replica: &Replica,
+        priority: i32,
+        kind: VictimKind,
+        unused_for: Millis,
+    ) -> Self {
+        let (app, node, resources) = (replica.app, replica.node, replica.resources);
+        Self { kind, unused_for, rank: unused_for, slot, app, priority, node, resources }
+    }
+}
+
 /// How many replicas of each kind an app may give up.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Spare {
@@ -92,16 +105,7 @@ pub(super) fn candidates(view: &ClusterView<'_>, app: AppId, status: &AppStatus)
     let stays = first_start.filter(|_| kept > 0 || (ready == 0 && status.requests.held > 0)).map(|(slot, _)| slot);
     let victim = |(slot, one): (ReplicaSlot, &Replica)| {
         let (kind, unused_for) = kind_of(view, status, one, unready > 0).filter(|_| stays != Some(slot))?;
-        Some(Victim {
-            kind,
-            unused_for,
-            rank: unused_for,
-            slot,
-            app,
-            priority,
-            node: one.node,
-            resources: one.resources,
-        })
+        Some(Victim::new(slot, one, priority, kind, unused_for))
     };
     // Those that yield already come first, so that no further ones are parked while their requests end.
     let yielding = view.replicas_of(app).filter(|(_, one)| is_yielding(view, one) && !is_about_to_end(one));

@@ -53,20 +53,7 @@ pub(super) fn working_replicas(
             cost: (view.rules.retirement_cost)(one),
             id: std::cmp::Reverse(one.id),
         };
-        let (kind, unused_for) = (VictimKind::Working, Millis(0));
-        (
-            rank,
-            Victim {
-                kind,
-                unused_for,
-                rank: unused_for,
-                slot,
-                app,
-                priority,
-                node: one.node,
-                resources: one.resources,
-            },
-        )
+        (rank, Victim::new(slot, one, priority, VictimKind::Working, Millis(0)))
     });
     victims.collect()
 }
