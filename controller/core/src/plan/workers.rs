@@ -13,7 +13,7 @@ use crate::model::App;
 use crate::state::replica::{Replica, Retirement, RetirementCause, RetirementStage};
 
 const LONGEST_GRACE_FOR_ROOM: Millis = Millis(45_000);
-/// Nobody has asked for the drain of a pool, and nobody waits for it.
+/// The leader drains a pool's server only to save its cost, so workers get at least this long to finish their jobs.
 const SHORTEST_DRAIN_FOR_POOL: Millis = Millis(3_600_000);
 
 fn is_worker(view: &ClusterView<'_>, replica: &Replica) -> bool {
