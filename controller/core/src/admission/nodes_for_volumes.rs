@@ -12,6 +12,7 @@ use crate::model::operations::{OperationPhase, TransferSource};
 use crate::model::volumes::volume_keys;
 use crate::orphans::Orphan;
 use crate::placement::filters::{Filter, unsuitable};
+use crate::pools::servers::{PoolServerState, all_servers};
 
 /// Nodes whose problems an error names.
 const MAX_NAMED: usize = 3;
@@ -63,7 +64,7 @@ impl<'a> VolumePlanner<'a> {
         }
         let node = match view.model.volume_node(spec) {
             Some(home) => self.take_room(home, new_bytes).map(|()| home),
-            None => self.choose(spec, new_bytes, |_| None),
+            None => self.choose(spec, new_bytes, |_| None).map_err(|problem| problem + &advice_on_pools(&view, spec)),
         };
         let node = node.map_err(|problem| {
             Refusal::Conflict(format!("volumes: no node can take {}: {problem}", new.join(" and ")))
@@ -201,6 +202,27 @@ fn check_name_is_free(view: &ClusterView<'_>, key: &str) -> Result<(), String> {
         true => Err(format!("nodes that may have data of volume {key} have not reported yet; retry in a few seconds")),
         false => Ok(()),
     }
+}
+
+/// A pool adds servers for replicas, and an app with a volume has none until the volume has a node.
+fn advice_on_pools(view: &ClusterView<'_>, spec: &AppSpec) -> String {
+    let servers = all_servers(view);
+    let mut pools = view.state.pools.pools.iter().map(|pool| &pool.spec).zip(&servers);
+    let advice = pools.find_map(|(pool, servers)| {
+        let count = servers.iter().filter(|server| server.may_exist).count();
+        match pool.suits(spec) {
+            true if servers.iter().any(|server| server.state == PoolServerState::Starting) => {
+                Some(format!(". A server of pool {} is starting; apply again when `bellows nodes` shows it", pool.name))
+            }
+            true if count < pool.max as usize => Some(format!(
+                ". Pool {} orders no server for a new volume: raise its `min` to {}, restart the controllers, and apply again",
+                pool.name,
+                count + 1
+            )),
+            _ => None,
+        }
+    });
+    advice.unwrap_or_default()
 }
 
 /// After a restore, any node may have volumes that the backup lacks.

@@ -258,6 +258,17 @@ fn others_leave_the_full_node_of_a_volume_for_a_new_server() {
 }
 
 #[test]
+fn a_new_volume_without_a_node_names_the_pool_that_could_have_one() {
+    let in_pool = Constraint { label: "kind".to_owned(), operator: ConstraintOperator::Exists, values: Vec::new() };
+    for (min, advice) in [(0, "raise its `min` to 1"), (1, "A server of pool burst is starting")] {
+        let mut own = PoolCluster::new(PoolSpec { min, ..pool() }, app("web", 1));
+        own.run(4);
+        let outcome = own.cluster.request(apply(AppSpec { constraints: vec![in_pool.clone()], ..db("first") }));
+        assert!(format!("{outcome:?}").contains(advice), "{outcome:?}");
+    }
+}
+
+#[test]
 fn a_lost_server_is_deleted_at_once_when_an_operator_drains_it() {
     let mut own = PoolCluster::with_servers(8);
     own.cluster.agents.values_mut().skip(1).for_each(|agent| agent.silent = true);
