@@ -125,7 +125,8 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
     if plan.start > 0 && !is_being_recorded {
         plan.start -= allowances::order_replicas(ctx, app, plan.start);
     }
-    let limit = if is_being_recorded { 0 } else { start_limit(&ctx.view(), app) };
+    let limit =
+        if is_being_recorded || trial::runs_alone(&ctx.view(), app) { 0 } else { start_limit(&ctx.view(), app) };
     let granted = failures::grant_replacements(ctx, app, plan.replace.min(limit));
     let replaced = start::start_replicas(ctx, app, granted, StartReason::Replacement);
     let to_start = (plan.start + not_unparked).min(limit.saturating_sub(replaced));

@@ -23,11 +23,15 @@ use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
+/// Added to the start time that a worker's checks declare. After that the good revision starts beside its trial.
+const LONGEST_TRIAL_ALONE: Millis = Millis(30_000);
+
 /// Starts the trial replica, and ends it when it is not needed any more.
 pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(declared) = ctx.model.apps.get(&app) else {
         return;
     };
+    note_pause(ctx, declared);
     let wanted = u32::from(ctx.view().needs_trial(declared) && !ctx.view().is_paused(declared));
     // A node that did not report to this leader yet may run the trial.
     let unknown_nodes = ctx.view().may_miss_replicas();
@@ -52,6 +56,28 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
     if running > wanted {
         end_trials(ctx, app, ReplicaRole::Trial, running - wanted);
     }
+}
+
+fn note_pause(ctx: &mut LeaderContext<'_>, declared: &App) {
+    let is_tried = declared.is_on_trial() && declared.current.spec.takes_jobs();
+    let waits = is_tried && !ctx.view().needs_trial(declared);
+    let start_time = declared.current.spec.health.declared_start_time();
+    let until = ctx.now + LONGEST_TRIAL_ALONE + start_time + min_ready(&ctx.view(), declared);
+    let Some(status) = ctx.state.apps.get_mut(&declared.id) else { return };
+    if std::mem::replace(&mut status.trial.has_waited, waits) && is_tried && !waits {
+        status.trial.runs_alone_until = until;
+        ctx.plan_at(declared.id, until);
+    }
+}
+
+/// Returns whether the good revision of a worker waits for the result of the trial.
+///
+/// An operator who stops the workers, applies a release and starts them again expects that the earlier program takes no more jobs. The
+/// trial replica takes them meanwhile.
+pub fn runs_alone(view: &ClusterView<'_>, app: AppId) -> bool {
+    view.state.apps.get(&app).is_some_and(|status| {
+        view.now < status.trial.runs_alone_until && status.counts.trial > 0 && status.requests.held == 0
+    }) && view.model.apps.get(&app).is_some_and(App::is_on_trial)
 }
 
 pub fn end_abandoned(ctx: &mut LeaderContext<'_>, app: AppId) {
@@ -241,6 +267,7 @@ pub fn failed(ctx: &mut LeaderContext<'_>, app: AppId, why: Reason) {
         return;
     };
     status.trial.replaces_one = false;
+    status.trial.runs_alone_until = Timestamp(0);
     let is_news = status.trial.failure.as_ref() != Some(&why);
     let text = format!("the trial of revision {number} failed: {why}; revision {good} keeps running");
     status.trial.failure = Some(why);

@@ -22,4 +22,8 @@ pub struct TrialStatus {
     pub rolled_back: u32,
     /// Since when this leader could have seen the revision work.
     pub watched_since: Option<Timestamp>,
+    /// The trial of a worker has waited, because the app was to have no replica.
+    pub has_waited: bool,
+    /// Until then, that trial runs without replicas of the good revision.
+    pub runs_alone_until: Timestamp,
 }

@@ -5,7 +5,8 @@ use bellows_core::ids::{AppId, NodeId};
 use bellows_core::input::Request;
 use bellows_core::model::command::{Outcome, OverrideRequest};
 use bellows_types::app::{AppSpec, Autoscaling, RequestMatch, Scale, ScalingPolicy, ScheduleWindow};
-use bellows_types::{Millis, Timestamp};
+use bellows_types::report::ExitStatus;
+use bellows_types::{Millis, Permille, Timestamp};
 
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, elastic, resources, route};
@@ -141,6 +142,31 @@ fn no_trial_starts_while_an_override_allows_no_replica() {
     }
     cluster.run(Millis(15_000));
     assert!(!cluster.core.model().apps[&app].is_on_trial() && cluster.running(app).len() == 1);
+}
+
+#[test]
+fn workers_that_were_stopped_for_a_release_start_with_the_new_revision() {
+    let worker = |image: &str| {
+        let scale = Scale::Auto(elastic(3, 4, Millis(10_000), vec![ScalingPolicy::Cpu { target: Permille(700) }]));
+        AppSpec { image: image.to_owned(), ports: Vec::new(), scale, ..app("web", 0) }
+    };
+    for does_trial_crash in [false, true] {
+        let (mut cluster, app) = cluster_with(worker("old"), Millis(200));
+        cluster.run(Millis(7_000));
+        set_override(&mut cluster, "web", Some((0, Millis(3_600_000))));
+        cluster.run(Millis(5_000));
+        cluster.request(apply(worker("new")));
+        set_override(&mut cluster, "web", None);
+        cluster.run(Millis(3_000));
+        let [trial] = cluster.running(app)[..] else { panic!("{:?}", cluster.running(app)) };
+        if does_trial_crash {
+            let (now, agent) = (cluster.now, cluster.agents.get_mut(&NODE).expect("it joined"));
+            agent.end(now, trial, ExitStatus::Code(1), "crashed", "exit code 1");
+        }
+        cluster.run(Millis(4_000));
+        let ready = cluster.core.view().app(app).map(|row| row.ready);
+        assert_eq!((ready, cluster.core.model().apps[&app].is_on_trial()), (Some(3), does_trial_crash));
+    }
 }
 
 #[test]
