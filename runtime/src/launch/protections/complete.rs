@@ -7,7 +7,7 @@ use super::Protection;
 use crate::steps::LaunchPlan;
 
 #[derive(Debug, Default)]
-pub struct AllProtections;
+pub struct AllProtections {}
 
 impl AllProtections {
     pub fn has(&self, _: Protection) -> bool {
