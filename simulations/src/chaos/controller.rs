@@ -381,8 +381,9 @@ impl Simulation {
                 self.send_down(stream, ToAgent::Allowances { fence, session, version, specs, allowances });
             }
             Effect::CloseSession { node, session, .. } => self.close_session(index, node, session),
-            // Simulated agents report no images, so the leader sends them no list.
+            // Apps have metrics only in the simulation `elastic`.
             Effect::ReadMetrics { .. } => {}
+            // Simulated agents report no images, so the leader sends them no list.
             Effect::KeepImages { .. } => {}
             // Simulated clients use no TLS.
             Effect::Certificates(_) => {}

@@ -124,6 +124,9 @@ pub(crate) enum RuntimeEvent {
         attempt: Attempt,
         outcome: LaunchOutcome,
     },
+    Signalled {
+        attempt: Attempt,
+    },
     NotMounted {
         attempt: Attempt,
         failure: agent::input::LaunchFailure,

@@ -215,6 +215,7 @@ impl Simulation {
 
     fn signal(&mut self, index: ServerIndex, attempt: Attempt) {
         self.thaw_process(index, attempt);
+        self.schedule_runtime_event(index, 1, RuntimeEvent::Signalled { attempt });
         if self.signal_program(attempt) {
             return;
         }
@@ -246,6 +247,9 @@ impl Simulation {
             RuntimeEvent::Sampled { attempt } => {
                 let samples = vec![self.read_counters(index, attempt)];
                 self.agent(index, self.sample_inputs(index, samples));
+            }
+            RuntimeEvent::Signalled { attempt: (replica, attempt) } => {
+                self.agent(index, [agent::Input::StopSignalSent { replica, attempt }]);
             }
             RuntimeEvent::BusyMarkReleased { attempt: (replica, attempt) } => {
                 self.agent(index, [agent::Input::BusyMarkReleased { replica, attempt }]);
