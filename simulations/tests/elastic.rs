@@ -19,7 +19,16 @@ fn pools_keep_their_promises_under_faults() {
         assert!(counts.leaders > 1 && counts.servers_created > 1, "{counts:?}");
         reasons.extend(counts.reasons.into_keys());
     }
-    for reason in ["server_kept", "server_unneeded", "provider_failed", "room", "rebalance", "bounds_changed"] {
+    for reason in [
+        "server_kept",
+        "server_unneeded",
+        "provider_failed",
+        "room",
+        "rebalance",
+        "bounds_changed",
+        "metric_missing",
+        "metric_read",
+    ] {
         assert!(reasons.contains(reason), "no {reason} in {reasons:?}");
     }
 }

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use bellows_core::effect::{Order, OrderAction};
+use bellows_core::ids::AppId;
 use bellows_core::ids::{Fence, OrderSequence, ReplicaId, SessionId};
 use bellows_core::input::{
     Activity, AgentReport, ExitStatus, LastOrder, Lifecycle, NodeFacts, NodeUsage, RejectedOrder, RejectionCause,
     ReplicaReport, Termination,
 };
 use bellows_core::model::Model;
+use bellows_core::state::metrics::MetricAssignment;
 use bellows_types::{Millis, Resources, Timestamp};
 
 const START_TIME: Millis = Millis(5_000);
@@ -22,6 +24,8 @@ pub(super) struct SimpleAgent {
     /// With the time of their start.
     pub replicas: BTreeMap<ReplicaId, (ReplicaReport, Timestamp)>,
     pub rejected: Vec<RejectedOrder>,
+    /// The metrics that it reads in this session.
+    pub assignments: BTreeMap<AppId, MetricAssignment>,
 }
 
 impl SimpleAgent {

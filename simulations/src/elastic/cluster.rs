@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bellows_core::effect::Effect;
+use bellows_core::effect::{Effect, Event};
 use bellows_core::ids::{AppId, Leadership, LogIndex, NodeId, OrderSequence, SessionId, Token};
 use bellows_core::input::{AgentIdentity, Input, NodeFacts, Request, Requester, TrafficReport};
 use bellows_core::model::command::Outcome;
@@ -13,6 +13,7 @@ use bellows_types::{Millis, Resources, Timestamp};
 
 use super::agent::SimpleAgent;
 use super::cloud::SimulatedCloud;
+use super::queue::SimulatedQueue;
 
 /// Monday, 5 January 2026, 00:00 UTC.
 const BEGIN: Timestamp = Timestamp(1_767_571_200_000);
@@ -22,6 +23,7 @@ pub(super) struct ElasticCluster {
     pub now: Timestamp,
     pub agents: BTreeMap<NodeId, SimpleAgent>,
     pub cloud: SimulatedCloud,
+    pub queue: SimulatedQueue,
     /// How often each reason has been the cause of an event.
     pub reasons: BTreeMap<String, u64>,
     /// Started by rebalancing.
@@ -42,6 +44,7 @@ impl ElasticCluster {
             now: BEGIN,
             agents: BTreeMap::new(),
             cloud: SimulatedCloud::new(seed),
+            queue: SimulatedQueue::default(),
             reasons: BTreeMap::new(),
             moves: 0,
             fails_after: None,
@@ -89,17 +92,25 @@ impl ElasticCluster {
                 self.fails_after.iter_mut().for_each(|(left, _)| *left = left.saturating_sub(1));
             }
             Effect::Reply { outcome, .. } => self.reply = Some(outcome),
-            Effect::Event(event) => {
-                self.moves += u64::from(event.reason.text.starts_with("it moves to"));
-                *self.reasons.entry(event.reason.code).or_default() += 1;
-            }
+            Effect::Event(event) => self.note_event(event),
             Effect::StartTask { id, task: Task::Provider(pool, call) } => self.cloud.begin(self.now, id, *pool, call),
             Effect::Greet { node, .. }
             | Effect::Orders { node, .. }
+            | Effect::ReadMetrics { node, .. }
             | Effect::Acknowledge { node, .. }
             | Effect::CloseSession { node, .. } => self.deliver(node, effect),
             _ => {}
         }
+    }
+
+    fn note_event(&mut self, event: Event) {
+        let declared = event.app.and_then(|app| self.core.model().apps.get(&app));
+        let is_read = declared.is_some_and(|app| app.current.spec.metrics().iter().any(|metric| !metric.is_pushed()));
+        if is_read && event.reason.code == "demand_fell" && !self.queue.has_recent_value(self.now) {
+            self.cloud.violations.push(format!("a count fell without a value: {}", event.reason.text));
+        }
+        self.moves += u64::from(event.reason.text.starts_with("it moves to"));
+        *self.reasons.entry(event.reason.code).or_default() += 1;
     }
 
     fn deliver(&mut self, node: NodeId, effect: Effect) {
@@ -108,6 +119,7 @@ impl ElasticCluster {
             Effect::Greet { session, fence, .. } => {
                 (agent.session, agent.acknowledged) = (Some((session, fence)), OrderSequence(0));
                 agent.rejected.clear();
+                agent.assignments.clear();
                 let (facts, inventory) = (agent.facts.clone(), agent.reports().cloned().collect());
                 self.inbox.push_back(Input::Hello { node, session, facts, inventory, remembered: Vec::new() });
             }
@@ -116,6 +128,10 @@ impl ElasticCluster {
                     self.cloud.violations.push(format!("{} was removed while it ran replicas", agent.name));
                 }
                 orders.into_iter().for_each(|order| agent.obey(self.now, self.core.model(), order));
+            }
+            Effect::ReadMetrics { apps, stopped, .. } => {
+                agent.assignments.retain(|app, _| !stopped.contains(app));
+                agent.assignments.extend(apps.into_iter().map(|assignment| (assignment.app, assignment)));
             }
             Effect::Acknowledge { ended, .. } => ended.iter().for_each(|id| drop(agent.replicas.remove(id))),
             Effect::CloseSession { retry: false, .. } => drop(self.agents.remove(&node)),
@@ -164,6 +180,9 @@ impl ElasticCluster {
         let Some(agent) = self.agents.get_mut(&node) else { return };
         agent.advance(self.now);
         if let Some((session, _)) = agent.session {
+            let readings: Vec<_> =
+                agent.assignments.values().flat_map(|one| self.queue.read(self.now, node, one)).collect();
+            self.inbox.extend((!readings.is_empty()).then_some(Input::Metrics { node, session, readings }));
             let report = agent.heartbeat();
             return self.step(Input::Report { node, session, report });
         }

@@ -1,10 +1,11 @@
-//! Two pools under random faults: leaders fail between two steps, the provider fails, servers vanish, and the load keeps changing.
+//! Two pools under random faults: leaders fail between two steps, the provider fails, servers vanish, a queue cannot be read, and the load keeps changing.
 
 use std::collections::BTreeMap;
 
 use bellows_core::input::Request;
 use bellows_core::invariants::check;
 use bellows_core::model::command::{MetricUpdate, NodeState, Outcome, OverrideRequest};
+use bellows_types::app::metrics::SourceOptions;
 use bellows_types::app::{
     Autoscaling, DisruptionBudget, MetricPolicy, MetricSource, MetricValue, Scale, ScheduleWindow, Spread, WhenFull,
 };
@@ -48,14 +49,14 @@ pub fn run_with_faults(seed: u64) -> Result<FaultRunCounts, String> {
     cluster.join("node-1", room_for(8), zone("a"));
     cluster.join("node-2", room_for(8), zone("b"));
     cluster.cloud.servers.insert(FOREIGN.to_owned(), CloudServer { pool: pools[0].clone(), joins_at: None });
-    let applied = cluster.request(Request::apply(apps(&mut random)));
+    let applied = cluster.request(Request::apply(apps(&mut random, seed.is_multiple_of(2))));
     require(matches!(applied, Some(Outcome::Apps { .. })), &format!("the apps were not applied: {applied:?}"))?;
     cluster.cloud.fault_permille = random.between(0, 300);
     for _ in 0..FAULT_SECONDS {
         disturb(&mut cluster, &mut random);
         run_checked(&mut cluster, 1)?;
     }
-    (cluster.cloud.fault_permille, cluster.fails_after) = (0, None);
+    (cluster.cloud.fault_permille, cluster.fails_after, cluster.queue.is_down) = (0, None, false);
     settle(&mut cluster)?;
     Ok(FaultRunCounts {
         leaders: cluster.term,
@@ -64,9 +65,14 @@ pub fn run_with_faults(seed: u64) -> Result<FaultRunCounts, String> {
     })
 }
 
-fn apps(random: &mut RandomStream) -> Vec<AppSpec> {
+/// With `is_read`, agents read the worker's metric. Otherwise it is pushed.
+fn apps(random: &mut RandomStream, is_read: bool) -> Vec<AppSpec> {
     let spread = |by: &str, when_full| Some(Spread { by: by.to_owned(), max_skew: 1, when_full });
-    let source = MetricSource::Pushed { max_age: Millis(86_400_000) };
+    let options = SourceOptions { period: Millis(1_000), ..SourceOptions::default() };
+    let source = match is_read {
+        true => MetricSource::Http { url: "http://queue".to_owned(), field: String::new(), options },
+        false => MetricSource::Pushed { max_age: Millis(86_400_000) },
+    };
     let metrics = vec![MetricPolicy { name: "jobs".to_owned(), target: MetricValue(1_000), fallback: None, source }];
     let window = ScheduleWindow {
         start: "20 0 * * *".to_owned(),
@@ -102,12 +108,11 @@ fn disturb(cluster: &mut ElasticCluster, random: &mut RandomStream) {
         (0..12, _) => {
             Request::Scale { tenant, name: format!("app-{}", random.below(4)), replicas: amount as u32, expected: None }
         }
-        (12..18, _) => Request::SetMetric(MetricUpdate {
-            tenant,
-            app: "worker".to_owned(),
-            name: "jobs".to_owned(),
-            value: MetricValue(amount * 1_000),
-        }),
+        (12..18, _) => {
+            cluster.queue.jobs = amount;
+            let (app, name) = ("worker".to_owned(), "jobs".to_owned());
+            Request::SetMetric(MetricUpdate { tenant, app, name, value: MetricValue::whole(amount) })
+        }
         (18..20, _) => Request::OverrideScale(OverrideRequest {
             tenant,
             name: "office".to_owned(),
@@ -125,6 +130,11 @@ fn disturb(cluster: &mut ElasticCluster, random: &mut RandomStream) {
             return;
         }
         (25..35, _) => return cluster.fails_after = Some((random.between(0, 3), amount < 7)),
+        (35..43, _) => return cluster.queue.is_down = amount < 6,
+        (43..47, _) => {
+            let reader = cluster.agents.iter().find(|(_, agent)| !agent.assignments.is_empty());
+            return cluster.queue.unreachable_from = reader.map(|(node, _)| *node);
+        }
         _ => return,
     };
     cluster.request(request);
@@ -159,6 +169,7 @@ fn settle(cluster: &mut ElasticCluster) -> Result<(), String> {
     run_checked(cluster, SETTLING_SECONDS)?;
     require(cluster.missing_replicas() == 0, &state(cluster, "replicas are missing"))?;
     require(cluster.cloud.servers.len() + 1 == cluster.agents.len(), &state(cluster, "a server is no node"))?;
+    check_reader(cluster)?;
     let activity =
         |cluster: &ElasticCluster| (cluster.moves, cluster.cloud.created.len(), cluster.reasons.get("room").copied());
     let kept = |cluster: &ElasticCluster| cluster.reasons.get("server_kept").copied().unwrap_or(0);
@@ -177,6 +188,20 @@ fn settle(cluster: &mut ElasticCluster) -> Result<(), String> {
     require(
         cluster.cloud.servers.len() == kept && cluster.cloud.servers.contains_key(FOREIGN),
         &state(cluster, "more than `min` and `headroom` is left"),
+    )
+}
+
+/// One agent reads the queue, although another one cannot reach it, and the worker follows its value.
+fn check_reader(cluster: &ElasticCluster) -> Result<(), String> {
+    let (worker, view) = (cluster.app("worker"), cluster.core.view());
+    if cluster.core.model().apps[&worker].current.spec.metrics()[0].is_pushed() {
+        return Ok(());
+    }
+    let readers = cluster.agents.values().filter(|agent| !agent.assignments.is_empty()).count();
+    let (wanted, jobs) = (view.app(worker).map(|row| u64::from(row.wanted)), cluster.queue.jobs);
+    require(
+        readers == 1 && wanted == Some(jobs) && view.troubles(worker).is_empty(),
+        &format!("{readers} agents read {jobs} jobs, and {wanted:?} workers are wanted: {:?}", view.troubles(worker)),
     )
 }
 
