@@ -90,7 +90,8 @@ impl Page<'_> {
     }
 
     fn requires(&self, object: &Value, name: &str) -> bool {
-        let required = &self.resolve(object)["required"];
+        let object = self.resolve(object);
+        let required = &object.get("items").map_or(object, |items| self.resolve(items))["required"];
         required.as_array().is_some_and(|names| names.iter().any(|required| required == name))
     }
 
@@ -169,6 +170,7 @@ fn text(field: &Value) -> String {
             names.join(", ")
         }
         (Some(_), _) => "name, as listed by `bellows schema`".to_owned(),
+        (_, Some(pattern)) if pattern.ends_with("%$") => "percentage".to_owned(),
         (_, Some(pattern)) if pattern.contains("ms|s|m") => "duration".to_owned(),
         (_, Some(pattern)) if pattern.contains("[KMGT") => "size".to_owned(),
         (_, Some(pattern)) if pattern.contains("[0-9]+m|") => "CPU".to_owned(),
