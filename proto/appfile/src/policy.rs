@@ -252,8 +252,8 @@ fn check_consistency(policy: &mut Elastic, block: &Block<'_>, problems: &mut Pro
         reject("cpu", message.to_owned());
     }
     if min == 0 && !policy.policies.is_empty() && !starts_from_zero {
-        let message = "policy.min: 0 needs a target for concurrency or requests_per_second: without replicas there is no CPU or memory use that \
-                       could start one";
+        let message = "policy.min: 0 needs a target for concurrency or requests_per_second, a metric or a schedule: without replicas \
+                       there is no CPU or memory use that could start one";
         reject("min", message.to_owned());
     }
     if min > max {
