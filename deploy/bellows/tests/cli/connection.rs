@@ -13,13 +13,13 @@ use crate::commands::key;
 use crate::executable::{bellows, outcome};
 use crate::mock_controller::MockController;
 
-/// Returns an address that refuses connections. The socket keeps other programs from using the port.
-pub fn refusing_address() -> (std::os::fd::OwnedFd, SocketAddr) {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let address = listener.local_addr().expect("a bound socket");
-    nix::sys::socket::shutdown(std::os::fd::AsRawFd::as_raw_fd(&listener), nix::sys::socket::Shutdown::Both)
-        .expect("a socket");
-    (listener.into(), address)
+/// Returns an address that refuses connections. The socket keeps other programs from using the port, which a listener that was shut
+/// down would not.
+pub fn refusing_address() -> (tokio::net::TcpSocket, SocketAddr) {
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
+    let address = socket.local_addr().expect("a bound socket");
+    (socket, address)
 }
 
 #[test]
