@@ -66,7 +66,6 @@ impl ControllerParts {
         let metrics = Arc::new(Metrics::register(&registry).map_err(StartError::Metrics)?);
         let history = Arc::new(History::open(&config.state.join(HISTORY)));
         let (member, writer) = open_log(state_dir, identity.id, config)?;
-
         let telemetry = Arc::new(Telemetry::new());
         #[expect(clippy::disallowed_methods, reason = "the core runs one task for each volume and operation")]
         let (task_sender, tasks) = mpsc::unbounded_channel();

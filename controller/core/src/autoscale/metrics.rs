@@ -14,6 +14,7 @@ use crate::state::scaling::{DemandReading, PolicyResult, ScalingState};
 
 /// Shorter failures are usual while a source is released, or a new leader looks for a reader.
 const TROUBLE_AFTER: Millis = Millis(10_000);
+const NO_READER: &str = "no agent can read it; that needs a connected agent of this version with an ingress, on a node that meets the app's constraints";
 
 /// Why there is no value, and since when.
 type Absence = (String, Timestamp);
@@ -88,11 +89,9 @@ fn value_of(
     let period = metric.source.options().map(|options| options.period).unwrap_or_default();
     let max_age = period + REPEAT_READING_AFTER + READ_TIMEOUT;
     let reader = view.state.metric_readers.assigned.get(&declared.id);
-    let silence = || {
-        match reader {
+    let silence = || match reader {
         Some(reader) => format!("the agent of {} has sent no reading", view.node_name(reader.node)),
-        None => "no agent can read it; that needs a connected agent of this version with an ingress, on a node that meets the app's constraints".to_owned(),
-    }
+        None => NO_READER.to_owned(),
     };
     match &observed.latest {
         Some((at, Ok(value))) if view.now <= *at + max_age => Ok(*value),

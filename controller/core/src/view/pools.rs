@@ -14,6 +14,9 @@ use crate::state::pools::PoolStatus;
 
 /// A cloud's list may lag behind.
 const LISTED_WITHIN: bellows_types::Millis = bellows_types::Millis(30_000);
+const NEEDS_UPGRADE: &str =
+    "pools need feature level 7; upgrade all controllers, and start them without --feature-level";
+const NEEDS_RESUME: &str = "no server is deleted since a backup was restored; adopt the nodes of `bellows orphan ls`, then run `bellows pool resume`";
 
 #[derive(Clone, Debug, Default)]
 pub struct PoolRow {
@@ -124,7 +127,7 @@ fn detail(view: &ClusterView<'_>, data: &NodesWithData, pool: &PoolStatus, serve
 }
 
 fn problems(view: &ClusterView<'_>, pool: &PoolStatus, servers: &[ObservedServer<'_>]) -> Vec<String> {
-    let one_clause = |text: &String| text.replace("; ", ", ");
+    let with_advice = |cause: &str, advice: &str| format!("{}; {advice}", cause.replace("; ", ", "));
     let mut deleting = servers.iter().filter(|server| server.state == PoolServerState::Deleting);
     let undeleted = deleting
         .find_map(|server| Some((server.key, server.progress.filter(|own| own.has_delete_begun)?.error.as_ref()?)));
@@ -134,13 +137,20 @@ fn problems(view: &ClusterView<'_>, pool: &PoolStatus, servers: &[ObservedServer
     };
     let omitted = servers.iter().find(is_omitted);
     let all = [
-        (view.feature_level() < 7).then(|| "pools need feature level 7; upgrade all controllers, and start them without --feature-level".to_owned()),
-        pool.list_error.as_ref().map(|error| format!("{}; repair the provider, because no server is deleted meanwhile", one_clause(error))),
-        pool.failure.as_ref().map(|failure| format!("{}; check the provider and the server's start-up script", one_clause(failure))),
-        undeleted.map(|(key, error)| format!("server {key}: {}; repair the provider, or delete the server yourself", one_clause(error))),
-        omitted.map(|server| format!("`list` lacks server {}, whose node is connected; correct the provider", server.key)),
-pool.latest_server.as_ref().and_then(|server| difference(&pool.spec, server)),
-view.model.is_deletion_paused().then(|| "no server is deleted since a backup was restored; adopt the nodes of `bellows orphan ls`, then run `bellows pool resume`".to_owned()),
+        (view.feature_level() < 7).then(|| NEEDS_UPGRADE.to_owned()),
+        pool.list_error
+            .as_ref()
+            .map(|error| with_advice(error, "repair the provider, because no server is deleted meanwhile")),
+        pool.failure
+            .as_ref()
+            .map(|failure| with_advice(failure, "check the provider and the server's start-up script")),
+        undeleted.map(|(key, error)| {
+            with_advice(&format!("server {key}: {error}"), "repair the provider, or delete the server yourself")
+        }),
+        omitted
+            .map(|server| format!("`list` lacks server {}, whose node is connected; correct the provider", server.key)),
+        pool.latest_server.as_ref().and_then(|server| difference(&pool.spec, server)),
+        view.model.is_deletion_paused().then(|| NEEDS_RESUME.to_owned()),
     ];
     all.into_iter().flatten().collect()
 }

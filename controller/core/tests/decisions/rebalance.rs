@@ -1,7 +1,7 @@
 //! Rebalancing evens out the cluster with few moves, and one budget limits it, drains and releases.
 
 use bellows_core::Config;
-use bellows_core::ids::{AppId, NodeId};
+use bellows_core::ids::{AppId, NodeId, ReplicaId};
 use bellows_core::input::Request;
 use bellows_core::model::command::NodeState;
 use bellows_types::Millis;
@@ -52,6 +52,18 @@ fn watch(cluster: &mut TestCluster, app: AppId, seconds: u64) -> (u32, usize) {
     (fewest, most)
 }
 
+/// Returns a cluster whose four replicas got requests just after one of them began to move, and these replicas.
+fn busy_during_move() -> (TestCluster, AppId, Vec<ReplicaId>) {
+    let (mut cluster, web) = two_nodes_with(app("web", 4), Config::default());
+    let before = cluster.running(web);
+    join(&mut cluster, "n3");
+    while moves(&cluster) == 0 {
+        cluster.run(Millis(10));
+    }
+    cluster.set_in_flight(1, |replica| before.contains(&replica.report.id));
+    (cluster, web, before)
+}
+
 #[test]
 fn a_new_node_is_filled_with_the_fewest_moves_and_replacements_come_first() {
     let (mut cluster, web) = two_nodes_with(app("web", 12), Config::default());
@@ -83,13 +95,7 @@ fn an_upgraded_cluster_only_shows_its_moves_until_it_is_turned_on() {
 
 #[test]
 fn a_replica_that_gets_busy_during_its_move_is_never_cut_off() {
-    let (mut cluster, web) = two_nodes_with(app("web", 4), Config::default());
-    let before = cluster.running(web);
-    join(&mut cluster, "n3");
-    while moves(&cluster) == 0 {
-        cluster.run(Millis(10));
-    }
-    cluster.set_in_flight(1, |replica| before.contains(&replica.report.id));
+    let (mut cluster, web, _) = busy_during_move();
     cluster.run(Millis(60_000));
     assert_eq!(per_node(&cluster), [2, 2, 1]);
     cluster.set_in_flight(0, |_| true);
@@ -99,13 +105,7 @@ fn a_replica_that_gets_busy_during_its_move_is_never_cut_off() {
 
 #[test]
 fn a_move_is_given_up_when_its_replica_stays_busy() {
-    let (mut cluster, web) = two_nodes_with(app("web", 4), Config::default());
-    let before = cluster.running(web);
-    join(&mut cluster, "n3");
-    while moves(&cluster) == 0 {
-        cluster.run(Millis(10));
-    }
-    cluster.set_in_flight(1, |replica| before.contains(&replica.report.id));
+    let (mut cluster, web, before) = busy_during_move();
     cluster.run(Millis(5_000));
     cluster.set_in_flight(2, |replica| !replica.report.parked);
     cluster.run(Millis(145_000));
