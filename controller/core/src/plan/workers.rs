@@ -13,12 +13,17 @@ use crate::model::App;
 use crate::state::replica::{Replica, Retirement, RetirementCause, RetirementStage};
 
 const LONGEST_GRACE_FOR_ROOM: Millis = Millis(45_000);
-/// The leader drains a pool's server only to save its cost, so workers get at least this long to finish their jobs.
+/// The leader drains a pool's server only to save its cost, so jobs and open requests get at least this long.
 const SHORTEST_DRAIN_FOR_POOL: Millis = Millis(3_600_000);
 
 fn is_worker(view: &ClusterView<'_>, replica: &Replica) -> bool {
     let was_worker = || view.state.apps.get(&replica.app).is_some_and(|status| status.is_worker);
     view.spec_of(&replica.origin()).map_or_else(was_worker, |spec| spec.takes_jobs())
+}
+
+/// Returns whether the app's metrics tell how many replicas it needs. Such a worker may be in a job although it looks idle.
+pub fn has_metrics(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    view.model.apps.get(&replica.app).is_some_and(|declared| !declared.current.spec.metrics().is_empty())
 }
 
 /// Returns how long a retiring replica may finish its work.
@@ -35,8 +40,9 @@ pub fn grace_when_idle(view: &ClusterView<'_>, replica: &Replica) -> Millis {
     if !is_worker(view, replica) {
         return grace;
     }
-    // Requests that wait for its room are held for a limited time.
-    let most = if replica.is_retiring_for_room() { grace.max(LONGEST_GRACE_FOR_ROOM) } else { Millis(u64::MAX) };
+    // Requests that wait for its room are held for a limited time. That does not justify the loss of a job from a queue.
+    let is_hurried = replica.is_retiring_for_room() && !has_metrics(view, replica);
+    let most = if is_hurried { grace.max(LONGEST_GRACE_FOR_ROOM) } else { Millis(u64::MAX) };
     most.min(grace + drain_time)
 }
 
@@ -72,10 +78,8 @@ pub fn is_by_autoscaler(view: &ClusterView<'_>, replica: &Replica, retirement: &
 ///
 /// Workers such as Celery's poll their queue, so they never look idle. For them, the metric shows that fewer are enough.
 pub fn waits_until_idle(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> bool {
-    let has_metrics =
-        view.model.apps.get(&replica.app).is_some_and(|declared| !declared.current.spec.metrics().is_empty());
     is_only_moved(view, replica, retirement)
-        || (is_by_autoscaler(view, replica, retirement) && (replica.observed.busy_mark || !has_metrics))
+        || (is_by_autoscaler(view, replica, retirement) && (replica.observed.busy_mark || !has_metrics(view, replica)))
 }
 
 /// Returns whether the replica ends only to even out the cluster.
@@ -108,5 +112,7 @@ pub fn deadline(view: &ClusterView<'_>, replica: &Replica, retirement: &Retireme
     // The mark is read once per heartbeat, so a pause between two jobs may look that long.
     let length = view.stop_times(replica.app).1.max(view.limits.min_observation);
     let extended = marked_at.filter(|_| is_moved || is_by_autoscaler(view, replica, retirement)).map(|at| at + length);
-    extended.map_or(retirement.deadline, |extended| extended.max(retirement.deadline))
+    let for_requests = (observed.requests > 0 && view.model.is_drained_by_pool(replica.node))
+        .then(|| (view.now + view.limits.min_observation).min(retirement.since + SHORTEST_DRAIN_FOR_POOL));
+    extended.into_iter().chain(for_requests).fold(retirement.deadline, Timestamp::max)
 }

@@ -221,3 +221,27 @@ fn workers_are_not_moved_while_their_metric_shows_jobs() {
     read(&mut cluster, app, Ok(60), 30);
     assert_eq!(cluster.running(app), before);
 }
+
+#[test]
+fn a_worker_that_yields_its_room_may_finish_its_job_while_others_make_room() {
+    let mut cluster = TestCluster::new(Config::default());
+    let node = cluster.join("n1", resources(1_500, 8_192), Default::default());
+    let mut spec = worker(polled(None), None);
+    if let Scale::Auto(policy) = &mut spec.scale {
+        policy.idle_grace = Millis(600_000);
+    }
+    cluster.request(apply(spec));
+    cluster.request(apply(AppSpec { priority: -9, ..app("low", 1) }));
+    cluster.run(Millis(200));
+    let (worker, low) = (cluster.app("worker"), cluster.app("low"));
+    read(&mut cluster, worker, Ok(20), 2);
+    read(&mut cluster, worker, Ok(10), 10);
+    cluster.agents.entry(node).or_default().stop_takes = Millis(300_000);
+    cluster.request(apply(AppSpec { priority: -5, ..app("web", 1) }));
+    read(&mut cluster, worker, Ok(10), 3);
+    let kills: Vec<Millis> = cluster.agents[&node].replicas.values().filter_map(|one| one.kill_after).collect();
+    assert!(kills.len() == 1 && kills[0] > Millis(600_000), "{kills:?}");
+    cluster.agents.entry(node).or_default().stop_takes = Millis(0);
+    read(&mut cluster, worker, Ok(10), 8);
+    assert_eq!([low, cluster.app("web")].map(|app| cluster.running(app).len()), [0, 1]);
+}

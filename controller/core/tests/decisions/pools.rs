@@ -340,3 +340,19 @@ fn a_worker_has_an_hour_when_the_pool_drains_its_server() {
         .expect("one is ending");
     assert_eq!(retirement.deadline - retirement.since, Millis(3_600_000));
 }
+
+#[test]
+fn an_open_request_has_an_hour_when_the_pool_drains_its_server() {
+    for (seconds, is_answered) in [(600, true), (3_590, false)] {
+        let mut own = PoolCluster::with_servers(3);
+        let id = *own.cluster.agents[&NodeId(2)].replicas.keys().next().expect("the server has a replica");
+        own.cluster.set_in_flight(1, |replica| replica.report.id == id);
+        own.run(2);
+        own.cluster.request(scale("web", 2));
+        own.run(seconds);
+        assert_eq!((own.running(), own.deleted.len()), (3, 0));
+        own.cluster.set_in_flight(u32::from(!is_answered), |replica| replica.report.id == id);
+        own.run(60);
+        assert_eq!((own.running(), own.deleted.len()), (2, 1));
+    }
+}

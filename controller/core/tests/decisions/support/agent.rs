@@ -83,11 +83,22 @@ pub struct FakeReplica {
     pub idle_since: Timestamp,
     /// If it differs from the declared memory.
     pub awake_memory: Option<Bytes>,
+    /// From the order of its stop until it would be killed.
+    pub kill_after: Option<Millis>,
 }
 
 impl FakeReplica {
     pub fn new(report: ReplicaReport, now: Timestamp, ready_at: Option<Timestamp>) -> Self {
-        Self { report, ready_at, ends_at: None, since: now, reported: false, idle_since: now, awake_memory: None }
+        Self {
+            report,
+            ready_at,
+            ends_at: None,
+            since: now,
+            reported: false,
+            idle_since: now,
+            awake_memory: None,
+            kill_after: None,
+        }
     }
 
     pub fn is_running(&self) -> bool {
@@ -269,6 +280,11 @@ impl FakeAgent {
                     replica.report.activity = Activity::Busy { requests: 1 };
                     return Err((RejectionCause::Busy, "a request came in"));
                 }
+                replica.kill_after = match order.action {
+                    OrderAction::Stop { grace, .. } => Some(grace),
+                    OrderAction::StopAfterJob { deadline, grace } => Some(deadline + grace),
+                    _ => None,
+                };
                 replica.report.lifecycle = Lifecycle::Stopping;
                 replica.report.ready = false;
                 replica.ready_at = None;
