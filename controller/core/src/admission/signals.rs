@@ -2,11 +2,14 @@
 
 use bellows_types::AppSpec;
 use bellows_types::app::MetricSource;
+use bellows_types::app::StandbyMode;
 use bellows_types::app::metrics::parse_url;
 use bellows_types::capability::METRICS;
 
 use crate::context::ClusterView;
 use crate::model::command::Refusal;
+
+const FROZEN_WORKER: &str = "spec.policy.standby_mode: Redis would give jobs to a frozen worker, which does not run them; remove `standby_mode: frozen`";
 
 pub(super) fn check(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
     for (index, window) in spec.schedule().iter().enumerate() {
@@ -19,7 +22,11 @@ pub(super) fn check(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusa
             )));
         }
     }
+    let is_frozen_worker = spec.takes_jobs() && spec.standby().is_some_and(|policy| policy.mode == StandbyMode::Frozen);
     for (index, metric) in spec.metrics().iter().enumerate() {
+        if is_frozen_worker && matches!(metric.source, MetricSource::Redis(..)) {
+            return Err(Refusal::BadSpec(FROZEN_WORKER.to_owned()));
+        }
         if let MetricSource::Prometheus { url, .. } | MetricSource::Http { url, .. } = &metric.source {
             parse_url(url)
                 .map_err(|problem| Refusal::BadSpec(format!("spec.policy.metrics[{index}]: its URL {problem}")))?;

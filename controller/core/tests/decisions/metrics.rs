@@ -6,8 +6,10 @@ use bellows_core::input::{Input, Request};
 use bellows_core::model::SealedSecret;
 use bellows_core::model::command::{MetricUpdate, Outcome};
 use bellows_core::view::trouble::TroubleKind;
-use bellows_types::app::metrics::SourceOptions;
-use bellows_types::app::{AppSpec, Autoscaling, MetricPolicy, MetricSource, MetricValue, Scale};
+use bellows_types::app::metrics::{RedisQueue, RedisSource, SourceOptions};
+use bellows_types::app::{
+    AppSpec, Autoscaling, MetricPolicy, MetricSource, MetricValue, Scale, StandbyMode, StandbyPolicy,
+};
 use bellows_types::metric_reading::MetricReading;
 use bellows_types::{Activity, Millis};
 
@@ -244,4 +246,19 @@ fn a_worker_that_yields_its_room_may_finish_its_job_while_others_make_room() {
     cluster.agents.entry(node).or_default().stop_takes = Millis(0);
     read(&mut cluster, worker, Ok(10), 8);
     assert_eq!([low, cluster.app("web")].map(|app| cluster.running(app).len()), [0, 1]);
+}
+
+#[test]
+fn a_worker_of_a_redis_queue_cannot_be_frozen() {
+    let queue = RedisQueue::List { key: "jobs".to_owned(), in_progress: Vec::new() };
+    let redis = RedisSource { address: "queue".to_owned(), database: 0, tls: false, queue };
+    let source = MetricSource::Redis(redis, SourceOptions { period: Millis(250), ..SourceOptions::default() });
+    for mode in [StandbyMode::Running, StandbyMode::Frozen] {
+        let mut spec = AppSpec { ports: app("web", 0).ports, ..worker(source.clone(), None) };
+        if let Scale::Auto(policy) = &mut spec.scale {
+            policy.standby = StandbyPolicy { replicas: 1, mode, warm_up_path: None };
+        }
+        let outcome = two_nodes().request(apply(spec));
+        assert_eq!(matches!(outcome, Some(Outcome::Refused(_))), mode == StandbyMode::Frozen, "{outcome:?}");
+    }
 }
