@@ -11,6 +11,8 @@ mod packing;
 pub(crate) mod servers;
 mod shrink;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bellows_types::pool::PROVIDER_TIMEOUT;
 use bellows_types::{Millis, Reason};
 
@@ -96,12 +98,27 @@ fn report_failure(ctx: &mut LeaderContext<'_>, text: String) {
     ctx.emit(EventKind::NodeChanged, EventSubject::default(), Reason::new("provider_failed", text));
 }
 
+fn note_omissions(ctx: &mut LeaderContext<'_>, task: TaskId, keys: &BTreeSet<String>) {
+    let view = ctx.view();
+    let Some(pool) = view.state.pools.pools.iter().find(|pool| pool.list_task == Some(task)) else { return };
+    let own = view.model.pools.servers.iter().filter(|(_, record)| record.pool == pool.spec.name).map(|(key, _)| key);
+    let connected: Vec<String> =
+        own.filter(|key| view.model.node_named(key).is_some_and(|node| view.is_connected(node.id))).cloned().collect();
+    for key in connected {
+        let is_omitted = !keys.contains(&key);
+        ctx.state.pools.servers.entry(key).or_default().is_omitted = is_omitted;
+    }
+}
+
 /// Takes in a result. Does nothing if the task was not a provider's.
 pub fn task_ended(ctx: &mut LeaderContext<'_>, task: TaskId, result: &TaskResult) {
     let error = match result {
         TaskResult::Failed(cause) | TaskResult::Interrupted(cause) => Some(cause.clone()),
         _ => None,
     };
+    if let TaskResult::Listed(keys) = result {
+        note_omissions(ctx, task, keys);
+    }
     let (now, status) = (ctx.now, &mut ctx.state.pools);
     let (subject, earlier) = if let Some(pool) = status.pools.iter_mut().find(|pool| pool.list_task == Some(task)) {
         if let (TaskResult::Listed(keys), Some(began)) = (result, pool.list_began) {
@@ -123,7 +140,7 @@ pub fn task_ended(ctx: &mut LeaderContext<'_>, task: TaskId, result: &TaskResult
 
 /// Returns the change that allows deletions again. Nodes that a pool has added after the backup become its servers again.
 pub fn resume(view: &ClusterView<'_>) -> Change {
-    let mut adopted = std::collections::BTreeMap::new();
+    let mut adopted = BTreeMap::new();
     for pool in &view.state.pools.pools {
         let listed = pool.listing.iter().flat_map(|listing| &listing.keys);
         let own = listed.filter(|key| pool.spec.is_key(key) && view.model.node_names.contains_key(*key));

@@ -356,3 +356,19 @@ fn an_open_request_has_an_hour_when_the_pool_drains_its_server() {
         assert_eq!((own.running(), own.deleted.len()), (2, 1));
     }
 }
+
+#[test]
+fn a_lost_server_that_is_not_listed_is_deleted_at_once_unless_the_list_has_been_wrong() {
+    for was_omitted in [false, true] {
+        let mut own = PoolCluster::with_servers(4);
+        if was_omitted {
+            own.listed.clear();
+            own.run(65);
+        }
+        own.cluster.agents.entry(NodeId(2)).or_default().silent = true;
+        own.run(10);
+        own.listed.clear();
+        own.run(70);
+        assert_eq!(own.deleted.is_empty(), was_omitted, "{}", own.explained());
+    }
+}
