@@ -25,6 +25,7 @@ pub(super) fn find_unneeded<'a>(mut packing: Packing<'a>, servers: &[Vec<Observe
     packing.bins.iter_mut().for_each(|bin| bin.is_open &= bin.node.is_some_and(|node| view.is_connected(node)));
     let draining = view.model.nodes.values().filter(|node| matches!(node.state, NodeState::Draining { .. }));
     draining.for_each(|node| drop(move_replicas(&mut packing, node.id)));
+    keep_room_for_retries(&mut packing);
     let mut spare: Vec<usize> = pools
         .iter()
         .zip(servers)
@@ -55,6 +56,23 @@ pub(super) fn find_unneeded<'a>(mut packing: Packing<'a>, servers: &[Vec<Observe
         }
     }
     unneeded
+}
+
+/// Otherwise a replica that keeps crashing would have its server deleted during each back-off, and another one ordered afterwards.
+fn keep_room_for_retries(packing: &mut Packing<'_>) {
+    let view = packing.view;
+    for (app, status) in &view.state.apps {
+        let Some(declared) = view.model.apps.get(app) else { continue };
+        let missing = view.wanted(*app).saturating_sub(status.counts.current) as usize;
+        let trials = usize::from(view.needs_trial(declared));
+        for (backoff, revision, most) in
+            [(&status.backoff, declared.serving(), missing), (&status.trial.backoff, &declared.current, trials)]
+        {
+            for _ in backoff.delay.retry_at.iter().filter(|at| **at > view.now).take(most) {
+                packing.place(*app, &revision.spec, revision.spec.resources);
+            }
+        }
+    }
 }
 
 /// Sums over the open bins.

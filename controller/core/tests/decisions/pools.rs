@@ -16,7 +16,7 @@ use bellows_types::volume::{HeldVolume, VolumeFileState, VolumeLabel, VolumeRepo
 use bellows_types::{Bytes, Millis};
 
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, resources, scale};
+use crate::support::app::{app, apply, digest, resources, scale};
 
 /// One fixed node and a pool. Each has room for two replicas.
 struct PoolCluster {
@@ -371,4 +371,19 @@ fn a_lost_server_that_is_not_listed_is_deleted_at_once_unless_the_list_has_been_
         own.run(70);
         assert_eq!(own.deleted.is_empty(), was_omitted, "{}", own.explained());
     }
+}
+
+#[test]
+fn a_release_that_keeps_crashing_gets_one_server() {
+    let mut own = PoolCluster::new(pool(), AppSpec { resources: resources(800, 128), ..app("web", 1) });
+    own.run(8);
+    own.cluster.request(apply(AppSpec { image: "broken".to_owned(), resources: resources(800, 128), ..app("web", 1) }));
+    own.run(5);
+    let node = own.join(&own.created[0].clone());
+    own.cluster.agents.entry(node).or_default().crashes = Some((digest("broken"), Millis(100)));
+    own.run(200);
+    assert_eq!((own.created.len(), own.deleted.len()), (1, 0), "{}", own.explained());
+    own.cluster.request(apply(AppSpec { resources: resources(800, 128), ..app("web", 1) }));
+    own.run(45);
+    assert_eq!(own.deleted, own.created);
 }
