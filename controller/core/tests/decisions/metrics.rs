@@ -33,6 +33,13 @@ fn worker(source: MetricSource, fallback: Option<u32>) -> AppSpec {
     AppSpec { scale: Scale::Auto(policy), ports: Vec::new(), drain_deadline: Millis(600_000), ..app("worker", 0) }
 }
 
+fn with_long_grace(mut spec: AppSpec) -> AppSpec {
+    if let Scale::Auto(policy) = &mut spec.scale {
+        policy.idle_grace = Millis(600_000);
+    }
+    spec
+}
+
 fn two_nodes() -> TestCluster {
     let mut cluster = TestCluster::new(Config::default());
     for name in ["n1", "n2"] {
@@ -228,11 +235,7 @@ fn workers_are_not_moved_while_their_metric_shows_jobs() {
 fn a_worker_that_yields_its_room_may_finish_its_job_while_others_make_room() {
     let mut cluster = TestCluster::new(Config::default());
     let node = cluster.join("n1", resources(1_500, 8_192), Default::default());
-    let mut spec = worker(polled(None), None);
-    if let Scale::Auto(policy) = &mut spec.scale {
-        policy.idle_grace = Millis(600_000);
-    }
-    cluster.request(apply(spec));
+    cluster.request(apply(with_long_grace(worker(polled(None), None))));
     cluster.request(apply(AppSpec { priority: -9, ..app("low", 1) }));
     cluster.run(Millis(200));
     let (worker, low) = (cluster.app("worker"), cluster.app("low"));
@@ -261,4 +264,23 @@ fn a_worker_of_a_redis_queue_cannot_be_frozen() {
         let outcome = two_nodes().request(apply(spec));
         assert_eq!(matches!(outcome, Some(Outcome::Refused(_))), mode == StandbyMode::Frozen, "{outcome:?}");
     }
+}
+
+#[test]
+fn a_free_worker_yields_its_room_when_the_first_one_turns_out_to_be_in_a_job() {
+    let mut cluster = TestCluster::new(Config::default());
+    let node = cluster.join("n1", resources(1_000, 8_192), Default::default());
+    cluster.request(apply(with_long_grace(worker(polled(None), None))));
+    cluster.run(Millis(200));
+    let worker = cluster.app("worker");
+    read(&mut cluster, worker, Ok(20), 2);
+    read(&mut cluster, worker, Ok(10), 10);
+    cluster.agents.entry(node).or_default().stop_takes = Millis(30_000);
+    cluster.request(apply(app("web", 1)));
+    read(&mut cluster, worker, Ok(10), 3);
+    cluster.agents.entry(node).or_default().stop_takes = Millis(0);
+    read(&mut cluster, worker, Ok(10), 5);
+    assert_eq!(cluster.running(cluster.app("web")).len(), 1);
+    read(&mut cluster, worker, Ok(10), 30);
+    assert_eq!([worker, cluster.app("web")].map(|app| cluster.running(app).len()), [1, 1]);
 }

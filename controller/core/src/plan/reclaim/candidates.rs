@@ -13,6 +13,7 @@ use crate::ids::{AppId, NodeId};
 use crate::input::Activity;
 use crate::plan::retire::is_retirable;
 use crate::plan::victims::{spread_of, victims};
+use crate::plan::workers::has_metrics;
 use crate::state::app::AppStatus;
 use crate::state::replica::{Reachability, Replica, ReplicaRole, ReplicaSlot, RetirementCause, RetirementStage};
 
@@ -20,6 +21,8 @@ use crate::state::replica::{Reachability, Replica, ReplicaRole, ReplicaSlot, Ret
 const START_MARGIN: Millis = Millis(5_000);
 /// A start may take this long without a measured time, or in a new revision. Half of the longer hold time.
 const SLOW_START: Millis = Millis(30_000);
+/// A worker without a job has ended by then after its stop signal.
+const LONG_JOB: Millis = Millis(5_000);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum VictimKind {
@@ -132,7 +135,15 @@ pub(super) fn candidates(view: &ClusterView<'_>, app: AppId, status: &AppStatus)
 /// A worker looks idle while its job waits for I/O. Its metrics know better, and without a value none of its replicas counts as unneeded.
 fn kept_for_metrics(view: &ClusterView<'_>, app: AppId, status: &AppStatus) -> u32 {
     match status.scaling.as_ref().filter(|scaling| status.is_worker && !scaling.metrics.is_empty()) {
-        Some(scaling) if scaling.reading.missing_metrics.is_empty() => needed(view, app),
+        Some(scaling) if scaling.reading.missing_metrics.is_empty() => {
+            // If the chosen one turns out to be in a job, another one may be free. Only one more is tried, because each loses its
+            // job after `drain_deadline`.
+            let mut retiring = status.retiring.iter().filter_map(|id| view.state.replicas.get(*id));
+            match retiring.any(|one| one.is_retiring_for_room() && is_in_long_job(view, one)) {
+                true => needed(view, app).max(scaling.reading.required(0)).saturating_sub(1),
+                false => needed(view, app),
+            }
+        }
         Some(_) => u32::MAX,
         None => 0,
     }
@@ -214,6 +225,15 @@ fn idle_for(replica: &Replica) -> Option<Millis> {
         Activity::Idle { duration } => Some(duration),
         Activity::Busy { .. } => None,
     }
+}
+
+/// A worker that outlasts its stop signal may need an hour. One that ends for a claim still counts, or more and more would be ended.
+/// That does not hold for one that its metrics can spare.
+pub(super) fn is_in_long_job(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    replica.retirement.as_ref().is_some_and(|one| {
+        let is_spare = one.cause == RetirementCause::Surplus && has_metrics(view, replica);
+        (is_spare || !replica.is_retiring_for_room()) && view.now >= one.since + LONG_JOB
+    })
 }
 
 pub(super) fn is_about_to_end(replica: &Replica) -> bool {

@@ -7,12 +7,11 @@ use super::preemption::working_replicas;
 use bellows_types::report::StandbyState;
 use bellows_types::units::{Millis, Resources};
 
-use super::candidates::{Spare, Victim, VictimKind, candidates, is_about_to_end};
+use super::candidates::{Spare, Victim, VictimKind, candidates, is_about_to_end, is_in_long_job};
 use super::{RoomClaim, Urgency};
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
-use crate::plan::workers::has_metrics;
-use crate::state::replica::{Reachability, Replica, RetirementCause};
+use crate::state::replica::{Reachability, Replica};
 
 /// A replica must be idle for this long before it yields to held requests. Between two requests of a busy app it is not unused.
 const IDLE_FOR_REQUESTS: Millis = Millis(1_000);
@@ -242,15 +241,6 @@ impl Reclaimable {
         }
         chosen
     }
-}
-
-/// A worker that outlasts its stop signal may need an hour. One that ends for a claim still counts, or more and more would be ended.
-/// That does not hold for one that its metrics can spare.
-fn is_in_long_job(view: &ClusterView<'_>, replica: &Replica) -> bool {
-    replica.retirement.as_ref().is_some_and(|one| {
-        let is_spare = one.cause == RetirementCause::Surplus && has_metrics(view, replica);
-        (is_spare || !replica.is_retiring_for_room()) && view.now >= one.since + IDLE_FOR_OTHERS
-    })
 }
 
 fn is_due(victim: &Victim, urgency: Urgency) -> bool {
