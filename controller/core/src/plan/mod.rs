@@ -161,6 +161,8 @@ fn plan_input(ctx: &mut LeaderContext<'_>, app: AppId) -> PlanInput {
     // An app with volumes runs only on their node.
     let home = ctx.model.apps.get(&app).and_then(|declared| ctx.model.volume_node(&declared.serving().spec));
     let unknown_nodes = ctx.view().may_miss_replicas() && home.is_none_or(|node| ctx.view().is_unheard(node));
+    let budget = ctx.model.apps.get(&app).and_then(|declared| declared.current.spec.disruption_budget);
+    let is_drain_urgent = budget.is_some() && workers::is_drain_urgent(&ctx.view(), app);
     let status = ctx.state.apps.entry(app).or_default();
     // The last good replica never makes room, also when the wanted number has fallen since.
     let wanted = wanted - u32::from(status.trial.replaces_one && wanted > 1);
@@ -174,7 +176,8 @@ fn plan_input(ctx: &mut LeaderContext<'_>, app: AppId) -> PlanInput {
         unparkable,
         backing_off: status.backoff.delay.waiting(ctx.now),
         surge: ctx.limits.surge,
-        budget: ctx.model.apps.get(&app).and_then(|declared| declared.current.spec.disruption_budget),
+        budget,
+        is_drain_urgent,
     }
 }
 

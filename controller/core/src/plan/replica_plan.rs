@@ -19,6 +19,8 @@ pub struct PlanInput {
     /// Replicas allowed above `wanted` during a rollout, unless the app has a budget.
     pub surge: Permille,
     pub budget: Option<DisruptionBudget>,
+    /// Replicas that are ending do not count for the budget. See `workers::is_drain_urgent`.
+    pub is_drain_urgent: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -76,6 +78,7 @@ impl ReplicaPlan {
 /// Returns how many replicas may run above the wanted count. A declared budget also counts the old ones that have not ended yet.
 fn surge(input: &PlanInput) -> u32 {
     match input.budget {
+        Some(budget) if input.is_drain_urgent => budget.of(input.wanted),
         Some(budget) => budget.of(input.wanted).saturating_sub(input.observed.retiring + input.observed.stopping),
         None => DisruptionBudget::Share(input.surge).of(input.wanted),
     }

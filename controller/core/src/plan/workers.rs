@@ -8,6 +8,7 @@ use bellows_types::units::Millis;
 use super::retire::drain_deadline;
 use crate::context::ClusterView;
 use crate::effect::OrderAction;
+use crate::ids::AppId;
 use crate::input::Activity;
 use crate::model::App;
 use crate::state::replica::{Replica, Retirement, RetirementCause, RetirementStage};
@@ -32,6 +33,16 @@ pub fn drain_time(view: &ClusterView<'_>, replica: &Replica) -> Millis {
     let is_unhurried =
         view.model.is_drained_by_pool(replica.node) && is_worker(view, replica) && !replica.was_never_ready();
     if is_unhurried { declared.max(SHORTEST_DRAIN_FOR_POOL) } else { declared }
+}
+
+/// Returns whether a drain ends workers of the app within the time that they have for a job. Each of them needs its stop signal soon,
+/// or it would take a job that it cannot finish.
+pub fn is_drain_urgent(view: &ClusterView<'_>, app: AppId) -> bool {
+    let Some(status) = view.state.apps.get(&app).filter(|status| status.is_worker && status.counts.outdated > 0) else {
+        return false;
+    };
+    let mut deadlines = status.per_node.keys().filter_map(|node| drain_deadline(view, *node));
+    deadlines.any(|deadline| deadline <= view.now + status.drain_deadline)
 }
 
 /// Returns the time between SIGTERM and SIGKILL for an idle replica. A worker also looks idle while its job waits for I/O.

@@ -186,3 +186,21 @@ fn one_budget_covers_moves_drains_and_releases() {
     assert_eq!((fewest, most), (12, 15), "the trial replica comes on top");
     assert_eq!(per_node(&cluster), [0, 6, 6]);
 }
+
+#[test]
+fn the_budget_does_not_use_up_the_time_that_a_drain_leaves_to_workers() {
+    let budget = Some(DisruptionBudget::Replicas(1));
+    let spec =
+        AppSpec { ports: Vec::new(), disruption_budget: budget, drain_deadline: Millis(600_000), ..app("web", 6) };
+    for (deadline, signalled) in [(Millis(300_000), 3), (Millis(3_600_000), 1)] {
+        let (mut cluster, _) = two_nodes_with(spec.clone(), Config::default());
+        cluster.agents.values_mut().for_each(|agent| agent.stop_takes = Millis(100_000));
+        let state = NodeState::Draining { deadline: cluster.now + deadline };
+        cluster.request(Request::SetNodeState { node: "n1".to_owned(), state });
+        cluster.run(Millis(5_000));
+        assert_eq!(
+            cluster.agents[&NodeId(1)].replicas.values().filter(|one| one.kill_after.is_some()).count(),
+            signalled
+        );
+    }
+}
