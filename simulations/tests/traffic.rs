@@ -39,10 +39,10 @@ fn forty_seeds_keep_the_rules() {
 
 /// 166, 389, 599: a caller's first answers wait for the start of another app. 170: the date changes while a worker finishes its job.
 /// 419: a new leader finds a replica that is too busy for its readiness check. 725: one request follows a burst. 1089, 1100, 4967: queues are
-/// worked off after a stall. 226: the leader changes during a stall.
+/// worked off after a stall. 226: the leader changes during a stall. 368: a move is given up while its replacement is busy.
 #[test]
 fn seeds_that_once_failed() {
-    for seed in [166, 170, 226, 389, 419, 599, 725, 1089, 1100, 4967] {
+    for seed in [166, 170, 226, 368, 389, 419, 599, 725, 1089, 1100, 4967] {
         let options = ChaosOptions { workload: SimulatedWorkload::Traffic, standby: false, ..ChaosOptions::default() };
         let report = chaos::run(seed..seed + 1, &options);
         assert!(report.holds(), "{report}");

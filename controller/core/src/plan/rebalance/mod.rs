@@ -18,9 +18,10 @@ use super::start::start_on;
 use super::workers::is_only_moved;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
+use crate::rules::{RetirementCost, retirement_cost};
 use crate::state::placement::StartReason;
 use crate::state::rebalance::RunningMove;
-use crate::state::replica::{Reachability, ReplicaRole, RetirementCause, RetirementStage};
+use crate::state::replica::{Reachability, Replica, ReplicaRole, RetirementCause, RetirementStage};
 
 /// An app is not moved for this long after a move was given up.
 const PAUSE_AFTER_FAILURE: Millis = Millis(1_800_000);
@@ -98,8 +99,8 @@ pub fn follow_moves(ctx: &mut LeaderContext<'_>, app: AppId) {
         ctx.state.change(slot, |replica| replica.role = role);
         // The plan might choose the old replica again, because parking has left it without requests.
         let replacement = replacement.and_then(|id| ctx.state.replicas.find(id));
-        if let Some(new) =
-            replacement.filter(|new| role == ReplicaRole::Current && may_retire(ctx.state.replicas.at(*new)))
+        if let Some(new) = replacement
+            .filter(|new| role == ReplicaRole::Current && is_best_to_end(&ctx.view(), ctx.state.replicas.at(*new)))
         {
             retire(
                 ctx,
@@ -113,6 +114,15 @@ pub fn follow_moves(ctx: &mut LeaderContext<'_>, app: AppId) {
         let text = format!("its move is given up, and none of this app follows for {PAUSE_AFTER_FAILURE}");
         ctx.emit(EventKind::Rollout, EventSubject::replica(app, id, origin.node), Reason::new("move_given_up", text));
     }
+}
+
+/// A replacement that is busy stays if the plan can retire an idle replica instead.
+fn is_best_to_end(view: &ClusterView<'_>, replacement: &Replica) -> bool {
+    let is_busy = |one: &Replica| matches!(retirement_cost(one), RetirementCost::Busy(_) | RetirementCost::Marked);
+    let mut others = view.replicas_of(replacement.app).map(|(_, one)| one);
+    may_retire(replacement)
+        && !(is_busy(replacement)
+            && others.any(|one| one.role == ReplicaRole::Current && may_retire(one) && !is_busy(one)))
 }
 
 fn has_ended(view: &ClusterView<'_>, id: ReplicaId, running: &RunningMove) -> bool {
