@@ -106,7 +106,10 @@ impl ServerJudge<'_> {
     }
 
     fn next_of_lost(&self, pool: &PoolStatus, server: &ObservedServer<'_>) -> Option<ServerAction> {
-        if !server.may_exist && self.nodes_up > 0 && server.progress.is_none_or(|progress| !progress.is_omitted) {
+        if !server.may_exist
+            && self.nodes_up > 0
+            && server.progress.is_some_and(|progress| progress.was_listed == Some(true))
+        {
             return self.delete(pool, server, "its node is lost, and the provider does not list it".to_owned());
         }
         let is_drained = matches!(self.view.model.nodes.get(&server.node?)?.state, NodeState::Draining { .. });

@@ -98,15 +98,15 @@ fn report_failure(ctx: &mut LeaderContext<'_>, text: String) {
     ctx.emit(EventKind::NodeChanged, EventSubject::default(), Reason::new("provider_failed", text));
 }
 
-fn note_omissions(ctx: &mut LeaderContext<'_>, task: TaskId, keys: &BTreeSet<String>) {
+fn note_listed(ctx: &mut LeaderContext<'_>, task: TaskId, keys: &BTreeSet<String>) {
     let view = ctx.view();
     let Some(pool) = view.state.pools.pools.iter().find(|pool| pool.list_task == Some(task)) else { return };
     let own = view.model.pools.servers.iter().filter(|(_, record)| record.pool == pool.spec.name).map(|(key, _)| key);
     let connected: Vec<String> =
         own.filter(|key| view.model.node_named(key).is_some_and(|node| view.is_connected(node.id))).cloned().collect();
     for key in connected {
-        let is_omitted = !keys.contains(&key);
-        ctx.state.pools.servers.entry(key).or_default().is_omitted = is_omitted;
+        let was_listed = Some(keys.contains(&key));
+        ctx.state.pools.servers.entry(key).or_default().was_listed = was_listed;
     }
 }
 
@@ -117,7 +117,7 @@ pub fn task_ended(ctx: &mut LeaderContext<'_>, task: TaskId, result: &TaskResult
         _ => None,
     };
     if let TaskResult::Listed(keys) = result {
-        note_omissions(ctx, task, keys);
+        note_listed(ctx, task, keys);
     }
     let (now, status) = (ctx.now, &mut ctx.state.pools);
     let (subject, earlier) = if let Some(pool) = status.pools.iter_mut().find(|pool| pool.list_task == Some(task)) {

@@ -107,8 +107,11 @@ fn observe<'a>(view: &ClusterView<'a>, pool: &PoolStatus, key: &'a str, record: 
         _ if status.is_some_and(|status| !status.ever_heard) => PoolServerState::Starting,
         (_, Some(NodeState::Active)) => PoolServerState::Active,
     };
-    let may_exist =
-        !is_unlisted || !matches!(state, PoolServerState::Deleted | PoolServerState::Failed | PoolServerState::Lost);
+    let is_omitted =
+        state == PoolServerState::Lost && progress.is_some_and(|progress| progress.was_listed == Some(false));
+    let may_exist = !is_unlisted
+        || is_omitted
+        || !matches!(state, PoolServerState::Deleted | PoolServerState::Failed | PoolServerState::Lost);
     let is_changing = progress.is_some_and(|progress| view.now < progress.proposed_until);
     ObservedServer {
         key,

@@ -85,8 +85,8 @@ pub struct ServerProgress {
     pub error: Option<String>,
     /// The pool has counted its join, or its failure.
     pub is_counted: bool,
-    /// The latest list during which its node was connected lacked it. So a list that lacks it proves nothing.
-    pub is_omitted: bool,
+    /// Whether the latest list during which its node was connected had it. If not, a list that lacks it proves nothing.
+    pub was_listed: Option<bool>,
     /// Since when its draining node has no replica.
     pub empty_since: Option<Timestamp>,
 }
