@@ -411,6 +411,7 @@ pub fn expire_drains(ctx: &mut LeaderContext<'_>, app: AppId) {
     if stays || status.counts.outdated == 0 && status.retiring.is_empty() {
         return;
     }
+    stop_queue_workers(ctx, app);
     let view = ctx.view();
     let due = |replica: &Replica| drain_deadline(&view, replica.node).is_some_and(|deadline| view.now >= deadline);
     let late: Vec<ReplicaSlot> =
@@ -428,5 +429,22 @@ pub fn expire_drains(ctx: &mut LeaderContext<'_>, app: AppId) {
             let text = format!("the drain deadline of node {} has passed", ctx.view().node_name(replica.node));
             retire(ctx, slot, RetirementCause::Drained, Reason::new("drain_deadline", text), Some(now));
         }
+    }
+}
+
+/// See `workers::last_stop_in_drain`.
+fn stop_queue_workers(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let view = ctx.view();
+    let running = view.replicas_of(app).filter(|(_, replica)| may_retire(replica));
+    let due: Vec<_> =
+        running.filter_map(|(slot, replica)| Some((slot, workers::last_stop_in_drain(&view, replica)?))).collect();
+    for (slot, at) in due {
+        if ctx.now < at {
+            ctx.plan_at(app, at);
+            continue;
+        }
+        let node = ctx.view().node_name(ctx.state.replicas.at(slot).node);
+        let text = format!("node {node} is being drained, and a further job might not end before its deadline");
+        retire(ctx, slot, RetirementCause::Drained, Reason::new("drained", text), None);
     }
 }

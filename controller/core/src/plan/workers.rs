@@ -17,7 +17,7 @@ const LONGEST_GRACE_FOR_ROOM: Millis = Millis(45_000);
 /// The leader drains a pool's server only to save its cost, so jobs and open requests get at least this long.
 const SHORTEST_DRAIN_FOR_POOL: Millis = Millis(3_600_000);
 
-fn is_worker(view: &ClusterView<'_>, replica: &Replica) -> bool {
+pub fn is_worker(view: &ClusterView<'_>, replica: &Replica) -> bool {
     let was_worker = || view.state.apps.get(&replica.app).is_some_and(|status| status.is_worker);
     view.spec_of(&replica.origin()).map_or_else(was_worker, |spec| spec.takes_jobs())
 }
@@ -43,6 +43,15 @@ pub fn is_drain_urgent(view: &ClusterView<'_>, app: AppId) -> bool {
     };
     let mut deadlines = status.per_node.keys().filter_map(|node| drain_deadline(view, *node));
     deadlines.any(|deadline| deadline <= view.now + status.drain_deadline)
+}
+
+/// Returns when a drain stops a worker of a queue although its replacement is not ready. Later it might take a job that it cannot
+/// finish, while jobs that wait in the queue are safe.
+pub fn last_stop_in_drain(view: &ClusterView<'_>, replica: &Replica) -> Option<Timestamp> {
+    let deadline = drain_deadline(view, replica.node)?;
+    let has_no_ports = view.spec_of(&replica.origin()).is_some_and(|spec| spec.ports.is_empty());
+    (has_no_ports && has_metrics(view, replica))
+        .then(|| Timestamp(deadline.0.saturating_sub(view.stop_times(replica.app).1.0)))
 }
 
 /// Returns the time between SIGTERM and SIGKILL for an idle replica. A worker also looks idle while its job waits for I/O.
@@ -123,7 +132,12 @@ pub fn deadline(view: &ClusterView<'_>, replica: &Replica, retirement: &Retireme
     // The mark is read once per heartbeat, so a pause between two jobs may look that long.
     let length = view.stop_times(replica.app).1.max(view.limits.min_observation);
     let extended = marked_at.filter(|_| is_moved || is_by_autoscaler(view, replica, retirement)).map(|at| at + length);
-    let for_requests = (observed.requests > 0 && view.model.is_drained_by_pool(replica.node))
-        .then(|| (view.now + view.limits.min_observation).min(retirement.since + SHORTEST_DRAIN_FOR_POOL));
+    // A release must not wait for them, because this replica counts for the app's budget.
+    let is_current = |declared: &App| declared.serving().runs_like(replica.revision);
+    let is_unhurried = observed.requests > 0
+        && view.model.is_drained_by_pool(replica.node)
+        && view.model.apps.get(&replica.app).is_some_and(is_current);
+    let for_requests =
+        is_unhurried.then(|| (view.now + view.limits.min_observation).min(retirement.since + SHORTEST_DRAIN_FOR_POOL));
     extended.into_iter().chain(for_requests).fold(retirement.deadline, Timestamp::max)
 }

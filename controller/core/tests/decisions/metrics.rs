@@ -4,17 +4,17 @@ use bellows_core::Config;
 use bellows_core::ids::{AppId, NodeId};
 use bellows_core::input::{Input, Request};
 use bellows_core::model::SealedSecret;
-use bellows_core::model::command::{MetricUpdate, Outcome};
+use bellows_core::model::command::{MetricUpdate, NodeState, Outcome};
 use bellows_core::view::trouble::TroubleKind;
 use bellows_types::app::metrics::{RedisQueue, RedisSource, SourceOptions};
 use bellows_types::app::{
-    AppSpec, Autoscaling, MetricPolicy, MetricSource, MetricValue, Scale, StandbyMode, StandbyPolicy,
+    AppSpec, Autoscaling, MetricPolicy, MetricSource, MetricValue, Scale, ScalingPolicy, StandbyMode, StandbyPolicy,
 };
 use bellows_types::metric_reading::MetricReading;
 use bellows_types::{Activity, Millis};
 
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, elastic, remove, resources};
+use crate::support::app::{app, apply, elastic, remove, resources, route};
 
 const GRACE: Millis = Millis(5_000);
 
@@ -266,21 +266,63 @@ fn a_worker_of_a_redis_queue_cannot_be_frozen() {
     }
 }
 
-#[test]
-fn a_free_worker_yields_its_room_when_the_first_one_turns_out_to_be_in_a_job() {
+/// Returns a node that three workers fill, of which the metric needs `needed`.
+fn full_of_workers(needed: u64) -> (TestCluster, AppId) {
     let mut cluster = TestCluster::new(Config::default());
-    let node = cluster.join("n1", resources(1_000, 8_192), Default::default());
+    cluster.join("n1", resources(1_500, 8_192), Default::default());
     cluster.request(apply(with_long_grace(worker(polled(None), None))));
     cluster.run(Millis(200));
     let worker = cluster.app("worker");
-    read(&mut cluster, worker, Ok(20), 2);
-    read(&mut cluster, worker, Ok(10), 10);
-    cluster.agents.entry(node).or_default().stop_takes = Millis(30_000);
+    read(&mut cluster, worker, Ok(30), 2);
+    read(&mut cluster, worker, Ok(10 * needed), 10);
+    (cluster, worker)
+}
+
+#[test]
+fn workers_are_tried_until_a_free_one_yields_its_room() {
+    let (mut cluster, worker) = full_of_workers(2);
+    cluster.agents.entry(NodeId(1)).or_default().stop_takes = Millis(60_000);
     cluster.request(apply(app("web", 1)));
-    read(&mut cluster, worker, Ok(10), 3);
-    cluster.agents.entry(node).or_default().stop_takes = Millis(0);
-    read(&mut cluster, worker, Ok(10), 5);
+    read(&mut cluster, worker, Ok(20), 8);
+    cluster.agents.entry(NodeId(1)).or_default().stop_takes = Millis(0);
+    read(&mut cluster, worker, Ok(20), 5);
     assert_eq!(cluster.running(cluster.app("web")).len(), 1);
-    read(&mut cluster, worker, Ok(10), 30);
-    assert_eq!([worker, cluster.app("web")].map(|app| cluster.running(app).len()), [1, 1]);
+    read(&mut cluster, worker, Ok(20), 70);
+    assert_eq!([worker, cluster.app("web")].map(|app| cluster.running(app).len()), [2, 1]);
+}
+
+#[test]
+fn workers_that_poll_yield_their_room_if_their_metric_can_spare_them() {
+    for (needed, expected) in [(0, [2, 1]), (3, [3, 0])] {
+        let (mut cluster, worker) = full_of_workers(needed);
+        for replica in cluster.agents.values_mut().flat_map(|agent| agent.replicas.values_mut()) {
+            replica.report.activity = Activity::Busy { requests: 0 };
+        }
+        read(&mut cluster, worker, Ok(10 * needed), 2);
+        let policy = elastic(0, 1, GRACE, vec![ScalingPolicy::Concurrency { target: 1 }]);
+        let mut web = AppSpec { scale: Scale::Auto(policy), ..app("web", 0) };
+        web.traffic.routes.push(route("web.example"));
+        cluster.request(apply(web));
+        let web = cluster.app("web");
+        cluster.hold(NodeId(1), web, 1, 1);
+        read(&mut cluster, worker, Ok(10 * needed), 4);
+        assert_eq!([worker, web].map(|app| cluster.running(app).len()), expected);
+    }
+}
+
+#[test]
+fn a_drain_stops_workers_in_time_for_their_job_although_they_have_no_replacement() {
+    for (deadline, stopped_after) in [(Millis(300_000), 0), (Millis(620_000), 20)] {
+        let (mut cluster, worker) = full_of_workers(3);
+        let state = NodeState::Draining { deadline: cluster.now + deadline };
+        cluster.agents.entry(NodeId(1)).or_default().stop_takes = Millis(60_000);
+        cluster.request(Request::SetNodeState { node: "n1".to_owned(), state });
+        let kills = |cluster: &TestCluster| -> Vec<Millis> {
+            cluster.agents[&NodeId(1)].replicas.values().filter_map(|one| one.kill_after).collect()
+        };
+        read(&mut cluster, worker, Ok(30), stopped_after / 2 + 1);
+        assert_eq!(kills(&cluster).is_empty(), stopped_after > 0);
+        read(&mut cluster, worker, Ok(30), stopped_after / 2 + 1);
+        assert_eq!(kills(&cluster).iter().filter(|after| **after >= deadline.min(Millis(600_000))).count(), 3);
+    }
 }

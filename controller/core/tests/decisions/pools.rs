@@ -358,19 +358,30 @@ fn an_open_request_has_an_hour_when_the_pool_drains_its_server() {
 }
 
 #[test]
-fn a_lost_server_that_is_not_listed_is_deleted_at_once_unless_the_list_has_been_wrong() {
-    for was_omitted in [false, true] {
+fn a_lost_server_is_deleted_at_once_only_if_a_list_that_has_had_it_lacks_it() {
+    for (was_listed, has_new_leader) in [(true, false), (false, false), (false, true)] {
         let mut own = PoolCluster::with_servers(4);
-        if was_omitted {
-            own.listed.clear();
-            own.run(65);
-        }
+        own.listed.retain(|_| was_listed);
+        own.run(65);
         own.cluster.agents.entry(NodeId(2)).or_default().silent = true;
+        if has_new_leader {
+            own.cluster.elect_leader();
+        }
         own.run(10);
-        own.listed.clear();
+        own.listed.remove(&own.created[0]);
         own.run(70);
-        assert_eq!(own.deleted.is_empty(), was_omitted, "{}", own.explained());
+        assert_eq!(own.deleted.len(), usize::from(was_listed), "{}", own.explained());
     }
+}
+
+#[test]
+fn lost_servers_that_the_list_has_always_lacked_count_for_the_maximum() {
+    let mut own = PoolCluster::with_servers(6);
+    own.listed.clear();
+    own.run(65);
+    own.cluster.agents.values_mut().for_each(|agent| agent.silent = true);
+    own.run(60);
+    assert_eq!(own.created.len(), 3, "{}", own.explained());
 }
 
 #[test]
@@ -386,4 +397,18 @@ fn a_release_that_keeps_crashing_gets_one_server() {
     own.cluster.request(apply(AppSpec { resources: resources(800, 128), ..app("web", 1) }));
     own.run(45);
     assert_eq!(own.deleted, own.created);
+}
+
+#[test]
+fn a_release_does_not_wait_for_a_request_on_a_server_that_the_pool_drains() {
+    let mut own = PoolCluster::with_servers(3);
+    let id = *own.cluster.agents[&NodeId(2)].replicas.keys().next().expect("the server has a replica");
+    own.cluster.set_in_flight(1, |replica| replica.report.id == id);
+    own.run(2);
+    own.cluster.request(scale("web", 1));
+    own.run(100);
+    assert!(own.cluster.running(own.cluster.app("web")).contains(&id));
+    own.cluster.request(apply(AppSpec { image: "new".to_owned(), ..app("web", 1) }));
+    own.run(20);
+    assert!(!own.cluster.running(own.cluster.app("web")).contains(&id));
 }

@@ -7,13 +7,14 @@ use bellows_types::report::StandbyState;
 use bellows_types::units::{Millis, Resources};
 
 use super::preemption::above_min;
+
 use super::{RoomClaim, Urgency, needed};
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
 use crate::input::Activity;
 use crate::plan::retire::is_retirable;
 use crate::plan::victims::{spread_of, victims};
-use crate::plan::workers::has_metrics;
+use crate::plan::workers::{has_metrics, is_worker};
 use crate::state::app::AppStatus;
 use crate::state::replica::{Reachability, Replica, ReplicaRole, ReplicaSlot, RetirementCause, RetirementStage};
 
@@ -23,6 +24,8 @@ const START_MARGIN: Millis = Millis(5_000);
 const SLOW_START: Millis = Millis(30_000);
 /// A worker without a job has ended by then after its stop signal.
 const LONG_JOB: Millis = Millis(5_000);
+/// A replica must be idle for this long before it yields to an app whose clients do not wait.
+pub(super) const IDLE_FOR_OTHERS: Millis = Millis(5_000);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum VictimKind {
@@ -111,7 +114,7 @@ pub(super) fn candidates(view: &ClusterView<'_>, app: AppId, status: &AppStatus)
         Some(Victim::new(slot, one, priority, kind, unused_for))
     };
     // Those that yield already come first, so that no further ones are parked while their requests end.
-    let yielding = view.replicas_of(app).filter(|(_, one)| is_yielding(view, one) && !is_about_to_end(one));
+    let yielding = view.replicas_of(app).filter(|(_, one)| is_yielding(view, one) && !is_about_to_end(view, one));
     let mut found: Vec<Victim> = yielding.filter_map(victim).filter(|one| one.kind == VictimKind::Stalled).collect();
     let parked = u32::try_from(found.len()).unwrap_or(u32::MAX);
     found.extend(
@@ -136,12 +139,11 @@ pub(super) fn candidates(view: &ClusterView<'_>, app: AppId, status: &AppStatus)
 fn kept_for_metrics(view: &ClusterView<'_>, app: AppId, status: &AppStatus) -> u32 {
     match status.scaling.as_ref().filter(|scaling| status.is_worker && !scaling.metrics.is_empty()) {
         Some(scaling) if scaling.reading.missing_metrics.is_empty() => {
-            // If the chosen one turns out to be in a job, another one may be free. Only one more is tried, because each loses its
-            // job after `drain_deadline`.
-            let mut retiring = status.retiring.iter().filter_map(|id| view.state.replicas.get(*id));
-            match retiring.any(|one| one.is_retiring_for_room() && is_in_long_job(view, one)) {
-                true => needed(view, app).max(scaling.reading.required(0)).saturating_sub(1),
-                false => needed(view, app),
+            // Those that turn out to be in a job do their share of the work. So others are tried, until a free one ends.
+            let retiring = status.retiring.iter().filter_map(|id| view.state.replicas.get(*id));
+            match retiring.filter(|one| one.is_retiring_for_room() && is_in_long_job(view, one)).count() {
+                0 => needed(view, app),
+                finishing => scaling.reading.required(0).saturating_sub(u32::try_from(finishing).unwrap_or(u32::MAX)),
             }
         }
         Some(_) => u32::MAX,
@@ -184,7 +186,7 @@ fn kind_of(
         // It is on its way into standby, or out of it.
         Some(_) => return None,
     }
-    Some(match idle_for(replica) {
+    Some(match idle_for(view, replica) {
         _ if is_unready_trial && is_start_hopeless(view, status, replica) => (VictimKind::Trial, observed.running_for),
         _ if is_unready_trial => (VictimKind::StartingTrial, Millis(0)),
         _ if !replica.role.gets_requests() => return None,
@@ -217,12 +219,15 @@ pub fn is_yielding(view: &ClusterView<'_>, replica: &Replica) -> bool {
         return false;
     };
     let is_stalled = replicas_without_stall(view, status).is_some() && !view.state.awaiting_room.is_empty();
-    is_stalled || (idle_for(replica).is_some() && status.requests.held == 0)
+    is_stalled || (idle_for(view, replica).is_some() && status.requests.held == 0)
 }
 
-fn idle_for(replica: &Replica) -> Option<Millis> {
+/// Workers such as Celery's poll their queue, so they never look idle. Their metrics say how many of them are.
+fn idle_for(view: &ClusterView<'_>, replica: &Replica) -> Option<Millis> {
+    let may_only_poll = || !replica.observed.busy_mark && is_worker(view, replica) && has_metrics(view, replica);
     match replica.observed.activity {
         Activity::Idle { duration } => Some(duration),
+        Activity::Busy { requests: 0 } if may_only_poll() => Some(IDLE_FOR_OTHERS),
         Activity::Busy { .. } => None,
     }
 }
@@ -236,10 +241,10 @@ pub(super) fn is_in_long_job(view: &ClusterView<'_>, replica: &Replica) -> bool 
     })
 }
 
-pub(super) fn is_about_to_end(replica: &Replica) -> bool {
+pub(super) fn is_about_to_end(view: &ClusterView<'_>, replica: &Replica) -> bool {
     let Some(retirement) = replica.retirement.as_deref() else { return false };
     let was_confirmed_idle = retirement.stage == RetirementStage::StoppingIfIdle;
-    let is_unused = was_confirmed_idle || retirement.never_ready || idle_for(replica).is_some();
+    let is_unused = was_confirmed_idle || retirement.never_ready || idle_for(view, replica).is_some();
     replica.reachability == Reachability::Reachable && (is_unused || retirement.cause == RetirementCause::Preempted)
 }
 

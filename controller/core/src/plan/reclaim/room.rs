@@ -7,7 +7,7 @@ use super::preemption::working_replicas;
 use bellows_types::report::StandbyState;
 use bellows_types::units::{Millis, Resources};
 
-use super::candidates::{Spare, Victim, VictimKind, candidates, is_about_to_end, is_in_long_job};
+use super::candidates::{IDLE_FOR_OTHERS, Spare, Victim, VictimKind, candidates, is_about_to_end, is_in_long_job};
 use super::{RoomClaim, Urgency};
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
@@ -15,8 +15,6 @@ use crate::state::replica::{Reachability, Replica};
 
 /// A replica must be idle for this long before it yields to held requests. Between two requests of a busy app it is not unused.
 const IDLE_FOR_REQUESTS: Millis = Millis(1_000);
-/// The same before it yields to an app whose clients do not wait.
-const IDLE_FOR_OTHERS: Millis = Millis(5_000);
 /// A claim waits this long for idle replicas before it ends replicas that are swapped out, or that work.
 const WAIT_BEFORE_STANDBY: Millis = Millis(1_500);
 /// The same on a node with awake replicas that return to standby when they are idle. One of them frees as much as several that are
@@ -54,9 +52,9 @@ impl Reclaimable {
         let mut working = Vec::new();
         for (app, status) in &view.state.apps {
             let retiring = status.retiring.iter().filter_map(|id| view.state.replicas.get(*id));
-            for replica in retiring
-                .filter(|replica| is_about_to_end(replica) && !(status.is_worker && is_in_long_job(view, replica)))
-            {
+            for replica in retiring.filter(|replica| {
+                is_about_to_end(view, replica) && !(status.is_worker && is_in_long_job(view, replica))
+            }) {
                 *found.room_on(view, replica.node) += replica.resources;
             }
             // If a swap-out frees less than this, a later pass finds the rest.
