@@ -419,7 +419,9 @@ pub fn expire_drains(ctx: &mut LeaderContext<'_>, app: AppId) {
     for slot in late {
         let replica = ctx.state.replicas.at(slot);
         let now = ctx.now;
-        if replica.retirement.is_some() {
+        if workers::is_cut_by_drain(&ctx.view(), replica) {
+            order_stop(ctx, slot, false);
+        } else if replica.retirement.is_some() {
             ctx.state.change(slot, |replica| {
                 if let Some(retirement) = &mut replica.retirement {
                     retirement.deadline = retirement.deadline.min(now);

@@ -79,9 +79,17 @@ pub fn stop_after_job(view: &ClusterView<'_>, replica: &Replica, deadline: Times
     }
     // A replica with a volume stays on a drained node, so that deadline is not its own.
     let stays = view.model.apps.get(&replica.app).is_some_and(|declared| declared.has_volumes());
+    // An agent never postpones a stop, and a drain may be cancelled. See `is_cut_by_drain`.
+    let is_final = !stays && !has_metrics(view, replica);
     let deadline =
-        drain_deadline(view, replica.node).filter(|_| !stays).map_or(deadline, |of_node| of_node.min(deadline));
+        drain_deadline(view, replica.node).filter(|_| is_final).map_or(deadline, |of_node| of_node.min(deadline));
     Some(OrderAction::StopAfterJob { deadline: deadline - view.now, grace: view.stop_times(replica.app).0 })
+}
+
+/// Returns whether a worker needs a second order when the deadline of its node's drain has passed.
+pub fn is_cut_by_drain(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    has_metrics(view, replica)
+        && replica.retirement.as_ref().is_some_and(|one| one.cause == RetirementCause::Drained && one.after_job)
 }
 
 /// Returns whether the replica ends only because an elastic app can do without it.

@@ -266,46 +266,56 @@ fn a_worker_of_a_redis_queue_cannot_be_frozen() {
     }
 }
 
-/// Returns a node that three workers fill, of which the metric needs `needed`.
-fn full_of_workers(needed: u64) -> (TestCluster, AppId) {
+/// Returns a node that three workers fill. Each takes one job, and `jobs` are left.
+fn full_of_workers(jobs: u64) -> (TestCluster, AppId) {
     let mut cluster = TestCluster::new(Config::default());
     cluster.join("n1", resources(1_500, 8_192), Default::default());
-    cluster.request(apply(with_long_grace(worker(polled(None), None))));
+    let mut spec = with_long_grace(worker(polled(None), None));
+    if let Scale::Auto(policy) = &mut spec.scale {
+        policy.metrics[0].target = MetricValue::whole(1);
+    }
+    cluster.request(apply(spec));
     cluster.run(Millis(200));
     let worker = cluster.app("worker");
-    read(&mut cluster, worker, Ok(30), 2);
-    read(&mut cluster, worker, Ok(10 * needed), 10);
+    read(&mut cluster, worker, Ok(3), 2);
+    read(&mut cluster, worker, Ok(jobs), 10);
     (cluster, worker)
+}
+
+/// Declares an app at zero, and holds a request for it.
+fn request_web_app(cluster: &mut TestCluster) -> AppId {
+    let policy = elastic(0, 1, GRACE, vec![ScalingPolicy::Concurrency { target: 1 }]);
+    let mut web = AppSpec { scale: Scale::Auto(policy), ..app("web", 0) };
+    web.traffic.routes.push(route("web.example"));
+    cluster.request(apply(web));
+    let web = cluster.app("web");
+    cluster.hold(NodeId(1), web, 1, 1);
+    web
 }
 
 #[test]
 fn workers_are_tried_until_a_free_one_yields_its_room() {
     let (mut cluster, worker) = full_of_workers(2);
     cluster.agents.entry(NodeId(1)).or_default().stop_takes = Millis(60_000);
-    cluster.request(apply(app("web", 1)));
-    read(&mut cluster, worker, Ok(20), 8);
+    request_web_app(&mut cluster);
+    read(&mut cluster, worker, Ok(2), 8);
     cluster.agents.entry(NodeId(1)).or_default().stop_takes = Millis(0);
-    read(&mut cluster, worker, Ok(20), 5);
+    read(&mut cluster, worker, Ok(2), 5);
     assert_eq!(cluster.running(cluster.app("web")).len(), 1);
-    read(&mut cluster, worker, Ok(20), 70);
+    read(&mut cluster, worker, Ok(2), 70);
     assert_eq!([worker, cluster.app("web")].map(|app| cluster.running(app).len()), [2, 1]);
 }
 
 #[test]
 fn workers_that_poll_yield_their_room_if_their_metric_can_spare_them() {
-    for (needed, expected) in [(0, [2, 1]), (3, [3, 0])] {
+    for (needed, cpu, expected) in [(0, 3, [2, 1]), (3, 3, [3, 0]), (0, 150, [3, 0])] {
         let (mut cluster, worker) = full_of_workers(needed);
         for replica in cluster.agents.values_mut().flat_map(|agent| agent.replicas.values_mut()) {
-            replica.report.activity = Activity::Busy { requests: 0 };
+            (replica.report.activity, replica.report.used) = (Activity::Busy { requests: 0 }, resources(cpu, 64));
         }
-        read(&mut cluster, worker, Ok(10 * needed), 2);
-        let policy = elastic(0, 1, GRACE, vec![ScalingPolicy::Concurrency { target: 1 }]);
-        let mut web = AppSpec { scale: Scale::Auto(policy), ..app("web", 0) };
-        web.traffic.routes.push(route("web.example"));
-        cluster.request(apply(web));
-        let web = cluster.app("web");
-        cluster.hold(NodeId(1), web, 1, 1);
-        read(&mut cluster, worker, Ok(10 * needed), 4);
+        read(&mut cluster, worker, Ok(needed), 2);
+        let web = request_web_app(&mut cluster);
+        read(&mut cluster, worker, Ok(needed), 4);
         assert_eq!([worker, web].map(|app| cluster.running(app).len()), expected);
     }
 }
@@ -320,9 +330,41 @@ fn a_drain_stops_workers_in_time_for_their_job_although_they_have_no_replacement
         let kills = |cluster: &TestCluster| -> Vec<Millis> {
             cluster.agents[&NodeId(1)].replicas.values().filter_map(|one| one.kill_after).collect()
         };
-        read(&mut cluster, worker, Ok(30), stopped_after / 2 + 1);
+        read(&mut cluster, worker, Ok(3), stopped_after / 2 + 1);
         assert_eq!(kills(&cluster).is_empty(), stopped_after > 0);
-        read(&mut cluster, worker, Ok(30), stopped_after / 2 + 1);
-        assert_eq!(kills(&cluster).iter().filter(|after| **after >= deadline.min(Millis(600_000))).count(), 3);
+        read(&mut cluster, worker, Ok(3), stopped_after / 2 + 1);
+        assert_eq!(kills(&cluster).iter().filter(|after| **after >= Millis(600_000)).count(), 3);
     }
+}
+
+#[test]
+fn a_job_is_cut_at_the_deadline_of_a_drain_only_if_that_still_applies() {
+    for is_cancelled in [false, true] {
+        let (mut cluster, worker) = full_of_workers(3);
+        cluster.agents.entry(NodeId(1)).or_default().stop_takes = Millis(300_000);
+        let state = NodeState::Draining { deadline: cluster.now + Millis(10_000) };
+        cluster.request(Request::SetNodeState { node: "n1".to_owned(), state });
+        read(&mut cluster, worker, Ok(3), 2);
+        if is_cancelled {
+            cluster.request(Request::SetNodeState { node: "n1".to_owned(), state: NodeState::Active });
+        }
+        read(&mut cluster, worker, Ok(3), 10);
+        let kills = cluster.agents[&NodeId(1)].replicas.values().filter_map(|one| one.kill_after);
+        assert_eq!(kills.map(|after| after >= Millis(600_000)).collect::<Vec<_>>(), [is_cancelled; 3]);
+    }
+}
+
+#[test]
+fn one_job_does_not_free_a_worker_that_the_rest_of_a_larger_target_needs() {
+    let mut cluster = TestCluster::new(Config::default());
+    cluster.join("n1", resources(1_500, 8_192), Default::default());
+    cluster.request(apply(with_long_grace(worker(polled(None), None))));
+    cluster.run(Millis(200));
+    let worker = cluster.app("worker");
+    read(&mut cluster, worker, Ok(30), 2);
+    read(&mut cluster, worker, Ok(15), 10);
+    cluster.agents.entry(NodeId(1)).or_default().stop_takes = Millis(300_000);
+    request_web_app(&mut cluster);
+    read(&mut cluster, worker, Ok(15), 30);
+    assert_eq!(cluster.core.view().app(worker).map(|row| row.ready), Some(2));
 }

@@ -3,8 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use bellows_types::app::MetricValue;
 use bellows_types::report::StandbyState;
-use bellows_types::units::{Millis, Resources};
+use bellows_types::units::{CpuMilli, Millis, Resources};
 
 use super::preemption::above_min;
 
@@ -24,6 +25,8 @@ const START_MARGIN: Millis = Millis(5_000);
 const SLOW_START: Millis = Millis(30_000);
 /// A worker without a job has ended by then after its stop signal.
 const LONG_JOB: Millis = Millis(5_000);
+/// Celery uses up to 3m to poll an empty queue.
+const MAX_POLLING_CPU: CpuMilli = CpuMilli(10);
 /// A replica must be idle for this long before it yields to an app whose clients do not wait.
 pub(super) const IDLE_FOR_OTHERS: Millis = Millis(5_000);
 
@@ -139,11 +142,14 @@ pub(super) fn candidates(view: &ClusterView<'_>, app: AppId, status: &AppStatus)
 fn kept_for_metrics(view: &ClusterView<'_>, app: AppId, status: &AppStatus) -> u32 {
     match status.scaling.as_ref().filter(|scaling| status.is_worker && !scaling.metrics.is_empty()) {
         Some(scaling) if scaling.reading.missing_metrics.is_empty() => {
-            // Those that turn out to be in a job do their share of the work. So others are tried, until a free one ends.
+            // Each one that turns out to be in a job accounts for one job of the value. If the rest needs fewer, another one is tried.
             let retiring = status.retiring.iter().filter_map(|id| view.state.replicas.get(*id));
-            match retiring.filter(|one| one.is_retiring_for_room() && is_in_long_job(view, one)).count() {
+            let jobs = retiring.filter(|one| one.is_retiring_for_room() && is_in_long_job(view, one)).count();
+            let metrics = view.model.apps.get(&app).into_iter().flat_map(|declared| declared.current.spec.metrics());
+            let target = metrics.map(|metric| metric.target).fold(MetricValue::whole(1), MetricValue::max);
+            match MetricValue::whole(jobs as u64).0 / target.0 {
                 0 => needed(view, app),
-                finishing => scaling.reading.required(0).saturating_sub(u32::try_from(finishing).unwrap_or(u32::MAX)),
+                fewer => scaling.reading.required(0).saturating_sub(u32::try_from(fewer).unwrap_or(u32::MAX)),
             }
         }
         Some(_) => u32::MAX,
@@ -224,7 +230,12 @@ pub fn is_yielding(view: &ClusterView<'_>, replica: &Replica) -> bool {
 
 /// Workers such as Celery's poll their queue, so they never look idle. Their metrics say how many of them are.
 fn idle_for(view: &ClusterView<'_>, replica: &Replica) -> Option<Millis> {
-    let may_only_poll = || !replica.observed.busy_mark && is_worker(view, replica) && has_metrics(view, replica);
+    let may_only_poll = || {
+        replica.observed.used.cpu <= MAX_POLLING_CPU
+            && !replica.observed.busy_mark
+            && is_worker(view, replica)
+            && has_metrics(view, replica)
+    };
     match replica.observed.activity {
         Activity::Idle { duration } => Some(duration),
         Activity::Busy { requests: 0 } if may_only_poll() => Some(IDLE_FOR_OTHERS),

@@ -20,6 +20,7 @@ use super::trial;
 use crate::autoscale::evaluate::{lower_wanted, lower_wanted_to_running};
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::AppId;
+use crate::input::Activity;
 use crate::placement::classes::take_class;
 use crate::placement::filters::{PlacementRequest, has_reached_max_per_node, lacks_only_room};
 use crate::placement::measured::placed_spec;
@@ -225,6 +226,11 @@ fn give_up(ctx: &mut LeaderContext<'_>, victim: Victim, claimant: AppId) {
         _ => "another app".to_owned(),
     };
     let (state, why) = match victim.kind {
+        VictimKind::Idle
+            if ctx.state.replicas.at(victim.slot).observed.activity == (Activity::Busy { requests: 0 }) =>
+        {
+            ("a spare", "it uses next to no CPU and its metrics do not require it".to_owned())
+        }
         VictimKind::Idle => ("an idle", format!("it has been idle for {} s", victim.unused_for.0 / 1_000)),
         VictimKind::Unready => ("an unready", "it is neither ready nor required".to_owned()),
         VictimKind::Overdue => ("an unready", "its start takes too long".to_owned()),
