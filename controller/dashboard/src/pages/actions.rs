@@ -3,6 +3,7 @@
 use bellows_appfile::units::duration_ms;
 use bellows_core::model::{App, split_key};
 use bellows_types::Millis;
+use bellows_types::app::bounds;
 use bellows_types::wire::check_text;
 use maud::{Markup, html};
 use tonic::Status;
@@ -71,6 +72,9 @@ impl PageView<'_> {
             "scale" => PageAction::Scale { replicas: number },
             "override" => {
                 let length = duration_ms(self.get("for")).map_err(Status::invalid_argument)?;
+                if !bounds::OVERRIDE_MS.contains(length) {
+                    return Err(Status::invalid_argument("an override lasts from 1 s to 31 days"));
+                }
                 PageAction::Override { replicas_for: Some((number, Millis(length))) }
             }
             "resume" => PageAction::Override { replicas_for: None },

@@ -59,6 +59,8 @@ fn changes_from_another_machine_need_tls_a_session_and_its_form() {
     assert_eq!(cli.rows(&["apps"])[0]["wanted"], 1);
     assert!(post(&action, cookie, token).contains("Accepted"));
     assert_eq!(cli.rows(&["apps"])[0]["wanted"], 2);
+    let form = format!("action=override&name=default/web&number=1&for=0s&token={token}");
+    assert!(request(&["-b", cookie, "-d", &form, &action]).contains("from 1 s to 31 days"));
     post(&format!("{origin}/logout"), cookie, token);
     is_forbidden(post(&action, cookie, token));
     cluster.down();
