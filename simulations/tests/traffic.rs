@@ -48,3 +48,10 @@ fn seeds_that_once_failed() {
         assert!(report.holds(), "{report}");
     }
 }
+
+/// A request is refused while the only free room belongs to the wake of another app.
+#[test]
+fn room_that_a_wake_waits_for_is_not_free() {
+    let report = run(644..645);
+    assert!(report.holds(), "{report}");
+}

@@ -62,7 +62,7 @@ impl Simulation {
     }
 
     fn could_make_room(&self, server: ServerIndex, app: AppIndex) -> bool {
-        let mut room: Resources = self.free_room(server);
+        let mut room: Resources = self.free_room(server) - self.awaited_by_wakes(server);
         let mut taken: BTreeMap<AppIndex, usize> = BTreeMap::new();
         let is_idle = |one: &RunningProgram| one.was_ready && !one.is_busy() && one.busy_at + IDLE_MS <= self.now;
         let is_serving_here =
