@@ -189,6 +189,12 @@ fn adopt_declaration(now: Timestamp, status: &mut AppStatus, declared: &App, lea
                 // The bounds changed after the last decision.
                 (scaling.reason, scaling.decided_at) = (recorded.why.clone(), recorded.at);
             }
+            if let BoundsSource::Override { until } = scaling.bounds.source
+                && scaling.reason.code != "overridden"
+            {
+                scaling.reason =
+                    Reason::new("overridden", format!("the policy is overridden with {bounded} until {}", until.utc()));
+            }
             let has_expired =
                 scaling.reason.code == "overridden" && declared.scale_override.is_some_and(|old| now >= old.until);
             if has_expired || (scaling.bounds.source == BoundsSource::Schedule && bounded != scaling.wanted) {

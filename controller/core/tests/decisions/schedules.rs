@@ -186,3 +186,12 @@ fn a_new_leader_does_not_show_an_expired_override() {
     let answer = cluster.core.view().explain_app(app).remove(0).answer;
     assert!(answer.contains("the override has expired"), "{answer}");
 }
+
+#[test]
+fn the_override_stays_the_reason_when_the_policy_changes() {
+    let (mut cluster, app) = cluster_with(web(1, Vec::new()), Millis(200));
+    set_override(&mut cluster, "web", Some((9, Millis(80_000))));
+    cluster.request(apply(web(2, Vec::new())));
+    let answer = cluster.core.view().explain_app(app).remove(0).answer;
+    assert!(answer.contains("overridden with 9"), "{answer}");
+}
