@@ -1,6 +1,7 @@
 //! Turns the difference between wanted and observed replicas into orders.
 
 pub mod allowances;
+pub mod drains;
 pub mod eviction;
 pub mod failures;
 pub mod orders;
@@ -35,6 +36,9 @@ pub fn plan_changed_apps(ctx: &mut LeaderContext<'_>) {
         ctx.plan_all();
     }
     if !ctx.state.has_quorum || ctx.model.observing || ctx.model.incarnation == 0 {
+        return;
+    }
+    if restore::has_outdated_drain(&ctx.view()) {
         return;
     }
     if !ctx.view().waits_for_id_skip() {
@@ -89,6 +93,7 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
     crate::routing::update_last_resorts(ctx, app);
     retire::stop_discarded(ctx, app);
     if !ctx.model.apps.contains_key(&app) {
+        drains::enforce_deadlines(ctx, app);
         retire::retire_removed_app(ctx, app);
         allowances::plan(ctx, app);
         return;
@@ -96,7 +101,8 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
     crate::routing::mark_asleep(ctx, app);
     rebalance::follow_moves(ctx, app);
     standby::retire_outdated(ctx, app);
-    retire::expire_drains(ctx, app);
+    drains::enforce_deadlines(ctx, app);
+
     retire::advance_all(ctx, app);
     trial::end_abandoned(ctx, app);
     // Until that record is committed, the revision's replicas look like surplus trials, and the earlier revision's look missing.

@@ -58,9 +58,8 @@ impl ReplicaPlan {
         let room = limit.saturating_sub(current + observed.outdated);
 
         let unpark = missing.min(unparkable).min(room);
-        // A replica on a silent node may still serve: do not start its replacement yet.
-        let unseen =
-            assumed.min(wanted).saturating_sub(current + observed.outdated + observed.retiring + observed.stopping);
+        // A replica on a silent node may still serve: do not start its replacement yet. That includes the successor of one that ends.
+        let unseen = assumed.min(wanted).saturating_sub(current + observed.outdated);
         let starts = (missing - unpark).min(room - unpark).saturating_sub(unseen).saturating_sub(backing_off);
         let replace = starts.min(observed.lost);
 

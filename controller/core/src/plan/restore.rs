@@ -6,13 +6,29 @@ use bellows_types::volume::{HeldVolume, VolumeFileState};
 use bellows_types::{Millis, NodeId};
 
 use crate::context::{ClusterView, LeaderContext};
-use crate::model::command::Change;
+use crate::model::Model;
+use crate::model::command::{Change, NodeState};
 
 /// Time for a commit to arrive before its proposal is repeated.
 const REPEAT_AFTER: Millis = Millis(1_000);
 
+/// Ends the drains of the restored state first. They may have been cancelled since, and their deadlines would stop replicas at once.
 pub fn skip_ids(ctx: &mut LeaderContext<'_>) {
-    propose(ctx, Change::SkipIds { incarnation: ctx.model.incarnation });
+    let model = ctx.model;
+    let ends = draining_nodes(model).map(|node| {
+        let state = if model.is_drained_by_pool(node) { NodeState::Active } else { NodeState::Cordoned };
+        Change::SetNodeState { node, state }
+    });
+    propose(ctx, ends.chain([Change::SkipIds { incarnation: model.incarnation }]));
+}
+
+/// Returns whether [`skip_ids`] has yet to end a drain. No app is planned until then.
+pub fn has_outdated_drain(view: &ClusterView<'_>) -> bool {
+    view.waits_for_id_skip() && draining_nodes(view.model).next().is_some()
+}
+
+fn draining_nodes(model: &Model) -> impl Iterator<Item = NodeId> {
+    model.nodes.iter().filter(|(_, node)| matches!(node.state, NodeState::Draining { .. })).map(|(id, _)| *id)
 }
 
 /// Keeps `Model::awaited_nodes` up to date. A node with newer data is awaited until an operator has decided about that data, so that the
@@ -27,7 +43,7 @@ pub fn record_awaited_nodes(ctx: &mut LeaderContext<'_>) {
     let added: Vec<NodeId> = holders.difference(awaited).copied().collect();
     let removed: Vec<NodeId> = awaited.difference(&holders).copied().filter(|node| !view.is_unheard(*node)).collect();
     if !added.is_empty() || !removed.is_empty() {
-        propose(ctx, Change::AwaitNodes { added, removed });
+        propose(ctx, [Change::AwaitNodes { added, removed }]);
     }
 }
 
@@ -36,9 +52,9 @@ fn is_newer(view: &ClusterView<'_>, file: &HeldVolume) -> bool {
     file.state == VolumeFileState::Active && record.is_some_and(|record| record.generation < file.label.generation)
 }
 
-fn propose(ctx: &mut LeaderContext<'_>, change: Change) {
+fn propose(ctx: &mut LeaderContext<'_>, changes: impl IntoIterator<Item = Change>) {
     if ctx.now >= ctx.state.restore_record_due {
         ctx.state.restore_record_due = ctx.now + REPEAT_AFTER;
-        ctx.propose(change);
+        changes.into_iter().for_each(|change| ctx.propose(change));
     }
 }

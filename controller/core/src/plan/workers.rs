@@ -10,7 +10,7 @@ use crate::context::ClusterView;
 use crate::effect::OrderAction;
 use crate::ids::AppId;
 use crate::input::Activity;
-use crate::model::App;
+
 use crate::state::replica::{Replica, Retirement, RetirementCause, RetirementStage};
 
 const LONGEST_GRACE_FOR_ROOM: Millis = Millis(45_000);
@@ -25,6 +25,11 @@ pub fn is_worker(view: &ClusterView<'_>, replica: &Replica) -> bool {
 /// Returns whether the app's metrics tell how many replicas it needs. Such a worker may be in a job although it looks idle.
 pub fn has_metrics(view: &ClusterView<'_>, replica: &Replica) -> bool {
     view.model.apps.get(&replica.app).is_some_and(|declared| !declared.current.spec.metrics().is_empty())
+}
+
+/// Returns whether the replica runs the revision that its app serves.
+fn is_serving(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    view.model.apps.get(&replica.app).is_some_and(|declared| declared.serving().runs_like(replica.revision))
 }
 
 /// Returns how long a retiring replica may finish its work.
@@ -67,6 +72,8 @@ pub fn grace_when_idle(view: &ClusterView<'_>, replica: &Replica) -> Millis {
 }
 
 /// Returns the order that stops a worker between two jobs. Parking does not keep jobs away from it.
+///
+/// The deadline of a drain is never part of it, because an agent does not postpone a stop and the drain may be cancelled.
 pub fn stop_after_job(view: &ClusterView<'_>, replica: &Replica, deadline: Timestamp) -> Option<OrderAction> {
     let has_ports = view.spec_of(&replica.origin()).is_some_and(|spec| !spec.ports.is_empty());
     let may_have_requests = has_ports && (!replica.observed.parked || replica.observed.requests > 0);
@@ -77,19 +84,8 @@ pub fn stop_after_job(view: &ClusterView<'_>, replica: &Replica, deadline: Times
     {
         return None;
     }
-    // A replica with a volume stays on a drained node, so that deadline is not its own.
-    let stays = view.model.apps.get(&replica.app).is_some_and(|declared| declared.has_volumes());
-    // An agent never postpones a stop, and a drain may be cancelled. See `is_cut_by_drain`.
-    let is_final = !stays && !has_metrics(view, replica);
-    let deadline =
-        drain_deadline(view, replica.node).filter(|_| is_final).map_or(deadline, |of_node| of_node.min(deadline));
-    Some(OrderAction::StopAfterJob { deadline: deadline - view.now, grace: view.stop_times(replica.app).0 })
-}
 
-/// Returns whether a worker needs a second order when the deadline of its node's drain has passed.
-pub fn is_cut_by_drain(view: &ClusterView<'_>, replica: &Replica) -> bool {
-    has_metrics(view, replica)
-        && replica.retirement.as_ref().is_some_and(|one| one.cause == RetirementCause::Drained && one.after_job)
+    Some(OrderAction::StopAfterJob { deadline: deadline - view.now, grace: view.stop_times(replica.app).0 })
 }
 
 /// Returns whether the replica ends only because an elastic app can do without it.
@@ -97,7 +93,7 @@ pub fn is_by_autoscaler(view: &ClusterView<'_>, replica: &Replica, retirement: &
     let Some(declared) = view.model.apps.get(&replica.app) else { return false };
     retirement.cause == RetirementCause::Surplus
         && matches!(declared.current.spec.scale, Scale::Auto(_))
-        && declared.serving().runs_like(replica.revision)
+        && is_serving(view, replica)
         && !view.is_paused(declared)
         && drain_deadline(view, replica.node).is_none_or(|deadline| view.now < deadline)
 }
@@ -113,18 +109,18 @@ pub fn waits_until_idle(view: &ClusterView<'_>, replica: &Replica, retirement: &
 /// Returns whether the replica ends only to even out the cluster.
 pub(super) fn is_only_moved(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> bool {
     retirement.cause == RetirementCause::Moved
-        && view.model.apps.get(&replica.app).is_some_and(|declared| declared.serving().runs_like(replica.revision))
+        && is_serving(view, replica)
         && view.wanted(replica.app) > 0
         && drain_deadline(view, replica.node).is_none()
 }
 
 /// Returns whether a release has made a replica outdated that the autoscaler keeps for its busy mark.
 pub fn is_overtaken_by_release(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> bool {
-    let is_outdated = |declared: &App| !declared.serving().runs_like(replica.revision);
     retirement.cause == RetirementCause::Surplus
         && retirement.stage <= RetirementStage::Parked
         && replica.observed.busy_mark
-        && view.model.apps.get(&replica.app).is_some_and(is_outdated)
+        && view.model.apps.contains_key(&replica.app)
+        && !is_serving(view, replica)
         && drain_deadline(view, replica.node).is_none()
 }
 
@@ -141,10 +137,9 @@ pub fn deadline(view: &ClusterView<'_>, replica: &Replica, retirement: &Retireme
     let length = view.stop_times(replica.app).1.max(view.limits.min_observation);
     let extended = marked_at.filter(|_| is_moved || is_by_autoscaler(view, replica, retirement)).map(|at| at + length);
     // A release must not wait for them, because this replica counts for the app's budget.
-    let is_current = |declared: &App| declared.serving().runs_like(replica.revision);
-    let is_unhurried = observed.requests > 0
-        && view.model.is_drained_by_pool(replica.node)
-        && view.model.apps.get(&replica.app).is_some_and(is_current);
+
+    let is_unhurried =
+        observed.requests > 0 && view.model.is_drained_by_pool(replica.node) && is_serving(view, replica);
     let for_requests =
         is_unhurried.then(|| (view.now + view.limits.min_observation).min(retirement.since + SHORTEST_DRAIN_FOR_POOL));
     extended.into_iter().chain(for_requests).fold(retirement.deadline, Timestamp::max)

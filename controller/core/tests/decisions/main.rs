@@ -6,6 +6,7 @@ mod certificates;
 mod convergence;
 mod defaults;
 mod demand;
+mod drained_workers;
 mod fallback;
 mod idempotency;
 mod images;

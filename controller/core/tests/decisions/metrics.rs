@@ -18,7 +18,7 @@ use crate::support::app::{app, apply, elastic, remove, resources, route};
 
 const GRACE: Millis = Millis(5_000);
 
-fn polled(password_secret: Option<&str>) -> MetricSource {
+pub fn polled(password_secret: Option<&str>) -> MetricSource {
     let options = SourceOptions {
         period: Millis(1_000),
         password_secret: password_secret.map(str::to_owned),
@@ -27,7 +27,7 @@ fn polled(password_secret: Option<&str>) -> MetricSource {
     MetricSource::Http { url: "http://queue".to_owned(), field: String::new(), options }
 }
 
-fn worker(source: MetricSource, fallback: Option<u32>) -> AppSpec {
+pub fn worker(source: MetricSource, fallback: Option<u32>) -> AppSpec {
     let metric = MetricPolicy { name: "backlog".to_owned(), target: MetricValue::whole(10), fallback, source };
     let policy = Autoscaling { metrics: vec![metric], ..elastic(0, 20, GRACE, Vec::new()) };
     AppSpec { scale: Scale::Auto(policy), ports: Vec::new(), drain_deadline: Millis(600_000), ..app("worker", 0) }
@@ -308,8 +308,14 @@ fn workers_are_tried_until_a_free_one_yields_its_room() {
 
 #[test]
 fn workers_that_poll_yield_their_room_if_their_metric_can_spare_them() {
-    for (needed, cpu, expected) in [(0, 3, [2, 1]), (3, 3, [3, 0]), (0, 150, [3, 0])] {
+    let cases = [(0, 3, false, [2, 1]), (3, 3, false, [3, 0]), (0, 150, false, [3, 0]), (0, 150, true, [2, 1])];
+    for (needed, cpu, marks_jobs, expected) in cases {
         let (mut cluster, worker) = full_of_workers(needed);
+        for is_marked in [marks_jobs, false] {
+            let replicas = cluster.agents.values_mut().flat_map(|agent| agent.replicas.values_mut());
+            replicas.for_each(|replica| replica.report.busy_mark = is_marked);
+            read(&mut cluster, worker, Ok(needed), 5);
+        }
         for replica in cluster.agents.values_mut().flat_map(|agent| agent.replicas.values_mut()) {
             (replica.report.activity, replica.report.used) = (Activity::Busy { requests: 0 }, resources(cpu, 64));
         }
@@ -338,23 +344,6 @@ fn a_drain_stops_workers_in_time_for_their_job_although_they_have_no_replacement
 }
 
 #[test]
-fn a_job_is_cut_at_the_deadline_of_a_drain_only_if_that_still_applies() {
-    for is_cancelled in [false, true] {
-        let (mut cluster, worker) = full_of_workers(3);
-        cluster.agents.entry(NodeId(1)).or_default().stop_takes = Millis(300_000);
-        let state = NodeState::Draining { deadline: cluster.now + Millis(10_000) };
-        cluster.request(Request::SetNodeState { node: "n1".to_owned(), state });
-        read(&mut cluster, worker, Ok(3), 2);
-        if is_cancelled {
-            cluster.request(Request::SetNodeState { node: "n1".to_owned(), state: NodeState::Active });
-        }
-        read(&mut cluster, worker, Ok(3), 10);
-        let kills = cluster.agents[&NodeId(1)].replicas.values().filter_map(|one| one.kill_after);
-        assert_eq!(kills.map(|after| after >= Millis(600_000)).collect::<Vec<_>>(), [is_cancelled; 3]);
-    }
-}
-
-#[test]
 fn one_job_does_not_free_a_worker_that_the_rest_of_a_larger_target_needs() {
     let mut cluster = TestCluster::new(Config::default());
     cluster.join("n1", resources(1_500, 8_192), Default::default());
@@ -367,4 +356,13 @@ fn one_job_does_not_free_a_worker_that_the_rest_of_a_larger_target_needs() {
     request_web_app(&mut cluster);
     read(&mut cluster, worker, Ok(15), 30);
     assert_eq!(cluster.core.view().app(worker).map(|row| row.ready), Some(2));
+}
+
+#[test]
+fn one_worker_stays_if_the_metric_lacks_the_jobs_in_progress() {
+    let (mut cluster, worker) = full_of_workers(0);
+    cluster.agents.entry(NodeId(1)).or_default().stop_takes = Millis(300_000);
+    request_web_app(&mut cluster);
+    read(&mut cluster, worker, Ok(0), 30);
+    assert_eq!(cluster.core.view().app(worker).map(|row| row.ready), Some(1));
 }

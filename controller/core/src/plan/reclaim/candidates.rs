@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use bellows_types::app::MetricValue;
 use bellows_types::report::StandbyState;
+use bellows_types::time::Timestamp;
 use bellows_types::units::{CpuMilli, Millis, Resources};
 
 use super::preemption::above_min;
-
 use super::{RoomClaim, Urgency, needed};
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
@@ -140,21 +140,26 @@ pub(super) fn candidates(view: &ClusterView<'_>, app: AppId, status: &AppStatus)
 
 /// A worker looks idle while its job waits for I/O. Its metrics know better, and without a value none of its replicas counts as unneeded.
 fn kept_for_metrics(view: &ClusterView<'_>, app: AppId, status: &AppStatus) -> u32 {
-    match status.scaling.as_ref().filter(|scaling| status.is_worker && !scaling.metrics.is_empty()) {
-        Some(scaling) if scaling.reading.missing_metrics.is_empty() => {
-            // Each one that turns out to be in a job accounts for one job of the value. If the rest needs fewer, another one is tried.
-            let retiring = status.retiring.iter().filter_map(|id| view.state.replicas.get(*id));
-            let jobs = retiring.filter(|one| one.is_retiring_for_room() && is_in_long_job(view, one)).count();
-            let metrics = view.model.apps.get(&app).into_iter().flat_map(|declared| declared.current.spec.metrics());
-            let target = metrics.map(|metric| metric.target).fold(MetricValue::whole(1), MetricValue::max);
-            match MetricValue::whole(jobs as u64).0 / target.0 {
-                0 => needed(view, app),
-                fewer => scaling.reading.required(0).saturating_sub(u32::try_from(fewer).unwrap_or(u32::MAX)),
-            }
-        }
-        Some(_) => u32::MAX,
-        None => 0,
+    let Some(scaling) = status.scaling.as_ref().filter(|scaling| status.is_worker && !scaling.metrics.is_empty())
+    else {
+        return 0;
+    };
+    if !scaling.reading.missing_metrics.is_empty() {
+        return u32::MAX;
     }
+    // Each one that turns out to be in a job accounts for one job of the value. If the rest needs fewer, another one is tried.
+    let retiring = status.retiring.iter().filter_map(|id| view.state.replicas.get(*id));
+    let found = retiring.filter(|one| one.is_retiring_for_room() && is_in_long_job(view, one)).count();
+    let metrics = view.model.apps.get(&app).into_iter().flat_map(|declared| declared.current.spec.metrics());
+    let target = metrics.map(|metric| metric.target).fold(MetricValue::whole(1), MetricValue::max);
+    let (jobs, required) = (MetricValue::whole(found as u64), scaling.reading.required(0));
+    let kept = match jobs.0 / target.0 {
+        0 => needed(view, app),
+        fewer => required.saturating_sub(u32::try_from(fewer).unwrap_or(u32::MAX)),
+    };
+    // If the value lacks jobs in progress, the last worker may be in one too. New jobs would then have neither a worker nor room.
+    let lacks_jobs = jobs.0 > target.0.saturating_mul(required.into());
+    kept.max(lacks_jobs.into())
 }
 
 /// Returns how many replicas the app needs beside those for requests that get no answers. `None` while it has no such requests.
@@ -228,11 +233,13 @@ pub fn is_yielding(view: &ClusterView<'_>, replica: &Replica) -> bool {
     is_stalled || (idle_for(view, replica).is_some() && status.requests.held == 0)
 }
 
-/// Workers such as Celery's poll their queue, so they never look idle. Their metrics say how many of them are.
+/// Workers such as Celery's poll their queue, so they never look idle. Their metrics say how many of them are. One that uses more CPU
+/// than polling needs counts as in a job, unless it marks its jobs.
 fn idle_for(view: &ClusterView<'_>, replica: &Replica) -> Option<Millis> {
     let may_only_poll = || {
-        replica.observed.used.cpu <= MAX_POLLING_CPU
-            && !replica.observed.busy_mark
+        let observed = &replica.observed;
+        (observed.used.cpu <= MAX_POLLING_CPU || observed.marked_at > Timestamp(0))
+            && !observed.busy_mark
             && is_worker(view, replica)
             && has_metrics(view, replica)
     };

@@ -229,7 +229,7 @@ fn give_up(ctx: &mut LeaderContext<'_>, victim: Victim, claimant: AppId) {
         VictimKind::Idle
             if ctx.state.replicas.at(victim.slot).observed.activity == (Activity::Busy { requests: 0 }) =>
         {
-            ("a spare", "it uses next to no CPU and its metrics do not require it".to_owned())
+            ("a spare", "it shows no sign of a job and its metrics do not require it".to_owned())
         }
         VictimKind::Idle => ("an idle", format!("it has been idle for {} s", victim.unused_for.0 / 1_000)),
         VictimKind::Unready => ("an unready", "it is neither ready nor required".to_owned()),

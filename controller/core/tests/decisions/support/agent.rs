@@ -280,11 +280,12 @@ impl FakeAgent {
                     replica.report.activity = Activity::Busy { requests: 1 };
                     return Err((RejectionCause::Busy, "a request came in"));
                 }
-                replica.kill_after = match order.action {
+                let kill_after = match order.action {
                     OrderAction::Stop { grace, .. } => Some(grace),
                     OrderAction::StopAfterJob { deadline, grace } => Some(deadline + grace),
                     _ => None,
                 };
+                replica.kill_after = kill_after.into_iter().chain(replica.kill_after).min();
                 replica.report.lifecycle = Lifecycle::Stopping;
                 replica.report.ready = false;
                 replica.ready_at = None;

@@ -1,0 +1,125 @@
+//! The deadline of a drain ends a job if and only if it still applies when it passes.
+
+use bellows_core::Config;
+use bellows_core::ids::{NodeId, ReplicaId};
+use bellows_core::input::Request;
+use bellows_core::model::command::{MetricUpdate, NodeState};
+use bellows_types::app::{MetricSource, MetricValue};
+use bellows_types::{AppSpec, Millis};
+
+use crate::metrics::worker;
+use crate::restored::restore;
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, remove, resources};
+
+const DRAINED: NodeId = NodeId(1);
+const TIME_FOR_JOB: Millis = Millis(600_000);
+
+/// With metrics, with metrics and a port, and with neither.
+fn kinds_of_worker() -> [AppSpec; 3] {
+    let with_metrics = worker(MetricSource::Pushed { max_age: TIME_FOR_JOB }, None);
+    let with_port = AppSpec { ports: app("web", 0).ports, ..with_metrics.clone() };
+    [with_metrics, with_port, AppSpec { ports: Vec::new(), drain_deadline: TIME_FOR_JOB, ..app("worker", 1) }]
+}
+
+/// Returns a cluster whose only worker runs on the first node, and needs five minutes for its job.
+fn cluster_with(spec: AppSpec) -> (TestCluster, ReplicaId) {
+    let mut cluster = TestCluster::new(Config::default());
+    cluster.join("n1", resources(8_000, 8_192), Default::default());
+    cluster.agents.entry(DRAINED).or_default().stop_takes = Millis(300_000);
+    cluster.request(apply(spec));
+    let (tenant, app, name) = ("default".to_owned(), "worker".to_owned(), "backlog".to_owned());
+    cluster.request(Request::SetMetric(MetricUpdate { tenant, app, name, value: MetricValue::whole(1) }));
+    cluster.run(Millis(3_000));
+    cluster.join("n2", resources(8_000, 8_192), Default::default());
+    let replica = cluster.running(cluster.app("worker"))[0];
+    (cluster, replica)
+}
+
+fn set_state(cluster: &mut TestCluster, state: NodeState) {
+    cluster.request(Request::SetNodeState { node: "n1".to_owned(), state });
+}
+
+fn drain(cluster: &mut TestCluster, within: Millis) {
+    set_state(cluster, NodeState::Draining { deadline: cluster.now + within });
+}
+
+fn may_finish_job(cluster: &TestCluster, replica: ReplicaId) -> bool {
+    let kill_after = cluster.agents[&DRAINED].replicas[&replica].kill_after;
+    kill_after.expect("its stop is ordered") > Millis(500_000)
+}
+
+type Disturbance = fn(&mut TestCluster);
+
+#[test]
+fn a_job_is_ended_at_the_deadline_of_a_drain_only_if_that_still_applies() {
+    let cases: [(&str, Disturbance, bool); 7] = [
+        ("nothing", |_| {}, false),
+        ("a new leader", TestCluster::elect_leader, false),
+        ("a new session", |cluster| cluster.disconnect(DRAINED), false),
+        ("removal", |cluster| drop(cluster.request(remove("worker"))), false),
+        (
+            "removal and a new leader",
+            |cluster| {
+                cluster.request(remove("worker"));
+                cluster.elect_leader();
+            },
+            false,
+        ),
+        ("cancellation", |cluster| set_state(cluster, NodeState::Active), true),
+        ("extension", |cluster| drain(cluster, TIME_FOR_JOB), true),
+    ];
+    for (kind, spec) in kinds_of_worker().into_iter().enumerate() {
+        for (what, disturb, is_kept) in cases {
+            let (mut cluster, replica) = cluster_with(spec.clone());
+            drain(&mut cluster, Millis(15_000));
+            cluster.run(Millis(5_000));
+            disturb(&mut cluster);
+            cluster.run(Millis(9_000));
+            assert!(may_finish_job(&cluster, replica), "worker {kind} before the deadline, after {what}");
+            cluster.run(Millis(2_000));
+            assert_eq!(may_finish_job(&cluster, replica), is_kept, "worker {kind} after {what}");
+        }
+    }
+}
+
+#[test]
+fn the_deadline_applies_to_a_worker_that_was_stopping_before_the_drain() {
+    for spec in kinds_of_worker() {
+        let (mut cluster, replica) = cluster_with(spec.clone());
+        cluster.request(apply(AppSpec { image: "new".to_owned(), ..spec }));
+        cluster.run(Millis(15_000));
+        assert!(may_finish_job(&cluster, replica));
+        drain(&mut cluster, Millis(5_000));
+        cluster.run(Millis(20_000));
+        assert!(!may_finish_job(&cluster, replica));
+        let events = cluster.events.iter().filter(|event| event.replica == Some(replica));
+        assert_eq!(events.filter(|event| event.reason.code == "drain_deadline").count(), 1);
+    }
+}
+
+#[test]
+fn a_restored_backup_only_cordons_a_node_that_was_being_drained() {
+    for spec in kinds_of_worker() {
+        let (mut cluster, replica) = cluster_with(spec);
+        let mut copy = (cluster.core.applied(), cluster.core.model().clone());
+        copy.1.nodes.get_mut(&DRAINED).expect("it has joined").state = NodeState::Draining { deadline: cluster.now };
+        restore(&mut cluster, &copy, Config { restored: true, leadership_id: 2, ..Config::default() });
+        assert_eq!(cluster.core.model().nodes[&DRAINED].state, NodeState::Cordoned);
+        assert_eq!(cluster.agents[&DRAINED].replicas[&replica].kill_after, None);
+    }
+}
+
+#[test]
+fn a_new_leader_does_not_replace_a_stopping_worker_again_while_its_successor_is_unheard() {
+    for spec in kinds_of_worker() {
+        let (mut cluster, _) = cluster_with(spec);
+        drain(&mut cluster, TIME_FOR_JOB);
+        cluster.run(Millis(5_000));
+        set_state(&mut cluster, NodeState::Active);
+        cluster.agents.entry(NodeId(2)).or_default().silent = true;
+        cluster.elect_leader();
+        cluster.run(Millis(2_000));
+        assert_eq!(cluster.agents[&DRAINED].replicas.len(), 1);
+    }
+}
