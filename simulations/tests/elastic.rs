@@ -12,13 +12,15 @@ fn wave(minutes: u64, low: u64, high: u64) -> Vec<u64> {
 
 #[test]
 fn pools_keep_their_promises_under_faults() {
-    let mut reasons = BTreeSet::new();
+    let (mut reasons, mut last_jobs, mut interrupted_jobs) = (BTreeSet::new(), 0, 0);
     // 127: most nodes are lost.
     for seed in (0..8).chain([127]) {
         let counts = run_with_faults(seed).unwrap_or_else(|problem| panic!("seed {seed}: {problem}"));
         assert!(counts.leaders > 1 && counts.servers_created > 1, "{counts:?}");
+        (last_jobs, interrupted_jobs) = (last_jobs + counts.last_jobs, interrupted_jobs + counts.interrupted_jobs);
         reasons.extend(counts.reasons.into_keys());
     }
+    assert!(last_jobs > 100 && interrupted_jobs > 0, "{last_jobs} jobs, {interrupted_jobs} interrupted");
     for reason in [
         "server_kept",
         "server_unneeded",

@@ -1,4 +1,4 @@
-//! An agent whose replicas always start, and are idle unless they are given requests.
+//! An agent whose replicas always start, and are idle unless they are given requests. A worker finishes its job after its stop signal.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +11,28 @@ use bellows_core::input::{
 };
 use bellows_core::model::Model;
 use bellows_core::state::metrics::MetricAssignment;
+use bellows_types::reason::Reason;
 use bellows_types::{Millis, Resources, Timestamp};
 
 const START_TIME: Millis = Millis(5_000);
+/// A job takes one to four times this long after the stop signal.
+const JOB_STEP: Millis = Millis(60_000);
+/// Longer than any job.
+pub(super) const TIME_FOR_JOB: Millis = Millis(300_000);
+
+/// The job that a stopping worker finishes.
+#[derive(Clone, Debug)]
+pub(super) struct LastJob {
+    done_at: Timestamp,
+    pub kill_at: Timestamp,
+    reason: Reason,
+}
+
+impl LastJob {
+    pub fn is_interrupted(&self) -> bool {
+        self.kill_at < self.done_at
+    }
+}
 
 #[derive(Default)]
 pub(super) struct SimpleAgent {
@@ -24,6 +43,7 @@ pub(super) struct SimpleAgent {
     /// With the time of their start.
     pub replicas: BTreeMap<ReplicaId, (ReplicaReport, Timestamp)>,
     pub rejected: Vec<RejectedOrder>,
+    pub jobs: BTreeMap<ReplicaId, LastJob>,
     /// The metrics that it reads in this session.
     pub assignments: BTreeMap<AppId, MetricAssignment>,
 }
@@ -64,12 +84,26 @@ impl SimpleAgent {
                     message: "it has requests".to_owned(),
                 });
             }
-            OrderAction::Stop { .. } | OrderAction::StopAfterJob { .. } => {
-                (report.lifecycle, report.ready) = (Lifecycle::Ended, false);
-                report.termination =
-                    Some(Termination { exit: ExitStatus::Signal(15), reason, requested: true, at: now });
-            }
+            OrderAction::Stop { grace, .. } => self.stop(now, model, id, now + grace, reason),
+            OrderAction::StopAfterJob { deadline, grace } => self.stop(now, model, id, now + deadline + grace, reason),
             OrderAction::Start { .. } | OrderAction::Standby(_) | OrderAction::Wake(_) => {}
+        }
+    }
+
+    /// A later order can only bring the kill forward.
+    fn stop(&mut self, now: Timestamp, model: &Model, id: ReplicaId, kill_at: Timestamp, reason: Reason) {
+        let Some((report, _)) = self.replicas.get_mut(&id).filter(|(report, _)| report.termination.is_none()) else {
+            return;
+        };
+        let is_worker = model.apps.get(&report.app).is_some_and(|declared| declared.current.spec.takes_jobs());
+        if is_worker && report.ready {
+            let done_at = now + Millis(JOB_STEP.0 * (1 + report.uptime.0 / 1_000 % 4));
+            self.jobs.insert(id, LastJob { done_at, kill_at, reason: reason.clone() });
+        }
+        (report.lifecycle, report.ready) = (Lifecycle::Stopping, false);
+        match self.jobs.get_mut(&id) {
+            Some(job) => job.kill_at = job.kill_at.min(kill_at),
+            None => end(report, reason, now),
         }
     }
 
@@ -77,9 +111,13 @@ impl SimpleAgent {
     pub fn advance(&mut self, now: Timestamp) {
         for (report, started) in self.replicas.values_mut().filter(|(report, _)| report.termination.is_none()) {
             report.uptime = now - *started;
-            report.ready = report.uptime >= START_TIME;
+            report.ready = report.uptime >= START_TIME && report.lifecycle == Lifecycle::Running;
             if let Activity::Idle { duration } = &mut report.activity {
                 *duration += Millis(1_000);
+            }
+            if let Some(job) = self.jobs.get(&report.id).filter(|job| now >= job.done_at.min(job.kill_at)) {
+                end(report, job.reason.clone(), now);
+                self.jobs.remove(&report.id);
             }
         }
     }
@@ -102,4 +140,9 @@ impl SimpleAgent {
             allowances_version: 0,
         }
     }
+}
+
+fn end(report: &mut ReplicaReport, reason: Reason, now: Timestamp) {
+    report.lifecycle = Lifecycle::Ended;
+    report.termination = Some(Termination { exit: ExitStatus::Signal(15), reason, requested: true, at: now });
 }

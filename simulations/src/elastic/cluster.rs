@@ -72,7 +72,7 @@ impl ElasticCluster {
         }
     }
 
-    fn change_leader(&mut self, commits_last: bool) {
+    pub fn change_leader(&mut self, commits_last: bool) {
         self.inbox.retain(|input| matches!(input, Input::Committed { .. }));
         if !commits_last {
             self.inbox.pop_back();

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use super::agent::TIME_FOR_JOB;
+use super::jobs::JobChecks;
 use bellows_core::input::Request;
 use bellows_core::invariants::check;
 use bellows_core::model::command::{MetricUpdate, NodeState, Outcome, OverrideRequest};
@@ -27,6 +29,10 @@ const FOREIGN: &str = "made-by-hand";
 pub struct FaultRunCounts {
     pub leaders: u64,
     pub servers_created: u64,
+    /// Jobs that were running when their worker was stopped.
+    pub last_jobs: u64,
+    /// Those of them that the deadline of a drain has ended.
+    pub interrupted_jobs: u64,
     /// How often each reason has been the cause of an event.
     pub reasons: BTreeMap<String, u64>,
 }
@@ -52,15 +58,22 @@ pub fn run_with_faults(seed: u64) -> Result<FaultRunCounts, String> {
     let applied = cluster.request(Request::apply(apps(&mut random, seed.is_multiple_of(2))));
     require(matches!(applied, Some(Outcome::Apps { .. })), &format!("the apps were not applied: {applied:?}"))?;
     cluster.cloud.fault_permille = random.between(0, 300);
+    let mut jobs = JobChecks::default();
     for _ in 0..FAULT_SECONDS {
         disturb(&mut cluster, &mut random);
+        disturb_drains(&mut cluster, &mut random);
         run_checked(&mut cluster, 1)?;
+        if let Some(text) = jobs.check(&cluster) {
+            return Err(format!("at {}: {text}", cluster.now.utc()));
+        }
     }
     (cluster.cloud.fault_permille, cluster.fails_after, cluster.queue.is_down) = (0, None, false);
     settle(&mut cluster)?;
     Ok(FaultRunCounts {
         leaders: cluster.term,
         servers_created: cluster.cloud.created.len() as u64,
+        last_jobs: jobs.finishing.len() as u64,
+        interrupted_jobs: jobs.interrupted.len() as u64,
         reasons: cluster.reasons,
     })
 }
@@ -89,8 +102,10 @@ fn apps(random: &mut RandomStream, is_read: bool) -> Vec<AppSpec> {
         AppSpec {
             scale: Scale::Auto(Autoscaling { metrics, ..policy(0, 20) }),
             ports: Vec::new(),
+            drain_deadline: TIME_FOR_JOB,
             ..fixed_app("worker", 0)
         },
+        AppSpec { ports: Vec::new(), drain_deadline: TIME_FOR_JOB, ..fixed_app("app-4", 2) },
         AppSpec {
             scale: Scale::Auto(Autoscaling { schedule: vec![window], ..policy(1, 20) }),
             ..fixed_app("office", 0)
@@ -106,7 +121,7 @@ fn disturb(cluster: &mut ElasticCluster, random: &mut RandomStream) {
     let node = random.pick(&nodes).and_then(|node| Some((node, cluster.agents.get(&node)?.name.clone())));
     let request = match (random.below(2_000), node) {
         (0..12, _) => {
-            Request::Scale { tenant, name: format!("app-{}", random.below(4)), replicas: amount as u32, expected: None }
+            Request::Scale { tenant, name: format!("app-{}", random.below(5)), replicas: amount as u32, expected: None }
         }
         (12..18, _) => {
             cluster.queue.jobs = amount;
@@ -120,7 +135,8 @@ fn disturb(cluster: &mut ElasticCluster, random: &mut RandomStream) {
             expected: None,
         }),
         (20, Some((_, node))) => {
-            Request::SetNodeState { node, state: NodeState::Draining { deadline: cluster.now + Millis(600_000) } }
+            let within = Millis(if amount < 4 { 600_000 } else { 45_000 });
+            Request::SetNodeState { node, state: NodeState::Draining { deadline: cluster.now + within } }
         }
         (21..23, Some((_, node))) => Request::SetNodeState { node, state: NodeState::Active },
         (23..25, Some((node, key))) => {
@@ -138,6 +154,21 @@ fn disturb(cluster: &mut ElasticCluster, random: &mut RandomStream) {
         _ => return,
     };
     cluster.request(request);
+}
+
+/// An operator cancels or extends a drain, or the leader fails during it.
+fn disturb_drains(cluster: &mut ElasticCluster, random: &mut RandomStream) {
+    let (model, now) = (cluster.core.model(), cluster.now);
+    let is_running = |state| matches!(state, NodeState::Draining { deadline } if now < deadline);
+    let drained = model.nodes.iter().find(|(id, node)| is_running(node.state) && !model.is_drained_by_pool(**id));
+    let Some(node) = drained.map(|(_, node)| node.name.clone()) else { return };
+    let state = match random.below(200) {
+        0 => NodeState::Active,
+        1 => NodeState::Draining { deadline: now + Millis(600_000) },
+        2..6 => return cluster.change_leader(true),
+        _ => return,
+    };
+    cluster.request(Request::SetNodeState { node, state });
 }
 
 fn run_checked(cluster: &mut ElasticCluster, seconds: u64) -> Result<(), String> {

@@ -6,6 +6,7 @@ mod agent;
 mod cloud;
 mod cluster;
 mod faults;
+mod jobs;
 mod queue;
 mod scenarios;
 mod traffic;
