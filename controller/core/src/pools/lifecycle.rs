@@ -1,6 +1,6 @@
 //! Takes each server to its next phase: creates it, gives it up, or deletes it.
 
-use crate::model::command::NodeState;
+use crate::plan::retire::drain_deadline;
 use bellows_types::{Millis, NodeId};
 
 use super::servers::{NodesWithData, ObservedServer, PoolServerState, all_servers, creation_failure};
@@ -112,9 +112,10 @@ impl ServerJudge<'_> {
         {
             return self.delete(pool, server, "its node is lost, and the provider does not list it".to_owned());
         }
-        let is_drained = matches!(self.view.model.nodes.get(&server.node?)?.state, NodeState::Draining { .. });
-        if is_drained && server.record?.phase == ServerPhase::Active {
-            return self.delete(pool, server, "its node is lost, and an operator has drained it".to_owned());
+        // Until the deadline it may still run jobs, and only its agent may be away.
+        let is_drained = drain_deadline(&self.view, server.node?).is_some_and(|deadline| self.view.now >= deadline);
+        if is_drained && self.nodes_up > 0 && server.record?.phase == ServerPhase::Active {
+            return self.delete(pool, server, "its node is lost, and the deadline of its drain has passed".to_owned());
         }
         let status = self.view.state.node(server.node?)?;
         let has_never_connected =

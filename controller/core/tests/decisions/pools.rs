@@ -269,12 +269,14 @@ fn a_new_volume_without_a_node_names_the_pool_that_could_have_one() {
 }
 
 #[test]
-fn a_lost_server_is_deleted_at_once_when_an_operator_drains_it() {
+fn a_lost_server_that_an_operator_drains_is_deleted_at_the_deadline() {
     let mut own = PoolCluster::with_servers(8);
     own.cluster.agents.values_mut().skip(1).for_each(|agent| agent.silent = true);
     own.run(20);
-    let state = NodeState::Draining { deadline: own.cluster.now + Millis(300_000) };
+    let state = NodeState::Draining { deadline: own.cluster.now + Millis(20_000) };
     own.cluster.request(Request::SetNodeState { node: own.created[0].clone(), state });
+    own.run(18);
+    assert!(own.deleted.is_empty());
     own.run(20);
     assert_eq!((&own.deleted[..], own.created.len()), (&own.created[..1], 4));
 }
