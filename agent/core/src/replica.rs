@@ -10,6 +10,7 @@ use crate::report::{Activity, ExitStatus, Lifecycle, Reason, ReplicaReport, Term
 use crate::standby::Standby;
 use crate::startup_cpu::StartupCpu;
 use crate::units::{Millis, Timestamp};
+use bellows_types::reason::ROOM;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ManagedReplica {
@@ -241,6 +242,7 @@ impl ManagedReplica {
             reason: self.reason.clone(),
             activity: Activity::default(),
             standby: self.standby_report(),
+            stops_for_room: self.desired.stop.as_ref().is_some_and(|stop| stop.reason.code == ROOM),
             failing_check: observed.failing_check.clone().or_else(|| observed.closed_port.clone()).unwrap_or_default(),
             ..ReplicaReport::default()
         };

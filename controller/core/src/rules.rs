@@ -54,8 +54,8 @@ pub enum RetirementCost {
 pub fn retirement_cost(replica: &Replica) -> RetirementCost {
     let observed = &replica.observed;
     match observed.activity {
-        _ if replica.was_never_ready() => RetirementCost::NeverReady,
         _ if observed.busy_mark => RetirementCost::Marked,
+        _ if replica.was_never_ready() => RetirementCost::NeverReady,
         _ if observed.parked || !replica.is_awake() => RetirementCost::Parked,
         _ if !observed.ready && observed.requests == 0 => RetirementCost::Unready,
         Activity::Idle { duration } => RetirementCost::Idle(Reverse(duration.0 / 1_000)),

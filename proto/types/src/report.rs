@@ -145,6 +145,9 @@ pub struct ReplicaReport {
     /// The attempt has been ready, and is not ready now.
     #[serde(default)]
     pub lost_readiness: bool,
+    /// It is being stopped because another replica needs its room.
+    #[serde(default)]
+    pub stops_for_room: bool,
     /// Present once it has been in standby.
     #[serde(default)]
     pub standby: Option<Box<StandbyReport>>,

@@ -11,7 +11,7 @@ use bellows_core::input::{
 };
 use bellows_core::model::Model;
 use bellows_core::state::metrics::MetricAssignment;
-use bellows_types::reason::Reason;
+use bellows_types::reason::{ROOM, Reason};
 use bellows_types::{Millis, Resources, Timestamp};
 
 const START_TIME: Millis = Millis(5_000);
@@ -96,11 +96,12 @@ impl SimpleAgent {
             return;
         };
         let is_worker = model.apps.get(&report.app).is_some_and(|declared| declared.current.spec.takes_jobs());
-        if is_worker && report.ready {
+        // A worker takes jobs before it is ready.
+        if is_worker && report.lifecycle == Lifecycle::Running {
             let done_at = now + Millis(JOB_STEP.0 * (1 + report.uptime.0 / 1_000 % 4));
             self.jobs.insert(id, LastJob { done_at, kill_at, reason: reason.clone() });
         }
-        (report.lifecycle, report.ready) = (Lifecycle::Stopping, false);
+        (report.lifecycle, report.ready, report.stops_for_room) = (Lifecycle::Stopping, false, reason.code == ROOM);
         match self.jobs.get_mut(&id) {
             Some(job) => job.kill_at = job.kill_at.min(kill_at),
             None => end(report, reason, now),

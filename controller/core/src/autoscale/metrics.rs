@@ -20,6 +20,11 @@ const NO_READER: &str = "no agent can read it; that needs a connected agent of t
 type Absence = (String, Timestamp);
 
 impl ScalingState {
+    /// Returns whether a metric has no value, also before a new leader has evaluated the app for the first time.
+    pub fn lacks_metric(&self) -> bool {
+        !self.metrics.is_empty() && (self.reading.policies.is_empty() || !self.reading.missing_metrics.is_empty())
+    }
+
     /// Keeps what was read from the sources that are still the same.
     pub fn set_metrics(&mut self, now: Timestamp, metrics: &[MetricPolicy]) {
         self.metrics

@@ -1,6 +1,8 @@
 //! Applies a change of the declared state to the replicas and nodes that it concerns.
 
 use crate::autoscale::bounds::lead_time;
+use crate::autoscale::decide::UnorderedStart;
+use crate::autoscale::evaluate::accept_running;
 use crate::certificates;
 use crate::context::{EventSubject, LeaderContext};
 use crate::effect::{Effect, EventKind, OrderAction};
@@ -59,7 +61,10 @@ pub fn committed(ctx: &mut LeaderContext<'_>, command: &Command, outcome: &Outco
         Change::SkipIds { .. } => model_replaced(ctx),
         Change::Pool(change) => ctx.state.pools.note_committed(&change.key),
         Change::RejectNode(node) => drop(ctx.state.unknown_nodes.remove(&node.id)),
-        Change::Adopt { revision: Some(adopted), .. } => discard_under_other_id(ctx, adopted),
+        Change::Adopt { revision: Some(adopted), .. } => {
+            discard_under_other_id(ctx, adopted);
+            accept_running(ctx, adopted.app, UnorderedStart::EarlierLeader);
+        }
         Change::StartOperation(start) => start.with.iter().for_each(|with| {
             if let Change::SetNodeState { node, .. } = with {
                 node_changed(ctx, *node);

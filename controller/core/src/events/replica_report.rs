@@ -13,6 +13,7 @@ use crate::state::replica::{
     ObservedReplica, OwnershipStatus, PlacementRecord, Reachability, Replica, ReplicaOrigin, ReplicaSlot, Retirement,
     RetirementCause, RetirementStage,
 };
+use bellows_types::reason::ROOM;
 use bellows_types::reason::{Reason, TRIAL};
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
@@ -110,6 +111,7 @@ fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: &mut ReplicaRe
         }
     });
     standby::update(ctx, slot, report, obeyed);
+    resume_stop_for_room(ctx, slot, report);
     // A trial replica changes no count when it becomes ready.
     if parking && parked || has_lost_requests || idle_changed || transition.ready.is_some() {
         ctx.state.to_plan.insert(app);
@@ -219,6 +221,7 @@ fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId, report: &mut ReplicaReport) 
     replica.observed.ready_after = replica.observed.ever_ready.then_some(Millis(0));
     let slot = ctx.state.insert(replica);
     standby::note_start_memory(ctx, slot);
+    resume_stop_for_room(ctx, slot, report);
     ctx.state.to_plan.insert(app);
     if ownership == OwnershipStatus::Discarded {
         ctx.state.apps.entry(app).or_default().has_discarded = true;
@@ -260,6 +263,28 @@ pub fn resume_retirement(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
     };
     ctx.state.change(slot, |replica| replica.retirement = Some(Box::new(retirement)));
     ctx.plan_at(app, deadline);
+}
+
+/// Records a stop that an earlier leader or session has ordered for another replica, so that its room counts as coming.
+fn resume_stop_for_room(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: &ReplicaReport) {
+    if !report.stops_for_room {
+        return;
+    }
+    let replica = ctx.state.replicas.at(slot);
+    if replica.retirement.is_some() || !replica.is_stopping() || !replica.ownership.counts() {
+        return;
+    }
+    let retirement = Retirement {
+        cause: RetirementCause::Preempted,
+        reason: Reason::new(ROOM, "another replica needs its room"),
+        since: ctx.now,
+        deadline: ctx.now + ctx.view().stop_times(replica.app).1,
+        stage: RetirementStage::Stopping,
+        never_ready: false,
+        after_job: true,
+        order: OrderSequence(0),
+    };
+    ctx.state.change(slot, |replica| replica.retirement = Some(Box::new(retirement)));
 }
 
 fn write_observed(observed: &mut ObservedReplica, report: &mut ReplicaReport, lifecycle: Lifecycle, now: Timestamp) {

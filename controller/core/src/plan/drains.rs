@@ -6,16 +6,16 @@ use super::retire::{drain_deadline, may_retire, retire};
 use super::workers;
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::AppId;
-use crate::state::replica::{Reachability, Replica, ReplicaSlot, RetirementCause, RetirementStage};
+use crate::state::replica::{OwnershipStatus, Reachability, Replica, ReplicaSlot, RetirementCause, RetirementStage};
 
 /// Stops an app's replicas on nodes whose drain deadline has passed, and its queue workers in time for that.
 pub fn enforce_deadlines(ctx: &mut LeaderContext<'_>, app: AppId) {
     let stays = ctx.model.apps.get(&app).is_some_and(|declared| declared.has_volumes());
-    if stays || ctx.state.apps.get(&app).is_none_or(|status| status.counts.leaving() == 0) {
+    if stays || ctx.state.apps.get(&app).is_none_or(|status| status.counts.leaving() == 0 && !status.has_discarded) {
         return;
     }
     let view = ctx.view();
-    let replicas = view.replicas_of(app).filter(|(_, replica)| replica.ownership.counts());
+    let replicas = view.replicas_of(app).filter(|(_, replica)| replica.ownership != OwnershipStatus::Orphan);
     let drained: Vec<_> = replicas.filter_map(|(slot, one)| Some((slot, drain_deadline(&view, one.node)?))).collect();
     for (slot, deadline) in drained {
         if ctx.now >= deadline {

@@ -13,7 +13,7 @@ use crate::rules::{RetirementCost, retirement_cost};
 use crate::state::replica::{
     OwnershipStatus, Reachability, Replica, ReplicaRole, ReplicaSlot, Retirement, RetirementCause, RetirementStage,
 };
-use bellows_types::reason::Reason;
+use bellows_types::reason::{ROOM, Reason};
 use bellows_types::time::Timestamp;
 
 /// Standby replicas are not among the candidates, because their end does not change the supply.
@@ -108,9 +108,16 @@ pub fn retire(
     let never_ready = replica.was_never_ready();
     let grace = ctx.view().stop_times(app).0;
     let deadline = deadline.unwrap_or(ctx.now + workers::drain_time(&ctx.view(), replica));
-    // An idle surplus replica is parked first, because demand may return.
-    let after_job = workers::stop_after_job(&ctx.view(), replica, deadline)
-        .filter(|_| !matches!(cause, RetirementCause::Surplus | RetirementCause::Moved));
+    let after_job = match cause {
+        _ if never_ready => {
+            let is_unused_room = reason.code == ROOM && cause != RetirementCause::Preempted;
+            let killed_at = ctx.now + workers::grace_when_idle(&ctx.view(), replica, is_unused_room);
+            workers::stop_after_job(&ctx.view(), replica, Timestamp(killed_at.0 - grace.0).min(deadline))
+        }
+        // An idle surplus replica is parked first, because demand may return.
+        RetirementCause::Surplus | RetirementCause::Moved => None,
+        _ => workers::stop_after_job(&ctx.view(), replica, deadline),
+    };
     let (stage, action) = if deadline <= ctx.now || !ctx.rules.park_first {
         (RetirementStage::Stopping, OrderAction::Stop { only_if_idle: false, grace })
     } else if let Some(action) = after_job {
@@ -225,7 +232,11 @@ fn order_step(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, action: OrderActio
 
 fn order_stop(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, only_if_idle: bool) {
     let (view, replica) = (ctx.view(), ctx.state.replicas.at(slot));
-    let grace = if only_if_idle { workers::grace_when_idle(&view, replica) } else { view.stop_times(replica.app).0 };
+    let grace = if only_if_idle {
+        workers::grace_when_idle(&view, replica, replica.is_retiring_for_room())
+    } else {
+        view.stop_times(replica.app).0
+    };
     let stage = if only_if_idle { RetirementStage::StoppingIfIdle } else { RetirementStage::Stopping };
     order_step(ctx, slot, OrderAction::Stop { only_if_idle, grace }, stage);
 }
@@ -359,7 +370,7 @@ pub(super) fn unpark_one(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, reason:
     ordered
 }
 
-/// Stops discarded replicas without waiting until they are idle.
+/// Stops discarded replicas without waiting until they are idle. A worker may finish its job.
 pub fn stop_discarded(ctx: &mut LeaderContext<'_>, app: AppId) {
     if !ctx.state.apps.get(&app).is_some_and(|status| status.has_discarded) {
         return;
@@ -380,7 +391,8 @@ pub fn stop_discarded(ctx: &mut LeaderContext<'_>, app: AppId) {
                     "it belongs to no recorded app or release, and an operator has removed or replaced it",
                 ),
             };
-            retire(ctx, slot, RetirementCause::Discarded, reason, Some(ctx.now));
+            let deadline = ctx.now + workers::time_when_discarded(&ctx.view(), replica);
+            retire(ctx, slot, RetirementCause::Discarded, reason, Some(deadline));
         }
     }
 }

@@ -139,6 +139,11 @@ pub fn drain_progress(view: &ClusterView<'_>, node: NodeId, status: &NodeStatus)
     let waiting = replicas().count().saturating_sub(orphans + stopping + staying);
     let rest = match (replicas().count(), deadline > view.now) {
         (0, _) => return Some("drained: no replicas are left".to_owned()),
+        (all, _) if all == staying && stopping > 0 => {
+            return Some(
+                "draining: replicas with volumes are stopping, within the `drain_deadline` of their apps".to_owned(),
+            );
+        }
         (all, _) if all == staying => {
             return Some("drained: only replicas with volumes are left; `bellows volume move` moves them".to_owned());
         }

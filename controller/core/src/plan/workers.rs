@@ -35,8 +35,7 @@ fn is_serving(view: &ClusterView<'_>, replica: &Replica) -> bool {
 /// Returns how long a retiring replica may finish its work.
 pub fn drain_time(view: &ClusterView<'_>, replica: &Replica) -> Millis {
     let declared = view.stop_times(replica.app).1;
-    let is_unhurried =
-        view.model.is_drained_by_pool(replica.node) && is_worker(view, replica) && !replica.was_never_ready();
+    let is_unhurried = view.model.is_drained_by_pool(replica.node) && is_worker(view, replica);
     if is_unhurried { declared.max(SHORTEST_DRAIN_FOR_POOL) } else { declared }
 }
 
@@ -59,29 +58,33 @@ pub fn last_stop_in_drain(view: &ClusterView<'_>, replica: &Replica) -> Option<T
         .then(|| Timestamp(deadline.0.saturating_sub(view.stop_times(replica.app).1.0)))
 }
 
-/// Returns the time between SIGTERM and SIGKILL for an idle replica. A worker also looks idle while its job waits for I/O.
-pub fn grace_when_idle(view: &ClusterView<'_>, replica: &Replica) -> Millis {
+/// Returns the time between SIGTERM and SIGKILL for a replica that seems unused. A worker also looks idle while its job waits for I/O.
+pub fn grace_when_idle(view: &ClusterView<'_>, replica: &Replica, is_for_room: bool) -> Millis {
     let (grace, drain_time) = (view.stop_times(replica.app).0, drain_time(view, replica));
     if !is_worker(view, replica) {
         return grace;
     }
     // Requests that wait for its room are held for a limited time. That does not justify the loss of a job from a queue.
-    let is_hurried = replica.is_retiring_for_room() && !has_metrics(view, replica);
+    let is_hurried = is_for_room && !has_metrics(view, replica);
     let most = if is_hurried { grace.max(LONGEST_GRACE_FOR_ROOM) } else { Millis(u64::MAX) };
     most.min(grace + drain_time)
 }
 
-/// Returns the order that stops a worker between two jobs. Parking does not keep jobs away from it.
+/// Returns how long an orphan that an operator has removed may finish its job. One with a volume may write to outdated data.
+pub fn time_when_discarded(view: &ClusterView<'_>, replica: &Replica) -> Millis {
+    let spec = view.spec_of(&replica.origin()).filter(|spec| spec.mounts.volumes.is_empty());
+    let can_stop_after_job = stop_after_job(view, replica, view.now).is_some();
+    spec.filter(|_| can_stop_after_job).map_or(Millis(0), |spec| spec.drain_deadline)
+}
+
+/// Returns the order that stops a worker between two jobs. Parking does not keep jobs away from it, and neither does a readiness check.
 ///
 /// The deadline of a drain is never part of it, because an agent does not postpone a stop and the drain may be cancelled.
 pub fn stop_after_job(view: &ClusterView<'_>, replica: &Replica, deadline: Timestamp) -> Option<OrderAction> {
     let has_ports = view.spec_of(&replica.origin()).is_some_and(|spec| !spec.ports.is_empty());
-    let may_have_requests = has_ports && (!replica.observed.parked || replica.observed.requests > 0);
-    if !is_worker(view, replica)
-        || may_have_requests
-        || replica.was_never_ready()
-        || !view.state.node(replica.node)?.facts.has(STOP_AFTER_JOB)
-    {
+    let is_routed = has_ports && replica.ownership.counts() && !replica.was_never_ready();
+    let may_have_requests = is_routed && (!replica.observed.parked || replica.observed.requests > 0);
+    if !is_worker(view, replica) || may_have_requests || !view.state.node(replica.node)?.facts.has(STOP_AFTER_JOB) {
         return None;
     }
 

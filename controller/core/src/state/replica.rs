@@ -88,7 +88,7 @@ pub enum OwnershipStatus {
     AppRemoved,
     /// Its app or revision is unknown to this cluster. Counted and shown, never stopped by the leader.
     Orphan,
-    /// It uses outdated data of a volume, or is an orphan that an operator has removed. It gets no requests and is stopped at once.
+    /// It uses outdated data of a volume, or is an orphan that an operator has removed. It gets no requests, and its stop is ordered at once.
     Discarded,
 }
 

@@ -99,6 +99,7 @@ impl View<'_> {
         let at = [by_history, by_bursts, inherited, observed, limited].into_iter().flatten().max().unwrap_or(now);
         match scaling.reading.required_within(bounds) >= wanted {
             true => format!("{begin}; it may fall {grace} after fewer than {wanted} are required"),
+            false if scaling.lacks_metric() => format!("{begin}; it may fall {grace} after each metric has a value"),
             false if at > now => format!("{begin}; it may fall in {} if no more are required until then", at - now),
             false => format!("{begin}; it falls when that is below {wanted}"),
         }

@@ -97,6 +97,7 @@ impl From<ReplicaReport> for node::ReplicaReport {
             busy_mark: report.busy_mark,
             unanswered: report.unanswered,
             lost_readiness: report.lost_readiness,
+            stops_for_room: report.stops_for_room,
             cpu_throttled_permille: report.cpu_throttled.0,
             last_exit: report.last_exit.map(Into::into),
             standby: report.standby.map(|standby| (*standby).into()),
@@ -139,6 +140,7 @@ impl TryFrom<node::ReplicaReport> for ReplicaReport {
             busy_mark: report.busy_mark,
             unanswered: report.unanswered,
             lost_readiness: report.lost_readiness,
+            stops_for_room: report.stops_for_room,
             cpu_throttled: Permille(report.cpu_throttled_permille),
             standby: report
                 .standby

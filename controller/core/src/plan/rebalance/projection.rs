@@ -264,7 +264,7 @@ fn budget(view: &ClusterView<'_>, app: AppId, scope: RebalanceScope) -> u32 {
 /// A worker looks idle while its job waits for I/O. Its metrics know better.
 fn has_jobs(status: &AppStatus) -> bool {
     let scaling = status.scaling.as_ref().filter(|scaling| status.is_worker && !scaling.metrics.is_empty());
-    scaling.is_some_and(|scaling| scaling.reading.required(0) > 0 || !scaling.reading.missing_metrics.is_empty())
+    scaling.is_some_and(|scaling| scaling.reading.required(0) > 0 || scaling.lacks_metric())
 }
 
 fn keeps_data_on_node(declared: &App) -> bool {

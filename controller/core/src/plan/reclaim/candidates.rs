@@ -144,7 +144,7 @@ fn kept_for_metrics(view: &ClusterView<'_>, app: AppId, status: &AppStatus) -> u
     else {
         return 0;
     };
-    if !scaling.reading.missing_metrics.is_empty() {
+    if scaling.lacks_metric() {
         return u32::MAX;
     }
     // Each one that turns out to be in a job accounts for one job of the value. If the rest needs fewer, another one is tried.

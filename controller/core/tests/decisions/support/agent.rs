@@ -11,6 +11,7 @@ use bellows_core::input::{
 };
 use bellows_core::state::routes::{PublishedApp, RouteReplica, RouteUpdate};
 use bellows_types::app::StandbyTerms;
+use bellows_types::reason::ROOM;
 use bellows_types::reason::Reason;
 use bellows_types::report::StandbyState;
 use bellows_types::time::Timestamp;
@@ -286,6 +287,7 @@ impl FakeAgent {
                     _ => None,
                 };
                 replica.kill_after = kill_after.into_iter().chain(replica.kill_after).min();
+                replica.report.stops_for_room = order.reason.code == ROOM;
                 replica.report.lifecycle = Lifecycle::Stopping;
                 replica.report.ready = false;
                 replica.ready_at = None;

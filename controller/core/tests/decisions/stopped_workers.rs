@@ -1,4 +1,4 @@
-//! The deadline of a drain ends a job if and only if it still applies when it passes.
+//! A worker that is stopped may finish its job, unless the deadline of a drain still applies when it passes.
 
 use bellows_core::Config;
 use bellows_core::ids::{NodeId, ReplicaId};
@@ -24,9 +24,17 @@ fn kinds_of_worker() -> [AppSpec; 3] {
 
 /// Returns a cluster whose only worker runs on the first node, and needs five minutes for its job.
 fn cluster_with(spec: AppSpec) -> (TestCluster, ReplicaId) {
+    add_worker(one_node(), spec)
+}
+
+fn one_node() -> TestCluster {
     let mut cluster = TestCluster::new(Config::default());
     cluster.join("n1", resources(8_000, 8_192), Default::default());
     cluster.agents.entry(DRAINED).or_default().stop_takes = Millis(300_000);
+    cluster
+}
+
+fn add_worker(mut cluster: TestCluster, spec: AppSpec) -> (TestCluster, ReplicaId) {
     cluster.request(apply(spec));
     let (tenant, app, name) = ("default".to_owned(), "worker".to_owned(), "backlog".to_owned());
     cluster.request(Request::SetMetric(MetricUpdate { tenant, app, name, value: MetricValue::whole(1) }));
@@ -121,5 +129,56 @@ fn a_new_leader_does_not_replace_a_stopping_worker_again_while_its_successor_is_
         cluster.elect_leader();
         cluster.run(Millis(2_000));
         assert_eq!(cluster.agents[&DRAINED].replicas.len(), 1);
+    }
+}
+
+#[test]
+fn a_worker_that_was_never_ready_may_finish_its_job() {
+    let stops: [Disturbance; 2] =
+        [|cluster| drain(cluster, TIME_FOR_JOB), |cluster| drop(cluster.request(remove("worker")))];
+    for spec in kinds_of_worker() {
+        for stop in stops {
+            let mut cluster = one_node();
+            cluster.agents.entry(DRAINED).or_default().never_ready = true;
+            let (mut cluster, replica) = add_worker(cluster, spec.clone());
+            stop(&mut cluster);
+            cluster.run(Millis(5_000));
+            assert!(may_finish_job(&cluster, replica));
+        }
+    }
+}
+
+/// Returns a cluster that was restored from a backup without the worker.
+fn with_orphan(spec: AppSpec) -> (TestCluster, ReplicaId) {
+    let cluster = one_node();
+    let copy = (cluster.core.applied(), cluster.core.model().clone());
+    let (mut cluster, replica) = add_worker(cluster, spec);
+    let declared = cluster.core.model().apps[&cluster.app("worker")].current.clone();
+    cluster.agents.remove(&NodeId(2));
+    cluster.agents.entry(DRAINED).or_default().facts.specs = vec![(declared.digest, *declared.spec)];
+    restore(&mut cluster, &copy, Config { restored: true, leadership_id: 2, ..Config::default() });
+    (cluster, replica)
+}
+
+#[test]
+fn an_orphan_that_is_removed_may_finish_its_job_until_a_drain_ends_it() {
+    for spec in kinds_of_worker() {
+        let (mut cluster, replica) = with_orphan(spec);
+        cluster.request(Request::RemoveOrphan { id: "app/default/worker".to_owned() });
+        cluster.run(Millis(1_000));
+        assert!(may_finish_job(&cluster, replica));
+        drain(&mut cluster, Millis(1_000));
+        cluster.run(Millis(2_000));
+        assert!(!may_finish_job(&cluster, replica));
+    }
+}
+
+#[test]
+fn an_orphan_that_is_adopted_keeps_its_replicas_while_its_metric_has_no_value() {
+    for spec in kinds_of_worker() {
+        let (mut cluster, replica) = with_orphan(spec);
+        cluster.request(Request::AdoptOrphan { id: "app/default/worker".to_owned() });
+        cluster.run(Millis(30_000));
+        assert_eq!(cluster.running(cluster.app("worker")), [replica]);
     }
 }
