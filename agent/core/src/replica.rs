@@ -242,7 +242,9 @@ impl ManagedReplica {
             reason: self.reason.clone(),
             activity: Activity::default(),
             standby: self.standby_report(),
-            stops_for_room: self.desired.stop.as_ref().is_some_and(|stop| stop.reason.code == ROOM),
+            // The agent itself ends standby replicas for a wake, which owns that room.
+            stops_for_room: !self.is_asleep()
+                && self.desired.stop.as_ref().is_some_and(|stop| stop.reason.code == ROOM),
             failing_check: observed.failing_check.clone().or_else(|| observed.closed_port.clone()).unwrap_or_default(),
             ..ReplicaReport::default()
         };

@@ -27,6 +27,7 @@ scenario!(ready_replica_rejects_stop);
 scenario!(stop_after_job);
 scenario!(stop_after_job_ends_sooner);
 scenario!(stop_signal_is_sent_once);
+scenario!(stop_for_room);
 scenario!(startup_cpu);
 scenario!(park_and_unpark);
 scenario!(unmentioned_replicas_keep_running);

@@ -8,6 +8,7 @@ use bellows_agent_core::{
     Timestamp,
 };
 use bellows_types::app::{StandbyMode, StandbyTerms, WarmUpRequest};
+use bellows_types::reason::ROOM;
 
 pub fn resources(cpu: u64, memory: u64) -> Resources {
     Resources { cpu: CpuMilli(cpu), memory: Bytes(memory) }
@@ -121,14 +122,19 @@ fn order(word: &str) -> Order {
         "unpark" => OrderAction::Unpark,
         "stop" => OrderAction::Stop { only_if_idle: false, grace: Millis(1_000) },
         "stop-if-idle" => OrderAction::Stop { only_if_idle: true, grace: Millis(1_000) },
-        "stop-after-job" => OrderAction::StopAfterJob { deadline: Millis(20_000), grace: Millis(1_000) },
+        "stop-after-job" | "stop-for-room" => {
+            OrderAction::StopAfterJob { deadline: Millis(20_000), grace: Millis(1_000) }
+        }
         other => panic!("unknown order: {other}"),
     };
     Order {
         sequence: OrderSequence(parts[0].parse().expect("a number")),
         replica: parts[2].parse().expect("a replica id"),
         action,
-        reason: Reason::new("scenario", format!("the leader ordered {}", parts[1])),
+        reason: Reason::new(
+            if parts[1] == "stop-for-room" { ROOM } else { "scenario" },
+            format!("the leader ordered {}", parts[1]),
+        ),
     }
 }
 

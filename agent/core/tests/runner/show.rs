@@ -117,6 +117,9 @@ fn show_replica(r: &ReplicaReport) -> String {
     if r.parked {
         text.push_str(" parked");
     }
+    if r.stops_for_room {
+        text.push_str(" for room");
+    }
     if !r.address.is_empty() {
         match r.activity {
             Activity::Busy { requests } => write!(text, " busy({requests})"),

@@ -45,7 +45,7 @@ pub struct UncordonArgs {
 
 const AFTER_DRAIN: &str = "\
 Each replica is first replaced on another node, then parked, and stopped when it is idle. Replicas that are still busy at the \
-deadline are stopped too.
+deadline are stopped too, unless they have a volume.
 
 Examples:
   bellows drain n1 --wait                until the node has no replicas
