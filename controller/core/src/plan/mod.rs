@@ -101,6 +101,7 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
     crate::routing::mark_asleep(ctx, app);
     rebalance::follow_moves(ctx, app);
     standby::retire_outdated(ctx, app);
+    retire::shorten_stops(ctx, app);
     drains::enforce_deadlines(ctx, app);
 
     retire::advance_all(ctx, app);

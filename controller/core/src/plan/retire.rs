@@ -252,6 +252,26 @@ fn stop_busy_worker(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
     }
 }
 
+/// Applies a lowered `drain_deadline` to workers that are stopping already. That is how an operator ends one that hangs.
+pub fn shorten_stops(ctx: &mut LeaderContext<'_>, app: AppId) {
+    if !ctx.state.apps.get_mut(&app).is_some_and(|status| std::mem::take(&mut status.is_drain_deadline_lowered)) {
+        return;
+    }
+    let view = ctx.view();
+    let stopping = view.replicas_of(app).filter(|(_, one)| one.counts().stopping > 0 && workers::is_worker(&view, one));
+    for slot in stopping.map(|(slot, _)| slot).collect::<Vec<_>>() {
+        let (view, replica) = (ctx.view(), ctx.state.replicas.at(slot));
+        let deadline = ctx.now + workers::drain_time(&view, replica);
+        let Some(action) = workers::stop_after_job(&view, replica, deadline) else { continue };
+        let reason = Reason::new("drain_deadline", "it was stopping, and its app's `drain_deadline` was lowered");
+        if ctx.order(replica.node, replica.id, action, reason).is_some() {
+            ctx.state.change(slot, |replica| {
+                replica.retirement.iter_mut().for_each(|one| one.deadline = one.deadline.min(deadline))
+            });
+        }
+    }
+}
+
 /// Parks a replica that became ready after its stop was ordered.
 fn park(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
     order_step(ctx, slot, OrderAction::Park, RetirementStage::Parking);

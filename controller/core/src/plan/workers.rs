@@ -13,7 +13,10 @@ use crate::input::Activity;
 
 use crate::state::replica::{Replica, Retirement, RetirementCause, RetirementStage};
 
-const LONGEST_GRACE_FOR_ROOM: Millis = Millis(45_000);
+/// For a worker that is unlikely to be in a job, while another replica may wait for its end.
+const SHORT_GRACE: Millis = Millis(45_000);
+/// A worker whose checks declare no start time has this long to pass them.
+const USUAL_START: Millis = Millis(10_000);
 /// The leader drains a pool's server only to save its cost, so jobs and open requests get at least this long.
 const SHORTEST_DRAIN_FOR_POOL: Millis = Millis(3_600_000);
 
@@ -65,9 +68,19 @@ pub fn grace_when_idle(view: &ClusterView<'_>, replica: &Replica, is_for_room: b
         return grace;
     }
     // Requests that wait for its room are held for a limited time. That does not justify the loss of a job from a queue.
-    let is_hurried = is_for_room && !has_metrics(view, replica);
-    let most = if is_hurried { grace.max(LONGEST_GRACE_FOR_ROOM) } else { Millis(u64::MAX) };
+    let is_hurried = (is_for_room && !has_metrics(view, replica)) || has_failed_to_start(view, replica);
+    let most = if is_hurried { grace.max(SHORT_GRACE) } else { Millis(u64::MAX) };
     most.min(grace + drain_time)
+}
+
+/// Such a worker may hang. With the whole time for a job, it would keep the revision that corrects it from its room or its volume.
+fn has_failed_to_start(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    let observed = &replica.observed;
+    let declared = view.spec_of(&replica.origin()).map(|spec| spec.health.declared_start_time()).unwrap_or_default();
+    replica.was_never_ready()
+        && !observed.busy_mark
+        && !observed.failures().unhealthy.is_empty()
+        && observed.running_for > declared.max(USUAL_START)
 }
 
 /// Returns how long an orphan that an operator has removed may finish its job. One with a volume may write to outdated data.
@@ -82,7 +95,7 @@ pub fn time_when_discarded(view: &ClusterView<'_>, replica: &Replica) -> Millis 
 /// The deadline of a drain is never part of it, because an agent does not postpone a stop and the drain may be cancelled.
 pub fn stop_after_job(view: &ClusterView<'_>, replica: &Replica, deadline: Timestamp) -> Option<OrderAction> {
     let has_ports = view.spec_of(&replica.origin()).is_some_and(|spec| !spec.ports.is_empty());
-    let is_routed = has_ports && replica.ownership.counts() && !replica.was_never_ready();
+    let is_routed = has_ports && replica.ownership.counts() && !replica.was_never_ready() && !replica.is_stopping();
     let may_have_requests = is_routed && (!replica.observed.parked || replica.observed.requests > 0);
     if !is_worker(view, replica) || may_have_requests || !view.state.node(replica.node)?.facts.has(STOP_AFTER_JOB) {
         return None;

@@ -32,6 +32,8 @@ pub struct AppStatus {
     pub drain_deadline: Millis,
     /// See `AppSpec::takes_jobs`.
     pub is_worker: bool,
+    /// Until the next plan has told the agents of its stopping workers.
+    pub is_drain_deadline_lowered: bool,
     /// All replicas, also lost ones.
     pub replicas: ReplicaIndex,
     pub per_node: BTreeMap<NodeId, u32>,

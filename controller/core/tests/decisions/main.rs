@@ -14,6 +14,7 @@ mod notices;
 mod placement;
 mod pools;
 mod ports;
+mod preempted_workers;
 mod priority;
 mod rebalance;
 mod releases;

@@ -368,21 +368,6 @@ fn one_worker_stays_if_the_metric_lacks_the_jobs_in_progress() {
 }
 
 #[test]
-fn a_new_leader_or_session_preempts_no_further_worker_for_the_same_replica() {
-    let (mut cluster, worker) = full_of_workers(9);
-    cluster.agents.entry(NodeId(1)).or_default().stop_takes = Millis(300_000);
-    cluster.request(apply(AppSpec { priority: 5, ..app("web", 1) }));
-    for disturb in
-        [|_: &mut TestCluster| {}, TestCluster::elect_leader, |cluster: &mut TestCluster| cluster.disconnect(NodeId(1))]
-    {
-        disturb(&mut cluster);
-        cluster.run(Millis(3_000));
-        read(&mut cluster, worker, Ok(9), 15);
-        assert_eq!(cluster.core.view().app(worker).map(|row| row.ready), Some(2));
-    }
-}
-
-#[test]
 fn a_new_leader_takes_no_room_from_workers_before_it_has_read_their_metric() {
     let (mut cluster, worker) = full_of_workers(9);
     cluster.request(apply(AppSpec { priority: -5, ..app("web", 2) }));

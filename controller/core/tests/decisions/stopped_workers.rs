@@ -182,3 +182,35 @@ fn an_orphan_that_is_adopted_keeps_its_replicas_while_its_metric_has_no_value() 
         assert_eq!(cluster.running(cluster.app("worker")), [replica]);
     }
 }
+
+#[test]
+fn a_worker_that_has_failed_to_start_gets_little_time() {
+    for spec in kinds_of_worker() {
+        let mut cluster = one_node();
+        cluster.agents.entry(DRAINED).or_default().never_ready = true;
+        let (mut cluster, replica) = add_worker(cluster, spec);
+        let hanging = cluster.agents.entry(DRAINED).or_default().replicas.get_mut(&replica).expect("it runs");
+        hanging.report.failing_check = "its readiness check failed".to_owned();
+        cluster.run(Millis(10_000));
+        cluster.request(remove("worker"));
+        cluster.run(Millis(1_000));
+        assert_eq!(cluster.agents[&DRAINED].replicas[&replica].kill_after, Some(Millis(45_000)));
+    }
+}
+
+#[test]
+fn a_lower_drain_deadline_applies_to_a_worker_that_is_stopping() {
+    for spec in kinds_of_worker() {
+        let (mut cluster, replica) = cluster_with(spec.clone());
+        drain(&mut cluster, TIME_FOR_JOB);
+        cluster.run(Millis(5_000));
+        cluster.elect_leader();
+        cluster.run(Millis(2_000));
+        assert!(may_finish_job(&cluster, replica));
+        let answers = cluster.core.view().explain_app(cluster.app("worker"));
+        assert!(answers.iter().any(|one| one.answer.contains("a lower `drain_deadline`")), "{answers:?}");
+        cluster.request(apply(AppSpec { drain_deadline: Millis(5_000), ..spec }));
+        cluster.run(Millis(1_000));
+        assert!(!may_finish_job(&cluster, replica));
+    }
+}

@@ -19,7 +19,7 @@ use super::retire::{drain_deadline, retire};
 use super::trial;
 use crate::autoscale::evaluate::{lower_wanted, lower_wanted_to_running};
 use crate::context::{ClusterView, LeaderContext};
-use crate::ids::AppId;
+use crate::ids::{AppId, NodeId};
 use crate::input::Activity;
 use crate::placement::classes::take_class;
 use crate::placement::filters::{PlacementRequest, has_reached_max_per_node, lacks_only_room};
@@ -141,11 +141,12 @@ pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
     };
     drop_unneeded(ctx);
     let mut reclaimable = Reclaimable::collect(&ctx.view(), *strongest);
-    let mut promised = BTreeMap::new();
-    ctx.state.awaiting_room.clear();
+    let mut promised = promises_of_silent_nodes(&ctx.view(), &claims);
+    ctx.state.awaiting_room = promised.values().flatten().copied().collect();
+    let waiting = ctx.state.awaiting_room.clone();
     let mut is_room_coming = false;
     let mut behind_stalls = BTreeSet::new();
-    for (claim, remaining) in claims.iter().zip(&remaining) {
+    for (claim, remaining) in claims.iter().zip(&remaining).filter(|(claim, _)| !waiting.contains(&claim.app)) {
         if reclaimable.is_empty() {
             break;
         }
@@ -153,9 +154,10 @@ pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
         if let Some(victims) = find_victims(ctx, *claim, &mut reclaimable) {
             ctx.state.awaiting_room.insert(claim.app);
             for node in reclaimable.used_nodes() {
-                let preempts = victims.iter().any(|victim| victim.node == node && victim.kind == VictimKind::Working);
+                let preempts = reclaimable.has_preempted_on(node)
+                    || victims.iter().any(|victim| victim.node == node && victim.kind == VictimKind::Working);
                 if preempts || ctx.state.promised.get(&node).is_some_and(|apps| apps.contains(&claim.app)) {
-                    promised.entry(node).or_insert_with(BTreeSet::new).insert(claim.app);
+                    promised.entry(node).or_default().insert(claim.app);
                 }
             }
             // A stalled replica may only end once the claim's requests are refused.
@@ -173,6 +175,13 @@ pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
             ctx.state.set_holds_longer(claim.app, !waits_for_stall);
         }
     }
+}
+
+/// A claim waits for a node that is not lost yet, rather than preempt further replicas. Its agent may only be restarting.
+fn promises_of_silent_nodes(view: &ClusterView<'_>, claims: &[RoomClaim]) -> BTreeMap<NodeId, BTreeSet<AppId>> {
+    let claimants: BTreeSet<AppId> = claims.iter().map(|claim| claim.app).collect();
+    let silent = view.state.promised.iter().filter(|(node, _)| !view.is_connected(**node) && !view.is_gone(**node));
+    silent.map(|(node, apps)| (*node, apps & &claimants)).collect()
 }
 
 /// Lowers the count of apps whose unplaced replicas are not needed any more. They would take the room that is freed for others.

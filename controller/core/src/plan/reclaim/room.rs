@@ -11,7 +11,7 @@ use super::candidates::{IDLE_FOR_OTHERS, Spare, Victim, VictimKind, candidates, 
 use super::{RoomClaim, Urgency};
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
-use crate::state::replica::{Reachability, Replica};
+use crate::state::replica::{Reachability, Replica, RetirementCause};
 
 /// A replica must be idle for this long before it yields to held requests. Between two requests of a busy app it is not unused.
 const IDLE_FOR_REQUESTS: Millis = Millis(1_000);
@@ -32,6 +32,8 @@ pub(super) struct Reclaimable {
     most_room: BTreeMap<NodeId, Resources>,
     /// See `WAIT_FOR_RETURNS`.
     with_returns: BTreeSet<NodeId>,
+    /// Nodes on which preempted replicas are about to end.
+    with_preempted: BTreeSet<NodeId>,
     /// Stands for the current claim and all later ones.
     remaining: RoomClaim,
     /// Where the current claim gets room.
@@ -46,6 +48,7 @@ impl Reclaimable {
             coming: BTreeMap::new(),
             most_room: BTreeMap::new(),
             with_returns: BTreeSet::new(),
+            with_preempted: BTreeSet::new(),
             remaining: strongest,
             used: BTreeSet::new(),
         };
@@ -55,6 +58,9 @@ impl Reclaimable {
             for replica in retiring.filter(|replica| {
                 is_about_to_end(view, replica) && !(status.is_worker && is_in_long_job(view, replica))
             }) {
+                if replica.retirement.as_ref().is_some_and(|one| one.cause == RetirementCause::Preempted) {
+                    found.with_preempted.insert(replica.node);
+                }
                 *found.room_on(view, replica.node) += replica.resources;
             }
             // If a swap-out frees less than this, a later pass finds the rest.
@@ -94,6 +100,11 @@ impl Reclaimable {
 
     pub(super) fn used_nodes(&self) -> impl Iterator<Item = NodeId> {
         self.used.iter().copied()
+    }
+
+    /// That includes what an earlier leader has preempted.
+    pub(super) fn has_preempted_on(&self, node: NodeId) -> bool {
+        self.with_preempted.contains(&node)
     }
 
     /// Forgets the victims that no remaining claim may take.

@@ -1,0 +1,56 @@
+//! Room that workers free after their jobs stays with the replica that it is freed for.
+
+use bellows_core::Config;
+use bellows_core::effect::EventKind;
+use bellows_core::ids::NodeId;
+use bellows_core::input::Request;
+use bellows_core::model::command::MetricUpdate;
+use bellows_types::app::{MetricSource, MetricValue};
+use bellows_types::{AppSpec, Millis};
+
+use crate::metrics::worker;
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, resources};
+
+/// Returns two nodes that four busy workers fill. As many as `web` needs are finishing their jobs, on the returned node.
+fn preempt_for_web(cpu: u64) -> (TestCluster, NodeId) {
+    let mut cluster = TestCluster::new(Config::default());
+    for name in ["n1", "n2"] {
+        let node = cluster.join(name, resources(1_000, 8_192), Default::default());
+        cluster.agents.entry(node).or_default().stop_takes = Millis(30_000);
+    }
+    cluster.request(apply(worker(MetricSource::Pushed { max_age: Millis(600_000) }, None)));
+    let (tenant, name) = ("default".to_owned(), "backlog".to_owned());
+    cluster.request(Request::SetMetric(MetricUpdate {
+        tenant,
+        app: "worker".to_owned(),
+        name,
+        value: MetricValue::whole(90),
+    }));
+    cluster.run(Millis(3_000));
+    cluster.request(apply(AppSpec { priority: 5, resources: resources(cpu, 64), ..app("web", 1) }));
+    cluster.run(Millis(3_000));
+    let stopping = cluster.agents.iter().find(|(_, agent)| agent.replicas.values().any(|one| one.kill_after.is_some()));
+    let node = *stopping.expect("a worker is preempted").0;
+    (cluster, node)
+}
+
+#[test]
+fn a_new_leader_or_session_preempts_no_further_workers() {
+    let disturbances: [fn(&mut TestCluster, NodeId); 2] =
+        [|cluster, _| cluster.elect_leader(), TestCluster::disconnect];
+    for (victims, cpu) in [(1, 500), (2, 1_000)] {
+        for disturb in disturbances {
+            let (mut cluster, node) = preempt_for_web(cpu);
+            // Their jobs end one after the other.
+            let mut ends =
+                cluster.agents.entry(node).or_default().replicas.values_mut().filter_map(|one| one.ends_at.as_mut());
+            ends.next().expect("one is stopping").0.0 -= 10_000;
+            disturb(&mut cluster, node);
+            cluster.run(Millis(32_000));
+            assert_eq!(cluster.running(cluster.app("web")).len(), 1);
+            let preempted = cluster.events.iter().filter(|event| event.kind == EventKind::Stopping);
+            assert_eq!(preempted.count(), victims);
+        }
+    }
+}
