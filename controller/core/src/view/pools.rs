@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::plan::retire::drain_deadline;
 use crate::state::pools::DeliveredServer;
 use bellows_types::NodeId;
 use bellows_types::pool::PoolSpec;
@@ -114,7 +115,15 @@ fn detail(view: &ClusterView<'_>, data: &NodesWithData, pool: &PoolStatus, serve
             format!("it is deleted when its replicas and clients are gone; replicas left: {replicas}")
         }
         (PoolServerState::Lost, _) => {
-            format!("it is deleted {} after it was last heard, or later if most nodes are lost", pool.spec.join_timeout)
+            let drained = server.node.filter(|node| !view.model.is_drained_by_pool(*node));
+            let deadline = drained.and_then(|node| drain_deadline(view, node));
+            let at_latest =
+                deadline.map(|at| format!("; at the deadline of its drain at the latest, in {}", at - view.now));
+            format!(
+                "it is deleted {} after it was last heard, or later if most nodes are lost{}",
+                pool.spec.join_timeout,
+                at_latest.unwrap_or_default()
+            )
         }
         (PoolServerState::Deleting | PoolServerState::Deleted, _) => server
             .progress

@@ -277,6 +277,7 @@ fn a_lost_server_that_an_operator_drains_is_deleted_at_the_deadline() {
     own.cluster.request(Request::SetNodeState { node: own.created[0].clone(), state });
     own.run(18);
     assert!(own.deleted.is_empty());
+    assert!(own.explained().contains("at the deadline of its drain"), "{}", own.explained());
     own.run(20);
     assert_eq!((&own.deleted[..], own.created.len()), (&own.created[..1], 4));
 }
