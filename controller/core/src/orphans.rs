@@ -122,7 +122,7 @@ impl<'a> ClusterView<'a> {
     }
 
     fn orphaned_group(&self, all: Vec<&'a Replica>) -> Option<Orphan<'a>> {
-        let newest = *all.iter().max_by_key(|replica| replica.revision)?;
+        let newest = *all.iter().max_by_key(|replica| (!replica.is_unproven_trial(), replica.revision))?;
         let (app, revision, spec) = (newest.app, newest.revision, self.spec_of(&newest.origin()));
         let declared = spec.map_or(self.model.apps.get(&app), |spec| self.model.app_named(spec));
         let name = spec.or(declared.map(|app| &*app.current.spec)).map(|spec| format!("{}/{}", spec.tenant, spec.name));

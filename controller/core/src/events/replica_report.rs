@@ -189,7 +189,11 @@ fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId, report: &mut ReplicaReport) 
     let (id, app, lifecycle) = (report.id, report.app, report.lifecycle);
     let for_trial = report.reason.code == TRIAL;
     let origin = ReplicaOrigin { id, app, revision: report.revision, digest: report.digest, node, for_trial };
-    let (ownership, role) = ctx.view().classify(&origin);
+    let (ownership, role) = match ctx.view().classify(&origin) {
+        // Nothing is left to decide about it.
+        (OwnershipStatus::Orphan, role) if lifecycle >= Lifecycle::Stopping => (OwnershipStatus::Discarded, role),
+        other => other,
+    };
     let reason = std::mem::take(&mut report.reason);
     let is_inherited = id.fence != ctx.state.fence && ctx.now < ctx.state.since + ctx.limits.unknown_grace;
     let unordered = match reason.code == ALLOWANCE {

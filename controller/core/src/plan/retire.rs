@@ -94,7 +94,7 @@ pub fn drain_deadline(view: &ClusterView<'_>, node: NodeId) -> Option<Timestamp>
     }
 }
 
-/// Starts a retirement. A replica that was never ready is stopped without being parked; its owner still rejects the stop if it has
+/// Starts a retirement. A replica that was never ready is stopped without being parked, unless it holds its mark. Its owner still rejects the stop if it has
 /// become ready or busy meanwhile.
 pub fn retire(
     ctx: &mut LeaderContext<'_>,
@@ -105,8 +105,8 @@ pub fn retire(
 ) {
     let replica = ctx.state.replicas.at(slot);
     let (id, node, app) = (replica.id, replica.node, replica.app);
-    let never_ready = replica.was_never_ready();
-    let grace = ctx.view().stop_times(app).0;
+    let never_ready = replica.was_never_ready() && !replica.observed.busy_mark;
+    let grace = workers::stop_grace(&ctx.view(), replica);
     let deadline = deadline.unwrap_or(ctx.now + workers::drain_time(&ctx.view(), replica));
     let after_job = match cause {
         _ if never_ready => {

@@ -35,6 +35,12 @@ fn is_serving(view: &ClusterView<'_>, replica: &Replica) -> bool {
     view.model.apps.get(&replica.app).is_some_and(|declared| declared.serving().runs_like(replica.revision))
 }
 
+/// Returns the time from SIGTERM to SIGKILL. An orphan has no app that could say it.
+pub fn stop_grace(view: &ClusterView<'_>, replica: &Replica) -> Millis {
+    let own = (!replica.ownership.counts()).then(|| view.spec_of(&replica.origin())).flatten();
+    own.map_or(view.stop_times(replica.app).0, |spec| spec.stop_grace)
+}
+
 /// Returns how long a retiring replica may finish its work.
 pub fn drain_time(view: &ClusterView<'_>, replica: &Replica) -> Millis {
     let declared = view.stop_times(replica.app).1;
@@ -63,7 +69,7 @@ pub fn last_stop_in_drain(view: &ClusterView<'_>, replica: &Replica) -> Option<T
 
 /// Returns the time between SIGTERM and SIGKILL for a replica that seems unused. A worker also looks idle while its job waits for I/O.
 pub fn grace_when_idle(view: &ClusterView<'_>, replica: &Replica, is_for_room: bool) -> Millis {
-    let (grace, drain_time) = (view.stop_times(replica.app).0, drain_time(view, replica));
+    let (grace, drain_time) = (stop_grace(view, replica), drain_time(view, replica));
     if !is_worker(view, replica) {
         return grace;
     }
@@ -101,7 +107,7 @@ pub fn stop_after_job(view: &ClusterView<'_>, replica: &Replica, deadline: Times
         return None;
     }
 
-    Some(OrderAction::StopAfterJob { deadline: deadline - view.now, grace: view.stop_times(replica.app).0 })
+    Some(OrderAction::StopAfterJob { deadline: deadline - view.now, grace: stop_grace(view, replica) })
 }
 
 /// Returns whether the replica ends only because an elastic app can do without it.
@@ -118,8 +124,12 @@ pub fn is_by_autoscaler(view: &ClusterView<'_>, replica: &Replica, retirement: &
 ///
 /// Workers such as Celery's poll their queue, so they never look idle. For them, the metric shows that fewer are enough.
 pub fn waits_until_idle(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> bool {
+    // A restarted agent reports the mark only after its first measurement.
+    let session = view.state.node(replica.node).and_then(|status| status.live_session());
+    let may_hold_mark =
+        replica.observed.busy_mark || session.is_none_or(|one| view.now < one.since + view.limits.min_observation);
     is_only_moved(view, replica, retirement)
-        || (is_by_autoscaler(view, replica, retirement) && (replica.observed.busy_mark || !has_metrics(view, replica)))
+        || (is_by_autoscaler(view, replica, retirement) && (may_hold_mark || !has_metrics(view, replica)))
 }
 
 /// Returns whether the replica ends only to even out the cluster.

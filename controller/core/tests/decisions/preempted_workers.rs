@@ -10,7 +10,7 @@ use bellows_types::{AppSpec, Millis};
 
 use crate::metrics::worker;
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, resources};
+use crate::support::app::{app, apply, remove, resources};
 
 /// Returns two nodes that four busy workers fill. As many as `web` needs are finishing their jobs, on the returned node.
 fn preempt_for_web(cpu: u64) -> (TestCluster, NodeId) {
@@ -53,4 +53,15 @@ fn a_new_leader_or_session_preempts_no_further_workers() {
             assert_eq!(preempted.count(), victims);
         }
     }
+}
+
+#[test]
+fn another_app_does_not_wait_for_a_job_whose_room_is_no_longer_claimed() {
+    let (mut cluster, _) = preempt_for_web(500);
+    cluster.request(remove("web"));
+    cluster.run(Millis(6_000));
+    cluster.agents.values_mut().for_each(|agent| agent.stop_takes = Millis(0));
+    cluster.request(apply(AppSpec { priority: 5, ..app("other", 1) }));
+    cluster.run(Millis(5_000));
+    assert_eq!(cluster.running(cluster.app("other")).len(), 1);
 }

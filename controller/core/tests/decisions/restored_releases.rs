@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bellows_core::Config;
+use bellows_core::input::Request;
 use bellows_core::view::settled::Settled;
 use bellows_types::{AppSpec, Millis};
 
@@ -51,4 +52,25 @@ fn a_revision_that_has_passed_since_the_backup_keeps_its_replicas() {
             }
         }
     }
+}
+
+#[test]
+fn an_app_is_adopted_with_the_revision_that_works() {
+    let mut cluster = TestCluster::new(Config::default());
+    let node = cluster.join("n1", resources(16_000, 16_000), BTreeMap::new());
+    let copy = (cluster.core.applied(), cluster.core.model().clone());
+    for (image, never_ready) in [("good", false), ("broken", true)] {
+        cluster.request(apply(AppSpec { image: image.to_owned(), ..app("web", 2) }));
+        let declared = cluster.core.model().apps[&cluster.app("web")].current.clone();
+        let agent = cluster.agents.entry(node).or_default();
+        agent.never_ready = never_ready;
+        agent.facts.specs.push((declared.digest, *declared.spec));
+        cluster.run(Millis(15_000));
+    }
+    restore(&mut cluster, &copy, Config { restored: true, leadership_id: 2, ..Config::default() });
+    cluster.request(Request::AdoptOrphan { id: "app/default/web".to_owned() });
+    let adopted = &cluster.core.model().apps[&cluster.app("web")];
+    assert_eq!((adopted.current.spec.image.as_str(), adopted.wanted), ("good", 2));
+    let orphans = cluster.core.view().cluster().expect("it leads").orphans();
+    assert_eq!(orphans.iter().map(|orphan| orphan.id.as_str()).collect::<Vec<_>>(), ["release/default/web/2"]);
 }

@@ -3,7 +3,8 @@
 use bellows_core::Config;
 use bellows_core::ids::{NodeId, ReplicaId};
 use bellows_core::input::Request;
-use bellows_core::model::command::{MetricUpdate, NodeState};
+use bellows_core::model::command::{MetricUpdate, NodeState, OverrideRequest};
+use bellows_types::Activity;
 use bellows_types::app::{MetricSource, MetricValue};
 use bellows_types::{AppSpec, Millis};
 
@@ -166,7 +167,10 @@ fn an_orphan_that_is_removed_may_finish_its_job_until_a_drain_ends_it() {
         let (mut cluster, replica) = with_orphan(spec);
         cluster.request(Request::RemoveOrphan { id: "app/default/worker".to_owned() });
         cluster.run(Millis(1_000));
+        cluster.elect_leader();
+        cluster.run(Millis(2_000));
         assert!(may_finish_job(&cluster, replica));
+        assert!(cluster.core.view().cluster().expect("it leads").orphans().is_empty());
         drain(&mut cluster, Millis(1_000));
         cluster.run(Millis(2_000));
         assert!(!may_finish_job(&cluster, replica));
@@ -212,5 +216,45 @@ fn a_lower_drain_deadline_applies_to_a_worker_that_is_stopping() {
         cluster.request(apply(AppSpec { drain_deadline: Millis(5_000), ..spec }));
         cluster.run(Millis(1_000));
         assert!(!may_finish_job(&cluster, replica));
+    }
+}
+
+#[test]
+fn an_orphan_that_is_removed_has_its_own_stop_grace() {
+    let (mut cluster, replica) = with_orphan(AppSpec { stop_grace: Millis(77_000), ..app("worker", 1) });
+    cluster.request(Request::RemoveOrphan { id: "app/default/worker".to_owned() });
+    cluster.run(Millis(1_000));
+    assert_eq!(cluster.agents[&DRAINED].replicas[&replica].kill_after, Some(Millis(77_000)));
+}
+
+fn set_mark(cluster: &mut TestCluster, is_held: bool) {
+    for replica in cluster.agents.entry(DRAINED).or_default().replicas.values_mut() {
+        (replica.report.activity, replica.report.busy_mark) = (Activity::Busy { requests: 0 }, is_held);
+    }
+}
+
+#[test]
+fn a_surplus_worker_with_the_mark_outlasts_a_restart_of_its_agent() {
+    for never_ready in [false, true] {
+        let mut cluster = one_node();
+        cluster.agents.entry(DRAINED).or_default().never_ready = never_ready;
+        let [spec, ..] = kinds_of_worker();
+        let (mut cluster, replica) = add_worker(cluster, spec);
+        set_mark(&mut cluster, true);
+        cluster.run(Millis(2_000));
+        let (tenant, name) = ("default".to_owned(), "worker".to_owned());
+        cluster.request(Request::OverrideScale(OverrideRequest {
+            tenant,
+            name,
+            replicas_for: Some((0, TIME_FOR_JOB)),
+            expected: None,
+        }));
+        cluster.run(Millis(5_000));
+        cluster.disconnect(DRAINED);
+        set_mark(&mut cluster, false);
+        cluster.run(Millis(1_000));
+        set_mark(&mut cluster, true);
+        cluster.run(Millis(10_000));
+        assert_eq!(cluster.agents[&DRAINED].replicas[&replica].kill_after, None);
     }
 }

@@ -154,7 +154,7 @@ pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
         if let Some(victims) = find_victims(ctx, *claim, &mut reclaimable) {
             ctx.state.awaiting_room.insert(claim.app);
             for node in reclaimable.used_nodes() {
-                let preempts = reclaimable.has_preempted_on(node)
+                let preempts = reclaimable.may_have_preempted(&ctx.view(), *claim, node)
                     || victims.iter().any(|victim| victim.node == node && victim.kind == VictimKind::Working);
                 if preempts || ctx.state.promised.get(&node).is_some_and(|apps| apps.contains(&claim.app)) {
                     promised.entry(node).or_default().insert(claim.app);

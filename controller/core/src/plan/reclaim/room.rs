@@ -1,6 +1,6 @@
 //! Chooses the replicas whose end makes room for a claim.
 
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::preemption::working_replicas;
@@ -32,8 +32,8 @@ pub(super) struct Reclaimable {
     most_room: BTreeMap<NodeId, Resources>,
     /// See `WAIT_FOR_RETURNS`.
     with_returns: BTreeSet<NodeId>,
-    /// Nodes on which preempted replicas are about to end.
-    with_preempted: BTreeSet<NodeId>,
+    /// The apps whose preempted replicas are about to end on each node.
+    preempted: BTreeMap<NodeId, BTreeSet<AppId>>,
     /// Stands for the current claim and all later ones.
     remaining: RoomClaim,
     /// Where the current claim gets room.
@@ -48,7 +48,7 @@ impl Reclaimable {
             coming: BTreeMap::new(),
             most_room: BTreeMap::new(),
             with_returns: BTreeSet::new(),
-            with_preempted: BTreeSet::new(),
+            preempted: BTreeMap::new(),
             remaining: strongest,
             used: BTreeSet::new(),
         };
@@ -59,7 +59,7 @@ impl Reclaimable {
                 is_about_to_end(view, replica) && !(status.is_worker && is_in_long_job(view, replica))
             }) {
                 if replica.retirement.as_ref().is_some_and(|one| one.cause == RetirementCause::Preempted) {
-                    found.with_preempted.insert(replica.node);
+                    found.preempted.entry(replica.node).or_default().insert(*app);
                 }
                 *found.room_on(view, replica.node) += replica.resources;
             }
@@ -102,9 +102,14 @@ impl Reclaimable {
         self.used.iter().copied()
     }
 
-    /// That includes what an earlier leader has preempted.
-    pub(super) fn has_preempted_on(&self, node: NodeId) -> bool {
-        self.with_preempted.contains(&node)
+    /// Returns whether an earlier leader may have preempted replicas on the node for this claim.
+    pub(super) fn may_have_preempted(&self, view: &ClusterView<'_>, claim: RoomClaim, node: NodeId) -> bool {
+        let mut others = self.preempted.get(&node).into_iter().flatten().filter(|app| **app != claim.app);
+        others.any(|app| match view.priority(*app).cmp(&claim.priority.0) {
+            Ordering::Less => claim.lacking > 0,
+            Ordering::Equal => claim.below_min > 0,
+            Ordering::Greater => false,
+        })
     }
 
     /// Forgets the victims that no remaining claim may take.
