@@ -122,7 +122,7 @@ impl<'a> ClusterView<'a> {
     }
 
     fn orphaned_group(&self, all: Vec<&'a Replica>) -> Option<Orphan<'a>> {
-        let newest = *all.iter().max_by_key(|replica| (!replica.is_unproven_trial(), replica.revision))?;
+        let newest = newest_serving(&all)?;
         let (app, revision, spec) = (newest.app, newest.revision, self.spec_of(&newest.origin()));
         let declared = spec.map_or(self.model.apps.get(&app), |spec| self.model.app_named(spec));
         let name = spec.or(declared.map(|app| &*app.current.spec)).map(|spec| format!("{}/{}", spec.tenant, spec.name));
@@ -205,4 +205,15 @@ fn orphaned_node(node: &UnknownNode) -> Orphan<'_> {
         description: "a server that joined later; its replicas and volumes are listed once it is adopted".to_owned(),
         expires: None,
     }
+}
+
+/// A revision that has only its trial replica beside an earlier revision may not have passed.
+fn newest_serving<'a>(all: &[&'a Replica]) -> Option<&'a Replica> {
+    let newest = *all.iter().max_by_key(|replica| replica.revision)?;
+    let is_on_trial = all.iter().all(|replica| replica.revision < newest.revision || replica.placement.is_for_trial());
+    let earlier = all
+        .iter()
+        .copied()
+        .filter(|replica| is_on_trial && replica.revision < newest.revision && !replica.was_never_ready());
+    earlier.max_by_key(|replica| replica.revision).or(Some(newest))
 }

@@ -22,8 +22,12 @@ pub(super) fn adopt(ctx: &AdmissionContext<'_>, orphan: &Orphan<'_>) -> Result<A
             "the agent that runs {id} is too old to send its spec; upgrade it, or run `bellows orphan rm {id}` and apply the app's file"
         ))),
         OrphanSubject::Replicas { ref all, newest, spec: Some(spec) } => {
-            let mut admission =
-                adopt_revision(ctx, newest, spec, all.iter().filter(|replica| !replica.is_unproven_trial()).count())?;
+            let mut admission = adopt_revision(
+                ctx,
+                newest,
+                spec,
+                all.iter().filter(|replica| replica.revision <= newest.revision).count(),
+            )?;
             if view.model.app_named(spec).is_some_and(|known| known.id != newest.app) {
                 let notice = "the cluster has another app with this name; it gets this spec, and new replicas replace the orphans";
                 admission.notices.push(notice.to_owned());
@@ -69,7 +73,10 @@ fn adopt_revision(
         as_record(view, newest.node, view.state.volumes.active_on(&key, newest.node)?).map(|record| (key, record))
     };
     let volumes = volume_keys(&spec).filter_map(in_use).collect();
-    let notices = missing_parts(view, &spec);
+    let mut notices = missing_parts(view, &spec);
+    if !spec.allow.is_empty() {
+        notices.push("it gets the `allow` that it had when its replicas started; if you have revoked access since, apply your file again now".to_owned());
+    }
     let revision =
         AdoptedRevision { app: newest.app, number: newest.revision, declaration: declaration(view, spec, None) };
     view.model.check_adoption(Some(&revision), &volumes)?;

@@ -322,11 +322,6 @@ impl Replica {
         self.was_never_ready() && self.observed.attempt <= 1
     }
 
-    /// Returns whether it was started to try its revision, and has never been ready.
-    pub fn is_unproven_trial(&self) -> bool {
-        self.placement.is_for_trial() && self.was_never_ready()
-    }
-
     pub fn was_never_ready(&self) -> bool {
         !self.observed.ever_ready && !self.observed.ready
     }

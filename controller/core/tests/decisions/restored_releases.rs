@@ -59,11 +59,15 @@ fn an_app_is_adopted_with_the_revision_that_works() {
     let mut cluster = TestCluster::new(Config::default());
     let node = cluster.join("n1", resources(16_000, 16_000), BTreeMap::new());
     let copy = (cluster.core.applied(), cluster.core.model().clone());
-    for (image, never_ready) in [("good", false), ("broken", true)] {
-        cluster.request(apply(AppSpec { image: image.to_owned(), ..app("web", 2) }));
+    for image in ["good", "on-trial"] {
+        cluster.request(apply(AppSpec {
+            image: image.to_owned(),
+            min_ready: (image != "good").then_some(Millis(600_000)),
+            ..app("web", 2)
+        }));
         let declared = cluster.core.model().apps[&cluster.app("web")].current.clone();
         let agent = cluster.agents.entry(node).or_default();
-        agent.never_ready = never_ready;
+
         agent.facts.specs.push((declared.digest, *declared.spec));
         cluster.run(Millis(15_000));
     }
