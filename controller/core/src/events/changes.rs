@@ -174,7 +174,9 @@ fn adopt_declaration(now: Timestamp, status: &mut AppStatus, declared: &App, lea
     let spec = &declared.current.spec;
     status.evicted_at = None;
     status.name.clone_from(&spec.name);
-    status.is_drain_deadline_lowered |= spec.drain_deadline < status.drain_deadline;
+    if spec.drain_deadline < status.drain_deadline {
+        status.stops_to_shorten = status.replicas.keys().copied().collect();
+    }
     (status.stop_grace, status.drain_deadline) = (spec.stop_grace, spec.drain_deadline);
     status.is_worker = declared.serving().spec.takes_jobs();
     if declared.stops_first() && !status.is_worker {

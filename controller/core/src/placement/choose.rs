@@ -180,7 +180,7 @@ impl TopCandidates<'_> {
         let here = app.per_node.get(&node).copied().unwrap_or(0);
         let is_full = request.backoff(app).is_full(node, view.now)
             || request.delayed_wakes.contains_key(&node)
-            || request.promised.contains(&node);
+            || request.takes_promised_room(view, node);
         if is_full || request.spec.max_per_node.is_some_and(|most| here >= most) {
             return None;
         }

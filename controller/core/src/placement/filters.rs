@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use super::measured::{UnusedMemoryFilter, delayed_wakes};
+use super::promises::{leaves_promised_room, promised_nodes};
 use super::spread::SpreadState;
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
@@ -57,7 +58,7 @@ pub struct PlacementRequest<'a> {
     pub unused_memory: Option<UnusedMemoryFilter>,
     /// See [`delayed_wakes`].
     pub delayed_wakes: BTreeMap<NodeId, Resources>,
-    /// Nodes for which [`is_promised`] holds.
+    /// See [`promised_nodes`].
     pub promised: BTreeSet<NodeId>,
 }
 
@@ -70,21 +71,19 @@ impl<'s> PlacementRequest<'s> {
         trial: bool,
     ) -> Self {
         let delayed_wakes = if trial { BTreeMap::new() } else { delayed_wakes(view, app, spec) };
-        let promised = view.state.promised.keys().copied().filter(|node| is_promised(view, *node, app)).collect();
+        let promised = promised_nodes(view, app);
         Self { app, spec, spread, trial, is_memory_measured: false, unused_memory: None, delayed_wakes, promised }
+    }
+
+    /// Returns whether the replica would take room on the node that is kept for another app.
+    pub(super) fn takes_promised_room(&self, view: &ClusterView<'_>, node: NodeId) -> bool {
+        self.promised.contains(&node) && !leaves_promised_room(view, node, self.app, self.spec.resources)
     }
 
     /// Crashes of a trial do not speak against a node for the revision that works, and the reverse.
     pub fn backoff<'a>(&self, status: &'a AppStatus) -> &'a CrashBackoff {
         if self.trial { &status.trial.backoff } else { &status.backoff }
     }
-}
-
-/// Returns whether a node's room is kept for another app. Otherwise a preempted app would start again in the room of its first replica,
-/// while the second one is still ending.
-pub fn is_promised(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
-    let waits = |other: &AppId| view.state.unplaced.contains(other) && view.priority(*other) >= view.priority(app);
-    view.state.promised.get(&node).is_some_and(|apps| !apps.contains(&app) && apps.iter().any(waits))
 }
 
 /// Applies the filters that do not depend on the replicas on the node.
@@ -161,7 +160,7 @@ fn rejection_by_app(
     request: &PlacementRequest<'_>,
     class: &EquivalenceClass,
 ) -> Option<Filter> {
-    if request.promised.contains(&node) {
+    if request.takes_promised_room(view, node) {
         return Some(Filter::Promised);
     }
     if has_reached_max_per_node(view, request.app, node, request.spec) {

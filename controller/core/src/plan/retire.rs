@@ -254,12 +254,11 @@ fn stop_busy_worker(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
 
 /// Applies a lowered `drain_deadline` to workers that are stopping already. That is how an operator ends one that hangs.
 pub fn shorten_stops(ctx: &mut LeaderContext<'_>, app: AppId) {
-    if !ctx.state.apps.get_mut(&app).is_some_and(|status| std::mem::take(&mut status.is_drain_deadline_lowered)) {
-        return;
-    }
-    let view = ctx.view();
-    let stopping = view.replicas_of(app).filter(|(_, one)| one.counts().stopping > 0 && workers::is_worker(&view, one));
-    for slot in stopping.map(|(slot, _)| slot).collect::<Vec<_>>() {
+    let Some(status) = ctx.state.apps.get_mut(&app) else { return };
+    for id in std::mem::take(&mut status.stops_to_shorten) {
+        let Some(slot) = ctx.state.replicas.find(id).filter(|slot| ctx.state.replicas.at(*slot).is_stopping()) else {
+            continue;
+        };
         let (view, replica) = (ctx.view(), ctx.state.replicas.at(slot));
         let deadline = ctx.now + workers::drain_time(&view, replica);
         let Some(action) = workers::stop_after_job(&view, replica, deadline) else { continue };
@@ -268,6 +267,8 @@ pub fn shorten_stops(ctx: &mut LeaderContext<'_>, app: AppId) {
             ctx.state.change(slot, |replica| {
                 replica.retirement.iter_mut().for_each(|one| one.deadline = one.deadline.min(deadline))
             });
+        } else {
+            ctx.state.apps.entry(app).or_default().stops_to_shorten.insert(id);
         }
     }
 }

@@ -10,7 +10,7 @@ use bellows_types::{AppId, AppSpec, Bytes, CpuMilli, NodeId, Resources};
 use super::servers::{ObservedServer, PoolServerState};
 use crate::context::ClusterView;
 use crate::model::command::NodeState;
-use crate::placement::filters::is_promised;
+use crate::placement::promises::is_promised;
 use crate::state::node::Liveness;
 
 /// Bounds one packing to some tens of milliseconds.

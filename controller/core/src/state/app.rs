@@ -32,8 +32,8 @@ pub struct AppStatus {
     pub drain_deadline: Millis,
     /// See `AppSpec::takes_jobs`.
     pub is_worker: bool,
-    /// Until the next plan has told the agents of its stopping workers.
-    pub is_drain_deadline_lowered: bool,
+    /// Its replicas at the time when its `drain_deadline` was lowered, until the agents of the stopping ones are told.
+    pub stops_to_shorten: BTreeSet<ReplicaId>,
     /// All replicas, also lost ones.
     pub replicas: ReplicaIndex,
     pub per_node: BTreeMap<NodeId, u32>,

@@ -40,12 +40,13 @@ fn a_new_leader_or_session_preempts_no_further_workers() {
     let disturbances: [fn(&mut TestCluster, NodeId); 2] =
         [|cluster, _| cluster.elect_leader(), TestCluster::disconnect];
     for (victims, cpu) in [(1, 500), (2, 1_000)] {
-        for disturb in disturbances {
+        for (disturb, earlier) in disturbances.into_iter().flat_map(|one| [(one, 10_000), (one, 30_000)]) {
             let (mut cluster, node) = preempt_for_web(cpu);
             // Their jobs end one after the other.
             let mut ends =
                 cluster.agents.entry(node).or_default().replicas.values_mut().filter_map(|one| one.ends_at.as_mut());
-            ends.next().expect("one is stopping").0.0 -= 10_000;
+            ends.next().expect("one is stopping").0.0 -= earlier;
+            cluster.run(Millis(500));
             disturb(&mut cluster, node);
             cluster.run(Millis(32_000));
             assert_eq!(cluster.running(cluster.app("web")).len(), 1);
@@ -64,4 +65,22 @@ fn another_app_does_not_wait_for_a_job_whose_room_is_no_longer_claimed() {
     cluster.request(apply(AppSpec { priority: 5, ..app("other", 1) }));
     cluster.run(Millis(5_000));
     assert_eq!(cluster.running(cluster.app("other")).len(), 1);
+}
+
+#[test]
+fn other_apps_get_the_room_that_a_waiting_replica_does_not_need() {
+    for (cpu, running) in [(200, 1), (300, 0)] {
+        let mut cluster = TestCluster::new(Config::default());
+        let node = cluster.join("n1", resources(1_000, 8_192), Default::default());
+        cluster.agents.entry(node).or_default().stop_takes = Millis(30_000);
+        cluster.request(apply(AppSpec { ports: Vec::new(), ..app("worker", 1) }));
+        cluster.run(Millis(3_000));
+        for (name, priority, cpu) in [("web", 5, 800), ("other", 0, cpu)] {
+            cluster.request(apply(AppSpec { priority, resources: resources(cpu, 64), ..app(name, 1) }));
+            cluster.run(Millis(3_000));
+        }
+        assert_eq!(cluster.running(cluster.app("other")).len(), running);
+        cluster.run(Millis(30_000));
+        assert_eq!(cluster.running(cluster.app("web")).len(), 1);
+    }
 }

@@ -213,6 +213,7 @@ fn a_lower_drain_deadline_applies_to_a_worker_that_is_stopping() {
         assert!(may_finish_job(&cluster, replica));
         let answers = cluster.core.view().explain_app(cluster.app("worker"));
         assert!(answers.iter().any(|one| one.answer.contains("a lower `drain_deadline`")), "{answers:?}");
+        cluster.disconnect(DRAINED);
         cluster.request(apply(AppSpec { drain_deadline: Millis(5_000), ..spec }));
         cluster.run(Millis(1_000));
         assert!(!may_finish_job(&cluster, replica));
