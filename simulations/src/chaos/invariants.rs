@@ -186,8 +186,8 @@ fn placement_rules(spec: &AppSpec) -> PlacementRules {
 fn retirement_rank(replica: &Replica, has_spread: bool) -> u8 {
     let seen = &replica.observed;
     match seen.activity {
-        _ if !seen.ever_ready && !seen.ready => 0,
         _ if seen.busy_mark => 4,
+        _ if !seen.ever_ready && !seen.ready => 0,
         _ if seen.parked || (!seen.ready && seen.requests == 0) => 1,
         _ if has_spread => 2,
         Activity::Idle { .. } => 2,

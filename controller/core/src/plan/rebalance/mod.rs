@@ -8,6 +8,8 @@ mod projection;
 mod spread;
 mod volumes;
 
+use std::cmp::Reverse;
+
 use super::retire::{may_retire, retire, unpark_one};
 use bellows_types::{AppId, Millis, Reason, ReplicaId};
 
@@ -116,13 +118,16 @@ pub fn follow_moves(ctx: &mut LeaderContext<'_>, app: AppId) {
     }
 }
 
-/// A replacement that is busy stays if the plan can retire an idle replica instead.
+/// A replacement stays if the plan can retire an unready replica instead, or an idle one instead of a busy one.
 fn is_best_to_end(view: &ClusterView<'_>, replacement: &Replica) -> bool {
-    let is_busy = |one: &Replica| matches!(retirement_cost(one), RetirementCost::Busy(_) | RetirementCost::Marked);
-    let mut others = view.replicas_of(replacement.app).map(|(_, one)| one);
-    may_retire(replacement)
-        && !(is_busy(replacement)
-            && others.any(|one| one.role == ReplicaRole::Current && may_retire(one) && !is_busy(one)))
+    let rough_cost = |one: &Replica| match retirement_cost(one) {
+        RetirementCost::Idle(_) => RetirementCost::Idle(Reverse(0)),
+        RetirementCost::Busy(_) | RetirementCost::Marked => RetirementCost::Busy(0),
+        unused => unused,
+    };
+    let others = view.replicas_of(replacement.app).map(|(_, one)| one);
+    let mut others = others.filter(|one| one.role == ReplicaRole::Current && may_retire(one));
+    may_retire(replacement) && others.all(|one| rough_cost(one) >= rough_cost(replacement))
 }
 
 fn has_ended(view: &ClusterView<'_>, id: ReplicaId, running: &RunningMove) -> bool {
