@@ -22,12 +22,8 @@ pub(super) fn adopt(ctx: &AdmissionContext<'_>, orphan: &Orphan<'_>) -> Result<A
             "the agent that runs {id} is too old to send its spec; upgrade it, or run `bellows orphan rm {id}` and apply the app's file"
         ))),
         OrphanSubject::Replicas { ref all, newest, spec: Some(spec) } => {
-            let mut admission = adopt_revision(
-                ctx,
-                newest,
-                spec,
-                all.iter().filter(|replica| replica.revision <= newest.revision).count(),
-            )?;
+            let serving = all.iter().filter(|replica| replica.revision <= newest.revision).count();
+            let mut admission = adopt_revision(ctx, newest, spec, serving)?;
             if view.model.app_named(spec).is_some_and(|known| known.id != newest.app) {
                 let notice = "the cluster has another app with this name; it gets this spec, and new replicas replace the orphans";
                 admission.notices.push(notice.to_owned());

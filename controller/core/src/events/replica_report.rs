@@ -13,8 +13,7 @@ use crate::state::replica::{
     ObservedReplica, OwnershipStatus, PlacementRecord, Reachability, Replica, ReplicaOrigin, ReplicaSlot, Retirement,
     RetirementCause, RetirementStage,
 };
-use bellows_types::reason::ROOM;
-use bellows_types::reason::{Reason, TRIAL};
+use bellows_types::reason::{ROOM, Reason, TRIAL};
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 

@@ -103,7 +103,6 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
     standby::retire_outdated(ctx, app);
     retire::shorten_stops(ctx, app);
     drains::enforce_deadlines(ctx, app);
-
     retire::advance_all(ctx, app);
     trial::end_abandoned(ctx, app);
     // Until that record is committed, the revision's replicas look like surplus trials, and the earlier revision's look missing.

@@ -94,8 +94,8 @@ pub fn drain_deadline(view: &ClusterView<'_>, node: NodeId) -> Option<Timestamp>
     }
 }
 
-/// Starts a retirement. A replica that was never ready is stopped without being parked, unless it holds its mark. Its owner still rejects the stop if it has
-/// become ready or busy meanwhile.
+/// Starts a retirement. A replica that was never ready is stopped without being parked, unless it holds its mark. Its owner still
+/// rejects the stop if it has become ready or busy meanwhile.
 pub fn retire(
     ctx: &mut LeaderContext<'_>,
     slot: ReplicaSlot,

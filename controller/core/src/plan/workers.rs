@@ -10,7 +10,6 @@ use crate::context::ClusterView;
 use crate::effect::OrderAction;
 use crate::ids::AppId;
 use crate::input::Activity;
-
 use crate::state::replica::{Replica, Retirement, RetirementCause, RetirementStage};
 
 /// For a worker that is unlikely to be in a job, while another replica may wait for its end.
@@ -106,7 +105,6 @@ pub fn stop_after_job(view: &ClusterView<'_>, replica: &Replica, deadline: Times
     if !is_worker(view, replica) || may_have_requests || !view.state.node(replica.node)?.facts.has(STOP_AFTER_JOB) {
         return None;
     }
-
     Some(OrderAction::StopAfterJob { deadline: deadline - view.now, grace: stop_grace(view, replica) })
 }
 
@@ -163,7 +161,6 @@ pub fn deadline(view: &ClusterView<'_>, replica: &Replica, retirement: &Retireme
     let length = view.stop_times(replica.app).1.max(view.limits.min_observation);
     let extended = marked_at.filter(|_| is_moved || is_by_autoscaler(view, replica, retirement)).map(|at| at + length);
     // A release must not wait for them, because this replica counts for the app's budget.
-
     let is_unhurried =
         observed.requests > 0 && view.model.is_drained_by_pool(replica.node) && is_serving(view, replica);
     let for_requests =
