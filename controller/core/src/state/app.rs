@@ -32,7 +32,7 @@ pub struct AppStatus {
     pub drain_deadline: Millis,
     /// See `AppSpec::takes_jobs`.
     pub is_worker: bool,
-    /// Its replicas at the time when its `drain_deadline` was lowered, until the agents of the stopping ones are told.
+    /// Its replicas when `drain_deadline` was lowered. A stopping one stays here until the leader has sent its agent the new stop order.
     pub stops_to_shorten: BTreeSet<ReplicaId>,
     /// All replicas, also lost ones.
     pub replicas: ReplicaIndex,

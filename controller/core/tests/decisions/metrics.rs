@@ -18,7 +18,7 @@ use crate::support::app::{app, apply, elastic, remove, resources, route};
 
 const GRACE: Millis = Millis(5_000);
 
-pub fn polled(password_secret: Option<&str>) -> MetricSource {
+fn polled(password_secret: Option<&str>) -> MetricSource {
     let options = SourceOptions {
         period: Millis(1_000),
         password_secret: password_secret.map(str::to_owned),

@@ -66,9 +66,7 @@ fn an_app_is_adopted_with_the_revision_that_works() {
             ..app("web", 2)
         }));
         let declared = cluster.core.model().apps[&cluster.app("web")].current.clone();
-        let agent = cluster.agents.entry(node).or_default();
-
-        agent.facts.specs.push((declared.digest, *declared.spec));
+        cluster.agents.entry(node).or_default().facts.specs.push((declared.digest, *declared.spec));
         cluster.run(Millis(15_000));
     }
     restore(&mut cluster, &copy, Config { restored: true, leadership_id: 2, ..Config::default() });

@@ -4,9 +4,8 @@ use bellows_core::Config;
 use bellows_core::ids::{NodeId, ReplicaId};
 use bellows_core::input::Request;
 use bellows_core::model::command::{MetricUpdate, NodeState, OverrideRequest};
-use bellows_types::Activity;
 use bellows_types::app::{MetricSource, MetricValue};
-use bellows_types::{AppSpec, Millis};
+use bellows_types::{Activity, AppSpec, Millis};
 
 use crate::metrics::worker;
 use crate::restored::restore;

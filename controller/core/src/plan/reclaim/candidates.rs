@@ -251,7 +251,7 @@ fn idle_for(view: &ClusterView<'_>, replica: &Replica) -> Option<Millis> {
 }
 
 /// A worker that outlasts its stop signal may need an hour. One that ends for a claim still counts, or more and more would be ended.
-/// That does not hold for one that its metrics can spare, or for a preempted one whose room nobody waits for any more.
+/// That does not hold for one that its metrics can spare, or for a preempted one whose node is no longer promised to a claim.
 pub(super) fn is_in_long_job(view: &ClusterView<'_>, replica: &Replica) -> bool {
     replica.retirement.as_ref().is_some_and(|one| {
         let is_spare = one.cause != RetirementCause::Preempted && has_metrics(view, replica);

@@ -11,8 +11,7 @@ use bellows_core::input::{
 };
 use bellows_core::state::routes::{PublishedApp, RouteReplica, RouteUpdate};
 use bellows_types::app::StandbyTerms;
-use bellows_types::reason::ROOM;
-use bellows_types::reason::Reason;
+use bellows_types::reason::{ROOM, Reason};
 use bellows_types::report::StandbyState;
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Bytes, CpuMilli, Millis, Permille, Resources};
