@@ -8,7 +8,9 @@ use super::*;
 pub fn rows(arguments: &[&str]) -> Vec<Value> {
     let output = std::process::Command::new(BELLOWS).args(["bench", "--output", "json"]).args(arguments).output();
     let output = output.expect("the executable was built");
-    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+    // It has the causes of failed requests. The test harness shows it if the test fails.
+    eprint!("{}", text(&output.stderr));
+    assert!(output.status.success(), "{}", text(&output.stdout));
     assert_eq!(text(&output.stderr).contains("not optimised"), cfg!(unoptimised), "{}", text(&output.stderr));
     let rows: Vec<Value> = serde_json::from_slice(&output.stdout).expect("a list of rows");
     for row in &rows {

@@ -1,4 +1,4 @@
-//! Clients of each protocol. None repeats a request, so that every failure is counted.
+//! Clients of each protocol. None repeats a request that it has sent, so that every failure is counted.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -143,6 +143,20 @@ async fn grpc_client((address, host): HostAt) -> anyhow::Result<HealthClient<Cha
     Ok(HealthClient::new(endpoint.connect().await?))
 }
 
+/// tonic fails a call that is still in its own queue when a GOAWAY arrives. The gRPC libraries for Go, Java and C++ send such a call on
+/// a new connection ("transparent retry" in gRFC A6), and so does this.
+async fn send_once<T>(mut call: impl AsyncFnMut() -> Result<T, tonic::Status>) -> anyhow::Result<T> {
+    match call().await.map_err(anyhow::Error::from) {
+        Err(error) if was_never_sent(&error) => Ok(call().await?),
+        result => result,
+    }
+}
+
+/// With HTTP/2, hyper calls a request canceled only if it has not handed it to a connection.
+fn was_never_sent(error: &anyhow::Error) -> bool {
+    error.chain().any(|cause| cause.downcast_ref().is_some_and(hyper::Error::is_canceled))
+}
+
 pub struct GrpcCalls(HealthClient<Channel>);
 
 impl ProtocolClient for GrpcCalls {
@@ -154,7 +168,7 @@ impl ProtocolClient for GrpcCalls {
     }
 
     async fn exchange(&mut self) -> anyhow::Result<()> {
-        Ok(self.0.check(HealthCheckRequest::default()).await.map(drop)?)
+        send_once(async || self.0.check(HealthCheckRequest::default()).await).await.map(drop)
     }
 }
 
@@ -165,7 +179,8 @@ impl ProtocolClient for GrpcStream {
     type Target = HostAt;
 
     async fn connect(target: HostAt) -> anyhow::Result<Self> {
-        Ok(Self(grpc_client(target).await?.watch(HealthCheckRequest::default()).await?.into_inner()))
+        let mut client = grpc_client(target).await?;
+        Ok(Self(send_once(async || client.watch(HealthCheckRequest::default()).await).await?.into_inner()))
     }
 
     async fn exchange(&mut self) -> anyhow::Result<()> {
