@@ -70,13 +70,41 @@ fn adopt_revision(
     };
     let volumes = volume_keys(&spec).filter_map(in_use).collect();
     let mut notices = missing_parts(view, &spec);
-    if !spec.allow.is_empty() {
-        notices.push("it gets the `allow` that it had when its replicas started; if you have revoked access since, apply your file again now".to_owned());
-    }
+    notices.extend(limit_callers(view, &mut spec));
+    notices.push(
+        "it gets the routes and scaling rules that it had when its replicas started; if you have changed them since, apply your file again".to_owned(),
+    );
     let revision =
         AdoptedRevision { app: newest.app, number: newest.revision, declaration: declaration(view, spec, None) };
     view.model.check_adoption(Some(&revision), &volumes)?;
     Ok(AdmittedRequest { notices, ..Change::Adopt { revision: Some(revision), volumes }.into() })
+}
+
+/// Keeps only the callers that the recorded app allows too, because an agent's spec may name one that was revoked since the replica
+/// started. Returns a notice if that leaves any out.
+fn limit_callers(view: &ClusterView<'_>, spec: &mut AppSpec) -> Option<String> {
+    let recorded = view.model.app_named(spec).map_or(&[][..], |app| &app.current.spec.allow);
+    let (mut kept, left_out): (Vec<_>, Vec<_>) =
+        std::mem::take(&mut spec.allow).into_iter().partition(|caller| allows(recorded, caller));
+    kept.extend(
+        recorded
+            .iter()
+            .filter(|caller| allows(&left_out, caller) && !kept.contains(caller))
+            .cloned()
+            .collect::<Vec<_>>(),
+    );
+    spec.allow = kept;
+    (!left_out.is_empty()).then(|| {
+        format!(
+            "`allow: [{}]` is left out, because it may have been revoked since the replicas started; apply your file to allow these calls again",
+            left_out.join(", ")
+        )
+    })
+}
+
+/// Callers are written `TENANT/APP` or `TENANT/*`.
+fn allows(list: &[String], caller: &str) -> bool {
+    list.iter().any(|entry| entry == caller || entry.strip_suffix('*').is_some_and(|tenant| caller.starts_with(tenant)))
 }
 
 /// Running replicas have their image and secrets, but new ones need them from the cluster.

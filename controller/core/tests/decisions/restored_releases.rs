@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bellows_core::Config;
-use bellows_core::input::Request;
+use bellows_core::input::{Request, Requester};
 use bellows_core::view::settled::Settled;
 use bellows_types::{AppSpec, Millis};
 
@@ -75,4 +75,45 @@ fn an_app_is_adopted_with_the_revision_that_works() {
     assert_eq!((adopted.current.spec.image.as_str(), adopted.wanted), ("good", 2));
     let orphans = cluster.core.view().cluster().expect("it leads").orphans();
     assert_eq!(orphans.iter().map(|orphan| orphan.id.as_str()).collect::<Vec<_>>(), ["release/default/web/2"]);
+}
+
+#[test]
+fn adoption_lets_no_further_tenant_call_an_app() {
+    type Callers = &'static [&'static str];
+    let cases: [(Option<Callers>, Callers, Callers); 5] = [
+        (None, &["shop/api"], &[]),
+        (Some(&[]), &["shop/*"], &[]),
+        (Some(&["shop/api", "blog/web"]), &["shop/api", "shop/cart"], &["shop/api"]),
+        (Some(&["shop/api", "shop2/api"]), &["shop/*"], &["shop/api"]),
+        (Some(&["shop/*"]), &["shop/api", "shop2/api"], &["shop/api"]),
+    ];
+    let web = |image: &str, callers: Callers| {
+        let allow = callers.iter().map(|caller| (*caller).to_owned()).collect();
+        apply(AppSpec { image: image.to_owned(), allow, ..app("web", 1) })
+    };
+    for (recorded, at_start, expected) in cases {
+        let mut cluster = TestCluster::new(Config::default());
+        let node = cluster.join("n1", resources(16_000, 16_000), BTreeMap::new());
+        if let Some(callers) = recorded {
+            cluster.request(web("old", callers));
+            cluster.run(Millis(15_000));
+        }
+        let copy = (cluster.core.applied(), cluster.core.model().clone());
+        cluster.request(web("new", at_start));
+        let declared = cluster.core.model().apps[&cluster.app("web")].current.clone();
+        cluster.agents.entry(node).or_default().facts.specs.push((declared.digest, *declared.spec));
+        cluster.run(Millis(30_000));
+        let running = cluster.running(cluster.app("web"));
+
+        restore(&mut cluster, &copy, Config { restored: true, leadership_id: 2, ..Config::default() });
+        let id = cluster.core.view().cluster().expect("it leads").orphans()[0].id.clone();
+        let request = Request::AdoptOrphan { id };
+        let preview = cluster.core.preview(&Requester::Operator("admin".to_owned()), "", request.clone());
+        let notices = preview.expect("it can be adopted").notices;
+        assert!(notices.iter().any(|notice| notice.contains("is left out")), "{notices:?}");
+        cluster.request(request);
+        cluster.run(Millis(30_000));
+        assert_eq!(cluster.core.model().apps[&cluster.app("web")].current.spec.allow, expected);
+        assert_eq!(cluster.running(cluster.app("web")), running, "{recorded:?}");
+    }
 }
