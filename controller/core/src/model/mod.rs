@@ -232,6 +232,10 @@ pub struct IdempotentReply {
 }
 
 impl Model {
+    pub fn draining_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.values().filter(|node| matches!(node.state, NodeState::Draining { .. })).map(|node| node.id)
+    }
+
     pub fn apps_of<'a>(&'a self, tenant: &str) -> impl Iterator<Item = &'a App> {
         let names = self.app_names.range((tenant.to_owned(), String::new())..);
         names.take_while(move |((of, _), _)| of == tenant).filter_map(|(_, id)| self.apps.get(id))

@@ -6,7 +6,6 @@ use bellows_types::volume::{HeldVolume, VolumeFileState};
 use bellows_types::{Millis, NodeId};
 
 use crate::context::{ClusterView, LeaderContext};
-use crate::model::Model;
 use crate::model::command::{Change, NodeState};
 
 /// Time for a commit to arrive before its proposal is repeated.
@@ -15,7 +14,7 @@ const REPEAT_AFTER: Millis = Millis(1_000);
 /// Ends the drains of the restored state first. They may have been cancelled since, and their deadlines would stop replicas at once.
 pub fn skip_ids(ctx: &mut LeaderContext<'_>) {
     let model = ctx.model;
-    let ends = draining_nodes(model).map(|node| {
+    let ends = model.draining_nodes().map(|node| {
         let state = if model.is_drained_by_pool(node) { NodeState::Active } else { NodeState::Cordoned };
         Change::SetNodeState { node, state }
     });
@@ -24,11 +23,7 @@ pub fn skip_ids(ctx: &mut LeaderContext<'_>) {
 
 /// Returns whether [`skip_ids`] has yet to end a drain. No app is planned until then.
 pub fn has_outdated_drain(view: &ClusterView<'_>) -> bool {
-    view.waits_for_id_skip() && draining_nodes(view.model).next().is_some()
-}
-
-fn draining_nodes(model: &Model) -> impl Iterator<Item = NodeId> {
-    model.nodes.iter().filter(|(_, node)| matches!(node.state, NodeState::Draining { .. })).map(|(id, _)| *id)
+    view.waits_for_id_skip() && view.model.draining_nodes().next().is_some()
 }
 
 /// Keeps `Model::awaited_nodes` up to date. A node with newer data is awaited until an operator has decided about that data, so that the

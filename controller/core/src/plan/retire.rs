@@ -111,8 +111,8 @@ pub fn retire(
     let after_job = match cause {
         _ if never_ready => {
             let is_unused_room = reason.code == ROOM && cause != RetirementCause::Preempted;
-            let killed_at = ctx.now + workers::grace_when_idle(&ctx.view(), replica, is_unused_room);
-            workers::stop_after_job(&ctx.view(), replica, Timestamp(killed_at.0 - grace.0).min(deadline))
+            let job_time = workers::job_time_when_idle(&ctx.view(), replica, is_unused_room);
+            workers::stop_after_job(&ctx.view(), replica, deadline.min(ctx.now + job_time))
         }
         // An idle surplus replica is parked first, because demand may return.
         RetirementCause::Surplus | RetirementCause::Moved => None,

@@ -68,14 +68,18 @@ pub fn last_stop_in_drain(view: &ClusterView<'_>, replica: &Replica) -> Option<T
 
 /// Returns the time between SIGTERM and SIGKILL for a replica that seems unused. A worker also looks idle while its job waits for I/O.
 pub fn grace_when_idle(view: &ClusterView<'_>, replica: &Replica, is_for_room: bool) -> Millis {
-    let (grace, drain_time) = (stop_grace(view, replica), drain_time(view, replica));
+    stop_grace(view, replica) + job_time_when_idle(view, replica, is_for_room)
+}
+
+/// Returns the time for a job that a replica which seems unused has in addition to its `stop_grace`.
+pub fn job_time_when_idle(view: &ClusterView<'_>, replica: &Replica, is_for_room: bool) -> Millis {
     if !is_worker(view, replica) {
-        return grace;
+        return Millis(0);
     }
     // Requests that wait for its room are held for a limited time. That does not justify the loss of a job from a queue.
     let is_hurried = (is_for_room && !has_metrics(view, replica)) || has_failed_to_start(view, replica);
-    let most = if is_hurried { grace.max(SHORT_GRACE) } else { Millis(u64::MAX) };
-    most.min(grace + drain_time)
+    let most = if is_hurried { SHORT_GRACE.0.saturating_sub(stop_grace(view, replica).0) } else { u64::MAX };
+    drain_time(view, replica).min(Millis(most))
 }
 
 /// Such a worker may hang. With the whole time for a job, it would keep the revision that corrects it from its room or its volume.

@@ -10,7 +10,6 @@ use super::packing::{PackedReplica, Packing, scaled};
 use super::propose;
 use super::servers::{NodesWithData, ObservedServer, PoolServerState};
 use crate::context::{ClusterView, LeaderContext};
-use crate::model::command::NodeState;
 use crate::model::pools::PoolStep;
 use crate::state::replica::{OwnershipStatus, Replica};
 
@@ -23,8 +22,7 @@ pub(super) fn find_unneeded<'a>(mut packing: Packing<'a>, servers: &[Vec<Observe
     let (pools, data) = (&view.state.pools.pools, NodesWithData::new(&view));
     // A server that is on its way may never come.
     packing.bins.iter_mut().for_each(|bin| bin.is_open &= bin.node.is_some_and(|node| view.is_connected(node)));
-    let draining = view.model.nodes.values().filter(|node| matches!(node.state, NodeState::Draining { .. }));
-    draining.for_each(|node| drop(move_replicas(&mut packing, node.id)));
+    view.model.draining_nodes().for_each(|node| drop(move_replicas(&mut packing, node)));
     keep_room_for_retries(&mut packing);
     let mut spare: Vec<usize> = pools
         .iter()
