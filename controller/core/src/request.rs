@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellows_types::{AppSpec, Bytes, ClusterRange, Generation, OperationId, Timestamp};
+use bellows_types::{AppSpec, Bytes, ClusterRange, Generation, OperationId, ReplicaId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::model::acme::AcmeSettings;
@@ -153,6 +153,10 @@ pub enum Request {
     },
     RemoveOrphan {
         id: String,
+    },
+    /// Ends a replica that is being stopped, without its time for a job or for requests.
+    KillReplica {
+        id: ReplicaId,
     },
 }
 

@@ -283,6 +283,10 @@ fn carry_out(ctx: &mut LeaderContext<'_>, token: Token, by: &str, key: String, a
             slots.into_iter().for_each(|slot| changes::discard(ctx, slot));
             Outcome::Done
         }
+        AdmittedAction::KillReplica(id) => {
+            plan::kill::kill(ctx, id, by);
+            Outcome::Done
+        }
         AdmittedAction::DeleteFile(node, label, state) => {
             ctx.state.volumes.delete(node, label, state);
             Outcome::Done

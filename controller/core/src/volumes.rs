@@ -256,8 +256,8 @@ impl<'a> ClusterView<'a> {
         let mut others = self.volume_users_on(key, home).filter(is_other).chain(own).chain(elsewhere);
         let other = others.find(|replica| replica.reachability == Reachability::Reachable)?;
         let end = match other.ownership {
-            OwnershipStatus::Orphan => "; adopt or remove it as `bellows orphan ls` lists it",
-            _ => " and is stopping",
+            OwnershipStatus::Orphan => "; adopt or remove it as `bellows orphan ls` lists it".to_owned(),
+            _ => format!(" and is stopping; if it hangs, run `bellows kill {}`", other.id),
         };
         Some(format!("replica {} on {} still uses volume {key}{end}", other.id, self.node_name(other.node)))
     }

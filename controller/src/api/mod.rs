@@ -5,6 +5,7 @@ mod backup;
 mod certificates;
 mod executions;
 mod forward;
+mod freeze;
 mod group;
 mod join;
 mod last_log_line;

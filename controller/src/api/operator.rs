@@ -1,7 +1,5 @@
 //! The API for operators. `forward` has already checked the caller, and that this member leads.
 
-use std::time::Duration;
-
 use bellows_core::input::Request as Change;
 use bellows_core::model::command::{NodeState, Outcome};
 use bellows_core::model::operations::OperationPhase;
@@ -17,17 +15,14 @@ use tonic::{Request, Response, Status, Streaming};
 use super::arguments::{check_name, checked_key, tenant_or_default};
 use super::forward::FORWARDED_HEADER;
 use super::streams;
-use super::{Services, TokenUse, backup, executions, logs, problems, releases, scaling, secrets, stats, token};
+use super::{Services, TokenUse, backup, executions, freeze, logs, problems, releases, scaling, secrets, stats, token};
 use crate::auth::caller;
-use crate::calls::{CallBody, ReplyBody};
 use crate::convert::images::{image_to_wire, registry_to_wire};
 use crate::convert::{acme_settings_from_wire, acme_settings_to_wire, settings_from_wire, settings_to_wire};
 use crate::driver::Query;
 use crate::images::blobs;
 use crate::status::ResponseStream;
 
-/// Enough to write the memory of a large replica to swap.
-const FREEZE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Ten minutes.
 const DEFAULT_DRAIN: Millis = Millis(600_000);
 
@@ -37,13 +32,6 @@ type Answer<T> = Result<Response<T>, Status>;
 
 fn with_caller<T>(request: Request<T>) -> Result<(String, T), Status> {
     Ok((caller(&request)?.name(), request.into_inner()))
-}
-
-fn no_freeze_answer() -> Status {
-    let seconds = FREEZE_TIMEOUT.as_secs();
-    Status::deadline_exceeded(format!(
-        "the replica's agent did not answer within {seconds} s; see `bellows stats` for its state"
-    ))
 }
 
 impl OperatorService {
@@ -184,18 +172,13 @@ impl Operator for OperatorService {
     }
 
     async fn freeze(&self, request: Request<proto::FreezeRequest>) -> Answer<proto::FreezeResponse> {
-        let proto::FreezeRequest { replica, frozen, force } = request.into_inner();
-        let id: ReplicaId = convert_required("replica", replica)?;
-        let owner = self.0.driver.query(|reply| Query::NodeOf { replica: id, reply }).await?;
-        let mut call = self.0.calls.open(owner, CallBody::Freeze(node::FreezeCall { replica, frozen, force }))?;
-        let answer = tokio::time::timeout(FREEZE_TIMEOUT, call.next()).await;
-        match answer.map_err(|_| no_freeze_answer())?.transpose()? {
-            Some(node::CallReply { body: Some(ReplyBody::Frozen(frozen)), .. }) => {
-                let node::Frozen { memory_before_bytes, memory_after_bytes } = frozen;
-                Ok(Response::new(proto::FreezeResponse { memory_before_bytes, memory_after_bytes }))
-            }
-            _ => Err(Status::internal("the agent sent no result; if it is older than this controller, upgrade it")),
-        }
+        freeze::set_frozen(&self.0, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn kill_replica(&self, request: Request<proto::KillReplicaRequest>) -> Answer<proto::KillReplicaResponse> {
+        let id = convert_required("replica", request.get_ref().replica)?;
+        self.change(&request, "", Change::KillReplica { id }).await?;
+        Ok(Response::new(proto::KillReplicaResponse {}))
     }
 
     type CopyStream = ResponseStream<proto::CopyResponse>;

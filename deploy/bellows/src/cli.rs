@@ -73,6 +73,7 @@ enum Command {
     Events(verbs::events::EventsArgs),
     Explain(verbs::explain::ExplainArgs),
     Rm(verbs::rm::RmArgs),
+    Kill(verbs::kill::KillReplicaArgs),
     Drain(verbs::node_state::DrainArgs),
     Cordon(verbs::node_state::CordonArgs),
     Uncordon(verbs::node_state::UncordonArgs),
@@ -252,6 +253,7 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::Events(arguments) => client(verbs::events::run(arguments, globals)),
         Command::Explain(arguments) => client(verbs::explain::run(arguments, globals)),
         Command::Rm(arguments) => client(verbs::rm::run(arguments, globals)),
+        Command::Kill(arguments) => client(verbs::kill::run(arguments, globals)),
         Command::Drain(arguments) => client(verbs::node_state::drain(arguments, globals)),
         Command::Cordon(arguments) => client(verbs::node_state::cordon(arguments, globals)),
         Command::Uncordon(arguments) => client(verbs::node_state::uncordon(arguments, globals)),
@@ -285,11 +287,7 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::Sim(SimCommand::Chaos(arguments)) => verbs::sim_chaos::run(arguments, globals),
         Command::Sim(SimCommand::Replay(arguments)) => verbs::sim_replay::run(&arguments, globals),
         Command::Bench(arguments) => {
-            if cfg!(unoptimised) {
-                eprintln!(
-                    "warning: this executable is not optimised, so its figures say nothing about Bellows. Measure one from `cargo build --release`."
-                );
-            }
+            warn_if_unoptimised();
             bellows_bench::run(arguments, globals)
         }
         Command::Local(arguments) => verbs::local::run(arguments, globals),
@@ -300,6 +298,14 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::RuntimeLauncher | Command::DemoApp(_) | Command::LocalHost | Command::LocalEnter => {
             Err(Failure::usage("this internal command must be the first argument"))
         }
+    }
+}
+
+fn warn_if_unoptimised() {
+    if cfg!(unoptimised) {
+        eprintln!(
+            "warning: this executable is not optimised, so its figures say nothing about Bellows. Measure one from `cargo build --release`."
+        );
     }
 }
 

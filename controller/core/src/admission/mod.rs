@@ -12,6 +12,7 @@ mod secrets;
 mod signals;
 pub mod transfers;
 
+use crate::plan::kill;
 use bellows_types::volume::{VolumeFileState, VolumeLabel};
 use bellows_types::{AppSpec, Millis, NodeId, ReplicaId};
 
@@ -52,6 +53,7 @@ pub enum AdmittedAction {
     Answer(Outcome),
     /// Orphans are not in the log, so their removal is not either.
     StopReplicas(Vec<ReplicaId>),
+    KillReplica(ReplicaId),
     DeleteFile(NodeId, VolumeLabel, VolumeFileState),
 }
 
@@ -137,6 +139,7 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
         }
         Request::AdoptOrphan { id } => orphans::adopt(ctx, &view.find_orphan(&id)?)?,
         Request::RemoveOrphan { id } => orphans::remove(view, &view.find_orphan(&id)?)?,
+        Request::KillReplica { id } => kill::check(view, id).map(|()| AdmittedAction::KillReplica(id))?.into(),
     };
     check_changes(view, &admission.action).map(|()| admission)
 }

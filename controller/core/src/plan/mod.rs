@@ -4,6 +4,7 @@ pub mod allowances;
 pub mod drains;
 pub mod eviction;
 pub mod failures;
+pub mod kill;
 pub mod orders;
 pub mod prefetch;
 pub mod rebalance;

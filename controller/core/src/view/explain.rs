@@ -103,7 +103,7 @@ impl View<'_> {
             ));
         }
         if status.is_worker && status.counts.stopping > 0 {
-            facts.push(format!("{} stopping, and may keep room and volumes for up to {} to finish a job. If one hangs, apply a lower `drain_deadline`", count(status.counts.stopping, "worker is", "workers are"), status.drain_deadline));
+            facts.push(format!("{} stopping, and may keep room and volumes for up to {} to finish a job. If one hangs, run `bellows kill REPLICA`, or apply a lower `drain_deadline`", count(status.counts.stopping, "worker is", "workers are"), status.drain_deadline));
         }
         let hidden = status.assumed.saturating_sub(status.counts.alive());
         if hidden > 0 && !state.is_accounted() {

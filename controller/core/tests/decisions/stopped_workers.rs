@@ -3,7 +3,7 @@
 use bellows_core::Config;
 use bellows_core::ids::{NodeId, ReplicaId};
 use bellows_core::input::Request;
-use bellows_core::model::command::{MetricUpdate, NodeState, OverrideRequest};
+use bellows_core::model::command::{MetricUpdate, NodeState, Outcome, OverrideRequest, Refusal};
 use bellows_types::app::{MetricSource, MetricValue};
 use bellows_types::{Activity, AppSpec, Millis};
 
@@ -217,6 +217,35 @@ fn a_lower_drain_deadline_applies_to_a_worker_that_is_stopping() {
         cluster.run(Millis(1_000));
         assert!(!may_finish_job(&cluster, replica));
     }
+}
+
+#[test]
+fn a_stopping_worker_can_be_killed() {
+    let stops: [Disturbance; 2] =
+        [|cluster| drain(cluster, TIME_FOR_JOB), |cluster| drop(cluster.request(remove("worker")))];
+    let afterwards: [Disturbance; 2] = [|_| {}, TestCluster::elect_leader];
+    for spec in kinds_of_worker() {
+        for (stop, disturb) in stops.into_iter().flat_map(|stop| afterwards.map(|disturb| (stop, disturb))) {
+            let (mut cluster, id) = cluster_with(spec.clone());
+            stop(&mut cluster);
+            cluster.run(Millis(5_000));
+            disturb(&mut cluster);
+            cluster.run(Millis(2_000));
+            assert!(may_finish_job(&cluster, id));
+            assert_eq!(cluster.request(Request::KillReplica { id }), Some(Outcome::Done));
+            assert_eq!(cluster.agents[&DRAINED].replicas[&id].kill_after, Some(Millis(0)));
+        }
+    }
+}
+
+#[test]
+fn a_replica_that_serves_or_is_unknown_is_not_killed() {
+    let (mut cluster, id) = cluster_with(app("worker", 1));
+    let serving = cluster.request(Request::KillReplica { id });
+    assert!(matches!(serving, Some(Outcome::Refused(Refusal::Conflict(_)))), "{serving:?}");
+    assert_eq!(cluster.agents[&DRAINED].replicas[&id].kill_after, None);
+    let unknown = cluster.request(Request::KillReplica { id: "9-9-9".parse().expect("it is an id") });
+    assert!(matches!(unknown, Some(Outcome::Refused(Refusal::NotFound(_)))), "{unknown:?}");
 }
 
 #[test]

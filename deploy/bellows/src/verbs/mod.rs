@@ -20,6 +20,7 @@ pub mod image_pull;
 pub mod image_rm;
 pub mod image_stores;
 pub mod install;
+pub mod kill;
 pub mod local;
 pub mod logs;
 pub mod member;

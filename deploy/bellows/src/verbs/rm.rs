@@ -17,6 +17,8 @@ Examples:
   bellows rm web --wait                  until its last replica has ended
   bellows rm web --expect 7              only if the app is still at generation 7
 
+A worker may finish its job first, within its `drain_deadline`. `bellows kill REPLICA` ends one that hangs.
+
 JSON: {id, app, tenant, generation, changed, image_digest, dry_run}, with --wait also wanted, ready, waited_ms";
 
 /// Remove an app and stop its replicas

@@ -427,5 +427,6 @@ impl Operator for MockService {
         remove_orphan(OrphanRequest) -> OrphanResolved;
         list_pools(ListPoolsRequest) -> ListPoolsResponse;
         resume_pools(ResumePoolsRequest) -> ListPoolsResponse;
+        kill_replica(KillReplicaRequest) -> KillReplicaResponse;
     }
 }

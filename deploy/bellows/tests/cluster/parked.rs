@@ -113,3 +113,21 @@ fn a_busy_mark_prevents_a_stop_until_the_drain_deadline() {
     events.until("it has ended", TIMEOUT, |_| cli.replicas("app").is_empty().then_some(()));
     bench.end();
 }
+
+#[test]
+fn a_worker_that_hangs_after_rm_can_be_killed() {
+    machine(&["busybox"]);
+    let bench = with_busybox(&["--nodes", "1"]);
+    let cli = &bench.dev.cli;
+    let hang = "[sh, -c, \"trap '' TERM; while :; do sleep 1; done\"]";
+    cli.apply(&app("app", hang, "replicas: 1\ndrain_deadline: 1h\nstop_grace: 10m"), &["--wait"]);
+    let id = field(&only(cli), "id");
+    cli.fails(&["kill", &id], "is not being stopped");
+    let mut events = Events::follow(cli);
+    cli.json(&["rm", "app"]);
+    cli.json(&["kill", &id]);
+    let is_killed = |event: &&Value| event["kind"] == "stopping" && event["reason"]["code"] == "killed";
+    events.until("the order is shown", TIMEOUT, |seen| seen.iter().find(is_killed).map(drop));
+    events.until("it has ended", TIMEOUT, |_| (cli.json(&["replicas"]) == Value::Array(Vec::new())).then_some(()));
+    bench.end();
+}
