@@ -8,6 +8,7 @@ mod forward;
 mod freeze;
 mod group;
 mod join;
+mod kill;
 mod last_log_line;
 mod links;
 mod login;

@@ -177,8 +177,7 @@ impl Operator for OperatorService {
 
     async fn kill_replica(&self, request: Request<proto::KillReplicaRequest>) -> Answer<proto::KillReplicaResponse> {
         let id = convert_required("replica", request.get_ref().replica)?;
-        self.change(&request, "", Change::KillReplica { id }).await?;
-        Ok(Response::new(proto::KillReplicaResponse {}))
+        self.0.kill_replica(&caller(&request)?.name(), id).await.map(|()| Response::new(proto::KillReplicaResponse {}))
     }
 
     type CopyStream = ResponseStream<proto::CopyResponse>;

@@ -30,5 +30,5 @@ pub async fn run(KillReplicaArgs { replica }: KillReplicaArgs, globals: &Globals
     let mut connection = Connection::open(globals)?;
     let request = KillReplicaRequest { replica: Some(views::wire_replica_id(replica)) };
     connection.call(async |client| client.kill_replica(request).await).await?;
-    output::result(globals, &json!({ "id": replica.to_string() }), &format!("{replica} is being killed"))
+    output::result(globals, &json!({ "id": replica.to_string() }), &format!("{replica} killed"))
 }

@@ -128,6 +128,6 @@ fn a_worker_that_hangs_after_rm_can_be_killed() {
     cli.json(&["kill", &id]);
     let is_killed = |event: &&Value| event["kind"] == "stopping" && event["reason"]["code"] == "killed";
     events.until("the order is shown", TIMEOUT, |seen| seen.iter().find(is_killed).map(drop));
-    events.until("it has ended", TIMEOUT, |_| (cli.json(&["replicas"]) == Value::Array(Vec::new())).then_some(()));
+    assert_eq!(cli.json(&["replicas"]), Value::Array(Vec::new()));
     bench.end();
 }
