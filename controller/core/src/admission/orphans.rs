@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::model::callers;
+use crate::model::route_index::RouteOwners;
 use bellows_types::app::Scale;
 use bellows_types::volume::{HeldVolume, VolumeFileState};
 use bellows_types::{AppSpec, NodeId};
@@ -71,6 +73,7 @@ fn adopt_revision(
     let volumes = volume_keys(&spec).filter_map(in_use).collect();
     let mut notices = missing_parts(view, &spec);
     notices.extend(limit_callers(view, &mut spec));
+    notices.extend(leave_routes_to_later_orphans(view, newest, &mut spec));
     notices.push(
         "it gets the routes and scaling rules that it had when its replicas started; if you have changed them since, apply your file again".to_owned(),
     );
@@ -84,16 +87,7 @@ fn adopt_revision(
 /// started. Returns a notice if that leaves any out.
 fn limit_callers(view: &ClusterView<'_>, spec: &mut AppSpec) -> Option<String> {
     let recorded = view.model.app_named(spec).map_or(&[][..], |app| &app.current.spec.allow);
-    let (mut kept, left_out): (Vec<_>, Vec<_>) =
-        std::mem::take(&mut spec.allow).into_iter().partition(|caller| allows(recorded, caller));
-    kept.extend(
-        recorded
-            .iter()
-            .filter(|caller| allows(&left_out, caller) && !kept.contains(caller))
-            .cloned()
-            .collect::<Vec<_>>(),
-    );
-    spec.allow = kept;
+    let left_out = callers::limit(&mut spec.allow, recorded);
     (!left_out.is_empty()).then(|| {
         format!(
             "`allow: [{}]` is left out, because it may have been revoked since the replicas started; apply your file to allow these calls again",
@@ -102,9 +96,23 @@ fn limit_callers(view: &ClusterView<'_>, spec: &mut AppSpec) -> Option<String> {
     })
 }
 
-/// Callers are written `TENANT/APP` or `TENANT/*`.
-fn allows(list: &[String], caller: &str) -> bool {
-    list.iter().any(|entry| entry == caller || entry.strip_suffix('*').is_some_and(|tenant| caller.starts_with(tenant)))
+/// Removes the routes that a later orphan of another app has. This app had given them up by then. Returns a notice for each.
+fn leave_routes_to_later_orphans(view: &ClusterView<'_>, own: &Replica, spec: &mut AppSpec) -> Vec<String> {
+    let mut later = RouteOwners::default();
+    for orphan in view.orphans() {
+        if let OrphanSubject::Replicas { newest, spec: Some(other), .. } = orphan.subject
+            && newest.id > own.id
+            && (&other.tenant, &other.name) != (&spec.tenant, &spec.name)
+        {
+            later.add(newest.id, other);
+        }
+    }
+    let mut notices = Vec::new();
+    while let Some((at, _)) = later.find_conflict(spec, |_| false) {
+        let route = spec.traffic.routes.remove(at).describe();
+        notices.push(format!("{route} is left out, because another orphan had it later"));
+    }
+    notices
 }
 
 /// Running replicas have their image and secrets, but new ones need them from the cluster.

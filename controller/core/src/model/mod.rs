@@ -3,6 +3,7 @@
 pub mod acme;
 mod addresses;
 pub mod apply;
+pub mod callers;
 mod certificate_claims;
 pub mod checks;
 pub mod command;

@@ -9,7 +9,7 @@ use bellows_types::{AppSpec, Millis};
 
 use crate::restored::restore;
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, resources};
+use crate::support::app::{app, apply, resources, route};
 
 #[test]
 fn a_trial_that_was_slow_to_start_must_still_stay_ready() {
@@ -115,5 +115,26 @@ fn adoption_lets_no_further_tenant_call_an_app() {
         cluster.run(Millis(30_000));
         assert_eq!(cluster.core.model().apps[&cluster.app("web")].current.spec.allow, expected);
         assert_eq!(cluster.running(cluster.app("web")), running, "{recorded:?}");
+    }
+}
+
+#[test]
+fn a_route_stays_with_the_orphan_that_had_it_last() {
+    let mut cluster = TestCluster::new(Config::default());
+    let node = cluster.join("n1", resources(16_000, 16_000), BTreeMap::new());
+    let copy = (cluster.core.applied(), cluster.core.model().clone());
+    for name in ["first", "second"] {
+        let mut spec = AppSpec { image: name.to_owned(), ..app(name, 1) };
+        spec.traffic.routes.push(route("moved.example"));
+        cluster.request(apply(spec));
+        let declared = cluster.core.model().apps[&cluster.app(name)].current.clone();
+        cluster.agents.entry(node).or_default().facts.specs.push((declared.digest, *declared.spec));
+        cluster.run(Millis(8_000));
+        cluster.request(apply(AppSpec { image: name.to_owned(), ..app(name, 1) }));
+    }
+    restore(&mut cluster, &copy, Config { restored: true, leadership_id: 2, ..Config::default() });
+    for (name, routes) in [("first", 0), ("second", 1)] {
+        cluster.request(Request::AdoptOrphan { id: format!("app/default/{name}") });
+        assert_eq!(cluster.core.model().apps[&cluster.app(name)].current.spec.traffic.routes.len(), routes);
     }
 }
