@@ -73,7 +73,8 @@ pub enum Change {
         app: AppId,
         revision: RevisionNumber,
     },
-    /// The trial of this revision took longer than its `rollback_after`: the last good one is declared again.
+    /// The trial of this revision took longer than its `rollback_after`: the last good one is declared again. Only earlier releases
+    /// write this.
     RollBack {
         app: AppId,
         revision: RevisionNumber,

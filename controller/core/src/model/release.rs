@@ -22,9 +22,14 @@ impl App {
 
     /// Returns the routes that the nodes have. While a new revision is on trial, routes that lead to its new ports follow later.
     pub fn published_routes(&self) -> &[Route] {
-        let (newest, serving) = (&self.current.spec.traffic.routes, &self.serving().spec);
-        let are_reachable = newest.iter().all(|route| route.protocol(&serving.ports).is_some());
-        if are_reachable { newest } else { &serving.traffic.routes }
+        let revision = if self.publishes_earlier_routes() { self.serving() } else { &self.current };
+        &revision.spec.traffic.routes
+    }
+
+    /// Another app may take such a route, because only those of the newest revision are reserved.
+    pub fn publishes_earlier_routes(&self) -> bool {
+        let ports = &self.serving().spec.ports;
+        self.is_on_trial() && self.current.spec.traffic.routes.iter().any(|route| route.protocol(ports).is_none())
     }
 
     /// Returns the specs from which replicas may start without another change by an operator.

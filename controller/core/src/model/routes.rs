@@ -15,6 +15,15 @@ impl Model {
         self.route_conflict(spec, &self.app_named(spec).map(|app| app.id).into_iter().collect())
     }
 
+    /// Returns the routes of an app's earlier spec that are still free, and those that another app has taken since.
+    pub fn split_taken_routes(&self, spec: &AppSpec) -> (Vec<Route>, Vec<Route>) {
+        let mut with_one = spec.clone();
+        spec.traffic.routes.iter().cloned().partition(|route| {
+            with_one.traffic.routes = vec![route.clone()];
+            self.find_route_conflict(&with_one).is_none()
+        })
+    }
+
     /// Returns the first of these specs whose routes cannot be used, and why.
     ///
     /// If they are not applied `together`, a route is free only when an earlier spec has given it up.

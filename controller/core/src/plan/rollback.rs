@@ -1,13 +1,22 @@
 //! Enforces `rollback_after`.
 
+use bellows_types::app::Scale;
+use bellows_types::{AppSpec, Millis, Reason};
+
 use super::postpone_for_newer_data;
-use crate::context::LeaderContext;
+use crate::context::{EventSubject, LeaderContext};
+use crate::effect::EventKind;
 use crate::ids::AppId;
 use crate::model::command::Change;
+use crate::model::{App, Model, Revision, callers};
+
+/// The proposal is refused if the app or one of its routes changes before it is committed.
+const REPEAT_AFTER: Millis = Millis(2_000);
 
 /// Returns to the last good revision when the trial has lasted for `rollback_after`.
 pub fn roll_back_if_due(ctx: &mut LeaderContext<'_>, app: AppId) {
-    let Some(declared) = ctx.model.apps.get(&app).filter(|declared| declared.fallback().is_some()) else {
+    let Some((declared, good)) = ctx.model.apps.get(&app).and_then(|declared| Some((declared, declared.fallback()?)))
+    else {
         return;
     };
     let Some(timeout) = declared.current.spec.rollback_after else {
@@ -15,7 +24,7 @@ pub fn roll_back_if_due(ctx: &mut LeaderContext<'_>, app: AppId) {
     };
     // After a restore the revision may have worked long since, and the earlier one might not understand its data.
     let is_waiting = postpone_for_newer_data(ctx, app);
-    let (view, revision) = (ctx.view(), declared.current.number);
+    let view = ctx.view();
     let home = view.model.volume_node(&declared.current.spec);
     if is_waiting
         || home.is_some_and(|node| view.is_unheard(node))
@@ -37,8 +46,39 @@ pub fn roll_back_if_due(ctx: &mut LeaderContext<'_>, app: AppId) {
     if ctx.now < due {
         return ctx.plan_at(app, due);
     }
-    if status.trial.rolled_back < revision.0 {
-        status.trial.rolled_back = revision.0;
-        ctx.propose(Change::RollBack { app, revision });
+    let proposed_at = status.trial.rollback_proposed_at;
+    if proposed_at.is_none_or(|at| ctx.now >= at + REPEAT_AFTER) {
+        status.trial.rollback_proposed_at = Some(ctx.now);
+        propose(ctx, declared, good, proposed_at.is_none());
     }
+}
+
+fn propose(ctx: &mut LeaderContext<'_>, declared: &App, good: &Revision, is_first: bool) {
+    let (spec, left_out) = spec_to_return_to(ctx.model, declared, good);
+    if is_first {
+        let without = if left_out.is_empty() { String::new() } else { format!(", without {}", left_out.join(" and ")) };
+        let text = format!(
+            "revision {} did not work in time; back to revision {}{without}",
+            declared.current.number, good.number
+        );
+        ctx.emit(EventKind::AppChanged, EventSubject::app(declared.id), Reason::new("rolled_back", text));
+    }
+    let (digest, expected) = ((ctx.rules.spec_digest)(&spec), Some(declared.generation));
+    ctx.propose(Change::ApplyApp { spec: Box::new(spec), digest, expected });
+    ctx.plan_at(declared.id, ctx.now + REPEAT_AFTER);
+}
+
+/// No operator checks this change. So it keeps the number of replicas, allows no caller again, and takes no route from another app.
+/// Returns what it leaves out for that.
+fn spec_to_return_to(model: &Model, declared: &App, good: &Revision) -> (AppSpec, Vec<String>) {
+    let mut spec = declared.with_wanted(*good.spec.clone());
+    if let (true, Scale::Fixed { replicas }) = (spec.mounts.has_one_writer(), &mut spec.scale) {
+        *replicas = (*replicas).min(1);
+    }
+    let (free, taken) = model.split_taken_routes(&spec);
+    spec.traffic.routes = free;
+    let routes = taken.iter().map(|route| format!("{} (another app has it now)", route.describe()));
+    let revoked = callers::limit(&mut spec.allow, &declared.current.spec.allow);
+    let revoked = revoked.iter().map(|caller| format!("the revoked caller {caller}"));
+    (spec, routes.chain(revoked).collect())
 }

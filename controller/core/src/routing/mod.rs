@@ -17,7 +17,7 @@ use crate::state::routes::RouteTable;
 pub use fallback::{mark_fallbacks_on, refresh_fallbacks};
 pub use last_resort::{give_up_last_resort, keep_as_last_resort, update_last_resorts};
 pub use notices::send_notices;
-pub use published::{mark_unconfirmed, send_all_apps};
+pub use published::{app_changed, mark_unconfirmed, send_all_apps};
 pub use updates::{hold_time, resend_replicas_on};
 
 /// Subscribes a node to an app's replicas, and sends it all that are known.

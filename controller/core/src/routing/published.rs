@@ -20,10 +20,20 @@ pub fn send_all_apps(ctx: &mut LeaderContext<'_>, node: NodeId, session: Session
     ctx.effects.push(Effect::Entrances { node, session, fence, whole: true, apps, gone, removed });
 }
 
+/// Marks the apps whose routes may differ now that one was declared, changed or removed.
+pub fn app_changed(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let changes = &mut ctx.state.route_changes;
+    changes.apps.insert(app);
+    changes.apps.append(&mut changes.with_earlier_routes);
+}
+
 /// Sends apps whose routes changed, and removed nodes, to all nodes.
 pub(super) fn send_changed_apps(ctx: &mut LeaderContext<'_>, candidates: &BTreeSet<AppId>) {
     let (mut apps, mut gone) = (Vec::new(), Vec::new());
     for app in candidates {
+        if ctx.model.apps.get(app).is_some_and(App::publishes_earlier_routes) {
+            ctx.state.route_changes.with_earlier_routes.insert(*app);
+        }
         let next = ctx.model.apps.get(app).and_then(|app| published_app(&ctx.view(), app));
         let Some(status) = ctx.state.apps.get_mut(app) else {
             continue;
@@ -87,7 +97,10 @@ fn published_app(view: &ClusterView<'_>, declared: &App) -> Option<PublishedApp>
         app: declared.id,
         name: newest.name.clone(),
         tenant: newest.tenant.clone(),
-        routes: declared.published_routes().to_vec(),
+        routes: match declared.publishes_earlier_routes() {
+            true => view.model.split_taken_routes(serving).0,
+            false => declared.published_routes().to_vec(),
+        },
         ports: serving.ports.clone(),
         elastic: matches!(newest.scale, Scale::Auto(_)),
         asleep: newest.has_no_wake()

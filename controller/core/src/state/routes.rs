@@ -143,6 +143,8 @@ pub struct RouteChanges {
     pub apps: BTreeSet<AppId>,
     /// Apps that have routes.
     pub published: BTreeSet<AppId>,
+    /// See `App::publishes_earlier_routes`. A change of any app may take or free one of their routes.
+    pub with_earlier_routes: BTreeSet<AppId>,
     /// Apps whose fallback replicas may have to change. They wait for `fallbacks_due`.
     pub fallbacks: BTreeSet<AppId>,
     pub fallbacks_due: Timestamp,

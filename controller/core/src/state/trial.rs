@@ -18,8 +18,7 @@ pub struct TrialStatus {
     pub evicted: bool,
     /// The replica whose readiness is being observed.
     pub witness: Option<ReplicaId>,
-    /// The last revision whose rollback was proposed.
-    pub rolled_back: u32,
+    pub rollback_proposed_at: Option<Timestamp>,
     /// Since when this leader could have seen the revision work.
     pub watched_since: Option<Timestamp>,
     /// The trial of a worker has waited, because the app was to have no replica.

@@ -21,6 +21,7 @@ mod releases;
 mod restored;
 mod restored_releases;
 mod restored_volumes;
+mod rollback_after;
 mod room;
 mod scenarios;
 mod schedules;
