@@ -7,6 +7,7 @@ use crate::effect::EventKind;
 use crate::events::{standby, terminated};
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId};
 use crate::input::{Activity, ExitStatus, Lifecycle, ReplicaReport, Termination};
+use crate::placement::promises;
 use crate::plan::standby::{REFILL_AFTER_WAKE, postpone_refill};
 use crate::state::allowance::ALLOWANCE;
 use crate::state::replica::{
@@ -41,7 +42,13 @@ pub fn ended(ctx: &mut LeaderContext<'_>, node: NodeId, report: ReplicaReport, e
             terminated::end_reported(ctx, slot, end, crashed);
         }
         Some(_) => {}
-        None => terminated::remember_report(ctx, node, report, end),
+        None => {
+            // It may have ended between two leaders.
+            if end.reason.code != ROOM {
+                promises::keep_for_replacement(ctx, report.app);
+            }
+            terminated::remember_report(ctx, node, report, end);
+        }
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Checker;
 use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::input::Lifecycle;
+use crate::plan::eviction::UNREADY_FOR_TRIAL;
 use crate::state::app::AppStatus;
 use crate::state::replica::{
     OwnershipStatus, Reachability, Replica, ReplicaRole, Retirement, RetirementCause, RetirementStage,
@@ -180,7 +181,10 @@ impl<'a> Checker<'a> {
         // The others may have been lost with their node since.
         let serving = status.counts.current + status.counts.outdated + status.counts.held + status.counts.lost;
         let wanted = status.scaling.as_ref().map_or(declared.wanted, |scaling| scaling.wanted);
-        self.require(count == 0 || count == 1 && (serving > 0 || wanted == 0), 19, || {
+        let was_unready =
+            |one: &&Replica| one.retirement.as_ref().is_some_and(|it| it.reason.code == UNREADY_FOR_TRIAL);
+        let is_harmless = serving > 0 || wanted == 0 || replicas.iter().filter(sacrificed).all(was_unready);
+        self.require(count == 0 || count == 1 && is_harmless, 19, || {
             format!("{id} retires {count} good replicas for revision {}, {serving} are left", declared.current.number)
         });
         let trials = replicas.iter().filter(|one| one.role == ReplicaRole::Trial && one.retirement.is_none());

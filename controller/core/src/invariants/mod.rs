@@ -38,7 +38,10 @@ pub const INVARIANTS: [(u32, &str); 21] = [
     (16, "subscribers know every replica of an app as it is, and no other"),
     (17, "request policies follow from demand, not from the number of replicas"),
     (18, "allowances are within `policy.max`, and each id is either a replica's or an allowance's"),
-    (19, "while a revision is on trial, at most one replica of the good one is retired for it, and never the last"),
+    (
+        19,
+        "while a revision is on trial, at most one replica of the good one is retired for it, and never the last that serves",
+    ),
     (20, "while a revision is on trial, only its one trial replica runs it"),
     (21, "standby replicas run the serving revision, and are within `policy.standby` and `policy.max`"),
 ];

@@ -1,16 +1,21 @@
 //! Makes room for a new revision on a full cluster.
 
+use super::reclaim::is_start_hopeless;
 use super::retire::{is_retirable, may_retire, retire};
 use super::victims::retirement_rank;
-use crate::context::LeaderContext;
+use crate::context::{ClusterView, LeaderContext};
 use crate::ids::AppId;
 use crate::model::Revision;
 use crate::placement::classes::take_class;
 use crate::placement::filters::{PlacementRequest, exceeds_max_per_node, fits_instead};
 use crate::placement::measured::{UnusedMemoryFilter, placed_spec};
 use crate::placement::spread::SpreadState;
+use crate::rules::{RetirementCost, retirement_cost};
 use crate::state::replica::{Replica, ReplicaRole, ReplicaSlot, RetirementCause};
 use bellows_types::reason::{ROOM, Reason};
+
+/// The reason for the end of a good replica that was not ready when a trial needed its place.
+pub const UNREADY_FOR_TRIAL: &str = "unready_for_trial";
 
 /// Retires one outdated replica when new ones find no room beside the old ones. It waits until all current replicas are ready and none
 /// is retiring, and chooses a node where a new replica then fits: so at most one replica is missing because of this.
@@ -26,10 +31,14 @@ pub fn evict_for_rollout(ctx: &mut LeaderContext<'_>, app: AppId) {
         || status.unplaced.as_ref().is_none_or(|unplaced| unplaced.trial)
         || !all_ready
         || !replaced
+// A node that has not reported to this leader may have room, or a replica that is retiring.
+|| ctx.view().may_miss_replicas()
     {
         return;
     }
-    if let Some(slot) = find_victim(ctx, app, declared.serving(), ReplicaRole::Outdated, may_retire) {
+    if let Some(slot) =
+        find_victim(ctx, app, declared.serving(), ReplicaRole::Outdated, |_, replica| may_retire(replica))
+    {
         evict(ctx, slot, declared.serving());
         if let Some(status) = ctx.state.apps.get_mut(&app) {
             status.evicted_at = Some(counts.current);
@@ -37,23 +46,39 @@ pub fn evict_for_rollout(ctx: &mut LeaderContext<'_>, app: AppId) {
     }
 }
 
-/// Retires one good replica for a trial, if others keep serving. After a failed trial it is not tried again.
+/// Retires one good replica for a trial, if it does not serve or others keep serving. After a failed trial it is not tried again.
 pub fn evict_for_trial(ctx: &mut LeaderContext<'_>, app: AppId) {
     let (Some(status), Some(declared)) = (ctx.state.apps.get(&app), ctx.model.apps.get(&app)) else {
         return;
     };
     let counts = status.counts;
-    let all_ready = counts.current == counts.current_ready && counts.retiring + counts.stopping + counts.held == 0;
     let tried = status.trial.evicted || status.trial.backoff.delay.level > 0;
-    if counts.current_ready < 2 || counts.outdated > 0 || !all_ready || tried {
+    if tried || counts.retiring + counts.stopping + counts.held > 0 {
         return;
     }
-    if let Some(slot) = find_victim(ctx, app, &declared.current, ReplicaRole::Current, may_retire) {
+    let may_go: VictimFilter = match counts.current == counts.current_ready {
+        true if counts.current_ready < 2 || counts.outdated > 0 => return,
+        true => |_, replica| may_retire(replica),
+        false => is_failing,
+    };
+    if let Some(slot) = find_victim(ctx, app, &declared.current, ReplicaRole::Current, may_go) {
         evict(ctx, slot, &declared.current);
         if let Some(status) = ctx.state.apps.get_mut(&app) {
             (status.trial.replaces_one, status.trial.evicted) = (true, true);
         }
     }
+}
+
+/// Returns whether a replica is not ready, and is neither starting nor too busy for its check. The release may be what corrects that.
+fn is_failing(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    let is_hopeless =
+        || view.state.apps.get(&replica.app).is_some_and(|status| is_start_hopeless(view, status, replica));
+    may_retire(replica)
+        && match retirement_cost(replica) {
+            RetirementCost::Unready => true,
+            RetirementCost::NeverReady => is_hopeless(),
+            _ => false,
+        }
 }
 
 /// Retires one standby replica if the trial finds no node, and would fit in its place or is kept out by a lower `max_per_node`.
@@ -65,17 +90,27 @@ pub fn evict_standby_for_trial(ctx: &mut LeaderContext<'_>, app: AppId) {
     if status.unplaced.as_ref().is_none_or(|unplaced| !unplaced.trial) || counts.standby == 0 || counts.leaving() > 0 {
         return;
     }
-    let is_standby = |replica: &Replica| replica.is_standby() && is_retirable(replica);
-    let victim = find_victim(ctx, app, &declared.current, ReplicaRole::Current, is_standby).or_else(|| {
-        let view = ctx.view();
-        let is_excess = |replica: &Replica| exceeds_max_per_node(&view, app, replica.node, &declared.current.spec);
-        view.replicas_of(app).find(|(_, replica)| is_standby(replica) && is_excess(replica)).map(|(slot, _)| slot)
-    });
+    let victim =
+        find_victim(ctx, app, &declared.current, ReplicaRole::Current, |_, replica| is_retirable_standby(replica))
+            .or_else(|| {
+                let view = ctx.view();
+                let is_excess =
+                    |replica: &Replica| exceeds_max_per_node(&view, app, replica.node, &declared.current.spec);
+                view.replicas_of(app)
+                    .find(|(_, replica)| is_retirable_standby(replica) && is_excess(replica))
+                    .map(|(slot, _)| slot)
+            });
     if let Some(slot) = victim {
         let text = format!("it is in standby, and the trial of revision {} needs its place", declared.current.number);
         retire(ctx, slot, RetirementCause::Surplus, Reason::new(ROOM, text), None);
     }
 }
+
+fn is_retirable_standby(replica: &Replica) -> bool {
+    replica.is_standby() && is_retirable(replica)
+}
+
+type VictimFilter = fn(&ClusterView<'_>, &Replica) -> bool;
 
 /// Returns the replica with the lowest cost on a node where a replica of `revision` would fit instead.
 fn find_victim(
@@ -83,7 +118,7 @@ fn find_victim(
     app: AppId,
     revision: &Revision,
     role: ReplicaRole,
-    may_go: fn(&Replica) -> bool,
+    may_go: VictimFilter,
 ) -> Option<ReplicaSlot> {
     let spec = &*placed_spec(&ctx.view(), app, revision);
     let mut classes = std::mem::take(&mut ctx.state.classes);
@@ -99,7 +134,7 @@ fn find_victim(
     };
     let victim = view
         .replicas_of(app)
-        .filter(|(_, replica)| replica.role == role && may_go(replica))
+        .filter(|(_, replica)| replica.role == role && may_go(&view, replica))
         .filter(|(_, replica)| fits(replica))
         .map(|(slot, replica)| (retirement_rank(&view, replica), slot))
         .min();
@@ -109,6 +144,9 @@ fn find_victim(
 }
 
 fn evict(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, revision: &Revision) {
+    let replica = ctx.state.replicas.at(slot);
+    let code =
+        if replica.role == ReplicaRole::Current && !replica.observed.ready { UNREADY_FOR_TRIAL } else { "make_way" };
     let text = format!("makes room for revision {}: no node has room for another replica", revision.number);
-    retire(ctx, slot, RetirementCause::Outdated, Reason::new("make_way", text), None);
+    retire(ctx, slot, RetirementCause::Outdated, Reason::new(code, text), None);
 }

@@ -24,12 +24,14 @@ pub mod workers;
 
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::AppId;
+use crate::placement::promises;
 use crate::state::placement::StartReason;
 
 use replica_plan::{PlanInput, ReplicaPlan};
 
 /// Plans every app that changed. Without a quorum nothing may be ordered: the apps stay marked.
 pub fn plan_changed_apps(ctx: &mut LeaderContext<'_>) {
+    promises::release_kept_room(ctx);
     retry_unplaced(ctx);
     // Apps hold starts back while a node may run unknown replicas. That also ends when the node is removed, or with the grace period.
     let has_unknown_nodes = ctx.view().may_miss_replicas();
@@ -54,12 +56,17 @@ pub fn plan_changed_apps(ctx: &mut LeaderContext<'_>) {
     }
 }
 
-/// Apps that wait for room come first, so that they get what was freed for them.
+/// Apps that replace a replica come first, and then those that wait for room, so that each gets what was freed for it.
 fn plan_marked(ctx: &mut LeaderContext<'_>) {
+    // Most apps start nothing until all nodes have reported.
+    let replacing = match ctx.view().may_miss_replicas() {
+        true => ctx.state.replacing.intersection(&ctx.state.to_plan).copied().collect(),
+        false => std::mem::take(&mut ctx.state.replacing),
+    };
     if ctx.state.to_plan.len() > 1 {
-        for claim in reclaim::claims(&ctx.view()) {
-            if ctx.state.to_plan.remove(&claim.app) {
-                plan_app(ctx, claim.app);
+        for app in replacing.into_iter().chain(reclaim::planning_order(&ctx.view())) {
+            if ctx.state.to_plan.remove(&app) {
+                plan_app(ctx, app);
             }
         }
     }
@@ -142,6 +149,9 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
     start::report_unplaced(ctx, app, granted - replaced + to_start - started + unwoken, plan.start_reason);
     retire::retire_surplus(ctx, app, plan.retire_current, plan.retire_outdated);
     eviction::evict_for_rollout(ctx, app);
+    if !is_being_recorded {
+        trial::plan_despite_missing(ctx, app);
+    }
     surplus::mark(ctx, app);
     if !is_being_recorded {
         standby::plan(ctx, app);

@@ -353,10 +353,14 @@ fn may_unpark(view: &ClusterView<'_>, slot: ReplicaSlot) -> bool {
         !matches!(one.cause, RetirementCause::AppRemoved | RetirementCause::Preempted)
             && one.stage <= RetirementStage::Parked
     };
+    let is_for_trial = |one: &Retirement| {
+        one.cause == RetirementCause::Outdated
+            && view.state.apps.get(&replica.app).is_some_and(|status| status.trial.replaces_one)
+    };
     replica.role == ReplicaRole::Current
         && replica.reachability == Reachability::Reachable
         && replica.observed.lifecycle < Lifecycle::Stopping
-        && replica.retirement.as_deref().is_some_and(early)
+        && replica.retirement.as_deref().is_some_and(|one| early(one) && !is_for_trial(one))
         && replica.is_awake()
         && !reclaim::is_yielding(view, replica)
 }

@@ -25,6 +25,8 @@ use bellows_types::units::Millis;
 
 /// Added to the start time that a worker's checks declare. After that the good revision starts beside its trial.
 const LONGEST_TRIAL_ALONE: Millis = Millis(30_000);
+/// Long enough for missing good replicas to take room from idle ones of other apps.
+const WAIT_FOR_MISSING: Millis = Millis(10_000);
 
 /// Starts the trial replica, and ends it when it is not needed any more.
 pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
@@ -40,7 +42,8 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
     };
     let waiting = status.trial.backoff.delay.waiting(ctx.now);
     let running = status.counts.trial;
-    // Missing good replicas come first.
+    let has_room = status.trial.replaces_one;
+    // Missing good replicas come first, except in the room that was made for the trial.
     let good_missing = status.unplaced.as_ref().is_some_and(|unplaced| !unplaced.trial);
     if running + waiting < wanted && !good_missing && !unknown_nodes {
         let placed = start_replicas(ctx, app, 1, StartReason::Trial);
@@ -51,10 +54,30 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
         }
     }
     if running == 0 && good_missing {
-        return_room(ctx, app);
+        let is_started = has_room && running + waiting < wanted && start_replicas(ctx, app, 1, StartReason::Trial) > 0;
+        if !is_started {
+            return_room(ctx, app);
+        }
     }
     if running > wanted {
         end_trials(ctx, app, ReplicaRole::Trial, running - wanted);
+    }
+}
+
+/// Tries the revision although good replicas are missing, once they have found no room for a while. An app with a backlog may want more
+/// than fits for hours, and the release may be what corrects that.
+pub fn plan_despite_missing(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let view = ctx.view();
+    let (Some(declared), Some(status)) = (view.model.apps.get(&app), view.state.apps.get(&app)) else { return };
+    let Some(missing) = status.unplaced.as_ref().filter(|unplaced| !unplaced.trial) else { return };
+    let is_waiting = view.needs_trial(declared)
+        && !view.is_paused(declared)
+        && status.counts.trial == 0
+        && !status.trial.backoff.delay.is_pending(view.now);
+    let is_room_coming = view.state.awaiting_room.contains(&app) || view.may_miss_replicas();
+    let is_due = is_waiting && !is_room_coming && view.now >= missing.since + WAIT_FOR_MISSING;
+    if is_due && start_replicas(ctx, app, 1, StartReason::Trial) == 0 {
+        evict_for_trial(ctx, app);
     }
 }
 

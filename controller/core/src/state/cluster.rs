@@ -86,6 +86,10 @@ pub struct ClusterState {
     pub awaiting_room: BTreeSet<AppId>,
     /// Nodes on which replicas are preempted, and the apps that get their room.
     pub promised: BTreeMap<NodeId, BTreeSet<AppId>>,
+    /// Apps with a replica that has just ended, and may be replaced in its own room. They are planned first.
+    pub replacing: BTreeSet<AppId>,
+    /// Of these, the apps with a volume, and until when their room is kept if the new replica cannot start at once.
+    pub room_kept_until: BTreeMap<AppId, Timestamp>,
     pub rebalanced_at: Timestamp,
     pub balance: BTreeMap<NodeId, NodeBalance>,
     #[serde(skip)]
@@ -155,6 +159,8 @@ impl ClusterState {
             rebalanced_at: now,
             balance: BTreeMap::new(),
             promised: BTreeMap::new(),
+            replacing: BTreeSet::new(),
+            room_kept_until: BTreeMap::new(),
             node_changes: NodeChanges::default(),
             classes: ClassCache::default(),
             timers: BTreeSet::new(),

@@ -13,6 +13,7 @@ use crate::model::apply::POLICIES;
 use crate::plan::rollout::blockers;
 use crate::state::app::AppStatus;
 use crate::state::rebalance::RunningMove;
+use crate::state::replica::Reachability;
 
 use bellows_types::reason::count;
 
@@ -183,6 +184,21 @@ impl View<'_> {
         if self.state()?.awaiting_room.contains(&id) {
             facts.push("replicas of other apps are ending to make room".to_owned());
         }
+        facts.extend(self.longest_stop().filter(|_| unplaced.rejected_nodes > 0));
         Some(Answer::new(question, answer, facts))
+    }
+
+    /// Names a replica whose end would free room. It may belong to an app that was removed, which no other answer mentions.
+    fn longest_stop(&self) -> Option<String> {
+        let stopping = self
+            .state()?
+            .replicas
+            .iter()
+            .filter(|one| one.is_stopping() && one.reachability == Reachability::Reachable);
+        let oldest = stopping.min_by_key(|one| one.retirement.as_ref().map(|retirement| retirement.since))?;
+        let (id, node) = (oldest.id, self.node_name(oldest.node));
+        Some(format!(
+            "replica {id} on {node} is stopping, and keeps its room until it has ended; if it hangs, run `bellows kill {id}`"
+        ))
     }
 }

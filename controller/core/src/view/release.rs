@@ -89,6 +89,7 @@ impl View<'_> {
             None if self.cluster().is_some_and(|cluster| cluster.may_miss_replicas()) => {
                 "it starts when all nodes have reported to the new leader".to_owned()
             }
+            None if status.unplaced.is_some() => "its replica waits for room, as others of the app do".to_owned(),
             None => "its replica is about to start".to_owned(),
         }
     }

@@ -7,6 +7,7 @@ mod convergence;
 mod defaults;
 mod demand;
 mod fallback;
+mod full_releases;
 mod idempotency;
 mod images;
 mod metrics;

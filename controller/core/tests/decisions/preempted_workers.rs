@@ -5,6 +5,7 @@ use bellows_core::effect::EventKind;
 use bellows_core::ids::NodeId;
 use bellows_core::input::Request;
 use bellows_core::model::command::MetricUpdate;
+use bellows_core::view::settled::Settled;
 use bellows_types::app::{MetricSource, MetricValue};
 use bellows_types::{AppSpec, Millis};
 
@@ -12,13 +13,7 @@ use crate::metrics::worker;
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, remove, resources};
 
-/// Returns two nodes that four busy workers fill. As many as `web` needs are finishing their jobs, on the returned node.
-fn preempt_for_web(cpu: u64) -> (TestCluster, NodeId) {
-    let mut cluster = TestCluster::new(Config::default());
-    for name in ["n1", "n2"] {
-        let node = cluster.join(name, resources(1_000, 8_192), Default::default());
-        cluster.agents.entry(node).or_default().stop_takes = Millis(30_000);
-    }
+fn run_busy_workers(cluster: &mut TestCluster) {
     cluster.request(apply(worker(MetricSource::Pushed { max_age: Millis(600_000) }, None)));
     let (tenant, name) = ("default".to_owned(), "backlog".to_owned());
     cluster.request(Request::SetMetric(MetricUpdate {
@@ -28,6 +23,16 @@ fn preempt_for_web(cpu: u64) -> (TestCluster, NodeId) {
         value: MetricValue::whole(90),
     }));
     cluster.run(Millis(3_000));
+}
+
+/// Returns two nodes that four busy workers fill. As many as `web` needs are finishing their jobs, on the returned node.
+fn preempt_for_web(cpu: u64) -> (TestCluster, NodeId) {
+    let mut cluster = TestCluster::new(Config::default());
+    for name in ["n1", "n2"] {
+        let node = cluster.join(name, resources(1_000, 8_192), Default::default());
+        cluster.agents.entry(node).or_default().stop_takes = Millis(30_000);
+    }
+    run_busy_workers(&mut cluster);
     cluster.request(apply(AppSpec { priority: 5, resources: resources(cpu, 64), ..app("web", 1) }));
     cluster.run(Millis(3_000));
     let stopping = cluster.agents.iter().find(|(_, agent)| agent.replicas.values().any(|one| one.kill_after.is_some()));
@@ -83,4 +88,43 @@ fn other_apps_get_the_room_that_a_waiting_replica_does_not_need() {
         cluster.run(Millis(30_000));
         assert_eq!(cluster.running(cluster.app("web")).len(), 1);
     }
+}
+
+#[test]
+fn an_idle_replica_is_preempted_before_a_worker_of_the_same_priority() {
+    let mut cluster = TestCluster::new(Config::default());
+    cluster.join("n1", resources(2_000, 8_192), Default::default());
+    cluster.request(apply(app("idle", 2)));
+    run_busy_workers(&mut cluster);
+    let workers = cluster.running(cluster.app("worker"));
+    cluster.request(apply(AppSpec { priority: 5, ..app("web", 1) }));
+    cluster.run(Millis(3_000));
+    assert_eq!((cluster.running(cluster.app("web")).len(), cluster.running(cluster.app("idle")).len()), (1, 1));
+    assert_eq!(cluster.running(cluster.app("worker")), workers);
+}
+
+#[test]
+fn explain_names_a_removed_worker_that_keeps_its_room() {
+    let mut cluster = TestCluster::new(Config::default());
+    let node = cluster.join("n1", resources(500, 8_192), Default::default());
+    cluster.agents.entry(node).or_default().stop_takes = Millis(300_000);
+    run_busy_workers(&mut cluster);
+    let advice = format!("bellows kill {}", cluster.running(cluster.app("worker"))[0]);
+    cluster.request(remove("worker"));
+    cluster.request(apply(app("web", 1)));
+    cluster.run(Millis(10_000));
+    let answers = cluster.core.view().explain_app(cluster.app("web"));
+    assert!(answers.iter().flat_map(|one| &one.facts).any(|fact| fact.contains(&advice)), "{answers:?}");
+}
+
+#[test]
+fn the_release_of_a_single_replica_preempts_a_worker_above_its_minimum() {
+    let mut cluster = TestCluster::new(Config::default());
+    cluster.join("n1", resources(2_000, 8_192), Default::default());
+    cluster.request(apply(app("web", 1)));
+    run_busy_workers(&mut cluster);
+    cluster.request(apply(AppSpec { image: "new".to_owned(), ..app("web", 1) }));
+    cluster.run(Millis(30_000));
+    assert_eq!(cluster.core.view().settled(cluster.app("web"), cluster.generation("web")), Settled::Yes);
+    assert_eq!(cluster.running(cluster.app("worker")).len(), 3);
 }

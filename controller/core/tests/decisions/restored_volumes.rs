@@ -38,7 +38,7 @@ fn shared_db(image: &str) -> AppSpec {
 }
 
 /// Lets a node report an active file of the volume with this generation, or no file.
-fn set_file(cluster: &mut TestCluster, node: NodeId, generation: Option<VolumeGeneration>) {
+pub fn set_file(cluster: &mut TestCluster, node: NodeId, generation: Option<VolumeGeneration>) {
     let file = generation.map(|generation| {
         let mut label = cluster.core.model().volumes[KEY].label(KEY);
         label.generation = generation;

@@ -175,7 +175,7 @@ fn is_start_overdue(view: &ClusterView<'_>, status: &AppStatus, replica: &Replic
     replica.observed.running_for > (usual + usual + START_MARGIN).max(declared.unwrap_or_default())
 }
 
-fn is_start_hopeless(view: &ClusterView<'_>, status: &AppStatus, replica: &Replica) -> bool {
+pub fn is_start_hopeless(view: &ClusterView<'_>, status: &AppStatus, replica: &Replica) -> bool {
     let observed = &replica.observed;
     observed.attempt > 1 || (is_start_overdue(view, status, replica) && observed.running_for > SLOW_START)
 }

@@ -11,6 +11,7 @@ mod room;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::state::app::AppStatus;
 use bellows_types::app::AppSpec;
 use bellows_types::reason::{ROOM, Reason};
 use bellows_types::time::Timestamp;
@@ -26,8 +27,8 @@ use crate::placement::filters::{PlacementRequest, has_reached_max_per_node, lack
 use crate::placement::measured::placed_spec;
 use crate::placement::spread::SpreadState;
 use crate::state::replica::RetirementCause;
-pub use candidates::is_yielding;
 use candidates::{Victim, VictimKind};
+pub use candidates::{is_start_hopeless, is_yielding};
 use room::Reclaimable;
 
 /// Why an app needs room. The first is the most urgent.
@@ -72,8 +73,18 @@ impl RoomClaim {
     }
 }
 
+/// Returns the apps that get free room before the other marked ones: by priority, those with a volume and no replica, and then those
+/// with a claim.
+pub fn planning_order(view: &ClusterView<'_>) -> Vec<AppId> {
+    let is_down = |status: &AppStatus| !status.volumes.is_empty() && status.counts.alive() == 0;
+    let with_volumes = view.state.to_plan.iter().copied().filter(|app| view.state.apps.get(app).is_some_and(is_down));
+    let mut apps: Vec<AppId> = with_volumes.chain(claims(view).into_iter().map(|claim| claim.app)).collect();
+    apps.sort_by_key(|app| Reverse(view.priority(*app)));
+    apps
+}
+
 /// Returns the claims, the most urgent first.
-pub fn claims(view: &ClusterView<'_>) -> Vec<RoomClaim> {
+fn claims(view: &ClusterView<'_>) -> Vec<RoomClaim> {
     let mut claims: Vec<RoomClaim> = view.state.unplaced.iter().filter_map(|app| claim_of(view, *app)).collect();
     claims.sort_unstable();
     claims
@@ -98,7 +109,7 @@ fn claim_of(view: &ClusterView<'_>, app: AppId) -> Option<RoomClaim> {
     } else {
         needed(view, app).saturating_sub(running).max(u32::from(running == 1 && counts.outdated == 1))
     };
-    let below_min = if unplaced.trial { 0 } else { least.saturating_sub(running) };
+    let below_min = if unplaced.trial { lacking } else { least.saturating_sub(running) };
     (count > 0).then_some(RoomClaim {
         priority: Reverse(view.priority(app)),
         is_wake: Reverse(urgency == Urgency::Wake),

@@ -1,5 +1,6 @@
 //! Finds the working replicas that a claim may end when idle ones do not make enough room.
 
+use crate::plan::workers::{has_metrics, is_worker};
 use bellows_types::units::Millis;
 
 use super::RoomClaim;
@@ -16,9 +17,11 @@ pub(super) struct PreemptionRank {
     priority: i32,
     /// It can start again only on this node.
     has_volume: bool,
+    is_last: bool,
+    /// The claim may have to wait for its requests or its job.
+    is_busy: bool,
     /// It is one of the replicas that its app keeps longest for its minimum.
     is_within_min: bool,
-    is_last: bool,
     cost: RetirementCost,
     id: std::cmp::Reverse<ReplicaId>,
 }
@@ -45,12 +48,16 @@ pub(super) fn working_replicas(
     replicas.sort_by_cached_key(|(_, one)| ((view.rules.retirement_cost)(one), std::cmp::Reverse(one.id)));
     let count = replicas.len();
     let victims = replicas.into_iter().enumerate().map(|(place, (slot, one))| {
+        let cost = (view.rules.retirement_cost)(one);
+        // A worker whose metrics require it may look idle within a job.
+        let is_busy = cost >= RetirementCost::Busy(0) || (is_worker(view, one) && has_metrics(view, one));
         let rank = PreemptionRank {
+            is_busy,
             priority,
             has_volume: declared.has_volumes(),
             is_within_min: place >= above_min as usize,
             is_last: place + 1 == count,
-            cost: (view.rules.retirement_cost)(one),
+            cost,
             id: std::cmp::Reverse(one.id),
         };
         (rank, Victim::new(slot, one, priority, VictimKind::Working, Millis(0)))

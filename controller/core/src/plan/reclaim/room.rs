@@ -4,6 +4,7 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::preemption::working_replicas;
+use crate::placement::promises::leaves_room_to_own_app;
 use bellows_types::report::StandbyState;
 use bellows_types::units::{Millis, Resources};
 
@@ -54,9 +55,12 @@ impl Reclaimable {
         };
         let mut working = Vec::new();
         for (app, status) in &view.state.apps {
+            let has_volumes = !status.volumes.is_empty();
             let retiring = status.retiring.iter().filter_map(|id| view.state.replicas.get(*id));
             for replica in retiring.filter(|replica| {
-                is_about_to_end(view, replica) && !(status.is_worker && is_in_long_job(view, replica))
+                is_about_to_end(view, replica)
+                    && !(status.is_worker && is_in_long_job(view, replica))
+                    && !(has_volumes && leaves_room_to_own_app(view, replica))
             }) {
                 if replica.retirement.as_ref().is_some_and(|one| one.cause == RetirementCause::Preempted) {
                     found.preempted.entry(replica.node).or_default().insert(*app);

@@ -1,0 +1,182 @@
+//! Releases on a full cluster, while another app or the released one waits for room.
+
+use bellows_core::Config;
+use bellows_core::ids::NodeId;
+use bellows_core::input::{ExitStatus, Input, Request};
+use bellows_core::model::command::Outcome;
+use bellows_core::task::TaskResult;
+use bellows_types::{AppSpec, Bytes, Millis};
+
+use crate::restored_volumes::{apply_with_new_volume, db, set_file};
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, digest, resources, scale};
+
+const NODE: NodeId = NodeId(1);
+
+/// Returns a node with room for six replicas. An app that is declared first wants none yet.
+fn cluster() -> TestCluster {
+    let mut cluster = TestCluster::new(Config::default());
+    cluster.join("n1", resources(3_000, 8_192), Default::default());
+    cluster.agents.entry(NODE).or_default().stop_takes = Millis(2_000);
+    cluster.request(apply(app("waiting", 0)));
+    cluster
+}
+
+fn fill(cluster: &mut TestCluster, priority: i32) {
+    cluster.run(Millis(8_000));
+    cluster.request(apply(AppSpec { priority, ..app("waiting", 10) }));
+    cluster.run(Millis(8_000));
+}
+
+fn web(image: &str, replicas: u32) -> AppSpec {
+    AppSpec { image: image.to_owned(), ..app("web", replicas) }
+}
+
+fn running(cluster: &TestCluster, image: &str) -> usize {
+    let replicas = cluster.agents[&NODE].replicas.values();
+    replicas.filter(|one| one.is_running() && one.report.digest == digest(image)).count()
+}
+
+const MEANWHILE: [fn(&mut TestCluster); 3] = [|_| {}, TestCluster::elect_leader, |cluster| cluster.disconnect(NODE)];
+
+#[test]
+fn an_app_with_a_volume_keeps_its_room_in_a_release() {
+    for (priority, disturb) in [0, -1].into_iter().flat_map(|priority| MEANWHILE.map(|one| (priority, one))) {
+        let mut cluster = cluster();
+        apply_with_new_volume(&mut cluster, db("one"));
+        fill(&mut cluster, priority);
+        let others = cluster.running(cluster.app("waiting"));
+        cluster.request(apply(db("two")));
+        cluster.run(Millis(1_000));
+        disturb(&mut cluster);
+        cluster.run(Millis(20_000));
+        assert_eq!((running(&cluster, "two"), cluster.running(cluster.app("waiting"))), (1, others));
+    }
+}
+
+#[test]
+fn an_app_with_a_volume_preempts_only_for_the_room_by_which_it_grows() {
+    let mut cluster = cluster();
+    apply_with_new_volume(&mut cluster, db("one"));
+    fill(&mut cluster, -1);
+    let others = cluster.running(cluster.app("waiting"));
+    cluster.request(apply(AppSpec { resources: resources(1_000, 128), ..db("two") }));
+    for _ in 0..30 {
+        cluster.run(Millis(500));
+        assert!(cluster.running(cluster.app("waiting")).iter().all(|replica| others.contains(replica)));
+    }
+    assert_eq!((running(&cluster, "two"), cluster.running(cluster.app("waiting")).len()), (1, 4));
+}
+
+#[test]
+fn an_app_keeps_its_room_while_its_volume_is_restored() {
+    for disturb in MEANWHILE {
+        let mut cluster = cluster();
+        apply_with_new_volume(&mut cluster, db("one"));
+        fill(&mut cluster, 0);
+        let (key, size) = ("default/data".to_owned(), Bytes(32 << 20));
+        let outcome = cluster.request(Request::RestoreVolume { key, node: None, size, upload: 1 });
+        assert!(matches!(outcome, Some(Outcome::Operation { .. })), "{outcome:?}");
+        let (upload, _) = cluster.tasks.pop_first().expect("the node waits for the data");
+        cluster.step(Input::TaskEnded { id: upload, result: TaskResult::Sized(size) });
+        cluster.run(Millis(8_000));
+        assert_eq!(running(&cluster, "one"), 0);
+        disturb(&mut cluster);
+        cluster.run(Millis(3_000));
+        let restored = cluster.core.model().volumes["default/data"].generation;
+        set_file(&mut cluster, NODE, Some(restored));
+        cluster.run(Millis(5_000));
+        assert_eq!(running(&cluster, "one"), 1);
+    }
+}
+
+#[test]
+fn a_release_gets_the_room_of_its_own_replicas() {
+    for disturb in MEANWHILE {
+        let mut cluster = cluster();
+        cluster.request(apply(web("good", 3)));
+        fill(&mut cluster, 0);
+        cluster.request(apply(web("new", 3)));
+        cluster.run(Millis(1_000));
+        disturb(&mut cluster);
+        cluster.run(Millis(60_000));
+        assert_eq!((running(&cluster, "good"), running(&cluster, "new")), (0, 3));
+    }
+}
+
+#[test]
+fn the_room_of_a_failed_trial_returns_to_the_revision_that_works() {
+    let mut cluster = cluster();
+    cluster.request(apply(web("good", 3)));
+    fill(&mut cluster, 0);
+    cluster.agents.entry(NODE).or_default().crashes = Some((digest("new"), Millis(2_000)));
+    cluster.request(apply(web("new", 3)));
+    cluster.run(Millis(60_000));
+    assert_eq!(running(&cluster, "good"), 3);
+}
+
+#[test]
+fn an_app_that_wants_more_than_fits_is_released() {
+    for ports in [app("web", 0).ports, Vec::new()] {
+        let mut cluster = cluster();
+        cluster.request(apply(AppSpec { ports: ports.clone(), ..web("good", 9) }));
+        cluster.run(Millis(8_000));
+        cluster.request(apply(AppSpec { ports, ..web("new", 9) }));
+        for _ in 0..90 {
+            cluster.run(Millis(1_000));
+            assert!(running(&cluster, "good") + running(&cluster, "new") >= 5);
+        }
+        assert_eq!((running(&cluster, "good"), running(&cluster, "new")), (0, 6));
+    }
+}
+
+#[test]
+fn a_release_corrects_a_revision_that_no_longer_fits_anywhere() {
+    let mut cluster = cluster();
+    cluster.request(apply(AppSpec { resources: resources(2_500, 128), ..web("good", 1) }));
+    cluster.run(Millis(8_000));
+    cluster.request(scale("web", 0));
+    cluster.run(Millis(8_000));
+    cluster.request(apply(app("waiting", 4)));
+    cluster.request(scale("web", 1));
+    cluster.request(apply(web("new", 1)));
+    cluster.run(Millis(30_000));
+    assert_eq!(running(&cluster, "new"), 1);
+}
+
+#[test]
+fn a_trial_takes_the_place_of_a_replica_that_is_not_ready() {
+    for (replicas, failing) in [(1, 1), (4, 1), (4, 4)] {
+        let mut cluster = cluster();
+        cluster.request(apply(web("good", replicas)));
+        cluster.request(apply(app("waiting", 6 - replicas)));
+        cluster.run(Millis(8_000));
+        for id in cluster.running(cluster.app("web")).into_iter().take(failing) {
+            let replica = cluster.agents.entry(NODE).or_default().replicas.get_mut(&id).expect("it runs");
+            (replica.report.ready, replica.report.lost_readiness, replica.ready_at) = (false, true, None);
+        }
+        cluster.run(Millis(3_000));
+        cluster.request(apply(web("new", replicas)));
+        cluster.run(Millis(60_000));
+        assert_eq!((running(&cluster, "good"), running(&cluster, "new")), (0, replicas as usize), "{failing}");
+    }
+}
+
+#[test]
+fn an_app_with_a_volume_keeps_its_room_while_it_crashes() {
+    let mut cluster = cluster();
+    apply_with_new_volume(&mut cluster, db("one"));
+    fill(&mut cluster, 0);
+    for _ in 0..8 {
+        let (now, replica) = (cluster.now, cluster.running(cluster.app("db"))[0]);
+        cluster.agents.entry(NODE).or_default().end(now, replica, ExitStatus::Unknown, "crashed", "it has crashed");
+        for _ in 0..600 {
+            cluster.run(Millis(500));
+            assert_eq!(cluster.running(cluster.app("waiting")).len(), 5);
+            if running(&cluster, "one") == 1 {
+                break;
+            }
+        }
+    }
+    assert_eq!(running(&cluster, "one"), 1);
+}
