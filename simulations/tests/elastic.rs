@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use bellows_sim::elastic::{even_out, grow_and_shrink, replay_with_pool, run_with_faults};
+use bellows_sim::elastic::{even_out, grow_and_shrink, release_on_full_cluster, replay_with_pool, run_with_faults};
 use bellows_types::pool::PoolHeadroom;
 
 /// Requests per minute that rise from `low` to `high`, and fall again.
@@ -33,6 +33,14 @@ fn pools_keep_their_promises_under_faults() {
     ] {
         assert!(reasons.contains(reason), "no {reason} in {reasons:?}");
     }
+}
+
+#[test]
+fn a_release_on_a_full_cluster_ends_and_keeps_its_room() {
+    let run = |seed| release_on_full_cluster(seed).unwrap_or_else(|problem| panic!("seed {seed}: {problem}"));
+    // 2, 16 and 163: the leader changes while an old replica ends.
+    let releases: u64 = (0..20).chain([163]).map(run).sum();
+    assert!(releases > 40, "{releases}");
 }
 
 #[test]

@@ -171,7 +171,7 @@ fn disturb_drains(cluster: &mut ElasticCluster, random: &mut RandomStream) {
     cluster.request(Request::SetNodeState { node, state });
 }
 
-fn run_checked(cluster: &mut ElasticCluster, seconds: u64) -> Result<(), String> {
+pub(super) fn run_checked(cluster: &mut ElasticCluster, seconds: u64) -> Result<(), String> {
     for _ in 0..seconds {
         cluster.advance();
         let broken = check(&cluster.core).first().map(ToString::to_string).or_else(|| cluster.cloud.violations.pop());
@@ -236,6 +236,6 @@ fn check_reader(cluster: &ElasticCluster) -> Result<(), String> {
     )
 }
 
-fn require(holds: bool, problem: &str) -> Result<(), String> {
+pub(super) fn require(holds: bool, problem: &str) -> Result<(), String> {
     if holds { Ok(()) } else { Err(problem.to_owned()) }
 }

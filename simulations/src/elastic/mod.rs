@@ -6,10 +6,12 @@ mod agent;
 mod cloud;
 mod cluster;
 mod faults;
+mod full_releases;
 mod jobs;
 mod queue;
 mod scenarios;
 mod traffic;
 
 pub use faults::{FaultRunCounts, run_with_faults};
+pub use full_releases::release_on_full_cluster;
 pub use scenarios::{EvenOutcome, PoolCycleOutcome, PoolReplayOutcome, even_out, grow_and_shrink, replay_with_pool};
