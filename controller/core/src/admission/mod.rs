@@ -12,7 +12,6 @@ mod secrets;
 mod signals;
 pub mod transfers;
 
-use crate::plan::kill;
 use bellows_types::volume::{VolumeFileState, VolumeLabel};
 use bellows_types::{AppSpec, Millis, NodeId, ReplicaId};
 
@@ -22,6 +21,7 @@ use crate::model::apply::nearest;
 use crate::model::command::{Change, OperationStart, Outcome, Refusal};
 use crate::model::operations::{TransferSource, Work};
 use crate::model::permitted::PermittedOptions;
+use crate::plan::kill;
 use crate::request::{Request, Requester};
 
 /// For operations that move no volume, and as the fixed part of the others.

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::App;
 use bellows_types::capability::MOUNTS;
 use bellows_types::{AppSpec, Bytes, NodeId, Resources};
 
 use crate::context::ClusterView;
+use crate::model::App;
 use crate::model::command::Refusal;
 use crate::model::operations::{OperationPhase, TransferSource};
 use crate::model::volumes::volume_keys;
@@ -121,7 +121,7 @@ impl<'a> VolumePlanner<'a> {
             Some(Filter::OldAgent) => "has an agent that is too old; upgrade it".to_owned(),
             Some(_) => "does not meet the app's `constraints`".to_owned(),
             None if !status.facts.has(MOUNTS) => "has an agent that is too old; upgrade it".to_owned(),
-            None if !(spec.resources + reserved).fits(&(status.free() + obtainable_room(&self.view, node, spec))) => {
+            None if !has_room(&self.view, node, spec, reserved) => {
                 "has too little free CPU or memory for the app's `resources`".to_owned()
             }
             None => {
@@ -251,4 +251,10 @@ fn obtainable_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Reso
     replicas
         .filter(|one| view.model.apps.get(&one.app).is_some_and(yields))
         .fold(Resources::default(), |sum, one| sum + one.resources)
+}
+
+/// Returns whether a replica fits on the node beside `reserved`, at once or when others have yielded.
+pub(super) fn has_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec, reserved: Resources) -> bool {
+    let free = view.state.node(node).map(|status| status.free()).unwrap_or_default();
+    (spec.resources + reserved).fits(&(free + obtainable_room(view, node, spec)))
 }

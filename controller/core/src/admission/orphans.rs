@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::callers;
-use crate::model::route_index::RouteOwners;
 use bellows_types::app::Scale;
 use bellows_types::volume::{HeldVolume, VolumeFileState};
 use bellows_types::{AppSpec, NodeId};
@@ -12,7 +10,9 @@ use super::apps::{check_permitted, declaration};
 use super::transfers::{plan_adoption, require_connected, require_unused};
 use super::{AdmissionContext, AdmittedAction, AdmittedRequest};
 use crate::context::ClusterView;
+use crate::model::callers;
 use crate::model::command::{AdoptedRevision, Change, Refusal};
+use crate::model::route_index::RouteOwners;
 use crate::model::volumes::{VolumeRecord, restore_command, volume_keys};
 use crate::orphans::{Orphan, OrphanKind, OrphanSubject};
 use crate::state::replica::Replica;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::volume::{HeldVolume, VolumeFileState};
-use bellows_types::{AppSpec, Bytes, Millis, NodeId, Timestamp};
+use bellows_types::{AppSpec, Bytes, Millis, NodeId, Resources, Timestamp};
 
-use super::nodes_for_volumes::VolumePlanner;
+use super::nodes_for_volumes::{VolumePlanner, has_room};
 use super::{OPERATION_TIME, require_feature_level, start};
 use crate::context::ClusterView;
 use crate::model::command::{Change, NodeState, OperationStart, Refusal};
@@ -96,6 +96,7 @@ pub(super) fn plan_adoption(
     if !view.is_connected(node) {
         return Err(Refusal::Conflict(format!("{name} has that data and is not connected; start its agent")));
     }
+    check_room_for_running_app(view, own, node)?;
     let (mut files, mut warnings) = (vec![file], Vec::new());
     for (key, record) in with_others_of_app(view, own).iter().filter(|(key, record)| *key != own && record.node != node)
     {
@@ -122,6 +123,21 @@ pub(super) fn plan_adoption(
     let mut start = transfer(view, TransferSource::File(file.label.generation), node, volumes);
     warnings.extend(start.warning.take());
     Ok(OperationStart { warning: (!warnings.is_empty()).then(|| warnings.join("; ")), ..start })
+}
+
+/// An app that is down anyway may wait for room on the node of its data.
+fn check_room_for_running_app(view: &ClusterView<'_>, key: &str, node: NodeId) -> Result<(), Refusal> {
+    let Some(declared) = view.volume_user(key).filter(|app| view.replicas_on(app.id, node) == 0) else { return Ok(()) };
+    let spec = &declared.current.spec;
+    let is_running = view.replicas_of(declared.id).any(|(_, replica)| view.is_connected(replica.node));
+    if !is_running || has_room(view, node, spec, Resources::default()) {
+        return Ok(());
+    }
+    Err(Refusal::Conflict(format!(
+        "{} has that data, but too little free CPU or memory for app {}; stop other replicas there, or raise the app's `priority`",
+        view.node_name(node),
+        spec.name
+    )))
 }
 
 pub(super) fn drain(view: &ClusterView<'_>, node: NodeId, deadline: Timestamp) -> Result<OperationStart, Refusal> {

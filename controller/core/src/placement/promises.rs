@@ -53,9 +53,13 @@ fn kept_for_volume_apps<'a>(view: &'a ClusterView<'_>, app: AppId) -> impl Itera
     });
     let transferred = view.model.operations.values().filter_map(|operation| {
         let transfer = operation.transfer()?;
-        Some((view.volume_user(transfer.volumes.keys().next()?)?, transfer.to))
+        let key = transfer.volumes.keys().next()?;
+        let declared = view.volume_user(key)?;
+        // The app starts there again if the move fails.
+        let source = view.model.volumes.get(key).map(|record| record.node).filter(|node| *node != transfer.to);
+        Some(source.into_iter().chain([transfer.to]).map(move |node| (declared, node)))
     });
-    waiting.chain(transferred).filter_map(move |(other, node)| {
+    waiting.chain(transferred.flatten()).filter_map(move |(other, node)| {
         let applies = other.id != app && view.priority(other.id) >= view.priority(app);
         let is_missing = other.wanted > 0 && view.replicas_on(other.id, node) == 0;
         (applies && is_missing).then(|| (node, other.serving().spec.resources))

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::state::pools::PoolStatus;
 use bellows_types::{AppId, NodeId, Resources, Timestamp};
 
 use super::lifecycle::LONGEST_DRAIN;
@@ -11,6 +10,7 @@ use super::propose;
 use super::servers::{NodesWithData, ObservedServer, PoolServerState};
 use crate::context::{ClusterView, LeaderContext};
 use crate::model::pools::PoolStep;
+use crate::state::pools::PoolStatus;
 use crate::state::replica::{OwnershipStatus, Replica};
 
 /// Replicas may use more than they reserve. The remaining nodes must stay below the load at which they count as overloaded.

@@ -5,9 +5,10 @@ use bellows_core::ids::NodeId;
 use bellows_core::input::{ExitStatus, Input, Request};
 use bellows_core::model::command::Outcome;
 use bellows_core::task::TaskResult;
-use bellows_types::{AppSpec, Bytes, Millis};
+use bellows_types::volume::{HeldVolume, VolumeFileState};
+use bellows_types::{AppSpec, Bytes, Millis, VolumeGeneration};
 
-use crate::restored_volumes::{apply_with_new_volume, db, set_file};
+use crate::restored_volumes::{apply_with_new_volume, db, report_files, set_file};
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, digest, resources, scale};
 
@@ -179,4 +180,37 @@ fn an_app_with_a_volume_keeps_its_room_while_it_crashes() {
         }
     }
     assert_eq!(running(&cluster, "one"), 1);
+}
+
+#[test]
+fn an_app_starts_again_where_it_was_when_its_move_is_cancelled() {
+    let mut cluster = cluster();
+    apply_with_new_volume(&mut cluster, db("one"));
+    let target = cluster.join("n2", resources(400, 8_192), Default::default());
+    cluster.request(apply(AppSpec { resources: resources(400, 128), ..db("one") }));
+    cluster.request(apply(AppSpec { resources: resources(450, 128), ..app("waiting", 10) }));
+    cluster.run(Millis(8_000));
+    set_file(&mut cluster, target, None);
+    let outcome = cluster.request(Request::MoveVolume { key: "default/data".to_owned(), node: None });
+    let Some(Outcome::Operation { id }) = outcome else { panic!("the move was refused: {outcome:?}") };
+    cluster.run(Millis(60_000));
+    assert_eq!(running(&cluster, "one"), 0);
+    cluster.request(Request::CancelOperation { id });
+    cluster.run(Millis(3_000));
+    assert_eq!(running(&cluster, "one"), 1);
+}
+
+#[test]
+fn a_running_app_is_not_stopped_for_older_data_on_a_full_node() {
+    let mut cluster = cluster();
+    apply_with_new_volume(&mut cluster, db("one"));
+    let other = cluster.join("n2", resources(500, 8_192), Default::default());
+    fill(&mut cluster, 0);
+    let mut label = cluster.core.model().volumes["default/data"].label("default/data");
+    label.generation = VolumeGeneration(0);
+    let older =
+        HeldVolume { label, state: VolumeFileState::SetAside, size: Bytes(32 << 20), usage: None, problem: None };
+    report_files(&mut cluster, other, vec![older]);
+    let outcome = cluster.request(Request::AdoptOrphan { id: "replaced/default/data".to_owned() });
+    assert!(format!("{outcome:?}").contains("too little free CPU or memory"), "{outcome:?}");
 }

@@ -47,7 +47,7 @@ pub fn set_file(cluster: &mut TestCluster, node: NodeId, generation: Option<Volu
     report_files(cluster, node, file.into_iter().collect());
 }
 
-fn report_files(cluster: &mut TestCluster, node: NodeId, files: Vec<HeldVolume>) {
+pub fn report_files(cluster: &mut TestCluster, node: NodeId, files: Vec<HeldVolume>) {
     let report = VolumeReport { files, room: Bytes(1 << 30), problem: None };
     let agent = cluster.agents.get_mut(&node).expect("it joined");
     agent.facts.volumes = Some(report.clone());

@@ -11,7 +11,6 @@ mod room;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::state::app::AppStatus;
 use bellows_types::app::AppSpec;
 use bellows_types::reason::{ROOM, Reason};
 use bellows_types::time::Timestamp;
@@ -26,6 +25,7 @@ use crate::placement::classes::take_class;
 use crate::placement::filters::{PlacementRequest, has_reached_max_per_node, lacks_only_room};
 use crate::placement::measured::placed_spec;
 use crate::placement::spread::SpreadState;
+use crate::state::app::AppStatus;
 use crate::state::replica::RetirementCause;
 use candidates::{Victim, VictimKind};
 pub use candidates::{is_start_hopeless, is_yielding};

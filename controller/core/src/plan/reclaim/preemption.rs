@@ -1,6 +1,5 @@
 //! Finds the working replicas that a claim may end when idle ones do not make enough room.
 
-use crate::plan::workers::{has_metrics, is_worker};
 use bellows_types::units::Millis;
 
 use super::RoomClaim;
@@ -8,6 +7,7 @@ use super::candidates::{Victim, VictimKind};
 use crate::context::ClusterView;
 use crate::ids::{AppId, ReplicaId};
 use crate::plan::retire::may_retire;
+use crate::plan::workers::{has_metrics, is_worker};
 use crate::rules::RetirementCost;
 use crate::state::app::AppStatus;
 
