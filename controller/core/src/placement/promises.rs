@@ -1,12 +1,13 @@
 //! Keeps the room that preempted replicas free for the apps that wait for it, and the room of an app that is stopped for a short time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::units::{Millis, Resources};
 
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::{AppId, NodeId, OrderSequence};
 use crate::model::App;
+use crate::model::operations::Operation;
 use crate::state::replica::{Replica, ReplicaRole, Retirement, RetirementCause};
 
 /// A new leader knows within this time which app a preemption was for.
@@ -42,28 +43,53 @@ pub fn release_kept_room(ctx: &mut LeaderContext<'_>) {
     let (now, apps) = (ctx.now, &ctx.state.apps);
     let has_none = |app: &AppId| apps.get(app).is_some_and(|status| status.counts.alive() == 0);
     ctx.state.room_kept_until.retain(|app, until| now < *until && has_none(app));
+    let is_undecided = |app: &AppId| ctx.model.apps.get(app).is_some_and(|declared| declared.fallback().is_some());
+    let has_old_replica = |app: &AppId| apps.get(app).is_some_and(|status| status.counts.leaving() > 0);
+    ctx.state.shrinking.retain(|app| is_undecided(app) || has_old_replica(app));
 }
 
-/// Returns the room that `app` must leave to apps with volumes: those that wait for a replacement, and those whose volume is
-/// being moved or restored.
-fn kept_for_volume_apps<'a>(view: &'a ClusterView<'_>, app: AppId) -> impl Iterator<Item = (NodeId, Resources)> + 'a {
-    let waiting = view.state.room_kept_until.keys().filter_map(|other| {
+/// Notes a release that gives an app with a volume less room than the revision that worked. A rollback needs the difference.
+pub fn app_changed(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let is_smaller = |declared: &App| {
+        let good = declared.fallback().filter(|_| declared.stops_first());
+        good.is_some_and(|good| !good.spec.resources.fits(&declared.current.spec.resources))
+    };
+    if ctx.model.apps.get(&app).is_some_and(is_smaller) {
+        ctx.state.shrinking.insert(app);
+    }
+}
+
+/// Returns the room that `app` must leave to apps with volumes: those that wait for a replacement, those whose volume is being moved
+/// or restored, and those that may be rolled back to a larger revision.
+fn kept_for_volume_apps(view: &ClusterView<'_>, app: AppId) -> impl Iterator<Item = (NodeId, Resources)> + use<> {
+    let mut kept = BTreeMap::<(NodeId, AppId), Resources>::new();
+    let mut keep = |other: &App, node: NodeId, needed: Resources| {
+        if other.id != app && other.wanted > 0 && view.priority(other.id) >= view.priority(app) {
+            let on_node = view.replicas_of(other.id).filter(|(_, replica)| replica.node == node);
+            let lacking = on_node.fold(needed, |rest, (_, replica)| rest - replica.resources);
+            let most = kept.entry((node, other.id)).or_default();
+            *most += lacking - *most;
+        }
+    };
+    let with_home = |other: &AppId| {
         let declared = view.model.apps.get(other)?;
         Some((declared, view.model.volume_node(&declared.serving().spec)?))
-    });
-    let transferred = view.model.operations.values().filter_map(|operation| {
-        let transfer = operation.transfer()?;
-        let key = transfer.volumes.keys().next()?;
-        let declared = view.volume_user(key)?;
-        // The app starts there again if the move fails.
-        let source = view.model.volumes.get(key).map(|record| record.node).filter(|node| *node != transfer.to);
-        Some(source.into_iter().chain([transfer.to]).map(move |node| (declared, node)))
-    });
-    waiting.chain(transferred.flatten()).filter_map(move |(other, node)| {
-        let applies = other.id != app && view.priority(other.id) >= view.priority(app);
-        let is_missing = other.wanted > 0 && view.replicas_on(other.id, node) == 0;
-        (applies && is_missing).then(|| (node, other.serving().spec.resources))
-    })
+    };
+    for (other, home) in view.state.room_kept_until.keys().filter_map(with_home) {
+        keep(other, home, other.serving().spec.resources);
+    }
+    for (other, home) in view.state.shrinking.iter().filter_map(with_home) {
+        keep(other, home, other.fallback().unwrap_or(&other.current).spec.resources);
+    }
+    for transfer in view.model.operations.values().filter_map(Operation::transfer) {
+        let user = transfer.volumes.keys().find_map(|key| view.volume_user(key));
+        let Some(other) = user else { continue };
+        // It starts on its present node again if the move fails.
+        for node in view.model.volume_node(&other.serving().spec).into_iter().chain([transfer.to]) {
+            keep(other, node, other.serving().spec.resources);
+        }
+    }
+    kept.into_iter().map(|((node, _), room)| (node, room)).filter(|(_, room)| *room != Resources::default())
 }
 
 /// Returns whether a node's room is kept for another app. Otherwise a preempted app would start again in the room of its first replica,

@@ -90,6 +90,8 @@ pub struct ClusterState {
     pub replacing: BTreeSet<AppId>,
     /// Of these, the apps with a volume, and until when their room is kept if the new replica cannot start at once.
     pub room_kept_until: BTreeMap<AppId, Timestamp>,
+    /// Apps with a volume that keep the room of a larger revision, until their release has worked or has been rolled back.
+    pub shrinking: BTreeSet<AppId>,
     pub rebalanced_at: Timestamp,
     pub balance: BTreeMap<NodeId, NodeBalance>,
     #[serde(skip)]
@@ -161,6 +163,7 @@ impl ClusterState {
             promised: BTreeMap::new(),
             replacing: BTreeSet::new(),
             room_kept_until: BTreeMap::new(),
+            shrinking: BTreeSet::new(),
             node_changes: NodeChanges::default(),
             classes: ClassCache::default(),
             timers: BTreeSet::new(),

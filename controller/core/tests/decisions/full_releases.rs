@@ -214,3 +214,19 @@ fn a_running_app_is_not_stopped_for_older_data_on_a_full_node() {
     let outcome = cluster.request(Request::AdoptOrphan { id: "replaced/default/data".to_owned() });
     assert!(format!("{outcome:?}").contains("too little free CPU or memory"), "{outcome:?}");
 }
+
+#[test]
+fn an_app_with_a_volume_can_return_to_a_larger_revision() {
+    for (disturb, works) in MEANWHILE.into_iter().flat_map(|one| [(one, false), (one, true)]) {
+        let mut cluster = cluster();
+        apply_with_new_volume(&mut cluster, AppSpec { resources: resources(1_500, 128), ..db("one") });
+        fill(&mut cluster, 0);
+        cluster.agents.entry(NODE).or_default().crashes = (!works).then(|| (digest("two"), Millis(2_000)));
+        cluster.request(apply(AppSpec { rollback_after: Some(Millis(20_000)), ..db("two") }));
+        cluster.run(Millis(3_000));
+        disturb(&mut cluster);
+        cluster.run(Millis(40_000));
+        let (image, others) = if works { ("two", 5) } else { ("one", 3) };
+        assert_eq!((running(&cluster, image), cluster.running(cluster.app("waiting")).len()), (1, others));
+    }
+}
