@@ -166,7 +166,7 @@ fn app_changed(ctx: &mut LeaderContext<'_>, app: AppId) {
     slots.into_iter().for_each(|slot| re_evaluate_replica(ctx, slot));
     certificates::app_changed(ctx, app);
     ctx.state.metric_readers.outdated.insert(app);
-    crate::placement::promises::app_changed(ctx, app);
+    crate::placement::own_room::app_changed(ctx, app);
     crate::routing::app_changed(ctx, app);
     ctx.state.to_plan.insert(app);
 }

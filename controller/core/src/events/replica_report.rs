@@ -7,7 +7,7 @@ use crate::effect::EventKind;
 use crate::events::{standby, terminated};
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId};
 use crate::input::{Activity, ExitStatus, Lifecycle, ReplicaReport, Termination};
-use crate::placement::promises;
+use crate::placement::own_room;
 use crate::plan::standby::{REFILL_AFTER_WAKE, postpone_refill};
 use crate::state::allowance::ALLOWANCE;
 use crate::state::replica::{
@@ -45,7 +45,7 @@ pub fn ended(ctx: &mut LeaderContext<'_>, node: NodeId, report: ReplicaReport, e
         None => {
             // It may have ended between two leaders.
             if end.reason.code != ROOM {
-                promises::keep_for_replacement(ctx, report.app);
+                own_room::keep_for_replacement(ctx, report.app);
             }
             terminated::remember_report(ctx, node, report, end);
         }

@@ -1,96 +1,16 @@
-//! Keeps the room that preempted replicas free for the apps that wait for it, and the room of an app that is stopped for a short time.
+//! Keeps the room that preempted replicas free for the apps that wait for it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bellows_types::units::{Millis, Resources};
 
-use crate::context::{ClusterView, LeaderContext};
+use super::own_room::kept_for_volume_apps;
+use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId, OrderSequence};
-use crate::model::App;
-use crate::model::operations::Operation;
-use crate::state::replica::{Replica, ReplicaRole, Retirement, RetirementCause};
+use crate::state::replica::{Retirement, RetirementCause};
 
 /// A new leader knows within this time which app a preemption was for.
 const PROMISED_AGAIN_WITHIN: Millis = Millis(5_000);
-
-const KEPT_FOR_VOLUME_APP: Millis = Millis(30_000);
-
-/// Returns whether a replica's end is part of a release, or a failure. Its replacement then gets its room before any app that waits.
-pub fn leaves_room_to_own_app(view: &ClusterView<'_>, replica: &Replica) -> bool {
-    let is_replaced = match replica.retirement.as_ref().map(|retirement| retirement.cause) {
-        None | Some(RetirementCause::Outdated) => true,
-        // That is what a new leader assumes of a replica that was parked for a release.
-        Some(RetirementCause::Surplus) => {
-            replica.role != ReplicaRole::Current || view.model.apps.get(&replica.app).is_some_and(App::is_on_trial)
-        }
-        Some(_) => false,
-    };
-    is_replaced && !replica.is_retiring_for_room()
-}
-
-/// Lets an app use the room of its replica that has just ended. One with a volume can start nowhere else, and may first have to wait for
-/// its back-off, a new volume or further room.
-pub fn keep_for_replacement(ctx: &mut LeaderContext<'_>, app: AppId) {
-    ctx.state.replacing.insert(app);
-    if ctx.model.apps.get(&app).is_some_and(|declared| declared.has_volumes()) {
-        let retry = ctx.state.apps.get(&app).and_then(|status| status.backoff.delay.next_retry(ctx.now));
-        ctx.state.room_kept_until.insert(app, retry.unwrap_or(ctx.now) + KEPT_FOR_VOLUME_APP);
-    }
-}
-
-/// Stops keeping room for apps that have their replacement, or have not started it in time.
-pub fn release_kept_room(ctx: &mut LeaderContext<'_>) {
-    let (now, apps) = (ctx.now, &ctx.state.apps);
-    let has_none = |app: &AppId| apps.get(app).is_some_and(|status| status.counts.alive() == 0);
-    ctx.state.room_kept_until.retain(|app, until| now < *until && has_none(app));
-    let is_undecided = |app: &AppId| ctx.model.apps.get(app).is_some_and(|declared| declared.fallback().is_some());
-    let has_old_replica = |app: &AppId| apps.get(app).is_some_and(|status| status.counts.leaving() > 0);
-    ctx.state.shrinking.retain(|app| is_undecided(app) || has_old_replica(app));
-}
-
-/// Notes a release that gives an app with a volume less room than the revision that worked. A rollback needs the difference.
-pub fn app_changed(ctx: &mut LeaderContext<'_>, app: AppId) {
-    let is_smaller = |declared: &App| {
-        let good = declared.fallback().filter(|_| declared.stops_first());
-        good.is_some_and(|good| !good.spec.resources.fits(&declared.current.spec.resources))
-    };
-    if ctx.model.apps.get(&app).is_some_and(is_smaller) {
-        ctx.state.shrinking.insert(app);
-    }
-}
-
-/// Returns the room that `app` must leave to apps with volumes: those that wait for a replacement, those whose volume is being moved
-/// or restored, and those that may be rolled back to a larger revision.
-fn kept_for_volume_apps(view: &ClusterView<'_>, app: AppId) -> impl Iterator<Item = (NodeId, Resources)> + use<> {
-    let mut kept = BTreeMap::<(NodeId, AppId), Resources>::new();
-    let mut keep = |other: &App, node: NodeId, needed: Resources| {
-        if other.id != app && other.wanted > 0 && view.priority(other.id) >= view.priority(app) {
-            let on_node = view.replicas_of(other.id).filter(|(_, replica)| replica.node == node);
-            let lacking = on_node.fold(needed, |rest, (_, replica)| rest - replica.resources);
-            let most = kept.entry((node, other.id)).or_default();
-            *most += lacking - *most;
-        }
-    };
-    let with_home = |other: &AppId| {
-        let declared = view.model.apps.get(other)?;
-        Some((declared, view.model.volume_node(&declared.serving().spec)?))
-    };
-    for (other, home) in view.state.room_kept_until.keys().filter_map(with_home) {
-        keep(other, home, other.serving().spec.resources);
-    }
-    for (other, home) in view.state.shrinking.iter().filter_map(with_home) {
-        keep(other, home, other.fallback().unwrap_or(&other.current).spec.resources);
-    }
-    for transfer in view.model.operations.values().filter_map(Operation::transfer) {
-        let user = transfer.volumes.keys().find_map(|key| view.volume_user(key));
-        let Some(other) = user else { continue };
-        // It starts on its present node again if the move fails.
-        for node in view.model.volume_node(&other.serving().spec).into_iter().chain([transfer.to]) {
-            keep(other, node, other.serving().spec.resources);
-        }
-    }
-    kept.into_iter().map(|((node, _), room)| (node, room)).filter(|(_, room)| *room != Resources::default())
-}
 
 /// Returns whether a node's room is kept for another app. Otherwise a preempted app would start again in the room of its first replica,
 /// while the second one is still ending.

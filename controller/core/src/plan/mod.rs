@@ -24,14 +24,14 @@ pub mod workers;
 
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::AppId;
-use crate::placement::promises;
+use crate::placement::own_room;
 use crate::state::placement::StartReason;
 
 use replica_plan::{PlanInput, ReplicaPlan};
 
 /// Plans every app that changed. Without a quorum nothing may be ordered: the apps stay marked.
 pub fn plan_changed_apps(ctx: &mut LeaderContext<'_>) {
-    promises::release_kept_room(ctx);
+    own_room::release_kept_room(ctx);
     retry_unplaced(ctx);
     // Apps hold starts back while a node may run unknown replicas. That also ends when the node is removed, or with the grace period.
     let has_unknown_nodes = ctx.view().may_miss_replicas();
@@ -48,6 +48,8 @@ pub fn plan_changed_apps(ctx: &mut LeaderContext<'_>) {
         volumes::plan_changed(ctx);
     }
     rebalance::plan(ctx);
+    plan_marked(ctx);
+    own_room::update_allowances(ctx);
     plan_marked(ctx);
     if !ctx.state.unplaced.is_empty() && ctx.now >= ctx.state.next_reclaim {
         ctx.state.next_reclaim = ctx.now + ctx.limits.tick;

@@ -92,6 +92,8 @@ pub struct ClusterState {
     pub room_kept_until: BTreeMap<AppId, Timestamp>,
     /// Apps with a volume that keep the room of a larger revision, until their release has worked or has been rolled back.
     pub shrinking: BTreeSet<AppId>,
+    /// Room is kept there for an app with a volume, so they get no allowances.
+    pub nodes_with_kept_room: BTreeSet<NodeId>,
     pub rebalanced_at: Timestamp,
     pub balance: BTreeMap<NodeId, NodeBalance>,
     #[serde(skip)]
@@ -164,6 +166,7 @@ impl ClusterState {
             replacing: BTreeSet::new(),
             room_kept_until: BTreeMap::new(),
             shrinking: BTreeSet::new(),
+            nodes_with_kept_room: BTreeSet::new(),
             node_changes: NodeChanges::default(),
             classes: ClassCache::default(),
             timers: BTreeSet::new(),

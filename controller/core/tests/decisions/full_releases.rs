@@ -3,14 +3,16 @@
 use bellows_core::Config;
 use bellows_core::ids::NodeId;
 use bellows_core::input::{ExitStatus, Input, Request};
-use bellows_core::model::command::Outcome;
+use bellows_core::model::command::{MetricUpdate, Outcome};
 use bellows_core::task::TaskResult;
+use bellows_types::app::{MetricSource, MetricValue, Scale, ScalingPolicy};
 use bellows_types::volume::{HeldVolume, VolumeFileState};
 use bellows_types::{AppSpec, Bytes, Millis, VolumeGeneration};
 
-use crate::restored_volumes::{apply_with_new_volume, db, report_files, set_file};
+use crate::metrics::worker;
+use crate::restored_volumes::{apply_with_new_volume, db, report_files, set_file, shared_db};
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, digest, resources, scale};
+use crate::support::app::{app, apply, digest, elastic, resources, route, scale};
 
 const NODE: NodeId = NodeId(1);
 
@@ -71,9 +73,12 @@ fn an_app_with_a_volume_preempts_only_for_the_room_by_which_it_grows() {
 
 #[test]
 fn an_app_keeps_its_room_while_its_volume_is_restored() {
-    for disturb in MEANWHILE {
+    let shared = AppSpec { scale: Scale::Fixed { replicas: 3 }, ..shared_db("one") };
+    for ((spec, replicas), disturb) in
+        [(db("one"), 1), (shared, 3)].iter().flat_map(|app| MEANWHILE.map(|one| (app, one)))
+    {
         let mut cluster = cluster();
-        apply_with_new_volume(&mut cluster, db("one"));
+        apply_with_new_volume(&mut cluster, spec.clone());
         fill(&mut cluster, 0);
         let (key, size) = ("default/data".to_owned(), Bytes(32 << 20));
         let outcome = cluster.request(Request::RestoreVolume { key, node: None, size, upload: 1 });
@@ -87,7 +92,7 @@ fn an_app_keeps_its_room_while_its_volume_is_restored() {
         let restored = cluster.core.model().volumes["default/data"].generation;
         set_file(&mut cluster, NODE, Some(restored));
         cluster.run(Millis(5_000));
-        assert_eq!(running(&cluster, "one"), 1);
+        assert_eq!(running(&cluster, "one"), *replicas);
     }
 }
 
@@ -229,4 +234,49 @@ fn an_app_with_a_volume_can_return_to_a_larger_revision() {
         let (image, others) = if works { ("two", 5) } else { ("one", 3) };
         assert_eq!((running(&cluster, image), cluster.running(cluster.app("waiting")).len()), (1, others));
     }
+}
+
+#[test]
+fn no_agent_may_wake_an_app_in_the_room_that_a_move_needs() {
+    let mut cluster = cluster();
+    apply_with_new_volume(&mut cluster, db("one"));
+    let target = cluster.join("n2", resources(500, 8_192), Default::default());
+    let policy = elastic(0, 1, Millis(2_000), vec![ScalingPolicy::Concurrency { target: 5 }]);
+    cluster.request(apply(AppSpec { scale: Scale::Auto(policy), ..app("web", 0) }));
+    let web = cluster.app("web");
+    cluster.hold(target, web, 1, 1);
+    cluster.run(Millis(1_000));
+    cluster.hold(target, web, 0, 1);
+    cluster.run(Millis(15_000));
+    let may_wake = |cluster: &TestCluster| !cluster.agents[&target].allowances.is_empty();
+    assert!(may_wake(&cluster));
+    set_file(&mut cluster, target, None);
+    let outcome = cluster.request(Request::MoveVolume { key: "default/data".to_owned(), node: None });
+    let Some(Outcome::Operation { id }) = outcome else { panic!("the move was refused: {outcome:?}") };
+    cluster.run(Millis(100));
+    assert!(!may_wake(&cluster));
+    cluster.request(Request::CancelOperation { id });
+    cluster.run(Millis(3_000));
+    assert!(may_wake(&cluster));
+}
+
+#[test]
+fn an_idle_app_with_a_volume_does_not_take_back_the_room_that_it_has_yielded() {
+    let mut cluster = cluster();
+    let scaling = worker(MetricSource::Pushed { max_age: Millis(600_000) }, None).scale;
+    let mut spec = AppSpec { scale: scaling, resources: resources(3_000, 128), ..shared_db("one") };
+    spec.traffic.routes.push(route("db.example"));
+    apply_with_new_volume(&mut cluster, spec);
+    let (tenant, name) = ("default".to_owned(), "backlog".to_owned());
+    cluster.request(Request::SetMetric(MetricUpdate {
+        tenant,
+        app: "db".to_owned(),
+        name,
+        value: MetricValue::whole(1),
+    }));
+    cluster.run(Millis(8_000));
+    assert_eq!(running(&cluster, "one"), 1);
+    cluster.request(scale("waiting", 1));
+    cluster.run(Millis(10_000));
+    assert_eq!(cluster.running(cluster.app("waiting")).len(), 1);
 }

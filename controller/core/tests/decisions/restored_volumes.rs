@@ -31,7 +31,7 @@ pub fn db(image: &str) -> AppSpec {
     spec
 }
 
-fn shared_db(image: &str) -> AppSpec {
+pub fn shared_db(image: &str) -> AppSpec {
     let mut spec = db(image);
     spec.mounts.volumes[0].shared = true;
     spec

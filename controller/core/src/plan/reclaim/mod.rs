@@ -73,13 +73,13 @@ impl RoomClaim {
     }
 }
 
-/// Returns the apps that get free room before the other marked ones: by priority, those with a volume and no replica, and then those
-/// with a claim.
+/// Returns the apps that get free room before the other marked ones: by priority, those for which replicas are ending, those with
+/// a volume and no replica, and then the other claims.
 pub fn planning_order(view: &ClusterView<'_>) -> Vec<AppId> {
     let is_down = |status: &AppStatus| !status.volumes.is_empty() && status.counts.alive() == 0;
     let with_volumes = view.state.to_plan.iter().copied().filter(|app| view.state.apps.get(app).is_some_and(is_down));
     let mut apps: Vec<AppId> = with_volumes.chain(claims(view).into_iter().map(|claim| claim.app)).collect();
-    apps.sort_by_key(|app| Reverse(view.priority(*app)));
+    apps.sort_by_key(|app| (Reverse(view.priority(*app)), !view.state.awaiting_room.contains(app)));
     apps
 }
 

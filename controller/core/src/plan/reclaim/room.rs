@@ -4,7 +4,7 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::preemption::working_replicas;
-use crate::placement::promises::leaves_room_to_own_app;
+use crate::placement::own_room::leaves_room_to_own_app;
 use bellows_types::report::StandbyState;
 use bellows_types::units::{Millis, Resources};
 

@@ -1,0 +1,110 @@
+//! Keeps an app's room for it while it replaces a replica, or is stopped for a short time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bellows_types::units::{Bytes, CpuMilli, Millis, Resources};
+
+use crate::context::{ClusterView, LeaderContext};
+use crate::ids::{AppId, NodeId};
+use crate::model::App;
+use crate::model::operations::Operation;
+use crate::state::replica::{Replica, ReplicaRole, RetirementCause};
+
+const KEPT_FOR_VOLUME_APP: Millis = Millis(30_000);
+
+/// Returns whether a replica's end is part of a release, or a failure. Its replacement then gets its room before any app that waits.
+pub fn leaves_room_to_own_app(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    let is_replaced = match replica.retirement.as_ref().map(|retirement| retirement.cause) {
+        None | Some(RetirementCause::Outdated) => true,
+        // That is what a new leader assumes of a replica that was parked for a release.
+        Some(RetirementCause::Surplus) => {
+            replica.role != ReplicaRole::Current || view.model.apps.get(&replica.app).is_some_and(App::is_on_trial)
+        }
+        Some(_) => false,
+    };
+    is_replaced && !replica.is_retiring_for_room()
+}
+
+/// Lets an app use the room of its replica that has just ended. One with a volume can start nowhere else, and may first have to wait for
+/// its back-off, a new volume or further room.
+pub fn keep_for_replacement(ctx: &mut LeaderContext<'_>, app: AppId) {
+    ctx.state.replacing.insert(app);
+    if ctx.model.apps.get(&app).is_some_and(|declared| declared.has_volumes()) {
+        let retry = ctx.state.apps.get(&app).and_then(|status| status.backoff.delay.next_retry(ctx.now));
+        ctx.state.room_kept_until.insert(app, retry.unwrap_or(ctx.now) + KEPT_FOR_VOLUME_APP);
+    }
+}
+
+/// Stops keeping room for apps that have their replacement, or have not started it in time.
+pub fn release_kept_room(ctx: &mut LeaderContext<'_>) {
+    let (now, apps) = (ctx.now, &ctx.state.apps);
+    let has_none = |app: &AppId| apps.get(app).is_some_and(|status| status.counts.alive() == 0);
+    ctx.state.room_kept_until.retain(|app, until| now < *until && has_none(app));
+    let is_undecided = |app: &AppId| ctx.model.apps.get(app).is_some_and(|declared| declared.fallback().is_some());
+    let has_old_replica = |app: &AppId| apps.get(app).is_some_and(|status| status.counts.leaving() > 0);
+    ctx.state.shrinking.retain(|app| is_undecided(app) || has_old_replica(app));
+}
+
+/// Notes a release that gives an app with a volume less room than the revision that worked. A rollback needs the difference.
+pub fn app_changed(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let is_smaller = |declared: &App| {
+        let good = declared.fallback().filter(|_| declared.stops_first());
+        good.is_some_and(|good| !good.spec.resources.fits(&declared.current.spec.resources))
+    };
+    if ctx.model.apps.get(&app).is_some_and(is_smaller) {
+        ctx.state.shrinking.insert(app);
+    }
+}
+
+/// Plans the apps that may have an allowance on a node where room is kept now, or is kept no longer. An agent would use it in that room.
+pub fn update_allowances(ctx: &mut LeaderContext<'_>) {
+    let nodes: BTreeSet<NodeId> = kept_room(&ctx.view(), |_| true).into_iter().map(|(node, _)| node).collect();
+    let before = std::mem::replace(&mut ctx.state.nodes_with_kept_room, nodes);
+    let changed = before.symmetric_difference(&ctx.state.nodes_with_kept_room).filter_map(|node| ctx.state.node(*node));
+    let apps: Vec<AppId> = changed
+        .flat_map(|status| {
+            status.subscriptions.iter().copied().chain(status.allowances.values().map(|one| one.allowance.app))
+        })
+        .collect();
+    ctx.state.to_plan.extend(apps);
+}
+
+/// Returns the room that `app` must leave to others.
+pub(super) fn kept_for_volume_apps(view: &ClusterView<'_>, app: AppId) -> impl Iterator<Item = (NodeId, Resources)> {
+    kept_room(view, move |other| other != app && view.priority(other) >= view.priority(app)).into_iter()
+}
+
+/// Returns the free room that apps with volumes need: those that wait for a replacement, those whose volume is being moved or restored,
+/// and those that may be rolled back to a larger revision.
+fn kept_room(view: &ClusterView<'_>, counts: impl Fn(AppId) -> bool) -> Vec<(NodeId, Resources)> {
+    let mut kept = BTreeMap::<(NodeId, AppId), Resources>::new();
+    let mut keep = |other: &App, node: NodeId, needed: Resources| {
+        if other.wanted > 0 && counts(other.id) {
+            let on_node = view.replicas_of(other.id).filter(|(_, replica)| replica.node == node);
+            let lacking = on_node.fold(needed, |rest, (_, replica)| rest - replica.resources);
+            let most = kept.entry((node, other.id)).or_default();
+            *most += lacking - *most;
+        }
+    };
+    let with_home = |other: &AppId| {
+        let declared = view.model.apps.get(other)?;
+        Some((declared, view.model.volume_node(&declared.serving().spec)?))
+    };
+    for (other, home) in view.state.room_kept_until.keys().filter_map(with_home) {
+        keep(other, home, other.serving().spec.resources);
+    }
+    for (other, home) in view.state.shrinking.iter().filter_map(with_home) {
+        keep(other, home, other.fallback().unwrap_or(&other.current).spec.resources);
+    }
+    for transfer in view.model.operations.values().filter_map(Operation::transfer) {
+        let user = transfer.volumes.keys().find_map(|key| view.volume_user(key));
+        let Some(other) = user else { continue };
+        let (one, count) = (other.serving().spec.resources, u64::from(other.wanted));
+        let all = Resources { cpu: CpuMilli(one.cpu.0 * count), memory: Bytes(one.memory.0.saturating_mul(count)) };
+        // It starts on its present node again if the move fails.
+        for node in view.model.volume_node(&other.serving().spec).into_iter().chain([transfer.to]) {
+            keep(other, node, all);
+        }
+    }
+    kept.into_iter().map(|((node, _), room)| (node, room)).filter(|(_, room)| *room != Resources::default()).collect()
+}
