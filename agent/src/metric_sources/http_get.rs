@@ -5,7 +5,8 @@ use bellows_types::app::metrics::SourceOptions;
 use bellows_types::error_chain;
 use http::header::{ACCEPT, AUTHORIZATION, HOST, USER_AGENT};
 use http::{Request, StatusCode};
-use http_body_util::{BodyExt, Limited};
+use http_body_util::BodyExt;
+use hyper::body::Body;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
@@ -30,9 +31,30 @@ pub(super) async fn get_json(
     let mut tasks = JoinSet::new();
     tasks.spawn(connection);
     let (head, body) = sender.send_request(request).await.map_err(failed)?.into_parts();
-    let body = Limited::new(body, MAX_ANSWER_BYTES).collect().await;
-    let body = body.map_err(|error| format!("cannot read the answer, which may have at most 1 MiB: {error}"))?;
-    Ok((head.status, serde_json::from_slice(&body.to_bytes()).ok()))
+    Ok((head.status, read_json(body).await?))
+}
+
+/// Some servers end a body by closing the connection without TLS's close_notify. An object or a list shows by itself that it is
+/// complete, while a number may have been cut off.
+async fn read_json<B>(mut body: B) -> SourceResult<Option<Value>>
+where
+    B: Body<Data: AsRef<[u8]>, Error: std::error::Error + 'static> + Unpin,
+{
+    let mut bytes = Vec::new();
+    while let Some(frame) = body.frame().await {
+        match frame {
+            Ok(frame) => bytes.extend_from_slice(frame.data_ref().map_or(&[][..], AsRef::as_ref)),
+            Err(error) => {
+                let whole =
+                    serde_json::from_slice(&bytes).ok().filter(|json: &Value| json.is_object() || json.is_array());
+                return whole.map(Some).ok_or_else(|| format!("the answer may be incomplete: {}", error_chain(&error)));
+            }
+        }
+        if bytes.len() > MAX_ANSWER_BYTES {
+            return Err("the answer is too large; it may have at most 1 MiB".to_owned());
+        }
+    }
+    Ok(serde_json::from_slice(&bytes).ok())
 }
 
 /// Fails unless the request has succeeded with a JSON document.
@@ -59,4 +81,23 @@ fn request(network: &SourceNetwork, url: &Url, options: &SourceOptions) -> Sourc
         request = request.header(AUTHORIZATION, format!("Basic {}", BASE64_STANDARD.encode(credentials)));
     }
     request.body(String::new()).map_err(|error| format!("the URL or the token cannot be sent: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Error, ErrorKind};
+
+    use http_body_util::StreamBody;
+    use hyper::body::{Bytes, Frame};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_answer_that_ends_abruptly_counts_only_if_it_is_complete_by_itself() {
+        for (text, is_complete) in [(r#"{"n": 12}"#, true), ("[12]", true), (r#"{"n": 12"#, false), ("12", false)] {
+            let frames = [Ok(Frame::data(Bytes::from(text))), Err(Error::from(ErrorKind::UnexpectedEof))];
+            let read = read_json(StreamBody::new(tokio_stream::iter(frames))).await;
+            assert_eq!(read.is_ok(), is_complete, "{text}: {read:?}");
+        }
+    }
 }

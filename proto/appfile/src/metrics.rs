@@ -132,8 +132,14 @@ fn add_options<S: PolledSource>(block: &mut BlockFormat<S>, period_ms: u64) {
         .describe("Secret with root certificates in PEM, for TLS [default: those of the node]");
 }
 
-fn add_http_options<S: PolledSource>(block: &mut BlockFormat<S>, period_ms: u64) {
+fn add_http_options<S: PolledSource>(block: &mut BlockFormat<S>, period_ms: u64, url: fn(&S) -> &str) {
     add_options(block, period_ms);
+    block.final_rule(move |source, block, problems| match url(source).get(..5) {
+        Some(scheme) if block.has("ca") && scheme.eq_ignore_ascii_case("http:") => {
+            block.reject(problems, "has `ca`, and would connect without TLS; begin `url` with https://")
+        }
+        _ => Some(()),
+    });
     block.field("token", secret(), |source| &mut source.options().token_secret).describe("Secret with a bearer token");
     block.final_rule(|_, block, problems| match block.count(&["password", "token"]) {
         2 => block.reject(problems, "has a password and a token; remove one"),
@@ -190,7 +196,7 @@ fn prometheus() -> ValueFormat<PrometheusSource> {
         .field("query", short_text(), |source| &mut source.query)
         .required("\"sum(lag)\"")
         .describe("PromQL whose result is one number");
-    add_http_options(&mut block, 5_000);
+    add_http_options(&mut block, 5_000, |source| &source.url);
     block
         .build()
         .with_schema(json!({ "not": { "required": ["password", "token"] } }))
@@ -207,7 +213,7 @@ fn http() -> ValueFormat<HttpSource> {
     block
         .field("field", short_text(), |source| &mut source.field)
         .describe("Place of the number, for example queues.0.messages, or a JSON pointer [default: the whole answer]");
-    add_http_options(&mut block, 2_000);
+    add_http_options(&mut block, 2_000, |source| &source.url);
     block
         .build()
         .with_schema(json!({ "not": { "required": ["password", "token"] } }))

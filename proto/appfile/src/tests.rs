@@ -30,6 +30,11 @@ const INVALID: &[(&str, &str, bool)] = &[
         true,
     ),
     ("field without value", "name: web\nimage: web\nreplicas:\n", true),
+    (
+        "root certificates without TLS",
+        "name: web\nimage: web\npolicy: {min: 0, max: 1, metrics: [{name: m, target: 1, http: {url: 'http://api', ca: {secret: ca}}}]}\n",
+        false,
+    ),
     ("absurd count", "name: web\nimage: web\nreplicas: 99999999999999999999\n", true),
     ("fractional count", "name: web\nimage: web\nreplicas: 1.5\n", true),
     ("count in words", "name: web\nimage: web\nreplicas: three\n", true),
