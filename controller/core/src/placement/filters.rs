@@ -34,7 +34,7 @@ pub enum Filter {
     DelayedWake,
     Cpu,
     Memory,
-    /// Replicas are preempted there for another app.
+    /// Replicas are preempted there for another app, or one that is stopped keeps its room.
     Promised,
     MaxPerNode,
     /// It lacks the label of the spread.

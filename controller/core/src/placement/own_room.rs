@@ -1,6 +1,6 @@
 //! Keeps an app's room for it while it replaces a replica, or is stopped for a short time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bellows_types::units::{Bytes, CpuMilli, Millis, Resources};
 
@@ -10,12 +10,13 @@ use crate::model::App;
 use crate::model::operations::Operation;
 use crate::state::replica::{Replica, ReplicaRole, RetirementCause};
 
-const KEPT_FOR_VOLUME_APP: Millis = Millis(30_000);
+/// After the back-off, if there is one.
+const KEPT_FOR: Millis = Millis(30_000);
 
 /// Returns whether a replica's end is part of a release, or a failure. Its replacement then gets its room before any app that waits.
 pub fn leaves_room_to_own_app(view: &ClusterView<'_>, replica: &Replica) -> bool {
     let is_replaced = match replica.retirement.as_ref().map(|retirement| retirement.cause) {
-        None | Some(RetirementCause::Outdated) => true,
+        None | Some(RetirementCause::Outdated | RetirementCause::Discarded) => true,
         // That is what a new leader assumes of a replica that was parked for a release.
         Some(RetirementCause::Surplus) => {
             replica.role != ReplicaRole::Current || view.model.apps.get(&replica.app).is_some_and(App::is_on_trial)
@@ -25,13 +26,15 @@ pub fn leaves_room_to_own_app(view: &ClusterView<'_>, replica: &Replica) -> bool
     is_replaced && !replica.is_retiring_for_room()
 }
 
-/// Lets an app use the room of its replica that has just ended. One with a volume can start nowhere else, and may first have to wait for
-/// its back-off, a new volume or further room.
-pub fn keep_for_replacement(ctx: &mut LeaderContext<'_>, app: AppId) {
+/// Lets an app use the room of its replica that has just ended. If that was its last one, the room is kept while it waits for its
+/// back-off. An app with a volume can start nowhere else, so it may also wait for a new volume or for further room.
+pub fn keep_for_replacement(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeId) {
     ctx.state.replacing.insert(app);
-    if ctx.model.apps.get(&app).is_some_and(|declared| declared.has_volumes()) {
-        let retry = ctx.state.apps.get(&app).and_then(|status| status.backoff.delay.next_retry(ctx.now));
-        ctx.state.room_kept_until.insert(app, retry.unwrap_or(ctx.now) + KEPT_FOR_VOLUME_APP);
+    let Some(declared) = ctx.model.apps.get(&app) else { return };
+    let retry = ctx.state.apps.get(&app).and_then(|status| status.backoff.delay.next_retry(ctx.now));
+    if declared.has_volumes() || retry.is_some() {
+        let node = ctx.model.volume_node(&declared.serving().spec).unwrap_or(node);
+        ctx.state.room_kept_until.insert(app, (node, retry.unwrap_or(ctx.now) + KEPT_FOR));
     }
 }
 
@@ -39,7 +42,7 @@ pub fn keep_for_replacement(ctx: &mut LeaderContext<'_>, app: AppId) {
 pub fn release_kept_room(ctx: &mut LeaderContext<'_>) {
     let (now, apps) = (ctx.now, &ctx.state.apps);
     let has_none = |app: &AppId| apps.get(app).is_some_and(|status| status.counts.alive() == 0);
-    ctx.state.room_kept_until.retain(|app, until| now < *until && has_none(app));
+    ctx.state.room_kept_until.retain(|app, (_, until)| now < *until && has_none(app));
     let is_undecided = |app: &AppId| ctx.model.apps.get(app).is_some_and(|declared| declared.fallback().is_some());
     let has_old_replica = |app: &AppId| apps.get(app).is_some_and(|status| status.counts.leaving() > 0);
     ctx.state.shrinking.retain(|app| is_undecided(app) || has_old_replica(app));
@@ -56,25 +59,35 @@ pub fn app_changed(ctx: &mut LeaderContext<'_>, app: AppId) {
     }
 }
 
-/// Plans the apps that may have an allowance on a node where room is kept now, or is kept no longer. An agent would use it in that room.
+/// Plans the apps whose allowances would use kept room, and those that may get one again on a node where room is no longer kept.
 pub fn update_allowances(ctx: &mut LeaderContext<'_>) {
-    let nodes: BTreeSet<NodeId> = kept_room(&ctx.view(), |_| true).into_iter().map(|(node, _)| node).collect();
-    let before = std::mem::replace(&mut ctx.state.nodes_with_kept_room, nodes);
-    let changed = before.symmetric_difference(&ctx.state.nodes_with_kept_room).filter_map(|node| ctx.state.node(*node));
-    let apps: Vec<AppId> = changed
-        .flat_map(|status| {
-            status.subscriptions.iter().copied().chain(status.allowances.values().map(|one| one.allowance.app))
-        })
-        .collect();
+    let mut rest = BTreeMap::new();
+    for (node, kept) in kept_room(&ctx.view(), |_| true) {
+        let free =
+            rest.entry(node).or_insert_with(|| ctx.state.node(node).map(|status| status.free()).unwrap_or_default());
+        *free = *free - kept;
+    }
+    let before = std::mem::replace(&mut ctx.state.room_beside_kept, rest);
+    let (view, mut apps) = (ctx.view(), Vec::new());
+    let rest = &view.state.room_beside_kept;
+    for status in before.keys().filter(|node| !rest.contains_key(node)).filter_map(|node| view.state.node(*node)) {
+        apps.extend(&status.subscriptions);
+    }
+    for (node, room) in rest.iter().filter(|(node, room)| before.get(node) != Some(room)) {
+        let is_too_large =
+            |app: &AppId| view.model.apps.get(app).is_some_and(|one| !one.serving().spec.resources.fits(room));
+        let allowances = view.state.node(*node).into_iter().flat_map(|status| status.allowances.values());
+        apps.extend(allowances.map(|granted| granted.allowance.app).filter(is_too_large));
+    }
     ctx.state.to_plan.extend(apps);
 }
 
 /// Returns the room that `app` must leave to others.
-pub(super) fn kept_for_volume_apps(view: &ClusterView<'_>, app: AppId) -> impl Iterator<Item = (NodeId, Resources)> {
+pub(super) fn kept_for_others(view: &ClusterView<'_>, app: AppId) -> impl Iterator<Item = (NodeId, Resources)> {
     kept_room(view, move |other| other != app && view.priority(other) >= view.priority(app)).into_iter()
 }
 
-/// Returns the free room that apps with volumes need: those that wait for a replacement, those whose volume is being moved or restored,
+/// Returns the free room that apps need: those that wait for a replacement, those whose volume is being moved or restored,
 /// and those that may be rolled back to a larger revision.
 fn kept_room(view: &ClusterView<'_>, counts: impl Fn(AppId) -> bool) -> Vec<(NodeId, Resources)> {
     let mut kept = BTreeMap::<(NodeId, AppId), Resources>::new();
@@ -90,8 +103,9 @@ fn kept_room(view: &ClusterView<'_>, counts: impl Fn(AppId) -> bool) -> Vec<(Nod
         let declared = view.model.apps.get(other)?;
         Some((declared, view.model.volume_node(&declared.serving().spec)?))
     };
-    for (other, home) in view.state.room_kept_until.keys().filter_map(with_home) {
-        keep(other, home, other.serving().spec.resources);
+    for (other, (node, _)) in &view.state.room_kept_until {
+        let Some(other) = view.model.apps.get(other) else { continue };
+        keep(other, *node, other.serving().spec.resources);
     }
     for (other, home) in view.state.shrinking.iter().filter_map(with_home) {
         keep(other, home, other.fallback().unwrap_or(&other.current).spec.resources);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bellows_types::units::{Millis, Resources};
 
-use super::own_room::kept_for_volume_apps;
+use super::own_room::kept_for_others;
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId, OrderSequence};
 use crate::state::replica::{Retirement, RetirementCause};
@@ -15,7 +15,17 @@ const PROMISED_AGAIN_WITHIN: Millis = Millis(5_000);
 /// Returns whether a node's room is kept for another app. Otherwise a preempted app would start again in the room of its first replica,
 /// while the second one is still ending.
 pub fn is_promised(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
-    apps_ahead(view, node, app).next().is_some() || kept_for_volume_apps(view, app).any(|(kept_on, _)| kept_on == node)
+    let resources = view.model.apps.get(&app).map(|declared| declared.serving().spec.resources).unwrap_or_default();
+    apps_ahead(view, node, app).next().is_some() || takes_kept_room(view, node, kept_on(view, node, app), resources)
+}
+
+fn kept_on(view: &ClusterView<'_>, node: NodeId, app: AppId) -> Resources {
+    let on_node = kept_for_others(view, app).filter(|(other, _)| *other == node);
+    on_node.fold(Resources::default(), |sum, (_, resources)| sum + resources)
+}
+
+fn takes_kept_room(view: &ClusterView<'_>, node: NodeId, kept: Resources, resources: Resources) -> bool {
+    kept != Resources::default() && view.state.node(node).is_none_or(|status| !(kept + resources).fits(&status.free()))
 }
 
 fn apps_ahead<'a>(view: &'a ClusterView<'_>, node: NodeId, app: AppId) -> impl Iterator<Item = AppId> + 'a {
@@ -36,20 +46,19 @@ pub(super) fn promised_nodes(view: &ClusterView<'_>, app: AppId) -> BTreeSet<Nod
         .filter_map(|id| view.state.replicas.get(*id))
         .filter(|one| one.retirement.as_deref().is_some_and(is_inherited));
     let known = view.state.promised.keys().copied().filter(|node| is_promised(view, *node, app));
-    let for_volumes = kept_for_volume_apps(view, app).map(|(node, _)| node);
-    known.chain(preempted.map(|replica| replica.node)).chain(for_volumes).collect()
+    let kept = kept_for_others(view, app).map(|(node, _)| node);
+    known.chain(preempted.map(|replica| replica.node)).chain(kept).collect()
 }
 
 /// Returns whether the waiting apps still fit on the node beside a new replica. They may wait for a job that takes an hour.
 pub(super) fn leaves_promised_room(view: &ClusterView<'_>, node: NodeId, app: AppId, resources: Resources) -> bool {
-    let Some(status) = view.state.node(node).filter(|_| is_promised(view, node, app)) else { return false };
+    let kept = kept_on(view, node, app);
+    // Otherwise an earlier leader has preempted the app there.
+    let is_known = kept != Resources::default() || apps_ahead(view, node, app).next().is_some();
+    let status = view.state.node(node).filter(|_| is_known && !takes_kept_room(view, node, kept, resources));
+    let Some(status) = status else { return false };
     let replicas = status.replicas.values().map(|slot| view.state.replicas.at(*slot));
     let leaving = replicas.filter(|replica| replica.is_retiring_for_room());
-    let kept = kept_for_volume_apps(view, app).filter(|(kept_on, _)| *kept_on == node);
-    let kept = kept.fold(Resources::default(), |sum, (_, resources)| sum + resources);
-    if kept != Resources::default() && !(kept + resources).fits(&status.free()) {
-        return false;
-    }
     let mut room = leaving.fold(status.free() - kept, |sum, replica| sum + replica.resources);
     for other in apps_ahead(view, node, app) {
         let unplaced = view.state.apps.get(&other).and_then(|status| status.unplaced.as_ref());

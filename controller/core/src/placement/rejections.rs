@@ -105,7 +105,7 @@ impl RejectedNodes {
             Filter::Draining => "draining".to_owned(),
             Filter::NotUp => "not connected".to_owned(),
             Filter::Constraint(at) => spec.constraints.get(at).map_or_else(String::new, unmet),
-            Filter::Promised => "whose room is being freed for another app".to_owned(),
+            Filter::Promised => "whose room is kept for another app".to_owned(),
             Filter::DelayedWake => "where its standby replica waits for room to wake".to_owned(),
             Filter::Cpu => format!("with too little CPU ({} requested, at most {} free)", requested.cpu, self.free.cpu),
             Filter::Memory => {

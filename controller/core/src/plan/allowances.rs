@@ -216,7 +216,7 @@ fn nodes_to_allow(view: &ClusterView<'_>, app: AppId) -> Vec<NodeId> {
         out_of_service(view, *node, spec).is_none()
             && view.state.node(*node).is_some_and(|status| spec.resources.fits(&status.facts.capacity))
             && !is_other_node_better(*node)
-            && !view.state.nodes_with_kept_room.contains(node)
+            && view.state.room_beside_kept.get(node).is_none_or(|room| spec.resources.fits(room))
             && !status.backoff.is_full(*node, view.now)
             && status.backoff.distrust(*node, view.now) == 0
     };

@@ -53,6 +53,10 @@ pub fn retire_surplus(ctx: &mut LeaderContext<'_>, app: AppId, current: u32, out
 fn retirement_reason(view: &ClusterView<'_>, slot: ReplicaSlot, current: bool) -> (RetirementCause, Reason) {
     let replica = view.state.replicas.at(slot);
     let app = replica.app;
+    if current && view.model.apps.get(&app).is_some_and(|declared| view.is_paused(declared)) {
+        let text = "its volume is being moved or restored; see `bellows operation ls`";
+        return (RetirementCause::Surplus, Reason::new("scale_down", text));
+    }
     if current {
         let running = view.state.apps.get(&app).map_or(0, |status| status.counts.current);
         let text = format!("{} wanted, {running} running; {}", view.wanted(app), cost_text(replica));

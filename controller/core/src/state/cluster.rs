@@ -88,12 +88,12 @@ pub struct ClusterState {
     pub promised: BTreeMap<NodeId, BTreeSet<AppId>>,
     /// Apps with a replica that has just ended, and may be replaced in its own room. They are planned first.
     pub replacing: BTreeSet<AppId>,
-    /// Of these, the apps with a volume, and until when their room is kept if the new replica cannot start at once.
-    pub room_kept_until: BTreeMap<AppId, Timestamp>,
+    /// Apps whose last replica has ended, with the node on which its room is kept for the next one.
+    pub room_kept_until: BTreeMap<AppId, (NodeId, Timestamp)>,
     /// Apps with a volume that keep the room of a larger revision, until their release has worked or has been rolled back.
     pub shrinking: BTreeSet<AppId>,
-    /// Room is kept there for an app with a volume, so they get no allowances.
-    pub nodes_with_kept_room: BTreeSet<NodeId>,
+    /// What is free for allowances on the nodes where room is kept.
+    pub room_beside_kept: BTreeMap<NodeId, Resources>,
     pub rebalanced_at: Timestamp,
     pub balance: BTreeMap<NodeId, NodeBalance>,
     #[serde(skip)]
@@ -166,7 +166,7 @@ impl ClusterState {
             replacing: BTreeSet::new(),
             room_kept_until: BTreeMap::new(),
             shrinking: BTreeSet::new(),
-            nodes_with_kept_room: BTreeSet::new(),
+            room_beside_kept: BTreeMap::new(),
             node_changes: NodeChanges::default(),
             classes: ClassCache::default(),
             timers: BTreeSet::new(),

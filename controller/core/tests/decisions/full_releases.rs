@@ -10,6 +10,7 @@ use bellows_types::volume::{HeldVolume, VolumeFileState};
 use bellows_types::{AppSpec, Bytes, Millis, VolumeGeneration};
 
 use crate::metrics::worker;
+use crate::restored::restore;
 use crate::restored_volumes::{apply_with_new_volume, db, report_files, set_file, shared_db};
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, digest, elastic, resources, route, scale};
@@ -169,22 +170,47 @@ fn a_trial_takes_the_place_of_a_replica_that_is_not_ready() {
 }
 
 #[test]
-fn an_app_with_a_volume_keeps_its_room_while_it_crashes() {
-    let mut cluster = cluster();
-    apply_with_new_volume(&mut cluster, db("one"));
-    fill(&mut cluster, 0);
-    for _ in 0..8 {
-        let (now, replica) = (cluster.now, cluster.running(cluster.app("db"))[0]);
-        cluster.agents.entry(NODE).or_default().end(now, replica, ExitStatus::Unknown, "crashed", "it has crashed");
-        for _ in 0..600 {
-            cluster.run(Millis(500));
+fn an_app_keeps_the_room_of_its_last_replica_while_that_crashes() {
+    let declarations: [fn(&mut TestCluster); 2] = [
+        |cluster| apply_with_new_volume(cluster, db("one")),
+        |cluster| drop(cluster.request(apply(AppSpec { image: "one".to_owned(), ..app("db", 1) }))),
+    ];
+    for declare in declarations {
+        let mut cluster = cluster();
+        declare(&mut cluster);
+        fill(&mut cluster, 0);
+        for _ in 0..8 {
+            crash_and_wait_for_replacement(&mut cluster);
             assert_eq!(cluster.running(cluster.app("waiting")).len(), 5);
-            if running(&cluster, "one") == 1 {
-                break;
-            }
         }
     }
-    assert_eq!(running(&cluster, "one"), 1);
+}
+
+fn crash_and_wait_for_replacement(cluster: &mut TestCluster) {
+    let (now, replica) = (cluster.now, cluster.running(cluster.app("db"))[0]);
+    cluster.agents.entry(NODE).or_default().end(now, replica, ExitStatus::Code(1), "crashed", "it has crashed");
+    // The longest back-off is five minutes.
+    let is_replaced = (0..700).any(|_| {
+        cluster.run(Millis(500));
+        running(cluster, "one") == 1
+    });
+    assert!(is_replaced);
+}
+
+#[test]
+fn the_recorded_revision_gets_the_room_of_a_removed_orphan() {
+    let mut cluster = cluster();
+    cluster.request(apply(web("good", 2)));
+    fill(&mut cluster, 0);
+    let copy = (cluster.core.applied(), cluster.core.model().clone());
+    cluster.request(apply(web("new", 2)));
+    cluster.run(Millis(30_000));
+    let declared = cluster.core.model().apps[&cluster.app("web")].current.clone();
+    cluster.agents.entry(NODE).or_default().facts.specs.push((declared.digest, *declared.spec));
+    restore(&mut cluster, &copy, Config { restored: true, leadership_id: 2, ..Config::default() });
+    cluster.request(Request::RemoveOrphan { id: "release/default/web".to_owned() });
+    cluster.run(Millis(10_000));
+    assert_eq!((running(&cluster, "good"), running(&cluster, "new")), (2, 0));
 }
 
 #[test]

@@ -128,3 +128,20 @@ fn the_release_of_a_single_replica_preempts_a_worker_above_its_minimum() {
     assert_eq!(cluster.core.view().settled(cluster.app("web"), cluster.generation("web")), Settled::Yes);
     assert_eq!(cluster.running(cluster.app("worker")).len(), 3);
 }
+
+#[test]
+fn an_only_replica_is_preempted_after_the_last_of_a_larger_app() {
+    let mut cluster = TestCluster::new(Config::default());
+    let first = cluster.join("n1", resources(1_000, 8_192), Default::default());
+    cluster.request(apply(app("many", 1)));
+    cluster.request(apply(app("only", 1)));
+    cluster.run(Millis(3_000));
+    cluster.join("n2", resources(1_000, 128 * 2), Default::default());
+    cluster.request(apply(app("many", 3)));
+    cluster.run(Millis(3_000));
+    // Only the first node has this much memory.
+    cluster.request(apply(AppSpec { priority: 5, resources: resources(500, 1_024), ..app("web", 1) }));
+    cluster.run(Millis(5_000));
+    assert!(cluster.agents[&first].replicas.contains_key(&cluster.running(cluster.app("web"))[0]));
+    assert_eq!((cluster.running(cluster.app("only")).len(), cluster.running(cluster.app("many")).len()), (1, 2));
+}

@@ -17,6 +17,8 @@ pub(super) struct PreemptionRank {
     priority: i32,
     /// It can start again only on this node.
     has_volume: bool,
+    is_only: bool,
+    /// It is the one that its app keeps longest. That may run on another node than the others.
     is_last: bool,
     /// The claim may have to wait for its requests or its job.
     is_busy: bool,
@@ -56,6 +58,7 @@ pub(super) fn working_replicas(
             priority,
             has_volume: declared.has_volumes(),
             is_within_min: place >= above_min as usize,
+            is_only: count == 1,
             is_last: place + 1 == count,
             cost,
             id: std::cmp::Reverse(one.id),
