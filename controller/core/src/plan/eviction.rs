@@ -26,13 +26,14 @@ pub fn evict_for_rollout(ctx: &mut LeaderContext<'_>, app: AppId) {
     let counts = status.counts;
     let all_ready = counts.current == counts.current_ready && counts.retiring + counts.stopping + counts.held == 0;
     let replaced = status.evicted_at.is_none_or(|current| counts.current > current);
+    // A node that has not reported to this leader may have room, or a replica that is retiring.
+    let is_incomplete = ctx.view().may_miss_replicas();
     if counts.outdated == 0
         || !status.moves.running.is_empty()
         || status.unplaced.as_ref().is_none_or(|unplaced| unplaced.trial)
         || !all_ready
         || !replaced
-// A node that has not reported to this leader may have room, or a replica that is retiring.
-|| ctx.view().may_miss_replicas()
+        || is_incomplete
     {
         return;
     }
@@ -90,24 +91,18 @@ pub fn evict_standby_for_trial(ctx: &mut LeaderContext<'_>, app: AppId) {
     if status.unplaced.as_ref().is_none_or(|unplaced| !unplaced.trial) || counts.standby == 0 || counts.leaving() > 0 {
         return;
     }
-    let victim =
-        find_victim(ctx, app, &declared.current, ReplicaRole::Current, |_, replica| is_retirable_standby(replica))
-            .or_else(|| {
-                let view = ctx.view();
-                let is_excess =
-                    |replica: &Replica| exceeds_max_per_node(&view, app, replica.node, &declared.current.spec);
-                view.replicas_of(app)
-                    .find(|(_, replica)| is_retirable_standby(replica) && is_excess(replica))
-                    .map(|(slot, _)| slot)
-            });
+    let is_standby: VictimFilter = |_, replica| replica.is_standby() && is_retirable(replica);
+    let victim = find_victim(ctx, app, &declared.current, ReplicaRole::Current, is_standby).or_else(|| {
+        let view = ctx.view();
+        let is_excess = |replica: &Replica| exceeds_max_per_node(&view, app, replica.node, &declared.current.spec);
+        view.replicas_of(app)
+            .find(|(_, replica)| is_standby(&view, replica) && is_excess(replica))
+            .map(|(slot, _)| slot)
+    });
     if let Some(slot) = victim {
         let text = format!("it is in standby, and the trial of revision {} needs its place", declared.current.number);
         retire(ctx, slot, RetirementCause::Surplus, Reason::new(ROOM, text), None);
     }
-}
-
-fn is_retirable_standby(replica: &Replica) -> bool {
-    replica.is_standby() && is_retirable(replica)
 }
 
 type VictimFilter = fn(&ClusterView<'_>, &Replica) -> bool;
