@@ -12,6 +12,7 @@ use crate::model::operations::{OperationPhase, TransferSource};
 use crate::model::volumes::volume_keys;
 use crate::orphans::Orphan;
 use crate::placement::filters::{Filter, unsuitable};
+use crate::placement::promises::kept_on;
 use crate::pools::servers::{PoolServerState, all_servers};
 
 /// Nodes whose problems an error names.
@@ -256,5 +257,7 @@ fn obtainable_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Reso
 /// Returns whether a replica fits on the node beside `reserved`, at once or when others have yielded.
 pub(super) fn has_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec, reserved: Resources) -> bool {
     let free = view.state.node(node).map(|status| status.free()).unwrap_or_default();
-    (spec.resources + reserved).fits(&(free + obtainable_room(view, node, spec)))
+    // A new app has no id yet, and counts with the default priority.
+    let kept = kept_on(view, node, view.model.app_named(spec).map(|app| app.id).unwrap_or_default());
+    (spec.resources + reserved + kept).fits(&(free + obtainable_room(view, node, spec)))
 }

@@ -8,6 +8,7 @@ use crate::context::{ClusterView, LeaderContext};
 use crate::ids::{AppId, NodeId};
 use crate::model::App;
 use crate::model::operations::Operation;
+use crate::plan::reclaim::needed;
 use crate::state::replica::{Replica, ReplicaRole, RetirementCause};
 
 /// After the back-off, if there is one.
@@ -82,19 +83,23 @@ pub fn update_allowances(ctx: &mut LeaderContext<'_>) {
     ctx.state.to_plan.extend(apps);
 }
 
-/// Returns the room that `app` must leave to others.
+/// Returns the room that `app` must leave to others. Equals that both keep room on a node leave each other none, or neither would start
+/// when it is not enough for both.
 pub(super) fn kept_for_others(view: &ClusterView<'_>, app: AppId) -> impl Iterator<Item = (NodeId, Resources)> {
-    kept_room(view, move |other| other != app && view.priority(other) >= view.priority(app)).into_iter()
+    let (own, priority) = (kept_room(view, |other| other == app), view.priority(app));
+    let mut kept = kept_room(view, |other| other != app && view.priority(other) == priority);
+    kept.retain(|(node, _)| own.iter().all(|(own_node, _)| own_node != node));
+    kept.into_iter().chain(kept_room(view, |other| view.priority(other) > priority))
 }
 
 /// Returns the free room that apps need: those that wait for a replacement, those whose volume is being moved or restored,
 /// and those that may be rolled back to a larger revision.
 fn kept_room(view: &ClusterView<'_>, counts: impl Fn(AppId) -> bool) -> Vec<(NodeId, Resources)> {
     let mut kept = BTreeMap::<(NodeId, AppId), Resources>::new();
-    let mut keep = |other: &App, node: NodeId, needed: Resources| {
+    let mut keep = |other: &App, node: NodeId, room: Resources| {
         if other.wanted > 0 && counts(other.id) {
             let on_node = view.replicas_of(other.id).filter(|(_, replica)| replica.node == node);
-            let lacking = on_node.fold(needed, |rest, (_, replica)| rest - replica.resources);
+            let lacking = on_node.fold(room, |rest, (_, replica)| rest - replica.resources);
             let most = kept.entry((node, other.id)).or_default();
             *most += lacking - *most;
         }
@@ -104,7 +109,8 @@ fn kept_room(view: &ClusterView<'_>, counts: impl Fn(AppId) -> bool) -> Vec<(Nod
         Some((declared, view.model.volume_node(&declared.serving().spec)?))
     };
     for (other, (node, _)) in &view.state.room_kept_until {
-        let Some(other) = view.model.apps.get(other) else { continue };
+        // Without demand, an app is wanted only for its idle grace.
+        let Some(other) = view.model.apps.get(other).filter(|_| needed(view, *other) > 0) else { continue };
         keep(other, *node, other.serving().spec.resources);
     }
     for (other, home) in view.state.shrinking.iter().filter_map(with_home) {

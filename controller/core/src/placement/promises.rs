@@ -19,9 +19,16 @@ pub fn is_promised(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
     apps_ahead(view, node, app).next().is_some() || takes_kept_room(view, node, kept_on(view, node, app), resources)
 }
 
-fn kept_on(view: &ClusterView<'_>, node: NodeId, app: AppId) -> Resources {
+/// Returns the room on a node that `app` must leave to apps that are stopped.
+pub fn kept_on(view: &ClusterView<'_>, node: NodeId, app: AppId) -> Resources {
     let on_node = kept_for_others(view, app).filter(|(other, _)| *other == node);
     on_node.fold(Resources::default(), |sum, (_, resources)| sum + resources)
+}
+
+/// Returns the nodes on which `app` only has to leave such room, and no preemption is under way.
+pub fn nodes_with_kept_room(view: &ClusterView<'_>, app: AppId) -> BTreeSet<NodeId> {
+    let nodes = kept_for_others(view, app).map(|(node, _)| node);
+    nodes.filter(|node| apps_ahead(view, *node, app).next().is_none()).collect()
 }
 
 fn takes_kept_room(view: &ClusterView<'_>, node: NodeId, kept: Resources, resources: Resources) -> bool {

@@ -187,8 +187,7 @@ fn an_app_keeps_the_room_of_its_last_replica_while_that_crashes() {
 }
 
 fn crash_and_wait_for_replacement(cluster: &mut TestCluster) {
-    let (now, replica) = (cluster.now, cluster.running(cluster.app("db"))[0]);
-    cluster.agents.entry(NODE).or_default().end(now, replica, ExitStatus::Code(1), "crashed", "it has crashed");
+    crash(cluster, "db");
     // The longest back-off is five minutes.
     let is_replaced = (0..700).any(|_| {
         cluster.run(Millis(500));
@@ -305,4 +304,53 @@ fn an_idle_app_with_a_volume_does_not_take_back_the_room_that_it_has_yielded() {
     cluster.request(scale("waiting", 1));
     cluster.run(Millis(10_000));
     assert_eq!(cluster.running(cluster.app("waiting")).len(), 1);
+}
+
+fn crash(cluster: &mut TestCluster, name: &str) {
+    let (now, replica) = (cluster.now, cluster.running(cluster.app(name))[0]);
+    cluster.agents.entry(NODE).or_default().end(now, replica, ExitStatus::Code(1), "crashed", "it has crashed");
+}
+
+#[test]
+fn other_replicas_are_preempted_beside_kept_room() {
+    let mut cluster = cluster();
+    apply_with_new_volume(&mut cluster, AppSpec { priority: 10, ..db("one") });
+    fill(&mut cluster, 0);
+    (0..3).for_each(|_| crash_and_wait_for_replacement(&mut cluster));
+    crash(&mut cluster, "db");
+    cluster.request(apply(AppSpec { priority: 5, ..web("new", 1) }));
+    cluster.run(Millis(10_000));
+    assert_eq!((running(&cluster, "one"), running(&cluster, "new")), (0, 1));
+    cluster.run(Millis(40_000));
+    assert_eq!((running(&cluster, "one"), cluster.running(cluster.app("waiting")).len()), (1, 4));
+}
+
+#[test]
+fn of_two_apps_that_keep_the_same_room_one_starts() {
+    let mut cluster = cluster();
+    cluster.request(apply(app("db", 1)));
+    cluster.request(apply(app("web", 1)));
+    fill(&mut cluster, 0);
+    ["db", "web"].into_iter().for_each(|name| crash(&mut cluster, name));
+    cluster.run(Millis(500));
+    cluster.request(apply(AppSpec { priority: 5, ..app("first", 1) }));
+    cluster.run(Millis(8_000));
+    assert_eq!(cluster.running(cluster.app("db")).len() + cluster.running(cluster.app("web")).len(), 1);
+}
+
+#[test]
+fn an_app_that_crashes_without_demand_keeps_no_room() {
+    let mut cluster = cluster();
+    let policy = elastic(0, 1, Millis(600_000), vec![ScalingPolicy::Concurrency { target: 5 }]);
+    cluster.request(apply(AppSpec { scale: Scale::Auto(policy), ..app("web", 0) }));
+    let web = cluster.app("web");
+    cluster.hold(NODE, web, 1, 1);
+    cluster.run(Millis(1_000));
+    cluster.hold(NODE, web, 0, 1);
+    cluster.run(Millis(15_000));
+    crash(&mut cluster, "web");
+    cluster.run(Millis(500));
+    cluster.request(scale("waiting", 6));
+    cluster.run(Millis(1_000));
+    assert_eq!(cluster.running(cluster.app("waiting")).len(), 6);
 }

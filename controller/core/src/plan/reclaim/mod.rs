@@ -24,6 +24,7 @@ use crate::input::Activity;
 use crate::placement::classes::take_class;
 use crate::placement::filters::{PlacementRequest, has_reached_max_per_node, lacks_only_room};
 use crate::placement::measured::placed_spec;
+use crate::placement::promises::{kept_on, nodes_with_kept_room};
 use crate::placement::spread::SpreadState;
 use crate::state::app::AppStatus;
 use crate::state::replica::RetirementCause;
@@ -131,7 +132,7 @@ fn on_drained_nodes(view: &ClusterView<'_>, app: AppId) -> u32 {
 }
 
 /// Returns the wanted count without the replicas that are only kept for the idle grace.
-fn needed(view: &ClusterView<'_>, app: AppId) -> u32 {
+pub fn needed(view: &ClusterView<'_>, app: AppId) -> u32 {
     let scaling = view.state.apps.get(&app).and_then(|status| status.scaling.as_ref());
     let lately = scaling.map_or(u32::MAX, |scaling| scaling.required_lately(view.now, view.limits.min_observation));
     view.wanted(app).min(lately)
@@ -212,7 +213,10 @@ fn find_victims(ctx: &mut LeaderContext<'_>, claim: RoomClaim, reclaimable: &mut
     let view = ctx.view();
     let class = take_class(&mut classes, &view, (claim.app, spec), false);
     let spread = SpreadState::of(&view, claim.app, spec, &class.class, false);
-    let request = PlacementRequest::new(&view, claim.app, spec, spread, claim.trial);
+    let mut request = PlacementRequest::new(&view, claim.app, spec, spread, claim.trial);
+    // Victims on these nodes must make up for the room that is kept there.
+    let with_kept_room = nodes_with_kept_room(&view, claim.app);
+    request.promised.retain(|node| !with_kept_room.contains(node));
     // These rules depend on where the previous replica is placed.
     let count = if spec.spread.is_some() || spec.max_per_node.is_some() { 1 } else { claim.count };
     let suits = |node| lacks_only_room(&view, node, &request, &class.class);
@@ -220,7 +224,17 @@ fn find_victims(ctx: &mut LeaderContext<'_>, claim: RoomClaim, reclaimable: &mut
     let mut wakes = request.delayed_wakes.iter();
     let victims = wakes
         .find_map(|(node, shortage)| reclaimable.take_for_wake(&view, claim, *node, *shortage))
-        .or_else(|| reclaimable.take(&view, RoomClaim { count, ..claim }, spec.resources, suits))
+        .or_else(|| {
+            reclaimable.take(&view, RoomClaim { count, ..claim }, spec.resources, |node| {
+                !with_kept_room.contains(&node) && suits(node)
+            })
+        })
+        .or_else(|| {
+            let mut nodes = with_kept_room.iter().copied().filter(|node| suits(*node));
+            nodes.find_map(|node| {
+                reclaimable.take_beside(&view, claim, node, spec.resources, kept_on(&view, node, claim.app))
+            })
+        })
         .or_else(|| own_trial_in_the_way(&view, claim, spec).map(|victim| vec![victim]));
     class.put_back(&mut classes);
     ctx.state.classes = classes;

@@ -228,9 +228,20 @@ impl Reclaimable {
         if shortage == Resources::default() {
             return Some(Vec::new());
         }
-        let free = free_room(view, node);
-        let victims = self.take(view, RoomClaim { count: 1, ..claim }, free + shortage, |other| other == node)?;
-        *self.room_on(view, node) += free;
+        self.take_beside(view, claim, node, shortage, free_room(view, node))
+    }
+
+    /// As [`Self::take`], for one replica on a node where `unusable` of the room is not for this claim.
+    pub(super) fn take_beside(
+        &mut self,
+        view: &ClusterView<'_>,
+        claim: RoomClaim,
+        node: NodeId,
+        need: Resources,
+        unusable: Resources,
+    ) -> Option<Vec<Victim>> {
+        let victims = self.take(view, RoomClaim { count: 1, ..claim }, unusable + need, |other| other == node)?;
+        *self.room_on(view, node) += unusable;
         Some(victims)
     }
 
