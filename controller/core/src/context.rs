@@ -176,6 +176,13 @@ impl<'a> ClusterView<'a> {
         }
     }
 
+    /// Returns the wanted count without the replicas that are only kept for the idle grace.
+    pub fn needed(&self, app: AppId) -> u32 {
+        let scaling = self.state.apps.get(&app).and_then(|status| status.scaling.as_ref());
+        let lately = scaling.map_or(u32::MAX, |scaling| scaling.required_lately(self.now, self.limits.min_observation));
+        self.wanted(app).min(lately)
+    }
+
     /// Returns the time from SIGTERM to SIGKILL and the drain deadline; the defaults for an app that is not known any more.
     pub fn stop_times(&self, app: AppId) -> (Millis, Millis) {
         match self.state.apps.get(&app) {

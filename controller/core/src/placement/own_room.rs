@@ -8,7 +8,6 @@ use crate::context::{ClusterView, LeaderContext};
 use crate::ids::{AppId, NodeId};
 use crate::model::App;
 use crate::model::operations::Operation;
-use crate::plan::reclaim::needed;
 use crate::state::replica::{Replica, ReplicaRole, RetirementCause};
 
 /// After the back-off, if there is one.
@@ -110,7 +109,7 @@ fn kept_room(view: &ClusterView<'_>, counts: impl Fn(AppId) -> bool) -> Vec<(Nod
     };
     for (other, (node, _)) in &view.state.room_kept_until {
         // Without demand, an app is wanted only for its idle grace.
-        let Some(other) = view.model.apps.get(other).filter(|_| needed(view, *other) > 0) else { continue };
+        let Some(other) = view.model.apps.get(other).filter(|_| view.needed(*other) > 0) else { continue };
         keep(other, *node, other.serving().spec.resources);
     }
     for (other, home) in view.state.shrinking.iter().filter_map(with_home) {

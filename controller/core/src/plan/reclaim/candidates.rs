@@ -9,7 +9,7 @@ use bellows_types::time::Timestamp;
 use bellows_types::units::{CpuMilli, Millis, Resources};
 
 use super::preemption::above_min;
-use super::{RoomClaim, Urgency, needed};
+use super::{RoomClaim, Urgency};
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
 use crate::input::Activity;
@@ -102,7 +102,7 @@ pub(super) fn candidates(view: &ClusterView<'_>, app: AppId, status: &AppStatus)
     if running + counts.retiring <= min && counts.trial + counts.standby == 0 {
         return None;
     }
-    let (needed, priority) = (needed(view, app).max(min), view.priority(app));
+    let (needed, priority) = (view.needed(app).max(min), view.priority(app));
     // A client that has given up on a slow start tries again. Otherwise apps could take the room from each other for ever.
     let is_starting =
         |(_, one): (ReplicaSlot, &Replica)| one.counts().starting > 0 && !is_start_hopeless(view, status, one);
@@ -154,7 +154,7 @@ fn kept_for_metrics(view: &ClusterView<'_>, app: AppId, status: &AppStatus) -> u
     let target = metrics.map(|metric| metric.target).fold(MetricValue::whole(1), MetricValue::max);
     let (jobs, required) = (MetricValue::whole(found as u64), scaling.reading.required(0));
     let kept = match jobs.0 / target.0 {
-        0 => needed(view, app),
+        0 => view.needed(app),
         fewer => required.saturating_sub(u32::try_from(fewer).unwrap_or(u32::MAX)),
     };
     // If the value lacks jobs in progress, the last worker may be in one too. New jobs would then have neither a worker nor room.

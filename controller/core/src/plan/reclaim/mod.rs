@@ -102,13 +102,13 @@ fn claim_of(view: &ClusterView<'_>, app: AppId) -> Option<RoomClaim> {
         false if unplaced.trial || counts.current < least || counts.outdated > 0 => Urgency::Declared,
         false => Urgency::Growth,
     };
-    let count = if unplaced.trial { 1 } else { unplaced.count.min(needed(view, app).saturating_sub(counts.current)) };
+    let count = if unplaced.trial { 1 } else { unplaced.count.min(view.needed(app).saturating_sub(counts.current)) };
     let running = (counts.current + counts.outdated).saturating_sub(on_drained_nodes(view, app));
     // A release of several replicas can use the room of its own. A trial that has failed is not worth another replica's end.
     let lacking = if unplaced.trial {
         u32::from(running < 2 && status.trial.backoff.delay.level == 0)
     } else {
-        needed(view, app).saturating_sub(running).max(u32::from(running == 1 && counts.outdated == 1))
+        view.needed(app).saturating_sub(running).max(u32::from(running == 1 && counts.outdated == 1))
     };
     let below_min = if unplaced.trial { lacking } else { least.saturating_sub(running) };
     (count > 0).then_some(RoomClaim {
@@ -129,13 +129,6 @@ fn claim_of(view: &ClusterView<'_>, app: AppId) -> Option<RoomClaim> {
 fn on_drained_nodes(view: &ClusterView<'_>, app: AppId) -> u32 {
     let is_drained = |node| drain_deadline(view, node).is_some() && !view.model.is_drained_by_pool(node);
     view.replicas_of(app).filter(|(_, one)| is_drained(one.node)).map(|(_, one)| one.counts().outdated).sum()
-}
-
-/// Returns the wanted count without the replicas that are only kept for the idle grace.
-pub fn needed(view: &ClusterView<'_>, app: AppId) -> u32 {
-    let scaling = view.state.apps.get(&app).and_then(|status| status.scaling.as_ref());
-    let lately = scaling.map_or(u32::MAX, |scaling| scaling.required_lately(view.now, view.limits.min_observation));
-    view.wanted(app).min(lately)
 }
 
 pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
@@ -200,7 +193,7 @@ fn promises_of_silent_nodes(view: &ClusterView<'_>, claims: &[RoomClaim]) -> BTr
 fn drop_unneeded(ctx: &mut LeaderContext<'_>) {
     for app in ctx.state.unplaced.clone() {
         let running = ctx.state.apps.get(&app).map_or(0, |status| status.counts.current + status.counts.outdated);
-        let most = needed(&ctx.view(), app).max(running);
+        let most = ctx.view().needed(app).max(running);
         lower_wanted(ctx, app, most, "the cluster is full, and the unplaced replicas are not required now");
     }
 }
