@@ -184,7 +184,9 @@ impl View<'_> {
         if self.state()?.awaiting_room.contains(&id) {
             facts.push("replicas of other apps are ending to make room".to_owned());
         }
-        facts.extend(self.longest_stop().filter(|_| unplaced.rejected_nodes > 0));
+        if unplaced.rejected_nodes > 0 {
+            facts.extend(self.longest_stop());
+        }
         Some(Answer::new(question, answer, facts))
     }
 

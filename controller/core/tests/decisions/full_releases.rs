@@ -41,6 +41,17 @@ fn running(cluster: &TestCluster, image: &str) -> usize {
     replicas.filter(|one| one.is_running() && one.report.digest == digest(image)).count()
 }
 
+/// Declares `web` at zero replicas, lets one request arrive at the node, and waits for 15 s.
+fn wake_once(cluster: &mut TestCluster, node: NodeId, idle_grace: Millis) {
+    let policy = elastic(0, 1, idle_grace, vec![ScalingPolicy::Concurrency { target: 5 }]);
+    cluster.request(apply(AppSpec { scale: Scale::Auto(policy), ..app("web", 0) }));
+    let web = cluster.app("web");
+    cluster.hold(node, web, 1, 1);
+    cluster.run(Millis(1_000));
+    cluster.hold(node, web, 0, 1);
+    cluster.run(Millis(15_000));
+}
+
 const MEANWHILE: [fn(&mut TestCluster); 3] = [|_| {}, TestCluster::elect_leader, |cluster| cluster.disconnect(NODE)];
 
 #[test]
@@ -266,13 +277,7 @@ fn no_agent_may_wake_an_app_in_the_room_that_a_move_needs() {
     let mut cluster = cluster();
     apply_with_new_volume(&mut cluster, db("one"));
     let target = cluster.join("n2", resources(500, 8_192), Default::default());
-    let policy = elastic(0, 1, Millis(2_000), vec![ScalingPolicy::Concurrency { target: 5 }]);
-    cluster.request(apply(AppSpec { scale: Scale::Auto(policy), ..app("web", 0) }));
-    let web = cluster.app("web");
-    cluster.hold(target, web, 1, 1);
-    cluster.run(Millis(1_000));
-    cluster.hold(target, web, 0, 1);
-    cluster.run(Millis(15_000));
+    wake_once(&mut cluster, target, Millis(2_000));
     let may_wake = |cluster: &TestCluster| !cluster.agents[&target].allowances.is_empty();
     assert!(may_wake(&cluster));
     set_file(&mut cluster, target, None);
@@ -341,13 +346,7 @@ fn of_two_apps_that_keep_the_same_room_one_starts() {
 #[test]
 fn an_app_that_crashes_without_demand_keeps_no_room() {
     let mut cluster = cluster();
-    let policy = elastic(0, 1, Millis(600_000), vec![ScalingPolicy::Concurrency { target: 5 }]);
-    cluster.request(apply(AppSpec { scale: Scale::Auto(policy), ..app("web", 0) }));
-    let web = cluster.app("web");
-    cluster.hold(NODE, web, 1, 1);
-    cluster.run(Millis(1_000));
-    cluster.hold(NODE, web, 0, 1);
-    cluster.run(Millis(15_000));
+    wake_once(&mut cluster, NODE, Millis(600_000));
     crash(&mut cluster, "web");
     cluster.run(Millis(500));
     cluster.request(scale("waiting", 6));
