@@ -31,6 +31,7 @@ pub(crate) struct AllowancePush {
     pub(crate) version: u64,
     pub(crate) specs: Vec<(SpecDigest, types::AppSpec)>,
     pub(crate) allowances: Vec<Allowance>,
+    pub(crate) kept: Vec<bellows_types::KeptRoom>,
 }
 
 pub(crate) fn entrance_push(push: wire::Entrances) -> Result<EntrancePush, InvalidMessage> {
@@ -55,6 +56,7 @@ pub(crate) fn allowance_push(push: wire::Allowances) -> Result<AllowancePush, In
         version: push.version,
         specs: convert::specs(push.specs)?,
         allowances: convert_all("allowances", push.allowances)?,
+        kept: push.kept.into_iter().map(Into::into).collect(),
     })
 }
 

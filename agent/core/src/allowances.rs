@@ -5,8 +5,8 @@
 //! so that a first request is served without a leader. They do not outlive the process, because an id that may have been used must
 //! never be used again.
 
-use bellows_types::Allowance;
 use bellows_types::app::DisconnectPolicy;
+use bellows_types::{Allowance, KeptRoom};
 use std::collections::BTreeSet;
 
 use crate::core::AgentCore;
@@ -25,11 +25,13 @@ impl AgentCore {
         (fence, session, version): (Fence, SessionId, u64),
         specs: Vec<(SpecDigest, RunSpec)>,
         allowances: Vec<Allowance>,
+        kept: Vec<KeptRoom>,
     ) {
         let Some(live) = self.session.as_mut().filter(|live| (live.fence, live.id) == (fence, session)) else { return };
         live.allowances_version = version;
         self.acknowledge = true; // the leader reuses withdrawn reservations once it knows
         self.learn_specs(specs);
+        self.kept.replace_list(kept);
         let is_used = |id: &ReplicaId| self.replicas.contains_key(id) || self.remembered.iter().any(|r| r.id == *id);
         let unused = allowances.into_iter().filter(|allowance| !is_used(&allowance.id));
         self.demand.allowances = unused.map(|allowance| (allowance.id, allowance)).collect();
@@ -79,6 +81,7 @@ impl AgentCore {
             _ => false,
         };
         let image_ready = self.images.get(&spec.image) == Some(&ImageState::Ready);
-        image_ready && !disconnected && self.check_capacity(spec.resources, &self.reserved()).is_ok()
+        let needed = spec.resources + self.kept_for_others(now, allowance.app);
+        image_ready && !disconnected && self.check_capacity(needed, &self.reserved()).is_ok()
     }
 }

@@ -9,6 +9,7 @@ use crate::ids::{Fence, Leadership, ReplicaId, SessionId, SpecDigest};
 use crate::images::ImageState;
 use crate::input::{Input, RunSpec, StartHeadroom};
 use crate::journal::Record;
+use crate::kept_room::RoomOfOthers;
 use crate::replica::ManagedReplica;
 use crate::report::{AgentReport, Lifecycle, NodeUsage, RejectedOrder, ReplicaReport};
 use crate::session::LeaderSession;
@@ -40,6 +41,7 @@ pub struct AgentCore {
     /// Orders to reject in the next report.
     pub(crate) rejected: Vec<RejectedOrder>,
     pub(crate) demand: DemandState,
+    pub(crate) kept: RoomOfOthers,
     /// Standby replicas that are to be woken and lack room, oldest request first. Outdated entries do no harm.
     pub(crate) pending_wakes: Vec<ReplicaId>,
     /// Orders or allowances were taken in this step: a report is due even if nothing changed.
@@ -67,6 +69,7 @@ impl AgentCore {
             unreported: BTreeSet::new(),
             rejected: Vec::new(),
             demand: DemandState::default(),
+            kept: RoomOfOthers::default(),
             pending_wakes: Vec::new(),
             acknowledge: false,
             effects: Vec::new(),
@@ -177,8 +180,8 @@ impl AgentCore {
             }
             Input::Requests { replica, requests } => self.requests(now, replica, requests),
             Input::Demand { app, demand } => self.demand_changed(now, app, demand),
-            Input::Allowances { fence, session, version, specs, allowances } => {
-                self.take_allowances(now, (fence, session, version), specs, allowances);
+            Input::Allowances { fence, session, version, specs, allowances, kept } => {
+                self.take_allowances(now, (fence, session, version), specs, allowances, kept);
             }
             Input::Sampled { samples } => self.sampled(now, samples),
             Input::Freeze { replica, frozen, force, request } => self.freeze(replica, frozen, force, request),

@@ -89,6 +89,8 @@ pub enum Input {
         /// Specs that this session has not carried before.
         specs: Vec<(SpecDigest, RunSpec)>,
         allowances: Vec<Allowance>,
+        /// Replaces the earlier list.
+        kept: Vec<bellows_types::KeptRoom>,
     },
     /// Usage counters were read: once per interval, and as the answer to `Effect::Sample`.
     Sampled { samples: Vec<ReplicaSample> },

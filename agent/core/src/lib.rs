@@ -14,6 +14,7 @@
 //! | `background_start` | how long a start for the standby may take |
 //! | `overcommit`, `memory_pressure` | when a wake may use other reservations, and which standby replicas end when memory runs short |
 //! | `demand`, `allowances` | what the leader learns of requests, and which replicas start without it |
+//! | `kept_room` | which room wakes and allowances leave to other apps |
 //! | `adopt`, `compact` | the state after a restart, and the journal's shortest form |
 //! | [`volumes`] | what a call of the leader changes in the node's volume files |
 //! | [`traffic`] | which replica takes a request |
@@ -47,6 +48,7 @@ pub mod ids;
 mod images;
 pub mod input;
 pub mod journal;
+mod kept_room;
 mod memory_pressure;
 pub mod names;
 mod orders;

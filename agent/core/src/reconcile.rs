@@ -167,6 +167,7 @@ impl AgentCore {
 
     /// Records that the replica ended for good. It stays in the inventory until a leader acknowledges it.
     pub(crate) fn end(&mut self, now: Timestamp, id: ReplicaId, exit: ExitStatus, reason: Reason) {
+        self.keep_room_of(now, id, &reason.code);
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         let requested = replica.desired.stop.is_some();
         let ended = Termination { exit, reason, requested, at: now };

@@ -77,7 +77,7 @@ impl AgentCore {
         let mut is_first = true;
         for id in std::mem::take(&mut self.pending_wakes) {
             let Some(needed) = self.still_needed(now, id) else { continue };
-            if is_first && self.has_room(reserved - self.overcommit_for_wake(id), needed) {
+            if is_first && self.has_room(reserved + self.kept_beside(now, id) - self.overcommit_for_wake(id), needed) {
                 reserved += needed;
                 plan.add(needed);
                 self.wake(now, id);
@@ -91,15 +91,15 @@ impl AgentCore {
 
     /// While replicas are slow to stop, further ones are ended only for what those will not free.
     fn find_room(&mut self, now: Timestamp, id: ReplicaId, needed: Resources, plan: &mut RoomPlan) -> RoomOutlook {
-        let overcommit = self.overcommit_for_wake(id);
+        let (kept, overcommit) = (self.kept_beside(now, id), self.overcommit_for_wake(id));
         if let Some(freed) =
-            self.free_room(now, id, self.shortage(plan.soon - overcommit, needed), !plan.has_slow_stops)
+            self.free_room(now, id, self.shortage(plan.soon + kept - overcommit, needed), !plan.has_slow_stops)
         {
             plan.add(needed);
             plan.remove(freed);
             return RoomOutlook::Soon;
         }
-        let shortage = self.shortage(plan.after_stops - overcommit, needed);
+        let shortage = self.shortage(plan.after_stops + kept - overcommit, needed);
         let freed = if plan.has_slow_stops { self.free_room(now, id, shortage, true) } else { None };
         let Some(freed) = freed else { return RoomOutlook::Short(shortage) };
         plan.after_stops += needed;
@@ -261,7 +261,7 @@ impl AgentCore {
         // It may have been killed because the node has run out of memory, so it must fit beside what the others really use.
         let measured = replica.standby.as_ref().and_then(|standby| standby.start_memory).unwrap_or_default();
         let needed = replica.spec.resources.max(Resources { memory: measured, ..Resources::default() });
-        if !self.has_room(self.sum(ManagedReplica::claimed_or_occupied), needed) {
+        if !self.has_room(self.sum(ManagedReplica::claimed_or_occupied) + self.kept_beside(now, id), needed) {
             let exit = replica.observed.last_exit.unwrap_or(ExitStatus::Unknown);
             let text = format!("it ended in standby ({exit}), and its node has no room to start it again");
             self.end(now, id, exit, Reason::new("crashed_in_standby", text));

@@ -45,6 +45,8 @@ scenario!(duplicate_orders);
 scenario!(demand);
 scenario!(allowance);
 scenario!(allowance_unused);
+scenario!(kept_room_and_allowances);
+scenario!(kept_room_and_wakes);
 scenario!(unsubscribe_after_an_hour);
 scenario!(health_checks);
 scenario!(freeze);

@@ -12,6 +12,7 @@ use crate::state::cluster::{ClusterState, Timer};
 use crate::state::outbox::PendingOrder;
 use crate::state::replica::{Replica, ReplicaSlot};
 use crate::task::{Task, TaskId};
+use bellows_types::Resources;
 use bellows_types::app::{Autoscaling, Scale};
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
@@ -123,6 +124,11 @@ impl<'a> ClusterView<'a> {
     /// Returns whether an app is stopped because one of its volumes is being moved or restored.
     pub fn is_paused(&self, app: &App) -> bool {
         !self.model.operations.is_empty() && app.volume_keys().any(|key| self.model.is_volume_paused(&key))
+    }
+
+    /// Returns the capacity of a node that no replica reserves.
+    pub fn free_on(&self, node: NodeId) -> Resources {
+        self.state.node(node).map(|status| status.free()).unwrap_or_default()
     }
 
     /// Returns the node's name, also after its removal.

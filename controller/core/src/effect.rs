@@ -93,6 +93,8 @@ pub enum Effect {
         /// Counts within the session.
         version: u64,
         allowances: Vec<Allowance>,
+        /// Room that they and wakes must leave to other apps.
+        kept: Vec<bellows_types::KeptRoom>,
     },
     /// Tell a node about itself.
     Notice {

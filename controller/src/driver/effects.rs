@@ -36,8 +36,8 @@ impl Driver {
                 let message = entrances_to_wire((session, fence), whole, &apps, &gone, &removed);
                 self.send(node, session, Body::Entrances(message));
             }
-            Effect::Allowances { node, session, fence, version, allowances } => {
-                let message = self.sessions.allowances((session, fence, version), &allowances, self.core.model());
+            Effect::Allowances { node, session, fence, version, allowances, kept } => {
+                let message = self.sessions.allowances((session, fence, version), &allowances, kept, self.core.model());
                 self.send(node, session, Body::Allowances(message));
             }
             Effect::Routes { node: _, session, fence, updates } => self.sessions.add_routes(session, fence, updates),

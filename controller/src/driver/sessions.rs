@@ -78,6 +78,7 @@ impl Sessions {
         &mut self,
         (id, fence, version): (SessionId, Fence, u64),
         allowances: &[Allowance],
+        kept: Vec<bellows_types::KeptRoom>,
         model: &Model,
     ) -> proto::Allowances {
         let key = |allowance: &Allowance| (allowance.app, allowance.revision, allowance.digest);
@@ -88,6 +89,7 @@ impl Sessions {
             version,
             specs: specs.unwrap_or_default(),
             allowances: allowances.iter().map(Into::into).collect(),
+            kept: kept.into_iter().map(Into::into).collect(),
         }
     }
 

@@ -9,6 +9,7 @@ pub mod capability;
 mod error_chain;
 pub mod ids;
 pub mod image_name;
+pub mod kept_room;
 pub mod metric_reading;
 pub mod order;
 pub mod pool;
@@ -30,6 +31,7 @@ pub use ids::{
     SessionId, SpecDigest, VolumeGeneration, VolumeId,
 };
 pub use image_name::is_same_image;
+pub use kept_room::KeptRoom;
 pub use order::{Order, OrderAction, RejectedOrder, RejectionCause};
 pub use reason::Reason;
 pub use report::{Activity, AgentReport, ExitStatus, Lifecycle, NodeUsage, ReplicaReport, Termination};

@@ -90,6 +90,17 @@ impl Resources {
     pub fn max(self, other: Self) -> Self {
         Self { cpu: self.cpu.max(other.cpu), memory: self.memory.max(other.memory) }
     }
+
+    /// Returns the smaller value of each dimension.
+    pub fn min(self, other: Self) -> Self {
+        Self { cpu: self.cpu.min(other.cpu), memory: self.memory.min(other.memory) }
+    }
+
+    /// Returns what `count` replicas of this size need together.
+    pub fn times(self, count: u32) -> Self {
+        let count = u64::from(count);
+        Self { cpu: CpuMilli(self.cpu.0.saturating_mul(count)), memory: Bytes(self.memory.0.saturating_mul(count)) }
+    }
 }
 
 impl Add for Resources {

@@ -374,11 +374,11 @@ impl Simulation {
             Effect::Routes { node, session, updates, .. } => {
                 self.send_to_agent(index, node, session, ToAgent::Routes(updates));
             }
-            Effect::Allowances { node, session, fence, version, allowances } => {
+            Effect::Allowances { node, session, fence, version, allowances, kept } => {
                 let Some(stream) = self.find_stream(index, node, session) else { return };
                 let specs = self.new_specs(index, stream, allowances.iter().map(|one| (one.app, one.digest)));
                 self.note_allowances(index, &allowances);
-                self.send_down(stream, ToAgent::Allowances { fence, session, version, specs, allowances });
+                self.send_down(stream, ToAgent::Allowances { fence, session, version, specs, allowances, kept });
             }
             Effect::CloseSession { node, session, .. } => self.close_session(index, node, session),
             // Apps have metrics only in the simulation `elastic`.

@@ -68,6 +68,7 @@ pub(crate) enum ToAgent {
         version: u64,
         specs: Vec<(agent::SpecDigest, agent::RunSpec)>,
         allowances: Vec<agent::Allowance>,
+        kept: Vec<bellows_types::KeptRoom>,
     },
     Acknowledged {
         session: agent::SessionId,

@@ -277,8 +277,8 @@ impl Simulation {
             ToAgent::Routes(updates) if current => self.receive_routes(index, updates),
             ToAgent::Entrances { whole, apps, gone } if current => self.receive_entrances(index, whole, apps, gone),
             ToAgent::Routes(_) | ToAgent::Entrances { .. } => {}
-            ToAgent::Allowances { fence, session, version, specs, allowances } => {
-                self.agent(index, [agent::Input::Allowances { fence, session, version, specs, allowances }]);
+            ToAgent::Allowances { fence, session, version, specs, allowances, kept } => {
+                self.agent(index, [agent::Input::Allowances { fence, session, version, specs, allowances, kept }]);
             }
             ToAgent::Acknowledged { session, ended } => {
                 self.agent(index, [agent::Input::Acknowledged { session, ended }])

@@ -1,4 +1,4 @@
-//! An agent whose replicas always start, and are idle unless they are given requests. A worker finishes its job after its stop signal.
+//! An agent whose replicas always start, crash only when told to, and are idle unless they are given requests. A worker finishes its job after its stop signal.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,8 @@ use bellows_core::model::Model;
 use bellows_core::state::metrics::MetricAssignment;
 use bellows_types::reason::{ROOM, Reason};
 use bellows_types::{Millis, Resources, Timestamp};
+
+use crate::random::RandomStream;
 
 const START_TIME: Millis = Millis(5_000);
 /// A job takes one to four times this long after the stop signal.
@@ -105,6 +107,16 @@ impl SimpleAgent {
         match self.jobs.get_mut(&id) {
             Some(job) => job.kill_at = job.kill_at.min(kill_at),
             None => end(report, reason, now),
+        }
+    }
+
+    pub fn crash_one(&mut self, now: Timestamp, random: &mut RandomStream) {
+        let ready = self.reports().filter(|report| report.ready).count() as u64;
+        let mut reports = self.replicas.values_mut().map(|(report, _)| report).filter(|report| report.ready);
+        if let Some(report) = reports.nth(random.below(ready.max(1)) as usize) {
+            let (exit, reason) = (ExitStatus::Code(1), Reason::new("crashed", "it keeps crashing"));
+            (report.lifecycle, report.ready) = (Lifecycle::Ended, false);
+            report.termination = Some(Termination { exit, reason, requested: false, at: now });
         }
     }
 

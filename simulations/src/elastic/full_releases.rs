@@ -1,4 +1,4 @@
-//! Releases on a cluster whose apps want more than fits, under changes of leader.
+//! Releases on a cluster whose apps want more than fits, under changes of leader. Replicas crash between the releases.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +15,12 @@ use crate::random::RandomStream;
 const RELEASES: u64 = 6;
 /// For each replica: a worker's longest job, a trial and a start.
 const SECONDS_EACH: u64 = 400;
+const LONGEST_BACKOFF_SECONDS: u64 = 300;
 
 /// Returns the number of releases. The apps have one priority and fixed counts, so none may take room from another.
 ///
 /// # Errors
-/// A release has not ended, or has cost its app a replica.
+/// A release has not ended, or a release or a crash has cost an app a replica.
 pub fn release_on_full_cluster(seed: u64) -> Result<u64, String> {
     let mut random = RandomStream::new(seed, "full releases");
     let mut cluster = ElasticCluster::new(seed, Vec::new());
@@ -43,6 +44,7 @@ pub fn release_on_full_cluster(seed: u64) -> Result<u64, String> {
             release(&mut cluster, &mut random, &apps[chosen])?;
             releases += 1;
         }
+        crash(&mut cluster, &mut random, &apps)?;
     }
     Ok(releases)
 }
@@ -89,6 +91,23 @@ fn release(cluster: &mut ElasticCluster, random: &mut RandomStream, spec: &AppSp
         spec.name
     );
     require(!has_old && after >= before, &problem)
+}
+
+/// Lets up to three replicas of any apps crash at once.
+fn crash(cluster: &mut ElasticCluster, random: &mut RandomStream, apps: &[AppSpec]) -> Result<(), String> {
+    let counts = |cluster: &ElasticCluster| -> Vec<u64> {
+        apps.iter().map(|app| serving(cluster, cluster.app(&app.name))).collect()
+    };
+    let (before, now) = (counts(cluster), cluster.now);
+    for _ in 0..random.between(1, 3) {
+        let node = random.below(cluster.agents.len() as u64) as usize;
+        cluster.agents.values_mut().skip(node).take(1).for_each(|agent| agent.crash_one(now, random));
+    }
+    run_checked(cluster, LONGEST_BACKOFF_SECONDS + 20)?;
+    let after = counts(cluster);
+    let problem =
+        format!("at {}: the apps had {before:?} replicas before a crash, and have {after:?}", cluster.now.utc());
+    require(before.iter().zip(&after).all(|(before, after)| after >= before), &problem)
 }
 
 fn serving(cluster: &ElasticCluster, app: AppId) -> u64 {

@@ -7,6 +7,7 @@ use bellows_agent_core::{
     OrderAction, OrderSequence, Probe, Reason, ReplicaId, Resources, RevisionNumber, RunSpec, SessionId, SpecDigest,
     Timestamp,
 };
+use bellows_types::KeptRoom;
 use bellows_types::app::{StandbyMode, StandbyTerms, WarmUpRequest};
 use bellows_types::reason::ROOM;
 
@@ -31,6 +32,10 @@ pub fn fence(word: &str) -> Fence {
 
 pub fn session(word: &str) -> SessionId {
     SessionId(word.trim_start_matches('s').parse().expect("`sNUMBER`"))
+}
+
+fn app(word: &str) -> AppId {
+    AppId(word.trim_start_matches('a').parse().expect("`aNUMBER`"))
 }
 
 pub fn exit(word: &str) -> ExitStatus {
@@ -69,7 +74,7 @@ pub fn sample(replica: ReplicaId, attempt: u32, words: &[&str]) -> ReplicaSample
     ReplicaSample { replica, attempt, counters: (words != ["unreadable"]).then_some(counters) }
 }
 
-/// `orders FENCE SESSION SEQUENCE:VERB:REPLICA[:SPEC] ...`; specs: `web` has a port, `job` has none, `brief` stops without a leader, `huge` exceeds the capacity, `fit` has health checks,
+/// `orders FENCE SESSION SEQUENCE:VERB:REPLICA[:SPEC[:APP]] ...`; specs: `web` has a port, `job` has none, `brief` stops without a leader, `huge` exceeds the capacity, `fit` has health checks,
 /// `large` has a port, 100 MiB and a liveness check. `standby` and `wake` take the terms `frozen`, `warm`, `data` and `yields` in place of a spec.
 pub fn orders(words: &[&str]) -> Input {
     let orders: Vec<Order> = words[3..].iter().map(|word| order(word)).collect();
@@ -96,11 +101,11 @@ pub fn demand(words: &[&str]) -> Input {
             },
         }
     }
-    let app = AppId(words[1].trim_start_matches('a').parse().expect("`aNUMBER`"));
+    let app = app(words[1]);
     Input::Demand { app, demand }
 }
 
-/// `allowances FENCE SESSION ID:SPEC ...`.
+/// `allowances FENCE SESSION ID:SPEC ... kept:APP:SPEC[:OPEN_TO] ...`.
 pub fn allowances(words: &[&str]) -> Input {
     let specs = ["web", "job", "brief", "huge"].map(|name| (digest(name), spec(name))).to_vec();
     let one = |word: &&str| {
@@ -108,14 +113,28 @@ pub fn allowances(words: &[&str]) -> Input {
         let (app, revision, digest) = (AppId(1), RevisionNumber(1), digest(name));
         Allowance { id: id.parse().expect("a replica id"), app, revision, digest }
     };
-    let allowances = words[3..].iter().map(one).collect();
-    Input::Allowances { fence: fence(words[1]), session: session(words[2]), version: 1, specs, allowances }
+
+    let room = |word: &str| {
+        let parts: Vec<&str> = word.split(':').collect();
+        KeptRoom {
+            app: app(parts[0]),
+            total: spec(parts[1]).resources,
+            open_to: parts[2..].iter().map(|one| app(one)).collect(),
+        }
+    };
+    let kept = words[3..].iter().filter_map(|word| word.strip_prefix("kept:")).map(room).collect();
+    let allowances = words[3..].iter().filter(|word| !word.starts_with("kept:")).map(one).collect();
+    Input::Allowances { fence: fence(words[1]), session: session(words[2]), version: 1, specs, allowances, kept }
 }
 
 fn order(word: &str) -> Order {
     let parts: Vec<&str> = word.split(':').collect();
     let action = match parts[1] {
-        "start" => OrderAction::Start { app: AppId(1), revision: RevisionNumber(1), digest: digest(parts[3]) },
+        "start" => OrderAction::Start {
+            app: parts.get(4).map_or(AppId(1), |word| app(word)),
+            revision: RevisionNumber(1),
+            digest: digest(parts[3]),
+        },
         "standby" => OrderAction::Standby(terms(&parts[3..])),
         "wake" => OrderAction::Wake(terms(&parts[3..])),
         "park" => OrderAction::Park,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bellows_types::app::Scale;
 use bellows_types::capability::MOUNTS;
 use bellows_types::{AppSpec, Bytes, NodeId, Resources};
 
@@ -12,7 +13,7 @@ use crate::model::operations::{OperationPhase, TransferSource};
 use crate::model::volumes::volume_keys;
 use crate::orphans::Orphan;
 use crate::placement::filters::{Filter, unsuitable};
-use crate::placement::promises::kept_on;
+use crate::placement::own_room::kept_against;
 use crate::pools::servers::{PoolServerState, all_servers};
 
 /// Nodes whose problems an error names.
@@ -86,11 +87,16 @@ impl<'a> VolumePlanner<'a> {
         let taken = |node: &NodeId| self.reserved.get(node).map(|taken| taken.cpu).unwrap_or_default();
         let mut ranked: Vec<_> = view.state.nodes().map(|(node, status)| (taken(&node), status.load(), node)).collect();
         // Agents that know generations come first, so that new volumes get ids. A volume would keep a pool from deleting its server.
-        let is_full = |node| view.state.node(node).is_none_or(|status| !spec.resources.fits(&status.free()));
+        let declared = match &spec.scale {
+            Scale::Fixed { replicas } => *replicas,
+            Scale::Auto(policy) => policy.min,
+        };
+        let lacks_room = |node, replicas: u32| !spec.resources.times(replicas).fits(&usable_room(&view, node, spec));
         ranked.sort_by_cached_key(|rank| {
             (
                 view.state.volumes.disk(rank.2).is_none(),
-                is_full(rank.2),
+                lacks_room(rank.2, 1),
+                lacks_room(rank.2, declared),
                 view.model.pool_server_of(rank.2).is_some(),
                 *rank,
             )
@@ -122,9 +128,12 @@ impl<'a> VolumePlanner<'a> {
             Some(Filter::OldAgent) => "has an agent that is too old; upgrade it".to_owned(),
             Some(_) => "does not meet the app's `constraints`".to_owned(),
             None if !status.facts.has(MOUNTS) => "has an agent that is too old; upgrade it".to_owned(),
-            None if !has_room(&self.view, node, spec, reserved) => {
-                "has too little free CPU or memory for the app's `resources`".to_owned()
-            }
+            None if !has_room(&self.view, node, spec, reserved) => match replicas_to_fit(&self.view, node, spec) {
+                1 => "has too little free CPU or memory for the app's `resources`".to_owned(),
+                replicas => {
+                    format!("has too little free CPU or memory for the app's {replicas} replicas (scale it down first)")
+                }
+            },
             None => {
                 self.take_room(node, bytes)?;
                 self.reserved.insert(node, reserved + spec.resources);
@@ -254,10 +263,21 @@ fn obtainable_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Reso
         .fold(Resources::default(), |sum, one| sum + one.resources)
 }
 
-/// Returns whether a replica fits on the node beside `reserved`, at once or when others have yielded.
+/// Returns the free room on a node that is not kept for other apps.
+fn usable_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Resources {
+    view.free_on(node) - kept_against(view, node, view.model.app_named(spec).map(|app| app.id), spec.priority)
+}
+
+/// Returns how many replicas must fit on a node that gets the app's volumes: those that run beside them now, and at least one.
+fn replicas_to_fit(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> u32 {
+    let home = view.model.volume_node(spec).filter(|home| *home != node && view.is_connected(*home));
+    let Some((app, home)) = view.model.app_named(spec).zip(home) else { return 1 };
+    view.replicas_on(app.id, home).min(view.needed(app.id)).max(1)
+}
+
+/// Returns whether the app's replicas fit on the node beside `reserved`, at once or when others have yielded.
 pub(super) fn has_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec, reserved: Resources) -> bool {
-    let free = view.state.node(node).map(|status| status.free()).unwrap_or_default();
-    // A new app has no id yet, and counts with the default priority.
-    let kept = kept_on(view, node, view.model.app_named(spec).map(|app| app.id).unwrap_or_default());
-    (spec.resources + reserved + kept).fits(&(free + obtainable_room(view, node, spec)))
+    let kept = kept_against(view, node, view.model.app_named(spec).map(|app| app.id), spec.priority);
+    let needed = spec.resources.times(replicas_to_fit(view, node, spec));
+    (needed + reserved + kept).fits(&(view.free_on(node) + obtainable_room(view, node, spec)))
 }

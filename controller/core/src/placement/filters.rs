@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use super::measured::{UnusedMemoryFilter, delayed_wakes};
+use super::own_room::{kept_on, room_for};
 use super::promises::{leaves_promised_room, promised_nodes};
 use super::spread::SpreadState;
 use crate::context::ClusterView;
@@ -182,8 +183,10 @@ fn rejection_by_app(
 
 /// Returns how many more replicas of an app a node can take, without regard to its spread.
 pub fn free_places(view: &ClusterView<'_>, app: AppId, node: NodeId, spec: &AppSpec) -> u32 {
-    let Some(status) = view.state.node(node).filter(|_| out_of_service(view, node, spec).is_none()) else { return 0 };
-    let (free, size) = (status.free(), spec.resources);
+    if out_of_service(view, node, spec).is_some() {
+        return 0;
+    }
+    let (free, size) = (room_for(view, node, app), spec.resources);
     let by_room = [free.cpu.0.checked_div(size.cpu.0), free.memory.0.checked_div(size.memory.0)];
     let by_limit = spec.max_per_node.map(|most| u64::from(most.saturating_sub(view.replicas_on(app, node))));
     let least = by_room.into_iter().flatten().chain(by_limit).min();
@@ -207,7 +210,7 @@ pub fn fits_instead(
     class: &EquivalenceClass,
 ) -> bool {
     let (node, spec) = (old.node, request.spec);
-    let free = view.state.node(node).map(|status| status.free() + old.resources).unwrap_or_default();
+    let free = view.free_on(node) + old.resources - kept_on(view, node, request.app);
     let full = view.state.apps.get(&request.app).is_some_and(|status| request.backoff(status).is_full(node, view.now));
     if out_of_service(view, node, spec).is_some()
         || !spec.resources.fits(&free)

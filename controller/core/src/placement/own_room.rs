@@ -1,17 +1,21 @@
 //! Keeps an app's room for it while it replaces a replica, or is stopped for a short time.
 
-use std::collections::BTreeMap;
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
 
-use bellows_types::units::{Bytes, CpuMilli, Millis, Resources};
+use bellows_types::{KeptRoom, Millis, Resources, Timestamp};
 
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::{AppId, NodeId};
 use crate::model::App;
 use crate::model::operations::Operation;
+use crate::state::kept_room::{KeptAmount, KeptPlaces};
+use crate::state::node::NodeStatus;
 use crate::state::replica::{Replica, ReplicaRole, RetirementCause};
 
 /// After the back-off, if there is one.
 const KEPT_FOR: Millis = Millis(30_000);
+const REFRESH_EVERY: Millis = Millis(250);
 
 /// Returns whether a replica's end is part of a release, or a failure. Its replacement then gets its room before any app that waits.
 pub fn leaves_room_to_own_app(view: &ClusterView<'_>, replica: &Replica) -> bool {
@@ -26,26 +30,25 @@ pub fn leaves_room_to_own_app(view: &ClusterView<'_>, replica: &Replica) -> bool
     is_replaced && !replica.is_retiring_for_room()
 }
 
-/// Lets an app use the room of its replica that has just ended. If that was its last one, the room is kept while it waits for its
-/// back-off. An app with a volume can start nowhere else, so it may also wait for a new volume or for further room.
+/// Lets an app use the room of its replica that has just ended, and keeps that room while it waits for its back-off. An app with a volume
+/// can start nowhere else, so it may also wait for a new volume or for further room.
 pub fn keep_for_replacement(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeId) {
     ctx.state.replacing.insert(app);
     let Some(declared) = ctx.model.apps.get(&app) else { return };
-    let retry = ctx.state.apps.get(&app).and_then(|status| status.backoff.delay.next_retry(ctx.now));
+    let retry = ctx.state.apps.get(&app).and_then(|status| status.backoff.delay.retry_at.last().copied());
+    let retry = retry.filter(|at| *at > ctx.now);
     if declared.has_volumes() || retry.is_some() {
         let node = ctx.model.volume_node(&declared.serving().spec).unwrap_or(node);
-        ctx.state.room_kept_until.insert(app, (node, retry.unwrap_or(ctx.now) + KEPT_FOR));
+        keep_one_more(ctx, app, node, retry.unwrap_or(ctx.now));
     }
 }
 
-/// Stops keeping room for apps that have their replacement, or have not started it in time.
-pub fn release_kept_room(ctx: &mut LeaderContext<'_>) {
-    let (now, apps) = (ctx.now, &ctx.state.apps);
-    let has_none = |app: &AppId| apps.get(app).is_some_and(|status| status.counts.alive() == 0);
-    ctx.state.room_kept_until.retain(|app, (_, until)| now < *until && has_none(app));
-    let is_undecided = |app: &AppId| ctx.model.apps.get(app).is_some_and(|declared| declared.fallback().is_some());
-    let has_old_replica = |app: &AppId| apps.get(app).is_some_and(|status| status.counts.leaving() > 0);
-    ctx.state.shrinking.retain(|app| is_undecided(app) || has_old_replica(app));
+/// Keeps room for one replica more than the app has on the node, until shortly after `start`.
+pub fn keep_one_more(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeId, start: Timestamp) {
+    let replicas = ctx.view().replicas_on(app, node) + 1;
+    let places = ctx.state.kept.places.entry(app).or_default().entry(node).or_default();
+    *places = KeptPlaces { replicas: places.replicas.max(replicas), until: places.until.max(start + KEPT_FOR) };
+    ctx.state.to_plan.insert(app);
 }
 
 /// Notes a release that gives an app with a volume less room than the revision that worked. A rollback needs the difference.
@@ -55,75 +58,166 @@ pub fn app_changed(ctx: &mut LeaderContext<'_>, app: AppId) {
         good.is_some_and(|good| !good.spec.resources.fits(&declared.current.spec.resources))
     };
     if ctx.model.apps.get(&app).is_some_and(is_smaller) {
-        ctx.state.shrinking.insert(app);
+        ctx.state.kept.shrinking.insert(app);
     }
 }
 
-/// Plans the apps whose allowances would use kept room, and those that may get one again on a node where room is no longer kept.
-pub fn update_allowances(ctx: &mut LeaderContext<'_>) {
-    let mut rest = BTreeMap::new();
-    for (node, kept) in kept_room(&ctx.view(), |_| true) {
-        let free =
-            rest.entry(node).or_insert_with(|| ctx.state.node(node).map(|status| status.free()).unwrap_or_default());
-        *free = *free - kept;
+/// Brings the kept room up to date. Call it before apps are planned.
+pub fn update(ctx: &mut LeaderContext<'_>) {
+    let (view, kept) = (ctx.view(), &ctx.state.kept);
+    let mut apps: BTreeSet<AppId> = transfers(&view).map(|(app, _)| app.id).collect();
+    let is_due = ctx.now >= kept.refresh_at;
+    match is_due {
+        true => apps.extend(kept.apps()),
+        false => apps.extend(ctx.state.to_plan.iter().filter(|app| kept.has_app(**app))),
     }
-    let before = std::mem::replace(&mut ctx.state.room_beside_kept, rest);
-    let (view, mut apps) = (ctx.view(), Vec::new());
-    let rest = &view.state.room_beside_kept;
-    for status in before.keys().filter(|node| !rest.contains_key(node)).filter_map(|node| view.state.node(*node)) {
-        apps.extend(&status.subscriptions);
+    apps.into_iter().for_each(|app| update_app(ctx, app));
+    if is_due {
+        ctx.state.kept.refresh_at = ctx.now + REFRESH_EVERY;
+        // A session may be new, or an app that may take the room.
+        let view = ctx.view();
+        let is_stale = |node: &NodeId| {
+            let session = view.state.node(*node).and_then(NodeStatus::live_session);
+            session.is_some_and(|session| session.kept != list_for_agent(&view, *node))
+        };
+        let stale: Vec<NodeId> = view.state.kept.nodes().filter(is_stale).collect();
+        ctx.state.allowance_changes.extend(stale);
     }
-    for (node, room) in rest.iter().filter(|(node, room)| before.get(node) != Some(room)) {
-        let is_too_large =
-            |app: &AppId| view.model.apps.get(app).is_some_and(|one| !one.serving().spec.resources.fits(room));
-        let allowances = view.state.node(*node).into_iter().flat_map(|status| status.allowances.values());
-        apps.extend(allowances.map(|granted| granted.allowance.app).filter(is_too_large));
-    }
-    ctx.state.to_plan.extend(apps);
 }
 
-/// Returns the room that `app` must leave to others. Equals that both keep room on a node leave each other none, or neither would start
-/// when it is not enough for both.
-pub(super) fn kept_for_others(view: &ClusterView<'_>, app: AppId) -> impl Iterator<Item = (NodeId, Resources)> {
-    let (own, priority) = (kept_room(view, |other| other == app), view.priority(app));
-    let mut kept = kept_room(view, |other| other != app && view.priority(other) == priority);
-    kept.retain(|(node, _)| own.iter().all(|(own_node, _)| own_node != node));
-    kept.into_iter().chain(kept_room(view, |other| view.priority(other) > priority))
+/// Releases the room of replicas that the app has just started on another node.
+pub fn app_planned(ctx: &mut LeaderContext<'_>, app: AppId) {
+    if ctx.state.kept.has_app(app) {
+        update_app(ctx, app);
+    }
 }
 
-/// Returns the free room that apps need: those that wait for a replacement, those whose volume is being moved or restored,
-/// and those that may be rolled back to a larger revision.
-fn kept_room(view: &ClusterView<'_>, counts: impl Fn(AppId) -> bool) -> Vec<(NodeId, Resources)> {
-    let mut kept = BTreeMap::<(NodeId, AppId), Resources>::new();
-    let mut keep = |other: &App, node: NodeId, room: Resources| {
-        if other.wanted > 0 && counts(other.id) {
-            let on_node = view.replicas_of(other.id).filter(|(_, replica)| replica.node == node);
-            let lacking = on_node.fold(room, |rest, (_, replica)| rest - replica.resources);
-            let most = kept.entry((node, other.id)).or_default();
-            *most += lacking - *most;
-        }
+fn update_app(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let places = ctx.state.kept.places.remove(&app).unwrap_or_default();
+    let (view, declared) = (ctx.view(), ctx.model.apps.get(&app));
+    let places = declared.map(|declared| places_still_needed(&view, declared, places)).unwrap_or_default();
+    let has_old_replica = view.state.apps.get(&app).is_some_and(|status| status.counts.leaving() > 0);
+    let is_shrinking =
+        view.state.kept.shrinking.contains(&app) && (has_old_replica || declared.and_then(App::fallback).is_some());
+    let amounts = declared.map(|declared| amounts(&view, declared, &places, is_shrinking)).unwrap_or_default();
+    if !is_shrinking {
+        ctx.state.kept.shrinking.remove(&app);
+    }
+    if !places.is_empty() {
+        ctx.state.kept.places.insert(app, places);
+    }
+    let changed = ctx.state.kept.set(app, amounts);
+    ctx.state.room_freed |= !changed.is_empty();
+    ctx.state.allowance_changes.extend(changed);
+}
+
+/// Leaves out the places that have expired, and those for replicas that the app has again or does not need.
+fn places_still_needed(
+    view: &ClusterView<'_>,
+    declared: &App,
+    mut places: BTreeMap<NodeId, KeptPlaces>,
+) -> BTreeMap<NodeId, KeptPlaces> {
+    let app = declared.id;
+    // Above its `min`, an unready replica would yield its room to a wake too.
+    let least = view.bounds(declared).filter(|_| !declared.has_volumes()).map_or(u32::MAX, |bounds| bounds.min.max(1));
+    let counts = view.state.apps.get(&app).map(|status| status.counts).unwrap_or_default();
+    let mut missing = view.needed(app).min(least).saturating_sub(counts.current + counts.outdated + counts.standby);
+    if declared.stops_first() {
+        missing = missing.saturating_sub(counts.trial);
+    }
+    places.retain(|node, kept| {
+        let present = view.replicas_on(app, *node);
+        let lacking = if view.now < kept.until { kept.replicas.saturating_sub(present).min(missing) } else { 0 };
+        (kept.replicas, missing) = (present + lacking, missing - lacking);
+        lacking > 0
+    });
+    places
+}
+
+/// Returns the room that an app needs for its places, for a rollback to a larger revision, and while its volume is moved or restored.
+fn amounts(
+    view: &ClusterView<'_>,
+    declared: &App,
+    places: &BTreeMap<NodeId, KeptPlaces>,
+    is_shrinking: bool,
+) -> BTreeMap<NodeId, KeptAmount> {
+    let (app, spec) = (declared.id, &declared.serving().spec);
+    let for_places = |(node, kept): (&NodeId, &KeptPlaces)| {
+        let lacking = spec.resources.times(kept.replicas - view.replicas_on(app, *node));
+        (*node, KeptAmount { total: spec.resources.times(kept.replicas), lacking })
     };
-    let with_home = |other: &AppId| {
-        let declared = view.model.apps.get(other)?;
-        Some((declared, view.model.volume_node(&declared.serving().spec)?))
+    let mut amounts: BTreeMap<NodeId, KeptAmount> = places.iter().map(for_places).collect();
+    let Some(home) = view.model.volume_node(spec).filter(|_| declared.wanted > 0) else { return amounts };
+    let mut keep = |node: NodeId, total: Resources| {
+        let most = amounts.entry(node).or_default();
+        let lacking = total - reserved_by(view, app, node);
+        *most = KeptAmount { total: most.total.max(total), lacking: most.lacking.max(lacking) };
     };
-    for (other, (node, _)) in &view.state.room_kept_until {
-        // Without demand, an app is wanted only for its idle grace.
-        let Some(other) = view.model.apps.get(other).filter(|_| view.needed(*other) > 0) else { continue };
-        keep(other, *node, other.serving().spec.resources);
+    if is_shrinking {
+        keep(home, declared.fallback().unwrap_or(&declared.current).spec.resources);
     }
-    for (other, home) in view.state.shrinking.iter().filter_map(with_home) {
-        keep(other, home, other.fallback().unwrap_or(&other.current).spec.resources);
-    }
-    for transfer in view.model.operations.values().filter_map(Operation::transfer) {
-        let user = transfer.volumes.keys().find_map(|key| view.volume_user(key));
-        let Some(other) = user else { continue };
-        let (one, count) = (other.serving().spec.resources, u64::from(other.wanted));
-        let all = Resources { cpu: CpuMilli(one.cpu.0 * count), memory: Bytes(one.memory.0.saturating_mul(count)) };
+    for (_, target) in transfers(view).filter(|(user, _)| user.id == app) {
         // It starts on its present node again if the move fails.
-        for node in view.model.volume_node(&other.serving().spec).into_iter().chain([transfer.to]) {
-            keep(other, node, all);
+        [home, target].into_iter().for_each(|node| keep(node, spec.resources.times(declared.wanted)));
+    }
+    amounts
+}
+
+/// Returns the apps whose volumes are being moved or restored, each with the node that gets them.
+fn transfers<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = (&'a App, NodeId)> + use<'a> {
+    let view = *view;
+    let running = view.model.operations.values().filter_map(Operation::transfer);
+    running
+        .filter_map(move |transfer| Some((transfer.volumes.keys().find_map(|key| view.volume_user(key))?, transfer.to)))
+}
+
+fn reserved_by(view: &ClusterView<'_>, app: AppId, node: NodeId) -> Resources {
+    let slots = view.state.node(node).into_iter().flat_map(|status| status.replicas.values());
+    let replicas = slots.map(|slot| view.state.replicas.at(*slot)).filter(|replica| replica.app == app);
+    replicas.fold(Resources::default(), |sum, replica| sum + replica.resources)
+}
+
+/// Returns the room on a node that `app` must leave to others.
+pub fn kept_on(view: &ClusterView<'_>, node: NodeId, app: AppId) -> Resources {
+    kept_against(view, node, Some(app), view.priority(app))
+}
+
+/// As [`kept_on`], also for an app that is not declared yet.
+///
+/// Among equals, an app may always use what is kept for itself. Otherwise neither of two would start when the room is not enough for both.
+pub fn kept_against(view: &ClusterView<'_>, node: NodeId, app: Option<AppId>, priority: i32) -> Resources {
+    let (mut higher, mut equal, mut own) = <(Resources, Resources, Resources)>::default();
+    for (other, amount) in view.state.kept.on(node) {
+        match view.priority(other).cmp(&priority) {
+            // It may have started replicas since its entry was computed.
+            _ if Some(other) == app => own = amount.total - reserved_by(view, other, node),
+            Ordering::Greater => higher += amount.lacking,
+            Ordering::Equal => equal += amount.lacking,
+            Ordering::Less => {}
         }
     }
-    kept.into_iter().map(|((node, _), room)| (node, room)).filter(|(_, room)| *room != Resources::default()).collect()
+    if own == Resources::default() { higher + equal } else { higher + equal.min(view.free_on(node) - higher - own) }
+}
+
+/// Returns the free room on a node that is not kept for other apps.
+pub fn room_for(view: &ClusterView<'_>, node: NodeId, app: AppId) -> Resources {
+    view.free_on(node) - kept_on(view, node, app)
+}
+
+/// Returns what a node's agent must know, because it wakes replicas and uses allowances without asking.
+pub fn list_for_agent(view: &ClusterView<'_>, node: NodeId) -> Vec<KeptRoom> {
+    let Some(status) = view.state.node(node) else { return Vec::new() };
+    let takers = std::cell::LazyCell::new(|| {
+        let replicas = status.replicas.values().map(|slot| view.state.replicas.at(*slot));
+        let with_standby = replicas.filter(|replica| replica.standby.is_some()).map(|replica| replica.app);
+        with_standby.chain(status.allowances.values().map(|one| one.allowance.app)).collect::<BTreeSet<AppId>>()
+    });
+    let entry = |(app, amount): (AppId, KeptAmount)| {
+        let may_take = |other: &AppId| match view.priority(*other).cmp(&view.priority(app)) {
+            Ordering::Equal => *other != app && view.state.kept.amount(*other, node).is_some(),
+            order => order.is_gt(),
+        };
+        KeptRoom { app, total: amount.total, open_to: takers.iter().copied().filter(may_take).collect() }
+    };
+    view.state.kept.on(node).map(entry).collect()
 }

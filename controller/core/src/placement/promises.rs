@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bellows_types::units::{Millis, Resources};
 
-use super::own_room::kept_for_others;
+use super::own_room::kept_on;
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId, OrderSequence};
 use crate::state::replica::{Retirement, RetirementCause};
@@ -19,20 +19,24 @@ pub fn is_promised(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
     apps_ahead(view, node, app).next().is_some() || takes_kept_room(view, node, kept_on(view, node, app), resources)
 }
 
-/// Returns the room on a node that `app` must leave to apps that are stopped.
-pub fn kept_on(view: &ClusterView<'_>, node: NodeId, app: AppId) -> Resources {
-    let on_node = kept_for_others(view, app).filter(|(other, _)| *other == node);
-    on_node.fold(Resources::default(), |sum, (_, resources)| sum + resources)
+/// Returns the nodes on which `app` only has to leave room to apps that are stopped, and no preemption is under way.
+pub fn nodes_with_kept_room(view: &ClusterView<'_>, app: AppId) -> BTreeSet<NodeId> {
+    nodes_kept_for_others(view, app).filter(|node| apps_ahead(view, *node, app).next().is_none()).collect()
 }
 
-/// Returns the nodes on which `app` only has to leave such room, and no preemption is under way.
-pub fn nodes_with_kept_room(view: &ClusterView<'_>, app: AppId) -> BTreeSet<NodeId> {
-    let nodes = kept_for_others(view, app).map(|(node, _)| node);
-    nodes.filter(|node| apps_ahead(view, *node, app).next().is_none()).collect()
+fn nodes_kept_for_others<'a>(view: &'a ClusterView<'_>, app: AppId) -> impl Iterator<Item = NodeId> + 'a {
+    view.state.kept.nodes().filter(move |node| is_kept_for_others(view, *node, app))
+}
+
+/// Also true while [`kept_on`] is zero because of the app's own kept room, which it can use up while it is planned.
+fn is_kept_for_others(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
+    let mut others =
+        view.state.kept.on(node).filter(|(other, amount)| *other != app && amount.lacking != Resources::default());
+    others.any(|(other, _)| view.priority(other) >= view.priority(app))
 }
 
 fn takes_kept_room(view: &ClusterView<'_>, node: NodeId, kept: Resources, resources: Resources) -> bool {
-    kept != Resources::default() && view.state.node(node).is_none_or(|status| !(kept + resources).fits(&status.free()))
+    kept != Resources::default() && !(kept + resources).fits(&view.free_on(node))
 }
 
 fn apps_ahead<'a>(view: &'a ClusterView<'_>, node: NodeId, app: AppId) -> impl Iterator<Item = AppId> + 'a {
@@ -53,15 +57,14 @@ pub(super) fn promised_nodes(view: &ClusterView<'_>, app: AppId) -> BTreeSet<Nod
         .filter_map(|id| view.state.replicas.get(*id))
         .filter(|one| one.retirement.as_deref().is_some_and(is_inherited));
     let known = view.state.promised.keys().copied().filter(|node| is_promised(view, *node, app));
-    let kept = kept_for_others(view, app).map(|(node, _)| node);
-    known.chain(preempted.map(|replica| replica.node)).chain(kept).collect()
+    known.chain(preempted.map(|replica| replica.node)).chain(nodes_kept_for_others(view, app)).collect()
 }
 
 /// Returns whether the waiting apps still fit on the node beside a new replica. They may wait for a job that takes an hour.
 pub(super) fn leaves_promised_room(view: &ClusterView<'_>, node: NodeId, app: AppId, resources: Resources) -> bool {
     let kept = kept_on(view, node, app);
     // Otherwise an earlier leader has preempted the app there.
-    let is_known = kept != Resources::default() || apps_ahead(view, node, app).next().is_some();
+    let is_known = is_kept_for_others(view, node, app) || apps_ahead(view, node, app).next().is_some();
     let status = view.state.node(node).filter(|_| is_known && !takes_kept_room(view, node, kept, resources));
     let Some(status) = status else { return false };
     let replicas = status.replicas.values().map(|slot| view.state.replicas.at(*slot));

@@ -15,6 +15,7 @@ use crate::effect::Effect;
 use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::model::App;
 use crate::placement::filters::out_of_service;
+use crate::placement::own_room::list_for_agent;
 use crate::placement::promises::is_promised;
 use crate::placement::rank::rank;
 use crate::state::allowance::{Allowance, GrantedAllowance};
@@ -166,10 +167,11 @@ pub fn release_all(ctx: &mut LeaderContext<'_>, node: NodeId) {
     ids.into_iter().for_each(|id| ctx.state.release_allowance(node, id));
 }
 
-/// Sends each agent whose allowances changed in this step all that are valid.
+/// Sends each agent whose allowances or kept room changed in this step both lists.
 pub fn send(ctx: &mut LeaderContext<'_>) {
     let fence = ctx.state.fence;
     for node in std::mem::take(&mut ctx.state.allowance_changes) {
+        let kept = list_for_agent(&ctx.view(), node);
         let Some(status) = ctx.state.node_mut(node) else {
             continue;
         };
@@ -179,8 +181,9 @@ pub fn send(ctx: &mut LeaderContext<'_>) {
             continue;
         };
         session.allowances_version += 1;
+        session.kept.clone_from(&kept);
         let (session, version) = (session.id, session.allowances_version);
-        ctx.effects.push(Effect::Allowances { node, session, fence, version, allowances });
+        ctx.effects.push(Effect::Allowances { node, session, fence, version, allowances, kept });
     }
 }
 
@@ -216,7 +219,6 @@ fn nodes_to_allow(view: &ClusterView<'_>, app: AppId) -> Vec<NodeId> {
         out_of_service(view, *node, spec).is_none()
             && view.state.node(*node).is_some_and(|status| spec.resources.fits(&status.facts.capacity))
             && !is_other_node_better(*node)
-            && view.state.room_beside_kept.get(node).is_none_or(|room| spec.resources.fits(room))
             && !status.backoff.is_full(*node, view.now)
             && status.backoff.distrust(*node, view.now) == 0
     };

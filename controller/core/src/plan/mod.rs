@@ -31,7 +31,7 @@ use replica_plan::{PlanInput, ReplicaPlan};
 
 /// Plans every app that changed. Without a quorum nothing may be ordered: the apps stay marked.
 pub fn plan_changed_apps(ctx: &mut LeaderContext<'_>) {
-    own_room::release_kept_room(ctx);
+    own_room::update(ctx);
     retry_unplaced(ctx);
     // Apps hold starts back while a node may run unknown replicas. That also ends when the node is removed, or with the grace period.
     let has_unknown_nodes = ctx.view().may_miss_replicas();
@@ -49,8 +49,7 @@ pub fn plan_changed_apps(ctx: &mut LeaderContext<'_>) {
     }
     rebalance::plan(ctx);
     plan_marked(ctx);
-    own_room::update_allowances(ctx);
-    plan_marked(ctx);
+
     if !ctx.state.unplaced.is_empty() && ctx.now >= ctx.state.next_reclaim {
         ctx.state.next_reclaim = ctx.now + ctx.limits.tick;
         reclaim::take_room_back(ctx);
@@ -159,6 +158,7 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
         standby::plan(ctx, app);
     }
     allowances::plan(ctx, app);
+    own_room::app_planned(ctx, app);
     trial::record_good(ctx, app);
     rollback::roll_back_if_due(ctx, app);
     rollout::report(ctx, app);

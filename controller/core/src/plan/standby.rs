@@ -14,6 +14,7 @@ use crate::ids::AppId;
 use crate::input::Activity;
 use crate::model::App;
 use crate::placement::measured::{has_outgrown_node, placed_resources};
+use crate::placement::own_room::room_for;
 use crate::state::placement::StartReason;
 use crate::state::replica::{OwnershipStatus, Replica, ReplicaRole, ReplicaSlot, RetirementCause};
 use crate::state::standby::ReplicaStandby;
@@ -147,7 +148,7 @@ pub fn wake(ctx: &mut LeaderContext<'_>, app: AppId, count: u32) -> u32 {
 
 fn has_room_to_wake(view: &ClusterView<'_>, replica: &Replica) -> bool {
     let needed = replica.standby.as_ref().map(|standby| standby.report.needed_to_wake).unwrap_or_default();
-    view.state.node(replica.node).is_some_and(|node| needed.fits(&node.free()))
+    needed.fits(&room_for(view, replica.node, replica.app))
 }
 
 fn wake_one(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) -> bool {

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::placement::own_room::kept_on;
 use bellows_types::app::{Spread, WhenFull};
 use bellows_types::pool::{PoolHeadroom, PoolSpec};
 use bellows_types::{AppId, AppSpec, Bytes, CpuMilli, NodeId, Resources};
@@ -141,6 +142,7 @@ impl<'a> Packing<'a> {
         let (view, bin) = (&self.view, &self.bins[at]);
         let has_refused = |node| {
             is_promised(view, node, app)
+                || !(size + kept_on(view, node, app)).fits(&bin.free)
                 || view.state.apps.get(&app).is_some_and(|status| status.backoff.is_full(node, view.now))
         };
         size.fits(&bin.free)

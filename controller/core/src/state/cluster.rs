@@ -12,6 +12,7 @@ use super::backoff::ReplacementRateLimiter;
 use super::certificates::CertificatesStatus;
 use super::classes::ClassCache;
 use super::images::ImageLocations;
+use super::kept_room::KeptRoomTable;
 use super::metrics::MetricReaders;
 use super::node::{Liveness, NodeStatus};
 use super::node_changes::NodeChanges;
@@ -88,12 +89,7 @@ pub struct ClusterState {
     pub promised: BTreeMap<NodeId, BTreeSet<AppId>>,
     /// Apps with a replica that has just ended, and may be replaced in its own room. They are planned first.
     pub replacing: BTreeSet<AppId>,
-    /// Apps whose last replica has ended, with the node on which its room is kept for the next one.
-    pub room_kept_until: BTreeMap<AppId, (NodeId, Timestamp)>,
-    /// Apps with a volume that keep the room of a larger revision, until their release has worked or has been rolled back.
-    pub shrinking: BTreeSet<AppId>,
-    /// What is free for allowances on the nodes where room is kept.
-    pub room_beside_kept: BTreeMap<NodeId, Resources>,
+    pub kept: KeptRoomTable,
     pub rebalanced_at: Timestamp,
     pub balance: BTreeMap<NodeId, NodeBalance>,
     #[serde(skip)]
@@ -164,9 +160,7 @@ impl ClusterState {
             balance: BTreeMap::new(),
             promised: BTreeMap::new(),
             replacing: BTreeSet::new(),
-            room_kept_until: BTreeMap::new(),
-            shrinking: BTreeSet::new(),
-            room_beside_kept: BTreeMap::new(),
+            kept: KeptRoomTable::default(),
             node_changes: NodeChanges::default(),
             classes: ClassCache::default(),
             timers: BTreeSet::new(),

@@ -12,6 +12,7 @@ pub mod classes;
 pub mod cluster;
 pub mod crashes;
 pub mod images;
+pub mod kept_room;
 pub mod load_history;
 pub mod metrics;
 pub mod node;

@@ -32,6 +32,8 @@ pub struct AgentSession {
     pub acknowledged: OrderSequence,
     /// Version of the allowances sent last.
     pub allowances_version: u64,
+    /// Sent last, with the allowances.
+    pub kept: Vec<bellows_types::KeptRoom>,
     /// Sent last.
     pub notice: Option<Box<super::routes::NodeNotice>>,
     pub since: Timestamp,

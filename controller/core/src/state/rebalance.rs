@@ -31,4 +31,6 @@ pub struct RunningMove {
     pub to: NodeId,
     pub reason: Reason,
     pub since: Timestamp,
+    /// The app with a volume that gets the room.
+    pub for_app: Option<bellows_types::AppId>,
 }

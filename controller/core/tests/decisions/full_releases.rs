@@ -273,24 +273,6 @@ fn an_app_with_a_volume_can_return_to_a_larger_revision() {
 }
 
 #[test]
-fn no_agent_may_wake_an_app_in_the_room_that_a_move_needs() {
-    let mut cluster = cluster();
-    apply_with_new_volume(&mut cluster, db("one"));
-    let target = cluster.join("n2", resources(500, 8_192), Default::default());
-    wake_once(&mut cluster, target, Millis(2_000));
-    let may_wake = |cluster: &TestCluster| !cluster.agents[&target].allowances.is_empty();
-    assert!(may_wake(&cluster));
-    set_file(&mut cluster, target, None);
-    let outcome = cluster.request(Request::MoveVolume { key: "default/data".to_owned(), node: None });
-    let Some(Outcome::Operation { id }) = outcome else { panic!("the move was refused: {outcome:?}") };
-    cluster.run(Millis(100));
-    assert!(!may_wake(&cluster));
-    cluster.request(Request::CancelOperation { id });
-    cluster.run(Millis(3_000));
-    assert!(may_wake(&cluster));
-}
-
-#[test]
 fn an_idle_app_with_a_volume_does_not_take_back_the_room_that_it_has_yielded() {
     let mut cluster = cluster();
     let scaling = worker(MetricSource::Pushed { max_age: Millis(600_000) }, None).scale;

@@ -10,6 +10,7 @@ mod fallback;
 mod full_releases;
 mod idempotency;
 mod images;
+mod kept_room;
 mod metrics;
 mod notices;
 mod placement;

@@ -104,6 +104,29 @@ impl PoolCluster {
 }
 
 #[test]
+fn kept_room_is_no_reason_to_drain_a_server() {
+    let mut own = PoolCluster::new(pool(), app("web", 0));
+    own.run(1);
+    apply_with_new_volume(&mut own.cluster, AppSpec { resources: resources(700, 128), ..db("one") });
+    own.run(8);
+
+    own.cluster.request(apply(AppSpec { resources: resources(300, 128), ..app("filler", 1) }));
+    own.cluster.request(apply(AppSpec { resources: resources(300, 128), ..app("web", 2) }));
+    own.run(5);
+    let server = own.created[0].clone();
+    own.join(&server);
+    own.run(8);
+    // Its new revision never works, so the room of the good one stays kept.
+    own.cluster.agents.entry(NodeId(1)).or_default().crashes = Some((digest("two"), Millis(500)));
+    own.cluster.request(apply(AppSpec { resources: resources(100, 128), ..db("two") }));
+    own.cluster.request(scale("filler", 0));
+    for _ in 0..60 {
+        own.run(1);
+        assert_eq!(own.cluster.core.model().draining_nodes().count(), 0);
+    }
+}
+
+#[test]
 fn servers_follow_the_replicas_up_to_the_maximum() {
     let mut own = PoolCluster::with_servers(5);
     assert_eq!((own.created.len(), own.running()), (2, 5));

@@ -61,7 +61,8 @@ pub fn apply_with_new_volume(cluster: &mut TestCluster, spec: AppSpec) {
     for node in cluster.agents.keys().copied().collect::<Vec<_>>() {
         set_file(cluster, node, None);
     }
-    cluster.request(apply(spec));
+    let outcome = cluster.request(apply(spec));
+    assert!(cluster.core.model().volumes.contains_key(KEY), "{outcome:?}");
     let recorded = cluster.core.model().volumes[KEY].generation;
     set_file(cluster, HOME, Some(recorded));
     let (creation, _) = cluster.tasks.pop_first().expect("the volume is being created");

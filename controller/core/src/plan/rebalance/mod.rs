@@ -9,17 +9,19 @@ mod spread;
 mod volumes;
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use super::retire::{may_retire, retire, unpark_one};
 use bellows_types::{AppId, Millis, Reason, ReplicaId};
 
-use self::projection::Projection;
+use self::projection::{MoveCause, Projection};
 pub use self::projection::{PlannedMove, RebalanceScope};
 pub use self::volumes::replicas_in_the_way;
 use super::start::start_on;
 use super::workers::is_only_moved;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
+use crate::placement::own_room::keep_one_more;
 use crate::rules::{RetirementCost, retirement_cost};
 use crate::state::placement::StartReason;
 use crate::state::rebalance::RunningMove;
@@ -46,6 +48,19 @@ pub fn plan(ctx: &mut LeaderContext<'_>) {
     let (moves, unhelped) = (projection.moves, projection.unhelped);
     load::note_round(ctx, &moves, &unhelped);
     moves.into_iter().for_each(|planned| start_move(ctx, planned));
+    keep_freed_room(ctx);
+}
+
+/// An app with a volume may need the room of several replicas that move one after the other. A waiting app would take each part.
+fn keep_freed_room(ctx: &mut LeaderContext<'_>) {
+    let running = ctx.state.apps.values().flat_map(|status| status.moves.running.values());
+    let waiting: BTreeSet<AppId> =
+        running.filter_map(|one| one.for_app).filter(|app| ctx.state.unplaced.contains(app)).collect();
+    for declared in waiting.iter().filter_map(|app| ctx.model.apps.get(app)) {
+        if let Some(home) = ctx.model.volume_node(&declared.serving().spec) {
+            keep_one_more(ctx, declared.id, home, ctx.now);
+        }
+    }
 }
 
 /// Returns the moves that would follow if nothing else changed, whether or not rebalancing is on.
@@ -63,13 +78,14 @@ fn project(view: ClusterView<'_>, scope: RebalanceScope) -> Projection<'_> {
     projection
 }
 
-fn start_move(ctx: &mut LeaderContext<'_>, PlannedMove { slot, to, reason, .. }: PlannedMove) {
+fn start_move(ctx: &mut LeaderContext<'_>, PlannedMove { slot, to, reason, cause }: PlannedMove) {
     let replica = ctx.state.replicas.at(slot);
     let (app, id, from) = (replica.app, replica.id, replica.node);
     let replacement = ctx.state.next_replica_id();
     if !start_on(ctx, (replacement, app), to, StartReason::Rebalance) {
         return;
     }
+    let for_app = if let MoveCause::Volume(other) = cause { Some(other) } else { None };
     let text = format!("it moves to {}, because {}", ctx.view().node_name(to), reason.text);
     ctx.emit(EventKind::Rollout, EventSubject::replica(app, id, from), Reason::new("rebalance", text));
     ctx.state
@@ -78,7 +94,7 @@ fn start_move(ctx: &mut LeaderContext<'_>, PlannedMove { slot, to, reason, .. }:
         .or_default()
         .moves
         .running
-        .insert(id, RunningMove { replacement, to, reason, since: ctx.now });
+        .insert(id, RunningMove { replacement, to, reason, since: ctx.now, for_app });
     ctx.state.change(slot, |replica| replica.role = ReplicaRole::Outdated);
 }
 

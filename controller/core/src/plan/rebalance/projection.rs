@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::placement::own_room::kept_on;
 use bellows_types::app::DisruptionBudget;
 use bellows_types::{Activity, AppId, NodeId, Permille, Reason, Resources};
 
@@ -33,7 +34,8 @@ pub enum RebalanceScope {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MoveCause {
-    Volume,
+    /// Makes room for this app on the node of its volumes.
+    Volume(AppId),
     Spread,
     Overloaded,
     Underused,
@@ -191,7 +193,7 @@ impl<'a> Projection<'a> {
         let arrived = self.arrived.get(&(app, to)).copied().unwrap_or(0);
         let load = node.load_with(replica.observed.used);
         to != replica.node
-            && placed_resources(view, app, declared.serving()).fits(&node.free)
+            && (placed_resources(view, app, declared.serving()) + kept_on(view, to, app)).fits(&node.free)
             && most.is_none_or(|most| load < most && !status.is_overloaded(load))
             && spec.max_per_node.is_none_or(|limit| view.replicas_on(app, to) + arrived < limit)
             && status.distrust() + backoff.distrust(to, view.now) == 0

@@ -24,7 +24,7 @@ pub(super) fn make_room(projection: &mut Projection<'_>) {
             }
             let able: Vec<NodeId> = nodes.into_iter().filter(|node| projection.accepts(*node, replica, None)).collect();
             if let Some(to) = able.into_iter().min_by_key(|node| projection.nodes[node].reserved_share()) {
-                projection.add(PlannedMove { slot, to, cause: MoveCause::Volume, reason: reason.clone() });
+                projection.add(PlannedMove { slot, to, cause: MoveCause::Volume(*app), reason: reason.clone() });
             }
         }
     }

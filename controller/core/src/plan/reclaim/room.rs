@@ -122,7 +122,7 @@ impl Reclaimable {
         self.victims.retain(|victim| is_due(victim, claim.urgency) && self.spare[&victim.app].allows(victim, claim));
         self.most_room.clear();
         for victim in &self.victims {
-            let room = || self.coming.get(&victim.node).copied().unwrap_or_else(|| free_room(view, victim.node));
+            let room = || self.coming.get(&victim.node).copied().unwrap_or_else(|| view.free_on(victim.node));
             *self.most_room.entry(victim.node).or_insert_with(room) += victim.resources;
         }
     }
@@ -132,7 +132,7 @@ impl Reclaimable {
     }
 
     fn room_on(&mut self, view: &ClusterView<'_>, node: NodeId) -> &mut Resources {
-        self.coming.entry(node).or_insert_with(|| free_room(view, node))
+        self.coming.entry(node).or_insert_with(|| view.free_on(node))
     }
 
     /// Returns the replicas whose end makes room for a claim, beyond the room that is coming anyway. `None` if it gets no room.
@@ -228,7 +228,7 @@ impl Reclaimable {
         if shortage == Resources::default() {
             return Some(Vec::new());
         }
-        self.take_beside(view, claim, node, shortage, free_room(view, node))
+        self.take_beside(view, claim, node, shortage, view.free_on(node))
     }
 
     /// As [`Self::take`], for one replica on a node where `unusable` of the room is not for this claim.
@@ -282,10 +282,6 @@ fn is_due(victim: &Victim, urgency: Urgency) -> bool {
             victim.unused_for >= if urgency <= Urgency::Held { IDLE_FOR_REQUESTS } else { IDLE_FOR_OTHERS }
         }
     }
-}
-
-fn free_room(view: &ClusterView<'_>, node: NodeId) -> Resources {
-    view.state.node(node).map(|status| status.free()).unwrap_or_default()
 }
 
 fn total(victims: &[Victim]) -> Resources {

@@ -62,6 +62,7 @@ pub struct FakeAgent {
     /// Counts of its ingress, by app.
     pub traffic: BTreeMap<AppId, AppTraffic>,
     pub allowances: Vec<Allowance>,
+    pub kept: Vec<bellows_types::KeptRoom>,
     pub allowances_version: u64,
     /// The leader does not know yet that the agent has that version.
     pub unconfirmed: bool,

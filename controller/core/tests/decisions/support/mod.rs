@@ -200,7 +200,8 @@ impl TestCluster {
                 let ended = ended.iter().filter_map(|id| agent.replicas.remove(id));
                 agent.remembered.extend(ended.map(|replica| replica.report));
             }
-            Effect::Allowances { session, version, allowances, .. } if agent.session == Some(session) => {
+            Effect::Allowances { session, version, allowances, kept, .. } if agent.session == Some(session) => {
+                agent.kept = kept;
                 agent.allowances_version = version;
                 let unused = allowances.into_iter().filter(|one| !agent.replicas.contains_key(&one.id));
                 agent.allowances = unused.collect();
