@@ -31,7 +31,7 @@ impl AgentCore {
         live.allowances_version = version;
         self.acknowledge = true; // the leader reuses withdrawn reservations once it knows
         self.learn_specs(specs);
-        self.kept.replace_list(kept);
+        self.kept.replace_list(now, kept);
         let is_used = |id: &ReplicaId| self.replicas.contains_key(id) || self.remembered.iter().any(|r| r.id == *id);
         let unused = allowances.into_iter().filter(|allowance| !is_used(&allowance.id));
         self.demand.allowances = unused.map(|allowance| (allowance.id, allowance)).collect();

@@ -17,20 +17,36 @@ const KEPT_AFTER_SESSION: Millis = Millis(10_000);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RoomOfOthers {
-    listed: Vec<KeptRoom>,
-    /// Set when the session that has carried the list ends.
-    listed_until: Option<Timestamp>,
+    /// Each with the time when it expires, once the leader has released it or its session has ended.
+    listed: Vec<(KeptRoom, Option<Timestamp>)>,
     /// Replicas that have just ended: their app, their reservation, and until when it still counts.
     ended: Vec<(AppId, Resources, Timestamp)>,
 }
 
 impl RoomOfOthers {
-    pub(crate) fn replace_list(&mut self, listed: Vec<KeptRoom>) {
-        (self.listed, self.listed_until) = (listed, None);
+    /// The leader releases room when it orders the replica for it, and that order can arrive after the list.
+    pub(crate) fn replace_list(&mut self, now: Timestamp, listed: Vec<KeptRoom>) {
+        self.listed.retain(|(old, until)| {
+            until.is_none_or(|until| now < until) && listed.iter().all(|new| new.app != old.app)
+        });
+        self.expire_at(now + LEADER_REACTS_WITHIN);
+        self.listed.extend(listed.into_iter().map(|kept| (kept, None)));
     }
 
     pub(crate) fn session_ended(&mut self, now: Timestamp) {
-        self.listed_until.get_or_insert(now + KEPT_AFTER_SESSION);
+        self.expire_at(now + KEPT_AFTER_SESSION);
+    }
+
+    fn expire_at(&mut self, latest: Timestamp) {
+        self.listed.iter_mut().for_each(|(_, until)| *until = Some(until.map_or(latest, |until| until.min(latest))));
+    }
+
+    fn listed(&self, now: Timestamp) -> impl Iterator<Item = &KeptRoom> {
+        self.listed.iter().filter(move |(_, until)| until.is_none_or(|until| now < until)).map(|(kept, _)| kept)
+    }
+
+    fn ended(&self, now: Timestamp) -> impl Iterator<Item = (AppId, Resources)> {
+        self.ended.iter().filter(move |(.., until)| now < *until).map(|(app, size, _)| (*app, *size))
     }
 
     pub(crate) fn replica_created(&mut self, app: AppId) {
@@ -51,16 +67,25 @@ impl AgentCore {
     /// Returns the room that `app` must leave to others, beyond what their replicas take.
     pub(crate) fn kept_for_others(&self, now: Timestamp, app: AppId) -> Resources {
         let mut lacking = BTreeMap::<AppId, Resources>::new();
-        for (other, size, _) in self.kept.ended.iter().filter(|(other, _, until)| *other != app && now < *until) {
-            *lacking.entry(*other).or_default() += *size;
+        for (other, size) in self.kept.ended(now).filter(|(other, _)| *other != app) {
+            *lacking.entry(other).or_default() += size;
         }
-        let listed = self.kept.listed.iter().filter(|_| self.kept.listed_until.is_none_or(|until| now < until));
-        for kept in listed.filter(|kept| kept.app != app && !kept.open_to.contains(&app)) {
+        for kept in self.kept.listed(now).filter(|kept| kept.app != app && !kept.open_to.contains(&app)) {
             let own = |one: &ManagedReplica| if one.app == kept.app { one.occupied() } else { Resources::default() };
             let most = lacking.entry(kept.app).or_default();
             *most = (kept.total - self.sum(own)).max(*most);
         }
         lacking.into_values().fold(Resources::default(), |sum, room| sum + room)
+    }
+
+    /// Returns what waiting wakes claim, if room is kept for `app`. They do not get that room, so they must not keep its start out.
+    pub(crate) fn claims_that_yield_to(&self, now: Timestamp, app: AppId) -> Resources {
+        let is_kept =
+            self.kept.listed(now).any(|kept| kept.app == app) || self.kept.ended(now).any(|(other, _)| other == app);
+        let claim = |one: &ManagedReplica| {
+            if one.app != app && one.waits_for_room() { one.claimed() - one.occupied() } else { Resources::default() }
+        };
+        if is_kept && !self.pending_wakes.is_empty() { self.sum(claim) } else { Resources::default() }
     }
 
     /// As [`Self::kept_for_others`], for the app of a replica.

@@ -146,7 +146,8 @@ impl AgentCore {
         }
         let unknown = || (RejectionCause::Failed, format!("this session has not carried the spec {digest}"));
         let spec = self.specs.get(&digest).cloned().ok_or_else(unknown)?;
-        self.check_capacity(spec.resources, reserved)?;
+        let resources = reserved.resources - self.claims_that_yield_to(now, start.app);
+        self.check_capacity(spec.resources, &Reserved { resources, ..*reserved })?;
         reserved.resources += spec.resources;
         reserved.starting += 1;
         self.create_replica(now, start, spec);

@@ -46,6 +46,7 @@ scenario!(demand);
 scenario!(allowance);
 scenario!(allowance_unused);
 scenario!(kept_room_and_allowances);
+scenario!(kept_room_and_starts);
 scenario!(kept_room_and_wakes);
 scenario!(unsubscribe_after_an_hour);
 scenario!(health_checks);

@@ -268,11 +268,12 @@ fn usable_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Resource
     view.free_on(node) - kept_against(view, node, view.model.app_named(spec).map(|app| app.id), spec.priority)
 }
 
-/// Returns how many replicas must fit on a node that gets the app's volumes: those that run beside them now, and at least one.
+/// Returns how many replicas must fit on a node that gets the app's volumes: those that have room beside them now, and at least one.
 fn replicas_to_fit(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> u32 {
     let home = view.model.volume_node(spec).filter(|home| *home != node && view.is_connected(*home));
     let Some((app, home)) = view.model.app_named(spec).zip(home) else { return 1 };
-    view.replicas_on(app.id, home).min(view.needed(app.id)).max(1)
+    let places = view.state.kept.places.get(&app.id).and_then(|places| places.get(&home));
+    places.map_or(0, |kept| kept.replicas).max(view.replicas_on(app.id, home)).min(view.needed(app.id)).max(1)
 }
 
 /// Returns whether the app's replicas fit on the node beside `reserved`, at once or when others have yielded.
