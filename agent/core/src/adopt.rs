@@ -33,6 +33,9 @@ impl AgentCore {
         for id in lost {
             self.process_lost(now, id);
         }
+        if self.replicas.values().any(|replica| replica.is_live() && replica.is_standby()) {
+            self.kept.agent_restarted(now);
+        }
         self.touched.extend(self.replicas.keys());
     }
 

@@ -14,6 +14,8 @@ use crate::units::{Millis, Resources, Timestamp};
 const LEADER_REACTS_WITHIN: Millis = Millis(1_000);
 /// A new leader sends its own list within this time, if it keeps any room.
 const KEPT_AFTER_SESSION: Millis = Millis(10_000);
+/// After a restart of the agent, wakes wait for the leader's list for at most this long.
+const WAIT_FOR_LIST: Millis = Millis(2_000);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RoomOfOthers {
@@ -21,14 +23,24 @@ pub(crate) struct RoomOfOthers {
     listed: Vec<(KeptRoom, Option<Timestamp>)>,
     /// Replicas that have just ended: their app, their reservation, and until when it still counts.
     ended: Vec<(AppId, Resources, Timestamp)>,
+    unknown_until: Timestamp,
 }
 
 impl RoomOfOthers {
+    pub(crate) fn agent_restarted(&mut self, now: Timestamp) {
+        self.unknown_until = now + WAIT_FOR_LIST;
+    }
+
+    pub(crate) fn is_unknown(&self, now: Timestamp) -> bool {
+        now < self.unknown_until
+    }
+
     /// The leader releases room when it orders the replica for it, and that order can arrive after the list.
     pub(crate) fn replace_list(&mut self, now: Timestamp, listed: Vec<KeptRoom>) {
         self.listed.retain(|(old, until)| {
             until.is_none_or(|until| now < until) && listed.iter().all(|new| new.app != old.app)
         });
+        self.unknown_until = now;
         self.expire_at(now + LEADER_REACTS_WITHIN);
         self.listed.extend(listed.into_iter().map(|kept| (kept, None)));
     }

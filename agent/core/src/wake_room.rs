@@ -77,6 +77,10 @@ impl AgentCore {
         let mut is_first = true;
         for id in std::mem::take(&mut self.pending_wakes) {
             let Some(needed) = self.still_needed(now, id) else { continue };
+            if self.kept.is_unknown(now) {
+                self.keep_waiting(now, id, RoomOutlook::Soon);
+                continue;
+            }
             if is_first && self.has_room(reserved + self.kept_beside(now, id) - self.overcommit_for_wake(id), needed) {
                 reserved += needed;
                 plan.add(needed);

@@ -45,6 +45,7 @@ scenario!(duplicate_orders);
 scenario!(demand);
 scenario!(allowance);
 scenario!(allowance_unused);
+scenario!(kept_room_after_a_restart);
 scenario!(kept_room_and_allowances);
 scenario!(kept_room_and_starts);
 scenario!(kept_room_and_wakes);

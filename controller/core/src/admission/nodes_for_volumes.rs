@@ -13,7 +13,7 @@ use crate::model::operations::{OperationPhase, TransferSource};
 use crate::model::volumes::volume_keys;
 use crate::orphans::Orphan;
 use crate::placement::filters::{Filter, unsuitable};
-use crate::placement::own_room::kept_against;
+use crate::placement::own_room::{kept_against, size_with_rollback};
 use crate::pools::servers::{PoolServerState, all_servers};
 
 /// Nodes whose problems an error names.
@@ -129,6 +129,10 @@ impl<'a> VolumePlanner<'a> {
             Some(_) => "does not meet the app's `constraints`".to_owned(),
             None if !status.facts.has(MOUNTS) => "has an agent that is too old; upgrade it".to_owned(),
             None if !has_room(&self.view, node, spec, reserved) => match replicas_to_fit(&self.view, node, spec) {
+                1 if size_to_fit(&self.view, spec) != spec.resources => {
+                    "has too little free CPU or memory for the app's last good revision (wait until the new one works)"
+                        .to_owned()
+                }
                 1 => "has too little free CPU or memory for the app's `resources`".to_owned(),
                 replicas => {
                     format!("has too little free CPU or memory for the app's {replicas} replicas (scale it down first)")
@@ -268,6 +272,12 @@ fn usable_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Resource
     view.free_on(node) - kept_against(view, node, view.model.app_named(spec).map(|app| app.id), spec.priority)
 }
 
+/// An app that has volumes keeps the room for a rollback when they move.
+fn size_to_fit(view: &ClusterView<'_>, spec: &AppSpec) -> Resources {
+    let declared = view.model.app_named(spec).filter(|_| view.model.volume_node(spec).is_some());
+    declared.map_or(spec.resources, size_with_rollback)
+}
+
 /// Returns how many replicas must fit on a node that gets the app's volumes: those that have room beside them now, and at least one.
 fn replicas_to_fit(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> u32 {
     let home = view.model.volume_node(spec).filter(|home| *home != node && view.is_connected(*home));
@@ -279,6 +289,6 @@ fn replicas_to_fit(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> u32 
 /// Returns whether the app's replicas fit on the node beside `reserved`, at once or when others have yielded.
 pub(super) fn has_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec, reserved: Resources) -> bool {
     let kept = kept_against(view, node, view.model.app_named(spec).map(|app| app.id), spec.priority);
-    let needed = spec.resources.times(replicas_to_fit(view, node, spec));
+    let needed = size_to_fit(view, spec).times(replicas_to_fit(view, node, spec));
     (needed + reserved + kept).fits(&(view.free_on(node) + obtainable_room(view, node, spec)))
 }

@@ -43,12 +43,20 @@ pub fn keep_for_replacement(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeI
     }
 }
 
+/// Keeps the room that rebalancing frees for an app on the node of its volumes.
+pub fn keep_while_freed(ctx: &mut LeaderContext<'_>, app: AppId) {
+    if let Some(home) = ctx.model.apps.get(&app).and_then(|declared| ctx.model.volume_node(&declared.serving().spec)) {
+        keep_one_more(ctx, app, home, ctx.now).is_being_freed = true;
+    }
+}
+
 /// Keeps room for one replica more than the app has on the node, until shortly after `start`.
-pub fn keep_one_more(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeId, start: Timestamp) {
+fn keep_one_more<'c>(ctx: &'c mut LeaderContext<'_>, app: AppId, node: NodeId, start: Timestamp) -> &'c mut KeptPlaces {
     let replicas = ctx.view().replicas_on(app, node) + 1;
-    let places = ctx.state.kept.places.entry(app).or_default().entry(node).or_default();
-    *places = KeptPlaces { replicas: places.replicas.max(replicas), until: places.until.max(start + KEPT_FOR) };
     ctx.state.to_plan.insert(app);
+    let places = ctx.state.kept.places.entry(app).or_default().entry(node).or_default();
+    (places.replicas, places.until) = (places.replicas.max(replicas), places.until.max(start + KEPT_FOR));
+    places
 }
 
 /// Notes a release that gives an app with a volume less room than the revision that worked. A rollback needs the difference.
@@ -143,8 +151,11 @@ fn amounts(
 ) -> BTreeMap<NodeId, KeptAmount> {
     let (app, spec) = (declared.id, &declared.serving().spec);
     let for_places = |(node, kept): (&NodeId, &KeptPlaces)| {
-        let lacking = spec.resources.times(kept.replicas - view.replicas_on(app, *node));
-        (*node, KeptAmount { total: spec.resources.times(kept.replicas), lacking })
+        // A larger revision may never fit, so it keeps only what the previous one had.
+        let previous = declared.fallback().filter(|_| !kept.is_being_freed);
+        let size = previous.map_or(spec.resources, |good| good.spec.resources.min(spec.resources));
+        let lacking = size.times(kept.replicas - view.replicas_on(app, *node));
+        (*node, KeptAmount { total: size.times(kept.replicas), lacking })
     };
     let mut amounts: BTreeMap<NodeId, KeptAmount> = places.iter().map(for_places).collect();
     let Some(home) = view.model.volume_node(spec).filter(|_| declared.wanted > 0) else { return amounts };
@@ -158,9 +169,14 @@ fn amounts(
     }
     for (_, target) in transfers(view).filter(|(user, _)| user.id == app) {
         // It starts on its present node again if the move fails.
-        [home, target].into_iter().for_each(|node| keep(node, spec.resources.times(declared.wanted)));
+        [home, target].into_iter().for_each(|node| keep(node, size_with_rollback(declared).times(declared.wanted)));
     }
     amounts
+}
+
+/// Returns the size of a replica, or that of the last good revision if it is larger, because a rollback may follow.
+pub fn size_with_rollback(declared: &App) -> Resources {
+    declared.current.spec.resources.max(declared.fallback().map(|good| good.spec.resources).unwrap_or_default())
 }
 
 /// Returns the apps whose volumes are being moved or restored, each with the node that gets them.

@@ -140,8 +140,9 @@ pub fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId) {
         return;
     };
     let reported = status.facts.allowances.clone();
-    if !reported.is_empty() {
-        // The answer also withdraws those that are not valid any more.
+    let has_standby = status.replicas.values().any(|slot| ctx.state.replicas.at(*slot).standby.is_some());
+    if !reported.is_empty() || has_standby {
+        // The answer also withdraws those that are not valid any more. A restarted agent waits for its list of kept room.
         ctx.state.allowance_changes.insert(node);
     }
     for allowance in reported {

@@ -11,6 +11,8 @@ pub struct KeptPlaces {
     /// Includes those that are there.
     pub replicas: u32,
     pub until: Timestamp,
+    /// Rebalancing frees the room, so it may be more than the app had.
+    pub is_being_freed: bool,
 }
 
 /// The room of one app on one node.

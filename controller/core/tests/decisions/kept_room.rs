@@ -150,3 +150,45 @@ fn the_room_that_rebalancing_frees_for_a_volume_goes_to_its_app() {
     cluster.run(Millis(90_000));
     assert_eq!((count(&cluster, "db"), count(&cluster, "web")), (1, 4));
 }
+
+#[test]
+fn nothing_moves_for_a_volume_unless_all_that_must_leave_have_a_place() {
+    let mut cluster = cluster();
+    apply_with_new_volume(&mut cluster, AppSpec { resources: resources(1_500, 128), ..db("one") });
+    for request in [scale("db", 0), apply(app("web", 4)), scale("db", 1)] {
+        cluster.request(request);
+        cluster.run(Millis(8_000));
+    }
+    let before = cluster.running(cluster.app("web"));
+    add_target(&mut cluster, 1_000);
+    // Later it is filled because it is empty.
+    cluster.run(Millis(8_000));
+    assert_eq!(cluster.running(cluster.app("web")), before);
+    assert_eq!(cluster.agents[&HOME].kept, []);
+}
+
+#[test]
+fn a_move_needs_room_for_a_rollback() {
+    let mut cluster = cluster();
+    apply_with_new_volume(&mut cluster, AppSpec { resources: resources(2_000, 128), ..db("one") });
+    cluster.run(Millis(8_000));
+    add_target(&mut cluster, 1_000);
+    cluster.request(apply(db("two")));
+    let outcome = move_volume(&mut cluster);
+    assert!(format!("{outcome:?}").contains("last good revision"), "{outcome:?}");
+    cluster.run(Millis(30_000));
+    assert!(matches!(move_volume(&mut cluster), Some(Outcome::Operation { .. })));
+}
+
+#[test]
+fn a_revision_that_is_too_large_keeps_only_the_room_of_the_previous_one() {
+    let mut cluster = cluster();
+    apply_with_new_volume(&mut cluster, db("one"));
+    cluster.request(apply(app("web", 1)));
+    cluster.run(Millis(8_000));
+    cluster.request(apply(AppSpec { resources: resources(2_000, 128), ..db("two") }));
+    cluster.run(Millis(1_000));
+    cluster.request(apply(waiting()));
+    cluster.run(Millis(3_000));
+    assert_eq!((count(&cluster, "db"), count(&cluster, "waiting")), (0, 2));
+}

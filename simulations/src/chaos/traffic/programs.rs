@@ -42,6 +42,8 @@ pub(super) struct RunningProgram {
     pub(super) busy_at: u64,
     /// When the leader began to retire it, and the code of the reason.
     pub(super) retired: Option<(u64, String)>,
+    /// Its last retirement was a preemption.
+    pub(super) is_preempted: bool,
     /// When the leader last ordered it into standby.
     pub(super) standby_ordered_at: Option<u64>,
     pub(super) has_stop_signal: bool,
@@ -121,6 +123,7 @@ impl Simulation {
             is_job_waiting: false,
             busy_at: now,
             retired: None,
+            is_preempted: false,
             standby_ordered_at: None,
             has_stop_signal: false,
             has_answered: false,

@@ -21,7 +21,7 @@ use super::start::start_on;
 use super::workers::is_only_moved;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
-use crate::placement::own_room::keep_one_more;
+use crate::placement::own_room::keep_while_freed;
 use crate::rules::{RetirementCost, retirement_cost};
 use crate::state::placement::StartReason;
 use crate::state::rebalance::RunningMove;
@@ -56,11 +56,7 @@ fn keep_freed_room(ctx: &mut LeaderContext<'_>) {
     let running = ctx.state.apps.values().flat_map(|status| status.moves.running.values());
     let waiting: BTreeSet<AppId> =
         running.filter_map(|one| one.for_app).filter(|app| ctx.state.unplaced.contains(app)).collect();
-    for declared in waiting.iter().filter_map(|app| ctx.model.apps.get(app)) {
-        if let Some(home) = ctx.model.volume_node(&declared.serving().spec) {
-            keep_one_more(ctx, declared.id, home, ctx.now);
-        }
-    }
+    waiting.into_iter().for_each(|app| keep_while_freed(ctx, app));
 }
 
 /// Returns the moves that would follow if nothing else changed, whether or not rebalancing is on.

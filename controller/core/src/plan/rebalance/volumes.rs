@@ -1,12 +1,14 @@
 //! Finds the moves that make room for an app on the node of its volumes, where alone it can run.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
-use bellows_types::{AppId, NodeId, Reason};
+use bellows_types::{AppId, NodeId, Reason, Resources};
 
 use super::projection::{MoveCause, PlannedMove, Projection, RebalanceScope};
 use crate::context::ClusterView;
 use crate::placement::measured::placed_resources;
+use crate::placement::own_room::kept_on;
 use crate::state::replica::{Replica, ReplicaSlot};
 
 pub(super) fn make_room(projection: &mut Projection<'_>) {
@@ -43,23 +45,36 @@ fn in_the_way(projection: &mut Projection<'_>, app: AppId) -> Option<(NodeId, Ve
     let node = *projection.nodes.get(&home)?;
     let mut lacking = placed_resources(&view, app, serving) - (node.capacity - node.reserved);
     let mut slots = projection.movable_on(home);
-    slots.retain(|slot| has_other_place(projection, projection.replica(*slot)));
     slots.sort_by_key(|slot| {
         Reverse((projection.replica(*slot).resources.memory, projection.replica(*slot).resources.cpu))
     });
+    let mut taken = BTreeMap::new();
     slots.retain(|slot| {
-        let before = lacking;
-        lacking = lacking - projection.replica(*slot).resources;
-        lacking != before
+        let replica = projection.replica(*slot);
+        let helps = lacking - replica.resources != lacking && take_other_place(projection, replica, &mut taken);
+        if helps {
+            lacking = lacking - replica.resources;
+        }
+        helps
     });
     (lacking == Default::default()).then_some((home, slots))
 }
 
-/// Returns whether another node has room for the replica, or a pool could add one.
-fn has_other_place(projection: &mut Projection<'_>, replica: &Replica) -> bool {
+/// Returns whether another node has room for the replica beside `taken`, and adds it there. Or whether a pool could add a node.
+fn take_other_place(
+    projection: &mut Projection<'_>,
+    replica: &Replica,
+    taken: &mut BTreeMap<NodeId, Resources>,
+) -> bool {
     let view = projection.view;
     let Some(declared) = view.model.apps.get(&replica.app) else { return false };
-    let nodes: Vec<NodeId> = projection.nodes.keys().copied().collect();
-    view.state.pools.pools.iter().any(|pool| pool.spec.max > 0 && pool.spec.suits(&declared.serving().spec))
-        || nodes.into_iter().any(|node| projection.accepts(node, replica, None))
+    if view.state.pools.pools.iter().any(|pool| pool.spec.max > 0 && pool.spec.suits(&declared.serving().spec)) {
+        return true;
+    }
+    let with_replica = |node: &NodeId| taken.get(node).copied().unwrap_or_default() + replica.resources;
+    let has_room =
+        |node: &NodeId| (with_replica(node) + kept_on(&view, *node, replica.app)).fits(&projection.nodes[node].free);
+    let nodes: Vec<NodeId> = projection.nodes.keys().copied().filter(has_room).collect();
+    let found = nodes.into_iter().find(|node| projection.accepts(*node, replica, None));
+    found.inspect(|node| *taken.entry(*node).or_default() += replica.resources).is_some()
 }

@@ -32,6 +32,8 @@ impl Simulation {
             _ if running.retired.is_some() => {}
             _ => {
                 running.retired = Some((self.now, order.reason.code.clone()));
+                running.is_preempted =
+                    ["its minimum", "a higher priority"].iter().any(|end| order.reason.text.ends_with(end));
                 let app = running.app;
                 self.event_log.note(self.now, "replica of an app is retired", app as u64, order.replica.counter);
                 let enters_standby = running.standby_ordered_at.is_some_and(|at| self.now <= at + MESSAGE_MS);
@@ -77,7 +79,12 @@ impl Simulation {
         // The release also takes over a replica that was retired during the trial.
         let app = &self.traffic.apps[running.app];
         let is_released = app.record.released_at.is_some_and(|at| at + app.spec.drain_deadline.0 <= self.now);
-        let holds = !is_known || !by_autoscaler || (is_released && app.record.was_changed);
+        let has_had_time =
+            running.retired.as_ref().is_some_and(|(since, _)| since + app.spec.drain_deadline.0 <= self.now);
+        let holds = !is_known
+            || !by_autoscaler
+            || (running.is_preempted && has_had_time)
+            || (is_released && app.record.was_changed);
         self.require_of_app(holds, 41, running.app, || format!("{} is stopped with its busy mark", attempt.0));
     }
 
