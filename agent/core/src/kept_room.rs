@@ -1,29 +1,35 @@
-//! Room that wakes and allowances must leave to other apps. The leader counts it for its own orders.
+//! Room that wakes and allowances must leave to other apps. The leader counts it for its own orders. Without a leader, it stays kept.
 
 use std::collections::BTreeMap;
 
 use bellows_types::KeptRoom;
-use bellows_types::reason::ROOM;
+use bellows_types::reason::{ROOM, SCALE_DOWN};
 
 use crate::core::AgentCore;
 use crate::ids::{AppId, ReplicaId};
 use crate::replica::ManagedReplica;
 use crate::units::{Millis, Resources, Timestamp};
 
-/// Within this time the leader learns that a replica has ended, and replaces it or keeps its room.
-const LEADER_REACTS_WITHIN: Millis = Millis(1_000);
-/// A new leader sends its own list within this time, if it keeps any room.
-const KEPT_AFTER_SESSION: Millis = Millis(10_000);
-/// After a restart of the agent, wakes wait for the leader's list for at most this long.
+/// The leader's order for a replica arrives within this time after it has released the room, or acknowledged an end.
+const ORDER_FOLLOWS_WITHIN: Millis = Millis(1_000);
+/// The agent waits this long for the list of a new session. A leader that keeps no room sends none.
 const WAIT_FOR_LIST: Millis = Millis(2_000);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RoomOfOthers {
-    /// Each with the time when it expires, once the leader has released it or its session has ended.
+    /// Each with the time when it expires, once the leader has released it or another session has begun.
     listed: Vec<(KeptRoom, Option<Timestamp>)>,
-    /// Replicas that have just ended: their app, their reservation, and until when it still counts.
-    ended: Vec<(AppId, Resources, Timestamp)>,
+    ended: BTreeMap<ReplicaId, RoomOfEnded>,
     unknown_until: Timestamp,
+}
+
+/// The room of a replica that has ended, and that the leader may replace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct RoomOfEnded {
+    app: AppId,
+    size: Resources,
+    /// `None` until a leader has acknowledged the end.
+    until: Option<Timestamp>,
 }
 
 impl RoomOfOthers {
@@ -41,12 +47,16 @@ impl RoomOfOthers {
             until.is_none_or(|until| now < until) && listed.iter().all(|new| new.app != old.app)
         });
         self.unknown_until = now;
-        self.expire_at(now + LEADER_REACTS_WITHIN);
+        self.expire_at(now + ORDER_FOLLOWS_WITHIN);
         self.listed.extend(listed.into_iter().map(|kept| (kept, None)));
     }
 
-    pub(crate) fn session_ended(&mut self, now: Timestamp) {
-        self.expire_at(now + KEPT_AFTER_SESSION);
+    pub(crate) fn session_began(&mut self, now: Timestamp) {
+        self.expire_at(now + WAIT_FOR_LIST);
+    }
+
+    pub(crate) fn end_acknowledged(&mut self, now: Timestamp, id: ReplicaId) {
+        self.ended.entry(id).and_modify(|room| room.until = Some(now + ORDER_FOLLOWS_WITHIN));
     }
 
     fn expire_at(&mut self, latest: Timestamp) {
@@ -58,22 +68,32 @@ impl RoomOfOthers {
     }
 
     fn ended(&self, now: Timestamp) -> impl Iterator<Item = (AppId, Resources)> {
-        self.ended.iter().filter(move |(.., until)| now < *until).map(|(app, size, _)| (*app, *size))
+        self.ended
+            .values()
+            .filter(move |room| room.until.is_none_or(|until| now < until))
+            .map(|room| (room.app, room.size))
     }
 
-    pub(crate) fn replica_created(&mut self, app: AppId) {
-        if let Some(at) = self.ended.iter().position(|(other, ..)| *other == app) {
-            self.ended.remove(at);
+    pub(crate) fn replica_created(&mut self, now: Timestamp, app: AppId) {
+        self.forget_expired(now);
+        if let Some(id) = self.ended.iter().find(|(_, room)| room.app == app).map(|(id, _)| *id) {
+            self.ended.remove(&id);
         }
+    }
+
+    fn forget_expired(&mut self, now: Timestamp) {
+        self.ended.retain(|_, room| room.until.is_none_or(|until| now < until));
     }
 }
 
 impl AgentCore {
     /// Call it before the replica ends. Otherwise a wake that waits would have its room before the leader knows that it is free.
     pub(crate) fn keep_room_of(&mut self, now: Timestamp, id: ReplicaId, reason_code: &str) {
-        self.kept.ended.retain(|(.., until)| now < *until);
-        let replica = self.replicas.get(&id).filter(|replica| !replica.is_standby() && reason_code != ROOM);
-        self.kept.ended.extend(replica.map(|one| (one.app, one.spec.resources, now + LEADER_REACTS_WITHIN)));
+        self.kept.forget_expired(now);
+        let is_replaced = ![ROOM, SCALE_DOWN].contains(&reason_code);
+        if let Some(replica) = self.replicas.get(&id).filter(|replica| is_replaced && !replica.is_standby()) {
+            self.kept.ended.insert(id, RoomOfEnded { app: replica.app, size: replica.spec.resources, until: None });
+        }
     }
 
     /// Returns the room that `app` must leave to others, beyond what their replicas take.

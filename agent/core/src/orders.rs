@@ -158,7 +158,7 @@ impl AgentCore {
         let id = start.replica;
         // The leader may order the replica of an allowance, so that one wake does not start two.
         self.demand.allowances.remove(&id);
-        self.kept.replica_created(start.app);
+        self.kept.replica_created(now, start.app);
         self.persist(start.clone().record());
         self.replicas.insert(id, ManagedReplica::new(now, start, spec));
         self.mark_changed(id);

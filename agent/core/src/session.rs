@@ -44,7 +44,7 @@ impl AgentCore {
         }
         self.session =
             Some(LeaderSession { fence, id: session, acknowledged: OrderSequence(0), allowances_version: 0 });
-        self.kept.session_ended(now);
+        self.kept.session_began(now);
         self.disconnected_since = None;
         for replica in self.replicas.values_mut() {
             replica.desired.stop_if_idle = None;
@@ -77,7 +77,7 @@ impl AgentCore {
     /// Starts the timers of replicas that stop without a controller. Conditional stops end with their session.
     pub(crate) fn begin_disconnected(&mut self, since: Timestamp) {
         self.session = None;
-        self.kept.session_ended(since);
+
         self.disconnected_since = Some(since);
         for replica in self.replicas.values_mut() {
             replica.desired.stop_if_idle = None;
@@ -102,6 +102,7 @@ impl AgentCore {
     fn forget(&mut self, now: Timestamp, id: ReplicaId) {
         let Some(replica) = self.replicas.remove(&id) else { return };
         self.unreported.remove(&id);
+        self.kept.end_acknowledged(now, id);
         self.remember(replica.report(now));
         self.persist(Record::Forgotten { replica: id });
         let last = replica.observed.attempt;

@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 pub const TRIAL: &str = "trial";
 /// Code of a replica that is ended because another one needs its room.
 pub const ROOM: &str = "room";
+/// Code of a replica that is ended because its app wants fewer.
+pub const SCALE_DOWN: &str = "scale_down";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Reason {

@@ -128,16 +128,7 @@ impl<'a> VolumePlanner<'a> {
             Some(Filter::OldAgent) => "has an agent that is too old; upgrade it".to_owned(),
             Some(_) => "does not meet the app's `constraints`".to_owned(),
             None if !status.facts.has(MOUNTS) => "has an agent that is too old; upgrade it".to_owned(),
-            None if !has_room(&self.view, node, spec, reserved) => match replicas_to_fit(&self.view, node, spec) {
-                1 if size_to_fit(&self.view, spec) != spec.resources => {
-                    "has too little free CPU or memory for the app's last good revision (wait until the new one works)"
-                        .to_owned()
-                }
-                1 => "has too little free CPU or memory for the app's `resources`".to_owned(),
-                replicas => {
-                    format!("has too little free CPU or memory for the app's {replicas} replicas (scale it down first)")
-                }
-            },
+            None if !has_room(&self.view, node, spec, reserved) => describe_lack(&self.view, node, spec),
             None => {
                 self.take_room(node, bytes)?;
                 self.reserved.insert(node, reserved + spec.resources);
@@ -291,4 +282,21 @@ pub(super) fn has_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec, res
     let kept = kept_against(view, node, view.model.app_named(spec).map(|app| app.id), spec.priority);
     let needed = size_to_fit(view, spec).times(replicas_to_fit(view, node, spec));
     (needed + reserved + kept).fits(&(view.free_on(node) + obtainable_room(view, node, spec)))
+}
+
+fn describe_lack(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> String {
+    let need = match replicas_to_fit(view, node, spec) {
+        1 if size_to_fit(view, spec) != spec.resources => {
+            "last good revision (wait until the new one works)".to_owned()
+        }
+        1 => "`resources`".to_owned(),
+        replicas => format!("{replicas} replicas (scale it down first)"),
+    };
+    let kept = match usable_room(view, node, spec) == view.free_on(node) {
+        true => String::new(),
+        false => {
+            format!(", beside the room that is kept for other apps (see `bellows explain {}`)", view.node_name(node))
+        }
+    };
+    format!("has too little free CPU or memory for the app's {need}{kept}")
 }

@@ -45,7 +45,7 @@ pub fn ended(ctx: &mut LeaderContext<'_>, node: NodeId, report: ReplicaReport, e
         None => {
             // It may have ended between two leaders.
             if end.reason.code != ROOM {
-                own_room::keep_for_replacement(ctx, report.app, node);
+                own_room::keep_for_replacement(ctx, report.app, node, report.reserved);
             }
             terminated::remember_report(ctx, node, report, end);
         }

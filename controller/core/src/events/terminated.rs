@@ -61,7 +61,7 @@ fn end_replica(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, end: Termination,
         }
     }
     if why.code != ROOM && own_room::leaves_room_to_own_app(&ctx.view(), &replica) {
-        own_room::keep_for_replacement(ctx, app, node);
+        own_room::keep_for_replacement(ctx, app, node, replica.declared_resources());
     }
     if why.code == ROOM && replica.is_standby() {
         standby::postpone_refill(ctx, app, standby::REFILL_AFTER_EVICTION);

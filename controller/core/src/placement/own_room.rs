@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::filters::{Filter, out_of_service};
 use bellows_types::{KeptRoom, Millis, Resources, Timestamp};
 
 use crate::context::{ClusterView, LeaderContext};
@@ -32,31 +33,35 @@ pub fn leaves_room_to_own_app(view: &ClusterView<'_>, replica: &Replica) -> bool
 
 /// Lets an app use the room of its replica that has just ended, and keeps that room while it waits for its back-off. An app with a volume
 /// can start nowhere else, so it may also wait for a new volume or for further room.
-pub fn keep_for_replacement(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeId) {
+pub fn keep_for_replacement(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeId, size: Resources) {
     ctx.state.replacing.insert(app);
     let Some(declared) = ctx.model.apps.get(&app) else { return };
     let retry = ctx.state.apps.get(&app).and_then(|status| status.backoff.delay.retry_at.last().copied());
     let retry = retry.filter(|at| *at > ctx.now);
     if declared.has_volumes() || retry.is_some() {
         let node = ctx.model.volume_node(&declared.serving().spec).unwrap_or(node);
-        keep_one_more(ctx, app, node, retry.unwrap_or(ctx.now));
+        keep_one_more(ctx, app, node, size, retry.unwrap_or(ctx.now));
     }
 }
 
 /// Keeps the room that rebalancing frees for an app on the node of its volumes.
 pub fn keep_while_freed(ctx: &mut LeaderContext<'_>, app: AppId) {
-    if let Some(home) = ctx.model.apps.get(&app).and_then(|declared| ctx.model.volume_node(&declared.serving().spec)) {
-        keep_one_more(ctx, app, home, ctx.now).is_being_freed = true;
+    let Some(spec) = ctx.model.apps.get(&app).map(|declared| &declared.serving().spec) else { return };
+    if let Some(home) = ctx.model.volume_node(spec) {
+        keep_one_more(ctx, app, home, spec.resources, ctx.now);
     }
 }
 
 /// Keeps room for one replica more than the app has on the node, until shortly after `start`.
-fn keep_one_more<'c>(ctx: &'c mut LeaderContext<'_>, app: AppId, node: NodeId, start: Timestamp) -> &'c mut KeptPlaces {
+fn keep_one_more(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeId, size: Resources, start: Timestamp) {
     let replicas = ctx.view().replicas_on(app, node) + 1;
+    let kept = ctx.state.kept.places.entry(app).or_default().entry(node).or_default();
+    *kept = KeptPlaces {
+        replicas: kept.replicas.max(replicas),
+        size: kept.size.max(size),
+        until: kept.until.max(start + KEPT_FOR),
+    };
     ctx.state.to_plan.insert(app);
-    let places = ctx.state.kept.places.entry(app).or_default().entry(node).or_default();
-    (places.replicas, places.until) = (places.replicas.max(replicas), places.until.max(start + KEPT_FOR));
-    places
 }
 
 /// Notes a release that gives an app with a volume less room than the revision that worked. A rollback needs the difference.
@@ -119,7 +124,7 @@ fn update_app(ctx: &mut LeaderContext<'_>, app: AppId) {
     ctx.state.allowance_changes.extend(changed);
 }
 
-/// Leaves out the places that have expired, and those for replicas that the app has again or does not need.
+/// Leaves out the places that have expired or that the app cannot use, and those for replicas that the app has again or does not need.
 fn places_still_needed(
     view: &ClusterView<'_>,
     declared: &App,
@@ -135,7 +140,9 @@ fn places_still_needed(
     }
     places.retain(|node, kept| {
         let present = view.replicas_on(app, *node);
-        let lacking = if view.now < kept.until { kept.replicas.saturating_sub(present).min(missing) } else { 0 };
+        let is_usable = matches!(out_of_service(view, *node, &declared.serving().spec), None | Some(Filter::NotUp));
+        let lacking =
+            if is_usable && view.now < kept.until { kept.replicas.saturating_sub(present).min(missing) } else { 0 };
         (kept.replicas, missing) = (present + lacking, missing - lacking);
         lacking > 0
     });
@@ -151,9 +158,7 @@ fn amounts(
 ) -> BTreeMap<NodeId, KeptAmount> {
     let (app, spec) = (declared.id, &declared.serving().spec);
     let for_places = |(node, kept): (&NodeId, &KeptPlaces)| {
-        // A larger revision may never fit, so it keeps only what the previous one had.
-        let previous = declared.fallback().filter(|_| !kept.is_being_freed);
-        let size = previous.map_or(spec.resources, |good| good.spec.resources.min(spec.resources));
+        let size = kept.size.min(spec.resources);
         let lacking = size.times(kept.replicas - view.replicas_on(app, *node));
         (*node, KeptAmount { total: size.times(kept.replicas), lacking })
     };

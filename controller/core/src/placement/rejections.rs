@@ -151,7 +151,9 @@ impl RejectedNodes {
                 let (requested, free, capacity) = (spec.resources.memory, self.free.memory, self.capacity.memory);
                 room_remedy("resources.memory", "memory", requested > capacity, (requested, free, capacity))
             }
-            Filter::Promised => "wait until that app has started, add a node, or raise `priority`".to_owned(),
+            Filter::Promised => format!(
+                "wait until that app has started (see `bellows explain {first}`), add a node, or raise `priority`"
+            ),
             Filter::MaxPerNode => "raise `max_per_node`, or add nodes".to_owned(),
             Filter::NoSpreadLabel => "start these agents with that label (`--label`), or change `spread.by`".to_owned(),
             Filter::Spread => "free room in the other zones, raise `max_skew`, or set `when_full: relax`".to_owned(),

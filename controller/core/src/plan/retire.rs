@@ -13,6 +13,7 @@ use crate::rules::{RetirementCost, retirement_cost};
 use crate::state::replica::{
     OwnershipStatus, Reachability, Replica, ReplicaRole, ReplicaSlot, Retirement, RetirementCause, RetirementStage,
 };
+use bellows_types::reason::SCALE_DOWN;
 use bellows_types::reason::{ROOM, Reason};
 use bellows_types::time::Timestamp;
 
@@ -55,12 +56,12 @@ fn retirement_reason(view: &ClusterView<'_>, slot: ReplicaSlot, current: bool) -
     let app = replica.app;
     if current && view.model.apps.get(&app).is_some_and(|declared| view.is_paused(declared)) {
         let text = "its volume is being moved or restored; see `bellows operation ls`";
-        return (RetirementCause::Surplus, Reason::new("scale_down", text));
+        return (RetirementCause::Surplus, Reason::new(SCALE_DOWN, text));
     }
     if current {
         let running = view.state.apps.get(&app).map_or(0, |status| status.counts.current);
         let text = format!("{} wanted, {running} running; {}", view.wanted(app), cost_text(replica));
-        return (RetirementCause::Surplus, Reason::new("scale_down", text));
+        return (RetirementCause::Surplus, Reason::new(SCALE_DOWN, text));
     }
     if drain_deadline(view, replica.node).is_some() {
         let state = if replica.was_never_ready() { "it was never ready" } else { "its replacement is ready" };

@@ -20,7 +20,7 @@ use crate::state::replica::{OwnershipStatus, Replica, ReplicaRole, ReplicaSlot, 
 use crate::state::standby::ReplicaStandby;
 use bellows_types::app::{StandbyMode, StandbyTerms};
 use bellows_types::capability::STANDBY;
-use bellows_types::reason::{ROOM, Reason};
+use bellows_types::reason::{ROOM, Reason, SCALE_DOWN};
 use bellows_types::report::{StandbyReport, StandbyState};
 use bellows_types::units::Millis;
 
@@ -305,10 +305,8 @@ fn retire_extra(ctx: &mut LeaderContext<'_>, declared: &App) {
         Some(StandbyState::NoRoom) if is_missed && excludes_others(replica) => {
             Some((slot, Reason::new(ROOM, "its node has no room to wake it")))
         }
-        _ if view.is_paused(declared) => {
-            Some((slot, Reason::new("scale_down", "its volume is being moved or restored")))
-        }
-        _ if place >= target => Some((slot, Reason::new("scale_down", format!("{target} wanted in standby")))),
+        _ if view.is_paused(declared) => Some((slot, Reason::new(SCALE_DOWN, "its volume is being moved or restored"))),
+        _ if place >= target => Some((slot, Reason::new(SCALE_DOWN, format!("{target} wanted in standby")))),
         _ => None,
     };
     let extra: Vec<_> = (0..).zip(ranked(&view, app)).filter_map(reason).collect();

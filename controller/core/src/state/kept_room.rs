@@ -11,8 +11,8 @@ pub struct KeptPlaces {
     /// Includes those that are there.
     pub replicas: u32,
     pub until: Timestamp,
-    /// Rebalancing frees the room, so it may be more than the app had.
-    pub is_being_freed: bool,
+    /// Of each replica. A larger revision gets no more, because it may never fit, or take what is kept for others.
+    pub size: Resources,
 }
 
 /// The room of one app on one node.

@@ -4,7 +4,9 @@ use super::View;
 use super::explain::Answer;
 use crate::ids::NodeId;
 use crate::plan::rollout::drain_progress;
+use crate::state::kept_room::KeptAmount;
 use crate::state::node::{Liveness, NodeStatus};
+use bellows_types::Resources;
 use bellows_types::reason::count;
 
 impl View<'_> {
@@ -38,6 +40,7 @@ impl View<'_> {
             _ => format!("last heard {} ago", now - status.heard),
         }];
         facts.extend(overload_fact(status));
+        facts.extend(self.kept_room_facts(id));
         facts.extend(self.pool_fact(id));
         facts.extend(self.cluster().and_then(|cluster| drain_progress(&cluster, id, status)));
         let (losses, until) = status.recent_losses;
@@ -49,6 +52,18 @@ impl View<'_> {
             facts.push("a second agent with its identity has connected; the first one is being probed".to_owned());
         }
         facts
+    }
+
+    fn kept_room_facts(&self, id: NodeId) -> Vec<String> {
+        let kept = self.cluster().into_iter().flat_map(|cluster| cluster.state.kept.on(id));
+        let fact = |(app, KeptAmount { lacking, .. })| {
+            let spec = &self.model().apps.get(&app).filter(|_| lacking != Resources::default())?.current.spec;
+            Some(format!(
+                "{} CPU and {} memory are kept for app {}/{}, which has no replica in them now",
+                lacking.cpu, lacking.memory, spec.tenant, spec.name
+            ))
+        };
+        kept.filter_map(fact).collect()
     }
 
     pub fn explain_removed_node(&self, id: NodeId) -> Option<Answer> {

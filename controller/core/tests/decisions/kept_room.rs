@@ -9,7 +9,7 @@ use bellows_types::{AppSpec, KeptRoom, Millis};
 
 use crate::restored_volumes::{apply_with_new_volume, db, set_file, shared_db};
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, elastic, resources, scale};
+use crate::support::app::{app, apply, digest, elastic, resources, scale};
 
 const HOME: NodeId = NodeId(1);
 
@@ -135,6 +135,9 @@ fn a_new_volume_is_not_put_into_the_room_that_a_move_needs() {
     other.mounts.volumes[0].name = "other".to_owned();
     let outcome = cluster.request(apply(other));
     assert!(format!("{outcome:?}").contains("n2 has too little free CPU or memory"), "{outcome:?}");
+    assert!(format!("{outcome:?}").contains("kept for other apps (see `bellows explain n2`)"), "{outcome:?}");
+    let explained = format!("{:?}", cluster.core.view().explain_node(NodeId(2)));
+    assert!(explained.contains("2000m CPU and 128 MiB memory are kept for app default/db"), "{explained}");
 }
 
 #[test]
@@ -191,4 +194,33 @@ fn a_revision_that_is_too_large_keeps_only_the_room_of_the_previous_one() {
     cluster.request(apply(waiting()));
     cluster.run(Millis(3_000));
     assert_eq!((count(&cluster, "db"), count(&cluster, "waiting")), (0, 2));
+}
+
+#[test]
+fn no_room_is_kept_on_a_node_that_the_app_may_no_longer_use() {
+    let mut cluster = cluster();
+    cluster.agents.entry(HOME).or_default().crashes = Some((digest("bad"), Millis(300)));
+    cluster.request(apply(AppSpec { image: "bad".to_owned(), ..app("db", 1) }));
+    cluster.request(apply(waiting()));
+    cluster.run(Millis(10_000));
+    assert_eq!(count(&cluster, "waiting"), 3);
+    let mut constraints = waiting().constraints;
+    constraints[0].operator = ConstraintOperator::NotExists;
+    cluster.request(apply(AppSpec { constraints, ..app("db", 1) }));
+    cluster.run(Millis(1_000));
+    assert_eq!(count(&cluster, "waiting"), 4);
+}
+
+#[test]
+fn an_app_does_not_grow_into_the_room_that_is_kept_for_an_equal() {
+    let mut cluster = cluster();
+    cluster.agents.entry(HOME).or_default().crashes = Some((digest("bad"), Millis(300)));
+    cluster.request(apply(AppSpec { resources: resources(1_500, 128), ..app("db", 1) }));
+    cluster.request(apply(AppSpec { image: "bad".to_owned(), ..app("web", 1) }));
+    cluster.run(Millis(8_000));
+    crash(&mut cluster, "db", 1);
+    cluster.run(Millis(100));
+    cluster.request(apply(AppSpec { resources: resources(1_000, 128), ..app("web", 1) }));
+    cluster.run(Millis(60_000));
+    assert_eq!((count(&cluster, "db"), count(&cluster, "web")), (1, 0));
 }
