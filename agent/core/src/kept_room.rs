@@ -1,4 +1,4 @@
-//! Room that wakes and allowances must leave to other apps. The leader counts it for its own orders. Without a leader, it stays kept.
+//! Room that wakes and allowances must leave to other apps. The leader counts it for its own orders. Its last list holds while there is no leader.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::ids::{AppId, ReplicaId};
 use crate::replica::ManagedReplica;
 use crate::units::{Millis, Resources, Timestamp};
 
-/// The leader's order for a replica arrives within this time after it has released the room, or acknowledged an end.
+/// The leader's order for a replica arrives within this time after it has released the room, or after the previous one has ended.
 const ORDER_FOLLOWS_WITHIN: Millis = Millis(1_000);
 /// The agent waits this long for the list of a new session. A leader that keeps no room sends none.
 const WAIT_FOR_LIST: Millis = Millis(2_000);
@@ -28,8 +28,7 @@ pub(crate) struct RoomOfOthers {
 struct RoomOfEnded {
     app: AppId,
     size: Resources,
-    /// `None` until a leader has acknowledged the end.
-    until: Option<Timestamp>,
+    until: Timestamp,
 }
 
 impl RoomOfOthers {
@@ -55,10 +54,6 @@ impl RoomOfOthers {
         self.expire_at(now + WAIT_FOR_LIST);
     }
 
-    pub(crate) fn end_acknowledged(&mut self, now: Timestamp, id: ReplicaId) {
-        self.ended.entry(id).and_modify(|room| room.until = Some(now + ORDER_FOLLOWS_WITHIN));
-    }
-
     fn expire_at(&mut self, latest: Timestamp) {
         self.listed.iter_mut().for_each(|(_, until)| *until = Some(until.map_or(latest, |until| until.min(latest))));
     }
@@ -68,10 +63,7 @@ impl RoomOfOthers {
     }
 
     fn ended(&self, now: Timestamp) -> impl Iterator<Item = (AppId, Resources)> {
-        self.ended
-            .values()
-            .filter(move |room| room.until.is_none_or(|until| now < until))
-            .map(|room| (room.app, room.size))
+        self.ended.values().filter(move |room| now < room.until).map(|room| (room.app, room.size))
     }
 
     pub(crate) fn replica_created(&mut self, now: Timestamp, app: AppId) {
@@ -82,7 +74,7 @@ impl RoomOfOthers {
     }
 
     fn forget_expired(&mut self, now: Timestamp) {
-        self.ended.retain(|_, room| room.until.is_none_or(|until| now < until));
+        self.ended.retain(|_, room| now < room.until);
     }
 }
 
@@ -92,7 +84,10 @@ impl AgentCore {
         self.kept.forget_expired(now);
         let is_replaced = ![ROOM, SCALE_DOWN].contains(&reason_code);
         if let Some(replica) = self.replicas.get(&id).filter(|replica| is_replaced && !replica.is_standby()) {
-            self.kept.ended.insert(id, RoomOfEnded { app: replica.app, size: replica.spec.resources, until: None });
+            self.kept.ended.insert(
+                id,
+                RoomOfEnded { app: replica.app, size: replica.spec.resources, until: now + ORDER_FOLLOWS_WITHIN },
+            );
         }
     }
 

@@ -102,7 +102,7 @@ impl AgentCore {
     fn forget(&mut self, now: Timestamp, id: ReplicaId) {
         let Some(replica) = self.replicas.remove(&id) else { return };
         self.unreported.remove(&id);
-        self.kept.end_acknowledged(now, id);
+
         self.remember(replica.report(now));
         self.persist(Record::Forgotten { replica: id });
         let last = replica.observed.attempt;

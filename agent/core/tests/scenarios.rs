@@ -49,6 +49,7 @@ scenario!(kept_room_after_a_restart);
 scenario!(kept_room_and_allowances);
 scenario!(kept_room_and_starts);
 scenario!(kept_room_and_wakes);
+scenario!(kept_room_without_a_leader);
 scenario!(unsubscribe_after_an_hour);
 scenario!(health_checks);
 scenario!(freeze);

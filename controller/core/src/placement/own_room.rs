@@ -98,11 +98,19 @@ pub fn update(ctx: &mut LeaderContext<'_>) {
     }
 }
 
-/// Releases the room of replicas that the app has just started on another node.
+/// Releases the room of replicas that the app has just started on another node, and keeps that of one that stops before its successor starts.
 pub fn app_planned(ctx: &mut LeaderContext<'_>, app: AppId) {
-    if ctx.state.kept.has_app(app) {
+    if ctx.state.kept.has_app(app) || replaced_replica(&ctx.view(), app).is_some() {
         update_app(ctx, app);
     }
+}
+
+/// Returns the replica of an app with a volume that is ending for a release. Its agent must know that, because the leader may be gone by its end.
+fn replaced_replica<'a>(view: &ClusterView<'a>, app: AppId) -> Option<&'a Replica> {
+    let status = view.state.apps.get(&app).filter(|status| !status.volumes.is_empty())?;
+    let mut retiring = status.retiring.iter().filter_map(|id| view.state.replicas.get(*id));
+    let stops_first = view.model.apps.get(&app).is_some_and(App::stops_first);
+    retiring.find(|replica| stops_first && leaves_room_to_own_app(view, replica) && view.needed(app) > 0)
 }
 
 fn update_app(ctx: &mut LeaderContext<'_>, app: AppId) {
@@ -169,6 +177,9 @@ fn amounts(
         let lacking = total - reserved_by(view, app, node);
         *most = KeptAmount { total: most.total.max(total), lacking: most.lacking.max(lacking) };
     };
+    if let Some(old) = replaced_replica(view, app) {
+        keep(home, old.declared_resources().min(spec.resources));
+    }
     if is_shrinking {
         keep(home, declared.fallback().unwrap_or(&declared.current).spec.resources);
     }

@@ -224,3 +224,19 @@ fn an_app_does_not_grow_into_the_room_that_is_kept_for_an_equal() {
     cluster.run(Millis(60_000));
     assert_eq!((count(&cluster, "db"), count(&cluster, "web")), (1, 0));
 }
+
+#[test]
+fn the_agent_knows_before_a_replica_with_a_volume_ends_that_it_is_replaced() {
+    let mut cluster = cluster();
+    cluster.agents.entry(HOME).or_default().stop_takes = Millis(5_000);
+    apply_with_new_volume(&mut cluster, db("one"));
+    cluster.run(Millis(8_000));
+    cluster.request(apply(db("two")));
+    let expected = [KeptRoom { app: cluster.app("db"), total: db("one").resources, open_to: Vec::new() }];
+    for _ in 0..8 {
+        cluster.run(Millis(500));
+        assert_eq!(cluster.agents[&HOME].kept, expected);
+    }
+    cluster.run(Millis(5_000));
+    assert_eq!((count(&cluster, "db"), cluster.agents[&HOME].kept.len()), (1, 0));
+}
