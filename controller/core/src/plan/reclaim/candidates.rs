@@ -260,6 +260,11 @@ pub(super) fn is_in_long_job(view: &ClusterView<'_>, replica: &Replica) -> bool 
     })
 }
 
+/// A replica in standby may have to read its memory back before it ends, and have its whole `stop_grace` for that.
+pub(super) fn is_slow_to_stop(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    replica.is_standby() && replica.retirement.as_ref().is_some_and(|one| view.now >= one.since + LONG_JOB)
+}
+
 pub(super) fn is_about_to_end(view: &ClusterView<'_>, replica: &Replica) -> bool {
     let Some(retirement) = replica.retirement.as_deref() else { return false };
     let was_confirmed_idle = retirement.stage == RetirementStage::StoppingIfIdle;

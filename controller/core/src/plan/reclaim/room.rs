@@ -8,7 +8,9 @@ use crate::placement::own_room::leaves_room_to_own_app;
 use bellows_types::report::StandbyState;
 use bellows_types::units::{Millis, Resources};
 
-use super::candidates::{IDLE_FOR_OTHERS, Spare, Victim, VictimKind, candidates, is_about_to_end, is_in_long_job};
+use super::candidates::{
+    IDLE_FOR_OTHERS, Spare, Victim, VictimKind, candidates, is_about_to_end, is_in_long_job, is_slow_to_stop,
+};
 use super::{RoomClaim, Urgency};
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
@@ -60,6 +62,7 @@ impl Reclaimable {
             for replica in retiring.filter(|replica| {
                 is_about_to_end(view, replica)
                     && !(status.is_worker && is_in_long_job(view, replica))
+                    && !is_slow_to_stop(view, replica)
                     && !(has_volumes && leaves_room_to_own_app(view, replica))
             }) {
                 if replica.retirement.as_ref().is_some_and(|one| one.cause == RetirementCause::Preempted) {
