@@ -102,7 +102,9 @@ async fn has_celery_binding(redis: &mut MultiplexedConnection, list: &str) -> Re
 }
 
 fn failure(source: &RedisSource, error: &redis::RedisError) -> String {
-    let advice = if error.is_io_error() || error.kind() == redis::ErrorKind::Parse {
+    let advice = if error.to_string().contains("CertificateRequired") {
+        "; Bellows sends no client certificate, so set `tls-auth-clients no` or `optional` there"
+    } else if error.is_io_error() || error.kind() == redis::ErrorKind::Parse {
         "; check that it runs, `tls`, and that an app's port has `protocol: tcp`"
     } else {
         ""

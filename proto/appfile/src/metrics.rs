@@ -69,12 +69,17 @@ fn target() -> ValueFormat<u64> {
     ValueFormat::new(
         |field, problems| {
             let milli = if let YamlValue::Plain(text) = &field.node.value {
-                metric_milli(&text.replace('_', "")).ok()
+                let text = text.replace('_', "");
+                // Rounding a small target would change the number of replicas severalfold.
+                let is_exact = |milli: &u64| MetricValue(*milli).to_string().parse::<f64>() == text.parse();
+                metric_milli(&text).ok().filter(is_exact)
             } else {
                 None
             };
             let valid = milli.filter(|milli| bounds::METRIC_TARGET_MILLI.contains(*milli));
-            valid.or_else(|| field.expected(problems, "a number above 0, for example 10 or 0.5"))
+            valid.or_else(|| {
+                field.expected(problems, "a number above 0 with at most three decimals, for example 10 or 0.5")
+            })
         },
         |milli| MetricValue(*milli).to_string(),
         json!({ "type": "number", "exclusiveMinimum": 0, "maximum": bounds::METRIC_TARGET_MILLI.max / 1_000 }),

@@ -35,6 +35,11 @@ const INVALID: &[(&str, &str, bool)] = &[
         "name: web\nimage: web\npolicy: {min: 0, max: 1, metrics: [{name: m, target: 1, http: {url: 'http://api', ca: {secret: ca}}}]}\n",
         false,
     ),
+    (
+        "target that would be rounded",
+        "name: web\nimage: web\npolicy: {min: 0, max: 1, metrics: [{name: m, target: 0.0005, pushed: {max_age: 1m}}]}\n",
+        false,
+    ),
     ("absurd count", "name: web\nimage: web\nreplicas: 99999999999999999999\n", true),
     ("fractional count", "name: web\nimage: web\nreplicas: 1.5\n", true),
     ("count in words", "name: web\nimage: web\nreplicas: three\n", true),

@@ -149,7 +149,7 @@ fn print(data: &RecoveredData, written: Option<&Path>, globals: &Globals) -> Res
         None => "Nothing was changed.".to_owned(),
     };
     let text = format!(
-        "Cluster {cluster}: {apps} apps and {nodes} nodes as of {time}, {age} ago. Later changes are missing.\n{next}"
+        "Cluster {cluster}: {apps} apps and {nodes} nodes as of {time}, {age} ago. Later changes are missing, and overrides and pushed metrics of that time hold again.\n{next}"
     );
     output::result(globals, data, &text)
 }
