@@ -3,9 +3,9 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::filters::{Filter, out_of_service};
 use bellows_types::{KeptRoom, Millis, Resources, Timestamp};
 
+use super::filters::{Filter, out_of_service};
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::{AppId, NodeId};
 use crate::model::App;

@@ -60,10 +60,9 @@ impl Reclaimable {
             let has_volumes = !status.volumes.is_empty();
             let retiring = status.retiring.iter().filter_map(|id| view.state.replicas.get(*id));
             for replica in retiring.filter(|replica| {
-                is_about_to_end(view, replica)
-                    && !(status.is_worker && is_in_long_job(view, replica))
-                    && !is_slow_to_stop(view, replica)
-                    && !(has_volumes && leaves_room_to_own_app(view, replica))
+                let is_slow = is_slow_to_stop(view, replica) || (status.is_worker && is_in_long_job(view, replica));
+                let is_kept = has_volumes && leaves_room_to_own_app(view, replica);
+                is_about_to_end(view, replica) && !is_slow && !is_kept
             }) {
                 if replica.retirement.as_ref().is_some_and(|one| one.cause == RetirementCause::Preempted) {
                     found.preempted.entry(replica.node).or_default().insert(*app);
