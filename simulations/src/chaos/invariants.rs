@@ -368,7 +368,8 @@ impl Simulation {
         let chosen = |retire: &Retirement| {
             retire.cause == RetirementCause::Surplus && retire.since == self.controllers[number].core.now()
         };
-        let surplus = victim.retirement.as_deref().is_some_and(chosen) && !victim.is_standby();
+        // One that is in standby, or waits for room to wake, is not in rotation.
+        let surplus = victim.retirement.as_deref().is_some_and(chosen) && victim.is_awake();
         let Some(seen) = cluster.apps.get(&victim.app).filter(|_| surplus && victim.role == ReplicaRole::Current)
         else {
             return;
