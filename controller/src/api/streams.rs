@@ -85,8 +85,7 @@ impl ProgressReporter {
 }
 
 async fn progress(driver: &Handle, request: &wire::AwaitRequest) -> Result<wire::AwaitProgress, Status> {
-    let (tenant, app, generation) = (request.tenant.clone(), request.app.clone(), request.generation);
-    driver.query(|reply| Query::Settled { tenant, app, generation, revision: request.revision, reply }).await
+    driver.query(|reply| Query::Settled { request: request.clone(), reply }).await
 }
 
 /// Streams events after a sequence. With `follow`, it continues with new ones.

@@ -147,11 +147,7 @@ pub(crate) enum Query {
     Nodes(Reply<Vec<proto::Node>>),
     Status(Reply<proto::StatusResponse>),
     Settled {
-        tenant: String,
-        app: String,
-        generation: u64,
-        /// The answer is an error if this revision was rolled back. 0: it is not.
-        revision: u32,
+        request: proto::AwaitRequest,
         reply: Reply<proto::AwaitProgress>,
     },
     Explain {

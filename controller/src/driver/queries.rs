@@ -37,9 +37,7 @@ impl Driver {
             }
             Query::Nodes(reply) => drop(reply.send(self.require_leader().map(|()| view::nodes(self.core.view())))),
             Query::Status(reply) => drop(reply.send(Ok(self.status()))),
-            Query::Settled { tenant, app, generation, revision, reply } => {
-                drop(reply.send(self.settled(&tenant, &app, Generation(generation), RevisionNumber(revision))));
-            }
+            Query::Settled { request, reply } => drop(reply.send(self.settled(&request))),
             Query::Explain { tenant, subject, reply } => drop(reply.send(self.explain(&tenant, &subject))),
             Query::ConfirmLeadership(reply) => self.confirm_leadership(reply),
             Query::WriteDelay(reply) => drop(reply.send(Ok(self.writer.delay()))),
@@ -85,15 +83,15 @@ impl Driver {
         })
     }
 
-    fn settled(
-        &self,
-        tenant: &str,
-        name: &str,
-        generation: Generation,
-        revision: RevisionNumber,
-    ) -> QueryResult<wire::AwaitProgress> {
+    fn settled(&self, request: &wire::AwaitRequest) -> QueryResult<wire::AwaitProgress> {
         self.require_leader()?;
-        let app = self.find_app(tenant, name)?;
+        let name = &request.app;
+        let is_removed = |id: &AppId| id.0 > 0 && !self.core.model().apps.contains_key(id);
+        let app = match Some(AppId(request.removed_id)).filter(is_removed) {
+            Some(removed) => removed,
+            None => self.find_app(&request.tenant, name)?,
+        };
+        let revision = RevisionNumber(request.revision);
         let view = self.core.view();
         if let Some(back) = view.rolled_back(app, revision).filter(|_| revision.0 > 0) {
             let cause = match back.by.as_str() {
@@ -105,7 +103,7 @@ impl Driver {
                 back.number
             )));
         }
-        let settled = match view.settled(app, generation) {
+        let settled = match view.settled(app, Generation(request.generation)) {
             // A later generation also counts.
             Settled::Superseded(later) => view.settled(app, later),
             settled => settled,

@@ -36,6 +36,7 @@ impl WaitFlags {
     }
 }
 
+#[derive(Default)]
 pub struct WaitTarget<'a> {
     pub tenant: &'a str,
     pub app: &'a str,
@@ -44,6 +45,8 @@ pub struct WaitTarget<'a> {
     pub revision: u32,
     /// The app must still be settled after [`CONFIRMATION_DELAY`].
     pub confirm: bool,
+    /// Set for an app that was removed. A new leader does not know its name, and another app may take that.
+    pub removed_id: Option<u32>,
 }
 
 /// An app without a port or a check is ready as soon as it runs, even if it exits at once.
@@ -180,6 +183,7 @@ async fn follow_progress(
         app: target.app.to_owned(),
         generation: target.generation,
         revision: target.revision,
+        removed_id: target.removed_id.unwrap_or_default(),
     };
     let mut must_confirm = target.confirm;
     loop {

@@ -54,7 +54,7 @@ pub async fn until_settled(
     app: String,
     generation: u64,
 ) -> Result<(), Failure> {
-    let request = wire::AwaitRequest { tenant, app, generation, revision: 0 };
+    let request = wire::AwaitRequest { tenant, app, generation, ..Default::default() };
     let mut progress = connection.call(async |client| client.r#await(request.clone()).await).await?;
     while let Some(step) = progress.next().await {
         if step.map_err(|status| connection::failure(&status))?.settled {

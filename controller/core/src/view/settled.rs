@@ -6,7 +6,6 @@ use super::View;
 use crate::context::LEADER;
 use crate::ids::{AppId, Generation, RevisionNumber};
 use crate::model::Revision;
-use crate::state::cluster::ClusterState;
 use bellows_types::reason::count;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -33,17 +32,16 @@ impl View<'_> {
     /// Returns whether a generation of an app is settled. A removed app is settled when none of its replicas runs.
     pub fn settled(&self, app: AppId, generation: Generation) -> Settled {
         let Some(status) = self.app_status(app) else {
-            let complete = self.state().is_some_and(ClusterState::is_accounted);
-            if complete && !self.model().apps.contains_key(&app) {
-                // Removed before this leader's time, and no node runs a replica of it.
-                return Settled::Yes;
+            if self.state().is_some() && !self.model().apps.contains_key(&app) {
+                // Removed before this leader's time, and no node has reported a replica of it.
+                return self.settled_when_all_have_reported();
             }
             return Settled::NotYet("this controller is not the leader, or does not know the app yet".to_owned());
         };
         let counts = status.counts;
         let Some(declared) = self.model().apps.get(&app) else {
             return match counts.alive() + counts.lost + counts.held {
-                0 => Settled::Yes,
+                0 => self.settled_when_all_have_reported(),
                 left => Settled::NotYet(format!("{} left", count(left, "replica is", "replicas are"))),
             };
         };
@@ -81,11 +79,20 @@ impl View<'_> {
             return Settled::NotYet(why + &failure);
         }
         match (counts.alive() - counts.standby).saturating_sub(wanted) {
+            0 if wanted == 0 || status.assumed > counts.alive() => self.settled_when_all_have_reported(),
             0 => Settled::Yes,
             surplus => {
                 let surplus = count(surplus, "other has", "others have");
                 Settled::NotYet(format!("{wanted} replicas are ready, {surplus} not stopped yet"))
             }
+        }
+    }
+
+    /// A node that has not reported to a new leader may run replicas that have to stop.
+    fn settled_when_all_have_reported(&self) -> Settled {
+        match self.cluster().is_some_and(|cluster| cluster.may_miss_replicas()) {
+            true => Settled::NotYet("some nodes have not reported their replicas to the new leader yet".to_owned()),
+            false => Settled::Yes,
         }
     }
 }

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use bellows_core::Config;
-use bellows_core::ids::NodeId;
+use bellows_core::ids::{Generation, NodeId};
 use bellows_core::view::rows::AppRow;
 use bellows_core::view::settled::Settled;
 use bellows_types::app::{AppSpec, Scale, ScalingPolicy};
 use bellows_types::{Bytes, ExitStatus, Millis, Permille, ReplicaReport};
 
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, elastic, resources, route};
+use crate::support::app::{app, apply, elastic, remove, resources, route, scale};
 
 fn running(spec: AppSpec) -> TestCluster {
     let mut cluster = TestCluster::new(Config::default());
@@ -162,4 +162,35 @@ fn a_node_that_is_avoided_for_other_programs_on_its_machine_says_so() {
     let mut replicas = cluster.agents[&NodeId(1)].replicas.values();
     let reason = &replicas.next().expect("the replica runs on the light node").report.reason.text;
     assert!(reason.ends_with("next best hot with load 0‰ (overloaded)"), "{reason}");
+}
+
+#[test]
+fn a_wait_for_stops_includes_nodes_that_have_not_reported_to_a_new_leader() {
+    let cases = [
+        (remove("web"), 0, false),
+        (remove("web"), 0, true),
+        (scale("web", 0), 0, false),
+        (scale("web", 0), 0, true),
+        (scale("web", 1), 1, false),
+    ];
+    for (request, left, changes_leader_again) in cases {
+        let mut cluster = running(AppSpec { max_per_node: Some(1), ..app("web", 2) });
+        let late = cluster.join("n2", resources(4_000, 4_096), BTreeMap::new());
+        cluster.run(Millis(10_000));
+        let web = cluster.app("web");
+        let generation = Generation(cluster.generation("web").0 + 1);
+        cluster.agents.entry(late).or_default().silent = true;
+        cluster.elect_leader();
+        cluster.request(request);
+        cluster.run(Millis(3_000));
+        if changes_leader_again {
+            cluster.elect_leader();
+        }
+        cluster.run(Millis(3_000));
+        let settled = format!("{:?}", cluster.core.view().settled(web, generation));
+        assert!(settled.contains("have not reported"), "{settled}");
+        cluster.wake(late);
+        cluster.run(Millis(3_000));
+        assert_eq!((cluster.core.view().settled(web, generation), cluster.running(web).len()), (Settled::Yes, left));
+    }
 }

@@ -201,6 +201,7 @@ fn wait_target<'a>(spec: &'a AppSpec, response: &AppChanged) -> WaitTarget<'a> {
         generation: response.generation,
         revision: response.revision,
         confirm,
+        removed_id: None,
     }
 }
 

@@ -100,7 +100,7 @@ pub async fn run(command: RevisionCommand, globals: &Globals) -> Result<(), Fail
     let revision = response.revision;
     let mut change = views::change(response, tenant, &app);
     if flags.wait {
-        let target = WaitTarget { tenant, app: &app, generation: change.generation, revision, confirm: false };
+        let target = WaitTarget { tenant, app: &app, generation: change.generation, revision, ..Default::default() };
         change.waited = Some(waiting::until_settled(connection, &target, &flags, globals, started).await?);
     }
     let (action, ready) = (
@@ -120,7 +120,7 @@ async fn wait(
     for app in apps {
         let all = list(connection, tenant, app).await?;
         let revision = all.revisions.first().map_or(0, |newest| newest.number);
-        targets.push(WaitTarget { tenant, app, generation: all.generation, revision, confirm: false });
+        targets.push(WaitTarget { tenant, app, generation: all.generation, revision, ..Default::default() });
     }
     let (mut rows, mut lines) = (Vec::new(), Vec::new());
     for (app, waited) in

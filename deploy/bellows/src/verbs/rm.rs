@@ -51,8 +51,8 @@ pub async fn run(arguments: RmArgs, globals: &Globals) -> Result<(), Failure> {
         tenant: &globals.tenant,
         app: &arguments.app,
         generation: response.generation,
-        revision: 0,
-        confirm: false,
+        removed_id: Some(response.id),
+        ..Default::default()
     };
     let waited = match arguments.waiting.wait {
         true => {
@@ -65,7 +65,7 @@ pub async fn run(arguments: RmArgs, globals: &Globals) -> Result<(), Failure> {
     if globals.json() { output::json(&change) } else { output::line(&text(&change)) }
 }
 
-/// The controller forgets an app when its last replica has ended.
+/// A controller of an earlier release ignores the id, and may not know the name of a removed app.
 fn not_found_is_removed(
     settled: Result<views::WaitResult, Failure>,
     started: Instant,

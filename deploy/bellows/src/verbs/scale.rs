@@ -88,8 +88,7 @@ pub async fn run(arguments: ScaleArgs, globals: &Globals) -> Result<(), Failure>
         tenant: &globals.tenant,
         app: &arguments.app,
         generation: response.generation,
-        revision: 0,
-        confirm: false,
+        ..Default::default()
     };
     let waited = match arguments.waiting.wait {
         true => Some(waiting::until_settled(&mut connection, &target, &arguments.waiting, globals, started).await?),
