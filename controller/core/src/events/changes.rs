@@ -308,7 +308,7 @@ fn stop_all_on(ctx: &mut LeaderContext<'_>, node: NodeId, reason: &Reason) {
     for slot in ctx.state.replicas_on(node) {
         let replica = ctx.state.replicas.at(slot);
         if replica.ownership != OwnershipStatus::Orphan && replica.observed.lifecycle < Lifecycle::Stopping {
-            let (id, grace) = (replica.id, ctx.view().stop_times(replica.app).0);
+            let (id, grace) = (replica.id, crate::plan::workers::stop_grace(&ctx.view(), replica));
             ctx.order(node, id, OrderAction::Stop { only_if_idle: false, grace }, reason.clone());
         }
     }

@@ -240,7 +240,7 @@ fn order_stop(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, only_if_idle: bool
     let grace = if only_if_idle {
         workers::grace_when_idle(&view, replica, replica.is_retiring_for_room())
     } else {
-        view.stop_times(replica.app).0
+        workers::stop_grace(&view, replica)
     };
     let stage = if only_if_idle { RetirementStage::StoppingIfIdle } else { RetirementStage::Stopping };
     order_step(ctx, slot, OrderAction::Stop { only_if_idle, grace }, stage);

@@ -35,9 +35,19 @@ fn is_serving(view: &ClusterView<'_>, replica: &Replica) -> bool {
 }
 
 /// Returns the time from SIGTERM to SIGKILL. An orphan has no app that could say it.
+///
+/// A release that lowers the time does so for its own program. The one that it replaces may need longer to save its data.
 pub fn stop_grace(view: &ClusterView<'_>, replica: &Replica) -> Millis {
     let own = (!replica.ownership.counts()).then(|| view.spec_of(&replica.origin())).flatten();
-    own.map_or(view.stop_times(replica.app).0, |spec| spec.stop_grace)
+    let of_app = || view.stop_times(replica.app).0.max(stop_grace_before_release(view, replica).unwrap_or_default());
+    own.map_or_else(of_app, |spec| spec.stop_grace)
+}
+
+/// Returns what was last declared for the replica's program, if the newest revision runs another one.
+fn stop_grace_before_release(view: &ClusterView<'_>, replica: &Replica) -> Option<Millis> {
+    let declared =
+        view.model.apps.get(&replica.app).filter(|declared| !declared.current.runs_like(replica.revision))?;
+    declared.history().into_iter().find(|kept| kept.runs_like(replica.revision)).map(|kept| kept.spec.stop_grace)
 }
 
 /// Returns how long a retiring replica may finish its work.

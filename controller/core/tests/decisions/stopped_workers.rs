@@ -287,3 +287,23 @@ fn a_surplus_worker_with_the_mark_outlasts_a_restart_of_its_agent() {
         assert_eq!(cluster.agents[&DRAINED].replicas[&replica].kill_after, None);
     }
 }
+
+#[test]
+fn a_release_does_not_shorten_the_stop_grace_of_the_program_that_it_replaces() {
+    // The seconds of the first revision, of one that changes nothing else, of the release, and of the stop.
+    for [first, changed, released, expected] in [[60, 60, 1, 60], [1, 1, 60, 60], [60, 5, 1, 5], [5, 60, 1, 60]] {
+        for requests in [0, 1] {
+            let spec = |seconds: u64| AppSpec {
+                stop_grace: Millis(seconds * 1_000),
+                drain_deadline: Millis(2_000),
+                ..app("worker", 1)
+            };
+            let (mut cluster, replica) = cluster_with(spec(first));
+            cluster.set_in_flight(requests, |_| true);
+            cluster.request(apply(spec(changed)));
+            cluster.request(apply(AppSpec { image: "new".to_owned(), ..spec(released) }));
+            cluster.run(Millis(10_000));
+            assert_eq!(cluster.agents[&DRAINED].replicas[&replica].kill_after, Some(Millis(expected * 1_000)));
+        }
+    }
+}
