@@ -2,6 +2,7 @@
 
 mod measured_memory;
 mod overdue_starts;
+mod slow_stops;
 
 use bellows_core::Config;
 use bellows_core::ids::{AppId, NodeId, ReplicaId};

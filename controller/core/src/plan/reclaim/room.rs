@@ -31,6 +31,8 @@ pub(super) struct Reclaimable {
     spare: BTreeMap<AppId, Spare>,
     /// Room on the nodes where replicas are about to end, less what was given to claims.
     coming: BTreeMap<NodeId, Resources>,
+    /// Room of standby replicas that are slow to stop. A claim waits for it unless unused replicas make room sooner.
+    coming_late: BTreeMap<NodeId, Resources>,
     /// An upper bound of the room on each node with victims. With it, a claim that cannot be met does not search all victims.
     most_room: BTreeMap<NodeId, Resources>,
     /// See `WAIT_FOR_RETURNS`.
@@ -49,6 +51,7 @@ impl Reclaimable {
             victims: Vec::new(),
             spare: BTreeMap::new(),
             coming: BTreeMap::new(),
+            coming_late: BTreeMap::new(),
             most_room: BTreeMap::new(),
             with_returns: BTreeSet::new(),
             preempted: BTreeMap::new(),
@@ -60,14 +63,17 @@ impl Reclaimable {
             let has_volumes = !status.volumes.is_empty();
             let retiring = status.retiring.iter().filter_map(|id| view.state.replicas.get(*id));
             for replica in retiring.filter(|replica| {
-                let is_slow = is_slow_to_stop(view, replica) || (status.is_worker && is_in_long_job(view, replica));
+                let is_slow = status.is_worker && is_in_long_job(view, replica);
                 let is_kept = has_volumes && leaves_room_to_own_app(view, replica);
                 is_about_to_end(view, replica) && !is_slow && !is_kept
             }) {
                 if replica.retirement.as_ref().is_some_and(|one| one.cause == RetirementCause::Preempted) {
                     found.preempted.entry(replica.node).or_default().insert(*app);
                 }
-                *found.room_on(view, replica.node) += replica.resources;
+                match is_slow_to_stop(view, replica) {
+                    true => *found.coming_late.entry(replica.node).or_default() += replica.resources,
+                    false => *found.room_on(view, replica.node) += replica.resources,
+                }
             }
             // If a swap-out frees less than this, a later pass finds the rest.
             let standby = status.standby.replicas.iter().filter_map(|id| view.state.replicas.get(*id));
@@ -130,7 +136,7 @@ impl Reclaimable {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.victims.is_empty() && self.coming.is_empty()
+        self.victims.is_empty() && self.coming.is_empty() && self.coming_late.is_empty()
     }
 
     fn room_on(&mut self, view: &ClusterView<'_>, node: NodeId) -> &mut Resources {
@@ -144,6 +150,35 @@ impl Reclaimable {
         claim: RoomClaim,
         need: Resources,
         suits: impl Fn(NodeId) -> bool,
+    ) -> Option<Vec<Victim>> {
+        let could_help = |(node, late): (&NodeId, &Resources)| {
+            let most =
+                self.most_room.get(node).or(self.coming.get(node)).copied().unwrap_or_else(|| view.free_on(*node));
+            (need.fits(&(most + *late)) && suits(*node)).then_some((*node, *late))
+        };
+        let late: Vec<(NodeId, Resources)> = self.coming_late.iter().filter_map(could_help).collect();
+        if !late.is_empty() {
+            // A further standby replica would stop only after the slow one, and a working one need not end at all.
+            let is_unused = |kind| !matches!(kind, VictimKind::Standby | VictimKind::Working);
+            if let Some(victims) = self.take_of_kinds(view, claim, need, &suits, is_unused) {
+                return Some(victims);
+            }
+        }
+        for (node, room) in late {
+            self.coming_late.remove(&node);
+            *self.room_on(view, node) += room;
+            self.most_room.entry(node).and_modify(|most| *most += room);
+        }
+        self.take_of_kinds(view, claim, need, &suits, |_| true)
+    }
+
+    fn take_of_kinds(
+        &mut self,
+        view: &ClusterView<'_>,
+        claim: RoomClaim,
+        need: Resources,
+        suits: impl Fn(NodeId) -> bool,
+        may_end: fn(VictimKind) -> bool,
     ) -> Option<Vec<Victim>> {
         let mut missing = claim.count;
         for (node, room) in self.coming.iter_mut().filter(|(node, room)| need.fits(room) && suits(**node)) {
@@ -169,6 +204,7 @@ impl Reclaimable {
                 ..claim
             };
             if !nodes.contains(&candidate.node)
+                || !may_end(candidate.kind)
                 || taken.contains(&candidate.slot)
                 || !self.is_offered(view, &candidate, rest, placed)
             {
