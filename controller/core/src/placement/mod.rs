@@ -10,3 +10,4 @@ pub mod rank;
 pub mod reason;
 pub mod rejections;
 pub mod spread;
+pub mod succession;

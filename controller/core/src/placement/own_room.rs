@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bellows_types::{KeptRoom, Millis, Resources, Timestamp};
 
 use super::filters::{Filter, out_of_service};
+use super::succession::can_grow_to;
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::{AppId, NodeId};
 use crate::model::App;
@@ -107,10 +108,12 @@ pub fn app_planned(ctx: &mut LeaderContext<'_>, app: AppId) {
 
 /// Returns the replica of an app with a volume that is ending for a release. Its agent must know that, because the leader may be gone by its end.
 fn replaced_replica<'a>(view: &ClusterView<'a>, app: AppId) -> Option<&'a Replica> {
-    let status = view.state.apps.get(&app).filter(|status| !status.volumes.is_empty())?;
-    let mut retiring = status.retiring.iter().filter_map(|id| view.state.replicas.get(*id));
-    let stops_first = view.model.apps.get(&app).is_some_and(App::stops_first);
-    retiring.find(|replica| stops_first && leaves_room_to_own_app(view, replica) && view.needed(app) > 0)
+    view.state.apps.get(&app).filter(|status| !status.volumes.is_empty() && status.counts.leaving() > 0)?;
+    view.model.apps.get(&app).filter(|declared| declared.stops_first() && view.needed(app) > 0)?;
+    // A stop that an earlier leader has ordered has no retirement.
+    let is_ending = |replica: &Replica| replica.retirement.is_some() || replica.is_stopping();
+    let mut replicas = view.replicas_of(app).map(|(_, replica)| replica);
+    replicas.find(|replica| is_ending(replica) && leaves_room_to_own_app(view, replica))
 }
 
 fn update_app(ctx: &mut LeaderContext<'_>, app: AppId) {
@@ -142,10 +145,8 @@ fn places_still_needed(
     // Above its `min`, an unready replica would yield its room to a wake too.
     let least = view.bounds(declared).filter(|_| !declared.has_volumes()).map_or(u32::MAX, |bounds| bounds.min.max(1));
     let counts = view.state.apps.get(&app).map(|status| status.counts).unwrap_or_default();
-    let mut missing = view.needed(app).min(least).saturating_sub(counts.current + counts.outdated + counts.standby);
-    if declared.stops_first() {
-        missing = missing.saturating_sub(counts.trial);
-    }
+    let others = if declared.stops_first() { counts.trial } else { counts.outdated };
+    let mut missing = view.needed(app).min(least).saturating_sub(counts.current + counts.standby + others);
     places.retain(|node, kept| {
         let present = view.replicas_on(app, *node);
         let is_usable = matches!(out_of_service(view, *node, &declared.serving().spec), None | Some(Filter::NotUp));
@@ -166,7 +167,11 @@ fn amounts(
 ) -> BTreeMap<NodeId, KeptAmount> {
     let (app, spec) = (declared.id, &declared.serving().spec);
     let for_places = |(node, kept): (&NodeId, &KeptPlaces)| {
-        let size = kept.size.min(spec.resources);
+        let size = size_of_successor(view, declared, *node, kept.size);
+        if spec.mounts.has_one_writer() {
+            // A replica that is there leaves its room to the next one.
+            return (*node, KeptAmount { total: size, lacking: size - reserved_by(view, app, *node) });
+        }
         let lacking = size.times(kept.replicas - view.replicas_on(app, *node));
         (*node, KeptAmount { total: size.times(kept.replicas), lacking })
     };
@@ -178,7 +183,7 @@ fn amounts(
         *most = KeptAmount { total: most.total.max(total), lacking: most.lacking.max(lacking) };
     };
     if let Some(old) = replaced_replica(view, app) {
-        keep(home, old.declared_resources().min(spec.resources));
+        keep(home, size_of_successor(view, declared, home, old.declared_resources()));
     }
     if is_shrinking {
         keep(home, declared.fallback().unwrap_or(&declared.current).spec.resources);
@@ -188,6 +193,12 @@ fn amounts(
         [home, target].into_iter().for_each(|node| keep(node, size_with_rollback(declared).times(declared.wanted)));
     }
     amounts
+}
+
+/// A larger revision that does not fit keeps only the room of the `old` one. More would block other apps for nothing.
+fn size_of_successor(view: &ClusterView<'_>, declared: &App, node: NodeId, old: Resources) -> Resources {
+    let new = declared.serving().spec.resources;
+    if declared.stops_first() && can_grow_to(view, declared.id, node, new) { new } else { old.min(new) }
 }
 
 /// Returns the size of a replica, or that of the last good revision if it is larger, because a rollback may follow.
@@ -203,7 +214,7 @@ fn transfers<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = (&'a App, NodeI
         .filter_map(move |transfer| Some((transfer.volumes.keys().find_map(|key| view.volume_user(key))?, transfer.to)))
 }
 
-fn reserved_by(view: &ClusterView<'_>, app: AppId, node: NodeId) -> Resources {
+pub(super) fn reserved_by(view: &ClusterView<'_>, app: AppId, node: NodeId) -> Resources {
     let slots = view.state.node(node).into_iter().flat_map(|status| status.replicas.values());
     let replicas = slots.map(|slot| view.state.replicas.at(*slot)).filter(|replica| replica.app == app);
     replicas.fold(Resources::default(), |sum, replica| sum + replica.resources)

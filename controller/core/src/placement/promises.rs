@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bellows_types::units::{Millis, Resources};
 
 use super::own_room::kept_on;
+use super::succession::room_of_predecessor;
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId, OrderSequence};
 use crate::state::replica::{Retirement, RetirementCause};
@@ -16,12 +17,12 @@ const PROMISED_AGAIN_WITHIN: Millis = Millis(5_000);
 /// while the second one is still ending.
 pub fn is_promised(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
     let resources = view.model.apps.get(&app).map(|declared| declared.serving().spec.resources).unwrap_or_default();
-    apps_ahead(view, node, app).next().is_some() || takes_kept_room(view, node, kept_on(view, node, app), resources)
+    has_apps_ahead(view, node, app) || takes_kept_room(view, node, kept_on(view, node, app), resources)
 }
 
 /// Returns the nodes on which `app` only has to leave room to apps that are stopped, and no preemption is under way.
 pub fn nodes_with_kept_room(view: &ClusterView<'_>, app: AppId) -> BTreeSet<NodeId> {
-    nodes_kept_for_others(view, app).filter(|node| apps_ahead(view, *node, app).next().is_none()).collect()
+    nodes_kept_for_others(view, app).filter(|node| !has_apps_ahead(view, *node, app)).collect()
 }
 
 fn nodes_kept_for_others<'a>(view: &'a ClusterView<'_>, app: AppId) -> impl Iterator<Item = NodeId> + 'a {
@@ -37,6 +38,11 @@ fn is_kept_for_others(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool 
 
 fn takes_kept_room(view: &ClusterView<'_>, node: NodeId, kept: Resources, resources: Resources) -> bool {
     kept != Resources::default() && !(kept + resources).fits(&view.free_on(node))
+}
+
+/// Returns whether replicas on the node are preempted for other apps, which get that room first.
+pub fn has_apps_ahead(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
+    apps_ahead(view, node, app).next().is_some()
 }
 
 fn apps_ahead<'a>(view: &'a ClusterView<'_>, node: NodeId, app: AppId) -> impl Iterator<Item = AppId> + 'a {
@@ -64,7 +70,7 @@ pub(super) fn promised_nodes(view: &ClusterView<'_>, app: AppId) -> BTreeSet<Nod
 pub(super) fn leaves_promised_room(view: &ClusterView<'_>, node: NodeId, app: AppId, resources: Resources) -> bool {
     let kept = kept_on(view, node, app);
     // Otherwise an earlier leader has preempted the app there.
-    let is_known = is_kept_for_others(view, node, app) || apps_ahead(view, node, app).next().is_some();
+    let is_known = is_kept_for_others(view, node, app) || has_apps_ahead(view, node, app);
     let status = view.state.node(node).filter(|_| is_known && !takes_kept_room(view, node, kept, resources));
     let Some(status) = status else { return false };
     let replicas = status.replicas.values().map(|slot| view.state.replicas.at(*slot));
@@ -73,7 +79,8 @@ pub(super) fn leaves_promised_room(view: &ClusterView<'_>, node: NodeId, app: Ap
     for other in apps_ahead(view, node, app) {
         let unplaced = view.state.apps.get(&other).and_then(|status| status.unplaced.as_ref());
         let (Some(unplaced), Some(declared)) = (unplaced, view.model.apps.get(&other)) else { continue };
-        let needed = if unplaced.trial { &declared.current } else { declared.serving() }.spec.resources;
+        let revision = if unplaced.trial { &declared.current } else { declared.serving() };
+        let needed = revision.spec.resources - room_of_predecessor(view, other);
         if !needed.fits(&room) {
             return false;
         }

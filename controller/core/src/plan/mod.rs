@@ -24,7 +24,7 @@ pub mod workers;
 
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::AppId;
-use crate::placement::own_room;
+use crate::placement::{own_room, succession};
 use crate::state::placement::StartReason;
 
 use replica_plan::{PlanInput, ReplicaPlan};
@@ -133,7 +133,9 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
     plan.replace = standby::limit_starts(&ctx.view(), app, plan.replace);
     plan.start = standby::limit_starts(&ctx.view(), app, plan.start);
     // The old replica serves on while its successor could not start.
-    if stops_first && input.wanted > 0 && plan.retire_outdated > 0 && postpone_for_newer_data(ctx, app) {
+    let is_blocked = stops_first && succession::obstacle(&ctx.view(), app).is_some();
+    if is_blocked || (stops_first && input.wanted > 0 && plan.retire_outdated > 0 && postpone_for_newer_data(ctx, app))
+    {
         plan.retire_outdated = 0;
     }
     let not_unparked = plan.unpark - retire::unpark(ctx, app, plan.unpark);
@@ -147,7 +149,8 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
     let to_start = (plan.start + not_unparked).min(limit.saturating_sub(replaced));
     // Without room for a replacement there is none for growth either.
     let started = if replaced == granted { start::start_replicas(ctx, app, to_start, plan.start_reason) } else { 0 };
-    start::report_unplaced(ctx, app, granted - replaced + to_start - started + unwoken, plan.start_reason);
+    let unplaced = granted - replaced + to_start - started + unwoken + u32::from(is_blocked);
+    start::report_unplaced(ctx, app, unplaced, plan.start_reason);
     retire::retire_surplus(ctx, app, plan.retire_current, plan.retire_outdated);
     eviction::evict_for_rollout(ctx, app);
     if !is_being_recorded {

@@ -14,6 +14,7 @@ use crate::placement::rank::rank;
 use crate::placement::reason::placement_reason;
 use crate::placement::rejections::Rejections;
 use crate::placement::spread::SpreadState;
+use crate::placement::succession;
 use crate::state::allowance::{Allowance, GrantedAllowance};
 use crate::state::app::Unplaced;
 use crate::state::outbox::PendingOrder;
@@ -221,21 +222,23 @@ pub fn report_unplaced(ctx: &mut LeaderContext<'_>, app: AppId, missing: u32, re
     };
     let revision = if trial { &declared.current } else { declared.serving() };
     let spec = &*placed_spec(&ctx.view(), app, revision);
-    let (code, text, facts, rejected_nodes) = match ctx.view().volume_obstacle(app, spec) {
-        Some(obstacle) => ("no_volume", obstacle, Vec::new(), 0),
-        None => {
-            let rejections = collect_rejections(ctx, app, revision, spec, trial);
-            let note = ctx.state.pools.notes.get(&app).filter(|note| !note.is_empty());
-            let pools = note.map(|note| format!(". Node pools: {note}")).unwrap_or_default();
-            let orphans = ctx.view().orphan_notice(app).map(|notice| format!("{notice}; ")).unwrap_or_default();
-            (
-                "no_room",
-                orphans + &rejections.summary(spec, missing) + &pools,
-                rejections.facts(&ctx.view(), spec),
-                rejections.nodes(),
-            )
-        }
-    };
+    let (code, text, facts, rejected_nodes) =
+        match (succession::obstacle(&ctx.view(), app), ctx.view().volume_obstacle(app, spec)) {
+            (Some(obstacle), _) => ("no_room", obstacle, Vec::new(), 1),
+            (None, Some(obstacle)) => ("no_volume", obstacle, Vec::new(), 0),
+            (None, None) => {
+                let rejections = collect_rejections(ctx, app, revision, spec, trial);
+                let note = ctx.state.pools.notes.get(&app).filter(|note| !note.is_empty());
+                let pools = note.map(|note| format!(". Node pools: {note}")).unwrap_or_default();
+                let orphans = ctx.view().orphan_notice(app).map(|notice| format!("{notice}; ")).unwrap_or_default();
+                (
+                    "no_room",
+                    orphans + &rejections.summary(spec, missing) + &pools,
+                    rejections.facts(&ctx.view(), spec),
+                    rejections.nodes(),
+                )
+            }
+        };
     let Some(status) = ctx.state.apps.get_mut(&app) else {
         return;
     };

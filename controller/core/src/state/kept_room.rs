@@ -11,7 +11,7 @@ pub struct KeptPlaces {
     /// Includes those that are there.
     pub replicas: u32,
     pub until: Timestamp,
-    /// Of each replica. A larger revision gets no more, because it may never fit, or take what is kept for others.
+    /// Of each replica. A larger revision gets more only with a volume for one writer, and if it fits.
     pub size: Resources,
 }
 

@@ -1,5 +1,7 @@
 //! Room that is kept for an app counts for agents, rebalancing and moves of volumes as it does for placement.
 
+mod larger_revisions;
+
 use bellows_core::Config;
 use bellows_core::ids::NodeId;
 use bellows_core::input::{ExitStatus, Request};
@@ -181,19 +183,6 @@ fn a_move_needs_room_for_a_rollback() {
     assert!(format!("{outcome:?}").contains("last good revision"), "{outcome:?}");
     cluster.run(Millis(30_000));
     assert!(matches!(move_volume(&mut cluster), Some(Outcome::Operation { .. })));
-}
-
-#[test]
-fn a_revision_that_is_too_large_keeps_only_the_room_of_the_previous_one() {
-    let mut cluster = cluster();
-    apply_with_new_volume(&mut cluster, db("one"));
-    cluster.request(apply(app("web", 1)));
-    cluster.run(Millis(8_000));
-    cluster.request(apply(AppSpec { resources: resources(2_000, 128), ..db("two") }));
-    cluster.run(Millis(1_000));
-    cluster.request(apply(waiting()));
-    cluster.run(Millis(3_000));
-    assert_eq!((count(&cluster, "db"), count(&cluster, "waiting")), (0, 2));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::placement::own_room::kept_on;
+use crate::placement::succession::room_of_predecessor;
 use bellows_types::app::DisruptionBudget;
 use bellows_types::{Activity, AppId, NodeId, Permille, Reason, Resources};
 
@@ -110,6 +111,7 @@ impl<'a> Projection<'a> {
         let serving = view.state.nodes().filter(|(node, status)| is_in_service(&view, *node, status));
         let mut nodes: BTreeMap<_, _> = serving.map(|(node, status)| (node, project(status))).collect();
         let changing = view.state.apps.iter().filter(|(_, status)| status.counts.leaving() > 0);
+        let changing = changing.filter(|(app, _)| room_of_predecessor(&view, **app) == Resources::default());
         for (_, replica) in
             changing.flat_map(|(app, _)| view.replicas_of(*app)).filter(|(_, one)| one.counts().leaving() > 0)
         {

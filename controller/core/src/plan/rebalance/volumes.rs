@@ -9,6 +9,7 @@ use super::projection::{MoveCause, PlannedMove, Projection, RebalanceScope};
 use crate::context::ClusterView;
 use crate::placement::measured::placed_resources;
 use crate::placement::own_room::kept_on;
+use crate::placement::succession::room_of_predecessor;
 use crate::state::replica::{Replica, ReplicaSlot};
 
 pub(super) fn make_room(projection: &mut Projection<'_>) {
@@ -43,7 +44,8 @@ fn in_the_way(projection: &mut Projection<'_>, app: AppId) -> Option<(NodeId, Ve
     let serving = view.model.apps.get(&app)?.serving();
     let home = view.model.volume_node(&serving.spec)?;
     let node = *projection.nodes.get(&home)?;
-    let mut lacking = placed_resources(&view, app, serving) - (node.capacity - node.reserved);
+    let mut lacking =
+        placed_resources(&view, app, serving) - room_of_predecessor(&view, app) - (node.capacity - node.reserved);
     let mut slots = projection.movable_on(home);
     slots.sort_by_key(|slot| {
         Reverse((projection.replica(*slot).resources.memory, projection.replica(*slot).resources.cpu))

@@ -27,6 +27,7 @@ use crate::placement::measured::placed_spec;
 use crate::placement::own_room::kept_on;
 use crate::placement::promises::nodes_with_kept_room;
 use crate::placement::spread::SpreadState;
+use crate::placement::succession::beside_predecessor;
 use crate::state::app::AppStatus;
 use crate::state::replica::RetirementCause;
 use candidates::{Victim, VictimKind};
@@ -76,9 +77,11 @@ impl RoomClaim {
 }
 
 /// Returns the apps that get free room before the other marked ones: by priority, those for which replicas are ending, those with
-/// a volume and no replica, and then the other claims.
+/// a volume and no replica that stays, and then the other claims.
 pub fn planning_order(view: &ClusterView<'_>) -> Vec<AppId> {
-    let is_down = |status: &AppStatus| !status.volumes.is_empty() && status.counts.alive() == 0;
+    let is_down = |status: &AppStatus| {
+        !status.volumes.is_empty() && status.counts.current + status.counts.outdated + status.counts.standby == 0
+    };
     let with_volumes = view.state.to_plan.iter().copied().filter(|app| view.state.apps.get(app).is_some_and(is_down));
     let mut apps: Vec<AppId> = with_volumes.chain(claims(view).into_iter().map(|claim| claim.app)).collect();
     apps.sort_by_key(|app| (Reverse(view.priority(*app)), !view.state.awaiting_room.contains(app)));
@@ -104,7 +107,8 @@ fn claim_of(view: &ClusterView<'_>, app: AppId) -> Option<RoomClaim> {
         false => Urgency::Growth,
     };
     let count = if unplaced.trial { 1 } else { unplaced.count.min(view.needed(app).saturating_sub(counts.current)) };
-    let running = (counts.current + counts.outdated).saturating_sub(on_drained_nodes(view, app));
+    let staying = if declared.stops_first() { counts.current } else { counts.current + counts.outdated };
+    let running = staying.saturating_sub(on_drained_nodes(view, app));
     // A release of several replicas can use the room of its own. A trial that has failed is not worth another replica's end.
     let lacking = if unplaced.trial {
         u32::from(running < 2 && status.trial.backoff.delay.level == 0)
@@ -202,7 +206,7 @@ fn drop_unneeded(ctx: &mut LeaderContext<'_>) {
 fn find_victims(ctx: &mut LeaderContext<'_>, claim: RoomClaim, reclaimable: &mut Reclaimable) -> Option<Vec<Victim>> {
     let declared = ctx.model.apps.get(&claim.app)?;
     let revision = if claim.trial { &declared.current } else { declared.serving() };
-    let spec = &*placed_spec(&ctx.view(), claim.app, revision);
+    let spec = &*beside_predecessor(&ctx.view(), claim.app, placed_spec(&ctx.view(), claim.app, revision));
     let mut classes = std::mem::take(&mut ctx.state.classes);
     let view = ctx.view();
     let class = take_class(&mut classes, &view, (claim.app, spec), false);

@@ -1,0 +1,63 @@
+//! An app with a volume for one writer stops before its next revision starts. It must not stop for a revision that cannot start.
+
+use std::borrow::Cow;
+
+use bellows_types::{AppSpec, Resources};
+
+use super::filters::{Filter, out_of_service};
+use super::own_room::{reserved_by, room_for};
+use super::promises::has_apps_ahead;
+use crate::context::ClusterView;
+use crate::ids::{AppId, NodeId};
+
+/// Returns the node of the app's volumes, while an old replica there has yet to be retired for the newest revision.
+fn node_of_predecessor(view: &ClusterView<'_>, app: AppId) -> Option<NodeId> {
+    view.state.apps.get(&app).filter(|status| status.counts.outdated > 0 && status.counts.current == 0)?;
+    let declared = view.model.apps.get(&app).filter(|declared| declared.stops_first())?;
+    view.model.volume_node(&declared.current.spec).filter(|_| view.wanted(app) > 0)
+}
+
+/// Returns the room that the app's next replica gets from an old one that still serves. Other apps need to free only the rest.
+pub fn room_of_predecessor(view: &ClusterView<'_>, app: AppId) -> Resources {
+    node_of_predecessor(view, app).map(|home| reserved_by(view, app, home)).unwrap_or_default()
+}
+
+/// Returns what the node must have for the app's next replica, beyond what the old one leaves to it.
+pub fn beside_predecessor<'a>(view: &ClusterView<'_>, app: AppId, mut spec: Cow<'a, AppSpec>) -> Cow<'a, AppSpec> {
+    if let Some(home) = node_of_predecessor(view, app) {
+        let spec = spec.to_mut();
+        spec.resources = spec.resources - reserved_by(view, app, home);
+        spec.max_per_node = None;
+    }
+    spec
+}
+
+/// Returns why the old replica must go on serving, if the newest revision could not start in its place.
+pub fn obstacle(view: &ClusterView<'_>, app: AppId) -> Option<String> {
+    let home = node_of_predecessor(view, app)?;
+    let newest = &view.model.apps.get(&app)?.current;
+    let name = view.node_name(home);
+    let problem = match out_of_service(view, home, &newest.spec) {
+        Some(Filter::Constraint(_)) => "does not meet its `constraints`. Change them".to_owned(),
+        Some(Filter::OldAgent) => "has an agent that is too old for it. Upgrade that".to_owned(),
+        _ if can_grow_to(view, app, home, newest.spec.resources) => return None,
+        _ => {
+            let Resources { cpu, memory } = newest.spec.resources;
+            format!(
+                "has no room for {cpu} CPU and {memory} memory. Lower `resources`, stop other replicas there (see `bellows explain {name}`)"
+            )
+        }
+    };
+    Some(format!(
+        "revision {} waits, and the old replica keeps running: {name}, the node of its volumes, {problem}, or run `bellows volume move`",
+        newest.number
+    ))
+}
+
+/// Returns whether the app can have `total` on the node, in place of what its replicas there reserve.
+pub(super) fn can_grow_to(view: &ClusterView<'_>, app: AppId, node: NodeId, total: Resources) -> bool {
+    let growth = total - reserved_by(view, app, node);
+    let is_own = view.state.kept.amount(app, node).is_some_and(|kept| total.fits(&kept.total));
+    growth == Resources::default()
+        || (growth.fits(&room_for(view, node, app)) && (is_own || !has_apps_ahead(view, node, app)))
+}
