@@ -66,6 +66,7 @@ pub(crate) fn run_spec(spec: &types::AppSpec) -> RunSpec {
             None => DisconnectPolicy::KeepRunning,
         },
         health: spec.health.as_ref().map(health_checks).unwrap_or_default(),
+        has_volumes: spec.mounts.as_ref().is_some_and(|mounts| !mounts.volumes.is_empty()),
     }
 }
 

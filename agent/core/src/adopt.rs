@@ -36,6 +36,7 @@ impl AgentCore {
         if self.replicas.values().any(|replica| replica.is_live() && replica.is_standby()) {
             self.kept.agent_restarted(now);
         }
+        self.keep_room_of_ended_with_volumes(now);
         self.touched.extend(self.replicas.keys());
     }
 

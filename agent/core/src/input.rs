@@ -208,6 +208,9 @@ pub struct RunSpec {
     pub on_disconnect: DisconnectPolicy,
     #[serde(rename = "health", default)]
     pub health: Health,
+    /// Its replacement can start on no other node.
+    #[serde(rename = "has_volumes", default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_volumes: bool,
 }
 
 /// Measured by the swap-out itself. Samples may be a second old, and leave out what is in swap.

@@ -7,9 +7,11 @@ use bellows_types::reason::{ROOM, SCALE_DOWN};
 
 use crate::core::AgentCore;
 use crate::ids::{AppId, ReplicaId};
-use crate::replica::ManagedReplica;
+use crate::replica::{ManagedReplica, Phase};
 use crate::units::{Millis, Resources, Timestamp};
 
+/// The reason for a stop by `when_cut_off`.
+pub(crate) const CUT_OFF: &str = "cut_off";
 /// The leader's order for a replica arrives within this time after it has released the room, or after the previous one has ended.
 const ORDER_FOLLOWS_WITHIN: Millis = Millis(1_000);
 /// The agent waits this long for the list of a new session. A leader that keeps no room sends none.
@@ -28,7 +30,14 @@ pub(crate) struct RoomOfOthers {
 struct RoomOfEnded {
     app: AppId,
     size: Resources,
-    until: Timestamp,
+    /// `None` until the next session begins.
+    until: Option<Timestamp>,
+}
+
+impl RoomOfEnded {
+    fn is_kept(&self, now: Timestamp) -> bool {
+        self.until.is_none_or(|until| now < until)
+    }
 }
 
 impl RoomOfOthers {
@@ -52,6 +61,7 @@ impl RoomOfOthers {
 
     pub(crate) fn session_began(&mut self, now: Timestamp) {
         self.expire_at(now + WAIT_FOR_LIST);
+        self.ended.values_mut().for_each(|room| room.until = room.until.or(Some(now + WAIT_FOR_LIST)));
     }
 
     fn expire_at(&mut self, latest: Timestamp) {
@@ -63,7 +73,7 @@ impl RoomOfOthers {
     }
 
     fn ended(&self, now: Timestamp) -> impl Iterator<Item = (AppId, Resources)> {
-        self.ended.values().filter(move |room| now < room.until).map(|room| (room.app, room.size))
+        self.ended.values().filter(move |room| room.is_kept(now)).map(|room| (room.app, room.size))
     }
 
     pub(crate) fn replica_created(&mut self, now: Timestamp, app: AppId) {
@@ -74,7 +84,7 @@ impl RoomOfOthers {
     }
 
     fn forget_expired(&mut self, now: Timestamp) {
-        self.ended.retain(|_, room| now < room.until);
+        self.ended.retain(|_, room| room.is_kept(now));
     }
 }
 
@@ -84,10 +94,22 @@ impl AgentCore {
         self.kept.forget_expired(now);
         let is_replaced = ![ROOM, SCALE_DOWN].contains(&reason_code);
         if let Some(replica) = self.replicas.get(&id).filter(|replica| is_replaced && !replica.is_standby()) {
-            self.kept.ended.insert(
-                id,
-                RoomOfEnded { app: replica.app, size: replica.spec.resources, until: now + ORDER_FOLLOWS_WITHIN },
-            );
+            // An app with a volume can start nowhere else, and only a leader can replace what the agent has ended by itself.
+            let is_ordered = replica.desired.stop.is_some() && reason_code != CUT_OFF;
+            let waits_for_leader = replica.spec.has_volumes && !is_ordered && self.session.is_none();
+            let until = (!waits_for_leader).then_some(now + ORDER_FOLLOWS_WITHIN);
+            self.kept.ended.insert(id, RoomOfEnded { app: replica.app, size: replica.spec.resources, until });
+        }
+    }
+
+    /// Call it after a restart. No leader may have heard of these ends.
+    pub(crate) fn keep_room_of_ended_with_volumes(&mut self, now: Timestamp) {
+        let ended = |replica: &ManagedReplica| match &replica.observed.phase {
+            Phase::Ended(end) if replica.spec.has_volumes => Some((replica.id, end.reason.code.clone())),
+            _ => None,
+        };
+        for (id, reason_code) in self.replicas.values().filter_map(ended).collect::<Vec<_>>() {
+            self.keep_room_of(now, id, &reason_code);
         }
     }
 

@@ -7,6 +7,7 @@ use crate::effect::Effect;
 use crate::ids::ReplicaId;
 use crate::images::ImageState;
 use crate::journal::Record;
+use crate::kept_room::CUT_OFF;
 use crate::replica::{ManagedReplica, Phase, StopRequest};
 use crate::report::{ExitStatus, Reason, Termination};
 use crate::units::{Millis, Timestamp};
@@ -133,7 +134,7 @@ impl AgentCore {
     fn stop_disconnected(&mut self, now: Timestamp, id: ReplicaId, delay: Millis) {
         let Some(replica) = self.replicas.get(&id) else { return };
         let text = format!("no controller was reachable for {delay}, and the app's `when_cut_off` says to stop then");
-        let request = StopRequest::at_once(replica.spec.stop_grace, Reason::new("cut_off", text));
+        let request = StopRequest::at_once(replica.spec.stop_grace, Reason::new(CUT_OFF, text));
         self.begin_stop(now, id, replica.desired.last_order, request);
     }
 

@@ -77,7 +77,6 @@ impl AgentCore {
     /// Starts the timers of replicas that stop without a controller. Conditional stops end with their session.
     pub(crate) fn begin_disconnected(&mut self, since: Timestamp) {
         self.session = None;
-
         self.disconnected_since = Some(since);
         for replica in self.replicas.values_mut() {
             replica.desired.stop_if_idle = None;
@@ -102,7 +101,6 @@ impl AgentCore {
     fn forget(&mut self, now: Timestamp, id: ReplicaId) {
         let Some(replica) = self.replicas.remove(&id) else { return };
         self.unreported.remove(&id);
-
         self.remember(replica.report(now));
         self.persist(Record::Forgotten { replica: id });
         let last = replica.observed.attempt;

@@ -19,6 +19,7 @@ fn spec() -> RunSpec {
         image: "sha256:ab".to_owned(),
         resources: Resources { cpu: CpuMilli(250), memory: Bytes(1_024) },
         ready_port: Some(80),
+        has_volumes: false,
         stop_grace: Millis(10_000),
         on_disconnect: DisconnectPolicy::StopAfter(Millis(60_000)),
         health: Health { startup: check("TCP port 80"), liveness: None, readiness: check("GET / on port 80") },

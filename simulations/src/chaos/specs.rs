@@ -49,6 +49,7 @@ fn run_spec(spec: &AppSpec) -> agent::RunSpec {
         ready_port: spec.ports.first().map(|port| port.port),
         stop_grace: spec.stop_grace,
         on_disconnect: spec.on_disconnect,
+        has_volumes: !spec.mounts.volumes.is_empty(),
         health: agent::Health { readiness: spec.health.readiness.as_ref().map(check), ..agent::Health::default() },
     }
 }

@@ -171,6 +171,9 @@ fn digest(name: &str) -> SpecDigest {
 }
 
 fn spec(name: &str) -> RunSpec {
+    if name == "database" {
+        return RunSpec { resources: spec("large").resources, has_volumes: true, ..spec("brief") };
+    }
     if name == "large" {
         let health = Health { liveness: health().liveness, ..Health::default() };
         return RunSpec { resources: resources(100, 100 << 20), health, stop_grace: Millis(5_000), ..spec("web") };
@@ -181,6 +184,7 @@ fn spec(name: &str) -> RunSpec {
         ready_port: (name == "web").then_some(80),
         health: if name == "fit" { health() } else { Health::default() },
         stop_grace: Millis(500),
+        has_volumes: false,
         on_disconnect: if name == "brief" {
             DisconnectPolicy::StopAfter(Millis(10_000))
         } else {
