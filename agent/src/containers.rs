@@ -8,7 +8,7 @@ use std::sync::{PoisonError, RwLock};
 
 use bellows_agent_core::ReplicaId;
 use bellows_runtime::handle::{
-    AdoptedContainer, EndedContainer, Error, ExecProcess, ExecStdio, FileCopy, LogFiles, MachineUsage,
+    AdoptedContainer, EndedContainer, Error, ExecProcess, ExecStdio, FileCopy, LogFiles, MachineUsage, MainThreadState,
     MemoryAfterSwapOut, NetworkAccess, RunningContainer, Runtime, Stats, SwapOutOptions, Usage,
 };
 use bellows_runtime::mount_spec::MountedFile;
@@ -33,6 +33,7 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     fn restore_egress(&self, ids: &[ContainerId], allowed: bool, targets: &[EgressTarget]) -> Result<(), Error>;
     fn usage(&self, id: &ContainerId) -> Result<Usage, Error>;
     fn held_busy_mark(&self, id: &ContainerId) -> Result<Option<OwnedFd>, Error>;
+    fn main_thread_state(&self, id: &ContainerId) -> Result<MainThreadState, Error>;
     fn node_usage(&self) -> Result<MachineUsage, Error>;
     fn log(&self, id: &ContainerId) -> Result<LogFiles, Error>;
     fn listening(&self, id: &ContainerId, port: u16) -> Result<bool, Error>;
@@ -123,6 +124,9 @@ impl ContainerRuntime for SharedRuntime {
     }
     fn held_busy_mark(&self, id: &ContainerId) -> Result<Option<OwnedFd>, Error> {
         self.with(|runtime| runtime.held_busy_mark(id))
+    }
+    fn main_thread_state(&self, id: &ContainerId) -> Result<MainThreadState, Error> {
+        self.with(|runtime| runtime.main_thread_state(id))
     }
     fn node_usage(&self) -> Result<MachineUsage, Error> {
         self.with(Runtime::node_usage)

@@ -173,6 +173,7 @@ impl AgentCore {
             Input::Listening { replica, attempt, listening } => self.listening(replica, attempt, listening),
             Input::Checked { replica, attempt, probe, outcome } => self.checked(now, replica, attempt, probe, outcome),
             Input::Answered { replica, attempt } => self.answered(now, replica, attempt),
+            Input::WorkerSampled { replica, attempt, sample } => self.worker_sampled(now, replica, attempt, sample),
             Input::BusyMarkReleased { replica, attempt } => self.busy_mark_released(now, replica, attempt),
             Input::WarmedUp { replica, attempt, failure } => self.warmed_up(now, replica, attempt, failure),
             Input::SwappedOut { replica, attempt, run, outcome } => {

@@ -101,7 +101,7 @@ pub enum Effect {
         /// What the core assumes now.
         listening: bool,
     },
-    /// Send `BusyMarkReleased` once, as soon as the attempt does not hold its busy mark. That may be now.
+    /// Send `BusyMarkReleased` once the attempt releases its busy mark, or `WorkerSampled` now if it does not hold it.
     WatchBusyMark { replica: ReplicaId, attempt: u32 },
     /// Run this health check. Answered by `Checked`.
     Check { replica: ReplicaId, attempt: u32, probe: Probe },

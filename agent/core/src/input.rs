@@ -70,7 +70,9 @@ pub enum Input {
     Checked { replica: ReplicaId, attempt: u32, probe: Probe, outcome: CheckOutcome },
     /// The attempt has answered a request of the ingress. May be repeated.
     Answered { replica: ReplicaId, attempt: u32 },
-    /// The attempt does not hold its busy mark. Answers `Effect::WatchBusyMark`.
+    /// Answers `Effect::WatchBusyMark` for an attempt that did not hold its busy mark.
+    WorkerSampled { replica: ReplicaId, attempt: u32, sample: WorkerSample },
+    /// Answers `Effect::WatchBusyMark` for an attempt that held its busy mark.
     BusyMarkReleased { replica: ReplicaId, attempt: u32 },
     /// Answers `Effect::WarmUp`.
     WarmedUp { replica: ReplicaId, attempt: u32, failure: Option<String> },
@@ -187,6 +189,16 @@ pub enum FoundState {
     },
     /// It exited while no agent was running.
     Ended(ExitStatus),
+}
+
+/// What a worker's main thread is doing just before its stop signal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkerSample {
+    /// Also while it waits for a CPU.
+    pub is_running: bool,
+    pub waits_for_child: bool,
+    /// As in [`UsageCounters`].
+    pub silent_for: Option<Millis>,
 }
 
 /// The part of an app's spec that the core needs. The live agent keeps the whole spec by its digest.

@@ -50,7 +50,7 @@ impl AgentCore {
             NextAction::Launch => self.launch(now, id),
             NextAction::RunDueChecks => self.run_due_checks(now, id),
             NextAction::StopDisconnected(delay) => self.stop_disconnected(now, id, delay),
-            NextAction::WaitForJob => self.wait_for_job(id),
+            NextAction::WaitForJob => self.wait_for_job(now, id),
             NextAction::SendStopSignal(grace) => self.stop_when_room(now, id, grace),
             NextAction::Kill => self.kill(id),
             NextAction::End(reason) => {
@@ -103,7 +103,7 @@ impl AgentCore {
             },
             // A health check ended this attempt. The next one begins after its exit.
             Phase::Stopping { kill_at, killed } => next_to_kill(now, kill_at, killed),
-            Phase::Launching | Phase::FinishingJob | Phase::Ended(_) => NextAction::Nothing,
+            Phase::Launching | Phase::FinishingJob { .. } | Phase::Ended(_) => NextAction::Nothing,
         }
     }
 
@@ -183,9 +183,12 @@ impl AgentCore {
 fn next_to_stop(now: Timestamp, phase: &Phase, stop: &StopRequest) -> NextAction {
     match phase {
         Phase::New | Phase::Pulling | Phase::BackingOff { .. } => NextAction::End(stop.reason.clone()),
-        Phase::Running | Phase::FinishingJob if stop.signal_at(now) == now => NextAction::SendStopSignal(stop.grace),
+        Phase::Running | Phase::FinishingJob { .. } if stop.signal_at(now) == now => {
+            NextAction::SendStopSignal(stop.grace)
+        }
         Phase::Running => NextAction::WaitForJob,
-        Phase::FinishingJob => NextAction::WaitUntil(stop.signal_at(now)),
+        Phase::FinishingJob { next_sample: Some(at), .. } if *at <= now => NextAction::WaitForJob,
+        Phase::FinishingJob { .. } => NextAction::WaitUntil(stop.signal_at(now)),
         Phase::Stopping { kill_at, killed } => next_to_kill(now, *kill_at, *killed),
         // The launch must finish first: one action at a time.
         Phase::Launching | Phase::Ended(_) => NextAction::Nothing,

@@ -118,8 +118,12 @@ pub(crate) enum Phase {
         until: Timestamp,
     },
     Running,
-    /// It must stop. The signal waits until it releases its busy mark.
-    FinishingJob,
+    /// It must stop. The signal waits until it releases its busy mark, and while it may be fetching a job.
+    FinishingJob {
+        since: Timestamp,
+        /// `None` while the runtime's answer is outstanding.
+        next_sample: Option<Timestamp>,
+    },
     /// The stop signal was sent.
     Stopping {
         kill_at: Timestamp,
@@ -189,7 +193,7 @@ impl ManagedReplica {
     }
 
     pub(crate) fn has_process(&self) -> bool {
-        matches!(self.observed.phase, Phase::Running | Phase::FinishingJob | Phase::Stopping { .. })
+        matches!(self.observed.phase, Phase::Running | Phase::FinishingJob { .. } | Phase::Stopping { .. })
     }
 
     /// Ready: running, past its startup check, and passing its readiness check. Without a readiness check it must listen.
@@ -220,7 +224,7 @@ impl ManagedReplica {
             Phase::Pulling => Lifecycle::Pulling,
             Phase::Launching | Phase::BackingOff { .. } => Lifecycle::Starting,
             Phase::Running => Lifecycle::Running,
-            Phase::FinishingJob | Phase::Stopping { .. } => Lifecycle::Stopping,
+            Phase::FinishingJob { .. } | Phase::Stopping { .. } => Lifecycle::Stopping,
             Phase::Ended(_) => Lifecycle::Ended,
         }
     }

@@ -6,11 +6,11 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
-use bellows_agent_core::input::{LaunchFailure, ReplicaSample, UsageCounters};
+use bellows_agent_core::input::{LaunchFailure, ReplicaSample, UsageCounters, WorkerSample};
 use bellows_agent_core::{Bytes, ExitStatus, Input, Millis, ReplicaId};
 use bellows_proto::types::AppSpec;
 use bellows_runtime::ContainerId;
-use bellows_runtime::handle::{self, Error, RunningContainer};
+use bellows_runtime::handle::{self, Error, MainThreadState, RunningContainer};
 use bellows_types::error_chain;
 use tokio::sync::mpsc;
 
@@ -126,9 +126,26 @@ impl Worker {
         let id = container_id(replica, attempt);
         let watched = self.containers.held_busy_mark(&id).map(|mark| match mark {
             Some(mark) => self.exits.watch_busy_mark(replica, attempt, mark),
-            None => self.send_input(Input::BusyMarkReleased { replica, attempt }),
+            None => {
+                let sample = self.sample_worker(&id).unwrap_or_else(|error| {
+                    log_failure("inspect", &id, Err(error));
+                    WorkerSample::default()
+                });
+                self.send_input(Input::WorkerSampled { replica, attempt, sample });
+            }
         });
         log_failure("watch the busy mark of", &id, watched);
+    }
+
+    fn sample_worker(&self, id: &ContainerId) -> Result<WorkerSample, Error> {
+        // The connections are read last, so that they show a job that the worker asked for before it went to sleep.
+        let state = self.containers.main_thread_state(id)?;
+        let usage = self.containers.usage(id)?;
+        Ok(WorkerSample {
+            is_running: state == MainThreadState::Running,
+            waits_for_child: state == MainThreadState::WaitingForChild,
+            silent_for: usage.silent_ms.map(Millis),
+        })
     }
 
     fn stop(&self, replica: ReplicaId, attempt: u32, spec: Option<&AppSpec>) {

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bellows_agent::ContainerRuntime;
 use bellows_runtime::handle::{
     AdoptedContainer, ContainerExit, EndedContainer, Error, ExecProcess, ExecStdio, FileCopy, LaunchTimings, LogFiles,
-    MachineUsage, MemoryAfterSwapOut, RunningContainer, Stats, SwapOutOptions, Usage,
+    MachineUsage, MainThreadState, MemoryAfterSwapOut, RunningContainer, Stats, SwapOutOptions, Usage,
 };
 use bellows_runtime::mount_spec::MountedFile;
 use bellows_runtime::spec::EgressTarget;
@@ -143,6 +143,9 @@ impl ContainerRuntime for MemoryRuntime {
     }
     fn held_busy_mark(&self, id: &ContainerId) -> Result<Option<std::os::fd::OwnedFd>, Error> {
         self.program(id).map(|_| None)
+    }
+    fn main_thread_state(&self, id: &ContainerId) -> Result<MainThreadState, Error> {
+        self.program(id).map(|_| MainThreadState::Sleeping)
     }
     fn node_usage(&self) -> Result<MachineUsage, Error> {
         Ok(MachineUsage {

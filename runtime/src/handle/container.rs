@@ -22,7 +22,7 @@ use super::slots::Slot;
 use super::standby::StandbySync;
 use super::{ContainerExit, EndedContainer, Error, machine};
 use crate::kernel::cgroup::{CgroupError, ContainerCgroup};
-use crate::kernel::threads::has_active_thread;
+use crate::kernel::threads::{MainThreadState, has_active_thread, program_state};
 use crate::spec::ContainerId;
 
 /// Signal that makes the init kill everything at once. `init/init.rs` has the same number.
@@ -246,6 +246,13 @@ impl ContainerHandle {
             }
         }
         Ok(())
+    }
+
+    pub fn main_thread_state(&self, id: &ContainerId) -> Result<MainThreadState, Error> {
+        let read =
+            || program_state(ContainerRecord::read(&self.record)?.ok_or(io::ErrorKind::InvalidData)?.process.pid);
+        let state = read().map_err(|source| Error::Machine("the state of a container's program", source))?;
+        state.ok_or_else(|| Error::HasEnded(id.clone()))
     }
 
     /// Returns the reading end of the busy mark if a process in the container holds it open for writing. Asks the init's own descriptor, which

@@ -39,6 +39,7 @@ pub use types::{
     RunningContainer, Stats, UnmanagedContainer, Usage,
 };
 
+pub use crate::kernel::threads::MainThreadState;
 pub use crate::probe::Feature;
 
 use std::net::{IpAddr, Ipv4Addr, TcpStream};
@@ -215,6 +216,11 @@ impl Runtime {
     /// Returns `None` unless the container holds its busy mark. Polling the descriptor reports a hang-up while the mark is not held.
     pub fn held_busy_mark(&self, id: &ContainerId) -> Result<Option<std::os::fd::OwnedFd>, Error> {
         self.containers.get(id)?.held_busy_mark()
+    }
+
+    /// Returns what the process that would get a signal is doing.
+    pub fn main_thread_state(&self, id: &ContainerId) -> Result<MainThreadState, Error> {
+        self.containers.get(id)?.main_thread_state(id)
     }
 
     /// Returns [`Self::usage`] and figures that cost more to read: some tens of microseconds and five for each process.

@@ -21,6 +21,34 @@ pub fn has_active_thread(pid: u32) -> io::Result<bool> {
     }))
 }
 
+/// What the main thread of a program does at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MainThreadState {
+    /// It runs, or waits for a CPU or a page.
+    Running,
+    WaitingForChild,
+    /// It sleeps in another system call.
+    Sleeping,
+}
+
+/// Returns the state of the program behind an init, which is its first child. `None` if that has ended.
+pub fn program_state(init: u32) -> io::Result<Option<MainThreadState>> {
+    let read = || {
+        let children = fs::read_to_string(format!("/proc/{init}/task/{init}/children"))?;
+        children.split_whitespace().next().map(|pid| fs::read_to_string(format!("/proc/{pid}/syscall"))).transpose()
+    };
+    let line = match read() {
+        Err(error) if is_process_gone(&error) => None,
+        line => line?,
+    };
+    // The line is "running", or starts with the call's number. That is -1 outside of a call.
+    Ok(line.map(|line| match line.split_whitespace().next().and_then(|number| number.parse().ok()) {
+        Some(libc::SYS_wait4 | libc::SYS_waitid) => MainThreadState::WaitingForChild,
+        Some(0..) => MainThreadState::Sleeping,
+        _ => MainThreadState::Running,
+    }))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -133,6 +133,28 @@ fn a_signal_reaches_the_program_but_not_its_children() {
 }
 
 #[test]
+fn the_state_of_the_program_is_reported_and_not_that_of_its_children() {
+    use bellows_runtime::handle::MainThreadState::{Running, Sleeping, WaitingForChild};
+    let node = test_node();
+    let image = node.busybox();
+    let runtime = node.start();
+    for (name, script, expected) in [
+        ("parent", "(while :; do :; done); exit", WaitingForChild),
+        ("asleep", "exec busybox sleep 600", Sleeping),
+        ("busy", "while :; do :; done", Running),
+    ] {
+        let mut spec = node.spec(name, &["sh", "-c", script]);
+        spec.root = image.clone();
+        runtime.launch(&spec).expect("launched");
+        wait_until(name, || runtime.main_thread_state(&spec.id).expect("it runs") == expected);
+        runtime.kill(&spec.id).expect("killed");
+        runtime.reap(&spec.id).expect("reaped");
+    }
+    runtime.shutdown().expect("shut down");
+    node.assert_clean();
+}
+
+#[test]
 fn the_busy_mark_is_reported_while_it_is_held() {
     let node = test_node();
     let runtime = node.start();

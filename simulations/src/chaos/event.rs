@@ -139,7 +139,7 @@ pub(crate) enum RuntimeEvent {
         attempt: Attempt,
         exit: agent::ExitStatus,
     },
-    BusyMarkReleased {
+    WorkerSampled {
         attempt: Attempt,
     },
     Checked {

@@ -98,6 +98,11 @@ impl Runner {
                 let outcome = outcome.ok_or_else(|| words[4..].join(" "));
                 Input::SwappedOut { replica: replica(1), attempt: number(2), run: number(3).into(), outcome }
             }
+            "worker" => Input::WorkerSampled {
+                replica: replica(1),
+                attempt: number(2),
+                sample: parse::worker_sample(&words[3..]),
+            },
             "mark-released" => Input::BusyMarkReleased { replica: replica(1), attempt: number(2) },
             "signal-sent" => Input::StopSignalSent { replica: replica(1), attempt: number(2) },
             "requests" => Input::Requests { replica: replica(1), requests: number(2) },

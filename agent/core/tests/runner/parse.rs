@@ -58,6 +58,15 @@ pub fn image(words: &[&str]) -> Input {
     }
 }
 
+/// `running`, `parent` or `asleep`, and the milliseconds for which its connections have been silent if it has any.
+pub fn worker_sample(words: &[&str]) -> bellows_agent_core::input::WorkerSample {
+    bellows_agent_core::input::WorkerSample {
+        is_running: words[0] == "running",
+        waits_for_child: words[0] == "parent",
+        silent_for: words.get(1).map(|word| Millis(word.parse().expect("a number"))),
+    }
+}
+
 /// `cpu_us=N connections=N mib=N cache=N frozen mark`, or `unreadable`.
 pub fn sample(replica: ReplicaId, attempt: u32, words: &[&str]) -> ReplicaSample {
     let mut counters = UsageCounters { memory: Bytes(10), processes: 2, ..UsageCounters::default() };
@@ -75,11 +84,12 @@ pub fn sample(replica: ReplicaId, attempt: u32, words: &[&str]) -> ReplicaSample
 }
 
 /// `orders FENCE SESSION SEQUENCE:VERB:REPLICA[:SPEC[:APP]] ...`; specs: `web` has a port, `job` has none, `brief` stops without a leader, `huge` exceeds the capacity, `fit` has health checks,
-/// `large` has a port, 100 MiB and a liveness check. `standby` and `wake` take the terms `frozen`, `warm`, `data` and `yields` in place of a spec.
+/// `large` has a port, 100 MiB and a liveness check, `database` is `brief` with a volume and 100 MiB.
+/// `standby` and `wake` take the terms `frozen`, `warm`, `data` and `yields` in place of a spec.
 pub fn orders(words: &[&str]) -> Input {
     let orders: Vec<Order> = words[3..].iter().map(|word| order(word)).collect();
     // Only where it is used, so that the other snapshots stay short.
-    let checked = ["fit", "large"].into_iter().filter(|name| words.iter().any(|word| word.ends_with(name)));
+    let checked = ["fit", "large", "database"].into_iter().filter(|name| words.iter().any(|word| word.contains(name)));
     let specs =
         ["web", "job", "brief", "huge"].into_iter().chain(checked).map(|name| (digest(name), spec(name))).collect();
     Input::Orders { fence: fence(words[1]), session: session(words[2]), specs, orders }

@@ -264,7 +264,7 @@ impl Simulation {
     pub(crate) fn watch_busy_mark(&mut self, server: ServerIndex, attempt: Attempt) {
         match self.program_mut(attempt).filter(|running| running.holds_mark()) {
             Some(running) => running.is_mark_watched = true,
-            None => self.schedule_runtime_event(server, 2, RuntimeEvent::BusyMarkReleased { attempt }),
+            None => self.schedule_runtime_event(server, 2, RuntimeEvent::WorkerSampled { attempt }),
         }
     }
 
