@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use bellows_sim::elastic::{even_out, grow_and_shrink, release_on_full_cluster, replay_with_pool, run_with_faults};
+use bellows_sim::elastic::{
+    even_out, grow_and_shrink, release_on_full_cluster, replay_with_pool, resize_apps_with_volumes, run_with_faults,
+};
 use bellows_types::pool::PoolHeadroom;
 
 /// Requests per minute that rise from `low` to `high`, and fall again.
@@ -41,6 +43,13 @@ fn a_release_on_a_full_cluster_ends_and_keeps_its_room() {
     // 2, 16 and 163: the leader changes while an old replica ends.
     let releases: u64 = (0..20).chain([163]).map(run).sum();
     assert!(releases > 40, "{releases}");
+}
+
+#[test]
+fn an_app_with_a_volume_stops_only_for_a_revision_that_gets_its_room() {
+    let run = |seed| resize_apps_with_volumes(seed).unwrap_or_else(|problem| panic!("seed {seed}: {problem}"));
+    let counts: Vec<_> = (0..8).map(run).collect();
+    assert!(counts.iter().any(|one| one.completed > 0 && one.waiting > 0), "{counts:?}");
 }
 
 #[test]

@@ -6,10 +6,10 @@ use bellows_core::effect::{Effect, Event};
 use bellows_core::ids::{AppId, Leadership, LogIndex, NodeId, OrderSequence, SessionId, Token};
 use bellows_core::input::{AgentIdentity, Input, NodeFacts, Request, Requester, TrafficReport};
 use bellows_core::model::command::Outcome;
-use bellows_core::task::Task;
+use bellows_core::task::{Task, TaskResult};
 use bellows_core::{Config, Core};
 use bellows_types::pool::PoolSpec;
-use bellows_types::{Millis, Resources, Timestamp};
+use bellows_types::{Bytes, Millis, Resources, Timestamp};
 
 use super::agent::SimpleAgent;
 use super::cloud::SimulatedCloud;
@@ -17,6 +17,8 @@ use super::queue::SimulatedQueue;
 
 /// Monday, 5 January 2026, 00:00 UTC.
 const BEGIN: Timestamp = Timestamp(1_767_571_200_000);
+/// Volumes are only created here. `chaos` covers their data.
+pub(super) const VOLUME_SIZE: Bytes = Bytes(64 << 20);
 
 pub(super) struct ElasticCluster {
     pub core: Core,
@@ -94,6 +96,9 @@ impl ElasticCluster {
             Effect::Reply { outcome, .. } => self.reply = Some(outcome),
             Effect::Event(event) => self.note_event(event),
             Effect::StartTask { id, task: Task::Provider(pool, call) } => self.cloud.begin(self.now, id, *pool, call),
+            Effect::StartTask { id, task: Task::Volume { .. } } => {
+                self.inbox.push_back(Input::TaskEnded { id, result: TaskResult::Sized(VOLUME_SIZE) });
+            }
             Effect::Greet { node, .. }
             | Effect::Orders { node, .. }
             | Effect::ReadMetrics { node, .. }

@@ -11,7 +11,9 @@ mod jobs;
 mod queue;
 mod scenarios;
 mod traffic;
+mod volume_releases;
 
 pub use faults::{FaultRunCounts, run_with_faults};
 pub use full_releases::release_on_full_cluster;
 pub use scenarios::{EvenOutcome, PoolCycleOutcome, PoolReplayOutcome, even_out, grow_and_shrink, replay_with_pool};
+pub use volume_releases::{VolumeReleaseCounts, resize_apps_with_volumes};
