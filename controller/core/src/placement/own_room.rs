@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bellows_types::{KeptRoom, Millis, Resources, Timestamp};
 
 use super::filters::{Filter, out_of_service};
+use super::promises::has_apps_ahead;
 use super::succession::can_grow_to;
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::{AppId, NodeId};
@@ -32,14 +33,14 @@ pub fn leaves_room_to_own_app(view: &ClusterView<'_>, replica: &Replica) -> bool
     is_replaced && !replica.is_retiring_for_room()
 }
 
-/// Lets an app use the room of its replica that has just ended, and keeps that room while it waits for its back-off. An app with a volume
-/// can start nowhere else, so it may also wait for a new volume or for further room.
+/// Lets an app use the room of its replica that has just ended, and keeps that room while it waits for its back-off, or while another app
+/// waits for a preemption there. An app with a volume can start nowhere else, so it may also wait for a new volume or for further room.
 pub fn keep_for_replacement(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeId, size: Resources) {
     ctx.state.replacing.insert(app);
     let Some(declared) = ctx.model.apps.get(&app) else { return };
     let retry = ctx.state.apps.get(&app).and_then(|status| status.backoff.delay.retry_at.last().copied());
     let retry = retry.filter(|at| *at > ctx.now);
-    if declared.has_volumes() || retry.is_some() {
+    if declared.has_volumes() || retry.is_some() || has_apps_ahead(&ctx.view(), node, app) {
         let node = ctx.model.volume_node(&declared.serving().spec).unwrap_or(node);
         keep_one_more(ctx, app, node, size, retry.unwrap_or(ctx.now));
     }
@@ -50,6 +51,17 @@ pub fn keep_while_freed(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(spec) = ctx.model.apps.get(&app).map(|declared| &declared.serving().spec) else { return };
     if let Some(home) = ctx.model.volume_node(spec) {
         keep_one_more(ctx, app, home, spec.resources, ctx.now);
+    }
+}
+
+/// Keeps an app's room from the end of a move or a restore until its replicas are ordered.
+fn keep_after_transfer(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let Some(declared) = ctx.model.apps.get(&app) else { return };
+    let spec = &declared.serving().spec;
+    let has_room = |home: &NodeId| can_grow_to(&ctx.view(), app, *home, spec.resources);
+    if let Some(home) = ctx.model.volume_node(spec).filter(has_room) {
+        let places = KeptPlaces { replicas: declared.wanted, size: spec.resources, until: ctx.now + KEPT_FOR };
+        ctx.state.kept.places.insert(app, [(home, places)].into());
     }
 }
 
@@ -80,12 +92,16 @@ pub fn app_changed(ctx: &mut LeaderContext<'_>, app: AppId) {
 pub fn update(ctx: &mut LeaderContext<'_>) {
     let (view, kept) = (ctx.view(), &ctx.state.kept);
     let mut apps: BTreeSet<AppId> = transfers(&view).map(|(app, _)| app.id).collect();
+    let transferred: Vec<AppId> = kept.in_transfer.difference(&apps).copied().collect();
+    let in_transfer = apps.clone();
     let is_due = ctx.now >= kept.refresh_at;
     match is_due {
         true => apps.extend(kept.apps()),
         false => apps.extend(ctx.state.to_plan.iter().filter(|app| kept.has_app(**app))),
     }
-    apps.into_iter().for_each(|app| update_app(ctx, app));
+    ctx.state.kept.in_transfer = in_transfer;
+    transferred.iter().for_each(|app| keep_after_transfer(ctx, *app));
+    apps.into_iter().chain(transferred).for_each(|app| update_app(ctx, app));
     if is_due {
         ctx.state.kept.refresh_at = ctx.now + REFRESH_EVERY;
         // A session may be new, or an app that may take the room.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bellows_types::units::{Millis, Resources};
 
-use super::own_room::kept_on;
+use super::own_room::{kept_on, reserved_by};
 use super::succession::room_of_predecessor;
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId, OrderSequence};
@@ -73,6 +73,12 @@ pub(super) fn leaves_promised_room(view: &ClusterView<'_>, node: NodeId, app: Ap
     let is_known = is_kept_for_others(view, node, app) || has_apps_ahead(view, node, app);
     let status = view.state.node(node).filter(|_| is_known && !takes_kept_room(view, node, kept, resources));
     let Some(status) = status else { return false };
+    // A preemption promises the room of its victims. What is kept for this app goes only to a higher priority.
+    let own = view.state.kept.amount(app, node).map(|kept| kept.total - reserved_by(view, app, node));
+    let is_outranked = apps_ahead(view, node, app).any(|other| view.priority(other) > view.priority(app));
+    if own.is_some_and(|own| resources.fits(&own)) && !is_outranked {
+        return true;
+    }
     let replicas = status.replicas.values().map(|slot| view.state.replicas.at(*slot));
     let leaving = replicas.filter(|replica| replica.is_retiring_for_room());
     let mut room = leaving.fold(status.free() - kept, |sum, replica| sum + replica.resources);

@@ -30,6 +30,8 @@ pub struct KeptRoomTable {
     pub places: BTreeMap<AppId, BTreeMap<NodeId, KeptPlaces>>,
     /// Apps with a volume that keep the room of a larger revision, until their release has worked or has been rolled back.
     pub shrinking: BTreeSet<AppId>,
+    /// Apps whose volumes were being moved or restored at the last update.
+    pub in_transfer: BTreeSet<AppId>,
     /// When all entries are computed again. Until then only those of apps that are planned are.
     pub refresh_at: Timestamp,
     by_node: BTreeMap<NodeId, BTreeMap<AppId, KeptAmount>>,

@@ -335,3 +335,33 @@ fn an_app_that_crashes_without_demand_keeps_no_room() {
     cluster.run(Millis(1_000));
     assert_eq!(cluster.running(cluster.app("waiting")).len(), 6);
 }
+
+#[test]
+fn an_app_starts_in_its_own_room_while_an_equal_waits_for_a_preempted_worker() {
+    let changes: [fn(&mut TestCluster); 3] = [
+        |cluster| drop(cluster.request(apply(db("two")))),
+        |cluster| drop(cluster.request(apply(web("new", 2)))),
+        |cluster| {
+            let (key, size) = ("default/data".to_owned(), Bytes(32 << 20));
+            cluster.request(Request::RestoreVolume { key, node: None, size, upload: 1 });
+            let (upload, _) = cluster.tasks.pop_first().expect("the node waits for the data");
+            cluster.step(Input::TaskEnded { id: upload, result: TaskResult::Sized(size) });
+            cluster.run(Millis(8_000));
+            set_file(cluster, NODE, Some(cluster.core.model().volumes["default/data"].generation));
+        },
+    ];
+    for (case, change) in changes.into_iter().enumerate() {
+        let mut cluster = cluster();
+        apply_with_new_volume(&mut cluster, db("one"));
+        cluster.request(apply(web("good", 2)));
+        let job = AppSpec { ports: Vec::new(), drain_deadline: Millis(600_000), ..app("job", 1) };
+        cluster.request(apply(AppSpec { priority: -1, resources: resources(1_500, 128), ..job }));
+        cluster.agents.entry(NODE).or_default().stop_takes = Millis(300_000);
+        fill(&mut cluster, 0);
+        cluster.agents.entry(NODE).or_default().stop_takes = Millis(2_000);
+        change(&mut cluster);
+        cluster.run(Millis(25_000));
+        let counts = ["db", "web", "waiting"].map(|name| cluster.running(cluster.app(name)).len());
+        assert_eq!(counts, [1, 2, 0], "{case}");
+    }
+}
