@@ -188,12 +188,12 @@ pub(super) fn app_changed(outcome: Outcome) -> Result<AppChanged, Status> {
     }
 }
 
-pub(super) fn revisions(app: &App) -> ListRevisionsResponse {
+pub(super) fn revisions(app: &App, serving: bellows_types::RevisionNumber) -> ListRevisionsResponse {
     let revisions = app.history().into_iter().map(|one| AppRevision {
         number: one.number.0,
         at_unix_ms: one.at.0,
         by: one.by.clone(),
-        serving: one.number == app.serving().number,
+        serving: one.number == serving,
         worked: one.proven,
         spec: Some((&*one.spec).into()),
     });

@@ -59,6 +59,11 @@ impl App {
         self.revisions().chain(&self.earlier).find(|revision| revision.number == number)
     }
 
+    /// Returns the newest kept revision that runs the same program.
+    pub fn newest_like(&self, number: RevisionNumber) -> Option<&Revision> {
+        self.revisions().chain(&self.earlier).filter(|kept| kept.runs_like(number)).max_by_key(|kept| kept.number)
+    }
+
     pub fn next_revision(&self) -> RevisionNumber {
         RevisionNumber(self.current.number.max(self.skipped_revision).0 + 1)
     }

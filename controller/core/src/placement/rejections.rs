@@ -68,6 +68,11 @@ impl Rejections {
             .collect();
         let largest = self.0.iter().max_by_key(|(_, rejected)| rejected.count);
         let remedy = largest.map_or("", |(filter, rejected)| short_remedy(*filter, rejected.is_memory_measured));
+        let is_full = [Filter::Cpu, Filter::Memory].iter().any(|filter| self.0.contains_key(filter));
+        let remedy = match is_full && !spec.mounts.volumes.is_empty() {
+            true => "Stop other replicas on the node of its volumes, lower `resources`, or run `bellows volume move`",
+            false => remedy,
+        };
         let nodes = count(self.nodes(), "node", "nodes");
         format!("cannot place {replicas} on {nodes}: {}. {remedy}", causes.join(", "))
     }

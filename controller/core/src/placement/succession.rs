@@ -9,6 +9,7 @@ use super::own_room::{reserved_by, room_for};
 use super::promises::has_apps_ahead;
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
+use crate::model::Revision;
 
 /// Returns the node of the app's volumes, while an old replica there has yet to be retired for the newest revision.
 fn node_of_predecessor(view: &ClusterView<'_>, app: AppId) -> Option<NodeId> {
@@ -52,6 +53,13 @@ pub fn obstacle(view: &ClusterView<'_>, app: AppId) -> Option<String> {
         "revision {} waits, and the old replica keeps running: {name}, the node of its volumes, {problem}, or run `bellows volume move`",
         newest.number
     ))
+}
+
+/// Returns the revision of the old replica that serves while the newest one waits.
+pub fn revision_that_stays<'a>(view: &ClusterView<'a>, app: AppId) -> Option<&'a Revision> {
+    view.state.apps.get(&app).filter(|status| status.is_release_blocked)?;
+    let (_, old) = view.replicas_of(app).find(|(_, replica)| replica.counts().outdated > 0)?;
+    view.model.apps.get(&app)?.newest_like(old.revision)
 }
 
 /// Returns whether the app can have `total` on the node, in place of what its replicas there reserve.

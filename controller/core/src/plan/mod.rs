@@ -133,7 +133,7 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
     plan.replace = standby::limit_starts(&ctx.view(), app, plan.replace);
     plan.start = standby::limit_starts(&ctx.view(), app, plan.start);
     // The old replica serves on while its successor could not start.
-    let is_blocked = stops_first && succession::obstacle(&ctx.view(), app).is_some();
+    let is_blocked = note_blocked_release(ctx, app);
     if is_blocked || (stops_first && input.wanted > 0 && plan.retire_outdated > 0 && postpone_for_newer_data(ctx, app))
     {
         plan.retire_outdated = 0;
@@ -166,6 +166,15 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
     rollback::roll_back_if_due(ctx, app);
     rollout::report(ctx, app);
     rollout::watch_progress(ctx, app);
+}
+
+/// Returns whether an old replica has to stay. Ingresses keep its ports meanwhile.
+fn note_blocked_release(ctx: &mut LeaderContext<'_>, app: AppId) -> bool {
+    let is_blocked = succession::obstacle(&ctx.view(), app).is_some();
+    if std::mem::replace(&mut ctx.state.apps.entry(app).or_default().is_release_blocked, is_blocked) != is_blocked {
+        crate::routing::app_changed(ctx, app);
+    }
+    is_blocked
 }
 
 /// Returns whether the app waits for a node that may have newer data. If so, it is planned again soon.

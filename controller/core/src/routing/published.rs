@@ -7,6 +7,7 @@ use crate::effect::Effect;
 use crate::ids::{AppId, NodeId, SessionId};
 use crate::model::volumes::volume_keys;
 use crate::model::{App, split_key};
+use crate::placement::succession::revision_that_stays;
 use crate::state::app::AppStatus;
 use crate::state::routes::{PublishedApp, PublishedFallback};
 use bellows_types::app::Scale;
@@ -31,7 +32,9 @@ pub fn app_changed(ctx: &mut LeaderContext<'_>, app: AppId) {
 pub(super) fn send_changed_apps(ctx: &mut LeaderContext<'_>, candidates: &BTreeSet<AppId>) {
     let (mut apps, mut gone) = (Vec::new(), Vec::new());
     for app in candidates {
-        if ctx.model.apps.get(app).is_some_and(App::publishes_earlier_routes) {
+        if ctx.model.apps.get(app).is_some_and(App::publishes_earlier_routes)
+            || revision_that_stays(&ctx.view(), *app).is_some()
+        {
             ctx.state.route_changes.with_earlier_routes.insert(*app);
         }
         let next = ctx.model.apps.get(app).and_then(|app| published_app(&ctx.view(), app));
@@ -89,15 +92,19 @@ fn newly_removed_nodes(ctx: &mut LeaderContext<'_>) -> Vec<NodeId> {
     }
 }
 
-/// While a new revision is on trial, the ports are those of the revision that serves.
+/// While a new revision is on trial or waits, the ports are those of the revision that serves.
 fn published_app(view: &ClusterView<'_>, declared: &App) -> Option<PublishedApp> {
-    let (newest, serving) = (declared.current.spec.as_ref(), declared.serving().spec.as_ref());
+    let newest = declared.current.spec.as_ref();
+    let stays = revision_that_stays(view, declared.id);
+    let serving = stays.unwrap_or(declared.serving()).spec.as_ref();
+    let lacks_port =
+        stays.is_some() && newest.traffic.routes.iter().any(|route| route.protocol(&serving.ports).is_none());
     let volumes: Vec<_> = volume_keys(serving).filter_map(|key| Some((view.newest_generation(&key)?, key))).collect();
     (!serving.ports.is_empty()).then(|| PublishedApp {
         app: declared.id,
         name: newest.name.clone(),
         tenant: newest.tenant.clone(),
-        routes: match declared.publishes_earlier_routes() {
+        routes: match lacks_port || declared.publishes_earlier_routes() {
             true => view.model.split_taken_routes(serving).0,
             false => declared.published_routes().to_vec(),
         },

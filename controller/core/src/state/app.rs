@@ -30,6 +30,8 @@ pub struct AppStatus {
     pub stop_grace: Millis,
     /// A parked replica that stays busy is stopped after this time.
     pub drain_deadline: Millis,
+    /// See `succession::obstacle`.
+    pub is_release_blocked: bool,
     /// See `AppSpec::takes_jobs`.
     pub is_worker: bool,
     /// Its replicas when `drain_deadline` was lowered. A stopping one stays here until the leader has sent its agent the new stop order.

@@ -2,8 +2,9 @@
 
 use super::View;
 use super::trouble::exit_with_reason;
-use crate::ids::{AppId, NodeId, ReplicaId};
+use crate::ids::{AppId, NodeId, ReplicaId, RevisionNumber};
 use crate::model::App;
+use crate::placement::succession;
 use crate::state::app::AppStatus;
 use crate::state::backoff::CrashDelay;
 use crate::state::replica::{Replica, ReplicaRole};
@@ -26,6 +27,11 @@ impl View<'_> {
         let pull =
             || self.replicas_with(status, ReplicaRole::Current).find_map(|replica| self.pull_of(declared, replica));
         failure.map(|text| Reason::new("failing", text)).or_else(|| pull().map(|text| Reason::new("pulling", text)))
+    }
+
+    /// Returns the revision that serves while the newest one of an app with a volume cannot start.
+    pub fn revision_that_stays(&self, app: AppId) -> Option<RevisionNumber> {
+        succession::revision_that_stays(&self.cluster()?, app).map(|revision| revision.number)
     }
 
     /// Describes a replica that keeps crashing, even if it is ready at the moment.

@@ -7,6 +7,7 @@ use bellows_types::{AppId, NodeId, Reason, Resources};
 
 use super::projection::{MoveCause, PlannedMove, Projection, RebalanceScope};
 use crate::context::ClusterView;
+use crate::placement::filters::out_of_service;
 use crate::placement::measured::placed_resources;
 use crate::placement::own_room::kept_on;
 use crate::placement::succession::room_of_predecessor;
@@ -42,7 +43,8 @@ fn in_the_way(projection: &mut Projection<'_>, app: AppId) -> Option<(NodeId, Ve
     let view = projection.view;
     view.state.apps.get(&app)?.unplaced.as_ref().filter(|unplaced| unplaced.rejected_nodes > 0)?;
     let serving = view.model.apps.get(&app)?.serving();
-    let home = view.model.volume_node(&serving.spec)?;
+    let home =
+        view.model.volume_node(&serving.spec).filter(|home| out_of_service(&view, *home, &serving.spec).is_none())?;
     let node = *projection.nodes.get(&home)?;
     let mut lacking =
         placed_resources(&view, app, serving) - room_of_predecessor(&view, app) - (node.capacity - node.reserved);

@@ -104,3 +104,33 @@ fn a_release_that_waits_is_rolled_back_without_a_restart() {
     assert_eq!(cluster.core.model().apps[&cluster.app("db")].current.spec.image, "one");
     assert_eq!(cluster.running(cluster.app("db")), old);
 }
+
+#[test]
+fn ingresses_keep_the_ports_of_the_old_replica_while_it_serves() {
+    let mut cluster = beside(app("web", 3));
+    let mut next = larger(1_000);
+    next.ports[0].port += 1;
+    cluster.request(apply(next.clone()));
+    let id = cluster.app("db");
+    for _ in 0..2 {
+        cluster.run(Millis(3_000));
+        assert_eq!(cluster.agents[&HOME].published[&id].ports, db("one").ports);
+        cluster.elect_leader();
+    }
+    cluster.request(scale("web", 2));
+    cluster.run(Millis(20_000));
+    assert_eq!(cluster.agents[&HOME].published[&id].ports, next.ports);
+}
+
+#[test]
+fn nothing_moves_for_a_revision_that_may_not_use_the_node() {
+    let mut cluster = beside(app("web", 3));
+    let before = cluster.running(cluster.app("web"));
+    let mut constraints = waiting().constraints;
+    constraints[0].operator = ConstraintOperator::NotExists;
+    cluster.request(apply(AppSpec { constraints, ..larger(1_000) }));
+    add_target(&mut cluster, 2_000);
+    // Later it is filled because it is empty.
+    cluster.run(Millis(8_000));
+    assert_eq!(cluster.running(cluster.app("web")), before);
+}
