@@ -13,7 +13,7 @@ use crate::model::operations::{OperationPhase, TransferSource};
 use crate::model::volumes::volume_keys;
 use crate::orphans::Orphan;
 use crate::placement::filters::{Filter, unsuitable};
-use crate::placement::own_room::{kept_against, size_with_rollback};
+use crate::placement::own_room::{kept_against, reserved_by, size_with_rollback};
 use crate::pools::servers::{PoolServerState, all_servers};
 
 /// Nodes whose problems an error names.
@@ -251,16 +251,29 @@ fn obtainable_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Reso
             view.state.pools.pools.iter().any(|pool| pool.spec.max > 0 && pool.spec.suits(&other.serving().spec));
         has_pool && view.model.rebalances && !other.has_volumes() && !view.is_single_server(other)
     };
-    let yields = |other: &App| other.current.spec.priority < spec.priority || can_move(other);
+    let own = view.model.app_named(spec).map(|app| app.id);
+    let yields =
+        |other: &App| Some(other.id) != own && (other.current.spec.priority < spec.priority || can_move(other));
     let replicas = view.state.replicas_on(node).into_iter().map(|slot| view.state.replicas.at(slot));
     replicas
         .filter(|one| view.model.apps.get(&one.app).is_some_and(yields))
         .fold(Resources::default(), |sum, one| sum + one.resources)
 }
 
+fn kept_for_others(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Resources {
+    kept_against(view, node, view.model.app_named(spec).map(|app| app.id), spec.priority)
+}
+
+/// Includes the room of the app's own replicas, if they stop before one with its first volume starts.
+fn free_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Resources {
+    let stops_first = spec.mounts.has_one_writer() && view.model.volume_node(spec).is_none();
+    let own = view.model.app_named(spec).filter(|_| stops_first).map(|app| reserved_by(view, app.id, node));
+    view.free_on(node) + own.unwrap_or_default()
+}
+
 /// Returns the free room on a node that is not kept for other apps.
 fn usable_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Resources {
-    view.free_on(node) - kept_against(view, node, view.model.app_named(spec).map(|app| app.id), spec.priority)
+    free_room(view, node, spec) - kept_for_others(view, node, spec)
 }
 
 /// An app that has volumes keeps the room for a rollback when they move.
@@ -279,9 +292,9 @@ fn replicas_to_fit(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> u32 
 
 /// Returns whether the app's replicas fit on the node beside `reserved`, at once or when others have yielded.
 pub(super) fn has_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec, reserved: Resources) -> bool {
-    let kept = kept_against(view, node, view.model.app_named(spec).map(|app| app.id), spec.priority);
+    let kept = kept_for_others(view, node, spec);
     let needed = size_to_fit(view, spec).times(replicas_to_fit(view, node, spec));
-    (needed + reserved + kept).fits(&(view.free_on(node) + obtainable_room(view, node, spec)))
+    (needed + reserved + kept).fits(&(free_room(view, node, spec) + obtainable_room(view, node, spec)))
 }
 
 fn describe_lack(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> String {
@@ -292,7 +305,7 @@ fn describe_lack(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> String
         1 => "`resources`".to_owned(),
         replicas => format!("{replicas} replicas (scale it down first)"),
     };
-    let kept = match usable_room(view, node, spec) == view.free_on(node) {
+    let kept = match usable_room(view, node, spec) == free_room(view, node, spec) {
         true => String::new(),
         false => {
             format!(", beside the room that is kept for other apps (see `bellows explain {}`)", view.node_name(node))

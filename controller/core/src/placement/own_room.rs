@@ -230,7 +230,7 @@ fn transfers<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = (&'a App, NodeI
         .filter_map(move |transfer| Some((transfer.volumes.keys().find_map(|key| view.volume_user(key))?, transfer.to)))
 }
 
-pub(super) fn reserved_by(view: &ClusterView<'_>, app: AppId, node: NodeId) -> Resources {
+pub fn reserved_by(view: &ClusterView<'_>, app: AppId, node: NodeId) -> Resources {
     let slots = view.state.node(node).into_iter().flat_map(|status| status.replicas.values());
     let replicas = slots.map(|slot| view.state.replicas.at(*slot)).filter(|replica| replica.app == app);
     replicas.fold(Resources::default(), |sum, replica| sum + replica.resources)

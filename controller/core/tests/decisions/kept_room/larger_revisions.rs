@@ -134,3 +134,13 @@ fn nothing_moves_for_a_revision_that_may_not_use_the_node() {
     cluster.run(Millis(8_000));
     assert_eq!(cluster.running(cluster.app("web")), before);
 }
+
+#[test]
+fn an_app_that_fills_its_node_can_get_a_volume() {
+    let mut cluster = cluster();
+    cluster.request(apply(AppSpec { resources: resources(2_000, 128), ..app("db", 1) }));
+    cluster.run(Millis(8_000));
+    apply_with_new_volume(&mut cluster, larger(2_000));
+    cluster.run(Millis(8_000));
+    assert!(serves(&cluster, "two"));
+}
