@@ -156,6 +156,7 @@ fn release(
         check_agents_have_standby(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         app.notices = planner.provide(&app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         app.notices.extend(ignored_route_fields(view, &app.spec));
+        app.notices.extend(stop_grace_needs_restart(view, &app.spec));
         app.notices.extend(frozen_with_volume(&app.spec));
         app.notices.extend(signals::missing_reader(view, &app.spec));
     }
@@ -175,6 +176,20 @@ fn release(
         false => AdmittedAction::Propose(changes(view, apps, new_volumes, fingerprint)),
     };
     Ok(AdmittedRequest { apps: admitted, ..action.into() })
+}
+
+/// An agent knows only the spec with which a replica was started.
+fn stop_grace_needs_restart(view: &ClusterView<'_>, spec: &AppSpec) -> Option<String> {
+    let before = &view.model.app_named(spec)?.current.spec;
+    let stops_by_agent = spec.on_disconnect != bellows_types::app::DisconnectPolicy::KeepRunning
+        || spec.health.liveness.is_some()
+        || spec.standby().is_some();
+    (stops_by_agent && spec.stop_grace > before.stop_grace && before.runs_same(spec)).then(|| {
+        format!(
+            "running replicas keep their shorter `stop_grace` when `when_cut_off`, a liveness check or a wake ends them; run `bellows restart {}` to change that",
+            with_tenant_flag(&spec.tenant, &spec.name)
+        )
+    })
 }
 
 fn check_policy_level(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {

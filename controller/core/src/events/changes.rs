@@ -179,6 +179,7 @@ fn adopt_declaration(now: Timestamp, status: &mut AppStatus, declared: &App, lea
         status.stops_to_shorten = status.replicas.keys().copied().collect();
     }
     (status.stop_grace, status.drain_deadline) = (spec.stop_grace, spec.drain_deadline);
+    status.longest_stop_grace = declared.history().iter().map(|kept| kept.spec.stop_grace).max().unwrap_or_default();
     status.is_worker = declared.serving().spec.takes_jobs();
     if declared.stops_first() && !status.is_worker {
         // New requests are held while the old replica drains. Most of their time is left for its stop and the next start.

@@ -43,11 +43,16 @@ pub fn stop_grace(view: &ClusterView<'_>, replica: &Replica) -> Millis {
     own.map_or_else(of_app, |spec| spec.stop_grace)
 }
 
-/// Returns what was last declared for the replica's program, if the newest revision runs another one.
+/// Returns what was last declared for the replica's program. The revisions of a removed app are gone, so its old replicas get the longest.
 fn stop_grace_before_release(view: &ClusterView<'_>, replica: &Replica) -> Option<Millis> {
-    let declared =
-        view.model.apps.get(&replica.app).filter(|declared| !declared.current.runs_like(replica.revision))?;
-    declared.history().into_iter().find(|kept| kept.runs_like(replica.revision)).map(|kept| kept.spec.stop_grace)
+    match view.model.apps.get(&replica.app) {
+        Some(declared) => declared.newest_like(replica.revision).map(|kept| kept.spec.stop_grace),
+        None => {
+            let status = view.state.apps.get(&replica.app)?;
+            let (_, newest_since) = status.runs_since;
+            (replica.revision < newest_since).then_some(status.longest_stop_grace)
+        }
+    }
 }
 
 /// Returns how long a retiring replica may finish its work.

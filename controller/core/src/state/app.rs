@@ -28,6 +28,8 @@ pub struct AppStatus {
     pub name: String,
     /// From SIGTERM to SIGKILL.
     pub stop_grace: Millis,
+    /// The longest of its kept revisions.
+    pub longest_stop_grace: Millis,
     /// A parked replica that stays busy is stopped after this time.
     pub drain_deadline: Millis,
     /// See `succession::obstacle`.

@@ -2,9 +2,9 @@
 
 use bellows_core::Config;
 use bellows_core::ids::{NodeId, ReplicaId};
-use bellows_core::input::Request;
+use bellows_core::input::{Request, Requester};
 use bellows_core::model::command::{MetricUpdate, NodeState, Outcome, OverrideRequest, Refusal};
-use bellows_types::app::{MetricSource, MetricValue};
+use bellows_types::app::{DisconnectPolicy, MetricSource, MetricValue};
 use bellows_types::{Activity, AppSpec, Millis};
 
 use crate::metrics::worker;
@@ -305,5 +305,28 @@ fn a_release_does_not_shorten_the_stop_grace_of_the_program_that_it_replaces() {
             cluster.run(Millis(10_000));
             assert_eq!(cluster.agents[&DRAINED].replicas[&replica].kill_after, Some(Millis(expected * 1_000)));
         }
+    }
+}
+
+#[test]
+fn an_old_replica_keeps_its_stop_grace_when_its_app_is_removed_in_a_release() {
+    let (mut cluster, replica) = cluster_with(AppSpec { stop_grace: Millis(60_000), ..app("worker", 1) });
+    cluster.request(apply(AppSpec { image: "new".to_owned(), ..app("worker", 1) }));
+    cluster.request(remove("worker"));
+    cluster.run(Millis(3_000));
+    assert_eq!(cluster.agents[&DRAINED].replicas[&replica].kill_after, Some(Millis(60_000)));
+}
+
+#[test]
+fn a_raised_stop_grace_names_the_stops_for_which_it_needs_a_restart() {
+    for (on_disconnect, is_named) in
+        [(DisconnectPolicy::KeepRunning, false), (DisconnectPolicy::StopAfter(Millis(60_000)), true)]
+    {
+        let spec = AppSpec { on_disconnect, ..app("worker", 1) };
+        let (cluster, _) = cluster_with(spec.clone());
+        let request = apply(AppSpec { stop_grace: Millis(60_000), ..spec });
+        let admitted =
+            cluster.core.preview(&Requester::Operator("admin".to_owned()), "", request).expect("it is valid");
+        assert_eq!(admitted.apps[0].notices.iter().any(|notice| notice.contains("bellows restart worker")), is_named);
     }
 }
