@@ -252,6 +252,7 @@ impl<'a> Checker<'a> {
         let explained = status.unplaced.is_some()
             || now < self.state.replacement_limiter.active_until
             || status.assumed > 0
+            || self.core.view().cluster().is_some_and(|view| view.starts_postponed_until(id).is_some())
             || !status.allowances.is_empty()
             || replicas.iter().any(|one| one.role != ReplicaRole::Current || one.retirement.is_some());
         self.require(explained || total >= wanted as usize, 12, || {

@@ -194,6 +194,10 @@ fn plan_input(ctx: &mut LeaderContext<'_>, app: AppId) -> PlanInput {
     let unknown_nodes = ctx.view().may_miss_replicas() && home.is_none_or(|node| ctx.view().is_unheard(node));
     let budget = ctx.model.apps.get(&app).and_then(|declared| declared.current.spec.disruption_budget);
     let is_drain_urgent = budget.is_some() && workers::is_drain_urgent(&ctx.view(), app);
+    let postponed = ctx.view().starts_postponed_until(app).filter(|_| unknown_nodes);
+    if let Some(until) = postponed {
+        ctx.plan_at(app, until);
+    }
     let status = ctx.state.apps.entry(app).or_default();
     // The last good replica never makes room, also when the wanted number has fallen since.
     let wanted = wanted - u32::from(status.trial.replaces_one && wanted > 1);
@@ -203,7 +207,7 @@ fn plan_input(ctx: &mut LeaderContext<'_>, app: AppId) -> PlanInput {
     PlanInput {
         wanted,
         observed: status.counts,
-        assumed: status.assumed,
+        assumed: if postponed.is_some() { wanted } else { status.assumed },
         unparkable,
         backing_off: status.backoff.delay.waiting(ctx.now),
         surge: ctx.limits.surge,

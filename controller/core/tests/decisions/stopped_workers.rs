@@ -330,3 +330,22 @@ fn a_raised_stop_grace_names_the_stops_for_which_it_needs_a_restart() {
         assert_eq!(admitted.apps[0].notices.iter().any(|notice| notice.contains("bellows restart worker")), is_named);
     }
 }
+
+#[test]
+fn a_new_leader_does_not_start_workers_again_that_the_last_record_lacks() {
+    for (silence, expected) in [(2_000, 8), (5_000, 12)] {
+        let [spec, ..] = kinds_of_worker();
+        let value = MetricValue(spec.metrics()[0].target.0 * 8);
+        let (mut cluster, _) = cluster_with(spec);
+        cluster.run(Millis(1_000));
+        let (tenant, app, name) = ("default".to_owned(), "worker".to_owned(), "backlog".to_owned());
+        cluster.request(Request::SetMetric(MetricUpdate { tenant, app, name, value }));
+        cluster.run(Millis(1_000));
+        let worker = cluster.app("worker");
+        assert!(cluster.core.model().apps[&worker].wanted < 8);
+        cluster.agents.entry(NodeId(2)).or_default().silent = true;
+        cluster.elect_leader();
+        cluster.run(Millis(silence));
+        assert_eq!(cluster.running(worker).len(), expected, "a node that stays silent delays starts only briefly");
+    }
+}
