@@ -309,7 +309,8 @@ impl Simulation {
             true if wait < CHECK_TIMEOUT_MS => (1 + wait, agent::CheckOutcome::Passed),
             true => (CHECK_TIMEOUT_MS, agent::CheckOutcome::Failed("no answer".to_owned())),
         };
-        if running.was_ready && delay == CHECK_TIMEOUT_MS {
+        // A restarted agent takes a program that is still starting for ready, until its check is refused.
+        if running.was_ready && outcome != agent::CheckOutcome::Passed {
             running.failed_check_at = Some(self.now);
         }
         self.schedule_runtime_event(server, delay, RuntimeEvent::Checked { attempt, probe, outcome });
