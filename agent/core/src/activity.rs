@@ -15,6 +15,7 @@ pub(crate) struct ActivityTracker {
     /// CPU time in microseconds, oldest first. The first sample is the newest one that is at least a window old.
     cpu_samples: Vec<(Timestamp, u64)>,
     latest: UsageCounters,
+    has_used_mark: bool,
     used: Resources,
     /// When the current window of throttling began, and the counter then.
     throttling_base: Option<(Timestamp, u64)>,
@@ -34,6 +35,7 @@ impl ActivityTracker {
         Self {
             cpu_samples: vec![(now, 0)],
             latest: UsageCounters::default(),
+            has_used_mark: false,
             used: Resources::default(),
             throttling_base: None,
             throttled: Permille(0),
@@ -57,12 +59,17 @@ impl ActivityTracker {
         let since_previous = self.cpu_samples.last().map_or(Millis(0), |(at, _)| now - *at);
         let base = self.base_sample(now, config.idle_window);
         self.cpu_samples.push((now, counters.cpu_us));
+        self.has_used_mark |= counters.busy_mark;
         self.latest = counters;
         self.used.memory = counters.memory;
         self.measure_throttling(now);
         let cpu = self.measure_cpu(now, base);
         self.usage_busy_reason = self.evaluate(cpu, since_previous.max(config.idle_window), config);
         self.note_change(was_busy, now) || mark_changed
+    }
+
+    pub(crate) fn has_used_mark(&self) -> bool {
+        self.has_used_mark
     }
 
     /// The replica counts as busy until the next sample.

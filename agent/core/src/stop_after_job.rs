@@ -41,7 +41,11 @@ impl AgentCore {
     pub(crate) fn worker_sampled(&mut self, now: Timestamp, id: ReplicaId, attempt: u32, sample: WorkerSample) {
         let Some(replica) = self.live_attempt(id, attempt) else { return };
         let Phase::FinishingJob { since, next_sample } = &mut replica.observed.phase else { return };
-        if may_be_fetching(sample) && now < *since + LONGEST_WAIT_FOR_FETCH {
+        // A worker that marks its jobs is between two of them, and must not take the next one.
+        if !replica.observed.activity.has_used_mark()
+            && may_be_fetching(sample)
+            && now < *since + LONGEST_WAIT_FOR_FETCH
+        {
             let at = *next_sample.insert(now + SAMPLE_EVERY);
             self.timers.insert((at, id));
         } else {

@@ -139,8 +139,13 @@ pub(crate) enum RuntimeEvent {
         attempt: Attempt,
         exit: agent::ExitStatus,
     },
+    BusyMarkReleased {
+        attempt: Attempt,
+    },
     WorkerSampled {
         attempt: Attempt,
+        /// `None` without connections.
+        silent_ms: Option<u64>,
     },
     Checked {
         attempt: Attempt,

@@ -251,9 +251,11 @@ impl Simulation {
             RuntimeEvent::Signalled { attempt: (replica, attempt) } => {
                 self.agent(index, [agent::Input::StopSignalSent { replica, attempt }]);
             }
-            RuntimeEvent::WorkerSampled { attempt: (replica, attempt) } => {
-                // It polls its queue once a second.
-                let silent_for = Some(agent::Millis(self.now % 1_000));
+            RuntimeEvent::BusyMarkReleased { attempt: (replica, attempt) } => {
+                self.agent(index, [agent::Input::BusyMarkReleased { replica, attempt }]);
+            }
+            RuntimeEvent::WorkerSampled { attempt: (replica, attempt), silent_ms } => {
+                let silent_for = silent_ms.map(agent::Millis);
                 let sample = agent::input::WorkerSample { silent_for, ..Default::default() };
                 self.agent(index, [agent::Input::WorkerSampled { replica, attempt, sample }]);
             }

@@ -63,6 +63,11 @@ pub(super) struct RunningProgram {
 }
 
 impl RunningProgram {
+    /// A worker without the mark exchanges data with its queue once a second.
+    pub(super) fn polls_queue(&self) -> bool {
+        matches!(self.program.work, WorkKind::Jobs { holds_mark: false })
+    }
+
     pub(super) fn holds_mark(&self) -> bool {
         self.job_since.is_some() && self.program.work != WorkKind::Jobs { holds_mark: false }
     }
@@ -252,7 +257,7 @@ impl Simulation {
         let (server, is_watched) = (running.server, std::mem::take(&mut running.is_mark_watched));
         let (has_stop_signal, work) = (running.has_stop_signal, running.program.work);
         if is_watched {
-            self.watch_busy_mark(server, attempt);
+            self.schedule_runtime_event(server, 2, RuntimeEvent::BusyMarkReleased { attempt });
         }
         if has_stop_signal {
             self.end_process(server, attempt, agent::ExitStatus::Code(0));
@@ -262,9 +267,11 @@ impl Simulation {
     }
 
     pub(crate) fn watch_busy_mark(&mut self, server: ServerIndex, attempt: Attempt) {
+        let polls = self.traffic.programs.get(&attempt).is_some_and(RunningProgram::polls_queue);
+        let silent_ms = polls.then_some(self.now % 1_000);
         match self.program_mut(attempt).filter(|running| running.holds_mark()) {
             Some(running) => running.is_mark_watched = true,
-            None => self.schedule_runtime_event(server, 2, RuntimeEvent::WorkerSampled { attempt }),
+            None => self.schedule_runtime_event(server, 2, RuntimeEvent::WorkerSampled { attempt, silent_ms }),
         }
     }
 

@@ -10,6 +10,8 @@ use crate::chaos::traffic::{AppIndex, TrafficEvent};
 
 /// The leader learns of a request within this time, and an agent of an order.
 const MESSAGE_MS: u64 = 200;
+/// An agent holds the stop signal back for this long after a worker has polled its queue.
+const AFTER_POLL_MS: u64 = 300;
 /// The leader learns of a busy mark with the next heartbeat at the latest.
 const HEARTBEAT_MS: u64 = 1_500;
 const SHORTEST_AUTO_GRACE_MS: u64 = 5_000;
@@ -91,7 +93,8 @@ impl Simulation {
     pub(in crate::chaos::traffic) fn check_new_job(&mut self, attempt: Attempt) {
         let Some(running) = self.traffic.programs.get(&attempt) else { return };
         let Some((since, code)) = running.retired.clone() else { return };
-        let is_late = REPLACED.contains(&code.as_str()) && since + MESSAGE_MS <= self.now && self.is_undisturbed(since);
+        let signal_at = since + MESSAGE_MS + if running.polls_queue() { AFTER_POLL_MS } else { 0 };
+        let is_late = REPLACED.contains(&code.as_str()) && signal_at <= self.now && self.is_undisturbed(since);
         self.require_of_app(!is_late, 42, running.app, || format!("{} takes a job, retired at {since}", attempt.0));
     }
 
