@@ -17,6 +17,8 @@ use crate::api::{Services, TokenUse, create_token};
 /// The keys of 10,000 servers take half of it.
 const MAX_OUTPUT_BYTES: usize = 1 << 20;
 const MAX_MESSAGE_CHARS: usize = 300;
+/// The shorter of the two long parts of a join token.
+const MIN_TOKEN_CHARS: usize = 32;
 /// A process that the provider has left behind may keep its output open.
 const OUTPUT_AFTER_EXIT: Duration = Duration::from_secs(1);
 
@@ -88,9 +90,18 @@ async fn output_of(mut command: Command, timeout: Duration) -> Result<Vec<u8>, S
     let errors = String::from_utf8_lossy(&errors);
     let words: Vec<&str> =
         errors.split(|one: char| one.is_whitespace() || one.is_control()).filter(|word| !word.is_empty()).collect();
-    let text = words.join(" ");
+    let text = hide_tokens(&words.join(" "));
     let end: String = text.chars().skip(text.chars().count().saturating_sub(MAX_MESSAGE_CHARS)).collect();
     Err(if end.is_empty() { format!("failed with {status}") } else { format!("failed with {status}: {end}") })
+}
+
+/// Replaces long runs of letters and digits. A traceback may quote a token, also within encoded user data, and the dashboard shows the text.
+fn hide_tokens(text: &str) -> String {
+    let hide = |piece: &str| {
+        let rest = piece.trim_start_matches(|one: char| one.is_ascii_alphanumeric());
+        if piece.len() - rest.len() >= MIN_TOKEN_CHARS { format!("[hidden]{rest}") } else { piece.to_owned() }
+    };
+    text.split_inclusive(|one: char| !one.is_ascii_alphanumeric()).map(hide).collect()
 }
 
 async fn wait(child: &mut Child, output: &mut Vec<u8>, errors: &mut Vec<u8>) -> std::io::Result<ExitStatus> {
@@ -122,9 +133,10 @@ fn parse_keys(output: &[u8]) -> Result<BTreeSet<String>, String> {
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let key = |line: &str| match is_key(line) {
         true => Ok(line.to_owned()),
-        false => {
-            Err(format!("printed {:?} instead of one key on each line", line.chars().take(60).collect::<String>()))
-        }
+        false => Err(format!(
+            "printed {:?} instead of one key on each line",
+            hide_tokens(line).chars().take(60).collect::<String>()
+        )),
     };
     lines.map(key).collect()
 }
@@ -146,6 +158,9 @@ mod tests {
         let failures = [
             ("echo a-1; printf 'no\\033[0m\\nquota' >&2; exit 3", "failed with exit status: 3: no [0m quota"),
             ("echo '[\"a-1\"]'", "instead of one key"),
+            ("printf 'no --token=bellows1.%032d.%064d é' 1 2 >&2; exit 1", "no --token=bellows1.[hidden].[hidden] é"),
+            ("printf %064d 1 | base64 -w0 >&2; exit 1", "1: [hidden]=="),
+            ("printf 'using %064d' 1", "using [hidden]"),
             ("yes a-1 | head -c 3000000", "more than 1 MiB"),
         ];
         for (script, expected) in failures {
