@@ -17,7 +17,7 @@ use super::{MAX_ANSWER_BYTES, SourceResult};
 /// An open connection would keep an outdated replica of the server running, and would go on reading it.
 const MAX_CONNECTION_AGE: Duration = Duration::from_secs(5);
 /// Counts the entries after an id on the server, because Redis has no command that returns only their number. It stops after the given
-/// number of entries or 4 MB, so that it does not block the server.
+/// number of entries or 4 MB, so that it does not block the server. The second result says whether it has reached the end.
 const COUNT_UNREAD: &str = "
 local last, count, bytes = ARGV[1], 0, 0
 while count < tonumber(ARGV[2]) and bytes < 4000000 do
@@ -28,10 +28,12 @@ while count < tonumber(ARGV[2]) and bytes < 4000000 do
       for _, text in ipairs(entry[2]) do bytes = bytes + #text end
     end
   end
-  if last == from then break end
+  if last == from then return {count, 1} end
 end
-return count";
+return {count, 0}";
 const MAX_COUNTED_ENTRIES: u32 = 10_000;
+/// With more unread entries, the lag that Redis reports is used.
+const MAX_CHECKED_LAG: u32 = 1_000;
 
 /// Celery keeps the tasks that have a priority in these further lists.
 const CELERY_PRIORITIES: [&str; 3] = ["\x06\x163", "\x06\x166", "\x06\x169"];
@@ -86,16 +88,19 @@ async fn connect(
     socket.spawn(driver);
     let is_celery = match &source.queue {
         RedisQueue::List { key, .. } => {
-            key == "celery" || has_celery_binding(&mut commands, key).await.map_err(|error| failure(source, &error))?
+            key == "celery"
+                || exists(&mut commands, &format!("_kombu.binding.{key}"))
+                    .await
+                    .map_err(|error| failure(source, &error))?
         }
         RedisQueue::Stream { .. } => false,
     };
     Ok(RedisConnection { commands, opened: Instant::now(), is_celery, _socket: socket })
 }
 
-async fn has_celery_binding(redis: &mut MultiplexedConnection, list: &str) -> RedisResult<bool> {
-    match cmd("EXISTS").arg(format!("_kombu.binding.{list}")).query_async(redis).await {
-        // The user may be allowed to read only its list.
+async fn exists(redis: &mut MultiplexedConnection, key: &str) -> RedisResult<bool> {
+    match cmd("EXISTS").arg(key).query_async(redis).await {
+        // The user may be allowed to read only its queue.
         Err(error) if error.code() == Some("NOPERM") => Ok(false),
         result => result,
     }
@@ -149,28 +154,38 @@ async fn count_list(connection: &mut RedisConnection, list: &str, in_progress: &
 /// Workers usually create their group, so all entries count while it does not exist.
 async fn count_stream(redis: &mut MultiplexedConnection, stream: &str, group: Option<&str>) -> RedisResult<u64> {
     let length: u64 = cmd("XLEN").arg(stream).query_async(redis).await?;
-    let Some(group) = group.filter(|_| length > 0) else { return Ok(length) };
+    let Some(group) = group else { return Ok(length) };
+    // Entries stay pending when they are trimmed. XINFO fails for a missing key.
+    if length == 0 && !exists(redis, stream).await? {
+        return Ok(0);
+    }
     let groups: Vec<BTreeMap<String, Value>> = cmd("XINFO").arg("GROUPS").arg(stream).query_async(redis).await?;
     let Some(found) = groups.iter().find(|one| field::<String>(one, "name").is_some_and(|name| name == group)) else {
         return Ok(length);
     };
     let last = field::<String>(found, "last-delivered-id").unwrap_or_default();
     let unread = match field::<u64>(found, "lag") {
+        _ if length == 0 => 0,
         Some(0) => 0,
-        // The lag goes on counting deleted entries after the group has passed them, which would keep a worker running for ever.
-        Some(lag) => match count_unread(redis, stream, &last, 1).await {
-            Ok(0) => 0,
+        // The lag goes on counting deleted and trimmed entries after the group has passed them.
+        Some(lag) => match count_unread(redis, stream, &last, MAX_CHECKED_LAG).await {
+            Ok((all, true)) => all,
             // The user may not be allowed to run scripts.
             Err(error) if error.code() != Some("NOPERM") => return Err(error),
             _ => lag.min(length),
         },
         // Redis before 7 has no `lag`, and later versions do not know it after deletions, or for a group that began at the end.
-        None => count_unread(redis, stream, &last, MAX_COUNTED_ENTRIES).await?,
+        None => count_unread(redis, stream, &last, MAX_COUNTED_ENTRIES).await?.0,
     };
     Ok(unread.saturating_add(field(found, "pending").unwrap_or(0)))
 }
 
-async fn count_unread(redis: &mut MultiplexedConnection, stream: &str, last: &str, limit: u32) -> RedisResult<u64> {
+async fn count_unread(
+    redis: &mut MultiplexedConnection,
+    stream: &str,
+    last: &str,
+    limit: u32,
+) -> RedisResult<(u64, bool)> {
     cmd("EVAL").arg((COUNT_UNREAD, 1, stream, last, limit)).query_async(redis).await
 }
 

@@ -106,6 +106,15 @@ fn workers_follow_redis_lists_and_streams_over_tls() {
     redis("XACK events workers 2-0 4-0");
     until_replicas(cli, "events", 0);
 
+    // The lag also includes entries that were trimmed before the group read them.
+    redis("-r 30 XADD events MAXLEN 10 * job many");
+    redis("XREADGROUP GROUP workers one NOACK STREAMS events >");
+    redis("-r 3 XADD events MAXLEN 10 * job few");
+    until_explained(cli, "events", "jobs: 3 / 2");
+    redis("XREADGROUP GROUP workers one COUNT 1 STREAMS events >");
+    redis("XTRIM events MAXLEN 0");
+    until_explained(cli, "events", "jobs: 1 / 2");
+
     // A group that begins at the end has no lag either. The entries are larger than an answer may be.
     let fill = |count: u32| redis(&format!("-r {count} XADD large * job {}", "x".repeat(10_000)));
     fill(300);
