@@ -41,7 +41,7 @@ fn takes_kept_room(view: &ClusterView<'_>, node: NodeId, kept: Resources, resour
 }
 
 /// Returns whether replicas on the node are preempted for other apps, which get that room first.
-pub fn has_apps_ahead(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
+pub(super) fn has_apps_ahead(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
     apps_ahead(view, node, app).next().is_some()
 }
 

@@ -57,9 +57,18 @@ pub fn obstacle(view: &ClusterView<'_>, app: AppId) -> Option<String> {
 
 /// Returns the revision of the old replica that serves while the newest one waits.
 pub fn revision_that_stays<'a>(view: &ClusterView<'a>, app: AppId) -> Option<&'a Revision> {
-    view.state.apps.get(&app).filter(|status| status.is_release_blocked)?;
-    let (_, old) = view.replicas_of(app).find(|(_, replica)| replica.counts().outdated > 0)?;
-    view.model.apps.get(&app)?.newest_like(old.revision)
+    view.state.apps.get(&app).filter(|status| status.keeps_old_ports)?;
+    let declared = view.model.apps.get(&app)?;
+    let old = view.replicas_of(app).find(|(_, replica)| replica.counts().outdated > 0);
+    old.map_or(declared.fallback(), |(_, old)| declared.newest_like(old.revision))
+}
+
+/// Returns whether a release with other ports may be waiting on a node that has not reported to a new leader yet.
+pub fn may_wait_on_unheard_node(view: &ClusterView<'_>, app: AppId) -> bool {
+    let Some(declared) = view.model.apps.get(&app).filter(|declared| declared.stops_first()) else { return false };
+    let newest = &declared.current.spec;
+    declared.fallback().is_some_and(|good| good.spec.ports != newest.ports)
+        && view.model.volume_node(newest).is_some_and(|home| view.is_unheard(home))
 }
 
 /// Returns whether the app can have `total` on the node, in place of what its replicas there reserve.

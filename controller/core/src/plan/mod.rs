@@ -171,7 +171,8 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
 /// Returns whether an old replica has to stay. Ingresses keep its ports meanwhile.
 fn note_blocked_release(ctx: &mut LeaderContext<'_>, app: AppId) -> bool {
     let is_blocked = succession::obstacle(&ctx.view(), app).is_some();
-    if std::mem::replace(&mut ctx.state.apps.entry(app).or_default().is_release_blocked, is_blocked) != is_blocked {
+    let keeps = is_blocked || succession::may_wait_on_unheard_node(&ctx.view(), app);
+    if std::mem::replace(&mut ctx.state.apps.entry(app).or_default().keeps_old_ports, keeps) != keeps {
         crate::routing::app_changed(ctx, app);
     }
     is_blocked

@@ -32,8 +32,8 @@ pub struct AppStatus {
     pub longest_stop_grace: Millis,
     /// A parked replica that stays busy is stopped after this time.
     pub drain_deadline: Millis,
-    /// See `succession::obstacle`.
-    pub is_release_blocked: bool,
+    /// See `succession::revision_that_stays`.
+    pub keeps_old_ports: bool,
     /// See `AppSpec::takes_jobs`.
     pub is_worker: bool,
     /// Its replicas when `drain_deadline` was lowered. A stopping one stays here until the leader has sent its agent the new stop order.

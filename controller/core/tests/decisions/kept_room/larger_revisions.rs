@@ -112,10 +112,13 @@ fn ingresses_keep_the_ports_of_the_old_replica_while_it_serves() {
     next.ports[0].port += 1;
     cluster.request(apply(next.clone()));
     let id = cluster.app("db");
-    for _ in 0..2 {
-        cluster.run(Millis(3_000));
-        assert_eq!(cluster.agents[&HOME].published[&id].ports, db("one").ports);
-        cluster.elect_leader();
+    let other = add_target(&mut cluster, 100);
+    assert_eq!(cluster.agents[&other].published[&id].ports, db("one").ports);
+    cluster.elect_leader();
+    for silent in [true, false] {
+        cluster.agents.entry(HOME).or_default().silent = silent;
+        cluster.run(Millis(2_000));
+        assert_eq!(cluster.agents[&other].published[&id].ports, db("one").ports);
     }
     cluster.request(scale("web", 2));
     cluster.run(Millis(20_000));
