@@ -89,6 +89,9 @@ pub fn note_loss(ctx: &mut LeaderContext<'_>) {
 
 /// Returns how many replacements may start now. The app is planned again when more may.
 pub fn grant_replacements(ctx: &mut LeaderContext<'_>, app: AppId, requested: u32) -> u32 {
+    // Replicas have been ended for these. If they waited, the apps of those would take the room again.
+    let awaited = ctx.state.apps.get(&app).filter(|_| ctx.state.awaiting_room.contains(&app));
+    let awaited = awaited.and_then(|status| status.unplaced.as_ref()).map_or(0, |unplaced| unplaced.count);
     let limiter = &mut ctx.state.replacement_limiter;
     if requested == 0 || ctx.now >= limiter.active_until {
         return requested;
@@ -97,11 +100,18 @@ pub fn grant_replacements(ctx: &mut LeaderContext<'_>, app: AppId, requested: u3
     if limiter.second != second {
         (limiter.second, limiter.granted) = (second, 0);
     }
-    let granted = requested.min(ctx.limits.limited_replacements_per_second.saturating_sub(limiter.granted));
+    let granted =
+        requested.min(ctx.limits.limited_replacements_per_second.saturating_sub(limiter.granted).max(awaited));
     limiter.granted += granted;
     if granted < requested {
         let next = Timestamp((second + 1) * 1_000).min(limiter.active_until);
         ctx.plan_at(app, next);
     }
     granted
+}
+
+/// Gives back grants that have found no node. Otherwise apps without room would use them all.
+pub fn return_replacements(ctx: &mut LeaderContext<'_>, unused: u32) {
+    let limiter = &mut ctx.state.replacement_limiter;
+    limiter.granted = limiter.granted.saturating_sub(unused);
 }

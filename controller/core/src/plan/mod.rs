@@ -146,6 +146,7 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
         if is_being_recorded || trial::runs_alone(&ctx.view(), app) { 0 } else { start_limit(&ctx.view(), app) };
     let granted = failures::grant_replacements(ctx, app, plan.replace.min(limit));
     let replaced = start::start_replicas(ctx, app, granted, StartReason::Replacement);
+    failures::return_replacements(ctx, granted - replaced);
     let to_start = (plan.start + not_unparked).min(limit.saturating_sub(replaced));
     // Without room for a replacement there is none for growth either.
     let started = if replaced == granted { start::start_replicas(ctx, app, to_start, plan.start_reason) } else { 0 };

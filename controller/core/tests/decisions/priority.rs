@@ -183,3 +183,20 @@ fn a_worker_that_finishes_a_long_job_is_not_waited_for() {
     cluster.run(Millis(8_000));
     assert_eq!(counts(&cluster, [low, high]), [0, 1]);
 }
+
+#[test]
+fn the_limit_on_replacements_does_not_repeat_a_preemption() {
+    let mut cluster = cluster(&[20]);
+    let high = declare(&mut cluster, AppSpec { resources: resources(6_000, 128), ..fixed("high", 1, 5) });
+    cluster.join("n2", resources(10_000, 8_192), Default::default());
+    for number in 0..7 {
+        declare(&mut cluster, fixed(&format!("low-{number}"), 4, 0));
+    }
+    cluster.run(Millis(6_000));
+    cluster.elect_leader();
+    cluster.run(Millis(3_000));
+    cluster.agents.entry(NodeId(1)).or_default().silent = true;
+    cluster.run(Millis(12_000));
+    assert!(cluster.agents[&NodeId(2)].replicas.values().any(|one| one.report.app == high));
+    assert_eq!(cluster.events.iter().filter(|event| event.kind == EventKind::Ended).count(), 12);
+}
