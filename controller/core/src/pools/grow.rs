@@ -208,7 +208,9 @@ impl Growth {
             if packing.place(app, spec, spec.resources).is_none() {
                 let counts = packing.counts_beside_pools(app, spec);
                 let mut order: Vec<usize> = (0..supplies.len()).filter(|at| mismatches[*at].is_none()).collect();
-                order.sort_by_key(|at| (counts[*at], supplies[*at].draining.is_empty()));
+                order.sort_by_key(|at| {
+                    (counts[*at], supplies[*at].draining.is_empty(), supplies[*at].status.recent_failures(view.now))
+                });
                 let fits = |at: &usize| {
                     supplies[*at].next_bin().is_some_and(|bin| packing.place_with(bin, app, spec, spec.resources))
                 };

@@ -14,6 +14,7 @@ const UNMEASURED_BOOT: Millis = Millis(180_000);
 const MAX_DRAIN_DOUBLINGS: u32 = 6;
 /// After this time the provider may have been corrected, and another server is tried.
 const DELIVERY_COUNTS_FOR: Millis = Millis(3_600_000);
+const FAILURE_COUNTS_FOR: Millis = Millis(3_600_000);
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct PoolsStatus {
@@ -119,6 +120,11 @@ impl PoolStatus {
     /// The real placement may not fit where the planned one did. Each attempt restarts replicas, so attempts become rarer.
     pub fn wait_before_drain(&self) -> Millis {
         Millis(self.spec.unneeded_after.0 << self.cancelled_drains.min(MAX_DRAIN_DOUBLINGS))
+    }
+
+    /// Other pools come first meanwhile. Its pause alone is shorter than the time that the next pool needs to fail.
+    pub fn recent_failures(&self, now: Timestamp) -> u32 {
+        if now < self.paused_until + FAILURE_COUNTS_FOR { self.failures } else { 0 }
     }
 
     pub fn recent_server(&self, now: Timestamp) -> Option<&DeliveredServer> {

@@ -42,7 +42,11 @@ fn pool() -> PoolSpec {
 
 impl PoolCluster {
     fn new(pool: PoolSpec, spec: AppSpec) -> Self {
-        let mut cluster = TestCluster::new(Config { pools: vec![pool], ..Config::default() });
+        Self::with_pools(vec![pool], spec)
+    }
+
+    fn with_pools(pools: Vec<PoolSpec>, spec: AppSpec) -> Self {
+        let mut cluster = TestCluster::new(Config { pools, ..Config::default() });
         cluster.join("n1", resources(1_000, 1_024), Default::default());
         cluster.run(Millis(100));
         cluster.request(apply(spec));
@@ -437,4 +441,12 @@ fn a_release_does_not_wait_for_a_request_on_a_server_that_the_pool_drains() {
     own.cluster.request(apply(AppSpec { image: "new".to_owned(), ..app("web", 1) }));
     own.run(20);
     assert!(!own.cluster.running(own.cluster.app("web")).contains(&id));
+}
+
+#[test]
+fn each_pool_is_tried_before_one_whose_server_never_joined() {
+    let pools = ["a", "b", "c"].map(|name| PoolSpec { name: name.to_owned(), join_timeout: Millis(30_000), ..pool() });
+    let mut own = PoolCluster::with_pools(pools.into(), app("web", 3));
+    own.run(85);
+    assert_eq!(own.created.iter().map(|key| &key[..1]).collect::<Vec<_>>(), ["a", "b", "c"]);
 }
