@@ -56,6 +56,12 @@ fn advice(error: &std::io::Error, has_ca: bool) -> &'static str {
         {
             "; make its self-signed certificate with `-addext basicConstraints=critical,CA:FALSE`, and give that as `ca`"
         }
+        Some(Error::InvalidCertificate(CertificateError::Other(other)))
+            if other.to_string().contains("UnsupportedCertVersion") =>
+        {
+            "; its certificate needs a `subjectAltName`, which makes it X.509 version 3"
+        }
+        Some(Error::InvalidMessage(_)) => "; check that this port speaks TLS",
         _ => "",
     }
 }
