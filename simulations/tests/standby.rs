@@ -65,7 +65,7 @@ fn injected_bugs_are_found() {
     let bugs = [
         (InjectedBug::WakeWithoutRoom, 25..26, 50),
         (InjectedBug::SkipWake, 16..20, 51),
-        (InjectedBug::HideStandbyRoutes, 78..79, 54),
+        (InjectedBug::HideStandbyRoutes, 0..1, 54),
         (InjectedBug::HideMemoryUse, 17..18, 58),
     ];
     for (bug, seeds, invariant) in bugs {
