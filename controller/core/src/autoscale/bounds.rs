@@ -34,6 +34,7 @@ pub(super) fn follow_clock(ctx: &mut LeaderContext<'_>, declared: &App, policy: 
     let reason = Reason::new("bounds_changed", format!("{cause}; between {min} and {max}{change}"));
     (scaling.reason, scaling.decided_at) = (reason.clone(), now);
     ctx.state.to_plan.insert(declared.id);
+    ctx.state.waiting_reason_changed(declared.id);
     ctx.emit(EventKind::Scaled, EventSubject::app(declared.id), reason);
 }
 

@@ -207,7 +207,10 @@ fn adopt_declaration(now: Timestamp, status: &mut AppStatus, declared: &App, lea
             }
             let has_expired =
                 scaling.reason.code == "overridden" && declared.scale_override.is_some_and(|old| now >= old.until);
-            if has_expired || (scaling.bounds.source == BoundsSource::Schedule && bounded != scaling.wanted) {
+            let names_declared_bounds =
+                scaling.reason == recorded.why && matches!(&*recorded.why.code, "lower_bound" | "bounds_changed");
+            let is_outdated = names_declared_bounds || bounded != scaling.wanted;
+            if has_expired || (scaling.bounds.source == BoundsSource::Schedule && is_outdated) {
                 let cause = if has_expired { "the override has expired" } else { "a window of the schedule applies" };
                 let text = format!("{cause}; between {} and {}", bounds.min, bounds.max);
                 (scaling.reason, scaling.decided_at) = (Reason::new("bounds_changed", text), now);

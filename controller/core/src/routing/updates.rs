@@ -9,6 +9,7 @@ use crate::limits::Limits;
 use crate::state::app::AppStatus;
 use crate::state::replica::Replica;
 use crate::state::routes::{RouteReplica, RouteStatus, RouteUpdate};
+use crate::state::schedule::BoundsSource;
 use bellows_types::app::HoldLimits;
 use bellows_types::reason::count;
 use bellows_types::units::Millis;
@@ -163,6 +164,9 @@ fn waiting_reason(view: &ClusterView<'_>, app: AppId) -> String {
     if view.model.apps.get(&app).is_some_and(|declared| view.is_paused(declared)) {
         return "it is stopped while its volume is moved or restored".to_owned();
     }
+    if let Some(reason) = switched_off_reason(status) {
+        return reason;
+    }
     let crashed = status.terminated.back().filter(|_| status.backoff.delay.is_pending(view.now));
     match (crashed, counts.current + counts.outdated) {
         (Some(last), _) => format!("its replicas crash: {}", last.why),
@@ -173,4 +177,13 @@ fn waiting_reason(view: &ClusterView<'_>, app: AppId) -> String {
             format!("{} starting and not ready yet", count(starting, "replica is", "replicas are"))
         }
     }
+}
+
+fn switched_off_reason(status: &AppStatus) -> Option<String> {
+    let bounds = &status.scaling.as_ref()?.bounds;
+    bounds.policy.as_ref().filter(|policy| policy.max == 0)?;
+    Some(match bounds.source {
+        BoundsSource::Override { until } => format!("it is scaled to 0 replicas until {}", until.utc()),
+        _ => "it is scaled to 0 replicas by its schedule".to_owned(),
+    })
 }

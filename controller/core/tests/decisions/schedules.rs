@@ -195,3 +195,18 @@ fn the_override_stays_the_reason_when_the_policy_changes() {
     let answer = cluster.core.view().explain_app(app).remove(0).answer;
     assert!(answer.contains("overridden with 9"), "{answer}");
 }
+
+#[test]
+fn clients_and_operators_learn_what_has_switched_an_app_off() {
+    let (mut cluster, app) = cluster_with(web(0, vec![window(10, 20, None, Some(0))]), Millis(200));
+    let answer = cluster.core.view().explain_app(app).remove(0).answer;
+    assert!(answer.contains("a window of the schedule applies; between 0 and 0"), "{answer}");
+    let told = |cluster: &mut TestCluster| {
+        cluster.hold(NODE, app, 1, 1);
+        cluster.run(Millis(1_000));
+        cluster.agents[&NODE].routes[&app].0.waiting.clone()
+    };
+    assert_eq!(told(&mut cluster), "it is scaled to 0 replicas by its schedule");
+    set_override(&mut cluster, "web", Some((0, Millis(60_000))));
+    assert!(told(&mut cluster).starts_with("it is scaled to 0 replicas until 1970"));
+}
