@@ -357,7 +357,7 @@ impl Operator for OperatorService {
         let proto::ListRevisionsRequest { tenant, app } = request.into_inner();
         let app = self.0.find_app(tenant, check_name("app", app)?).await?;
         let stays = self.0.driver.read(move |core| core.view().revision_that_stays(app.id)).await?;
-        Ok(Response::new(releases::revisions(&app, stays.unwrap_or(app.serving().number))))
+        Ok(Response::new(releases::revisions(&app, stays)))
     }
 
     async fn revise(&self, request: Request<proto::ReviseRequest>) -> Answer<proto::AppChanged> {

@@ -188,13 +188,16 @@ pub(super) fn app_changed(outcome: Outcome) -> Result<AppChanged, Status> {
     }
 }
 
-pub(super) fn revisions(app: &App, serving: bellows_types::RevisionNumber) -> ListRevisionsResponse {
+/// `stays` serves while the newest revision cannot start.
+pub(super) fn revisions(app: &App, stays: Option<bellows_types::RevisionNumber>) -> ListRevisionsResponse {
+    let serving = stays.unwrap_or(app.serving().number);
     let revisions = app.history().into_iter().map(|one| AppRevision {
         number: one.number.0,
         at_unix_ms: one.at.0,
         by: one.by.clone(),
         serving: one.number == serving,
         worked: one.proven,
+        waiting: stays.is_some() && one.number == app.current.number,
         spec: Some((&*one.spec).into()),
     });
     ListRevisionsResponse { revisions: revisions.collect(), generation: app.generation.0, wanted: app.wanted }

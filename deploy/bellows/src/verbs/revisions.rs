@@ -164,12 +164,14 @@ fn history(revisions: &[AppRevision], globals: &Globals) -> Result<(), Failure> 
     // One line for each top-level field.
     let fields = |revision| file_of(revision).replace("\n ", " ").lines().map(str::to_owned).collect::<BTreeSet<_>>();
     let (mut table, mut rows) = (Table::new(&[">REVISION", "MADE", "BY", "STATE", "CHANGED"]), Vec::new());
-    for (index, one @ AppRevision { number, at_unix_ms, by, serving, worked, .. }) in revisions.iter().enumerate() {
+    for (index, one @ AppRevision { number, at_unix_ms, by, serving, waiting, worked, .. }) in
+        revisions.iter().enumerate()
+    {
         let lines = &fields(one) ^ &fields(revisions.get(index + 1).unwrap_or(one));
         let mut changed: Vec<_> =
             lines.iter().filter_map(|line| line.trim_start_matches("# ").split(':').next()).collect();
         changed.dedup();
-        let state = [(*serving, "serving"), (*worked, "worked"), (index == 0, "on trial")]
+        let state = [(*serving, "serving"), (*waiting, "waiting"), (*worked, "worked"), (index == 0, "on trial")]
             .into_iter()
             .find(|(is, _)| *is)
             .unwrap_or_default()
@@ -181,7 +183,7 @@ fn history(revisions: &[AppRevision], globals: &Globals) -> Result<(), Failure> 
             state.to_owned(),
             changed.join(", "),
         ]);
-        rows.push(json!({ "revision": number, "at_unix_ms": at_unix_ms, "by": by, "serving": serving, "worked": worked, "changed": changed }));
+        rows.push(json!({ "revision": number, "at_unix_ms": at_unix_ms, "by": by, "serving": serving, "waiting": waiting, "worked": worked, "changed": changed }));
     }
     if globals.json() { output::json(&rows) } else { table.print("There are no revisions.") }
 }
