@@ -28,8 +28,12 @@ impl App {
 
     /// Another app may take such a route, because only those of the newest revision are reserved.
     pub fn publishes_earlier_routes(&self) -> bool {
-        let ports = &self.serving().spec.ports;
-        self.is_on_trial() && self.current.spec.traffic.routes.iter().any(|route| route.protocol(ports).is_none())
+        self.is_on_trial() && self.lacks_routed_port(self.serving())
+    }
+
+    /// Returns whether a route of the newest revision leads to a port that `earlier` does not have.
+    pub fn lacks_routed_port(&self, earlier: &Revision) -> bool {
+        self.current.spec.traffic.routes.iter().any(|route| route.protocol(&earlier.spec.ports).is_none())
     }
 
     /// Returns the specs from which replicas may start without another change by an operator.

@@ -33,16 +33,36 @@ pub fn beside_predecessor<'a>(view: &ClusterView<'_>, app: AppId, mut spec: Cow<
     spec
 }
 
-/// Returns why the old replica must go on serving, if the newest revision could not start in its place.
-pub fn obstacle(view: &ClusterView<'_>, app: AppId) -> Option<String> {
+enum Obstacle {
+    Constraints,
+    OldAgent,
+    NoRoom,
+}
+
+fn find_obstacle(view: &ClusterView<'_>, app: AppId) -> Option<(NodeId, Obstacle)> {
     let home = node_of_predecessor(view, app)?;
+    let spec = &view.model.apps.get(&app)?.current.spec;
+    match out_of_service(view, home, spec) {
+        Some(Filter::Constraint(_)) => Some((home, Obstacle::Constraints)),
+        Some(Filter::OldAgent) => Some((home, Obstacle::OldAgent)),
+        _ => (!can_grow_to(view, app, home, spec.resources)).then_some((home, Obstacle::NoRoom)),
+    }
+}
+
+/// Returns whether the old replica must go on serving, because the newest revision could not start in its place.
+pub fn is_blocked(view: &ClusterView<'_>, app: AppId) -> bool {
+    find_obstacle(view, app).is_some()
+}
+
+/// Returns why the app [`is_blocked`].
+pub fn obstacle(view: &ClusterView<'_>, app: AppId) -> Option<String> {
+    let (home, obstacle) = find_obstacle(view, app)?;
     let newest = &view.model.apps.get(&app)?.current;
     let name = view.node_name(home);
-    let problem = match out_of_service(view, home, &newest.spec) {
-        Some(Filter::Constraint(_)) => "does not meet its `constraints`. Change them".to_owned(),
-        Some(Filter::OldAgent) => "has an agent that is too old for it. Upgrade that".to_owned(),
-        _ if can_grow_to(view, app, home, newest.spec.resources) => return None,
-        _ => {
+    let problem = match obstacle {
+        Obstacle::Constraints => "does not meet its `constraints`. Change them".to_owned(),
+        Obstacle::OldAgent => "has an agent that is too old for it. Upgrade that".to_owned(),
+        Obstacle::NoRoom => {
             let Resources { cpu, memory } = newest.spec.resources;
             format!(
                 "has no room for {cpu} CPU and {memory} memory. Lower `resources`, stop other replicas there (see `bellows explain {name}`)"

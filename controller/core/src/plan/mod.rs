@@ -171,7 +171,7 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
 
 /// Returns whether an old replica has to stay. Ingresses keep its ports meanwhile.
 fn note_blocked_release(ctx: &mut LeaderContext<'_>, app: AppId) -> bool {
-    let is_blocked = succession::obstacle(&ctx.view(), app).is_some();
+    let is_blocked = succession::is_blocked(&ctx.view(), app);
     let keeps = is_blocked || succession::may_wait_on_unheard_node(&ctx.view(), app);
     if std::mem::replace(&mut ctx.state.apps.entry(app).or_default().keeps_old_ports, keeps) != keeps {
         crate::routing::app_changed(ctx, app);

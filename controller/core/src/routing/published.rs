@@ -97,8 +97,7 @@ fn published_app(view: &ClusterView<'_>, declared: &App) -> Option<PublishedApp>
     let newest = declared.current.spec.as_ref();
     let stays = revision_that_stays(view, declared.id);
     let serving = stays.unwrap_or(declared.serving()).spec.as_ref();
-    let lacks_port =
-        stays.is_some() && newest.traffic.routes.iter().any(|route| route.protocol(&serving.ports).is_none());
+    let lacks_port = stays.is_some_and(|old| declared.lacks_routed_port(old));
     let volumes: Vec<_> = volume_keys(serving).filter_map(|key| Some((view.newest_generation(&key)?, key))).collect();
     (!serving.ports.is_empty()).then(|| PublishedApp {
         app: declared.id,
