@@ -65,3 +65,62 @@ fn advice(error: &std::io::Error, has_ca: bool) -> &'static str {
         _ => "",
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
+    use rustls::pki_types::PrivatePkcs8KeyDer;
+    use rustls::sign::{CertifiedKey, SingleCertAndKey};
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    async fn socket_pair() -> (TcpStream, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let client = TcpStream::connect(listener.local_addr().expect("it is bound")).await.expect("it listens");
+        (client, listener.accept().await.expect("a client waits").0)
+    }
+
+    async fn error_for(certificate: Vec<u8>, key: &KeyPair, ca_pem: Option<&str>) -> String {
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let key = provider.key_provider.load_private_key(PrivatePkcs8KeyDer::from(key.serialize_der()).into());
+        let served = SingleCertAndKey::from(CertifiedKey::new(vec![certificate.into()], key.expect("a valid key")));
+        let config = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let config = config.expect("ring has them").with_no_client_auth().with_cert_resolver(Arc::new(served));
+        let (client, server) = socket_pair().await;
+        let accept = tokio_rustls::TlsAcceptor::from(Arc::new(config)).accept(server);
+        tokio::join!(handshake(client, "queue", ca_pem), accept).0.expect_err("the certificate is refused")
+    }
+
+    #[tokio::test]
+    async fn a_refused_certificate_comes_with_advice() {
+        let key = KeyPair::generate().expect("a key");
+        let mut params = CertificateParams::new(["queue".to_owned()]).expect("a valid name");
+        let leaf = params.self_signed(&key).expect("it is signed").der().to_vec();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.distinguished_name.push(rcgen::DnType::CommonName, "authority");
+        let authority = params.self_signed(&key).expect("it is signed");
+        let pem = authority.pem();
+        let mut version_1 = leaf.clone();
+        let version_field = leaf.windows(5).position(|bytes| bytes == [0xa0, 3, 2, 1, 2]).expect("it is version 3");
+        version_1[version_field + 4] = 0;
+        for (certificate, ca_pem, advice) in [
+            (leaf.clone(), None, "a private authority needs `ca`"),
+            (leaf, Some(&*pem), "`ca` does not hold the authority"),
+            (authority.der().to_vec(), Some(&*pem), "CA:FALSE"),
+            (version_1, Some(&*pem), "X.509 version 3"),
+        ] {
+            let error = error_for(certificate, &key, ca_pem).await;
+            assert!(error.contains(advice), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_port_without_tls_comes_with_advice() {
+        let (client, mut server) = socket_pair().await;
+        server.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.expect("it is connected");
+        let error = handshake(client, "queue", None).await.expect_err("it is not TLS");
+        assert!(error.contains("check that this port speaks TLS"), "{error}");
+    }
+}
