@@ -2,9 +2,11 @@
 //! reserved, so that the agent can always stop replicas and answer calls.
 
 use std::fs;
+use std::io::{ErrorKind, Write};
+use std::path::Path;
 
 use bellows_agent_core::input::StartHeadroom;
-use bellows_types::report::KernelResource::{self, FileDescriptors, ProcessIds, TrackedConnections};
+use bellows_types::report::KernelResource::{self, DiskSpace, FileDescriptors, ProcessIds, TrackedConnections};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 /// Descriptors that the runtime and the agent hold for each replica, on average over a full node: 17, and a connection of the ingress.
@@ -17,6 +19,8 @@ const DESCRIPTORS_PER_IDLE_SLOT: u64 = 13;
 const THREADS_PER_REPLICA: u64 = 8;
 /// Entries in the connection table of the kernel's firewall, for a replica with some traffic.
 const TRACKED_CONNECTIONS_PER_REPLICA: u64 = 16;
+/// For the records and the first log lines of some replicas.
+const DISK_SPACE_FOR_STARTS: usize = 256 << 10;
 
 struct KernelLimit {
     resource: KernelResource,
@@ -57,6 +61,22 @@ pub fn raise_descriptor_limit() {
 pub(crate) fn headroom(idle_slots: usize) -> Option<StartHeadroom> {
     let files = open_files().into_iter().flat_map(|limit| with_idle_slots(limit, idle_slots));
     scarcest(files.chain(threads()).chain(tracked_connections()))
+}
+
+/// Returns a headroom of zero if the disk of the agent's state folder is full.
+pub(crate) fn full_disk(state: &Path) -> Option<StartHeadroom> {
+    let disk = rustix::fs::statvfs(state).ok()?;
+    // File systems without a fixed number of inodes report none.
+    let has_inodes = disk.f_favail > 0 || disk.f_files == 0;
+    if has_inodes && disk.f_bavail.saturating_mul(disk.f_frsize) >= DISK_SPACE_FOR_STARTS as u64 {
+        return None;
+    }
+    // Root may use blocks that do not count as available, but not all that count as free. Only a write tells.
+    let error =
+        tempfile::tempfile_in(state).and_then(|mut file| file.write_all(&vec![0; DISK_SPACE_FOR_STARTS])).err()?;
+    let limited_by = format!("cannot write to {} (free space on that disk): {error}", state.display());
+    let is_full = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
+    is_full.then_some(StartHeadroom { resource: DiskSpace, replicas: 0, limited_by })
 }
 
 /// A replica takes over the descriptors of one idle slot, but needs free ones for the rest. Other idle slots keep theirs.

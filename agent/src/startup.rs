@@ -270,6 +270,7 @@ impl Components {
     ) -> std::io::Result<Vec<JoinHandle<()>>> {
         let worker = Worker {
             node: self.config.name.clone(),
+            state: self.state_dir.path().to_owned(),
             cpu_milli,
             containers: self.containers.clone(),
             images: mounts.images.clone(),

@@ -205,6 +205,7 @@ impl Driver {
             remembered: reports(remembered),
             ingress_address: self.data_plane.link_address().map(|address| address.to_string()).unwrap_or_default(),
             ports: self.data_plane.ports(),
+            disk_full: crate::node_limits::full_disk(self.state_dir.path()).is_some(),
             supports_mounts: true,
             capabilities: capability::all()
                 .into_iter()

@@ -32,6 +32,7 @@ use crate::job_queue::{Job, JobQueue};
 use crate::journal::{Journal, JournalError};
 use crate::log_attempts::LogAttempts;
 use crate::mounts::ReplicaMounts;
+use crate::node_limits;
 use crate::node_meter::NodeMeter;
 use crate::pending_freezes::PendingFreezes;
 use crate::port_watcher::PortWatcher;
@@ -104,8 +105,8 @@ impl Driver {
     ) -> Result<(), JournalError> {
         let alive = standby::alive_attempts(&first);
         // The first orders may arrive before the first measurement.
-        let inputs: Vec<Input> =
-            [first].into_iter().chain(crate::node_limits::headroom(0).map(Input::Headroom)).collect();
+        let headroom = node_limits::full_disk(self.state_dir.path()).or_else(|| node_limits::headroom(0));
+        let inputs: Vec<Input> = [first].into_iter().chain(headroom.map(Input::Headroom)).collect();
         let effects = self.core.steps(self.clock.now(), inputs);
         self.thaw_adopted(alive);
         self.apply(effects)?;

@@ -3,6 +3,7 @@
 mod failure;
 
 use std::collections::VecDeque;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
@@ -30,6 +31,7 @@ const MAX_KEPT_LOGS: usize = 64;
 
 pub(crate) struct Worker {
     pub(crate) node: String,
+    pub(crate) state: PathBuf,
     /// CPU of this node that replicas may use, in thousandths.
     pub(crate) cpu_milli: u64,
     pub(crate) containers: Arc<dyn ContainerRuntime>,
@@ -224,7 +226,8 @@ impl Worker {
                 None
             }
         };
-        let headroom = node_limits::headroom(node.as_ref().map_or(0, |node| node.idle_slots));
+        let idle_slots = node.as_ref().map_or(0, |node| node.idle_slots);
+        let headroom = node_limits::full_disk(&self.state).or_else(|| node_limits::headroom(idle_slots));
         self.send(DriverEvent::Measured { samples, node, headroom });
     }
 }

@@ -213,6 +213,10 @@ impl<'a> ClusterView<'a> {
         ((!scaling.metrics.is_empty() || scaling.bounds.policy.is_some()) && self.may_miss_replicas()).then_some(until)
     }
 
+    pub fn is_disk_full(&self, node: NodeId) -> bool {
+        self.state.node(node).is_some_and(|status| status.facts.is_disk_full)
+    }
+
     /// Returns all replicas of an app, in the order of their ids.
     pub fn replicas_of(&self, app: AppId) -> impl Iterator<Item = (ReplicaSlot, &'a Replica)> + use<'a> {
         let state = self.state;

@@ -152,6 +152,9 @@ pub struct NodeFacts {
     /// Empty from earlier agents.
     #[serde(default)]
     pub ports: NodePorts,
+    /// No replica can start. Heartbeats update it.
+    #[serde(default)]
+    pub is_disk_full: bool,
 }
 
 /// The ports that an agent's flags set.

@@ -16,6 +16,7 @@ use crate::telemetry::TelemetryState;
 /// Less than the 30 days at which ACME clients usually renew.
 const CERTIFICATE_WARNING_MS: u64 = 21 * 86_400_000;
 const MAX_CLOCK_DIFFERENCE_MS: u64 = 5_000;
+const MAKE_ROOM: &str = "make room, for example with `bellows image prune`";
 const BREAK_THE_LOOP: &str = "let one of these apps listen and become ready before it calls the next";
 
 pub(super) async fn list(services: &Services) -> Result<Vec<ClusterProblem>, Status> {
@@ -71,7 +72,9 @@ fn of_nodes(core: &Core, telemetry: &TelemetryState) -> Vec<ClusterProblem> {
             add(format!("lost; last heard at {}", status.heard.utc()), &next_step);
             continue;
         }
-        if let Some((limit, 0)) = status.measured.headroom {
+        if status.facts.is_disk_full {
+            add("its disk is full, so it starts no replicas".to_owned(), MAKE_ROOM);
+        } else if let Some((limit, 0)) = status.measured.headroom {
             add(format!("out of {}", limit.name()), &format!("`bellows explain {name}` names the limit to raise"));
         }
         let broken = broken_links.get(&node).map_or(&[][..], Vec::as_slice);
@@ -79,11 +82,8 @@ fn of_nodes(core: &Core, telemetry: &TelemetryState) -> Vec<ClusterProblem> {
             add(cause, &next_step);
         }
         let Some(server) = telemetry.servers.get(&node) else { continue };
-        if server.reported.disk_free_bytes < server.reported.disk_bytes / 20 {
-            add(
-                format!("its disk has only {} MiB free", server.reported.disk_free_bytes >> 20),
-                "make room, for example with `bellows image prune`",
-            );
+        if server.reported.disk_free_bytes < server.reported.disk_bytes / 20 && !status.facts.is_disk_full {
+            add(format!("its disk has only {} MiB free", server.reported.disk_free_bytes >> 20), MAKE_ROOM);
         }
         if server.clock_difference_ms > MAX_CLOCK_DIFFERENCE_MS {
             add(

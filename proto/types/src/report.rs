@@ -48,10 +48,12 @@ pub enum KernelResource {
     FileDescriptors,
     ProcessIds,
     TrackedConnections,
+    /// Of the agent's state folder. Reported only when none is left.
+    DiskSpace,
 }
 
 impl KernelResource {
-    pub const ALL: [Self; 3] = [Self::FileDescriptors, Self::ProcessIds, Self::TrackedConnections];
+    pub const ALL: [Self; 4] = [Self::FileDescriptors, Self::ProcessIds, Self::TrackedConnections, Self::DiskSpace];
 
     /// Also identifies it in messages between agent and controller.
     pub fn name(self) -> &'static str {
@@ -59,6 +61,7 @@ impl KernelResource {
             Self::FileDescriptors => "file descriptors",
             Self::ProcessIds => "process ids",
             Self::TrackedConnections => "tracked connections",
+            Self::DiskSpace => "disk space",
         }
     }
 }

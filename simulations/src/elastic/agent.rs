@@ -12,6 +12,7 @@ use bellows_core::input::{
 use bellows_core::model::Model;
 use bellows_core::state::metrics::MetricAssignment;
 use bellows_types::reason::{ROOM, Reason};
+use bellows_types::report::KernelResource;
 use bellows_types::{Millis, Resources, Timestamp};
 
 use crate::random::RandomStream;
@@ -40,6 +41,8 @@ impl LastJob {
 pub(super) struct SimpleAgent {
     pub name: String,
     pub facts: NodeFacts,
+    /// Heartbeats in a row that have said so.
+    pub full_disk_reports: u32,
     pub session: Option<(SessionId, Fence)>,
     pub acknowledged: OrderSequence,
     /// With the time of their start.
@@ -90,6 +93,11 @@ impl SimpleAgent {
             OrderAction::StopAfterJob { deadline, grace } => self.stop(now, model, id, now + deadline + grace, reason),
             OrderAction::Start { .. } | OrderAction::Standby(_) | OrderAction::Wake(_) => {}
         }
+    }
+
+    /// Returns whether the order starts a replica although the leader knows that the disk is full.
+    pub fn is_futile(&self, order: &Order) -> bool {
+        self.facts.is_disk_full && self.full_disk_reports > 1 && matches!(order.action, OrderAction::Start { .. })
     }
 
     /// A later order can only bring the kill forward.
@@ -145,9 +153,11 @@ impl SimpleAgent {
 
     pub fn heartbeat(&mut self) -> AgentReport {
         let used = self.reports().fold(Resources::default(), |sum, report| sum + report.used);
+        self.full_disk_reports = if self.facts.is_disk_full { self.full_disk_reports + 1 } else { 0 };
+        let headroom = self.facts.is_disk_full.then_some((KernelResource::DiskSpace, 0));
         AgentReport {
             acknowledged: self.acknowledged,
-            usage: Some(NodeUsage { used, ..NodeUsage::default() }),
+            usage: Some(NodeUsage { used, headroom, ..NodeUsage::default() }),
             replicas: self.reports().cloned().collect(),
             rejected: std::mem::take(&mut self.rejected),
             allowances_version: 0,

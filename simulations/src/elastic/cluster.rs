@@ -132,6 +132,9 @@ impl ElasticCluster {
                 if !self.core.model().nodes.contains_key(&node) {
                     self.cloud.violations.push(format!("{} was removed while it ran replicas", agent.name));
                 }
+                if orders.iter().any(|order| agent.is_futile(order)) {
+                    self.cloud.violations.push(format!("a replica was started on the full disk of {}", agent.name));
+                }
                 orders.into_iter().for_each(|order| agent.obey(self.now, self.core.model(), order));
             }
             Effect::ReadMetrics { apps, stopped, .. } => {

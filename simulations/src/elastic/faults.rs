@@ -1,4 +1,5 @@
-//! Two pools under random faults: leaders fail between two steps, the provider fails, servers vanish, a queue cannot be read, and the load keeps changing.
+//! Two pools under random faults: leaders fail between two steps, the provider fails, servers vanish, disks fill,
+//! a queue cannot be read, and the load keeps changing.
 
 use std::collections::BTreeMap;
 
@@ -68,6 +69,7 @@ pub fn run_with_faults(seed: u64) -> Result<FaultRunCounts, String> {
         }
     }
     (cluster.cloud.fault_permille, cluster.fails_after, cluster.queue.is_down) = (0, None, false);
+    cluster.agents.values_mut().for_each(|agent| agent.facts.is_disk_full = false);
     settle(&mut cluster)?;
     Ok(FaultRunCounts {
         leaders: cluster.term,
@@ -150,6 +152,11 @@ fn disturb(cluster: &mut ElasticCluster, random: &mut RandomStream) {
         (43..47, _) => {
             let reader = cluster.agents.iter().find(|(_, agent)| !agent.assignments.is_empty());
             return cluster.queue.unreachable_from = reader.map(|(node, _)| *node);
+        }
+        (47..52, _) => {
+            return (0..)
+                .zip(cluster.agents.values_mut())
+                .for_each(|(at, agent)| agent.facts.is_disk_full = at == amount);
         }
         _ => return,
     };

@@ -124,6 +124,7 @@ impl<'a> VolumePlanner<'a> {
         let reserved = self.reserved.get(&node).copied().unwrap_or_default();
         let problem = match unsuitable(&self.view, node, spec) {
             Some(Filter::Cordoned | Filter::Draining) => format!("takes no new replicas (`bellows uncordon {name}`)"),
+            Some(Filter::DiskFull) => "has a full disk; free space there".to_owned(),
             Some(Filter::NotUp) => "is not connected".to_owned(),
             Some(Filter::OldAgent) => "has an agent that is too old; upgrade it".to_owned(),
             Some(_) => "does not meet the app's `constraints`".to_owned(),

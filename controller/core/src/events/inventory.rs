@@ -14,6 +14,7 @@ use crate::input::{
 use crate::plan::{allowances, failures};
 use crate::state::replica::{ReplicaSlot, RetirementStage};
 use bellows_types::reason::Reason;
+use bellows_types::report::KernelResource;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Resources;
 
@@ -101,12 +102,24 @@ pub fn report(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, rep
         order_rejected(ctx, node, rejected);
     }
     if heartbeat {
+        note_disk(ctx, node);
         traffic::end_unreported_subscriptions(ctx, node);
         allowances::load_reported(ctx, node);
         end_vanished(ctx, node, report.acknowledged, &report.replicas);
     }
     take_reports(ctx, node, session, report.replicas);
     allowances::confirmed(ctx, node, report.allowances_version);
+}
+
+fn note_disk(ctx: &mut LeaderContext<'_>, node: NodeId) {
+    let Some(status) = ctx.state.node_mut(node) else { return };
+    let is_full = status.measured.headroom == Some((KernelResource::DiskSpace, 0));
+    if std::mem::replace(&mut status.facts.is_disk_full, is_full) != is_full {
+        // Their allowances may have to move.
+        let apps: Vec<AppId> = status.subscriptions.iter().copied().collect();
+        ctx.state.to_plan.extend(apps);
+        changes::node_changed(ctx, node);
+    }
 }
 
 fn take_reports(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, mut reports: Vec<ReplicaReport>) {

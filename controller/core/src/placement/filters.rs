@@ -31,6 +31,7 @@ pub enum Filter {
     OldAgent,
     /// Index of the constraint that its labels do not meet.
     Constraint(usize),
+    DiskFull,
     /// A standby replica of the app waits there for room to wake.
     DelayedWake,
     Cpu,
@@ -115,7 +116,11 @@ fn unable(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Option<Filter
         return Some(Filter::OldAgent);
     }
     let unmet = |constraint: &Constraint| !constraint.is_met(view.label(node, &constraint.label));
-    spec.constraints.iter().position(unmet).map(Filter::Constraint)
+    spec.constraints
+        .iter()
+        .position(unmet)
+        .map(Filter::Constraint)
+        .or(status.facts.is_disk_full.then_some(Filter::DiskFull))
 }
 
 /// Returns the first filter that rejects a node.

@@ -165,7 +165,10 @@ fn places_still_needed(
     let mut missing = view.needed(app).min(least).saturating_sub(counts.current + counts.standby + others);
     places.retain(|node, kept| {
         let present = view.replicas_on(app, *node);
-        let is_usable = matches!(out_of_service(view, *node, &declared.serving().spec), None | Some(Filter::NotUp));
+        let is_usable = matches!(
+            out_of_service(view, *node, &declared.serving().spec),
+            None | Some(Filter::NotUp | Filter::DiskFull)
+        );
         let lacking =
             if is_usable && view.now < kept.until { kept.replicas.saturating_sub(present).min(missing) } else { 0 };
         (kept.replicas, missing) = (present + lacking, missing - lacking);

@@ -106,6 +106,7 @@ impl RejectedNodes {
                 "with an agent that is too old for {}",
                 spec.agent_capabilities().collect::<Vec<_>>().join(", ")
             ),
+            Filter::DiskFull => "with a full disk".to_owned(),
             Filter::Cordoned => "cordoned".to_owned(),
             Filter::Draining => "draining".to_owned(),
             Filter::NotUp => "not connected".to_owned(),
@@ -135,6 +136,7 @@ impl RejectedNodes {
         match filter {
             Filter::NoVolume => "`bellows volume move` moves them while their node runs".to_owned(),
             Filter::OldAgent => format!("upgrade the agent of {first}{others}"),
+            Filter::DiskFull => format!("free space on the disk of the agent's state folder on {first}{others}"),
             Filter::Cordoned => format!("run `bellows uncordon {first}`{others}"),
             Filter::Draining => format!("run `bellows uncordon {first}` to end the drain{others}"),
             Filter::NotUp => {
@@ -208,6 +210,7 @@ fn short_remedy(filter: Filter, is_memory_measured: bool) -> &'static str {
     match filter {
         Filter::NoVolume => "Check the node that `bellows volume ls` shows",
         Filter::OldAgent => "Upgrade the agents",
+        Filter::DiskFull => "Free disk space there, for example with `bellows image prune`",
         Filter::Cordoned | Filter::Draining => "Run `bellows uncordon NODE`",
         Filter::NotUp => "Check the servers that `bellows nodes` shows as not connected",
         Filter::Constraint(_) => "Add a node with that label, or change the constraint",

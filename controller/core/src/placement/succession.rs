@@ -36,6 +36,7 @@ pub fn beside_predecessor<'a>(view: &ClusterView<'_>, app: AppId, mut spec: Cow<
 enum Obstacle {
     Constraints,
     OldAgent,
+    DiskFull,
     NoRoom,
 }
 
@@ -45,6 +46,7 @@ fn find_obstacle(view: &ClusterView<'_>, app: AppId) -> Option<(NodeId, Obstacle
     match out_of_service(view, home, spec) {
         Some(Filter::Constraint(_)) => Some((home, Obstacle::Constraints)),
         Some(Filter::OldAgent) => Some((home, Obstacle::OldAgent)),
+        Some(Filter::DiskFull) => Some((home, Obstacle::DiskFull)),
         _ => (!can_grow_to(view, app, home, spec.resources)).then_some((home, Obstacle::NoRoom)),
     }
 }
@@ -62,6 +64,7 @@ pub fn obstacle(view: &ClusterView<'_>, app: AppId) -> Option<String> {
     let problem = match obstacle {
         Obstacle::Constraints => "does not meet its `constraints`. Change them".to_owned(),
         Obstacle::OldAgent => "has an agent that is too old for it. Upgrade that".to_owned(),
+        Obstacle::DiskFull => "has a full disk. Free space there".to_owned(),
         Obstacle::NoRoom => {
             let Resources { cpu, memory } = newest.spec.resources;
             format!(

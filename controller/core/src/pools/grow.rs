@@ -79,7 +79,7 @@ impl<'a> PoolSupply<'a> {
         };
         // Its replicas count as unplaced, or have their replacements.
         let bin = |one: &'a ObservedServer<'a>| {
-            let facts = &view.state.node(one.node?)?.facts;
+            let facts = &view.state.node(one.node?).filter(|status| !status.facts.is_disk_full)?.facts;
             Some((
                 one.key,
                 Bin {

@@ -155,7 +155,9 @@ impl<'a> Packing<'a> {
         let status = bin.node.and_then(|node| self.view.state.node(node));
         bin.is_open
             && spec.accepts_labels(bin.labels)
-            && status.is_none_or(|status| spec.agent_capabilities().all(|name| status.facts.has(name)))
+            && status.is_none_or(|status| {
+                !status.facts.is_disk_full && spec.agent_capabilities().all(|name| status.facts.has(name))
+            })
     }
 
     fn count(&self, app: AppId, at: usize) -> u32 {
@@ -212,6 +214,7 @@ impl<'a> Packing<'a> {
         }
         self.checks += self.bins.len();
         let bins = self.bins.iter().filter(|bin| bin.is_open && spec.has_labels(bin.labels));
+        let bins = bins.filter(|bin| !bin.node.is_some_and(|node| self.view.is_disk_full(node)));
         let (capacity, free) = bins.fold(Default::default(), |(capacity, free): (Resources, Resources), bin| {
             (capacity + bin.capacity, free + bin.free)
         });

@@ -39,6 +39,12 @@ impl View<'_> {
             (Liveness::Up, None) => "its load was not measured yet".to_owned(),
             _ => format!("last heard {} ago", now - status.heard),
         }];
+        if status.facts.is_disk_full {
+            facts.push(
+                "the disk of its agent's state folder is full: no replica starts here until it has free space"
+                    .to_owned(),
+            );
+        }
         facts.extend(overload_fact(status));
         facts.extend(self.kept_room_facts(id));
         facts.extend(self.pool_fact(id));

@@ -450,3 +450,19 @@ fn each_pool_is_tried_before_one_whose_server_never_joined() {
     own.run(85);
     assert_eq!(own.created.iter().map(|key| &key[..1]).collect::<Vec<_>>(), ["a", "b", "c"]);
 }
+
+#[test]
+fn a_node_with_a_full_disk_counts_as_having_no_room() {
+    let mut own = PoolCluster::new(pool(), app("web", 0));
+    own.cluster.set_disk_full(NodeId(1), true);
+    own.cluster.request(scale("web", 1));
+    own.run(7);
+    own.join(&own.created[0].clone());
+    for _ in 0..40 {
+        own.run(1);
+        assert_eq!(own.cluster.core.model().draining_nodes().count(), 0);
+    }
+    own.cluster.set_disk_full(NodeId(1), false);
+    own.run(45);
+    assert_eq!((own.deleted.len(), own.running()), (1, 1));
+}

@@ -200,3 +200,19 @@ fn the_limit_on_replacements_does_not_repeat_a_preemption() {
     assert!(cluster.agents[&NodeId(2)].replicas.values().any(|one| one.report.app == high));
     assert_eq!(cluster.events.iter().filter(|event| event.kind == EventKind::Ended).count(), 12);
 }
+
+#[test]
+fn nothing_is_preempted_or_started_on_a_full_disk() {
+    let mut cluster = cluster(&[2]);
+    let low = declare(&mut cluster, fixed("low", 2, 0));
+    cluster.join("n2", resources(1_000, 8_192), Default::default());
+    let middle = declare(&mut cluster, fixed("middle", 2, 1));
+    cluster.set_disk_full(NodeId(1), true);
+    let high = declare(&mut cluster, fixed("high", 1, 2));
+    cluster.run(Millis(10_000));
+    assert_eq!(counts(&cluster, [low, middle, high]), [2, 1, 1]);
+    assert!(format!("{:?}", cluster.core.view().explain_app(middle)).contains("(n1) with a full disk"));
+    cluster.set_disk_full(NodeId(1), false);
+    cluster.run(Millis(5_000));
+    assert_eq!(counts(&cluster, [low, middle, high]), [1, 2, 1]);
+}

@@ -213,12 +213,12 @@ fn while_a_replica_starts() {
     assert_eq!(waited.code, 0, "it works with free space: {waited:?} {}", agent.stderr());
 
     let full = disk.fill(0);
+    until("the node reports it", &controller, &["nodes"], |nodes| {
+        (nodes[0]["limited_by"] == "disk space").then_some(())
+    });
     assert_eq!(controller.run(&["scale", "web", "2"]).code, 0, "apply does not check the disk");
-    until("another order that ended with its reason", &controller, &["replicas", "web", "--ended"], |replicas| {
-        let mut replicas = replicas.as_array()?.iter().map(ToString::to_string);
-        let failed = replicas.find(|replica| replica.contains(state.to_str().expect("UTF-8")))?;
-        check_reason(&failed, &state, "free space on that disk");
-        Some(())
+    until("the app names the cause", &controller, &["explain", "web"], |answers| {
+        answers.to_string().contains("(bad-disk) with a full disk: free space").then_some(())
     });
     until("the old copy runs on", &controller, &["replicas", "web"], |replicas| {
         replicas.as_array()?.iter().any(|replica| replica["ready"] == true).then_some(())

@@ -147,3 +147,18 @@ fn an_app_that_fills_its_node_can_get_a_volume() {
     cluster.run(Millis(8_000));
     assert!(serves(&cluster, "two"));
 }
+
+#[test]
+fn the_old_replica_serves_while_the_disk_is_full() {
+    let mut cluster = beside(app("web", 0));
+    cluster.set_disk_full(HOME, true);
+    cluster.request(apply(db("two")));
+    cluster.run(Millis(5_000));
+    cluster.elect_leader();
+    cluster.run(Millis(10_000));
+    assert!(serves(&cluster, "one"));
+    assert!(format!("{:?}", cluster.core.view().explain_app(cluster.app("db"))).contains("has a full disk"));
+    cluster.set_disk_full(HOME, false);
+    cluster.run(Millis(10_000));
+    assert!(serves(&cluster, "two"));
+}

@@ -12,7 +12,7 @@ use bellows_core::input::{
 use bellows_core::state::routes::{PublishedApp, RouteReplica, RouteUpdate};
 use bellows_types::app::StandbyTerms;
 use bellows_types::reason::{ROOM, Reason};
-use bellows_types::report::StandbyState;
+use bellows_types::report::{KernelResource, StandbyState};
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Bytes, CpuMilli, Millis, Permille, Resources};
 
@@ -349,6 +349,7 @@ impl FakeAgent {
             used,
             pressure: Some(Permille(0)),
             machine_cpu: self.machine_cpu,
+            headroom: self.facts.is_disk_full.then_some((KernelResource::DiskSpace, 0)),
             ..NodeUsage::default()
         });
         let (acknowledged, allowances_version) = (self.acknowledged, self.allowances_version);

@@ -359,6 +359,12 @@ impl TestCluster {
         }
     }
 
+    /// Also waits for the next heartbeat.
+    pub fn set_disk_full(&mut self, node: NodeId, is_full: bool) {
+        self.agents.entry(node).or_default().facts.is_disk_full = is_full;
+        self.run(Millis(2_000));
+    }
+
     /// Starts a new term. The leader knows only the declared state.
     pub fn elect_leader(&mut self) {
         self.term += 1;
