@@ -45,6 +45,18 @@ pub(super) fn has_apps_ahead(view: &ClusterView<'_>, node: NodeId, app: AppId) -
     apps_ahead(view, node, app).next().is_some()
 }
 
+/// Returns whether an app may preempt on a node beside those that wait there. Whichever room is free first goes to the first replica that
+/// fits, so a larger one with a higher priority could be left waiting for this app's victims.
+pub fn may_share_promise(view: &ClusterView<'_>, node: NodeId, app: AppId, resources: Resources) -> bool {
+    let is_no_larger = |other| {
+        let declared = view.model.apps.get(&other);
+        declared.is_none_or(|one| one.current.spec.resources.max(one.serving().spec.resources).fits(&resources))
+    };
+    has_apps_ahead(view, node, app)
+        && !is_kept_for_others(view, node, app)
+        && apps_ahead(view, node, app).all(|other| view.priority(other) == view.priority(app) || is_no_larger(other))
+}
+
 fn apps_ahead<'a>(view: &'a ClusterView<'_>, node: NodeId, app: AppId) -> impl Iterator<Item = AppId> + 'a {
     let promised = view.state.promised.get(&node).filter(|apps| !apps.contains(&app)).into_iter().flatten().copied();
     promised.filter(move |other| view.state.unplaced.contains(other) && view.priority(*other) >= view.priority(app))

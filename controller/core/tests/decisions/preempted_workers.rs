@@ -145,3 +145,24 @@ fn an_only_replica_is_preempted_after_the_last_of_a_larger_app() {
     assert!(cluster.agents[&first].replicas.contains_key(&cluster.running(cluster.app("web"))[0]));
     assert_eq!((cluster.running(cluster.app("only")).len(), cluster.running(cluster.app("many")).len()), (1, 2));
 }
+
+#[test]
+fn a_later_claim_takes_the_cheapest_worker_beside_a_preemption() {
+    for second_priority in [4, 5, 6] {
+        let mut cluster = TestCluster::new(Config::default());
+        for (name, priority) in [("low", 0), ("middle", 1)] {
+            let node = cluster.join(name, resources(1_500, 8_192), Default::default());
+            cluster.agents.entry(node).or_default().stop_takes = Millis(9_000);
+            cluster.request(apply(AppSpec { priority, ports: Vec::new(), ..app(name, 3) }));
+            cluster.run(Millis(3_000));
+        }
+        let middle = cluster.running(cluster.app("middle"));
+        for (name, priority) in [("first", 5), ("second", second_priority)] {
+            cluster.request(apply(AppSpec { priority, ..app(name, 1) }));
+            cluster.run(Millis(2_000));
+        }
+        cluster.run(Millis(30_000));
+        assert_eq!(["low", "first", "second"].map(|name| cluster.running(cluster.app(name)).len()), [1, 1, 1]);
+        assert_eq!(cluster.running(cluster.app("middle")), middle, "with priority {second_priority}");
+    }
+}

@@ -25,7 +25,7 @@ use crate::placement::classes::take_class;
 use crate::placement::filters::{PlacementRequest, has_reached_max_per_node, lacks_only_room};
 use crate::placement::measured::placed_spec;
 use crate::placement::own_room::kept_on;
-use crate::placement::promises::nodes_with_kept_room;
+use crate::placement::promises::{may_share_promise, nodes_with_kept_room};
 use crate::placement::spread::SpreadState;
 use crate::placement::succession::beside_predecessor;
 use crate::state::app::AppStatus;
@@ -214,7 +214,11 @@ fn find_victims(ctx: &mut LeaderContext<'_>, claim: RoomClaim, reclaimable: &mut
     let mut request = PlacementRequest::new(&view, claim.app, spec, spread, claim.trial);
     // Victims on these nodes must make up for the room that is kept there.
     let with_kept_room = nodes_with_kept_room(&view, claim.app);
-    request.promised.retain(|node| !with_kept_room.contains(node));
+    // The cheapest victims may run where a preemption for other claims is under way.
+    let is_shared = |node| {
+        reclaimable.may_have_preempted(&view, claim, node) && may_share_promise(&view, node, claim.app, spec.resources)
+    };
+    request.promised.retain(|node| !with_kept_room.contains(node) && !is_shared(*node));
     // These rules depend on where the previous replica is placed.
     let count = if spec.spread.is_some() || spec.max_per_node.is_some() { 1 } else { claim.count };
     let suits = |node| lacks_only_room(&view, node, &request, &class.class);

@@ -114,7 +114,7 @@ impl Reclaimable {
         self.used.iter().copied()
     }
 
-    /// Returns whether an earlier leader may have preempted replicas on the node for this claim.
+    /// Returns whether this claim could have preempted replicas that are ending on the node. A new leader does not know which one has.
     pub(super) fn may_have_preempted(&self, view: &ClusterView<'_>, claim: RoomClaim, node: NodeId) -> bool {
         let mut others = self.preempted.get(&node).into_iter().flatten().filter(|app| **app != claim.app);
         others.any(|app| match view.priority(*app).cmp(&claim.priority.0) {
