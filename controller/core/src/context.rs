@@ -21,7 +21,7 @@ use bellows_types::units::Millis;
 /// `Command::by` of the leader's own records.
 pub const LEADER: &str = "leader";
 /// Running agents find a new leader within this time after a failover.
-const NODES_CONNECT_WITHIN: Millis = Millis(3_000);
+pub const NODES_CONNECT_WITHIN: Millis = Millis(3_000);
 
 /// One step of the leader.
 pub struct LeaderContext<'a> {

@@ -6,6 +6,7 @@ use super::Checker;
 use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::input::Lifecycle;
 use crate::plan::eviction::UNREADY_FOR_TRIAL;
+use crate::plan::first_readings;
 use crate::state::app::AppStatus;
 use crate::state::replica::{
     OwnershipStatus, Reachability, Replica, ReplicaRole, Retirement, RetirementCause, RetirementStage,
@@ -249,12 +250,15 @@ impl<'a> Checker<'a> {
         };
         let backing_off = status.backoff.delay.retry_at.iter().filter(|at| **at > now).count();
         let total = replicas.iter().filter(present).count() + backing_off;
-        let explained = status.unplaced.is_some()
-            || now < self.state.replacement_limiter.active_until
-            || status.assumed > 0
-            || self.core.view().cluster().is_some_and(|view| view.starts_postponed_until(id).is_some())
-            || !status.allowances.is_empty()
-            || replicas.iter().any(|one| one.role != ReplicaRole::Current || one.retirement.is_some());
+        let explained =
+            status.unplaced.is_some()
+                || now < self.state.replacement_limiter.active_until
+                || status.assumed > 0
+                || self.core.view().cluster().is_some_and(|view| {
+                    view.starts_postponed_until(id).is_some() || first_readings::must_wait(&view, id)
+                })
+                || !status.allowances.is_empty()
+                || replicas.iter().any(|one| one.role != ReplicaRole::Current || one.retirement.is_some());
         self.require(explained || total >= wanted as usize, 12, || {
             format!("{id} wants {wanted}, {total} run or back off, and nothing explains the rest")
         });

@@ -4,6 +4,7 @@ pub mod allowances;
 pub mod drains;
 pub mod eviction;
 pub mod failures;
+pub mod first_readings;
 pub mod kill;
 pub mod orders;
 pub mod prefetch;
@@ -47,6 +48,7 @@ pub fn plan_changed_apps(ctx: &mut LeaderContext<'_>) {
     if !ctx.view().waits_for_id_skip() {
         volumes::plan_changed(ctx);
     }
+    first_readings::update(ctx);
     rebalance::plan(ctx);
     plan_marked(ctx);
 
@@ -60,7 +62,8 @@ pub fn plan_changed_apps(ctx: &mut LeaderContext<'_>) {
 /// Apps that replace a replica come first, and then those that wait for room, so that each gets what was freed for it.
 fn plan_marked(ctx: &mut LeaderContext<'_>) {
     // Most apps start nothing until all nodes have reported.
-    let replacing = match ctx.view().may_miss_replicas() {
+    let awaits_readings = ctx.state.metric_readers.highest_awaited_priority().is_some();
+    let replacing = match ctx.view().may_miss_replicas() || awaits_readings {
         true => ctx.state.replacing.intersection(&ctx.state.to_plan).copied().collect(),
         false => std::mem::take(&mut ctx.state.replacing),
     };
@@ -200,6 +203,7 @@ fn plan_input(ctx: &mut LeaderContext<'_>, app: AppId) -> PlanInput {
     if let Some(until) = postponed {
         ctx.plan_at(app, until);
     }
+    let waits = postponed.is_some() || first_readings::must_wait(&ctx.view(), app);
     let status = ctx.state.apps.entry(app).or_default();
     // The last good replica never makes room, also when the wanted number has fallen since.
     let wanted = wanted - u32::from(status.trial.replaces_one && wanted > 1);
@@ -209,7 +213,7 @@ fn plan_input(ctx: &mut LeaderContext<'_>, app: AppId) -> PlanInput {
     PlanInput {
         wanted,
         observed: status.counts,
-        assumed: if postponed.is_some() { wanted } else { status.assumed },
+        assumed: if waits { wanted } else { status.assumed },
         unparkable,
         backing_off: status.backoff.delay.waiting(ctx.now),
         surge: ctx.limits.surge,

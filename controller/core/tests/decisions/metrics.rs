@@ -379,3 +379,27 @@ fn a_new_leader_takes_no_room_from_workers_before_it_has_read_their_metric() {
     cluster.run(Millis(8_000));
     assert_eq!(cluster.running(worker), before);
 }
+
+#[test]
+fn a_new_leader_gives_free_room_to_the_higher_priority() {
+    let fixed = AppSpec { ports: Vec::new(), ..app("worker", 1) };
+    for (spec, is_read, expected) in [
+        (fixed, false, [0, 1]),
+        (worker(polled(None), None), true, [0, 1]),
+        (worker(polled(None), None), false, [1, 0]),
+    ] {
+        let mut cluster = TestCluster::new(Config::default());
+        let node = cluster.join("n1", resources(100, 8_192), Default::default());
+        cluster.request(apply(app("low", 1)));
+        cluster.request(apply(AppSpec { priority: 5, ..spec }));
+        cluster.run(Millis(3_000));
+        cluster.agents.entry(node).or_default().facts.capacity = resources(500, 8_192);
+        cluster.elect_leader();
+        cluster.run(Millis(1_500));
+        let apps = ["low", "worker"].map(|name| cluster.app(name));
+        read(&mut cluster, apps[1], Ok(1), is_read.into());
+        cluster.run(Millis(3_000));
+        assert_eq!(apps.map(|app| cluster.running(app).len()), expected);
+        assert!(cluster.events.iter().all(|event| event.reason.code != bellows_types::reason::ROOM));
+    }
+}

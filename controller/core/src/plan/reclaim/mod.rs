@@ -77,14 +77,16 @@ impl RoomClaim {
 }
 
 /// Returns the apps that get free room before the other marked ones: by priority, those for which replicas are ending, those with
-/// a volume and no replica that stays, and then the other claims.
+/// a volume and no replica that stays, and then the other claims. Further apps are listed only if they outrank a marked one.
 pub fn planning_order(view: &ClusterView<'_>) -> Vec<AppId> {
     let is_down = |status: &AppStatus| {
         !status.volumes.is_empty() && status.counts.current + status.counts.outdated + status.counts.standby == 0
     };
     let with_volumes = view.state.to_plan.iter().copied().filter(|app| view.state.apps.get(app).is_some_and(is_down));
     let mut apps: Vec<AppId> = with_volumes.chain(claims(view).into_iter().map(|claim| claim.app)).collect();
-    apps.sort_by_key(|app| (Reverse(view.priority(*app)), !view.state.awaiting_room.contains(app)));
+    let lowest = view.state.to_plan.iter().map(|app| view.priority(*app)).min();
+    apps.extend(view.state.to_plan.iter().filter(|app| Some(view.priority(**app)) > lowest));
+    apps.sort_by_cached_key(|app| (Reverse(view.priority(*app)), !view.state.awaiting_room.contains(app)));
     apps
 }
 
