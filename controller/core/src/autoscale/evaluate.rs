@@ -204,6 +204,7 @@ fn read_demand(
         most_while_yielding: most_while_yielding(view, declared, status),
         overdue_starts: super::overdue_starts::count(view, declared, status),
         missing_metrics: Vec::new(),
+        required_by_metrics: 0,
     };
     metrics::evaluate(view, declared, status, &mut reading);
     Some(reading)

@@ -50,6 +50,7 @@ pub(super) fn evaluate(view: &ClusterView<'_>, declared: &App, status: &AppStatu
         match value_of(view, declared, metric, observed) {
             Ok(value) => {
                 let required = u32::try_from(value.0.div_ceil(target.0.max(1))).unwrap_or(u32::MAX);
+                reading.required_by_metrics = reading.required_by_metrics.max(required);
                 reading
                     .policies
                     .push(PolicyResult { required, text: format!("{name}: {value} / {target} = {required}") });

@@ -53,6 +53,8 @@ pub struct ScalingState {
 pub struct DemandReading {
     pub at: Timestamp,
     pub policies: Vec<PolicyResult>,
+    /// The most that the value of a metric requires.
+    pub required_by_metrics: u32,
     pub demand: ScalingDemand,
     /// Replicas and ingresses that cannot be read now and may be busy.
     pub unreadable: u32,

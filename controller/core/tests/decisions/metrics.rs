@@ -403,3 +403,19 @@ fn a_new_leader_gives_free_room_to_the_higher_priority() {
         assert!(cluster.events.iter().all(|event| event.reason.code != bellows_types::reason::ROOM));
     }
 }
+
+#[test]
+fn idle_servers_that_a_metric_requires_yield_after_lower_priorities() {
+    let ports = app("web", 0).ports;
+    let mut spec = AppSpec { priority: 5, ports, ..with_long_grace(worker(polled(None), None)) };
+    spec.traffic.routes.push(route("web.example"));
+    let (mut cluster, middle) = cluster_with(spec);
+    cluster.request(apply(app("low", 29)));
+    read(&mut cluster, middle, Ok(30), 2);
+    read(&mut cluster, middle, Ok(20), 8);
+    let before = cluster.running(middle);
+    cluster.request(apply(AppSpec { priority: 10, ..app("high", 3) }));
+    read(&mut cluster, middle, Ok(20), 8);
+    assert_eq!(["low", "worker", "high"].map(|name| cluster.running(cluster.app(name)).len()), [27, 2, 3]);
+    assert!(cluster.running(middle).iter().all(|id| before.contains(id)));
+}

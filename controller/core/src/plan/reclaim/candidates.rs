@@ -84,6 +84,8 @@ pub(super) struct Spare {
     idle: u32,
     /// The idle ones that may go for `Urgency::Growth`.
     unneeded: u32,
+    /// The ready ones that no metric requires. Workers offer no others as idle.
+    beyond_metrics: u32,
     unready: u32,
     overdue: u32,
     stalled: u32,
@@ -127,7 +129,10 @@ pub(super) fn candidates(view: &ClusterView<'_>, app: AppId, status: &AppStatus)
         rank_for_spread(view, app, &mut found);
     }
     let idle = u32::try_from(found.iter().filter(|one| one.kind == VictimKind::Idle).count()).unwrap_or(u32::MAX);
+    let scaling = status.scaling.as_ref().filter(|_| !status.is_worker);
     let spare = Spare {
+        beyond_metrics: ready
+            .saturating_sub(scaling.map_or(0, |scaling| scaling.reading.required_by_metrics.min(needed))),
         above_min: above_min(view, app, status),
         idle: ready.saturating_sub(min.max(kept_for_metrics(view, app, status))).min(idle.saturating_sub(spare)),
         unneeded: ready.saturating_sub(needed.max(1)),
@@ -288,9 +293,18 @@ impl Spare {
         }
     }
 
+    /// Returns whether a claim can have this idle replica only by preemption, which takes lower priorities first. Its app would replace it
+    /// at once. A claim that cannot preempt it, or an equal app that holds requests, gets it as an idle one.
+    pub(super) fn needs_preemption(self, victim: &Victim, claim: RoomClaim) -> bool {
+        victim.kind == VictimKind::Idle
+            && self.beyond_metrics == 0
+            && (victim.priority < claim.priority.0 || claim.urgency > Urgency::Held)
+            && self.allows(&Victim { kind: VictimKind::Working, ..*victim }, claim)
+    }
+
     pub(super) fn without(self, kind: VictimKind) -> Self {
         let less = |count: u32| count.saturating_sub(1);
-        let Self { idle, unneeded, unready, overdue, stalled, above_min } = self;
+        let Self { idle, unneeded, beyond_metrics, unready, overdue, stalled, above_min } = self;
         match kind {
             VictimKind::Trial | VictimKind::StartingTrial | VictimKind::StartingStandby | VictimKind::Standby => self,
             VictimKind::Unready | VictimKind::Overdue => {
@@ -300,6 +314,7 @@ impl Spare {
                 above_min: less(above_min),
                 idle: less(idle),
                 unneeded: less(unneeded),
+                beyond_metrics: less(beyond_metrics),
                 overdue: less(overdue),
                 stalled: less(stalled),
                 unready,

@@ -238,7 +238,8 @@ impl Reclaimable {
     fn is_offered(&self, view: &ClusterView<'_>, candidate: &Victim, claim: RoomClaim, placed: u32) -> bool {
         let wait = if self.with_returns.contains(&candidate.node) { WAIT_FOR_RETURNS } else { WAIT_BEFORE_STANDBY };
         let is_needed = match candidate.kind {
-            VictimKind::Idle | VictimKind::Unready | VictimKind::StartingStandby => true,
+            VictimKind::Idle => !self.spare[&candidate.app].needs_preemption(candidate, claim),
+            VictimKind::Unready | VictimKind::StartingStandby => true,
             VictimKind::Standby => view.now >= claim.since + wait,
             VictimKind::Working => {
                 view.now >= claim.since + wait && self.spare[&candidate.app].allows(candidate, claim)
@@ -291,7 +292,7 @@ impl Reclaimable {
         let mut left: BTreeMap<AppId, Spare> = BTreeMap::new();
         let mut may_go = |replica: &Victim| {
             let spare = left.entry(replica.app).or_insert(self.spare[&replica.app]);
-            let is_allowed = spare.allows(replica, claim);
+            let is_allowed = spare.allows(replica, claim) && !spare.needs_preemption(replica, claim);
             *spare = spare.without(replica.kind);
             is_allowed
         };
