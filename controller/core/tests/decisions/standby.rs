@@ -7,14 +7,14 @@ mod slow_stops;
 use bellows_core::Config;
 use bellows_core::ids::{AppId, NodeId, ReplicaId};
 use bellows_core::view::settled::Settled;
-use bellows_types::app::{AppSpec, Autoscaling, Scale, ScalingPolicy, StandbyMode};
+use bellows_types::app::{AppSpec, Autoscaling, Scale, ScalingPolicy, StandbyMode, WhenFull};
 use bellows_types::report::StandbyState::{self, Awake, NoRoom, SwappedOut, WaitingForRoom, WaitingForStops};
 use bellows_types::units::{Bytes, Millis};
 
 use crate::restored_volumes::{apply_with_new_volume, db};
 use crate::support::TestCluster;
 use crate::support::agent::{FakeReplica, SWAPPED_OUT};
-use crate::support::app::{app, apply, digest, elastic, resources, route};
+use crate::support::app::{app, apply, digest, elastic, resources, route, spread};
 
 const NODE: NodeId = NodeId(1);
 
@@ -439,4 +439,17 @@ fn standby_is_added_to_an_app_only_after_the_upgrade_of_its_agents() {
     cluster.request(apply(spec("web", |_| {})));
     cluster.run(Millis(20_000));
     assert_eq!(counts(&cluster, web), (0, 2));
+}
+
+#[test]
+fn the_repair_of_a_spread_leaves_a_serving_replica_in_each_zone() {
+    let mut cluster = TestCluster::new(Config::default());
+    cluster.join("n1", resources(64_000, 8_192), Default::default());
+    let spread = spread("node", 1, WhenFull::Relax);
+    cluster.request(apply(AppSpec { spread, ..spec("web", |bounds| bounds.min = 2) }));
+    cluster.run(Millis(20_000));
+    let second = cluster.join("n2", resources(64_000, 8_192), Default::default());
+    cluster.run(Millis(60_000));
+    assert_eq!(counts(&cluster, cluster.app("web")), (2, 2));
+    assert_eq!(cluster.agents[&second].replicas.values().filter(|one| one.is_running()).count(), 1);
 }

@@ -74,6 +74,8 @@ pub(super) struct Projection<'a> {
     arrived: BTreeMap<(AppId, NodeId), u32>,
     left: BTreeMap<(AppId, NodeId), u32>,
     zones: BTreeMap<AppId, BTreeMap<SpreadDomain<'a>, u32>>,
+    /// The part of `zones` that is in standby.
+    standby_zones: BTreeMap<(AppId, SpreadDomain<'a>), u32>,
     checks: u32,
 }
 
@@ -128,6 +130,7 @@ impl<'a> Projection<'a> {
             arrived: BTreeMap::new(),
             left: BTreeMap::new(),
             zones: BTreeMap::new(),
+            standby_zones: BTreeMap::new(),
             checks: 0,
         }
     }
@@ -178,7 +181,11 @@ impl<'a> Projection<'a> {
             // Placement counts standby replicas too.
             for (_, replica) in view.replicas_of(app).filter(|(_, one)| one.counts().current + one.counts().standby > 0)
             {
-                *zones.entry(spread_domain(&view, spread, replica.node)).or_default() += 1;
+                let zone = spread_domain(&view, spread, replica.node);
+                *zones.entry(zone).or_default() += 1;
+                if replica.counts().standby > 0 {
+                    *self.standby_zones.entry((app, zone)).or_default() += 1;
+                }
             }
             zones
         })
@@ -209,7 +216,12 @@ impl<'a> Projection<'a> {
         let Some(spread) = spread_of(&self.view, replica.app) else { return true };
         let (from, to) = (spread_domain(&self.view, spread, replica.node), spread_domain(&self.view, spread, to));
         let zones = self.zones_of(replica.app);
-        to != SpreadDomain::Label(None) && (from == to || zones.get(&to).unwrap_or(&0) < zones.get(&from).unwrap_or(&0))
+        let [in_source, in_target] = [from, to].map(|zone| zones.get(&zone).copied().unwrap_or(0));
+        // Standby replicas do not move. Those that serve must not gather in one zone to make up for that.
+        let serving =
+            |all: u32, zone| all.saturating_sub(self.standby_zones.get(&(replica.app, zone)).copied().unwrap_or(0));
+        let is_emptier = in_target < in_source && serving(in_target, to) < serving(in_source, from);
+        to != SpreadDomain::Label(None) && (from == to || is_emptier)
     }
 
     pub fn add(&mut self, planned: PlannedMove) {
