@@ -184,9 +184,10 @@ impl<'a> ClusterView<'a> {
         }
     }
 
-    /// Returns the wanted count without the replicas that are only kept for the idle grace.
+    /// Returns the wanted count without the replicas that are only kept for the idle grace. While a metric has no value, all may be needed.
     pub fn needed(&self, app: AppId) -> u32 {
         let scaling = self.state.apps.get(&app).and_then(|status| status.scaling.as_ref());
+        let scaling = scaling.filter(|scaling| !scaling.lacks_metric());
         let lately = scaling.map_or(u32::MAX, |scaling| scaling.required_lately(self.now, self.limits.min_observation));
         self.wanted(app).min(lately)
     }

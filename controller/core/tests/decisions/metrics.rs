@@ -419,3 +419,28 @@ fn idle_servers_that_a_metric_requires_yield_after_lower_priorities() {
     assert_eq!(["low", "worker", "high"].map(|name| cluster.running(cluster.app(name)).len()), [27, 2, 3]);
     assert!(cluster.running(middle).iter().all(|id| before.contains(id)));
 }
+
+#[test]
+fn without_a_value_an_app_yields_after_lower_priorities_and_gets_its_room_back() {
+    for (is_server, fallback) in [(true, None), (true, Some(2)), (false, None)] {
+        let mut spec = AppSpec { priority: 5, ..worker(polled(None), fallback) };
+        if is_server {
+            spec.ports = app("web", 0).ports;
+            spec.traffic.routes.push(route("web.example"));
+        }
+        let (mut cluster, middle) = cluster_with(spec);
+        read(&mut cluster, middle, Ok(20), 2);
+        let before = cluster.running(middle);
+        cluster.request(apply(app("low", 40)));
+        read(&mut cluster, middle, Err("refused"), 15);
+        let mut beside_high = |replicas| {
+            cluster.request(apply(AppSpec { priority: 10, ..app("high", replicas) }));
+            read(&mut cluster, middle, Err("refused"), 10);
+            assert_eq!(cluster.running(cluster.app("high")).len(), replicas as usize);
+            cluster.running(middle)
+        };
+        assert_eq!(beside_high(3), before);
+        assert_eq!(beside_high(32), []);
+        assert_eq!(beside_high(3).len(), 2);
+    }
+}

@@ -129,10 +129,13 @@ pub(super) fn candidates(view: &ClusterView<'_>, app: AppId, status: &AppStatus)
         rank_for_spread(view, app, &mut found);
     }
     let idle = u32::try_from(found.iter().filter(|one| one.kind == VictimKind::Idle).count()).unwrap_or(u32::MAX);
-    let scaling = status.scaling.as_ref().filter(|_| !status.is_worker);
+    let for_metrics = match status.scaling.as_ref().filter(|_| !status.is_worker) {
+        Some(scaling) if scaling.lacks_metric() => needed,
+        Some(scaling) => scaling.reading.required_by_metrics.min(needed),
+        None => 0,
+    };
     let spare = Spare {
-        beyond_metrics: ready
-            .saturating_sub(scaling.map_or(0, |scaling| scaling.reading.required_by_metrics.min(needed))),
+        beyond_metrics: ready.saturating_sub(for_metrics),
         above_min: above_min(view, app, status),
         idle: ready.saturating_sub(min.max(kept_for_metrics(view, app, status))).min(idle.saturating_sub(spare)),
         unneeded: ready.saturating_sub(needed.max(1)),

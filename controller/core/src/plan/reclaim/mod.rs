@@ -300,5 +300,9 @@ fn preempt(ctx: &mut LeaderContext<'_>, victim: Victim, claimant: AppId, other: 
     let text = format!("{other} needs its room, and {why}");
     trial::accept_first_revision(ctx, victim.app, victim.slot);
     retire(ctx, victim.slot, RetirementCause::Preempted, Reason::new(ROOM, text), None);
-    lower_wanted_to_running(ctx, victim.app, &format!("{other} {why}, and needs the room of a replica"));
+    // Without a value, nothing would raise the count again when there is room.
+    let scaling = ctx.state.apps.get(&victim.app).and_then(|status| status.scaling.as_ref());
+    if !scaling.is_some_and(|scaling| scaling.lacks_metric()) {
+        lower_wanted_to_running(ctx, victim.app, &format!("{other} {why}, and needs the room of a replica"));
+    }
 }
