@@ -166,3 +166,21 @@ fn a_later_claim_takes_the_cheapest_worker_beside_a_preemption() {
         assert_eq!(cluster.running(cluster.app("middle")), middle, "with priority {second_priority}");
     }
 }
+
+#[test]
+fn a_preempted_app_takes_one_victim_while_its_own_worker_is_stopping() {
+    let mut cluster = TestCluster::new(Config::default());
+    for (name, priority, replicas) in [("low", 0, 2), ("middle", 5, 1)] {
+        let node = cluster.join(name, resources(500 * u64::from(replicas), 8_192), Default::default());
+        cluster.agents.entry(node).or_default().stop_takes = Millis(15_000);
+        cluster.request(apply(AppSpec { priority, ports: Vec::new(), ..app(name, replicas) }));
+        cluster.run(Millis(3_000));
+    }
+    cluster.set_disk_full(NodeId(1), true);
+    cluster.request(apply(AppSpec { priority: 10, ..app("high", 1) }));
+    cluster.run(Millis(4_000));
+    cluster.set_disk_full(NodeId(1), false);
+    cluster.run(Millis(40_000));
+    assert_eq!(["low", "middle", "high"].map(|name| cluster.running(cluster.app(name)).len()), [1, 1, 1]);
+    assert_eq!(cluster.events.iter().filter(|event| event.kind == EventKind::Ended).count(), 2);
+}

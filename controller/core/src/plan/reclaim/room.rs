@@ -181,7 +181,11 @@ impl Reclaimable {
         may_end: fn(VictimKind) -> bool,
     ) -> Option<Vec<Victim>> {
         let mut missing = claim.count;
-        for (node, room) in self.coming.iter_mut().filter(|(node, room)| need.fits(room) && suits(**node)) {
+        let mut coming: Vec<_> =
+            self.coming.iter_mut().filter(|(node, room)| need.fits(room) && suits(**node)).collect();
+        // Its own victims count first. A later claim may have no use for their room, and would preempt again.
+        coming.sort_by_key(|(node, _)| !view.state.promised.get(node).is_some_and(|apps| apps.contains(&claim.app)));
+        for (node, room) in coming {
             self.used.extend((missing > 0).then_some(*node));
             missing -= use_room(room, need, missing);
         }
