@@ -18,6 +18,10 @@ fn backoff(status: &mut AppStatus, role: ReplicaRole) -> &mut CrashBackoff {
 
 /// Delays the replacement of a replica that crashed or could not be started, and ranks its node lower for this app.
 pub fn note_crash(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeId, role: ReplicaRole) {
+    // The node is the likely cause, and it gets no replacement.
+    if ctx.view().is_disk_full(node) && role != ReplicaRole::Trial {
+        return;
+    }
     let backoff = backoff(ctx.state.apps.entry(app).or_default(), role);
     let retry = delay_replacement(&mut backoff.delay, ctx.now, ctx.limits);
     distrust_node(backoff, node, ctx.now, ctx.limits);

@@ -4,7 +4,7 @@ use crate::support::app::digest;
 use bellows_core::Config;
 use bellows_core::effect::EventKind;
 use bellows_core::ids::{AppId, NodeId};
-use bellows_core::input::Request;
+use bellows_core::input::{ExitStatus, Request};
 use bellows_core::model::command::NodeState;
 use bellows_types::Millis;
 use bellows_types::app::{AppSpec, Scale, ScalingPolicy};
@@ -215,4 +215,16 @@ fn nothing_is_preempted_or_started_on_a_full_disk() {
     cluster.set_disk_full(NodeId(1), false);
     cluster.run(Millis(5_000));
     assert_eq!(counts(&cluster, [low, middle, high]), [1, 2, 1]);
+}
+
+#[test]
+fn a_replica_that_fails_on_a_full_disk_is_replaced_without_a_back_off() {
+    let mut cluster = cluster(&[2]);
+    let web = declare(&mut cluster, app("web", 1));
+    let second = cluster.join("n2", resources(1_000, 8_192), Default::default());
+    cluster.set_disk_full(NodeId(1), true);
+    let (now, replica) = (cluster.now, cluster.running(web)[0]);
+    cluster.agents.entry(NodeId(1)).or_default().end(now, replica, ExitStatus::Code(1), "crashed", "it has crashed");
+    cluster.run(Millis(1_500));
+    assert_eq!(cluster.agents[&second].replicas.len(), 1);
 }
