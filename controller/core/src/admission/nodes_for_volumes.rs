@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bellows_types::app::Scale;
 use bellows_types::capability::MOUNTS;
+use bellows_types::report::StandbyState;
 use bellows_types::{AppSpec, Bytes, NodeId, Resources};
 
 use crate::context::ClusterView;
@@ -246,6 +247,7 @@ fn unchecked_nodes(view: &ClusterView<'_>, key: &str) -> Option<String> {
 }
 
 /// Returns the room on a node that an app gets by its priority, or because a pool adds servers for the replicas that are there.
+/// A start for standby yields to any app.
 fn obtainable_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Resources {
     let can_move = |other: &App| {
         let has_pool =
@@ -257,7 +259,10 @@ fn obtainable_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Reso
         |other: &App| Some(other.id) != own && (other.current.spec.priority < spec.priority || can_move(other));
     let replicas = view.state.replicas_on(node).into_iter().map(|slot| view.state.replicas.at(slot));
     replicas
-        .filter(|one| view.model.apps.get(&one.app).is_some_and(yields))
+        .filter(|one| {
+            let starts_for_standby = Some(one.app) != own && one.standby_state() == Some(StandbyState::Starting);
+            starts_for_standby || view.model.apps.get(&one.app).is_some_and(yields)
+        })
         .fold(Resources::default(), |sum, one| sum + one.resources)
 }
 

@@ -453,3 +453,16 @@ fn the_repair_of_a_spread_leaves_a_serving_replica_in_each_zone() {
     assert_eq!(counts(&cluster, cluster.app("web")), (2, 2));
     assert_eq!(cluster.agents[&second].replicas.values().filter(|one| one.is_running()).count(), 1);
 }
+
+#[test]
+fn a_new_volume_is_accepted_on_a_node_that_is_full_of_starts_for_standby() {
+    let mut cluster = TestCluster::new(Config::default());
+    cluster.join("n1", resources(500, 8_192), Default::default());
+    cluster.agents.entry(NODE).or_default().start_takes = Millis(20_000);
+    cluster.request(apply(spec("web", |_| {})));
+    cluster.run(Millis(5_000));
+    assert_eq!(cluster.running(cluster.app("web")).len(), 1);
+    apply_with_new_volume(&mut cluster, db("busybox"));
+    cluster.run(Millis(5_000));
+    assert_eq!(cluster.running(cluster.app("db")).len(), 1);
+}
