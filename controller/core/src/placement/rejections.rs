@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::filters::{Filter, PlacementRequest, rejection};
 use crate::context::ClusterView;
-use crate::ids::NodeId;
+use crate::ids::{AppId, NodeId};
 use crate::state::classes::EquivalenceClass;
 use bellows_types::app::{AppSpec, Constraint, ConstraintOperator};
 use bellows_types::reason::count;
@@ -56,7 +56,7 @@ impl Rejections {
     }
 
     /// Returns one sentence for events and tables.
-    pub fn summary(&self, spec: &AppSpec, missing: u32) -> String {
+    pub fn summary(&self, view: &ClusterView<'_>, app: AppId, spec: &AppSpec, missing: u32) -> String {
         let replicas = count(missing, "replica", "replicas");
         if self.nodes() == 0 {
             return format!("cannot place {replicas}: the cluster has no nodes. Start one with `bellows agent`");
@@ -66,10 +66,13 @@ impl Rejections {
             .iter()
             .map(|(filter, rejected)| format!("{} {}", rejected.count, rejected.cause(*filter, spec)))
             .collect();
-        let largest = self.0.iter().max_by_key(|(_, rejected)| rejected.count);
-        let remedy = largest.map_or("", |(filter, rejected)| short_remedy(*filter, rejected.is_memory_measured));
+        let main_cause = self.0.iter().max_by_key(|(filter, rejected)| (**filter == Filter::DiskFull, rejected.count));
+        let remedy = main_cause.map_or("", |(filter, rejected)| short_remedy(*filter, rejected.is_memory_measured));
         let is_full = [Filter::Cpu, Filter::Memory].iter().any(|filter| self.0.contains_key(filter));
         let remedy = match is_full && !spec.mounts.volumes.is_empty() {
+            _ if view.state.promised.values().any(|apps| apps.contains(&app)) => {
+                "Replicas that were preempted for it are finishing their work"
+            }
             true => "Stop other replicas on the node of its volumes, lower `resources`, or run `bellows volume move`",
             false => remedy,
         };

@@ -233,7 +233,7 @@ pub fn report_unplaced(ctx: &mut LeaderContext<'_>, app: AppId, missing: u32, re
                 let orphans = ctx.view().orphan_notice(app).map(|notice| format!("{notice}; ")).unwrap_or_default();
                 (
                     "no_room",
-                    orphans + &rejections.summary(spec, missing) + &pools,
+                    orphans + &rejections.summary(&ctx.view(), app, spec, missing) + &pools,
                     rejections.facts(&ctx.view(), spec),
                     rejections.nodes(),
                 )

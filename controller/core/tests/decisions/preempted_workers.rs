@@ -178,7 +178,10 @@ fn a_preempted_app_takes_one_victim_while_its_own_worker_is_stopping() {
     }
     cluster.set_disk_full(NodeId(1), true);
     cluster.request(apply(AppSpec { priority: 10, ..app("high", 1) }));
-    cluster.run(Millis(4_000));
+    cluster.run(Millis(8_000));
+    let advice = |name| format!("{:?}", cluster.core.view().troubles(cluster.app(name)));
+    assert!(advice("high").contains("are finishing their work"), "{}", advice("high"));
+    assert!(advice("middle").contains("Free disk space"), "{}", advice("middle"));
     cluster.set_disk_full(NodeId(1), false);
     cluster.run(Millis(40_000));
     assert_eq!(["low", "middle", "high"].map(|name| cluster.running(cluster.app(name)).len()), [1, 1, 1]);
