@@ -71,7 +71,7 @@ impl Rejections {
         let is_full = [Filter::Cpu, Filter::Memory].iter().any(|filter| self.0.contains_key(filter));
         let remedy = match is_full && !spec.mounts.volumes.is_empty() {
             _ if view.state.promised.values().any(|apps| apps.contains(&app)) => {
-                "Replicas that were preempted for it are finishing their work"
+                "Replicas that make room for it are finishing their work"
             }
             true => "Stop other replicas on the node of its volumes, lower `resources`, or run `bellows volume move`",
             false => remedy,

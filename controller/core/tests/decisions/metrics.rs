@@ -444,3 +444,29 @@ fn without_a_value_an_app_yields_after_lower_priorities_and_gets_its_room_back()
         assert_eq!(beside_high(3).len(), 2);
     }
 }
+
+#[test]
+fn idle_servers_yield_once_to_a_larger_wake_and_return_after_it() {
+    for (servers, has_value) in [(4, true), (3, true), (4, false)] {
+        let mut cluster = TestCluster::new(Config::default());
+        let node = cluster.join("n1", resources(2_000, 8_192), Default::default());
+        let policy = elastic(0, 1, GRACE, vec![bellows_types::app::ScalingPolicy::Concurrency { target: 1 }]);
+        let large = AppSpec { scale: Scale::Auto(policy), resources: resources(2_000, 128), ..app("large", 0) };
+        for mut spec in [AppSpec { ports: large.ports.clone(), ..worker(polled(None), None) }, large] {
+            spec.traffic.routes.push(route(&format!("{}.example", spec.name)));
+            cluster.request(apply(spec));
+        }
+        cluster.run(Millis(10_000));
+        let [small, large] = ["worker", "large"].map(|name| cluster.app(name));
+        let reading = if has_value { Ok(10 * servers) } else { Err("refused") };
+        read(&mut cluster, small, Ok(10 * servers), 2);
+        read(&mut cluster, small, reading, 12);
+        cluster.agents.entry(node).or_default().stop_takes = Millis(1_000);
+        cluster.hold(node, large, 1, 1);
+        read(&mut cluster, small, reading, 3);
+        assert_eq!(cluster.running(large).len(), 1, "beside {servers}");
+        cluster.request(remove("large"));
+        read(&mut cluster, small, reading, 5);
+        assert_eq!(cluster.running(small).len() as u64, servers);
+    }
+}

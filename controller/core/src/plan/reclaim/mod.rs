@@ -176,7 +176,10 @@ pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
             let is_prompt = victims.iter().all(|victim| victim.kind != VictimKind::Stalled);
             is_room_coming |= claim.urgency == Urgency::Wake && is_prompt;
             behind_stalls.extend((!is_prompt).then_some(claim.app));
-            victims.into_iter().for_each(|victim| give_up(ctx, victim, claim.app));
+            victims.iter().for_each(|victim| give_up(ctx, *victim, claim.app));
+            for victim in victims.iter().filter(|victim| could_be_replaced_first(&ctx.view(), victim, *claim)) {
+                promised.entry(victim.node).or_default().insert(claim.app);
+            }
         }
     }
     ctx.state.promised = promised;
@@ -187,6 +190,16 @@ pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
             ctx.state.set_holds_longer(claim.app, !waits_for_stall);
         }
     }
+}
+
+/// Returns whether the app of a retired idle server still requires it, and could start another before the larger claim fits.
+fn could_be_replaced_first(view: &ClusterView<'_>, victim: &Victim, claim: RoomClaim) -> bool {
+    let status = view.state.apps.get(&victim.app).filter(|status| !status.is_worker && victim.kind == VictimKind::Idle);
+    let (Some(status), Some(claimant)) = (status, view.model.apps.get(&claim.app)) else { return false };
+    let revision = if claim.trial { &claimant.current } else { claimant.serving() };
+    let running = status.counts.current + status.counts.outdated;
+    status.scaling.as_ref().is_some_and(|scaling| scaling.lacks_metric() || scaling.reading.required(0) > running)
+        && !placed_spec(view, claim.app, revision).resources.fits(&victim.resources)
 }
 
 /// A claim waits for a node that is not lost yet, rather than preempt further replicas. Its agent may only be restarting.
@@ -289,7 +302,7 @@ fn give_up(ctx: &mut LeaderContext<'_>, victim: Victim, claimant: AppId) {
     let text = format!("{other} needs its room, and {why}");
     trial::accept_first_revision(ctx, victim.app, victim.slot);
     retire(ctx, victim.slot, RetirementCause::Surplus, Reason::new(ROOM, text), None);
-    lower_wanted_to_running(ctx, victim.app, &format!("{other} needs the room of {state} replica"));
+    lower_count(ctx, victim, &format!("{other} needs the room of {state} replica"));
 }
 
 fn preempt(ctx: &mut LeaderContext<'_>, victim: Victim, claimant: AppId, other: &str) {
@@ -300,9 +313,14 @@ fn preempt(ctx: &mut LeaderContext<'_>, victim: Victim, claimant: AppId, other: 
     let text = format!("{other} needs its room, and {why}");
     trial::accept_first_revision(ctx, victim.app, victim.slot);
     retire(ctx, victim.slot, RetirementCause::Preempted, Reason::new(ROOM, text), None);
-    // Without a value, nothing would raise the count again when there is room.
+    lower_count(ctx, victim, &format!("{other} {why}, and needs the room of a replica"));
+}
+
+/// An app whose metric has no value keeps the count of its healthy replicas. Nothing would raise it again when there is room.
+fn lower_count(ctx: &mut LeaderContext<'_>, victim: Victim, why: &str) {
     let scaling = ctx.state.apps.get(&victim.app).and_then(|status| status.scaling.as_ref());
-    if !scaling.is_some_and(|scaling| scaling.lacks_metric()) {
-        lower_wanted_to_running(ctx, victim.app, &format!("{other} {why}, and needs the room of a replica"));
+    let is_healthy = matches!(victim.kind, VictimKind::Idle | VictimKind::Working);
+    if !(is_healthy && scaling.is_some_and(|scaling| scaling.lacks_metric())) {
+        lower_wanted_to_running(ctx, victim.app, why);
     }
 }
