@@ -92,7 +92,9 @@ fn celery_workers_do_every_job_and_end() {
     load_python(cli, &["redis:7", "my-worker:1"], &[&programs[..], &zones, &[PACKAGES.into()]].concat());
     cli.apply(&recipe("A queue worker").replace("max: 20", "max: 2"), &["--wait", "--timeout", "2m"]);
     until_replicas(cli, "worker", 0);
-    let send = "import tasks, signal; [tasks.work.delay() for _ in range(12)]; signal.pause()";
+    // Rebalancing may move the producer when the workers leave a node empty. Only its first start sends jobs.
+    let send = "import redis, signal, tasks; is_first = redis.Redis(\"queue\").setnx(\"sent\", 1); \
+        [tasks.work.delay() for _ in range(12) if is_first]; signal.pause()";
     cli.apply(&format!("name: producer\nimage: my-worker:1\ncommand: [python3, -c, '{send}']\n"), &[]);
     eventually(|| {
         (cli.replicas("worker").len() == 2)
