@@ -63,6 +63,11 @@ pub(crate) fn headroom(idle_slots: usize) -> Option<StartHeadroom> {
     scarcest(files.chain(threads()).chain(tracked_connections()))
 }
 
+/// As [`headroom`], but zero on a full disk. It may write to the agent's state folder to find out.
+pub(crate) fn headroom_with_disk(state: &Path, idle_slots: usize) -> Option<StartHeadroom> {
+    full_disk(state).or_else(|| headroom(idle_slots))
+}
+
 /// Returns a headroom of zero if the disk of the agent's state folder is full.
 pub(crate) fn full_disk(state: &Path) -> Option<StartHeadroom> {
     let disk = rustix::fs::statvfs(state).ok()?;

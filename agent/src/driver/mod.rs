@@ -105,7 +105,7 @@ impl Driver {
     ) -> Result<(), JournalError> {
         let alive = standby::alive_attempts(&first);
         // The first orders may arrive before the first measurement.
-        let headroom = node_limits::full_disk(self.state_dir.path()).or_else(|| node_limits::headroom(0));
+        let headroom = node_limits::headroom_with_disk(self.state_dir.path(), 0);
         let inputs: Vec<Input> = [first].into_iter().chain(headroom.map(Input::Headroom)).collect();
         let effects = self.core.steps(self.clock.now(), inputs);
         self.thaw_adopted(alive);

@@ -227,7 +227,7 @@ impl Worker {
             }
         };
         let idle_slots = node.as_ref().map_or(0, |node| node.idle_slots);
-        let headroom = node_limits::full_disk(&self.state).or_else(|| node_limits::headroom(idle_slots));
+        let headroom = node_limits::headroom_with_disk(&self.state, idle_slots);
         self.send(DriverEvent::Measured { samples, node, headroom });
     }
 }
