@@ -15,6 +15,11 @@ impl App {
         self.fallback().filter(|_| !self.stops_first()).unwrap_or(&self.current)
     }
 
+    /// Returns the revision of a new replica, which is the newest one for a trial.
+    pub fn revision_to_start(&self, is_trial: bool) -> &Revision {
+        if is_trial { &self.current } else { self.serving() }
+    }
+
     /// Returns the last revision that worked, while the newest one is not known to work.
     pub fn fallback(&self) -> Option<&Revision> {
         self.last_good.as_ref().filter(|good| !self.current.runs_like(good.number))

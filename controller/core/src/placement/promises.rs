@@ -20,6 +20,11 @@ pub fn is_promised(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
     has_apps_ahead(view, node, app) || takes_kept_room(view, node, kept_on(view, node, app), resources)
 }
 
+/// Returns whether replicas on the node are ending for this app.
+pub fn holds_promise(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
+    view.state.promised.get(&node).is_some_and(|apps| apps.contains(&app))
+}
+
 /// Returns the nodes on which `app` only has to leave room to apps that are stopped, and no preemption is under way.
 pub fn nodes_with_kept_room(view: &ClusterView<'_>, app: AppId) -> BTreeSet<NodeId> {
     nodes_kept_for_others(view, app).filter(|node| !has_apps_ahead(view, *node, app)).collect()
@@ -97,7 +102,7 @@ pub(super) fn leaves_promised_room(view: &ClusterView<'_>, node: NodeId, app: Ap
     for other in apps_ahead(view, node, app) {
         let unplaced = view.state.apps.get(&other).and_then(|status| status.unplaced.as_ref());
         let (Some(unplaced), Some(declared)) = (unplaced, view.model.apps.get(&other)) else { continue };
-        let revision = if unplaced.trial { &declared.current } else { declared.serving() };
+        let revision = declared.revision_to_start(unplaced.trial);
         let needed = revision.spec.resources - room_of_predecessor(view, other);
         if !needed.fits(&room) {
             return false;

@@ -220,7 +220,7 @@ pub fn report_unplaced(ctx: &mut LeaderContext<'_>, app: AppId, missing: u32, re
     let Some(declared) = ctx.model.apps.get(&app) else {
         return;
     };
-    let revision = if trial { &declared.current } else { declared.serving() };
+    let revision = declared.revision_to_start(trial);
     let spec = &*placed_spec(&ctx.view(), app, revision);
     let (code, text, facts, rejected_nodes) =
         match (succession::obstacle(&ctx.view(), app), ctx.view().volume_obstacle(app, spec)) {

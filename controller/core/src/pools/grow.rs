@@ -178,7 +178,7 @@ impl Growth {
         let view = packing.view;
         let Some(declared) = view.model.apps.get(&app) else { return };
         if !declared.has_volumes() {
-            let spec = placed_spec(&view, app, if unplaced.trial { &declared.current } else { declared.serving() });
+            let spec = placed_spec(&view, app, declared.revision_to_start(unplaced.trial));
             let note = self.add_replicas(packing, supplies, (app, &spec), unplaced.count);
             self.notes.insert(app, note);
             return;

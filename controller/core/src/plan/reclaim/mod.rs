@@ -25,7 +25,7 @@ use crate::placement::classes::take_class;
 use crate::placement::filters::{PlacementRequest, has_reached_max_per_node, lacks_only_room};
 use crate::placement::measured::placed_spec;
 use crate::placement::own_room::kept_on;
-use crate::placement::promises::{may_share_promise, nodes_with_kept_room};
+use crate::placement::promises::{holds_promise, may_share_promise, nodes_with_kept_room};
 use crate::placement::spread::SpreadState;
 use crate::placement::succession::beside_predecessor;
 use crate::state::app::AppStatus;
@@ -168,7 +168,7 @@ pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
             for node in reclaimable.used_nodes() {
                 let preempts = reclaimable.may_have_preempted(&ctx.view(), *claim, node)
                     || victims.iter().any(|victim| victim.node == node && victim.kind == VictimKind::Working);
-                if preempts || ctx.state.promised.get(&node).is_some_and(|apps| apps.contains(&claim.app)) {
+                if preempts || holds_promise(&ctx.view(), node, claim.app) {
                     promised.entry(node).or_default().insert(claim.app);
                 }
             }
@@ -196,7 +196,7 @@ pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
 fn could_be_replaced_first(view: &ClusterView<'_>, victim: &Victim, claim: RoomClaim) -> bool {
     let status = view.state.apps.get(&victim.app).filter(|status| !status.is_worker && victim.kind == VictimKind::Idle);
     let (Some(status), Some(claimant)) = (status, view.model.apps.get(&claim.app)) else { return false };
-    let revision = if claim.trial { &claimant.current } else { claimant.serving() };
+    let revision = claimant.revision_to_start(claim.trial);
     let running = status.counts.current + status.counts.outdated;
     status.scaling.as_ref().is_some_and(|scaling| scaling.lacks_metric() || scaling.reading.required(0) > running)
         && !placed_spec(view, claim.app, revision).resources.fits(&victim.resources)
@@ -220,7 +220,7 @@ fn drop_unneeded(ctx: &mut LeaderContext<'_>) {
 
 fn find_victims(ctx: &mut LeaderContext<'_>, claim: RoomClaim, reclaimable: &mut Reclaimable) -> Option<Vec<Victim>> {
     let declared = ctx.model.apps.get(&claim.app)?;
-    let revision = if claim.trial { &declared.current } else { declared.serving() };
+    let revision = declared.revision_to_start(claim.trial);
     let spec = &*beside_predecessor(&ctx.view(), claim.app, placed_spec(&ctx.view(), claim.app, revision));
     let mut classes = std::mem::take(&mut ctx.state.classes);
     let view = ctx.view();

@@ -3,17 +3,18 @@
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::preemption::working_replicas;
-use crate::placement::own_room::leaves_room_to_own_app;
 use bellows_types::report::StandbyState;
 use bellows_types::units::{Millis, Resources};
 
 use super::candidates::{
     IDLE_FOR_OTHERS, Spare, Victim, VictimKind, candidates, is_about_to_end, is_in_long_job, is_slow_to_stop,
 };
+use super::preemption::working_replicas;
 use super::{RoomClaim, Urgency};
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
+use crate::placement::own_room::leaves_room_to_own_app;
+use crate::placement::promises::holds_promise;
 use crate::state::replica::{Reachability, Replica, RetirementCause};
 
 /// A replica must be idle for this long before it yields to held requests. Between two requests of a busy app it is not unused.
@@ -184,7 +185,7 @@ impl Reclaimable {
         let mut coming: Vec<_> =
             self.coming.iter_mut().filter(|(node, room)| need.fits(room) && suits(**node)).collect();
         // Its own victims count first. A later claim may have no use for their room, and would preempt again.
-        coming.sort_by_key(|(node, _)| !view.state.promised.get(node).is_some_and(|apps| apps.contains(&claim.app)));
+        coming.sort_by_key(|(node, _)| !holds_promise(view, **node, claim.app));
         for (node, room) in coming {
             self.used.extend((missing > 0).then_some(*node));
             missing -= use_room(room, need, missing);
