@@ -3,6 +3,7 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, ToSocketAddrs};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bellows_agent_core::names::NameScope;
 use bellows_proto::node::MetricAssignment;
@@ -12,6 +13,7 @@ use bellows_types::app::metrics::SourceOptions;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, Semaphore};
+use tokio::task::JoinSet;
 
 use super::{SourceResult, tls};
 use crate::data_plane::DataPlane;
@@ -19,6 +21,8 @@ use crate::launch::egress_targets;
 
 /// A lookup blocks its thread, also after its reading has timed out.
 const MAX_LOOKUPS: usize = 128;
+/// The delay between connection attempts that RFC 8305 recommends.
+const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
 
 pub(super) trait SourceStream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> SourceStream for T {}
@@ -127,17 +131,62 @@ impl SourceNetwork {
     /// The address that was checked is the one that is used, whatever the name resolves to later.
     async fn connect_outside(&self, addresses: &[SocketAddrV4]) -> SourceResult<TcpStream> {
         let targets = egress_targets(&self.app.egress_to);
-        let mut failure = "the name has no IPv4 address".to_owned();
+        let (mut allowed, mut failure) = (Vec::new(), "the name has no IPv4 address".to_owned());
         for address in addresses {
-            failure = match egress_refusal(self.app.egress, &targets, *address) {
-                Ok(None) => match TcpStream::connect(address).await {
-                    Ok(stream) => return Ok(stream),
-                    Err(error) => error.to_string(),
-                },
-                Ok(Some(refusal)) => refusal.to_string(),
-                Err(error) => error.to_string(),
-            };
+            match egress_refusal(self.app.egress, &targets, *address) {
+                Ok(None) => allowed.push(*address),
+                Ok(Some(refusal)) => failure = refusal.to_string(),
+                Err(error) => failure = error.to_string(),
+            }
         }
-        Err(failure)
+        if allowed.is_empty() {
+            return Err(failure);
+        }
+        connect_to_any(&allowed).await.map_err(|error| error.to_string())
+    }
+}
+
+/// Tries the next address when an attempt fails or is slow. One that drops packets would otherwise use up the time for the reading.
+async fn connect_to_any(addresses: &[SocketAddrV4]) -> io::Result<TcpStream> {
+    let (mut untried, mut attempts) = (addresses.iter(), JoinSet::new());
+    let mut failure = io::ErrorKind::AddrNotAvailable.into();
+    loop {
+        if let Some(address) = untried.next() {
+            attempts.spawn(TcpStream::connect(*address));
+        }
+        let Ok(ended) = tokio::time::timeout(NEXT_ADDRESS_AFTER, attempts.join_next()).await else { continue };
+        match ended.transpose()? {
+            Some(Ok(stream)) => return Ok(stream),
+            Some(Err(error)) => failure = error,
+            None => return Err(failure),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    fn bound_socket() -> (TcpSocket, SocketAddrV4) {
+        let socket = TcpSocket::new_v4().expect("a socket");
+        socket.bind((Ipv4Addr::LOCALHOST, 0).into()).expect("a free port");
+        let port = socket.local_addr().expect("it is bound").port();
+        (socket, SocketAddrV4::new(Ipv4Addr::LOCALHOST, port))
+    }
+
+    #[tokio::test]
+    async fn addresses_that_drop_packets_or_refuse_are_passed_over() {
+        let [(full, dropping), (_closed, refusing), (open, working)] = [(); 3].map(|()| bound_socket());
+        let _listeners = [full, open].map(|socket| socket.listen(0).expect("it listens"));
+        // Linux drops further attempts while this one fills the queue.
+        let _queued = TcpStream::connect(dropping).await.expect("the queue holds one connection");
+        let connected =
+            tokio::time::timeout(Duration::from_secs(60), connect_to_any(&[dropping, refusing, working])).await;
+        let stream = connected.expect("it does not wait for the first").expect("the last one accepts");
+        assert_eq!(stream.peer_addr().ok(), Some(working.into()));
+        let error = connect_to_any(&[refusing]).await.expect_err("nothing listens");
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
     }
 }
