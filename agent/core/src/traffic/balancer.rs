@@ -194,7 +194,7 @@ impl AppBalancer {
         self.advance_meter(now);
         // No request is refused in order to keep it for a replica that is still starting.
         if self.sharing.ends_at().is_some()
-            && self.queue.oldest().is_some_and(|since| since + self.policy.hold.time <= now)
+            && self.queue.next_expiry(&self.policy.hold).is_some_and(|expiry| expiry <= now)
         {
             self.sharing = Sharing::Off;
         }
@@ -215,7 +215,7 @@ impl AppBalancer {
 
     /// Returns when `tick` is due, or `None` while the queue is empty.
     pub fn wake_at(&self, now: Timestamp) -> Option<Timestamp> {
-        let expiry = self.queue.oldest()? + self.policy.hold.time;
+        let expiry = self.queue.next_expiry(&self.policy.hold)?;
         let retry = self.backends.values().filter_map(|backend| backend.retry_at);
         let retry = retry.chain(self.sharing.ends_at()).filter(|at| *at > now).min();
         Some(retry.map_or(expiry, |at| at.min(expiry)))
@@ -225,6 +225,9 @@ impl AppBalancer {
     pub fn update(&mut self, now: Timestamp, update: BackendUpdate) -> Vec<Dequeued> {
         if !update.full && update.version <= self.version {
             return Vec::new();
+        }
+        if self.has_report && update.has_other_leader_than(self.version) {
+            self.queue.keep_hold_time(self.policy.hold.time);
         }
         if update.full {
             let named = |id: &ReplicaId| update.replicas.iter().any(|replica| replica.replica == *id);
@@ -345,7 +348,7 @@ impl AppBalancer {
 
     /// An overdue request wakes no replica. Otherwise it could alternate for ever between two that do not wake.
     fn choose_for_held(&self, now: Timestamp, limit: Option<u32>) -> Option<ReplicaId> {
-        let is_in_time = || self.queue.oldest().is_some_and(|since| now < since + self.policy.hold.time);
+        let is_in_time = || self.queue.next_expiry(&self.policy.hold).is_some_and(|expiry| now < expiry);
         self.choose(now, limit, &[]).or_else(|| is_in_time().then(|| self.choose_standby(now, limit, &[])).flatten())
     }
 

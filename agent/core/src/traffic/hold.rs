@@ -132,6 +132,14 @@ pub(super) fn hold_reason<'b>(backends: impl Iterator<Item = &'b Backend>) -> St
 struct QueuedRequest {
     since: Timestamp,
     bytes: Bytes,
+    /// See [`HoldQueue::keep_hold_time`].
+    kept_hold_time: Millis,
+}
+
+impl QueuedRequest {
+    fn expires_at(&self, limits: &HoldLimits) -> Timestamp {
+        self.since + limits.time.max(self.kept_hold_time)
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -150,6 +158,16 @@ impl HoldQueue {
         self.requests.first_key_value().map(|(_, request)| request.since)
     }
 
+    /// Returns when the first request has waited too long. None is refused before it.
+    pub(super) fn next_expiry(&self, limits: &HoldLimits) -> Option<Timestamp> {
+        self.requests.first_key_value().map(|(_, request)| request.expires_at(limits))
+    }
+
+    /// Lets the present requests wait this long, also under lower limits. A new leader does not know yet why they are held for longer.
+    pub(super) fn keep_hold_time(&mut self, time: Millis) {
+        self.requests.values_mut().for_each(|request| request.kept_hold_time = request.kept_hold_time.max(time));
+    }
+
     /// Inserts a request in the order of arrival. `since` is its arrival, which may precede an attempt to forward it.
     pub(super) fn insert(
         &mut self,
@@ -164,7 +182,7 @@ impl HoldQueue {
         if self.bytes + bytes > limits.bytes {
             return Err(Unavailable::QueueBytesFull(limits.bytes));
         }
-        self.requests.insert(ticket, QueuedRequest { since, bytes });
+        self.requests.insert(ticket, QueuedRequest { since, bytes, kept_hold_time: Millis(0) });
         self.bytes += bytes;
         Ok(())
     }
@@ -182,8 +200,8 @@ impl HoldQueue {
 
     /// Returns the requests that have waited too long, and how long.
     pub(super) fn overdue(&self, now: Timestamp, limits: &HoldLimits) -> Vec<(Ticket, Millis)> {
-        let waited = self.requests.iter().map(|(ticket, request)| (*ticket, now - request.since));
-        waited.take_while(|(_, waited)| *waited >= limits.time).collect()
+        let overdue = self.requests.iter().take_while(|(_, request)| request.expires_at(limits) <= now);
+        overdue.map(|(ticket, request)| (*ticket, now - request.since)).collect()
     }
 
     pub(super) fn tickets(&self) -> Vec<Ticket> {

@@ -73,7 +73,7 @@ pub struct FallbackRoute {
 /// The leader's report about an app's replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackendUpdate {
-    /// Grows with each update of one leader.
+    /// Grows with each update of one leader. The upper half is its term.
     pub version: u64,
     /// Replaces everything known before. Otherwise only the named replicas change.
     pub full: bool,
@@ -84,4 +84,10 @@ pub struct BackendUpdate {
     /// Why no replica is ready yet, for the app's owner.
     pub wait_reason: String,
     pub starting: StartingReplicas,
+}
+
+impl BackendUpdate {
+    pub(super) fn has_other_leader_than(&self, version: u64) -> bool {
+        self.version >> 32 != version >> 32
+    }
 }

@@ -69,6 +69,20 @@ fn the_least_busy_replica_gets_each_request_until_all_are_at_their_limit() {
 }
 
 #[test]
+fn a_new_leader_does_not_shorten_the_wait_of_held_requests() {
+    let holding = |ms| TrafficPolicy { hold: HoldLimits { time: Millis(ms), ..HoldLimits::default() }, ..policy(1) };
+    for (version, expiry) in [(1 << 32, 60_000), (2, 10_000)] {
+        let mut app = app(holding(60_000), 0);
+        arrive(&mut app, 0);
+        app.update(at(5_000), BackendUpdate { version, policy: holding(10_000), ..BackendUpdate::default() });
+        assert_eq!(app.wake_at(at(5_000)), Some(at(expiry)));
+        assert_eq!([expiry - 1, expiry].map(|ms| app.tick(at(ms)).len()), [0, 1]);
+        arrive(&mut app, 70_000);
+        assert_eq!(app.wake_at(at(70_000)), Some(at(80_000)));
+    }
+}
+
+#[test]
 fn equally_busy_replicas_take_turns() {
     let mut app = app(TrafficPolicy::default(), 3);
     let sent = [0; 6].map(|ms| {
