@@ -10,6 +10,7 @@ use super::rows::AppRow;
 use crate::ids::{AppId, ReplicaId};
 use crate::model::App;
 use crate::model::apply::POLICIES;
+use crate::placement::filters::out_of_service;
 use crate::plan::rollout::blockers;
 use crate::state::app::AppStatus;
 use crate::state::rebalance::RunningMove;
@@ -185,20 +186,27 @@ impl View<'_> {
             facts.push("replicas of other apps are ending to make room".to_owned());
         }
         if unplaced.rejected_nodes > 0 {
-            facts.extend(self.longest_stop());
+            facts.extend(self.longest_stop(id, unplaced.trial));
         }
         Some(Answer::new(question, answer, facts))
     }
 
-    /// Names a replica whose end would free room. It may belong to an app that was removed, which no other answer mentions.
-    fn longest_stop(&self) -> Option<String> {
-        let stopping = self
-            .state()?
-            .replicas
-            .iter()
-            .filter(|one| one.is_stopping() && one.reachability == Reachability::Reachable);
+    /// Names a replica whose end would free room where the app can run. It may belong to an app that was removed, which no other answer mentions.
+    fn longest_stop(&self, app: AppId, is_trial: bool) -> Option<String> {
+        let view = self.cluster()?;
+        let spec = &view.model.apps.get(&app)?.revision_to_start(is_trial).spec;
+        let stopping = view.state.replicas.iter().filter(|one| {
+            one.is_stopping()
+                && one.reachability == Reachability::Reachable
+                && out_of_service(&view, one.node, spec).is_none()
+        });
         let oldest = stopping.min_by_key(|one| one.retirement.as_ref().map(|retirement| retirement.since))?;
         let (id, node) = (oldest.id, self.node_name(oldest.node));
+        if view.model.apps.get(&oldest.app).is_some_and(|other| other.current.spec.tenant != spec.tenant) {
+            return Some(format!(
+                "a replica of another app is stopping on {node}, and keeps its room until it has ended"
+            ));
+        }
         Some(format!(
             "replica {id} on {node} is stopping, and keeps its room until it has ended; if it hangs, run `bellows kill {id}`"
         ))

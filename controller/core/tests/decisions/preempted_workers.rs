@@ -6,7 +6,7 @@ use bellows_core::ids::NodeId;
 use bellows_core::input::Request;
 use bellows_core::model::command::MetricUpdate;
 use bellows_core::view::settled::Settled;
-use bellows_types::app::{MetricSource, MetricValue};
+use bellows_types::app::{Constraint, ConstraintOperator, MetricSource, MetricValue};
 use bellows_types::{AppSpec, Millis};
 
 use crate::metrics::worker;
@@ -115,6 +115,27 @@ fn explain_names_a_removed_worker_that_keeps_its_room() {
     cluster.run(Millis(10_000));
     let answers = cluster.core.view().explain_app(cluster.app("web"));
     assert!(answers.iter().flat_map(|one| &one.facts).any(|fact| fact.contains(&advice)), "{answers:?}");
+}
+
+#[test]
+fn explain_names_no_replica_of_another_tenant_or_on_an_unsuitable_node() {
+    let gpu = Constraint { label: "gpu".to_owned(), operator: ConstraintOperator::Exists, values: Vec::new() };
+    for (tenant, constraints, is_named) in
+        [("default", vec![], true), ("other", vec![], false), ("default", vec![gpu], false)]
+    {
+        let mut cluster = TestCluster::new(Config::default());
+        let node = cluster.join("n1", resources(500, 8_192), Default::default());
+        cluster.agents.entry(node).or_default().stop_takes = Millis(300_000);
+        for replicas in [1, 0] {
+            cluster.request(apply(AppSpec { tenant: tenant.to_owned(), ..app("slow", replicas) }));
+            cluster.run(Millis(3_000));
+        }
+        cluster.request(apply(AppSpec { constraints, ..app("web", 1) }));
+        cluster.run(Millis(1_000));
+        let answers = cluster.core.view().explain_app(cluster.app("web"));
+        let mut facts = answers.iter().flat_map(|one| &one.facts);
+        assert_eq!(facts.any(|fact| fact.contains("bellows kill")), is_named, "{answers:?}");
+    }
 }
 
 #[test]
