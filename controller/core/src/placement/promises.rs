@@ -1,4 +1,4 @@
-//! Keeps the room that preempted replicas free for the apps that wait for it.
+//! Keeps the room that ending replicas free for the apps that wait for it.
 
 use std::collections::BTreeSet;
 
@@ -8,26 +8,22 @@ use super::own_room::{kept_on, reserved_by};
 use super::succession::room_of_predecessor;
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId, OrderSequence};
+use crate::state::promises::RoomPromise;
 use crate::state::replica::{Retirement, RetirementCause};
 
-/// A new leader knows within this time which app a preemption was for.
+/// A new leader knows within this time for which app a replica is ending.
 const PROMISED_AGAIN_WITHIN: Millis = Millis(5_000);
 
-/// Returns whether a node's room is kept for another app. Otherwise a preempted app would start again in the room of its first replica,
+/// Returns whether a node's room is kept for another app. Otherwise a small replica would start in the room of the first victim,
 /// while the second one is still ending.
 pub fn is_promised(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
     let resources = view.model.apps.get(&app).map(|declared| declared.serving().spec.resources).unwrap_or_default();
     has_apps_ahead(view, node, app) || takes_kept_room(view, node, kept_on(view, node, app), resources)
 }
 
-/// Returns whether replicas on the node are ending for this app.
-pub fn holds_promise(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
-    view.state.promised.get(&node).is_some_and(|apps| apps.contains(&app))
-}
-
 /// Returns the nodes on which `app` only has to leave room to apps that are stopped, and no preemption is under way.
 pub fn nodes_with_kept_room(view: &ClusterView<'_>, app: AppId) -> BTreeSet<NodeId> {
-    nodes_kept_for_others(view, app).filter(|node| !has_apps_ahead(view, *node, app)).collect()
+    nodes_kept_for_others(view, app).filter(|node| !has_preemption_ahead(view, *node, app)).collect()
 }
 
 fn nodes_kept_for_others<'a>(view: &'a ClusterView<'_>, app: AppId) -> impl Iterator<Item = NodeId> + 'a {
@@ -45,9 +41,19 @@ fn takes_kept_room(view: &ClusterView<'_>, node: NodeId, kept: Resources, resour
     kept != Resources::default() && !(kept + resources).fits(&view.free_on(node))
 }
 
-/// Returns whether replicas on the node are preempted for other apps, which get that room first.
+/// Returns whether replicas on the node are ending for other apps, which get that room first.
 pub(super) fn has_apps_ahead(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
     apps_ahead(view, node, app).next().is_some()
+}
+
+fn has_preemption_ahead(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
+    view.state.promised.get(node, app).is_none_or(|own| !own.is_preemption)
+        && promises_ahead(view, node, app).any(|promise| promise.is_preemption)
+}
+
+/// Returns whether an app may claim room on a node that is promised to others. The order of the claims then decides who starts first.
+pub fn may_join_promises(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
+    has_apps_ahead(view, node, app) && !has_preemption_ahead(view, node, app)
 }
 
 /// Returns whether an app may preempt on a node beside those that wait there. Whichever room is free first goes to the first replica that
@@ -63,30 +69,42 @@ pub fn may_share_promise(view: &ClusterView<'_>, node: NodeId, app: AppId, resou
 }
 
 fn apps_ahead<'a>(view: &'a ClusterView<'_>, node: NodeId, app: AppId) -> impl Iterator<Item = AppId> + 'a {
-    let promised = view.state.promised.get(&node).filter(|apps| !apps.contains(&app)).into_iter().flatten().copied();
-    promised.filter(move |other| view.state.unplaced.contains(other) && view.priority(*other) >= view.priority(app))
+    promises_ahead(view, node, app).map(|promise| promise.app)
 }
 
-/// Returns the nodes whose room is kept for another app, or may be because an earlier leader has preempted this app there.
+fn promises_ahead<'a>(
+    view: &'a ClusterView<'_>,
+    node: NodeId,
+    app: AppId,
+) -> impl Iterator<Item = &'a RoomPromise> + 'a {
+    let earlier = view.state.promised.on(node).take_while(move |promise| promise.app != app);
+    earlier
+        .filter(move |other| view.state.unplaced.contains(&other.app) && view.priority(other.app) >= view.priority(app))
+}
+
+/// Returns the nodes whose room is kept for another app, or may be because an earlier leader has taken this app's room there.
 pub(super) fn promised_nodes(view: &ClusterView<'_>, app: AppId) -> BTreeSet<NodeId> {
     let is_inherited = |one: &Retirement| {
         one.cause == RetirementCause::Preempted
             && one.order == OrderSequence(0)
             && view.now < one.since + PROMISED_AGAIN_WITHIN
     };
-    let retiring =
-        view.state.apps.get(&app).filter(|status| status.is_worker).into_iter().flat_map(|status| &status.retiring);
+    let status = view.state.apps.get(&app).filter(|_| view.state.has_inherited_stop_for_room);
+    let retiring = status
+        .filter(|status| status.is_worker || status.requests.held == 0)
+        .into_iter()
+        .flat_map(|status| &status.retiring);
     let preempted = retiring
         .filter_map(|id| view.state.replicas.get(*id))
         .filter(|one| one.retirement.as_deref().is_some_and(is_inherited));
-    let known = view.state.promised.keys().copied().filter(|node| is_promised(view, *node, app));
+    let known = view.state.promised.nodes().filter(|node| is_promised(view, *node, app));
     known.chain(preempted.map(|replica| replica.node)).chain(nodes_kept_for_others(view, app)).collect()
 }
 
 /// Returns whether the waiting apps still fit on the node beside a new replica. They may wait for a job that takes an hour.
 pub(super) fn leaves_promised_room(view: &ClusterView<'_>, node: NodeId, app: AppId, resources: Resources) -> bool {
     let kept = kept_on(view, node, app);
-    // Otherwise an earlier leader has preempted the app there.
+    // Otherwise an earlier leader has taken the app's room there.
     let is_known = is_kept_for_others(view, node, app) || has_apps_ahead(view, node, app);
     let status = view.state.node(node).filter(|_| is_known && !takes_kept_room(view, node, kept, resources));
     let Some(status) = status else { return false };
@@ -97,9 +115,13 @@ pub(super) fn leaves_promised_room(view: &ClusterView<'_>, node: NodeId, app: Ap
         return true;
     }
     let replicas = status.replicas.values().map(|slot| view.state.replicas.at(*slot));
-    let leaving = replicas.filter(|replica| replica.is_retiring_for_room());
+    // If later victims counted, a series of small claims could take each piece of room that becomes free.
+    let retired_by = promises_ahead(view, node, app).map(|promise| promise.retired_by).max();
+    let is_awaited = |one: &Retirement| retired_by.is_none_or(|time| one.since <= time);
+    let leaving =
+        replicas.filter(|one| one.is_retiring_for_room() && one.retirement.as_deref().is_some_and(is_awaited));
     let mut room = leaving.fold(status.free() - kept, |sum, replica| sum + replica.resources);
-    for other in apps_ahead(view, node, app) {
+    for &RoomPromise { app: other, replicas, .. } in promises_ahead(view, node, app) {
         let unplaced = view.state.apps.get(&other).and_then(|status| status.unplaced.as_ref());
         let (Some(unplaced), Some(declared)) = (unplaced, view.model.apps.get(&other)) else { continue };
         let revision = declared.revision_to_start(unplaced.trial);
@@ -107,7 +129,7 @@ pub(super) fn leaves_promised_room(view: &ClusterView<'_>, node: NodeId, app: Ap
         if !needed.fits(&room) {
             return false;
         }
-        for _ in 0..unplaced.count.max(1) {
+        for _ in 0..unplaced.count.min(replicas).max(1) {
             if !needed.fits(&room) {
                 break;
             }

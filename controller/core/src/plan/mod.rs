@@ -199,7 +199,7 @@ fn plan_input(ctx: &mut LeaderContext<'_>, app: AppId) -> PlanInput {
     let unknown_nodes = ctx.view().may_miss_replicas() && home.is_none_or(|node| ctx.view().is_unheard(node));
     let budget = ctx.model.apps.get(&app).and_then(|declared| declared.current.spec.disruption_budget);
     let is_drain_urgent = budget.is_some() && workers::is_drain_urgent(&ctx.view(), app);
-    let postponed = ctx.view().starts_postponed_until(app).filter(|_| unknown_nodes);
+    let postponed = ctx.view().starts_postponed_until(app).filter(|_| unknown_nodes || home.is_none());
     if let Some(until) = postponed {
         ctx.plan_at(app, until);
     }

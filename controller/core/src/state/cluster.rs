@@ -20,6 +20,7 @@ use super::node_names::NodeNames;
 use super::operations::OperationsStatus;
 use super::outbox::{PendingOrder, PendingOrders};
 use super::pools::PoolsStatus;
+use super::promises::RoomPromises;
 use super::rebalance::NodeBalance;
 use super::replica::{Replica, ReplicaCounts, ReplicaSlot};
 use super::replica_store::ReplicaStore;
@@ -85,8 +86,10 @@ pub struct ClusterState {
     pub background_start_seen_at: Option<Timestamp>,
     /// Apps for which replicas are ending. Room that is freed goes to them alone, although it may be enough only for smaller apps so far.
     pub awaiting_room: BTreeSet<AppId>,
-    /// Nodes on which replicas are preempted, and the apps that get their room.
-    pub promised: BTreeMap<NodeId, BTreeSet<AppId>>,
+    /// Lists the nodes on which replicas are preempted, or end for a larger one.
+    pub promised: RoomPromises,
+    /// An agent has reported a stop that an earlier leader ordered to make room.
+    pub has_inherited_stop_for_room: bool,
     /// Apps with a replica that has just ended, and may be replaced in its own room. They are planned first.
     pub replacing: BTreeSet<AppId>,
     pub kept: KeptRoomTable,
@@ -158,7 +161,8 @@ impl ClusterState {
             awaiting_room: BTreeSet::new(),
             rebalanced_at: now,
             balance: BTreeMap::new(),
-            promised: BTreeMap::new(),
+            promised: RoomPromises::default(),
+            has_inherited_stop_for_room: false,
             replacing: BTreeSet::new(),
             kept: KeptRoomTable::default(),
             node_changes: NodeChanges::default(),

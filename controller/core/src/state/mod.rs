@@ -22,6 +22,7 @@ pub mod operations;
 pub mod outbox;
 pub mod placement;
 pub mod pools;
+pub mod promises;
 pub mod rebalance;
 pub mod replica;
 pub mod replica_index;

@@ -364,3 +364,30 @@ fn requests_are_held_longer_when_a_node_could_not_launch_the_replica() {
         assert_eq!(cluster.agents[&NODE].routes[&web].0.terms.hold.time, expected);
     }
 }
+
+#[test]
+fn small_wakes_and_a_large_one_get_their_room_in_turn() {
+    let mut cluster = cluster_with_room_for(12);
+    for number in 0..12 {
+        let idle = declare(&mut cluster, &format!("idle-{number}"), |_| ());
+        assert!(is_served(&mut cluster, idle));
+    }
+    cluster.request(apply(AppSpec { resources: resources(1_500, 128), ..spec("large", |bounds| bounds.max = 1) }));
+    let large = cluster.app("large");
+    let small =
+        [0, 1, 2, 3, 4, 5].map(|number| declare(&mut cluster, &format!("small-{number}"), |bounds| bounds.max = 1));
+    cluster.run(Millis(6_000));
+    cluster.agents.entry(NODE).or_default().stop_takes = Millis(3_000);
+    cluster.hold(NODE, large, 1, 1);
+    cluster.run(Millis(1_000));
+    // One victim of the large app ends long before the others.
+    let replicas = cluster.agents.entry(NODE).or_default().replicas.values_mut();
+    replicas.filter_map(|one| one.ends_at.as_mut()).next().expect("a replica is stopping").0 = cluster.now;
+    for app in small {
+        cluster.hold(NODE, app, 1, 1);
+        cluster.run(Millis(500));
+    }
+    assert_eq!(counts(&cluster, [large]), [1]);
+    cluster.run(Millis(4_000));
+    assert_eq!(counts(&cluster, small), [1; 6]);
+}

@@ -263,7 +263,8 @@ fn idle_for(view: &ClusterView<'_>, replica: &Replica) -> Option<Millis> {
 pub(super) fn is_in_long_job(view: &ClusterView<'_>, replica: &Replica) -> bool {
     replica.retirement.as_ref().is_some_and(|one| {
         let is_spare = one.cause != RetirementCause::Preempted && has_metrics(view, replica);
-        let is_unclaimed = one.cause == RetirementCause::Preempted && !view.state.promised.contains_key(&replica.node);
+        let is_unclaimed = one.cause == RetirementCause::Preempted
+            && !view.state.promised.on(replica.node).any(|promise| promise.is_preemption);
         (is_spare || is_unclaimed || !replica.is_retiring_for_room()) && view.now >= one.since + LONG_JOB
     })
 }

@@ -2,14 +2,15 @@
 //! This is the one part of the plan that looks across apps.
 //!
 //! It runs only while replicas are unplaced. Allowances need no taking back, because they reserve nothing. `candidates` finds the
-//! replicas that an app can give up, and `room` chooses among them for a claim.
+//! replicas that an app can give up, `room` chooses among them for a claim, and `promises` records who gets their room.
 
 mod candidates;
 mod preemption;
+mod promises;
 mod room;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bellows_types::app::AppSpec;
 use bellows_types::reason::{ROOM, Reason};
@@ -19,13 +20,13 @@ use super::retire::{drain_deadline, retire};
 use super::trial;
 use crate::autoscale::evaluate::{lower_wanted, lower_wanted_to_running};
 use crate::context::{ClusterView, LeaderContext};
-use crate::ids::{AppId, NodeId};
+use crate::ids::AppId;
 use crate::input::Activity;
 use crate::placement::classes::take_class;
 use crate::placement::filters::{PlacementRequest, has_reached_max_per_node, lacks_only_room};
 use crate::placement::measured::placed_spec;
 use crate::placement::own_room::kept_on;
-use crate::placement::promises::{holds_promise, may_share_promise, nodes_with_kept_room};
+use crate::placement::promises::{may_join_promises, may_share_promise, nodes_with_kept_room};
 use crate::placement::spread::SpreadState;
 use crate::placement::succession::beside_predecessor;
 use crate::state::app::AppStatus;
@@ -153,8 +154,8 @@ pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
     };
     drop_unneeded(ctx);
     let mut reclaimable = Reclaimable::collect(&ctx.view(), *strongest);
-    let mut promised = promises_of_silent_nodes(&ctx.view(), &claims);
-    ctx.state.awaiting_room = promised.values().flatten().copied().collect();
+    let mut promised = promises::on_silent_nodes(&ctx.view(), &claims);
+    ctx.state.awaiting_room = promised.iter().map(|(_, promise)| promise.app).collect();
     let waiting = ctx.state.awaiting_room.clone();
     let mut is_room_coming = false;
     let mut behind_stalls = BTreeSet::new();
@@ -165,24 +166,15 @@ pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
         reclaimable.begin_claim(*remaining);
         if let Some(victims) = find_victims(ctx, *claim, &mut reclaimable) {
             ctx.state.awaiting_room.insert(claim.app);
-            for node in reclaimable.used_nodes() {
-                let preempts = reclaimable.may_have_preempted(&ctx.view(), *claim, node)
-                    || victims.iter().any(|victim| victim.node == node && victim.kind == VictimKind::Working);
-                if preempts || holds_promise(&ctx.view(), node, claim.app) {
-                    promised.entry(node).or_default().insert(claim.app);
-                }
-            }
+            promises::add(&ctx.view(), &mut promised, *claim, &reclaimable, &victims);
             // A stalled replica may only end once the claim's requests are refused.
             let is_prompt = victims.iter().all(|victim| victim.kind != VictimKind::Stalled);
             is_room_coming |= claim.urgency == Urgency::Wake && is_prompt;
             behind_stalls.extend((!is_prompt).then_some(claim.app));
             victims.iter().for_each(|victim| give_up(ctx, *victim, claim.app));
-            for victim in victims.iter().filter(|victim| could_be_replaced_first(&ctx.view(), victim, *claim)) {
-                promised.entry(victim.node).or_default().insert(claim.app);
-            }
         }
     }
-    ctx.state.promised = promised;
+    promises::replace(ctx, promised);
     // While room changes hands, the turn of each app at zero will come. A longer hold would only prolong a stall.
     for claim in claims.iter().filter(|claim| claim.urgency == Urgency::Wake) {
         let waits_for_stall = behind_stalls.contains(&claim.app);
@@ -190,23 +182,6 @@ pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
             ctx.state.set_holds_longer(claim.app, !waits_for_stall);
         }
     }
-}
-
-/// Returns whether the app of a retired idle server still requires it, and could start another before the larger claim fits.
-fn could_be_replaced_first(view: &ClusterView<'_>, victim: &Victim, claim: RoomClaim) -> bool {
-    let status = view.state.apps.get(&victim.app).filter(|status| !status.is_worker && victim.kind == VictimKind::Idle);
-    let (Some(status), Some(claimant)) = (status, view.model.apps.get(&claim.app)) else { return false };
-    let revision = claimant.revision_to_start(claim.trial);
-    let running = status.counts.current + status.counts.outdated;
-    status.scaling.as_ref().is_some_and(|scaling| scaling.lacks_metric() || scaling.reading.required(0) > running)
-        && !placed_spec(view, claim.app, revision).resources.fits(&victim.resources)
-}
-
-/// A claim waits for a node that is not lost yet, rather than preempt further replicas. Its agent may only be restarting.
-fn promises_of_silent_nodes(view: &ClusterView<'_>, claims: &[RoomClaim]) -> BTreeMap<NodeId, BTreeSet<AppId>> {
-    let claimants: BTreeSet<AppId> = claims.iter().map(|claim| claim.app).collect();
-    let silent = view.state.promised.iter().filter(|(node, _)| !view.is_connected(**node) && !view.is_gone(**node));
-    silent.map(|(node, apps)| (*node, apps & &claimants)).collect()
 }
 
 /// Lowers the count of apps whose unplaced replicas are not needed any more. They would take the room that is freed for others.
@@ -229,9 +204,11 @@ fn find_victims(ctx: &mut LeaderContext<'_>, claim: RoomClaim, reclaimable: &mut
     let mut request = PlacementRequest::new(&view, claim.app, spec, spread, claim.trial);
     // Victims on these nodes must make up for the room that is kept there.
     let with_kept_room = nodes_with_kept_room(&view, claim.app);
-    // The cheapest victims may run where a preemption for other claims is under way.
+    // The cheapest victims may run where replicas are ending for other claims.
     let is_shared = |node| {
-        reclaimable.may_have_preempted(&view, claim, node) && may_share_promise(&view, node, claim.app, spec.resources)
+        may_join_promises(&view, node, claim.app)
+            || (reclaimable.may_have_preempted(&view, claim, node)
+                && may_share_promise(&view, node, claim.app, spec.resources))
     };
     request.promised.retain(|node| !with_kept_room.contains(node) && !is_shared(*node));
     // These rules depend on where the previous replica is placed.

@@ -14,7 +14,6 @@ use super::{RoomClaim, Urgency};
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
 use crate::placement::own_room::leaves_room_to_own_app;
-use crate::placement::promises::holds_promise;
 use crate::state::replica::{Reachability, Replica, RetirementCause};
 
 /// A replica must be idle for this long before it yields to held requests. Between two requests of a busy app it is not unused.
@@ -42,8 +41,8 @@ pub(super) struct Reclaimable {
     preempted: BTreeMap<NodeId, BTreeSet<AppId>>,
     /// Stands for the current claim and all later ones.
     remaining: RoomClaim,
-    /// Where the current claim gets room.
-    used: BTreeSet<NodeId>,
+    /// Where the current claim gets room, and for how many replicas.
+    used: BTreeMap<NodeId, u32>,
 }
 
 impl Reclaimable {
@@ -57,7 +56,7 @@ impl Reclaimable {
             with_returns: BTreeSet::new(),
             preempted: BTreeMap::new(),
             remaining: strongest,
-            used: BTreeSet::new(),
+            used: BTreeMap::new(),
         };
         let mut working = Vec::new();
         for (app, status) in &view.state.apps {
@@ -111,8 +110,8 @@ impl Reclaimable {
         self.used.clear();
     }
 
-    pub(super) fn used_nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.used.iter().copied()
+    pub(super) fn used_nodes(&self) -> impl Iterator<Item = (NodeId, u32)> {
+        self.used.iter().map(|(node, replicas)| (*node, *replicas)).filter(|(_, replicas)| *replicas > 0)
     }
 
     /// Returns whether this claim could have preempted replicas that are ending on the node. A new leader does not know which one has.
@@ -185,10 +184,11 @@ impl Reclaimable {
         let mut coming: Vec<_> =
             self.coming.iter_mut().filter(|(node, room)| need.fits(room) && suits(**node)).collect();
         // Its own victims count first. A later claim may have no use for their room, and would preempt again.
-        coming.sort_by_key(|(node, _)| !holds_promise(view, **node, claim.app));
+        coming.sort_by_key(|(node, _)| view.state.promised.get(**node, claim.app).is_none());
         for (node, room) in coming {
-            self.used.extend((missing > 0).then_some(*node));
-            missing -= use_room(room, need, missing);
+            let fitting = use_room(room, need, missing);
+            *self.used.entry(*node).or_default() += fitting;
+            missing -= fitting;
         }
         let could_help = |(node, most): (&NodeId, &Resources)| (need.fits(most) && suits(*node)).then_some(*node);
         let nodes: BTreeSet<NodeId> = self.most_room.iter().filter(|_| missing > 0).filter_map(could_help).collect();
@@ -226,11 +226,12 @@ impl Reclaimable {
                 on_node.retain(|other| other.slot != victim.slot);
                 *self.room_on(view, victim.node) += victim.resources;
                 self.spare.entry(victim.app).and_modify(|spare| *spare = spare.without(victim.kind));
-                self.used.insert(victim.node);
                 taken.insert(victim.slot);
                 victims.push(victim);
             }
-            missing -= use_room(self.room_on(view, candidate.node), need, missing);
+            let fitting = use_room(self.room_on(view, candidate.node), need, missing);
+            *self.used.entry(candidate.node).or_default() += fitting;
+            missing -= fitting;
         }
         self.victims.retain(|victim| !taken.contains(&victim.slot));
         if missing > 0 {
