@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bellows_sim::elastic::{
     even_out, grow_and_shrink, release_on_full_cluster, replay_with_pool, resize_apps_with_volumes, run_with_faults,
+    wake_beside_small_servers,
 };
 use bellows_types::pool::PoolHeadroom;
 
@@ -84,4 +85,10 @@ fn headroom_serves_a_jump_while_servers_boot() {
     let late = |headroom| replay_with_pool(&[10_000, 50_000, 50_000, 50_000], headroom).late;
     let (without, with) = (late(PoolHeadroom::None), late(PoolHeadroom::Servers(2)));
     assert!(without > 40_000 && with * 2 < without, "{without} and {with} are late");
+}
+
+#[test]
+fn a_large_wake_gets_all_the_room_that_is_freed_for_it() {
+    let failed: Vec<_> = (0..200).filter_map(|seed| Some((seed, wake_beside_small_servers(seed).err()?))).collect();
+    assert_eq!(failed, []);
 }

@@ -23,7 +23,7 @@ const JOB_STEP: Millis = Millis(60_000);
 /// Longer than any job.
 pub(super) const TIME_FOR_JOB: Millis = Millis(300_000);
 
-/// The job that a stopping worker finishes.
+/// The job that a stopping worker finishes, or the shutdown of a slow server.
 #[derive(Clone, Debug)]
 pub(super) struct LastJob {
     done_at: Timestamp,
@@ -49,6 +49,8 @@ pub(super) struct SimpleAgent {
     pub replicas: BTreeMap<ReplicaId, (ReplicaReport, Timestamp)>,
     pub rejected: Vec<RejectedOrder>,
     pub jobs: BTreeMap<ReplicaId, LastJob>,
+    /// How long each of the next servers takes to stop. Further ones end at once.
+    pub stop_times: Vec<Millis>,
     /// The metrics that it reads in this session.
     pub assignments: BTreeMap<AppId, MetricAssignment>,
 }
@@ -107,9 +109,11 @@ impl SimpleAgent {
         };
         let is_worker = model.apps.get(&report.app).is_some_and(|declared| declared.current.spec.takes_jobs());
         // A worker takes jobs before it is ready.
-        if is_worker && report.lifecycle == Lifecycle::Running {
-            let done_at = now + Millis(JOB_STEP.0 * (1 + report.uptime.0 / 1_000 % 4));
-            self.jobs.insert(id, LastJob { done_at, kill_at, reason: reason.clone() });
+        if report.lifecycle == Lifecycle::Running {
+            let job_time = is_worker.then(|| Millis(JOB_STEP.0 * (1 + report.uptime.0 / 1_000 % 4)));
+            if let Some(time) = job_time.or_else(|| self.stop_times.pop()) {
+                self.jobs.insert(id, LastJob { done_at: now + time, kill_at, reason: reason.clone() });
+            }
         }
         (report.lifecycle, report.ready, report.stops_for_room) = (Lifecycle::Stopping, false, reason.code == ROOM);
         match self.jobs.get_mut(&id) {

@@ -8,6 +8,7 @@ mod cluster;
 mod faults;
 mod full_releases;
 mod jobs;
+mod large_wakes;
 mod queue;
 mod scenarios;
 mod traffic;
@@ -15,5 +16,6 @@ mod volume_releases;
 
 pub use faults::{FaultRunCounts, run_with_faults};
 pub use full_releases::release_on_full_cluster;
+pub use large_wakes::wake_beside_small_servers;
 pub use scenarios::{EvenOutcome, PoolCycleOutcome, PoolReplayOutcome, even_out, grow_and_shrink, replay_with_pool};
 pub use volume_releases::{VolumeReleaseCounts, resize_apps_with_volumes};
