@@ -10,7 +10,7 @@ use super::rows::AppRow;
 use crate::ids::{AppId, ReplicaId};
 use crate::model::App;
 use crate::model::apply::POLICIES;
-use crate::placement::filters::out_of_service;
+use crate::placement::filters::{has_reached_max_per_node, out_of_service};
 use crate::plan::rollout::blockers;
 use crate::state::app::AppStatus;
 use crate::state::rebalance::RunningMove;
@@ -199,6 +199,8 @@ impl View<'_> {
             one.is_stopping()
                 && one.reachability == Reachability::Reachable
                 && out_of_service(&view, one.node, spec).is_none()
+                && view.state.node(one.node).is_some_and(|node| spec.resources.fits(&node.facts.capacity))
+                && (one.app == app || !has_reached_max_per_node(&view, app, one.node, spec))
         });
         let oldest = stopping.min_by_key(|one| one.retirement.as_ref().map(|retirement| retirement.since))?;
         let (id, node) = (oldest.id, self.node_name(oldest.node));

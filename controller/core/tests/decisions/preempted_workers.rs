@@ -120,9 +120,14 @@ fn explain_names_a_removed_worker_that_keeps_its_room() {
 #[test]
 fn explain_names_no_replica_of_another_tenant_or_on_an_unsuitable_node() {
     let gpu = Constraint { label: "gpu".to_owned(), operator: ConstraintOperator::Exists, values: Vec::new() };
-    for (tenant, constraints, is_named) in
-        [("default", vec![], true), ("other", vec![], false), ("default", vec![gpu], false)]
-    {
+    let elsewhere = AppSpec { constraints: vec![gpu], ..app("web", 1) };
+    let too_large = AppSpec { resources: resources(1_000, 128), ..app("web", 1) };
+    for (tenant, web, is_named) in [
+        ("default", app("web", 1), true),
+        ("other", app("web", 1), false),
+        ("default", elsewhere, false),
+        ("default", too_large, false),
+    ] {
         let mut cluster = TestCluster::new(Config::default());
         let node = cluster.join("n1", resources(500, 8_192), Default::default());
         cluster.agents.entry(node).or_default().stop_takes = Millis(300_000);
@@ -130,7 +135,7 @@ fn explain_names_no_replica_of_another_tenant_or_on_an_unsuitable_node() {
             cluster.request(apply(AppSpec { tenant: tenant.to_owned(), ..app("slow", replicas) }));
             cluster.run(Millis(3_000));
         }
-        cluster.request(apply(AppSpec { constraints, ..app("web", 1) }));
+        cluster.request(apply(web));
         cluster.run(Millis(1_000));
         let answers = cluster.core.view().explain_app(cluster.app("web"));
         let mut facts = answers.iter().flat_map(|one| &one.facts);
