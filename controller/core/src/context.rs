@@ -207,13 +207,11 @@ impl<'a> ClusterView<'a> {
 
     /// Returns until when a new leader starts no replica for an app's metrics, schedule or override. They give the whole count at once,
     /// and the earlier leader may have started those replicas after its last record, on nodes that are still connecting.
-    /// They could also take room that it has freed for held requests, which ingresses report later.
     pub fn starts_postponed_until(&self, app: AppId) -> Option<Timestamp> {
         let until = self.state.since + NODES_CONNECT_WITHIN;
         let status = self.state.apps.get(&app).filter(|status| self.now < until && status.requests.held == 0)?;
         let scaling = status.scaling.as_ref()?;
-        let lacks_reports = self.may_miss_replicas() || self.state.has_inherited_stop_for_room;
-        ((!scaling.metrics.is_empty() || scaling.bounds.policy.is_some()) && lacks_reports).then_some(until)
+        ((!scaling.metrics.is_empty() || scaling.bounds.policy.is_some()) && self.may_miss_replicas()).then_some(until)
     }
 
     pub fn is_disk_full(&self, node: NodeId) -> bool {

@@ -15,8 +15,8 @@ use super::scenarios::{fixed_app, policy, room_for};
 use crate::random::RandomStream;
 
 const LONGEST_STOP_SECONDS: u64 = 9;
-/// The longest stop, a start, and a change of leader.
-const WAKE_SECONDS: u64 = LONGEST_STOP_SECONDS + 12;
+/// The longest stop, a start, a change of leader, and the new leader's wait for claims.
+const WAKE_SECONDS: u64 = LONGEST_STOP_SECONDS + 14;
 
 /// The small servers belong to one app whose metric requires them, or to an app each.
 ///

@@ -11,6 +11,7 @@ use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId, SessionId};
 use crate::input::{
     Activity, AgentReport, ExitStatus, NodeFacts, NodeUsage, RejectedOrder, RejectionCause, ReplicaReport,
 };
+use crate::placement::promises::await_claims;
 use crate::plan::{allowances, failures};
 use crate::state::replica::{ReplicaSlot, RetirementStage};
 use bellows_types::reason::Reason;
@@ -66,6 +67,9 @@ pub fn hello(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, hell
         if let Some(end) = report.termination.take() {
             terminated::remember_report(ctx, node, report, end);
         }
+    }
+    if inventory.iter().any(|report| report.stops_for_room) {
+        await_claims(ctx, node);
     }
     take_reports(ctx, node, session, inventory);
     allowances::adopt(ctx, node);

@@ -44,9 +44,7 @@ pub fn ended(ctx: &mut LeaderContext<'_>, node: NodeId, report: ReplicaReport, e
         Some(_) => {}
         None => {
             // It may have ended between two leaders.
-            if end.reason.code == ROOM {
-                ctx.state.has_inherited_stop_for_room = true;
-            } else {
+            if end.reason.code != ROOM {
                 own_room::keep_for_replacement(ctx, report.app, node, report.reserved);
             }
             terminated::remember_report(ctx, node, report, end);
@@ -297,7 +295,6 @@ fn resume_stop_for_room(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: 
         order: OrderSequence(0),
     };
     ctx.state.change(slot, |replica| replica.retirement = Some(Box::new(retirement)));
-    ctx.state.has_inherited_stop_for_room = true;
 }
 
 fn write_observed(observed: &mut ObservedReplica, report: &mut ReplicaReport, lifecycle: Lifecycle, now: Timestamp) {

@@ -2,23 +2,51 @@
 
 use std::collections::BTreeSet;
 
+use bellows_types::time::Timestamp;
 use bellows_types::units::{Millis, Resources};
 
 use super::own_room::{kept_on, reserved_by};
 use super::succession::room_of_predecessor;
-use crate::context::ClusterView;
+use crate::context::{ClusterView, LeaderContext, NODES_CONNECT_WITHIN};
 use crate::ids::{AppId, NodeId, OrderSequence};
-use crate::state::promises::RoomPromise;
+use crate::state::promises::{PromiseState, RoomPromise};
 use crate::state::replica::{Retirement, RetirementCause};
 
-/// A new leader knows within this time for which app a replica is ending.
+/// A new leader knows within this time which app a preemption was for.
 const PROMISED_AGAIN_WITHIN: Millis = Millis(5_000);
+/// Enough for a few passes of `plan::reclaim`.
+const TIME_TO_PROMISE: Millis = Millis(500);
+
+/// Returns when a new leader has heard of all demand, and has had a few passes to promise room to it.
+pub fn claims_known_at(view: &ClusterView<'_>) -> Timestamp {
+    view.state.since + NODES_CONNECT_WITHIN + TIME_TO_PROMISE
+}
+
+/// Starts nothing on a node until its room is promised again. Promises end with their leader, or with the node's connection.
+pub fn await_claims(ctx: &mut LeaderContext<'_>, node: NodeId) {
+    let until = claims_known_at(&ctx.view()).max(ctx.now + TIME_TO_PROMISE);
+    ctx.state.awaiting_claims.insert(node, until);
+}
+
+pub fn end_waits_for_claims(ctx: &mut LeaderContext<'_>) {
+    let (now, before) = (ctx.now, ctx.state.awaiting_claims.len());
+    ctx.state.awaiting_claims.retain(|_, until| now < *until);
+    ctx.state.room_freed |= ctx.state.awaiting_claims.len() < before;
+}
+
+/// Returns whether requests wait for a standby replica on the node. Its app is not unplaced while the agent tries the wake again.
+pub fn awaits_wake(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
+    let status = view.state.apps.get(&app).filter(|status| status.requests.held > 0);
+    let ids = status.into_iter().flat_map(|status| &status.standby.replicas);
+    ids.filter_map(|id| view.state.replicas.get(*id))
+        .any(|one| one.node == node && !one.is_awake() && one.retirement.is_none())
+}
 
 /// Returns whether a node's room is kept for another app. Otherwise a small replica would start in the room of the first victim,
 /// while the second one is still ending.
 pub fn is_promised(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
     let resources = view.model.apps.get(&app).map(|declared| declared.serving().spec.resources).unwrap_or_default();
-    has_apps_ahead(view, node, app) || takes_kept_room(view, node, kept_on(view, node, app), resources)
+    apps_ahead(view, node, app).next().is_some() || takes_kept_room(view, node, kept_on(view, node, app), resources)
 }
 
 /// Returns the nodes on which `app` only has to leave room to apps that are stopped, and no preemption is under way.
@@ -41,19 +69,22 @@ fn takes_kept_room(view: &ClusterView<'_>, node: NodeId, kept: Resources, resour
     kept != Resources::default() && !(kept + resources).fits(&view.free_on(node))
 }
 
-/// Returns whether replicas on the node are ending for other apps, which get that room first.
-pub(super) fn has_apps_ahead(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
-    apps_ahead(view, node, app).next().is_some()
+/// Returns whether replicas on the node are ending for other apps, which get that room first. A new leader may not know them yet.
+pub fn has_apps_ahead(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
+    view.state.awaiting_claims.contains_key(&node) || apps_ahead(view, node, app).next().is_some()
 }
 
 fn has_preemption_ahead(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
-    view.state.promised.get(node, app).is_none_or(|own| !own.is_preemption)
+    !view.state.awaiting_claims.contains_key(&node)
+        && view.state.promised.get(node, app).is_none_or(|own| !own.is_preemption)
         && promises_ahead(view, node, app).any(|promise| promise.is_preemption)
 }
 
 /// Returns whether an app may claim room on a node that is promised to others. The order of the claims then decides who starts first.
 pub fn may_join_promises(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
-    has_apps_ahead(view, node, app) && !has_preemption_ahead(view, node, app)
+    has_apps_ahead(view, node, app)
+        && !has_preemption_ahead(view, node, app)
+        && promises_ahead(view, node, app).all(|promise| promise.state == PromiseState::Coming)
 }
 
 /// Returns whether an app may preempt on a node beside those that wait there. Whichever room is free first goes to the first replica that
@@ -77,34 +108,42 @@ fn promises_ahead<'a>(
     node: NodeId,
     app: AppId,
 ) -> impl Iterator<Item = &'a RoomPromise> + 'a {
+    let holds_requests = move || view.state.apps.get(&app).is_some_and(|status| status.requests.held > 0);
+    let is_under_way = |promise: &RoomPromise| promise.is_preemption && promise.state == PromiseState::Coming;
+    // Requests do not wait for the jobs of another claim's victims, or for room that may never be enough.
+    let is_passed = move |other: &RoomPromise| {
+        let both_preempt = is_under_way(other) && view.state.promised.get(node, app).is_some_and(is_under_way);
+        (both_preempt || other.state != PromiseState::Coming) && holds_requests()
+    };
     let earlier = view.state.promised.on(node).take_while(move |promise| promise.app != app);
-    earlier
-        .filter(move |other| view.state.unplaced.contains(&other.app) && view.priority(other.app) >= view.priority(app))
+    earlier.filter(move |other| {
+        (view.state.unplaced.contains(&other.app) || awaits_wake(view, node, other.app))
+            && view.priority(other.app) >= view.priority(app)
+            && !is_passed(other)
+    })
 }
 
-/// Returns the nodes whose room is kept for another app, or may be because an earlier leader has taken this app's room there.
+/// Returns the nodes whose room is kept for another app, or may be because an earlier leader has freed room there.
 pub(super) fn promised_nodes(view: &ClusterView<'_>, app: AppId) -> BTreeSet<NodeId> {
     let is_inherited = |one: &Retirement| {
         one.cause == RetirementCause::Preempted
             && one.order == OrderSequence(0)
             && view.now < one.since + PROMISED_AGAIN_WITHIN
     };
-    let status = view.state.apps.get(&app).filter(|_| view.state.has_inherited_stop_for_room);
-    let retiring = status
-        .filter(|status| status.is_worker || status.requests.held == 0)
-        .into_iter()
-        .flat_map(|status| &status.retiring);
+    let retiring =
+        view.state.apps.get(&app).filter(|status| status.is_worker).into_iter().flat_map(|status| &status.retiring);
     let preempted = retiring
         .filter_map(|id| view.state.replicas.get(*id))
         .filter(|one| one.retirement.as_deref().is_some_and(is_inherited));
     let known = view.state.promised.nodes().filter(|node| is_promised(view, *node, app));
+    let known = known.chain(view.state.awaiting_claims.keys().copied());
     known.chain(preempted.map(|replica| replica.node)).chain(nodes_kept_for_others(view, app)).collect()
 }
 
 /// Returns whether the waiting apps still fit on the node beside a new replica. They may wait for a job that takes an hour.
 pub(super) fn leaves_promised_room(view: &ClusterView<'_>, node: NodeId, app: AppId, resources: Resources) -> bool {
     let kept = kept_on(view, node, app);
-    // Otherwise an earlier leader has taken the app's room there.
+    // Otherwise an earlier leader has preempted the app there.
     let is_known = is_kept_for_others(view, node, app) || has_apps_ahead(view, node, app);
     let status = view.state.node(node).filter(|_| is_known && !takes_kept_room(view, node, kept, resources));
     let Some(status) = status else { return false };
@@ -113,6 +152,9 @@ pub(super) fn leaves_promised_room(view: &ClusterView<'_>, node: NodeId, app: Ap
     let is_outranked = apps_ahead(view, node, app).any(|other| view.priority(other) > view.priority(app));
     if own.is_some_and(|own| resources.fits(&own)) && !is_outranked {
         return true;
+    }
+    if view.state.awaiting_claims.contains_key(&node) {
+        return false;
     }
     let replicas = status.replicas.values().map(|slot| view.state.replicas.at(*slot));
     // If later victims counted, a series of small claims could take each piece of room that becomes free.
@@ -123,13 +165,14 @@ pub(super) fn leaves_promised_room(view: &ClusterView<'_>, node: NodeId, app: Ap
     let mut room = leaving.fold(status.free() - kept, |sum, replica| sum + replica.resources);
     for &RoomPromise { app: other, replicas, .. } in promises_ahead(view, node, app) {
         let unplaced = view.state.apps.get(&other).and_then(|status| status.unplaced.as_ref());
-        let (Some(unplaced), Some(declared)) = (unplaced, view.model.apps.get(&other)) else { continue };
-        let revision = declared.revision_to_start(unplaced.trial);
+        let (count, is_trial) = unplaced.map_or((1, false), |unplaced| (unplaced.count, unplaced.trial));
+        let Some(declared) = view.model.apps.get(&other) else { continue };
+        let revision = declared.revision_to_start(is_trial);
         let needed = revision.spec.resources - room_of_predecessor(view, other);
         if !needed.fits(&room) {
             return false;
         }
-        for _ in 0..unplaced.count.min(replicas).max(1) {
+        for _ in 0..count.min(replicas).max(1) {
             if !needed.fits(&room) {
                 break;
             }

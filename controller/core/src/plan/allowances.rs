@@ -80,6 +80,7 @@ fn may_order(view: &ClusterView<'_>, granted: &GrantedAllowance) -> bool {
         && view.replicas_on(allowance.app, node) == 0
         && has_room(view, node, spec)
         && !is_promised(view, node, allowance.app)
+        && !view.state.awaiting_claims.contains_key(&node)
 }
 
 fn has_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> bool {

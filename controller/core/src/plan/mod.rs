@@ -25,7 +25,7 @@ pub mod workers;
 
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::AppId;
-use crate::placement::{own_room, succession};
+use crate::placement::{own_room, promises, succession};
 use crate::state::placement::StartReason;
 
 use replica_plan::{PlanInput, ReplicaPlan};
@@ -33,6 +33,7 @@ use replica_plan::{PlanInput, ReplicaPlan};
 /// Plans every app that changed. Without a quorum nothing may be ordered: the apps stay marked.
 pub fn plan_changed_apps(ctx: &mut LeaderContext<'_>) {
     own_room::update(ctx);
+    promises::end_waits_for_claims(ctx);
     retry_unplaced(ctx);
     // Apps hold starts back while a node may run unknown replicas. That also ends when the node is removed, or with the grace period.
     let has_unknown_nodes = ctx.view().may_miss_replicas();
@@ -199,7 +200,7 @@ fn plan_input(ctx: &mut LeaderContext<'_>, app: AppId) -> PlanInput {
     let unknown_nodes = ctx.view().may_miss_replicas() && home.is_none_or(|node| ctx.view().is_unheard(node));
     let budget = ctx.model.apps.get(&app).and_then(|declared| declared.current.spec.disruption_budget);
     let is_drain_urgent = budget.is_some() && workers::is_drain_urgent(&ctx.view(), app);
-    let postponed = ctx.view().starts_postponed_until(app).filter(|_| unknown_nodes || home.is_none());
+    let postponed = ctx.view().starts_postponed_until(app).filter(|_| unknown_nodes);
     if let Some(until) = postponed {
         ctx.plan_at(app, until);
     }

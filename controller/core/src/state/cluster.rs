@@ -88,8 +88,9 @@ pub struct ClusterState {
     pub awaiting_room: BTreeSet<AppId>,
     /// Lists the nodes on which replicas are preempted, or end for a larger one.
     pub promised: RoomPromises,
-    /// An agent has reported a stop that an earlier leader ordered to make room.
-    pub has_inherited_stop_for_room: bool,
+    /// Nodes that have connected while replicas were ending there to make room. Nothing starts there until this time, so that the room
+    /// is promised again first.
+    pub awaiting_claims: BTreeMap<NodeId, Timestamp>,
     /// Apps with a replica that has just ended, and may be replaced in its own room. They are planned first.
     pub replacing: BTreeSet<AppId>,
     pub kept: KeptRoomTable,
@@ -162,7 +163,7 @@ impl ClusterState {
             rebalanced_at: now,
             balance: BTreeMap::new(),
             promised: RoomPromises::default(),
-            has_inherited_stop_for_room: false,
+            awaiting_claims: BTreeMap::new(),
             replacing: BTreeSet::new(),
             kept: KeptRoomTable::default(),
             node_changes: NodeChanges::default(),

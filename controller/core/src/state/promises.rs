@@ -16,6 +16,19 @@ pub struct RoomPromise {
     pub is_preemption: bool,
     /// The replicas that it waits for were retired by this time.
     pub retired_by: Timestamp,
+    pub state: PromiseState,
+}
+
+/// Apps that hold requests wait only behind `Coming`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub enum PromiseState {
+    Coming,
+    /// The ending replicas will free enough, but one of them has turned out to be at work.
+    Delayed,
+    /// They no longer free enough, for example because a wake has taken some of the room.
+    TooSmall {
+        since: Timestamp,
+    },
 }
 
 /// The promises of a node are in the order of their claims, the most urgent first.

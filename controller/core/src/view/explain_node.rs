@@ -69,7 +69,13 @@ impl View<'_> {
                 lacking.cpu, lacking.memory, spec.tenant, spec.name
             ))
         };
-        kept.filter_map(fact).collect()
+        let promised =
+            self.cluster().into_iter().flat_map(|cluster| cluster.state.promised.on(id)).filter_map(|promise| {
+                let spec = &self.model().apps.get(&promise.app)?.current.spec;
+                let replicas = count(promise.replicas, "replica", "replicas");
+                Some(format!("room that is being freed is kept for {replicas} of app {}/{}", spec.tenant, spec.name))
+            });
+        kept.filter_map(fact).chain(promised).collect()
     }
 
     pub fn explain_removed_node(&self, id: NodeId) -> Option<Answer> {

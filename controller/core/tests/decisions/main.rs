@@ -11,6 +11,7 @@ mod full_releases;
 mod idempotency;
 mod images;
 mod kept_room;
+mod large_claims;
 mod metrics;
 mod notices;
 mod placement;

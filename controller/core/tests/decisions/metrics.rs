@@ -33,7 +33,7 @@ pub fn worker(source: MetricSource, fallback: Option<u32>) -> AppSpec {
     AppSpec { scale: Scale::Auto(policy), ports: Vec::new(), drain_deadline: Millis(600_000), ..app("worker", 0) }
 }
 
-fn with_long_grace(mut spec: AppSpec) -> AppSpec {
+pub fn with_long_grace(mut spec: AppSpec) -> AppSpec {
     if let Scale::Auto(policy) = &mut spec.scale {
         policy.idle_grace = Millis(600_000);
     }

@@ -9,22 +9,22 @@ use bellows_types::units::Millis;
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, elastic, resources, route, spread, startup_check};
 
-const NODE: NodeId = NodeId(1);
+pub const NODE: NodeId = NodeId(1);
 const HOLD_TIME: Millis = Millis(10_000);
 
-fn cluster_with_room_for(replicas: u64) -> TestCluster {
+pub fn cluster_with_room_for(replicas: u64) -> TestCluster {
     let mut cluster = TestCluster::new(Config::default());
     cluster.join("n1", resources(500 * replicas, 8_192), Default::default());
     cluster.run(Millis(1_000));
     cluster
 }
 
-fn declare(cluster: &mut TestCluster, name: &str, change: impl FnOnce(&mut Autoscaling)) -> AppId {
+pub fn declare(cluster: &mut TestCluster, name: &str, change: impl FnOnce(&mut Autoscaling)) -> AppId {
     cluster.request(apply(spec(name, change)));
     cluster.app(name)
 }
 
-fn spec(name: &str, change: impl FnOnce(&mut Autoscaling)) -> AppSpec {
+pub fn spec(name: &str, change: impl FnOnce(&mut Autoscaling)) -> AppSpec {
     let mut bounds = elastic(0, 5, Millis(600_000), vec![ScalingPolicy::Concurrency { target: 1 }]);
     change(&mut bounds);
     let mut spec = AppSpec { scale: Scale::Auto(bounds), ..app(name, 0) };
@@ -34,7 +34,7 @@ fn spec(name: &str, change: impl FnOnce(&mut Autoscaling)) -> AppSpec {
 }
 
 /// Holds one request until the app has a ready replica. Returns whether that was in time.
-fn is_served(cluster: &mut TestCluster, app: AppId) -> bool {
+pub fn is_served(cluster: &mut TestCluster, app: AppId) -> bool {
     let deadline = cluster.now + HOLD_TIME;
     let is_ready = |cluster: &TestCluster| {
         cluster
@@ -51,7 +51,7 @@ fn is_served(cluster: &mut TestCluster, app: AppId) -> bool {
     is_ready(cluster)
 }
 
-fn counts<const N: usize>(cluster: &TestCluster, apps: [AppId; N]) -> [usize; N] {
+pub fn counts<const N: usize>(cluster: &TestCluster, apps: [AppId; N]) -> [usize; N] {
     apps.map(|app| cluster.running(app).len())
 }
 
@@ -363,31 +363,4 @@ fn requests_are_held_longer_when_a_node_could_not_launch_the_replica() {
         cluster.run(Millis(1_000));
         assert_eq!(cluster.agents[&NODE].routes[&web].0.terms.hold.time, expected);
     }
-}
-
-#[test]
-fn small_wakes_and_a_large_one_get_their_room_in_turn() {
-    let mut cluster = cluster_with_room_for(12);
-    for number in 0..12 {
-        let idle = declare(&mut cluster, &format!("idle-{number}"), |_| ());
-        assert!(is_served(&mut cluster, idle));
-    }
-    cluster.request(apply(AppSpec { resources: resources(1_500, 128), ..spec("large", |bounds| bounds.max = 1) }));
-    let large = cluster.app("large");
-    let small =
-        [0, 1, 2, 3, 4, 5].map(|number| declare(&mut cluster, &format!("small-{number}"), |bounds| bounds.max = 1));
-    cluster.run(Millis(6_000));
-    cluster.agents.entry(NODE).or_default().stop_takes = Millis(3_000);
-    cluster.hold(NODE, large, 1, 1);
-    cluster.run(Millis(1_000));
-    // One victim of the large app ends long before the others.
-    let replicas = cluster.agents.entry(NODE).or_default().replicas.values_mut();
-    replicas.filter_map(|one| one.ends_at.as_mut()).next().expect("a replica is stopping").0 = cluster.now;
-    for app in small {
-        cluster.hold(NODE, app, 1, 1);
-        cluster.run(Millis(500));
-    }
-    assert_eq!(counts(&cluster, [large]), [1]);
-    cluster.run(Millis(4_000));
-    assert_eq!(counts(&cluster, small), [1; 6]);
 }

@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use bellows_types::app::AppSpec;
 use bellows_types::reason::{ROOM, Reason};
 use bellows_types::time::Timestamp;
+use bellows_types::units::Resources;
 
 use super::retire::{drain_deadline, retire};
 use super::trial;
@@ -26,7 +27,9 @@ use crate::placement::classes::take_class;
 use crate::placement::filters::{PlacementRequest, has_reached_max_per_node, lacks_only_room};
 use crate::placement::measured::placed_spec;
 use crate::placement::own_room::kept_on;
-use crate::placement::promises::{may_join_promises, may_share_promise, nodes_with_kept_room};
+use crate::placement::promises::{
+    claims_known_at, has_apps_ahead, may_join_promises, may_share_promise, nodes_with_kept_room,
+};
 use crate::placement::spread::SpreadState;
 use crate::placement::succession::beside_predecessor;
 use crate::state::app::AppStatus;
@@ -54,6 +57,8 @@ pub struct RoomClaim {
     is_wake: Reverse<bool>,
     is_below_min: Reverse<bool>,
     urgency: Urgency,
+    /// Set for the claims that a new leader has found, whose order it does not know. Room is most likely kept for the largest.
+    inherited_size: Reverse<Option<Resources>>,
     since: Timestamp,
     pub app: AppId,
     count: u32,
@@ -119,11 +124,13 @@ fn claim_of(view: &ClusterView<'_>, app: AppId) -> Option<RoomClaim> {
         view.needed(app).saturating_sub(running).max(u32::from(running == 1 && counts.outdated == 1))
     };
     let below_min = if unplaced.trial { lacking } else { least.saturating_sub(running) };
+    let is_inherited = unplaced.since < claims_known_at(view);
     (count > 0).then_some(RoomClaim {
         priority: Reverse(view.priority(app)),
         is_wake: Reverse(urgency == Urgency::Wake),
         is_below_min: Reverse(below_min > 0),
         urgency,
+        inherited_size: Reverse(is_inherited.then(|| declared.revision_to_start(unplaced.trial).spec.resources)),
         since: unplaced.since,
         app,
         count,
@@ -154,17 +161,16 @@ pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
     };
     drop_unneeded(ctx);
     let mut reclaimable = Reclaimable::collect(&ctx.view(), *strongest);
-    let mut promised = promises::on_silent_nodes(&ctx.view(), &claims);
+    let mut promised = promises::unchanged(&ctx.view(), &claims);
     ctx.state.awaiting_room = promised.iter().map(|(_, promise)| promise.app).collect();
     let waiting = ctx.state.awaiting_room.clone();
+    let holders: BTreeSet<AppId> = ctx.state.promised.iter().map(|(_, promise)| promise.app).collect();
     let mut is_room_coming = false;
     let mut behind_stalls = BTreeSet::new();
     for (claim, remaining) in claims.iter().zip(&remaining).filter(|(claim, _)| !waiting.contains(&claim.app)) {
-        if reclaimable.is_empty() {
-            break;
-        }
         reclaimable.begin_claim(*remaining);
-        if let Some(victims) = find_victims(ctx, *claim, &mut reclaimable) {
+        let victims = if reclaimable.is_empty() { None } else { find_victims(ctx, *claim, &mut reclaimable) };
+        if let Some(victims) = victims {
             ctx.state.awaiting_room.insert(claim.app);
             promises::add(&ctx.view(), &mut promised, *claim, &reclaimable, &victims);
             // A stalled replica may only end once the claim's requests are refused.
@@ -172,6 +178,8 @@ pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
             is_room_coming |= claim.urgency == Urgency::Wake && is_prompt;
             behind_stalls.extend((!is_prompt).then_some(claim.app));
             victims.iter().for_each(|victim| give_up(ctx, *victim, claim.app));
+        } else if holders.contains(&claim.app) {
+            promises::keep_unmet(&ctx.view(), &mut promised, *claim);
         }
     }
     promises::replace(ctx, promised);
@@ -214,10 +222,21 @@ fn find_victims(ctx: &mut LeaderContext<'_>, claim: RoomClaim, reclaimable: &mut
     // These rules depend on where the previous replica is placed.
     let count = if spec.spread.is_some() || spec.max_per_node.is_some() { 1 } else { claim.count };
     let suits = |node| lacks_only_room(&view, node, &request, &class.class);
+    // Behind another claim, a wake would also wait for that claim's slowest victim.
+    let may_wait_behind = claim.urgency == Urgency::Wake
+        && view.state.awaiting_claims.is_empty()
+        && view.state.promised.nodes().next().is_some()
+        && view.state.promised.iter().all(|(_, promise)| promise.app != claim.app);
     // A wake is faster than a start. The rest of the claim waits for a later pass, because the wake may be enough.
     let mut wakes = request.delayed_wakes.iter();
     let victims = wakes
         .find_map(|(node, shortage)| reclaimable.take_for_wake(&view, claim, *node, *shortage))
+        .or_else(|| {
+            let is_first =
+                |node| !with_kept_room.contains(&node) && !has_apps_ahead(&view, node, claim.app) && suits(node);
+            may_wait_behind
+                .then(|| reclaimable.take_unused(&view, RoomClaim { count, ..claim }, spec.resources, is_first))?
+        })
         .or_else(|| {
             reclaimable.take(&view, RoomClaim { count, ..claim }, spec.resources, |node| {
                 !with_kept_room.contains(&node) && suits(node)

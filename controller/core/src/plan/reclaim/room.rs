@@ -58,6 +58,7 @@ impl Reclaimable {
             remaining: strongest,
             used: BTreeMap::new(),
         };
+        found.coming.extend(view.state.awaiting_claims.keys().map(|node| (*node, view.free_on(*node))));
         let mut working = Vec::new();
         for (app, status) in &view.state.apps {
             let has_volumes = !status.volumes.is_empty();
@@ -157,12 +158,11 @@ impl Reclaimable {
             (need.fits(&(most + *late)) && suits(*node)).then_some((*node, *late))
         };
         let late: Vec<(NodeId, Resources)> = self.coming_late.iter().filter_map(could_help).collect();
-        if !late.is_empty() {
-            // A further standby replica would stop only after the slow one, and a working one need not end at all.
-            let is_unused = |kind| !matches!(kind, VictimKind::Standby | VictimKind::Working);
-            if let Some(victims) = self.take_of_kinds(view, claim, need, &suits, is_unused) {
-                return Some(victims);
-            }
+        // A further standby replica would stop only after the slow one, and a working one need not end at all.
+        if !late.is_empty()
+            && let Some(victims) = self.take_unused(view, claim, need, &suits)
+        {
+            return Some(victims);
         }
         for (node, room) in late {
             self.coming_late.remove(&node);
@@ -170,6 +170,17 @@ impl Reclaimable {
             self.most_room.entry(node).and_modify(|most| *most += room);
         }
         self.take_of_kinds(view, claim, need, &suits, |_| true)
+    }
+
+    /// As [`Self::take`], without ending standby or working replicas.
+    pub(super) fn take_unused(
+        &mut self,
+        view: &ClusterView<'_>,
+        claim: RoomClaim,
+        need: Resources,
+        suits: impl Fn(NodeId) -> bool,
+    ) -> Option<Vec<Victim>> {
+        self.take_of_kinds(view, claim, need, suits, |kind| !matches!(kind, VictimKind::Standby | VictimKind::Working))
     }
 
     fn take_of_kinds(
