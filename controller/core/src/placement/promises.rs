@@ -1,6 +1,6 @@
 //! Keeps the room that ending replicas free for the apps that wait for it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Millis, Resources};
@@ -49,9 +49,18 @@ pub fn is_promised(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
     apps_ahead(view, node, app).next().is_some() || takes_kept_room(view, node, kept_on(view, node, app), resources)
 }
 
-/// Returns the nodes on which `app` only has to leave room to apps that are stopped, and no preemption is under way.
-pub fn nodes_with_kept_room(view: &ClusterView<'_>, app: AppId) -> BTreeSet<NodeId> {
-    nodes_kept_for_others(view, app).filter(|node| !has_preemption_ahead(view, *node, app)).collect()
+/// Returns the nodes on which `app` only has to leave room to apps that are stopped or whose promise is delayed, and no preemption is
+/// under way. Each has the room that the app's victims must make up for.
+pub fn nodes_with_kept_room(view: &ClusterView<'_>, app: AppId) -> BTreeMap<NodeId, Resources> {
+    let has = |node, state| promises_ahead(view, node, app).any(|promise| promise.state == state);
+    let delayed = view
+        .state
+        .promised
+        .nodes()
+        .filter(|node| has(*node, PromiseState::Delayed) && !has(*node, PromiseState::TooSmall));
+    let delayed = delayed.map(|node| (node, view.free_on(node).max(kept_on(view, node, app))));
+    let kept = nodes_kept_for_others(view, app).map(|node| (node, kept_on(view, node, app)));
+    kept.chain(delayed).filter(|(node, _)| !has_preemption_ahead(view, *node, app)).collect()
 }
 
 fn nodes_kept_for_others<'a>(view: &'a ClusterView<'_>, app: AppId) -> impl Iterator<Item = NodeId> + 'a {

@@ -17,6 +17,8 @@ pub struct RoomPromise {
     /// The replicas that it waits for were retired by this time.
     pub retired_by: Timestamp,
     pub state: PromiseState,
+    /// It stays set, so that repeated wakes do not keep the room unused for ever.
+    pub first_too_small_at: Option<Timestamp>,
 }
 
 /// Apps that hold requests wait only behind `Coming`.
@@ -26,9 +28,7 @@ pub enum PromiseState {
     /// The ending replicas will free enough, but one of them has turned out to be at work.
     Delayed,
     /// They no longer free enough, for example because a wake has taken some of the room.
-    TooSmall {
-        since: Timestamp,
-    },
+    TooSmall,
 }
 
 /// The promises of a node are in the order of their claims, the most urgent first.

@@ -26,7 +26,6 @@ use crate::input::Activity;
 use crate::placement::classes::take_class;
 use crate::placement::filters::{PlacementRequest, has_reached_max_per_node, lacks_only_room};
 use crate::placement::measured::placed_spec;
-use crate::placement::own_room::kept_on;
 use crate::placement::promises::{
     claims_known_at, has_apps_ahead, may_join_promises, may_share_promise, nodes_with_kept_room,
 };
@@ -218,7 +217,7 @@ fn find_victims(ctx: &mut LeaderContext<'_>, claim: RoomClaim, reclaimable: &mut
             || (reclaimable.may_have_preempted(&view, claim, node)
                 && may_share_promise(&view, node, claim.app, spec.resources))
     };
-    request.promised.retain(|node| !with_kept_room.contains(node) && !is_shared(*node));
+    request.promised.retain(|node| !with_kept_room.contains_key(node) && !is_shared(*node));
     // These rules depend on where the previous replica is placed.
     let count = if spec.spread.is_some() || spec.max_per_node.is_some() { 1 } else { claim.count };
     let suits = |node| lacks_only_room(&view, node, &request, &class.class);
@@ -233,20 +232,18 @@ fn find_victims(ctx: &mut LeaderContext<'_>, claim: RoomClaim, reclaimable: &mut
         .find_map(|(node, shortage)| reclaimable.take_for_wake(&view, claim, *node, *shortage))
         .or_else(|| {
             let is_first =
-                |node| !with_kept_room.contains(&node) && !has_apps_ahead(&view, node, claim.app) && suits(node);
+                |node| !with_kept_room.contains_key(&node) && !has_apps_ahead(&view, node, claim.app) && suits(node);
             may_wait_behind
                 .then(|| reclaimable.take_unused(&view, RoomClaim { count, ..claim }, spec.resources, is_first))?
         })
         .or_else(|| {
             reclaimable.take(&view, RoomClaim { count, ..claim }, spec.resources, |node| {
-                !with_kept_room.contains(&node) && suits(node)
+                !with_kept_room.contains_key(&node) && suits(node)
             })
         })
         .or_else(|| {
-            let mut nodes = with_kept_room.iter().copied().filter(|node| suits(*node));
-            nodes.find_map(|node| {
-                reclaimable.take_beside(&view, claim, node, spec.resources, kept_on(&view, node, claim.app))
-            })
+            let mut nodes = with_kept_room.iter().filter(|(node, _)| suits(**node));
+            nodes.find_map(|(node, kept)| reclaimable.take_beside(&view, claim, *node, spec.resources, *kept))
         })
         .or_else(|| own_trial_in_the_way(&view, claim, spec).map(|victim| vec![victim]));
     class.put_back(&mut classes);

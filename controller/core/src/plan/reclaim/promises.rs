@@ -55,9 +55,17 @@ pub(super) fn add(
             || reclaimable.may_have_preempted(view, claim, node);
         let same = earlier.filter(|promise| replicas <= promise.replicas && !with_victims.contains(&node));
         let retired_by = same.map_or(view.now, |promise| promise.retired_by);
+        let first_too_small_at = earlier.and_then(|promise| promise.first_too_small_at);
         promises.push(
             node,
-            RoomPromise { app: claim.app, replicas, is_preemption, retired_by, state: PromiseState::Coming },
+            RoomPromise {
+                app: claim.app,
+                replicas,
+                is_preemption,
+                retired_by,
+                state: PromiseState::Coming,
+                first_too_small_at,
+            },
         );
     }
 }
@@ -70,15 +78,13 @@ pub(super) fn keep_unmet(view: &ClusterView<'_>, promises: &mut RoomPromises, cl
     for (node, promise) in own.filter(|(node, _)| out_of_service(view, *node, &spec).is_none()) {
         let victims = retiring_on(view, node).filter(|one| one.is_retiring_for_room());
         let freed = victims.fold(Resources::default(), |sum, one| sum + one.resources);
-        let state = match promise.state {
-            _ if freed != Resources::default() && spec.resources.fits(&(view.free_on(node) + freed)) => {
-                PromiseState::Delayed
-            }
-            PromiseState::TooSmall { since } if view.now >= since + WAIT_FOR_FURTHER_VICTIM => continue,
-            PromiseState::TooSmall { .. } => promise.state,
-            PromiseState::Coming | PromiseState::Delayed => PromiseState::TooSmall { since: view.now },
-        };
-        promises.push(node, RoomPromise { state, ..*promise });
+        let since = promise.first_too_small_at.unwrap_or(view.now);
+        if freed != Resources::default() && spec.resources.fits(&(view.free_on(node) + freed)) {
+            promises.push(node, RoomPromise { state: PromiseState::Delayed, ..*promise });
+        } else if view.now < since + WAIT_FOR_FURTHER_VICTIM {
+            promises
+                .push(node, RoomPromise { state: PromiseState::TooSmall, first_too_small_at: Some(since), ..*promise });
+        }
     }
 }
 
