@@ -58,7 +58,14 @@ pub fn nodes_with_kept_room(view: &ClusterView<'_>, app: AppId) -> BTreeMap<Node
         .promised
         .nodes()
         .filter(|node| has(*node, PromiseState::Delayed) && !has(*node, PromiseState::TooSmall));
-    let delayed = delayed.map(|node| (node, view.free_on(node).max(kept_on(view, node, app))));
+    let promised = |node| {
+        let sizes = promises_ahead(view, node, app)
+            .filter(|promise| promise.state == PromiseState::Delayed)
+            .filter_map(|promise| needs_of(view, promise));
+        sizes.fold(Resources::default(), |sum, (count, size)| sum + size.times(count))
+    };
+    let delayed =
+        delayed.map(|node| (node, (promised(node) - awaited_room(view, node, app)) + kept_on(view, node, app)));
     let kept = nodes_kept_for_others(view, app).map(|node| (node, kept_on(view, node, app)));
     kept.chain(delayed).filter(|(node, _)| !has_preemption_ahead(view, *node, app)).collect()
 }
@@ -165,23 +172,12 @@ pub(super) fn leaves_promised_room(view: &ClusterView<'_>, node: NodeId, app: Ap
     if view.state.awaiting_claims.contains_key(&node) {
         return false;
     }
-    let replicas = status.replicas.values().map(|slot| view.state.replicas.at(*slot));
-    // If later victims counted, a series of small claims could take each piece of room that becomes free.
-    let retired_by = promises_ahead(view, node, app).map(|promise| promise.retired_by).max();
-    let is_awaited = |one: &Retirement| retired_by.is_none_or(|time| one.since <= time);
-    let leaving =
-        replicas.filter(|one| one.is_retiring_for_room() && one.retirement.as_deref().is_some_and(is_awaited));
-    let mut room = leaving.fold(status.free() - kept, |sum, replica| sum + replica.resources);
-    for &RoomPromise { app: other, replicas, .. } in promises_ahead(view, node, app) {
-        let unplaced = view.state.apps.get(&other).and_then(|status| status.unplaced.as_ref());
-        let (count, is_trial) = unplaced.map_or((1, false), |unplaced| (unplaced.count, unplaced.trial));
-        let Some(declared) = view.model.apps.get(&other) else { continue };
-        let revision = declared.revision_to_start(is_trial);
-        let needed = revision.spec.resources - room_of_predecessor(view, other);
+    let mut room = status.free() - kept + awaited_room(view, node, app);
+    for (count, needed) in promises_ahead(view, node, app).filter_map(|promise| needs_of(view, promise)) {
         if !needed.fits(&room) {
             return false;
         }
-        for _ in 0..count.min(replicas).max(1) {
+        for _ in 0..count {
             if !needed.fits(&room) {
                 break;
             }
@@ -189,4 +185,24 @@ pub(super) fn leaves_promised_room(view: &ClusterView<'_>, node: NodeId, app: Ap
         }
     }
     resources.fits(&room)
+}
+
+/// Returns the room of the ending replicas that the apps ahead of `app` wait for. If later victims counted, a series of small claims
+/// could take each piece of room that becomes free.
+fn awaited_room(view: &ClusterView<'_>, node: NodeId, app: AppId) -> Resources {
+    let retired_by = promises_ahead(view, node, app).map(|promise| promise.retired_by).max();
+    let is_awaited = |one: &Retirement| retired_by.is_none_or(|time| one.since <= time);
+    let slots = view.state.node(node).into_iter().flat_map(|status| status.replicas.values());
+    let replicas = slots.map(|slot| view.state.replicas.at(*slot));
+    let leaving =
+        replicas.filter(|one| one.is_retiring_for_room() && one.retirement.as_deref().is_some_and(is_awaited));
+    leaving.fold(Resources::default(), |sum, replica| sum + replica.resources)
+}
+
+/// Returns how many replicas still wait for a promise, and the room that each one needs.
+fn needs_of(view: &ClusterView<'_>, promise: &RoomPromise) -> Option<(u32, Resources)> {
+    let unplaced = view.state.apps.get(&promise.app).and_then(|status| status.unplaced.as_ref());
+    let (count, is_trial) = unplaced.map_or((1, false), |unplaced| (unplaced.count, unplaced.trial));
+    let size = view.model.apps.get(&promise.app)?.revision_to_start(is_trial).spec.resources;
+    Some((count.min(promise.replicas).max(1), size - room_of_predecessor(view, promise.app)))
 }

@@ -170,21 +170,23 @@ fn repeated_wakes_do_not_keep_the_room_unused() {
 
 #[test]
 fn a_later_app_gets_an_idle_replica_that_a_delayed_claim_does_not_need() {
-    let mut cluster = cluster_with_room_for(4);
-    let spare = worker(MetricSource::Pushed { max_age: Millis(600_000) }, None);
-    cluster.request(apply(with_long_grace(AppSpec { resources: resources(1_000, 128), ..spare })));
-    [1, 0].into_iter().for_each(|jobs| set_backlog(&mut cluster, "worker", jobs));
-    let idle = declare(&mut cluster, "idle", |_| ());
-    assert!(is_served(&mut cluster, idle));
-    cluster.run(Millis(10_000));
-    cluster.agents.entry(NODE).or_default().stop_takes = Millis(30_000);
-    cluster.request(apply(AppSpec { resources: resources(1_500, 128), ..app("large", 1) }));
-    cluster.run(Millis(8_000));
-    cluster.agents.entry(NODE).or_default().stop_takes = Millis(0);
-    cluster.request(apply(app("later", 1)));
-    let apps = ["large", "later"].map(|name| cluster.app(name));
-    cluster.run(Millis(2_000));
-    assert_eq!(counts(&cluster, apps), [0, 1]);
-    cluster.run(Millis(22_000));
-    assert_eq!(counts(&cluster, apps), [1, 1]);
+    for (large_cpu, later_cpu) in [(1_500, 500), (1_200, 600)] {
+        let mut cluster = cluster_with_room_for(4);
+        let spare = worker(MetricSource::Pushed { max_age: Millis(600_000) }, None);
+        cluster.request(apply(with_long_grace(AppSpec { resources: resources(1_000, 128), ..spare })));
+        [1, 0].into_iter().for_each(|jobs| set_backlog(&mut cluster, "worker", jobs));
+        let idle = declare(&mut cluster, "idle", |_| ());
+        assert!(is_served(&mut cluster, idle));
+        cluster.run(Millis(10_000));
+        cluster.agents.entry(NODE).or_default().stop_takes = Millis(30_000);
+        cluster.request(apply(AppSpec { resources: resources(large_cpu, 128), ..app("large", 1) }));
+        cluster.run(Millis(8_000));
+        cluster.agents.entry(NODE).or_default().stop_takes = Millis(0);
+        cluster.request(apply(AppSpec { resources: resources(later_cpu, 128), ..app("later", 1) }));
+        let apps = ["large", "later"].map(|name| cluster.app(name));
+        cluster.run(Millis(2_000));
+        assert_eq!(counts(&cluster, apps), [0, 1]);
+        cluster.run(Millis(22_000));
+        assert_eq!(counts(&cluster, apps), [1, 1]);
+    }
 }
