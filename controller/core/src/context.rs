@@ -225,6 +225,11 @@ impl<'a> ClusterView<'a> {
         slots.map(|slot| (*slot, state.replicas.at(*slot)))
     }
 
+    pub fn replicas_of_node(&self, node: NodeId) -> impl Iterator<Item = &'a Replica> + use<'a> {
+        let state = self.state;
+        state.node(node).into_iter().flat_map(|status| status.replicas.values()).map(|slot| state.replicas.at(*slot))
+    }
+
     /// Returns how many replicas of an app are on a node, lost ones included.
     pub fn replicas_on(&self, app: AppId, node: NodeId) -> u32 {
         self.state.apps.get(&app).and_then(|status| status.per_node.get(&node)).copied().unwrap_or(0)

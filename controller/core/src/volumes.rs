@@ -88,8 +88,7 @@ impl<'a> ClusterView<'a> {
     }
 
     pub fn volume_users_on(&self, key: &str, node: NodeId) -> impl Iterator<Item = &'a Replica> {
-        let slots = self.state.node(node).into_iter().flat_map(|status| status.replicas.values());
-        slots.map(|slot| self.state.replicas.at(*slot)).filter(move |replica| self.may_mount(replica, key))
+        self.replicas_of_node(node).filter(move |replica| self.may_mount(replica, key))
     }
 
     fn may_mount(&self, replica: &Replica, key: &str) -> bool {

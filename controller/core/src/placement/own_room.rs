@@ -234,8 +234,7 @@ fn transfers<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = (&'a App, NodeI
 }
 
 pub fn reserved_by(view: &ClusterView<'_>, app: AppId, node: NodeId) -> Resources {
-    let slots = view.state.node(node).into_iter().flat_map(|status| status.replicas.values());
-    let replicas = slots.map(|slot| view.state.replicas.at(*slot)).filter(|replica| replica.app == app);
+    let replicas = view.replicas_of_node(node).filter(|replica| replica.app == app);
     replicas.fold(Resources::default(), |sum, replica| sum + replica.resources)
 }
 

@@ -192,8 +192,7 @@ pub(super) fn leaves_promised_room(view: &ClusterView<'_>, node: NodeId, app: Ap
 fn awaited_room(view: &ClusterView<'_>, node: NodeId, app: AppId) -> Resources {
     let retired_by = promises_ahead(view, node, app).map(|promise| promise.retired_by).max();
     let is_awaited = |one: &Retirement| retired_by.is_none_or(|time| one.since <= time);
-    let slots = view.state.node(node).into_iter().flat_map(|status| status.replicas.values());
-    let replicas = slots.map(|slot| view.state.replicas.at(*slot));
+    let replicas = view.replicas_of_node(node);
     let leaving =
         replicas.filter(|one| one.is_retiring_for_room() && one.retirement.as_deref().is_some_and(is_awaited));
     leaving.fold(Resources::default(), |sum, replica| sum + replica.resources)

@@ -70,9 +70,7 @@ impl Rejections {
         let remedy = main_cause.map_or("", |(filter, rejected)| short_remedy(*filter, rejected.is_memory_measured));
         let is_full = [Filter::Cpu, Filter::Memory].iter().any(|filter| self.0.contains_key(filter));
         let remedy = match is_full && !spec.mounts.volumes.is_empty() {
-            _ if view.state.promised.iter().any(|(_, promise)| promise.app == app) => {
-                "Replicas that make room for it are finishing their work"
-            }
+            _ if view.state.promised.has_app(app) => "Replicas that make room for it are finishing their work",
             true => "Stop other replicas on the node of its volumes, lower `resources`, or run `bellows volume move`",
             false => remedy,
         };

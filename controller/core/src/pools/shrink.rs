@@ -122,12 +122,7 @@ pub(crate) fn why_pinned(view: &ClusterView<'_>, data: &NodesWithData, node: Nod
         }
         _ => replica.observed.busy_mark.then_some("a replica holds its busy mark"),
     };
-    data.obstacle(view, node).or_else(|| replicas_on(view, node).find_map(why))
-}
-
-fn replicas_on<'a>(view: &ClusterView<'a>, node: NodeId) -> impl Iterator<Item = &'a Replica> + use<'a> {
-    let state = view.state;
-    state.node(node).into_iter().flat_map(|status| status.replicas.values()).map(|slot| state.replicas.at(*slot))
+    data.obstacle(view, node).or_else(|| view.replicas_of_node(node).find_map(why))
 }
 
 /// `strays` holds, for each pool, the replicas that were packed on other nodes and could run on its own. The real placement prefers the
@@ -164,7 +159,7 @@ fn try_closing(packing: &mut Packing<'_>, bin: usize, node: NodeId, strays: &mut
 fn move_replicas(packing: &mut Packing<'_>, node: NodeId) -> (Vec<PackedReplica>, bool) {
     let (view, mut placed) = (packing.view, Vec::new());
     let mut replicas: Vec<&Replica> =
-        replicas_on(&view, node).filter(|one| one.retirement.is_none() && !one.is_stopping()).collect();
+        view.replicas_of_node(node).filter(|one| one.retirement.is_none() && !one.is_stopping()).collect();
     replicas.sort_by_key(|one| std::cmp::Reverse((one.resources.memory, one.resources.cpu)));
     for replica in replicas {
         let Some(declared) = view.model.apps.get(&replica.app) else { continue };

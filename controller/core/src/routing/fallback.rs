@@ -38,8 +38,7 @@ pub(super) fn refresh_now(ctx: &mut LeaderContext<'_>) -> bool {
 
 /// Marks the apps that run on a node, whose address may be another one in a new session.
 pub fn mark_fallbacks_on(ctx: &mut LeaderContext<'_>, node: NodeId) {
-    let slots = ctx.state.node(node).into_iter().flat_map(|status| status.replicas.values());
-    let apps: Vec<AppId> = slots.map(|slot| ctx.state.replicas.at(*slot).app).collect();
+    let apps: Vec<AppId> = ctx.view().replicas_of_node(node).map(|replica| replica.app).collect();
     let changes = &mut ctx.state.route_changes;
     changes.fallbacks.extend(apps.into_iter().filter(|app| changes.published.contains(app)));
 }

@@ -17,7 +17,7 @@ fn declare_worker(cluster: &mut TestCluster, name: &str) -> AppId {
     cluster.app(name)
 }
 
-fn set_backlog(cluster: &mut TestCluster, app: &str, jobs: u64) {
+pub fn set_backlog(cluster: &mut TestCluster, app: &str, jobs: u64) {
     let (tenant, app, name) = ("default".to_owned(), app.to_owned(), "backlog".to_owned());
     cluster.request(Request::SetMetric(MetricUpdate { tenant, app, name, value: MetricValue::whole(jobs) }));
     cluster.run(Millis(3_000));

@@ -3,26 +3,18 @@
 use bellows_core::Config;
 use bellows_core::effect::EventKind;
 use bellows_core::ids::NodeId;
-use bellows_core::input::Request;
-use bellows_core::model::command::MetricUpdate;
 use bellows_core::view::settled::Settled;
-use bellows_types::app::{Constraint, ConstraintOperator, MetricSource, MetricValue};
+use bellows_types::app::{Constraint, ConstraintOperator, MetricSource};
 use bellows_types::{AppSpec, Millis};
 
+use crate::large_claims::set_backlog;
 use crate::metrics::worker;
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, remove, resources};
 
 fn run_busy_workers(cluster: &mut TestCluster) {
     cluster.request(apply(worker(MetricSource::Pushed { max_age: Millis(600_000) }, None)));
-    let (tenant, name) = ("default".to_owned(), "backlog".to_owned());
-    cluster.request(Request::SetMetric(MetricUpdate {
-        tenant,
-        app: "worker".to_owned(),
-        name,
-        value: MetricValue::whole(90),
-    }));
-    cluster.run(Millis(3_000));
+    set_backlog(cluster, "worker", 90);
 }
 
 /// Returns two nodes that four busy workers fill. As many as `web` needs are finishing their jobs, on the returned node.

@@ -163,7 +163,6 @@ pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
     let mut promised = promises::unchanged(&ctx.view(), &claims);
     ctx.state.awaiting_room = promised.iter().map(|(_, promise)| promise.app).collect();
     let waiting = ctx.state.awaiting_room.clone();
-    let holders: BTreeSet<AppId> = ctx.state.promised.iter().map(|(_, promise)| promise.app).collect();
     let mut is_room_coming = false;
     let mut behind_stalls = BTreeSet::new();
     for (claim, remaining) in claims.iter().zip(&remaining).filter(|(claim, _)| !waiting.contains(&claim.app)) {
@@ -177,7 +176,7 @@ pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
             is_room_coming |= claim.urgency == Urgency::Wake && is_prompt;
             behind_stalls.extend((!is_prompt).then_some(claim.app));
             victims.iter().for_each(|victim| give_up(ctx, *victim, claim.app));
-        } else if holders.contains(&claim.app) {
+        } else if ctx.state.promised.has_app(claim.app) {
             promises::keep_unmet(&ctx.view(), &mut promised, *claim);
         }
     }
@@ -225,7 +224,7 @@ fn find_victims(ctx: &mut LeaderContext<'_>, claim: RoomClaim, reclaimable: &mut
     let may_wait_behind = claim.urgency == Urgency::Wake
         && view.state.awaiting_claims.is_empty()
         && view.state.promised.nodes().next().is_some()
-        && view.state.promised.iter().all(|(_, promise)| promise.app != claim.app);
+        && !view.state.promised.has_app(claim.app);
     // A wake is faster than a start. The rest of the claim waits for a later pass, because the wake may be enough.
     let mut wakes = request.delayed_wakes.iter();
     let victims = wakes

@@ -74,7 +74,7 @@ pub(super) fn add(
 pub(super) fn keep_unmet(view: &ClusterView<'_>, promises: &mut RoomPromises, claim: RoomClaim) {
     let Some(declared) = view.model.apps.get(&claim.app).filter(|_| claim.urgency < Urgency::Growth) else { return };
     let spec = placed_spec(view, claim.app, declared.revision_to_start(claim.trial));
-    let own = view.state.promised.iter().filter(|(_, promise)| promise.app == claim.app);
+    let own = view.state.promised.of_app(claim.app);
     for (node, promise) in own.filter(|(node, _)| out_of_service(view, *node, &spec).is_none()) {
         let victims = retiring_on(view, node).filter(|one| one.is_retiring_for_room());
         let freed = victims.fold(Resources::default(), |sum, one| sum + one.resources);
@@ -115,6 +115,5 @@ fn waits_for_smaller_replica(view: &ClusterView<'_>, node: NodeId, app: AppId) -
 }
 
 fn retiring_on<'a>(view: &'a ClusterView<'_>, node: NodeId) -> impl Iterator<Item = &'a Replica> {
-    let slots = view.state.node(node).into_iter().flat_map(|status| status.replicas.values());
-    slots.map(|slot| view.state.replicas.at(*slot)).filter(|one| one.retirement.is_some())
+    view.replicas_of_node(node).filter(|one| one.retirement.is_some())
 }
