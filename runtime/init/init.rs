@@ -46,7 +46,6 @@ const PATIENCE_NS: usize = 200_000_000;
 struct Line {
     bytes: [u8; LINE],
     used: usize,
-    closed: bool,
 }
 
 struct State {
@@ -63,7 +62,7 @@ struct State {
     status: Option<i32>,
 }
 
-const EMPTY: Line = Line { bytes: [0; LINE], used: 0, closed: false };
+const EMPTY: Line = Line { bytes: [0; LINE], used: 0 };
 static mut STATE: State = State {
     lines: [EMPTY; 2],
     chunk: [0; 8192],
@@ -173,11 +172,10 @@ struct Poll {
 }
 
 fn wait(state: &mut State, signals: usize) {
-    let fd = |stream: usize, state: &State| if state.lines[stream].closed { -1 } else { OUTPUT[stream] as i32 };
     let mut polls = [
         Poll { fd: signals as i32, wanted: 1, seen: 0 },
-        Poll { fd: fd(0, state), wanted: 1, seen: 0 },
-        Poll { fd: fd(1, state), wanted: 1, seen: 0 },
+        Poll { fd: OUTPUT[0] as i32, wanted: 1, seen: 0 },
+        Poll { fd: OUTPUT[1] as i32, wanted: 1, seen: 0 },
     ];
     let timeout = [0_usize, PATIENCE_NS];
     let unfinished = state.lines[0].used + state.lines[1].used > 0;
@@ -212,13 +210,9 @@ fn signal_program(signal: usize) {
 
 fn drain(state: &mut State, stream: usize, reads: u32) {
     let mut left = reads;
-    while left > 0 && !state.lines[stream].closed {
+    while left > 0 {
         left -= 1;
         let n = call(nr::READ, OUTPUT[stream], &raw mut state.chunk as usize, 8192);
-        if n == 0 {
-            state.lines[stream].closed = true;
-            emit(state, stream, b'F');
-        }
         if n <= 0 {
             return;
         }

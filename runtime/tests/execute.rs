@@ -309,7 +309,7 @@ fn copied_files_belong_to_the_apps_user_and_count_towards_its_limits() {
 fn the_app_cannot_inspect_entering_processes() {
     let spy = "while :; do for p in /proc/[0-9]*; do \
                x=$(busybox readlink $p/exe) && case $x in /bin/busybox) ;; *) echo \"exe $x\";; esac; \
-               for f in $p/fd/*; do l=$(busybox readlink $f) && case $l in pipe:*|/dev/null|/proc/*|/bin/*) ;; *) echo \"fd $l\";; esac; done; \
+               for f in $p/fd/*; do l=$(busybox readlink $f) && case $l in pipe:*|/dev/bellows/fd/[12]|/dev/null|/proc/*|/bin/*) ;; *) echo \"fd $l\";; esac; done; \
                r=$(busybox readlink $p/root) && case $r in /) ;; *) echo \"root $r\";; esac; \
                done 2>/dev/null; echo round; done";
     let (node, runtime, spec) = shell(spy);

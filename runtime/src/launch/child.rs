@@ -8,8 +8,8 @@ use std::ffi::{CStr, c_char};
 use std::sync::atomic::{AtomicI32, AtomicU32, AtomicU64, Ordering};
 
 use super::bundle::{self, BundleLaunch};
+use super::child_paths;
 use crate::kernel::capability;
-use crate::kernel::cgroup::VisibleController;
 use crate::kernel::seccomp::Instruction;
 use crate::kernel::sys::{clone_on_stack, raw, trap};
 use crate::steps::{ChildStep, LaunchPlan, ProgramStep};
@@ -195,9 +195,13 @@ pub fn perform(shared: &ChildContext<'_>, step: &ChildStep) -> isize {
             0
         }
         ChildStep::CgroupNamespace => call(libc::SYS_unshare, [libc::CLONE_NEWCGROUP as usize, 0, 0, 0, 0, 0]),
-        ChildStep::MountCgroups(controllers) => mount_cgroups(controllers),
+        ChildStep::MountCgroups(controllers) => child_paths::mount_cgroups(controllers),
         ChildStep::BecomeRoot => become_root(),
         ChildStep::AttachTree(tree, target) => bundle::attach(*tree, target),
+        ChildStep::CreateWorkingDir { path, owner } => child_paths::create_working_dir(path, *owner),
+        ChildStep::ExposeOutputs => {
+            call(libc::SYS_mount, [at(c"/dev/bellows/fd"), at(c"/proc/1/fd"), 0, libc::MS_BIND as usize, 0, 0])
+        }
         ChildStep::ChownMounts => chown_mounts(),
         ChildStep::SetLimit { resource, value } => {
             let both = [*value, *value];
@@ -260,32 +264,6 @@ fn read_only(path: &CStr) -> isize {
                 [0, at(path), 0, (libc::MS_REMOUNT | libc::MS_BIND | libc::MS_RDONLY | keep) as usize, 0, 0],
             )
         }
-        error => error,
-    }
-}
-
-/// The kernel shows the container's own cgroup as the root.
-fn mount_cgroups(controllers: &[VisibleController]) -> isize {
-    const CGROUPS: &CStr = c"sys/fs/cgroup";
-    const SAFE: libc::c_ulong = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
-    let mount = |kind: &CStr, target: &CStr, flags: libc::c_ulong, data: &CStr| {
-        call(libc::SYS_mount, [at(kind), at(target), at(kind), (SAFE | flags) as usize, at(data), 0])
-    };
-    if controllers.is_empty() {
-        return mount(c"cgroup2", CGROUPS, libc::MS_RDONLY, c"");
-    }
-    let here = libc::AT_FDCWD as isize as usize;
-    let mut result = mount(c"tmpfs", CGROUPS, 0, c"mode=755,size=4k,nr_inodes=8");
-    for VisibleController { directory, hierarchy } in controllers {
-        if result == 0 {
-            result = call(libc::SYS_mkdirat, [here, at(directory), 0o755, 0, 0, 0]);
-        }
-        if result == 0 {
-            result = mount(c"cgroup", directory, libc::MS_RDONLY, hierarchy);
-        }
-    }
-    match result {
-        0 => mount(c"tmpfs", CGROUPS, libc::MS_REMOUNT | libc::MS_BIND | libc::MS_RDONLY, c""),
         error => error,
     }
 }

@@ -40,6 +40,8 @@ pub fn child(step: &ChildStep) -> String {
         ChildStep::AttachTree(_, target) => {
             format!("mount {} (a file cannot replace a folder of the image, nor a folder a file)", inside(&target.path))
         }
+        ChildStep::CreateWorkingDir { path, .. } => format!("create the working directory {}", path.to_string_lossy()),
+        ChildStep::ExposeOutputs => "mount the output pipes on /proc/1/fd".to_owned(),
         ChildStep::ChownMounts => "change the owner of /dev/pts and /dev/shm".to_owned(),
         ChildStep::SetLimit { resource, value } => format!("set the resource limit {} to {value}", limit(*resource)),
         ChildStep::MakeRootReadOnly => "make the root file system read-only".to_owned(),

@@ -14,7 +14,7 @@ use rustix::mount::MountAttrFlags;
 
 use crate::kernel::mount::{self, FsOption};
 
-const DIRECTORIES: [(&str, u32); 8] = [
+const DIRECTORIES: [(&str, u32); 9] = [
     ("proc", 0o555),
     ("sys", 0o555),
     ("dev", 0o755),
@@ -22,6 +22,7 @@ const DIRECTORIES: [(&str, u32); 8] = [
     ("dev/shm", 0o1777),
     ("dev/mqueue", 0o1777),
     ("dev/bellows", 0o755),
+    ("dev/bellows/fd", 0o755),
     ("etc", 0o755),
 ];
 /// Directories that hide the image's: the first two are mount points, and `/dev` is the same for every image.
@@ -34,7 +35,8 @@ const NODES: [(&str, u32, u32); 6] = [
     ("dev/urandom", 1, 9),
     ("dev/tty", 5, 0),
 ];
-const LINKS: [(&str, &str); 5] = [
+const LINKS: [(&str, &str); 6] = [
+    ("/dev/null", "dev/bellows/fd/0"),
     ("/proc/self/fd", "dev/fd"),
     ("/proc/self/fd/0", "dev/stdin"),
     ("/proc/self/fd/1", "dev/stdout"),
@@ -45,6 +47,10 @@ const LINKS: [(&str, &str); 5] = [
 /// The busy mark: an app holds it open for writing while it works. The shared tree has a single named pipe, but each overlay connects only
 /// its own readers and writers. Each init holds the reading end open, so opening the mark never blocks.
 const MARK: &str = "dev/bellows/busy";
+
+/// The pipes for standard output and standard error, which each overlay has for itself like the busy mark. They have names so that their directory
+/// can cover `/proc/1/fd`. Every user of the container may write to them.
+pub const OUTPUTS: [&str; 2] = ["dev/bellows/fd/1", "dev/bellows/fd/2"];
 
 /// Makes the tree, detached.
 pub fn layer() -> io::Result<OwnedFd> {
@@ -74,8 +80,10 @@ pub fn fill(dir: BorrowedFd<'_>) -> io::Result<()> {
         mknodat(dir, path, FileType::CharacterDevice, Mode::from_raw_mode(0o666), makedev(major, minor))?;
         chmod(path, 0o666)?;
     }
-    mknodat(dir, MARK, FileType::Fifo, Mode::from_raw_mode(0o666), 0)?;
-    chmod(MARK, 0o666)?;
+    for (path, mode) in [(MARK, 0o666), (OUTPUTS[0], 0o622), (OUTPUTS[1], 0o622)] {
+        mknodat(dir, path, FileType::Fifo, Mode::from_raw_mode(mode), 0)?;
+        chmod(path, mode)?;
+    }
     for (to, path) in LINKS {
         symlinkat(to, dir, path)?;
     }
@@ -87,7 +95,7 @@ pub fn fill(dir: BorrowedFd<'_>) -> io::Result<()> {
 fn paths() -> impl Iterator<Item = &'static str> {
     let directories = DIRECTORIES.into_iter().map(|(path, _)| path);
     let nodes = NODES.into_iter().map(|(path, ..)| path);
-    directories.chain(nodes).chain([MARK]).chain(LINKS.into_iter().map(|(_, path)| path))
+    directories.chain(nodes).chain([MARK]).chain(OUTPUTS).chain(LINKS.into_iter().map(|(_, path)| path))
 }
 
 /// The date of generated files: the same on every node and at any time.

@@ -51,7 +51,7 @@ impl Rootfs {
         }
         copy_attributes(&scratch, image, &[ETC, TOP])?;
         let overlay = LayerMode::Detached.mount_overlay(Some(devices), image, &scratch)?;
-        for path in PRELOADED_PATHS {
+        for path in PRELOADED_PATHS.into_iter().chain(devices::OUTPUTS) {
             rustix::fs::statat(&overlay, path, AtFlags::SYMLINK_NOFOLLOW)?;
         }
         Ok(Self { scratch, overlay })
@@ -149,7 +149,7 @@ pub fn detects_changes() -> io::Result<bool> {
 
 /// Paths that every launch uses. Looking them up once makes later look-ups in the overlay faster. It is also necessary for entries that
 /// exist in several layers including the writable one: at the first look-up the overlay records their origin, which looks like a change.
-const PRELOADED_PATHS: [&CStr; 7] = [c"etc", c"proc", c"sys", c"dev/null", c"dev/pts", c"dev/shm", c"dev/mqueue"];
+const PRELOADED_PATHS: [&str; 7] = ["etc", "proc", "sys", "dev/null", "dev/pts", "dev/shm", "dev/mqueue"];
 
 /// A directory of the writable layer, and the image's directory that it hides.
 type Pair = (&'static CStr, &'static CStr);

@@ -123,12 +123,17 @@ fn child(spec: &ContainerSpec, node: &NodeParameters) -> Vec<ChildStep> {
     steps.extend([ChildStep::CgroupNamespace, ChildStep::BecomeRoot, ChildStep::ChownMounts]);
     steps.push(ChildStep::MountCgroups(node.visible_controllers.clone()));
     steps.extend(node.mounts.iter().map(|(tree, path)| ChildStep::AttachTree(*tree, mount_target(path))));
+    if spec.working_dir != Path::new("/") {
+        let path = c_string(spec.working_dir.as_os_str().as_bytes());
+        steps.push(ChildStep::CreateWorkingDir { path, owner: [spec.user.uid, spec.user.gid] });
+    }
     steps.extend(default_limits(spec, node));
     steps.push(ChildStep::ConnectStdio);
     if spec.read_only {
         steps.push(ChildStep::MakeRootReadOnly);
     }
     if spec.init {
+        steps.push(ChildStep::ExposeOutputs);
         steps.extend(drop_privileges(spec));
         steps.push(ChildStep::StartProgram);
     } else {

@@ -32,7 +32,7 @@ pub enum HostStep {
     /// underneath an existing overlay. A root that was made in advance has these files already, empty and never read, so writing their
     /// content underneath is allowed.
     Overlay,
-    /// Makes the container's output pipes. Before the clone, because the child inherits them.
+    /// Opens the container's output pipes in the overlay. Before the clone, because the child inherits them.
     Pipes,
     /// Enters the network slot, makes `/sys` there (a sysfs shows the network namespace of its maker and cannot be made inside the
     /// container), clones the first process, and returns to the host's network.
@@ -95,6 +95,12 @@ pub enum ChildStep {
     ChownMounts,
     /// Attaches a volume, a file or a folder. As root of the container and in its root, so that links in the image cannot lead to the host.
     AttachTree(i32, Target),
+    /// Creates the working directory if it is missing, and gives it to the program's user and group. After the mounts, which it may lie in, and as
+    /// root, because the user may not be allowed to.
+    CreateWorkingDir {
+        path: CString,
+        owner: [u32; 2],
+    },
     /// Sets a resource limit, soft and hard. Before capabilities are dropped: only root may raise some limits.
     SetLimit {
         resource: u32,
@@ -103,6 +109,9 @@ pub enum ChildStep {
     },
     /// Makes the root file system read-only, after everything that writes to it.
     MakeRootReadOnly,
+    /// Covers `/proc/1/fd` with the directory of the output pipes, because programs write to the log through it. The real one must stay closed:
+    /// the init holds the host's log files and the record. After [`Self::MakeRootReadOnly`], whose effect this mount inherits.
+    ExposeOutputs,
     /// Connects the standard streams and marks all other descriptors close-on-exec.
     ConnectStdio,
     /// Drops every capability that is not in the mask, from the bounding set too. After all mounts, which need CAP_SYS_ADMIN.
@@ -161,7 +170,8 @@ impl ChildStep {
             Self::AwaitLauncher => LaunchPhase::Resumed,
             Self::CgroupNamespace | Self::BecomeRoot | Self::ChownMounts => LaunchPhase::LimitsSet,
             Self::MountCgroups(_) | Self::AttachTree(..) | Self::SetLimit { .. } => LaunchPhase::LimitsSet,
-            Self::ConnectStdio | Self::MakeRootReadOnly => LaunchPhase::StdioConnected,
+            Self::CreateWorkingDir { .. } => LaunchPhase::LimitsSet,
+            Self::ConnectStdio | Self::MakeRootReadOnly | Self::ExposeOutputs => LaunchPhase::StdioConnected,
             Self::Capabilities(_) | Self::NoNewPrivileges => LaunchPhase::CapabilitiesDropped,
             Self::InstallFilter | Self::StartProgram | Self::StartProgramAsInit | Self::BecomeInit => {
                 LaunchPhase::FilterInstalled
@@ -188,7 +198,7 @@ pub enum ProgramStep {
     Groups(Vec<u32>),
     Group(u32),
     User(u32),
-    /// Changes to the working directory, creating it when missing. As the user, so that a directory without access is an error.
+    /// Changes to the working directory. As the user, so that a directory without access is an error.
     WorkingDir(Vec<CString>),
     /// Allows all CPUs again. Late, because launcher, child and this process hand over to each other on one CPU, and waking another
     /// CPU costs as much as three of these steps.

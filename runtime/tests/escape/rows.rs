@@ -166,7 +166,8 @@ pub const ATTEMPTS: &[Attempt] = &[
     row("init_maps", &["open", "/proc/1/maps"], Refused(EACCES), Without(&[UserNamespace, Capabilities])),
     row("init_memory", &["open", "/proc/1/mem"], Refused(EACCES), Without(&[UserNamespace, Capabilities])),
     row("init_executable", &["open", "/proc/1/exe"], Refused(EACCES), Without(&[UserNamespace, Capabilities])),
-    row("init_files", &["list", "/proc/1/fd"], Refused(EACCES), Without(&[UserNamespace, Capabilities])),
+    // `/proc/1/fd` is covered by the output pipes. This is the other path to the init's descriptors.
+    row("init_files", &["list", "/proc/1/task/1/fd"], Refused(EACCES), Without(&[UserNamespace, Capabilities])),
     row("init_root", &["list", "/proc/1/root"], Refused(EACCES), Without(&[UserNamespace, Capabilities])),
     row("init_directory", &["list", "/proc/1/cwd"], Refused(EACCES), Without(&[UserNamespace, Capabilities])),
     row("host_process", &["open", "/proc/VICTIM/environ"], Refused(ENOENT), Outside),

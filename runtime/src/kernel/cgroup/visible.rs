@@ -4,11 +4,14 @@ use std::ffi::CString;
 
 /// Controllers of cgroup v1 that contain a container's limits and usage.
 const CONTROLLERS: [&str; 3] = ["cpu", "cpuacct", "memory"];
+/// A JVM ignores all limits unless this controller is in the table of mounts. Containers have no cgroup of their own in it, so its files would
+/// show other cgroups of the host.
+const LISTED_ONLY: &str = "cpuset";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VisibleController {
-    /// Relative to the container's root.
-    pub directory: CString,
+    /// Relative to the container's root. `None` for a mount that is covered, so that it only shows in the table of mounts.
+    pub directory: Option<CString>,
     /// All controllers of its hierarchy, as the mount option.
     pub hierarchy: CString,
 }
@@ -20,9 +23,16 @@ pub fn visible_controllers(own_cgroups: &str) -> Vec<VisibleController> {
     let visible = |controller: &str| {
         let hierarchy = hierarchies.iter().find(|names| names.split(',').any(|name| name == controller))?;
         let directory = CString::new(format!("sys/fs/cgroup/{controller}")).ok()?;
-        Some(VisibleController { directory, hierarchy: CString::new(*hierarchy).ok()? })
+        Some(VisibleController { directory: Some(directory), hierarchy: CString::new(*hierarchy).ok()? })
     };
-    CONTROLLERS.into_iter().filter_map(visible).collect()
+    let mut all: Vec<_> = CONTROLLERS.into_iter().filter_map(visible).collect();
+    if let Some(listed) = visible(LISTED_ONLY)
+        && !all.is_empty()
+        && all.iter().all(|other| other.hierarchy != listed.hierarchy)
+    {
+        all.push(VisibleController { directory: None, ..listed });
+    }
+    all
 }
 
 #[cfg(test)]
@@ -31,16 +41,18 @@ mod tests {
 
     #[test]
     fn controllers_of_v1_are_found_in_their_hierarchies() {
-        let found = visible_controllers("4:memory:/a\n3:cpu,cpuacct:/b\n2:name=systemd:/\n0::/\n");
-        let shown: Vec<_> = found.iter().map(|one| (one.directory.as_c_str(), one.hierarchy.as_c_str())).collect();
+        let found = visible_controllers("5:cpuset:/\n4:memory:/a\n3:cpu,cpuacct:/b\n2:name=systemd:/\n0::/\n");
+        let shown: Vec<_> = found.iter().map(|one| (one.directory.as_deref(), one.hierarchy.as_c_str())).collect();
         assert_eq!(
             shown,
             [
-                (c"sys/fs/cgroup/cpu", c"cpu,cpuacct"),
-                (c"sys/fs/cgroup/cpuacct", c"cpu,cpuacct"),
-                (c"sys/fs/cgroup/memory", c"memory"),
+                (Some(c"sys/fs/cgroup/cpu"), c"cpu,cpuacct"),
+                (Some(c"sys/fs/cgroup/cpuacct"), c"cpu,cpuacct"),
+                (Some(c"sys/fs/cgroup/memory"), c"memory"),
+                (None, c"cpuset"),
             ]
         );
+        assert_eq!(visible_controllers("1:cpuset:/\n0::/\n"), []);
         assert_eq!(visible_controllers("0::/user.slice\n"), []);
     }
 }

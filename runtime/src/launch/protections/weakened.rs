@@ -105,7 +105,8 @@ impl WeakenedProtections {
                 Protection::Limits => plan.child.retain(|step| !matches!(step, ChildStep::SetLimit { .. })),
                 Protection::Terminals => allow_any_number_of_terminals(&mut plan.child),
                 Protection::UserNamespace | Protection::NetworkNamespace | Protection::IpcNamespace => {}
-                Protection::Devices | Protection::InheritedSettings | Protection::MountPoints => {}
+                Protection::Devices | Protection::InheritedSettings => {}
+                Protection::MountPoints => plan.child.retain(|step| *step != ChildStep::ExposeOutputs),
             }
         }
     }

@@ -5,7 +5,6 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 use rustix::fs::{Mode, OFlags};
-use rustix::pipe::{PipeFlags, pipe_with};
 
 use super::{ExecData, LaunchInProgress, failure};
 use crate::kernel::{mount, namespace};
@@ -37,7 +36,10 @@ impl LaunchInProgress<'_> {
             },
             HostStep::EtcFile { name, content } => self.write_etc_file(name, content)?,
             HostStep::Overlay => self.mount_overlay()?,
-            HostStep::Pipes => self.pipes = Some([output_pipe()?, output_pipe()?]),
+            HostStep::Pipes => {
+                let [output, errors] = devices::OUTPUTS;
+                self.pipes = Some([self.open_pipe(output)?, self.open_pipe(errors)?]);
+            }
             HostStep::Clone
             | HostStep::MapIds
             | HostStep::ApplySettings
@@ -91,6 +93,14 @@ impl LaunchInProgress<'_> {
         let devices = self.fds.devices.as_ref().filter(|_| self.has(Protection::MountPoints));
         self.overlay = Some(self.request.layer_mode.mount_overlay(devices.map(AsFd::as_fd), image, scratch)?);
         Ok(())
+    }
+
+    /// Returns the init's end and the program's. The init's does not block. It also counts as a writer, because the pipe must not report its end
+    /// while a process can still open it by name.
+    fn open_pipe(&self, path: &str) -> io::Result<(OwnedFd, OwnedFd)> {
+        let root = self.overlay.as_ref().ok_or(io::ErrorKind::NotFound)?;
+        let open = |flags| rustix::fs::openat(root, path, flags | OFlags::CLOEXEC, Mode::empty());
+        Ok((open(OFlags::RDWR | OFlags::NONBLOCK)?, open(OFlags::WRONLY)?))
     }
 
     /// Clones the slot's sysfs. Before Linux 6.15 only attached mounts can be cloned, so there a new one is mounted in the slot's network.
@@ -147,13 +157,4 @@ impl LaunchInProgress<'_> {
         let flags = rustix::mount::MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
         Ok(rustix::mount::move_mount(proc.as_fd(), c"", root.as_fd(), c"proc", flags)?)
     }
-}
-
-/// The reading end does not block, for the init. The writing end is an ordinary one, which every user of the container can open as `/dev/stdout` or
-/// `/dev/stderr`.
-fn output_pipe() -> io::Result<(OwnedFd, OwnedFd)> {
-    let (read, write) = pipe_with(PipeFlags::CLOEXEC)?;
-    rustix::fs::fcntl_setfl(&read, OFlags::NONBLOCK)?;
-    rustix::fs::fchmod(&write, Mode::from_raw_mode(0o622))?;
-    Ok((read, write))
 }

@@ -150,6 +150,8 @@ impl<'a> LaunchInProgress<'a> {
         let process = self
             .clone_child(&shared)
             .map_err(|error| failure("create the container's first process".to_owned(), &error))?;
+        // A pipe that is still open when the root file system is reused would pass its content on to the next container.
+        self.pipes = None;
         self.end_phase(LaunchPhase::Cloned);
         if let Err(failure) = self.prepare_child(&process) {
             return Err(self.abort(&process, &shared, plan, failure));
