@@ -1,5 +1,6 @@
 //! What is mounted into a container besides its image.
 
+use std::ffi::CStr;
 use std::fmt;
 use std::path::PathBuf;
 
@@ -12,12 +13,15 @@ pub struct ContainerMount {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MountSource {
-    /// Read-only.
+    /// Read-only, and kept in memory.
     File(MountedFile),
+    /// Read-only, and kept in memory. Later mounts may lie below it.
+    Folder(MountedFolder),
     /// A folder in memory with these names and files, which [`crate::Runtime::replace_secret`] can change.
     Secrets(Vec<(String, MountedFile)>),
-    /// The file of a [`crate::volume`]. An empty volume is given to the container's user.
+    /// The file of a [`crate::volume`]. It is mounted with the default [`VolumeMountOptions`].
     Volume(PathBuf),
+    VolumeWith(PathBuf, VolumeMountOptions),
     /// Owners have the same ids inside as on the host.
     HostFolder {
         path: PathBuf,
@@ -26,6 +30,86 @@ pub enum MountSource {
     Tmpfs {
         size_bytes: u64,
     },
+}
+
+/// By default an empty volume gets the content, owner and mode of the image's folder at its path. If it is still empty then, and the container's
+/// user cannot write to it, it is given to that user.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct VolumeMountOptions {
+    /// An empty volume still gets the image's files.
+    pub read_only: bool,
+    /// Takes nothing from the image.
+    pub no_copy: bool,
+    /// Other apps use the volume too. While it is empty, it keeps the owner and mode that an earlier container gave it.
+    pub shared: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MountedFolder {
+    /// In any order. Folders that are not listed have mode 755.
+    pub entries: Vec<MountedEntry>,
+    /// User and group in the container, of the folder and all entries.
+    pub owner: (u16, u16),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MountedEntry {
+    /// Relative, without `..`, and not through a link. `.` is the mounted folder itself.
+    pub path: PathBuf,
+    pub kind: MountedEntryKind,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub enum MountedEntryKind {
+    File {
+        content: Vec<u8>,
+        mode: u32,
+    },
+    Folder {
+        mode: u32,
+    },
+    /// The target is resolved in the container.
+    Link {
+        target: PathBuf,
+    },
+}
+
+/// Leaves out the content, which may be secret.
+impl fmt::Debug for MountedEntryKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::File { mode, .. } => f.debug_struct("File").field("mode", mode).finish_non_exhaustive(),
+            Self::Folder { mode } => f.debug_struct("Folder").field("mode", mode).finish(),
+            Self::Link { target } => f.debug_struct("Link").field("target", target).finish(),
+        }
+    }
+}
+
+/// How the container's first process attaches the tree of a mount.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum AttachMode {
+    Whole,
+    /// The tree becomes read-only when the mount points of later mounts exist in it.
+    ThenReadOnly,
+    /// Only the tree's one file is attached.
+    SingleFile,
+}
+
+/// The name of the file in a tree for [`AttachMode::SingleFile`].
+pub(crate) const SINGLE_FILE: &CStr = c"file";
+
+impl MountSource {
+    pub(crate) fn attach_mode(&self) -> AttachMode {
+        match self {
+            Self::File(_) => AttachMode::SingleFile,
+            Self::Folder(_) | Self::VolumeWith(_, VolumeMountOptions { read_only: true, .. }) => {
+                AttachMode::ThenReadOnly
+            }
+            Self::Volume(_) | Self::VolumeWith(..) => AttachMode::Whole,
+            Self::Secrets(_) | Self::HostFolder { .. } | Self::Tmpfs { .. } => AttachMode::Whole,
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq)]

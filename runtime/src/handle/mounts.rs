@@ -1,54 +1,30 @@
 //! Creates a container's mounts as detached trees, which its first process attaches.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::fchown;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, ResolveFlags, openat, openat2};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags, openat, openat2};
 use rustix::io::Errno;
 use rustix::mount::MountAttrFlags;
 
 use super::record::ContainerRecord;
 use super::slots::Slot;
-use super::{Error, Runtime};
+use super::{Error, Runtime, mounted_folder};
 use crate::kernel::mount::{self, FsOption, MountAttributes};
-use crate::mount_spec::{MountSource, MountedFile};
+use crate::mount_spec::{ContainerMount, MountSource, MountedFile, SINGLE_FILE, VolumeMountOptions};
 use crate::spec::{ContainerId, ContainerSpec};
 use crate::volume::OpenVolume;
 
-/// Folder in the state directory for files until they are attached. Before Linux 6.15, only a file with a path on the host can be mounted.
-const STAGING: &str = "files";
 /// A new version of a secret is written under this name, then renamed.
 const NEXT_SECRET: &str = "..next";
+/// The size of a tmpfs that the container cannot write to.
+const UNLIMITED: u64 = 0;
 const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
 
 impl Runtime {
-    /// Calls `launch` with one tree for each mount.
-    pub(super) fn with_mounts<T>(
-        &self,
-        slot: &Slot,
-        spec: &ContainerSpec,
-        launch: impl FnOnce(&[OwnedFd]) -> Result<T, Error>,
-    ) -> Result<T, Error> {
-        if spec.mounts.is_empty() {
-            return launch(&[]);
-        }
-        let staging = self.config.state.join(STAGING).join(slot.number.to_string());
-        let trees = spec.mounts.iter().enumerate().map(|(index, mount)| {
-            let tree = create(&mount.source, slot, spec, (&staging, &index.to_string()));
-            tree.map_err(|source| Error::Mount { id: spec.id.clone(), target: mount.target.clone(), source })
-        });
-        let launched = trees.collect::<Result<Vec<_>, _>>().and_then(|trees| launch(&trees));
-        if let Err(error) = fs::remove_dir_all(&staging)
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            tracing::warn!(path = %staging.display(), %error, "cannot remove copies of configuration files");
-        }
-        launched
-    }
-
     /// Atomically replaces a file of a [`MountSource::Secrets`]. Returns false if it already has this content.
     pub fn replace_secret(
         &self,
@@ -86,11 +62,22 @@ impl Runtime {
     }
 }
 
+/// Returns one tree for each mount.
+pub fn create_all(slot: &Slot, spec: &ContainerSpec) -> Result<Vec<OwnedFd>, Error> {
+    let trees = spec.mounts.iter().map(|mount| {
+        create(mount, slot, spec).map_err(|source| Error::Mount {
+            id: spec.id.clone(),
+            target: mount.target.clone(),
+            source,
+        })
+    });
+    trees.collect()
+}
+
 fn create(
-    source: &MountSource,
+    ContainerMount { target, source }: &ContainerMount,
     slot: &Slot,
     spec: &ContainerSpec,
-    (staging, name): (&Path, &str),
 ) -> io::Result<OwnedFd> {
     // A clone of a shared mount would otherwise show the mounts below it on the host.
     let mut attributes = MountAttributes {
@@ -100,10 +87,16 @@ fn create(
     };
     let tree = match source {
         MountSource::File(file) => {
-            fs::create_dir_all(staging)?;
-            write_file(&File::open(staging)?.into(), name, file, slot.first_id)?;
-            (attributes.set, attributes.clear) = (attributes.set | libc::MOUNT_ATTR_RDONLY, libc::MOUNT_ATTR_NOEXEC);
-            mount::clone_host_tree(&staging.join(name), false)?
+            let folder = tmpfs(UNLIMITED, "755", (0, 0))?;
+            write_file(&folder, &SINGLE_FILE.to_string_lossy(), file, slot.first_id)?;
+            attributes.set |= libc::MOUNT_ATTR_RDONLY;
+            folder
+        }
+        MountSource::Folder(folder) => {
+            let owner = (slot.first_id + u32::from(folder.owner.0), slot.first_id + u32::from(folder.owner.1));
+            let tree = tmpfs(UNLIMITED, "755", owner)?;
+            mounted_folder::fill(&tree, &folder.entries, owner)?;
+            tree
         }
         MountSource::Secrets(files) => {
             let folder = tmpfs((files.len() as u64 + 1) << 20, "755", (0, slot.first_id))?;
@@ -112,13 +105,12 @@ fn create(
         }
         MountSource::Tmpfs { size_bytes } => tmpfs(*size_bytes, "1777", (slot.first_id, slot.first_id))?,
         MountSource::Volume(path) => {
-            let volume = OpenVolume::open(path)?;
-            // Only `.` and `..`.
-            if Dir::read_from(&volume.root)?.nth(2).is_none() {
-                fchown(&volume.root, Some(spec.user.uid), Some(spec.user.gid))?;
-            }
             attributes.userns = Some(slot.userns.as_fd());
-            volume.mount
+            open_volume(path, VolumeMountOptions::default(), target, spec)?
+        }
+        MountSource::VolumeWith(path, options) => {
+            attributes.userns = Some(slot.userns.as_fd());
+            open_volume(path, *options, target, spec)?
         }
         MountSource::HostFolder { path, writable } => {
             attributes.set |= if *writable { 0 } else { libc::MOUNT_ATTR_RDONLY };
@@ -138,6 +130,12 @@ fn create(
     changed
         .map(|()| tree)
         .map_err(|error| io::Error::other(format!("{error}; its file system must support id-mapped mounts")))
+}
+
+fn open_volume(path: &Path, options: VolumeMountOptions, target: &Path, spec: &ContainerSpec) -> io::Result<OwnedFd> {
+    let volume = OpenVolume::open(path)?;
+    volume.populate(spec, target, options)?;
+    Ok(volume.mount)
 }
 
 fn tmpfs(size_bytes: u64, mode: &str, (uid, gid): (u32, u32)) -> io::Result<OwnedFd> {

@@ -9,7 +9,7 @@ use super::launchers::LauncherOutcome;
 use super::process_identity::ProcessIdentity;
 use super::record::ContainerRecord;
 use super::slots::Slot;
-use super::{Error, LaunchTimings, RunningContainer, Runtime, adopt};
+use super::{Error, LaunchTimings, RunningContainer, Runtime, adopt, mounts};
 use crate::kernel::cgroup::JoinMethod;
 use crate::launch::wire::LaunchRequestRef;
 use crate::launch::{LaunchPhase, RootfsOrigin, now_ns};
@@ -79,8 +79,8 @@ impl Runtime {
         let reusable = allows_rootfs_reuse(spec) && self.slots.rootfs_reuse().has_room();
         let (rootfs, _dropped_after_launch) = image.take_rootfs(&spec.tenant);
         let rootfs = rootfs.map(|rootfs| if reusable { rootfs } else { rootfs.for_single_use() });
-        let (running, pidfd) =
-            self.with_mounts(slot, spec, |mounts| self.request_launch(slot, rootfs.as_ref(), mounts, spec, dir))?;
+        let mounts = mounts::create_all(slot, spec)?;
+        let (running, pidfd) = self.request_launch(slot, rootfs.as_ref(), &mounts, spec, dir)?;
         slot.group.set_limits(&spec.limits)?;
         self.protect(&spec.id, &slot.group, &spec.limits)?;
         let process = ProcessIdentity::of(running.pid, running.pidfd.as_fd())

@@ -197,7 +197,9 @@ pub fn perform(shared: &ChildContext<'_>, step: &ChildStep) -> isize {
         ChildStep::CgroupNamespace => call(libc::SYS_unshare, [libc::CLONE_NEWCGROUP as usize, 0, 0, 0, 0, 0]),
         ChildStep::MountCgroups(controllers) => child_paths::mount_cgroups(controllers),
         ChildStep::BecomeRoot => become_root(),
-        ChildStep::AttachTree(tree, target) => bundle::attach(*tree, target),
+        ChildStep::AttachTree(tree, target) => child_paths::attach_tree(*tree, target),
+        ChildStep::AttachFile(tree, target) => child_paths::attach_file(*tree, target),
+        ChildStep::MakeTreeReadOnly(tree, _) => child_paths::make_read_only(*tree),
         ChildStep::CreateWorkingDir { path, owner } => child_paths::create_working_dir(path, *owner),
         ChildStep::ExposeOutputs => {
             call(libc::SYS_mount, [at(c"/dev/bellows/fd"), at(c"/proc/1/fd"), 0, libc::MS_BIND as usize, 0, 0])

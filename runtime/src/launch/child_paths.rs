@@ -6,6 +6,7 @@ use std::ffi::CStr;
 
 use super::child::{at, call};
 use crate::kernel::cgroup::VisibleController;
+use crate::mount_spec::SINGLE_FILE;
 
 const HERE: usize = libc::AT_FDCWD as isize as usize;
 const MISSING: isize = -(libc::ENOENT as isize);
@@ -100,6 +101,52 @@ pub fn create_working_dir(path: &CStr, owner: [u32; 2]) -> isize {
     // The program's process reports these when it changes to the path. By then it may follow the links in `/proc`.
     let is_reported_later = [libc::ELOOP, libc::ENOTDIR, libc::EACCES].iter().any(|errno| opened == -(*errno as isize));
     if is_reported_later { 0 } else { opened.min(0) }
+}
+
+pub fn attach_tree(tree: i32, target: &CStr) -> isize {
+    attach(tree as usize, target, MissingPath::DIRECTORY)
+}
+
+/// Before Linux 6.15 only a part of an attached mount can be cloned, so the tree covers another directory for a moment.
+pub fn attach_file(tree: i32, target: &CStr) -> isize {
+    const TEMPORARY: &CStr = c"/dev/mqueue";
+    let attached = attach_tree(tree, TEMPORARY);
+    if attached < 0 {
+        return attached;
+    }
+    let flags = (libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC) as usize;
+    let file = call(libc::SYS_open_tree, [tree as usize, at(SINGLE_FILE), flags, 0, 0, 0]);
+    if file < 0 {
+        return file;
+    }
+    let result = match call(libc::SYS_umount2, [at(TEMPORARY), libc::MNT_DETACH as usize, 0, 0, 0, 0]) {
+        0 => attach(file as usize, target, MissingPath { is_directory: false, ..MissingPath::DIRECTORY }),
+        error => error,
+    };
+    close(file);
+    result
+}
+
+fn attach(tree: usize, target: &CStr, missing: MissingPath) -> isize {
+    /// MOVE_MOUNT_F_EMPTY_PATH and MOVE_MOUNT_T_EMPTY_PATH.
+    const BY_DESCRIPTORS: usize = 0x44;
+    let place = missing.open_or_create(target);
+    if place < 0 {
+        return place;
+    }
+    let result = call(libc::SYS_move_mount, [tree, at(c""), place as usize, at(c""), BY_DESCRIPTORS, 0]);
+    close(place);
+    result
+}
+
+/// Mounts below the tree stay as they are.
+pub fn make_read_only(tree: i32) -> isize {
+    let attributes = [libc::MOUNT_ATTR_RDONLY, 0, 0, 0];
+    let flags = libc::AT_EMPTY_PATH as usize;
+    call(
+        libc::SYS_mount_setattr,
+        [tree as usize, at(c""), flags, &raw const attributes as usize, size_of_val(&attributes), 0],
+    )
 }
 
 /// The kernel shows the container's own cgroup as the root.

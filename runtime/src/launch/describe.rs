@@ -37,8 +37,12 @@ pub fn child(step: &ChildStep) -> String {
         ChildStep::CgroupNamespace => "create a cgroup namespace".to_owned(),
         ChildStep::MountCgroups(_) => "mount the container's cgroups on /sys/fs/cgroup".to_owned(),
         ChildStep::BecomeRoot => "become root of the user namespace".to_owned(),
-        ChildStep::AttachTree(_, target) => {
-            format!("mount {} (a file cannot replace a folder of the image, nor a folder a file)", inside(&target.path))
+        ChildStep::MakeTreeReadOnly(_, path) => format!("make {} read-only", path.to_string_lossy()),
+        ChildStep::AttachTree(_, path) | ChildStep::AttachFile(_, path) => {
+            format!(
+                "mount {} (a file cannot replace a folder of the image, nor a folder a file)",
+                path.to_string_lossy()
+            )
         }
         ChildStep::CreateWorkingDir { path, .. } => format!("create the working directory {}", path.to_string_lossy()),
         ChildStep::ExposeOutputs => "mount the output pipes on /proc/1/fd".to_owned(),

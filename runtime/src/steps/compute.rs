@@ -9,7 +9,7 @@ use super::{
     ProgramStep, READ_ONLY, RESOLV_CONF,
 };
 use crate::kernel::capability;
-use crate::oci::Target;
+use crate::mount_spec::AttachMode;
 use crate::spec::ContainerSpec;
 
 const SAFE: u64 = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
@@ -122,7 +122,7 @@ fn child(spec: &ContainerSpec, node: &NodeParameters) -> Vec<ChildStep> {
     }
     steps.extend([ChildStep::CgroupNamespace, ChildStep::BecomeRoot, ChildStep::ChownMounts]);
     steps.push(ChildStep::MountCgroups(node.visible_controllers.clone()));
-    steps.extend(node.mounts.iter().map(|(tree, path)| ChildStep::AttachTree(*tree, mount_target(path))));
+    steps.extend(attach_mounts(node));
     if spec.working_dir != Path::new("/") {
         let path = c_string(spec.working_dir.as_os_str().as_bytes());
         steps.push(ChildStep::CreateWorkingDir { path, owner: [spec.user.uid, spec.user.gid] });
@@ -224,13 +224,21 @@ fn prefixes(spec: &ContainerSpec) -> Vec<CString> {
     all
 }
 
-fn mount_target(path: &Path) -> Target {
-    let path = path.strip_prefix("/").unwrap_or(path);
-    let prefix =
-        |part: &Path| Some((c_string(part.as_os_str().as_bytes()), part.as_os_str().len() - part.file_name()?.len()));
-    let mut prefixes: Vec<_> = path.ancestors().filter_map(prefix).collect();
-    prefixes.reverse();
-    Target { path: c_string(path.as_os_str().as_bytes()), prefixes }
+fn attach_mounts(node: &NodeParameters) -> Vec<ChildStep> {
+    let mut steps = Vec::new();
+    let mut last_steps = Vec::new();
+    for (tree, (path, mode)) in &node.mounts {
+        let path = c_string(path.as_os_str().as_bytes());
+        if *mode == AttachMode::ThenReadOnly {
+            last_steps.push(ChildStep::MakeTreeReadOnly(*tree, path.clone()));
+        }
+        steps.push(match mode {
+            AttachMode::Whole | AttachMode::ThenReadOnly => ChildStep::AttachTree(*tree, path),
+            AttachMode::SingleFile => ChildStep::AttachFile(*tree, path),
+        });
+    }
+    steps.extend(last_steps);
+    steps
 }
 
 /// The bytes were checked to hold no NUL; anything after one would be cut off.

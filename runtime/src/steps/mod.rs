@@ -18,7 +18,8 @@ use std::path::{Path, PathBuf};
 
 use crate::kernel::cgroup::VisibleController;
 use crate::launch::LaunchPhase;
-use crate::oci::{BundleStep, Target};
+use crate::mount_spec::AttachMode;
+use crate::oci::BundleStep;
 use crate::spec::ResourceLimit;
 
 /// Steps of the launcher, in this order.
@@ -93,8 +94,12 @@ pub enum ChildStep {
     /// Gives `/dev/pts` and `/dev/shm` to root. The owner of the first depends on whether ids were already mapped when it was mounted, which is a
     /// race. The second was mounted with a group of the host, and at a date that would differ between containers.
     ChownMounts,
-    /// Attaches a volume, a file or a folder. As root of the container and in its root, so that links in the image cannot lead to the host.
-    AttachTree(i32, Target),
+    /// Attaches a volume or a folder. As root of the container and in its root, so that links in the image cannot lead to the host.
+    AttachTree(i32, CString),
+    /// Attaches the one file of a tree. The file keeps its name in that tree, because programs such as cron ignore a file without a link.
+    AttachFile(i32, CString),
+    /// Makes an attached tree read-only. After all mounts, whose mount points may have to be created in it.
+    MakeTreeReadOnly(i32, CString),
     /// Creates the working directory if it is missing, and gives it to the program's user and group. After the mounts, which it may lie in, and as
     /// root, because the user may not be allowed to.
     CreateWorkingDir {
@@ -170,7 +175,7 @@ impl ChildStep {
             Self::AwaitLauncher => LaunchPhase::Resumed,
             Self::CgroupNamespace | Self::BecomeRoot | Self::ChownMounts => LaunchPhase::LimitsSet,
             Self::MountCgroups(_) | Self::AttachTree(..) | Self::SetLimit { .. } => LaunchPhase::LimitsSet,
-            Self::CreateWorkingDir { .. } => LaunchPhase::LimitsSet,
+            Self::AttachFile(..) | Self::MakeTreeReadOnly(..) | Self::CreateWorkingDir { .. } => LaunchPhase::LimitsSet,
             Self::ConnectStdio | Self::MakeRootReadOnly | Self::ExposeOutputs => LaunchPhase::StdioConnected,
             Self::Capabilities(_) | Self::NoNewPrivileges => LaunchPhase::CapabilitiesDropped,
             Self::InstallFilter | Self::StartProgram | Self::StartProgramAsInit | Self::BecomeInit => {
@@ -262,7 +267,7 @@ pub struct NodeParameters {
     pub nameservers: Vec<IpAddr>,
     pub search_domain: String,
     /// Descriptors of detached trees, with their paths in the container.
-    pub mounts: Vec<(i32, PathBuf)>,
+    pub mounts: Vec<(i32, (PathBuf, AttachMode))>,
     /// Those of [`HIDDEN_FILES`], [`HIDDEN_DIRECTORIES`] and [`READ_ONLY`] that exist on this kernel.
     pub present: Vec<&'static CStr>,
     /// See [`ChildStep::MountCgroups`].

@@ -5,13 +5,16 @@
 //! | `superblock`, `used_blocks` | read the file system's own records |
 //! | `offline`, `programs` | format, check and resize a file that is not mounted |
 //! | `space` | keeps the file's space allocated |
+//! | `populate`, `tree_copy` | give an empty volume the image's files |
 //! | `health` | measures a volume |
 
 mod health;
 mod offline;
+mod populate;
 mod programs;
 mod space;
 mod superblock;
+mod tree_copy;
 mod used_blocks;
 
 use std::fs::{self, File};

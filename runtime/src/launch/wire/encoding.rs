@@ -11,6 +11,7 @@ use crate::launch::codec::{PacketReader, PacketWriter};
 use crate::launch::overlay::LayerMode;
 use crate::launch::phases::LaunchPhase;
 use crate::launch::rootfs::RootfsOrigin;
+use crate::mount_spec::AttachMode;
 use crate::spec::{ContainerId, ContainerLimits, ContainerSpec, ResourceLimit, User};
 
 /// First byte of a request.
@@ -25,7 +26,10 @@ impl Encode for LaunchRequestRef<'_> {
         to.word(self.first_id);
         to.list(self.nameservers, PacketWriter::address);
         to.bytes(self.search_domain.as_bytes());
-        to.list(&self.spec.mounts, |to, mount| to.bytes(mount.target.as_os_str().as_encoded_bytes()));
+        to.list(&self.spec.mounts, |to, mount| {
+            to.bytes(mount.target.as_os_str().as_encoded_bytes());
+            to.byte(mount.source.attach_mode() as u8);
+        });
         to.byte((self.layer_mode == LayerMode::Attached).into());
         to.byte(self.rootfs as u8);
         to.byte(self.into_cgroup.into());
@@ -40,7 +44,7 @@ impl Decode for LaunchRequest {
             first_id: from.word()?,
             nameservers: from.list(PacketReader::address)?,
             search_domain: from.text()?,
-            mount_targets: from.list(PacketReader::path)?,
+            mount_targets: from.list(|from| Ok((from.path()?, read_attach_mode(from)?)))?,
             layer_mode: if from.byte()? == 0 { LayerMode::Detached } else { LayerMode::Attached },
             rootfs: match from.byte()? {
                 0 => RootfsOrigin::MadeByLauncher,
@@ -51,6 +55,15 @@ impl Decode for LaunchRequest {
             },
             into_cgroup: from.byte()? != 0,
         })
+    }
+}
+
+fn read_attach_mode(from: &mut PacketReader<'_>) -> io::Result<AttachMode> {
+    match from.byte()? {
+        0 => Ok(AttachMode::Whole),
+        1 => Ok(AttachMode::ThenReadOnly),
+        2 => Ok(AttachMode::SingleFile),
+        _ => PacketReader::unknown(),
     }
 }
 

@@ -21,6 +21,7 @@ use super::codec::{PacketReader, PacketWriter};
 use super::overlay::LayerMode;
 use super::phases::LaunchPhase;
 use super::rootfs::RootfsOrigin;
+use crate::mount_spec::AttachMode;
 use crate::spec::ContainerSpec;
 
 /// The kernel limits a socket's buffer and thus a packet. Arguments and environment together must fit.
@@ -66,7 +67,7 @@ pub struct LaunchRequest {
     pub first_id: u32,
     pub nameservers: Vec<IpAddr>,
     pub search_domain: String,
-    pub mount_targets: Vec<PathBuf>,
+    pub mount_targets: Vec<(PathBuf, AttachMode)>,
     pub layer_mode: LayerMode,
     pub rootfs: RootfsOrigin,
     pub into_cgroup: bool,

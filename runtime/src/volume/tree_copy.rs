@@ -1,0 +1,97 @@
+//! Copies a tree with all attributes. It works by path, so no other process may be able to change either tree.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, lchown, symlink};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
+use rustix::io::Errno;
+
+/// These extended attributes describe how the host stores the image.
+const HOST_ATTRIBUTES: [&[u8]; 3] = [b"trusted.", b"security.selinux", b"btrfs."];
+
+/// Creates the folder `to` as a copy of `from`. Leaves out devices and sockets, which would not work in a volume.
+pub(super) fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+    let mut first_names = BTreeMap::new();
+    let mut folders = vec![(from.to_owned(), to.to_owned())];
+    fs::create_dir(to)?;
+    while let Some((from, to)) = folders.pop() {
+        let folder = fs::symlink_metadata(&from)?;
+        for entry in fs::read_dir(&from)? {
+            let entry = entry?;
+            let found = entry.metadata()?;
+            let copy = to.join(entry.file_name());
+            if found.is_dir() {
+                fs::create_dir(&copy)?;
+                folders.push((entry.path(), copy));
+            } else {
+                copy_file(&entry.path(), &found, copy, &mut first_names)?;
+            }
+        }
+        // Last, because new entries change the folder's time and inherit its default ACL.
+        copy_attributes(&from, &folder, &to)?;
+    }
+    Ok(())
+}
+
+/// `first_names` has the copies of files with several names, by device and inode of the original.
+fn copy_file(
+    from: &Path,
+    found: &Metadata,
+    to: PathBuf,
+    first_names: &mut BTreeMap<(u64, u64), PathBuf>,
+) -> io::Result<()> {
+    let inode = (found.dev(), found.ino());
+    if let Some(first) = first_names.get(&inode) {
+        return fs::hard_link(first, to);
+    }
+    if found.is_file() {
+        io::copy(&mut File::open(from)?, &mut File::create_new(&to)?)?;
+    } else if found.is_symlink() {
+        symlink(fs::read_link(from)?, &to)?;
+    } else if found.file_type().is_fifo() {
+        rustix::fs::mknodat(CWD, &to, FileType::Fifo, Mode::empty(), 0)?;
+    } else {
+        return Ok(());
+    }
+    copy_attributes(from, found, &to)?;
+    if found.nlink() > 1 {
+        first_names.insert(inode, to);
+    }
+    Ok(())
+}
+
+/// Sets the owner first, because that clears the setuid bit and file capabilities.
+pub(super) fn copy_attributes(from: &Path, found: &Metadata, to: &Path) -> io::Result<()> {
+    lchown(to, Some(found.uid()), Some(found.gid()))?;
+    if !found.is_symlink() {
+        fs::set_permissions(to, found.permissions())?;
+    }
+    copy_extended_attributes(from, to)?;
+    copy_times(found, to)
+}
+
+pub(super) fn copy_times(found: &Metadata, to: &Path) -> io::Result<()> {
+    let times = Timestamps {
+        last_access: Timespec { tv_sec: found.atime(), tv_nsec: found.atime_nsec() },
+        last_modification: Timespec { tv_sec: found.mtime(), tv_nsec: found.mtime_nsec() },
+    };
+    Ok(rustix::fs::utimensat(CWD, to, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+}
+
+fn copy_extended_attributes(from: &Path, to: &Path) -> io::Result<()> {
+    let mut names = match rustix::fs::llistxattr_query(from) {
+        Ok(0) | Err(Errno::OPNOTSUPP) => return Ok(()),
+        length => vec![0_u8; length?],
+    };
+    let length = rustix::fs::llistxattr(from, &mut names[..])?;
+    let is_copied = |name: &&[u8]| !name.is_empty() && !HOST_ATTRIBUTES.iter().any(|prefix| name.starts_with(prefix));
+    for name in names[..length].split(|byte| *byte == 0).filter(is_copied) {
+        let mut value = vec![0_u8; rustix::fs::lgetxattr_query(from, name)?];
+        let length = if value.is_empty() { 0 } else { rustix::fs::lgetxattr(from, name, &mut value[..])? };
+        rustix::fs::lsetxattr(to, name, &value[..length], XattrFlags::empty())?;
+    }
+    Ok(())
+}
