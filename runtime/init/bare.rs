@@ -47,6 +47,7 @@ mod nr {
     pub const ACCEPT: usize = 43;
     pub const OPENAT: usize = 257;
     pub const DUP3: usize = 292;
+    pub const STATFS: usize = 137;
 }
 #[cfg(target_arch = "aarch64")]
 #[allow(dead_code)]
@@ -72,6 +73,7 @@ mod nr {
     pub const ACCEPT: usize = 202;
     pub const OPENAT: usize = 56;
     pub const DUP3: usize = 24;
+    pub const STATFS: usize = 43;
 }
 
 /// Makes a system call. A negative result is the negated error number.

@@ -4,7 +4,9 @@
 //! - reads the program's output, adds a timestamp to each line, and writes it to two log files in rotation;
 //! - writes the exit record after it has read the remaining output.
 //!
-//! If the program has ended before, without output and without other processes, `launch/child.rs` writes the exit record instead and no init
+//! An idle container has no program. Its init gets the argument `-N`, and exits on signal N.
+//!
+//! If the program has succeeded before, without output and without other processes, `launch/child.rs` writes the exit record instead and no init
 //! is executed.
 //!
 //! No line and no exit code is lost when agent or launcher die. The init uses no library and no heap, and touches two pages of state.
@@ -23,10 +25,12 @@ const MARK: usize = 9;
 /// Offsets in the record. `handle/record.rs` has the same layout.
 const RECORD_END: usize = 32;
 const RECORD_LOG: usize = 48;
+const RECORD_LAYER_USAGE: usize = 160;
 /// The runtime's signal for "kill all processes". A real-time signal, so that it does not replace one that programs use.
 const KILL_ALL: i32 = 40;
 /// Process id of the program in the container.
 const PROGRAM: usize = 2;
+const SIGKILL: i32 = 9;
 const SIGCHLD: i32 = 17;
 const NO_CHILD: isize = -10;
 const LINE: usize = 4096;
@@ -60,6 +64,8 @@ struct State {
     /// Rotations and lost bytes, as stored in the record.
     log: [u64; 2],
     status: Option<i32>,
+    /// Set in an idle container.
+    stop_signal: Option<i32>,
 }
 
 const EMPTY: Line = Line { bytes: [0; LINE], used: 0 };
@@ -72,6 +78,7 @@ static mut STATE: State = State {
     start: 0,
     log: [0; 2],
     status: None,
+    stop_signal: None,
 };
 
 #[unsafe(no_mangle)]
@@ -87,9 +94,13 @@ unsafe extern "C" fn entry(stack: *const usize) -> ! {
     hold_mark();
     // SAFETY: `stack` is what the kernel passed to _start.
     state.half_bytes = decimal(unsafe { argument(stack, 1) }.unwrap_or(b"65536"));
-    // Set if the program has ended before the init was executed: then the launcher's child has already reaped it.
     // SAFETY: as above.
-    state.status = unsafe { argument(stack, 2) }.map(|text| decimal(text) as i32);
+    match unsafe { argument(stack, 2) } {
+        Some([b'-', signal @ ..]) => state.stop_signal = Some(decimal(signal) as i32),
+        // The program has ended before the init was executed, and the launcher's child has reaped it.
+        Some(status) => state.status = Some(decimal(status) as i32),
+        None => {}
+    }
     let all: u64 = !0;
     // SAFETY: the mask is 8 bytes on this stack.
     let signals = unsafe { syscall(nr::SIGNALFD4, [usize::MAX, &raw const all as usize, 8, 0o4000, 0, 0]) };
@@ -119,7 +130,7 @@ fn run(state: &mut State, signals: usize) -> ! {
             finish(state, status, others);
         }
         wait(state, signals);
-        forward(signals);
+        forward(state, signals);
         for stream in 0..2 {
             drain(state, stream, READS);
         }
@@ -128,14 +139,15 @@ fn run(state: &mut State, signals: usize) -> ! {
 
 /// Reaps ended processes and returns whether children are left.
 fn reap(state: &mut State) -> bool {
+    let has_program = state.stop_signal.is_none();
     loop {
         let mut status = 0_i32;
         // SAFETY: the kernel writes to a local variable.
         let pid = unsafe { syscall(nr::WAIT4, [usize::MAX, &raw mut status as usize, 1, 0, 0, 0]) };
-        if pid == PROGRAM as isize {
+        if has_program && pid == PROGRAM as isize {
             state.status = Some(status);
         }
-        if pid == NO_CHILD && state.status.is_none() {
+        if has_program && pid == NO_CHILD && state.status.is_none() {
             // The program never existed or was reaped elsewhere: there is nothing to record and nothing to wait for.
             exit(252);
         }
@@ -149,6 +161,9 @@ fn reap(state: &mut State) -> bool {
 /// makes the kernel scan every process of the machine. Processes that entered from outside are not children of the init; they write
 /// elsewhere and end with it.
 fn finish(state: &mut State, status: i32, others: bool) -> ! {
+    if status != 0 {
+        record_layer_usage();
+    }
     if others {
         call(nr::KILL, usize::MAX, 9, 0);
     }
@@ -162,6 +177,16 @@ fn finish(state: &mut State, status: i32, others: bool) -> ! {
     end[8..].copy_from_slice(&now_ms().to_ne_bytes());
     record(&end, RECORD_END);
     exit(0)
+}
+
+/// Saves how full the writable layer is, which may explain a failure. The layer disappears with this process.
+fn record_layer_usage() {
+    // `struct statfs`. The record takes the six words from `f_bsize` to `f_ffree`.
+    let mut found = [0_u64; 15];
+    if call(nr::STATFS, c"/".as_ptr() as usize, &raw mut found as usize, 0) == 0 {
+        // SAFETY: the words outlive the call.
+        unsafe { syscall(nr::PWRITE64, [RECORD, found[1..].as_ptr() as usize, 48, RECORD_LAYER_USAGE, 0, 0]) };
+    }
 }
 
 #[repr(C)]
@@ -188,13 +213,16 @@ fn wait(state: &mut State, signals: usize) {
     }
 }
 
-fn forward(signals: usize) {
+fn forward(state: &mut State, signals: usize) {
     let mut info = [0_u32; 32];
     let mut left = SIGNALS;
     while left > 0 && call(nr::READ, signals, &raw mut info as usize, 128) == 128 {
         left -= 1;
         match info[0] as i32 {
             SIGCHLD => {}
+            KILL_ALL if state.stop_signal.is_some() => state.status = Some(SIGKILL),
+            signal if state.stop_signal == Some(signal) => state.status = Some(0),
+            _ if state.stop_signal.is_some() => {}
             KILL_ALL => {
                 call(nr::KILL, usize::MAX, 9, 0);
             }

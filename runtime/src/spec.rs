@@ -174,7 +174,7 @@ pub struct ContainerLimits {
     pub reserved_bytes: u64,
     /// Processes and threads, including the init.
     pub processes: u64,
-    /// Size of the writable layer, which is kept in memory and charged to the container.
+    /// Size of the writable layer, which is kept in memory and charged to the container unless [`ContainerSpec::scratch_on_disk`] is set.
     pub scratch_bytes: u64,
     /// Log size: both files of the rotation together.
     pub log_bytes: u64,
@@ -263,7 +263,7 @@ pub struct ContainerSpec {
     pub mounts: Vec<ContainerMount>,
     /// Makes the root file system read-only. `/dev/shm` stays writable.
     pub read_only: bool,
-    /// Size of `/dev/shm`, which is charged to the container. 0: that of the writable layer.
+    /// Size of `/dev/shm`, which is charged to the container. 0: that of the writable layer, or 64 MiB if that is on disk.
     pub shm_bytes: u64,
     pub ulimits: Vec<ResourceLimit>,
     /// Names and values of kernel settings in the container's own namespaces, for example `net.core.somaxconn`.
@@ -273,9 +273,20 @@ pub struct ContainerSpec {
     pub init: bool,
     /// Signal for a graceful stop: 15 unless the image names another one.
     pub stop_signal: i32,
+    /// Keeps the writable layer on the disk of the state directory, where it takes only the space that is used. The node must meet the
+    /// requirements of volumes.
+    #[serde(default)]
+    pub scratch_on_disk: bool,
+    /// Runs only the init, for programs that [`crate::Runtime::execute`] starts. It exits with 0 on the stop signal and ignores other signals.
+    /// The launch ignores `args` and `init`.
+    #[serde(default)]
+    pub idle: bool,
 }
 
 impl ContainerSpec {
+    /// The smallest writable layer on disk. A file system needs room for its own records.
+    pub const MIN_DISK_SCRATCH_BYTES: u64 = 1 << 20;
+
     /// Returns a specification with default limits and privileges.
     pub fn new(id: ContainerId, root: impl Into<PathBuf>, args: &[&str]) -> Self {
         let hostname = id.as_str().chars().take(63).collect();
@@ -302,6 +313,8 @@ impl ContainerSpec {
             sysctls: Vec::new(),
             init: true,
             stop_signal: 15,
+            scratch_on_disk: false,
+            idle: false,
         }
     }
 
@@ -312,7 +325,22 @@ impl ContainerSpec {
         self.check_user()?;
         self.check_more()?;
         self.check_settings()?;
+        self.check_disk_scratch()?;
         self.limits.check(&self.id)
+    }
+
+    /// Returns whether process 1 is Bellows' own init.
+    pub(crate) fn has_init(&self) -> bool {
+        self.init || self.idle
+    }
+
+    fn check_disk_scratch(&self) -> Result<(), SpecError> {
+        let given = self.limits.scratch_bytes;
+        let least = Self::MIN_DISK_SCRATCH_BYTES;
+        if self.scratch_on_disk && given < least {
+            return Err(SpecError::TooSmall { id: self.id.clone(), what: "scratch_bytes", given, least });
+        }
+        Ok(())
     }
 
     fn check_names(&self) -> Result<(), SpecError> {
@@ -325,6 +353,10 @@ impl ContainerSpec {
                 return Err(SpecError::NotAbsolute { id: self.id.clone(), what, path: path.clone() });
             }
         }
+        if self.idle { Ok(()) } else { self.check_program() }
+    }
+
+    pub(crate) fn check_program(&self) -> Result<(), SpecError> {
         if self.args.first().is_none_or(String::is_empty) {
             return Err(SpecError::NoProgram(self.id.clone()));
         }

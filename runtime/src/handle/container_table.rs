@@ -184,6 +184,15 @@ impl ContainerTable {
         Ok(LogFiles { older: path.join(older), newer: path.join(newer), rotations, lost_bytes })
     }
 
+    /// Returns the directory of a container that is not forgotten.
+    pub fn dir(&self, id: &ContainerId) -> Result<DirHandle, Error> {
+        match self.state(id)? {
+            ContainerState::Running(container) => Ok(container.dir().clone()),
+            ContainerState::Reaped(_, dir) => Ok(dir),
+            ContainerState::Starting | ContainerState::Forgetting => Err(Error::NoSuchContainer(id.clone())),
+        }
+    }
+
     /// Returns the container's directory. Exposes it under the lock, before the container can be forgotten and the directory reused.
     fn exposed_dir(&self, id: &ContainerId) -> Result<DirHandle, Error> {
         let states = self.lock();

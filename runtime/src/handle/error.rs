@@ -69,6 +69,13 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
+    #[error("container {id} was not started: cannot create its writable layer in {folder}{}", remedy(source))]
+    DiskLayer {
+        id: ContainerId,
+        folder: PathBuf,
+        #[source]
+        source: io::Error,
+    },
     #[error("cannot start the runtime")]
     Start(#[source] LauncherError),
     #[error("cannot prepare resources for a container")]

@@ -14,13 +14,15 @@ use crate::spec::ContainerSpec;
 pub struct RootfsKey {
     image: DirectoryId,
     scratch_bytes: u64,
+    /// A root file system with its writable layer on disk is neither prepared nor reused.
+    on_disk: bool,
 }
 
 impl RootfsKey {
     /// Looks the image up each time, because another one may have taken the path of a deleted one.
     pub fn of(spec: &ContainerSpec) -> io::Result<Self> {
         let image = rustix::fs::stat(&spec.root)?.into();
-        Ok(Self { image, scratch_bytes: spec.limits.scratch_bytes })
+        Ok(Self { image, scratch_bytes: spec.limits.scratch_bytes, on_disk: spec.scratch_on_disk })
     }
 }
 
@@ -58,7 +60,9 @@ impl PreparedRootfs {
     }
 
     fn fits(&self, key: RootfsKey, tenant: &str) -> bool {
-        self.scratch_bytes == key.scratch_bytes && self.tenant.as_deref().is_none_or(|owner| owner == tenant)
+        !key.on_disk
+            && self.scratch_bytes == key.scratch_bytes
+            && self.tenant.as_deref().is_none_or(|owner| owner == tenant)
     }
 
     /// Excludes later reuse of a new root file system. A reused one stays as it is: its writable layer cannot be attached again.
@@ -126,7 +130,7 @@ impl ImageMountCache {
     /// Makes a root file system like the last one, most likely for the same tenant's next container. Called while no launch waits.
     /// Errors are ignored: the next launch meets and reports them.
     pub fn prepare_rootfs(&mut self, first_id: u32, devices: BorrowedFd<'_>, tenant: &str, detects_changes: bool) {
-        if self.has_rootfs_for(self.key, tenant) {
+        if self.key.on_disk || self.has_rootfs_for(self.key, tenant) {
             return;
         }
         let scratch_bytes = self.key.scratch_bytes;

@@ -27,6 +27,7 @@ mod stats;
 mod types;
 mod unmanaged;
 mod unused_slots;
+mod writable_layer;
 
 pub use config::{Capacity, Ipv4Subnet, LauncherCommand, PoolSizes, RuntimeConfig, SubnetError};
 pub use error::Error;
@@ -37,7 +38,7 @@ pub use slots::SlotError;
 pub use standby::{MemoryAfterSwapOut, SwapOutOptions};
 pub use types::{
     AdoptedContainer, ContainerExit, EndedContainer, LaunchTimings, LogFiles, MachineUsage, NetworkAccess, Pressure,
-    RunningContainer, Stats, UnmanagedContainer, Usage,
+    RunningContainer, Stats, UnmanagedContainer, Usage, WritableLayerUsage,
 };
 
 pub use crate::kernel::threads::MainThreadState;
@@ -272,6 +273,7 @@ impl Runtime {
     /// `spec.id` names the container; `spec.root` and `spec.tenant` are ignored. Returns when the program has been executed.
     pub fn execute(&self, spec: &ContainerSpec, stdio: ExecStdio) -> Result<ExecProcess, Error> {
         spec.check()?;
+        spec.check_program()?;
         let container = self.containers.get(&spec.id)?;
         if !start_container::allows_rootfs_reuse(spec) {
             let rootfs = container.with_slot(&spec.id, |slot| Ok(self.slots.rootfs_reuse().take(slot.number)))?;

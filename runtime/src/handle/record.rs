@@ -7,6 +7,7 @@
 //! 48 log rotations  56 lost log bytes                                    by the init
 //! 64 boot id  80 out-of-memory kills before  88 kind 92 value            by the runtime; kind and value at reaping
 //! 96 container id, padded with zeros                                     by the runtime
+//! 160 six words of the root's statfs, or zeros, or the end of the file   by the init, if the program failed
 //! ```
 //!
 //! The version covers everything that an init and later runtimes must agree on: this file, the log files, the signals that the init handles,
@@ -18,13 +19,15 @@ use std::io;
 use std::os::unix::fs::FileExt;
 
 use super::process_identity::ProcessIdentity;
-use super::types::{ContainerExit, EndedContainer};
+use super::types::{ContainerExit, EndedContainer, WritableLayerUsage};
 use crate::spec::ContainerId;
 
 const MAGIC: &[u8; 7] = b"bellows";
 /// Stored behind the magic as an ASCII digit.
 pub const VERSION: u8 = 3;
 const BYTES: usize = 160;
+/// Follows the first [`BYTES`]. Records and inits of earlier releases lack this part.
+const LAYER_USAGE_BYTES: usize = 48;
 const AT_PID: usize = 8;
 const AT_KIND: usize = 88;
 const AT_ID: usize = 96;
@@ -87,6 +90,17 @@ impl ContainerRecord {
         }
     }
 
+    /// Returns the usage of the writable layer, if the init has recorded it.
+    pub fn layer_usage(file: &File) -> io::Result<Option<WritableLayerUsage>> {
+        let mut bytes = [0; LAYER_USAGE_BYTES];
+        match file.read_exact_at(&mut bytes, BYTES as u64) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
+            read => read?,
+        }
+        let words = std::array::from_fn(|word| u64::from_ne_bytes(std::array::from_fn(|i| bytes[word * 8 + i])));
+        Ok(Some(WritableLayerUsage::from_statfs(words)).filter(|usage| usage.total_bytes > 0))
+    }
+
     /// Returns whether the file was never written, or was blanked.
     pub fn is_blank(file: &File) -> io::Result<bool> {
         let mut bytes = [0; 8];
@@ -135,8 +149,8 @@ impl ContainerRecord {
         EndedContainer { id: self.id.clone(), exit, started_unix_ms: self.started_unix_ms, ended_unix_ms }
     }
 
-    fn bytes(&self) -> [u8; BYTES] {
-        let mut bytes = [0; BYTES];
+    fn bytes(&self) -> [u8; BYTES + LAYER_USAGE_BYTES] {
+        let mut bytes = [0; BYTES + LAYER_USAGE_BYTES];
         bytes[..7].copy_from_slice(MAGIC);
         bytes[7] = b'0' + VERSION;
         bytes[12..16].copy_from_slice(&self.slot.to_ne_bytes());

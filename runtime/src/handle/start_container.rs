@@ -102,6 +102,7 @@ impl Runtime {
         dir: &ContainerDir,
     ) -> Result<(RunningContainer, OwnedFd), Error> {
         let image = slot.image().ok_or_else(|| image_error(spec, std::io::ErrorKind::NotFound.into()))?;
+        let disk = spec.scratch_on_disk.then(|| self.create_disk_layer(spec)).transpose()?;
         let joining = slot.group.join_method()?;
         let mut fds: Vec<BorrowedFd<'_>> = vec![
             image,
@@ -113,7 +114,7 @@ impl Runtime {
         ];
         fds.extend(slot.devices.as_ref().map(AsFd::as_fd));
         fds.extend(rootfs.into_iter().flat_map(|made| [made.rootfs.scratch.as_fd(), made.rootfs.overlay.as_fd()]));
-        fds.extend(mounts.iter().map(AsFd::as_fd));
+        fds.extend(mounts.iter().chain(&disk).map(AsFd::as_fd));
         match &joining {
             JoinMethod::WriteProcs(procs) => fds.extend(procs.iter().map(|procs| procs.as_fd())),
             JoinMethod::CloneInto(dir) => fds.push(dir.as_fd()),

@@ -119,6 +119,39 @@ pub struct Stats {
     pub frozen: bool,
 }
 
+/// How much of a container's writable layer is used. The totals leave out what the file system needs for itself.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WritableLayerUsage {
+    pub used_bytes: u64,
+    pub total_bytes: u64,
+    pub used_inodes: u64,
+    pub total_inodes: u64,
+}
+
+impl WritableLayerUsage {
+    /// Takes the fields of `struct statfs` from `f_bsize` to `f_ffree`.
+    pub(super) fn from_statfs([block_bytes, blocks, free, available, inodes, free_inodes]: [u64; 6]) -> Self {
+        let used = blocks.saturating_sub(free);
+        Self {
+            used_bytes: used.saturating_mul(block_bytes),
+            total_bytes: used.saturating_add(available).saturating_mul(block_bytes),
+            used_inodes: inodes.saturating_sub(free_inodes),
+            total_inodes: inodes,
+        }
+    }
+
+    /// Returns the used share of the bytes or of the inodes, whichever is higher.
+    pub fn used_percent(&self) -> u64 {
+        let percent = |used: u64, total: u64| used.saturating_mul(100) / total.max(1);
+        percent(self.used_bytes, self.total_bytes).max(percent(self.used_inodes, self.total_inodes))
+    }
+
+    /// Returns whether writes fail or are about to. A large write can fail while a little room is left.
+    pub fn is_full(&self) -> bool {
+        self.used_percent() >= 98
+    }
+}
+
 /// Share of time in which some task waited for a resource, averaged over 10 s.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pressure {

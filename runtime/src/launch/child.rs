@@ -47,7 +47,7 @@ pub struct ChildContext<'a> {
     pub argv: Vec<*const c_char>,
     /// Pointers to its environment, with a null pointer at the end.
     pub envp: Vec<*const c_char>,
-    /// The init's arguments: its name and the maximum size of one log file.
+    /// The init's arguments: its name, the maximum size of one log file, and an idle container's stop signal.
     pub init_argv: [*const c_char; 4],
     /// Pidfd of the launcher.
     pub launcher: i32,
@@ -216,6 +216,11 @@ pub fn perform(shared: &ChildContext<'_>, step: &ChildStep) -> isize {
         ChildStep::InstallFilter => filter(shared),
         ChildStep::StartProgram => start_program(shared, 0),
         ChildStep::StartProgramAsInit => start_program(shared, libc::CLONE_NEWPID),
+        ChildStep::SkipProgram => {
+            shared.state.store(RELEASED, Ordering::Release);
+            wake(&shared.state);
+            0
+        }
         ChildStep::BecomeInit => super::child_init::become_init(shared),
         ChildStep::Bundle(step) => bundle::perform(shared, step),
         ChildStep::BecomeProgram => bundle::become_program(shared),

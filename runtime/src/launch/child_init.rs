@@ -43,7 +43,10 @@ pub fn become_init(shared: &ChildContext<'_>) -> isize {
     let mut digits = [0_u8; DIGITS];
     let mut argv = shared.init_argv;
     if let Some(status) = program_status() {
-        end_with_program(status);
+        // After a failure the init also records the usage of the writable layer.
+        if status == 0 {
+            end_with_program(status);
+        }
         argv[2] = decimal(status.cast_unsigned(), &mut digits);
     }
     reset_affinity(shared);

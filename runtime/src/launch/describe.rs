@@ -54,6 +54,7 @@ pub fn child(step: &ChildStep) -> String {
         ChildStep::NoNewPrivileges => "set no_new_privs".to_owned(),
         ChildStep::InstallFilter => "install the system call filter".to_owned(),
         ChildStep::StartProgram | ChildStep::StartProgramAsInit => "create the program's process".to_owned(),
+        ChildStep::SkipProgram => "report the start".to_owned(),
         ChildStep::BecomeInit => "execute the init".to_owned(),
         ChildStep::Bundle(step) => bundle(step),
         ChildStep::BecomeProgram => "prepare the program".to_owned(),

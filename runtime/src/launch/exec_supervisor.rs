@@ -86,7 +86,7 @@ fn fork() -> io::Result<Option<(i32, OwnedFd)>> {
 
 /// The body of the supervisor. A failed report is ignored, because then the runtime is gone.
 fn supervise(context: &LauncherContext, request: &EnterRequest, mut fds: EnterFds) -> ! {
-    let found = if request.spec.init { Ok(()) } else { join_program_instead(context, &mut fds) };
+    let found = if request.spec.has_init() { Ok(()) } else { join_program_instead(context, &mut fds) };
     let detached = found.and_then(|()| detach_from_launcher(&fds));
     let EnterFds { control, container, stdio, cgroups } = fds;
     let result = detached.and_then(|()| run(context, request, &control, container, stdio, cgroups));

@@ -40,7 +40,7 @@ fn serve(socket: BorrowedFd<'_>, protections: Protections) -> io::Result<()> {
         match request {
             LauncherRequest::Launch(request) => {
                 launch(&context, socket, &request, fds)?;
-                if !has_next_request(socket) {
+                if !request.spec.scratch_on_disk && !has_next_request(socket) {
                     context.writable_layers.refill(request.spec.limits.scratch_bytes);
                 }
             }

@@ -1,4 +1,4 @@
-//! The writable layer of a container: a tmpfs of limited size with the directories that an overlay needs.
+//! The writable layer of a container: a file system of limited size with the directories that an overlay needs.
 
 use std::cell::RefCell;
 use std::io;
@@ -9,7 +9,7 @@ use rustix::mount::MountAttrFlags;
 
 use crate::kernel::mount::{self, FsOption};
 
-/// Makes a new one, detached. Its files belong to the host's root.
+/// Makes a new one in memory, detached. Its files belong to the host's root.
 pub fn create(size_bytes: u64) -> io::Result<OwnedFd> {
     let size = size_bytes.to_string();
     // One inode for each page, and some for what every container has.
@@ -21,6 +21,11 @@ pub fn create(size_bytes: u64) -> io::Result<OwnedFd> {
         &settings,
         MountAttrFlags::MOUNT_ATTR_NODEV | MountAttrFlags::MOUNT_ATTR_NOSUID,
     )?;
+    with_directories(layer)
+}
+
+/// Turns an empty file system into a writable layer.
+pub fn with_directories(layer: OwnedFd) -> io::Result<OwnedFd> {
     for dir in [c"upper", c"work", c"upper/etc"] {
         rustix::fs::mkdirat(&layer, dir, Mode::from_raw_mode(0o755))?;
     }

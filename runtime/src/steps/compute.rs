@@ -13,6 +13,8 @@ use crate::mount_spec::AttachMode;
 use crate::spec::ContainerSpec;
 
 const SAFE: u64 = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
+/// As in Docker.
+const SHM_BYTES_WITH_DISK: u64 = 64 << 20;
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Computes all steps. `spec` has passed [`ContainerSpec::check`].
@@ -96,7 +98,8 @@ fn host(spec: &ContainerSpec, node: &NodeParameters) -> Vec<HostStep> {
 
 fn child(spec: &ContainerSpec, node: &NodeParameters) -> Vec<ChildStep> {
     let mount = |kind, target, flags, data: &'static CStr| ChildStep::Mount { kind, target, flags, data: data.into() };
-    let shm_bytes = if spec.shm_bytes == 0 { spec.limits.scratch_bytes } else { spec.shm_bytes };
+    let default_shm_bytes = if spec.scratch_on_disk { SHM_BYTES_WITH_DISK } else { spec.limits.scratch_bytes };
+    let shm_bytes = if spec.shm_bytes == 0 { default_shm_bytes } else { spec.shm_bytes };
     let shared_memory = c_string(format!("mode=1777,size={shm_bytes}").as_bytes());
     let present = |path: &&'static CStr| node.present.contains(path);
     let mut steps = vec![ChildStep::DieWithLauncher];
@@ -132,10 +135,10 @@ fn child(spec: &ContainerSpec, node: &NodeParameters) -> Vec<ChildStep> {
     if spec.read_only {
         steps.push(ChildStep::MakeRootReadOnly);
     }
-    if spec.init {
+    if spec.has_init() {
         steps.push(ChildStep::ExposeOutputs);
         steps.extend(drop_privileges(spec));
-        steps.push(ChildStep::StartProgram);
+        steps.push(if spec.idle { ChildStep::SkipProgram } else { ChildStep::StartProgram });
     } else {
         steps.push(ChildStep::StartProgramAsInit);
         steps.extend(drop_privileges(spec));
@@ -178,7 +181,7 @@ fn own_pid_namespace(spec: &ContainerSpec, node: &NodeParameters) -> Vec<Program
 
 fn program(spec: &ContainerSpec, node: &NodeParameters) -> Vec<ProgramStep> {
     let env = environment(spec);
-    let mut steps = if spec.init { Vec::new() } else { own_pid_namespace(spec, node) };
+    let mut steps = if spec.has_init() { Vec::new() } else { own_pid_namespace(spec, node) };
     steps.extend([ProgramStep::StartSession, ProgramStep::CloseOtherFds]);
     steps.extend(spec.ulimits.iter().copied().map(ProgramStep::SetLimit));
     steps.extend([
@@ -189,7 +192,7 @@ fn program(spec: &ContainerSpec, node: &NodeParameters) -> Vec<ProgramStep> {
         ProgramStep::ResetAffinity,
         ProgramStep::ResetSignals,
         ProgramStep::Execute {
-            candidates: candidates(&spec.args[0], &env),
+            candidates: spec.args.first().map(|name| candidates(name, &env)).unwrap_or_default(),
             args: spec.args.iter().map(|a| c_string(a.as_bytes())).collect(),
             env: env.iter().map(|e| c_string(e.as_bytes())).collect(),
         },

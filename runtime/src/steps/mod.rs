@@ -25,7 +25,7 @@ use crate::spec::ResourceLimit;
 /// Steps of the launcher, in this order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HostStep {
-    /// Makes the writable layer: a tmpfs of limited size. First, because later steps write into it or mount over it, and dropping it undoes them.
+    /// Makes the writable layer: a file system of limited size. First, because later steps write into it or mount over it, and dropping it undoes them.
     WritableLayer { size_bytes: u64 },
     /// Writes a file of `/etc` into the writable layer before the overlay exists. This saves a bind mount for each file.
     EtcFile { name: &'static CStr, content: Vec<u8> },
@@ -130,6 +130,8 @@ pub enum ChildStep {
     /// Starts the program as process 1 of a PID namespace of its own, in which the init is invisible. Needs capabilities, so these are dropped
     /// afterwards here, and by the program's process for itself.
     StartProgramAsInit,
+    /// Tells the launcher that an idle container has started.
+    SkipProgram,
     /// Executes the init in this process, unless the program has already ended and there is nothing left for an init to do.
     BecomeInit,
     /// A step that only OCI bundles need.
@@ -178,9 +180,11 @@ impl ChildStep {
             Self::AttachFile(..) | Self::MakeTreeReadOnly(..) | Self::CreateWorkingDir { .. } => LaunchPhase::LimitsSet,
             Self::ConnectStdio | Self::MakeRootReadOnly | Self::ExposeOutputs => LaunchPhase::StdioConnected,
             Self::Capabilities(_) | Self::NoNewPrivileges => LaunchPhase::CapabilitiesDropped,
-            Self::InstallFilter | Self::StartProgram | Self::StartProgramAsInit | Self::BecomeInit => {
-                LaunchPhase::FilterInstalled
-            }
+            Self::InstallFilter
+            | Self::SkipProgram
+            | Self::StartProgram
+            | Self::StartProgramAsInit
+            | Self::BecomeInit => LaunchPhase::FilterInstalled,
             // The process that launches a bundle records no phases.
             Self::Bundle(_) | Self::BecomeProgram => LaunchPhase::LimitsSet,
         }

@@ -6,6 +6,7 @@
 //! | `offline`, `programs` | format, check and resize a file that is not mounted |
 //! | `space` | keeps the file's space allocated |
 //! | `populate`, `tree_copy` | give an empty volume the image's files |
+//! | `temporary` | makes the file system of a writable layer on disk |
 //! | `health` | measures a volume |
 
 mod health;
@@ -14,6 +15,7 @@ mod populate;
 mod programs;
 mod space;
 mod superblock;
+mod temporary;
 mod tree_copy;
 mod used_blocks;
 
@@ -32,6 +34,7 @@ pub use self::offline::{UnmountedVolume, format};
 pub use self::programs::missing_requirement;
 pub use self::space::{allocate, reserve};
 use self::superblock::Superblock;
+pub(crate) use self::temporary::mount_temporary;
 use crate::kernel::loop_device::{self, LoopDevice};
 use crate::kernel::mount::{FsOption, create_detached};
 

@@ -14,6 +14,8 @@ pub struct ExecData {
     pub envp: Vec<*const c_char>,
     /// Maximum size of one log file, as the init's argument.
     pub log_file_bytes: CString,
+    /// The init's argument in an idle container.
+    pub idle: Option<CString>,
     /// `None` for the default filter.
     own_filter: Option<Vec<Instruction>>,
 }
@@ -29,7 +31,8 @@ impl ExecData {
         let log_file_bytes = CString::new((spec.limits.log_bytes / 2).to_string()).unwrap_or_default();
         let has_own_filter = !spec.deny_calls.is_empty() || !spec.add_calls.is_empty();
         let own_filter = has_own_filter.then(|| seccomp::filter(&spec.deny_calls, &spec.add_calls));
-        Self { argv, envp, log_file_bytes, own_filter }
+        let idle = spec.idle.then(|| CString::new(format!("-{}", spec.stop_signal)).unwrap_or_default());
+        Self { argv, envp, log_file_bytes, idle, own_filter }
     }
 
     /// Returns the container's own filter, or the default one.

@@ -13,7 +13,7 @@ use crate::launch::phases::LaunchPhase;
 use crate::launch::protections::Protection;
 use crate::launch::rootfs::{self, Rootfs, RootfsOrigin};
 use crate::launch::wire::StepFailure;
-use crate::launch::{describe, devices};
+use crate::launch::{describe, devices, writable_layer};
 use crate::steps::{HostStep, LaunchPlan};
 
 impl LaunchInProgress<'_> {
@@ -59,7 +59,10 @@ impl LaunchInProgress<'_> {
     }
 
     fn make_writable_layer(&self, size_bytes: u64) -> io::Result<OwnedFd> {
-        let scratch = self.context.writable_layers.take(size_bytes)?;
+        let scratch = match &self.fds.disk {
+            Some(disk) => writable_layer::with_directories(disk.try_clone()?)?,
+            None => self.context.writable_layers.take(size_bytes)?,
+        };
         rootfs::set_owner(&scratch, self.request.first_id)?;
         if self.request.layer_mode == LayerMode::Attached && self.has(Protection::MountPoints) {
             let upper = rustix::fs::openat(&scratch, c"upper", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;

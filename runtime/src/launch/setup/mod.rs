@@ -42,6 +42,8 @@ pub struct LaunchFds {
     /// Present if the root file system was made before.
     rootfs: Option<Rootfs>,
     mounts: Vec<OwnedFd>,
+    /// The empty file system for a writable layer on disk.
+    disk: Option<OwnedFd>,
     cgroups: Vec<OwnedFd>,
 }
 
@@ -62,6 +64,7 @@ impl LaunchFds {
                 }
             },
             mounts: request.mount_targets.iter().map(|_| fds.next()).collect::<Option<_>>()?,
+            disk: if request.spec.scratch_on_disk { Some(fds.next()?) } else { None },
             cgroups: fds.collect(),
         })
     }
@@ -196,8 +199,9 @@ impl<'a> LaunchInProgress<'a> {
     {
         let pipes = self.pipes.as_ref()?;
         let [log, other_log, record] = &self.fds.init_files;
+        let idle = data.idle.as_ref().map_or(std::ptr::null(), |argument| argument.as_ptr());
         Some(ChildContext {
-            init_argv: [super::INIT_NAME.as_ptr(), data.log_file_bytes.as_ptr(), std::ptr::null(), std::ptr::null()],
+            init_argv: [super::INIT_NAME.as_ptr(), data.log_file_bytes.as_ptr(), idle, std::ptr::null()],
             launcher: self.context.pidfd.as_raw_fd(),
             root: self.overlay.as_ref()?.as_raw_fd(),
             scratch: match (self.request.layer_mode, self.request.rootfs) {

@@ -50,8 +50,9 @@ pub fn started(
 
 /// Returns when everything was ready for the program. It may have ended before this process reads the clock again.
 fn program_began_ns(shared: &ChildContext<'_>, plan: &LaunchPlan) -> u64 {
-    let steps =
-        plan.child.iter().take_while(|step| !matches!(step, ChildStep::StartProgram | ChildStep::StartProgramAsInit));
+    let steps = plan.child.iter().take_while(|step| {
+        !matches!(step, ChildStep::StartProgram | ChildStep::StartProgramAsInit | ChildStep::SkipProgram)
+    });
     steps.zip(&shared.step_ends_ns).last().map_or_else(now_ns, |(_, at)| at.load(Ordering::Relaxed))
 }
 

@@ -161,6 +161,8 @@ fn write_spec(to: &mut PacketWriter, spec: &ContainerSpec) {
     });
     to.byte(spec.init.into());
     to.word(spec.stop_signal.cast_unsigned());
+    to.byte(spec.scratch_on_disk.into());
+    to.byte(spec.idle.into());
 }
 
 fn read_spec(from: &mut PacketReader<'_>) -> io::Result<ContainerSpec> {
@@ -198,6 +200,8 @@ fn read_spec(from: &mut PacketReader<'_>) -> io::Result<ContainerSpec> {
         sysctls: from.list(|from| Ok((from.text()?, from.text()?)))?,
         init: from.byte()? != 0,
         stop_signal: from.word()?.cast_signed(),
+        scratch_on_disk: from.byte()? != 0,
+        idle: from.byte()? != 0,
     })
 }
 

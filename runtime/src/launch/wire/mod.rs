@@ -40,8 +40,8 @@ pub trait Decode: Sized {
 }
 
 /// A request to launch a container. Attached descriptors: image tree, network namespace, its sysfs, two log files, record; with
-/// [`LayerMode::Detached`] the device tree (both trees with shifted owners); writable layer and overlay if they exist already; then the
-/// cgroup files to write to, or the cgroup directory in which to create the process.
+/// [`LayerMode::Detached`] the device tree (both trees with shifted owners); writable layer and overlay if they exist already; the mounts;
+/// the file system of a writable layer on disk; then the cgroup files to write to, or the cgroup directory in which to create the process.
 #[derive(Debug)]
 pub struct LaunchRequestRef<'a> {
     pub spec: &'a ContainerSpec,

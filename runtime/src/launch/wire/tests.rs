@@ -35,6 +35,8 @@ fn full_spec() -> ContainerSpec {
     spec.sysctls = vec![("net.core.somaxconn".into(), "5".into())];
     spec.init = false;
     spec.stop_signal = 3;
+    spec.scratch_on_disk = true;
+    spec.idle = true;
     spec
 }
 
