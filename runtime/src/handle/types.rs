@@ -146,9 +146,12 @@ impl WritableLayerUsage {
         percent(self.used_bytes, self.total_bytes).max(percent(self.used_inodes, self.total_inodes))
     }
 
-    /// Returns whether writes fail or are about to. A large write can fail while a little room is left.
+    /// Returns whether writes fail or are about to.
     pub fn is_full(&self) -> bool {
-        self.used_percent() >= 98
+        /// ext4 refuses a write unless a whole folio of the page cache fits.
+        const MAX_FOLIO_BYTES: u64 = 2 << 20;
+        let free_bytes = self.total_bytes.saturating_sub(self.used_bytes);
+        self.used_percent() >= 99 || free_bytes < MAX_FOLIO_BYTES.min(self.total_bytes / 4)
     }
 }
 

@@ -104,8 +104,11 @@ fn links(test_node: &TestNode) {
     let image = test_node.image().with_file_name("links");
     support::put(&image.join("bin/escape"), ESCAPE);
     node(&image, "dev/null", (1, 3));
-    for folder in ["dev/pts", "dev/shm", "dev/mqueue", "sys"] {
+    for folder in ["dev/pts", "dev/shm", "dev/mqueue", "dev/bellows/fd", "sys"] {
         fs::create_dir_all(image.join(folder)).expect("a folder");
+    }
+    for pipe in ["dev/bellows/fd/1", "dev/bellows/fd/2"] {
+        nix::unistd::mkfifo(&image.join(pipe), nix::sys::stat::Mode::S_IRWXU).expect("a pipe");
     }
     for (name, to) in [("proc", "/image"), ("etc", "/writable")] {
         symlink(to, image.join(name)).expect("a link");

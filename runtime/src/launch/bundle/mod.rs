@@ -8,7 +8,6 @@ pub(crate) mod pass;
 mod privileges;
 
 pub use hook::MOST_WORDS;
-pub use mounts::attach;
 
 use std::ffi::{CStr, CString};
 use std::sync::atomic::{AtomicI32, AtomicU32, Ordering};
