@@ -51,6 +51,19 @@ fn the_log_is_reachable_through_process_1() {
     assert!(shell.log(&other).is_empty());
 }
 
+/// Entry points of images do this before they change to another user.
+#[test]
+fn the_output_pipes_can_be_given_to_another_user() {
+    needs::programs(&["mkfs.ext4"]);
+    let shell = ShellNode::start();
+    for scratch_on_disk in [false, true, false] {
+        let spec = ContainerSpec { scratch_on_disk, ..shell.spec("app", 0) };
+        let script =
+            "stat -c %u /proc/1/fd/1; busybox chown 33 /proc/1/fd/1; echo a >/proc/1/fd/1; stat -Lc %u /dev/stdout";
+        assert_eq!(shell.run(&spec, script), ["0", "a", "33"]);
+    }
+}
+
 #[test]
 fn process_1_shows_only_the_standard_streams() {
     let shell = ShellNode::start();
