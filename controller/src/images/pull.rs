@@ -15,7 +15,7 @@ use super::ImageService;
 use crate::status::{ResponseStream, status_of_registry};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
-/// A client waits for rate limits this long in total. After that the controller continues in the background.
+/// A client waits for rate limits and server errors this long in total. After that the controller continues in the background.
 const MAX_WAIT: Duration = Duration::from_secs(120);
 
 type ProgressSender = watch::Sender<Result<PullProgress, Status>>;
@@ -48,6 +48,7 @@ impl ImageService {
             waiting,
             ..first.clone()
         };
+        let mut retries = 0;
         loop {
             let mut download = Box::pin(self.download(digest, &endpoints, &progress));
             let result = loop {
@@ -63,12 +64,15 @@ impl ImageService {
                         .await
                         .map(|()| PullProgress { stored_bytes: first.size_bytes, ..first });
                 }
-                Err(ref error @ RegistryError::RateLimited { wait, .. }) if wait <= wait_left => {
+                Err(error) => {
+                    let Some(wait) = error.retry_delay(retries).filter(|wait| *wait <= wait_left) else {
+                        return Err(status_of_registry(error));
+                    };
                     drop(sender.send_replace(Ok(message(error.to_string()))));
                     wait_left -= wait;
+                    retries += 1;
                     tokio::time::sleep(wait).await;
                 }
-                Err(error) => return Err(status_of_registry(error)),
             }
         }
     }

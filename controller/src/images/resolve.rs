@@ -208,6 +208,9 @@ impl ImageService {
             }
             let similar = similar_tag.or_else(|| nearest(&name, core.model().images.keys()));
             let hint = similar.map(|similar| format!(" (did you mean {similar:?}?)")).unwrap_or_default();
+            if !error.is_missing_image() {
+                return Status::failed_precondition(format!("cannot pull {name:?}{hint}: {error}"));
+            }
             Status::not_found(format!("there is no image {name:?}{hint}, and it cannot be pulled: {error}. `bellows image load` adds an image from a file"))
         })
         .await

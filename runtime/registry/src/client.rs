@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bellows_image::{BlobKind, Digest, Error as StoreError, ImageLimits, RemoteManifest};
 use bellows_proto::types::RegistryEndpoint;
-use reqwest::{Method, StatusCode};
+use reqwest::Method;
 
 use crate::connection::RegistryConnection;
 use crate::download::BlobDownload;
@@ -14,9 +14,14 @@ use crate::error::RegistryError;
 
 type Result<T> = std::result::Result<T, RegistryError>;
 
+/// Documents by host, repository and name. A retry continues after them, or it would reach the same rate limit again.
+type FetchedDocuments = Mutex<BTreeMap<String, Vec<u8>>>;
+
 /// An index, a nested index and a manifest.
 const MAX_MANIFEST_DEPTH: usize = 3;
 const MAX_KNOWN_INDEXES: usize = 10_000;
+/// No retry starts later than this, so that the controller answers before its client times out.
+const RETRY_TIME: Duration = Duration::from_secs(15);
 
 /// Keeps connections, tokens and rate limits between pulls.
 pub struct RegistryClient {
@@ -47,12 +52,14 @@ impl RegistryClient {
     }
 
     pub async fn check_login(&self, endpoint: RegistryEndpoint) -> Result<()> {
-        RegistryConnection::new(endpoint, self.stall_timeout)?.check_login().await
+        let connection = RegistryConnection::new(endpoint, self.stall_timeout)?;
+        with_retries(|| connection.check_login()).await
     }
 
-    /// Resolves a tag or a digest.
+    /// Resolves a tag or a digest. Waits for short rate limits, and retries after server errors.
     pub async fn resolve(&self, endpoints: &[RegistryEndpoint], version: &str) -> Result<ResolvedImage> {
-        first_success(endpoints, |endpoint| self.resolve_at(endpoint, version)).await
+        let fetched = &FetchedDocuments::default();
+        with_retries(|| first_success(endpoints, move |endpoint| self.resolve_at(endpoint, version, fetched))).await
     }
 
     /// Returns the manifest that a tag means now. A known one costs a HEAD request, which registries do not count as a pull.
@@ -61,14 +68,15 @@ impl RegistryClient {
             let response = self
                 .connect(endpoint)?
                 .request(Method::HEAD, &endpoint.repository, &format!("manifests/{tag}"), 0)
-                .await?;
+                .await?
+                .response;
             let named =
                 response.headers().get("docker-content-digest").and_then(|value| value.to_str().ok()?.parse().ok());
             match named.and_then(|named: Digest| {
                 self.resolved.lock().unwrap_or_else(PoisonError::into_inner).get(&named).copied()
             }) {
                 Some(digest) => Ok(digest),
-                None => Ok(self.resolve_at(endpoint, tag).await?.digest),
+                None => Ok(self.resolve_at(endpoint, tag, &FetchedDocuments::default()).await?.digest),
             }
         })
         .await
@@ -91,7 +99,7 @@ impl RegistryClient {
         for endpoint in endpoints {
             match self.download_from(endpoint, download).await {
                 result @ (Ok(()) | Err(RegistryError::Store(_))) => return result,
-                Err(error) => last = logged(error),
+                Err(error) => last = last.followed_by(logged(error)),
             }
         }
         Err(last)
@@ -119,14 +127,17 @@ impl RegistryClient {
         }
     }
 
-    async fn resolve_at(&self, endpoint: &RegistryEndpoint, version: &str) -> Result<ResolvedImage> {
-        let mut manifest = self.document(endpoint, "manifests", version).await?;
+    async fn resolve_at(
+        &self,
+        endpoint: &RegistryEndpoint,
+        version: &str,
+        fetched: &FetchedDocuments,
+    ) -> Result<ResolvedImage> {
+        let mut manifest = self.manifest(endpoint, version, fetched).await?;
         let named = Digest::of(&manifest);
         for _ in 0..MAX_MANIFEST_DEPTH {
             match RemoteManifest::parse(&manifest, &ImageLimits::default())? {
-                RemoteManifest::Index(entry) => {
-                    manifest = self.document(endpoint, "manifests", &entry.to_string()).await?
-                }
+                RemoteManifest::Index(entry) => manifest = self.manifest(endpoint, &entry.to_string(), fetched).await?,
                 RemoteManifest::Image { config } => {
                     let (digest, expected) = (Digest::of(&manifest), config.bytes);
                     let config = self.document(endpoint, "blobs", &config.digest.to_string()).await?;
@@ -141,6 +152,16 @@ impl RegistryClient {
         Err(self.connect(endpoint)?.invalid("its indexes are nested too deeply"))
     }
 
+    async fn manifest(&self, endpoint: &RegistryEndpoint, name: &str, fetched: &FetchedDocuments) -> Result<Vec<u8>> {
+        let key = format!("{}/{}/{name}", endpoint.host, endpoint.repository);
+        if let Some(known) = fetched.lock().unwrap_or_else(PoisonError::into_inner).get(&key) {
+            return Ok(known.clone());
+        }
+        let manifest = self.document(endpoint, "manifests", name).await?;
+        fetched.lock().unwrap_or_else(PoisonError::into_inner).insert(key, manifest.clone());
+        Ok(manifest)
+    }
+
     fn remember(&self, named: Digest, manifest: Digest) {
         let mut resolved = self.resolved.lock().unwrap_or_else(PoisonError::into_inner);
         if resolved.len() >= MAX_KNOWN_INDEXES {
@@ -152,8 +173,8 @@ impl RegistryClient {
     /// Reads a small document. One that is named by a digest is verified.
     async fn document(&self, endpoint: &RegistryEndpoint, kind: &str, name: &str) -> Result<Vec<u8>> {
         let connection = self.connect(endpoint)?;
-        let response = connection.request(Method::GET, &endpoint.repository, &format!("{kind}/{name}"), 0).await?;
-        let body = connection.read_body(response, ImageLimits::default().metadata_bytes).await?;
+        let mut reply = connection.request(Method::GET, &endpoint.repository, &format!("{kind}/{name}"), 0).await?;
+        let body = reply.body(ImageLimits::default().metadata_bytes).await?;
         match (name.parse(), Digest::of(&body)) {
             (Ok(expected), actual) if actual != expected => {
                 Err(connection.invalid(StoreError::WrongDigest { expected, actual }))
@@ -179,20 +200,31 @@ async fn transfer(connection: &RegistryConnection, repository: &str, download: &
     let (blob, offset) = (download.blob, download.received());
     if blob.bytes.is_none_or(|bytes| offset < bytes) {
         let kind = if blob.kind == BlobKind::Manifest { "manifests" } else { "blobs" };
-        let mut response =
-            connection.request(Method::GET, repository, &format!("{kind}/{}", blob.digest), offset).await?;
+        let mut reply = connection.request(Method::GET, repository, &format!("{kind}/{}", blob.digest), offset).await?;
         // Support for ranges is optional.
-        if offset > 0 && response.status() != StatusCode::PARTIAL_CONTENT {
+        if offset > 0 && reply.status() != 206 {
             download.restart().await?;
         }
-        while let Some(chunk) = response.chunk().await.map_err(|error| connection.unreachable(error))? {
-            download.append(&chunk).await?;
+        while let Some(chunk) = reply.chunk().await? {
+            download.append(chunk.as_ref()).await?;
         }
     }
     Ok(download.finish().await?)
 }
 
-/// Returns the last error if all endpoints fail.
+async fn with_retries<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Result<T> {
+    let started = Instant::now();
+    let mut retries = 0;
+    loop {
+        let result = attempt().await;
+        match result.as_ref().err().and_then(|error| error.retry_delay(retries)) {
+            Some(delay) if started.elapsed() + delay <= RETRY_TIME => tokio::time::sleep(delay).await,
+            _ => return result,
+        }
+        retries += 1;
+    }
+}
+
 async fn first_success<'a, T, F: Future<Output = Result<T>>>(
     endpoints: &'a [RegistryEndpoint],
     attempt: impl Fn(&'a RegistryEndpoint) -> F,
@@ -201,7 +233,7 @@ async fn first_success<'a, T, F: Future<Output = Result<T>>>(
     for endpoint in endpoints {
         match attempt(endpoint).await {
             Ok(value) => return Ok(value),
-            Err(error) => last = logged(error),
+            Err(error) => last = last.followed_by(logged(error)),
         }
     }
     Err(last)

@@ -1,27 +1,24 @@
 //! Requests to one registry: TLS, time limits, authorization and rate limits.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use bellows_proto::types::RegistryEndpoint;
-use bellows_types::error_chain;
-use reqwest::header::{ACCEPT, RANGE, RETRY_AFTER};
-use reqwest::{Certificate, Client, Method, Response, StatusCode};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
+use reqwest::header::{ACCEPT, AUTHORIZATION, RANGE};
+use reqwest::{Client, Method, RequestBuilder};
 
 use crate::auth::Authorization;
 use crate::error::RegistryError;
 use crate::name::{DOCKER_HUB, DOCKER_HUB_API};
+use crate::reply::{RegistryReply, retry_after, unreachable};
+use crate::tls;
 
-pub(crate) const USER_AGENT: &str = concat!("bellows/", env!("CARGO_PKG_VERSION"));
+const USER_AGENT: &str = concat!("bellows/", env!("CARGO_PKG_VERSION"));
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The wait after status 429 without `Retry-After`.
-const DEFAULT_WAIT: Duration = Duration::from_secs(30);
-/// Docker Hub counts pulls over six hours.
-const MAX_WAIT: Duration = Duration::from_secs(6 * 3_600);
-const MAX_ERROR_BYTES: u64 = 16 << 10;
+/// The wait after status 429 without `Retry-After` doubles between these. Many limits count requests per second.
+const FIRST_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 pub(crate) struct RegistryConnection {
     /// Without a repository.
@@ -30,45 +27,51 @@ pub(crate) struct RegistryConnection {
     pub(crate) stall_timeout: Duration,
     /// By repository, because a token is valid for one.
     authorizations: Mutex<BTreeMap<String, Authorization>>,
-    limited_until: Mutex<Instant>,
+    pause: Mutex<Option<RegistryPause>>,
 }
 
-/// Checks a file of certificate authorities.
-pub fn check_certificates(pem: &str) -> Result<(), RegistryError> {
-    let mut roots = rustls::RootCertStore::empty();
-    let all_valid =
-        CertificateDer::pem_slice_iter(pem.as_bytes()).all(|der| der.is_ok_and(|der| roots.add(der).is_ok()));
-    (all_valid && !roots.is_empty() && !pem.contains("PRIVATE KEY"))
-        .then_some(())
-        .ok_or(RegistryError::InvalidCertificates)
+/// The last reply with status 429.
+struct RegistryPause {
+    since: Instant,
+    wait: Duration,
+    host: String,
+    reason: Option<String>,
+}
+
+impl RegistryPause {
+    fn left(&self, now: Instant) -> Duration {
+        (self.since + self.wait).saturating_duration_since(now)
+    }
+
+    fn error(&self, now: Instant) -> RegistryError {
+        RegistryError::RateLimited { host: self.host.clone(), wait: self.left(now), reason: self.reason.clone() }
+    }
+
+    fn next_backoff(&self, now: Instant) -> Duration {
+        match now.checked_duration_since(self.since + self.wait) {
+            // The request was sent before this pause began.
+            None => self.left(now).max(FIRST_BACKOFF),
+            Some(calm) if calm < MAX_BACKOFF => (self.wait * 2).min(MAX_BACKOFF),
+            Some(_) => FIRST_BACKOFF,
+        }
+    }
 }
 
 impl RegistryConnection {
     /// Uses the proxies of `$HTTPS_PROXY`, `$HTTP_PROXY` and `$NO_PROXY`. Redirects to other hosts lose the authorization.
     pub(crate) fn new(endpoint: RegistryEndpoint, stall_timeout: Duration) -> Result<Self, RegistryError> {
-        // An error means that the provider is already set.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let roots =
-            Certificate::from_pem_bundle(endpoint.ca_pem.as_bytes()).map_err(|_| RegistryError::InvalidCertificates)?;
-        let builder = || {
-            let limited = Client::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(stall_timeout);
-            limited.user_agent(USER_AGENT).https_only(!endpoint.plain_http)
-        };
-        // The first fails on a server without system certificates.
-        let http =
-            builder().tls_certs_merge(roots.clone()).build().or_else(|_| builder().tls_certs_only(roots).build());
-        let http = http
-            .map_err(|error| RegistryError::Unreachable { host: endpoint.host.clone(), cause: error_chain(&error) })?;
-        Ok(Self {
-            endpoint,
-            http,
-            stall_timeout,
-            authorizations: Mutex::default(),
-            limited_until: Mutex::new(Instant::now()),
-        })
+        let http = Client::builder()
+            .connect_timeout(CONNECT_TIMEOUT)
+            .read_timeout(stall_timeout)
+            .user_agent(USER_AGENT)
+            .https_only(!endpoint.plain_http)
+            .tls_backend_preconfigured(tls::client_config(&endpoint.ca_pem)?)
+            .build()
+            .map_err(|error| unreachable(&endpoint.host, error))?;
+        Ok(Self { endpoint, http, stall_timeout, authorizations: Mutex::default(), pause: Mutex::default() })
     }
 
-    pub(crate) fn api_host(&self) -> &str {
+    fn api_host(&self) -> &str {
         if self.endpoint.host == DOCKER_HUB { DOCKER_HUB_API } else { &self.endpoint.host }
     }
 
@@ -83,71 +86,96 @@ impl RegistryConnection {
         repository: &str,
         path: &str,
         offset: u64,
-    ) -> Result<Response, RegistryError> {
-        let wait =
-            self.limited_until.lock().unwrap_or_else(PoisonError::into_inner).saturating_duration_since(Instant::now());
-        if !wait.is_zero() {
-            return Err(RegistryError::RateLimited { host: self.endpoint.host.clone(), wait });
-        }
+    ) -> Result<RegistryReply, RegistryError> {
+        self.check_pause(Instant::now())?;
         let object = format!("{repository}/{path}");
         let send = |authorization: &Authorization| {
             let accept = bellows_image::MANIFEST_TYPES.join(", ") + ", */*";
             let request = self.http.request(method.clone(), self.url(&object)).header(ACCEPT, accept);
             let request = if offset > 0 { request.header(RANGE, format!("bytes={offset}-")) } else { request };
-            authorization.apply(request, &self.endpoint).send()
+            self.send(authorization.apply(request, &self.endpoint), &self.endpoint.host)
         };
-        let known = self.authorizations.lock().unwrap_or_else(PoisonError::into_inner).get(repository).cloned();
-        let mut response =
-            send(&known.unwrap_or(Authorization::Anonymous)).await.map_err(|error| self.unreachable(error))?;
-        if response.status() == StatusCode::UNAUTHORIZED {
-            let renewed = self.authorize(&response, repository).await?;
-            response = send(&renewed).await.map_err(|error| self.unreachable(error))?;
-            self.authorizations.lock().unwrap_or_else(PoisonError::into_inner).insert(repository.to_owned(), renewed);
+        let known = self.authorizations().get(repository).filter(|known| !known.has_expired(Instant::now())).cloned();
+        if let Some(known) = known {
+            let reply = send(&known).await?;
+            // Some registries refuse an old token with 400 or 403. Only an anonymous request gets their challenge.
+            if reply.is_foreign || !matches!(reply.status(), 400 | 401 | 403) {
+                return self.check_status(reply, &object).await;
+            }
+            self.authorizations().remove(repository);
         }
-        self.check_status(response, &object).await
+        let mut reply = send(&Authorization::Anonymous).await?;
+        if let Some(renewed) = self.authorize(&reply, repository).await? {
+            reply = send(&renewed).await?;
+            let mut authorizations = self.authorizations();
+            authorizations.retain(|_, known| !known.has_expired(Instant::now()));
+            authorizations.insert(repository.to_owned(), renewed);
+        }
+        self.check_status(reply, &object).await
     }
 
-    pub(crate) async fn check_status(&self, response: Response, object: &str) -> Result<Response, RegistryError> {
-        let host = self.endpoint.host.clone();
-        Err(match response.status().as_u16() {
-            200 | 206 => return Ok(response),
-            401 | 403 => self.denied(),
-            404 => RegistryError::NotFound { host, object: object.to_owned() },
+    fn authorizations(&self) -> MutexGuard<'_, BTreeMap<String, Authorization>> {
+        self.authorizations.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn check_pause(&self, now: Instant) -> Result<(), RegistryError> {
+        match &*self.pause.lock().unwrap_or_else(PoisonError::into_inner) {
+            Some(pause) if !pause.left(now).is_zero() => Err(pause.error(now)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Sends a request and follows redirects. `host` names the server in errors.
+    pub(crate) async fn send(&self, request: RequestBuilder, host: &str) -> Result<RegistryReply, RegistryError> {
+        let request = request.build().map_err(|error| unreachable(host, error))?;
+        let credentials = request.headers().get(AUTHORIZATION).and_then(|field| field.to_str().ok()?.split_once(' '));
+        let secrets = credentials.map(|(_, secret)| vec![secret.to_owned(), self.endpoint.password.clone()]);
+        let asked = request.url().origin();
+        let response = self.http.execute(request).await.map_err(|error| unreachable(host, error))?;
+        let sender = response.url().origin();
+        let is_foreign = sender != asked;
+        let host = match is_foreign {
+            true => format!("{host} (redirected to {:.300})", sender.ascii_serialization()),
+            false => host.to_owned(),
+        };
+        Ok(RegistryReply { response, host, is_foreign, secrets: secrets.unwrap_or_default() })
+    }
+
+    pub(crate) async fn check_status(
+        &self,
+        mut reply: RegistryReply,
+        object: &str,
+    ) -> Result<RegistryReply, RegistryError> {
+        match reply.status() {
+            200 | 203 | 206 => Ok(reply),
+            404 => Err(RegistryError::NotFound {
+                reason: reply.reason().await,
+                host: reply.host,
+                object: object.to_owned(),
+            }),
+            _ => Err(self.failure(reply).await),
+        }
+    }
+
+    /// Returns the error for a reply that is no success. Status 429 also pauses all requests.
+    pub(crate) async fn failure(&self, mut reply: RegistryReply) -> RegistryError {
+        let wait = retry_after(reply.response.headers(), SystemTime::now());
+        let reason = reply.reason().await;
+        match reply.status() {
+            status @ (401 | 403) if !reply.is_foreign => RegistryError::Denied {
+                host: self.endpoint.host.clone(),
+                username: self.endpoint.username.clone(),
+                status,
+                reason,
+            },
             429 => {
-                let wait = retry_after(&response).unwrap_or(DEFAULT_WAIT).clamp(Duration::from_secs(1), MAX_WAIT);
-                *self.limited_until.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + wait;
-                RegistryError::RateLimited { host, wait }
+                let now = Instant::now();
+                let mut pause = self.pause.lock().unwrap_or_else(PoisonError::into_inner);
+                let wait = wait.or(pause.as_ref().map(|last| last.next_backoff(now))).unwrap_or(FIRST_BACKOFF);
+                pause.insert(RegistryPause { since: now, wait, host: reply.host, reason }).error(now)
             }
-            status => {
-                // The status is the error; the body only adds detail.
-                let body = self.read_body(response, MAX_ERROR_BYTES).await.unwrap_or_default();
-                RegistryError::Status {
-                    host,
-                    status,
-                    message: String::from_utf8_lossy(&body).trim().chars().take(200).collect(),
-                }
-            }
-        })
-    }
-
-    pub(crate) async fn read_body(&self, mut response: Response, limit: u64) -> Result<Vec<u8>, RegistryError> {
-        let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(|error| self.unreachable(error))? {
-            body.extend_from_slice(&chunk);
-            if body.len() as u64 > limit {
-                return Err(self.invalid(format!("it has more than {limit} bytes")));
-            }
+            status => RegistryError::Status { host: reply.host, status, wait, reason },
         }
-        Ok(body)
-    }
-
-    /// Leaves out the URL, because that of a redirect may contain a signature.
-    pub(crate) fn unreachable(&self, error: reqwest::Error) -> RegistryError {
-        RegistryError::Unreachable { host: self.endpoint.host.clone(), cause: error_chain(&error.without_url()) }
-    }
-
-    pub(crate) fn denied(&self) -> RegistryError {
-        RegistryError::Denied { host: self.endpoint.host.clone(), username: self.endpoint.username.clone() }
     }
 
     pub(crate) fn invalid(&self, problem: impl ToString) -> RegistryError {
@@ -155,9 +183,16 @@ impl RegistryConnection {
     }
 }
 
-/// Parses seconds or a date (RFC 9110, section 10.2.3).
-fn retry_after(response: &Response) -> Option<Duration> {
-    let text = response.headers().get(RETRY_AFTER)?.to_str().ok()?;
-    let date = || Some(httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).unwrap_or_default());
-    text.parse().ok().map(Duration::from_secs).or_else(date)
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_backoff_doubles_only_while_the_limit_lasts() {
+        let since = Instant::now();
+        for (wait, elapsed, next) in [(1, 0, 1), (1, 1, 2), (16, 17, 30), (900, 1, 899), (30, 60, 1)] {
+            let pause = RegistryPause { since, wait: Duration::from_secs(wait), host: "r".to_owned(), reason: None };
+            assert_eq!(pause.next_backoff(since + Duration::from_secs(elapsed)).as_secs(), next);
+        }
+    }
 }

@@ -1,7 +1,10 @@
 //! Registries that lie, stall, close early, redirect, limit the rate or let tokens expire.
 
-#[path = "../../image/tests/image_support/mod.rs"]
+mod certificates;
+mod challenges;
+#[path = "../../../image/tests/image_support/mod.rs"]
 mod image_support;
+mod refusals;
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
