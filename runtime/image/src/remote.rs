@@ -6,7 +6,7 @@ use super::digest::Digest;
 use super::error::Result;
 use super::limits::ImageLimits;
 use super::metadata::{self, Blob, DOCKER_INDEX, DOCKER_MANIFEST, this_architecture, unusable};
-use super::select::{on_this_platform, platform};
+use super::select::{is_image, platform, preferred};
 use super::store::Store;
 
 /// The media types that [`RemoteManifest::parse`] reads.
@@ -48,11 +48,8 @@ impl RemoteManifest {
 
 fn select_platform(digest: Digest, bytes: &[u8]) -> Result<Digest> {
     let index = metadata::parse_index(digest, bytes)?;
-    let images: Vec<&Descriptor> =
-        index.manifests().iter().filter(|entry| metadata::is_manifest(entry).is_some()).collect();
-    // The lowest variant, such as amd64 before amd64/v3, runs on every node.
-    let variant = |image: &&Descriptor| image.platform().as_ref().and_then(|platform| platform.variant().clone());
-    if let Some(image) = on_this_platform(&images).into_iter().min_by_key(variant) {
+    let images: Vec<&Descriptor> = index.manifests().iter().filter(|entry| is_image(entry)).collect();
+    if let Some(image) = preferred(&images) {
         return metadata::digest_of(image);
     }
     let offered: Vec<String> = images.into_iter().map(platform).take(20).collect();

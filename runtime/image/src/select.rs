@@ -175,6 +175,7 @@ fn resolve(
     offer: ImageCandidate<Vec<&Descriptor>>,
     limits: &ImageLimits,
 ) -> Result<SelectedManifest> {
+    check_one_image(source, &offer)?;
     let mut descriptor = pick(source, &offer.what)?.clone();
     for _ in 0..MAX_DEPTH {
         let digest = digest_of(&descriptor)?;
@@ -212,33 +213,44 @@ fn read_verified(
     }
 }
 
-/// Returns the only image for this platform.
+/// Returns the image for this platform.
 fn pick<'a>(source: &ImageSource, images: &[&'a Descriptor]) -> Result<&'a Descriptor> {
     if images.is_empty() {
         return Err(source.not_an_image("its index lists no image".to_owned()));
     }
-    let fitting = on_this_platform(images);
-    let Some(first) = fitting.first() else {
-        let offered = images.iter().map(|image| platform(image)).collect::<Vec<_>>().join(", ");
-        return Err(Error::NoPlatform {
-            path: source.path().to_owned(),
-            wanted: this_architecture().to_owned(),
-            offered,
-        });
-    };
-    if fitting.iter().any(|other| other.digest() != first.digest()) {
-        let names = fitting.iter().map(|image| label(image)).collect::<Vec<_>>().join(", ");
-        return Err(Error::SeveralImages { path: source.path().to_owned(), names });
-    }
-    Ok(first)
+    preferred(images).ok_or_else(|| Error::NoPlatform {
+        path: source.path().to_owned(),
+        wanted: this_architecture().to_owned(),
+        offered: images.iter().map(|image| platform(image)).collect::<Vec<_>>().join(", "),
+    })
 }
 
-fn is_image(descriptor: &Descriptor) -> bool {
+/// Refuses to guess among entries of `index.json` that lack a name or a platform, because they may be unrelated images.
+fn check_one_image(source: &ImageSource, offer: &ImageCandidate<Vec<&Descriptor>>) -> Result<()> {
+    let fitting = on_this_platform(&offer.what);
+    let are_variants = !offer.called.is_empty() && fitting.iter().all(|image| image.platform().is_some());
+    if are_variants || fitting.iter().all(|other| other.digest() == fitting[0].digest()) {
+        return Ok(());
+    }
+    let names = fitting.iter().map(|image| label(image)).collect::<Vec<_>>().join(", ");
+    Err(Error::SeveralImages { path: source.path().to_owned(), names })
+}
+
+/// Returns the first image for this platform with the lowest variant, such as amd64 before amd64/v3. It runs on every node.
+pub(super) fn preferred<'a>(images: &[&'a Descriptor]) -> Option<&'a Descriptor> {
+    let is_baseline =
+        |variant: &str| matches!((this_architecture(), variant), (_, "") | ("amd64", "v1") | ("arm64", "v8"));
+    let variant =
+        |image: &&Descriptor| image.platform().as_ref()?.variant().clone().filter(|variant| !is_baseline(variant));
+    on_this_platform(images).into_iter().min_by_key(variant)
+}
+
+pub(super) fn is_image(descriptor: &Descriptor) -> bool {
     is_manifest(descriptor).is_some() && annotation(descriptor, REFERENCE_TYPE).is_none()
 }
 
 /// Returns the images for this platform, or, if there are none, those without a platform.
-pub(super) fn on_this_platform<'a>(images: &[&'a Descriptor]) -> Vec<&'a Descriptor> {
+fn on_this_platform<'a>(images: &[&'a Descriptor]) -> Vec<&'a Descriptor> {
     let ours = |image: &&&Descriptor| {
         image.platform().as_ref().is_some_and(|platform| {
             *platform.os() == Os::Linux && *platform.architecture() == Arch::from(this_architecture())

@@ -115,6 +115,12 @@ fn selects_the_image_for_this_platform() -> TestResult {
     };
     write(serde_json::json!([other, ours]), "both")?;
     assert_eq!(place.store.load(&layout, None, &ImageLimits::default())?.digest, blobs.digest());
+    let mut second = other.clone();
+    second["platform"] = ours["platform"].clone();
+    let mut newer = second.clone();
+    newer["platform"]["variant"] = "v9".into();
+    write(serde_json::json!([newer, ours, second]), "the first of the lowest variant")?;
+    assert_eq!(place.store.load(&layout, None, &ImageLimits::default())?.digest, blobs.digest());
     write(serde_json::json!([other]), "other only")?;
     let error = place.store.load(&layout, None, &ImageLimits::default()).expect_err("no platform");
     assert!(matches!(&error, Error::NoPlatform { offered, .. } if offered == "linux/s390x"), "{error}");
