@@ -36,6 +36,8 @@ impl ImageError {
         match self {
             // A full disk is reported as permanent, so that the leader chooses another node.
             Self::Store(error @ StoreError::Io { .. }) => !error.is_disk_full(),
+            // The unpacked image that had a layer is gone or damaged. The next attempt downloads the layer.
+            Self::Store(StoreError::MissingBlob { .. }) => true,
             Self::Registry(error) => error.is_transient(),
             Self::NotConnected(_) | Self::Damaged(_) | Self::Interrupted => true,
             Self::Fetch { source, .. } => !matches!(

@@ -15,7 +15,7 @@ use crate::event::DriverEvent;
 
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_secs(60);
-/// Packed layers are not needed after unpacking. They stay this long because the next release usually shares most of them.
+/// Packed layers are not needed after unpacking. They stay this long for a controller in the same store, and for interrupted pulls.
 const LAYER_CACHE_TIME: Duration = Duration::from_secs(3_600);
 
 impl Images {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 
-use super::plan::TreeStep;
+use super::plan::TreePath;
 
 /// Name of the list, beside the tree.
 pub(super) const FILE: &str = "checksums";
@@ -13,26 +13,13 @@ pub(super) const FILE: &str = "checksums";
 pub(super) struct Checksums(pub BTreeMap<Vec<u8>, u32>);
 
 impl Checksums {
-    /// Records a step of unpacking. `content` is the checksum of what the step has read.
-    pub(super) fn follow(&mut self, step: &TreeStep, content: u32) {
-        match step {
-            TreeStep::Remove(path) => self.remove(path),
-            TreeStep::MakeFile(path) => self.0.extend([(path.clone(), content)]),
-            TreeStep::MakeHardLink { path, target } => {
-                let same = self.0.get(&target[..]).map(|checksum| (path.clone(), *checksum));
-                self.0.extend(same);
-            }
-            _ => {}
-        }
+    /// Returns `None` if the path is no regular file.
+    pub(super) fn get(&self, path: &[u8]) -> Option<u32> {
+        self.0.get(path).copied()
     }
 
-    pub(super) fn remove(&mut self, path: &[u8]) {
-        self.0.remove(path);
-        // '0' follows '/' in ASCII.
-        let below = [path, b"/"].concat()..[path, b"0"].concat();
-        while let Some(file) = self.0.range(below.clone()).next().map(|(file, _)| file.clone()) {
-            self.0.remove(&file);
-        }
+    pub(super) fn insert(&mut self, path: TreePath, checksum: Option<u32>) {
+        self.0.extend(checksum.map(|checksum| (path, checksum)));
     }
 
     /// Returns for each file eight hexadecimal digits, its path and a NUL.
@@ -50,6 +37,17 @@ impl Checksums {
         };
         bytes.split_inclusive(|byte| *byte == 0).map(entry).collect::<Option<_>>().map(Self)
     }
+}
+
+/// Removes and returns the entries for a path and for everything below it.
+pub(super) fn take_subtree<T>(files: &mut BTreeMap<TreePath, T>, path: &[u8]) -> Vec<(TreePath, T)> {
+    let mut taken = Vec::from_iter(files.remove_entry(path));
+    // '0' follows '/' in ASCII.
+    let below = [path, b"/"].concat()..[path, b"0"].concat();
+    while let Some(file) = files.range(below.clone()).next().map(|(file, _)| file.clone()) {
+        taken.extend(files.remove_entry(&file));
+    }
+    taken
 }
 
 pub(super) struct ChecksumReader<R> {

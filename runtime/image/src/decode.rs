@@ -24,6 +24,22 @@ pub(super) struct UnpackedTotals {
     pub entries: u64,
 }
 
+impl UnpackedTotals {
+    pub(super) fn add(&mut self, entry: &LayerEntry, limits: &ImageLimits) -> std::result::Result<(), EntryRule> {
+        self.entries += 1;
+        if self.entries > limits.inodes {
+            return Err(EntryRule::TooManyInodes { limit: limits.inodes });
+        }
+        if let EntryAction::File { bytes } = entry.action {
+            self.bytes = self.bytes.saturating_add(bytes);
+        }
+        if self.bytes > limits.unpacked_bytes {
+            return Err(EntryRule::TooManyBytes { limit: limits.unpacked_bytes });
+        }
+        Ok(())
+    }
+}
+
 pub(super) enum VisitError {
     /// The entry breaks a rule. The caller adds entry and layer to the message.
     EntryRule(EntryRule),
@@ -87,19 +103,10 @@ fn visit_entries(
 ) -> std::result::Result<(), VisitError> {
     while let Some(header) = archive.next_entry()? {
         *place = header.path.escape_ascii().to_string();
-        totals.entries += 1;
-        if totals.entries > limits.inodes {
-            return Err(EntryRule::TooManyInodes { limit: limits.inodes }.into());
-        }
         let size = header.size;
         let entry = entry::check(header, limits)?;
-        if let EntryAction::File { bytes } = entry.action {
-            // Check before reading, because a sparse file can announce any size at no cost.
-            totals.bytes = totals.bytes.saturating_add(bytes);
-            if totals.bytes > limits.unpacked_bytes {
-                return Err(EntryRule::TooManyBytes { limit: limits.unpacked_bytes }.into());
-            }
-        }
+        // Check before reading, because a sparse file can announce any size at no cost.
+        totals.add(&entry, limits)?;
         let mut content = CountingReader { inner: archive, count: 0 };
         visit(&entry, &mut content, place)?;
         io::copy(&mut content, &mut io::sink()).map_err(VisitError::Unreadable)?;

@@ -35,7 +35,7 @@ pub(super) enum EntryAction {
     /// Removes what lower layers have in the directory.
     Opaque,
     /// Does nothing, for this reason.
-    Skip(&'static str),
+    Skip(String),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -101,7 +101,9 @@ fn removal(path: &mut Vec<Name>) -> Result<Option<EntryAction>, EntryRule> {
             path.pop();
             Ok(Some(EntryAction::Opaque))
         }
-        _ if removed.starts_with(b".wh.") => Ok(Some(EntryAction::Skip("internal data of the AUFS file system"))),
+        _ if removed.starts_with(b".wh.") => {
+            Ok(Some(EntryAction::Skip("internal data of the AUFS file system".to_owned())))
+        }
         b"" | b"." | b".." => Err(EntryRule::BadWhiteout),
         _ => {
             path.pop();
@@ -122,10 +124,10 @@ fn action(header: &TarHeader, path: &[Name], limits: &ImageLimits) -> Result<Ent
         b'2' => Ok(EntryAction::SymbolicLink { target: symbolic_target(&header.link, limits)? }),
         // overlayfs marks removed files like this, and some tools copy the marks into layers.
         b'3' if header.device == (0, 0) => Ok(EntryAction::Whiteout),
-        b'3' | b'4' => Ok(EntryAction::Skip("a device node; containers get their devices from the runtime")),
+        b'3' | b'4' => Ok(EntryAction::Skip("a device node; containers get their devices from the runtime".to_owned())),
         b'6' => Ok(EntryAction::Fifo),
-        b'V' => Ok(EntryAction::Skip("the archive's label")),
-        b'A' | b'E' => Ok(EntryAction::Skip("an access control list or attributes of Solaris")),
+        b'V' => Ok(EntryAction::Skip("the archive's label".to_owned())),
+        b'A' | b'E' => Ok(EntryAction::Skip("an access control list or attributes of Solaris".to_owned())),
         other => Err(EntryRule::UnknownKind { kind: other.escape_ascii().to_string() }),
     }
 }

@@ -24,6 +24,13 @@ pub enum Error {
         #[source]
         source: serde_json::Error,
     },
+    #[error("cannot reuse /{file} of the unpacked image {image}: run `bellows image verify`")]
+    DamagedTree {
+        image: Digest,
+        file: String,
+        #[source]
+        source: io::Error,
+    },
     #[error(transparent)]
     InvalidDigest(#[from] InvalidDigest),
     #[error(

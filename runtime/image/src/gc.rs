@@ -1,6 +1,6 @@
 //! Removes what no named or pinned image needs. Every step is one `unlink` or `rename`, so the process may be killed at any time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -31,7 +31,7 @@ pub struct GcPolicy {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct GcReport {
     pub blobs: u64,
-    /// Disk space of the removed blobs and trees.
+    /// Disk space that became free. Files that another tree shares do not count.
     pub bytes: u64,
     pub trees: u64,
     /// Temporary folders of dead processes.
@@ -68,7 +68,10 @@ impl Store {
     /// Renames the tree first, so that no process finds half of it, and deletes it without holding the lock.
     fn remove_tree(&self, digest: &Digest, report: &mut GcReport) -> Result<()> {
         let lock = self.lock(FlockOperation::LockExclusive)?;
-        if self.used_trees()?.contains(digest) || !self.is_unpacked(digest)? {
+        if self.used_trees()?.contains(digest)
+            || !self.is_unpacked(digest)?
+            || is_being_reused(&self.tree_path(digest))?
+        {
             return Ok(());
         }
         let removed = StagingFolder::take(&self.tree_path(digest), &self.folder().join("tmp"))?;
@@ -76,7 +79,7 @@ impl Store {
         remove_if_exists(&lock_file).map_err(io_error("remove", &lock_file))?;
         drop(lock);
         report.trees += 1;
-        report.bytes += disk_usage(removed.path());
+        report.bytes += freed_bytes(removed.path(), &mut BTreeMap::new());
         Ok(())
     }
 
@@ -113,7 +116,16 @@ impl Store {
     }
 }
 
-/// Skips a file that a running download has locked or removed.
+/// Returns whether a running unpack links files of this tree.
+fn is_being_reused(tree: &Path) -> Result<bool> {
+    match File::open(tree).map_err(io_error("open the folder", tree))?.try_lock() {
+        Ok(()) => Ok(false),
+        Err(fs::TryLockError::WouldBlock) => Ok(true),
+        Err(fs::TryLockError::Error(error)) => Err(io_error("lock", tree)(error)),
+    }
+}
+
+/// Skips a file that a running download or unpack has locked or removed.
 fn remove_blob(path: &Path, report: &mut GcReport) -> io::Result<()> {
     let file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -124,7 +136,7 @@ fn remove_blob(path: &Path, report: &mut GcReport) -> io::Result<()> {
         locked => locked?,
     }
     report.blobs += 1;
-    report.bytes += disk_usage(path);
+    report.bytes += freed_bytes(path, &mut BTreeMap::new());
     remove_if_exists(path)
 }
 
@@ -146,13 +158,15 @@ fn oldest_first(folder: &Path) -> Result<Vec<(Duration, Digest, PathBuf)>> {
 }
 
 /// Serves only the report, so unreadable entries count as empty. `ImageLimits::path_depth` bounds the recursion.
-fn disk_usage(path: &Path) -> u64 {
+/// `links` counts the names seen of each inode, because only its last name frees a file.
+fn freed_bytes(path: &Path, links: &mut BTreeMap<u64, u64>) -> u64 {
     let Ok(metadata) = path.symlink_metadata() else { return 0 };
     let own = metadata.blocks() * 512;
-    match metadata.is_dir() {
-        true => {
-            own + fs::read_dir(path).into_iter().flatten().flatten().map(|entry| disk_usage(&entry.path())).sum::<u64>()
-        }
-        false => own / metadata.nlink().max(1),
+    if metadata.is_dir() {
+        let entries = fs::read_dir(path).into_iter().flatten().flatten();
+        return own + entries.map(|entry| freed_bytes(&entry.path(), links)).sum::<u64>();
     }
+    let seen = links.entry(metadata.ino()).or_default();
+    *seen += 1;
+    if *seen == metadata.nlink() { own } else { 0 }
 }

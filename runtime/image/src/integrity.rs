@@ -4,15 +4,15 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use rustix::fs::{Mode, OFlags};
 use sha2::{Digest as _, Sha256};
 
 use super::checksums::{self, ChecksumReader, Checksums};
 use super::digest::Digest;
 use super::error::{Result, io_error};
 use super::files::remove_if_exists;
+use super::sharing::LAYERS;
 use super::store::{Store, digests_in};
-use super::write::BENEATH;
+use super::write::open_beneath;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct IntegrityReport {
@@ -22,7 +22,7 @@ pub struct IntegrityReport {
     pub unchecked_trees: u64,
     /// These were removed, so that the next load or pull replaces them.
     pub damaged_blobs: Vec<Digest>,
-    /// With the first problem of each. They stay, because replicas may run on them.
+    /// With the first problem of each. They stay, because replicas may run on them, but new images no longer share their files.
     pub damaged_trees: Vec<(Digest, String)>,
 }
 
@@ -68,11 +68,22 @@ impl Store {
         report.trees += 1;
         // Garbage collection may have removed the tree meanwhile.
         if let Err(problem) = compare(&path.with_file_name("rootfs"), &list)
+            .and_then(|()| compare_displaced(&path.with_file_name(LAYERS)))
             && self.is_unpacked(&digest)?
         {
+            self.stop_sharing(&digest)?;
             report.damaged_trees.push((digest, problem));
         }
         Ok(())
+    }
+}
+
+fn compare_displaced(layers: &Path) -> std::result::Result<(), String> {
+    match fs::read(layers.join(checksums::FILE)) {
+        Ok(list) => compare(layers, &list).map_err(|problem| format!("in the files kept of its layers, {problem}")),
+        // An earlier release has unpacked the image.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(format!("cannot read the checksums of its layers: {error}")),
     }
 }
 
@@ -89,9 +100,7 @@ fn compare(root: &Path, list: &[u8]) -> std::result::Result<(), String> {
 }
 
 fn checksum(root: &File, path: &[u8]) -> io::Result<u32> {
-    // Containers would see a changed access time.
-    let flags = OFlags::RDONLY | OFlags::NOATIME | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let mut reader = ChecksumReader::new(File::from(rustix::fs::openat2(root, path, flags, Mode::empty(), BENEATH)?));
+    let mut reader = ChecksumReader::new(open_beneath(root, path)?);
     io::copy(&mut reader, &mut io::sink())?;
     Ok(reader.finish())
 }

@@ -10,7 +10,8 @@
 //! - [`store`]: what is kept, and how several processes share it
 //! - `source`, `select`, `docker`, `metadata`, `load`: loading images from files
 //! - `decode` (tar archives), `entry` (one entry, checked), `plan` (what it does to the tree), `write` (doing it), `unpack`
-//! - `verify`: the same without writing
+//! - `layer_index`, `sharing`, `assemble`: linking the files of layers that another image has unpacked
+//! - `verify`: unpacking without writing
 //! - `remote`, `download`: manifests and blobs that arrive over the network
 //! - `pins`, `gc`, `integrity`: what is in use, removing the rest, finding damage
 //! - [`build`]: creating images
@@ -19,6 +20,7 @@
 //!
 //! Registries are not accessed here. All layers are unpacked into one tree, so a container's overlay has one image layer.
 
+mod assemble;
 mod blobs;
 pub mod build;
 mod checksums;
@@ -33,6 +35,7 @@ mod error;
 pub mod files;
 mod gc;
 mod integrity;
+mod layer_index;
 mod limits;
 mod load;
 mod metadata;
@@ -42,6 +45,7 @@ mod read_ahead;
 mod refusal;
 mod remote;
 mod select;
+mod sharing;
 mod source;
 mod staging;
 pub mod store;

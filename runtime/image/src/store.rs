@@ -7,7 +7,7 @@
 //! blobs/sha256/<hex> complete and verified blobs, written elsewhere and renamed
 //! downloads/<hex>    blobs that a node has fetched and can fetch again; `<hex>.part` while incomplete
 //! pins/<owner>/<hex> images that an agent or a controller needs
-//! trees/<hex>/       rootfs/ and image.json of an unpacked image, written elsewhere and renamed
+//! trees/<hex>/       rootfs/, layers/ and image.json of an unpacked image, written elsewhere and renamed
 //! locks/<hex>        locked while an image is being unpacked, so that two processes do not do it twice
 //! tmp/<pid>-<n>/     temporary folders, locked by their owners; garbage collection removes those of dead processes
 //! ```

@@ -8,34 +8,28 @@
 //! ```
 //! A crash before the rename leaves only a temporary folder.
 
-use std::fs::{self, DirBuilder, File};
-use std::os::unix::fs::DirBuilderExt;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
 
+use super::assemble::{ReuseMode, TreeAssembler};
 use super::blobs::sync_folder;
-use super::checksums::{self, ChecksumReader, Checksums};
 use super::config::{self, ImageConfig, ImageUser};
-use super::decode::{self, UnpackedTotals, VisitError};
 use super::digest::Digest;
-use super::entry::{EntryAction, LayerEntry};
 use super::error::{Error, Result, io_error, os_error};
-use super::limits::ImageLimits;
-use super::metadata::{self, ParsedManifest};
 use super::pins::set_last_use;
-use super::plan::TreePlan;
+use super::sharing::{UnpackedLayer, WantedLayer, wanted_layers};
 use super::store::Store;
-use super::user;
-use super::write::{TreeWriter, read_inside};
+use super::write::read_inside;
+use super::{metadata, staging, user};
 
 /// Limit for `/etc/passwd` and for `/etc/group`: 4 MiB, or 40,000 users.
 pub(super) const ACCOUNTS_BYTES: u64 = 4 << 20;
-
-/// Number of skipped entries that are recorded.
-const NOTES: usize = 100;
 
 /// An unpacked image.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,18 +75,31 @@ impl Store {
         path.try_exists().map_err(io_error("look for", &path))
     }
 
-    /// Unpacks the image unless it is unpacked already. All its blobs must be in the store. Threads and processes can call this at the same time. Owners are
-    /// preserved if this process runs as root.
+    /// Unpacks the image unless it is unpacked already. Threads and processes can call this at the same time. Owners are preserved if this
+    /// process runs as root.
+    ///
+    /// Needs only the blobs that [`Self::blobs_to_download`] names. After [`Error::MissingBlob`], ask that again: the tree that had a layer
+    /// may have been removed or found damaged.
     pub fn unpack(&self, digest: &Digest) -> Result<Image> {
         if self.is_unpacked(digest)? {
             return self.read_tree(digest);
         }
         let _one_at_a_time = self.lock_tree(digest)?;
-        if !self.is_unpacked(digest)? {
-            let staging = self.staging()?;
-            let tree = staging.path().join("tree");
-            self.unpack_to(&tree, digest)?;
-            self.publish_tree(&tree, digest)?;
+        let mut mode = ReuseMode::Link;
+        while !self.is_unpacked(digest)? {
+            match self.unpack_once(digest, mode) {
+                Err(Error::DamagedTree { image, file, source }) => {
+                    tracing::warn!(%image, file, error = %source, "an unpacked image is damaged; run `bellows image verify`");
+                    self.stop_sharing(&image)?;
+                }
+                // The image's own hard links to a file leave no room for those of other trees.
+                Err(Error::Io { source, .. })
+                    if source.kind() == ErrorKind::TooManyLinks && mode == ReuseMode::Link =>
+                {
+                    mode = ReuseMode::Copy
+                }
+                result => result?,
+            }
         }
         self.read_tree(digest)
     }
@@ -106,25 +113,56 @@ impl Store {
         Ok(Image { digest: *digest, root: folder.join("rootfs"), config: record.config, skipped: record.skipped })
     }
 
-    fn unpack_to(&self, folder: &Path, digest: &Digest) -> Result<()> {
+    fn unpack_once(&self, digest: &Digest, mode: ReuseMode) -> Result<()> {
         let parsed = self.read_manifest(digest)?;
         let (configuration, diff_ids) =
             metadata::parse_config(&parsed, &self.read_metadata("config", &parsed.config)?)?;
+        let layers = wanted_layers(&parsed.layers, &diff_ids);
+        let staging = self.staging()?;
+        let folder = staging.path().join("tree");
+        let mut tree = TreeAssembler::create(&folder, self.limits(), mode)?;
+        let (unpacked, _new_layer) = self.lock_lowest_new_layer(&layers)?;
+        for layer in &layers {
+            match unpacked.get(&layer.key) {
+                Some(source) => tree.add_unpacked(layer, source)?,
+                None => tree.add_packed(layer, self.use_blob(&layer.blob.digest)?)?,
+            }
+        }
+        drop(unpacked);
+        let skipped = tree.finish()?;
         let root = folder.join("rootfs");
-        DirBuilder::new().recursive(true).mode(0o700).create(&root).map_err(io_error("create the folder", &root))?;
-        // Layers that releases share stay in the cache while they are used.
-        let open = |layer: &Digest| {
-            set_last_use(&self.download_path(layer), SystemTime::now()).and_then(|_| self.open_blob(layer))
-        };
-        let (skipped, checksums) = write_layers(&root, &parsed, &diff_ids, self.limits(), open)?;
-        let list = folder.join(checksums::FILE);
-        fs::write(&list, checksums.encode()).map_err(io_error("write", &list))?;
         let (passwd, group) = (accounts(&root, "etc/passwd")?, accounts(&root, "etc/group")?);
         let config = config::resolve(*digest, &configuration, &passwd, &group)?;
         let record =
             serde_json::to_vec_pretty(&TreeRecord { config, skipped }).expect("texts and numbers are always JSON");
         let path = folder.join("image.json");
-        fs::write(&path, record).map_err(io_error("write", &path))
+        fs::write(&path, record).map_err(io_error("write", &path))?;
+        self.publish_tree(&folder, digest)
+    }
+
+    /// Returns the layers that other trees have, and a lock on the lowest other one.
+    ///
+    /// Images with the same new base often arrive together. With the lock, one unpacks the base and the others link it.
+    fn lock_lowest_new_layer(&self, layers: &[WantedLayer]) -> Result<(BTreeMap<Digest, UnpackedLayer>, Option<File>)> {
+        loop {
+            let unpacked = self.unpacked_layers(layers)?;
+            let Some(lowest) = layers.iter().find(|layer| !unpacked.contains_key(&layer.key)) else {
+                return Ok((unpacked, None));
+            };
+            drop(unpacked);
+            let blob = self.open_blob(&lowest.blob.digest)?;
+            staging::lock(&blob, FlockOperation::LockExclusive)
+                .map_err(os_error("lock", self.blob_path(&lowest.blob.digest)))?;
+            let unpacked = self.unpacked_layers(layers)?;
+            if !unpacked.contains_key(&lowest.key) {
+                return Ok((unpacked, Some(blob)));
+            }
+        }
+    }
+
+    fn use_blob(&self, digest: &Digest) -> Result<File> {
+        set_last_use(&self.download_path(digest), SystemTime::now())?;
+        self.open_blob(digest)
     }
 
     fn publish_tree(&self, tree: &Path, digest: &Digest) -> Result<()> {
@@ -134,65 +172,11 @@ impl Store {
         let _lock = self.lock(FlockOperation::LockShared)?;
         match fs::rename(tree, self.tree_path(digest)) {
             // Another process was faster, which is possible after garbage collection removed the lock file. Both trees are equal.
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    std::io::ErrorKind::DirectoryNotEmpty | std::io::ErrorKind::AlreadyExists
-                ) =>
-            {
-                Ok(())
-            }
+            Err(error) if matches!(error.kind(), ErrorKind::DirectoryNotEmpty | ErrorKind::AlreadyExists) => Ok(()),
             result => {
                 result.map_err(io_error("publish the tree", tree))?;
                 sync_folder(&self.folder().join("trees"))
             }
         }
-    }
-}
-
-fn write_layers(
-    root: &Path,
-    parsed: &ParsedManifest,
-    diff_ids: &[Digest],
-    limits: &ImageLimits,
-    open: impl Fn(&Digest) -> Result<File>,
-) -> Result<(Vec<SkippedEntry>, Checksums)> {
-    let mut checksums = Checksums::default();
-    let mut plan = TreePlan::new(limits);
-    let mut tree = TreeWriter::open(root)?;
-    let mut used = UnpackedTotals::default();
-    let mut skipped = Vec::new();
-    for (layer, diff_id) in parsed.layers.iter().zip(diff_ids) {
-        plan.begin_layer();
-        decode::walk(open(&layer.digest)?, layer, diff_id, limits, &mut used, &mut |entry, content, shown| {
-            note(&mut skipped, entry, shown);
-            for step in plan.add(entry)? {
-                let mut content = ChecksumReader::new(&mut *content);
-                tree.perform(&step, entry, &mut content)?;
-                checksums.follow(&step, content.finish());
-            }
-            Ok::<(), VisitError>(())
-        })?;
-        if let Some(links) = plan.end_layer() {
-            tree.remove(&links)?;
-            checksums.remove(&links);
-        }
-    }
-    tree.finish(plan.folders())?;
-    if tree.attributes_lost() > 0 {
-        let why = format!(
-            "{} extended attributes, which the file system of the store or its rights refuse",
-            tree.attributes_lost()
-        );
-        skipped.push(SkippedEntry { entry: String::new(), why });
-    }
-    Ok((skipped, checksums))
-}
-
-fn note(skipped: &mut Vec<SkippedEntry>, entry: &LayerEntry, shown: &str) {
-    if let EntryAction::Skip(why) = entry.action
-        && skipped.len() < NOTES
-    {
-        skipped.push(SkippedEntry { entry: shown.to_owned(), why: why.to_owned() });
     }
 }

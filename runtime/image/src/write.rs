@@ -13,11 +13,10 @@ use rustix::fs::{AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, T
 use rustix::io::Errno;
 
 use super::decode::{VisitError, is_zero};
-use super::entry::{EntryMetadata, LayerEntry};
+use super::entry::{EntryAction, EntryMetadata, LayerEntry};
 use super::error::{Error, Result, os_error};
-use super::plan::TreeStep;
 
-pub(super) const BENEATH: ResolveFlags = ResolveFlags::BENEATH
+const BENEATH: ResolveFlags = ResolveFlags::BENEATH
     .union(ResolveFlags::NO_SYMLINKS)
     .union(ResolveFlags::NO_MAGICLINKS)
     .union(ResolveFlags::NO_XDEV);
@@ -25,6 +24,8 @@ pub(super) const BENEATH: ResolveFlags = ResolveFlags::BENEATH
 const CHUNK_BYTES: usize = 128 << 10;
 /// Zeros of this size become a hole: the block size of common file systems.
 const HOLE_BYTES: usize = 4096;
+/// A file with more links is copied. ext4 allows 65,000, and the new image may add hundreds of its own, as BusyBox does.
+const MAX_SHARED_LINKS: u16 = 10_000;
 
 pub(super) struct TreeWriter {
     /// For messages.
@@ -58,21 +59,41 @@ impl TreeWriter {
         self.attributes_lost
     }
 
-    pub(super) fn perform(
+    /// Returns whether a file still has the size, time, mode and owner of its entry, and room for more links.
+    pub(super) fn is_linkable(
         &mut self,
-        step: &TreeStep,
-        entry: &LayerEntry,
-        content: &mut dyn Read,
-    ) -> std::result::Result<(), VisitError> {
-        match step {
-            TreeStep::Remove(path) => self.remove(path)?,
-            TreeStep::MakeFolder(path) => self.make_folder(path)?,
-            TreeStep::MakeFile(path) => self.make_file(path, &entry.meta, content)?,
-            TreeStep::MakeFifo(path) => self.make_fifo(path, &entry.meta)?,
-            TreeStep::MakeSymbolicLink { path, target } => self.make_symbolic_link(path, target, &entry.meta)?,
-            TreeStep::MakeHardLink { path, target } => self.make_hard_link(path, target)?,
+        path: &[u8],
+        LayerEntry { action, meta, .. }: &LayerEntry,
+    ) -> io::Result<bool> {
+        let (folder, name) = self.parent(path).map_err(io::Error::other)?;
+        let found = rustix::fs::statat(folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
+        Ok(*action == EntryAction::File { bytes: found.st_size.unsigned_abs() }
+            && found.st_mtime == meta.mtime.0
+            && found.st_mode == FileType::RegularFile.as_raw_mode() | meta.mode
+            && (!self.keeps_owners || (found.st_uid, found.st_gid) == (meta.uid, meta.gid))
+            && found.st_nlink < MAX_SHARED_LINKS.into())
+    }
+
+    /// Links a file of another tree. Returns false if the file system refuses that.
+    pub(super) fn link_from(&mut self, other: &mut Self, there: &[u8], path: &[u8]) -> Result<bool> {
+        let (other_folder, other_name) = other.parent(there)?;
+        let (folder, name) = self.parent(path)?;
+        match rustix::fs::linkat(other_folder, other_name, folder, name, AtFlags::empty()) {
+            Ok(()) => Ok(true),
+            Err(Errno::MLINK | Errno::XDEV | Errno::PERM | Errno::OPNOTSUPP) => Ok(false),
+            Err(errno) => Err(self.failed("make the hard link", path)(errno)),
         }
-        Ok(())
+    }
+
+    pub(super) fn move_from(&mut self, other: &mut Self, there: &[u8], path: &[u8]) -> Result<()> {
+        let failed = other.failed("move", there);
+        let (other_folder, other_name) = other.parent(there)?;
+        let (folder, name) = self.parent(path)?;
+        rustix::fs::renameat(other_folder, other_name, folder, name).map_err(failed)
+    }
+
+    pub(super) fn open_file(&self, path: &[u8]) -> io::Result<File> {
+        open_beneath(&self.root, path)
     }
 
     /// Sets the final metadata of directories. Children must come first, because a mode can make them inaccessible.
@@ -113,13 +134,13 @@ impl TreeWriter {
         removed.map_err(failed)
     }
 
-    fn make_folder(&mut self, path: &[u8]) -> Result<()> {
+    pub(super) fn make_folder(&mut self, path: &[u8]) -> Result<()> {
         let failed = self.failed("make the folder", path);
         let (folder, name) = self.parent(path)?;
         rustix::fs::mkdirat(folder, name, Mode::RWXU).map_err(failed)
     }
 
-    fn make_file(
+    pub(super) fn make_file(
         &mut self,
         path: &[u8],
         meta: &EntryMetadata,
@@ -147,7 +168,7 @@ impl TreeWriter {
         })
     }
 
-    fn make_fifo(&mut self, path: &[u8], meta: &EntryMetadata) -> Result<()> {
+    pub(super) fn make_fifo(&mut self, path: &[u8], meta: &EntryMetadata) -> Result<()> {
         let failed = self.failed("make the FIFO", path);
         let keeps_owners = self.keeps_owners;
         let (folder, name) = self.parent(path)?;
@@ -159,7 +180,7 @@ impl TreeWriter {
         make().map_err(failed)
     }
 
-    fn make_symbolic_link(&mut self, path: &[u8], target: &[u8], meta: &EntryMetadata) -> Result<()> {
+    pub(super) fn make_symbolic_link(&mut self, path: &[u8], target: &[u8], meta: &EntryMetadata) -> Result<()> {
         let failed = self.failed("make the symbolic link", path);
         let keeps_owners = self.keeps_owners;
         let (folder, name) = self.parent(path)?;
@@ -167,7 +188,7 @@ impl TreeWriter {
         made.and_then(|()| describe_unopened(folder, name, meta, keeps_owners)).map_err(failed)
     }
 
-    fn make_hard_link(&mut self, path: &[u8], target: &[u8]) -> Result<()> {
+    pub(super) fn make_hard_link(&mut self, path: &[u8], target: &[u8]) -> Result<()> {
         let failed = self.failed("make the hard link", path);
         let (target_folder, target_name) = split(target);
         let target_folder = self.folder(target_folder, OFlags::PATH)?;
@@ -191,6 +212,13 @@ impl TreeWriter {
         rustix::fs::fchmod(file, Mode::from_raw_mode(meta.mode))?;
         rustix::fs::futimens(file, &times(meta))
     }
+}
+
+/// Opens a file of a tree for reading.
+pub(super) fn open_beneath(root: impl AsFd, path: &[u8]) -> io::Result<File> {
+    // Containers would see a changed access time.
+    let flags = OFlags::RDONLY | OFlags::NOATIME | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    Ok(rustix::fs::openat2(root, path, flags, Mode::empty(), BENEATH)?.into())
 }
 
 /// Sets owner and times without opening the file or following a symbolic link.

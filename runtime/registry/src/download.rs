@@ -11,7 +11,7 @@ const PARALLEL_DOWNLOADS: usize = 3;
 
 const BATCH_BYTES: usize = 512 << 10;
 
-/// Calls `fetch` for each missing blob of an image, several at once. `fetch` must finish the download or fail.
+/// Calls `fetch` for each blob of an image that the store needs, several at once. `fetch` must finish the download or fail.
 pub async fn download_image<E, F>(
     store: &Store,
     image: Digest,
@@ -32,7 +32,7 @@ where
     // The manifest comes first, and reveals the other blobs.
     loop {
         let store = store.clone();
-        let missing = blocking(move || store.missing_blobs(&image)).await?;
+        let missing = blocking(move || store.blobs_to_download(&image)).await?;
         if missing.is_empty() {
             return Ok(());
         }
