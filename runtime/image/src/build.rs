@@ -93,7 +93,7 @@ impl Store {
         let digest = Digest::of(&manifest);
         // Finds files that changed while they were packed, and paths that are not allowed in layers.
         let parsed = metadata::parse_manifest(digest, &manifest, self.limits())?;
-        verify_layers(&parsed, manifest.len() as u64, &config, self.limits(), |_| {
+        verify_layers(&parsed, manifest.len() as u64, &config, self.limits(), None, |_| {
             let layer = staging.path().join("layer");
             File::open(&layer).map_err(io_error("open", layer))
         })?;

@@ -12,6 +12,7 @@ use super::digest::Digest;
 use super::error::{Error, Result, io_error};
 use super::limits::ImageLimits;
 use super::load::StagedBlobs;
+use super::metadata::{LayerBlob, LayerEncoding};
 use super::select::{ImageCandidate, ImageSelector, SelectedManifest, select};
 use super::source::ImageSource;
 
@@ -67,7 +68,16 @@ fn stage_one(
     let (config, config_bytes) = staged.stage_member(source, &image.config, limits.metadata_bytes)?;
     kept(promised_config(&image.config), config)?;
     let mut layers = Vec::new();
-    for member in &image.layers {
+    // An invalid config is reported when the image is checked.
+    let settings: serde_json::Value = serde_json::from_slice(&staged.read(&config)?).unwrap_or_default();
+    for (position, member) in image.layers.iter().enumerate() {
+        if let Some(digest) = settings["rootfs"]["diff_ids"][position].as_str().and_then(|text| text.parse().ok()) {
+            let (_, bytes) = source.require(member)?;
+            if staged.skip_if_known(&LayerBlob { digest, bytes, encoding: LayerEncoding::Plain }, &digest, member) {
+                layers.push(descriptor(MediaType::ImageLayer, &digest, bytes));
+                continue;
+            }
+        }
         let (digest, bytes) = staged.stage_member(source, member, limits.blob_bytes)?;
         kept(promised_blob(member), digest)?;
         layers.push(descriptor(layer_type(staged, &digest)?, &digest, bytes));

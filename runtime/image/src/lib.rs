@@ -8,7 +8,7 @@
 //!
 //! Reading order:
 //! - [`store`]: what is kept, and how several processes share it
-//! - `source`, `select`, `docker`, `metadata`, `load`: loading images from files
+//! - `source`, `select`, `docker`, `metadata`, `load`, `layer_cache`: loading images from files
 //! - `decode` (tar archives), `entry` (one entry, checked), `plan` (what it does to the tree), `write` (doing it), `unpack`
 //! - `layer_index`, `sharing`, `assemble`: linking the files of layers that another image has unpacked
 //! - `verify`: unpacking without writing
@@ -35,6 +35,7 @@ mod error;
 pub mod files;
 mod gc;
 mod integrity;
+mod layer_cache;
 mod layer_index;
 mod limits;
 mod load;
@@ -62,7 +63,7 @@ pub use error::{Error, Result};
 pub use gc::{GcPolicy, GcReport};
 pub use integrity::IntegrityReport;
 pub use limits::ImageLimits;
-pub use load::LoadedImage;
+pub use load::{ImageUpload, LoadedImage};
 pub use metadata::{Blob, BlobKind};
 pub use pins::Pins;
 pub use refusal::{EntryRejection, EntryRule};

@@ -5,17 +5,18 @@
 //! ```
 //! Before "publish", everything is in a temporary folder. Manifests are published last, so an image is never visible in part.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use super::blobs::{copy_hashed, copy_verified};
 use super::digest::Digest;
 use super::docker;
 use super::error::{Result, io_error};
+use super::layer_cache::LayerCache;
 use super::limits::ImageLimits;
-use super::metadata::{self, ParsedManifest};
+use super::metadata::{self, Blob, LayerBlob, ParsedManifest};
 use super::select::{self, ImageSelector, SelectedManifest, layout};
 use super::source::ImageSource;
 use super::staging::StagingFolder;
@@ -37,6 +38,29 @@ pub struct LoadedImage {
     pub inodes: u64,
 }
 
+/// Checked images in a temporary store, which lacks the layers that an earlier upload has checked.
+pub struct ImageUpload {
+    pub images: Vec<LoadedImage>,
+    pub store: Store,
+    source: ImageSource,
+    /// The source's member for each layer that was not read.
+    unread: BTreeMap<Digest, String>,
+}
+
+impl ImageUpload {
+    /// Makes sure that the store has these blobs, with checked digests.
+    pub fn provide(&self, blobs: &[Blob]) -> Result<()> {
+        for blob in blobs {
+            if let Some(member) = self.unread.get(&blob.digest)
+                && !self.store.has_blob(&blob.digest)?
+            {
+                self.store.put_blob(&blob.digest, &mut self.source.require(member)?.0)?;
+            }
+        }
+        Ok(())
+    }
+}
+
 impl Store {
     /// Loads an image from an OCI layout (folder or tar archive) or a `docker save` archive. Registers it under `name`, or else under its own names. `name` also
     /// selects the image if there are several. After an error nothing of it is in the store.
@@ -52,10 +76,35 @@ impl Store {
         wanted: &ImageSelector<'_>,
         limits: &ImageLimits,
     ) -> Result<Vec<LoadedImage>> {
+        let loaded = self.import(source, wanted, limits, None)?.images;
+        for image in &loaded {
+            image.names.iter().try_for_each(|name| self.register(name, &image.digest))?;
+        }
+        Ok(loaded)
+    }
+
+    /// Checks the selected images like [`Self::load_wanted`], but registers no names. The folder `cache` remembers checked layers.
+    pub fn prepare_upload(
+        &self,
+        source: &Path,
+        wanted: &ImageSelector<'_>,
+        cache: Option<&Path>,
+    ) -> Result<ImageUpload> {
+        self.import(source, wanted, self.limits(), cache)
+    }
+
+    fn import(
+        &self,
+        source: &Path,
+        wanted: &ImageSelector<'_>,
+        limits: &ImageLimits,
+        cache: Option<&Path>,
+    ) -> Result<ImageUpload> {
         wanted.name.map_or(Ok(()), check_name)?;
         let staging = self.staging()?;
         let source = ImageSource::open(source, staging.path(), limits)?;
-        let staged = StagedBlobs { folder: &staging, limits };
+        let cache = cache.map(|folder| LayerCache::new(folder, staging.path()));
+        let staged = StagedBlobs { folder: &staging, limits, cache, unread: RefCell::default() };
         let images = match layout_kind(&source, limits)? {
             LayoutKind::Oci => staged.stage_layout(&source, wanted)?,
             LayoutKind::Docker => docker::stage(&staged, &source, wanted)?,
@@ -63,10 +112,7 @@ impl Store {
         let loaded = images.iter().map(|image| staged.check(&source, image, wanted)).collect::<Result<Vec<_>>>()?;
         select::no_name_twice(&source, &loaded)?;
         staged.publish(self, &images)?;
-        for image in &loaded {
-            image.names.iter().try_for_each(|name| self.register(name, &image.digest))?;
-        }
-        Ok(loaded)
+        Ok(ImageUpload { images: loaded, store: self.clone(), source, unread: staged.unread.into_inner() })
     }
 }
 
@@ -96,6 +142,8 @@ fn layout_kind(source: &ImageSource, limits: &ImageLimits) -> Result<LayoutKind>
 pub(super) struct StagedBlobs<'a> {
     pub folder: &'a StagingFolder,
     pub limits: &'a ImageLimits,
+    cache: Option<LayerCache>,
+    unread: RefCell<BTreeMap<Digest, String>>,
 }
 
 impl StagedBlobs<'_> {
@@ -108,17 +156,39 @@ impl StagedBlobs<'_> {
         File::open(&path).map_err(io_error("open", path))
     }
 
+    pub fn read(&self, digest: &Digest) -> Result<Vec<u8>> {
+        let path = self.path(digest);
+        fs::read(&path).map_err(io_error("read", path))
+    }
+
+    /// Leaves a layer in the source if the cache knows it. Returns whether it does.
+    pub fn skip_if_known(&self, layer: &LayerBlob, diff_id: &Digest, member: &str) -> bool {
+        let is_known = self.cache.as_ref().is_some_and(|cache| cache.find(layer, diff_id).is_some());
+        if is_known {
+            self.unread.borrow_mut().insert(layer.digest, member.to_owned());
+        }
+        is_known
+    }
+
+    fn stage_blob(&self, source: &ImageSource, digest: &Digest, bytes: u64) -> Result<()> {
+        let path = self.path(digest);
+        if path.exists() {
+            return Ok(()); // A layer can occur twice.
+        }
+        let (mut reader, _) = source.require(&select::member(digest))?;
+        copy_verified(&mut reader, &path, digest, Some(bytes), self.limits.blob_bytes).map(drop)
+    }
+
     fn stage_layout(&self, source: &ImageSource, wanted: &ImageSelector<'_>) -> Result<Vec<SelectedManifest>> {
         let mut images = layout(source, wanted, self.limits)?;
         for image in &mut images {
             let parsed = self.parse(image)?;
-            for blob in parsed.blobs() {
-                let path = self.path(&blob.digest);
-                if path.exists() {
-                    continue; // A layer can occur twice.
+            self.stage_blob(source, &parsed.config, parsed.config_bytes)?;
+            let (_, diff_ids) = metadata::parse_config(&parsed, &self.read(&parsed.config)?)?;
+            for (layer, diff_id) in parsed.layers.iter().zip(&diff_ids) {
+                if !self.skip_if_known(layer, diff_id, &select::member(&layer.digest)) {
+                    self.stage_blob(source, &layer.digest, layer.bytes)?;
                 }
-                let (mut reader, _) = source.require(&select::member(&blob.digest))?;
-                copy_verified(&mut reader, &path, &blob.digest, blob.bytes, self.limits.blob_bytes)?;
             }
             // In archives with both formats, only `manifest.json` has the tags that users gave.
             let tags = docker::tags_of(source, &parsed.config, self.limits)?;
@@ -133,10 +203,11 @@ impl StagedBlobs<'_> {
 
     fn check(&self, source: &ImageSource, image: &SelectedManifest, wanted: &ImageSelector<'_>) -> Result<LoadedImage> {
         let parsed = self.parse(image)?;
-        let mut config = Vec::new();
-        self.open(&parsed.config)?.read_to_end(&mut config).map_err(io_error("read", self.path(&parsed.config)))?;
+        let config = self.read(&parsed.config)?;
         let manifest_bytes = image.manifest.len() as u64;
-        let verified = verify_layers(&parsed, manifest_bytes, &config, self.limits, |layer| self.open(layer))?;
+        let verified = verify_layers(&parsed, manifest_bytes, &config, self.limits, self.cache.as_ref(), |layer| {
+            self.open(layer)
+        })?;
         let ImageTotals { layers, bytes, unpacked_bytes, inodes } = verified;
         let names = select::names(source, image, wanted);
         Ok(LoadedImage { digest: image.digest, names, layers, bytes, unpacked_bytes, inodes })
@@ -153,6 +224,7 @@ impl StagedBlobs<'_> {
             }
             blobs.extend(self.parse(image)?.blobs().iter().map(|blob| (blob.digest, self.path(&blob.digest))));
         }
+        blobs.retain(|digest, _| !self.unread.borrow().contains_key(digest));
         store.publish_blobs(blobs.into_iter().chain(manifests))
     }
 

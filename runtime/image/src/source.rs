@@ -8,6 +8,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
@@ -27,7 +28,7 @@ pub(super) struct ImageSource {
 
 enum SourceKind {
     Folder(OwnedFd),
-    Archive { file: Rc<File>, members: BTreeMap<String, ArchiveMember> },
+    Archive { file: Arc<File>, members: BTreeMap<String, ArchiveMember> },
 }
 
 enum ArchiveMember {
@@ -65,7 +66,7 @@ impl ImageSource {
         match &self.kind {
             SourceKind::Folder(folder) => self.open_in_folder(folder, name),
             SourceKind::Archive { file, members } => Ok(find(members, name).map(|(offset, bytes)| {
-                let section = FileSection { file: Rc::clone(file), at: offset, end: offset + bytes };
+                let section = FileSection { file: Arc::clone(file), at: offset, end: offset + bytes };
                 (Box::new(section) as Box<dyn Read>, bytes)
             })),
         }
@@ -109,7 +110,7 @@ fn open_archive(path: &Path, scratch: &Path, limits: &ImageLimits) -> Result<Sou
     let file = File::open(path).map_err(io_error("open the image", path))?;
     let file = decompressed(file, path, scratch, limits)?;
     let members = index(&file, path, limits)?;
-    Ok(SourceKind::Archive { file: Rc::new(file), members })
+    Ok(SourceKind::Archive { file: Arc::new(file), members })
 }
 
 fn decompressed(file: File, path: &Path, scratch: &Path, limits: &ImageLimits) -> Result<File> {
@@ -188,7 +189,7 @@ fn find(members: &BTreeMap<String, ArchiveMember>, name: &str) -> Option<(u64, u
 
 /// A member's bytes. If the archive is cut off there, it ends early, which the size check of the blob notices.
 struct FileSection {
-    file: Rc<File>,
+    file: Arc<File>,
     at: u64,
     end: u64,
 }

@@ -9,7 +9,9 @@ use oci_spec::image::ImageConfiguration;
 use super::config;
 use super::decode::{self, UnpackedTotals, VisitError};
 use super::digest::Digest;
+use super::entry::LayerEntry;
 use super::error::{Error, Result};
+use super::layer_cache::LayerCache;
 use super::limits::ImageLimits;
 use super::metadata::{self, ParsedManifest};
 use super::plan::{TreePlan, TreeStep};
@@ -38,7 +40,7 @@ impl Store {
             }
         }
         let config = self.read_metadata("config", &parsed.config)?;
-        verify_layers(&parsed, self.blob_bytes(manifest)?, &config, self.limits(), |layer| self.open_blob(layer))
+        verify_layers(&parsed, self.blob_bytes(manifest)?, &config, self.limits(), None, |layer| self.open_blob(layer))
     }
 }
 
@@ -47,6 +49,7 @@ pub(super) fn verify_layers(
     manifest_bytes: u64,
     config: &[u8],
     limits: &ImageLimits,
+    cache: Option<&LayerCache>,
     open: impl Fn(&Digest) -> Result<File>,
 ) -> Result<ImageTotals> {
     let (configuration, diff_ids) = metadata::parse_config(parsed, config)?;
@@ -55,12 +58,23 @@ pub(super) fn verify_layers(
     let mut accounts = AccountFiles::default();
     for (layer, diff_id) in parsed.layers.iter().zip(&diff_ids) {
         plan.begin_layer();
-        decode::walk(open(&layer.digest)?, layer, diff_id, limits, &mut used, &mut |entry, content, _| {
-            for step in plan.add(entry)? {
-                accounts.follow(&step, content)?;
+        let mut follow = |entry: &LayerEntry, content: &mut dyn Read| {
+            plan.add(entry)?.iter().try_for_each(|step| accounts.follow(step, content))
+        };
+        if let Some(index) = cache.and_then(|cache| cache.find(layer, diff_id)) {
+            index.replay(layer, limits, &mut used, |known| follow(&known.entry, &mut &known.accounts[..]))?;
+        } else {
+            let mut index = cache.map_or(Ok(None), |cache| cache.begin(layer))?;
+            decode::walk(open(&layer.digest)?, layer, diff_id, limits, &mut used, &mut |entry, content, shown| {
+                match &mut index {
+                    Some(index) => index.add(entry, shown, content, |content| follow(entry, content)).map(drop),
+                    None => follow(entry, content),
+                }
+            })?;
+            if let (Some(cache), Some(index)) = (cache, index) {
+                cache.keep(index, layer, diff_id)?;
             }
-            Ok::<(), VisitError>(())
-        })?;
+        }
         plan.end_layer();
     }
     accounts.check(parsed.digest, configuration)?;

@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
-use bellows_image::{Blob, Digest, Error as ImageError, ImageLimits, ImageSelector, LoadedImage, Store};
+use bellows_image::{Blob, Digest, Error as ImageError, ImageSelector, ImageUpload, LoadedImage, Store};
 use bellows_proto::operator::put_blob_request::Body;
 use bellows_proto::operator::{MissingBlobsRequest, PutBlobRequest, RegisterImageRequest};
 use bellows_types::error_chain;
@@ -62,14 +62,15 @@ pub async fn run(arguments: ImageLoadArgs, globals: &Globals) -> Result<(), Fail
         Some("-") => save_stdin(folder.path())?,
         _ => arguments.path.clone(),
     };
-    let (store, images) = unpack(folder.path(), &path, &arguments)?;
-    images.iter().try_for_each(check_name)?;
+    let checked = unpack(folder.path(), &path, &arguments)?;
+    checked.images.iter().try_for_each(check_name)?;
     let mut connection = Connection::open(globals)?;
     connection.set_response_timeout(UPLOAD_TIMEOUT);
     let mut uploads = Vec::new();
-    for image in &images {
-        let blobs = missing_blobs(&mut connection, &store, &image.digest).await?;
-        let bytes = send(&mut connection, &store, &blobs, globals).await?;
+    for image in &checked.images {
+        let blobs = missing_blobs(&mut connection, &checked.store, &image.digest).await?;
+        checked.provide(&blobs).map_err(|error| not_loaded(&arguments.path, &error))?;
+        let bytes = send(&mut connection, &checked.store, &blobs, globals).await?;
         for name in &image.names {
             let request = RegisterImageRequest { name: name.clone(), digest: image.digest.to_string() };
             connection.call(async |client| client.register_image(request.clone()).await).await?;
@@ -86,15 +87,21 @@ struct Upload<'a> {
 }
 
 /// Loads the selected images into a temporary store, which verifies them.
-fn unpack(folder: &Path, path: &Path, arguments: &ImageLoadArgs) -> Result<(Store, Vec<LoadedImage>), Failure> {
+fn unpack(folder: &Path, path: &Path, arguments: &ImageLoadArgs) -> Result<ImageUpload, Failure> {
     if !path.exists() {
         return Err(missing_path(path));
     }
     let store = Store::open(folder.join("store")).map_err(|error| Failure::from_error(&error))?;
     let ImageLoadArgs { name, pick, all, .. } = arguments;
     let wanted = ImageSelector { pick: pick.as_deref(), name: name.as_deref(), all: *all };
-    let loaded = store.load_wanted(path, &wanted, &ImageLimits::default());
-    Ok((store, loaded.map_err(|error| not_loaded(&arguments.path, &error))?))
+    store.prepare_upload(path, &wanted, layer_cache().as_deref()).map_err(|error| not_loaded(&arguments.path, &error))
+}
+
+/// Returns the folder that remembers which layers this user has checked.
+fn layer_cache() -> Option<PathBuf> {
+    let folder = |variable: &str| std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
+    let caches = folder("XDG_CACHE_HOME").or_else(|| folder("HOME").map(|home| home.join(".cache")))?;
+    Some(caches.join("bellows/layers"))
 }
 
 /// Archives are read several times, so standard input is saved to a file.

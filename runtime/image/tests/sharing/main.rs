@@ -6,6 +6,7 @@ extern crate bellows_testkit;
 mod equivalence;
 #[path = "../image_support/mod.rs"]
 mod image_support;
+mod uploads;
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
