@@ -6,18 +6,20 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::checksums::{self, ChecksumReader, Checksums};
 use super::decode::{self, UnpackedTotals, VisitError};
-use super::entry::{EntryAction, LayerEntry};
+use super::entry::{EntryAction, EntryMetadata, LayerEntry};
 use super::error::{Error, Result, io_error};
+use super::large_ids;
 use super::layer_index::{IndexedEntry, LayerIndexWriter};
 use super::limits::ImageLimits;
 use super::plan::{TreePath, TreePlan, TreeStep};
 use super::sharing::{self, INDEX, LAYERS, UnpackedLayer, WantedLayer, needs_single_link};
 use super::store::make_folder;
-use super::unpack::SkippedEntry;
+use super::unpack::{SkippedEntry, original_accounts, read_accounts};
 use super::write::TreeWriter;
 
 type Visited<T> = std::result::Result<T, VisitError>;
@@ -120,6 +122,7 @@ impl TreeAssembler {
 
     /// Completes the tree and returns what was skipped.
     pub(super) fn finish(mut self) -> Result<Vec<SkippedEntry>> {
+        self.map_accounts()?;
         self.rootfs.finish(self.plan.folders())?;
         for (folder, list) in [(&self.folder, &self.checksums), (&self.folder.join(LAYERS), &self.displaced_checksums)]
         {
@@ -132,6 +135,42 @@ impl TreeAssembler {
             self.skipped.push(SkippedEntry { entry: String::new(), why });
         }
         Ok(self.skipped)
+    }
+
+    /// Gives the accounts the ids that their files have got, so that `su`, `chown` and `whoami` agree with them.
+    fn map_accounts(&mut self) -> Result<()> {
+        let root = self.folder.join("rootfs");
+        let passwd = read_accounts(&root, "passwd")?;
+        let group = read_accounts(&root, "group")?;
+        let files = [
+            ("passwd", &passwd, large_ids::map_passwd(&passwd, &group)),
+            ("group", &group, large_ids::map_group(&group)),
+        ];
+        for (name, original, mapped) in files {
+            let path = format!("etc/{name}");
+            // A file that is reached through a symbolic link stays as it is.
+            if mapped != *original && self.checksums.get(path.as_bytes()).is_some() {
+                let kept = original_accounts(&root, name);
+                fs::write(&kept, original).map_err(io_error("write", kept))?;
+                self.replace_file(&path, &mapped)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn replace_file(&mut self, path: &str, content: &[u8]) -> Result<()> {
+        let old = self.rootfs.open_file(path.as_bytes()).and_then(|file| file.metadata());
+        let old = old.map_err(io_error("look at", self.folder.join("rootfs").join(path)))?;
+        let meta = EntryMetadata {
+            mode: old.mode() & 0o7777,
+            uid: old.uid(),
+            gid: old.gid(),
+            mtime: (old.mtime(), 0),
+            attributes: Vec::new(),
+        };
+        self.remove(path.as_bytes())?;
+        self.checksums.insert(path.into(), Some(crc32fast::hash(content)));
+        self.rootfs.write_file(path.as_bytes(), &meta, content)
     }
 
     /// Returns the path for the layer's index.

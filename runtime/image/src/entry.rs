@@ -2,6 +2,7 @@
 //!
 //! Accepts what Docker, containerd and Podman accept. Harmless oddities are converted or skipped with a note.
 
+use super::large_ids;
 use super::limits::ImageLimits;
 use super::refusal::EntryRule;
 use super::tar_reader::TarHeader;
@@ -59,7 +60,15 @@ pub(super) fn check(header: TarHeader, limits: &ImageLimits) -> Result<LayerEntr
         Some(removal) => removal,
         None => action(&header, &path, limits)?,
     };
-    Ok(LayerEntry { path, action, meta: metadata(header, limits)? })
+    let meta = with_container_ids(metadata(header, limits)?, &action);
+    Ok(LayerEntry { path, action, meta })
+}
+
+/// Maps large ids. Their programs lose the setuid or setgid bit, because another account may have the new id.
+fn with_container_ids(meta: EntryMetadata, action: &EntryAction) -> EntryMetadata {
+    let lost = |id, bit| if large_ids::is_large(id) && *action != EntryAction::Folder { bit } else { 0 };
+    let mode = meta.mode & !(lost(meta.uid, 0o4000) | lost(meta.gid, 0o2000));
+    EntryMetadata { mode, uid: large_ids::map(meta.uid), gid: large_ids::map(meta.gid), ..meta }
 }
 
 /// Splits a path into components. Resolves `.` and `..`, and treats absolute paths as relative to the image's root.

@@ -35,6 +35,7 @@ mod error;
 pub mod files;
 mod gc;
 mod integrity;
+mod large_ids;
 mod layer_cache;
 mod layer_index;
 mod limits;

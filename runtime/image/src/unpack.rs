@@ -46,12 +46,27 @@ pub struct Image {
 impl Image {
     /// Resolves another user with the image's `/etc/passwd` and `/etc/group`. See [`ImageUser::spec`] for the syntax; empty means root.
     pub fn user(&self, spec: &str) -> Result<ImageUser> {
-        user::resolve(spec, &accounts(&self.root, "etc/passwd")?, &accounts(&self.root, "etc/group")?)
+        user::resolve(spec, &accounts(&self.root, "passwd")?, &accounts(&self.root, "group")?)
     }
 }
 
-fn accounts(root: &Path, path: &str) -> Result<String> {
-    Ok(String::from_utf8_lossy(&read_inside(root, path, ACCOUNTS_BYTES)?.unwrap_or_default()).into_owned())
+/// Reads `/etc/passwd` or `/etc/group` with the ids that the layers give.
+fn accounts(root: &Path, name: &str) -> Result<String> {
+    let original = original_accounts(root, name);
+    let bytes = match fs::read(&original) {
+        Err(error) if error.kind() == ErrorKind::NotFound => read_accounts(root, name)?,
+        bytes => bytes.map_err(io_error("read", original))?,
+    };
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+pub(super) fn read_accounts(root: &Path, name: &str) -> Result<Vec<u8>> {
+    Ok(read_inside(root, &format!("etc/{name}"), ACCOUNTS_BYTES)?.unwrap_or_default())
+}
+
+/// Returns where a tree keeps `passwd` or `group` if it has mapped large ids in it.
+pub(super) fn original_accounts(root: &Path, name: &str) -> PathBuf {
+    root.with_file_name(format!("original-{name}"))
 }
 
 /// An entry of the image that is not in the tree.
@@ -131,7 +146,7 @@ impl Store {
         drop(unpacked);
         let skipped = tree.finish()?;
         let root = folder.join("rootfs");
-        let (passwd, group) = (accounts(&root, "etc/passwd")?, accounts(&root, "etc/group")?);
+        let (passwd, group) = (accounts(&root, "passwd")?, accounts(&root, "group")?);
         let config = config::resolve(*digest, &configuration, &passwd, &group)?;
         let record =
             serde_json::to_vec_pretty(&TreeRecord { config, skipped }).expect("texts and numbers are always JSON");

@@ -3,6 +3,7 @@
 
 use super::config::ImageUser;
 use super::error::{Error, Result};
+use super::large_ids::{self, AccountIds};
 
 /// A line of `/etc/passwd`.
 struct PasswdEntry<'a> {
@@ -34,7 +35,23 @@ pub(super) fn resolve(spec: &str, passwd: &str, group: &str) -> Result<ImageUser
         Some(group) => user.gid = find_group(spec, group, &groups)?,
         None => user.groups = supplementary(account, user.gid, &groups),
     }
-    Ok(user)
+    with_container_ids(user, &AccountIds::of(passwd.as_bytes()), &AccountIds::of(group.as_bytes()))
+}
+
+fn with_container_ids(user: ImageUser, users: &AccountIds, groups: &AccountIds) -> Result<ImageUser> {
+    let map = |id, accounts: &AccountIds| match accounts.conflict(id) {
+        None => Ok(large_ids::map(id)),
+        Some(other) => {
+            let why = format!(
+                "a container has ids up to 65535, and both {id} and the image's {other} would be {} there; choose another id",
+                large_ids::map(id)
+            );
+            Err(unknown(&user.spec, why))
+        }
+    };
+    let mut supplementary = user.groups.iter().map(|gid| map(*gid, groups)).collect::<Result<Vec<_>>>()?;
+    supplementary.sort_unstable();
+    Ok(ImageUser { uid: map(user.uid, users)?, gid: map(user.gid, groups)?, groups: supplementary, ..user })
 }
 
 fn find_user<'a>(
@@ -87,7 +104,7 @@ fn parse_group(line: &str) -> Option<GroupEntry<'_>> {
 }
 
 /// Rejects 2^32 - 1, which means "no id" to the kernel.
-fn number(text: &str) -> Option<u32> {
+pub(super) fn number(text: &str) -> Option<u32> {
     text.bytes().all(|b| b.is_ascii_digit()).then(|| text.parse().ok()).flatten().filter(|id| *id != u32::MAX)
 }
 

@@ -14,7 +14,7 @@ use rustix::io::Errno;
 
 use super::decode::{VisitError, is_zero};
 use super::entry::{EntryAction, EntryMetadata, LayerEntry};
-use super::error::{Error, Result, os_error};
+use super::error::{Error, Result, io_error, os_error};
 
 const BENEATH: ResolveFlags = ResolveFlags::BENEATH
     .union(ResolveFlags::NO_SYMLINKS)
@@ -146,12 +146,22 @@ impl TreeWriter {
         meta: &EntryMetadata,
         content: &mut dyn Read,
     ) -> std::result::Result<(), VisitError> {
+        let file = self.create_file(path)?;
+        self.copy(content, &file, path)?;
+        Ok(self.describe(file.as_fd(), meta).map_err(self.failed("describe the file", path))?)
+    }
+
+    pub(super) fn write_file(&mut self, path: &[u8], meta: &EntryMetadata, content: &[u8]) -> Result<()> {
+        let file = self.create_file(path)?;
+        file.write_all_at(content, 0).map_err(io_error("write", self.path.join(OsStr::from_bytes(path))))?;
+        self.describe(file.as_fd(), meta).map_err(self.failed("describe the file", path))
+    }
+
+    fn create_file(&mut self, path: &[u8]) -> Result<File> {
         let failed = self.failed("make the file", path);
         let (folder, name) = self.parent(path)?;
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let file = File::from(rustix::fs::openat(folder, name, flags, Mode::RUSR | Mode::WUSR).map_err(failed)?);
-        self.copy(content, &file, path)?;
-        Ok(self.describe(file.as_fd(), meta).map_err(self.failed("describe the file", path))?)
+        rustix::fs::openat(folder, name, flags, Mode::RUSR | Mode::WUSR).map(File::from).map_err(failed)
     }
 
     fn copy(&mut self, content: &mut dyn Read, file: &File, path: &[u8]) -> std::result::Result<(), VisitError> {
@@ -324,7 +334,7 @@ pub(super) fn read_inside(root: &Path, path: &str, limit: u64) -> Result<Option<
         Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::NXIO) => return Ok(None),
         Err(errno) => return Err(os_error("open", full)(errno)),
     };
-    if !file.metadata().map_err(super::error::io_error("look at", &full))?.is_file() {
+    if !file.metadata().map_err(io_error("look at", &full))?.is_file() {
         return Ok(None);
     }
     super::blobs::read_bounded(&mut &file, path, limit, &full).map(Some)

@@ -6,6 +6,7 @@ extern crate bellows_testkit;
 mod damage;
 #[path = "../image_support/mod.rs"]
 mod image_support;
+mod large_ids;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
