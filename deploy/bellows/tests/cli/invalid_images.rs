@@ -148,6 +148,19 @@ fn damaged_images() {
     insta::assert_snapshot!("damaged_images", tests.finish());
 }
 
+#[test]
+fn a_checked_layer_is_read_again_only_to_send_it() {
+    let tests = ImageTests::new();
+    let path = tests.folder.path().join("image");
+    let image = TestImage::new(&[Layer::default().file("large", &vec![1; 1 << 20]).finish()], Compression::Plain);
+    image.write_layout(&path, "1").expect("a temporary folder");
+    assert_eq!(tests.load(&path, &[]).code, 0);
+    write(blob_in(&path, &image.layers[0]), "damaged");
+    assert_eq!(tests.load(&path, &[]).code, 0);
+    tests.mock.state.blobs.lock().expect("no panic while held").clear();
+    assert_eq!(tests.load(&path, &[]).code, 2);
+}
+
 fn archived(blobs: &TestImage) -> Vec<u8> {
     let folder = tempfile::tempdir().expect("a temporary folder");
     blobs.write_layout(folder.path(), "1").expect("a temporary folder");

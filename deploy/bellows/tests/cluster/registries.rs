@@ -79,6 +79,8 @@ fn a_revision_keeps_its_image_when_the_tag_moves_and_the_registry_fails() {
 
     drop(registry);
     assert_fails(cli.run_with_input(&["apply", "-f", "-", "--pull"], &web(&image, "")), "cannot reach registry");
+    let unknown = cli.run(&["image", "pull", &format!("{image}1")]);
+    assert_eq!(unknown.status.code(), Some(1), "a registry that is down says nothing about the image: {unknown:?}");
     cli.json(&["uncordon", "node-2"]);
     cli.json(&["image", "prune"]);
     cli.apply(&web(&image, "replicas: 2"), &WAIT);
