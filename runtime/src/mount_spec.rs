@@ -19,9 +19,8 @@ pub enum MountSource {
     Folder(MountedFolder),
     /// A folder in memory with these names and files, which [`crate::Runtime::replace_secret`] can change.
     Secrets(Vec<(String, MountedFile)>),
-    /// The file of a [`crate::volume`]. It is mounted with the default [`VolumeMountOptions`].
-    Volume(PathBuf),
-    VolumeWith(PathBuf, VolumeMountOptions),
+    /// The file of a [`crate::volume`].
+    Volume(PathBuf, VolumeMountOptions),
     /// Owners have the same ids inside as on the host.
     HostFolder {
         path: PathBuf,
@@ -32,8 +31,8 @@ pub enum MountSource {
     },
 }
 
-/// By default an empty volume gets the content, owner and mode of the image's folder at its path. If it is still empty then, and the container's
-/// user cannot write to it, it is given to that user.
+/// By default an empty volume gets the content, owner and mode of the image's folder at its path. If the container's user could not write
+/// to that folder, it is given to that user.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct VolumeMountOptions {
     /// An empty volume still gets the image's files.
@@ -103,11 +102,8 @@ impl MountSource {
     pub(crate) fn attach_mode(&self) -> AttachMode {
         match self {
             Self::File(_) => AttachMode::SingleFile,
-            Self::Folder(_) | Self::VolumeWith(_, VolumeMountOptions { read_only: true, .. }) => {
-                AttachMode::ThenReadOnly
-            }
-            Self::Volume(_) | Self::VolumeWith(..) => AttachMode::Whole,
-            Self::Secrets(_) | Self::HostFolder { .. } | Self::Tmpfs { .. } => AttachMode::Whole,
+            Self::Folder(_) | Self::Volume(_, VolumeMountOptions { read_only: true, .. }) => AttachMode::ThenReadOnly,
+            Self::Volume(..) | Self::Secrets(_) | Self::HostFolder { .. } | Self::Tmpfs { .. } => AttachMode::Whole,
         }
     }
 }

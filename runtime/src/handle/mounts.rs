@@ -104,11 +104,7 @@ fn create(
             folder
         }
         MountSource::Tmpfs { size_bytes } => tmpfs(*size_bytes, "1777", (slot.first_id, slot.first_id))?,
-        MountSource::Volume(path) => {
-            attributes.userns = Some(slot.userns.as_fd());
-            open_volume(path, VolumeMountOptions::default(), target, spec)?
-        }
-        MountSource::VolumeWith(path, options) => {
+        MountSource::Volume(path, options) => {
             attributes.userns = Some(slot.userns.as_fd());
             open_volume(path, *options, target, spec)?
         }

@@ -39,7 +39,7 @@ impl OpenVolume {
         let source = if options.no_copy { None } else { image_folder(&spec.root, target)? };
         match source {
             Some(source) if !is_empty(&source)? => {
-                let staged = self.stage_copy(&source);
+                let staged = self.stage_copy(&source, (!options.read_only).then_some(&spec.user));
                 staged.and(self.finish_copy()).map_err(explain)
             }
             _ if options.read_only => Ok(()),
@@ -47,7 +47,8 @@ impl OpenVolume {
         }
     }
 
-    fn stage_copy(&self, source: &OwnedFd) -> io::Result<()> {
+    /// The copy's top folder goes to `writer` if that user could not write there otherwise.
+    fn stage_copy(&self, source: &OwnedFd, writer: Option<&User>) -> io::Result<()> {
         match rustix::fs::mkdirat(&self.root, STAGING, Mode::RWXU) {
             // An app has data under this name.
             Err(Errno::EXIST) => return Ok(()),
@@ -57,7 +58,13 @@ impl OpenVolume {
         fchown(&staging, Some(STAGING_OWNER), Some(STAGING_OWNER))?;
         // A container could change the mode until now.
         rustix::fs::fchmod(&staging, Mode::RWXU)?;
-        tree_copy::copy_tree(&path_of(source), &path_of(&staging).join(PARTIAL))?;
+        let partial = path_of(&staging).join(PARTIAL);
+        tree_copy::copy_tree(&path_of(source), &partial)?;
+        let top = fs::metadata(&partial)?;
+        if let Some(user) = writer.filter(|user| !can_write(user, &top)) {
+            rustix::fs::chmod(&partial, Mode::from_raw_mode(top.mode()) | Mode::RWXU)?;
+            std::os::unix::fs::chown(&partial, Some(user.uid), Some(user.gid))?;
+        }
         rustix::fs::syncfs(&self.root)?;
         // A running container may have written to the volume meanwhile.
         if is_empty(&self.root)? {

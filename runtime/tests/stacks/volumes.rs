@@ -28,7 +28,7 @@ fn new_volume(shell: &ShellNode, name: &str) -> PathBuf {
 
 /// Mounts the volume, and makes it the working directory.
 fn inside(spec: ContainerSpec, volume: &Path, target: &str, options: VolumeMountOptions) -> ContainerSpec {
-    let mounts = vec![mount(target, MountSource::VolumeWith(volume.into(), options))];
+    let mounts = vec![mount(target, MountSource::Volume(volume.into(), options))];
     ContainerSpec { mounts, working_dir: target.into(), ..spec }
 }
 
@@ -54,7 +54,7 @@ fn a_new_volume_looks_like_the_folder_of_the_image() {
     }
     let look = "cd /site; stat -c '%N %f %u %g %h %y' . * sub/*; cat same; ls -A";
     let expected = shell.run(&shell.spec("plain", 0), look);
-    let mounts = vec![mount("/site", MountSource::Volume(new_volume(&shell, "site")))];
+    let mounts = vec![mount("/site", MountSource::Volume(new_volume(&shell, "site"), VolumeMountOptions::default()))];
     let spec = ContainerSpec { mounts, idle: true, ..shell.spec("app", 0) };
     let pid = shell.runtime().launch(&spec).expect("launched").pid;
     assert_eq!(shell.exec(&spec, look).lines().collect::<Vec<_>>(), expected);
