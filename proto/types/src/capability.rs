@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::app::{AppSpec, ContainerOptions, Mounts, RouteTimeouts, Scale};
+use crate::app::{AppKind, AppNames, AppSpec, ContainerOptions, Mounts, ReleaseRules, RouteTimeouts, Scale};
 
 pub const AUTO_IDLE_GRACE: &str = "auto-idle-grace";
 pub const CALLERS: &str = "allow";
@@ -42,6 +42,16 @@ pub const STANDBY: &str = "standby";
 /// `OrderAction::StopAfterJob`. An agent without it would end the session on such an order.
 pub const STOP_AFTER_JOB: &str = "stop-after-job";
 pub const VOLUME_GENERATIONS: &str = "volume-generations";
+/// `kind`, `StartRun`, `ListRuns` and `StopRun`. An agent without it would restart the process of a run.
+pub const JOBS: &str = "jobs";
+/// `strategy`, `depends_on` and `before_release`.
+pub const RELEASE_RULES: &str = "release-rules";
+/// `project`, `aliases` and `all_ports`.
+pub const PROJECTS: &str = "projects";
+/// Folders and binary files, templates of secrets, and `read_only` and `copy` of volumes.
+pub const MOUNT_OPTIONS: &str = "mount-options";
+pub const SCRATCH_ON_DISK: &str = "scratch-on-disk";
+pub const FOLLOW_REDIRECTS: &str = "follow-redirects";
 
 /// What the last release without named capabilities understands. The one before it understands none of them.
 pub const BEFORE_NAMES: [&str; 11] = [
@@ -58,7 +68,13 @@ pub const BEFORE_NAMES: [&str; 11] = [
     ROUTE_TIMEOUTS,
 ];
 
-const SINCE_NAMES: [&str; 14] = [
+const SINCE_NAMES: [&str; 20] = [
+    JOBS,
+    RELEASE_RULES,
+    PROJECTS,
+    MOUNT_OPTIONS,
+    SCRATCH_ON_DISK,
+    FOLLOW_REDIRECTS,
     ATOMIC_APPLY,
     POOLS,
     REBALANCING,
@@ -76,8 +92,20 @@ const SINCE_NAMES: [&str; 14] = [
 ];
 
 /// Fields that change how a replica runs. The leader or the ingresses carry out the others.
-const OF_REPLICAS: [&str; 7] =
-    [CONTAINER_OPTIONS, CPU_LIMIT, EGRESS_RULES, MEMORY_LIMIT, MOUNTS, PROXY_PROTOCOL, STANDBY];
+const OF_REPLICAS: [&str; 12] = [
+    CONTAINER_OPTIONS,
+    CPU_LIMIT,
+    EGRESS_RULES,
+    MEMORY_LIMIT,
+    MOUNTS,
+    PROXY_PROTOCOL,
+    STANDBY,
+    JOBS,
+    PROJECTS,
+    MOUNT_OPTIONS,
+    SCRATCH_ON_DISK,
+    FOLLOW_REDIRECTS,
+];
 
 /// Returns the capabilities of this version.
 pub fn all() -> BTreeSet<String> {
@@ -115,6 +143,12 @@ impl AppSpec {
             (ROUTE_CERTIFICATES, self.has_route_certificates()),
             (ROUTE_TIMEOUTS, self.traffic.routes.iter().any(|route| route.timeouts != RouteTimeouts::default())),
             (STANDBY, self.standby().is_some()),
+            (JOBS, self.kind != AppKind::Service),
+            (RELEASE_RULES, self.release != ReleaseRules::default()),
+            (PROJECTS, self.names != AppNames::default()),
+            (MOUNT_OPTIONS, self.mounts.list_with_options().is_some()),
+            (SCRATCH_ON_DISK, self.limits.scratch_on_disk),
+            (FOLLOW_REDIRECTS, self.health.follows_redirects()),
         ];
         used.into_iter().filter_map(|(name, is_used)| is_used.then_some(name))
     }

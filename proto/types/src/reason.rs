@@ -10,6 +10,8 @@ pub const TRIAL: &str = "trial";
 pub const ROOM: &str = "room";
 /// Code of a replica that is ended because its app wants fewer.
 pub const SCALE_DOWN: &str = "scale_down";
+/// Code of a run's replica whose process has ended without a stop signal.
+pub const EXITED: &str = "exited";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Reason {

@@ -154,6 +154,9 @@ pub struct ReplicaReport {
     /// Present once it has been in standby.
     #[serde(default)]
     pub standby: Option<Box<StandbyReport>>,
+    /// Problems that do not end it, such as a full file system. At most one for each code.
+    #[serde(default)]
+    pub warnings: Vec<Reason>,
 }
 
 /// How and why a replica ended.

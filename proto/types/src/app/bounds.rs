@@ -74,6 +74,9 @@ pub const ROUTE_TIMEOUT_MS: Bounds = bounds(1_000, DAY_MS);
 /// Period over which a scaling rate is counted.
 pub const RATE_PERIOD_MS: Bounds = bounds(100, DAY_MS);
 
+pub const RUN_DEADLINE_MS: Bounds = bounds(SECOND_MS, 31 * DAY_MS);
+pub const RETRIES: Bounds = bounds(0, 1_000);
+
 /// Consecutive results of a health check.
 pub const CHECK_THRESHOLD: Bounds = bounds(1, 1_000);
 pub const CPU_TARGET_PERMILLE: Bounds = bounds(10, 1_000);

@@ -39,12 +39,23 @@ pub enum CheckAction {
     /// Runs a program in the replica. Succeeds when it exits with 0.
     Exec { command: Vec<String> },
     /// Sends a GET request to the replica. Succeeds with a status from 200 to 399.
-    Http { port: u16, path: String, headers: BTreeMap<String, String> },
+    Http {
+        port: u16,
+        path: String,
+        headers: BTreeMap<String, String>,
+        #[serde(default)]
+        follows_redirects: bool,
+    },
     /// Succeeds when the replica accepts a connection.
     Tcp { port: u16 },
 }
 
 impl HealthChecks {
+    pub fn follows_redirects(&self) -> bool {
+        let mut checks = [&self.startup, &self.liveness, &self.readiness].into_iter().flatten();
+        checks.any(|check| matches!(check.action, CheckAction::Http { follows_redirects: true, .. }))
+    }
+
     /// Returns the declared checks with their names in app files.
     pub fn checks(&self) -> impl Iterator<Item = (&'static str, &HealthCheck)> {
         let all = [("startup", &self.startup), ("liveness", &self.liveness), ("readiness", &self.readiness)];
@@ -105,7 +116,7 @@ impl CheckAction {
                     "name a program and its arguments, for example [test, -f, /ready]",
                 );
             }
-            Self::Http { port, path, headers } => {
+            Self::Http { port, path, headers, .. } => {
                 validator.require_range(bounds::PORT, &format!("{field}.http.port"), (*port).into(), number);
                 validate_request(validator, field, path, headers);
             }
@@ -215,12 +226,13 @@ mod wire {
         fn from(action: &CheckAction) -> Self {
             match action {
                 CheckAction::Exec { command } => Self::Exec(proto::ExecCheck { command: command.clone() }),
-                CheckAction::Http { port, path, headers } => {
+                CheckAction::Http { port, path, headers, follows_redirects } => {
                     let headers = headers.clone().into_iter().map(|(name, value)| proto::Header { name, value });
                     Self::Http(proto::HttpCheck {
                         port: u32::from(*port),
                         path: path.clone(),
                         headers: headers.collect(),
+                        follow_redirects: *follows_redirects,
                     })
                 }
                 CheckAction::Tcp { port } => Self::Tcp(proto::TcpCheck { port: u32::from(*port) }),
@@ -237,6 +249,7 @@ mod wire {
                 How::Http(http) => Self::Http {
                     port: port_number("http.port", http.port)?,
                     path: http.path,
+                    follows_redirects: http.follow_redirects,
                     headers: http.headers.into_iter().map(|header| (header.name, header.value)).collect(),
                 },
                 How::Tcp(tcp) => Self::Tcp { port: port_number("tcp.port", tcp.port)? },

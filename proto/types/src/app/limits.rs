@@ -24,6 +24,9 @@ pub struct ReplicaLimits {
     pub processes: u32,
     /// Size limit of the writable part of the file system. Zero: the node's default.
     pub scratch: Bytes,
+    /// That part is on the node's disk, and does not count as memory.
+    #[serde(default)]
+    pub scratch_on_disk: bool,
     /// Size limit of the stored log. Zero: the node's default.
     pub log: Bytes,
     #[serde(default)]
@@ -75,6 +78,12 @@ impl ReplicaLimits {
                 "raise it, or lower resources.memory",
             );
         }
+        validator.require(
+            !self.scratch_on_disk || !(1..1 << 20).contains(&self.scratch.0),
+            "resources.scratch",
+            "is too small for a file system on disk",
+            "use at least 1Mi",
+        );
         let rates = self.disk_rates;
         let sizes = [
             ("resources.scratch", bounds::SCRATCH_BYTES, self.scratch),
@@ -113,6 +122,7 @@ mod wire {
                 memory_limit_bytes: self.memory_limit.map(|limit| limit.0),
                 processes: self.processes,
                 scratch_bytes: self.scratch.0,
+                scratch_on_disk: self.scratch_on_disk,
                 log_bytes: self.log.0,
                 disk_rates: self.disk_rates.to_wire(),
                 ..proto::AppSpec::default()
@@ -128,6 +138,7 @@ mod wire {
                 memory_limit: spec.memory_limit_bytes.map(Bytes),
                 processes: spec.processes,
                 scratch: Bytes(spec.scratch_bytes),
+                scratch_on_disk: spec.scratch_on_disk,
                 log: Bytes(spec.log_bytes),
                 disk_rates: spec.disk_rates.unwrap_or_default().into(),
             }

@@ -7,10 +7,13 @@ pub mod access;
 pub mod bounds;
 pub mod certificates;
 pub mod container;
+pub mod files;
 pub mod health;
+pub mod jobs;
 pub mod limits;
 pub mod metrics;
 pub mod mounts;
+pub mod names;
 pub mod placement;
 pub mod request_match;
 pub mod scale;
@@ -30,9 +33,11 @@ pub use access::EgressRule;
 pub use certificates::{CertificateScope, CertificateSource};
 pub use container::{ContainerOptions, Ulimit};
 pub use health::{CheckAction, HealthCheck, HealthChecks};
+pub use jobs::{AppKind, BeforeRelease, JobSchedule, JobSpec, Overlap, ReleaseRules, RunLimits, RunOptions};
 pub use limits::{DiskRates, ReplicaLimits};
 pub use metrics::{MetricPolicy, MetricSource, MetricValue};
 pub use mounts::Mounts;
+pub use names::AppNames;
 pub use placement::{Constraint, ConstraintOperator, DisruptionBudget, Spread, WhenFull};
 pub use request_match::RequestMatch;
 pub use scale::{Autoscaling, Scale, ScalingPolicy, ScalingRate};
@@ -107,6 +112,12 @@ pub struct AppSpec {
     pub restarts: u32,
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
+    #[serde(default)]
+    pub names: AppNames,
+    #[serde(default)]
+    pub kind: AppKind,
+    #[serde(default)]
+    pub release: ReleaseRules,
 }
 
 /// What an agent does with an app's replicas while it has no connection to a leader.
@@ -153,6 +164,22 @@ impl AppSpec {
         fields.into_iter().find_map(|(field, is_used)| is_used.then_some(field))
     }
 
+    /// The same for feature level 8.
+    pub fn field_of_feature_level_8(&self) -> Option<&'static str> {
+        let fields = [
+            ("project", self.names.project.is_some()),
+            ("aliases", !self.names.aliases.is_empty()),
+            ("all_ports", self.names.all_ports),
+            ("kind", self.kind != AppKind::Service),
+            ("strategy", self.release.recreates),
+            ("depends_on", !self.release.depends_on.is_empty()),
+            ("before_release", self.release.before.is_some()),
+            ("resources.scratch_on", self.limits.scratch_on_disk),
+            ("health", self.health.follows_redirects()),
+        ];
+        fields.into_iter().find_map(|(field, is_used)| is_used.then_some(field)).or(self.mounts.list_with_options())
+    }
+
     pub fn schedule(&self) -> &[ScheduleWindow] {
         match &self.scale {
             Scale::Auto(bounds) => &bounds.schedule,
@@ -186,6 +213,12 @@ impl AppSpec {
         same_rules.limits.cpu_is_declared = self.limits.cpu_is_declared;
         same_rules.allow.clone_from(&self.allow);
         same_rules.labels.clone_from(&self.labels);
+        same_rules.names.aliases.clone_from(&self.names.aliases);
+        same_rules.release.recreates = self.release.recreates;
+        same_rules.release.depends_on.clone_from(&self.release.depends_on);
+        if let (AppKind::Job(other), Some(own)) = (&mut same_rules.kind, self.job()) {
+            other.clone_from(own);
+        }
         // Volumes grow, and secrets with a signal change, while their replicas run.
         for (other, own) in same_rules.mounts.volumes.iter_mut().zip(&self.mounts.volumes) {
             other.size_bytes = own.size_bytes;

@@ -5,12 +5,15 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::bounds::{self, is_name};
+pub use super::files::FileMount;
 use super::validate::{NAME_RULE, Validator};
 use super::{AppSpec, Scale};
 use crate::units::Bytes;
 
 pub const SECRETS_FOLDER: &str = "/run/secrets";
 pub const SECRET_SIGNALS: [&str; 5] = ["HUP", "USR1", "USR2", "WINCH", "none"];
+const PLACEHOLDER: &str = "{secret}";
+const URL_PLACEHOLDER: &str = "{secret:url}";
 pub const MAX_SECRET_BYTES: usize = 512 << 10;
 /// Each mount is a descriptor in the request to the launcher. Secrets have the same limit, counted separately.
 const MAX_MOUNTS: usize = 32;
@@ -22,16 +25,6 @@ pub struct Mounts {
     pub volumes: Vec<VolumeMount>,
     pub host_folders: Vec<HostFolder>,
     pub tmpfs: Vec<TmpfsMount>,
-}
-
-/// A read-only file.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FileMount {
-    pub path: String,
-    pub content: String,
-    pub mode: u32,
-    /// `USER[:GROUP]` of the image. Empty: the app's user.
-    pub owner: String,
 }
 
 /// A secret as a file or as a variable.
@@ -48,6 +41,9 @@ pub struct SecretMount {
     pub owner: String,
     /// One of [`SECRET_SIGNALS`]. Empty: a change replaces the replicas.
     pub signal: String,
+    /// The value of `env`, with a placeholder for the secret. Empty: the secret alone.
+    #[serde(default)]
+    pub template: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,8 +51,13 @@ pub struct VolumeMount {
     pub name: String,
     pub path: String,
     pub size_bytes: u64,
-    /// Several replicas may use it at once.
+    /// Several replicas may use it at once, also those of other apps.
     pub shared: bool,
+    #[serde(default)]
+    pub read_only: bool,
+    /// An empty volume does not get the image's files.
+    #[serde(default)]
+    pub no_copy: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,7 +88,35 @@ pub fn is_within(path: &str, folder: &str) -> bool {
     path.strip_prefix(folder.trim_end_matches('/')).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
+pub fn is_secret_template(text: &str) -> bool {
+    (text.contains(PLACEHOLDER) || text.contains(URL_PLACEHOLDER)) && !text.contains('\0')
+}
+
+/// Returns the value of a secret's variable. Placeholders within the secret itself stay as they are.
+pub fn fill_template(template: &str, secret: &str) -> String {
+    if template.is_empty() {
+        return secret.to_owned();
+    }
+    // These are the unreserved characters of RFC 3986, which mean the same in each part of a URL.
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    let encoded: String = secret.bytes().map(encode).collect();
+    template.split(PLACEHOLDER).map(|part| part.replace(URL_PLACEHOLDER, &encoded)).collect::<Vec<_>>().join(secret)
+}
+
 impl Mounts {
+    /// Returns the first list that needs [`crate::capability::MOUNT_OPTIONS`].
+    pub fn list_with_options(&self) -> Option<&'static str> {
+        let lists = [
+            ("files", self.files.iter().any(|file| !file.data.is_empty() || file.entries.is_some())),
+            ("secrets", self.secrets.iter().any(|secret| !secret.template.is_empty())),
+            ("volumes", self.volumes.iter().any(|volume| volume.read_only || volume.no_copy)),
+        ];
+        lists.into_iter().find_map(|(list, is_used)| is_used.then_some(list))
+    }
+
     pub fn has_one_writer(&self) -> bool {
         self.volumes.iter().any(|volume| !volume.shared)
     }
@@ -125,7 +154,10 @@ impl Mounts {
                 format!("is in {folder}, which Bellows provides")
             } else if let Some((other, _)) = paths[..index].iter().find(|(_, other)| other == path) {
                 format!("is also {other}")
-            } else if let Some(file) = self.files.iter().find(|file| file.path != *path && is_within(path, &file.path))
+            } else if let Some(file) = self
+                .files
+                .iter()
+                .find(|file| file.entries.is_none() && file.path != *path && is_within(path, &file.path))
             {
                 format!("is below the file {}", file.path)
             } else {
@@ -140,6 +172,9 @@ impl AppSpec {
     pub(super) fn validate_mounts(&self, validator: &mut Validator) {
         self.mounts.validate_paths(validator);
         self.validate_secrets(validator);
+        for (index, file) in self.mounts.files.iter().enumerate() {
+            file.validate(validator, &format!("files[{index}]"));
+        }
         let mut names = BTreeSet::new();
         for (index, VolumeMount { name, size_bytes, .. }) in self.mounts.volumes.iter().enumerate() {
             let field = format!("volumes[{index}]");
@@ -180,7 +215,7 @@ impl AppSpec {
             "combine some in one file",
         );
         let mut targets = BTreeSet::new();
-        for (index, SecretMount { name, file, env, signal, .. }) in self.mounts.secrets.iter().enumerate() {
+        for (index, SecretMount { name, file, env, signal, template, .. }) in self.mounts.secrets.iter().enumerate() {
             let field = format!("secrets[{index}]");
             validator.require(is_name(name), &field, format!("{name:?} is not a valid name"), NAME_RULE);
             let is_valid = match env.is_empty() {
@@ -193,6 +228,12 @@ impl AppSpec {
                 "is neither a valid file nor a valid variable",
                 "set `env` alone, or `file` with an optional `signal`",
             );
+            validator.require(
+                template.is_empty() || (!env.is_empty() && is_secret_template(template)),
+                &format!("{field}.template"),
+                "needs `env`, and a place for the secret",
+                "use for example \"postgres://app:{secret:url}@db/app\"",
+            );
             let is_unique = targets.insert((file, env)) && !self.env.contains_key(env);
             validator.require(is_unique, &field, format!("{file}{env} is set twice"), "remove one");
         }
@@ -203,23 +244,18 @@ impl AppSpec {
 mod wire {
     use bellows_proto::types as proto;
 
-    use super::{FileMount, HostFolder, Mounts, SecretMount, TmpfsMount, VolumeMount};
+    use super::{HostFolder, Mounts, SecretMount, TmpfsMount, VolumeMount};
 
     impl Mounts {
         /// Absent without mounts, so that specs from before the field existed keep their digest.
         pub(in crate::app) fn to_wire(&self) -> Option<proto::Mounts> {
             (*self != Self::default()).then(|| proto::Mounts {
-                files: self
-                    .files
-                    .iter()
-                    .cloned()
-                    .map(|FileMount { path, content, mode, owner }| proto::FileMount { path, content, mode, owner })
-                    .collect(),
+                files: self.files.iter().cloned().map(Into::into).collect(),
                 secrets: self
                     .secrets
                     .iter()
                     .cloned()
-                    .map(|SecretMount { name, version, file, env, mode, owner, signal }| proto::SecretMount {
+                    .map(|SecretMount { name, version, file, env, mode, owner, signal, template }| proto::SecretMount {
                         name,
                         version,
                         file,
@@ -227,17 +263,20 @@ mod wire {
                         mode,
                         owner,
                         signal,
+                        template,
                     })
                     .collect(),
                 volumes: self
                     .volumes
                     .iter()
                     .cloned()
-                    .map(|VolumeMount { name, path, size_bytes, shared }| proto::VolumeMount {
+                    .map(|VolumeMount { name, path, size_bytes, shared, read_only, no_copy }| proto::VolumeMount {
                         name,
                         path,
                         size_bytes,
                         shared,
+                        read_only,
+                        no_copy,
                     })
                     .collect(),
                 host_folders: self
@@ -259,15 +298,11 @@ mod wire {
     impl From<proto::Mounts> for Mounts {
         fn from(mounts: proto::Mounts) -> Self {
             Self {
-                files: mounts
-                    .files
-                    .into_iter()
-                    .map(|proto::FileMount { path, content, mode, owner }| FileMount { path, content, mode, owner })
-                    .collect(),
+                files: mounts.files.into_iter().map(Into::into).collect(),
                 secrets: mounts
                     .secrets
                     .into_iter()
-                    .map(|proto::SecretMount { name, version, file, env, mode, owner, signal }| SecretMount {
+                    .map(|proto::SecretMount { name, version, file, env, mode, owner, signal, template }| SecretMount {
                         name,
                         version,
                         file,
@@ -275,16 +310,19 @@ mod wire {
                         mode,
                         owner,
                         signal,
+                        template,
                     })
                     .collect(),
                 volumes: mounts
                     .volumes
                     .into_iter()
-                    .map(|proto::VolumeMount { name, path, size_bytes, shared }| VolumeMount {
+                    .map(|proto::VolumeMount { name, path, size_bytes, shared, read_only, no_copy }| VolumeMount {
                         name,
                         path,
                         size_bytes,
                         shared,
+                        read_only,
+                        no_copy,
                     })
                     .collect(),
                 host_folders: mounts
@@ -299,5 +337,17 @@ mod wire {
                     .collect(),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::fill_template;
+
+    #[test]
+    fn a_secret_is_put_into_its_template_once() {
+        assert_eq!(fill_template("", "a{secret}"), "a{secret}");
+        assert_eq!(fill_template("db://u:{secret:url}@db", "p@s/ß +"), "db://u:p%40s%2F%C3%9F%20%2B@db");
+        assert_eq!(fill_template("{secret},{secret},{}", "{secret:url}"), "{secret:url},{secret:url},{}");
     }
 }

@@ -1,4 +1,4 @@
-//! Recurring periods in which an app has other bounds.
+//! Cron expressions: recurring periods in which an app has other bounds, and the times of jobs.
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
@@ -7,7 +7,7 @@ use jiff::tz::{TimeZone, TimeZoneDatabase};
 use serde::{Deserialize, Serialize};
 
 use super::validate::{Validator, number};
-use super::{Autoscaling, bounds};
+use super::{Autoscaling, JobSchedule, bounds};
 use crate::time::Timestamp;
 
 pub const MAX_WINDOWS: usize = 32;
@@ -77,6 +77,27 @@ impl ScheduleWindow {
         validator.require(min <= max, field, format!("min {min} is above max {max}"), "lower min or raise max");
         let problem = "starts and ends at the same times, so it is never open";
         validator.require(self.start != self.end, field, problem, "change `start` or `end`");
+    }
+}
+
+/// The times of a job's schedule around one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScheduledTimes {
+    /// At that moment or before it.
+    pub latest: Option<Timestamp>,
+    pub next: Option<Timestamp>,
+}
+
+impl JobSchedule {
+    /// # Errors
+    /// The field that is invalid, and its problem.
+    pub fn times(&self, now: Timestamp) -> Result<ScheduledTimes, (&'static str, String)> {
+        let cron = parse_cron(&self.cron).map_err(|problem| ("cron", problem))?;
+        let now = zoned(now, find_time_zone(&self.time_zone).map_err(|problem| ("time_zone", problem))?);
+        Ok(ScheduledTimes {
+            latest: cron.find_previous_occurrence(&now, true).ok().map(timestamp),
+            next: cron.find_next_occurrence(&now, false).ok().map(timestamp),
+        })
     }
 }
 
@@ -169,6 +190,19 @@ mod tests {
             let until = at(until);
             let expected = if is_open { WindowPhase::Open { until } } else { WindowPhase::Closed { until } };
             assert_eq!(window.phase(at(now)), Ok(expected), "{window:?} at {now}");
+        }
+    }
+
+    #[test]
+    fn a_nightly_job_has_one_time_in_the_nights_when_the_clocks_change() {
+        let (cron, time_zone) = ("30 2 * * *".to_owned(), "Europe/Berlin".to_owned());
+        let schedule = JobSchedule { cron, time_zone, overlap: crate::app::Overlap::Skip, skips_missed: false };
+        for (midnight, expected) in [("2026-03-28T23:00", "2026-03-29T01:00"), ("2026-10-24T22:00", "2026-10-25T00:30")]
+        {
+            let moments = (0..36).map(|step| Timestamp(at(midnight).0 + step * 600_000));
+            let latest = moments.filter_map(|now| schedule.times(now).expect("it is valid").latest);
+            let times: std::collections::BTreeSet<_> = latest.filter(|time| *time > at(midnight)).collect();
+            assert_eq!(times, [at(expected)].into());
         }
     }
 

@@ -83,7 +83,9 @@ impl AppSpec {
 
     /// An HTTP readiness check has no side effects either, and runs at least the code that all requests share.
     fn readiness_request(&self) -> Option<WarmUpRequest> {
-        let CheckAction::Http { port, path, headers } = &self.health.readiness.as_ref()?.action else { return None };
+        let CheckAction::Http { port, path, headers, .. } = &self.health.readiness.as_ref()?.action else {
+            return None;
+        };
         let has_only_host = headers.keys().all(|name| name.eq_ignore_ascii_case("host"));
         let host = headers.values().next().cloned().unwrap_or_default();
         has_only_host.then(|| WarmUpRequest { port: *port, path: path.clone(), host })

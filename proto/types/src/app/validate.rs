@@ -96,6 +96,9 @@ impl AppSpec {
         self.validate_access(&mut validator);
         self.validate_mounts(&mut validator);
         self.validate_standby(&mut validator);
+        self.validate_kind(&mut validator);
+        self.validate_release(&mut validator);
+        self.names.validate(&mut validator);
         self.health.validate(&mut validator);
         self.security.validate(&mut validator);
         self.container.validate(&mut validator);

@@ -2,7 +2,9 @@ use bellows_proto::types as proto;
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
-use super::{AppSpec, DisconnectPolicy, EgressRule, ReplicaLimits, SecurityOptions, Traffic};
+use super::{
+    AppKind, AppNames, AppSpec, DisconnectPolicy, EgressRule, ReleaseRules, ReplicaLimits, SecurityOptions, Traffic,
+};
 use crate::ids::SpecDigest;
 use crate::units::Millis;
 use crate::wire::{InvalidField, convert_all, required};
@@ -96,6 +98,13 @@ impl From<&AppSpec> for proto::AppSpec {
                 .collect(),
             restarts: spec.restarts,
             labels: spec.labels.clone(),
+            project: spec.names.project.clone().unwrap_or_default(),
+            aliases: spec.names.aliases.clone(),
+            all_ports: spec.names.all_ports,
+            kind: spec.kind.to_wire(),
+            recreate: spec.release.recreates,
+            depends_on: spec.release.depends_on.clone(),
+            before_release: spec.release.before.clone().map(Into::into),
             ..spec.limits.to_wire()
         }
     }
@@ -144,6 +153,13 @@ impl TryFrom<proto::AppSpec> for AppSpec {
                 .collect(),
             restarts: spec.restarts,
             labels: spec.labels,
+            names: AppNames::from_wire(spec.project, spec.aliases, spec.all_ports),
+            kind: AppKind::from_wire(spec.kind)?,
+            release: ReleaseRules {
+                recreates: spec.recreate,
+                depends_on: spec.depends_on,
+                before: spec.before_release.map(Into::into),
+            },
         })
     }
 }

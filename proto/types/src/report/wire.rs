@@ -12,6 +12,8 @@ const MAX_REPLICAS: usize = 100_000;
 /// Orders rejected in one message: no more than the leader sends in one batch.
 const MAX_REJECTED: usize = 100_000;
 const MAX_ADDRESS_BYTES: usize = 256;
+/// More than there are kinds of warnings.
+const MAX_WARNINGS: usize = 8;
 
 impl AgentReport {
     pub fn into_wire(self, session: SessionId) -> node::Report {
@@ -94,6 +96,7 @@ impl From<ReplicaReport> for node::ReplicaReport {
             connections: report.connections,
             unhealthy: report.failing_check,
             oom_kills: report.oom_kills,
+            warnings: report.warnings.iter().map(Into::into).collect(),
             busy_mark: report.busy_mark,
             unanswered: report.unanswered,
             lost_readiness: report.lost_readiness,
@@ -137,6 +140,7 @@ impl TryFrom<node::ReplicaReport> for ReplicaReport {
             connections: report.connections,
             failing_check: truncated(report.unhealthy),
             oom_kills: report.oom_kills,
+            warnings: report.warnings.into_iter().take(MAX_WARNINGS).map(|warning| Some(warning).into()).collect(),
             busy_mark: report.busy_mark,
             unanswered: report.unanswered,
             lost_readiness: report.lost_readiness,
