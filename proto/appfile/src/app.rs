@@ -12,16 +12,17 @@ use super::collections::{MAX_ITEMS, VARIABLES, words};
 use super::scalars::{NOT_BLANK, duration, name, non_empty_text};
 use super::value_format::ValueFormat;
 use super::yaml::{Position, YamlNode};
-use super::{container, health, mounts, placement, policy, ports, print, resources, security, traffic};
+use super::{container, health, jobs, mounts, placement, policy, ports, print, resources, security, traffic};
 
 const DESCRIPTION: &str =
     "A Bellows app. It has at most 256 KiB, each list and mapping at most 1,024 elements, an app file at most 4 MiB";
 
 /// Fields that are missing here are printed at the position at which they are added.
-const PRINT_ORDER: &str = "name tenant labels image command args env replicas policy resources \
+const PRINT_ORDER: &str = "name tenant project kind labels image command args env schedule retries deadline replicas policy resources \
     user workdir hostname read_only init shm_size ulimits sysctls security \
-    ports routes concurrency hold slow_start allow egress files secrets volumes host_folders tmpfs \
-    health constraints spread max_per_node priority disruption_budget stop_grace drain_deadline min_ready rollback_after when_cut_off";
+    ports all_ports aliases routes concurrency hold slow_start allow egress files secrets volumes host_folders tmpfs \
+    health constraints spread max_per_node priority disruption_budget stop_grace drain_deadline \
+    depends_on before_release strategy min_ready rollback_after when_cut_off";
 
 thread_local! {
     /// The format of one document.
@@ -63,11 +64,13 @@ fn format() -> ValueFormat<AppSpec> {
     policy::add_fields(&mut app);
     traffic::add_fields(&mut app);
     security::add_fields(&mut app);
+    jobs::add_fields(&mut app);
     app.print_style(print::DOCUMENT);
     app.print_order(|_| PRINT_ORDER.split_whitespace().collect());
     app.build()
         .with_schema(json!({ "title": "App", "description": DESCRIPTION }))
         .with_schema(policy::app_schema_rules())
+        .with_schema(jobs::app_schema_rules())
 }
 
 fn add_program_fields(app: &mut BlockFormat<AppSpec>) {
@@ -78,6 +81,8 @@ fn add_program_fields(app: &mut BlockFormat<AppSpec>) {
     app.field("tenant", name(), |app| &mut app.tenant)
         .default(String::new())
         .describe("Tenant that owns the app [default: the value of --tenant]");
+    app.field("project", name(), |app| &mut app.project)
+        .describe("Group of apps within the tenant that have their own `aliases`");
     app.dependent_field("image", image, |app| &mut app.image)
         .required_or("web:1.2", String::new())
         .describe("Image in a registry, or name or digest of one that was loaded with `bellows image load`");

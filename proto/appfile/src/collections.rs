@@ -36,7 +36,7 @@ pub fn short_list<V: 'static>(expected: &'static str, item: ValueFormat<V>, most
         .with_schema(json!({ "maxItems": most }))
 }
 
-fn styled_list<V: 'static>(style: BlockStyle, expected: &'static str, item: ValueFormat<V>) -> ValueFormat<Vec<V>> {
+pub fn styled_list<V: 'static>(style: BlockStyle, expected: &'static str, item: ValueFormat<V>) -> ValueFormat<Vec<V>> {
     let schema = json!({ "type": "array", "items": item.schema() });
     let reader = Rc::new(item);
     let printer = Rc::clone(&reader);

@@ -3,7 +3,7 @@
 use super::yaml::{Position, YamlNode, YamlValue};
 
 /// Fields of Docker Compose and Kubernetes, and what to use instead.
-const FIELDS: [(&str, &str); 25] = [
+const FIELDS: [(&str, &str); 24] = [
     ("volume_mounts", VOLUMES),
     ("mounts", VOLUMES),
     ("environment", "use `env`"),
@@ -11,8 +11,7 @@ const FIELDS: [(&str, &str); 25] = [
     ("entrypoint", "use `command`"),
     ("healthcheck", "use `health`, for example `health: {liveness: {tcp: 8080}}`"),
     ("container_name", "use `name`"),
-    ("restart", "remove it: Bellows always restarts an app that exits"),
-    ("depends_on", "remove it: apps start independently and must retry their connections"),
+    ("restart", "remove it: Bellows always restarts an app that exits, unless it has `kind: job`"),
     ("networks", "remove it: the apps of a tenant reach each other by name"),
     ("build", "build the image first, then load it with `bellows image load`"),
     ("deploy", "use `replicas`, `policy` and `resources`"),

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::block_format::BlockFormat;
 use super::collections::{TextMap, VARIABLES, words};
-use super::scalars::{duration, integer, port_number, text};
+use super::scalars::{boolean, duration, integer, port_number, text};
 use super::value_format::ValueFormat;
 use super::yaml::shorten;
 use super::{print, schema};
@@ -121,6 +121,9 @@ fn http() -> ValueFormat<HttpCheck> {
         .default("/".to_owned())
         .describe("Path and query [default: {}]");
     block.field("headers", headers(), |http| &mut http.headers).describe("Additional headers");
+    block
+        .field("follow_redirects", boolean(), |http| &mut http.follow_redirects)
+        .describe("Whether the page decides that a redirect to the same host leads to [default: false]");
     block.build().named("HttpRequest", "An HTTP request to the replica")
 }
 

@@ -37,8 +37,11 @@ mod block;
 mod block_format;
 mod collections;
 mod container;
+mod file_sources;
+mod files;
 mod foreign;
 mod health;
+mod jobs;
 mod metrics;
 mod mounts;
 mod placement;
@@ -48,6 +51,7 @@ mod ports;
 mod print;
 mod resources;
 mod routes;
+pub mod saved_text;
 mod scalars;
 mod schedule;
 mod schema;
@@ -96,7 +100,11 @@ pub fn parse(file: &str, text: &str, tenant: &str) -> Result<Vec<AppSpec>, Vec<P
 
 /// Prints a spec as an app file that means the same. What the controller has added is in comments.
 pub fn to_app_file(spec: &AppSpec) -> String {
-    app::FORMAT.with(|format| format.print(spec))
+    let mut spec = spec.clone();
+    for port in spec.ports.iter_mut().filter(|port| spec.ports_without_protocol.contains(&port.port)) {
+        port.set_protocol(bellows_proto::types::port::Protocol::Unspecified);
+    }
+    app::FORMAT.with(|format| format.print(&spec))
 }
 
 /// Returns the JSON Schema of one document of an app file.

@@ -1,30 +1,26 @@
 //! `files`, `secrets`, `volumes`, `host_folders` and `tmpfs`.
 
-use std::io::Read;
-
-use bellows_proto::types::{AppSpec, FileMount, HostFolder, Mounts, SecretMount, TmpfsMount, VolumeMount};
+use bellows_proto::types::{AppSpec, HostFolder, Mounts, SecretMount, TmpfsMount, VolumeMount};
 use bellows_types::app::bounds;
-use bellows_types::app::mounts::{SECRET_SIGNALS, is_file_name, is_mount_path};
+use bellows_types::app::mounts::{SECRET_SIGNALS, is_file_name, is_secret_template};
 use serde_json::json;
 
-use super::block::{Block, Field, Problems};
+use super::block::{Block, Problems};
 use super::block_format::BlockFormat;
 use super::collections::long_list;
 use super::container::user;
-use super::scalars::{NOT_BLANK, boolean, expect, keyword, name, non_empty_text, read_text, scalar, size, text};
+use super::files::{OWNER, PATH, file, mode, path};
+use super::scalars::{NOT_BLANK, boolean, expect, keyword, name, non_empty_text, size, text};
 use super::value_format::ValueFormat;
 use super::yaml::YamlValue;
-use super::{print, schema};
 
-/// An app has at most 256 KiB with its files.
-const MAX_FILE_BYTES: usize = 250 << 10;
+/// Enough for a small database beside the 1 GiB that PostgreSQL allows its log.
+const DEFAULT_VOLUME_BYTES: u64 = 4 << 30;
 const SECRET_MODE: u32 = 0o400;
-const PATH: &str = "Path in the replica";
-const OWNER: &str = "Owner of the file [default: the app's user]";
 
 pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
     app.field("files", long_list("a list of files", file()), |app| &mut mounts(app).files)
-        .describe("Configuration files");
+        .describe("Read-only files and folders");
     app.field("secrets", long_list("a list, for example [db-password]", secret()), |app| &mut mounts(app).secrets)
         .describe("Secrets, as files in /run/secrets or as variables");
     app.field("volumes", long_list("a list of volumes", volume()), |app| &mut mounts(app).volumes)
@@ -38,48 +34,6 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
 
 fn mounts(app: &mut AppSpec) -> &mut Mounts {
     app.mounts.get_or_insert_default()
-}
-
-fn file() -> ValueFormat<FileMount> {
-    const SOURCES: [&str; 2] = ["content", "from"];
-    let mut block =
-        BlockFormat::<FileMount>::new("fields, for example {path: /etc/nginx/nginx.conf, from: nginx.conf}");
-    block.field("path", path(), |file| &mut file.path).required("/etc/app.conf").describe(PATH);
-    block
-        .field("content", scalar().map_printed(|text, _| print::text_lines(text)), |file| &mut file.content)
-        .default(String::new())
-        .describe("Its text");
-    // The spec has only the text, which is printed as `content`.
-    block
-        .mapped_field("from", non_empty_text(NOT_BLANK).check(read_file), |_| None, |file, text| file.content = text)
-        .describe("File with its text, relative to the app file");
-    block.field("mode", mode(), |file| &mut file.mode).default(0o444).describe("Octal permissions [default: {}]");
-    block.field("owner", user(), |file| &mut file.owner).describe(OWNER);
-    block.rule(|_, block, problems| {
-        if block.count(&SOURCES) != 1 {
-            block.reject::<()>(problems, "needs exactly one of `content` and `from`");
-        }
-    });
-    block.print_style(print::ITEM_LINES);
-    block.print_order(|_| vec!["mode", "owner", "content"]);
-    block
-        .build()
-        .with_schema(json!({ "oneOf": schema::each_required(&SOURCES) }))
-        .named("File", "A read-only text file; a change is a new revision")
-}
-
-fn read_file(path: String, field: &Field<'_>, problems: &mut Problems<'_>) -> Option<String> {
-    let (path, mut bytes) = (problems.folder().join(path), Vec::new());
-    let read = std::fs::File::open(&path).and_then(|file| file.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes));
-    let problem = match read.map(|length| (length, String::from_utf8(bytes))) {
-        Ok((..=MAX_FILE_BYTES, Ok(text))) if !text.contains('\0') => return Some(text),
-        Ok((..=MAX_FILE_BYTES, _)) => {
-            "it is not UTF-8 text; convert it, or put it into the image or a secret".to_owned()
-        }
-        Ok(_) => "it is larger than 250 KiB; put it into the image".to_owned(),
-        Err(error) => format!("{error}; the path is relative to the app file"),
-    };
-    field.reject(problems, format!("cannot read {}: {problem}", path.display()))
 }
 
 fn secret() -> ValueFormat<SecretMount> {
@@ -109,6 +63,11 @@ fn secret() -> ValueFormat<SecretMount> {
     block.field("signal", signal(), |secret| &mut secret.signal).describe(
         "HUP, USR1, USR2, WINCH or none: a change replaces the file and sends this [default: it replaces the replicas]",
     );
+    let template = text(r"\{secret(:url)?\}")
+        .only(is_secret_template, "has no place for the secret; add {secret} or {secret:url}");
+    block
+        .field("template", template, |secret| &mut secret.template)
+        .describe("Value of `env`, in which `{secret}` stands for the secret, or `{secret:url}` within a URL");
     block.rule(file_or_variable);
     block.print_order(|_| vec!["file", "env", "owner", "signal", "mode"]);
 
@@ -118,7 +77,10 @@ fn secret() -> ValueFormat<SecretMount> {
     );
     block
         .build()
-        .with_schema(json!({ "dependentSchemas": { "env": { "maxProperties": 2 } } }))
+        .with_schema(json!({ "dependentSchemas": {
+            "env": { "propertyNames": { "enum": ["name", "env", "template"] } },
+            "template": { "required": ["env"] },
+        } }))
         .named("SecretFields", "A secret")
         .or_short(|value| !matches!(value, YamlValue::Map(_)), only_name)
         .map_printed(|secret, fields| format!("{fields} # version {}", secret.version))
@@ -131,6 +93,8 @@ fn file_or_variable(secret: &mut SecretMount, block: &Block<'_>, problems: &mut 
             let message = format!("`{other}` is for files, but `env` makes it a variable; remove one of them");
             block.reject::<()>(problems, message);
         }
+    } else if block.has("template") {
+        block.reject::<()>(problems, "`template` is the value of a variable; name that with `env`");
     } else if secret.file.is_empty() {
         secret.file.clone_from(&secret.name);
     }
@@ -147,11 +111,17 @@ fn volume() -> ValueFormat<VolumeMount> {
     block.field("path", path(), |volume| &mut volume.path).required("/data").describe(PATH);
     block
         .field("size", size(bounds::VOLUME_BYTES, "10Gi"), |volume| &mut volume.size_bytes)
-        .required("10Gi")
-        .describe("Size, reserved on the disk; it can grow, but never shrinks");
+        .default(DEFAULT_VOLUME_BYTES)
+        .describe("Size, reserved on the disk; it can grow, but never shrinks [default: {}]");
     block
         .field("shared", boolean(), |volume| &mut volume.shared)
-        .describe("Whether several replicas of the app may use it at once [default: false]");
+        .describe("Whether several replicas, also of other apps, may use it at once [default: false]");
+    block
+        .field("read_only", boolean(), |volume| &mut volume.read_only)
+        .describe("Keeps this app from changing it [default: false]");
+    block
+        .field("copy", boolean().convert(|copy| !copy, |no_copy| !no_copy), |volume| &mut volume.no_copy)
+        .describe("Whether an empty volume gets the files that the image has at `path` [default: true]");
     block.build().named("Volume", "Storage on one node that outlives replicas")
 }
 
@@ -173,23 +143,4 @@ fn tmpfs() -> ValueFormat<TmpfsMount> {
         .default(64 << 20)
         .describe("Size limit [default: {}]");
     block.build().named("Tmpfs", "An empty folder that counts as the replica's memory")
-}
-
-fn path() -> ValueFormat<String> {
-    text(r"^(/(?!\.\.?(/|$))[^/]{1,255})+$")
-        .check(expect(is_mount_path, "an absolute path without `.`, `..` and a final slash, for example /srv/data"))
-}
-
-/// The digits are octal, with or without quotes.
-fn mode() -> ValueFormat<u32> {
-    ValueFormat::new(
-        |field, problems| {
-            let mode = u32::from_str_radix(read_text(field, problems)?.trim_start_matches("0o"), 8);
-            mode.ok()
-                .filter(|mode| *mode <= 0o777)
-                .or_else(|| field.expected(problems, "octal permissions, for example \"0644\""))
-        },
-        |mode| format!("\"{mode:04o}\""),
-        scalar().schema(),
-    )
 }

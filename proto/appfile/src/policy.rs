@@ -31,7 +31,9 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
     app.mapped_field(
         "replicas",
         replicas(),
-        |app| if let Some(Scale::Replicas(replicas)) = app.scale { Some(replicas) } else { None },
+        |app| {
+            if let (Some(Scale::Replicas(replicas)), None) = (&app.scale, &app.kind) { Some(*replicas) } else { None }
+        },
         |app, replicas| app.scale = Some(Scale::Replicas(replicas)),
     )
     .default(1)

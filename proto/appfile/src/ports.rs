@@ -1,21 +1,39 @@
-//! The list `ports`.
+//! `ports`, `all_ports` and `aliases`.
 
 use bellows_proto::types::port::Protocol;
 use bellows_proto::types::{AppSpec, Port};
+use bellows_types::app::names::{MAX_ALIASES, is_alias, is_well_known_tcp_port};
 
 use super::block::{Field, Problems};
 use super::block_format::BlockFormat;
-use super::collections::long_list;
-use super::scalars::{boolean, keyword, name, port_number};
+use super::collections::{long_list, short_list};
+use super::scalars::{boolean, keyword, name, port_number, text};
 use super::value_format::ValueFormat;
 use super::yaml::YamlValue;
-
-const DEFAULT_PROTOCOL: Protocol = Protocol::Http;
 
 pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
     let ports = long_list("a list, for example [8080] or `- {name: web, port: 8080, protocol: http}`", port());
     app.field("ports", ports.check(report_duplicates), |app| &mut app.ports)
         .describe("Ports on which the app listens; a replica is ready when the first one accepts connections");
+    app.rule(|app, _, _| set_default_protocols(app));
+    app.field("all_ports", boolean(), |app| &mut app.all_ports)
+        .describe("Whether the apps of its project reach all other ports too, by TCP [default: false]");
+    let alias = text(r"^(?!localhost$)(?=.{1,253}$)[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*$").only(
+        is_alias,
+        "cannot be a host name of an app; use a-z, 0-9, dashes, underscores and dots, and not localhost",
+    );
+    app.field("aliases", short_list("a list of host names, for example [db]", alias, MAX_ALIASES), |app| {
+        &mut app.aliases
+    })
+    .describe("Further host names by which the apps of its project reach it");
+}
+
+/// The controller changes well-known ports to TCP, because only it knows whether the app has them as HTTP already.
+fn set_default_protocols(app: &mut AppSpec) {
+    for port in app.ports.iter_mut().filter(|port| port.protocol() == Protocol::Unspecified) {
+        port.set_protocol(Protocol::Http);
+        app.ports_without_protocol.extend(Some(port.port).filter(|number| is_well_known_tcp_port(*number)));
+    }
 }
 
 /// Keeps the ports, so that routes to them are not reported too.
@@ -41,13 +59,11 @@ fn port() -> ValueFormat<Port> {
         .describe("Port on which the app listens in its replica");
     block
         .field("protocol", protocol(), |port| &mut port.protocol)
-        .default(DEFAULT_PROTOCOL.into())
-        .describe("Protocol of the port [default: {}]");
+        .describe("Protocol of the port [default: tcp for the usual ports of databases and brokers, otherwise http]");
     block
         .field("proxy_protocol", boolean(), |port| &mut port.proxy_protocol)
         .describe("Whether TCP connections begin with a PROXY protocol v2 header [default: false]");
-    let number = port_number()
-        .convert(|port| Port { port, protocol: DEFAULT_PROTOCOL.into(), ..Port::default() }, |port| port.port);
+    let number = port_number().convert(|port| Port { port, ..Port::default() }, |port| port.port);
     block
         .build()
         .named("PortFields", "A port")

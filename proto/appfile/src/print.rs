@@ -22,6 +22,8 @@ pub const ITEM_LINES: BlockStyle = BlockStyle { open: "", separator: "\n    ", c
 pub const LIST_ONE_LINE: BlockStyle = BlockStyle { open: "[", separator: ", ", close: "]" };
 /// One line for each item. Only for the value of a top-level field.
 pub const LIST_LINES: BlockStyle = BlockStyle { open: "\n  - ", separator: "\n  - ", close: "" };
+/// One line for each item. Only for a field of [`ITEM_LINES`].
+pub const ITEM_LIST_LINES: BlockStyle = BlockStyle { open: "\n      - ", separator: "\n      - ", close: "" };
 
 /// Leaves out fields with an empty value.
 pub fn block(style: BlockStyle, fields: impl IntoIterator<Item = (impl Display, String)>) -> String {

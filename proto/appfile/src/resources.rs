@@ -4,9 +4,12 @@ use bellows_proto::types::{AppSpec, DiskRates, Resources};
 use bellows_types::app::{ReplicaLimits, bounds};
 
 use super::block_format::BlockFormat;
-use super::scalars::{cpu, integer, size};
+use super::scalars::{cpu, integer, keyword, size};
 use super::schema;
 use super::value_format::ValueFormat;
+
+/// It is a limit, and takes no space until it is used.
+const DEFAULT_SCRATCH_ON_DISK: u64 = 10 << 30;
 
 pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
     let mut block = BlockFormat::new("fields, for example `cpu: 250m`");
@@ -21,7 +24,15 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
         .field("scratch", size(bounds::SCRATCH_BYTES, "64Mi"), |app| &mut app.scratch_bytes)
         .default(64 << 20)
         .omit_zero()
-        .describe("Size of the files that a replica writes [default: {}]");
+        .describe("Size of the files that a replica writes [default: {} in memory, 10Gi on disk]");
+    block
+        .field("scratch_on", keyword(&[("memory", false), ("disk", true)]), |app| &mut app.scratch_on_disk)
+        .describe("Where these files are kept; in memory they count towards its limit [default: memory]");
+    block.rule(|app, block, _| {
+        if app.scratch_on_disk && !block.has("scratch") {
+            app.scratch_bytes = DEFAULT_SCRATCH_ON_DISK;
+        }
+    });
     block
         .field("log", size(bounds::LOG_BYTES, "16Mi"), |app| &mut app.log_bytes)
         .default(16 << 20)
@@ -34,7 +45,7 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
         .field("io", disk_rates().optional(), |app| &mut app.disk_rates)
         .describe("Limits of disk access per second [default: no limits]");
     block.print_order(|_| {
-        vec!["cpu", "cpu_limit", "cpu_weight", "memory", "memory_limit", "processes", "scratch", "log"]
+        vec!["cpu", "cpu_limit", "cpu_weight", "memory", "memory_limit", "processes", "scratch", "scratch_on", "log"]
     });
     app.group("resources", block, |fields| {
         schema::described(

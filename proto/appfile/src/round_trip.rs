@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use super::mutations::{pointers, valid_documents, variants};
 use super::{parse, schema, to_app_file};
 
-/// Printed under another name, because the spec has only the file's text.
-const NOT_PRINTED: [&str; 1] = ["File.from"];
+/// Not printed, because the spec has only the file's content.
+const NOT_PRINTED: [&str; 2] = ["File.binary", "File.from"];
 
 /// Returns documents that together have every field with a value that is printed.
 fn examples() -> Vec<Value> {
@@ -29,11 +29,26 @@ fn examples() -> Vec<Value> {
         "secrets": [{ "name": "key", "owner": "postgres", "mode": "0440" }],
         "host_folders": [{ "source": "/srv", "path": "/srv", "writable": true }],
     });
+    let in_project = json!({
+        "name": "shop-web", "project": "shop", "image": "web", "aliases": ["web", "web_1.local"], "all_ports": true,
+        "strategy": "recreate", "depends_on": ["shop-db"], "resources": { "scratch_on": "disk" },
+        "before_release": { "command": ["manage"], "args": ["migrate"], "retries": 2, "deadline": "10m" },
+        "health": { "readiness": { "http": { "port": 80, "follow_redirects": true } } },
+        "secrets": [{ "name": "password", "env": "URL", "template": "db://app:{secret:url}@db" }],
+        "volumes": [{ "name": "static", "path": "/static", "read_only": true, "copy": false }],
+        "files": [{ "path": "/icon", "base64": "AP8=" }, { "path": "/empty", "entries": [] }, { "path": "/site", "entries": [
+            { "path": "a" }, { "path": "a/text", "content": "" }, { "path": "b", "base64": "AP8=" }, { "path": "c", "link": "a" },
+        ] }],
+    });
+    let nightly = json!({
+        "name": "nightly", "kind": "job", "image": "web", "retries": 3, "deadline": "1h",
+        "schedule": { "cron": "0 3 * * *", "time_zone": "Europe/Berlin", "overlap": "replace", "missed": "skip" },
+    });
     let mut examples = valid_documents();
     let signals = include_str!("../../../deploy/config/signals.yaml");
     let files =
         [everything, demand, signals].map(|file| serde_saphyr::from_str(file).expect("the example file is YAML"));
-    examples.extend(files.into_iter().chain([rest]));
+    examples.extend(files.into_iter().chain([rest, in_project, nightly]));
     examples
 }
 
@@ -112,6 +127,7 @@ fn printed_files_keep_their_layout() {
 /// Removes what a printed file does not show: whether the default memory was written out, and blocks without fields.
 fn normalized(mut spec: AppSpec) -> AppSpec {
     spec.default_memory = false;
+    spec.ports_without_protocol.clear();
     spec.disk_rates.take_if(|rates| *rates == DiskRates::default());
     spec.security.take_if(|security| *security == Confinement::default());
     for route in &mut spec.routes {

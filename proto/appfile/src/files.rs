@@ -1,0 +1,189 @@
+//! The items of `files`.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bellows_proto::types::folder_entry::Content;
+use bellows_proto::types::{FileMount, Folder, FolderEntry};
+use bellows_types::app::files::is_entry_path;
+use bellows_types::app::mounts::is_mount_path;
+use serde_json::json;
+
+use super::block::{Block, Problems};
+use super::block_format::BlockFormat;
+use super::collections::styled_list;
+use super::container::user;
+use super::file_sources::{self, EXECUTABLE_MODE, FILE_MODE, as_text};
+use super::scalars::{NOT_BLANK, boolean, expect, non_empty_text, read_text, scalar, text};
+use super::value_format::ValueFormat;
+use super::{print, schema};
+
+pub const PATH: &str = "Path in the replica";
+pub const OWNER: &str = "Owner of the file [default: the app's user]";
+const SOURCES: [&str; 4] = ["content", "from", "base64", "entries"];
+
+/// An item as it is written. The spec has only the content, so the other two fields are never printed.
+#[derive(Clone, Default)]
+struct FileItem {
+    mount: FileMount,
+    from: String,
+    is_binary: bool,
+}
+
+pub fn file() -> ValueFormat<FileMount> {
+    let mut block = BlockFormat::<FileItem>::new("fields, for example {path: /etc/nginx/nginx.conf, from: nginx.conf}");
+    block.field("path", path(), |item| &mut item.mount.path).required("/etc/app.conf").describe(PATH);
+    block
+        .mapped_field(
+            "content",
+            scalar().map_printed(|text, _| print::text_lines(text)),
+            |FileItem { mount, .. }| (mount.data.is_empty() && mount.folder.is_none()).then(|| mount.content.clone()),
+            |item, text| item.mount.content = text,
+        )
+        .describe("Its text");
+    block
+        .field("from", non_empty_text(NOT_BLANK), |item| &mut item.from)
+        .describe("File or folder to copy, relative to the app file");
+    block
+        .field("binary", boolean(), |item| &mut item.is_binary)
+        .describe("Copies text byte for byte, also byte order marks and line ends [default: false]");
+    block
+        .field("mode", mode(), |item| &mut item.mount.mode)
+        .default(FILE_MODE)
+        .describe("Octal permissions [default: {}, or 0555 for a folder or an executable file]");
+    block.field("owner", user(), |item| &mut item.mount.owner).describe(OWNER);
+    block
+        .mapped_field(
+            "base64",
+            bytes(),
+            |item| Some(item.mount.data.clone()),
+            |item, data| file_sources::set_bytes(&mut item.mount, data),
+        )
+        .omit_zero()
+        .describe("Its bytes");
+    block
+        .field("entries", folder().optional(), |item| &mut item.mount.folder)
+        .describe("Content of a folder; each folder comes before what it contains");
+    block.rule(complete);
+    block.print_style(print::ITEM_LINES);
+    block.print_order(|_| vec!["mode", "owner", "content"]);
+    block
+        .build()
+        .convert(|item| item.mount, |mount: &FileMount| FileItem { mount: mount.clone(), ..FileItem::default() })
+        .with_schema(json!({ "oneOf": schema::each_required(&SOURCES) }))
+        .named("File", "A read-only file or folder; a change is a new revision")
+}
+
+/// Reads the source, and sets the mode that depends on it.
+fn complete(FileItem { mount, from, is_binary }: &mut FileItem, block: &Block<'_>, problems: &mut Problems<'_>) {
+    if block.count(&SOURCES) != 1 {
+        block.reject::<()>(problems, "needs exactly one of `content`, `from`, `base64` and `entries`");
+    }
+    let declared_mode = block.has("mode").then_some(mount.mode);
+    if mount.folder.is_some() {
+        mount.mode = declared_mode.unwrap_or(EXECUTABLE_MODE);
+    }
+    if from.is_empty() {
+        return;
+    }
+    let source = problems.folder().join(from);
+    match file_sources::read(&source, &mount.path, *is_binary) {
+        Ok(read) => *mount = FileMount { mode: declared_mode.unwrap_or(read.mode), owner: mount.owner.clone(), ..read },
+        Err(error) => {
+            let message = format!("cannot read {}: {error}", source.display());
+            problems.add(block.position_of("from"), &block.path_of("from"), message);
+        }
+    }
+}
+
+fn folder() -> ValueFormat<Folder> {
+    styled_list(print::ITEM_LIST_LINES, "a list, for example [{path: app.conf, content: text}]", entry())
+        .map_printed(|entries, printed| if entries.is_empty() { "[]".to_owned() } else { printed })
+        .convert(|entries| Folder { entries }, |folder| folder.entries.clone())
+}
+
+fn entry() -> ValueFormat<FolderEntry> {
+    const KINDS: [&str; 3] = ["content", "base64", "link"];
+    let relative = text(r"^(?!\.\.?(/|$))[^/]{1,255}(/(?!\.\.?(/|$))[^/]{1,255})*$")
+        .check(expect(is_entry_path, "a relative path without `.` and `..`, for example conf.d/app.conf"));
+    let set_data = |entry: &mut FolderEntry, data| entry.content = Some(Content::Data(data));
+    let mut block = BlockFormat::<FolderEntry>::new("fields, for example {path: app.conf, content: text}");
+    block
+        .field("path", relative, |entry| &mut entry.path)
+        .required("app.conf")
+        .describe("Path within the folder; an entry without content is a folder");
+    block
+        .field("mode", mode(), |entry| &mut entry.mode)
+        .default(FILE_MODE)
+        .describe("Octal permissions [default: {}, or 0555 for a folder]");
+    block
+        .mapped_field(
+            "content",
+            scalar(),
+            |entry| as_text(data_of(entry)?).map(str::to_owned),
+            move |entry, text| set_data(entry, text.into_bytes()),
+        )
+        .describe("Its text");
+    block
+        .mapped_field(
+            "base64",
+            bytes(),
+            |entry| data_of(entry).filter(|data| as_text(data).is_none()).cloned(),
+            set_data,
+        )
+        .describe("Its bytes");
+    block
+        .mapped_field(
+            "link",
+            non_empty_text(NOT_BLANK),
+            |entry| if let Some(Content::Link(target)) = &entry.content { Some(target.clone()) } else { None },
+            |entry, target| entry.content = Some(Content::Link(target)),
+        )
+        .describe("Target of a symbolic link");
+    block.rule(|entry, block, problems| {
+        if block.count(&KINDS) > 1 {
+            block.reject::<()>(problems, "can have only one of `content`, `base64` and `link`");
+        }
+        if entry.content.is_none() && !block.has("mode") {
+            entry.mode = EXECUTABLE_MODE;
+        }
+    });
+    let any_kind = schema::each_required(&KINDS);
+    block
+        .build()
+        .with_schema(json!({ "if": { "anyOf": any_kind }, "then": { "oneOf": any_kind } }))
+        .named("FolderEntry", "A file, folder or link in a folder")
+}
+
+fn data_of(entry: &FolderEntry) -> Option<&Vec<u8>> {
+    if let Some(Content::Data(data)) = &entry.content { Some(data) } else { None }
+}
+
+fn bytes() -> ValueFormat<Vec<u8>> {
+    ValueFormat::new(
+        |field, problems| {
+            let text: String = read_text(field, problems)?.split_whitespace().collect();
+            STANDARD.decode(text).ok().or_else(|| field.expected(problems, "bytes in Base64, for example AAEC"))
+        },
+        |bytes| print::text(&STANDARD.encode(bytes)),
+        scalar().schema(),
+    )
+}
+
+pub fn path() -> ValueFormat<String> {
+    text(r"^(/(?!\.\.?(/|$))[^/]{1,255})+$")
+        .check(expect(is_mount_path, "an absolute path without `.`, `..` and a final slash, for example /srv/data"))
+}
+
+/// The digits are octal, with or without quotes.
+pub fn mode() -> ValueFormat<u32> {
+    ValueFormat::new(
+        |field, problems| {
+            let mode = u32::from_str_radix(read_text(field, problems)?.trim_start_matches("0o"), 8);
+            mode.ok()
+                .filter(|mode| *mode <= 0o777)
+                .or_else(|| field.expected(problems, "octal permissions, for example \"0644\""))
+        },
+        |mode| format!("\"{mode:04o}\""),
+        scalar().schema(),
+    )
+}

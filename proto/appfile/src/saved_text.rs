@@ -1,0 +1,72 @@
+//! Reads text as editors and shells save it: with a byte order mark, in UTF-16, or with the line ends of Windows.
+
+/// Returns the text without a byte order mark. `None` for binary data and for other encodings.
+pub fn decode(bytes: &[u8]) -> Option<String> {
+    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        let (pairs, []) = rest.as_chunks::<2>() else { return None };
+        char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect::<Result<String, _>>().ok()
+    };
+    let text = match bytes {
+        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xEF, 0xBB, 0xBF, rest @ ..] | rest => str::from_utf8(rest).ok().map(str::to_owned),
+    };
+    text.filter(|text| !text.contains('\0'))
+}
+
+/// Drops the line ends after a single line, which is a password. Longer texts, such as keys, need theirs.
+pub fn secret_value(text: &str) -> &str {
+    let line = text.trim_end_matches(['\r', '\n']);
+    if line.contains('\n') { text } else { line }
+}
+
+/// Returns the bytes for a file at `path` in a replica.
+///
+/// Shells and cron take a carriage return for a part of the command. Other files keep theirs, because some formats require it.
+pub fn for_replica(bytes: Vec<u8>, path: &str) -> Vec<u8> {
+    const CRON_PLACES: [&str; 2] = ["/etc/cron", "/var/spool/cron/"];
+    let Some(mut text) = decode(&bytes) else { return bytes };
+    // An XML file names its encoding itself.
+    if text.starts_with("<?xml") {
+        return bytes;
+    }
+    let is_for_cron = CRON_PLACES.iter().any(|place| path.starts_with(place));
+    if is_for_cron || text.starts_with("#!") || path.ends_with(".sh") || path.ends_with(".env") {
+        text = text.replace("\r\n", "\n");
+    }
+    // Debian's cron ignores a file whose last line has no end.
+    if is_for_cron && !text.is_empty() && !text.ends_with('\n') {
+        text.push('\n');
+    }
+    text.into_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_is_the_same_from_every_editor() {
+        let saved: [&[u8]; 6] =
+            [b"a b", b"a b\n\n", b"a b\r", b"\xEF\xBB\xBFa b\r\n", b"\xFF\xFEa\0 \0b\0\r\0\n\0", b"\xFE\xFF\0a\0 \0b"];
+        for bytes in saved {
+            assert_eq!(decode(bytes).as_deref().map(secret_value), Some("a b"), "{bytes:?}");
+        }
+        assert_eq!(secret_value("first\nsecond\n"), "first\nsecond\n");
+    }
+
+    #[test]
+    fn only_what_would_break_a_file_is_changed() {
+        let cases: [(&str, &[u8], &[u8]); 6] = [
+            ("/start", b"\xEF\xBB\xBF#!/bin/sh\r\ntrue\r\n", b"#!/bin/sh\ntrue\n"),
+            ("/etc/cron.d/nightly", b"a\r\nb", b"a\nb\n"),
+            ("/etc/app.conf", b"\xFF\xFEa\0", b"a"),
+            ("/errors/503.http", b"HTTP/1.0 503\r\n\r\n", b"HTTP/1.0 503\r\n\r\n"),
+            ("/latin.txt", b"caf\xE9\r\n", b"caf\xE9\r\n"),
+            ("/installer.sh", b"#!/bin/sh\n\0\r\n", b"#!/bin/sh\n\0\r\n"),
+        ];
+        for (path, saved, expected) in cases {
+            assert_eq!(for_replica(saved.to_vec(), path), expected, "{path}");
+        }
+    }
+}
