@@ -8,9 +8,12 @@ use super::command::{AdoptedRevision, AppDeclaration, OperationStart, Refusal, U
 use super::name_match::nearest;
 use super::operations::{Operation, TransferSource, Work};
 use super::secrets::set_certificate_command;
-use super::volumes::{VolumeRecord, key_in_command, volume_keys};
+use super::volumes::{VolumeRecord, key_in_command, shares_volume, volume_keys};
 use super::{App, Model, object_key, split_key, with_tenant_flag};
 use crate::ids::{Generation, NodeId, OperationId};
+
+/// For each volume, the names of its apps with whether they share it.
+type VolumeUsers<'a> = BTreeMap<String, BTreeMap<&'a String, bool>>;
 
 impl Model {
     /// Checks apps as a whole. `new_volumes` are created with them. See [`Self::find_route_conflict_among`] for `together`.
@@ -20,9 +23,16 @@ impl Model {
         new_volumes: &BTreeMap<String, NodeId>,
         together: bool,
     ) -> Result<(), Refusal> {
-        let mut users = BTreeMap::new();
+        let mut users = VolumeUsers::new();
         if apps.iter().any(|app| !app.spec.mounts.volumes.is_empty()) {
-            users.extend(self.apps.values().flat_map(|app| app.volume_keys().map(|key| (key, &app.current.spec.name))));
+            // The newest spec that mounts a volume says whether its app shares it.
+            let earlier =
+                self.declared_apps().filter_map(App::fallback).chain(self.declared_apps().map(|app| &app.current));
+            for spec in earlier.map(|revision| &revision.spec).chain(apps.iter().map(|app| &app.spec)) {
+                for (key, mount) in volume_keys(spec).zip(&spec.mounts.volumes) {
+                    users.entry(key).or_default().insert(&spec.name, mount.shared);
+                }
+            }
         }
         for AppDeclaration { spec, expected, .. } in apps {
             let known = self.app_named(spec);
@@ -30,9 +40,9 @@ impl Model {
             let checked = check_fields(spec)
                 .and_then(|()| self.check_secrets(spec, known))
                 .and_then(|()| self.check_metric_secrets(spec, known))
-                .and_then(|()| self.check_volumes(spec, known, new_volumes, &users));
+                .and_then(|()| check_sharing(spec, known, &users))
+                .and_then(|()| self.check_volumes(spec, known, new_volumes));
             checked.map_err(|refusal| refusal.of_app(spec, apps.len()))?;
-            users.extend(volume_keys(spec).map(|key| (key, &spec.name)));
         }
         let specs: Vec<&AppSpec> = apps.iter().map(|app| &*app.spec).collect();
         match self.find_route_conflict_among(&specs, together) {
@@ -95,7 +105,6 @@ impl Model {
         spec: &AppSpec,
         known: Option<&App>,
         new_volumes: &BTreeMap<String, NodeId>,
-        users: &BTreeMap<String, &String>,
     ) -> Result<(), Refusal> {
         let before: BTreeSet<String> = known.into_iter().flat_map(|app| volume_keys(&app.current.spec)).collect();
         let after: BTreeSet<String> = volume_keys(spec).collect();
@@ -107,11 +116,6 @@ impl Model {
         for (index, key) in volume_keys(spec).enumerate() {
             let invalid = |problem: String| Refusal::BadSpec(format!("volumes[{index}].name: {problem}"));
             let name = split_key(&key).1;
-            if let Some(other) = users.get(&key).filter(|other| ***other != spec.name) {
-                return Err(invalid(format!(
-                    "app {other} uses volume {name}; choose another name, or release that app without it first, and wait until that release is complete"
-                )));
-            }
             let node = self.volumes.get(&key).map(|volume| volume.node).or_else(|| new_volumes.get(&key).copied());
             let node =
                 node.ok_or_else(|| invalid(format!("volume {name} was removed meanwhile; apply the file again")))?;
@@ -135,7 +139,7 @@ impl Model {
             return Err(Refusal::unknown_volume(key));
         }
         self.require_unlocked(key)?;
-        self.volume_user(key).map_or(Ok(()), |app| Err(in_use("volume", key, app)))
+        self.volume_users(key).next().map_or(Ok(()), |app| Err(in_use("volume", key, app)))
     }
 
     pub fn check_secret_removal(&self, key: &str) -> Result<(), Refusal> {
@@ -202,7 +206,9 @@ impl Model {
         }
         for key in volume_keys(spec) {
             self.require_unlocked(&key)?;
-            if let Some(other) = self.volume_user(&key).filter(|other| other.current.spec.name != spec.name) {
+            let conflicts =
+                |other: &AppSpec| other.name != spec.name && !(shares_volume(spec, &key) && shares_volume(other, &key));
+            if let Some(other) = self.volume_users(&key).find(|other| conflicts(&other.current.spec)) {
                 return Err(in_use("volume", &key, other));
             }
         }
@@ -229,6 +235,23 @@ impl Model {
             Refusal::UnknownApp { tenant: key.0.clone(), name: key.1.clone(), nearest: nearest(name, names) }
         })
     }
+}
+
+/// Only new and changed mounts are checked, so that the error names the app that causes the conflict.
+fn check_sharing(spec: &AppSpec, known: Option<&App>, users: &VolumeUsers<'_>) -> Result<(), Refusal> {
+    let before = known.map_or(&[][..], |app| &app.current.spec.mounts.volumes);
+    for (index, (key, mount)) in volume_keys(spec).zip(&spec.mounts.volumes).enumerate() {
+        let is_new = !before.iter().any(|old| old.name == mount.name && old.shared == mount.shared);
+        let mut others =
+            users.get(&key).filter(|_| is_new).into_iter().flatten().filter(|(other, _)| ***other != spec.name);
+        if let Some((other, _)) = others.find(|(_, shares)| !(**shares && mount.shared)) {
+            return Err(Refusal::BadSpec(format!(
+                "volumes[{index}].name: app {other} uses volume {}; choose another name, set `shared: true` in both apps, or release that app without it first, and wait until that release is complete",
+                mount.name
+            )));
+        }
+    }
+    Ok(())
 }
 
 pub fn check_fields(spec: &AppSpec) -> Result<(), Refusal> {

@@ -196,6 +196,8 @@ pub enum Change {
     SetMetric(MetricUpdate),
     SetRebalancing(bool),
     Pool(super::pools::PoolChange),
+    /// Needs feature level 8.
+    Run(Box<super::runs::RunChange>),
 }
 
 impl Change {
@@ -386,6 +388,10 @@ pub enum Refusal {
 impl Refusal {
     pub fn unknown_volume(key: &str) -> Self {
         Self::NotFound(format!("there is no volume {key}; `bellows volume ls` lists them"))
+    }
+
+    pub fn unknown_run(id: AppId) -> Self {
+        Self::NotFound(format!("there is no run {}, or its app was removed; `bellows job ls` lists them", id.0))
     }
 
     pub fn unknown_operation(id: OperationId) -> Self {

@@ -14,7 +14,8 @@ use super::permitted::PermittedOptions;
 /// 1: several controllers. 2: calls between apps, files, secrets and volumes. 3: generations of volumes, operations, several
 /// apps in one entry, and skipped ids. 4: `idle_grace: auto`, and the defaults for the CPU limit and `hold.time`.
 /// 5: certificates of routes, and ACME. 6: standby replicas. 7: metrics, schedules, overrides, `no_wake`, priorities, disruption budgets and node pools.
-pub const FEATURE_LEVEL: u32 = 7;
+/// 8: jobs, projects, conditions of releases, volumes of several apps, and more options for mounts and checks.
+pub const FEATURE_LEVEL: u32 = 8;
 /// Seven voters and two replacements. Each further one only slows down changes.
 const MAX_MEMBERS: usize = 9;
 

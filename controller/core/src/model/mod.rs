@@ -17,6 +17,7 @@ pub mod pools;
 mod release;
 pub mod route_index;
 pub mod routes;
+pub mod runs;
 pub mod secrets;
 pub mod volumes;
 
@@ -52,7 +53,7 @@ pub struct Model {
     /// The highest node id given out.
     pub last_node: NodeId,
     pub apps: BTreeMap<AppId, App>,
-    /// By tenant and name.
+    /// By tenant and name. Runs have no entry.
     #[serde(with = "crate::pairs")]
     pub app_names: BTreeMap<(String, String), AppId>,
     pub nodes: BTreeMap<NodeId, Node>,
@@ -134,6 +135,11 @@ pub struct App {
     /// By the name of the metric. They are in the log, because no agent could report them to a new leader.
     #[serde(default)]
     pub pushed: BTreeMap<String, PushedValue>,
+    /// Set if this is a run of another app.
+    #[serde(default)]
+    pub run: Option<Box<runs::RunRecord>>,
+    #[serde(default)]
+    pub runs: runs::AppRuns,
 }
 
 /// A number of replicas that applies instead of a policy. It expires without an entry in the log.

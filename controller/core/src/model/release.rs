@@ -10,9 +10,10 @@ use bellows_types::app::{AppSpec, Route, Scale};
 const MAX_SAME_RANGES: usize = 16;
 
 impl App {
-    /// Returns the revision that replacements and growth use: while the newest one is on trial, the last one that worked.
+    /// Returns the revision that replacements and growth use: while the newest one waits or is on trial, the last one that worked.
     pub fn serving(&self) -> &Revision {
-        self.fallback().filter(|_| !self.stops_first()).unwrap_or(&self.current)
+        let may_serve = || !self.has_no_trial() || self.runs.wait.is_some_and(|wait| wait.good_serves);
+        self.fallback().filter(|_| may_serve()).unwrap_or(&self.current)
     }
 
     /// Returns the revision of a new replica, which is the newest one for a trial.
@@ -49,6 +50,15 @@ impl App {
     /// With a volume for one writer, the old replica ends before the new one starts, and there is no trial.
     pub fn stops_first(&self) -> bool {
         self.active_specs().any(|spec| spec.mounts.has_one_writer())
+    }
+
+    pub fn recreates(&self) -> bool {
+        self.active_specs().any(|spec| spec.release.recreates)
+    }
+
+    /// Returns whether two revisions of the app must not run at the same time.
+    pub fn has_no_trial(&self) -> bool {
+        self.stops_first() || self.recreates()
     }
 
     pub fn has_volumes(&self) -> bool {
@@ -101,7 +111,9 @@ impl App {
 
     /// An app that is declared with 0 replicas stays at 0. With policies a replica may start at any moment, so the revision is tried.
     pub fn needs_trial(&self) -> bool {
-        self.is_on_trial() && (self.wanted > 0 || matches!(self.current.spec.scale, Scale::Auto(_)))
+        self.runs.wait.is_none()
+            && self.is_on_trial()
+            && (self.wanted > 0 || matches!(self.current.spec.scale, Scale::Auto(_)))
     }
 
     /// Takes over what is known of an earlier revision that runs the same program.

@@ -1,4 +1,4 @@
-//! Volumes: where they are, and which app uses each. All volumes of an app are on one node.
+//! Volumes: where they are, and which apps use each. All volumes of an app are on one node.
 
 use bellows_types::volume::VolumeLabel;
 use bellows_types::{AppSpec, Bytes, Fence, Millis, NodeId, VolumeGeneration, VolumeId};
@@ -61,6 +61,12 @@ pub fn mounts_volume(spec: &AppSpec, key: &str) -> bool {
     spec.tenant == tenant && spec.mounts.volumes.iter().any(|mount| mount.name == name)
 }
 
+/// Returns whether the spec mounts the volume with `shared`.
+pub fn shares_volume(spec: &AppSpec, key: &str) -> bool {
+    let (tenant, name) = split_key(key);
+    spec.tenant == tenant && spec.mounts.volumes.iter().any(|mount| mount.name == name && mount.shared)
+}
+
 /// Names a secret or a volume in a command that people copy.
 pub fn key_in_command(key: &str) -> String {
     let (tenant, name) = split_key(key);
@@ -89,8 +95,14 @@ impl Model {
     }
 
     /// Searches all apps of the tenant. The leader has an index for this.
-    pub fn volume_user(&self, key: &str) -> Option<&App> {
-        self.apps_of(split_key(key).0).find(|app| app.active_specs().any(|spec| mounts_volume(spec, key)))
+    pub fn volume_users(&self, key: &str) -> impl Iterator<Item = &App> {
+        self.apps_of(split_key(key).0).filter(|app| app.active_specs().any(|spec| mounts_volume(spec, key)))
+    }
+
+    /// Returns whether several apps mount one volume, which needs feature level 8.
+    pub fn has_volume_of_several_apps(&self) -> bool {
+        let mut users = std::collections::BTreeMap::new();
+        self.declared_apps().any(|app| app.volume_keys().any(|key| *users.entry(key).or_insert(app.id) != app.id))
     }
 
     /// Returns the replaced files of a volume that will expire.

@@ -10,6 +10,7 @@ use crate::limits::MAX_REPLICAS;
 use crate::model::checks::{check_fields, check_generation};
 use crate::model::command::{AppDeclaration, Decision, Outcome, Refusal};
 use crate::model::release::next_wanted;
+use crate::model::runs::AppRuns;
 use crate::model::{App, CountRecord, Revision};
 use bellows_types::app::{AppSpec, Autoscaling, Scale};
 use bellows_types::reason::Reason;
@@ -83,6 +84,8 @@ impl Application<'_> {
         let app = App {
             id,
             generation,
+            run: None,
+            runs: AppRuns::of_first(&current),
             current,
             previous: None,
             last_good: None,
@@ -148,6 +151,7 @@ impl Application<'_> {
     fn replace_revision(&mut self, id: AppId, next: Revision) {
         let spec = next.spec.clone();
         let app = self.app_mut(id);
+        app.prepare_runs_for(&next);
         if next.proven {
             app.last_good = Some(next.clone());
         }
@@ -200,6 +204,7 @@ impl Application<'_> {
         if let Some(app) = self.model.apps.remove(&id) {
             self.model.replace_routes(id, Some(&app.current.spec), None);
             self.model.release_address(app.address);
+            app.runs.active.iter().for_each(|run| drop(self.model.apps.remove(run)));
         }
         self.model.app_names.remove(&(tenant.to_owned(), name.to_owned()));
         self.audit(EventKind::AppChanged, Some(id), None, "removed", format!("app {name} removed"));
@@ -225,6 +230,7 @@ impl Application<'_> {
     pub(super) fn record_good(&mut self, id: AppId, revision: RevisionNumber) {
         if let Some(app) = self.model.apps.get_mut(&id).filter(|app| app.current.runs_like(revision)) {
             app.current.proven = true;
+            app.runs.wait = None;
             app.last_good = Some(app.current.clone());
         }
     }
@@ -250,6 +256,11 @@ impl Application<'_> {
 
 pub(super) fn check_replicas(spec: &AppSpec, replicas: u32) -> Result<(), Refusal> {
     let name = &spec.name;
+    if spec.job().is_some() {
+        return Err(Refusal::BadSpec(format!(
+            "app {name} is a job, which has no number of replicas; `bellows run {name}` runs it"
+        )));
+    }
     if replicas > MAX_REPLICAS {
         return Err(Refusal::BadSpec(format!("{replicas} replicas are too many; use at most {MAX_REPLICAS}")));
     }

@@ -6,12 +6,14 @@ mod nodes;
 mod operations;
 mod pools;
 mod restore;
+mod runs;
 mod scaling;
 mod volumes;
 
 use std::collections::BTreeMap;
 
 use super::command::{Change, Command, NodeState, Outcome, Refusal};
+use super::runs::RunStep;
 use super::{App, IdempotentReply, ImageRecord, Model, RegistrySettings, SealedSecret};
 use crate::effect::{Event, EventKind};
 use crate::ids::{AppId, LogIndex, NodeId};
@@ -62,6 +64,10 @@ fn is_repeated(first: &Change, again: &Change) -> bool {
         (Change::StartOperation(first), Change::StartOperation(again)) => {
             first.work.kind() == again.work.kind() && first.work.conflicts_with(&again.work)
         }
+        (Change::Run(first), Change::Run(again)) => match (&first.step, &again.step) {
+            (RunStep::Start(first), RunStep::Start(again)) => first.declaration == again.declaration,
+            _ => first == again,
+        },
         _ => first == again,
     }
 }
@@ -157,6 +163,7 @@ impl Application<'_> {
             Change::OverrideScale(request) => return self.override_scale(request),
             Change::SetMetric(update) => self.set_metric(update)?,
             Change::Pool(change) => return self.change_pool(change),
+            Change::Run(change) => return self.change_run(change),
             Change::SetRebalancing(is_on) => self.set_rebalancing(*is_on),
             Change::Resume => self.model.observing = false,
         }

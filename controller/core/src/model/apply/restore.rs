@@ -41,6 +41,10 @@ impl Application<'_> {
         model.last_operation.0 += u64::from(ids);
         for app in model.apps.values_mut() {
             app.generation.0 += u64::from(ids);
+            // The times since the backup were probably run.
+            if app.current.spec.job_schedule().is_some() {
+                app.runs.scheduled_until = app.runs.scheduled_until.max(self.command.at);
+            }
             app.skipped_revision.0 = skip(app.current.number.max(app.skipped_revision).0);
         }
         model.awaited_nodes = model.nodes.keys().copied().collect();
@@ -109,7 +113,10 @@ impl Application<'_> {
         }
         self.mark_given_out(*id);
         let first = self.revision(spec, digest, *number);
-        self.insert_app(*id, first, self.skipped_after_adopted(*number))
+        let outcome = self.insert_app(*id, first, self.skipped_after_adopted(*number));
+        // It runs already, so its conditions were met.
+        self.app_mut(*id).runs.wait = None;
+        outcome
     }
 
     /// Continues in this incarnation's range, because an earlier incarnation may have adopted and released the same app.

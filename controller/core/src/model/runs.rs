@@ -1,0 +1,283 @@
+//! Runs: single executions of a job, of `before_release`, or of an operator's command.
+//!
+//! A run that has not ended is an entry of `Model::apps`, so that it is placed and gets room, images and servers like any app. Its spec has
+//! the name of the app that it belongs to, and it is not in `Model::app_names`. When it ends, only its record stays, in that app.
+
+use std::collections::BTreeSet;
+
+use bellows_types::app::{Overlap, RunLimits};
+use bellows_types::{AppId, AppSpec, Fence, NodeId, ReplicaId, RevisionNumber, Timestamp};
+use serde::{Deserialize, Serialize};
+use strum::{EnumString, IntoStaticStr};
+
+use super::command::{AppDeclaration, Refusal};
+use super::{App, Model, Revision, TerminatedReplica};
+
+/// For each app. Keeps a schedule whose runs hang from filling the cluster.
+pub const MAX_ACTIVE_RUNS: usize = 32;
+/// For each app.
+pub const MAX_ENDED_RUNS: usize = 50;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunRecord {
+    pub id: AppId,
+    /// The app that it belongs to.
+    pub app: AppId,
+    /// Of that app.
+    pub revision: RevisionNumber,
+    pub trigger: RunTrigger,
+    /// Of the leader that has proposed it.
+    pub fence: Fence,
+    pub by: String,
+    pub created_at: Timestamp,
+    pub started_at: Option<Timestamp>,
+    pub changed_at: Timestamp,
+    /// The attempt that has not ended. It is in the log, so that a new leader does not start another one while its node is silent.
+    pub placed: Option<RunPlacement>,
+    /// Attempts that have ended.
+    pub attempts: u32,
+    pub last_attempt: Option<TerminatedReplica>,
+    /// Set when it has ended or is being stopped.
+    pub result: Option<RunResult>,
+}
+
+/// The names are stored in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, EnumString, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
+pub enum RunTrigger {
+    /// A job without a schedule has got a new program.
+    Applied,
+    Schedule,
+    /// An operator runs a job as it is declared.
+    Manual,
+    /// An operator runs something else with the app's settings.
+    Command,
+    BeforeRelease,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunPlacement {
+    pub replica: ReplicaId,
+    pub node: NodeId,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunResult {
+    pub outcome: RunOutcome,
+    pub cause: String,
+}
+
+/// The names are stored in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, EnumString, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
+pub enum RunOutcome {
+    Succeeded,
+    Failed,
+    Cancelled,
+}
+
+/// The runs of an app, and what waits for them. It has its default value until the app uses either.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppRuns {
+    pub active: BTreeSet<AppId>,
+    /// Oldest end first.
+    pub ended: Vec<RunRecord>,
+    /// The active run of `before_release`. It may belong to an earlier revision, because a migration is not stopped for a new one.
+    pub before_release: Option<AppId>,
+    /// Runs of earlier revisions do not count for the newest one.
+    pub count_since: RevisionNumber,
+    /// The newest revision whose job or `before_release` was started.
+    pub started_for: RevisionNumber,
+    pub succeeded_for: RevisionNumber,
+    /// Times of the schedule up to this one were run or skipped.
+    pub scheduled_until: Timestamp,
+    pub wait: Option<ReleaseWait>,
+}
+
+/// The newest revision may not start before its `depends_on` and `before_release` are met.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseWait {
+    /// No revision has served since the last good one, so that one still understands the app's data.
+    pub good_serves: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunChange {
+    /// The app for `Start`, `Skip` and `DependenciesMet`. Otherwise the run.
+    pub subject: AppId,
+    pub step: RunStep,
+}
+
+/// A repeated or outdated step of the leader changes nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RunStep {
+    Start(RunStart),
+    Placed(RunPlacement),
+    AttemptEnded(TerminatedReplica),
+    Stop(RunResult),
+    /// A run that was stopped has no replica.
+    Stopped,
+    Skip {
+        scheduled: Timestamp,
+        cause: String,
+    },
+    DependenciesMet(RevisionNumber),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunStart {
+    pub declaration: AppDeclaration,
+    /// Refused unless this is the app's newest revision.
+    pub revision: RevisionNumber,
+    pub trigger: RunTrigger,
+    pub fence: Fence,
+    /// The time in the schedule that it is for.
+    pub scheduled: Option<Timestamp>,
+}
+
+impl RunResult {
+    pub fn new(outcome: RunOutcome, cause: impl Into<String>) -> Self {
+        Self { outcome, cause: cause.into() }
+    }
+}
+
+impl RunRecord {
+    /// Returns whether it runs the app's job or `before_release`.
+    pub fn is_declared(&self) -> bool {
+        self.trigger != RunTrigger::Command
+    }
+
+    /// Returns whether this replica can be the attempt whose end is not recorded yet. Later replicas have higher ids.
+    pub fn awaits(&self, replica: ReplicaId) -> bool {
+        self.last_attempt.as_ref().is_none_or(|last| last.id < replica)
+            && self.placed.is_none_or(|placed| placed.replica == replica)
+    }
+
+    pub fn outcome(&self) -> Option<RunOutcome> {
+        self.result.as_ref().map(|result| result.outcome)
+    }
+
+    /// Returns for example `run 7 failed: exit code 1`.
+    pub fn summary(&self) -> String {
+        let id = self.id.0;
+        match &self.result {
+            None => format!("run {id} has not ended"),
+            Some(RunResult { outcome: RunOutcome::Succeeded, .. }) => format!("run {id} succeeded"),
+            Some(RunResult { outcome: RunOutcome::Failed, cause }) => format!("run {id} failed: {cause}"),
+            Some(RunResult { outcome: RunOutcome::Cancelled, cause }) => format!("run {id} was cancelled: {cause}"),
+        }
+    }
+}
+
+impl AppRuns {
+    pub fn has_started(&self) -> bool {
+        self.started_for >= self.count_since
+    }
+
+    pub fn has_succeeded(&self) -> bool {
+        self.succeeded_for >= self.count_since
+    }
+
+    /// Returns the latest ended run of the newest revision's job or `before_release`.
+    pub fn latest_result(&self) -> Option<&RunRecord> {
+        self.ended.iter().rfind(|run| run.is_declared() && run.revision >= self.count_since)
+    }
+
+    /// Returns the state of a new app.
+    pub(super) fn of_first(revision: &Revision) -> Self {
+        let mut runs = Self::default();
+        runs.begin_program(revision, false);
+        if revision.spec.job_schedule().is_some() {
+            runs.scheduled_until = revision.at;
+        }
+        runs
+    }
+
+    /// A return to a revision that has worked waits for nothing.
+    fn begin_program(&mut self, revision: &Revision, good_serves: bool) {
+        let has_conditions = revision.spec.release.has_conditions();
+        self.wait = (has_conditions && !revision.proven).then_some(ReleaseWait { good_serves });
+        if has_conditions || revision.spec.job().is_some() {
+            self.count_since = revision.number;
+        }
+    }
+}
+
+impl App {
+    pub fn run_limits(&self) -> RunLimits {
+        self.current.spec.run_options().unwrap_or_default().limits
+    }
+
+    pub fn allows_overlap(&self) -> bool {
+        self.current.spec.job_schedule().is_some_and(|schedule| schedule.overlap == Overlap::Allow)
+    }
+
+    /// Returns whether the app is stopped, because `before_release` may not run beside an earlier revision.
+    pub fn is_stopped_for_run(&self) -> bool {
+        self.runs.before_release.is_some() && self.has_no_trial()
+    }
+
+    /// Decides what `next` has to wait for. Call it before `next` becomes the current revision.
+    pub(super) fn prepare_runs_for(&mut self, next: &Revision) {
+        let before = &self.current.spec;
+        // A new password must not repeat an import or a migration, but it may be what a failed one lacked.
+        let has_failed = self.runs.latest_result().is_some() && !self.runs.has_succeeded();
+        let is_same = before.runs_same(&next.spec) || (!has_failed && differs_only_in_secrets(before, &next.spec));
+        let times = |spec: &AppSpec| spec.job_schedule().map(|one| (one.cron.clone(), one.time_zone.clone()));
+        if times(before) != times(&next.spec) {
+            self.runs.scheduled_until = self.runs.scheduled_until.max(next.at);
+        }
+        if is_same {
+            self.runs.wait.take_if(|_| !next.spec.release.has_conditions());
+        } else {
+            let good_serves = self.last_good.as_ref().is_some_and(|good| self.serving().runs_like(good.number));
+            self.runs.begin_program(next, good_serves);
+        }
+    }
+}
+
+fn differs_only_in_secrets(before: &AppSpec, next: &AppSpec) -> bool {
+    let mut with_old_secrets = next.clone();
+    for (secret, old) in with_old_secrets.mounts.secrets.iter_mut().zip(&before.mounts.secrets) {
+        secret.version = old.version;
+    }
+    before.runs_same(&with_old_secrets)
+}
+
+impl Model {
+    pub fn active_run(&self, id: AppId) -> Option<&RunRecord> {
+        self.apps.get(&id)?.run.as_deref()
+    }
+
+    /// Returns them oldest first.
+    pub fn active_runs<'a>(&'a self, app: &'a App) -> impl Iterator<Item = &'a RunRecord> {
+        app.runs.active.iter().filter_map(|id| self.active_run(*id))
+    }
+
+    /// Returns the apps that operators have declared, without runs.
+    pub fn declared_apps(&self) -> impl Iterator<Item = &App> {
+        self.apps.values().filter(|app| app.run.is_none())
+    }
+
+    pub fn check_run_start(&self, app: AppId, start: &RunStart) -> Result<&App, Refusal> {
+        let name = &start.declaration.spec.name;
+        let changed = || Refusal::Conflict(format!("app {name} was changed meanwhile, and nothing was run; retry"));
+        let app = self.apps.get(&app).filter(|app| app.current.number == start.revision).ok_or_else(changed)?;
+        let is_due = match start.trigger {
+            RunTrigger::Manual | RunTrigger::Command => true,
+            RunTrigger::Schedule => start.scheduled > Some(app.runs.scheduled_until),
+            RunTrigger::Applied | RunTrigger::BeforeRelease => {
+                !app.runs.has_started() && app.runs.before_release.is_none()
+            }
+        };
+        if !is_due || start.fence.incarnation != self.incarnation {
+            return Err(changed());
+        }
+        if app.runs.active.len() >= MAX_ACTIVE_RUNS && start.trigger != RunTrigger::BeforeRelease {
+            return Err(Refusal::Conflict(format!(
+                "app {name} has {MAX_ACTIVE_RUNS} runs that have not ended, which is the limit; wait, or end some with `bellows job stop`"
+            )));
+        }
+        Ok(app)
+    }
+}
