@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{AppId, Leadership, LogIndex, NodeId, ReplicaId, SessionId, SpecDigest, Token};
 use crate::model::Model;
 use crate::model::command::Command;
-pub use crate::request::{AppRequest, Request, Requester};
+pub use crate::request::{AppRequest, Request, Requester, RunRequest};
 use crate::task::{TaskId, TaskResult};
 use bellows_types::app::AppSpec;
 use bellows_types::metric_reading::MetricReading;

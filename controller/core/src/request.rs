@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellows_types::{AppSpec, Bytes, ClusterRange, Generation, OperationId, ReplicaId, Timestamp};
+use bellows_types::{AppId, AppSpec, Bytes, ClusterRange, Generation, Millis, OperationId, ReplicaId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::model::acme::AcmeSettings;
@@ -158,6 +158,27 @@ pub enum Request {
     KillReplica {
         id: ReplicaId,
     },
+    StartRun(Box<RunRequest>),
+    StopRun {
+        tenant: String,
+        id: AppId,
+        /// How the program of an interactive run has ended. `None` cancels the run.
+        exit_code: Option<i32>,
+    },
+}
+
+/// Empty fields keep what the app declares.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunRequest {
+    pub tenant: String,
+    pub name: String,
+    pub command: Vec<String>,
+    pub args: Vec<String>,
+    pub env: BTreeMap<String, String>,
+    pub user: Option<String>,
+    pub working_dir: Option<String>,
+    pub is_interactive: bool,
+    pub deadline: Option<Millis>,
 }
 
 /// One app of a request.
@@ -169,12 +190,21 @@ pub struct AppRequest {
     pub expected: Option<Generation>,
     /// The app's file declares no memory.
     pub default_memory: bool,
+    /// Well-known TCP ports for which the file names no protocol.
+    #[serde(default)]
+    pub ports_without_protocol: BTreeSet<u32>,
+}
+
+impl From<AppSpec> for AppRequest {
+    fn from(spec: AppSpec) -> Self {
+        Self { spec, expected: None, default_memory: false, ports_without_protocol: BTreeSet::new() }
+    }
 }
 
 impl Request {
     /// Returns a request that applies these apps, whatever their generations are.
     pub fn apply(specs: impl IntoIterator<Item = AppSpec>) -> Self {
-        let apps = specs.into_iter().map(|spec| AppRequest { spec, expected: None, default_memory: false });
+        let apps = specs.into_iter().map(AppRequest::from);
         Self::Apply { apps: apps.collect(), unfit_secrets: BTreeSet::new(), certificates: BTreeMap::new() }
     }
 }

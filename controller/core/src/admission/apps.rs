@@ -6,11 +6,12 @@ use bellows_types::app::StandbyMode;
 use bellows_types::capability::{NO_WAKE, ROUTE_CERTIFICATES, ROUTE_TIMEOUTS, STANDBY};
 use bellows_types::{AppSpec, Generation, NodeId};
 
-use super::defaults::with_defaults;
+use super::defaults::{choose_protocols, with_defaults};
 use super::nodes_for_volumes::VolumePlanner;
 use super::ports::PortCheck;
 use super::{
-    AdmissionContext, AdmittedAction, AdmittedApp, AdmittedRequest, certificates, require_feature_level, signals,
+    AdmissionContext, AdmittedAction, AdmittedApp, AdmittedRequest, certificates, relations, require_feature_level,
+    signals, volume_groups,
 };
 use crate::context::ClusterView;
 use crate::model::checks::check_fields;
@@ -35,7 +36,8 @@ pub(super) fn apply(
         return Err(Refusal::BadSpec(format!("app {name} is declared twice; remove one of the declarations")));
     }
     let requested: Vec<_> = apps.iter().map(|app| ((ctx.view.rules.spec_digest)(&app.spec), app.expected)).collect();
-    let declare = |AppRequest { mut spec, expected, default_memory }| {
+    let declare = |AppRequest { mut spec, expected, default_memory, ports_without_protocol }| {
+        choose_protocols(&ctx.view, &mut spec, &ports_without_protocol);
         complete(ctx, &mut spec, default_memory, unfit_secrets).map_err(|refusal| refusal.of_app(&spec, count))?;
         certificates::check_routes(&ctx.view, &spec, readings).map_err(|refusal| refusal.of_app(&spec, count))?;
         Ok(declaration(&ctx.view, spec, expected))
@@ -100,6 +102,7 @@ fn complete(
         let problem = "localhost means the caller itself, so no app could reach this one; choose another name";
         return Err(Refusal::BadSpec(format!("spec.name: {problem}")));
     }
+    relations::check_identity(spec, current.map(Box::as_ref))?;
     spec.restarts = current.map_or(0, |current| current.restarts);
     for (index, mount) in spec.mounts.secrets.iter_mut().enumerate() {
         let (key, field) = (object_key(&spec.tenant, &mount.name), format!("spec.secrets[{index}]"));
@@ -143,8 +146,8 @@ fn release(
     if let Some(outcome) = earlier_outcome(ctx, &apps, fingerprint) {
         return Ok(AdmittedRequest { apps: admitted, ..AdmittedAction::Answer(outcome).into() });
     }
-    let mut planner = VolumePlanner::new(*view);
     let specs: Vec<&AppSpec> = apps.iter().map(|app| &*app.spec).collect();
+    relations::check(model, &specs)?;
     let ports = PortCheck::new(*view, &specs);
     if let Some((spec, problem)) = specs.iter().find_map(|spec| Some((spec, ports.problem(spec)?))) {
         return Err(Refusal::Conflict(problem).of_app(spec, apps.len()));
@@ -154,13 +157,12 @@ fn release(
         require_feature_level(view, if app.spec.needs_feature_level_2() { 2 } else { 0 })?;
         check_policy_level(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         check_agents_have_standby(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
-        app.notices = planner.provide(&app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         app.notices.extend(ignored_route_fields(view, &app.spec));
         app.notices.extend(stop_grace_needs_restart(view, &app.spec));
         app.notices.extend(frozen_with_volume(&app.spec));
         app.notices.extend(signals::missing_reader(view, &app.spec));
     }
-    let new_volumes = planner.into_new_volumes();
+    let new_volumes = provide_volumes(view, &mut admitted)?;
     model.check_apps(&apps, &new_volumes, view.feature_level() >= 3)?;
     let unchanged = match &apps[..] {
         [only] => model.app_named(&only.spec).map(|app| Outcome::App {
@@ -178,6 +180,23 @@ fn release(
     Ok(AdmittedRequest { apps: admitted, ..action.into() })
 }
 
+/// Returns the node of each new volume. Apps that share volumes get one node that suits them all.
+fn provide_volumes(view: &ClusterView<'_>, apps: &mut [AdmittedApp]) -> Result<BTreeMap<String, NodeId>, Refusal> {
+    let mut planner = VolumePlanner::new(*view);
+    for group in volume_groups::of_changed(apps) {
+        let specs: Vec<&AppSpec> = group.iter().map(|index| &apps[*index].spec).collect();
+        let has_other_user = |key: String| view.volume_users(&key).any(|user| user.current.spec.name != specs[0].name);
+        let shares = specs.len() > 1 || volume_keys(specs[0]).any(has_other_user);
+        if shares && specs[0].mounts.volumes.iter().any(|mount| mount.shared) {
+            require_feature_level(view, 8)?;
+        }
+        let provided = planner.provide(&volume_groups::as_one_app(view, &specs));
+        let notices = provided.map_err(|refusal| refusal.of_app(specs[0], apps.len()))?;
+        apps[group[0]].notices.splice(..0, notices);
+    }
+    Ok(planner.into_new_volumes())
+}
+
 /// An agent knows only the spec with which a replica was started.
 fn stop_grace_needs_restart(view: &ClusterView<'_>, spec: &AppSpec) -> Option<String> {
     let before = &view.model.app_named(spec)?.current.spec;
@@ -193,8 +212,11 @@ fn stop_grace_needs_restart(view: &ClusterView<'_>, spec: &AppSpec) -> Option<St
 }
 
 fn check_policy_level(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
-    let newest =
-        spec.field_of_feature_level_7().map(|field| (field, 7)).or(spec.standby().map(|_| ("policy.standby", 6)));
+    let newest = spec
+        .field_of_feature_level_8()
+        .map(|field| (field, 8))
+        .or(spec.field_of_feature_level_7().map(|field| (field, 7)))
+        .or(spec.standby().map(|_| ("policy.standby", 6)));
     if let Some((field, level)) = newest.filter(|(_, level)| view.feature_level() < *level) {
         let advice = "upgrade all controllers, and start them without --feature-level (`bellows member list`)";
         return Err(Refusal::BadSpec(format!("spec.{field}: it needs feature level {level}; {advice}")));

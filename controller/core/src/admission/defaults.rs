@@ -3,7 +3,9 @@
 //! Earlier releases store and send the same spec for a file without `cpu` and for one with `cpu: 100m`. The same holds for `hold.time`.
 //! Such a spec can mean either, so it matches both.
 
-use bellows_types::app::{HoldLimits, ReplicaLimits};
+use std::collections::BTreeSet;
+
+use bellows_types::app::{HoldLimits, Protocol, ReplicaLimits};
 use bellows_types::{AppSpec, Bytes};
 
 use crate::context::ClusterView;
@@ -33,6 +35,17 @@ pub(super) fn with_defaults(view: &ClusterView<'_>, mut spec: AppSpec, default_m
         spec.limits.cpu_is_declared |= running.limits.cpu_is_declared;
     }
     spec
+}
+
+/// Makes these ports TCP, unless a route needs HTTP there or the app has them as HTTP already.
+pub(super) fn choose_protocols(view: &ClusterView<'_>, spec: &mut AppSpec, without_protocol: &BTreeSet<u32>) {
+    let known = view.model.app_named(spec).map_or(&[][..], |app| &app.current.spec.ports);
+    for port in spec.ports.iter_mut().filter(|port| without_protocol.contains(&port.port.into())) {
+        let was_http = known.iter().any(|old| old.port == port.port && old.protocol == Protocol::Http);
+        if !was_http && !spec.traffic.routes.iter().any(|route| route.port == port.port && route.needs_http()) {
+            port.protocol = Protocol::Tcp;
+        }
+    }
 }
 
 /// Returns `requested` with the defaults of `stored`, where one of them does not say whether its file relies on the default.

@@ -8,9 +8,12 @@ mod defaults;
 mod nodes_for_volumes;
 mod orphans;
 mod ports;
+mod relations;
+mod runs;
 mod secrets;
 mod signals;
 pub mod transfers;
+mod volume_groups;
 
 use bellows_types::volume::{VolumeFileState, VolumeLabel};
 use bellows_types::{AppSpec, Millis, NodeId, ReplicaId};
@@ -139,6 +142,8 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
         }
         Request::AdoptOrphan { id } => orphans::adopt(ctx, &view.find_orphan(&id)?)?,
         Request::RemoveOrphan { id } => orphans::remove(view, &view.find_orphan(&id)?)?,
+        Request::StartRun(request) => runs::start(ctx, &request)?,
+        Request::StopRun { tenant, id, exit_code } => runs::stop(ctx, &tenant, id, exit_code)?,
         Request::KillReplica { id } => kill::check(view, id).map(|()| AdmittedAction::KillReplica(id))?.into(),
     };
     check_changes(view, &admission.action).map(|()| admission)
@@ -189,6 +194,9 @@ fn earlier_outcome(ctx: &AdmissionContext<'_>, request: &Request) -> Option<Outc
             *fingerprint == apps::revise_fingerprint(tenant, name, *roll_back_to)
         }
         (_, Change::StartOperation(start)) => has_started(ctx.view.model, request, &start.work),
+        (Request::StartRun(request), Change::Run(first)) => {
+            ctx.view.model.find_app(&request.tenant, &request.name).is_ok_and(|app| app.id == first.subject)
+        }
         (Request::CancelOperation { id }, Change::CancelOperation { id: first }) => id == first,
         (Request::RemoveVolume { key }, Change::RemoveVolume { key: first }) => key == first,
         (Request::AdoptOrphan { .. }, Change::Adopt { .. } | Change::AdoptNode(_))

@@ -23,6 +23,11 @@ pub(super) fn adopt(ctx: &AdmissionContext<'_>, orphan: &Orphan<'_>) -> Result<A
         OrphanSubject::Replicas { spec: None, .. } => Err(Refusal::Conflict(format!(
             "the agent that runs {id} is too old to send its spec; upgrade it, or run `bellows orphan rm {id}` and apply the app's file"
         ))),
+        OrphanSubject::Replicas { spec: Some(spec), .. } if spec.run_options().is_some() => {
+            Err(Refusal::Conflict(format!(
+                "{id} is a run, which cannot be adopted; let it complete, or stop it with `bellows orphan rm {id}`"
+            )))
+        }
         OrphanSubject::Replicas { ref all, newest, spec: Some(spec) } => {
             let serving = all.iter().filter(|replica| replica.revision <= newest.revision).count();
             let mut admission = adopt_revision(ctx, newest, spec, serving)?;

@@ -22,6 +22,9 @@ pub(super) fn check(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusa
             )));
         }
     }
+    if let Some(Err((field, problem))) = spec.job_schedule().map(|schedule| schedule.times(view.now)) {
+        return Err(Refusal::BadSpec(format!("spec.schedule.{field}: {problem}")));
+    }
     let is_frozen_worker = spec.takes_jobs() && spec.standby().is_some_and(|policy| policy.mode == StandbyMode::Frozen);
     for (index, metric) in spec.metrics().iter().enumerate() {
         if is_frozen_worker && matches!(metric.source, MetricSource::Redis(..)) {

@@ -6,6 +6,7 @@ use bellows_types::volume::{HeldVolume, VolumeFileState};
 use bellows_types::{AppSpec, Bytes, Millis, NodeId, Resources, Timestamp};
 
 use super::nodes_for_volumes::{VolumePlanner, has_room};
+use super::volume_groups::{apps_around, as_one_app};
 use super::{OPERATION_TIME, require_feature_level, start};
 use crate::context::ClusterView;
 use crate::model::command::{Change, NodeState, OperationStart, Refusal};
@@ -17,7 +18,7 @@ use crate::state::replica::OwnershipStatus;
 /// A transfer gets the time that its whole size takes at 1 MiB/s.
 const BYTES_PER_MILLISECOND: u64 = 1_024;
 
-/// Moves a volume with the others of its app. Returns `None` if all of them are on the requested node.
+/// Moves a volume with the others of its apps. Returns `None` if all of them are on the requested node.
 pub fn plan_move(view: &ClusterView<'_>, key: &str, node: Option<NodeId>) -> Result<Option<OperationStart>, Refusal> {
     require_feature_level(view, 3)?;
     let own = view.model.volumes.get(key).ok_or_else(|| Refusal::unknown_volume(key))?;
@@ -127,10 +128,13 @@ pub(super) fn plan_adoption(
 
 /// An app that is down anyway may wait for room on the node of its data.
 fn check_room_for_running_app(view: &ClusterView<'_>, key: &str, node: NodeId) -> Result<(), Refusal> {
-    let Some(declared) = view.volume_user(key).filter(|app| view.replicas_on(app.id, node) == 0) else { return Ok(()) };
-    let spec = &declared.current.spec;
-    let is_running = view.replicas_of(declared.id).any(|(_, replica)| view.is_connected(replica.node));
-    if !is_running || has_room(view, node, spec, Resources::default()) {
+    let runs_elsewhere = |app| {
+        view.replicas_on(app, node) == 0 && view.replicas_of(app).any(|(_, replica)| view.is_connected(replica.node))
+    };
+    let running = apps_around(view, key).into_iter().filter(|app| runs_elsewhere(app.id));
+    let specs: Vec<&AppSpec> = running.map(|app| &*app.current.spec).collect();
+    let Some(spec) = specs.first() else { return Ok(()) };
+    if has_room(view, node, &as_one_app(view, &specs), Resources::default()) {
         return Ok(());
     }
     Err(Refusal::Conflict(format!(
@@ -227,7 +231,7 @@ fn transfer_time(size: Bytes) -> Millis {
 
 fn with_others_of_app(view: &ClusterView<'_>, key: &str) -> BTreeMap<String, VolumeRecord> {
     let keys: BTreeSet<String> =
-        view.volume_user(key).into_iter().flat_map(|app| app.volume_keys()).chain([key.to_owned()]).collect();
+        apps_around(view, key).into_iter().flat_map(|app| app.volume_keys()).chain([key.to_owned()]).collect();
     keys.into_iter().filter_map(|key| view.model.volumes.get(&key).map(|record| (key, *record))).collect()
 }
 
@@ -238,8 +242,8 @@ fn choose_target(
     requested: Option<NodeId>,
     veto: impl Fn(NodeId) -> Option<String>,
 ) -> Result<NodeId, String> {
-    let without_app = AppSpec::default();
-    let spec = view.volume_user(key).map_or(&without_app, |app| &app.current.spec);
+    let specs: Vec<&AppSpec> = apps_around(view, key).into_iter().map(|app| &*app.current.spec).collect();
+    let spec = &*as_one_app(view, &specs);
     let mut planner = VolumePlanner::new(*view);
     match requested {
         Some(node) => {

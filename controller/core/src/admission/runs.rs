@@ -1,0 +1,93 @@
+//! Admits the runs that operators start and stop.
+
+use bellows_types::app::{RunOptions, Scale};
+use bellows_types::{AppId, AppSpec, ExitStatus};
+
+use super::apps::check_permitted;
+use super::{AdmissionContext, AdmittedAction, AdmittedRequest, require_feature_level};
+use crate::model::App;
+use crate::model::checks::check_fields;
+use crate::model::command::{Change, Outcome, Refusal};
+use crate::model::runs::{RunChange, RunOutcome, RunResult, RunStep, RunTrigger};
+use crate::plan::runs::new_run;
+use crate::request::RunRequest;
+
+/// Uses the newest revision and waits for no dependency, so that an operator can repair what a release is waiting for.
+pub(super) fn start(ctx: &AdmissionContext<'_>, request: &RunRequest) -> Result<AdmittedRequest, Refusal> {
+    let view = &ctx.view;
+    require_feature_level(view, 8)?;
+    let app = view.model.find_app(&request.tenant, &request.name)?;
+    let has_program = request.is_interactive || !request.command.is_empty() || !request.args.is_empty();
+    let job = app.current.spec.job().filter(|_| !has_program);
+    if !has_program && job.is_none() {
+        let name = &request.name;
+        return Err(Refusal::BadSpec(format!(
+            "app {name} is no job, so a run needs a command: `bellows run {name} -- COMMAND`"
+        )));
+    }
+    let mut limits = job.map(|job| job.limits).unwrap_or_default();
+    limits.deadline = request.deadline.or(limits.deadline);
+    let mut spec = app.current.spec.for_run(RunOptions { limits, is_interactive: request.is_interactive });
+    if has_program {
+        spec = spec.with_program(&request.command, &request.args);
+    }
+    apply_options(&mut spec, request);
+    let notices = leave_out_used_volumes(app, &mut spec);
+    check_permitted(ctx, &spec)?;
+    check_fields(&spec)?;
+    let start = new_run(view, app, spec, if has_program { RunTrigger::Command } else { RunTrigger::Manual });
+    view.model.check_run_start(app.id, &start)?;
+    let change = Change::Run(Box::new(RunChange { subject: app.id, step: RunStep::Start(start) }));
+    Ok(AdmittedRequest { notices, ..change.into() })
+}
+
+fn apply_options(spec: &mut AppSpec, request: &RunRequest) {
+    spec.mounts.secrets.retain(|secret| !request.env.contains_key(&secret.env));
+    spec.env.extend(request.env.clone());
+    if let Some(user) = &request.user {
+        spec.container.user.clone_from(user);
+    }
+    if let Some(folder) = &request.working_dir {
+        spec.container.working_dir.clone_from(folder);
+    }
+}
+
+/// A volume for one writer belongs to the app's replica, unless the app is scaled to zero. Returns a notice for each one left out.
+fn leave_out_used_volumes(app: &App, spec: &mut AppSpec) -> Vec<String> {
+    let may_have_replica = app.wanted > 0 || matches!(app.current.spec.scale, Scale::Auto(_));
+    let left_out = spec.mounts.volumes.extract_if(.., |volume| may_have_replica && !volume.shared);
+    left_out
+        .map(|volume| {
+            format!(
+                "volume {} has one writer and is not mounted, so {} does not have its data; use `bellows exec` for that",
+                volume.name, volume.path
+            )
+        })
+        .collect()
+}
+
+/// Stopping a run that has ended changes nothing.
+pub(super) fn stop(
+    ctx: &AdmissionContext<'_>,
+    tenant: &str,
+    id: AppId,
+    exit_code: Option<i32>,
+) -> Result<AdmittedRequest, Refusal> {
+    let model = ctx.view.model;
+    let spec = model.apps.get(&id).map(|run| &run.current.spec).filter(|spec| spec.tenant == tenant);
+    let Some(options) = spec.and_then(|spec| spec.run_options()) else {
+        return match model.apps_of(tenant).flat_map(|app| &app.runs.ended).any(|run| run.id == id) {
+            true => Ok(AdmittedAction::Answer(Outcome::Done).into()),
+            false => Err(Refusal::unknown_run(id)),
+        };
+    };
+    let result = match exit_code {
+        None => RunResult::new(RunOutcome::Cancelled, format!("{} has stopped it", ctx.requester.name())),
+        Some(_) if !options.is_interactive => {
+            return Err(Refusal::BadSpec("exit_code: is only for interactive runs; leave it out".to_owned()));
+        }
+        Some(0) => RunResult::new(RunOutcome::Succeeded, ExitStatus::Code(0).to_string()),
+        Some(code) => RunResult::new(RunOutcome::Failed, ExitStatus::Code(code).to_string()),
+    };
+    Ok(Change::Run(Box::new(RunChange { subject: id, step: RunStep::Stop(result) })).into())
+}
