@@ -123,8 +123,19 @@ impl LeaderContext<'_> {
 }
 
 impl<'a> ClusterView<'a> {
-    /// Returns whether an app is stopped because one of its volumes is being moved or restored.
+    /// Returns whether an app is stopped because one of its volumes is being moved or restored, or for its `before_release`.
     pub fn is_paused(&self, app: &App) -> bool {
+        self.pause_cause(app).is_some()
+    }
+
+    pub fn pause_cause(&self, app: &App) -> Option<&'static str> {
+        match self.has_paused_volume(app) {
+            true => Some("its volume is being moved or restored"),
+            false => app.is_stopped_for_run().then_some("its `before_release` runs"),
+        }
+    }
+
+    fn has_paused_volume(&self, app: &App) -> bool {
         !self.model.operations.is_empty() && app.volume_keys().any(|key| self.model.is_volume_paused(&key))
     }
 
@@ -150,8 +161,9 @@ impl<'a> ClusterView<'a> {
 
     /// Returns whether the app is one replica that speaks plain TCP. That is usually a cache or a queue, whose data would end with it.
     pub fn is_single_server(&self, app: &App) -> bool {
-        self.wanted(app.id) == 1
-            && app.serving().spec.ports.iter().any(|port| port.protocol == bellows_types::app::Protocol::Tcp)
+        let spec = &app.serving().spec;
+        let has_tcp = spec.ports.iter().any(|port| port.protocol == bellows_types::app::Protocol::Tcp);
+        self.wanted(app.id) == 1 && (has_tcp || (spec.names.all_ports && spec.ports.is_empty()))
     }
 
     /// A trial replica would take jobs, so none starts while an override or a schedule allows no replica.

@@ -201,6 +201,8 @@ pub enum EventKind {
     Certificate,
     /// A metric cannot be read, or can be read again.
     Metric,
+    /// A run of a job or a command was requested or skipped, or has ended.
+    Run,
 }
 
 impl EventKind {

@@ -4,10 +4,10 @@ use bellows_types::volume::{HeldVolume, VolumeFileState, VolumeUsage};
 use bellows_types::{AppId, AppSpec, Bytes, NodeId, VolumeGeneration};
 
 use crate::context::ClusterView;
-use crate::model::volumes::{VolumeRecord, key_in_command, mounts_volume, restore_command, volume_keys};
+use crate::model::volumes::{VolumeRecord, key_in_command, mounts_volume, restore_command, shares_volume, volume_keys};
 use crate::model::{App, split_key};
 use crate::state::node::Liveness;
-use crate::state::replica::{OwnershipStatus, Reachability, Replica};
+use crate::state::replica::{OwnershipStatus, Reachability, Replica, ReplicaRole};
 
 /// A volume is nearly full from this share of its bytes or inodes on.
 const NEARLY_FULL_PERCENT: u64 = 90;
@@ -26,15 +26,16 @@ impl<'a> ClusterView<'a> {
         self.state.node(node).is_some_and(|status| !status.ever_heard)
     }
 
-    pub fn volume_user(&self, key: &str) -> Option<&'a App> {
-        self.model.apps.get(self.state.volumes.users.get(key)?)
+    /// Returns the apps and runs that may mount a volume.
+    pub fn volume_users(&self, key: &str) -> impl Iterator<Item = &'a App> + use<'a> {
+        let model = self.model;
+        self.state.volumes.users.get(key).into_iter().flatten().filter_map(|app| model.apps.get(app))
     }
 
-    /// Returns the size that the volume's app declares.
+    /// Returns the largest size that the volume's apps declare.
     pub fn wanted_size(&self, key: &str) -> Bytes {
         let name = split_key(key).1;
-        let mounts =
-            self.volume_user(key).into_iter().flat_map(App::active_specs).flat_map(|spec| &spec.mounts.volumes);
+        let mounts = self.volume_users(key).flat_map(App::active_specs).flat_map(|spec| &spec.mounts.volumes);
         Bytes(mounts.filter(|mount| mount.name == name).map(|mount| mount.size_bytes).max().unwrap_or(0))
     }
 
@@ -113,7 +114,7 @@ impl<'a> ClusterView<'a> {
             };
             let home = home.filter(|home| *home != record.node && self.model.nodes.contains_key(home));
             let split = home.map(|home| self.split_message(&key, record.node, home));
-            self.data_obstacle(&key, record).or(split).or_else(|| self.writer_obstacle(app, &key, record.node))
+            self.data_obstacle(&key, record).or(split).or_else(|| self.writer_obstacle(app, spec, &key, record.node))
         };
         volume_keys(spec).find_map(obstacle)
     }
@@ -245,8 +246,17 @@ impl<'a> ClusterView<'a> {
         file.state == VolumeFileState::Staged && !is_adopted && targets.any(|target| target.generation == generation)
     }
 
-    fn writer_obstacle(&self, app: AppId, key: &str, home: NodeId) -> Option<String> {
-        let is_other = |replica: &&Replica| replica.app != app || replica.ownership != OwnershipStatus::Declared;
+    fn writer_obstacle(&self, app: AppId, spec: &AppSpec, key: &str, home: NodeId) -> Option<String> {
+        // The revisions of a removed app or an ended run are gone. If such a replica is the only writer, its agent rejects a second one.
+        let shares = |replica: &Replica| {
+            let known = self.spec_of(&replica.origin());
+            shares_volume(spec, key)
+                && replica.ownership.counts()
+                && known.is_none_or(|other| shares_volume(other, key))
+        };
+        let is_other = |replica: &&Replica| {
+            (replica.app != app || replica.ownership != OwnershipStatus::Declared) && !shares(replica)
+        };
         let is_outdated = |replica: &&Replica| replica.ownership == OwnershipStatus::Discarded;
         let own = self.state.apps.get(&app).into_iter().flat_map(|status| status.replicas.values());
         let own = own.map(|slot| self.state.replicas.at(*slot)).filter(is_outdated);
@@ -256,6 +266,12 @@ impl<'a> ClusterView<'a> {
         let other = others.find(|replica| replica.reachability == Reachability::Reachable)?;
         let end = match other.ownership {
             OwnershipStatus::Orphan => "; adopt or remove it as `bellows orphan ls` lists it".to_owned(),
+            OwnershipStatus::Declared if other.role == ReplicaRole::Current && other.retirement.is_none() => {
+                format!(
+                    " for app {}, and the volume is not `shared`",
+                    self.spec_of(&other.origin()).map_or("", |other| &other.name)
+                )
+            }
             _ => format!(" and is stopping; if it hangs, run `bellows kill {}`", other.id),
         };
         Some(format!("replica {} on {} still uses volume {key}{end}", other.id, self.node_name(other.node)))

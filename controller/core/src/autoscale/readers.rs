@@ -93,6 +93,7 @@ fn assignment_of(view: &ClusterView<'_>, declared: &App, version: u64) -> Option
         version,
         tenant: spec.tenant.clone(),
         name: spec.name.clone(),
+        project: spec.names.project.clone(),
         egress: spec.security.egress,
         egress_to: spec.egress_to.clone(),
         secrets: metrics.iter().flat_map(MetricPolicy::secrets).filter_map(newest).collect(),

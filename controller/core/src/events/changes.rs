@@ -22,6 +22,9 @@ use bellows_types::app::Scale;
 use bellows_types::reason::Reason;
 use bellows_types::{Millis, Timestamp};
 
+/// Ended runs whose replicas `explain` still knows. Without a limit, a schedule would use more memory with each run.
+const MAX_REMEMBERED_RUNS: usize = 1_000;
+
 /// Runs when this member becomes the leader.
 pub fn start_leading(ctx: &mut LeaderContext<'_>) {
     let text = format!("this controller leads with fence {}", ctx.state.fence);
@@ -59,6 +62,10 @@ pub fn committed(ctx: &mut LeaderContext<'_>, command: &Command, outcome: &Outco
     volumes_of_change(ctx, change, outcome).iter().for_each(|key| volumes::changed(ctx, key));
     match change {
         Change::SkipIds { .. } => model_replaced(ctx),
+        Change::Run(change) => {
+            ctx.state.apps.entry(change.subject).or_default().run_step_proposed_at = None;
+            app_changed(ctx, change.subject);
+        }
         Change::Pool(change) => ctx.state.pools.note_committed(&change.key),
         Change::RejectNode(node) => drop(ctx.state.unknown_nodes.remove(&node.id)),
         Change::Adopt { revision: Some(adopted), .. } => {
@@ -169,11 +176,32 @@ fn app_changed(ctx: &mut LeaderContext<'_>, app: AppId) {
     crate::placement::own_room::app_changed(ctx, app);
     crate::routing::app_changed(ctx, app);
     ctx.state.to_plan.insert(app);
+    runs_changed(ctx, app);
+}
+
+/// Plans the app's runs, and takes in those that have ended.
+fn runs_changed(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let active = ctx.model.apps.get(&app).map(|declared| declared.runs.active.clone()).unwrap_or_default();
+    ctx.state.to_plan.extend(&active);
+    let status = ctx.state.apps.entry(app).or_default();
+    let ended = &status.runs - &active;
+    status.runs = active;
+    for run in ended {
+        app_changed(ctx, run);
+        ctx.state.ended_runs.push_back(run);
+        if ctx.state.ended_runs.len() > MAX_REMEMBERED_RUNS
+            && let Some(oldest) = ctx.state.ended_runs.pop_front()
+            && ctx.state.apps.get(&oldest).is_some_and(|status| status.replicas.keys().next().is_none())
+        {
+            ctx.state.apps.remove(&oldest);
+        }
+    }
 }
 
 fn adopt_declaration(now: Timestamp, status: &mut AppStatus, declared: &App, lead: Millis) {
     let spec = &declared.current.spec;
     status.evicted_at = None;
+    status.run_of = declared.run.as_ref().map(|run| run.app);
     status.name.clone_from(&spec.name);
     if spec.drain_deadline < status.drain_deadline {
         status.stops_to_shorten = status.replicas.keys().copied().collect();

@@ -130,7 +130,10 @@ fn take_reports(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, m
     let mut ended = Vec::new();
     for report in &mut reports {
         if let Some(end) = report.termination.take() {
-            ended.push(report.id);
+            // The agent repeats the result of a run with each heartbeat until it is in the log.
+            if !ctx.model.active_run(report.app).is_some_and(|run| run.awaits(report.id)) {
+                ended.push(report.id);
+            }
             replica_report::ended(ctx, node, std::mem::take(report), end);
         } else {
             replica_report::running(ctx, node, report);

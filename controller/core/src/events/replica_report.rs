@@ -14,7 +14,7 @@ use crate::state::replica::{
     ObservedReplica, OwnershipStatus, PlacementRecord, Reachability, Replica, ReplicaOrigin, ReplicaSlot, Retirement,
     RetirementCause, RetirementStage,
 };
-use bellows_types::reason::{ROOM, Reason, TRIAL};
+use bellows_types::reason::{EXITED, ROOM, Reason, TRIAL};
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
@@ -38,7 +38,7 @@ pub fn ended(ctx: &mut LeaderContext<'_>, node: NodeId, report: ReplicaReport, e
         Some(slot) if ctx.state.replicas.at(slot).node == node => {
             // A retirement is forgotten with the connection, but the agent's journal knows that the end was ordered.
             let ordered = end.requested || ctx.state.replicas.at(slot).retirement.is_some();
-            let crashed = !ordered && end.exit != ExitStatus::Unknown;
+            let crashed = !ordered && end.reason.code != EXITED && end.exit != ExitStatus::Unknown;
             terminated::end_reported(ctx, slot, end, crashed);
         }
         Some(_) => {}
@@ -47,6 +47,7 @@ pub fn ended(ctx: &mut LeaderContext<'_>, node: NodeId, report: ReplicaReport, e
             if end.reason.code != ROOM {
                 own_room::keep_for_replacement(ctx, report.app, node, report.reserved);
             }
+            ctx.state.to_plan.extend(ctx.model.active_run(report.app).map(|run| run.id));
             terminated::remember_report(ctx, node, report, end);
         }
     }
@@ -65,6 +66,7 @@ struct Transition {
 
 /// Runs for each replica in each heartbeat: usually only measured use has changed.
 fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: &mut ReplicaReport) {
+    note_warnings(ctx, slot, &report.warnings);
     let before = ctx.state.replicas.at(slot);
     let (app, observed) = (before.app, &before.observed);
     let advanced = report.attempt > observed.attempt;
@@ -141,6 +143,20 @@ fn is_loading(view: &ClusterView<'_>, replica: &Replica, report: &ReplicaReport)
     let has_routes = view.model.apps.get(&replica.app).is_some_and(|app| !app.current.spec.traffic.routes.is_empty());
     let is_called = view.state.apps.get(&replica.app).is_some_and(|status| !status.requests.ingresses.is_empty());
     !is_idle && (has_routes || is_called)
+}
+
+fn note_warnings(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, warnings: &[Reason]) {
+    for warning in warnings {
+        let replica = ctx.state.replicas.at(slot);
+        ctx.state.apps.entry(replica.app).or_default().warned = Some(replica.id);
+        if replica.observed.failures().warnings.iter().all(|known| known.code != warning.code) {
+            ctx.emit(
+                EventKind::Unhealthy,
+                EventSubject::replica(replica.app, replica.id, replica.node),
+                warning.clone(),
+            );
+        }
+    }
 }
 
 /// The replica runs on, so nothing else would show that it has lost a process.
@@ -325,8 +341,11 @@ fn write_observed(observed: &mut ObservedReplica, report: &mut ReplicaReport, li
 
 fn write_failures(observed: &mut ObservedReplica, report: &mut ReplicaReport) {
     let has_restarted = report.attempt > observed.attempt.max(1);
-    let has_failed =
-        has_restarted || report.last_exit.is_some() || !report.failing_check.is_empty() || report.oom_kills > 0;
+    let has_failed = has_restarted
+        || report.last_exit.is_some()
+        || !report.failing_check.is_empty()
+        || report.oom_kills > 0
+        || !report.warnings.is_empty();
     if !has_failed && observed.failed.is_none() {
         return;
     }
@@ -340,4 +359,5 @@ fn write_failures(observed: &mut ObservedReplica, report: &mut ReplicaReport) {
     failures.last_exit = report.last_exit;
     failures.unhealthy = std::mem::take(&mut report.failing_check);
     failures.oom_kills = report.oom_kills;
+    failures.warnings = std::mem::take(&mut report.warnings);
 }

@@ -33,13 +33,13 @@ pub fn node_connected(ctx: &mut LeaderContext<'_>, node: NodeId) {
 /// The record or the files of a volume have changed, so replicas may use outdated data now, or may start.
 pub fn changed(ctx: &mut LeaderContext<'_>, key: &str) {
     let view = ctx.view();
-    let user = view.state.volumes.users.get(key).copied();
+    let users = view.state.volumes.users.get(key).cloned().unwrap_or_default();
     let of_app =
-        user.and_then(|app| view.state.apps.get(&app)).into_iter().flat_map(|status| status.replicas.values().copied());
+        users.iter().filter_map(|app| view.state.apps.get(app)).flat_map(|status| status.replicas.values().copied());
     let holders = view.state.volumes.active_files(key).flat_map(|(node, _)| view.volume_users_on(key, node));
     let slots: BTreeSet<_> = holders.filter_map(|replica| view.state.replicas.find(replica.id)).chain(of_app).collect();
     slots.into_iter().for_each(|slot| re_evaluate_replica(ctx, slot));
-    if let Some(app) = user {
+    for app in users {
         ctx.state.classes.remove_app(app);
         ctx.state.to_plan.insert(app);
         ctx.state.route_changes.apps.insert(app);
@@ -61,7 +61,7 @@ pub fn removed(ctx: &mut LeaderContext<'_>, key: &str, record: &VolumeRecord) {
 pub fn app_changed(ctx: &mut LeaderContext<'_>, app: AppId, declared: Option<&App>) {
     let (status, volumes) = (ctx.state.apps.entry(app).or_default(), &mut ctx.state.volumes);
     for key in &status.volumes {
-        if volumes.users.get(key) == Some(&app) {
+        if volumes.users.get_mut(key).is_some_and(|users| users.remove(&app) && users.is_empty()) {
             volumes.users.remove(key);
         }
     }
@@ -69,7 +69,7 @@ pub fn app_changed(ctx: &mut LeaderContext<'_>, app: AppId, declared: Option<&Ap
     status.volumes =
         declared.revisions().chain(&declared.earlier).flat_map(|revision| volume_keys(&revision.spec)).collect();
     for key in declared.volume_keys() {
-        volumes.users.insert(key.clone(), app);
+        volumes.users.entry(key.clone()).or_default().insert(app);
         volumes.to_plan.insert(key);
     }
 }

@@ -151,6 +151,12 @@ impl<'a> Checker<'a> {
         let Some(declared) = self.model.apps.get(&id) else {
             return;
         };
+        if declared.run.is_some() {
+            let attempts =
+                replicas.iter().filter(|one| one.reachability == Reachability::Reachable && !is_stopping(one)).count();
+            let may_order = self.state.has_quorum && !self.model.observing;
+            return self.require(attempts <= 1 || !may_order, 22, || format!("the run {id} has {attempts} replicas"));
+        }
         let wanted = match (self.bounds(id), &status.scaling) {
             (Some(bounds), Some(scaling)) => {
                 let within = (bounds.min..=bounds.max).contains(&scaling.wanted);
@@ -160,7 +166,8 @@ impl<'a> Checker<'a> {
             }
             _ => declared.wanted,
         };
-        let is_paused = declared.volume_keys().any(|key| self.model.is_volume_paused(&key));
+        let is_paused =
+            declared.is_stopped_for_run() || declared.volume_keys().any(|key| self.model.is_volume_paused(&key));
         let wanted = if is_paused { 0 } else { wanted };
         if self.state.has_quorum && !self.model.observing && self.model.incarnation > 0 {
             self.check_surplus(id, wanted, replicas);
@@ -250,15 +257,16 @@ impl<'a> Checker<'a> {
         };
         let backing_off = status.backoff.delay.retry_at.iter().filter(|at| **at > now).count();
         let total = replicas.iter().filter(present).count() + backing_off;
-        let explained =
-            status.unplaced.is_some()
-                || now < self.state.replacement_limiter.active_until
-                || status.assumed > 0
-                || self.core.view().cluster().is_some_and(|view| {
-                    view.starts_postponed_until(id).is_some() || first_readings::must_wait(&view, id)
-                })
-                || !status.allowances.is_empty()
-                || replicas.iter().any(|one| one.role != ReplicaRole::Current || one.retirement.is_some());
+        let explained = status.unplaced.is_some()
+            || now < self.state.replacement_limiter.active_until
+            || status.assumed > 0
+            || self.core.view().cluster().is_some_and(|view| {
+                view.starts_postponed_until(id).is_some()
+                    || first_readings::must_wait(&view, id)
+                    || self.model.apps.get(&id).is_some_and(|app| crate::plan::conditions::blocks_starts(&view, app))
+            })
+            || !status.allowances.is_empty()
+            || replicas.iter().any(|one| one.role != ReplicaRole::Current || one.retirement.is_some());
         self.require(explained || total >= wanted as usize, 12, || {
             format!("{id} wants {wanted}, {total} run or back off, and nothing explains the rest")
         });

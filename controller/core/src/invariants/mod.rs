@@ -16,7 +16,7 @@ use crate::state::cluster::ClusterState;
 use crate::state::replica::Replica;
 use crate::step::Core;
 
-pub const INVARIANTS: [(u32, &str); 21] = [
+pub const INVARIANTS: [(u32, &str); 22] = [
     (1, "the declared resources of a node's replicas fit into the node, unless they ran before this leader"),
     (2, "a node's sums are those of its replicas"),
     (3, "an app's counts are those of its replicas"),
@@ -44,6 +44,7 @@ pub const INVARIANTS: [(u32, &str); 21] = [
     ),
     (20, "while a revision is on trial, only its one trial replica runs it"),
     (21, "standby replicas run the serving revision, and are within `policy.standby` and `policy.max`"),
+    (22, "a run has at most one replica that is not being stopped"),
 ];
 
 /// An invariant that does not hold.

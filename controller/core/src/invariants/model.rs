@@ -12,8 +12,16 @@ pub(super) fn check(model: &Model) -> Vec<Violation> {
             _ => fail(format!("name {}/{} refers to {id}, which has another name", key.0, key.1)),
         }
     }
-    if model.apps.len() != model.app_names.len() {
+    if model.declared_apps().count() != model.app_names.len() {
         fail(format!("{} apps, {} names", model.apps.len(), model.app_names.len()));
+    }
+    for app in model.apps.values() {
+        let is_listed = |owner| model.apps.get(owner).is_some_and(|owner| owner.runs.active.contains(&app.id));
+        if app.run.as_ref().is_some_and(|run| !is_listed(&run.app))
+            || model.active_runs(app).count() != app.runs.active.len()
+        {
+            fail(format!("the runs of {} and their list differ", app.id));
+        }
     }
     if model.apps.keys().any(|id| *id > model.last_app) || model.nodes.keys().any(|id| *id > model.last_node) {
         fail("an id is above the last one given out".to_owned());

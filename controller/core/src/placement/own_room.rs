@@ -37,7 +37,7 @@ pub fn leaves_room_to_own_app(view: &ClusterView<'_>, replica: &Replica) -> bool
 /// waits for a preemption there. An app with a volume can start nowhere else, so it may also wait for a new volume or for further room.
 pub fn keep_for_replacement(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeId, size: Resources) {
     ctx.state.replacing.insert(app);
-    let Some(declared) = ctx.model.apps.get(&app) else { return };
+    let Some(declared) = ctx.model.apps.get(&app).filter(|declared| declared.run.is_none()) else { return };
     let retry = ctx.state.apps.get(&app).and_then(|status| status.backoff.delay.retry_at.last().copied());
     let retry = retry.filter(|at| *at > ctx.now);
     if declared.has_volumes() || retry.is_some() || has_apps_ahead(&ctx.view(), node, app) {
@@ -229,8 +229,10 @@ pub fn size_with_rollback(declared: &App) -> Resources {
 fn transfers<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = (&'a App, NodeId)> + use<'a> {
     let view = *view;
     let running = view.model.operations.values().filter_map(Operation::transfer);
-    running
-        .filter_map(move |transfer| Some((transfer.volumes.keys().find_map(|key| view.volume_user(key))?, transfer.to)))
+    running.flat_map(move |transfer| {
+        let users = transfer.volumes.keys().flat_map(move |key| view.volume_users(key));
+        users.filter(|app| app.run.is_none()).map(|app| (app, transfer.to))
+    })
 }
 
 pub fn reserved_by(view: &ClusterView<'_>, app: AppId, node: NodeId) -> Resources {

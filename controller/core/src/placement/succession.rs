@@ -9,7 +9,7 @@ use super::own_room::{reserved_by, room_for};
 use super::promises::has_apps_ahead;
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
-use crate::model::Revision;
+use crate::model::{App, Revision};
 
 /// Returns the node of the app's volumes, while an old replica there has yet to be retired for the newest revision.
 fn node_of_predecessor(view: &ClusterView<'_>, app: AppId) -> Option<NodeId> {
@@ -100,4 +100,12 @@ pub(super) fn can_grow_to(view: &ClusterView<'_>, app: AppId, node: NodeId, tota
     let is_own = view.state.kept.amount(app, node).is_some_and(|kept| total.fits(&kept.total));
     growth == Resources::default()
         || (growth.fits(&room_for(view, node, app)) && (is_own || !has_apps_ahead(view, node, app)))
+}
+
+/// Returns whether the newest revision can start on the node of its volumes once the app's replicas have ended. True without volumes.
+pub fn fits_beside_volumes(view: &ClusterView<'_>, declared: &App) -> bool {
+    let spec = &declared.current.spec;
+    let can_run =
+        |home| out_of_service(view, home, spec).is_none() && can_grow_to(view, declared.id, home, spec.resources);
+    view.model.volume_node(spec).is_none_or(can_run)
 }

@@ -207,7 +207,10 @@ fn nodes_to_allow(view: &ClusterView<'_>, app: AppId) -> Vec<NodeId> {
         return Vec::new();
     };
     let idle = view.wanted(app) == 0 && status.counts.alive() - status.counts.trial + status.counts.held == 0;
-    if !idle || declared.has_volumes() || !bounds.policies.iter().any(ScalingPolicy::counts_requests) {
+    // An agent cannot know whether another revision runs elsewhere.
+    let needs_order =
+        declared.has_volumes() || declared.recreates() || super::conditions::blocks_starts(view, declared);
+    if !idle || needs_order || !bounds.policies.iter().any(ScalingPolicy::counts_requests) {
         return Vec::new();
     }
     let is_overloaded = |status: &NodeStatus| status.is_overloaded(status.load());

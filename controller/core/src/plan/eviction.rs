@@ -29,7 +29,7 @@ pub fn evict_for_rollout(ctx: &mut LeaderContext<'_>, app: AppId) {
     // A node that has not reported to this leader may have room, or a replica that is retiring.
     let is_incomplete = ctx.view().may_miss_replicas();
     if counts.outdated == 0
-        || declared.stops_first()
+        || declared.has_no_trial()
         || !status.moves.running.is_empty()
         || status.unplaced.as_ref().is_none_or(|unplaced| unplaced.trial)
         || !all_ready

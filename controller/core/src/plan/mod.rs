@@ -1,10 +1,12 @@
 //! Turns the difference between wanted and observed replicas into orders.
 
 pub mod allowances;
+pub mod conditions;
 pub mod drains;
 pub mod eviction;
 pub mod failures;
 pub mod first_readings;
+mod jobs;
 pub mod kill;
 pub mod orders;
 pub mod prefetch;
@@ -15,6 +17,7 @@ pub mod restore;
 pub mod retire;
 pub mod rollback;
 pub mod rollout;
+pub mod runs;
 pub mod standby;
 pub mod start;
 pub mod surplus;
@@ -25,6 +28,7 @@ pub mod workers;
 
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::AppId;
+use crate::model::App;
 use crate::placement::{own_room, promises, succession};
 use crate::state::placement::StartReason;
 
@@ -105,12 +109,22 @@ fn retry_unplaced(ctx: &mut LeaderContext<'_>) {
 fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
     crate::routing::update_last_resorts(ctx, app);
     retire::stop_discarded(ctx, app);
-    if !ctx.model.apps.contains_key(&app) {
+    let Some(declared) = ctx.model.apps.get(&app) else {
         drains::enforce_deadlines(ctx, app);
         retire::retire_removed_app(ctx, app);
         allowances::plan(ctx, app);
         return;
+    };
+    conditions::advance(ctx, declared);
+    match (&declared.run, declared.current.spec.job()) {
+        (Some(run), _) => runs::plan(ctx, declared, run),
+        (None, Some(job)) => jobs::plan(ctx, declared, job),
+        (None, None) => plan_service(ctx, declared),
     }
+}
+
+fn plan_service(ctx: &mut LeaderContext<'_>, declared: &App) {
+    let app = declared.id;
     crate::routing::mark_asleep(ctx, app);
     rebalance::follow_moves(ctx, app);
     standby::retire_outdated(ctx, app);
@@ -124,7 +138,7 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
         // Before the others, so that the room that was freed for the trial is left for it.
         trial::plan(ctx, app);
     }
-    let stops_first = ctx.model.apps.get(&app).is_some_and(|declared| declared.stops_first());
+    let stops_first = declared.stops_first();
     let compute = if stops_first { ReplicaPlan::stopping_first } else { ReplicaPlan::compute };
     let mut input = plan_input(ctx, app);
     // A wake does not wait for the back-off, because that replica has started already.
@@ -132,7 +146,7 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
     if standby::wake(ctx, app, without_standby.start + without_standby.replace) > 0 {
         input = plan_input(ctx, app);
     }
-    let mut plan = compute(&input);
+    let mut plan = conditions::restrict(&ctx.view(), declared, &input, compute(&input));
     let unwoken = u32::from(plan.start + plan.replace > 0 && standby::is_only_replica_delayed(&ctx.view(), app));
     plan.replace = standby::limit_starts(&ctx.view(), app, plan.replace);
     plan.start = standby::limit_starts(&ctx.view(), app, plan.start);

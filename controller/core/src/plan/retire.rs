@@ -54,8 +54,11 @@ pub fn retire_surplus(ctx: &mut LeaderContext<'_>, app: AppId, current: u32, out
 fn retirement_reason(view: &ClusterView<'_>, slot: ReplicaSlot, current: bool) -> (RetirementCause, Reason) {
     let replica = view.state.replicas.at(slot);
     let app = replica.app;
-    if current && view.model.apps.get(&app).is_some_and(|declared| view.is_paused(declared)) {
-        let text = "its volume is being moved or restored; see `bellows operation ls`";
+    if let Some(paused) = view.model.apps.get(&app).filter(|declared| current && view.is_paused(declared)) {
+        let text = match paused.is_stopped_for_run() {
+            true => "`before_release` of the next revision may not run beside it",
+            false => "its volume is being moved or restored; see `bellows operation ls`",
+        };
         return (RetirementCause::Surplus, Reason::new(SCALE_DOWN, text));
     }
     if current {

@@ -305,7 +305,7 @@ fn retire_extra(ctx: &mut LeaderContext<'_>, declared: &App) {
         Some(StandbyState::NoRoom) if is_missed && excludes_others(replica) => {
             Some((slot, Reason::new(ROOM, "its node has no room to wake it")))
         }
-        _ if view.is_paused(declared) => Some((slot, Reason::new(SCALE_DOWN, "its volume is being moved or restored"))),
+        _ if view.is_paused(declared) => Some((slot, Reason::new(SCALE_DOWN, view.pause_cause(declared)?))),
         _ if place >= target => Some((slot, Reason::new(SCALE_DOWN, format!("{target} wanted in standby")))),
         _ => None,
     };
@@ -325,7 +325,9 @@ pub fn missing(view: &ClusterView<'_>, app: AppId) -> u32 {
 pub fn refill_obstacle(view: &ClusterView<'_>, declared: &App) -> Option<&'static str> {
     let status = view.state.apps.get(&declared.id)?;
     let counts = &status.counts;
-    let is_replacing = counts.outdated > 0 || (declared.stops_first() && counts.leaving() + counts.lost > 0);
+    let is_replacing = counts.outdated > 0
+        || super::conditions::blocks_starts(view, declared)
+        || (declared.stops_first() && counts.leaving() + counts.lost > 0);
     Some(match () {
         () if view.may_miss_replicas() => "not all nodes have reported to this leader yet",
         () if is_replacing || declared.serving().spec.standby().is_none() => "a release or a drain is under way",

@@ -89,7 +89,7 @@ pub fn task_ended(ctx: &mut LeaderContext<'_>, task: TaskId, result: &TaskResult
         }
         _ => {}
     }
-    ctx.state.to_plan.extend(ctx.state.volumes.users.get(&key));
+    ctx.state.to_plan.extend(ctx.state.volumes.users.get(&key).into_iter().flatten());
     ctx.state.volumes.to_plan.insert(key);
 }
 

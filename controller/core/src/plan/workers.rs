@@ -58,6 +58,12 @@ fn stop_grace_before_release(view: &ClusterView<'_>, replica: &Replica) -> Optio
 /// Returns how long a retiring replica may finish its work.
 pub fn drain_time(view: &ClusterView<'_>, replica: &Replica) -> Millis {
     let declared = view.stop_times(replica.app).1;
+    let is_awaited =
+        |app: &&crate::model::App| app.recreates() && (app.is_stopped_for_run() || !is_serving(view, replica));
+    if let Some(app) = view.model.apps.get(&replica.app).filter(is_awaited).filter(|_| !is_worker(view, replica)) {
+        // New requests are held meanwhile. Most of their time is left for the stop and the next start.
+        return declared.min(Millis(app.current.spec.traffic.hold.time.0 / 4));
+    }
     let is_unhurried = view.model.is_drained_by_pool(replica.node) && is_worker(view, replica);
     if is_unhurried { declared.max(SHORTEST_DRAIN_FOR_POOL) } else { declared }
 }
@@ -118,7 +124,11 @@ pub fn time_when_discarded(view: &ClusterView<'_>, replica: &Replica) -> Millis 
 ///
 /// The deadline of a drain is never part of it, because an agent does not postpone a stop and the drain may be cancelled.
 pub fn stop_after_job(view: &ClusterView<'_>, replica: &Replica, deadline: Timestamp) -> Option<OrderAction> {
-    let has_ports = view.spec_of(&replica.origin()).is_some_and(|spec| !spec.ports.is_empty());
+    // Connections to undeclared ports may last for ever, so they get time only if a successor serves meanwhile.
+    let has_successor = view.model.apps.get(&replica.app).is_some_and(|app| !app.has_no_trial());
+    let has_ports = view
+        .spec_of(&replica.origin())
+        .is_some_and(|spec| !spec.ports.is_empty() || (spec.names.all_ports && has_successor));
     let is_routed = has_ports && replica.ownership.counts() && !replica.was_never_ready() && !replica.is_stopping();
     let may_have_requests = is_routed && (!replica.observed.parked || replica.observed.requests > 0);
     if !is_worker(view, replica) || may_have_requests || !view.state.node(replica.node)?.facts.has(STOP_AFTER_JOB) {

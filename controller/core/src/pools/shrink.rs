@@ -117,6 +117,7 @@ pub(crate) fn why_pinned(view: &ClusterView<'_>, data: &NodesWithData, node: Nod
         Some(spec) if spec.mounts.host_folders.iter().any(|folder| folder.writable) => {
             Some("a replica writes to a folder of the host")
         }
+        _ if view.model.active_run(replica.app).is_some() => Some("a job runs there"),
         _ if view.model.apps.get(&replica.app).is_some_and(|app| view.is_single_server(app)) => {
             Some("it runs the only replica of an app with a TCP port")
         }

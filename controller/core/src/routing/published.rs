@@ -1,4 +1,4 @@
-//! The apps with ports, known to every ingress.
+//! The services, known to every ingress. Those without ports are included, so that a call to one can be refused with the remedy.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::model::{App, split_key};
 use crate::placement::succession::revision_that_stays;
 use crate::state::app::AppStatus;
 use crate::state::routes::{PublishedApp, PublishedFallback};
-use bellows_types::app::Scale;
+use bellows_types::app::{AppKind, AppNames, Scale};
 
 /// Sends all apps to a new session. Agents without an ingress ignore them.
 pub fn send_all_apps(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId) {
@@ -44,8 +44,10 @@ pub(super) fn send_changed_apps(ctx: &mut LeaderContext<'_>, candidates: &BTreeS
         if status.published == next {
             continue;
         }
-        let volume_node = |app: &Option<PublishedApp>| app.as_ref().map(|app| app.volume_node);
-        if volume_node(&status.published) != volume_node(&next) {
+        let for_fallback = |app: &Option<PublishedApp>| {
+            app.as_ref().map(|app| (app.volume_node, app.ports.is_empty(), app.names.all_ports))
+        };
+        if for_fallback(&status.published) != for_fallback(&next) {
             ctx.state.route_changes.fallbacks.insert(*app);
         }
         status.published.clone_from(&next);
@@ -99,7 +101,7 @@ fn published_app(view: &ClusterView<'_>, declared: &App) -> Option<PublishedApp>
     let serving = stays.unwrap_or(declared.serving()).spec.as_ref();
     let lacks_port = stays.is_some_and(|old| declared.lacks_routed_port(old));
     let volumes: Vec<_> = volume_keys(serving).filter_map(|key| Some((view.newest_generation(&key)?, key))).collect();
-    (!serving.ports.is_empty()).then(|| PublishedApp {
+    (newest.kind == AppKind::Service).then(|| PublishedApp {
         app: declared.id,
         name: newest.name.clone(),
         tenant: newest.tenant.clone(),
@@ -116,13 +118,14 @@ fn published_app(view: &ClusterView<'_>, declared: &App) -> Option<PublishedApp>
         drain_deadline: newest.drain_deadline,
         address: declared.address,
         allow: newest.allow.clone(),
+        names: AppNames { all_ports: serving.names.all_ports, ..newest.names.clone() },
         volume_generations: volumes
             .iter()
             .map(|((generation, _), key)| (split_key(key).1.to_owned(), *generation))
             .collect(),
         volume_node: volumes.iter().max().map(|((_, node), _)| *node),
         volumes_unconfirmed: view.waits_for_newer_data(declared),
-        fallback: view.state.route_changes.complete.then(|| PublishedFallback {
+        fallback: (serving.takes_calls() && view.state.route_changes.complete).then(|| PublishedFallback {
             replicas: view.state.apps.get(&declared.id).map(|status| status.fallback.clone()).unwrap_or_default(),
             limit: newest.traffic.limit,
             hold: newest.traffic.hold,

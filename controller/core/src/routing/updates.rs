@@ -161,8 +161,12 @@ fn waiting_reason(view: &ClusterView<'_>, app: AppId) -> String {
     if let Some(unplaced) = &status.unplaced {
         return unplaced.text.clone();
     }
-    if view.model.apps.get(&app).is_some_and(|declared| view.is_paused(declared)) {
-        return "it is stopped while its volume is moved or restored".to_owned();
+    let declared = view.model.apps.get(&app);
+    if let Some(cause) = declared.and_then(|declared| view.pause_cause(declared)) {
+        return format!("it is stopped while {cause}");
+    }
+    if declared.is_some_and(|declared| declared.runs.wait.is_some() && !declared.is_on_trial()) {
+        return "its start waits for `depends_on` or `before_release`".to_owned();
     }
     if let Some(reason) = switched_off_reason(status) {
         return reason;

@@ -15,7 +15,7 @@ use super::routes::{PublishedApp, RouteTable};
 use super::scaling::ScalingState;
 use super::standby::AppStandby;
 use super::trial::TrialStatus;
-use crate::ids::{NodeId, ReplicaId, RevisionNumber};
+use crate::ids::{AppId, NodeId, ReplicaId, RevisionNumber};
 use crate::model::TerminatedReplica;
 use bellows_types::ExitStatus;
 use bellows_types::time::Timestamp;
@@ -92,6 +92,14 @@ pub struct AppStatus {
     pub volumes: BTreeSet<String>,
     /// Some of its replicas are discarded, and may need a stop order.
     pub has_discarded: bool,
+    /// Its active runs when it last changed.
+    pub runs: BTreeSet<AppId>,
+    /// For a run: the app that it belongs to.
+    pub run_of: Option<AppId>,
+    /// Set until that step is committed.
+    pub run_step_proposed_at: Option<Timestamp>,
+    /// The replica that has last reported a warning.
+    pub warned: Option<ReplicaId>,
 }
 
 impl AppStatus {

@@ -53,6 +53,8 @@ pub struct ClusterState {
     pub all_accounted: bool,
     /// `may_miss_replicas` at the last plan.
     pub had_unknown_nodes: bool,
+    /// Runs that have ended and still have an entry in `apps`, oldest first.
+    pub ended_runs: std::collections::VecDeque<AppId>,
     /// Nodes below this id are accounted for.
     accounted_below: u32,
     pub has_quorum: bool,
@@ -140,6 +142,7 @@ impl ClusterState {
             since: now,
             all_accounted: false,
             had_unknown_nodes: false,
+            ended_runs: Default::default(),
             accounted_below: 0,
             has_quorum: true,
             last_replica: 0,

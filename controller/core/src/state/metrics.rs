@@ -39,6 +39,7 @@ pub struct MetricAssignment {
     pub version: u64,
     pub tenant: String,
     pub name: String,
+    pub project: Option<String>,
     pub egress: bool,
     pub egress_to: Vec<EgressRule>,
     pub metrics: Vec<MetricPolicy>,

@@ -165,12 +165,18 @@ pub struct ReplicaFailures {
     /// Processes of this attempt that the kernel has killed for lack of memory.
     pub oom_kills: u64,
     pub crashes: CrashStreak,
+    pub warnings: Vec<Reason>,
 }
 
 impl ObservedReplica {
     pub fn failures(&self) -> &ReplicaFailures {
-        static NONE: ReplicaFailures =
-            ReplicaFailures { last_exit: None, unhealthy: String::new(), oom_kills: 0, crashes: CrashStreak::NONE };
+        static NONE: ReplicaFailures = ReplicaFailures {
+            last_exit: None,
+            unhealthy: String::new(),
+            oom_kills: 0,
+            crashes: CrashStreak::NONE,
+            warnings: Vec::new(),
+        };
         self.failed.as_deref().unwrap_or(&NONE)
     }
 }

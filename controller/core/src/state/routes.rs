@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::app::AppStatus;
 use crate::ids::{AppId, NodeId, ReplicaId, VolumeGeneration};
-use bellows_types::app::{FallbackReplica, HoldLimits, Port, Route, Traffic};
+use bellows_types::app::{AppNames, FallbackReplica, HoldLimits, Port, Route, Traffic};
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
-/// An app that has routes, as every ingress knows it.
+/// A service as every ingress knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishedApp {
     pub app: AppId,
@@ -29,6 +29,8 @@ pub struct PublishedApp {
     pub address: u32,
     /// Apps of other tenants that may call it.
     pub allow: Vec<String>,
+    #[serde(default)]
+    pub names: AppNames,
     /// The newest generation of each of its volumes, by name. Replicas with an older one get no requests.
     pub volume_generations: BTreeMap<String, VolumeGeneration>,
     /// The node with these generations.
@@ -166,7 +168,7 @@ impl RouteChanges {
         if status.routes.is_some() {
             self.replicas.insert((app, replica));
         }
-        if status.published.is_some() {
+        if status.published.as_ref().is_some_and(|app| !app.ports.is_empty() || app.names.all_ports) {
             self.fallbacks.insert(app);
         }
     }

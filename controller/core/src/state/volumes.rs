@@ -16,8 +16,8 @@ pub struct VolumeStatus {
     disks: BTreeMap<NodeId, VolumeReport>,
     /// The nodes with a file of each key, and the positions of these files in their reports.
     holders: BTreeMap<String, BTreeMap<NodeId, Vec<usize>>>,
-    /// The app that may mount each key.
-    pub users: BTreeMap<String, AppId>,
+    /// The apps and runs that may mount each key. No set is empty.
+    pub users: BTreeMap<String, BTreeSet<AppId>>,
     /// Keys to plan in this step.
     pub to_plan: BTreeSet<String>,
     /// Keys with something left to do. They are planned at every tick.

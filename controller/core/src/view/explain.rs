@@ -47,7 +47,13 @@ impl View<'_> {
             let removed = Answer::new(format!("Why no replicas of {name}?"), format!("app {name} was removed"), facts);
             return [Some(removed), ends].into_iter().flatten().collect();
         };
-        let mut answers = vec![self.explain_count(declared, &row)];
+        let mut answers =
+            Vec::from_iter(declared.current.spec.job().is_none().then(|| self.explain_count(declared, &row)));
+        answers.extend(self.explain_runs(declared));
+        answers.extend(declared.runs.active.iter().find_map(|run| self.explain_unplaced(*run, self.app_status(*run)?)));
+        answers.extend(
+            self.warning(id).map(|warning| Answer::new("What do its replicas warn of?", warning.text, Vec::new())),
+        );
         if let Some(status) = status {
             answers.extend(self.explain_release(id));
             answers.extend(self.oom_kill(id).map(|kill| Answer::new("Were processes killed?", kill.text, Vec::new())));
@@ -85,7 +91,9 @@ impl View<'_> {
     }
 
     fn explain_release(&self, id: AppId) -> Option<Answer> {
-        let release = self.release(id).filter(|_| self.model().apps.get(&id).is_some_and(App::is_on_trial))?;
+        let release = self
+            .release(id)
+            .filter(|_| self.model().apps.get(&id).is_some_and(|app| app.is_on_trial() && app.runs.wait.is_none()))?;
         Some(Answer::new("Why does the newest revision not serve yet?", release.text, Vec::new()))
     }
 

@@ -11,6 +11,7 @@ pub mod moves;
 pub mod pools;
 pub mod release;
 pub mod rows;
+pub mod runs;
 mod scaling;
 pub mod settled;
 mod signals;
@@ -103,9 +104,10 @@ impl<'a> View<'a> {
     /// Returns where a replica runs, or ran while its end is remembered.
     pub fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
         let state = self.state()?;
-        let mut terminated = state.apps.values().flat_map(|status| &status.terminated);
+        let terminated = state.apps.values().flat_map(|status| &status.terminated);
         let running = state.replicas.get(replica).map(|replica| replica.node);
-        running.or_else(|| terminated.find(|one| one.id == replica).map(|one| one.node))
+        let of_runs = self.model().apps.values().flat_map(|app| self.runs_of(app)).flat_map(|run| &run.last_attempt);
+        running.or_else(|| terminated.chain(of_runs).find(|one| one.id == replica).map(|one| one.node))
     }
 
     /// Returns the mean of the resources that the replicas declare. Standby replicas count with their full size.

@@ -19,8 +19,8 @@ pub struct VolumeRow {
     pub size: Bytes,
     /// `None` while the node is not connected, and for agents without generations.
     pub usage: Option<VolumeUsage>,
-    /// Name of the app that uses it.
-    pub app: Option<String>,
+    /// Names of the apps that use it.
+    pub apps: Vec<String>,
     pub problem: Option<String>,
 }
 
@@ -35,7 +35,11 @@ impl View<'_> {
             node: record.node,
             size: if record.is_created() { record.size } else { cluster.wanted_size(key) },
             usage: cluster.recorded_file(key).filter(|_| cluster.is_connected(record.node)).and_then(|file| file.usage),
-            app: cluster.volume_user(key).map(|app| app.current.spec.name.clone()),
+            apps: cluster
+                .volume_users(key)
+                .filter(|app| app.run.is_none())
+                .map(|app| app.current.spec.name.clone())
+                .collect(),
             problem: cluster.volume_problem(key),
         };
         self.model().volumes.iter().map(row).collect()
@@ -87,7 +91,11 @@ impl View<'_> {
             .filter(|replica| replica.ownership == OwnershipStatus::Declared)
             .map(|replica| (replica.app, replica.revision));
         let allowed = status.allowances.values().map(|reserved| (reserved.allowance.app, reserved.allowance.revision));
-        let here: Vec<_> = replicas.chain(allowed).filter(|(id, _)| *id == app.id).map(|(_, number)| number).collect();
+        let here: Vec<_> = replicas
+            .chain(allowed)
+            .filter(|(id, _)| *id == app.id || app.runs.active.contains(id))
+            .map(|(_, number)| number)
+            .collect();
         let may_start = |revision: &Revision| [app.current.number, app.serving().number].contains(&revision.number);
         app.history()
             .into_iter()

@@ -15,6 +15,9 @@ impl View<'_> {
     /// Returns `None` when the newest revision runs as declared, or is on its way without a failure.
     pub fn release(&self, app: AppId) -> Option<Reason> {
         let (declared, status) = (self.model().apps.get(&app)?, self.app_status(app)?);
+        if let Some(reason) = self.run_reason(declared) {
+            return Some(reason);
+        }
         if declared.is_on_trial() {
             return Some(self.trial(declared, status));
         }
@@ -63,9 +66,19 @@ impl View<'_> {
         self.state()?.replicas.get(*replica).map(|_| reason.clone())
     }
 
+    /// Reports a problem that a replica has although it runs, such as a full file system.
+    pub(super) fn warning(&self, app: AppId) -> Option<Reason> {
+        let replica = self.state()?.replicas.get(self.app_status(app)?.warned?)?;
+        let warning = replica.observed.failures().warnings.last()?;
+        Some(Reason::new(&warning.code, format!("replica {}: {warning}", replica.id)))
+    }
+
     /// Returns the replica whose log explains the failure that [`Self::release`] reports.
     pub fn failed_replica(&self, app: AppId) -> Option<(ReplicaId, NodeId)> {
         let (declared, status) = (self.model().apps.get(&app)?, self.app_status(app)?);
+        if let Some(run) = self.failed_run(declared) {
+            return run.last_attempt.as_ref().map(|last| (last.id, last.node));
+        }
         let role = if declared.is_on_trial() { ReplicaRole::Trial } else { ReplicaRole::Current };
         let running = self.replicas_with(status, role).find(|replica| failing_replica(replica).is_some());
         let ended = status.terminated.back().filter(|last| declared.current.runs_like(last.revision));

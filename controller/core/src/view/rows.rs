@@ -50,6 +50,8 @@ pub struct AppRow {
     pub release: Option<Reason>,
     /// Why it is stopped for a transfer, or what is wrong with one of its volumes.
     pub volume: Option<Reason>,
+    /// A problem of a replica that runs.
+    pub warning: Option<Reason>,
     /// Why a route has no certificate, or why its renewal fails.
     pub certificate: Option<Reason>,
     /// It has not settled even if its wanted replicas are ready: a release is on trial, or replicas keep crashing.
@@ -135,7 +137,7 @@ pub struct NodeRow {
 
 impl<'a> View<'a> {
     pub fn apps(&self) -> Vec<AppRow> {
-        self.model().apps.keys().filter_map(|app| self.app(*app)).collect()
+        self.model().declared_apps().filter_map(|app| self.app(app.id)).collect()
     }
 
     pub fn app(&self, id: AppId) -> Option<AppRow> {
@@ -173,9 +175,11 @@ impl<'a> View<'a> {
                 .or_else(|| self.release(id))
                 .or_else(|| self.oom_kill(id)),
             volume: self.volume_reason(declared),
+            warning: self.warning(id),
             certificate: self.certificate_reason(declared),
             unstable: self.cluster().is_some_and(|cluster| cluster.needs_trial(declared))
                 || self.crash_loop(id).is_some()
+                || self.awaits_run(declared)
                 || is_standby_failing,
             limited: self
                 .reached_limits(id)
@@ -192,7 +196,10 @@ impl<'a> View<'a> {
             return Vec::new();
         };
         let slots: Vec<ReplicaSlot> = match (app, node) {
-            (Some(app), _) => self.app_status(app).into_iter().flat_map(|app| app.replicas.values().copied()).collect(),
+            (Some(app), _) => {
+                let statuses = self.with_runs_of_job(app).filter_map(|app| self.app_status(app));
+                statuses.flat_map(|status| status.replicas.values().copied()).collect()
+            }
             (None, Some(node)) => state.replicas_on(node),
             (None, None) => {
                 return state.replicas.iter().map(|replica| self.replica_row(replica)).collect();
@@ -205,6 +212,12 @@ impl<'a> View<'a> {
             app.is_some_and(|app| self.model().apps.contains_key(&app) && named.is_some_and(|named| named != Some(app)))
         };
         here.filter(|replica| !is_other_app(replica)).map(|replica| self.replica_row(replica)).collect()
+    }
+
+    /// Returns the app, and its runs if it is a job. Those of a service are left out, so that `exec` and `logs` do not take them for it.
+    pub fn with_runs_of_job(&self, app: AppId) -> impl Iterator<Item = AppId> {
+        let job = self.model().apps.get(&app).filter(|app| app.current.spec.job().is_some());
+        job.into_iter().flat_map(|job| self.runs_of(job)).map(|run| run.id).chain([app])
     }
 
     pub fn replica(&self, id: ReplicaId) -> Option<ReplicaRow> {

@@ -14,6 +14,8 @@ pub enum Settled {
     Yes,
     /// With the reason.
     NotYet(String),
+    /// A run that it needs has failed, so waiting does not help.
+    Failed(String),
     /// A later change replaced the one that was waited for.
     Superseded(Generation),
 }
@@ -50,6 +52,9 @@ impl View<'_> {
         }
         if declared.generation < generation {
             return Settled::NotYet(format!("the app is still at generation {}", declared.generation));
+        }
+        if let Some(unsettled) = self.unsettled_run(declared) {
+            return unsettled;
         }
         if let Some(why) = self.unsettled_volume(declared) {
             return Settled::NotYet(why);

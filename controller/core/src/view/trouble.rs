@@ -12,6 +12,7 @@ const STABLE_AFTER: Millis = Millis(60_000);
 pub enum TroubleKind {
     Certificate,
     CrashLoop,
+    FailedRun,
     FailingChecks,
     Metric,
     NoCapacity,
@@ -24,6 +25,7 @@ impl TroubleKind {
         match self {
             Self::Certificate => "certificate",
             Self::CrashLoop => "crash_loop",
+            Self::FailedRun => "failed_run",
             Self::FailingChecks => "failing_checks",
             Self::Metric => "metric",
             Self::NoCapacity => "no_capacity",
@@ -44,8 +46,9 @@ impl View<'_> {
                 .map(|slot| cluster.state.replicas.at(*slot))
                 .filter(|replica| replica.retirement.is_none())
         };
-        let failed_trial =
-            self.release(app).filter(|release| release.code == "trial_failing").map(|release| release.text);
+        let release = self.release(app);
+        let release_with =
+            |code| release.as_ref().filter(|release| release.code == code).map(|release| release.text.clone());
         let stalled = || {
             status
                 .rollout
@@ -70,15 +73,17 @@ impl View<'_> {
             .and_then(|app| self.volume_reason(app))
             .filter(|reason| reason.code == "volume");
         let certificate = self.model().apps.get(&app).and_then(|app| self.certificate_reason(app));
+        let unplaced = [&app].into_iter().chain(&status.runs).find_map(|app| self.app_status(*app)?.unplaced.as_ref());
         let all = [
             (TroubleKind::Volume, volume.map(|reason| reason.text)),
             (
                 TroubleKind::StuckRelease,
-                self.lost_secret(app).map(|reason| reason.text).or(failed_trial).or_else(stalled),
+                self.lost_secret(app).map(|reason| reason.text).or(release_with("trial_failing")).or_else(stalled),
             ),
+            (TroubleKind::FailedRun, release_with("run_failed")),
             (TroubleKind::CrashLoop, exit.map(|exit| format!("replicas keep ending: {exit}"))),
             (TroubleKind::FailingChecks, unhealthy.map(|seen| seen.failures().unhealthy.clone())),
-            (TroubleKind::NoCapacity, status.unplaced.as_ref().map(|unplaced| unplaced.text.clone())),
+            (TroubleKind::NoCapacity, unplaced.map(|unplaced| unplaced.text.clone())),
             (TroubleKind::Metric, self.metric_trouble(app).map(|reason| reason.text)),
             (TroubleKind::Certificate, certificate.filter(|why| why.code == "certificate_failed").map(|why| why.text)),
         ];

@@ -69,7 +69,12 @@ fn an_unchanged_file_is_no_change_between_releases() {
 #[test]
 fn an_app_from_before_the_default_memory_limit_stays_unchanged_too() {
     let mut cluster = running(4, earlier(1));
-    let apps = vec![AppRequest { spec: with_defaults(1), expected: None, default_memory: true }];
+    let apps = vec![AppRequest {
+        spec: with_defaults(1),
+        expected: None,
+        default_memory: true,
+        ports_without_protocol: Default::default(),
+    }];
     assert!(!is_change(
         &mut cluster,
         Request::Apply { apps, unfit_secrets: BTreeSet::new(), certificates: Default::default() }

@@ -26,7 +26,14 @@ const LONG: Millis = Millis(60_000);
 
 pub fn db(image: &str) -> AppSpec {
     let mut spec = AppSpec { image: image.to_owned(), ..app("db", 1) };
-    let volume = VolumeMount { name: "data".to_owned(), path: "/data".to_owned(), size_bytes: SIZE.0, shared: false };
+    let volume = VolumeMount {
+        name: "data".to_owned(),
+        path: "/data".to_owned(),
+        size_bytes: SIZE.0,
+        shared: false,
+        read_only: false,
+        no_copy: false,
+    };
     spec.mounts.volumes.push(volume);
     spec
 }

@@ -374,6 +374,7 @@ impl Scenario {
         let line = match self.cluster.core.view().settled(app, generation) {
             Settled::Yes => "settled".to_owned(),
             Settled::NotYet(why) => format!("not yet: {why}"),
+            Settled::Failed(why) => format!("failed: {why}"),
             Settled::Superseded(by) => format!("superseded by generation {by}"),
         };
         self.print(line);

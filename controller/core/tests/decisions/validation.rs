@@ -72,7 +72,10 @@ fn readiness(change: impl Fn(&mut HealthCheck)) -> HealthChecks {
 /// A readiness check by HTTP with this path and header.
 fn http_check(path: &str, name: &str) -> HealthChecks {
     let headers = BTreeMap::from([(name.to_owned(), "x".to_owned())]);
-    readiness(|check| check.action = CheckAction::Http { port: 80, path: path.to_owned(), headers: headers.clone() })
+    readiness(|check| {
+        check.action =
+            CheckAction::Http { port: 80, path: path.to_owned(), headers: headers.clone(), follows_redirects: false }
+    })
 }
 
 fn narrow<T: TryFrom<u64>>(value: u64) -> T {
@@ -227,7 +230,14 @@ fn standby_is_refused_where_it_cannot_work() {
     assert_eq!(faults(1, running, Some("/"), |spec| spec.ports[0].protocol = Protocol::Tcp), ["policy.warm_up"]);
     let add_volume: fn(&mut AppSpec) = |spec| {
         let (name, path) = ("data".to_owned(), "/data".to_owned());
-        spec.mounts.volumes.push(VolumeMount { name, path, size_bytes: 1 << 30, shared: false });
+        spec.mounts.volumes.push(VolumeMount {
+            name,
+            path,
+            size_bytes: 1 << 30,
+            shared: false,
+            read_only: false,
+            no_copy: false,
+        });
     };
     assert!(faults(2, running, None, add_volume).contains(&"policy.standby".to_owned()));
     assert!(!faults(1, running, None, add_volume).contains(&"policy.standby".to_owned()));

@@ -261,6 +261,7 @@ fn budget(view: &ClusterView<'_>, app: AppId, scope: RebalanceScope) -> u32 {
     let is_released = declared.is_on_trial() || counts.outdated as usize > status.moves.running.len();
     if keeps_data_on_node(declared)
         || view.is_single_server(declared)
+        || declared.run.is_some()
         || has_jobs(status)
         || is_released
         || view.now < status.moves.paused_until

@@ -1,0 +1,122 @@
+//! What a new revision waits for: `depends_on`, then `before_release`, and with `strategy: recreate` the end of all earlier replicas.
+//!
+//! The first two are recorded in the log when they are met. Later starts of the revision do not wait, so an outage of a dependency
+//! never keeps an app from replacing or adding replicas.
+
+use bellows_types::Timestamp;
+use bellows_types::app::RunOptions;
+
+use super::replica_plan::{PlanInput, ReplicaPlan};
+use super::runs::{may_start_runs, new_run, propose};
+use crate::context::{ClusterView, LeaderContext};
+use crate::model::App;
+use crate::model::runs::{RunStep, RunTrigger};
+use crate::placement::succession::fits_beside_volumes;
+use crate::state::replica::{Reachability, ReplicaRole};
+
+/// An app that waits for another one is planned at each multiple of this, so that it has one timer however often it is planned.
+const CHECK_EVERY_MS: u64 = 200;
+
+pub fn advance(ctx: &mut LeaderContext<'_>, declared: &App) {
+    let spec = &declared.current.spec;
+    let is_left_to_run =
+        declared.runs.before_release.is_some() || (spec.release.before.is_some() && declared.runs.has_started());
+    if declared.runs.wait.is_none() || is_left_to_run {
+        return;
+    }
+    if unmet(&ctx.view(), declared).is_some() {
+        return check_again(ctx, declared);
+    }
+    let step = match &spec.release.before {
+        None => RunStep::DependenciesMet(declared.current.number),
+        Some(before) => {
+            let run = spec.for_run(RunOptions { limits: before.limits, is_interactive: false });
+            let run = run.with_program(&before.command, &before.args);
+            RunStep::Start(new_run(&ctx.view(), declared, run, RunTrigger::BeforeRelease))
+        }
+    };
+    propose(ctx, declared.id, step);
+}
+
+pub(super) fn check_again(ctx: &mut LeaderContext<'_>, declared: &App) {
+    ctx.plan_at(declared.id, Timestamp((ctx.now.0 + 1).next_multiple_of(CHECK_EVERY_MS)));
+}
+
+/// Returns what the newest revision waits for before its `before_release`, to complete the sentence "it waits for".
+pub fn unmet(view: &ClusterView<'_>, declared: &App) -> Option<String> {
+    if !may_start_runs(view) {
+        return Some("all nodes to report to the new leader".to_owned());
+    }
+    let spec = &declared.current.spec;
+    let unmet = dependencies(view, declared).find_map(|(name, other)| {
+        let problem = other.map_or(Some("was removed"), |other| dependency_problem(view, other))?;
+        Some(format!("{name}, which {problem}"))
+    });
+    // The app must not be stopped for a run that cannot start.
+    let would_stop = spec.release.before.is_some() && declared.has_no_trial() && declared.is_on_trial();
+    unmet.or_else(|| {
+        (would_stop && !fits_beside_volumes(view, declared)).then(|| {
+            "the node of its volumes, which cannot run it now; check `resources`, `constraints` and `bellows nodes`"
+                .to_owned()
+        })
+    })
+}
+
+pub fn dependencies<'a>(
+    view: &ClusterView<'a>,
+    declared: &'a App,
+) -> impl Iterator<Item = (&'a String, Option<&'a App>)> + use<'a> {
+    let (model, spec) = (view.model, &declared.current.spec);
+    spec.release.depends_on.iter().map(move |name| {
+        (name, model.app_names.get(&(spec.tenant.clone(), name.clone())).and_then(|id| model.apps.get(id)))
+    })
+}
+
+/// A service that its policy has scaled to zero counts as ready, because a call wakes it.
+fn dependency_problem(view: &ClusterView<'_>, other: &App) -> Option<&'static str> {
+    if other.current.spec.job().is_some() {
+        return (!other.runs.has_succeeded()).then_some("has not completed");
+    }
+    let ready = view.state.apps.get(&other.id).map_or(0, |status| status.counts.current_ready);
+    match view.wanted(other.id) {
+        _ if other.runs.wait.is_some() || view.needs_trial(other) => Some("does not run its newest revision yet"),
+        _ if view.is_paused(other) => Some("is stopped for a moment"),
+        0 => view.bounds(other).is_none().then_some("is scaled to 0 replicas"),
+        _ => (ready == 0).then_some("is not ready"),
+    }
+}
+
+/// Returns whether no replica of the serving revision may start now.
+pub fn blocks_starts(view: &ClusterView<'_>, declared: &App) -> bool {
+    is_serving_revision_waiting(declared) || (declared.recreates() && may_run_other_revision(view, declared))
+}
+
+fn is_serving_revision_waiting(declared: &App) -> bool {
+    declared.runs.wait.is_some() && !declared.is_on_trial()
+}
+
+fn may_run_other_revision(view: &ClusterView<'_>, declared: &App) -> bool {
+    let Some(status) = view.state.apps.get(&declared.id) else { return false };
+    let counts = status.counts;
+    // A replica of the serving revision shows that an earlier leader has seen the end of all others.
+    let may_be_unreported = view.may_miss_replicas() && counts.current == 0 && declared.serving().runs_since.0 > 1;
+    let mut replicas = view.replicas_of(declared.id).map(|(_, replica)| replica);
+    may_be_unreported
+        || !status.allowances.is_empty()
+        || (counts.alive() + counts.held > counts.current
+            && replicas.any(|one| {
+                one.role != ReplicaRole::Current
+                    && one.ownership.counts()
+                    && one.reachability != Reachability::Lost
+                    && !declared.serving().runs_like(one.revision)
+            }))
+}
+
+/// Takes the starts out of a plan that have to wait. Old replicas end at once if these wait only for them, and otherwise stay.
+pub fn restrict(view: &ClusterView<'_>, declared: &App, input: &PlanInput, plan: ReplicaPlan) -> ReplicaPlan {
+    if !blocks_starts(view, declared) {
+        return plan;
+    }
+    let stays = if is_serving_revision_waiting(declared) { input.wanted } else { 0 };
+    ReplicaPlan { start: 0, replace: 0, retire_outdated: input.observed.outdated.saturating_sub(stays), ..plan }
+}
