@@ -20,7 +20,8 @@ const MAX_CHARACTERS: usize = 200;
 /// Leaves a reason unchanged when the log cannot be read in time.
 pub(super) async fn add_last_log_lines(driver: &Handle, calls: &CallHub, apps: &mut [App]) {
     let reasons = apps.iter_mut().filter_map(|app| Some((AppId(app.id), app.reason.as_mut()?)));
-    let failing = reasons.filter(|(_, reason)| matches!(reason.code.as_str(), "failing" | "trial_failing"));
+    let failing =
+        reasons.filter(|(_, reason)| matches!(reason.code.as_str(), "failing" | "run_failed" | "trial_failing"));
     let mut reads = Vec::new();
     for (app, reason) in failing.take(MAX_APPS) {
         reads.push(async move {

@@ -24,6 +24,7 @@ mod pools;
 mod problems;
 mod releases;
 mod requests;
+mod runs;
 mod sampling;
 mod scaling;
 mod secrets;

@@ -180,6 +180,18 @@ impl Operator for OperatorService {
         self.0.kill_replica(&caller(&request)?.name(), id).await.map(|()| Response::new(proto::KillReplicaResponse {}))
     }
 
+    async fn start_run(&self, request: Request<proto::StartRunRequest>) -> Answer<proto::Run> {
+        self.0.start_run(&caller(&request)?.name(), request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_runs(&self, request: Request<proto::ListRunsRequest>) -> Answer<proto::ListRunsResponse> {
+        self.0.list_runs(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn stop_run(&self, request: Request<proto::StopRunRequest>) -> Answer<proto::Run> {
+        self.0.stop_run(&caller(&request)?.name(), request.into_inner()).await.map(Response::new)
+    }
+
     type CopyStream = ResponseStream<proto::CopyResponse>;
 
     async fn copy(&self, request: Request<Streaming<proto::CopyRequest>>) -> Answer<Self::CopyStream> {

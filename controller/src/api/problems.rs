@@ -35,7 +35,7 @@ pub(super) async fn list(services: &Services) -> Result<Vec<ClusterProblem>, Sta
         for pool in core.view().pools() {
             problems.extend(pool.problems.iter().map(|text| problem("pool", &pool.name, cause_and_remedy(text))));
         }
-        for app in core.model().apps.values() {
+        for app in core.model().declared_apps() {
             let spec = &app.current.spec;
             problems.extend(
                 of_app(core, &telemetry, app.id)
@@ -110,7 +110,7 @@ fn of_nodes(core: &Core, telemetry: &TelemetryState) -> Vec<ClusterProblem> {
 
 /// Volumes with an app are listed with it.
 fn of_data(core: &Core) -> Vec<ClusterProblem> {
-    let unused = core.view().volumes().into_iter().filter(|volume| volume.app.is_none());
+    let unused = core.view().volumes().into_iter().filter(|volume| volume.apps.is_empty());
     let volumes = unused.filter_map(|volume| Some(problem("volume", &volume.key, cause_and_remedy(&volume.problem?))));
     let orphans = core.view().cluster().map(|cluster| cluster.orphans()).unwrap_or_default();
     let undecided =
@@ -146,7 +146,7 @@ fn of_app(core: &Core, telemetry: &TelemetryState, app: AppId) -> Option<(String
         });
     };
     let next_step = match kind {
-        TroubleKind::Volume => return Some(cause_and_remedy(&cause)),
+        TroubleKind::Volume | TroubleKind::FailedRun => return Some(cause_and_remedy(&cause)),
         TroubleKind::Certificate if cause.contains("; run ") => return Some(cause_and_remedy(&cause)),
         TroubleKind::Certificate => {
             "check that port 80 of the host leads to the nodes, and `bellows settings ls`".to_owned()
@@ -168,7 +168,7 @@ fn call_loop(core: &Core, telemetry: &TelemetryState, app: AppId) -> Option<Stri
     Some(format!("apps wait for each other while they start: {}", names.join(" -> ")))
 }
 
-/// Adds request rates, and a reason for apps whose replicas have no names.
+/// Adds request rates, and a reason for apps whose replicas have no names or whose calls are refused.
 pub(super) fn add_statistics(services: &Services, apps: &mut [App]) {
     let telemetry = services.telemetry.lock();
     for app in apps {
@@ -182,11 +182,18 @@ pub(super) fn add_statistics(services: &Services, apps: &mut [App]) {
                 count(replicas, "replica was", "replicas were"),
                 with_tenant_flag(&app.tenant, &app.name)
             );
-            match &mut app.reason {
-                Some(reason) => reason.text = format!("{}; {text}", reason.text),
-                None => app.reason = Some((&Reason::new("no_names", text)).into()),
-            }
+            add_reason(app, "no_names", text);
         }
+        if let Some(refusal) = counters.recent_refusal() {
+            add_reason(app, "refused_call", format!("a call was refused: {refusal}"));
+        }
+    }
+}
+
+fn add_reason(app: &mut App, code: &str, text: String) {
+    match &mut app.reason {
+        Some(reason) => reason.text = format!("{}; {text}", reason.text),
+        None => app.reason = Some((&Reason::new(code, text)).into()),
     }
 }
 

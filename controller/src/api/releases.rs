@@ -154,10 +154,11 @@ fn app_request(app: AppToApply) -> Result<AppRequest, Status> {
     let spec = required("spec", app.spec)?;
     check_size(&spec).map_err(|error| error.within("spec"))?;
     let default_memory = spec.default_memory;
+    let ports_without_protocol = spec.ports_without_protocol.iter().copied().collect();
     let mut spec: AppSpec = convert_required("spec", Some(spec))?;
     spec.tenant = tenant_or_default(spec.tenant);
     check_name("spec.image", spec.image.clone())?;
-    Ok(AppRequest { spec, expected: app.expected_generation.map(Generation), default_memory })
+    Ok(AppRequest { spec, expected: app.expected_generation.map(Generation), default_memory, ports_without_protocol })
 }
 
 fn admitted_state(known: Option<&App>, app: &AdmittedApp) -> AppChanged {

@@ -9,7 +9,7 @@ use bellows_types::{AppId, Generation, NodeId, RevisionNumber, SpecDigest};
 
 use super::Result;
 
-fn declaration_to_log(AppDeclaration { spec, digest, expected }: &AppDeclaration) -> wire::ApplyApp {
+pub(super) fn declaration_to_log(AppDeclaration { spec, digest, expected }: &AppDeclaration) -> wire::ApplyApp {
     let expected_generation = expected.map(|generation| generation.0);
     wire::ApplyApp { spec: Some((&**spec).into()), digest: digest.0.to_vec(), expected_generation }
 }

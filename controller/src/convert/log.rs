@@ -28,6 +28,7 @@ use super::images::{registry_from_log, registry_to_log};
 use super::mounts::{file_from_log, file_to_log, volume_from_log, volume_to_log, volumes_from_log, volumes_to_log};
 use super::operations::{start_from_log, start_to_log, step_from_log, step_to_log};
 use super::rejection::{refusal_from_log, refusal_to_log};
+use super::runs::{run_change_from_log, run_change_to_log};
 
 pub(crate) fn command_to_log(command: &Command) -> wire::Command {
     wire::Command {
@@ -104,6 +105,7 @@ fn change_to_log(change: &Change) -> wire::command::Change {
         Change::Acme(change) => Wire::Acme(acme_change_to_log(change)),
         Change::OverrideScale(request) => Wire::OverrideScale(override_request_to_log(request)),
         Change::SetRebalancing(is_on) => Wire::SetRebalancing(*is_on),
+        Change::Run(change) => Wire::Run(run_change_to_log(change)),
         Change::Pool(change) => Wire::Pool(pool_change_to_log(change)),
         Change::SetMetric(update) => Wire::SetMetric(metric_update_to_log(update)),
     }
@@ -209,6 +211,7 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
         Wire::Acme(change) => Change::Acme(acme_change_from_log(change)?),
         Wire::OverrideScale(request) => Change::OverrideScale(override_request_from_log(request)?),
         Wire::SetRebalancing(is_on) => Change::SetRebalancing(is_on),
+        Wire::Run(change) => Change::Run(run_change_from_log(change)?),
         Wire::Pool(change) => Change::Pool(pool_change_from_log(change)?),
         Wire::SetMetric(update) => Change::SetMetric(metric_update_from_log(update)),
     })

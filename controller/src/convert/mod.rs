@@ -17,6 +17,7 @@ mod released;
 #[cfg(test)]
 mod round_trip;
 mod routes;
+mod runs;
 mod scaling;
 mod snapshot;
 

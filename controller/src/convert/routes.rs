@@ -41,6 +41,9 @@ fn entrance_to_wire(entrance: &PublishedApp) -> proto::Entrance {
         asleep: entrance.asleep,
         address: entrance.address,
         allow: entrance.allow.clone(),
+        project: entrance.names.project.clone().unwrap_or_default(),
+        aliases: entrance.names.aliases.clone(),
+        all_ports: entrance.names.all_ports,
         ports: entrance.ports.iter().map(Into::into).collect(),
         drain_deadline_ms: entrance.drain_deadline.0,
         volume_generations: entrance

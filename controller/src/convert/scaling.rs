@@ -63,7 +63,7 @@ pub(super) fn pushed_from_log(pushed: BTreeMap<String, wire::PushedValue>) -> BT
 
 /// Leaves out a secret that was sealed with an unknown key. The agent then reports that it lacks it.
 pub(crate) fn assignment_to_wire(assignment: MetricAssignment, key: &ClusterKey) -> node::MetricAssignment {
-    let MetricAssignment { app, version, tenant, name, egress, egress_to, metrics, secrets } = assignment;
+    let MetricAssignment { app, version, tenant, name, project, egress, egress_to, metrics, secrets } = assignment;
     let secrets = secrets.into_iter().filter_map(|(name, secret)| {
         let value = key.unseal(&secret_purpose(&object_key(&tenant, &name)), &secret.value)?;
         Some((name, value))
@@ -74,6 +74,7 @@ pub(crate) fn assignment_to_wire(assignment: MetricAssignment, key: &ClusterKey)
         secrets: secrets.collect(),
         tenant,
         name,
+        project: project.unwrap_or_default(),
         egress,
         egress_to: egress_to.into_iter().map(|EgressRule { to, ports }| types::EgressRule { to, ports }).collect(),
         metrics: metrics.iter().map(Into::into).collect(),

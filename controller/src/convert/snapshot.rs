@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::pools::{pool_servers_to_log, pools_from_log};
 use super::scaling::{override_from_log, override_to_log, pushed_from_log, pushed_to_log};
+use bellows_core::model::command::Change;
 use bellows_core::model::volumes::VolumeFile;
 use bellows_core::model::{
     App, CountRecord, IdempotentReply, ImageRecord, MAX_ADDRESS, Model, Node, RemovedNode, Revision,
@@ -24,14 +25,22 @@ use super::log::{
 };
 use super::mounts::{file_from_log, file_to_log, secrets_from_log, secrets_to_log, volumes_from_log, volumes_to_log};
 use super::operations::{operation_from_log, operation_to_log};
+use super::runs::{run_from_log, run_to_log, runs_from_log, runs_to_log};
 
 /// The newest version of the stored form. Later ones are rejected.
-const FORMAT: u32 = 6;
+const FORMAT: u32 = 7;
 
-/// Earlier releases would drop the data of feature levels 3 to 7 silently, so a snapshot with any of it has a format that they reject.
+/// Earlier releases would drop the data of feature levels 3 to 8 silently, so a snapshot with any of it has a format that they reject.
 /// The defaults of level 4 do not count: an earlier release applies its own.
 fn format(model: &Model) -> u32 {
     let specs = || model.apps.values().flat_map(App::history).map(|revision| &revision.spec);
+    if model.apps.values().any(|app| app.runs != Default::default())
+        || model.keys.iter().any(|reply| matches!(reply.change, Change::Run(_)))
+        || model.has_volume_of_several_apps()
+        || specs().any(|spec| spec.field_of_feature_level_8().is_some())
+    {
+        return FORMAT;
+    }
     let has_override = model.apps.values().any(|app| app.scale_override.is_some());
     let has_new_replies = model.keys.iter().any(|reply| reply.change.needs_feature_level_7());
     if has_override
@@ -39,7 +48,7 @@ fn format(model: &Model) -> u32 {
         || model.pools != Default::default()
         || specs().any(|spec| spec.field_of_feature_level_7().is_some())
     {
-        return FORMAT;
+        return 6;
     }
     if specs().any(|spec| spec.standby().is_some()) {
         return 5;
@@ -115,7 +124,7 @@ pub(crate) fn model_from_log(snapshot: wire::Snapshot) -> Result<Model> {
         observing: snapshot.observing,
         last_app: AppId(snapshot.last_app),
         last_node: NodeId(snapshot.last_node),
-        app_names: apps.iter().map(name_of).collect(),
+        app_names: apps.iter().filter(|app| app.run.is_none()).map(name_of).collect(),
         apps: apps.into_iter().map(|app| (app.id, app)).collect(),
         node_names: nodes.values().map(|node| (node.name.clone(), node.id)).collect(),
         nodes,
@@ -170,6 +179,8 @@ fn app_to_log(app: &App) -> wire::App {
         counted: Some(counted_to_log(&app.counted)),
         scale_override: app.scale_override.map(override_to_log),
         pushed: pushed_to_log(&app.pushed),
+        run: app.run.as_deref().map(run_to_log),
+        runs: runs_to_log(&app.runs),
     }
 }
 
@@ -185,6 +196,8 @@ fn app_from_log(app: wire::App) -> Result<App> {
         skipped_revision: RevisionNumber(app.skipped_revision),
         scale_override: app.scale_override.map(override_from_log),
         pushed: pushed_from_log(app.pushed),
+        run: app.run.map(run_from_log).transpose()?.map(Box::new),
+        runs: runs_from_log(app.runs.unwrap_or_default())?,
         earlier: convert_each("earlier", app.earlier, revision_from_log)?,
         counted: app.counted.map(counted_from_log).unwrap_or_default(), // of a log from before it was kept
     })

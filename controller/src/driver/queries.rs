@@ -75,7 +75,8 @@ impl Driver {
             return Ok(app.id);
         }
         let mut removed = self.core.state().into_iter().flat_map(|cluster_state| cluster_state.apps.iter().rev());
-        let removed = removed.find(|(id, seen)| seen.name == name && !self.core.model().apps.contains_key(id));
+        let removed = removed
+            .find(|(id, seen)| seen.name == name && seen.run_of.is_none() && !self.core.model().apps.contains_key(id));
         removed.map(|(id, _)| *id).ok_or_else(|| {
             let names = self.core.model().app_names.keys().filter(|(of, _)| of == tenant).map(|(_, name)| name);
             let (tenant, nearest) = (tenant.to_owned(), nearest(name, names));
@@ -117,6 +118,9 @@ impl Driver {
         let wanted = row.as_ref().map_or(0, |row| row.wanted);
         let reason = match &settled {
             Settled::Yes => None,
+            Settled::Failed(why) => {
+                return Err(Status::failed_precondition(format!("app \"{name}\" cannot settle: {why}")));
+            }
             Settled::NotYet(why) => Some(why.clone()),
             Settled::Superseded(later) => Some(format!("the app has moved on to generation {later}")),
         };

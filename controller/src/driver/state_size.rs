@@ -74,6 +74,7 @@ pub(super) fn can_grow(change: &Change) -> bool {
         Change::SetSecret { value, .. } => value.is_some(),
         Change::SetRegistry { settings, .. } => *settings != Default::default(),
         Change::SetVolumes { volumes, .. } => volumes.values().any(Option::is_some),
+        Change::Run(change) => matches!(change.step, bellows_core::model::runs::RunStep::Start(_)),
         Change::ApplyApp { .. } | Change::ApplyApps { .. } | Change::RegisterImage { .. } => true,
         _ => false,
     }

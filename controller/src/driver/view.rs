@@ -52,7 +52,8 @@ pub(super) fn apps(core: &Core) -> Vec<wire::App> {
     let view = core.view();
     let declared = view.apps().into_iter().map(|row| app_to_wire(core, row));
     let seen = core.state().into_iter().flat_map(|cluster_state| &cluster_state.apps);
-    let removing = seen.filter(|(id, seen)| !core.model().apps.contains_key(id) && seen.counts.alive() > 0);
+    let removing = seen
+        .filter(|(id, seen)| !core.model().apps.contains_key(id) && seen.counts.alive() > 0 && seen.run_of.is_none());
     declared.chain(removing.map(|(id, seen)| removing_to_wire(*id, seen))).collect()
 }
 
@@ -77,7 +78,7 @@ fn app_to_wire(core: &Core, row: AppRow) -> wire::App {
         parked,
         unplaced: unplaced.map_or(0, |unplaced| unplaced.count),
         policy,
-        reason: [row.volume, row.certificate, row.metric]
+        reason: [row.warning, row.volume, row.certificate, row.metric]
             .into_iter()
             .fold(unplaced_reason.or(row.release), both)
             .or(row.limited)
@@ -136,7 +137,8 @@ pub(super) fn replicas(core: &Core, app: Option<AppId>, ended: bool) -> Vec<wire
     let mut rows: Vec<_> = view.replicas(app, None).into_iter().map(replica_to_wire).collect();
     if ended {
         let apps = core.state().into_iter().flat_map(|cluster_state| &cluster_state.apps);
-        let selected = apps.filter(|(id, _)| app.is_none_or(|app| app == **id));
+        let ids: Option<Vec<AppId>> = app.map(|app| view.with_runs_of_job(app).collect());
+        let selected = apps.filter(|(id, _)| ids.as_ref().is_none_or(|ids| ids.contains(id)));
         rows.extend(
             selected.flat_map(|(id, seen)| seen.terminated.iter().map(|gone| ended_replica_to_wire(core, *id, gone))),
         );
@@ -145,7 +147,7 @@ pub(super) fn replicas(core: &Core, app: Option<AppId>, ended: bool) -> Vec<wire
 }
 
 fn tenant_of(core: &Core, app: AppId) -> String {
-    core.model().apps.get(&app).map(|app| app.current.spec.tenant.clone()).unwrap_or_default()
+    core.model().apps.get(&core.view().owner_of(app)).map(|app| app.current.spec.tenant.clone()).unwrap_or_default()
 }
 
 fn replica_to_wire(row: ReplicaRow) -> wire::Replica {

@@ -98,7 +98,7 @@ impl ImageService {
         let described = self.driver.read(move |core| {
             let image =
                 core.model().find_image(&name).map(image_to_wire).ok_or_else(|| unknown_image(core.model(), &name))?;
-            let users = core.model().apps.values().filter(|app| app.uses_image(&image.digest));
+            let users = core.model().declared_apps().filter(|app| app.uses_image(&image.digest));
             let apps = users.map(|app| format!("{}/{}", app.current.spec.tenant, app.current.spec.name)).collect();
             Ok::<_, Status>((core.view().image_holders(&image.digest), apps, image))
         });

@@ -18,6 +18,7 @@ use tokio::sync::broadcast;
 /// Agents repeat what still holds every second.
 const CURRENT_FOR: Duration = Duration::from_secs(3);
 const WAITING_FOR: Duration = Duration::from_secs(60);
+const REFUSAL_SHOWN_FOR: Duration = Duration::from_secs(600);
 /// More than a node is asked to check.
 const MAX_LINK_FAILURES: usize = 32;
 
@@ -48,12 +49,18 @@ pub(crate) struct AppCounters {
     pub(crate) scaling_decisions: u64,
     pub(crate) refused_calls: u64,
     pub(crate) last_refusal: String,
+    /// Cleared when the app changes, which may be the remedy.
+    refused_at: Option<Instant>,
     /// Replicas without names, and TCP connections.
     by_node: BTreeMap<NodeId, (Instant, [u32; 2])>,
     starting_callers: BTreeMap<AppId, Instant>,
 }
 
 impl AppCounters {
+    pub(crate) fn recent_refusal(&self) -> Option<&str> {
+        self.refused_at.filter(|at| at.elapsed() < REFUSAL_SHOWN_FOR).map(|_| self.last_refusal.as_str())
+    }
+
     pub(crate) fn replicas_without_names(&self) -> u64 {
         self.current(0)
     }
@@ -85,6 +92,7 @@ impl Telemetry {
             counters.starting_callers.retain(|_, at| at.elapsed() < WAITING_FOR);
             counters.starting_callers.extend(app.starting_callers.iter().map(|caller| (AppId(*caller), now)));
             if app.refused_calls > 0 {
+                counters.refused_at = Some(now);
                 (counters.refused_calls, counters.last_refusal) =
                     (counters.refused_calls.saturating_add(app.refused_calls), truncated(app.last_refusal));
             }
@@ -114,8 +122,11 @@ impl Telemetry {
             )
         };
         match event.kind {
-            // It fails only without receivers.
-            EventKind::AppChanged => drop(self.app_changes.send(app)),
+            EventKind::AppChanged => {
+                self.lock().apps.entry(app).and_modify(|counters| counters.refused_at = None);
+                // It fails only without receivers.
+                drop(self.app_changes.send(app));
+            }
             EventKind::Restarted => self.lock().apps.entry(app).or_default().restarts += 1,
             EventKind::Scaled => self.lock().apps.entry(app).or_default().scaling_decisions += 1,
             EventKind::Ready if is_first() == Some(true) => self.lock().apps.entry(app).or_default().cold_starts += 1,

@@ -2,6 +2,7 @@
 
 mod acme;
 mod operations;
+mod runs;
 mod scaling;
 mod specs;
 
@@ -74,6 +75,7 @@ fn change() -> impl Strategy<Value = Change> {
     let wanted = btree_map(any::<u32>().prop_map(AppId), decision, 0..4);
     prop_oneof![
         scaling::change().boxed(),
+        runs::change().boxed(),
         (text(), any::<u64>()).prop_map(|(cluster, incarnation)| Change::FoundCluster {
             cluster,
             incarnation,
@@ -186,6 +188,8 @@ fn app() -> impl Strategy<Value = App> {
             address: 0,
             skipped_revision: RevisionNumber(wanted / 2),
             earlier: Default::default(),
+            run: None,
+            runs: Default::default(),
             scale_override: (wanted % 2 == 0).then_some(ScaleOverride { replicas: id, until: Timestamp(generation) }),
             pushed: [(id.to_string(), PushedValue { value: MetricValue(generation), at: Timestamp(id.into()) })].into(),
         },
@@ -367,6 +371,6 @@ proptest! {
 
 #[test]
 fn a_newer_snapshot_is_rejected() {
-    let newer = stored::Snapshot { format: 7, ..Default::default() };
-    assert!(model_from_log(newer).expect_err("refused").to_string().starts_with("format: 7 is not known"));
+    let newer = stored::Snapshot { format: 8, ..Default::default() };
+    assert!(model_from_log(newer).expect_err("refused").to_string().starts_with("format: 8 is not known"));
 }

@@ -173,49 +173,58 @@ pub(super) fn spec() -> impl Strategy<Value = Box<AppSpec>> {
         traffic(),
         (security(), container()),
     );
-    (names, sizes, rules, times, health()).prop_map(|(names, sizes, rules, times, health)| {
-        let (name, tenant, image, image_digest, command, args, env) = names;
-        let (resources, (cpu_weight, (cpu_limit, memory_limit)), processes, scratch, log, disk_rates) = sizes;
-        let (scale, ports, constraints, spread, max_per_node) = rules;
-        let (stop_grace, drain_deadline, (min_ready, rollback_after), on_disconnect, traffic, (security, container)) =
-            times;
-        Box::new(AppSpec {
-            name,
-            tenant,
-            image,
-            image_digest,
-            command,
-            args,
-            env,
-            resources,
-            limits: ReplicaLimits {
-                cpu_weight,
-                cpu_limit: cpu_limit.map(CpuMilli),
-                no_cpu_limit: processes % 2 == 1,
-                cpu_is_declared: processes % 3 == 1,
-                memory_limit: memory_limit.map(Bytes),
-                processes,
-                scratch: Bytes(scratch),
-                log: Bytes(log),
-                disk_rates,
-            },
-            scale,
-            ports,
-            stop_grace: Millis(stop_grace),
-            drain_deadline: Millis(drain_deadline),
-            min_ready: min_ready.map(Millis),
-            rollback_after: rollback_after.map(Millis),
-            constraints,
-            spread,
-            max_per_node,
-            on_disconnect,
-            traffic,
-            health,
-            security,
-            container,
-            ..Default::default()
-        })
-    })
+    (names, sizes, rules, times, health(), super::runs::spec_fields()).prop_map(
+        |(names, sizes, rules, times, health, rest)| {
+            let (name, tenant, image, image_digest, command, args, env) = names;
+            let (resources, (cpu_weight, (cpu_limit, memory_limit)), processes, scratch, log, disk_rates) = sizes;
+            let (scale, ports, constraints, spread, max_per_node) = rules;
+            let (
+                stop_grace,
+                drain_deadline,
+                (min_ready, rollback_after),
+                on_disconnect,
+                traffic,
+                (security, container),
+            ) = times;
+            Box::new(AppSpec {
+                name,
+                tenant,
+                image,
+                image_digest,
+                command,
+                args,
+                env,
+                resources,
+                limits: ReplicaLimits {
+                    cpu_weight,
+                    cpu_limit: cpu_limit.map(CpuMilli),
+                    no_cpu_limit: processes % 2 == 1,
+                    scratch_on_disk: processes % 3 == 1,
+                    cpu_is_declared: processes % 3 == 1,
+                    memory_limit: memory_limit.map(Bytes),
+                    processes,
+                    scratch: Bytes(scratch),
+                    log: Bytes(log),
+                    disk_rates,
+                },
+                scale,
+                ports,
+                stop_grace: Millis(stop_grace),
+                drain_deadline: Millis(drain_deadline),
+                min_ready: min_ready.map(Millis),
+                rollback_after: rollback_after.map(Millis),
+                constraints,
+                spread,
+                max_per_node,
+                on_disconnect,
+                traffic,
+                health,
+                security,
+                container,
+                ..rest
+            })
+        },
+    )
 }
 
 fn health() -> impl Strategy<Value = HealthChecks> {
@@ -227,13 +236,13 @@ fn health() -> impl Strategy<Value = HealthChecks> {
 }
 
 fn check() -> impl Strategy<Value = HealthCheck> {
-    let action =
-        prop_oneof![
-            vec(word(), 0..3).prop_map(|command| CheckAction::Exec { command }),
-            (any::<u16>(), word(), btree_map(word(), text(), 0..3))
-                .prop_map(|(port, path, headers)| CheckAction::Http { port, path, headers }),
-            any::<u16>().prop_map(|port| CheckAction::Tcp { port }),
-        ];
+    let action = prop_oneof![
+        vec(word(), 0..3).prop_map(|command| CheckAction::Exec { command }),
+        (any::<u16>(), word(), btree_map(word(), text(), 0..3)).prop_map(|(port, path, headers)| {
+            CheckAction::Http { port, path, headers, follows_redirects: port % 2 == 0 }
+        }),
+        any::<u16>().prop_map(|port| CheckAction::Tcp { port }),
+    ];
     (action, any::<[u64; 3]>(), any::<[u32; 2]>()).prop_map(
         |(action, [delay, period, timeout], [successes, failures])| HealthCheck {
             action,

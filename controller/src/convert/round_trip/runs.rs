@@ -1,0 +1,142 @@
+//! Jobs, runs and release rules.
+
+use bellows_core::model::Model;
+use bellows_core::model::command::{AppDeclaration, Change};
+use bellows_core::model::runs::*;
+use bellows_types::app::{
+    AppKind, AppNames, BeforeRelease, JobSchedule, JobSpec, Overlap, ReleaseRules, RunLimits, RunOptions,
+};
+use bellows_types::{AppId, AppSpec, Millis, RevisionNumber, Timestamp};
+use proptest::collection::vec;
+use proptest::option::of;
+use proptest::prelude::*;
+use proptest::sample::select;
+
+use super::specs::{spec, text, word};
+use super::{app, digest, gone, model_from_log, model_to_log};
+
+fn limits() -> impl Strategy<Value = RunLimits> {
+    any::<(u32, Option<u64>)>().prop_map(|(retries, deadline)| RunLimits { retries, deadline: deadline.map(Millis) })
+}
+
+/// Returns a spec that has only its kind, its other names and its release rules set.
+pub(super) fn spec_fields() -> BoxedStrategy<AppSpec> {
+    let schedule = (text(), word(), select(vec![Overlap::Skip, Overlap::Allow, Overlap::Replace]), any::<bool>())
+        .prop_map(|(cron, time_zone, overlap, skips_missed)| JobSchedule { cron, time_zone, overlap, skips_missed });
+    let kind = prop_oneof![
+        Just(AppKind::Service),
+        (limits(), of(schedule)).prop_map(|(limits, schedule)| AppKind::Job(JobSpec { limits, schedule })),
+        (limits(), any::<bool>())
+            .prop_map(|(limits, is_interactive)| AppKind::Run(RunOptions { limits, is_interactive })),
+    ];
+    let before = (vec(text(), 0..2), vec(text(), 0..2), limits()).prop_map(|(command, args, limits)| BeforeRelease {
+        command,
+        args,
+        limits,
+    });
+    let release = (any::<bool>(), vec(word(), 0..3), of(before))
+        .prop_map(|(recreates, depends_on, before)| ReleaseRules { recreates, depends_on, before });
+    let names = (of(word()), vec(word(), 0..3), any::<bool>()).prop_map(|(project, aliases, all_ports)| AppNames {
+        project,
+        aliases,
+        all_ports,
+    });
+    (kind, release, names)
+        .prop_map(|(kind, release, names)| AppSpec { kind, release, names, ..AppSpec::default() })
+        .boxed()
+}
+
+fn trigger() -> impl Strategy<Value = RunTrigger> {
+    use RunTrigger::*;
+    select(vec![Applied, Schedule, Manual, Command, BeforeRelease])
+}
+
+fn result() -> impl Strategy<Value = RunResult> {
+    (select(vec![RunOutcome::Succeeded, RunOutcome::Failed, RunOutcome::Cancelled]), text())
+        .prop_map(|(outcome, cause)| RunResult { outcome, cause })
+}
+
+fn placement() -> impl Strategy<Value = RunPlacement> {
+    gone().prop_map(|replica| RunPlacement { replica: replica.id, node: replica.node })
+}
+
+fn time() -> impl Strategy<Value = Timestamp> {
+    (1..u64::MAX).prop_map(Timestamp)
+}
+
+pub(super) fn change() -> impl Strategy<Value = Change> {
+    let start =
+        (spec(), digest(), gone(), trigger(), of(time())).prop_map(|(spec, digest, replica, trigger, scheduled)| {
+            let declaration = AppDeclaration { spec, digest, expected: None };
+            RunStep::Start(RunStart {
+                declaration,
+                revision: replica.revision,
+                trigger,
+                fence: replica.id.fence,
+                scheduled,
+            })
+        });
+    let step = prop_oneof![
+        start.boxed(),
+        placement().prop_map(RunStep::Placed),
+        gone().prop_map(RunStep::AttemptEnded),
+        result().prop_map(RunStep::Stop),
+        Just(RunStep::Stopped),
+        (time(), text()).prop_map(|(scheduled, cause)| RunStep::Skip { scheduled, cause }),
+        any::<u32>().prop_map(|number| RunStep::DependenciesMet(RevisionNumber(number))),
+    ];
+    (any::<u32>(), step).prop_map(|(id, step)| Change::Run(Box::new(RunChange { subject: AppId(id), step })))
+}
+
+fn record() -> impl Strategy<Value = RunRecord> {
+    let progress = (of(time()), time(), of(placement()), any::<u32>(), of(gone()), of(result()));
+    (any::<u32>(), gone(), trigger(), word(), progress).prop_map(|(id, replica, trigger, by, progress)| {
+        let (started_at, changed_at, placed, attempts, last_attempt, result) = progress;
+        RunRecord {
+            id: AppId(id),
+            app: replica.app,
+            revision: replica.revision,
+            trigger,
+            fence: replica.id.fence,
+            by,
+            created_at: replica.at,
+            started_at,
+            changed_at,
+            placed,
+            attempts,
+            last_attempt,
+            result,
+        }
+    })
+}
+
+fn runs() -> impl Strategy<Value = AppRuns> {
+    (vec((1..u32::MAX).prop_map(AppId), 0..3), vec(record(), 0..3), any::<([u32; 3], Option<bool>)>(), time()).prop_map(
+        |(active, ended, (revisions, wait), scheduled_until)| {
+            let [count_since, started_for, succeeded_for] = revisions.map(RevisionNumber);
+            AppRuns {
+                before_release: active.first().copied(),
+                active: active.into_iter().collect(),
+                ended,
+                count_since,
+                started_for,
+                succeeded_for,
+                scheduled_until,
+                wait: wait.map(|good_serves| ReleaseWait { good_serves }),
+            }
+        },
+    )
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+
+    #[test]
+    fn runs_are_restored_and_rejected_by_earlier_releases(mut app in app().boxed(), run in record(), runs in runs()) {
+        (app.run, app.runs) = (Some(Box::new(run)), runs);
+        let model = Model { apps: [(app.id, app)].into(), ..Model::default() };
+        let stored = model_to_log(&model);
+        prop_assert_eq!(stored.format, 7);
+        prop_assert_eq!(model_from_log(stored).expect("just converted"), model);
+    }
+}
