@@ -9,7 +9,7 @@ use std::sync::{PoisonError, RwLock};
 use bellows_agent_core::ReplicaId;
 use bellows_runtime::handle::{
     AdoptedContainer, EndedContainer, Error, ExecProcess, ExecStdio, FileCopy, LogFiles, MachineUsage, MainThreadState,
-    MemoryAfterSwapOut, NetworkAccess, RunningContainer, Runtime, Stats, SwapOutOptions, Usage,
+    MemoryAfterSwapOut, NetworkAccess, RunningContainer, Runtime, Stats, SwapOutOptions, Usage, WritableLayerUsage,
 };
 use bellows_runtime::mount_spec::MountedFile;
 use bellows_runtime::spec::EgressTarget;
@@ -34,6 +34,8 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     fn usage(&self, id: &ContainerId) -> Result<Usage, Error>;
     fn held_busy_mark(&self, id: &ContainerId) -> Result<Option<OwnedFd>, Error>;
     fn main_thread_state(&self, id: &ContainerId) -> Result<MainThreadState, Error>;
+    fn layer_usage(&self, id: &ContainerId) -> Result<WritableLayerUsage, Error>;
+    fn layer_usage_at_exit(&self, id: &ContainerId) -> Result<Option<WritableLayerUsage>, Error>;
     fn node_usage(&self) -> Result<MachineUsage, Error>;
     fn log(&self, id: &ContainerId) -> Result<LogFiles, Error>;
     fn listening(&self, id: &ContainerId, port: u16) -> Result<bool, Error>;
@@ -127,6 +129,12 @@ impl ContainerRuntime for SharedRuntime {
     }
     fn main_thread_state(&self, id: &ContainerId) -> Result<MainThreadState, Error> {
         self.with(|runtime| runtime.main_thread_state(id))
+    }
+    fn layer_usage(&self, id: &ContainerId) -> Result<WritableLayerUsage, Error> {
+        self.with(|runtime| runtime.layer_usage(id))
+    }
+    fn layer_usage_at_exit(&self, id: &ContainerId) -> Result<Option<WritableLayerUsage>, Error> {
+        self.with(|runtime| runtime.layer_usage_at_exit(id))
     }
     fn node_usage(&self) -> Result<MachineUsage, Error> {
         self.with(Runtime::node_usage)

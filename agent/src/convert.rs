@@ -1,6 +1,6 @@
 //! Conversions of the controller's messages. The shared types bring their own (`bellows-types`).
 
-use bellows_agent_core::input::RunSpec;
+use bellows_agent_core::input::{RunSpec, SingleRun};
 use bellows_agent_core::{Check, CheckKind, Fence, Health, Millis, Order, ReplicaId, SessionId, SpecDigest};
 use bellows_proto::types::check::How;
 use bellows_proto::{node as wire, types};
@@ -66,8 +66,16 @@ pub(crate) fn run_spec(spec: &types::AppSpec) -> RunSpec {
             None => DisconnectPolicy::KeepRunning,
         },
         health: spec.health.as_ref().map(health_checks).unwrap_or_default(),
-        has_volumes: spec.mounts.as_ref().is_some_and(|mounts| !mounts.volumes.is_empty()),
+        all_ports: spec.all_ports,
+        once: single_run(spec),
+        has_volumes: single_run(spec).is_none()
+            && spec.mounts.as_ref().is_some_and(|mounts| !mounts.volumes.is_empty()),
     }
+}
+
+pub(crate) fn single_run(spec: &types::AppSpec) -> Option<SingleRun> {
+    let Some(types::app_spec::Kind::Run(run)) = &spec.kind else { return None };
+    Some(if run.interactive { SingleRun::Interactive } else { SingleRun::Program })
 }
 
 fn health_checks(health: &types::Health) -> Health {
@@ -113,7 +121,7 @@ mod tests {
     fn checks_are_described_for_messages() {
         let description = |how| describe_check(&Check { how: Some(how), ..Check::default() });
         assert_eq!(description(How::Tcp(TcpCheck { port: 80 })), "TCP port 80");
-        let http = HttpCheck { port: 80, path: "/live".to_owned(), headers: Vec::new() };
+        let http = HttpCheck { port: 80, path: "/live".to_owned(), ..HttpCheck::default() };
         assert_eq!(description(How::Http(http)), "GET /live on port 80");
         let exec = ExecCheck { command: vec!["test".to_owned(), "-f".to_owned(), "/ok".to_owned()] };
         assert_eq!(description(How::Exec(exec)), "test -f /ok");

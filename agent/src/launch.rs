@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use bellows_agent_core::ReplicaId;
+use bellows_agent_core::input::SingleRun;
 use bellows_image::{Image, ImageUser};
 use bellows_proto::types::{AppSpec, Confinement, ContainerOptions, DiskRates, EgressRule};
 use bellows_runtime::spec::EgressTarget;
 use bellows_runtime::{ContainerId, ContainerLimits, ContainerSpec, IoLimits, ResourceLimit, User, names};
 use bellows_types::app::access::parse_range;
 
+use crate::convert::single_run;
 use crate::images::ImageError;
 
 /// Builds the spec of the container for one attempt. Fails if the image has no such user.
@@ -23,6 +25,7 @@ pub(crate) fn container_spec(
     let (config, options) = (&image.config, app.container.clone().unwrap_or_default());
     let user = if options.user.is_empty() { config.user.clone() } else { named_user(image, &options.user)? };
     let working_dir = [&options.working_dir, &config.working_dir].into_iter().find(|dir| !dir.is_empty());
+    let idle = single_run(app) == Some(SingleRun::Interactive);
     Ok(ContainerSpec {
         tenant: app.tenant.clone(),
         hostname: if options.hostname.is_empty() { replica.to_string() } else { options.hostname.clone() },
@@ -39,7 +42,9 @@ pub(crate) fn container_spec(
         add_calls: numbers(app, |security| &security.add_calls, names::grantable_syscall),
         stop_signal: config.stop_signal.unwrap_or(SIGTERM),
         read_only: options.read_only,
-        init: !options.no_init,
+        init: idle || !options.no_init,
+        idle,
+        scratch_on_disk: app.scratch_on_disk,
         shm_bytes: options.shm_bytes,
         ulimits: ulimits(&options),
         sysctls: options.sysctls.into_iter().collect(),
@@ -95,6 +100,7 @@ fn environment(replica: ReplicaId, node: &str, app: &AppSpec, image: &Image, hom
     env.extend(app.env.iter().map(|(name, value)| (name.as_str(), value.as_str())));
     let replica = replica.to_string();
     env.extend([("BELLOWS_APP", app.name.as_str()), ("BELLOWS_REPLICA", &replica), ("BELLOWS_NODE", node)]);
+    env.insert("BELLOWS_TENANT", &app.tenant);
     env.into_iter().map(|(name, value)| format!("{name}={value}")).collect()
 }
 
@@ -186,11 +192,12 @@ mod tests {
     #[test]
     fn the_environment_is_merged_and_names_app_replica_and_node() {
         let env = [("MODE", "app"), ("EXTRA", "a=b")].map(|(k, v)| (k.to_owned(), v.to_owned())).into_iter().collect();
-        let spec = spec(&AppSpec { name: "web".to_owned(), env, ..AppSpec::default() });
+        let spec = spec(&AppSpec { name: "web".to_owned(), tenant: "red".to_owned(), env, ..AppSpec::default() });
         let expected = [
             "BELLOWS_APP=web",
             "BELLOWS_NODE=n1",
             "BELLOWS_REPLICA=1-2-3",
+            "BELLOWS_TENANT=red",
             "EXTRA=a=b",
             "HOME=/",
             "MODE=app",

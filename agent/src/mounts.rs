@@ -7,12 +7,15 @@ use std::time::Duration;
 
 use bellows_agent_core::ReplicaId;
 use bellows_image::Image;
-use bellows_proto::types::{AppSpec, SecretMount};
+use bellows_proto::types::folder_entry::Content;
+use bellows_proto::types::{AppSpec, FileMount, FolderEntry, SecretMount};
 use bellows_registry::blocking;
-use bellows_runtime::mount_spec::{ContainerMount, MountSource, MountedFile};
+use bellows_runtime::mount_spec::{
+    ContainerMount, MountSource, MountedEntry, MountedEntryKind, MountedFile, MountedFolder, VolumeMountOptions,
+};
 use bellows_runtime::volume::OpenVolume;
 use bellows_runtime::{ContainerId, ContainerSpec};
-use bellows_types::app::mounts::SECRETS_FOLDER;
+use bellows_types::app::mounts::{SECRETS_FOLDER, fill_template};
 use bellows_types::error_chain;
 use nix::sys::signal::Signal;
 
@@ -52,18 +55,13 @@ impl ReplicaMounts {
         for volume in &mounts.volumes {
             let claimed = self.volumes.claim(replica, &app.tenant, volume);
             let (file, mount) = claimed.map_err(|error| format!("volume {}: {}", volume.name, error_chain(&error)))?;
-            add(&volume.path, MountSource::Volume(file));
+            let options =
+                VolumeMountOptions { read_only: volume.read_only, no_copy: volume.no_copy, shared: volume.shared };
+            add(&volume.path, MountSource::Volume(file, options));
             mounted.push(mount);
         }
         for file in &mounts.files {
-            add(
-                &file.path,
-                MountSource::File(MountedFile {
-                    content: file.content.clone().into(),
-                    mode: file.mode,
-                    owner: owner(app, image, &file.owner)?,
-                }),
-            );
+            add(&file.path, file_source(file, owner(app, image, &file.owner)?));
         }
         mounts.host_folders.iter().for_each(|folder| {
             add(&folder.path, MountSource::HostFolder { path: (&folder.source).into(), writable: folder.writable })
@@ -87,7 +85,7 @@ impl ReplicaMounts {
         for secret in secrets(app).filter(|secret| !secret.env.is_empty()) {
             let (prefix, value) = (format!("{}=", secret.env), self.secrets.wait_for(app, secret)?);
             spec.env.retain(|entry| !entry.starts_with(&prefix));
-            spec.env.push(prefix + &*String::from_utf8_lossy(&value));
+            spec.env.push(prefix + &fill_template(&secret.template, &String::from_utf8_lossy(&value)));
         }
         Ok(())
     }
@@ -144,6 +142,26 @@ impl ReplicaMounts {
     fn running(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, (u32, Arc<AppSpec>)>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn file_source(file: &FileMount, owner: (u16, u16)) -> MountSource {
+    let Some(folder) = &file.folder else {
+        let content = if file.data.is_empty() { file.content.as_bytes() } else { &file.data };
+        return MountSource::File(MountedFile { content: content.to_vec(), mode: file.mode, owner });
+    };
+    let entry = |FolderEntry { path, mode, content }| {
+        let kind = match content {
+            None => MountedEntryKind::Folder { mode },
+            Some(Content::Data(content)) => MountedEntryKind::File { content, mode },
+            Some(Content::Link(target)) => MountedEntryKind::Link { target: target.into() },
+        };
+        MountedEntry { path: path.into(), kind }
+    };
+    let top = FolderEntry { path: ".".to_owned(), mode: file.mode, content: None };
+    MountSource::Folder(MountedFolder {
+        entries: folder.entries.iter().cloned().chain([top]).map(entry).collect(),
+        owner,
+    })
 }
 
 fn secrets(app: &AppSpec) -> impl Iterator<Item = &SecretMount> {

@@ -10,6 +10,7 @@ use crate::ids::ReplicaId;
 use crate::input::UsageCounters;
 use crate::replica::{ManagedReplica, Phase};
 use crate::standby::{Stage, SwappedOut};
+use crate::units::Timestamp;
 
 impl AgentCore {
     pub(crate) fn command_started(&mut self, id: ReplicaId, attempt: u32) {
@@ -42,11 +43,14 @@ impl AgentCore {
         }
     }
 
-    pub(crate) fn command_ended(&mut self, id: ReplicaId, attempt: u32) {
+    pub(crate) fn command_ended(&mut self, now: Timestamp, id: ReplicaId, attempt: u32) {
         let Some(replica) = self.live_attempt(id, attempt) else { return };
         replica.observed.commands = replica.observed.commands.saturating_sub(1);
+        replica.observed.command_ended_at = now;
         if replica.must_be_frozen() {
             self.swap_out(id);
+        } else if replica.spec.once.is_some() {
+            self.touched.insert(id);
         }
     }
 }

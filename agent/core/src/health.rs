@@ -100,6 +100,8 @@ impl Health {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CheckOutcome {
     Passed,
+    /// The text completes the sentence "the check".
+    PassedWithWarning(String),
     Failed(String),
     /// The agent could not run the check. This says nothing about the replica.
     NotRun,
@@ -317,16 +319,18 @@ impl ProbeTracker {
         let Some(check) = health.check(probe) else { return ProbeVerdict::Unchanged };
         let during_backup = self.ran_during_backup(probe, check);
         let state = self.state(probe);
-        state.has_succeeded |= outcome == CheckOutcome::Passed;
+        state.has_succeeded |= matches!(outcome, CheckOutcome::Passed | CheckOutcome::PassedWithWarning(_));
         let was_periodic = state.schedule_periodic(check, now);
         if !state.has_succeeded && probe != Probe::Liveness && outcome != CheckOutcome::NotRun {
             state.schedule_extra(check, started_at, now);
         }
         match outcome {
             CheckOutcome::Failed(_) if during_backup || !was_periodic => ProbeVerdict::Unchanged,
-            CheckOutcome::Passed if during_backup && probe == Probe::Readiness => ProbeVerdict::Unchanged,
+            CheckOutcome::Passed | CheckOutcome::PassedWithWarning(_) if during_backup && probe == Probe::Readiness => {
+                ProbeVerdict::Unchanged
+            }
             CheckOutcome::NotRun => ProbeVerdict::Unchanged,
-            CheckOutcome::Passed => {
+            CheckOutcome::Passed | CheckOutcome::PassedWithWarning(_) => {
                 if !state.succeed(check) {
                     return ProbeVerdict::Unchanged;
                 }

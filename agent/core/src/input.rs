@@ -109,6 +109,8 @@ pub enum Input {
     CommandStarted { replica: ReplicaId, attempt: u32 },
     /// Follows each `CommandStarted`, also if the command failed.
     CommandEnded { replica: ReplicaId, attempt: u32 },
+    /// The writable layer was full when the process failed. `Exited` follows.
+    FailedWithFullScratch { replica: ReplicaId, attempt: u32 },
     /// A backup has frozen one of the replica's volumes, or all of them are thawed again. Applies to the running attempt.
     VolumeFrozen { replica: ReplicaId, frozen: bool },
     /// The kernel's limits were compared with their use. Comes with every measurement.
@@ -162,6 +164,8 @@ pub struct UsageCounters {
     pub busy_mark: bool,
     /// Processes of this attempt that the kernel has killed for lack of memory.
     pub oom_kills: u64,
+    /// The writable part of its file system has next to no room left.
+    pub is_scratch_full: bool,
     /// Its processes are frozen. Known only while it may swap, like the next field.
     pub frozen: bool,
     /// The memory that its pages take in zram.
@@ -223,6 +227,22 @@ pub struct RunSpec {
     /// Its replacement can start on no other node.
     #[serde(rename = "has_volumes", default, skip_serializing_if = "std::ops::Not::not")]
     pub has_volumes: bool,
+    /// It takes calls even without `ready_port`.
+    #[serde(rename = "all_ports", default, skip_serializing_if = "std::ops::Not::not")]
+    pub all_ports: bool,
+    /// Set for the replica of a run, whose process is never restarted.
+    #[serde(rename = "once", default, skip_serializing_if = "Option::is_none")]
+    pub once: Option<SingleRun>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SingleRun {
+    /// It ends with its program.
+    #[serde(rename = "program")]
+    Program,
+    /// It has no program, and ends when no client uses it.
+    #[serde(rename = "interactive")]
+    Interactive,
 }
 
 /// Measured by the swap-out itself. Samples may be a second old, and leave out what is in swap.

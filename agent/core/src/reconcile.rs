@@ -6,6 +6,7 @@ use crate::core::AgentCore;
 use crate::effect::Effect;
 use crate::ids::ReplicaId;
 use crate::images::ImageState;
+use crate::input::SingleRun;
 use crate::journal::Record;
 use crate::kept_room::CUT_OFF;
 use crate::replica::{ManagedReplica, Phase, StopRequest};
@@ -14,6 +15,8 @@ use crate::units::{Millis, Timestamp};
 
 /// A restarted agent repeats the signal of a stop with at most this grace, so that such stops need no second record.
 const SHORT_STOP: Millis = Millis(15_000);
+/// An interactive run without a command is stopped after this, because its client is gone.
+const UNUSED_RUN_TIME: Millis = Millis(60_000);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum NextAction {
@@ -28,6 +31,7 @@ enum NextAction {
     RunDueChecks,
     /// Stop it because it was without a controller for this long, as its app demands.
     StopDisconnected(Millis),
+    StopUnusedRun,
     WaitForJob,
     SendStopSignal(Millis),
     Kill,
@@ -50,6 +54,13 @@ impl AgentCore {
             NextAction::Launch => self.launch(now, id),
             NextAction::RunDueChecks => self.run_due_checks(now, id),
             NextAction::StopDisconnected(delay) => self.stop_disconnected(now, id, delay),
+            NextAction::StopUnusedRun => {
+                let request = StopRequest::at_once(
+                    replica.spec.stop_grace,
+                    Reason::new("client_gone", "its client has disconnected"),
+                );
+                self.begin_stop(now, id, replica.desired.last_order, request);
+            }
             NextAction::WaitForJob => self.wait_for_job(now, id),
             NextAction::SendStopSignal(grace) => self.stop_when_room(now, id, grace),
             NextAction::Kill => self.kill(id),
@@ -94,6 +105,10 @@ impl AgentCore {
                 Some(ImageState::Pulling) => NextAction::Pull { under_way: true },
                 Some(ImageState::RetryAt(_)) | None => NextAction::Pull { under_way: false },
             },
+            Phase::Running if replica.spec.once == Some(SingleRun::Interactive) && replica.observed.commands == 0 => {
+                let until = replica.observed.started_at.max(replica.observed.command_ended_at) + UNUSED_RUN_TIME;
+                if now < until { NextAction::WaitUntil(until) } else { NextAction::StopUnusedRun }
+            }
             // A frozen replica cannot answer its checks, and they would bring the memory of a standby replica back.
             Phase::Running if replica.observed.frozen || replica.is_asleep() => NextAction::Nothing,
             Phase::Running => match replica.observed.probes.next_due() {

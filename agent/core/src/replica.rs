@@ -2,7 +2,7 @@
 
 use crate::activity::ActivityTracker;
 use crate::effect::ReplicaEndpoint;
-use crate::health::ProbeTracker;
+use crate::health::{Probe, ProbeTracker};
 use crate::ids::{AppId, LastOrder, ReplicaId, RevisionNumber, SpecDigest};
 use crate::input::RunSpec;
 use crate::journal::{JobDeadline, Record};
@@ -11,6 +11,8 @@ use crate::standby::Standby;
 use crate::startup_cpu::StartupCpu;
 use crate::units::{Millis, Timestamp};
 use bellows_types::reason::ROOM;
+
+pub(crate) const SCRATCH_REMEDY: &str = "raise `resources.scratch`, set `resources.scratch_on: disk`, or add a volume";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ManagedReplica {
@@ -97,6 +99,12 @@ pub(crate) struct ObservedState {
     pub(crate) frozen: bool,
     /// Commands of users that run in the current attempt. They end with the agent, so they are not stored.
     pub(crate) commands: u32,
+    /// When the last of them ended.
+    pub(crate) command_ended_at: Timestamp,
+    /// The last attempt that has failed with a full writable layer.
+    pub(crate) filled_scratch_in: Option<u32>,
+    /// Why a check has passed without reaching the page that should decide.
+    pub(crate) check_warning: Option<(Probe, String)>,
     /// The message of the check that fails now, or that ended the attempt before.
     pub(crate) failing_check: Option<String>,
     /// Set while the current attempt does not listen on its port.
@@ -167,6 +175,9 @@ impl ManagedReplica {
             was_ready: false,
             frozen: false,
             commands: 0,
+            command_ended_at: Timestamp(0),
+            check_warning: None,
+            filled_scratch_in: None,
             failing_check: None,
             closed_port: None,
             started_at: now,
@@ -205,7 +216,7 @@ impl ManagedReplica {
 
     /// Also while it is not ready any more: the ingress may not have heard of that yet.
     pub(crate) fn may_get_requests(&self) -> bool {
-        self.spec.ready_port.is_some() && self.observed.was_ready && !self.desired.parked
+        self.takes_calls() && self.observed.was_ready && !self.desired.parked
     }
 
     /// Returns `None` when it is idle. The timers and the background work of a standby replica do not count.
@@ -246,6 +257,7 @@ impl ManagedReplica {
             reason: self.reason.clone(),
             activity: Activity::default(),
             standby: self.standby_report(),
+            warnings: self.warnings(),
             // The agent itself ends standby replicas for a wake, which owns that room.
             stops_for_room: !self.is_asleep()
                 && self.desired.stop.as_ref().is_some_and(|stop| stop.reason.code == ROOM),
@@ -259,6 +271,22 @@ impl ManagedReplica {
             report.termination = Some(termination.clone());
         }
         report
+    }
+
+    fn warnings(&self) -> Vec<Reason> {
+        let observed = &self.observed;
+        let unfollowed = observed
+            .check_warning
+            .iter()
+            .map(|(probe, text)| Reason::new("redirect", format!("its {} check {text}", probe.name())));
+        let state = match observed.filled_scratch_in {
+            _ if self.has_process() && observed.activity.latest().is_scratch_full => Some("is full"),
+            Some(attempt) if attempt + 1 == observed.attempt => Some("was full when it last crashed"),
+            _ => None,
+        };
+        let full =
+            state.map(|state| Reason::new("scratch_full", format!("its writable layer {state}; {SCRATCH_REMEDY}")));
+        unfollowed.chain(full).collect()
     }
 
     fn report_process(&self, now: Timestamp, report: &mut ReplicaReport) {
@@ -283,9 +311,15 @@ impl ManagedReplica {
         report.connections = activity.latest().connections;
     }
 
+    fn takes_calls(&self) -> bool {
+        self.spec.ready_port.is_some() || self.spec.all_ports
+    }
+
     /// Returns what the ingress must know. `None` for an app without a port, and before the replica has an address.
     pub(crate) fn endpoint(&self) -> Option<ReplicaEndpoint> {
-        self.spec.ready_port?;
+        if !self.takes_calls() {
+            return None;
+        }
         let running = self.observed.phase == Phase::Running;
         if self.published.is_none() && !running {
             return None;

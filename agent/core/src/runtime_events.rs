@@ -1,12 +1,14 @@
 //! Events of the runtime and the ingress: attempts that start, answer, work, exit and are restarted.
 
+use bellows_types::reason::EXITED;
+
 use crate::activity::ActivityTracker;
 use crate::core::AgentCore;
 use crate::effect::Effect;
 use crate::health::{CheckOutcome, Probe, ProbeTracker, ProbeVerdict};
 use crate::ids::ReplicaId;
 use crate::input::{LaunchFailure, ReplicaSample};
-use crate::replica::Phase;
+use crate::replica::{Phase, SCRATCH_REMEDY};
 use crate::report::{ExitStatus, Reason};
 use crate::startup_cpu::StartupCpu;
 use crate::units::Timestamp;
@@ -80,6 +82,10 @@ impl AgentCore {
             replica.observed.probes.extend_start(&replica.spec.health, now);
         }
         let observed = &mut replica.observed;
+        observed.check_warning.take_if(|(warned, _)| *warned == probe);
+        if let CheckOutcome::PassedWithWarning(text) = &outcome {
+            observed.check_warning = Some((probe, text.clone()));
+        }
         let verdict = observed.probes.record(&replica.spec.health, observed.started_at, now, probe, outcome);
         let must_report = match verdict {
             ProbeVerdict::Unchanged => replica.is_ready() != was_ready,
@@ -168,8 +174,19 @@ impl AgentCore {
         }
         match self.replicas.get(&id).and_then(|replica| replica.desired.stop.clone()) {
             Some(stop) => self.end(now, id, exit, stop.reason),
+            None if self.runs_once(id) => self.end(now, id, exit, Reason::new(EXITED, self.describe_exit(id, exit))),
             None => self.crashed(now, id, exit, self.describe_exit(id, exit)),
         }
+    }
+
+    pub(crate) fn failed_with_full_scratch(&mut self, id: ReplicaId, attempt: u32) {
+        if let Some(replica) = self.live_attempt(id, attempt) {
+            replica.observed.filled_scratch_in = Some(attempt);
+        }
+    }
+
+    fn runs_once(&self, id: ReplicaId) -> bool {
+        self.replicas.get(&id).is_some_and(|replica| replica.spec.once.is_some())
     }
 
     /// Returns the exit, with the failed health check if that ended the attempt.
@@ -177,6 +194,13 @@ impl AgentCore {
         let stopped = self.replicas.get(&id).filter(|r| matches!(r.observed.phase, Phase::Stopping { .. }));
         match stopped.and_then(|replica| replica.observed.failing_check.as_ref()) {
             Some(check) => format!("{check} ({exit})"),
+            None if self
+                .replicas
+                .get(&id)
+                .is_some_and(|r| r.observed.filled_scratch_in == Some(r.observed.attempt)) =>
+            {
+                format!("{exit}, with a full writable layer; {SCRATCH_REMEDY}")
+            }
             None => exit.to_string(),
         }
     }
@@ -210,6 +234,11 @@ impl AgentCore {
     pub(crate) fn process_lost(&mut self, now: Timestamp, id: ReplicaId) {
         match self.replicas.get(&id).and_then(|replica| replica.desired.stop.clone()) {
             Some(stop) => self.end(now, id, ExitStatus::Unknown, stop.reason),
+            None if self.runs_once(id) => {
+                let reason =
+                    Reason::new("process_lost", "its process was lost with its agent, so the result is unknown");
+                self.end(now, id, ExitStatus::Unknown, reason);
+            }
             None => self.schedule_attempt(id, ExitStatus::Unknown, now),
         }
     }

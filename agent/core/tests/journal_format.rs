@@ -19,6 +19,8 @@ fn spec() -> RunSpec {
         image: "sha256:ab".to_owned(),
         resources: Resources { cpu: CpuMilli(250), memory: Bytes(1_024) },
         ready_port: Some(80),
+        all_ports: false,
+        once: None,
         has_volumes: false,
         stop_grace: Millis(10_000),
         on_disconnect: DisconnectPolicy::StopAfter(Millis(60_000)),

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, TcpStream};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bellows_agent_core::names::CallerScope;
 use bellows_agent_core::{AppId, ReplicaId};
 use bellows_runtime::CallSockets;
 use bellows_runtime::handle::Ipv4Subnet;
@@ -27,6 +28,13 @@ pub struct CallerIdentity {
     pub tenant: String,
     /// It may look up names outside the cluster.
     pub egress: bool,
+    pub project: Option<String>,
+}
+
+impl CallerIdentity {
+    pub(crate) fn scope(&self) -> CallerScope<'_> {
+        CallerScope { tenant: &self.tenant, project: self.project.as_deref() }
+    }
 }
 
 #[derive(Debug)]

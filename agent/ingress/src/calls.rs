@@ -91,13 +91,30 @@ impl IngressWorker {
     pub(super) fn called_app(&self, call: &AppCall) -> Option<(AppId, Protocol)> {
         let (table, caller) = (self.route_table.borrow(), &call.caller.identity);
         let app = table.by_address(call.address).filter(|app| self.check_permission(caller, app))?;
-        let port = app.ports.iter().find(|port| port.port == call.port);
-        if port.is_none() {
+        let protocol = app.protocol_for(call.port, caller.scope());
+        if protocol.is_none() {
             self.app(app.app)
                 .statistics
                 .refuse(format!("{}/{} called port {}; add it to `ports`", caller.tenant, caller.name, call.port));
         }
-        Some((app.app, port?.protocol))
+        Some((app.app, protocol?))
+    }
+
+    /// Names the remedy for a call to an HTTP port in another protocol.
+    ///
+    /// A caller that `is_silent` may wait for the greeting of a mail or database server. Pools of HTTP clients also open connections
+    /// that they do not use, so that counts only for an app that has had no request here.
+    pub(super) fn note_other_protocol(&self, entry: &EntryPoint, is_silent: bool) {
+        let EntryPoint::Call(call) = entry else { return };
+        let Some(app) = self.route_table.borrow().by_address(call.address).map(|app| self.app(app.app)) else { return };
+        if is_silent && app.statistics.has_responded() {
+            return;
+        }
+        let CallerIdentity { tenant, name, .. } = &call.caller.identity;
+        let port = call.port;
+        app.statistics.refuse(format!(
+            "{tenant}/{name} sent no valid HTTP request to port {port}; for another protocol, declare `{{port: {port}, protocol: tcp}}`"
+        ));
     }
 
     pub(super) fn check_permission(

@@ -1,4 +1,4 @@
-//! The name server of the replicas: answers `APP` and `APP.TENANT.internal`, and looks up other names for apps with egress.
+//! The name server of the replicas: answers `APP`, `APP.TENANT.internal` and aliases, and looks up other names for apps with egress.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -96,15 +96,15 @@ impl IngressWorker {
 
     async fn look_up(&self, caller: &CallingReplica, question: &DnsQuestion) -> Lookup {
         let identity = &caller.identity;
-        let scope = NameScope::of(&question.name(), &identity.tenant, identity.egress);
+        let host = question.name();
+        let scope = NameScope::of(&host, &identity.tenant, identity.egress);
         let otherwise = scope.outside.map_or(Lookup::Failed(ResponseCode::NXDomain), Lookup::Outside);
-        let Some(full_name) = scope.app else { return otherwise };
-        if !self.wait_for_routes().await {
+        if scope.app.is_some() && !self.wait_for_routes().await {
             return Lookup::Failed(ResponseCode::ServFail);
         }
         let table = self.route_table.borrow();
         // A forbidden app looks like one that does not exist.
-        let app = table.by_full_name(&full_name).filter(|app| self.check_permission(identity, app));
+        let app = table.by_host_name(&host, identity.scope()).filter(|app| self.check_permission(identity, app));
         app.and_then(|app| caller.address(app.address)).map_or(otherwise, Lookup::Found)
     }
 }

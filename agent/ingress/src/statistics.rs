@@ -1,6 +1,6 @@
 //! Counts an app's responses and refused calls until they are reported.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -13,6 +13,8 @@ pub(crate) struct RequestStatistics {
     responses: [AtomicU64; 5],
     latencies: [AtomicU64; LATENCY_BOUNDS_US.len() + 1],
     latency_sum_us: AtomicU64,
+    /// Responses were reported earlier.
+    has_reported_responses: AtomicBool,
     /// What is too rare to need atomic counters.
     others: Mutex<AppStatistics>,
 }
@@ -23,6 +25,10 @@ impl RequestStatistics {
         self.responses[usize::from(status / 100).clamp(1, 5) - 1].fetch_add(1, Relaxed);
         self.latencies[LATENCY_BOUNDS_US.partition_point(|bound| *bound < latency_us)].fetch_add(1, Relaxed);
         self.latency_sum_us.fetch_add(latency_us, Relaxed);
+    }
+
+    pub(crate) fn has_responded(&self) -> bool {
+        self.has_reported_responses.load(Relaxed) || self.responses.iter().any(|counter| counter.load(Relaxed) > 0)
     }
 
     pub(crate) fn refuse(&self, reason: String) {
@@ -49,6 +55,7 @@ impl RequestStatistics {
             true => counters.iter().map(|counter| counter.swap(0, Relaxed)).collect(),
             false => Vec::new(),
         };
+        self.has_reported_responses.store(self.has_responded(), Relaxed);
         let mut others = self.others();
         let taken = std::mem::take(&mut *others);
         others.tcp_connections = taken.tcp_connections;

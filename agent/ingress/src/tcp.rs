@@ -27,6 +27,9 @@ use super::worker::IngressWorker;
 
 /// Default capacity of a pipe.
 const SPLICE_SIZE: usize = 64 << 10;
+/// No readiness check covers an undeclared port, so a call waits for it to listen. These pauses add up to about 30 s.
+const CLOSED_PORT_PAUSE_STEP: Duration = Duration::from_millis(20);
+const CLOSED_PORT_RETRIES: u32 = 54;
 
 pub(crate) trait TcpClient: ByteStream {
     /// Forwards bytes between the client and a local replica until both have ended.
@@ -65,6 +68,11 @@ pub(crate) async fn serve<C: TcpClient>(
         .then(|| proxy_protocol::header(ends, entry.caller()));
     // A shutdown does not wait for the connection pools of replicas, which never end by themselves.
     let _active = entry.caller().is_none().then(|| worker.begin_request());
+    let is_undeclared = || {
+        let table = worker.route_table.borrow();
+        table.app(app.id).is_some_and(|app| app.names.all_ports && app.ports.iter().all(|one| one.port != port.number))
+    };
+    let mut pauses = (1..=CLOSED_PORT_RETRIES).map(|retry| CLOSED_PORT_PAUSE_STEP * retry);
     let mut admission = app.arrive(0);
     loop {
         let permit = match admission {
@@ -81,6 +89,18 @@ pub(crate) async fn serve<C: TcpClient>(
         };
         match forward(&worker, &client, permit, port, header.as_deref().unwrap_or_default()).await {
             Ok(()) => return,
+            // That says nothing about the replica, which must go on getting the calls to its other ports.
+            Err((permit, DeclineReason::Unreachable)) if is_undeclared() => {
+                drop(permit);
+                let Some(pause) = pauses.next() else {
+                    let number = port.number;
+                    return app.statistics.refuse(format!(
+                        "nothing listens on port {number}; check the number, and that the app listens on 0.0.0.0"
+                    ));
+                };
+                Box::pin(tokio::time::sleep(pause)).await;
+                admission = app.arrive(0);
+            }
             Err((permit, reason)) => admission = permit.declined(reason),
         }
     }

@@ -21,6 +21,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use bellows_agent_core::names::CallerScope;
 use bellows_agent_core::names::ResolverConfig;
 use bellows_agent_core::traffic::{LocalReplica, RoutedApp};
 use bellows_agent_core::{AppId, ReplicaId};
@@ -90,9 +91,9 @@ impl DataPlane {
         self.with(|supervisor| supervisor.set_draining(is_draining));
     }
 
-    /// Takes `APP.TENANT`.
-    pub(crate) fn find_app(&self, full_name: &str) -> Option<Arc<RoutedApp>> {
-        self.with(|supervisor| supervisor.find_app(full_name))
+    /// Takes a name in lower case without a final dot.
+    pub(crate) fn find_app(&self, host: &str, caller: CallerScope<'_>) -> Option<Arc<RoutedApp>> {
+        self.with(|supervisor| supervisor.find_app(host, caller))
     }
 
     /// Lets the ingress serve a connection as a call between apps. Without an ingress, it is closed when the caller drops it.

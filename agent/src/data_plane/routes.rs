@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bellows_agent_core::AppId;
+use bellows_agent_core::names::CallerScope;
 use bellows_agent_core::traffic::{AffectedRoutes, RouteChange, RouteTable, RoutedApp};
 use bellows_ingress::IngressConfig;
 use bellows_ingress::protocol::{WireRoutes, routed_app};
@@ -80,7 +81,7 @@ impl KnownRoutes {
     }
 
     fn displaced_routes(&self) -> BTreeSet<(u16, String)> {
-        self.table.displaced_routes().map(|(port, app)| (port, app.full_name())).collect()
+        self.table.displaced_routes().map(|(port, app)| (port, format!("{}.{}", app.name, app.tenant))).collect()
     }
 
     fn note_tls_needs(&mut self, update: &RouteUpdate, removed: &[AppId]) {
@@ -133,8 +134,8 @@ impl KnownRoutes {
         self.wire.update(&RouteUpdate { draining: Some(is_draining), ..RouteUpdate::default() });
     }
 
-    pub(super) fn find_app(&self, full_name: &str) -> Option<Arc<RoutedApp>> {
-        self.table.shared_app(self.table.by_full_name(full_name)?.app)
+    pub(super) fn find_app(&self, host: &str, caller: CallerScope<'_>) -> Option<Arc<RoutedApp>> {
+        self.table.shared_app(self.table.by_host_name(host, caller)?.app)
     }
 
     pub(super) fn has_port(&self, port: u16) -> bool {

@@ -10,6 +10,7 @@ use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use bellows_agent_core::names::CallerScope;
 use bellows_agent_core::names::ResolverConfig;
 use bellows_agent_core::traffic::{IngressId, LocalReplica};
 use bellows_agent_core::{AppId, ReplicaId};
@@ -348,8 +349,12 @@ impl Supervisor {
         self.send_to_all(&Body::Routes(wire::RouteUpdate { draining: Some(is_draining), ..Default::default() }));
     }
 
-    pub(super) fn find_app(&self, full_name: &str) -> Option<Arc<bellows_agent_core::traffic::RoutedApp>> {
-        self.routes.find_app(full_name)
+    pub(super) fn find_app(
+        &self,
+        host: &str,
+        caller: CallerScope<'_>,
+    ) -> Option<Arc<bellows_agent_core::traffic::RoutedApp>> {
+        self.routes.find_app(host, caller)
     }
 
     pub(super) fn call(&self, call: wire::AgentCall, connection: &std::net::TcpStream) {
@@ -374,7 +379,7 @@ impl Supervisor {
     }
 
     fn send_container<'p>(&self, identity: &CallerIdentity, to: impl IntoIterator<Item = &'p IngressHandle>) {
-        let CallerIdentity { replica, attempt, app, name, tenant, egress } = identity.clone();
+        let CallerIdentity { replica, attempt, app, name, tenant, egress, project } = identity.clone();
         let access = match self.runtime.network_access(&container_id(replica, attempt)) {
             Ok(access) => access,
             Err(RuntimeError::HasEnded(_) | RuntimeError::NoSuchContainer(_)) => return,
@@ -383,8 +388,16 @@ impl Supervisor {
             }
         };
         let call_range = access.calls.as_ref().map(|calls| calls.range.to_string()).unwrap_or_default();
-        let message =
-            wire::Container { replica: Some(replica.into()), attempt, app: app.0, name, tenant, egress, call_range };
+        let message = wire::Container {
+            replica: Some(replica.into()),
+            attempt,
+            app: app.0,
+            name,
+            tenant,
+            egress,
+            project: project.unwrap_or_default(),
+            call_range,
+        };
         let mut descriptors = vec![access.namespace.as_fd(), access.init.as_fd()];
         descriptors.extend(access.calls.iter().flat_map(|calls| [calls.connections.as_fd(), calls.dns.as_fd()]));
         to.into_iter().for_each(|process| process.send(Body::Container(message.clone()), &descriptors));

@@ -71,7 +71,8 @@ impl Driver {
         let Some((app, spec)) = self.core.app_of(replica).zip(self.spec_of(replica)) else { return };
         let (name, tenant, egress) =
             (spec.name.clone(), spec.tenant.clone(), spec.egress || !spec.egress_to.is_empty());
-        self.data_plane.add_container(CallerIdentity { replica, attempt, app, name, tenant, egress });
+        let project = Some(spec.project.clone()).filter(|name| !name.is_empty());
+        self.data_plane.add_container(CallerIdentity { replica, attempt, app, name, tenant, egress, project });
         self.mounts.started(replica, attempt, spec);
     }
 

@@ -5,39 +5,72 @@ use std::pin::Pin;
 
 use bellows_proto::types::{Header, HttpCheck};
 use bellows_types::app::WarmUpRequest;
-use http::header::{HOST, USER_AGENT};
+use http::header::{HOST, LOCATION, USER_AGENT};
 use http::{HeaderName, HeaderValue, Request};
 use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
+use url::{Position, Url};
 
 const SUCCESS: std::ops::RangeInclusive<u16> = 200..=399;
 /// A warm-up request stops reading here.
 const MAX_BODY_BYTES: usize = 16 << 20;
 
-/// Succeeds for a status from 200 to 399.
-pub(super) async fn get(stream: TcpStream, check: &HttpCheck) -> Result<(), String> {
+#[derive(Debug, PartialEq)]
+pub(super) enum CheckRedirect {
+    /// The next request to the same replica.
+    Here(HttpCheck),
+    Elsewhere(String),
+}
+
+/// Succeeds for a status from 200 to 399. Returns a redirect only if the check follows those.
+pub(super) async fn get(stream: TcpStream, check: &HttpCheck) -> Result<Option<CheckRedirect>, String> {
     let request = request(&check.path, "bellows-health", &check.headers, &stream)?;
-    exchange(stream, request, 0).await
+    let host = String::from_utf8_lossy(request.headers()[HOST].as_bytes()).into_owned();
+    let location = exchange(stream, request, 0).await?.filter(|_| check.follow_redirects);
+    let next = location.map(|location| redirect(check, &host, &location)).transpose();
+    next.map_err(|error| format!("a redirect to an invalid URL: {error}"))
+}
+
+/// `host` is that of the request. If the check names one, its port may differ from the replica's.
+fn redirect(check: &HttpCheck, host: &str, location: &str) -> Result<CheckRedirect, url::ParseError> {
+    let from = Url::parse(&format!("http://{host}{}", check.path))?;
+    let to = from.join(location)?;
+    if to.scheme() != "http" || to.host() != from.host() {
+        return Ok(CheckRedirect::Elsewhere(to[..Position::AfterPath].to_owned()));
+    }
+    let port = to.port_or_known_default().filter(|_| to.port() != from.port()).map_or(check.port, u32::from);
+    Ok(CheckRedirect::Here(HttpCheck {
+        port,
+        path: to[Position::BeforePath..Position::AfterQuery].to_owned(),
+        ..check.clone()
+    }))
 }
 
 /// As [`get`], but reads the body too, so that the app runs all the code that a real request needs.
 pub(super) async fn warm_up(stream: TcpStream, warm_up: &WarmUpRequest) -> Result<(), String> {
     let host = (!warm_up.host.is_empty()).then(|| Header { name: HOST.to_string(), value: warm_up.host.clone() });
     let request = request(&warm_up.path, "bellows-warm-up", host.as_slice(), &stream)?;
-    exchange(stream, request, MAX_BODY_BYTES).await
+    exchange(stream, request, MAX_BODY_BYTES).await.map(drop)
 }
 
-async fn exchange(stream: TcpStream, request: Request<String>, max_body_bytes: usize) -> Result<(), String> {
+/// Returns the target of a redirect.
+async fn exchange(
+    stream: TcpStream,
+    request: Request<String>,
+    max_body_bytes: usize,
+) -> Result<Option<String>, String> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
     // Aborts the connection when this future ends or is dropped.
     let mut tasks = JoinSet::new();
     tasks.spawn(connection);
     let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
+    let location = response.headers().get(LOCATION).filter(|_| response.status().is_redirection());
+    let location = location.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
     match response.status().as_u16() {
-        status if SUCCESS.contains(&status) => discard(response.into_body(), max_body_bytes).await,
+        status if SUCCESS.contains(&status) => discard(response.into_body(), max_body_bytes).await.map(|()| location),
         status => Err(format!("status {status}")),
     }
 }
@@ -99,8 +132,8 @@ mod tests {
 
     async fn check(response: &'static str) -> (Result<(), String>, String) {
         let headers = vec![Header { name: "X-Probe".to_owned(), value: "yes".to_owned() }];
-        let http_check = HttpCheck { port: 80, path: "/live?full=1".to_owned(), headers };
-        run(response, async |stream| get(stream, &http_check).await).await
+        let http_check = HttpCheck { port: 80, path: "/live?full=1".to_owned(), headers, follow_redirects: false };
+        run(response, async |stream| get(stream, &http_check).await.map(drop)).await
     }
 
     #[tokio::test]
@@ -111,6 +144,21 @@ mod tests {
         assert_eq!(outcome, Ok(()));
         assert!(seen.contains("host: shop.example\r\n") && seen.contains("user-agent: bellows-warm-up\r\n"), "{seen}");
         assert!(run("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nok", client).await.0.is_err(), "cut short");
+    }
+
+    #[test]
+    fn only_redirects_to_the_same_host_are_followed() {
+        let check = |port, path: &str| HttpCheck { port, path: path.to_owned(), ..HttpCheck::default() };
+        let cases = [
+            ("login?next=1#top", CheckRedirect::Here(check(8080, "/app/login?next=1"))),
+            ("http://shop.example/", CheckRedirect::Here(check(8080, "/"))),
+            ("http://shop.example:81/", CheckRedirect::Here(check(81, "/"))),
+            ("https://shop.example/?token=1", CheckRedirect::Elsewhere("https://shop.example/".to_owned())),
+            ("//other.example", CheckRedirect::Elsewhere("http://other.example/".to_owned())),
+        ];
+        for (location, expected) in cases {
+            assert_eq!(redirect(&check(8080, "/app/"), "shop.example", location), Ok(expected));
+        }
     }
 
     #[tokio::test]

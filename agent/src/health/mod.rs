@@ -9,15 +9,18 @@ use std::time::Duration;
 
 use bellows_agent_core::{CheckOutcome, Probe, ReplicaId};
 use bellows_proto::types::check::How;
-use bellows_proto::types::{AppSpec, Check, TcpCheck};
+use bellows_proto::types::{AppSpec, Check, HttpCheck, TcpCheck};
 use bellows_types::app::WarmUpRequest;
 use bellows_types::error_chain;
 use tokio::net::{TcpSocket, TcpStream};
 
+use self::http::CheckRedirect;
 use crate::containers::{ContainerRuntime, container_id};
 use crate::images::Images;
 use crate::mounts::ReplicaMounts;
 
+/// As in Kubernetes.
+const MAX_REDIRECTS: u32 = 10;
 const WARM_UP_TIMEOUT_MS: u64 = 60_000;
 
 pub(crate) struct HealthChecker {
@@ -52,7 +55,7 @@ impl HealthChecker {
         spec: &Arc<AppSpec>,
     ) -> CheckOutcome {
         match self.try_check(replica, attempt, probe, spec).await {
-            Ok(()) => CheckOutcome::Passed,
+            Ok(warning) => warning.map_or(CheckOutcome::Passed, CheckOutcome::PassedWithWarning),
             Err(CheckError::Failed(message)) => CheckOutcome::Failed(message),
             Err(CheckError::NotRun(error)) => {
                 tracing::warn!(%replica, attempt, probe = probe.name(), error, "cannot run a health check");
@@ -77,13 +80,14 @@ impl HealthChecker {
             .map_err(|(CheckError::Failed(message) | CheckError::NotRun(message))| message)
     }
 
+    /// A check may pass with a warning.
     async fn try_check(
         &self,
         replica: ReplicaId,
         attempt: u32,
         probe: Probe,
         spec: &Arc<AppSpec>,
-    ) -> Result<(), CheckError> {
+    ) -> Result<Option<String>, CheckError> {
         let health = spec.health.clone().unwrap_or_default();
         let check = match probe {
             Probe::Startup => health.startup,
@@ -96,21 +100,36 @@ impl HealthChecker {
         };
         match how {
             How::Tcp(TcpCheck { port }) => {
-                within(timeout_ms, async { self.connect(replica, attempt, port).await.map(drop) }).await
+                within(timeout_ms, async { self.connect(replica, attempt, port).await.map(|_| None) }).await
             }
-            How::Http(check) => {
-                let request = async {
-                    let stream = self.connect(replica, attempt, check.port).await?;
-                    http::get(stream, &check).await.map_err(CheckError::Failed)
-                };
-                within(timeout_ms, request).await
-            }
+            How::Http(check) => within(timeout_ms, self.check_http(replica, attempt, check)).await,
             // The timeout is for the program, not for the launcher that starts it.
             How::Exec(check) => {
                 let program = self.start_program(replica, attempt, check.command, spec).await?;
-                within(timeout_ms, program::wait_for_exit(program)).await
+                within(timeout_ms, program::wait_for_exit(program)).await.map(|()| None)
             }
         }
+    }
+
+    async fn check_http(
+        &self,
+        replica: ReplicaId,
+        attempt: u32,
+        mut check: HttpCheck,
+    ) -> Result<Option<String>, CheckError> {
+        for _ in 0..=MAX_REDIRECTS {
+            let stream = self.connect(replica, attempt, check.port).await?;
+            match http::get(stream, &check).await.map_err(CheckError::Failed)? {
+                None => return Ok(None),
+                Some(CheckRedirect::Elsewhere(url)) => {
+                    return Ok(Some(format!(
+                        "passes without following a redirect to {url:.200}, which is another host or not plain HTTP"
+                    )));
+                }
+                Some(CheckRedirect::Here(next)) => check = next,
+            }
+        }
+        Err(CheckError::Failed(format!("more than {MAX_REDIRECTS} redirects")))
     }
 
     /// Connects to the replica's own address from its network namespace. An app that listens only on its loopback is not reached, as by clients.
@@ -125,7 +144,7 @@ impl HealthChecker {
     }
 }
 
-async fn within(timeout_ms: u64, check: impl Future<Output = Result<(), CheckError>>) -> Result<(), CheckError> {
+async fn within<T>(timeout_ms: u64, check: impl Future<Output = Result<T, CheckError>>) -> Result<T, CheckError> {
     match tokio::time::timeout(Duration::from_millis(timeout_ms), check).await {
         Ok(result) => result,
         Err(_) => Err(CheckError::Failed(format!("no answer within {timeout_ms} ms"))),

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellows_agent_core::names::NameScope;
+use bellows_agent_core::names::{CallerScope, NameScope};
 use bellows_proto::node::MetricAssignment;
 use bellows_registry::blocking;
 use bellows_runtime::egress_refusal;
@@ -84,10 +84,9 @@ impl SourceNetwork {
             return self.connect_outside(&[SocketAddrV4::new(address, port)]).await;
         }
         let has_egress = self.app.egress || !self.app.egress_to.is_empty();
-        let scope = NameScope::of(host.trim_end_matches('.'), &self.app.tenant, has_egress);
-        if let Some(name) = scope.app
-            && let Some(stream) = self.call_app(name, port).await?
-        {
+        let name = host.trim_end_matches('.').to_ascii_lowercase();
+        let scope = NameScope::of(&name, &self.app.tenant, has_egress);
+        if let Some(stream) = self.call_app(name, port).await? {
             return Ok(stream);
         }
         if scope.outside.is_none() {
@@ -99,11 +98,12 @@ impl SourceNetwork {
     }
 
     /// Returns `None` if there is no such app, or it does not allow the call.
-    async fn call_app(&self, full_name: String, port: u16) -> SourceResult<Option<TcpStream>> {
+    async fn call_app(&self, host: String, port: u16) -> SourceResult<Option<TcpStream>> {
         let (data_plane, caller) = (self.dialer.data_plane.clone(), self.app.clone());
-        let called = blocking(move || data_plane.find_app(&full_name)).await;
+        let called = blocking(move || data_plane.find_app(&host, scope_of(&caller))).await;
+        let caller = &self.app;
         let Some(called) = called.filter(|called| called.allows(&caller.tenant, &caller.name)) else { return Ok(None) };
-        if called.ports.iter().all(|declared| declared.port != port) {
+        if called.protocol_for(port, scope_of(caller)).is_none() {
             return Err(format!("app {} does not have this port; add it to its `ports`", called.name));
         }
         let (own, other) = self.dialer.socket_pair().await.map_err(|error| error.to_string())?;
@@ -111,6 +111,7 @@ impl SourceNetwork {
             app: caller.app,
             name: caller.name.clone(),
             tenant: caller.tenant.clone(),
+            project: caller.project.clone(),
             address: called.address,
             port: port.into(),
         };
@@ -144,6 +145,10 @@ impl SourceNetwork {
         }
         connect_to_any(&allowed).await.map_err(|error| error.to_string())
     }
+}
+
+fn scope_of(app: &MetricAssignment) -> CallerScope<'_> {
+    CallerScope { tenant: &app.tenant, project: Some(app.project.as_str()).filter(|name| !name.is_empty()) }
 }
 
 /// Tries the next address when an attempt fails or is slow. One that drops packets would otherwise use up the time for the reading.

@@ -189,6 +189,10 @@ impl Worker {
             }
         };
         self.attempts.exited(replica, attempt);
+        match self.containers.layer_usage_at_exit(&id) {
+            Ok(Some(layer)) if layer.is_full() => self.send_input(Input::FailedWithFullScratch { replica, attempt }),
+            other => log_failure("read the last usage of", &id, other.map(drop)),
+        }
         self.send_input(Input::Exited { replica, attempt, exit });
     }
 
@@ -208,7 +212,10 @@ impl Worker {
     fn sample(&self, replica: ReplicaId, attempt: u32) -> ReplicaSample {
         let id = container_id(replica, attempt);
         let counters = match self.containers.usage(&id) {
-            Ok(usage) => Some(usage_counters(usage)),
+            // The layer cannot be measured only while the container exits, and `reap` covers that.
+            Ok(usage) => {
+                Some(usage_counters(usage, self.containers.layer_usage(&id).is_ok_and(|layer| layer.is_full())))
+            }
             Err(error) => {
                 tracing::debug!(container = %id, error = error_chain(&error), "cannot read the usage of a container");
                 None
@@ -232,7 +239,7 @@ impl Worker {
     }
 }
 
-fn usage_counters(usage: handle::Usage) -> UsageCounters {
+fn usage_counters(usage: handle::Usage, is_scratch_full: bool) -> UsageCounters {
     UsageCounters {
         cpu_us: usage.cpu_us,
         memory: Bytes(usage.memory_bytes),
@@ -243,6 +250,7 @@ fn usage_counters(usage: handle::Usage) -> UsageCounters {
         throttled_us: usage.throttled_us,
         busy_mark: usage.busy_mark,
         oom_kills: usage.oom_kills,
+        is_scratch_full,
         frozen: usage.frozen,
         compressed: Bytes(usage.compressed_bytes),
         cache: Bytes(usage.anonymous_bytes.map_or(0, |needed| usage.memory_bytes.saturating_sub(needed))),

@@ -13,6 +13,7 @@ use bellows_agent::ContainerRuntime;
 use bellows_runtime::handle::{
     AdoptedContainer, ContainerExit, EndedContainer, Error, ExecProcess, ExecStdio, FileCopy, LaunchTimings, LogFiles,
     MachineUsage, MainThreadState, MemoryAfterSwapOut, RunningContainer, Stats, SwapOutOptions, Usage,
+    WritableLayerUsage,
 };
 use bellows_runtime::mount_spec::MountedFile;
 use bellows_runtime::spec::EgressTarget;
@@ -146,6 +147,12 @@ impl ContainerRuntime for MemoryRuntime {
     }
     fn main_thread_state(&self, id: &ContainerId) -> Result<MainThreadState, Error> {
         self.program(id).map(|_| MainThreadState::Sleeping)
+    }
+    fn layer_usage(&self, id: &ContainerId) -> Result<WritableLayerUsage, Error> {
+        self.program(id).map(|_| WritableLayerUsage::default())
+    }
+    fn layer_usage_at_exit(&self, _: &ContainerId) -> Result<Option<WritableLayerUsage>, Error> {
+        Ok(None)
     }
     fn node_usage(&self) -> Result<MachineUsage, Error> {
         Ok(MachineUsage {

@@ -161,8 +161,12 @@ impl<'a> TestLeader<'a> {
     pub async fn order_start(&mut self, counter: u64, mib: u64, script: &str) {
         let script =
             format!("cd /data && ({script}) >/dev/shm/index.html 2>&1; exec busybox httpd -f -p 80 -h /dev/shm");
-        let volume =
-            VolumeMount { name: "db".to_owned(), path: "/data".to_owned(), size_bytes: mib * MIB, shared: false };
+        let volume = VolumeMount {
+            name: "db".to_owned(),
+            path: "/data".to_owned(),
+            size_bytes: mib * MIB,
+            ..VolumeMount::default()
+        };
         let mounts = Some(Mounts { volumes: vec![volume], ..Mounts::default() });
         let mut spec = AppSpec { mounts, health: self.health.clone(), ..self.node.app(&script, Some(80)) };
         spec.resources

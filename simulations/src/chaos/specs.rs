@@ -49,7 +49,9 @@ fn run_spec(spec: &AppSpec) -> agent::RunSpec {
         ready_port: spec.ports.first().map(|port| port.port),
         stop_grace: spec.stop_grace,
         on_disconnect: spec.on_disconnect,
-        has_volumes: !spec.mounts.volumes.is_empty(),
+        all_ports: spec.names.all_ports,
+        once: spec.run_options().map(|_| agent::input::SingleRun::Program),
+        has_volumes: spec.run_options().is_none() && !spec.mounts.volumes.is_empty(),
         health: agent::Health { readiness: spec.health.readiness.as_ref().map(check), ..agent::Health::default() },
     }
 }

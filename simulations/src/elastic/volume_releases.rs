@@ -68,6 +68,8 @@ fn with_volume(name: &str, version: u64, size: u64) -> AppSpec {
         name: name.to_owned(),
         path: "/data".to_owned(),
         size_bytes: VOLUME_SIZE.0,
+        read_only: false,
+        no_copy: false,
         shared: false,
     });
     spec

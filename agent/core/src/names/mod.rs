@@ -1,8 +1,9 @@
 //! What a replica's DNS question means, and how a name outside the cluster is looked up: as the node's C library does it.
 //!
-//! `scope` separates the names of apps from outside names. `search` applies the node's search list to an outside name. `failover` asks the
+//! `scope` separates the names of apps from outside names, and `directory` finds the app. `search` applies the node's search list to an outside name. `failover` asks the
 //! node's name servers for one of the resulting names.
 
+mod directory;
 mod failover;
 mod scope;
 mod search;
@@ -10,6 +11,7 @@ mod search;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
+pub use directory::{AppDirectory, CallerScope};
 pub use failover::{FailoverStep, ServerFailover};
 pub use scope::{NameScope, OutsideName};
 pub use search::{NameSearch, SearchCandidate};

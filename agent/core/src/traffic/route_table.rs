@@ -6,8 +6,9 @@ use std::sync::Arc;
 use super::eligibility::VolumeRoute;
 use super::update::FallbackRoute;
 use crate::ids::AppId;
+use crate::names::{AppDirectory, CallerScope};
 use crate::units::{Bytes, Millis};
-use bellows_types::app::RequestMatch;
+use bellows_types::app::{AppNames, RequestMatch};
 
 pub use bellows_types::app::{Port, Protocol, RouteTimeouts};
 
@@ -63,15 +64,20 @@ pub struct RoutedApp {
     pub ports: Vec<Port>,
     /// Apps of other tenants that may call it.
     pub allow: Vec<String>,
+    pub names: AppNames,
     pub volumes: VolumeRoute,
     /// `None` if the leader has sent none. The route table then keeps the earlier one.
     pub fallback: Option<FallbackRoute>,
 }
 
 impl RoutedApp {
-    /// Returns `APP.TENANT`.
-    pub fn full_name(&self) -> String {
-        format!("{}.{}", self.name, self.tenant)
+    /// Returns `None` for a port that this caller does not reach.
+    pub fn protocol_for(&self, port: u16, caller: CallerScope<'_>) -> Option<Protocol> {
+        let declared = self.ports.iter().find(|declared| declared.port == port).map(|declared| declared.protocol);
+        declared.or_else(|| {
+            let is_in_project = self.names.project.as_deref().is_none_or(|own| caller.project == Some(own));
+            (self.names.all_ports && self.tenant == caller.tenant && is_in_project).then_some(Protocol::Tcp)
+        })
     }
 
     pub fn allows(&self, tenant: &str, app: &str) -> bool {
@@ -92,8 +98,7 @@ pub struct RouteTable {
     /// The routes with `yields_port`.
     yielding_ports: BTreeMap<u16, PortRoutes>,
     addresses: BTreeMap<u32, AppId>,
-    /// By `APP.TENANT`.
-    names: BTreeMap<String, AppId>,
+    names: AppDirectory,
 }
 
 /// The routes of a port by host name. The empty name stands for any host.
@@ -175,7 +180,7 @@ impl RouteTable {
     fn add_routes(&mut self, app: &RoutedApp, ports: &mut BTreeSet<u16>) {
         if app.address > 0 {
             self.addresses.insert(app.address, app.app);
-            self.names.insert(app.full_name(), app.app);
+            self.names.insert(app.app, &app.tenant, &app.name, &app.names);
         }
         for (index, route) in app.routes.iter().enumerate() {
             let hosts = &mut self.index_of(route).entry(route.listen).or_default().0;
@@ -186,7 +191,7 @@ impl RouteTable {
 
     fn remove_routes(&mut self, app: &RoutedApp, ports: &mut BTreeSet<u16>) {
         self.addresses.remove(&app.address);
-        self.names.remove(&app.full_name());
+        self.names.remove(app.app, &app.tenant, &app.name, &app.names);
         for (index, route) in app.routes.iter().enumerate() {
             let Some(PortRoutes(hosts)) = self.index_of(route).get_mut(&route.listen) else { continue };
             if let Some(host) = hosts.get_mut(&route.host) {
@@ -253,8 +258,8 @@ impl RouteTable {
         self.app(*self.addresses.get(&address)?)
     }
 
-    pub fn by_full_name(&self, name: &str) -> Option<&RoutedApp> {
-        self.app(*self.names.get(name)?)
+    pub fn by_host_name(&self, host: &str, caller: CallerScope<'_>) -> Option<&RoutedApp> {
+        self.app(self.names.find(host, caller)?)
     }
 
     pub fn has_port(&self, port: u16) -> bool {

@@ -1,5 +1,6 @@
 //! The words of a script.
 
+use bellows_agent_core::input::SingleRun;
 use bellows_agent_core::input::{FoundAttempt, FoundState, ReplicaSample, UsageCounters};
 use bellows_agent_core::traffic::Demand;
 use bellows_agent_core::{
@@ -195,6 +196,12 @@ fn spec(name: &str) -> RunSpec {
         health: if name == "fit" { health() } else { Health::default() },
         stop_grace: Millis(500),
         has_volumes: false,
+        all_ports: false,
+        once: match name {
+            "job" => Some(SingleRun::Program),
+            "shell" => Some(SingleRun::Interactive),
+            _ => None,
+        },
         on_disconnect: if name == "brief" {
             DisconnectPolicy::StopAfter(Millis(10_000))
         } else {

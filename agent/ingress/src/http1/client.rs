@@ -25,6 +25,8 @@ use crate::worker::IngressWorker;
 
 /// A call between apps that has passed more proxies is taken for a loop.
 const MAX_HOPS: usize = 32;
+/// HTTP clients send their request as soon as they are connected.
+const SILENT_CALLER_AFTER: Duration = Duration::from_secs(2);
 /// Time for sending a response of the ingress.
 const RESPOND_TIMEOUT: Duration = Duration::from_secs(10);
 /// A client that gives up looks like one that only ends its sending direction. The latter does so right after its request.
@@ -82,6 +84,9 @@ impl<S: ByteStream> ClientConnection<S> {
     ///
     /// An idle connection occupies only this future: everything that a request needs is boxed.
     pub(crate) async fn serve(self) -> Option<(S, Vec<u8>)> {
+        if self.entry.caller().is_some() {
+            Box::pin(self.note_silent_caller()).await;
+        }
         let mut first = true;
         loop {
             self.stream.deadline().set(self.keep_alive.get());
@@ -93,6 +98,14 @@ impl<S: ByteStream> ClientConnection<S> {
                 SeriesEnd::Closed => return None,
                 SeriesEnd::Http2(received) => return Some((self.stream, received)),
             }
+        }
+    }
+
+    /// Returns when the caller has sent something, or after [`SILENT_CALLER_AFTER`].
+    async fn note_silent_caller(&self) {
+        let readable = poll_fn(|cx| self.stream.poll_readable(cx));
+        if tokio::time::timeout(SILENT_CALLER_AFTER, readable).await.is_err() {
+            self.worker.note_other_protocol(&self.entry, true);
         }
     }
 
@@ -109,7 +122,12 @@ impl<S: ByteStream> ClientConnection<S> {
                     self.stream.deadline().clear();
                     return SeriesEnd::Http2(inbound.filled().to_vec());
                 }
-                Err(error) => self.respond(ErrorResponse::invalid(error), method_of(&inbound)).await,
+                Err(error) => {
+                    if memchr::memmem::find(inbound.filled(), b" HTTP/1.").is_none() {
+                        self.worker.note_other_protocol(&self.entry, false);
+                    }
+                    self.respond(ErrorResponse::invalid(error), method_of(&inbound)).await
+                }
             };
             first = false;
             match after {

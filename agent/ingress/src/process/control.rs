@@ -160,7 +160,7 @@ impl Control {
                 self.route_certificates = Some(all);
             }
             Body::Challenges(all) => self.ingress.set_challenges(all.challenges),
-            Body::Call(wire::AgentCall { app, name, tenant, address, port }) => {
+            Body::Call(wire::AgentCall { app, name, tenant, project, address, port }) => {
                 let identity = CallerIdentity {
                     replica: ReplicaId::default(),
                     attempt: 0,
@@ -168,6 +168,7 @@ impl Control {
                     name,
                     tenant,
                     egress: false,
+                    project: Some(project).filter(|name| !name.is_empty()),
                 };
                 self.ingress.serve_call(identity, (address, port_number("port", port)?), first(descriptors)?.into())?;
             }
@@ -209,7 +210,7 @@ impl Control {
     }
 
     fn add_container(&mut self, container: wire::Container, descriptors: Vec<OwnedFd>) -> Result<(), ControlError> {
-        let wire::Container { replica, attempt, app, name, tenant, egress, call_range } = container;
+        let wire::Container { replica, attempt, app, name, tenant, egress, project, call_range } = container;
         let replica = convert_required("replica", replica)?;
         self.named.iter_mut().for_each(|named| named.containers.extend([replica]));
         let mut descriptors = descriptors.into_iter();
@@ -224,7 +225,8 @@ impl Control {
         if self.ingress.is_stopping() {
             return Ok(()); // the successor serves its calls
         }
-        let identity = CallerIdentity { replica, attempt, app: AppId(app), name, tenant, egress };
+        let project = Some(project).filter(|name| !name.is_empty());
+        let identity = CallerIdentity { replica, attempt, app: AppId(app), name, tenant, egress, project };
         let container = KnownContainer { identity, namespace: inode, calls };
         let served = if self.is_active { container.serve_calls(&self.ingress) } else { Ok(()) };
         self.containers.insert(replica, container);

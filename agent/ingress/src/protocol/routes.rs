@@ -8,8 +8,8 @@ use bellows_agent_core::traffic::{
 use bellows_agent_core::{AppId, Bytes, Millis};
 use bellows_proto::ingress::{AppEntrance, Endpoint};
 use bellows_proto::{node as wire, types};
-use bellows_types::app::HoldLimits;
 use bellows_types::app::traffic::fits_shared_port;
+use bellows_types::app::{AppNames, HoldLimits};
 use bellows_types::wire::{InvalidField, convert_all, convert_each, convert_required, port_number, required};
 use bellows_types::{NodeId, VolumeGeneration};
 
@@ -84,6 +84,7 @@ pub fn routed_app(app: AppEntrance, config: &IngressConfig) -> Result<RoutedApp,
         address: entrance.address,
         ports: convert_all("ports", entrance.ports)?,
         allow: entrance.allow,
+        names: AppNames::from_wire(entrance.project, entrance.aliases, entrance.all_ports),
         volumes,
         fallback: entrance.fallback.map(fallback_route).transpose()?,
     })

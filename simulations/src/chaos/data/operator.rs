@@ -42,6 +42,8 @@ impl AppFile {
             name: (*name).to_owned(),
             path: format!("/{name}"),
             size_bytes: size.0,
+            read_only: false,
+            no_copy: false,
             shared: self.replicas > 1,
         };
         spec.mounts.volumes = self.volumes.iter().map(volume).collect();
@@ -183,7 +185,7 @@ impl Simulation {
     fn remove_volume(&mut self) {
         let unused = self
             .leader_view()
-            .and_then(|view| view.model.volumes.keys().find(|key| view.volume_user(key).is_none()).cloned());
+            .and_then(|view| view.model.volumes.keys().find(|key| view.volume_users(key).next().is_none()).cloned());
         let key = unused.unwrap_or_else(|| self.random_key());
         self.submit(Request::RemoveVolume { key });
     }

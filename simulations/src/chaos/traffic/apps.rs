@@ -180,7 +180,12 @@ fn autoscaling(min: u32, max: u32, policy: ScalingPolicy, random: &mut RandomStr
 
 fn readiness_check(period_ms: u64) -> HealthCheck {
     HealthCheck {
-        action: CheckAction::Http { port: 80, path: "/health".to_owned(), headers: Default::default() },
+        action: CheckAction::Http {
+            port: 80,
+            path: "/health".to_owned(),
+            headers: Default::default(),
+            follows_redirects: false,
+        },
         initial_delay: Millis(0),
         period: Millis(period_ms),
         timeout: Millis(1_000),
