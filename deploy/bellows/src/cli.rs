@@ -66,6 +66,10 @@ enum Command {
     Nodes(verbs::nodes::NodesArgs),
     Logs(verbs::logs::LogsArgs),
     Exec(verbs::exec::ExecArgs),
+    Run(verbs::run::RunOnceArgs),
+    /// List, read and stop the runs of jobs and commands
+    #[command(subcommand)]
+    Job(verbs::job::JobCommand),
     Cp(verbs::cp::CpArgs),
     Stats(verbs::stats::StatsArgs),
     Freeze(verbs::freeze::FreezeArgs),
@@ -246,6 +250,8 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::Nodes(arguments) => client(verbs::nodes::run(arguments, globals)),
         Command::Logs(arguments) => client(verbs::logs::run(arguments, globals)),
         Command::Exec(arguments) => client(verbs::exec::run(arguments, globals)),
+        Command::Run(arguments) => client(verbs::run::run(arguments, globals)),
+        Command::Job(command) => client(verbs::job::run(command, globals)),
         Command::Stats(arguments) => client(verbs::stats::run(arguments, globals)),
         Command::Freeze(arguments) => client(verbs::freeze::freeze(arguments, globals)),
         Command::Thaw(arguments) => client(verbs::freeze::thaw(arguments, globals)),

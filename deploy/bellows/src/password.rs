@@ -2,6 +2,8 @@
 
 use std::io::{self, IsTerminal, Read};
 
+use bellows_appfile::saved_text;
+
 use crate::failure::Failure;
 
 /// More than the controller accepts.
@@ -10,7 +12,7 @@ const MAX_BYTES: u64 = 64 << 10;
 /// `what` is "password" or "passphrase", as in the name of the flag.
 pub fn read(what: &str, from_stdin: bool) -> Result<String, Failure> {
     let password = match from_stdin {
-        true => io::read_to_string(io::stdin().take(MAX_BYTES)),
+        true => read_text(),
         false if io::stdin().is_terminal() => rpassword::prompt_password(format!("Enter the {what}: ")),
         false => {
             return Err(Failure::usage(format!("cannot ask for the {what} without a terminal"))
@@ -22,4 +24,10 @@ pub fn read(what: &str, from_stdin: bool) -> Result<String, Failure> {
         "" => Err(Failure::usage(format!("the {what} is empty"))),
         password => Ok(password.to_owned()),
     }
+}
+
+fn read_text() -> io::Result<String> {
+    let mut bytes = Vec::new();
+    io::stdin().take(MAX_BYTES).read_to_end(&mut bytes)?;
+    saved_text::decode(&bytes).ok_or_else(|| io::Error::other("it is not text in UTF-8; convert it"))
 }

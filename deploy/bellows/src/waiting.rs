@@ -161,8 +161,9 @@ async fn report_problems(
 /// Returns why apps are not ready whose replicas fail, have no node, or wait for an image or a volume. By tenant and name.
 async fn find_problems(connection: &mut Connection) -> Result<BTreeMap<(String, String), String>, Failure> {
     let apps = connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await?.apps;
-    let is_problem =
-        |code: &str| matches!(code, "failing" | "trial_failing" | "unplaced" | "pulling" | "paused" | "volume");
+    let is_problem = |code: &str| {
+        matches!(code, "failing" | "trial_failing" | "waiting" | "unplaced" | "pulling" | "paused" | "volume")
+    };
     let problem = |app: App| Some(((app.tenant, app.name), app.reason.filter(|reason| is_problem(&reason.code))?.text));
     Ok(apps.into_iter().filter_map(problem).collect())
 }

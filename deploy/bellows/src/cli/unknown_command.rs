@@ -1,12 +1,12 @@
-//! Suggests a command for one that other tools have, such as `run`.
+//! Suggests a command for one that other tools have, such as `ps`.
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use crate::failure::Failure;
 
 /// Commands of Docker, Kubernetes and Nomad, and what does the same in Bellows.
-const ADVICE: [(&[&str], &str); 15] = [
-    (&["ps", "ls", "list", "get", "jobs"], "`bellows apps` lists apps, `bellows replicas` lists their replicas"),
+const ADVICE: [(&[&str], &str); 16] = [
+    (&["ps", "ls", "list", "get"], "`bellows apps` lists apps, `bellows replicas` lists their replicas"),
     (&["stop", "down", "pause"], "`bellows scale APP 0` stops all replicas, `bellows rm APP` removes the app"),
     (&["delete", "remove", "destroy", "undeploy"], "`bellows rm APP` removes an app, `bellows node rm NODE` a node"),
     (&["describe", "inspect", "why"], "`bellows explain APP` shows the state of an app and its reasons"),
@@ -17,6 +17,7 @@ const ADVICE: [(&[&str], &str); 15] = [
         "`bellows registry login REGISTRY` stores a password, `bellows registry logout REGISTRY` removes it",
     ),
     (&["push", "load", "import"], "`docker save IMAGE | bellows image load -` loads an image into the cluster"),
+    (&["jobs", "runs"], "`bellows job ls` lists the runs of jobs and commands, `bellows apps` lists apps"),
     (&["images"], "`bellows image ls` lists images"),
     (&["build"], "build the image with `docker build`, then load it: `docker save IMAGE | bellows image load -`"),
     (&["shell", "ssh", "attach", "enter"], "`bellows exec -it APP -- sh` opens a shell in a replica"),
@@ -36,7 +37,7 @@ pub fn failure(error: &clap::Error, arguments: &[String]) -> Option<Failure> {
     }
     let Some(ContextValue::String(name)) = error.get(ContextKind::InvalidSubcommand) else { return None };
     let advice = match name.as_str() {
-        "run" | "start" | "create" | "launch" | "deploy" => run(name, arguments),
+        "start" | "create" | "launch" | "deploy" => run(name, arguments),
         _ => ADVICE.iter().find(|(names, _)| names.contains(&name.as_str()))?.1.to_owned(),
     };
     Some(Failure::usage(format!("there is no command \"{name}\"")).hint(advice))
@@ -46,11 +47,5 @@ pub fn failure(error: &clap::Error, arguments: &[String]) -> Option<Failure> {
 fn run(name: &str, arguments: &[String]) -> String {
     let image =
         arguments.iter().skip_while(|argument| *argument != name).skip(1).find(|argument| !argument.starts_with('-'));
-    let image = image.map_or("web:1.2", String::as_str);
-    let base = image.rsplit('/').next().unwrap_or(image);
-    let app = base.split([':', '@']).next().unwrap_or(base);
-    format!(
-        "to start {image}, load it with `docker save {image} | bellows image load -`, then run: \
-         echo '{{name: {app}, image: \"{image}\"}}' | bellows apply --wait -f -"
-    )
+    crate::verbs::run::advice_for_image(image.map_or("web:1.2", String::as_str))
 }

@@ -40,7 +40,7 @@ JSON: a list of {id, app, tenant, generation, changed, image_digest, dry_run}, w
 /// Create or update apps from YAML files
 ///
 /// All apps of all files are applied together, or none is. Applying an unchanged file changes nothing. With --wait, the command fails
-/// when a release is rolled back.
+/// when a release is rolled back, or when a job or `before_release` fails.
 #[derive(Args, Debug)]
 #[command(after_help = AFTER)]
 pub struct ApplyArgs {
@@ -255,7 +255,9 @@ async fn send_one_by_one(connection: &mut Connection, request: &ApplyAppsRequest
 }
 
 fn text(change: &views::ChangeView, spec: &AppSpec) -> String {
+    let is_job = matches!(spec.kind, Some(app_spec::Kind::Job(_)));
     let replicas = match &spec.scale {
+        _ if is_job => "a job".to_owned(),
         Some(app_spec::Scale::Elastic(elastic)) => format!("{} to {} replicas", elastic.min, elastic.max),
         Some(app_spec::Scale::Replicas(1)) => "1 replica".to_owned(),
         Some(app_spec::Scale::Replicas(count)) => format!("{count} replicas"),
@@ -266,6 +268,11 @@ fn text(change: &views::ChangeView, spec: &AppSpec) -> String {
         (_, false) => "unchanged",
         (false, true) => "applied",
     };
-    let ready = change.waited.map(|waited| waiting::ready_text(&waited)).unwrap_or_default();
+    let ready = match (change.waited, &spec.kind) {
+        (Some(_), Some(app_spec::Kind::Job(job))) => {
+            if job.schedule.is_some() { "; scheduled" } else { "; completed" }.to_owned()
+        }
+        (waited, _) => waited.map(|waited| waiting::ready_text(&waited)).unwrap_or_default(),
+    };
     format!("{} {action}: {replicas} of {}, generation {}{ready}", change.app, spec.image, change.generation)
 }

@@ -3,6 +3,7 @@
 use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
+use bellows_appfile::saved_text;
 use bellows_proto::operator::{ObjectRequest, Secret, SetSecretRequest, TenantRequest};
 use bellows_types::app::mounts::MAX_SECRET_BYTES;
 use clap::Subcommand;
@@ -18,7 +19,7 @@ use crate::password;
 pub enum SecretCommand {
     /// Store a secret from a prompt, a file or standard input, and release it to the apps that use it
     ///
-    /// The line end after a single line of text is dropped. Everything else is stored as it is.
+    /// Text is stored as UTF-8 without a byte order mark. Line ends after a single line are dropped.
     #[command(
         after_help = "Examples:\n  bellows secret set db-password\n  bellows secret set tls-key --file tls.key\n\nJSON: {secret, tenant, version, at_unix_ms, apps}"
     )]
@@ -111,14 +112,11 @@ fn read(file: Option<&Path>, binary: bool) -> Result<Vec<u8>, Failure> {
             .hint("keep the data in a volume or an image, and only its key in a secret"));
     }
     if !binary {
-        let text = str::from_utf8(&value).ok().filter(|text| !text.contains('\0'));
-        let text = text.ok_or_else(|| {
+        let text = saved_text::decode(&value).ok_or_else(|| {
             Failure::usage("the value is binary, or text in another encoding than UTF-8")
                 .hint("convert it, or pass --binary")
         })?;
-        if let [line] = text.lines().collect::<Vec<_>>()[..] {
-            value = line.into();
-        }
+        value = saved_text::secret_value(&text).into();
     }
     if value.is_empty() {
         Err(Failure::usage("the value is empty").hint("check the file or the command before the pipe"))

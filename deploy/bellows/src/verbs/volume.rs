@@ -29,7 +29,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 pub enum VolumeCommand {
     /// List volumes
     #[command(
-        after_help = "Example:\n  bellows volume ls\n\nJSON: a list of {volume, tenant, node, size_bytes, used_bytes, available_bytes, app, id, generation, problem, set_aside}"
+        after_help = "Example:\n  bellows volume ls\n\nJSON: a list of {volume, tenant, node, size_bytes, used_bytes, available_bytes, app, apps, id, generation, problem, set_aside}"
     )]
     Ls,
     /// Delete a volume that no app uses, with its data
@@ -134,6 +134,7 @@ fn view(volume: &Volume, set_aside: &[Orphan], notice: &str) -> Value {
         "used_bytes": volume.used_bytes,
         "available_bytes": volume.available_bytes,
         "app": non_empty(volume.app.clone()),
+        "apps": volume.apps,
         "id": (volume.id > 0).then(|| VolumeId(volume.id).to_string()),
         "generation": volume.generation,
         "problem": non_empty(volume.problem.clone()),
@@ -151,14 +152,16 @@ fn print(VolumeList { volumes, set_aside, .. }: &VolumeList, notice: &str, globa
     }
     let mut table = Table::new(&["VOLUME", "NODE", ">USED", ">SIZE", "APP", ">AVAILABLE", ">GENERATION", "PROBLEM"]);
     let show = |bytes: Option<u64>| bytes.map(units::show_bytes).unwrap_or_default();
-    for Volume { name, node, used_bytes, size_bytes, app, available_bytes, generation, problem, .. } in volumes.clone()
+    for Volume { name, node, used_bytes, size_bytes, app, apps, available_bytes, generation, problem, .. } in
+        volumes.clone()
     {
         table.row(vec![
             name,
             node,
             show(used_bytes),
             show(Some(size_bytes)),
-            app,
+            // Earlier controllers name only one.
+            if apps.is_empty() { app } else { apps.join(",") },
             show(available_bytes),
             generation.to_string(),
             problem,

@@ -427,6 +427,9 @@ impl Operator for MockService {
         remove_orphan(OrphanRequest) -> OrphanResolved;
         list_pools(ListPoolsRequest) -> ListPoolsResponse;
         resume_pools(ResumePoolsRequest) -> ListPoolsResponse;
+        start_run(StartRunRequest) -> Run;
+        list_runs(ListRunsRequest) -> ListRunsResponse;
+        stop_run(StopRunRequest) -> Run;
         kill_replica(KillReplicaRequest) -> KillReplicaResponse;
     }
 }

@@ -40,7 +40,7 @@ fn commands_of_other_tools() {
     for (words, cause, remedy) in [
         (
             &["run", "-d", "library/nginx:1.27"][..],
-            "no command \"run\"",
+            "takes the name of an app",
             "{name: nginx, image: \"library/nginx:1.27\"}",
         ),
         (&["ps"], "no command \"ps\"", "`bellows apps`"),

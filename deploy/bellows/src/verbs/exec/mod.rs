@@ -44,11 +44,11 @@ Exit codes:
 const MAX_QUEUED: usize = 16;
 /// Bytes of one message. The controller rejects larger ones.
 const INPUT_BYTES: usize = 32 << 10;
-const FAILED: u8 = 125;
+pub const FAILED: u8 = 125;
 const CANNOT_EXECUTE: u8 = 126;
 const NO_SUCH_PROGRAM: u8 = 127;
 /// Added to the number of the signal that ended the program, as in shells.
-const SIGNALLED: i32 = 128;
+pub const SIGNALLED: i32 = 128;
 
 /// Run a program in a running replica
 #[derive(Args, Debug)]
@@ -58,29 +58,35 @@ pub struct ExecArgs {
     #[arg(value_name = "REPLICA|APP")]
     subject: String,
 
-    /// Forward standard input to the program
-    #[arg(short = 'i', long)]
-    stdin: bool,
-
-    /// Run the program in a terminal
-    #[arg(short, long)]
-    tty: bool,
-
-    /// User of the program: NAME, UID, NAME:GROUP or UID:GID, as defined in the image [default: the app's user]
-    #[arg(short, long, value_name = "USER")]
-    user: Option<String>,
-
-    /// Working directory [default: the app's]
-    #[arg(short, long, value_name = "FOLDER")]
-    workdir: Option<String>,
-
-    /// Additional environment variable; can be repeated
-    #[arg(short, long, value_name = "NAME=VALUE", value_parser = variable)]
-    env: Vec<(String, String)>,
+    #[command(flatten)]
+    options: ProgramFlags,
 
     /// The program and its arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
     command: Vec<String>,
+}
+
+#[derive(Args, Debug)]
+pub struct ProgramFlags {
+    /// Forward standard input to the program
+    #[arg(short = 'i', long)]
+    pub stdin: bool,
+
+    /// Run the program in a terminal
+    #[arg(short, long)]
+    pub tty: bool,
+
+    /// User of the program: NAME, UID, NAME:GROUP or UID:GID, as defined in the image [default: the app's user]
+    #[arg(short, long, value_name = "USER")]
+    pub user: Option<String>,
+
+    /// Working directory [default: the app's]
+    #[arg(short, long, value_name = "FOLDER")]
+    pub workdir: Option<String>,
+
+    /// Additional environment variable; can be repeated
+    #[arg(short, long, value_name = "NAME=VALUE", value_parser = variable)]
+    pub env: Vec<(String, String)>,
 }
 
 fn variable(text: &str) -> Result<(String, String), String> {
@@ -93,8 +99,26 @@ fn variable(text: &str) -> Result<(String, String), String> {
 /// Exits with the program's exit code.
 pub async fn run(arguments: ExecArgs, globals: &Globals) -> Result<(), Failure> {
     let failed = |failure: Failure| failure.with_exit_code(FAILED);
+    let mut connection = Connection::open(globals).map_err(failed)?;
+    let replica = replica(&mut connection, &arguments.subject, globals).await.map_err(failed)?;
+    exit_with(attach(&mut connection, replica, &arguments.command, &arguments.options).await?)
+}
+
+pub fn exit_with(code: u8) -> Result<(), Failure> {
+    if code == 0 { Ok(()) } else { Err(Failure::of_program(code)) }
+}
+
+/// Runs a program with the input and output of this command, and returns its exit code.
+pub async fn attach(
+    connection: &mut Connection,
+    replica: types::ReplicaId,
+    command: &[String],
+    arguments: &ProgramFlags,
+) -> Result<u8, Failure> {
+    let failed = |failure: Failure| failure.with_exit_code(FAILED);
     let (sender, requests) = mpsc::channel(MAX_QUEUED);
-    let responses = start(&arguments, globals, &sender, requests).await.map_err(failed)?;
+    let begin = ExecBegin { replica: Some(replica), execution: Some(execution(command, arguments)) };
+    let responses = start(connection, begin, &sender, requests).await.map_err(failed)?;
     let raw = if arguments.tty { RawTerminal::enable().map_err(failed)? } else { None };
     if arguments.stdin {
         forward_input(sender.clone());
@@ -107,33 +131,27 @@ pub async fn run(arguments: ExecArgs, globals: &Globals) -> Result<(), Failure> 
         never = forward_resizes(resizes, sender) => never,
     };
     drop(raw);
-    match code? {
-        0 => Ok(()),
-        code => Err(Failure::of_program(code)),
-    }
+    code
 }
 
 async fn start(
-    arguments: &ExecArgs,
-    globals: &Globals,
+    connection: &mut Connection,
+    begin: ExecBegin,
     sender: &mpsc::Sender<ExecRequest>,
     requests: mpsc::Receiver<ExecRequest>,
 ) -> Result<Streaming<ExecResponse>, Failure> {
-    let mut connection = Connection::open(globals)?;
-    let replica = replica(&mut connection, &arguments.subject, globals).await?;
-    let begin = ExecBegin { replica: Some(replica), execution: Some(execution(arguments)) };
     let begin = ExecRequest { body: Some(RequestBody::Begin(begin)) };
     sender.try_send(begin).map_err(|_| Failure::failed("cannot send the request"))?;
     connection.call_once(async |client| client.exec(ReceiverStream::new(requests)).await).await
 }
 
-fn execution(arguments: &ExecArgs) -> Execution {
+fn execution(command: &[String], arguments: &ProgramFlags) -> Execution {
     let mut env: BTreeMap<String, String> = arguments.env.iter().cloned().collect();
     if let (true, Ok(term)) = (arguments.tty, std::env::var("TERM")) {
         env.entry("TERM".to_owned()).or_insert(term);
     }
     Execution {
-        command: arguments.command.clone(),
+        command: command.to_vec(),
         env,
         working_dir: arguments.workdir.clone().unwrap_or_default(),
         user: arguments.user.clone().unwrap_or_default(),
@@ -201,7 +219,7 @@ async fn forward_resizes(resizes: Option<Signal>, sender: mpsc::Sender<ExecReque
 }
 
 /// Returns the exit code for a signal to this command. The program is killed when the request ends.
-async fn wait_for_signal() -> Result<u8, Failure> {
+pub async fn wait_for_signal() -> Result<u8, Failure> {
     let install = |kind| signal(kind).map_err(|error| no_signal_handler(&error));
     let mut interrupt = install(SignalKind::interrupt())?;
     let mut terminate = install(SignalKind::terminate())?;
@@ -249,6 +267,6 @@ fn exit_code(exited: Exited) -> u8 {
 }
 
 /// Exit codes have eight bits.
-fn code(number: i32) -> u8 {
+pub fn code(number: i32) -> u8 {
     number.to_le_bytes()[0]
 }
