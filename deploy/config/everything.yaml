@@ -1,6 +1,9 @@
 # All fields of an app file, with their defaults.
 name: everything          # unique within the tenant; lower-case letters, digits, dashes
 tenant: default           # default: the value of --tenant
+project: shop             # a group of apps within the tenant
+aliases: [web_1]          # further names for callers of the project
+all_ports: true           # callers of the project reach every port by TCP; default false
 image: registry.example/team/everything:1.2   # as loaded by `bellows image load`; or sha256:<64 hex digits>
 command: [/bin/server]    # default: the image's entrypoint
 args: [--listen, "8080"]  # default: the image's arguments
@@ -12,7 +15,7 @@ workdir: /srv             # default: the image's
 hostname: everything      # of all replicas; default: the id of each replica
 read_only: true           # read-only file system, except /dev/shm; default false
 init: true                # default true: an init of Bellows is process 1, reaps processes and forwards signals; false: the app is process 1
-shm_size: 32Mi            # size of /dev/shm, which counts as memory; default: `resources.scratch`
+shm_size: 32Mi            # size of /dev/shm, which counts as memory; default: `resources.scratch`, or 64Mi if that is on disk
 ulimits:                  # default: nofile 65536, core 0
   nofile: 10000           # both limits; -1 means no limit
   nproc: {soft: 100, hard: 200}
@@ -26,6 +29,7 @@ resources:                # reserved for each replica, and its limits
   memory_limit: 256Mi     # memory that the replica may use while the node has some left; default: `memory`, or 512Mi without `memory`
   processes: 64           # processes and threads; default 256
   scratch: 32Mi           # files that the replica writes; default 64Mi
+  scratch_on: disk        # default memory; on disk, `scratch` is 10Gi by default
   log: 8Mi                # stored log; default 16Mi
   cpu_weight: 200         # priority when the CPU is overloaded, 100 is normal; default: in proportion to `cpu`
   io:                     # limits of disk access per second: reads of the image and, with cgroup v2, writes of the log; default: no limits
@@ -54,6 +58,8 @@ routes:                   # requests that are sent to the app; every node accept
   - listen: 8000          # port of the nodes; default: the HTTP ports that all apps share
     tls: true             # use TLS with the nodes' certificates; default false
     to: 9090
+  - listen: 8001
+    loopback: true        # only on 127.0.0.1 of each node; default false
   - host: shop.example.org
     tls: auto             # get and renew a certificate by ACME, and redirect HTTP to HTTPS
   - host: intranet.example.org
@@ -80,6 +86,12 @@ stop_grace: 10s           # time between SIGTERM and SIGKILL; default 10s
 drain_deadline: 2m        # how long a replica may finish its requests before it is stopped; default 2m
 min_ready: 10s            # how long a replica of a new revision must stay ready before the others are replaced; default 5s
 rollback_after: 10m       # a new revision that does not work within this time is rolled back; default never
+strategy: recreate        # all old replicas end before a new one starts; default rolling
+before_release:           # must succeed once before a new revision starts
+  command: [/bin/server]
+  args: [migrate]
+  retries: 1              # default 0
+  deadline: 10m           # default: none
 
 constraints:              # conditions on the labels of nodes; all must hold
   - label: zone
@@ -110,6 +122,7 @@ health:                   # health checks of each replica; default: none
       port: 8080
       path: /healthz      # default /
       headers: {X-Probe: bellows}
+      follow_redirects: true   # the page that a redirect names decides; default false
     initial_delay: 2s     # time from the start of the app to the first check; default 0s
     period: 5s            # time between checks; default 10s
     timeout: 500ms        # a check that takes longer has failed; default 1s
@@ -119,10 +132,13 @@ labels: {team: shop}
 allow: [billing/api]                    # apps of other tenants that may call it
 files:
   - {path: /etc/web.conf, content: "workers 2\nlog off\n", mode: "0440", owner: www-data}
+  - {path: /etc/web.key, base64: /wAB}
+  - {path: /etc/web.d, entries: [{path: log.conf, content: "log off", mode: "0444"}]}
 secrets:
   - api-key                             # /run/secrets/api-key
   - {name: tls-key, file: tls.key, signal: HUP}
   - {name: db-password, env: DB_PASSWORD}
-volumes: [{name: cache, path: /var/cache/web, size: 1Gi, shared: true}]
+  - {name: db-password, env: DB_URL, template: "postgres://web:{secret:url}@db/web"}
+volumes: [{name: cache, path: /var/cache/web, size: 1Gi, shared: true, read_only: true, copy: false}]
 host_folders: [{source: /srv/media, path: /media, writable: false}]
 tmpfs: [{path: /tmp, size: 16Mi}]

@@ -30,7 +30,9 @@ impl IngressWorker {
         let mut entry = entry;
         // Set only if the connection gets the routes of another port than its own.
         let arrival = self.on_demand_tls(&entry).map(|shared| std::mem::replace(&mut entry, shared));
-        let Some((protocol, tls)) = self.protocol(&entry) else { return Socket::new(stream).reset_on_drop() };
+        let Some((protocol, tls)) = self.protocol(&entry).filter(|_| self.is_open_to(&entry, client)) else {
+            return Socket::new(stream).reset_on_drop();
+        };
         let tls = tls || arrival.is_some();
         let Some(rule) = self.state.trusted_proxies.header_rule(client, arrival.as_ref().unwrap_or(&entry), protocol)
         else {

@@ -166,6 +166,12 @@ impl IngressWorker {
         Some((self.app(found.app), port))
     }
 
+    /// A connection from the network can be older than the loopback route that has its port now.
+    pub(crate) fn is_open_to(&self, entry: &EntryPoint, client: std::net::IpAddr) -> bool {
+        let (EntryPoint::Port(port) | EntryPoint::Https { port, .. }) = entry else { return true };
+        client.to_canonical().is_loopback() || !self.route_table.borrow().is_loopback(*port)
+    }
+
     /// Returns whether a request matches the `no_wake` of its route.
     pub(crate) fn is_no_wake(&self, entry: &EntryPoint, host: &str, path: &str, user_agent: &str) -> bool {
         let (EntryPoint::Port(listen) | EntryPoint::Https { port: listen, .. }) = entry else { return false };

@@ -63,7 +63,11 @@ impl ListeningSockets {
     }
 
     /// Opens and closes sockets, and returns the roles whose sockets have changed. With `keep_ports`, no port of a route is closed.
-    pub(super) fn update(&mut self, ports: impl Iterator<Item = u16>, keep_ports: bool) -> BTreeSet<ListenerRole> {
+    pub(super) fn update(
+        &mut self,
+        ports: impl Iterator<Item = (u16, bool)>,
+        keep_ports: bool,
+    ) -> BTreeSet<ListenerRole> {
         let wanted = self.wanted(ports, keep_ports);
         // For port 0 the kernel has chosen one.
         let matches = |(wanted, open): (&SocketAddr, SocketAddr)| {
@@ -81,11 +85,15 @@ impl ListeningSockets {
         changed
     }
 
-    fn wanted(&self, ports: impl Iterator<Item = u16>, keep_ports: bool) -> BTreeMap<ListenerRole, SocketAddr> {
-        let port_of = |role| if let ListenerRole::Routes(port) = role { Some(port) } else { None };
-        let ports = ports.chain(self.roles().filter_map(port_of).filter(|_| keep_ports));
-        let mut wanted: BTreeMap<_, _> =
-            ports.map(|port| (ListenerRole::Routes(port), SocketAddr::new(self.address, port))).collect();
+    fn wanted(&self, ports: impl Iterator<Item = (u16, bool)>, keep_ports: bool) -> BTreeMap<ListenerRole, SocketAddr> {
+        let kept = self.roles().filter(|role| keep_ports && matches!(role, ListenerRole::Routes(_)));
+        let kept =
+            kept.filter_map(|role| self.address_of(role)).map(|open| (open.port(), open.ip() == Ipv4Addr::LOCALHOST));
+        let address = |is_loopback| if is_loopback { Ipv4Addr::LOCALHOST.into() } else { self.address };
+        let mut wanted: BTreeMap<_, _> = kept
+            .chain(ports)
+            .map(|(port, is_loopback)| (ListenerRole::Routes(port), SocketAddr::new(address(is_loopback), port)))
+            .collect();
         wanted.extend(self.link.map(|address| (ListenerRole::Links, address)));
         wanted.extend(self.health.map(|address| (ListenerRole::Health, address)));
         wanted.insert(ListenerRole::Predecessors, (Ipv4Addr::LOCALHOST, 0).into());

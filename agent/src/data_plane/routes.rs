@@ -142,7 +142,12 @@ impl KnownRoutes {
         self.table.has_port(port)
     }
 
-    pub(super) fn ports(&self) -> impl Iterator<Item = u16> + '_ {
+    /// Returns each port with whether it is for the loopback interface only.
+    pub(super) fn ports_with_scope(&self) -> impl Iterator<Item = (u16, bool)> + '_ {
+        self.ports().map(|port| (port, self.table.is_loopback(port)))
+    }
+
+    fn ports(&self) -> impl Iterator<Item = u16> + '_ {
         self.table.ports().chain(self.needed_tls_port())
     }
 }

@@ -202,7 +202,7 @@ impl Supervisor {
     /// their requests before it is activated, so that it exceeds no limit.
     fn take_over(&mut self) {
         let Some(current) = self.current.clone() else { return };
-        let mut roles = self.listeners.update(self.routes.ports(), !self.has_current_routes);
+        let mut roles = self.listeners.update(self.routes.ports_with_scope(), !self.has_current_routes);
         roles.extend(self.listeners.roles());
         self.send_listeners(roles);
         for earlier in &self.earlier {
@@ -261,7 +261,7 @@ impl Supervisor {
     /// Also retries the ports that another process has used.
     fn update_listeners(&mut self) {
         if self.phase == SupervisorPhase::Active {
-            let changed = self.listeners.update(self.routes.ports(), !self.has_current_routes);
+            let changed = self.listeners.update(self.routes.ports_with_scope(), !self.has_current_routes);
             self.send_listeners(changed);
         }
     }

@@ -39,6 +39,9 @@ pub enum Request {
         unfit_secrets: BTreeSet<u32>,
         /// The secrets that routes name, by version.
         certificates: BTreeMap<u32, CertificateReading>,
+        /// Removes the other apps of the same projects, except those with these names.
+        #[serde(default)]
+        prune_except: Option<BTreeSet<String>>,
     },
     Revise {
         tenant: String,
@@ -205,6 +208,11 @@ impl Request {
     /// Returns a request that applies these apps, whatever their generations are.
     pub fn apply(specs: impl IntoIterator<Item = AppSpec>) -> Self {
         let apps = specs.into_iter().map(AppRequest::from);
-        Self::Apply { apps: apps.collect(), unfit_secrets: BTreeSet::new(), certificates: BTreeMap::new() }
+        Self::Apply {
+            apps: apps.collect(),
+            unfit_secrets: BTreeSet::new(),
+            certificates: BTreeMap::new(),
+            prune_except: None,
+        }
     }
 }

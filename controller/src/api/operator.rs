@@ -438,7 +438,7 @@ impl Operator for OperatorService {
 
     async fn apply_apps(&self, request: Request<proto::ApplyAppsRequest>) -> Answer<proto::ApplyAppsResponse> {
         let (by, request) = with_caller(request)?;
-        Ok(Response::new(proto::ApplyAppsResponse { apps: self.0.apply_apps(&by, request, false).await? }))
+        Ok(Response::new(self.0.apply_apps(&by, request, false).await?))
     }
 
     async fn list_operations(

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use bellows_core::Core;
-use bellows_core::admission::{AdmittedAction, AdmittedApp};
+use bellows_core::admission::{AdmittedAction, AdmittedApp, AdmittedRequest};
 use bellows_core::input::{AppRequest, Request};
 use bellows_core::model::App;
 use bellows_core::model::command::Outcome;
 use bellows_proto::operator::{
-    AppChanged, AppRevision, AppToApply, ApplyAppsRequest, ApplyRequest, ListRevisionsResponse,
+    AppChanged, AppRevision, AppToApply, ApplyAppsRequest, ApplyAppsResponse, ApplyRequest, ListRevisionsResponse,
+    PrunedApp,
 };
 use bellows_types::app::{AppSpec, check_size};
 use bellows_types::wire::{convert_required, required};
@@ -23,8 +24,8 @@ impl Services {
     pub(super) async fn apply(&self, by: &str, request: ApplyRequest) -> Result<AppChanged, Status> {
         let ApplyRequest { spec, idempotency_key, expected_generation, dry_run, pull } = request;
         let apps = vec![AppToApply { spec, expected_generation }];
-        let request = ApplyAppsRequest { apps, idempotency_key, dry_run, pull, required_capabilities: Vec::new() };
-        Ok(self.apply_apps(by, request, true).await?.remove(0))
+        let request = ApplyAppsRequest { apps, idempotency_key, dry_run, pull, ..Default::default() };
+        Ok(self.apply_apps(by, request, true).await?.apps.remove(0))
     }
 
     /// A dry run returns the specs of changed apps, and with `all_specs` those of the others too.
@@ -33,7 +34,7 @@ impl Services {
         by: &str,
         request: ApplyAppsRequest,
         all_specs: bool,
-    ) -> Result<Vec<AppChanged>, Status> {
+    ) -> Result<ApplyAppsResponse, Status> {
         check_capabilities(&request.required_capabilities)?;
         let count = request.apps.len();
         let convert = |app: AppToApply| {
@@ -50,12 +51,13 @@ impl Services {
         let image_notices = self.images.resolve_all(specs, request.pull, (!request.dry_run).then_some(by)).await?;
         let unfit_secrets = self.unfit_secrets(&apps).await?;
         let certificates = self.route_certificates(&apps).await?;
-        let admitted = Request::Apply { apps, unfit_secrets, certificates };
+        let prune_except = request.prune.then(|| request.keep.into_iter().collect());
+        let admitted = Request::Apply { apps, unfit_secrets, certificates, prune_except };
         let mut changes = match request.dry_run {
             true => self.dry_run(by, admitted, all_specs).await?,
             false => self.release(by, &request.idempotency_key, admitted).await?,
         };
-        for (change, notices) in changes.iter_mut().zip(image_notices) {
+        for (change, notices) in changes.apps.iter_mut().zip(image_notices) {
             let own = Some(std::mem::take(&mut change.notice)).filter(|notice| !notice.is_empty());
             change.notice = notices.into_iter().chain(own).collect::<Vec<_>>().join("; ");
         }
@@ -72,7 +74,7 @@ impl Services {
     ) -> Result<AppChanged, Status> {
         let (tenant, name) = (tenant_or_default(tenant), check_name("app", name)?);
         let request = Request::Revise { tenant: tenant.clone(), name: name.clone(), roll_back_to };
-        if let Some(changed) = self.release(by, key, request).await?.pop() {
+        if let Some(changed) = self.release(by, key, request).await?.apps.pop() {
             return Ok(changed);
         }
         // The request was repeated, so admission has only looked up the first reply.
@@ -80,7 +82,7 @@ impl Services {
         Ok(AppChanged { changed: true, ..state_of(&app) })
     }
 
-    async fn release(&self, by: &str, key: &str, request: Request) -> Result<Vec<AppChanged>, Status> {
+    async fn release(&self, by: &str, key: &str, request: Request) -> Result<ApplyAppsResponse, Status> {
         let _no_gc = self.images.gc_lock.read().await;
         let admission = self.preview(by, key, request.clone()).await?;
         let outcome = match admission.action {
@@ -97,16 +99,20 @@ impl Services {
                 self.request(by, key, request).await?
             }
         };
-        self.released(admission.apps, outcome).await
+        Ok(ApplyAppsResponse {
+            apps: self.released(admission.apps, outcome).await?,
+            pruned: admission.pruned.iter().map(pruned_to_wire).collect(),
+        })
     }
 
-    async fn dry_run(&self, by: &str, request: Request, all_specs: bool) -> Result<Vec<AppChanged>, Status> {
-        let apps = self.preview(by, "", request).await?.apps;
+    async fn dry_run(&self, by: &str, request: Request, all_specs: bool) -> Result<ApplyAppsResponse, Status> {
+        let AdmittedRequest { apps, pruned, .. } = self.preview(by, "", request).await?;
         let row = move |core: &Core, app: &AdmittedApp| AppChanged {
             spec: (all_specs || app.changed).then(|| (&app.spec).into()),
             ..admitted_state(core.model().app_named(&app.spec), app)
         };
-        self.driver.read(move |core| apps.iter().map(|app| row(core, app)).collect()).await
+        let apps = self.driver.read(move |core| apps.iter().map(|app| row(core, app)).collect()).await?;
+        Ok(ApplyAppsResponse { apps, pruned: pruned.iter().map(pruned_to_wire).collect() })
     }
 
     /// Returns the apps as `outcome` has left them.
@@ -202,4 +208,8 @@ pub(super) fn revisions(app: &App, stays: Option<bellows_types::RevisionNumber>)
         spec: Some((&*one.spec).into()),
     });
     ListRevisionsResponse { revisions: revisions.collect(), generation: app.generation.0, wanted: app.wanted }
+}
+
+fn pruned_to_wire(app: &App) -> PrunedApp {
+    PrunedApp { id: app.id.0, generation: app.generation.0 + 1, spec: Some((&*app.current.spec).into()) }
 }

@@ -1,6 +1,6 @@
 //! Declared and adopted apps, and adopted and awaited nodes, in the Raft log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_core::model::command::{AdoptedRevision, AppDeclaration, Change, UnknownNode};
 use bellows_proto::log as wire;
@@ -25,16 +25,23 @@ pub(super) fn declaration_from_log(apply: wire::ApplyApp) -> Result<AppDeclarati
 pub(super) fn apps_to_log(
     apps: &[AppDeclaration],
     new_volumes: &BTreeMap<String, NodeId>,
+    removed: &BTreeSet<AppId>,
     fingerprint: u64,
 ) -> wire::ApplyApps {
     let new_volumes = new_volumes.iter().map(|(key, node)| (key.clone(), node.0)).collect();
-    wire::ApplyApps { apps: apps.iter().map(declaration_to_log).collect(), new_volumes, fingerprint }
+    wire::ApplyApps {
+        apps: apps.iter().map(declaration_to_log).collect(),
+        new_volumes,
+        removed: removed.iter().map(|id| id.0).collect(),
+        fingerprint,
+    }
 }
 
 pub(super) fn apps_from_log(apply: wire::ApplyApps) -> Result<Change> {
     Ok(Change::ApplyApps {
         apps: convert_each("apps", apply.apps, declaration_from_log)?,
         new_volumes: apply.new_volumes.into_iter().map(|(key, node)| (key, NodeId(node))).collect(),
+        removed: apply.removed.into_iter().map(AppId).collect(),
         fingerprint: apply.fingerprint,
     })
 }

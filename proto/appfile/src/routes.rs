@@ -44,6 +44,9 @@ fn route(ports: &[Port]) -> ValueFormat<Route> {
     block
         .field("listen", port_number(), |fields| &mut fields.route.listen)
         .describe("Port of the nodes [default: the HTTP ports that all apps share]; a TCP port needs its own");
+    block
+        .field("loopback", boolean(), |fields| &mut fields.route.loopback)
+        .describe("Open `listen` on 127.0.0.1 of each node only [default: false]");
     block.field("host", host(), |fields| &mut fields.route.host).describe("Host name of the requests [default: any]");
     block
         .field("path", path(), |fields| &mut fields.route.path)
@@ -100,6 +103,9 @@ fn set_destination(
         return block
             .reject(problems, "has a TCP port as its destination, but `no_wake` selects HTTP requests; remove it");
     }
+    if block.has("loopback") && !block.has("listen") {
+        return block.reject(problems, "has `loopback` without `listen`; add a port of its own");
+    }
     route.port = port.port;
     set_tls(route, tls, block, problems)
 }
@@ -133,7 +139,7 @@ fn tls_of(route: &Route) -> TlsField {
 /// Returns the rules of [`set_tls`] as schema keywords.
 fn tls_requirements() -> serde_json::Value {
     let name = json!({ "not": { "pattern": r"(^|\.)[0-9]+$" } });
-    json!({ "dependentSchemas": { "tls": { "anyOf": [
+    json!({ "dependentRequired": { "loopback": ["listen"] }, "dependentSchemas": { "tls": { "anyOf": [
         { "properties": { "tls": { "type": "boolean" } }, "required": ["listen"] },
         { "properties": { "tls": { "not": { "type": "boolean" } }, "host": name }, "required": ["host"] },
         { "properties": { "tls": { "type": "object" }, "host": false }, "required": ["listen"] },

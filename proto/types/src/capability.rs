@@ -46,12 +46,13 @@ pub const VOLUME_GENERATIONS: &str = "volume-generations";
 pub const JOBS: &str = "jobs";
 /// `strategy`, `depends_on` and `before_release`.
 pub const RELEASE_RULES: &str = "release-rules";
-/// `project`, `aliases` and `all_ports`.
+/// `project`, `aliases`, `all_ports` and `ApplyAppsRequest.prune`.
 pub const PROJECTS: &str = "projects";
 /// Folders and binary files, templates of secrets, and `read_only` and `copy` of volumes.
 pub const MOUNT_OPTIONS: &str = "mount-options";
 pub const SCRATCH_ON_DISK: &str = "scratch-on-disk";
 pub const FOLLOW_REDIRECTS: &str = "follow-redirects";
+pub const LOOPBACK_ROUTES: &str = "loopback-routes";
 
 /// What the last release without named capabilities understands. The one before it understands none of them.
 pub const BEFORE_NAMES: [&str; 11] = [
@@ -68,7 +69,8 @@ pub const BEFORE_NAMES: [&str; 11] = [
     ROUTE_TIMEOUTS,
 ];
 
-const SINCE_NAMES: [&str; 20] = [
+const SINCE_NAMES: [&str; 21] = [
+    LOOPBACK_ROUTES,
     JOBS,
     RELEASE_RULES,
     PROJECTS,
@@ -136,6 +138,7 @@ impl AppSpec {
             (MOUNTS, self.mounts != Mounts::default()),
             (METRICS, !self.metrics().is_empty()),
             (NO_WAKE, self.has_no_wake()),
+            (LOOPBACK_ROUTES, self.has_loopback_route()),
             (SCHEDULES, !self.schedule().is_empty()),
             (PROXY_PROTOCOL, self.ports.iter().any(|port| port.proxy_protocol)),
             (REBALANCING, self.priority != 0 || self.disruption_budget.is_some()),

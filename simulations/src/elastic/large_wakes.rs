@@ -65,6 +65,7 @@ fn server(name: &str) -> AppSpec {
         max_body: None,
         timeouts: Default::default(),
         no_wake: Vec::new(),
+        loopback: false,
         certificate: None,
     });
     spec

@@ -24,6 +24,8 @@ pub struct IngressRoute {
     pub port: u16,
     pub protocol: Protocol,
     pub tls: bool,
+    /// Only for clients on the node itself. No other route has its port.
+    pub loopback: bool,
     pub https: HttpsPolicy,
     /// It names a shared port, but has another protocol. It is served only while no other route needs that port.
     pub yields_port: bool,
@@ -236,9 +238,17 @@ impl RouteTable {
 
     /// Returns the protocol of a port, and whether it uses TLS.
     pub fn protocol(&self, port: u16) -> Option<(Protocol, bool)> {
+        self.any_route_on(port).map(|route| (route.protocol, route.tls))
+    }
+
+    pub fn is_loopback(&self, port: u16) -> bool {
+        self.any_route_on(port).is_some_and(|route| route.loopback)
+    }
+
+    fn any_route_on(&self, port: u16) -> Option<&IngressRoute> {
         let PortRoutes(hosts) = self.served(port)?;
         let key = hosts.values().next()?.paths.values().next()?.first()?;
-        self.route(*key).map(|found| (found.route.protocol, found.route.tls))
+        self.route(*key).map(|found| found.route)
     }
 
     /// Returns the ports to listen on.

@@ -195,7 +195,10 @@ impl<S: ByteStream> ClientConnection<S> {
         request: RequestHeader,
     ) -> Result<AfterRequest, ErrorResponse> {
         let (host, path) = (request.host(inbound.filled()), request.path(inbound.filled()));
-        let found = self.worker.find_app(&self.entry, host, path);
+        let found = self
+            .worker
+            .find_app(&self.entry, host, path)
+            .filter(|_| self.worker.is_open_to(&self.entry, self.client.address));
         let (app, port) = found.ok_or_else(|| ErrorResponse::no_route(host, path))?;
         if let EntryPoint::Https { port, server_name } = &self.entry
             && self.worker.route_table.borrow().is_misdirected(*port, server_name, host, app.id)

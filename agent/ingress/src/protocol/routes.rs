@@ -21,7 +21,7 @@ pub fn routed_app(app: AppEntrance, config: &IngressConfig) -> Result<RoutedApp,
     let shared = config.all_shared_ports();
     let entrance = required("entrance", app.entrance)?;
     let mut routes = Vec::new();
-    for route in entrance.routes {
+    for route in entrance.routes.into_iter().chain(entrance.loopback_routes) {
         let declared = entrance.ports.iter().find(|port| port.port == route.port).map(types::Port::protocol);
         let protocol = match declared {
             Some(types::port::Protocol::Tcp) => Protocol::Tcp,
@@ -48,9 +48,14 @@ pub fn routed_app(app: AppEntrance, config: &IngressConfig) -> Result<RoutedApp,
             port: to,
             protocol,
             tls: route.tls,
+            loopback: route.loopback,
             https,
             yields_port: shared.contains(&listen)
-                && !fits_shared_port(protocol == Protocol::Tcp, route.tls, config.tls_ports.contains(&listen)),
+                && !fits_shared_port(
+                    protocol == Protocol::Tcp || route.loopback,
+                    route.tls,
+                    config.tls_ports.contains(&listen),
+                ),
             max_body,
             timeouts,
             no_wake: route.no_wake.iter().cloned().map(Into::into).collect(),

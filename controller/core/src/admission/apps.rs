@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::app::StandbyMode;
-use bellows_types::capability::{NO_WAKE, ROUTE_CERTIFICATES, ROUTE_TIMEOUTS, STANDBY};
-use bellows_types::{AppSpec, Generation, NodeId};
+use bellows_types::capability::{LOOPBACK_ROUTES, NO_WAKE, ROUTE_CERTIFICATES, ROUTE_TIMEOUTS, STANDBY};
+use bellows_types::{AppId, AppSpec, Generation, NodeId};
 
 use super::defaults::{choose_protocols, with_defaults};
 use super::nodes_for_volumes::VolumePlanner;
@@ -28,6 +28,7 @@ pub(super) fn apply(
     apps: Vec<AppRequest>,
     unfit_secrets: &BTreeSet<u32>,
     readings: &BTreeMap<u32, CertificateReading>,
+    prune_except: Option<BTreeSet<String>>,
 ) -> Result<AdmittedRequest, Refusal> {
     let count = apps.len();
     let mut names = BTreeSet::new();
@@ -36,13 +37,17 @@ pub(super) fn apply(
         return Err(Refusal::BadSpec(format!("app {name} is declared twice; remove one of the declarations")));
     }
     let requested: Vec<_> = apps.iter().map(|app| ((ctx.view.rules.spec_digest)(&app.spec), app.expected)).collect();
+    let (removed, fingerprint) = match &prune_except {
+        Some(kept) => (relations::pruned(ctx.view.model, &apps, kept)?, fingerprint(&(&requested, kept))),
+        None => (BTreeSet::new(), fingerprint(&requested)),
+    };
     let declare = |AppRequest { mut spec, expected, default_memory, ports_without_protocol }| {
         choose_protocols(&ctx.view, &mut spec, &ports_without_protocol);
         complete(ctx, &mut spec, default_memory, unfit_secrets).map_err(|refusal| refusal.of_app(&spec, count))?;
         certificates::check_routes(&ctx.view, &spec, readings).map_err(|refusal| refusal.of_app(&spec, count))?;
         Ok(declaration(&ctx.view, spec, expected))
     };
-    release(ctx, apps.into_iter().map(declare).collect::<Result<_, Refusal>>()?, fingerprint(&requested))
+    release(ctx, apps.into_iter().map(declare).collect::<Result<_, Refusal>>()?, removed, fingerprint)
 }
 
 /// Restarts an app, or returns to a revision. Both keep a number of replicas that `bellows scale` has set.
@@ -78,7 +83,7 @@ pub(super) fn revise(
         return Err(Refusal::Conflict(problem));
     }
     let declared = declaration(&ctx.view, app.with_wanted(spec), Some(app.generation));
-    release(ctx, vec![declared], revise_fingerprint(&current.tenant, name, roll_back_to))
+    release(ctx, vec![declared], BTreeSet::new(), revise_fingerprint(&current.tenant, name, roll_back_to))
 }
 
 pub(super) fn revise_fingerprint(tenant: &str, name: &str, roll_back_to: Option<u32>) -> u64 {
@@ -133,6 +138,7 @@ pub(super) fn check_permitted(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Res
 fn release(
     ctx: &AdmissionContext<'_>,
     mut apps: Vec<AppDeclaration>,
+    removed: BTreeSet<AppId>,
     fingerprint: u64,
 ) -> Result<AdmittedRequest, Refusal> {
     let (view, model) = (&ctx.view, ctx.view.model);
@@ -147,8 +153,9 @@ fn release(
         return Ok(AdmittedRequest { apps: admitted, ..AdmittedAction::Answer(outcome).into() });
     }
     let specs: Vec<&AppSpec> = apps.iter().map(|app| &*app.spec).collect();
-    relations::check(model, &specs)?;
-    let ports = PortCheck::new(*view, &specs);
+    require_feature_level(view, if removed.is_empty() { 0 } else { 8 })?;
+    relations::check(model, &specs, &removed)?;
+    let ports = PortCheck::new(*view, &specs, &removed);
     if let Some((spec, problem)) = specs.iter().find_map(|spec| Some((spec, ports.problem(spec)?))) {
         return Err(Refusal::Conflict(problem).of_app(spec, apps.len()));
     }
@@ -163,7 +170,7 @@ fn release(
         app.notices.extend(signals::missing_reader(view, &app.spec));
     }
     let new_volumes = provide_volumes(view, &mut admitted)?;
-    model.check_apps(&apps, &new_volumes, view.feature_level() >= 3)?;
+    model.check_apps(&apps, &new_volumes, &removed, view.feature_level() >= 3)?;
     let unchanged = match &apps[..] {
         [only] => model.app_named(&only.spec).map(|app| Outcome::App {
             app: app.id,
@@ -173,11 +180,12 @@ fn release(
         _ => None,
     };
     apps.retain(is_changed);
-    let action = match apps.is_empty() {
+    let pruned = removed.iter().filter_map(|id| model.apps.get(id)).cloned().collect();
+    let action = match apps.is_empty() && removed.is_empty() {
         true => AdmittedAction::Answer(unchanged.unwrap_or(Outcome::Apps { changed: Vec::new() })),
-        false => AdmittedAction::Propose(changes(view, apps, new_volumes, fingerprint)),
+        false => AdmittedAction::Propose(changes(view, apps, new_volumes, removed, fingerprint)),
     };
-    Ok(AdmittedRequest { apps: admitted, ..action.into() })
+    Ok(AdmittedRequest { apps: admitted, pruned, ..action.into() })
 }
 
 /// Returns the node of each new volume. Apps that share volumes get one node that suits them all.
@@ -262,6 +270,7 @@ fn changes(
     view: &ClusterView<'_>,
     apps: Vec<AppDeclaration>,
     new_volumes: BTreeMap<String, NodeId>,
+    removed: BTreeSet<AppId>,
     fingerprint: u64,
 ) -> Vec<Change> {
     let has_level = view.feature_level() >= 3;
@@ -274,8 +283,8 @@ fn changes(
     let description = format!("volume {} declared", volumes.keys().cloned().collect::<Vec<_>>().join(" and "));
     let first = (!volumes.is_empty()).then_some(Change::SetVolumes { volumes, description });
     let is_plain = matches!(&apps[..], [only] if only.spec.mounts == Default::default() && !only.spec.has_route_certificates() && only.spec.metrics().is_empty());
-    match has_level && !is_plain {
-        true => first.into_iter().chain([Change::ApplyApps { apps, new_volumes, fingerprint }]).collect(),
+    match (has_level && !is_plain) || !removed.is_empty() {
+        true => first.into_iter().chain([Change::ApplyApps { apps, new_volumes, removed, fingerprint }]).collect(),
         false => first.into_iter().chain(apps.into_iter().map(Change::from)).collect(),
     }
 }
@@ -295,8 +304,13 @@ fn ignored_route_fields(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
         let node = view.node_name(node);
         Some(format!("the agent of {node} is too old for the {fields} of routes, and ignores them; upgrade it"))
     };
-    [(ROUTE_TIMEOUTS, "timeouts"), (ROUTE_CERTIFICATES, "certificates"), (NO_WAKE, "`no_wake`")]
-        .into_iter()
-        .filter_map(notice)
-        .collect()
+    [
+        (ROUTE_TIMEOUTS, "timeouts"),
+        (ROUTE_CERTIFICATES, "certificates"),
+        (NO_WAKE, "`no_wake`"),
+        (LOOPBACK_ROUTES, "loopback ports"),
+    ]
+    .into_iter()
+    .filter_map(notice)
+    .collect()
 }

@@ -46,6 +46,8 @@ pub struct AdmittedRequest {
     pub notices: Vec<String>,
     /// The apps of the request, in its order.
     pub apps: Vec<AdmittedApp>,
+    /// The apps that it prunes, as they are now.
+    pub pruned: Vec<crate::model::App>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +72,7 @@ pub struct AdmittedApp {
 
 impl From<AdmittedAction> for AdmittedRequest {
     fn from(action: AdmittedAction) -> Self {
-        Self { action, notices: Vec::new(), apps: Vec::new() }
+        Self { action, notices: Vec::new(), apps: Vec::new(), pruned: Vec::new() }
     }
 }
 
@@ -93,7 +95,9 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
     }
     let (view, model) = (&ctx.view, ctx.view.model);
     let admission = match request {
-        Request::Apply { apps, unfit_secrets, certificates } => apps::apply(ctx, apps, &unfit_secrets, &certificates)?,
+        Request::Apply { apps, unfit_secrets, certificates, prune_except } => {
+            apps::apply(ctx, apps, &unfit_secrets, &certificates, prune_except)?
+        }
         Request::Revise { tenant, name, roll_back_to } => {
             apps::revise(ctx, model.find_app(&tenant, &name)?, roll_back_to)?
         }

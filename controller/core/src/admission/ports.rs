@@ -25,8 +25,13 @@ pub(super) struct PortCheck<'a> {
 }
 
 impl<'a> PortCheck<'a> {
-    pub(super) fn new(view: ClusterView<'a>, specs: &'a [&'a AppSpec]) -> Self {
-        let replaced = specs.iter().filter_map(|spec| view.model.app_named(spec)).map(|app| app.id).collect();
+    pub(super) fn new(view: ClusterView<'a>, specs: &'a [&'a AppSpec], removed: &BTreeSet<AppId>) -> Self {
+        let replaced = specs
+            .iter()
+            .filter_map(|spec| view.model.app_named(spec))
+            .map(|app| app.id)
+            .chain(removed.iter().copied())
+            .collect();
         let listening = specs.iter().copied().flat_map(routes_of).filter_map(|one| Some((one.1.listen?, one)));
         Self { view, specs, replaced, listening: listening.collect(), sharing: OnceCell::new() }
     }
@@ -94,11 +99,12 @@ fn routes_of(spec: &AppSpec) -> impl Iterator<Item = AppRoute<'_>> {
     spec.traffic.routes.iter().map(move |route| (spec, route))
 }
 
-/// Tells whether a route names a shared port for TCP, or a plain one for TLS.
+/// Tells whether a route names a shared port for TCP or loopback, or a plain one for TLS.
 fn has_other_protocol(ports: &NodePorts, (spec, route): AppRoute<'_>) -> bool {
     let is_on = |shared: &[u16]| route.listen.is_some_and(|port| shared.contains(&port));
     let is_tcp = route.protocol(&spec.ports) == Some(Protocol::Tcp);
-    (is_on(&ports.http) || is_on(&ports.tls)) && !fits_shared_port(is_tcp, route.tls, is_on(&ports.tls))
+    (is_on(&ports.http) || is_on(&ports.tls))
+        && !fits_shared_port(is_tcp || route.loopback, route.tls, is_on(&ports.tls))
 }
 
 /// Tells whether a route with `listen` and another one cannot both be served.

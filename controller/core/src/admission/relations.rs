@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellows_types::AppSpec;
+use bellows_types::{AppId, AppSpec};
 
 use crate::model::Model;
 use crate::model::command::Refusal;
+use crate::request::AppRequest;
 
 /// The apps of one tenant by name, as they will be after the request.
 type TenantApps<'a> = BTreeMap<&'a str, &'a AppSpec>;
@@ -30,14 +31,38 @@ pub(super) fn check_identity(spec: &AppSpec, current: Option<&AppSpec>) -> Resul
     Err(Refusal::BadSpec(problem))
 }
 
-pub(super) fn check(model: &Model, specs: &[&AppSpec]) -> Result<(), Refusal> {
+/// Returns the apps that are in a project of the request, but neither in the request nor in `kept`.
+pub(super) fn pruned(model: &Model, apps: &[AppRequest], kept: &BTreeSet<String>) -> Result<BTreeSet<AppId>, Refusal> {
+    if apps.is_empty() {
+        return Err(Refusal::BadSpec(
+            "prune: no app is declared, so nothing is removed; use `bellows rm` for the last apps".to_owned(),
+        ));
+    }
+    let specs = || apps.iter().map(|app| &app.spec);
+    if let Some(spec) = specs().find(|spec| spec.names.project.is_none()) {
+        return Err(Refusal::BadSpec(format!(
+            "prune: it works within a project, and app {} has none; add `project: NAME` to each app",
+            spec.name
+        )));
+    }
+    let projects: BTreeSet<_> = specs().map(|spec| (&spec.tenant, &spec.names.project)).collect();
+    let declared: BTreeSet<_> = specs().map(|spec| (&spec.tenant, &spec.name)).collect();
+    let is_pruned = |spec: &AppSpec| {
+        projects.contains(&(&spec.tenant, &spec.names.project))
+            && !declared.contains(&(&spec.tenant, &spec.name))
+            && !kept.contains(&spec.name)
+    };
+    Ok(model.declared_apps().filter(|app| is_pruned(&app.current.spec)).map(|app| app.id).collect())
+}
+
+pub(super) fn check(model: &Model, specs: &[&AppSpec], removed: &BTreeSet<AppId>) -> Result<(), Refusal> {
     let mut by_tenant: BTreeMap<&str, Vec<&AppSpec>> = BTreeMap::new();
     specs.iter().for_each(|spec| by_tenant.entry(&spec.tenant).or_default().push(spec));
     for (tenant, requested) in by_tenant {
         if requested.iter().all(|spec| spec.names.aliases.is_empty() && spec.release.depends_on.is_empty()) {
             continue;
         }
-        let known = model.apps_of(tenant).map(|app| &*app.current.spec);
+        let known = model.apps_of(tenant).filter(|app| !removed.contains(&app.id)).map(|app| &*app.current.spec);
         let all: TenantApps<'_> = known.chain(requested.iter().copied()).map(|spec| (&*spec.name, spec)).collect();
         let found = taken_alias(&all, &requested).or_else(|| unsound_dependency(&all, &requested));
         if let Some((spec, problem)) = found {

@@ -10,24 +10,26 @@ use super::operations::{Operation, TransferSource, Work};
 use super::secrets::set_certificate_command;
 use super::volumes::{VolumeRecord, key_in_command, shares_volume, volume_keys};
 use super::{App, Model, object_key, split_key, with_tenant_flag};
-use crate::ids::{Generation, NodeId, OperationId};
+use crate::ids::{AppId, Generation, NodeId, OperationId};
 
 /// For each volume, the names of its apps with whether they share it.
 type VolumeUsers<'a> = BTreeMap<String, BTreeMap<&'a String, bool>>;
 
 impl Model {
-    /// Checks apps as a whole. `new_volumes` are created with them. See [`Self::find_route_conflict_among`] for `together`.
+    /// Checks apps as a whole. `new_volumes` are created with them, and `removed` go first.
+    /// See [`Self::find_route_conflict_among`] for `together`.
     pub fn check_apps(
         &self,
         apps: &[AppDeclaration],
         new_volumes: &BTreeMap<String, NodeId>,
+        removed: &BTreeSet<AppId>,
         together: bool,
     ) -> Result<(), Refusal> {
         let mut users = VolumeUsers::new();
         if apps.iter().any(|app| !app.spec.mounts.volumes.is_empty()) {
             // The newest spec that mounts a volume says whether its app shares it.
-            let earlier =
-                self.declared_apps().filter_map(App::fallback).chain(self.declared_apps().map(|app| &app.current));
+            let staying = || self.declared_apps().filter(|app| !removed.contains(&app.id));
+            let earlier = staying().filter_map(App::fallback).chain(staying().map(|app| &app.current));
             for spec in earlier.map(|revision| &revision.spec).chain(apps.iter().map(|app| &app.spec)) {
                 for (key, mount) in volume_keys(spec).zip(&spec.mounts.volumes) {
                     users.entry(key).or_default().insert(&spec.name, mount.shared);
@@ -45,7 +47,7 @@ impl Model {
             checked.map_err(|refusal| refusal.of_app(spec, apps.len()))?;
         }
         let specs: Vec<&AppSpec> = apps.iter().map(|app| &*app.spec).collect();
-        match self.find_route_conflict_among(&specs, together) {
+        match self.find_route_conflict_among(&specs, removed, together) {
             Some((index, conflict)) => Err(Refusal::BadSpec(conflict).of_app(specs[index], apps.len())),
             None => Ok(()),
         }

@@ -3,7 +3,7 @@
 //! The proposer puts time and ids into a command; `apply` depends only on the model and the command. Placements, victims, routes and load
 //! are derived by each leader and never stored.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -147,6 +147,9 @@ pub enum Change {
         apps: Vec<AppDeclaration>,
         /// By key. They get their ids now, and their files when the leader has asked the node.
         new_volumes: BTreeMap<String, NodeId>,
+        /// Apps that are removed first. Needs feature level 8.
+        #[serde(default)]
+        removed: BTreeSet<AppId>,
         /// Of the request, to recognise a repetition without keeping the specs.
         fingerprint: u64,
     },

@@ -6,12 +6,12 @@ use super::derived::Derived;
 use crate::ids::AppId;
 use bellows_types::app::{AppSpec, Protocol, Route};
 
-/// Routes that share a port of the nodes must all be of one kind. Raw TCP cannot share it at all.
+/// Routes that share a port of the nodes must all be of one kind. Raw TCP and loopback routes cannot share it at all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     Http,
     Tls,
-    Tcp,
+    Exclusive,
 }
 
 /// Port of the nodes, kind, host and path.
@@ -25,7 +25,8 @@ pub struct RouteOwners<T>(BTreeMap<Key, T>);
 
 fn key(spec: &AppSpec, route: &Route) -> Key {
     let kind = match route.protocol(&spec.ports) {
-        Some(Protocol::Tcp) => Kind::Tcp,
+        Some(Protocol::Tcp) => Kind::Exclusive,
+        _ if route.loopback => Kind::Exclusive,
         _ if route.listen.is_some() && route.tls => Kind::Tls,
         _ => Kind::Http,
     };
@@ -50,7 +51,7 @@ impl<T: Copy + PartialEq> RouteOwners<T> {
     pub fn find_conflict(&self, spec: &AppSpec, is_ignored: impl Fn(T) -> bool) -> Option<(usize, T)> {
         spec.traffic.routes.iter().enumerate().find_map(|(at, route)| {
             let key = key(spec, route);
-            let same = if key.1 == Kind::Tcp { None } else { self.0.get(&key).copied() };
+            let same = if key.1 == Kind::Exclusive { None } else { self.0.get(&key).copied() };
             let other = same.into_iter().chain(self.of_other_kinds(&key)).find(|owner| !is_ignored(*owner));
             other.map(|owner| (at, owner))
         })
@@ -63,8 +64,8 @@ impl<T: Copy + PartialEq> RouteOwners<T> {
 
     /// Returns the owners that use the port in a way that excludes this route.
     fn of_other_kinds(&self, &(port, kind, ..): &Key) -> impl Iterator<Item = T> {
-        let excluded = move |other: &Kind| port.is_some() && (*other != kind || kind == Kind::Tcp);
-        [Kind::Http, Kind::Tls, Kind::Tcp].into_iter().filter(excluded).flat_map(move |other| {
+        let excluded = move |other: &Kind| port.is_some() && (*other != kind || kind == Kind::Exclusive);
+        [Kind::Http, Kind::Tls, Kind::Exclusive].into_iter().filter(excluded).flat_map(move |other| {
             let from = (port, other, String::new(), String::new());
             let on_port = self.0.range(from..).take_while(move |((at, kind, ..), _)| (*at, *kind) == (port, other));
             on_port.map(|(_, owner)| *owner)

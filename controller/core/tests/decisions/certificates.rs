@@ -359,7 +359,7 @@ fn a_secret_is_checked_served_and_replaced_without_a_revision() {
         let Request::Apply { apps, unfit_secrets, .. } = apply(site("default", "web", HOST, "own")) else {
             unreachable!()
         };
-        Request::Apply { apps, unfit_secrets, certificates: [(1, reading)].into() }
+        Request::Apply { apps, unfit_secrets, certificates: [(1, reading)].into(), prune_except: None }
     };
     assert!(refusal(&mut cluster, applied(facts(HOST))).contains("there is no secret default/own"));
     cluster.request(set_secret("default/own", 1, facts(HOST)));

@@ -77,7 +77,7 @@ fn an_app_from_before_the_default_memory_limit_stays_unchanged_too() {
     }];
     assert!(!is_change(
         &mut cluster,
-        Request::Apply { apps, unfit_secrets: BTreeSet::new(), certificates: Default::default() }
+        Request::Apply { apps, unfit_secrets: BTreeSet::new(), certificates: Default::default(), prune_except: None }
     ));
 }
 

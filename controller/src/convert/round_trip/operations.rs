@@ -98,8 +98,14 @@ pub(super) fn change_of_level_3() -> BoxedStrategy<Change> {
         declaration,
     });
     prop_oneof![
-        (vec(declaration(), 0..3), btree_map(word(), node(), 0..3), any::<u64>())
-            .prop_map(|(apps, new_volumes, fingerprint)| Change::ApplyApps { apps, new_volumes, fingerprint }),
+        (vec(declaration(), 0..3), btree_map(word(), node(), 0..3), any::<u64>()).prop_map(
+            |(apps, new_volumes, fingerprint)| Change::ApplyApps {
+                removed: new_volumes.values().map(|node| AppId(node.0)).collect(),
+                apps,
+                new_volumes,
+                fingerprint
+            }
+        ),
         any::<u64>().prop_map(|incarnation| Change::SkipIds { incarnation }),
         uniform2(vec(any::<u32>().prop_map(NodeId), 0..3))
             .prop_map(|[added, removed]| Change::AwaitNodes { added, removed }),

@@ -41,7 +41,18 @@ fn traffic() -> impl Strategy<Value = Traffic> {
             let timeouts = RouteTimeouts { request: timeout, idle: timeout, keep_alive: None };
             let source = if tls { CertificateSource::Auto } else { CertificateSource::Secret(host.clone()) };
             let no_wake = most.iter().map(|_| RequestMatch { path: path.clone(), user_agent: host.clone() }).collect();
-            Route { listen, host, path, port, tls, max_body, timeouts, no_wake, certificate: most.map(|_| source) }
+            Route {
+                listen,
+                host,
+                path,
+                port,
+                tls,
+                max_body,
+                timeouts,
+                no_wake,
+                loopback: port % 2 == 0,
+                certificate: most.map(|_| source),
+            }
         },
     );
     let hold =

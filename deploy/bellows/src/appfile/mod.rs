@@ -2,7 +2,7 @@
 
 mod text;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bellows_appfile::parse;
 use bellows_proto::types::AppSpec;
@@ -14,6 +14,37 @@ pub fn load(path: &Path, tenant: &str) -> Result<Vec<AppSpec>, Failure> {
     let name = if path == Path::new("-") { "stdin".to_owned() } else { path.display().to_string() };
     let text = text::read(path, &name)?;
     parse(&name, &text, tenant).map_err(|problems| invalid_file(&name, problems))
+}
+
+/// Replaces each folder by its YAML files, in the order of their names. Subfolders are left out, so that they can hold what `files` names.
+pub fn expand_folders(paths: &[PathBuf]) -> Result<Vec<PathBuf>, Failure> {
+    let mut files = Vec::new();
+    for path in paths {
+        match path.is_dir() {
+            true => files.extend(yaml_files(path)?),
+            false => files.push(path.clone()),
+        }
+    }
+    Ok(files)
+}
+
+fn yaml_files(folder: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let listed = folder.read_dir().and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    let mut files: Vec<PathBuf> =
+        listed.map_err(|error| Failure::usage(format!("cannot read the folder {}: {error}", folder.display())))?;
+    files.retain(|file| {
+        let name = file.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+        !name.starts_with('.') && (name.ends_with(".yaml") || name.ends_with(".yml")) && !file.is_dir()
+    });
+    if files.is_empty() {
+        return Err(Failure::usage(format!(
+            "the folder {} has no .yaml or .yml file; nothing was sent",
+            folder.display()
+        ))
+        .hint("subfolders are not searched; name each with -f"));
+    }
+    files.sort();
+    Ok(files)
 }
 
 /// Reads the node pools of a controller.

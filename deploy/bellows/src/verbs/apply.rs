@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use bellows_proto::operator::{AppChanged, AppToApply, ApplyAppsRequest, ApplyRequest, ListNodesRequest};
-use bellows_proto::operator::{ListPoolsRequest, Node};
+use bellows_proto::operator::{ApplyAppsResponse, ListPoolsRequest, Node, PrunedApp};
 use bellows_proto::types::{AppSpec, app_spec};
-use bellows_types::capability::REGISTRIES;
+use bellows_types::capability::{PROJECTS, REGISTRIES};
 use clap::Args;
 use tonic::{Code, Response};
 
@@ -32,10 +32,11 @@ Examples:
   bellows apply -f web.yaml --wait
   bellows apply -f web.yaml --dry-run        validate, and show the change
   bellows apply -f web.yaml --pull           release what the image's tag means now
+  bellows apply -f shop/ --prune             all files of a folder, and remove what has left the project
   cat web.yaml | bellows apply -f -
   bellows apply -f web.yaml --expect 7       only if the app is still at generation 7; 0: only if it does not exist
 
-JSON: a list of {id, app, tenant, generation, changed, image_digest, dry_run}, with --wait also wanted, ready, waited_ms, with --dry-run diff, and notice for warnings";
+JSON: a list of {id, app, tenant, generation, changed, image_digest, dry_run}, with --wait also wanted, ready, waited_ms, with --dry-run diff, with --prune removed, and notice for warnings";
 
 /// Create or update apps from YAML files
 ///
@@ -44,7 +45,7 @@ JSON: a list of {id, app, tenant, generation, changed, image_digest, dry_run}, w
 #[derive(Args, Debug)]
 #[command(after_help = AFTER)]
 pub struct ApplyArgs {
-    /// YAML file with one app for each document; `-` reads standard input
+    /// YAML file with one app for each document, or a folder of such files; `-` reads standard input
     #[arg(short, long = "file", value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
 
@@ -59,6 +60,10 @@ pub struct ApplyArgs {
     #[arg(long)]
     pull: bool,
 
+    /// Also remove the apps of the same project that the files do not declare. Volumes and secrets stay
+    #[arg(long)]
+    prune: bool,
+
     /// Fail if the app is at another generation (0: if it exists). Only for a single app
     #[arg(long, value_name = "GENERATION")]
     expect: Option<u64>,
@@ -69,8 +74,8 @@ pub async fn run(arguments: ApplyArgs, globals: &Globals) -> Result<(), Failure>
     let mut connection = Connection::open(globals)?;
     arguments.waiting.limit(&mut connection);
     let changes = apply(&mut connection, &specs, &arguments, globals).await?;
-    for (change, spec) in changes.iter().zip(&specs).filter(|_| !globals.json()) {
-        output::line(&text(change, spec))?;
+    for (index, change) in changes.iter().enumerate().filter(|_| !globals.json()) {
+        output::line(&specs.get(index).map_or_else(|| removal_text(change), |spec| text(change, spec)))?;
         output::bytes(change.diff.as_deref().unwrap_or_default().as_bytes())?;
     }
     if arguments.dry_run {
@@ -83,20 +88,24 @@ pub async fn run(arguments: ApplyArgs, globals: &Globals) -> Result<(), Failure>
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  bellows diff -f web.yaml\n\nJSON: as `bellows apply --dry-run`")]
 pub struct DiffArgs {
-    /// YAML file with one app for each document; `-` reads standard input
+    /// YAML file with one app for each document, or a folder of such files; `-` reads standard input
     #[arg(short, long = "file", value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     /// Exit with 1 if there are differences
     #[arg(long)]
     exit_code: bool,
+    /// Also show what `apply --prune` would remove
+    #[arg(long)]
+    prune: bool,
 }
 
-pub async fn diff(DiffArgs { files, exit_code }: DiffArgs, globals: &Globals) -> Result<(), Failure> {
+pub async fn diff(DiffArgs { files, exit_code, prune }: DiffArgs, globals: &Globals) -> Result<(), Failure> {
     let arguments = ApplyArgs {
         files,
         waiting: waiting::WaitFlags { wait: false, timeout: 0 },
         dry_run: true,
         pull: false,
+        prune,
         expect: None,
     };
     let specs = read(&arguments, globals)?;
@@ -132,7 +141,8 @@ async fn check_nodes(connection: &mut Connection, specs: &[AppSpec]) -> Result<(
 
 fn read(arguments: &ApplyArgs, globals: &Globals) -> Result<Vec<AppSpec>, Failure> {
     let (mut specs, mut files) = (Vec::new(), BTreeMap::new());
-    for file in &arguments.files {
+    let paths = appfile::expand_folders(&arguments.files)?;
+    for file in &paths {
         for spec in appfile::load(file, &globals.tenant)? {
             if let Some(first) = files.insert((spec.tenant.clone(), spec.name.clone()), file) {
                 let (name, first, second) = (&spec.name, first.display(), file.display());
@@ -159,15 +169,18 @@ async fn apply(
 ) -> Result<Vec<views::ChangeView>, Failure> {
     let started = Instant::now();
     let apps = specs.iter().map(|spec| AppToApply { spec: Some(spec.clone()), expected_generation: arguments.expect });
-    let required: BTreeSet<_> = specs.iter().flat_map(required_capabilities).collect();
+    let required: BTreeSet<_> =
+        specs.iter().flat_map(required_capabilities).chain(arguments.prune.then_some(PROJECTS)).collect();
     let request = ApplyAppsRequest {
         apps: apps.collect(),
         idempotency_key: connection::idempotency_key(),
         dry_run: arguments.dry_run,
         pull: arguments.pull,
+        prune: arguments.prune,
+        keep: Vec::new(),
         required_capabilities: required.into_iter().map(str::to_owned).collect(),
     };
-    let responses = send(connection, &request).await?;
+    let ApplyAppsResponse { apps: responses, pruned } = send(connection, &request).await?;
     let mut changes = Vec::new();
     for (spec, response) in specs.iter().zip(&responses) {
         if !response.notice.is_empty() && !globals.json() {
@@ -183,13 +196,34 @@ async fn apply(
         let change = views::change(response.clone(), &spec.tenant, &spec.name);
         changes.push(views::ChangeView { dry_run: arguments.dry_run, diff, changed, ..change });
     }
+    changes.extend(pruned.iter().filter_map(|app| removal(app, arguments.dry_run)));
     if arguments.waiting.wait {
-        let targets: Vec<_> =
-            specs.iter().zip(&responses).map(|(spec, response)| wait_target(spec, response)).collect();
+        let targets: Vec<_> = specs
+            .iter()
+            .zip(&responses)
+            .map(|(spec, response)| wait_target(spec, response))
+            .chain(pruned.iter().filter_map(removal_target))
+            .collect();
         let results = waiting::until_all_settled(connection, &targets, &arguments.waiting, globals, started).await?;
         changes.iter_mut().zip(results).for_each(|(change, waited)| change.waited = Some(waited));
     }
     Ok(changes)
+}
+
+fn removal(app: &PrunedApp, dry_run: bool) -> Option<views::ChangeView> {
+    let spec = app.spec.as_ref()?;
+    let changed = AppChanged { id: app.id, generation: app.generation, changed: true, ..AppChanged::default() };
+    let diff = dry_run.then(|| super::revisions::unified_diff(&spec.name, &bellows_appfile::to_app_file(spec), ""));
+    Some(views::ChangeView { dry_run, diff, removed: true, ..views::change(changed, &spec.tenant, &spec.name) })
+}
+
+fn removal_target(app: &PrunedApp) -> Option<WaitTarget<'_>> {
+    let AppSpec { tenant, name, .. } = app.spec.as_ref()?;
+    Some(WaitTarget { tenant, app: name, generation: app.generation, removed_id: Some(app.id), ..Default::default() })
+}
+
+fn removal_text(change: &views::ChangeView) -> String {
+    format!("{} {}", change.app, if change.dry_run { "would be removed" } else { "removed" })
 }
 
 fn wait_target<'a>(spec: &'a AppSpec, response: &AppChanged) -> WaitTarget<'a> {
@@ -210,14 +244,14 @@ fn required_capabilities(spec: &AppSpec) -> impl Iterator<Item = &'static str> +
     bellows_types::AppSpec::try_from(spec.clone()).into_iter().flat_map(|spec| spec.required_capabilities())
 }
 
-async fn send(connection: &mut Connection, request: &ApplyAppsRequest) -> Result<Vec<AppChanged>, Failure> {
+async fn send(connection: &mut Connection, request: &ApplyAppsRequest) -> Result<ApplyAppsResponse, Failure> {
     let together = connection.call(async |client| match client.apply_apps(request.clone()).await {
         Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
         answer => answer.map(|response| response.map(Some)),
     });
     match together.await? {
-        Some(response) => Ok(response.apps),
-        None => send_one_by_one(connection, request).await,
+        Some(response) => Ok(response),
+        None => Ok(ApplyAppsResponse { apps: send_one_by_one(connection, request).await?, pruned: Vec::new() }),
     }
 }
 
@@ -227,6 +261,9 @@ async fn send_one_by_one(connection: &mut Connection, request: &ApplyAppsRequest
     for spec in request.apps.iter().filter_map(|app| app.spec.as_ref()) {
         required_capabilities(spec)
             .try_for_each(|name| capabilities.require(name, &format!("app \"{}\"", spec.name)))?;
+    }
+    if request.prune {
+        capabilities.require(PROJECTS, "--prune")?;
     }
     if request.pull {
         capabilities.require(REGISTRIES, "--pull")?;

@@ -4,14 +4,16 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use bellows_appfile::to_app_file;
-use bellows_proto::operator::{AppRevision, ListRevisionsRequest, ListRevisionsResponse, ReviseRequest};
+use bellows_proto::operator::{
+    AppRevision, ListAppsRequest, ListRevisionsRequest, ListRevisionsResponse, ReviseRequest,
+};
 use bellows_proto::types::{AppSpec, app_spec::Scale};
 use clap::Subcommand;
 use serde_json::json;
 
 use crate::connection::Connection;
 use crate::connection::idempotency_key;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::globals::Globals;
 use crate::output::{self, Table, views};
 use crate::units;
@@ -20,10 +22,19 @@ use crate::waiting::{self, WaitFlags, WaitTarget};
 #[derive(Subcommand, Debug)]
 pub enum RevisionCommand {
     /// Print an app as a file that can be edited and applied
-    #[command(after_help = "Example:\n  bellows get web > web.yaml\n\nJSON: {app, generation, file}")]
+    #[command(
+        after_help = "Examples:\n  bellows get web > web.yaml\n  bellows get --all > apps.yaml\n\nJSON: {app, generation, file}, with --all and --project a list of these"
+    )]
     Get {
         /// The app
-        app: String,
+        #[arg(required_unless_present_any = ["all", "project"])]
+        app: Option<String>,
+        /// All apps of the tenant, without the values of secrets and the data of volumes
+        #[arg(long, conflicts_with_all = ["app", "revision"])]
+        all: bool,
+        /// All apps of this project
+        #[arg(long, value_name = "NAME", conflicts_with_all = ["app", "revision"])]
+        project: Option<String>,
         /// An earlier revision, from `bellows history`
         #[arg(long, value_name = "NUMBER")]
         revision: Option<u32>,
@@ -75,7 +86,8 @@ pub async fn run(command: RevisionCommand, globals: &Globals) -> Result<(), Fail
         RevisionCommand::Rollback { app, to, waiting } => (app, to.or(Some(0)), waiting),
         RevisionCommand::Restart { app, waiting } => (app, None, waiting),
         RevisionCommand::History { app } => return history(&list(connection, tenant, &app).await?.revisions, globals),
-        RevisionCommand::Get { app, revision } => {
+        RevisionCommand::Get { app: None, project, .. } => return export(connection, project, globals).await,
+        RevisionCommand::Get { app: Some(app), revision, .. } => {
             let all = list(connection, tenant, &app).await?;
             let file = revision.map_or(Some(current_file(&all)), |number| {
                 all.revisions.iter().find(|one| one.number == number).map(file_of)
@@ -135,8 +147,38 @@ async fn wait(
 /// Returns a unified diff from the cluster's app to a spec that a dry run has completed.
 pub async fn difference(connection: &mut Connection, spec: &AppSpec, exists: bool) -> Result<String, Failure> {
     let before = if exists { current_file(&list(connection, &spec.tenant, &spec.name).await?) } else { String::new() };
-    let [old, new] = ["cluster", "file"].map(|place| format!("{place}/{}", spec.name));
-    Ok(similar::TextDiff::from_lines(&before, &to_app_file(spec)).unified_diff().header(&old, &new).to_string())
+    Ok(unified_diff(&spec.name, &before, &to_app_file(spec)))
+}
+
+pub fn unified_diff(app: &str, in_cluster: &str, in_file: &str) -> String {
+    let [old, new] = ["cluster", "file"].map(|place| format!("{place}/{app}"));
+    similar::TextDiff::from_lines(in_cluster, in_file).unified_diff().header(&old, &new).to_string()
+}
+
+/// Prints the tenant's apps as one file.
+async fn export(connection: &mut Connection, project: Option<String>, globals: &Globals) -> Result<(), Failure> {
+    let apps = connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await?.apps;
+    let names: BTreeSet<String> =
+        apps.into_iter().filter(|app| app.tenant == globals.tenant).map(|app| app.name).collect();
+    let (mut rows, mut files) = (Vec::new(), Vec::new());
+    for app in names {
+        let all = match list(connection, &globals.tenant, &app).await {
+            // A removed app is listed until its replicas have ended.
+            Err(failure) if failure.kind() == FailureKind::NotFound => continue,
+            all => all?,
+        };
+        let spec = all.revisions.first().and_then(|newest| newest.spec.as_ref());
+        if project.is_none() || project.as_ref() == spec.map(|spec| &spec.project) {
+            let file = current_file(&all);
+            rows.push(json!({ "app": app, "generation": all.generation, "file": file }));
+            files.push(file);
+        }
+    }
+    if let Some(project) = project.filter(|_| files.is_empty()) {
+        return Err(Failure::not_found(format!("tenant {} has no project {project}", globals.tenant))
+            .hint("`bellows get --all` shows the project of each app"));
+    }
+    if globals.json() { output::json(&rows) } else { output::bytes(files.join("---\n").as_bytes()) }
 }
 
 async fn list(connection: &mut Connection, tenant: &str, app: &str) -> Result<ListRevisionsResponse, Failure> {

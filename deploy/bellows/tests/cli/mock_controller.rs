@@ -390,7 +390,7 @@ impl Operator for MockService {
     async fn apply_apps(&self, request: Request<ApplyAppsRequest>) -> RpcResult<ApplyAppsResponse> {
         self.record("ApplyApps", request.get_ref())?;
         let apps = request.get_ref().apps.iter().map(|app| changed(app.expected_generation.unwrap_or(6) + 1));
-        Ok(Response::new(ApplyAppsResponse { apps: apps.collect() }))
+        Ok(Response::new(ApplyAppsResponse { apps: apps.collect(), pruned: Vec::new() }))
     }
 
     not_mocked! {

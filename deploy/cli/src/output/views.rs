@@ -154,6 +154,9 @@ pub struct ChangeView {
     /// After a dry run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub diff: Option<String>,
+    /// By `--prune`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub removed: bool,
     #[serde(flatten)]
     pub waited: Option<WaitResult>,
 }
@@ -407,6 +410,7 @@ pub fn change(response: operator::AppChanged, tenant: &str, app: &str) -> Change
         notice: non_empty(response.notice),
         dry_run: false,
         diff: None,
+        removed: false,
         waited: None,
     }
 }

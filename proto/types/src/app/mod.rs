@@ -176,6 +176,7 @@ impl AppSpec {
             ("before_release", self.release.before.is_some()),
             ("resources.scratch_on", self.limits.scratch_on_disk),
             ("health", self.health.follows_redirects()),
+            ("routes.loopback", self.has_loopback_route()),
         ];
         fields.into_iter().find_map(|(field, is_used)| is_used.then_some(field)).or(self.mounts.list_with_options())
     }
@@ -185,6 +186,10 @@ impl AppSpec {
             Scale::Auto(bounds) => &bounds.schedule,
             Scale::Fixed { .. } => &[],
         }
+    }
+
+    pub fn has_loopback_route(&self) -> bool {
+        self.traffic.routes.iter().any(|route| route.loopback)
     }
 
     pub fn has_no_wake(&self) -> bool {

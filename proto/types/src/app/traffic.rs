@@ -57,6 +57,9 @@ pub struct Route {
     /// Requests that neither wake the app nor keep it awake.
     #[serde(default)]
     pub no_wake: Vec<RequestMatch>,
+    /// `listen` is opened on 127.0.0.1 only, and for no other route.
+    #[serde(default)]
+    pub loopback: bool,
 }
 
 /// Timeouts of a route. Absent ones have the defaults of the ingress.
@@ -153,12 +156,15 @@ pub fn conflict(
     }
     let tcp = first_protocol == Some(Protocol::Tcp) || second_protocol == Some(Protocol::Tcp);
     let mixed_tls = first.listen.is_some() && first.tls != second.tls;
-    tcp || mixed_tls || (&first.host, first.path_prefix()) == (&second.host, second.path_prefix())
+    tcp || mixed_tls
+        || first.loopback
+        || second.loopback
+        || (&first.host, first.path_prefix()) == (&second.host, second.path_prefix())
 }
 
 /// Returns whether a route whose `listen` is a shared port can be served beside the others there. A shared port serves HTTP.
-pub fn fits_shared_port(is_tcp: bool, route_has_tls: bool, port_has_tls: bool) -> bool {
-    !is_tcp && (port_has_tls || !route_has_tls)
+pub fn fits_shared_port(needs_own_port: bool, route_has_tls: bool, port_has_tls: bool) -> bool {
+    !needs_own_port && (port_has_tls || !route_has_tls)
 }
 
 impl AppSpec {
@@ -263,6 +269,12 @@ impl Route {
             validator.require_range(bounds::ROUTE_TIMEOUT_MS, field, timeout.0, Millis);
         }
         validator.require(
+            !self.loopback || (self.listen.is_some() && self.certificate != Some(CertificateSource::Auto)),
+            field,
+            "sets `loopback` without `listen`, or with `tls: auto`",
+            "give it a port of its own that no certificate authority has to reach",
+        );
+        validator.require(
             !self.tls || self.listen.is_some(),
             field,
             "sets `tls` without `listen`",
@@ -331,6 +343,7 @@ mod wire {
                 max_body: route.max_body.map_or(0, |max| max.0),
                 timeouts: route.timeouts.to_wire(),
                 certificate: route.certificate.as_ref().map(Into::into),
+                loopback: route.loopback,
                 no_wake: route.no_wake.iter().map(Into::into).collect(),
             }
         }
@@ -366,6 +379,7 @@ mod wire {
                 max_body: Some(Bytes(route.max_body)).filter(|max| max.0 > 0),
                 timeouts: route.timeouts.unwrap_or_default().into(),
                 certificate: route.certificate.map(TryInto::try_into).transpose()?,
+                loopback: route.loopback,
                 no_wake: convert_all("no_wake", route.no_wake)?,
             })
         }

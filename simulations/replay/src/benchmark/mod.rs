@@ -108,6 +108,7 @@ pub fn app(start_time: Millis) -> ReplayedApp {
         max_body: None,
         timeouts: RouteTimeouts::default(),
         no_wake: Vec::new(),
+        loopback: false,
     };
     let hold = HoldLimits { time: Millis(30_000), ..HoldLimits::default() };
     let spec = AppSpec {

@@ -68,6 +68,7 @@ impl AppFile {
             max_body: None,
             timeouts: Default::default(),
             no_wake: Vec::new(),
+            loopback: false,
             certificate: Some(CertificateSource::Auto),
         }
     }

@@ -157,6 +157,7 @@ fn base_spec(index: AppIndex, cpu: u64) -> AppSpec {
         max_body: None,
         timeouts: RouteTimeouts::default(),
         no_wake: Vec::new(),
+        loopback: false,
     }];
     AppSpec { name, ..spec }
 }

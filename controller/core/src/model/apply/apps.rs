@@ -1,6 +1,6 @@
 //! Commands that declare, scale and remove apps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::scaling::has_pushed_metric;
 use super::{Application, POLICIES, forget_oldest};
@@ -24,11 +24,14 @@ impl Application<'_> {
         &mut self,
         apps: &[AppDeclaration],
         new_volumes: &BTreeMap<String, NodeId>,
+        removed: &BTreeSet<AppId>,
     ) -> Result<Outcome, Refusal> {
-        self.model.check_apps(apps, new_volumes, true)?;
+        self.model.check_apps(apps, new_volumes, removed, true)?;
+        let mut outcomes: Vec<Outcome> = removed.iter().filter_map(|id| self.remove_by_id(*id)).collect();
         new_volumes.iter().for_each(|(key, node)| self.add_volume(key, *node));
-        let outcomes = apps.iter().map(|app| self.declare(&app.spec, app.digest, None));
-        let mut outcomes = outcomes.collect::<Result<Vec<_>, _>>()?;
+        for app in apps {
+            outcomes.push(self.declare(&app.spec, app.digest, None)?);
+        }
         if outcomes.len() == 1 {
             return Ok(outcomes.remove(0));
         }
@@ -192,6 +195,18 @@ impl Application<'_> {
         Ok(Outcome::App { app: id, generation, changed: true })
     }
 
+    /// Returns `None` if the app is gone already.
+    fn remove_by_id(&mut self, id: AppId) -> Option<Outcome> {
+        let app = self.model.apps.remove(&id)?;
+        self.model.replace_routes(id, Some(&app.current.spec), None);
+        self.model.release_address(app.address);
+        app.runs.active.iter().for_each(|run| drop(self.model.apps.remove(run)));
+        let AppSpec { tenant, name, .. } = *app.current.spec;
+        self.audit(EventKind::AppChanged, Some(id), None, "removed", format!("app {name} removed"));
+        self.model.app_names.remove(&(tenant, name));
+        Some(Outcome::App { app: id, generation: Generation(app.generation.0 + 1), changed: true })
+    }
+
     pub(super) fn remove_app(
         &mut self,
         tenant: &str,
@@ -201,14 +216,7 @@ impl Application<'_> {
         let id = self.model.find_app(tenant, name)?.id;
         let generation = self.app(id).generation;
         check_generation(name, generation, expected)?;
-        if let Some(app) = self.model.apps.remove(&id) {
-            self.model.replace_routes(id, Some(&app.current.spec), None);
-            self.model.release_address(app.address);
-            app.runs.active.iter().for_each(|run| drop(self.model.apps.remove(run)));
-        }
-        self.model.app_names.remove(&(tenant.to_owned(), name.to_owned()));
-        self.audit(EventKind::AppChanged, Some(id), None, "removed", format!("app {name} removed"));
-        Ok(Outcome::App { app: id, generation: Generation(generation.0 + 1), changed: true })
+        Ok(self.remove_by_id(id).expect("the app was just found"))
     }
 
     /// Ignored if the app has a declared count by now.

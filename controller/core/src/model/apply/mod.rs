@@ -78,9 +78,12 @@ fn store_reply(model: &mut Model, command: &Command, outcome: &Outcome) {
     }
     // The specs would be kept a thousand times.
     let change = match &command.change {
-        Change::ApplyApps { fingerprint, .. } => {
-            Change::ApplyApps { apps: Vec::new(), new_volumes: BTreeMap::new(), fingerprint: *fingerprint }
-        }
+        Change::ApplyApps { fingerprint, .. } => Change::ApplyApps {
+            apps: Vec::new(),
+            new_volumes: BTreeMap::new(),
+            removed: Default::default(),
+            fingerprint: *fingerprint,
+        },
         other => other.clone(),
     };
     model.keys.push(IdempotentReply { key: command.key.clone(), change, outcome: outcome.clone() });
@@ -144,7 +147,7 @@ impl Application<'_> {
             Change::Reseal { old, new } => self.model.reseal(old, new),
             Change::SetSecret { key, value } => self.set_secret(key, value.clone()),
             Change::SetVolumes { volumes, description } => self.set_volumes(volumes, description),
-            Change::ApplyApps { apps, new_volumes, .. } => return self.apply_apps(apps, new_volumes),
+            Change::ApplyApps { apps, new_volumes, removed, .. } => return self.apply_apps(apps, new_volumes, removed),
             Change::SkipIds { incarnation } => self.skip_ids(*incarnation),
             Change::AwaitNodes { added, removed } => self.await_nodes(added, removed),
             Change::RecordVolume { key, generation, node, size } => self.record_volume(key, *generation, *node, *size),

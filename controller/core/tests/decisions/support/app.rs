@@ -75,6 +75,7 @@ pub fn route(host: &str) -> Route {
         max_body: None,
         timeouts: Default::default(),
         no_wake: Vec::new(),
+        loopback: false,
     }
 }
 
