@@ -6,9 +6,11 @@ use bellows_proto::types::AppSpec;
 use bellows_types::app::bounds;
 use serde_json::json;
 
+use super::DeclaredApp;
 use super::block::{Field, Problems};
 use super::block_format::BlockFormat;
 use super::collections::{MAX_ITEMS, VARIABLES, words};
+use super::image_build::{self, ImageBuild};
 use super::scalars::{NOT_BLANK, duration, name, non_empty_text};
 use super::value_format::ValueFormat;
 use super::yaml::{Position, YamlNode};
@@ -18,7 +20,7 @@ const DESCRIPTION: &str =
     "A Bellows app. It has at most 256 KiB, each list and mapping at most 1,024 elements, an app file at most 4 MiB";
 
 /// Fields that are missing here are printed at the position at which they are added.
-const PRINT_ORDER: &str = "name tenant project kind labels image command args env schedule retries deadline replicas policy resources \
+const PRINT_ORDER: &str = "name tenant project kind labels image build command args env schedule retries deadline replicas policy resources \
     user workdir hostname read_only init shm_size ulimits sysctls security \
     ports all_ports aliases routes concurrency hold slow_start allow egress files secrets volumes host_folders tmpfs \
     health constraints spread max_per_node priority disruption_budget stop_grace drain_deadline \
@@ -26,31 +28,39 @@ const PRINT_ORDER: &str = "name tenant project kind labels image command args en
 
 thread_local! {
     /// The format of one document.
-    pub static FORMAT: ValueFormat<AppSpec> = format();
+    pub static FORMAT: ValueFormat<DeclaredApp> = format();
 }
 
-/// Reads the apps of all documents. Returns specs even if they have problems; the caller discards them then.
-pub fn apps(documents: &[YamlNode], tenant: &str, problems: &mut Problems<'_>) -> Vec<AppSpec> {
+/// Reads the apps of all documents. Returns apps even if they have problems; the caller discards them then.
+pub fn apps(documents: &[YamlNode], tenant: &str, problems: &mut Problems<'_>) -> Vec<DeclaredApp> {
     if documents.is_empty() {
         problems.add(Position { line: 1, column: 1 }, "", "this file has no app");
     }
-    let (mut specs, mut names) = (Vec::new(), BTreeSet::new());
+    let (mut apps, mut names) = (Vec::new(), BTreeSet::new());
     for node in documents {
         let field = Field { node, path: String::new() };
-        let Some(mut spec) = FORMAT.with(|format| format.read(&field, problems)) else { continue };
+        let Some(DeclaredApp { mut spec, mut build }) = FORMAT.with(|format| format.read(&field, problems)) else {
+            continue;
+        };
         if spec.tenant.is_empty() {
             tenant.clone_into(&mut spec.tenant);
         }
         if !names.insert((spec.tenant.clone(), spec.name.clone())) {
             problems.add(node.position, "name", format!("app \"{}\" is defined twice in this file", spec.name));
         }
-        specs.push(spec);
+        if let Some(build) = &mut build {
+            build.resolve_paths(problems.folder());
+            if spec.image.is_empty() {
+                spec.image = ImageBuild::default_image(&spec.tenant, &spec.name);
+            }
+        }
+        apps.push(DeclaredApp { spec, build });
     }
-    specs
+    apps
 }
 
 /// The fields about traffic depend on `ports` and `policy`, so they are added after them.
-fn format() -> ValueFormat<AppSpec> {
+fn format() -> ValueFormat<DeclaredApp> {
     let mut app = BlockFormat::new("the fields of an app, for example `name: web`");
     add_program_fields(&mut app);
     ports::add_fields(&mut app);
@@ -65,12 +75,15 @@ fn format() -> ValueFormat<AppSpec> {
     traffic::add_fields(&mut app);
     security::add_fields(&mut app);
     jobs::add_fields(&mut app);
+    let mut app = app.inside(|declared: &mut DeclaredApp| &mut declared.spec);
+    image_build::add_fields(&mut app);
     app.print_style(print::DOCUMENT);
     app.print_order(|_| PRINT_ORDER.split_whitespace().collect());
     app.build()
         .with_schema(json!({ "title": "App", "description": DESCRIPTION }))
         .with_schema(policy::app_schema_rules())
         .with_schema(jobs::app_schema_rules())
+        .with_schema(image_build::app_schema_rules())
 }
 
 fn add_program_fields(app: &mut BlockFormat<AppSpec>) {
@@ -84,8 +97,12 @@ fn add_program_fields(app: &mut BlockFormat<AppSpec>) {
     app.field("project", name(), |app| &mut app.project)
         .describe("Group of apps within the tenant that have their own `aliases`");
     app.dependent_field("image", image, |app| &mut app.image)
-        .required_or("web:1.2", String::new())
-        .describe("Image in a registry, or name or digest of one that was loaded with `bellows image load`");
+        .describe("Image in a registry, or name or digest of one that was loaded with `bellows image load`. Required without `build`");
+    app.rule(|_, block, problems| {
+        if !block.has("build") {
+            block.report_if_missing("image", "web:1.2", problems);
+        }
+    });
     app.field("command", words(WORDS), |app| &mut app.command).describe("Replaces the image's entrypoint");
     app.field("args", words(WORDS), |app| &mut app.args).describe("Replaces the image's default arguments");
     app.field("env", VARIABLES.sorted().with_schema(json!({ "maxProperties": MAX_ITEMS })), |app| &mut app.env)

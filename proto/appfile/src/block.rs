@@ -117,6 +117,11 @@ impl<'n> Block<'n> {
         problems: &mut Problems<'_>,
         read: impl FnOnce(&Field<'n>, &mut Problems<'_>) -> Option<T>,
     ) -> Option<T> {
+        self.report_if_missing(name, example, problems);
+        self.optional(name, problems, read)
+    }
+
+    pub fn report_if_missing(&self, name: &str, example: &str, problems: &mut Problems<'_>) {
         // A misspelled name is reported as unknown: one mistake, one message.
         let is_misspelled =
             self.entries.iter().filter_map(|(key, _)| key_text(key)).any(|key| closest(key, &[name]).is_some());
@@ -124,7 +129,6 @@ impl<'n> Block<'n> {
             let path = join(&self.path, name);
             problems.add(self.node.position, &path, format!("{path} is missing; add for example `{name}: {example}`"));
         }
-        self.optional(name, problems, read)
     }
 
     pub fn has(&self, name: &str) -> bool {

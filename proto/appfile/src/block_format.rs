@@ -106,6 +106,25 @@ impl<T: Clone + Default + 'static> BlockFormat<T> {
         }));
     }
 
+    /// Returns the same block for a type that holds a `T` at `place`, so that fields outside `T` can be added.
+    /// The print order must be set afterwards.
+    pub fn inside<U: Clone + Default + 'static>(self, place: fn(&mut U) -> &mut T) -> BlockFormat<U> {
+        let outer_step = |step: Box<Step<T>>| -> Box<Step<U>> {
+            Box::new(move |parsed, block, problems| step(place(parsed), block, problems))
+        };
+        let outer_field = |FieldOutput::<T> { name, is_required, print, schema }| {
+            let print = Box::new(move |parsed: &mut U| print(place(parsed)));
+            FieldOutput { name, is_required, print, schema }
+        };
+        BlockFormat {
+            steps: self.steps.into_iter().map(outer_step).collect(),
+            final_rules: self.final_rules.into_iter().map(outer_step).collect(),
+            fields: self.fields.into_iter().map(outer_field).collect(),
+            style: self.style,
+            ..BlockFormat::new(self.expected)
+        }
+    }
+
     /// Adds a rule that runs after the fields added so far. It reports fields that contradict each other, or derives a value from them.
     pub fn rule(&mut self, rule: impl Fn(&mut T, &Block<'_>, &mut Problems<'_>) + 'static) {
         self.steps.push(Box::new(move |parsed, block, problems| {

@@ -13,7 +13,7 @@ const FIELDS: [(&str, &str); 24] = [
     ("container_name", "use `name`"),
     ("restart", "remove it: Bellows always restarts an app that exits, unless it has `kind: job`"),
     ("networks", "remove it: the apps of a tenant reach each other by name"),
-    ("build", "build the image first, then load it with `bellows image load`"),
+    ("additional_contexts", "use `contexts` in `build`"),
     ("deploy", "use `replicas`, `policy` and `resources`"),
     ("expose", "use `ports`"),
     ("configs", "use `files`"),

@@ -41,6 +41,7 @@ mod file_sources;
 mod files;
 mod foreign;
 mod health;
+mod image_build;
 mod jobs;
 mod metrics;
 mod mounts;
@@ -72,13 +73,41 @@ mod tests;
 use bellows_proto::types::AppSpec;
 
 pub use block::Problem;
+pub use image_build::{BuildNetwork, BuildSecret, ImageBuild};
 pub use pools::parse_pools;
 pub use schema::AppSchema;
 
-/// Parses all apps of a text. Paths in it are relative to `file`.
+/// One document of an app file: the spec for the controller, and what only the command line uses.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct DeclaredApp {
+    pub spec: AppSpec,
+    pub build: Option<ImageBuild>,
+}
+
+impl DeclaredApp {
+    /// Prints an app file that means the same in the working directory. What the controller has added is in comments.
+    pub fn to_app_file(&self) -> String {
+        let mut app = self.clone();
+        let spec = &mut app.spec;
+        for port in spec.ports.iter_mut().filter(|port| spec.ports_without_protocol.contains(&port.port)) {
+            port.set_protocol(bellows_proto::types::port::Protocol::Unspecified);
+        }
+        if app.build.is_some() && spec.image == ImageBuild::default_image(&spec.tenant, &spec.name) {
+            spec.image.clear();
+        }
+        app::FORMAT.with(|format| format.print(&app))
+    }
+}
+
+/// As [`parse_declared`], for callers that build no images.
 pub fn parse(file: &str, text: &str, tenant: &str) -> Result<Vec<AppSpec>, Vec<Problem>> {
+    Ok(parse_declared(file, text, tenant)?.into_iter().map(|app| app.spec).collect())
+}
+
+/// Parses all apps of a text. Paths in it are relative to `file`.
+pub fn parse_declared(file: &str, text: &str, tenant: &str) -> Result<Vec<DeclaredApp>, Vec<Problem>> {
     let mut problems = block::Problems::new(file);
-    let specs = match yaml::documents(text) {
+    let apps = match yaml::documents(text) {
         Ok(documents) => match foreign::document_advice(&documents).or_else(|| foreign::text_advice(text)) {
             Some((position, message)) => {
                 problems.add(position, "", message);
@@ -95,16 +124,12 @@ pub fn parse(file: &str, text: &str, tenant: &str) -> Result<Vec<AppSpec>, Vec<P
             Vec::new()
         }
     };
-    problems.finish().map(|()| specs)
+    problems.finish().map(|()| apps)
 }
 
 /// Prints a spec as an app file that means the same. What the controller has added is in comments.
 pub fn to_app_file(spec: &AppSpec) -> String {
-    let mut spec = spec.clone();
-    for port in spec.ports.iter_mut().filter(|port| spec.ports_without_protocol.contains(&port.port)) {
-        port.set_protocol(bellows_proto::types::port::Protocol::Unspecified);
-    }
-    app::FORMAT.with(|format| format.print(&spec))
+    DeclaredApp { spec: spec.clone(), build: None }.to_app_file()
 }
 
 /// Returns the JSON Schema of one document of an app file.

@@ -53,6 +53,20 @@ pub fn valid_documents() -> Vec<Value> {
     vec![json!({ "name": "web", "image": "web" }), full, elastic, demand]
 }
 
+/// Valid documents with every field of `build`.
+pub fn documents_with_builds() -> [Value; 3] {
+    let full = json!({
+        "context": "web", "dockerfile": "Other", "args": { "A": 1 }, "target": "prod", "labels": { "a.b": "c" },
+        "contexts": { "lib": "../lib" }, "secrets": [{ "id": "a", "file": "key" }, { "id": "b", "env": "KEY" }],
+        "no_cache": true, "pull": true, "network": "none",
+    });
+    [
+        json!({ "name": "web", "build": "." }),
+        json!({ "name": "web", "build": { "dockerfile_inline": "FROM a\nRUN b\n" } }),
+        json!({ "name": "web", "image": "web:1", "build": full }),
+    ]
+}
+
 /// Replacements for any value.
 fn replacements() -> Vec<Value> {
     let texts = [
@@ -196,7 +210,7 @@ fn compare(document: &Value) -> Comparison {
 fn schema_and_parser_agree_on_every_change() {
     let (mut differences, mut expected) = (Vec::new(), BTreeSet::new());
     let (mut accepted, mut rejected) = (0, 0);
-    for document in valid_documents() {
+    for document in valid_documents().into_iter().chain(documents_with_builds()) {
         let all: Vec<String> = pointers(&document);
         for one in all.iter().flat_map(|pointer| variants(&document, pointer)).chain([document.clone()]) {
             match compare(&one) {

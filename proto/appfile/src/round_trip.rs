@@ -8,8 +8,8 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use serde_json::{Value, json};
 
-use super::mutations::{pointers, valid_documents, variants};
-use super::{parse, schema, to_app_file};
+use super::mutations::{documents_with_builds, pointers, valid_documents, variants};
+use super::{parse, parse_declared, schema, to_app_file};
 
 /// Not printed, because the spec has only the file's content.
 const NOT_PRINTED: [&str; 2] = ["File.binary", "File.from"];
@@ -96,8 +96,8 @@ fn every_field_of_the_schema_is_printed() {
     let schema = serde_json::to_value(schema()).expect("a schema is JSON");
     let validator = jsonschema::validator_for(&schema).expect("the schema is sound");
     let mut printed = BTreeSet::new();
-    for spec in example_specs() {
-        let file = to_app_file(&spec);
+    for example in examples().into_iter().chain(documents_with_builds()) {
+        let file = parse_declared("app.yaml", &example.to_string(), "default").expect("it parses")[0].to_app_file();
         let document: Value = serde_saphyr::from_str(&file).expect("the printed file is YAML");
         assert!(validator.is_valid(&document), "the schema rejects:\n{file}");
         collect_fields(&schema, "App", &schema, &document, &mut printed);
