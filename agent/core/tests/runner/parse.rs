@@ -90,7 +90,9 @@ pub fn sample(replica: ReplicaId, attempt: u32, words: &[&str]) -> ReplicaSample
 pub fn orders(words: &[&str]) -> Input {
     let orders: Vec<Order> = words[3..].iter().map(|word| order(word)).collect();
     // Only where it is used, so that the other snapshots stay short.
-    let checked = ["fit", "large", "database"].into_iter().filter(|name| words.iter().any(|word| word.contains(name)));
+    let checked = ["fit", "large", "database", "once", "shell"]
+        .into_iter()
+        .filter(|name| words.iter().any(|word| word.contains(name)));
     let specs =
         ["web", "job", "brief", "huge"].into_iter().chain(checked).map(|name| (digest(name), spec(name))).collect();
     Input::Orders { fence: fence(words[1]), session: session(words[2]), specs, orders }
@@ -198,7 +200,7 @@ fn spec(name: &str) -> RunSpec {
         has_volumes: false,
         all_ports: false,
         once: match name {
-            "job" => Some(SingleRun::Program),
+            "once" => Some(SingleRun::Program),
             "shell" => Some(SingleRun::Interactive),
             _ => None,
         },

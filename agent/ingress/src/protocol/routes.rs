@@ -16,6 +16,14 @@ use bellows_types::{NodeId, VolumeGeneration};
 use crate::config::IngressConfig;
 use crate::https::CHALLENGE_PATH;
 
+fn https_policy(route: &types::Route) -> HttpsPolicy {
+    match route.certificate.as_ref().map(|certificate| &certificate.source) {
+        None => HttpsPolicy::Optional,
+        Some(Some(types::certificate_source::Source::Auto(_))) => HttpsPolicy::Acme,
+        Some(_) => HttpsPolicy::Redirect,
+    }
+}
+
 /// Converts an app's entry points. A route without a port listens on all shared ports.
 pub fn routed_app(app: AppEntrance, config: &IngressConfig) -> Result<RoutedApp, InvalidField> {
     let shared = config.all_shared_ports();
@@ -28,23 +36,18 @@ pub fn routed_app(app: AppEntrance, config: &IngressConfig) -> Result<RoutedApp,
             Some(types::port::Protocol::Http2) => Protocol::Http2,
             _ => Protocol::Http,
         };
-        let https = match route.certificate.as_ref().map(|certificate| &certificate.source) {
-            None => HttpsPolicy::Optional,
-            Some(Some(types::certificate_source::Source::Auto(_))) => HttpsPolicy::Acme,
-            Some(_) => HttpsPolicy::Redirect,
-        };
+        let https = https_policy(&route);
         let ports = match port_number("listen", route.listen)? {
             0 => shared.clone(),
             port => vec![port],
         };
-        let (host, path, to) =
-            (route.host, route.path.trim_end_matches('/').to_owned(), port_number("port", route.port)?);
+        let to = port_number("port", route.port)?;
         let max_body = Some(Bytes(route.max_body)).filter(|limit| limit.0 > 0);
         let timeouts = route.timeouts.unwrap_or_default().into();
         let route_on = |listen| IngressRoute {
             listen,
-            host: host.clone(),
-            path: path.clone(),
+            host: route.host.clone(),
+            path: route.path.trim_end_matches('/').to_owned(),
             port: to,
             protocol,
             tls: route.tls,
@@ -70,7 +73,6 @@ pub fn routed_app(app: AppEntrance, config: &IngressConfig) -> Result<RoutedApp,
         };
         routes.extend(shared.iter().filter(|_| https == HttpsPolicy::Acme).map(for_challenges));
     }
-    let drain_deadline = Millis(entrance.drain_deadline_ms);
     let generations = entrance.volume_generations.into_iter().map(|(name, number)| (name, VolumeGeneration(number)));
     let volumes = VolumeRoute {
         incarnation: app.incarnation,
@@ -84,7 +86,7 @@ pub fn routed_app(app: AppEntrance, config: &IngressConfig) -> Result<RoutedApp,
         routes,
         elastic: entrance.elastic,
         asleep: entrance.asleep,
-        drain_deadline,
+        drain_deadline: Millis(entrance.drain_deadline_ms),
         tenant: entrance.tenant,
         address: entrance.address,
         ports: convert_all("ports", entrance.ports)?,

@@ -193,10 +193,9 @@ impl AppRuns {
         runs
     }
 
-    /// A return to a revision that has worked waits for nothing.
     fn begin_program(&mut self, revision: &Revision, good_serves: bool) {
         let has_conditions = revision.spec.release.has_conditions();
-        self.wait = (has_conditions && !revision.proven).then_some(ReleaseWait { good_serves });
+        self.wait = has_conditions.then_some(ReleaseWait { good_serves });
         if has_conditions || revision.spec.job().is_some() {
             self.count_since = revision.number;
         }
@@ -232,6 +231,11 @@ impl App {
         } else {
             let good_serves = self.last_good.as_ref().is_some_and(|good| self.serving().runs_like(good.number));
             self.runs.begin_program(next, good_serves);
+            // A rollback waits for nothing. Its migration has run, and might reject the newer data.
+            let has_worked = || self.history().iter().any(|old| old.proven && old.spec.runs_same(&next.spec));
+            if next.proven || (next.spec.job().is_none() && has_worked()) {
+                self.runs.wait = None;
+            }
         }
     }
 }

@@ -3,7 +3,7 @@
 //! The next attempt starts only when the end of the last one is in the log. An agent keeps a result until then, so a change of leader
 //! loses none.
 
-use bellows_types::{AppId, AppSpec, ExitStatus, Millis, Reason, Timestamp};
+use bellows_types::{AppId, AppSpec, ExitStatus, Millis, NodeId, Reason, RevisionNumber, Timestamp};
 
 use super::conditions::check_again;
 use super::retire::{self, is_retirable};
@@ -122,8 +122,10 @@ fn follow_attempt(view: &ClusterView<'_>, run: &RunRecord, placed: RunPlacement,
 }
 
 fn before_attempt(view: &ClusterView<'_>, declared: &App, run: &RunRecord) -> RunNeed {
-    if run.fence != view.state.fence && view.may_miss_replicas() {
-        return RunNeed::Other("all nodes to report to the new leader".to_owned());
+    if run.fence != view.state.fence
+        && let Some(node) = unreported_node(view)
+    {
+        return RunNeed::Other(format!("node {}, on which the last leader may have started it", view.node_name(node)));
     }
     if run.result.is_some() {
         return RunNeed::Record(RunStep::Stopped);
@@ -131,13 +133,43 @@ fn before_attempt(view: &ClusterView<'_>, declared: &App, run: &RunRecord) -> Ru
     if run.fence.incarnation != view.model.incarnation {
         return fail("the cluster was restored from a backup, so the result is unknown".to_owned());
     }
+    if let Some(revision) = replacing_revision(view, declared, run) {
+        return RunNeed::Record(RunStep::Stop(RunResult::new(
+            RunOutcome::Cancelled,
+            format!("revision {revision} replaces it"),
+        )));
+    }
     if run.attempts > 0 {
-        let retry_at = run.changed_at + Limits::doubled(FIRST_RETRY_AFTER, LONGEST_RETRY_DELAY, run.attempts);
+        // The clock of an earlier leader may have been ahead.
+        let failed_at = if run.changed_at > view.now { view.state.since } else { run.changed_at };
+        let retry_at = failed_at + Limits::doubled(FIRST_RETRY_AFTER, LONGEST_RETRY_DELAY, run.attempts);
         if view.now < retry_at {
             return RunNeed::Retry(retry_at);
         }
     }
     obstacle(view, declared, run).map_or(RunNeed::Replica, RunNeed::Other)
+}
+
+fn unreported_node(view: &ClusterView<'_>) -> Option<NodeId> {
+    let mut nodes = view.state.nodes().take_while(|_| view.now < view.state.since + GIVE_UP_AFTER);
+    nodes.find(|(_, status)| !status.ever_heard).map(|(node, _)| node)
+}
+
+/// A run that waits must not hold up the revision that may be its correction.
+fn replacing_revision(view: &ClusterView<'_>, declared: &App, run: &RunRecord) -> Option<RevisionNumber> {
+    let owner = view.model.apps.get(&run.app)?;
+    let is_outdated = run.revision < owner.runs.count_since;
+    let has_no_node = view.state.apps.get(&run.id).is_some_and(|status| status.unplaced.is_some());
+    let is_replaced = match run.trigger {
+        RunTrigger::Command => false,
+        _ if has_no_node && (is_outdated || owner.current.spec.constraints != declared.current.spec.constraints) => {
+            true
+        }
+        RunTrigger::Applied => is_outdated,
+        RunTrigger::BeforeRelease => is_outdated || owner.runs.wait.is_none(),
+        RunTrigger::Schedule | RunTrigger::Manual => false,
+    };
+    is_replaced.then_some(owner.current.number)
 }
 
 fn obstacle(view: &ClusterView<'_>, declared: &App, run: &RunRecord) -> Option<String> {

@@ -136,9 +136,11 @@ impl<'a> View<'a> {
         }
         let job = declared.current.spec.job()?;
         let latest = self.declared_run(declared).or(declared.runs.latest_result()).map(|run| self.run_line(run));
-        let next = job.schedule.as_ref().and_then(|schedule| match schedule.times(self.now()) {
-            Ok(times) => times.next.map(|next| format!("the next run is at {}", next.utc())),
-            Err((field, problem)) => Some(format!("it never runs, because `schedule.{field}` {problem}")),
+        let next = job.schedule.as_ref().and_then(|schedule| {
+            match schedule.times(self.now().max(declared.runs.scheduled_until)) {
+                Ok(times) => times.next.map(|next| format!("the next run is at {}", next.utc())),
+                Err((field, problem)) => Some(format!("it never runs, because `schedule.{field}` {problem}")),
+            }
         });
         let text = latest.into_iter().chain(next).reduce(|first, second| format!("{first}; {second}"));
         let code = if self.awaits_run(declared) { "waiting" } else { "job" };
