@@ -12,3 +12,13 @@ fn a_crashing_release_leaves_the_working_revision_serving() {
     let failures: Vec<String> = scenarios.iter().copied().filter_map(run).collect();
     assert!(failures.is_empty(), "{} of {} scenarios failed: {failures:#?}", failures.len(), scenarios.len());
 }
+
+#[test]
+fn jobs_and_migrations_keep_the_invariants_under_faults() {
+    let options = ChaosOptions { workload: chaos::SimulatedWorkload::Jobs, ..ChaosOptions::default() };
+    let report = chaos::run(0..18, &options);
+    assert!(report.holds(), "{report}");
+    for what in ["event: run succeeded", "event: run failed"] {
+        assert!(report.counts.get(what) > Some(&100), "{what}: {report}");
+    }
+}

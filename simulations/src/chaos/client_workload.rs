@@ -34,6 +34,7 @@ pub(crate) enum RequestTarget {
     Server(ServerIndex),
     /// A request of the workload with data, by its number.
     Data(usize),
+    Jobs,
 }
 
 #[derive(Clone, Debug)]
@@ -195,6 +196,7 @@ impl Simulation {
             return;
         }
         match self.clients.random.below(100) {
+            0..80 if self.has_jobs() => self.change_jobs(),
             0..80 => self.change_app(),
             80..90 => self.change_drain(),
             90..92 => self.remove_server(),

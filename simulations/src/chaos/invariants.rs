@@ -14,7 +14,7 @@ use bellows_core::state::replica::{OwnershipStatus, Reachability, Replica, Repli
 use bellows_types::app::{AppSpec, DisconnectPolicy};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub const INVARIANTS: [(u32, &str); 58] = [
+pub const INVARIANTS: [(u32, &str); 62] = [
     (1, "no agent accepts a lower fence after a higher one"),
     (2, "orders take effect only in the session that carries them"),
     (3, "a term has one leader"),
@@ -73,6 +73,10 @@ pub const INVARIANTS: [(u32, &str); 58] = [
     (56, "a standby replica is not frozen while a user's command runs in it"),
     (57, "no request is refused within the longer hold time while replicas are being stopped for its wake"),
     (58, "a node without swap that is short of memory keeps no idle standby replica beside one that serves"),
+    (59, "a run starts its program at most once, and once more for each retry"),
+    (60, "a revision starts only after its migration and the jobs that it depends on have succeeded"),
+    (61, "among the nodes that the leader reaches, neither runs of one job nor recreated revisions overlap"),
+    (62, "a run is recorded as succeeded only if its program has completed"),
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -323,6 +327,7 @@ impl Simulation {
                 self.invariants.record_start(fence, order, *app, resources);
                 self.check_place(number, node, *app);
                 self.check_only_writer(number, node, *digest);
+                self.check_release_rules(number, *app, *digest);
             }
             OrderAction::Park => self.check_victim(number, order),
             OrderAction::Unpark | OrderAction::Standby(_) => {}

@@ -12,7 +12,7 @@
 //! ```
 //!
 //! Reading order: `simulation` (event queue and loop), `controller`, `server`, `runtime` (containers of a server),
-//! `network`, `client_workload`, `fault_injector`, `invariants`. `data` and `traffic` are further workloads.
+//! `network`, `client_workload`, `fault_injector`, `invariants`. `data`, `traffic` and `jobs` are further workloads.
 //! `standby` adds standby replicas to them.
 //!
 //! Commands and snapshots are not serialized: raft carries their index in a list.
@@ -26,6 +26,7 @@ mod event;
 mod event_log;
 mod fault_injector;
 mod invariants;
+mod jobs;
 mod membership;
 mod network;
 mod release;
@@ -98,9 +99,11 @@ pub enum SimulatedWorkload {
     Data,
     /// Apps of many kinds serve requests and jobs, and scale with them.
     Traffic,
+    /// Jobs and migrations run, and releases wait for them.
+    Jobs,
     /// Each seed runs `Scaling`, then `Data`.
     Both,
-    /// Each seed runs all three.
+    /// Each seed runs all four.
     All,
 }
 
@@ -174,7 +177,9 @@ pub fn run_seed(seed: u64, options: &ChaosOptions) -> SeedReport {
     let run = |workload| run_seed(seed, &ChaosOptions { workload, ..options.clone() });
     match options.workload {
         SimulatedWorkload::Both => run(SimulatedWorkload::Scaling).followed_by(run(SimulatedWorkload::Data)),
-        SimulatedWorkload::All => run(SimulatedWorkload::Both).followed_by(run(SimulatedWorkload::Traffic)),
+        SimulatedWorkload::All => run(SimulatedWorkload::Both)
+            .followed_by(run(SimulatedWorkload::Traffic))
+            .followed_by(run(SimulatedWorkload::Jobs)),
         _ => simulation::Simulation::new(seed, options).run(),
     }
 }

@@ -85,6 +85,7 @@ impl ChaosReport {
             injected_bug: options.injected_bug,
             nodes: match options.workload {
                 SimulatedWorkload::Data => SERVERS,
+                SimulatedWorkload::Jobs => super::jobs::JOB_SERVERS,
                 SimulatedWorkload::Traffic => MAX_SERVERS,
                 _ => options.nodes,
             },

@@ -275,7 +275,8 @@ impl Simulation {
         if outcome == LaunchOutcome::Runs {
             process.stage = ProcessStage::Running;
             process.since = self.now;
-            let spec = process.spec;
+            let (app, spec) = (process.app, process.spec);
+            self.start_job(index, attempt, app, spec);
             self.advance_release(index, attempt, ReleaseStep::Running, spec);
             self.start_program(index, attempt, spec);
             let address = address_of(attempt);
@@ -305,6 +306,7 @@ impl Simulation {
         runtime.ended.insert(attempt, exit);
         self.standby.changed_at = self.now;
         self.end_program(attempt, exit);
+        self.end_job(attempt, process.app, process.spec);
         if exit == agent::ExitStatus::Code(1) {
             self.reach_release_step(ReleaseStep::Crashed, process.spec);
         }

@@ -18,6 +18,7 @@ impl Simulation {
             self.stop_work();
         }
         self.schedule_in(500, super::event::SimulationEvent::CheckSettled);
+        self.apply_last_jobs();
         match self.unsettled() {
             None => {
                 let since = *self.invariants.settled_since.get_or_insert(self.now);
@@ -28,6 +29,7 @@ impl Simulation {
             Some((invariant, why)) => {
                 self.invariants.settled_since = None;
                 let extra = if self.has_traffic() { TRAFFIC_SETTLE_SECONDS } else { 0 };
+                let extra = extra + if self.has_jobs() { super::jobs::JOB_SETTLE_SECONDS } else { 0 };
                 let extra = extra + if self.standby.is_drawn { super::standby::QUIET_MS / 1_000 } else { 0 };
                 if self.now > (self.options.fault_seconds + self.options.settle_seconds + extra) * 1_000 {
                     self.invariants.violate(invariant, why);
@@ -69,6 +71,9 @@ impl Simulation {
         else {
             return Some((17, "no controller leads".to_owned()));
         };
+        if self.has_jobs() {
+            return self.unsettled_jobs(leader);
+        }
         if self.has_data() {
             return self.unsettled_data(leader).or_else(|| self.unsettled_server().map(|why| (17, why)));
         }

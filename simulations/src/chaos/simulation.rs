@@ -8,6 +8,7 @@ use super::event::SimulationEvent;
 use super::event_log::EventLog;
 use super::fault_injector::FaultInjector;
 use super::invariants::InvariantChecker;
+use super::jobs::{JOB_SERVERS, JobWorkload};
 use super::network::{AgentStream, SimulatedNetwork};
 use super::release::ReleaseProgress;
 use super::report::{SeedFailure, SeedReport};
@@ -54,6 +55,7 @@ pub(crate) struct Simulation {
     pub(crate) restore: Option<RestoreProgress>,
     pub(crate) data: DataWorkload,
     pub(crate) traffic: TrafficWorkload,
+    pub(crate) jobs: JobWorkload,
     pub(crate) standby: StandbyWorkload,
     /// Every spec that an agent has received.
     pub(crate) specs: BTreeMap<SpecDigest, AppSpec>,
@@ -68,6 +70,7 @@ impl Simulation {
         let drawn = |count| (0..count).map(|number| SimulatedServer::draw_capacity(seed, number)).collect();
         let capacities = match options.workload {
             SimulatedWorkload::Data => drawn(SERVERS),
+            SimulatedWorkload::Jobs => drawn(JOB_SERVERS),
             SimulatedWorkload::Traffic => draw_capacities(seed),
             _ => drawn(options.nodes),
         };
@@ -110,6 +113,7 @@ impl Simulation {
             restore: options.restore.map(RestoreProgress::new),
             data: DataWorkload::new(seed),
             traffic: TrafficWorkload::new(seed),
+            jobs: JobWorkload::new(seed),
             standby,
             specs: BTreeMap::new(),
             raft_group: 0,
@@ -200,6 +204,10 @@ impl Simulation {
 
     pub(crate) fn has_data(&self) -> bool {
         self.options.workload == SimulatedWorkload::Data
+    }
+
+    pub(crate) fn has_jobs(&self) -> bool {
+        self.options.workload == SimulatedWorkload::Jobs
     }
 
     pub(crate) fn has_traffic(&self) -> bool {

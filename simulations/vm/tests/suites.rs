@@ -19,7 +19,7 @@ bellows_testkit::main!();
 /// Integration tests of `bellows-runtime` about cgroups. They run with every change, because users have cgroup v2.
 const SHORT_SUITES: [&str; 4] = ["hierarchy", "limits", "settings", "standby"];
 
-const LONG_SUITES: [&str; 5] = ["firewall", "shortages", "execute", "containers", "escape"];
+const LONG_SUITES: [&str; 6] = ["stacks", "firewall", "shortages", "execute", "containers", "escape"];
 
 const INSIDE: &str = "BELLOWS_IN_VM=1";
 

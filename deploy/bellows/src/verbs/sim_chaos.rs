@@ -46,9 +46,11 @@ enum WorkloadName {
     Data,
     /// Send requests and jobs to apps of many kinds that scale on up to 6 nodes
     Traffic,
+    /// Run jobs and migrations, and releases that wait for them, on 10 nodes
+    Jobs,
     /// Run scaling and data for each seed
     Both,
-    /// Run all three for each seed
+    /// Run all four for each seed
     All,
 }
 
@@ -65,6 +67,7 @@ pub fn run(arguments: ChaosArgs, globals: &Globals) -> Result<(), Failure> {
         WorkloadName::Scaling => SimulatedWorkload::Scaling,
         WorkloadName::Data => SimulatedWorkload::Data,
         WorkloadName::Traffic => SimulatedWorkload::Traffic,
+        WorkloadName::Jobs => SimulatedWorkload::Jobs,
         WorkloadName::Both => SimulatedWorkload::Both,
         WorkloadName::All => SimulatedWorkload::All,
     };

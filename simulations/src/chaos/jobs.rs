@@ -1,0 +1,181 @@
+//! The workload with jobs, migrations, dependencies and recreating releases. Its invariants use what programs have really done.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bellows_core::input::{Request, RunRequest};
+use bellows_core::model::runs::{RunOutcome, RunTrigger};
+use bellows_core::view::settled::Settled;
+use bellows_types::app::{AppKind, BeforeRelease, JobSchedule, JobSpec, Overlap, RunLimits};
+use bellows_types::{AppId, AppSpec, ExitStatus, Millis, SpecDigest};
+
+use super::client_workload::{RequestTarget, spec_of};
+use super::event::{Attempt, ControllerIndex, RuntimeEvent, ServerIndex};
+use super::simulation::Simulation;
+use super::specs::find_spec;
+use crate::random::RandomStream;
+
+pub(crate) const JOB_SERVERS: u32 = 10;
+/// Attempts on servers that were switched off, their retries, and the releases that wait for them.
+pub(crate) const JOB_SETTLE_SECONDS: u64 = 600;
+const NAMES: [&str; 6] = ["once", "dependent", "retrying", "scheduled", "migrating", "recreating"];
+
+pub(crate) struct JobWorkload {
+    random: RandomStream,
+    revision: u32,
+    is_declared: bool,
+    has_last_revisions: bool,
+    /// The programs that each run has started.
+    started: BTreeMap<AppId, BTreeMap<Attempt, ServerIndex>>,
+    /// Those that will return 0 unless they are stopped, and when.
+    succeeding: BTreeMap<Attempt, u64>,
+    succeeded_runs: BTreeSet<AppId>,
+    /// Of jobs and migrations. Each revision has its own.
+    succeeded_images: BTreeSet<String>,
+}
+
+impl JobWorkload {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self {
+            random: RandomStream::new(seed, "jobs"),
+            revision: 0,
+            is_declared: false,
+            has_last_revisions: false,
+            started: BTreeMap::new(),
+            succeeding: BTreeMap::new(),
+            succeeded_runs: BTreeSet::new(),
+            succeeded_images: BTreeSet::new(),
+        }
+    }
+
+    fn next_spec(&mut self, name: &str) -> AppSpec {
+        let base = |replicas| AppSpec {
+            name: name.to_owned(),
+            image: format!("{name}:{}", self.revision),
+            ..spec_of(0, self.revision, replicas)
+        };
+        let job = |limits, schedule| AppSpec {
+            kind: AppKind::Job(JobSpec { limits, schedule }),
+            ports: Vec::new(),
+            ..base(0)
+        };
+        let overlap = if self.random.permille(500) { Overlap::Skip } else { Overlap::Replace };
+        let schedule =
+            JobSchedule { cron: "* * * * *".to_owned(), time_zone: "UTC".to_owned(), overlap, skips_missed: false };
+        let mut spec = match name {
+            "once" => job(RunLimits::default(), None),
+            "retrying" => job(RunLimits { retries: 2, deadline: Some(Millis(20_000)) }, None),
+            "scheduled" => job(RunLimits::default(), Some(schedule)),
+            _ => base(self.random.between(1, 5) as u32),
+        };
+        spec.release.recreates = name == "recreating";
+        spec.release.depends_on.extend((name == "dependent").then(|| "once".to_owned()));
+        if name == "migrating" || (spec.release.recreates && self.random.permille(500)) {
+            spec.release.before = Some(BeforeRelease { args: vec!["migrate".to_owned()], ..BeforeRelease::default() });
+        }
+        spec
+    }
+}
+
+impl Simulation {
+    pub(crate) fn change_jobs(&mut self) {
+        match self.jobs.random.below(30) as usize {
+            _ if self.clients.open.contains_key(&RequestTarget::Jobs) => {}
+            _ if !std::mem::replace(&mut self.jobs.is_declared, true) => self.apply_jobs(&NAMES),
+            0 => self.apply_jobs(&NAMES[..2]),
+            1 => {
+                let run = RunRequest {
+                    tenant: "default".to_owned(),
+                    name: "dependent".to_owned(),
+                    args: vec!["report".to_owned()],
+                    ..RunRequest::default()
+                };
+                self.request(RequestTarget::Jobs, Request::StartRun(Box::new(run)));
+            }
+            index if index < NAMES.len() => self.apply_jobs(&[NAMES[index]]),
+            _ => {}
+        }
+    }
+
+    fn apply_jobs(&mut self, names: &[&str]) {
+        self.jobs.revision += 1;
+        let request = Request::apply(names.iter().map(|name| self.jobs.next_spec(name)));
+        self.request(RequestTarget::Jobs, request);
+    }
+
+    /// Applies revisions whose programs succeed, once the cluster has recovered from the faults.
+    pub(crate) fn apply_last_jobs(&mut self) {
+        let has_recovered = self.clients.open.is_empty() && self.now > (self.options.fault_seconds + 60) * 1_000;
+        if self.has_jobs() && has_recovered && !std::mem::replace(&mut self.jobs.has_last_revisions, true) {
+            self.apply_jobs(&NAMES);
+        }
+    }
+
+    pub(crate) fn start_job(&mut self, server: ServerIndex, attempt: Attempt, run: AppId, digest: SpecDigest) {
+        let Some(spec) = self.specs.get(&digest) else { return };
+        let Some(options) = spec.run_options() else { return };
+        let started = self.jobs.started.entry(run).or_default();
+        // No later leader can learn what a removed server has started.
+        started.retain(|(earlier, _), server| earlier.fence == attempt.0.fence || !self.servers[*server].removed);
+        started.insert(attempt, server);
+        let is_within = started.len() <= 1 + options.limits.retries as usize;
+        self.invariants.require(is_within, 59, || format!("run {run} of {} has started {started:?}", spec.name));
+        let is_slow =
+            self.faults_active() && self.jobs.random.permille(if spec.name == "scheduled" { 500 } else { 50 });
+        let length = self.jobs.random.between(1, if is_slow { 90_000 } else { 5_000 });
+        let fails = self.faults_active() && self.jobs.random.permille(300);
+        self.jobs.succeeding.extend((!fails).then_some((attempt, self.now + length)));
+        self.schedule_runtime_event(
+            server,
+            length,
+            RuntimeEvent::Exits { attempt, exit: ExitStatus::Code(fails.into()) },
+        );
+    }
+
+    pub(crate) fn end_job(&mut self, attempt: Attempt, run: AppId, digest: SpecDigest) {
+        if self.jobs.succeeding.remove(&attempt) == Some(self.now) {
+            self.jobs.succeeded_runs.insert(run);
+            self.jobs.succeeded_images.insert(self.specs[&digest].image.clone());
+        }
+    }
+
+    /// Checks a start order.
+    pub(crate) fn check_release_rules(&mut self, leader: ControllerIndex, app: AppId, digest: SpecDigest) {
+        let Some(view) = self.controllers[leader].core.view().cluster().filter(|_| self.has_jobs()) else { return };
+        let Some(spec) = find_spec(view.model, app, digest) else { return };
+        let migration = spec.release.before.as_ref().map(|_| spec.image.clone());
+        for awaited in spec.release.depends_on.iter().map(|job| spec.image.replace(&spec.name, job)).chain(migration) {
+            let has_succeeded = self.jobs.succeeded_images.contains(&awaited);
+            self.invariants
+                .require(has_succeeded, 60, || format!("{} starts before {awaited} has succeeded", spec.image));
+        }
+        let is_exclusive = view.model.active_run(app).is_some_and(|run| run.trigger != RunTrigger::Command);
+        let reached = self.servers.iter().filter(|server| server.node.is_some_and(|node| view.is_connected(node)));
+        for (attempt, process) in reached.flat_map(|server| &server.runtime.processes) {
+            let other = &self.specs[&process.spec];
+            // An attempt that was given up may still be stopping on a node that has returned.
+            let is_awaited = view.model.active_run(process.app).is_some_and(|run| run.awaits(attempt.0));
+            let is_mixed = spec.name == "recreating" && other.image != spec.image && other.run_options().is_none();
+            let conflicts = other.name == spec.name && (is_mixed || (is_exclusive && is_awaited));
+            self.invariants
+                .require(!conflicts, 61, || format!("{} starts beside {} of {}", spec.image, attempt.0, other.image));
+        }
+    }
+
+    pub(crate) fn unsettled_jobs(&self, leader: ControllerIndex) -> Option<(u32, String)> {
+        let view = self.controllers[leader].core.view();
+        let mut wanted = 0;
+        for app in self.controllers[leader].core.model().declared_apps() {
+            let mut succeeded = app.runs.ended.iter().filter(|run| run.outcome() == Some(RunOutcome::Succeeded));
+            if let Some(run) = succeeded.find(|run| !self.jobs.succeeded_runs.contains(&run.id)) {
+                return Some((62, format!("{run:?}")));
+            }
+            let settled = view.settled(app.id, app.generation);
+            if settled != Settled::Yes || !app.runs.active.is_empty() || !self.jobs.has_last_revisions {
+                return Some((17, format!("{}: {settled:?}, with runs {:?}", app.current.spec.name, app.runs.active)));
+            }
+            wanted += app.wanted as usize;
+        }
+        let running: usize = self.servers.iter().map(|server| server.runtime.processes.len()).sum();
+        (running != wanted).then(|| (17, format!("{running} processes run, and {wanted} are wanted")))
+    }
+}
