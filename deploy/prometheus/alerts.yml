@@ -52,6 +52,13 @@ groups:
         annotations:
           summary: Replicas of {{ $labels.tenant }}/{{ $labels.app }} keep crashing
           description: "`bellows logs APP --previous` shows the last attempt, `bellows explain APP` the exit code. After a release, use `bellows rollback APP`."
+      - alert: BellowsFailedRun
+        expr: max without (instance) (max_over_time(bellows_app_trouble{kind="failed_run"}[90s]))
+        for: 3m
+        labels: {severity: ticket}
+        annotations:
+          summary: A job or migration for {{ $labels.tenant }}/{{ $labels.app }} has failed
+          description: "`bellows job ls APP` shows the cause, `bellows job logs RUN` the output. `bellows run APP` repeats a job, `bellows restart APP` a migration."
       - alert: BellowsFailingChecks
         expr: max without (instance) (max_over_time(bellows_app_trouble{kind="failing_checks"}[90s]))
         for: 3m

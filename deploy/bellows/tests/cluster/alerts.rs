@@ -37,6 +37,8 @@ fn alerts_fire_and_the_grafana_board_has_data() {
     write_certificate(folder.path(), 5);
     load_busybox(&cluster.cli);
     declare_apps_in_trouble(&cluster.cli);
+    cluster.cli.apply(&super::app("import", "['false']", "kind: job"), &[]);
+    prometheus.wait_for_alert("FailedRun", "app='import'");
     prometheus.wait_for_alert("CrashLoop", "app='broken'");
     prometheus.wait_for_alert("FailingChecks", "app='deaf'");
     prometheus.wait_for_alert("NoCapacity", "app='huge'");
