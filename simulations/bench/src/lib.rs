@@ -57,6 +57,7 @@ enum Benchmark {
     Adopt(adopt::Arguments),
     Traffic(traffic::Arguments),
     Images(images::Arguments),
+    Layers(images::layers::LayersBenchArgs),
     FlashCrowd(flash_crowd::Arguments),
     #[command(hide = true)]
     HyperProxy {
@@ -114,6 +115,7 @@ pub fn run(arguments: Arguments, globals: &Globals) -> Result<(), Failure> {
         Benchmark::Scale(arguments) => scale::run(arguments, globals),
         Benchmark::FlashCrowd(arguments) => print_async(flash_crowd::run(arguments, globals), globals),
         Benchmark::Images(arguments) => print_async(images::run(arguments, globals), globals),
+        Benchmark::Layers(arguments) => print_async(images::layers::run(arguments, globals), globals),
         Benchmark::Traffic(arguments) => print_async(traffic::run(arguments, globals), globals),
     }
 }

@@ -145,3 +145,11 @@ fn a_third_node_is_filled_under_requests() {
     let rows = rows(&["elastic", "--only", "even,large,faults", "--nodes", "12", "--seeds", "1"]);
     assert!(rows.len() == 13 && rows.iter().all(|row| row["met"] != false), "{rows:#?}");
 }
+
+#[test(slow)]
+fn a_changed_top_layer_is_measured_beside_the_first_image() {
+    machine(&["umoci", "dpkg-query"]);
+    let rows = rows(&["layers", "--size", "20M", "--runs", "1"]);
+    assert!(rows[2]["met"].is_boolean(), "{rows:?}");
+    assert!(rows[3]["ratio"].as_f64().is_some_and(|disk| disk < 1.5), "{rows:?}");
+}

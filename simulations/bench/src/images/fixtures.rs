@@ -33,16 +33,26 @@ pub fn execute(command: &mut Command) -> Result<(), Failure> {
 
 /// Creates an OCI layout whose image has the tag `1` and one gzip layer.
 pub fn create_layout(layout: &Path, fill: impl FnOnce(&mut LayerBuilder) -> io::Result<()>) -> Result<(), Failure> {
-    let archive = layout.with_extension("tar");
-    let mut layer = tar::Builder::new(BufWriter::new(File::create(&archive)?));
-    for file in executable_with_libraries(Path::new(SLEEP)).map_err(|error| Failure::from_error(&error))? {
-        append(&mut layer, &file.path)?;
-    }
-    fill(&mut layer)?;
-    layer.into_inner()?.into_inner().map_err(io::Error::from)?;
+    let sleep = executable_with_libraries(Path::new(SLEEP)).map_err(|error| Failure::from_error(&error))?;
     execute(Command::new("umoci").args(["init", "--layout"]).arg(layout))?;
     execute(Command::new("umoci").args(["new", "--image", &tagged(layout)]))?;
-    execute(Command::new("umoci").args(["raw", "add-layer", "--image", &tagged(layout)]).arg(&archive))?;
+    add_layer(layout, "1", |layer| {
+        sleep.iter().try_for_each(|file| append(layer, &file.path))?;
+        fill(layer)
+    })
+}
+
+/// Stores the image with the tag `1` and one more layer under `tag`.
+pub fn add_layer(
+    layout: &Path,
+    tag: &str,
+    fill: impl FnOnce(&mut LayerBuilder) -> io::Result<()>,
+) -> Result<(), Failure> {
+    let archive = layout.with_extension("tar");
+    let mut layer = tar::Builder::new(BufWriter::new(File::create(&archive)?));
+    fill(&mut layer)?;
+    layer.into_inner()?.into_inner().map_err(io::Error::from)?;
+    execute(Command::new("umoci").args(["raw", "add-layer", "--tag", tag, "--image", &tagged(layout)]).arg(&archive))?;
     Ok(fs::remove_file(archive)?)
 }
 

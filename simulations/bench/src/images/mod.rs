@@ -1,6 +1,7 @@
 //! Measures unpacking beside umoci, the first start from a registry beside podman, and an agent's memory during a large pull.
 
 mod fixtures;
+pub mod layers;
 
 use std::path::Path;
 use std::process::Command;
