@@ -11,6 +11,7 @@ use bellows_image::Digest;
 use bellows_proto::types::RegistryEndpoint;
 use bellows_registry::{ImageReference, RegistryError};
 use bellows_types::app::mounts::is_within;
+use bellows_types::image_name::NOT_BUILT;
 use bellows_types::{AppSpec, Bytes, is_same_image};
 use tokio::time::timeout;
 use tonic::Status;
@@ -94,7 +95,8 @@ impl ImageService {
         by: Option<&str>,
     ) -> Result<ResolvedImage, Status> {
         let (digest, notice) = match known {
-            KnownImage::Loaded(digest) => (digest.clone(), pull.then(|| was_loaded(name))),
+            KnownImage::Loaded(digest) => (digest.clone(), (pull && name != digest).then(|| was_loaded(name))),
+            KnownImage::Unknown if name == NOT_BUILT && by.is_none() => (name.to_owned(), None),
             KnownImage::Unknown if name.starts_with("sha256:") => {
                 let name = name.to_owned();
                 return Err(self.driver.read(move |core| unknown_image(core.model(), &name)).await?);

@@ -1,5 +1,8 @@
 //! Names of images.
 
+/// Replaces the digest of an image that the client has still to build. Only a dry run accepts it.
+pub const NOT_BUILT: &str = "(not built yet)";
+
 /// Returns whether two names mean the same image, as in Docker and Podman: `docker.io/library/nginx:latest` and `nginx` do.
 pub fn is_same_image(one: &str, other: &str) -> bool {
     short_name(one) == short_name(other)
