@@ -168,6 +168,7 @@ enum NodeCommand {
 #[derive(Subcommand, Debug)]
 enum ImageCommand {
     Pull(verbs::image_pull::ImagePullArgs),
+    Build(verbs::image_build::ImageBuildArgs),
     Load(verbs::image_load::ImageLoadArgs),
     Ls(verbs::image_ls::ImageLsArgs),
     Inspect(verbs::image_inspect::ImageInspectArgs),
@@ -317,6 +318,7 @@ fn warn_if_unoptimised() {
 
 async fn run_image_command(command: ImageCommand, globals: &Globals) -> Result<(), Failure> {
     match command {
+        ImageCommand::Build(arguments) => verbs::image_build::run(arguments, globals).await,
         ImageCommand::Load(arguments) => verbs::image_load::run(arguments, globals).await,
         ImageCommand::Ls(arguments) => verbs::image_ls::run(arguments, globals).await,
         ImageCommand::Rm(arguments) => verbs::image_rm::run(arguments, globals).await,

@@ -6,6 +6,7 @@
 //! Hidden commands and the OCI runtime are dispatched first: they fork or enter namespaces, which needs a process without threads.
 
 mod appfile;
+mod builds;
 mod capabilities;
 mod cli;
 mod demo;

@@ -4,16 +4,15 @@ mod text;
 
 use std::path::{Path, PathBuf};
 
-use bellows_appfile::parse;
-use bellows_proto::types::AppSpec;
+use bellows_appfile::{DeclaredApp, parse_declared};
 
 use crate::failure::{Failure, Problem};
 
 /// Reads all apps of a file; `-` is standard input. Apps without a tenant get `tenant`.
-pub fn load(path: &Path, tenant: &str) -> Result<Vec<AppSpec>, Failure> {
+pub fn load(path: &Path, tenant: &str) -> Result<Vec<DeclaredApp>, Failure> {
     let name = if path == Path::new("-") { "stdin".to_owned() } else { path.display().to_string() };
     let text = text::read(path, &name)?;
-    parse(&name, &text, tenant).map_err(|problems| invalid_file(&name, problems))
+    parse_declared(&name, &text, tenant).map_err(|problems| invalid_file(&name, problems))
 }
 
 /// Replaces each folder by its YAML files, in the order of their names. Subfolders are left out, so that they can hold what `files` names.

@@ -19,7 +19,7 @@ const ADVICE: [(&[&str], &str); 16] = [
     (&["push", "load", "import"], "`docker save IMAGE | bellows image load -` loads an image into the cluster"),
     (&["jobs", "runs"], "`bellows job ls` lists the runs of jobs and commands, `bellows apps` lists apps"),
     (&["images"], "`bellows image ls` lists images"),
-    (&["build"], "build the image with `docker build`, then load it: `docker save IMAGE | bellows image load -`"),
+    (&["build"], "use `bellows image build -t NAME .`, or `bellows apply --build` for apps that have `build`"),
     (&["shell", "ssh", "attach", "enter"], "`bellows exec -it APP -- sh` opens a shell in a replica"),
     (&["join", "client"], "`bellows agent` adds a server to a cluster; `bellows token` shows the command line"),
     (&["init", "server", "master"], "`bellows controller` creates a cluster, `bellows dev` one on this machine"),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Instant;
 
+use bellows_appfile::DeclaredApp;
 use bellows_proto::operator::{AppChanged, AppToApply, ApplyAppsRequest, ApplyRequest, ListNodesRequest};
 use bellows_proto::operator::{ApplyAppsResponse, ListPoolsRequest, Node, PrunedApp};
 use bellows_proto::types::{AppSpec, app_spec};
@@ -12,6 +13,7 @@ use clap::Args;
 use tonic::{Code, Response};
 
 use crate::appfile;
+use crate::builds::apps::{AppBuildOptions, BuildFlags, provide_images};
 use crate::capabilities::LeaderCapabilities;
 use crate::connection::{self, Connection};
 use crate::failure::Failure;
@@ -33,6 +35,7 @@ Examples:
   bellows apply -f web.yaml --dry-run        validate, and show the change
   bellows apply -f web.yaml --pull           release what the image's tag means now
   bellows apply -f shop/ --prune             all files of a folder, and remove what has left the project
+  bellows apply -f web.yaml --build          build the images of apps that have `build` first
   cat web.yaml | bellows apply -f -
   bellows apply -f web.yaml --expect 7       only if the app is still at generation 7; 0: only if it does not exist
 
@@ -60,6 +63,9 @@ pub struct ApplyArgs {
     #[arg(long)]
     pull: bool,
 
+    #[command(flatten)]
+    builds: BuildFlags,
+
     /// Also remove the apps of the same project that the files do not declare. Volumes and secrets stay
     #[arg(long)]
     prune: bool,
@@ -69,10 +75,17 @@ pub struct ApplyArgs {
     expect: Option<u64>,
 }
 
+impl ApplyArgs {
+    fn build_options(&self) -> AppBuildOptions {
+        AppBuildOptions { flags: self.builds, dry_run: self.dry_run, pull: self.pull }
+    }
+}
+
 pub async fn run(arguments: ApplyArgs, globals: &Globals) -> Result<(), Failure> {
-    let specs = read(&arguments, globals)?;
+    let apps = read(&arguments, globals)?;
     let mut connection = Connection::open(globals)?;
     arguments.waiting.limit(&mut connection);
+    let specs = provide_images(apps, arguments.build_options(), &mut connection, globals).await?;
     let changes = apply(&mut connection, &specs, &arguments, globals).await?;
     for (index, change) in changes.iter().enumerate().filter(|_| !globals.json()) {
         output::line(&specs.get(index).map_or_else(|| removal_text(change), |spec| text(change, spec)))?;
@@ -105,11 +118,14 @@ pub async fn diff(DiffArgs { files, exit_code, prune }: DiffArgs, globals: &Glob
         waiting: waiting::WaitFlags { wait: false, timeout: 0 },
         dry_run: true,
         pull: false,
+        builds: BuildFlags::default(),
         prune,
         expect: None,
     };
-    let specs = read(&arguments, globals)?;
-    let changes = apply(&mut Connection::open(globals)?, &specs, &arguments, globals).await?;
+    let apps = read(&arguments, globals)?;
+    let mut connection = Connection::open(globals)?;
+    let specs = provide_images(apps, arguments.build_options(), &mut connection, globals).await?;
+    let changes = apply(&mut connection, &specs, &arguments, globals).await?;
     let text: String = changes.iter().filter_map(|change| change.diff.as_deref()).collect();
     if globals.json() {
         output::json(&changes)?
@@ -139,11 +155,12 @@ async fn check_nodes(connection: &mut Connection, specs: &[AppSpec]) -> Result<(
     }
 }
 
-fn read(arguments: &ApplyArgs, globals: &Globals) -> Result<Vec<AppSpec>, Failure> {
-    let (mut specs, mut files) = (Vec::new(), BTreeMap::new());
+fn read(arguments: &ApplyArgs, globals: &Globals) -> Result<Vec<DeclaredApp>, Failure> {
+    let (mut apps, mut files) = (Vec::new(), BTreeMap::new());
     let paths = appfile::expand_folders(&arguments.files)?;
     for file in &paths {
-        for spec in appfile::load(file, &globals.tenant)? {
+        for app in appfile::load(file, &globals.tenant)? {
+            let spec = &app.spec;
             if let Some(first) = files.insert((spec.tenant.clone(), spec.name.clone()), file) {
                 let (name, first, second) = (&spec.name, first.display(), file.display());
                 return Err(Failure::usage(format!(
@@ -151,14 +168,14 @@ fn read(arguments: &ApplyArgs, globals: &Globals) -> Result<Vec<AppSpec>, Failur
                 ))
                 .hint("remove one of the declarations"));
             }
-            specs.push(spec);
+            apps.push(app);
         }
     }
-    if arguments.expect.is_some() && specs.len() != 1 {
-        return Err(Failure::usage(format!("--expect works with one app, but the files have {}", specs.len()))
+    if arguments.expect.is_some() && apps.len() != 1 {
+        return Err(Failure::usage(format!("--expect works with one app, but the files have {}", apps.len()))
             .hint("put the app into a file of its own"));
     }
-    Ok(specs)
+    Ok(apps)
 }
 
 async fn apply(

@@ -70,20 +70,32 @@ pub async fn run(arguments: ImageLoadArgs, globals: &Globals) -> Result<(), Fail
     for image in &checked.images {
         let blobs = missing_blobs(&mut connection, &checked.store, &image.digest).await?;
         checked.provide(&blobs).map_err(|error| not_loaded(&arguments.path, &error))?;
-        let bytes = send(&mut connection, &checked.store, &blobs, globals).await?;
-        for name in &image.names {
-            let request = RegisterImageRequest { name: name.clone(), digest: image.digest.to_string() };
-            connection.call(async |client| client.register_image(request.clone()).await).await?;
-        }
-        uploads.push(Upload { image, blobs: blobs.len(), bytes });
+        uploads.push(upload(&mut connection, &checked.store, image.clone(), &blobs, globals).await?);
     }
     print(&uploads, arguments.all, globals)
 }
 
-struct Upload<'a> {
-    image: &'a LoadedImage,
+/// An image that the cluster has now, and how much of it was sent.
+pub struct Upload {
+    pub image: LoadedImage,
     blobs: usize,
     bytes: u64,
+}
+
+/// Sends the blobs, then registers the image's names.
+pub async fn upload(
+    connection: &mut Connection,
+    store: &Store,
+    image: LoadedImage,
+    blobs: &[Blob],
+    globals: &Globals,
+) -> Result<Upload, Failure> {
+    let bytes = send(connection, store, blobs, globals).await?;
+    for name in &image.names {
+        let request = RegisterImageRequest { name: name.clone(), digest: image.digest.to_string() };
+        connection.call(async |client| client.register_image(request.clone()).await).await?;
+    }
+    Ok(Upload { image, blobs: blobs.len(), bytes })
 }
 
 /// Loads the selected images into a temporary store, which verifies them.
@@ -98,10 +110,14 @@ fn unpack(folder: &Path, path: &Path, arguments: &ImageLoadArgs) -> Result<Image
 }
 
 /// Returns the folder that remembers which layers this user has checked.
-fn layer_cache() -> Option<PathBuf> {
+pub fn layer_cache() -> Option<PathBuf> {
+    cache_folder("layers")
+}
+
+pub fn cache_folder(name: &str) -> Option<PathBuf> {
     let folder = |variable: &str| std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
     let caches = folder("XDG_CACHE_HOME").or_else(|| folder("HOME").map(|home| home.join(".cache")))?;
-    Some(caches.join("bellows/layers"))
+    Some(caches.join("bellows").join(name))
 }
 
 /// Archives are read several times, so standard input is saved to a file.
@@ -134,7 +150,7 @@ fn missing_path(path: &Path) -> Failure {
 }
 
 /// Errors other than those of the disk are the image's own.
-fn not_loaded(path: &Path, error: &ImageError) -> Failure {
+pub fn not_loaded(path: &Path, error: &ImageError) -> Failure {
     let message = format!("{} was not loaded: {}", path.display(), error_chain(error));
     match error {
         ImageError::Io { source, .. } if source.kind() == std::io::ErrorKind::StorageFull => {
@@ -149,7 +165,7 @@ fn not_loaded(path: &Path, error: &ImageError) -> Failure {
     .hint("nothing was sent to the cluster")
 }
 
-fn no_temporary_folder(error: &std::io::Error) -> Failure {
+pub fn no_temporary_folder(error: &std::io::Error) -> Failure {
     Failure::failed(format!("cannot create a temporary folder in {}: {error}", std::env::temp_dir().display()))
         .hint("set $TMPDIR to a folder with enough free space for the image")
 }
@@ -163,7 +179,11 @@ fn check_name(image: &LoadedImage) -> Result<(), Failure> {
     }
 }
 
-async fn missing_blobs(connection: &mut Connection, store: &Store, manifest: &Digest) -> Result<Vec<Blob>, Failure> {
+pub async fn missing_blobs(
+    connection: &mut Connection,
+    store: &Store,
+    manifest: &Digest,
+) -> Result<Vec<Blob>, Failure> {
     let mut blobs = store.manifest_blobs(manifest).map_err(|error| Failure::from_error(&error))?;
     let request = MissingBlobsRequest { digests: blobs.iter().map(|blob| blob.digest.to_string()).collect() };
     let response = connection.call(async |client| client.missing_blobs(request.clone()).await).await?;
@@ -228,7 +248,7 @@ fn read(
     }
 }
 
-fn print(uploads: &[Upload<'_>], all: bool, globals: &Globals) -> Result<(), Failure> {
+pub fn print(uploads: &[Upload], all: bool, globals: &Globals) -> Result<(), Failure> {
     if globals.json() {
         let mut documents: Vec<_> = uploads.iter().map(as_json).collect();
         let single = if all { None } else { documents.pop() };
@@ -240,7 +260,7 @@ fn print(uploads: &[Upload<'_>], all: bool, globals: &Globals) -> Result<(), Fai
     uploads.iter().try_for_each(|upload| output::line(&text(upload)))
 }
 
-fn as_json(Upload { image, blobs, bytes }: &Upload<'_>) -> serde_json::Value {
+fn as_json(Upload { image, blobs, bytes }: &Upload) -> serde_json::Value {
     json!({
         "image": image.names.first(),
         "names": image.names,
@@ -253,7 +273,7 @@ fn as_json(Upload { image, blobs, bytes }: &Upload<'_>) -> serde_json::Value {
     })
 }
 
-fn text(Upload { image, blobs, bytes }: &Upload<'_>) -> String {
+pub fn text(Upload { image, blobs, bytes }: &Upload) -> String {
     let sent = match blobs {
         0 => "the cluster had all of it".to_owned(),
         count => format!("sent {count} blobs, {}", units::show_bytes(*bytes)),

@@ -13,6 +13,7 @@ pub mod events;
 pub mod exec;
 pub mod explain;
 pub mod freeze;
+pub mod image_build;
 pub mod image_inspect;
 pub mod image_load;
 pub mod image_ls;

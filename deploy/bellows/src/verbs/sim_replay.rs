@@ -178,7 +178,7 @@ pub fn run(arguments: &ReplayArgs, globals: &Globals) -> Result<(), Failure> {
 }
 
 fn replayed_app(arguments: &ReplayArgs, globals: &Globals) -> Result<ReplayedApp, Failure> {
-    let mut specs = appfile::load(&arguments.file, &globals.tenant)?;
+    let mut specs: Vec<_> = appfile::load(&arguments.file, &globals.tenant)?.into_iter().map(|app| app.spec).collect();
     let file = trace::display_name(&arguments.file);
     let names = specs.iter().map(|spec| spec.name.as_str()).collect::<Vec<_>>().join(", ");
     let choices = format!("pass --app with one of these: {names}");

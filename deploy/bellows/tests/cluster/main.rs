@@ -8,6 +8,7 @@ mod support;
 
 mod alerts;
 mod bench;
+mod builds;
 mod cp;
 mod dashboard;
 mod data;

@@ -1,0 +1,180 @@
+//! The command lines of buildah, podman and Docker.
+
+use std::env;
+use std::ffi::OsString;
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use clap::{Args, ValueEnum};
+use nix::sys::resource::{Resource, getrlimit};
+use nix::unistd::{AccessFlags, access, geteuid};
+
+use super::inputs::{self, BuildFiles, flag};
+use super::registries::RegistriesConfig;
+use super::{NamedBuild, file_error};
+use crate::failure::Failure;
+use crate::verbs::oci;
+
+/// The builders' default.
+const MAX_OPEN_FILES: u64 = 1 << 20;
+/// Builders lower their own limit to `kernel.pid_max`. This is its lowest default.
+const MAX_PROCESSES: u64 = 32_768;
+
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub struct BuilderFlag {
+    /// Program that builds images [default: the first that is installed]
+    #[arg(long, env = "BELLOWS_BUILDER", value_name = "PROGRAM")]
+    builder: Option<BuilderKind>,
+}
+
+/// In the order of preference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum BuilderKind {
+    Buildah,
+    Podman,
+    Docker,
+}
+
+impl BuilderKind {
+    fn program(self) -> &'static str {
+        match self {
+            Self::Buildah => "buildah",
+            Self::Podman => "podman",
+            Self::Docker => "docker",
+        }
+    }
+
+    fn is_installed(self) -> bool {
+        let folders = env::var_os("PATH").unwrap_or_default();
+        let mut paths = env::split_paths(&folders).map(|folder| folder.join(self.program()));
+        paths.any(|path| path.is_file() && access(&path, AccessFlags::X_OK).is_ok())
+    }
+}
+
+pub struct Builder {
+    kind: BuilderKind,
+    /// `None` for Docker.
+    registries: Option<RegistriesConfig>,
+    /// This executable as the OCI runtime for `RUN`. `None` leaves the choice to the builder.
+    runtime: Option<PathBuf>,
+}
+
+impl Builder {
+    /// Chooses the program, and writes its settings into `folder`.
+    pub fn find(choice: BuilderFlag, folder: &Path) -> Result<Self, Failure> {
+        let candidates = choice.builder.as_ref().map_or(BuilderKind::value_variants(), std::slice::from_ref);
+        let kind = *candidates.iter().find(|kind| kind.is_installed()).ok_or_else(|| not_installed(choice.builder))?;
+        if kind == BuilderKind::Docker {
+            return Ok(Self { kind, registries: None, runtime: None });
+        }
+        let runtime = can_use_own_runtime().then(|| folder.join(oci::NAME));
+        if let Some(link) = &runtime {
+            env::current_exe().and_then(|own| symlink(own, link)).map_err(file_error("create", link))?;
+        }
+        Ok(Self { kind, registries: Some(RegistriesConfig::write(folder)?), runtime })
+    }
+
+    pub fn name(&self) -> &'static str {
+        self.kind.program()
+    }
+
+    /// Checks the inputs. A Dockerfile that has to be written goes to `dockerfile`. The command writes the image's id to `id_file`.
+    pub fn build_command(&self, named: &NamedBuild, dockerfile: &Path, id_file: &Path) -> Result<Command, Failure> {
+        let files = BuildFiles::find(&named.build, dockerfile)?;
+        let mut command = Command::new(self.name());
+        command.arg("build");
+        if self.kind == BuilderKind::Docker {
+            // Attestations contain the time of the build, so each build would have another digest.
+            command.env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1");
+            command.args(named.build.pull.then_some("--pull"));
+            command.args(files.dockerfile.as_ref().map(|path| flag("file", path)));
+        } else {
+            // The OCI format has neither HEALTHCHECK nor SHELL.
+            command.args(["--format=docker", "--layers", "--force-rm"]);
+            command.arg(if named.build.pull { "--pull=always" } else { "--pull=missing" });
+            command.args(files.plain_dockerfile(dockerfile)?.map(|path| flag("file", path)));
+            command.args(files.ignore_file().map(|path| flag("ignorefile", path)));
+            self.add_settings(&mut command)?;
+        }
+        command.arg(flag("iidfile", id_file));
+        // With a name in the builder's own storage, later builds can use the image in `FROM`.
+        command.args(named.names.iter().map(|name| flag("tag", local_name(name))));
+        command.args(inputs::common_flags(&named.build)?).args(&named.flags).arg("--").arg(files.context);
+        Ok(command)
+    }
+
+    fn add_settings(&self, command: &mut Command) -> Result<(), Failure> {
+        if let Some(registries) = &self.registries {
+            command.env(RegistriesConfig::VARIABLE, &registries.file);
+            if self.kind == BuilderKind::Buildah {
+                command.arg(flag("registries-conf-dir", &registries.drop_ins));
+            }
+        }
+        if let Some(runtime) = &self.runtime {
+            command.arg(flag("runtime", runtime)).arg("--cgroup-manager=cgroupfs");
+            command.arg(ulimit("nofile", Resource::RLIMIT_NOFILE, MAX_OPEN_FILES)?);
+            command.arg(ulimit("nproc", Resource::RLIMIT_NPROC, MAX_PROCESSES)?);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the export is an OCI layout in a folder. Otherwise it is an archive.
+    pub fn exports_layout(&self) -> bool {
+        self.kind != BuilderKind::Docker
+    }
+
+    pub fn export_command(&self, id: &str, path: &Path) -> Command {
+        let mut command = Command::new(self.name());
+        if self.exports_layout() {
+            let mut destination = OsString::from("oci:");
+            destination.push(path);
+            command.args([
+                "push",
+                "--quiet",
+                "--format=v2s2",
+                "--compression-format=gzip",
+                "--remove-signatures",
+                "--",
+            ]);
+            command.arg(id.trim_start_matches("sha256:")).arg(destination);
+        } else {
+            command.arg("save").arg(flag("output", path)).args(["--", id]);
+        }
+        command
+    }
+}
+
+fn not_installed(chosen: Option<BuilderKind>) -> Failure {
+    let message = match chosen {
+        Some(kind) => format!("{} is not installed", kind.program()),
+        None => "building an image needs buildah, podman or Docker, and none is installed".to_owned(),
+    };
+    let package = match chosen.unwrap_or(BuilderKind::Buildah) {
+        BuilderKind::Docker => "docker.io",
+        kind => kind.program(),
+    };
+    Failure::failed(message).hint(format!("install it, for example with `apt install {package}`"))
+}
+
+/// The builders' default, crun, fails on hosts with both versions of cgroups. `bellows oci` needs root, and supports no security modules.
+fn can_use_own_runtime() -> bool {
+    let user_has_chosen = ["BUILDAH_RUNTIME", "BUILDAH_ISOLATION"].iter().any(|name| env::var_os(name).is_some());
+    let has_apparmor = fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|state| state.starts_with(b"Y"));
+    let has_selinux = Path::new("/sys/fs/selinux/enforce").exists();
+    geteuid().is_root() && !user_has_chosen && !has_apparmor && !has_selinux
+}
+
+/// Passes this process's hard limit on. The builders' default is higher than root may set without `CAP_SYS_RESOURCE`.
+fn ulimit(name: &str, resource: Resource, max: u64) -> Result<String, Failure> {
+    let (_, hard) =
+        getrlimit(resource).map_err(|error| Failure::failed(format!("cannot read the limit {name}: {error}")))?;
+    let limit = hard.min(max);
+    Ok(format!("--ulimit={name}={limit}:{limit}"))
+}
+
+/// Builders refuse the `_` at the start of an app's default image name.
+fn local_name(name: &str) -> String {
+    name.strip_prefix('_').map_or_else(|| name.to_owned(), |rest| format!("localhost/bellows-{rest}"))
+}

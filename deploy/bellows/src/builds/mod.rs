@@ -1,0 +1,161 @@
+//! Builds images with buildah, podman or Docker, and adds them to the cluster.
+//!
+//! | module | content |
+//! | --- | --- |
+//! | `apps` | which builds `bellows apply` needs |
+//! | `inputs` | the files and arguments of one build |
+//! | `builder` | the command lines of the three programs |
+//! | `registries` | makes buildah and podman find base images as Docker does |
+//! | `exported_layers` | leaves unchanged layers out of an export |
+//! | `process` | runs a builder, and stops it after a signal |
+
+pub mod apps;
+mod builder;
+mod exported_layers;
+mod inputs;
+mod process;
+mod registries;
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use bellows_appfile::ImageBuild;
+use bellows_image::{Error as ImageError, ImageSelector, Store};
+use bellows_proto::operator::{Image, ListImagesRequest};
+use tempfile::TempDir;
+
+use crate::connection::{Connection, UPLOAD_TIMEOUT};
+use crate::failure::Failure;
+use crate::globals::Globals;
+use crate::verbs::image_load::{self, Upload};
+use builder::Builder;
+pub use builder::BuilderFlag;
+use exported_layers::ExportedLayers;
+use process::BuilderRunner;
+
+/// A build, and the names that its image gets in the cluster.
+#[derive(Debug)]
+pub struct NamedBuild {
+    pub build: ImageBuild,
+    pub names: Vec<String>,
+    /// Further flags that all three builders accept, each as one word.
+    pub flags: Vec<String>,
+}
+
+pub async fn cluster_images(connection: &mut Connection) -> Result<Vec<Image>, Failure> {
+    Ok(connection.call(async |client| client.list_images(ListImagesRequest {}).await).await?.images)
+}
+
+/// Returns one upload for each build.
+///
+/// All inputs are checked first, because builds take long. Images are sent last, so that a failed build changes no name in the cluster.
+pub async fn build_and_load(
+    builds: &[NamedBuild],
+    choice: BuilderFlag,
+    connection: &Connection,
+    globals: &Globals,
+) -> Result<Vec<Upload>, Failure> {
+    let mut runner = BuilderRunner::new()?;
+    let folder = temporary_folder()?;
+    let builder = Builder::find(choice, folder.path())?;
+    let failed =
+        |build: &NamedBuild, failure: Failure| failure.context(&format!("cannot build {}", build.names.join(", ")));
+    let mut commands = Vec::new();
+    for (index, build) in builds.iter().enumerate() {
+        let id_file = folder.path().join(format!("{index}.id"));
+        let dockerfile = folder.path().join(format!("{index}.Dockerfile"));
+        let command = builder.build_command(build, &dockerfile, &id_file).map_err(|failure| failed(build, failure))?;
+        commands.push((command, id_file));
+    }
+    let mut ids = Vec::new();
+    for (build, (command, id_file)) in builds.iter().zip(commands) {
+        eprintln!("building {} with {}", build.names.join(", "), builder.name());
+        runner.run(command).await.map_err(|failure| failed(build, failure))?;
+        ids.push(fs::read_to_string(&id_file).map_err(file_error("read the image's id from", &id_file))?);
+    }
+    let mut loader = BuiltImageLoader { builder, runner, connection: connection.clone(), globals };
+    loader.connection.set_response_timeout(UPLOAD_TIMEOUT);
+    let mut uploads = Vec::new();
+    for (build, id) in builds.iter().zip(ids) {
+        let upload = loader.load(id.trim(), &build.names).await;
+        uploads.push(upload.map_err(|failure| failure.context(&format!("cannot load {}", build.names.join(", "))))?);
+    }
+    drop(folder);
+    loader.runner.exit_on_next_signal();
+    Ok(uploads)
+}
+
+struct BuiltImageLoader<'g> {
+    builder: Builder,
+    runner: BuilderRunner,
+    connection: Connection,
+    globals: &'g Globals,
+}
+
+impl BuiltImageLoader<'_> {
+    /// Exports the image without the layers of earlier exports. Exports all of it if one of those is needed after all.
+    async fn load(&mut self, id: &str, names: &[String]) -> Result<Upload, Failure> {
+        let mut layers = ExportedLayers::read(image_load::cache_folder("exported-layers"));
+        loop {
+            let folder = temporary_folder()?;
+            self.export(id, folder.path(), &layers).await?;
+            let send = send_export(folder.path(), names, &mut self.connection, self.globals);
+            match self.runner.unless_interrupted(send).await? {
+                Ok(upload) => return Ok(upload),
+                Err(ExportError::Image(ImageError::MissingMember { .. })) if !layers.is_empty() => layers.clear(),
+                Err(ExportError::Image(error)) => {
+                    return Err(image_load::not_loaded(Path::new("the built image"), &error));
+                }
+                Err(ExportError::Cluster(failure)) => return Err(failure),
+            }
+        }
+    }
+
+    async fn export(&mut self, id: &str, folder: &Path, layers: &ExportedLayers) -> Result<(), Failure> {
+        let path = folder.join(EXPORT);
+        let command = self.builder.export_command(id, &path);
+        if !self.builder.exports_layout() {
+            return self.runner.run(command).await;
+        }
+        layers.add_placeholders(&path).map_err(file_error("create", &path))?;
+        self.runner.run(command).await?;
+        layers.complete_manifest(&path).map_err(file_error("read the exported image in", &path))
+    }
+}
+
+/// Name of the layout or archive in its temporary folder.
+const EXPORT: &str = "image";
+
+enum ExportError {
+    Image(ImageError),
+    Cluster(Failure),
+}
+
+async fn send_export(
+    folder: &Path,
+    names: &[String],
+    connection: &mut Connection,
+    globals: &Globals,
+) -> Result<Upload, ExportError> {
+    let store = Store::open(folder.join("store")).map_err(ExportError::Image)?;
+    let cache = image_load::layer_cache();
+    let checked = store.prepare_upload(&folder.join(EXPORT), &ImageSelector::default(), cache.as_deref());
+    let mut checked = checked.map_err(ExportError::Image)?;
+    let mut image = checked.images.pop().expect("the default selector chooses one image");
+    image.names = names.to_vec();
+    let blobs = image_load::missing_blobs(connection, &store, &image.digest).await.map_err(ExportError::Cluster)?;
+    checked.provide(&blobs).map_err(ExportError::Image)?;
+    image_load::upload(connection, &store, image, &blobs, globals).await.map_err(ExportError::Cluster)
+}
+
+/// Other users cannot read it, because it holds the image.
+fn temporary_folder() -> Result<TempDir, Failure> {
+    let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+    let folder = tempfile::Builder::new().prefix("bellows-build-").permissions(private).tempdir();
+    folder.map_err(|error| image_load::no_temporary_folder(&error))
+}
+
+fn file_error(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Failure {
+    move |error| Failure::failed(format!("cannot {action} {}: {error}", path.display()))
+}
