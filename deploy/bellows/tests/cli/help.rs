@@ -25,6 +25,7 @@ const COMMANDS: &[&[&str]] = &[
     &["uncordon"],
     &["node", "rm"],
     &["token"],
+    &["image", "build"],
     &["image", "load"],
     &["image", "ls"],
     &["image", "rm"],
