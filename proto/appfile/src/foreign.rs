@@ -45,8 +45,7 @@ pub fn text_advice(text: &str) -> Option<(Position, String)> {
     let (first, line) = lines.into_iter().find(|(line, _)| !line.is_empty() && !line.starts_with('#'))?;
     let advice = match first.split_whitespace().next()? {
         "FROM" => {
-            "this is a Dockerfile; build the image with `docker build -t web .`, load it with `docker save web | bellows image load -`, and write an app file \
-             with `image: web`"
+            "this is a Dockerfile; write an app file beside it, for example {name: web, build: .}, or run `bellows image build -t web .`"
         }
         "job" if first.ends_with('{') => {
             "this is a Nomad job; write an app file, for example {name: web, image: \"web:1.2\", replicas: 3}"

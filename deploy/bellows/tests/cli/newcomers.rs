@@ -17,7 +17,7 @@ fn files_of_other_tools() {
         (COMPOSE.to_owned(), "Docker Compose", "{name: shop, image: \"nginx:1.27\", replicas: 2, ports: [80]}"),
         (KUBERNETES.to_owned(), "Kubernetes manifest (Deployment shop)", "replicas: 3, ports: [80]}"),
         ("apiVersion: v1\nkind: Service\nmetadata: {name: shop}\n".to_owned(), "Kubernetes manifest", "`routes`"),
-        ("FROM alpine\nRUN true\n".to_owned(), "Dockerfile", "bellows image load -"),
+        ("FROM alpine\nRUN true\n".to_owned(), "Dockerfile", "bellows image build"),
         (web("resources: {memory: 512m}"), "\"512m\"", "did you mean 512Mi?"),
         (web("resources: {memory: 1 GB}"), "\"1 GB\"", "did you mean 1Gi?"),
         (web("stop_grace: 30"), "found 30", "did you mean 30s?"),
