@@ -4,7 +4,7 @@
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
-use serde_saphyr::{Error, Location, Spanned};
+use serde_saphyr::{Error, Location, Spanned, Tagged};
 
 use super::syntax_hints;
 
@@ -19,6 +19,8 @@ pub struct Position {
 pub struct YamlNode {
     pub position: Position,
     pub value: YamlValue,
+    /// For example `!reset`.
+    pub tag: Option<String>,
 }
 
 #[derive(Debug)]
@@ -42,13 +44,19 @@ pub struct SyntaxError {
 /// Allows as many values as a file of the maximum size can have. The limits stop aliases that multiply.
 fn options() -> serde_saphyr::Options {
     serde_saphyr::options! {
-        budget: serde_saphyr::budget! { max_documents: 100_000, max_nodes: 1_000_000, max_events: 4_000_000 },
+        budget: serde_saphyr::budget! {
+            max_documents: 100_000,
+            max_nodes: 1_000_000,
+            max_events: 4_000_000,
+            // Large stacks use one anchor in every service.
+            enforce_alias_anchor_ratio: false,
+        },
     }
 }
 
 /// Returns all documents except empty ones.
 pub fn documents(text: &str) -> Result<Vec<YamlNode>, SyntaxError> {
-    let raw: Vec<Spanned<Raw>> =
+    let raw: Vec<RawNode> =
         serde_saphyr::from_multiple_with_options(text, options()).map_err(|error| syntax_error(&error, text))?;
     Ok(raw.into_iter().map(|raw| node(raw, text)).collect())
 }
@@ -86,8 +94,9 @@ fn position_of(location: Location) -> Position {
     Position { line: location.line().max(1), column: location.column().max(1) }
 }
 
-fn node(raw: Spanned<Raw>, text: &str) -> YamlNode {
-    let value = match raw.value {
+fn node(raw: RawNode, text: &str) -> YamlNode {
+    let Tagged(value, tag) = raw.value;
+    let value = match value {
         Raw::Null => YamlValue::Null,
         Raw::Plain(shown) => YamlValue::Plain(original_text(raw.defined, text).unwrap_or(shown)),
         Raw::Text(text) => YamlValue::Text(text),
@@ -96,7 +105,7 @@ fn node(raw: Spanned<Raw>, text: &str) -> YamlNode {
             YamlValue::Map(entries.into_iter().map(|(key, value)| (node(key, text), node(value, text))).collect())
         }
     };
-    YamlNode { position: position_of(raw.referenced), value }
+    YamlNode { position: position_of(raw.referenced), value, tag }
 }
 
 /// Returns a scalar's text in the file.
@@ -107,12 +116,14 @@ fn original_text(location: Location, text: &str) -> Option<String> {
     (!original.is_empty()).then(|| original.to_owned())
 }
 
+type RawNode = Spanned<Tagged<Raw>>;
+
 enum Raw {
     Null,
     Plain(String),
     Text(String),
-    List(Vec<Spanned<Raw>>),
-    Map(Vec<(Spanned<Raw>, Spanned<Raw>)>),
+    List(Vec<RawNode>),
+    Map(Vec<(RawNode, RawNode)>),
 }
 
 impl<'de> Deserialize<'de> for Raw {
