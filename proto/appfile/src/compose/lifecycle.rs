@@ -1,0 +1,162 @@
+//! Health checks, dependencies, restarts, and which services are jobs.
+
+use super::draft::{AppDraft, is_job};
+use super::resources::positive;
+use super::tree::{ComposeResult, Tree};
+use super::values::{boolean, duration_ms, integer, is_set, one_of};
+use crate::jobs::ONLY_FOR_SERVICES;
+use crate::print;
+
+const COMPLETED: &str = "service_completed_successfully";
+/// Docker retries without end, but `apply --wait` must get a result.
+const RETRIES_ON_FAILURE: u32 = 10;
+
+/// Docker never restarts an unhealthy container, so the check decides only about readiness.
+pub fn add_health_check(draft: &mut AppDraft<'_>) -> ComposeResult {
+    let Some(check) = draft.service.get("healthcheck") else { return Ok(()) };
+    if is_set(check, "disable")? {
+        return Ok(());
+    }
+    let Some(test) = check.get("test") else {
+        draft.findings.note(check, "has no effect: the image's HEALTHCHECK is not run; add `test`");
+        return Ok(());
+    };
+    let words = test.items().iter().map(Tree::text).collect::<ComposeResult<Vec<_>>>()?;
+    let command = match (test.scalar(), &words[..]) {
+        (Some(_), script) | (None, ["CMD-SHELL", script @ ..]) if !script.is_empty() => {
+            [&["/bin/sh", "-c"], script].concat()
+        }
+        (_, ["CMD", command @ ..]) => command.to_vec(),
+        (_, ["NONE", ..]) => return Ok(()),
+        _ => return test.refuse("expected [CMD, PROGRAM, ...], [CMD-SHELL, SCRIPT] or [NONE]"),
+    };
+    draft.app.set("health.readiness.exec", test.holding(command));
+    for (key, field) in
+        [("healthcheck.interval", "health.readiness.period"), ("healthcheck.timeout", "health.readiness.timeout")]
+    {
+        draft.convert(key, field, duration);
+        draft.app.set_default(field, "30s");
+    }
+    draft.convert("healthcheck.retries", "health.readiness.failure_threshold", positive);
+    Ok(())
+}
+
+/// Zero means the default.
+fn duration(value: &Tree) -> ComposeResult<Option<String>> {
+    Ok(Some(duration_ms(value)?).filter(|ms| *ms > 0).map(print::duration))
+}
+
+pub fn add_dependencies(draft: &mut AppDraft<'_>) -> ComposeResult {
+    for (name, dependency) in draft.service.fields_at("depends_on") {
+        dependency.check_keys("condition required restart")?;
+        dependency.read("condition", |value| one_of(value, &["service_started", "service_healthy", COMPLETED]))?;
+        if is_set(dependency, "restart")? {
+            draft.findings.without_effect(dependency, "restart", "an app keeps its address when it is released");
+        }
+        if dependency.read("required", boolean)? != Some(false) || draft.project.is_active(name) {
+            depend_on(draft, name, dependency)?;
+        }
+    }
+    for key in ["links", "volumes_from"] {
+        draft.each(key, |draft, item| match item.text()?.split(':').next().unwrap_or_default() {
+            "container" => item.refuse("only services of the project can be named; use an external volume"),
+            name => depend_on(draft, name, item),
+        });
+    }
+    Ok(())
+}
+
+fn depend_on(draft: &mut AppDraft<'_>, name: &str, place: &Tree) -> ComposeResult {
+    draft.project.declared("services", name, place)?;
+    if !draft.project.is_active(name) {
+        return place
+            .refuse(format!("the profile of {name} is not selected; pass --profile, or add `required: false`"));
+    }
+    draft.app.push("depends_on", place.holding(draft.project.app_name(name)));
+    Ok(())
+}
+
+pub fn check_cycles(apps: &[Tree]) -> ComposeResult {
+    let mut waiting: Vec<&Tree> = apps.iter().collect();
+    loop {
+        let names: Vec<&str> = waiting.iter().filter_map(|app| app.scalar_at("name")).collect();
+        waiting
+            .retain(|app| app.items_at("depends_on").iter().filter_map(Tree::scalar).any(|name| names.contains(&name)));
+        let Some(first) = waiting.first() else { return Ok(()) };
+        if waiting.len() == names.len() {
+            let message = format!("the dependencies of {} have a cycle; remove one of them", names.join(", "));
+            return first.require("depends_on")?.refuse(message);
+        }
+    }
+}
+
+/// Runs after all other keys, because a job loses the fields of services.
+pub fn add_kind(draft: &mut AppDraft<'_>) -> ComposeResult {
+    let service = draft.service;
+    draft.convert("deploy.update_config.parallelism", "disruption_budget", |count| {
+        Ok(positive(count)?.map_or("100%".into(), serde_json::Value::from))
+    });
+    draft.convert("deploy.update_config.monitor", "min_ready", duration);
+    draft.convert("deploy.update_config.order", "strategy", |order| {
+        Ok(if one_of(order, &["start-first", "stop-first"])? == "stop-first" { "recreate" } else { "rolling" })
+    });
+    let restart = service.get("deploy.restart_policy.condition").or(service.get("restart"));
+    let retries = restart.map(retries).transpose()?.flatten();
+    if !runs_to_completion(draft)? {
+        const REASON: &str = "a service is restarted whenever it exits; `x-bellows: {kind: job}` runs it to completion";
+        restart.filter(|_| retries.is_some()).into_iter().for_each(|restart| draft.findings.note(restart, REASON));
+        draft.findings.without_effect(service, "deploy.restart_policy.max_attempts", REASON);
+        return Ok(());
+    }
+    draft.app.set_default("kind", "job");
+    if let Some(restart) = restart {
+        draft.app.insert("retries", restart.holding(retries.unwrap_or(RETRIES_ON_FAILURE)));
+    }
+    draft.convert("deploy.restart_policy.max_attempts", "retries", integer);
+    for field in ONLY_FOR_SERVICES {
+        if let Some(removed) = draft.app.remove(field).filter(|removed| removed.key != service.key) {
+            draft.findings.note(&removed, "has no effect: this service is a job");
+        }
+    }
+    Ok(())
+}
+
+/// Many programs ignore SIGTERM as process 1, and pooled connections never end. Docker waits only for the grace period.
+pub fn add_default_drain_deadline(AppDraft { app, .. }: &mut AppDraft<'_>) -> ComposeResult {
+    if !app.has("policy") && !is_job(app) {
+        app.set_default("drain_deadline", app.scalar_at("stop_grace").unwrap_or("10s").to_owned());
+    }
+    Ok(())
+}
+
+/// Returns `None` for a policy that restarts also after a success.
+fn retries(restart: &Tree) -> ComposeResult<Option<u32>> {
+    if let Some(Ok(count)) = restart.text()?.strip_prefix("on-failure:").map(str::parse) {
+        return Ok(Some(count));
+    }
+    match restart.text()? {
+        "no" | "none" | "false" | "" => Ok(Some(0)),
+        "on-failure" => Ok(Some(RETRIES_ON_FAILURE)),
+        "always" | "unless-stopped" | "any" => Ok(None),
+        other => Err(restart.unknown("value", other, &["no", "always", "on-failure", "unless-stopped"])),
+    }
+}
+
+fn runs_to_completion(AppDraft { service, project, name, .. }: &AppDraft<'_>) -> ComposeResult<bool> {
+    let mode = service.read("deploy.mode", |mode| match mode.text()? {
+        "global" | "global-job" => {
+            mode.refuse("there is no global mode; use `replicas` with `max_replicas_per_node: 1`")
+        }
+        _ => one_of(mode, &["replicated", "replicated-job"]),
+    })?;
+    let mut conditions =
+        project.services().filter_map(|other| other.get("depends_on")?.field(name)?.scalar_at("condition"));
+    Ok(match service.scalar_at("x-bellows.kind") {
+        Some(kind) => kind == "job",
+        None => {
+            mode == Some("replicated-job")
+                || service.has("x-bellows.schedule")
+                || conditions.any(|one| one == COMPLETED)
+        }
+    })
+}
