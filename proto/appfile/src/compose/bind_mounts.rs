@@ -1,0 +1,151 @@
+//! Decides what a bind mount becomes. The project's folder is not on the nodes, so it cannot be mounted.
+
+use std::path::Path;
+
+use bellows_proto::types::FileMount;
+use bellows_proto::types::folder_entry::Content;
+
+use super::build::{context_folder, instructions};
+use super::draft::AppDraft;
+use super::tree::{ComposeResult, Tree};
+use super::values::{boolean, is_set};
+use crate::file_sources::{self, FileSourceError, MAX_BYTES};
+
+const IN_IMAGE: &str = "the built image's files are used, and what a replica writes there ends with it";
+const DATA_NAMES: &str = "data db database pgdata storage uploads upload media library backups backup logs acme.json";
+const DATA_ENDINGS: &str = "db sqlite sqlite3";
+const FILE_ENDINGS: &str =
+    "conf cnf cfg config ini json yml yaml toml xml env sh sql py js php rb pem crt key txt html template properties";
+
+pub enum BindTranslation {
+    LeftOut(&'static str),
+    Copy { bytes: usize },
+    NodeFolder,
+    Volume { name: String },
+}
+
+pub fn classify(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -> ComposeResult<BindTranslation> {
+    let is_in = |folders: &[&str]| folders.iter().any(|folder| source.starts_with(folder));
+    let is_absolute = mount.require("source")?.text()?.starts_with('/') && !source.starts_with(&mount.file.folder);
+    if source.ends_with("docker.sock") || target.ends_with("/docker.sock") {
+        mount.refuse("the nodes have no Docker socket; use `routes` in x-bellows instead of a proxy, or run this service outside the cluster")
+    } else if !is_absolute {
+        of_project(draft, mount, source, target)
+    } else if is_in(&["/etc/localtime", "/etc/timezone"]) {
+        Ok(BindTranslation::LeftOut("replicas have the image's time zone; set the variable TZ"))
+    } else if is_in(&["/dev/shm"]) {
+        Ok(BindTranslation::LeftOut("each replica has its own /dev/shm; set `shm_size`"))
+    } else if is_in(&["/dev", "/proc", "/sys"]) || source.parent().is_none() || has_ending(source, "sock") {
+        mount.refuse("replicas get no devices, sockets or kernel files of the node; remove it, or run this service outside the cluster")
+    } else if source.is_file() || has_ending(source, FILE_ENDINGS) {
+        mount.refuse("only folders of the node can be mounted; name its folder, or copy the file with `configs`")
+    } else {
+        Ok(BindTranslation::NodeFolder)
+    }
+}
+
+fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -> ComposeResult<BindTranslation> {
+    let shown = draft.project.shown(source);
+    if is_missing_or_empty(source) {
+        return new_volume(draft, mount, source, target);
+    }
+    let working_folder = &draft.project.options.working_folder;
+    let context = context_folder(&draft.app, working_folder);
+    if context.as_deref().is_some_and(|context| is_source_tree(draft, context, source)) {
+        return Ok(BindTranslation::LeftOut(IN_IMAGE));
+    }
+    if !is_set(mount, "read_only")? && is_data(source, target) {
+        return mount.refuse(format!(
+            "{shown} has data, and changes to it cannot be kept; use a named volume and fill it with `bellows cp`, or add `:ro` for a copy"
+        ));
+    }
+    let obstacle = match file_sources::read(source, target, false).map(|copy| size(&copy)) {
+        _ if has_secrets(draft, source) => "contains the project's secrets or .env, which `bellows diff` would show",
+        Ok(bytes) if draft.copied_bytes + bytes <= MAX_BYTES => return Ok(BindTranslation::Copy { bytes }),
+        Ok(_) | Err(FileSourceError::TooLarge | FileSourceError::TooManyEntries) => {
+            "exceeds the 250 KiB that are copied into an app"
+        }
+        Err(error) => return mount.refuse(format!("cannot read {shown}: {error}")),
+    };
+    if context.is_some_and(|context| copied_paths(draft).any(|path| source.starts_with(context.join(path))))
+        && !has_secrets(draft, source)
+    {
+        return Ok(BindTranslation::LeftOut(IN_IMAGE));
+    }
+    mount.refuse(format!(
+        "{shown} {obstacle}; mount single files, COPY it in a `build`, or fill a named volume with `bellows cp`"
+    ))
+}
+
+/// Returns what the Dockerfile takes from the context.
+fn copied_paths(draft: &AppDraft<'_>) -> impl Iterator<Item = String> {
+    let all = ["COPY", "ADD"].map(|name| instructions(&draft.app, &draft.project.options.working_folder, name));
+    all.into_iter().flatten().flat_map(|arguments| arguments.into_iter().rev().skip(1))
+}
+
+/// Returns whether the Dockerfile copies this very folder. Such a mount only saves a build during development.
+fn is_source_tree(draft: &AppDraft<'_>, context: &Path, source: &Path) -> bool {
+    source == context && copied_paths(draft).any(|path| context.join(path) == source)
+}
+
+/// Git cannot store an empty folder, so projects put a file into it.
+fn is_missing_or_empty(source: &Path) -> bool {
+    let is_placeholder =
+        |entry: std::fs::DirEntry| [".gitkeep", ".keep", ".gitignore"].iter().any(|name| entry.file_name() == *name);
+    match source.read_dir() {
+        Ok(mut entries) => entries.all(|entry| entry.is_ok_and(is_placeholder)),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    }
+}
+
+fn new_volume(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -> ComposeResult<BindTranslation> {
+    let shown = draft.project.shown(source);
+    let is_file = |path: &Path| {
+        has_ending(path, FILE_ENDINGS)
+            || has_ending(path, DATA_ENDINGS)
+            || path.ends_with("Caddyfile")
+            || path.ends_with(".env")
+    };
+    if !source.exists()
+        && (is_file(source)
+            || is_file(Path::new(target))
+            || mount.read("bind.create_host_path", boolean)? == Some(false))
+    {
+        return mount.refuse(format!("{shown} does not exist; create it, or correct the path"));
+    }
+    let overlaps = |other: &Path| other != source && (other.starts_with(source) || source.starts_with(other));
+    if let Some(other) = draft.objects.data_folders.iter().find(|other| overlaps(other)) {
+        let other = draft.project.shown(other);
+        return mount
+            .refuse(format!("{shown} and {other} overlap, but would be separate volumes; use folders side by side"));
+    }
+    // The name must not depend on where the project is checked out.
+    let relative =
+        source.strip_prefix(&draft.project.model.file.folder).unwrap_or(Path::new(mount.require("source")?.text()?));
+    Ok(BindTranslation::Volume { name: draft.project.scoped_name(&format!("dir-{}", relative.display())) })
+}
+
+fn has_ending(path: &Path, endings: &str) -> bool {
+    path.extension().is_some_and(|ending| endings.split(' ').any(|known| ending == known))
+}
+
+/// Goes by names. Data that is missed becomes a read-only copy, so a write to it fails and is not lost.
+fn is_data(source: &Path, target: &str) -> bool {
+    let has_data_name = DATA_NAMES.split(' ').any(|name| Path::new(target).ends_with(name));
+    let is_state = source.is_dir() && Path::new(target).parent() == Some(Path::new("/var/lib"));
+    has_data_name || is_state || has_ending(source, DATA_ENDINGS)
+}
+
+fn has_secrets(draft: &AppDraft<'_>, source: &Path) -> bool {
+    let model = draft.project.model;
+    let mut files = model.fields_at("secrets").iter().filter_map(|(_, secret)| secret.get("file")).flat_map(Tree::path);
+    let has_env_file = model.file.folder.starts_with(source) && model.file.folder.join(".env").is_file();
+    has_env_file || files.any(|file| file.starts_with(source))
+}
+
+fn size(copy: &FileMount) -> usize {
+    let entries = copy.folder.iter().flat_map(|folder| &folder.entries);
+    let sizes = entries
+        .map(|entry| entry.path.len() + if let Some(Content::Data(data)) = &entry.content { data.len() } else { 0 });
+    copy.content.len() + copy.data.len() + sizes.sum::<usize>()
+}
