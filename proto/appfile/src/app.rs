@@ -20,7 +20,7 @@ const DESCRIPTION: &str =
     "A Bellows app. It has at most 256 KiB, each list and mapping at most 1,024 elements, an app file at most 4 MiB";
 
 /// Fields that are missing here are printed at the position at which they are added.
-const PRINT_ORDER: &str = "name tenant project kind labels image build command args env schedule retries deadline replicas policy resources \
+pub const PRINT_ORDER: &str = "name tenant project kind labels image build command args env schedule retries deadline replicas policy resources \
     user workdir hostname read_only init shm_size ulimits sysctls security \
     ports all_ports aliases routes concurrency hold slow_start allow egress files secrets volumes host_folders tmpfs \
     health constraints spread max_per_node priority disruption_budget stop_grace drain_deadline \

@@ -12,7 +12,7 @@ use bellows_types::app::files::MAX_FOLDER_ENTRIES;
 use super::saved_text;
 
 /// An app has at most 256 KiB with its files.
-const MAX_BYTES: usize = 250 << 10;
+pub const MAX_BYTES: usize = 250 << 10;
 pub const FILE_MODE: u32 = 0o444;
 pub const EXECUTABLE_MODE: u32 = 0o555;
 

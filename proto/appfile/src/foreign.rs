@@ -60,20 +60,18 @@ pub fn document_advice(documents: &[YamlNode]) -> Option<(Position, String)> {
     documents.iter().find_map(|document| compose(document).or_else(|| kubernetes(document)))
 }
 
+/// An override file may lack `services`. In an app file, `volumes` and `secrets` are lists.
+pub fn is_compose(document: &YamlNode) -> bool {
+    let has = |name: &&str| entry(document, name).is_some();
+    let is_section = |name: &&str| get(document, &[name]).is_some_and(|node| matches!(node.value, YamlValue::Map(_)));
+    let has_sections =
+        ["services", "include"].iter().any(has) || ["volumes", "secrets", "configs", "networks"].iter().any(is_section);
+    has_sections && !["image", "build", "apiVersion"].iter().any(has)
+}
+
 fn compose(document: &YamlNode) -> Option<(Position, String)> {
-    let (key, services) = entry(document, "services")?;
-    let YamlValue::Map(services) = &services.value else { return None };
-    let (name, service) = services.first()?;
-    let app = Suggestion {
-        name: text(name).unwrap_or("web"),
-        image: get(service, &["image"]).and_then(text),
-        replicas: get(service, &["deploy", "replicas"]).and_then(text),
-        port: get(service, &["ports"]).and_then(first_item).and_then(text).and_then(container_port),
-    };
-    let message = format!(
-        "this is a Docker Compose file; write an app file with one document for each service, for example {app}"
-    );
-    Some((key.position, message))
+    let message = "this is a Compose file; name it with -f in `bellows apply`, or convert it with `bellows import`";
+    is_compose(document).then(|| (document.position, message.to_owned()))
 }
 
 fn kubernetes(document: &YamlNode) -> Option<(Position, String)> {
@@ -119,12 +117,6 @@ impl std::fmt::Display for Suggestion<'_> {
         self.port.iter().try_for_each(|port| write!(f, ", ports: [{port}]"))?;
         write!(f, "}}")
     }
-}
-
-/// Returns 80 for `8080:80/tcp`.
-fn container_port(mapping: &str) -> Option<&str> {
-    let port = mapping.rsplit(':').next()?.split('/').next()?;
-    port.parse::<u16>().is_ok().then_some(port)
 }
 
 fn entry<'n>(node: &'n YamlNode, name: &str) -> Option<&'n (YamlNode, YamlNode)> {

@@ -17,7 +17,7 @@ use super::value_format::ValueFormat;
 use super::yaml::YamlValue;
 
 const ONLY_FOR_JOBS: [&str; 3] = ["schedule", "retries", "deadline"];
-const ONLY_FOR_SERVICES: [&str; 18] = [
+pub const ONLY_FOR_SERVICES: [&str; 18] = [
     "replicas",
     "policy",
     "ports",

@@ -9,6 +9,7 @@
 //! | `block_format`, `value_format` | the types of these descriptions |
 //! | `scalars`, `collections` | formats for texts, numbers, quantities, lists and mappings |
 //! | `yaml`, `block`, `print`, `schema` | reading YAML with positions, writing YAML, assembling the schema |
+//! | `compose` | translating Compose files to app files |
 //! | `foreign`, `syntax_hints` | advice for files of other tools and for syntax errors |
 //!
 //! # Adding a field
@@ -36,6 +37,7 @@ mod app;
 mod block;
 mod block_format;
 mod collections;
+pub mod compose;
 mod container;
 mod file_sources;
 mod files;

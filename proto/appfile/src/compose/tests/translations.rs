@@ -1,0 +1,126 @@
+use super::{check, translate_text};
+
+#[test]
+fn services_run_as_under_docker() {
+    check(
+        true,
+        &[
+            (
+                "",
+                &[
+                    "name: shop-web",
+                    "aliases: [web]",
+                    "all_ports: true",
+                    "egress: true",
+                    "init: false",
+                    "1Ti",
+                    "!compose.yaml",
+                ],
+            ),
+            ("entrypoint: ''\n    command: a b", &["command: [a, b]", "!args"]),
+            ("stop_grace_period: 1m30s", &["stop_grace: \"90s\"", "drain_deadline: \"90s\""]),
+            ("mem_limit: 32m\n    cpus: '0.05'", &["memory: \"32Mi\"", "cpu: \"50m\""]),
+            ("ulimits: {nofile: {soft: '10', hard: 20}}", &["soft: 10"]),
+            ("cap_drop: [ALL]\n    cap_add: [CHOWN]", &["net_raw", "!chown"]),
+            ("ports: ['127.0.0.1:81:80']", &["loopback: true", "protocol: tcp"]),
+            ("ports: ['443:443', '443:443/udp']", &["UDP is not supported"]),
+            ("tty: true\n    privileged: false", &[":4: services.web.tty: has no effect"]),
+            (
+                "networks: [a]\n  db: {image: db}\nnetworks: {a: {internal: true}}",
+                &["do not separate", "egress: false"],
+            ),
+            (
+                "links: ['db:sql']\n  db: {image: postgres}",
+                &["aliases: [db, sql]", "depends_on: [shop-db]", "loses its data"],
+            ),
+            (
+                "restart: on-failure:3\n  b: {image: b, depends_on: {web: {condition: service_completed_successfully}}}",
+                &["kind: job", "retries: 3"],
+            ),
+            ("build: app\n  worker: {image: web}", &["context: app", "!\nimage"]),
+            ("configs: [{source: a, mode: 0440}]\nconfigs: {a: {content: b}}", &["0440", "path: /a"]),
+            ("deploy: {placement: {constraints: [node.labels.zone != a]}}", &["not_in: [a]"]),
+        ],
+    );
+}
+
+#[test]
+fn mounts_keep_data_or_say_that_they_do_not() {
+    check(
+        true,
+        &[
+            ("volumes: ['./conf:/etc/conf/:ro']", &["from: conf", "!compose.yaml"]),
+            ("volumes: ['./conf:/etc/conf']", &["is read-only"]),
+            (
+                "volumes: ['./data:/a', './empty:/b', /c]",
+                &["name: shop--dir-data", "name: shop--dir-empty", "name: shop--web-c"],
+            ),
+            ("volumes: ['/srv/media:/a', '/etc/localtime:/etc/localtime']", &["writable: true", "TZ"]),
+            (
+                "build: app\n    volumes: ['./app:/app', /app/node_modules]",
+                &["built image's files", "!\nfiles", "!\nvolumes"],
+            ),
+            ("build: {context: app, target: dev}\n    volumes: ['./app:/app']", &["from: app"]),
+            (
+                "volumes: [/a]\n  backup: {image: b, volumes_from: [web], profiles: [b]}",
+                &["shared: true", "strategy: recreate"],
+            ),
+            ("volumes: ['c:/c']\nvolumes: {c: {}}\nname: a-b", &["name: a-b-c"]),
+            ("volumes: ['b-c:/c']\nvolumes: {b-c: {}}\nname: a", &["name: a--b-c"]),
+        ],
+    );
+}
+
+#[test]
+fn one_line_makes_a_service_elastic() {
+    let with = |lines: &str| format!("x-bellows: {{policy: {{max: $MAX}}}}\n{lines}");
+    check(
+        true,
+        &[
+            (&with("    ports: ['80:3000']"), &["max: 7", "concurrency", "{port: 3000, protocol: http}", "!hostname"]),
+            (&with("  nginx: {image: nginx, volumes: ['./conf:/etc/nginx']}"), &["{port: 8000, protocol: http}"]),
+            (
+                &with("  nginx: {image: nginx, volumes: ['./fpm.conf:/a']}"),
+                &["{port: 9000, protocol: tcp}", "!as HTTP"],
+            ),
+            (&with("    build: app"), &["{port: 5000, protocol: http}"]),
+            (&with("    command: serve -b 0.0.0.0:81\n    healthcheck: {test: 'true'}"), &["startup", "tcp: 81"]),
+            (&with("    expose: [80]\n    volumes: [/a]"), &["shared: true", "!recreate"]),
+            ("build: app\n    x-bellows: {policy: {max: 2, cpu: {target: 60%}}}", &["!\nports"]),
+        ],
+    );
+}
+
+#[test]
+fn names_in_the_extension_are_the_projects() {
+    check(
+        true,
+        &[
+            (
+                "x-bellows: {depends_on: [db, other], schedule: '0 3 * * *'}\n  db: {image: db}",
+                &["[shop-db, other]", "kind: job"],
+            ),
+            (
+                "volumes: ['a:/a']\n    x-bellows: {volumes: [{name: a, size: 9Gi}]}\nvolumes: {a: {}}",
+                &["9Gi", "name: shop-a"],
+            ),
+            (
+                "environment: [A=b]\n    x-bellows: {secrets: [{name: a, env: A}]}\nsecrets: {a: {environment: TOKEN}}",
+                &["name: shop-a"],
+            ),
+            (
+                "ports: ['127.0.0.1:81:80']\n    x-bellows: {routes: [{listen: 81, path: /a}]}",
+                &["loopback: true", "protocol: http"],
+            ),
+        ],
+    );
+}
+
+#[test]
+fn secrets_come_from_files_and_variables() {
+    let text = "services: {web: {image: web, secrets: [a, b, c]}}\n\
+        secrets: {a: {file: password.txt}, b: {environment: TOKEN}, c: {external: true}, unused: {file: absent}}";
+    let secrets = translate_text(text).expect("valid").secrets;
+    let values: Vec<_> = secrets.iter().map(|secret| (&*secret.name, &*secret.value)).collect();
+    assert_eq!(values, [("shop-a", &b"hunter2"[..]), ("shop-b", b"hunter2")]);
+}
