@@ -58,6 +58,7 @@ enum Command {
     #[command(subcommand)]
     Metric(verbs::metric::MetricCommand),
     Diff(verbs::apply::DiffArgs),
+    Import(verbs::import::ImportArgs),
     #[command(flatten)]
     Revisions(verbs::revisions::RevisionCommand),
     Top(verbs::top::TopArgs),
@@ -299,6 +300,7 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         }
         Command::Local(arguments) => verbs::local::run(arguments, globals),
         Command::Completions(arguments) => verbs::completions::run(arguments, &mut Cli::command()),
+        Command::Import(arguments) => verbs::import::run(&arguments, globals),
         Command::Schema(arguments) => verbs::schema::run(arguments, globals),
         Command::LeaveServiceCgroup => crate::service_manager::leave_service_cgroup(),
         Command::Oci { arguments } => Err(oci_not_first(&arguments)),

@@ -1,22 +1,28 @@
 //! Loads app files for commands. `bellows_appfile` parses them.
 
+mod inputs;
 mod text;
 
 use std::path::{Path, PathBuf};
 
 use bellows_appfile::{DeclaredApp, parse_declared};
 
+pub use self::inputs::{ComposeFlags, ProjectExtras, load_all, load_project, note_text};
 use crate::failure::{Failure, Problem};
 
 /// Reads all apps of a file; `-` is standard input. Apps without a tenant get `tenant`.
 pub fn load(path: &Path, tenant: &str) -> Result<Vec<DeclaredApp>, Failure> {
-    let name = if path == Path::new("-") { "stdin".to_owned() } else { path.display().to_string() };
+    let name = display_name(path);
     let text = text::read(path, &name)?;
     parse_declared(&name, &text, tenant).map_err(|problems| invalid_file(&name, problems))
 }
 
+fn display_name(path: &Path) -> String {
+    if path == Path::new("-") { "stdin".to_owned() } else { path.display().to_string() }
+}
+
 /// Replaces each folder by its YAML files, in the order of their names. Subfolders are left out, so that they can hold what `files` names.
-pub fn expand_folders(paths: &[PathBuf]) -> Result<Vec<PathBuf>, Failure> {
+fn expand_folders(paths: &[PathBuf]) -> Result<Vec<PathBuf>, Failure> {
     let mut files = Vec::new();
     for path in paths {
         match path.is_dir() {

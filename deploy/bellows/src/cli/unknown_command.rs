@@ -16,7 +16,7 @@ const ADVICE: [(&[&str], &str); 16] = [
         &["login", "logout"],
         "`bellows registry login REGISTRY` stores a password, `bellows registry logout REGISTRY` removes it",
     ),
-    (&["push", "load", "import"], "`docker save IMAGE | bellows image load -` loads an image into the cluster"),
+    (&["push", "load"], "`docker save IMAGE | bellows image load -` loads an image into the cluster"),
     (&["jobs", "runs"], "`bellows job ls` lists the runs of jobs and commands, `bellows apps` lists apps"),
     (&["images"], "`bellows image ls` lists images"),
     (&["build"], "use `bellows image build -t NAME .`, or `bellows apply --build` for apps that have `build`"),
@@ -27,7 +27,7 @@ const ADVICE: [(&[&str], &str); 16] = [
         &["restart", "rollout", "update", "upgrade"],
         "change the app file and run `bellows apply -f FILE`; replicas are replaced one after the other",
     ),
-    (&["up"], "`bellows dev` starts a cluster on this machine, `bellows apply -f FILE` starts an app"),
+    (&["up", "compose"], "`bellows dev` starts a cluster on this machine, `bellows apply -f FILE` starts an app"),
 ];
 
 /// Returns nothing if clap's own message is as good.

@@ -1,6 +1,6 @@
 //! `bellows apply`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Instant;
 
@@ -12,7 +12,8 @@ use bellows_types::capability::{PROJECTS, REGISTRIES};
 use clap::Args;
 use tonic::{Code, Response};
 
-use crate::appfile;
+use super::apply_project;
+use crate::appfile::{self, ComposeFlags, ProjectExtras};
 use crate::builds::apps::{AppBuildOptions, BuildFlags, provide_images};
 use crate::capabilities::LeaderCapabilities;
 use crate::connection::{self, Connection};
@@ -41,16 +42,18 @@ Examples:
 
 JSON: a list of {id, app, tenant, generation, changed, image_digest, dry_run}, with --wait also wanted, ready, waited_ms, with --dry-run diff, with --prune removed, and notice for warnings";
 
-/// Create or update apps from YAML files
+/// Create or update apps from app files or Compose files
 ///
 /// All apps of all files are applied together, or none is. Applying an unchanged file changes nothing. With --wait, the command fails
 /// when a release is rolled back, or when a job or `before_release` fails.
 #[derive(Args, Debug)]
 #[command(after_help = AFTER)]
 pub struct ApplyArgs {
-    /// YAML file with one app for each document, or a folder of such files; `-` reads standard input
+    /// App file, Compose file, or a folder with either; `-` reads standard input
     #[arg(short, long = "file", value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
+    #[command(flatten)]
+    compose: ComposeFlags,
 
     #[command(flatten)]
     waiting: waiting::WaitFlags,
@@ -82,11 +85,11 @@ impl ApplyArgs {
 }
 
 pub async fn run(arguments: ApplyArgs, globals: &Globals) -> Result<(), Failure> {
-    let apps = read(&arguments, globals)?;
+    let (apps, extras) = read(&arguments, globals)?;
     let mut connection = Connection::open(globals)?;
     arguments.waiting.limit(&mut connection);
     let specs = provide_images(apps, arguments.build_options(), &mut connection, globals).await?;
-    let changes = apply(&mut connection, &specs, &arguments, globals).await?;
+    let changes = apply(&mut connection, &specs, &extras, &arguments, globals).await?;
     for (index, change) in changes.iter().enumerate().filter(|_| !globals.json()) {
         output::line(&specs.get(index).map_or_else(|| removal_text(change), |spec| text(change, spec)))?;
         output::bytes(change.diff.as_deref().unwrap_or_default().as_bytes())?;
@@ -101,9 +104,11 @@ pub async fn run(arguments: ApplyArgs, globals: &Globals) -> Result<(), Failure>
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  bellows diff -f web.yaml\n\nJSON: as `bellows apply --dry-run`")]
 pub struct DiffArgs {
-    /// YAML file with one app for each document, or a folder of such files; `-` reads standard input
+    /// App file, Compose file, or a folder with either; `-` reads standard input
     #[arg(short, long = "file", value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
+    #[command(flatten)]
+    compose: ComposeFlags,
     /// Exit with 1 if there are differences
     #[arg(long)]
     exit_code: bool,
@@ -112,9 +117,10 @@ pub struct DiffArgs {
     prune: bool,
 }
 
-pub async fn diff(DiffArgs { files, exit_code, prune }: DiffArgs, globals: &Globals) -> Result<(), Failure> {
+pub async fn diff(DiffArgs { files, compose, exit_code, prune }: DiffArgs, globals: &Globals) -> Result<(), Failure> {
     let arguments = ApplyArgs {
         files,
+        compose,
         waiting: waiting::WaitFlags { wait: false, timeout: 0 },
         dry_run: true,
         pull: false,
@@ -122,10 +128,10 @@ pub async fn diff(DiffArgs { files, exit_code, prune }: DiffArgs, globals: &Glob
         prune,
         expect: None,
     };
-    let apps = read(&arguments, globals)?;
+    let (apps, extras) = read(&arguments, globals)?;
     let mut connection = Connection::open(globals)?;
     let specs = provide_images(apps, arguments.build_options(), &mut connection, globals).await?;
-    let changes = apply(&mut connection, &specs, &arguments, globals).await?;
+    let changes = apply(&mut connection, &specs, &extras, &arguments, globals).await?;
     let text: String = changes.iter().filter_map(|change| change.diff.as_deref()).collect();
     if globals.json() {
         output::json(&changes)?
@@ -155,32 +161,19 @@ async fn check_nodes(connection: &mut Connection, specs: &[AppSpec]) -> Result<(
     }
 }
 
-fn read(arguments: &ApplyArgs, globals: &Globals) -> Result<Vec<DeclaredApp>, Failure> {
-    let (mut apps, mut files) = (Vec::new(), BTreeMap::new());
-    let paths = appfile::expand_folders(&arguments.files)?;
-    for file in &paths {
-        for app in appfile::load(file, &globals.tenant)? {
-            let spec = &app.spec;
-            if let Some(first) = files.insert((spec.tenant.clone(), spec.name.clone()), file) {
-                let (name, first, second) = (&spec.name, first.display(), file.display());
-                return Err(Failure::usage(format!(
-                    "app \"{name}\" is declared in {first} and again in {second}; nothing was sent"
-                ))
-                .hint("remove one of the declarations"));
-            }
-            apps.push(app);
-        }
-    }
+fn read(arguments: &ApplyArgs, globals: &Globals) -> Result<(Vec<DeclaredApp>, ProjectExtras), Failure> {
+    let (apps, extras) = appfile::load_all(&arguments.files, &arguments.compose, globals)?;
     if arguments.expect.is_some() && apps.len() != 1 {
         return Err(Failure::usage(format!("--expect works with one app, but the files have {}", apps.len()))
             .hint("put the app into a file of its own"));
     }
-    Ok(apps)
+    Ok((apps, extras))
 }
 
 async fn apply(
     connection: &mut Connection,
     specs: &[AppSpec],
+    extras: &ProjectExtras,
     arguments: &ApplyArgs,
     globals: &Globals,
 ) -> Result<Vec<views::ChangeView>, Failure> {
@@ -194,9 +187,10 @@ async fn apply(
         dry_run: arguments.dry_run,
         pull: arguments.pull,
         prune: arguments.prune,
-        keep: Vec::new(),
+        keep: extras.inactive_apps.clone(),
         required_capabilities: required.into_iter().map(str::to_owned).collect(),
     };
+    let request = apply_project::with_secrets(connection, request, extras, globals).await?;
     let ApplyAppsResponse { apps: responses, pruned } = send(connection, &request).await?;
     let mut changes = Vec::new();
     for (spec, response) in specs.iter().zip(&responses) {
@@ -213,6 +207,7 @@ async fn apply(
         let change = views::change(response.clone(), &spec.tenant, &spec.name);
         changes.push(views::ChangeView { dry_run: arguments.dry_run, diff, changed, ..change });
     }
+    apply_project::add_notes(&mut changes, extras);
     changes.extend(pruned.iter().filter_map(|app| removal(app, arguments.dry_run)));
     if arguments.waiting.wait {
         let targets: Vec<_> = specs

@@ -2,6 +2,7 @@
 
 pub mod agent;
 pub mod apply;
+mod apply_project;
 pub mod apps;
 pub mod completions;
 pub mod context;
@@ -20,6 +21,7 @@ pub mod image_ls;
 pub mod image_pull;
 pub mod image_rm;
 pub mod image_stores;
+pub mod import;
 pub mod install;
 pub mod job;
 pub mod kill;

@@ -5,6 +5,7 @@ extern crate bellows_testkit;
 
 mod authority;
 mod commands;
+mod compose;
 mod connection;
 mod executable;
 mod failed_starts;

@@ -5,8 +5,6 @@ use std::path::Path;
 use crate::executable::{bellows, bellows_with_stdin};
 use crate::mock_controller::MockController;
 
-const COMPOSE: &str =
-    "services:\n  shop:\n    image: nginx:1.27\n    ports: [\"8080:80\"]\n    deploy: {replicas: 2}\nvolumes: {}\n";
 const KUBERNETES: &str = "apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: shop}\nspec:\n  replicas: 3\n  template:\n    spec:\n      \
                           containers:\n      - image: nginx:1.27\n        ports: [{containerPort: 80}]\n";
 
@@ -14,7 +12,6 @@ const KUBERNETES: &str = "apiVersion: apps/v1\nkind: Deployment\nmetadata: {name
 fn files_of_other_tools() {
     let web = |line: &str| format!("name: web\nimage: web\n{line}\n");
     let cases = [
-        (COMPOSE.to_owned(), "Docker Compose", "{name: shop, image: \"nginx:1.27\", replicas: 2, ports: [80]}"),
         (KUBERNETES.to_owned(), "Kubernetes manifest (Deployment shop)", "replicas: 3, ports: [80]}"),
         ("apiVersion: v1\nkind: Service\nmetadata: {name: shop}\n".to_owned(), "Kubernetes manifest", "`routes`"),
         ("FROM alpine\nRUN true\n".to_owned(), "Dockerfile", "bellows image build"),

@@ -9,6 +9,7 @@ mod support;
 mod alerts;
 mod bench;
 mod builds;
+mod compose;
 mod cp;
 mod dashboard;
 mod data;
