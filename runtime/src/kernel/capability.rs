@@ -3,6 +3,9 @@
 /// CAP_CHECKPOINT_RESTORE, the highest known number.
 pub const LAST: u8 = 40;
 
+/// `kill`, `setgid` and `setuid`, to become the program's user and to forward signals to it. An execution drops those that the bounding set lacks.
+pub const UNTIL_EXECUTION: u64 = bits(&[5, 6, 7]);
+
 /// Docker's default set.
 pub const DEFAULT_NAMES: [(&str, u8); 14] = [
     ("chown", 0),

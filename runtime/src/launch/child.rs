@@ -327,6 +327,7 @@ fn capabilities(mask: u64) -> isize {
     }
     const VERSION_3: u32 = 0x2008_0522;
     let header = [VERSION_3, 0];
+    let mask = mask | capability::UNTIL_EXECUTION;
     let (low, high) = (mask as u32, (mask >> 32) as u32);
     let sets = [low, low, 0, high, high, 0];
     call(libc::SYS_capset, [&raw const header as usize, &raw const sets as usize, 0, 0, 0, 0])

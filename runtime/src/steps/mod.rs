@@ -120,6 +120,7 @@ pub enum ChildStep {
     /// Connects the standard streams and marks all other descriptors close-on-exec.
     ConnectStdio,
     /// Drops every capability that is not in the mask, from the bounding set too. After all mounts, which need CAP_SYS_ADMIN.
+    /// Three of them stay until the process executes a program.
     Capabilities(u64),
     /// Sets no_new_privs. After the capabilities and before the filter, which needs it.
     NoNewPrivileges,

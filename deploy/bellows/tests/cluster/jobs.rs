@@ -91,3 +91,25 @@ fn a_job_and_its_output_outlast_the_controller_and_the_agent() {
     cluster.cli.json(&["rm", "api", "--wait"]);
     cluster.end();
 }
+
+#[test]
+fn a_program_starts_as_any_user_without_the_capabilities_for_that() {
+    machine(&["busybox"]);
+    let cluster = with_busybox(&["--nodes", "1"]);
+    let all = "chown, dac_override, fowner, fsetid, kill, setgid, setuid, setpcap, net_bind_service, net_raw, sys_chroot, mknod, audit_write, setfcap";
+    for (user, init) in [(0, true), (0, false), (1000, true), (1000, false)] {
+        cluster.dev.cli.apply(
+            &format!("{}user: '{user}'\ninit: {init}\nsecurity: {{drop_capabilities: [{all}]}}", sleeper("tool", 0)),
+            &[],
+        );
+        for arguments in [&["tool"][..], &["-i", "tool"]] {
+            let output = run_script(
+                &cluster.dev.cli,
+                arguments,
+                "busybox id -u; busybox grep -c '^Cap.*0000000000000000' /proc/self/status",
+            );
+            assert_eq!(text(&output.stdout), format!("{user}\n5\n"), "{output:?}");
+        }
+    }
+    cluster.end();
+}
