@@ -30,6 +30,7 @@ pub struct ImageBuild {
     pub secrets: Vec<BuildSecret>,
     pub no_cache: bool,
     pub pull: bool,
+    pub always: bool,
     pub network: BuildNetwork,
 }
 
@@ -113,6 +114,9 @@ fn long_form() -> ValueFormat<ImageBuild> {
     block
         .field("no_cache", boolean(), |build| &mut build.no_cache)
         .describe("Runs every instruction again in each build [default: false]");
+    block
+        .field("always", boolean(), |build| &mut build.always)
+        .describe("Builds with every `apply`, also without `--build` [default: false]");
     block
         .field("pull", boolean(), |build| &mut build.pull)
         .describe("Asks the registry for newer base images in each build [default: false]");

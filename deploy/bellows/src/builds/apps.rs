@@ -53,7 +53,7 @@ pub async fn provide_images(
                 None => set_digest(&mut specs, name, NOT_BUILT),
             }
         }
-        named.names.retain(|name| options.flags.build || find(&images, name).is_none());
+        named.names.retain(|name| options.flags.build || named.build.always || find(&images, name).is_none());
         named.build.pull |= options.pull;
     }
     builds.retain(|named| !named.names.is_empty());

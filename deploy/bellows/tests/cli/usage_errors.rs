@@ -79,6 +79,7 @@ fn unreadable_files() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let home = folder.path();
     let write = |name: &str, bytes: &[u8]| std::fs::write(home.join(name), bytes).expect("a temporary file");
+    std::fs::create_dir(home.join("empty")).expect("a temporary folder");
     write("latin1.yaml", b"name: caf\xe9\n");
     write("large.yaml", &vec![b'#'; (4 << 20) + 1]);
     let apply =
@@ -87,7 +88,7 @@ fn unreadable_files() {
         ("missing.yaml", 5, "No such file"),
         ("latin1.yaml", 2, "line 1, column 10 has the byte 0xe9"),
         ("large.yaml", 2, "at most 4194304 bytes"),
-        (".", 2, "Is a directory"),
+        ("empty", 2, "has no .yaml"),
     ] {
         let outcome = apply(name);
         assert_eq!(outcome.code, code, "{outcome:?}");

@@ -5,7 +5,7 @@ use std::path::Path;
 use bellows_proto::types::FileMount;
 use bellows_proto::types::folder_entry::Content;
 
-use super::build::{context_folder, instructions};
+use super::build::{can_add_layer, context_folder, instructions};
 use super::draft::AppDraft;
 use super::tree::{ComposeResult, Tree};
 use super::values::{boolean, is_set};
@@ -14,14 +14,22 @@ use crate::file_sources::{self, FileSourceError, MAX_BYTES};
 const IN_IMAGE: &str = "the built image's files are used, and what a replica writes there ends with it";
 const DATA_NAMES: &str = "data db database pgdata storage uploads upload media library backups backup logs acme.json";
 const DATA_ENDINGS: &str = "db sqlite sqlite3";
+/// Dumps and programs, which services read and do not keep their state in.
+const INPUT_ENDINGS: &str = "sql dump gz xz zst zip log jar war js html";
 const FILE_ENDINGS: &str =
     "conf cnf cfg config ini json yml yaml toml xml env sh sql py js php rb pem crt key txt html template properties";
 
 pub enum BindTranslation {
     LeftOut(&'static str),
-    Copy { bytes: usize },
+    Copy {
+        bytes: usize,
+    },
+    /// Too large for a copy in the app.
+    ImageLayer,
     NodeFolder,
-    Volume { name: String },
+    Volume {
+        name: String,
+    },
 }
 
 pub fn classify(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -> ComposeResult<BindTranslation> {
@@ -50,7 +58,7 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
         return new_volume(draft, mount, source, target);
     }
     let working_folder = &draft.project.options.working_folder;
-    let context = context_folder(&draft.app, working_folder);
+    let context = context_folder(&draft.app, working_folder).filter(|_| draft.added_layers == 0);
     if context.as_deref().is_some_and(|context| is_source_tree(draft, context, source)) {
         return Ok(BindTranslation::LeftOut(IN_IMAGE));
     }
@@ -71,6 +79,12 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
         && !has_secrets(draft, source)
     {
         return Ok(BindTranslation::LeftOut(IN_IMAGE));
+    }
+    if !has_secrets(draft, source) && can_add_layer(draft, source, target) {
+        return match is_set(mount, "read_only")? || (source.is_file() && has_ending(source, INPUT_ENDINGS)) {
+true => Ok(BindTranslation::ImageLayer),
+false => mount.refuse(format!("{shown} {obstacle}; add `:ro` to have it built into the image, or fill a named volume with `bellows cp`")),
+};
     }
     mount.refuse(format!(
         "{shown} {obstacle}; mount single files, COPY it in a `build`, or fill a named volume with `bellows cp`"

@@ -56,6 +56,40 @@ pub fn add_image(draft: &mut AppDraft<'_>) -> ComposeResult {
     Ok(())
 }
 
+/// The service must have no build of its own, no other mount may hide the files, and a Dockerfile must take the names literally.
+pub fn can_add_layer(draft: &AppDraft<'_>, source: &Path, target: &str) -> bool {
+    let is_literal = |text: &str| !text.contains(|c: char| c.is_control() || "$*?[\\\"'".contains(c));
+    let has_image = draft.app.scalar_at("image").is_some_and(|image| is_literal(image) && !image.contains(' '));
+    let mut others = draft.service.items_at("volumes").iter().filter_map(|mount| mount.scalar_at("target"));
+    let is_hidden = others.any(|other| Path::new(target).parent().is_some_and(|parent| parent.starts_with(other)));
+    (has_image || draft.added_layers > 0)
+        && !is_hidden
+        && is_literal(target)
+        && is_literal(&source.file_name().unwrap_or_default().to_string_lossy())
+}
+
+/// Replaces `image` by a build that copies a file or a folder onto that image.
+pub fn add_layer(draft: &mut AppDraft<'_>, mount: &Tree, source: &Path, target: &str) {
+    let (folder, name) = match source.parent().zip(source.file_name()).filter(|_| !source.is_dir()) {
+        Some((folder, name)) => (folder, name.to_string_lossy()),
+        None => (source, ".".into()),
+    };
+    let folder = draft.project.shown(folder);
+    if let Some(image) = draft.app.remove("image") {
+        let dockerfile = format!("FROM {}\n", image.scalar().unwrap_or_default());
+        draft.app.insert(
+            "build",
+            mount.holding(json!({ "context": folder, "dockerfile_inline": dockerfile, "always": true })),
+        );
+    }
+    draft.added_layers += 1;
+    let context = format!("mount{}", draft.added_layers);
+    let before = draft.app.scalar_at("build.dockerfile_inline").unwrap_or_default();
+    let dockerfile = format!("{before}COPY --from={context} {}\n", json!([name, target]));
+    draft.app.set("build.dockerfile_inline", mount.holding(dockerfile));
+    draft.app.set(&format!("build.contexts.{context}"), mount.holding(folder));
+}
+
 fn image_name(service: &Tree) -> Option<&str> {
     service.scalar_at("image").map(|name| name.trim_end_matches(":latest")).filter(|name| !name.is_empty())
 }

@@ -120,6 +120,10 @@ fn add_bind_mount(draft: &mut AppDraft<'_>, mount: &Tree, path: &str) -> Compose
             draft.copied_bytes += bytes;
             draft.app.push("files", mount.holding(json!({ "path": path, "from": shown })));
         }
+        BindTranslation::ImageLayer => {
+            draft.findings.note(mount, format!("{shown} is large, so it is built into the image, which needs buildah, podman or Docker; writes to it are not kept"));
+            super::build::add_layer(draft, mount, &source, path);
+        }
         BindTranslation::NodeFolder => {
             let source = source.display().to_string();
             let flag = if is_writable { "--allow-writable-host-folder" } else { "--allow-host-folder" };

@@ -21,13 +21,13 @@ use super::*;
 const BASE: &str = "FROM scratch\nCOPY busybox /bin/\nRUN [\"/bin/busybox\", \"--install\", \"-s\", \"/bin\"]\n";
 
 /// A cluster, and a folder with the build context `web` and all that the builders store.
-struct BuildProject {
-    cluster: BusyboxCluster,
+pub struct BuildProject {
+    pub cluster: BusyboxCluster,
     folder: tempfile::TempDir,
 }
 
 impl BuildProject {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let project = Self { cluster: with_busybox(&[]), folder: tempfile::tempdir().expect("a temporary folder") };
         let root = project.folder.path().display();
         let storage = format!(
@@ -45,17 +45,17 @@ impl BuildProject {
         project
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
 
-    fn write(&self, name: &str, content: &str) {
+    pub fn write(&self, name: &str, content: &str) {
         fs::create_dir_all(self.path(name).parent().expect("it is in the folder")).expect("writable");
         fs::write(self.path(name), content).expect("writable");
     }
 
     /// Splits `line` at spaces.
-    fn command(&self, line: &str) -> Command {
+    pub fn command(&self, line: &str) -> Command {
         let mut command = self.cluster.dev.cli.command(&Vec::from_iter(line.split(' ')));
         command.current_dir(&self.folder).env_remove("BELLOWS_BUILDER");
         for (variable, name) in [
