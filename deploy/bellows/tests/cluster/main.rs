@@ -16,6 +16,7 @@ mod data;
 mod debian;
 mod demo;
 mod dev;
+mod example_stack;
 mod exec;
 mod explain;
 mod failures;
