@@ -86,8 +86,15 @@ fn large_bind_mounts_of_a_compose_file_become_a_layer_that_follows_changes() {
         project.write("shop/site/js/app.js", &";".repeat(size));
         let applied = project.command("apply -f shop").output().expect("it runs");
         assert!(applied.status.success(), "{applied:?}");
-        let sizes = project.command("run shop-web -- busybox stat -c %s /seed/all.sql /srv/site/js/app.js").output();
-        assert_eq!(text(&sizes.expect("it runs").stdout), format!("300000\n{size}\n"));
+        let sizes = project.cluster.dev.cli.run(&[
+            "run",
+            "shop-web",
+            "--",
+            "sh",
+            "-c",
+            "busybox stat -c %s /seed/all.sql /srv/site/js/app.js",
+        ]);
+        assert_eq!(text(&sizes.stdout), format!("300000\n{size}\n"));
     }
     project.cluster.end();
 }

@@ -50,6 +50,7 @@ fn the_project_runs_and_a_release_under_load_fails_no_request() {
     official_images::push_all(&registry);
     let project = BuildProject::new();
     let cli = &project.cluster.dev.cli;
+    cli.json(&["registry", "set", &registry.host, "--plain-http"]);
     succeed(Command::new("cp").args(["-r", PROJECT]).arg(project.path("shop")));
     let apply = || {
         let mut command = project.command("apply -f shop/compose.yaml --build --wait");
