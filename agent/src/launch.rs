@@ -14,6 +14,11 @@ use bellows_types::app::access::parse_range;
 use crate::convert::single_run;
 use crate::images::ImageError;
 
+pub(crate) fn stop_signal(app: Option<&AppSpec>, of_image: Option<i32>) -> i32 {
+    let declared = app.and_then(|app| format!("SIG{}", app.container.as_ref()?.stop_signal).parse().ok());
+    declared.map(|signal: nix::sys::signal::Signal| signal as i32).or(of_image).unwrap_or(SIGTERM)
+}
+
 /// Builds the spec of the container for one attempt. Fails if the image has no such user.
 pub(crate) fn container_spec(
     id: ContainerId,
@@ -40,7 +45,8 @@ pub(crate) fn container_spec(
         deny_calls: numbers(app, |security| &security.deny_calls, names::syscall),
         add_capabilities: numbers(app, |security| &security.add_capabilities, names::grantable_capability),
         add_calls: numbers(app, |security| &security.add_calls, names::grantable_syscall),
-        stop_signal: config.stop_signal.unwrap_or(SIGTERM),
+        stop_signal: stop_signal(Some(app), config.stop_signal),
+        extra_hosts: options.extra_hosts.iter().map(|(name, address)| (name.clone(), address.parse().ok())).collect(),
         read_only: options.read_only,
         init: idle || !options.no_init,
         idle,
@@ -239,6 +245,8 @@ mod tests {
             read_only: true,
             no_init: true,
             shm_bytes: 5,
+            extra_hosts: Default::default(),
+            stop_signal: String::new(),
             ulimits: vec![ulimit("nofile"), ulimit("unknown")],
             sysctls: [("net.core.somaxconn".to_owned(), "9".to_owned())].into(),
         };

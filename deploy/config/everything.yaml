@@ -13,6 +13,7 @@ env:                      # in addition to the image's environment
 user: www-data            # name or id, and optionally a group: 1000:1000; default: the image's
 workdir: /srv             # default: the image's
 hostname: everything      # of all replicas; default: the id of each replica
+extra_hosts: {mail: 192.0.2.1, web_1: self}   # entries of /etc/hosts; `self` is the replica's own address
 read_only: true           # read-only file system, except /dev/shm; default false
 init: true                # default true: an init of Bellows is process 1, reaps processes and forwards signals; false: the app is process 1
 shm_size: 32Mi            # size of /dev/shm, which counts as memory; default: `resources.scratch`, or 64Mi if that is on disk
@@ -82,6 +83,7 @@ security:                 # default: no changes
   add_capabilities: [sys_nice]             # the controller must allow them with --allow-capability; of sys_ptrace, ipc_lock, ...
   add_calls: [io_uring_setup]              # the controller must allow them with --allow-call; of io_uring_enter, userfaultfd, perf_event_open, ...
 
+stop_signal: QUIT         # default: the image's, or TERM
 stop_grace: 10s           # time between SIGTERM and SIGKILL; default 10s
 drain_deadline: 2m        # how long a replica may finish its requests before it is stopped; default 2m
 min_ready: 10s            # how long a replica of a new revision must stay ready before the others are replaced; default 5s

@@ -236,6 +236,8 @@ pub struct ContainerSpec {
     /// A network slot used by one tenant is never given to another.
     pub tenant: String,
     pub hostname: String,
+    /// Further names in `/etc/hosts`. Without an address, a name means the container itself.
+    pub extra_hosts: Vec<(String, Option<std::net::IpAddr>)>,
     /// The unpacked, read-only root file system of the image, with the image's own owners.
     pub root: PathBuf,
     /// Program and arguments. A program without a slash is searched for in `PATH` of `env`.
@@ -294,6 +296,7 @@ impl ContainerSpec {
             id,
             tenant: String::new(),
             hostname,
+            extra_hosts: Vec::new(),
             root: root.into(),
             args: args.iter().map(|a| (*a).to_owned()).collect(),
             env: Vec::new(),

@@ -103,8 +103,8 @@ pub(crate) struct ObservedState {
     pub(crate) command_ended_at: Timestamp,
     /// The last attempt that has failed with a full writable layer.
     pub(crate) filled_scratch_in: Option<u32>,
-    /// Why a check has passed without reaching the page that should decide.
-    pub(crate) check_warning: Option<(Probe, String)>,
+    /// Why a check has passed without reaching the page that should decide, or has not passed yet.
+    pub(crate) check_warning: Option<(Probe, Reason)>,
     /// The message of the check that fails now, or that ended the attempt before.
     pub(crate) failing_check: Option<String>,
     /// Set while the current attempt does not listen on its port.
@@ -275,10 +275,7 @@ impl ManagedReplica {
 
     fn warnings(&self) -> Vec<Reason> {
         let observed = &self.observed;
-        let unfollowed = observed
-            .check_warning
-            .iter()
-            .map(|(probe, text)| Reason::new("redirect", format!("its {} check {text}", probe.name())));
+        let of_check = observed.check_warning.iter().map(|(_, warning)| warning.clone());
         let state = match observed.filled_scratch_in {
             _ if self.has_process() && observed.activity.latest().is_scratch_full => Some("is full"),
             Some(attempt) if attempt + 1 == observed.attempt => Some("was full when it last crashed"),
@@ -286,7 +283,7 @@ impl ManagedReplica {
         };
         let full =
             state.map(|state| Reason::new("scratch_full", format!("its writable layer {state}; {SCRATCH_REMEDY}")));
-        unfollowed.chain(full).collect()
+        of_check.chain(full).collect()
     }
 
     fn report_process(&self, now: Timestamp, report: &mut ReplicaReport) {

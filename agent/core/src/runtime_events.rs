@@ -1,6 +1,6 @@
 //! Events of the runtime and the ingress: attempts that start, answer, work, exit and are restarted.
 
-use bellows_types::reason::EXITED;
+use bellows_types::reason::{CHECK_PENDING, EXITED};
 
 use crate::activity::ActivityTracker;
 use crate::core::AgentCore;
@@ -11,7 +11,10 @@ use crate::input::{LaunchFailure, ReplicaSample};
 use crate::replica::{Phase, SCRATCH_REMEDY};
 use crate::report::{ExitStatus, Reason};
 use crate::startup_cpu::StartupCpu;
-use crate::units::Timestamp;
+use crate::units::{Millis, Timestamp};
+
+/// Checks that fail for this long after a start are not worth a warning.
+const QUIET_START: Millis = Millis(5_000);
 
 impl AgentCore {
     pub(crate) fn launched(&mut self, now: Timestamp, id: ReplicaId, attempt: u32, address: String) {
@@ -83,8 +86,14 @@ impl AgentCore {
         }
         let observed = &mut replica.observed;
         observed.check_warning.take_if(|(warned, _)| *warned == probe);
-        if let CheckOutcome::PassedWithWarning(text) = &outcome {
-            observed.check_warning = Some((probe, text.clone()));
+        let warning = |code, text: &str| Some((probe, Reason::new(code, format!("its {} check {text}", probe.name()))));
+        match &outcome {
+            CheckOutcome::PassedWithWarning(text) => observed.check_warning = warning("redirect", text),
+            // With a long period, the check counts as failed only after minutes.
+            CheckOutcome::Failed(text) if !observed.was_ready && now - observed.started_at >= QUIET_START => {
+                observed.check_warning = warning(CHECK_PENDING, &format!("has not passed yet: {text}"))
+            }
+            _ => {}
         }
         let verdict = observed.probes.record(&replica.spec.health, observed.started_at, now, probe, outcome);
         let must_report = match verdict {

@@ -112,6 +112,9 @@ fn add_counts(sum: &mut AppStatistics, more: AppStatistics) {
     if more.refused_calls > 0 {
         sum.last_refusal = more.last_refusal;
     }
+    if !more.listen_failure.is_empty() {
+        sum.listen_failure = more.listen_failure;
+    }
     sum.starting_callers.extend(more.starting_callers);
     sum.starting_callers.sort_unstable();
     sum.starting_callers.dedup();

@@ -13,8 +13,8 @@ pub(super) struct ListeningSockets {
     link: Option<SocketAddr>,
     pub(super) health: Option<SocketAddr>,
     open: BTreeMap<ListenerRole, Vec<TcpListener>>,
-    /// Listeners that could not be opened. Each is logged once.
-    failed: BTreeSet<ListenerRole>,
+    /// Listeners that could not be opened, and why. Each is logged once.
+    failed: BTreeMap<ListenerRole, String>,
 }
 
 impl ListeningSockets {
@@ -25,7 +25,7 @@ impl ListeningSockets {
     ) -> Self {
         let is_listening = |socket: &TcpListener| rustix::net::sockopt::socket_acceptconn(socket) == Ok(true);
         inherited.retain(|_, sockets| !sockets.is_empty() && sockets.iter().all(is_listening));
-        Self { address, threads, link: None, health: None, open: inherited, failed: BTreeSet::new() }
+        Self { address, threads, link: None, health: None, open: inherited, failed: BTreeMap::new() }
     }
 
     /// Fails if another process listens on the address, or if it is not one of this server.
@@ -58,6 +58,13 @@ impl ListeningSockets {
         self.open.get(&role).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns the ports of routes that are not open, each with the address and the error.
+    pub(super) fn failed_ports(&self) -> impl Iterator<Item = (u16, &str)> {
+        self.failed.iter().filter_map(|(role, cause)| {
+            if let ListenerRole::Routes(port) = role { Some((*port, &**cause)) } else { None }
+        })
+    }
+
     pub(super) fn roles(&self) -> impl Iterator<Item = ListenerRole> + '_ {
         self.open.keys().copied()
     }
@@ -76,7 +83,7 @@ impl ListeningSockets {
         let is_wanted = |role: &ListenerRole| wanted.get(role).zip(self.address_of(*role)).is_some_and(matches);
         let mut changed: BTreeSet<_> = self.roles().filter(|role| !is_wanted(role)).collect();
         changed.iter().for_each(|role| self.close(*role));
-        self.failed.retain(|role| wanted.contains_key(role));
+        self.failed.retain(|role, _| wanted.contains_key(role));
         for (role, address) in wanted {
             if !self.open.contains_key(&role) && self.try_open(role, address) {
                 changed.insert(role);
@@ -89,7 +96,10 @@ impl ListeningSockets {
         let kept = self.roles().filter(|role| keep_ports && matches!(role, ListenerRole::Routes(_)));
         let kept =
             kept.filter_map(|role| self.address_of(role)).map(|open| (open.port(), open.ip() == Ipv4Addr::LOCALHOST));
-        let address = |is_loopback| if is_loopback { Ipv4Addr::LOCALHOST.into() } else { self.address };
+        // Nodes that share a machine each have a loopback address of their own.
+        let address = |is_loopback: bool| {
+            if is_loopback && !self.address.is_loopback() { Ipv4Addr::LOCALHOST.into() } else { self.address }
+        };
         let mut wanted: BTreeMap<_, _> = kept
             .chain(ports)
             .map(|(port, is_loopback)| (ListenerRole::Routes(port), SocketAddr::new(address(is_loopback), port)))
@@ -107,7 +117,9 @@ impl ListeningSockets {
                 self.failed.remove(&role);
                 self.open.insert(role, sockets);
             }
-            Err(error) if self.failed.insert(role) => tracing::error!(%address, %error, "{}", failure(role)),
+            Err(error) if self.failed.insert(role, format!("{address}: {error}")).is_none() => {
+                tracing::error!(%address, %error, "{}", failure(role))
+            }
             Err(_) => {}
         }
         self.open.contains_key(&role)

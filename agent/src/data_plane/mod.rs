@@ -153,7 +153,10 @@ impl DataPlane {
     /// Blocks, and returns the counts since the previous call. Those of a process that answers late come with the next call.
     pub(crate) fn take_statistics(&self) -> Vec<AppStatistics> {
         self.ask(&Count { attempts: Vec::new(), statistics: true });
-        self.with(|supervisor| supervisor.inbox.take_statistics())
+        self.with(|supervisor| {
+            supervisor.inbox.add_statistics(supervisor.listen_failures());
+            supervisor.inbox.take_statistics()
+        })
     }
 
     pub(crate) fn first_certificate_to_end(&self) -> Option<IngressCertificate> {

@@ -142,6 +142,10 @@ impl KnownRoutes {
         self.table.has_port(port)
     }
 
+    pub(super) fn apps_on(&self, port: u16) -> impl Iterator<Item = AppId> {
+        self.table.apps_on(port)
+    }
+
     /// Returns each port with whether it is for the loopback interface only.
     pub(super) fn ports_with_scope(&self) -> impl Iterator<Item = (u16, bool)> + '_ {
         self.ports().map(|port| (port, self.table.is_loopback(port)))

@@ -17,7 +17,7 @@ use bellows_agent_core::{AppId, ReplicaId};
 use bellows_ingress::protocol::{endpoint_to_wire, listener_to_wire, resolver_to_wire};
 use bellows_ingress::{CallerIdentity, CertificateFolder, CertificatePem, IngressConfig, LinkIdentity, ListenerRole};
 use bellows_proto::ingress::{self as wire, to_ingress::Body};
-use bellows_proto::node::{AppRoutes, IngressCertificate, NodePorts};
+use bellows_proto::node::{AppRoutes, AppStatistics, IngressCertificate, NodePorts};
 use bellows_runtime::handle::Error as RuntimeError;
 use bellows_types::error_chain;
 use tokio::sync::mpsc;
@@ -272,6 +272,19 @@ impl Supervisor {
             let sockets: Vec<_> = self.listeners.sockets(role).iter().map(AsFd::as_fd).collect();
             current.send(Body::Listener(listener_to_wire(role)), &sockets);
         }
+    }
+
+    pub(super) fn listen_failures(&self) -> Vec<AppStatistics> {
+        let apps = self
+            .listeners
+            .failed_ports()
+            .flat_map(|(port, cause)| self.routes.apps_on(port).map(move |app| (app, cause)));
+        apps.map(|(app, cause)| AppStatistics {
+            app: app.0,
+            listen_failure: cause.to_owned(),
+            ..AppStatistics::default()
+        })
+        .collect()
     }
 
     pub(super) fn ports(&self) -> NodePorts {

@@ -21,7 +21,7 @@ use crate::exit_watcher::ExitWatcher;
 use crate::failure_signal::FailureSignal;
 use crate::images::Images;
 use crate::job_queue::{Job, JobQueue};
-use crate::launch::{SIGTERM, container_limits, container_spec, startup_limits};
+use crate::launch::{container_limits, container_spec, startup_limits};
 use crate::log_attempts::LogAttempts;
 use crate::mounts::ReplicaMounts;
 use crate::node_limits;
@@ -152,7 +152,7 @@ impl Worker {
 
     fn stop(&self, replica: ReplicaId, attempt: u32, spec: Option<&AppSpec>) {
         let image = spec.and_then(|spec| self.images.ready(&spec.image_digest).ok());
-        let signal = image.and_then(|image| image.config.stop_signal).unwrap_or(SIGTERM);
+        let signal = crate::launch::stop_signal(spec, image.and_then(|image| image.config.stop_signal));
         let id = container_id(replica, attempt);
         let sent = self.containers.signal(&id, signal);
         if sent.is_ok() {

@@ -252,7 +252,9 @@ impl<'a> ClusterView<'a> {
             let known = self.spec_of(&replica.origin());
             shares_volume(spec, key)
                 && replica.ownership.counts()
-                && known.is_none_or(|other| shares_volume(other, key))
+// The removed app may be this one under its earlier name.
+&& !(spec.release.recreates && replica.ownership == OwnershipStatus::AppRemoved)
+&& known.is_none_or(|other| shares_volume(other, key))
         };
         let is_other = |replica: &&Replica| {
             (replica.app != app || replica.ownership != OwnershipStatus::Declared) && !shares(replica)

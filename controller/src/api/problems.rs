@@ -184,6 +184,9 @@ pub(super) fn add_statistics(services: &Services, apps: &mut [App]) {
             );
             add_reason(app, "no_names", text);
         }
+        if let Some((_, problem)) = counters.listen_failure() {
+            add_reason(app, "cannot_listen", format!("a node {problem}"));
+        }
         if let Some(refusal) = counters.recent_refusal() {
             add_reason(app, "refused_call", format!("a call was refused: {refusal}"));
         }
@@ -208,6 +211,10 @@ pub(super) async fn explain_calls(
         let counters = telemetry.apps.get(&app)?;
         let (refused, open) = (counters.refused_calls, counters.tcp_connections());
         let answers = [
+            (
+                "Which node does not serve its routes?",
+                counters.listen_failure().map(|(node, problem)| format!("{} {problem}", core.model().node_name(node))),
+            ),
             (
                 "Which calls from other apps were refused?",
                 (refused > 0).then(|| format!("{refused}; the last: {}", counters.last_refusal)),

@@ -51,12 +51,19 @@ pub(crate) struct AppCounters {
     pub(crate) last_refusal: String,
     /// Cleared when the app changes, which may be the remedy.
     refused_at: Option<Instant>,
+    listen_failure: Option<(Instant, NodeId, String)>,
     /// Replicas without names, and TCP connections.
     by_node: BTreeMap<NodeId, (Instant, [u32; 2])>,
     starting_callers: BTreeMap<AppId, Instant>,
 }
 
 impl AppCounters {
+    /// Returns one node that cannot open the port of a route, and the rest of a sentence about it.
+    pub(crate) fn listen_failure(&self) -> Option<(NodeId, String)> {
+        let (_, node, cause) = self.listen_failure.as_ref().filter(|(at, ..)| at.elapsed() < CURRENT_FOR)?;
+        Some((*node, format!("cannot listen on {cause}; free that port, or choose another one")))
+    }
+
     pub(crate) fn recent_refusal(&self) -> Option<&str> {
         self.refused_at.filter(|at| at.elapsed() < REFUSAL_SHOWN_FOR).map(|_| self.last_refusal.as_str())
     }
@@ -91,6 +98,9 @@ impl Telemetry {
             counters.by_node.insert(node, (now, [app.replicas_without_names, app.tcp_connections]));
             counters.starting_callers.retain(|_, at| at.elapsed() < WAITING_FOR);
             counters.starting_callers.extend(app.starting_callers.iter().map(|caller| (AppId(*caller), now)));
+            if !app.listen_failure.is_empty() {
+                counters.listen_failure = Some((now, node, truncated(app.listen_failure)));
+            }
             if app.refused_calls > 0 {
                 counters.refused_at = Some(now);
                 (counters.refused_calls, counters.last_refusal) =

@@ -162,7 +162,10 @@ async fn report_problems(
 async fn find_problems(connection: &mut Connection) -> Result<BTreeMap<(String, String), String>, Failure> {
     let apps = connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await?.apps;
     let is_problem = |code: &str| {
-        matches!(code, "failing" | "trial_failing" | "waiting" | "unplaced" | "pulling" | "paused" | "volume")
+        matches!(
+            code,
+            "failing" | "trial_failing" | "waiting" | "unplaced" | "pulling" | "paused" | "volume" | "check_pending"
+        )
     };
     let problem = |app: App| Some(((app.tenant, app.name), app.reason.filter(|reason| is_problem(&reason.code))?.text));
     Ok(apps.into_iter().filter_map(problem).collect())

@@ -20,12 +20,14 @@ pub struct LogStream {
     stream: Streaming<LogChunk>,
     /// Whether the last chunk had a position to resume from.
     resumable: bool,
+    /// The node has dropped output before it was read.
+    pub has_gap: bool,
 }
 
 impl LogStream {
     pub async fn open(mut connection: Connection, request: LogsRequest) -> Result<Self, Failure> {
         let stream = connection.call(async |client| client.logs(request).await).await?;
-        Ok(Self { connection, request, stream, resumable: true })
+        Ok(Self { connection, request, stream, resumable: true, has_gap: false })
     }
 
     /// Returns the next bytes, or nothing at the end.
@@ -44,6 +46,7 @@ impl LogStream {
         let LogChunk { data, position, notice } = chunk;
         if !notice.is_empty() {
             eprintln!("warning: {notice}");
+            self.has_gap = true;
         }
         if !data.is_empty() {
             self.resumable = position.is_some();

@@ -21,9 +21,9 @@ const DESCRIPTION: &str =
 
 /// Fields that are missing here are printed at the position at which they are added.
 pub const PRINT_ORDER: &str = "name tenant project kind labels image build command args env schedule retries deadline replicas policy resources \
-    user workdir hostname read_only init shm_size ulimits sysctls security \
+    user workdir hostname extra_hosts read_only init shm_size ulimits sysctls security \
     ports all_ports aliases routes concurrency hold slow_start allow egress files secrets volumes host_folders tmpfs \
-    health constraints spread max_per_node priority disruption_budget stop_grace drain_deadline \
+    health constraints spread max_per_node priority disruption_budget stop_signal stop_grace drain_deadline \
     depends_on before_release strategy min_ready rollback_after when_cut_off";
 
 thread_local! {
@@ -94,7 +94,7 @@ fn add_program_fields(app: &mut BlockFormat<AppSpec>) {
     app.field("tenant", name(), |app| &mut app.tenant)
         .default(String::new())
         .describe("Tenant that owns the app [default: the value of --tenant]");
-    app.field("project", name(), |app| &mut app.project)
+    app.field("project", super::scalars::project_name(), |app| &mut app.project)
         .describe("Group of apps within the tenant that have their own `aliases`");
     app.dependent_field("image", image, |app| &mut app.image)
         .describe("Image in a registry, or name or digest of one that was loaded with `bellows image load`. Required without `build`");

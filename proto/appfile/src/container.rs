@@ -1,16 +1,18 @@
-//! `user`, `workdir`, `hostname`, `read_only`, `init`, `shm_size`, `ulimits` and `sysctls`.
+//! The options of a replica's container, such as `user`, `hostname` and `ulimits`.
 
 use std::collections::BTreeMap;
 
 use bellows_proto::types::{AppSpec, ContainerOptions, Ulimit};
 use bellows_runtime::{ResourceLimit, is_container_sysctl};
 use bellows_types::app::bounds;
+use bellows_types::app::container::{STOP_SIGNALS, is_host_address};
+use bellows_types::app::names::is_alias;
 use serde_json::json;
 
 use super::block_format::BlockFormat;
 use super::collections::{MAX_ITEMS, TextMap};
 use super::print;
-use super::scalars::{boolean, non_empty_text, scalar_schema, size, text};
+use super::scalars::{boolean, keyword, non_empty_text, scalar_schema, size, text};
 use super::value_format::ValueFormat;
 use super::yaml::{YamlValue, shorten};
 
@@ -23,12 +25,19 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
         .describe("Working directory [default: the image's]");
     app.field("hostname", hostname(), |app| &mut options(app).hostname)
         .describe("Host name of all replicas [default: the id of each replica]");
+    app.field("extra_hosts", extra_hosts(), |app| &mut options(app).extra_hosts)
+        .describe("Entries of /etc/hosts: an IP address for each name, or `self` for the replica's own");
+    app.field("stop_signal", keyword(&STOP_SIGNALS.map(|name| (name, name.to_owned()))), |app| {
+        &mut options(app).stop_signal
+    })
+    .describe("Signal that asks the app to end [default: the image's, or TERM]");
     app.field("read_only", boolean(), |app| &mut options(app).read_only)
         .describe("Makes the file system read-only, except /dev/shm [default: false]");
     app.field("init", boolean().convert(|init| !init, |no_init| !no_init), |app| &mut options(app).no_init)
         .describe("Whether an init of Bellows is process 1; `false` makes it the app [default: true]");
-    app.field("shm_size", size(bounds::SHM_BYTES, "64Mi"), |app| &mut options(app).shm_bytes)
-        .describe("Size of /dev/shm, which counts as memory [default: `resources.scratch`]");
+    app.field("shm_size", size(bounds::SHM_BYTES, "64Mi"), |app| &mut options(app).shm_bytes).describe(
+        "Size of /dev/shm, which counts as memory [default: `resources.scratch`, or 64Mi if that is on disk]",
+    );
     app.field("ulimits", ulimits(), |app| &mut options(app).ulimits).describe(ULIMITS);
     app.field("sysctls", sysctls(), |app| &mut options(app).sysctls).describe(SYSCTLS);
     app.rule(|app, _, _| app.container = app.container.take().filter(|all| *all != ContainerOptions::default()));
@@ -109,6 +118,20 @@ fn ulimit_value() -> ValueFormat<u64> {
         |limit| limit.cast_signed().to_string(),
         json!({ "type": "integer", "format": "int64", "minimum": -1, "maximum": MAX }),
     )
+}
+
+fn extra_hosts() -> ValueFormat<BTreeMap<String, String>> {
+    let map = TextMap {
+        expected: "names and addresses, for example `mail: 192.0.2.1`",
+        check_name: |name| (!is_alias(name)).then(|| format!("\"{}\" is not a host name in lower case", shorten(name))),
+        limits_length: false,
+    };
+    let address =
+        json!({ "type": "string", "pattern": r"^(self|[0-9]+(\.[0-9]+){3}|[0-9a-fA-F]*(:[0-9a-fA-F.]*){2,8})$" });
+    map.sorted().check(|hosts, field, problems| match hosts.values().find(|address| !is_host_address(address)) {
+Some(address) => field.reject(problems, format!("\"{}\" is neither an IP address nor `self`", shorten(address))),
+None => Some(hosts),
+}).with_schema(json!({ "maxProperties": MAX_ITEMS, "propertyNames": { "pattern": super::ports::ALIAS_PATTERN }, "additionalProperties": address }))
 }
 
 fn sysctls() -> ValueFormat<BTreeMap<String, String>> {

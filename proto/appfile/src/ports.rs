@@ -11,6 +11,8 @@ use super::scalars::{boolean, keyword, name, port_number, text};
 use super::value_format::ValueFormat;
 use super::yaml::YamlValue;
 
+pub const ALIAS_PATTERN: &str = r"^(?!localhost$)(?=.{1,253}$)[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*$";
+
 pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
     let ports = long_list("a list, for example [8080] or `- {name: web, port: 8080, protocol: http}`", port());
     app.field("ports", ports.check(report_duplicates), |app| &mut app.ports)
@@ -18,7 +20,7 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
     app.rule(|app, _, _| set_default_protocols(app));
     app.field("all_ports", boolean(), |app| &mut app.all_ports)
         .describe("Whether the apps of its project reach all other ports too, by TCP [default: false]");
-    let alias = text(r"^(?!localhost$)(?=.{1,253}$)[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*$").only(
+    let alias = text(ALIAS_PATTERN).only(
         is_alias,
         "cannot be a host name of an app; use a-z, 0-9, dashes, underscores and dots, and not localhost",
     );

@@ -53,6 +53,8 @@ pub const MOUNT_OPTIONS: &str = "mount-options";
 pub const SCRATCH_ON_DISK: &str = "scratch-on-disk";
 pub const FOLLOW_REDIRECTS: &str = "follow-redirects";
 pub const LOOPBACK_ROUTES: &str = "loopback-routes";
+pub const EXTRA_HOSTS: &str = "extra-hosts";
+pub const STOP_SIGNAL: &str = "stop-signal";
 
 /// What the last release without named capabilities understands. The one before it understands none of them.
 pub const BEFORE_NAMES: [&str; 11] = [
@@ -69,7 +71,9 @@ pub const BEFORE_NAMES: [&str; 11] = [
     ROUTE_TIMEOUTS,
 ];
 
-const SINCE_NAMES: [&str; 21] = [
+const SINCE_NAMES: [&str; 23] = [
+    EXTRA_HOSTS,
+    STOP_SIGNAL,
     LOOPBACK_ROUTES,
     JOBS,
     RELEASE_RULES,
@@ -94,7 +98,9 @@ const SINCE_NAMES: [&str; 21] = [
 ];
 
 /// Fields that change how a replica runs. The leader or the ingresses carry out the others.
-const OF_REPLICAS: [&str; 12] = [
+const OF_REPLICAS: [&str; 14] = [
+    EXTRA_HOSTS,
+    STOP_SIGNAL,
     CONTAINER_OPTIONS,
     CPU_LIMIT,
     EGRESS_RULES,
@@ -138,6 +144,8 @@ impl AppSpec {
             (MOUNTS, self.mounts != Mounts::default()),
             (METRICS, !self.metrics().is_empty()),
             (NO_WAKE, self.has_no_wake()),
+            (EXTRA_HOSTS, !self.container.extra_hosts.is_empty()),
+            (STOP_SIGNAL, !self.container.stop_signal.is_empty()),
             (LOOPBACK_ROUTES, self.has_loopback_route()),
             (SCHEDULES, !self.schedule().is_empty()),
             (PROXY_PROTOCOL, self.ports.iter().any(|port| port.proxy_protocol)),

@@ -12,6 +12,8 @@ pub const ROOM: &str = "room";
 pub const SCALE_DOWN: &str = "scale_down";
 /// Code of a run's replica whose process has ended without a stop signal.
 pub const EXITED: &str = "exited";
+/// A replica is starting, and a check has not passed yet.
+pub const CHECK_PENDING: &str = "check_pending";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Reason {

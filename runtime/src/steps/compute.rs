@@ -75,7 +75,10 @@ fn host(spec: &ContainerSpec, node: &NodeParameters) -> Vec<HostStep> {
         resolv.push_str(&format!("search {}\n", node.search_domain));
     }
     let ipv6 = if node.has_ipv6 { "::1\tlocalhost\n" } else { "" };
-    let hosts = format!("127.0.0.1\tlocalhost\n{ipv6}{}\t{}\n", node.address, spec.hostname);
+    let mut hosts = format!("127.0.0.1\tlocalhost\n{ipv6}{}\t{}\n", node.address, spec.hostname);
+    for (name, address) in &spec.extra_hosts {
+        hosts.push_str(&format!("{}\t{name}\n", address.unwrap_or(node.address.into())));
+    }
     let mut steps = vec![
         HostStep::WritableLayer { size_bytes: spec.limits.scratch_bytes },
         HostStep::EtcFile { name: HOSTS, content: hosts.into_bytes() },

@@ -241,6 +241,14 @@ impl RouteTable {
         self.any_route_on(port).map(|route| (route.protocol, route.tls))
     }
 
+    pub fn apps_on(&self, port: u16) -> impl Iterator<Item = AppId> {
+        self.served(port)
+            .into_iter()
+            .flat_map(|PortRoutes(hosts)| hosts.values())
+            .flat_map(HostRoutes::keys)
+            .map(|key| key.app)
+    }
+
     pub fn is_loopback(&self, port: u16) -> bool {
         self.any_route_on(port).is_some_and(|route| route.loopback)
     }

@@ -10,8 +10,8 @@ use super::defaults::{choose_protocols, with_defaults};
 use super::nodes_for_volumes::VolumePlanner;
 use super::ports::PortCheck;
 use super::{
-    AdmissionContext, AdmittedAction, AdmittedApp, AdmittedRequest, certificates, relations, require_feature_level,
-    signals, volume_groups,
+    AdmissionContext, AdmittedAction, AdmittedApp, AdmittedRequest, certificates, projects, relations,
+    require_feature_level, signals, volume_groups,
 };
 use crate::context::ClusterView;
 use crate::model::checks::check_fields;
@@ -155,6 +155,7 @@ fn release(
     let specs: Vec<&AppSpec> = apps.iter().map(|app| &*app.spec).collect();
     require_feature_level(view, if removed.is_empty() { 0 } else { 8 })?;
     relations::check(model, &specs, &removed)?;
+    projects::check(view, &specs, &removed)?;
     let ports = PortCheck::new(*view, &specs, &removed);
     if let Some((spec, problem)) = specs.iter().find_map(|spec| Some((spec, ports.problem(spec)?))) {
         return Err(Refusal::Conflict(problem).of_app(spec, apps.len()));
@@ -167,6 +168,7 @@ fn release(
         app.notices.extend(ignored_route_fields(view, &app.spec));
         app.notices.extend(stop_grace_needs_restart(view, &app.spec));
         app.notices.extend(frozen_with_volume(&app.spec));
+        app.notices.extend(projects::dropped_volumes(view, &app.spec));
         app.notices.extend(signals::missing_reader(view, &app.spec));
     }
     let new_volumes = provide_volumes(view, &mut admitted)?;

@@ -8,6 +8,7 @@ mod defaults;
 mod nodes_for_volumes;
 mod orphans;
 mod ports;
+mod projects;
 mod relations;
 mod runs;
 mod secrets;

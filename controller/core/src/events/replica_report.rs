@@ -149,7 +149,9 @@ fn note_warnings(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, warnings: &[Rea
     for warning in warnings {
         let replica = ctx.state.replicas.at(slot);
         ctx.state.apps.entry(replica.app).or_default().warned = Some(replica.id);
-        if replica.observed.failures().warnings.iter().all(|known| known.code != warning.code) {
+        if warning.code != bellows_types::reason::CHECK_PENDING
+            && replica.observed.failures().warnings.iter().all(|known| known.code != warning.code)
+        {
             ctx.emit(
                 EventKind::Unhealthy,
                 EventSubject::replica(replica.app, replica.id, replica.node),

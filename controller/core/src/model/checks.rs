@@ -248,7 +248,7 @@ fn check_sharing(spec: &AppSpec, known: Option<&App>, users: &VolumeUsers<'_>) -
             users.get(&key).filter(|_| is_new).into_iter().flatten().filter(|(other, _)| ***other != spec.name);
         if let Some((other, _)) = others.find(|(_, shares)| !(**shares && mount.shared)) {
             return Err(Refusal::BadSpec(format!(
-                "volumes[{index}].name: app {other} uses volume {}; choose another name, set `shared: true` in both apps, or release that app without it first, and wait until that release is complete",
+                "volumes[{index}].name: app {other} uses volume {}; choose another name, remove that app (`apply --prune` does so in a project), or release it without the volume first, and wait until that release is complete. If both programs can use the files at once, set `shared: true` in both apps",
                 mount.name
             )));
         }

@@ -101,7 +101,10 @@ fn may_run_other_revision(view: &ClusterView<'_>, declared: &App) -> bool {
     // A replica of the serving revision shows that an earlier leader has seen the end of all others.
     let may_be_unreported = view.may_miss_replicas() && counts.current == 0 && declared.serving().runs_since.0 > 1;
     let mut replicas = view.replicas_of(declared.id).map(|(_, replica)| replica);
+    // A database must not start beside its predecessor, also after `scale` or `kill`.
+    let awaits_writer = declared.has_volumes() && counts.current == 0 && counts.leaving() > 0;
     may_be_unreported
+        || awaits_writer
         || !status.allowances.is_empty()
         || (counts.alive() + counts.held > counts.current
             && replicas.any(|one| {

@@ -2,14 +2,14 @@
 
 use bellows_core::input::{AppRequest, Request};
 use bellows_core::model::command::Outcome;
-use bellows_types::AppSpec;
 use bellows_types::app::{Protocol, Route};
+use bellows_types::{AppSpec, Millis};
 
 use crate::jobs::{send, started, two_nodes};
 use crate::release_rules::after;
 use crate::restored_volumes::{apply_with_new_volume, db, shared_db};
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, route};
+use crate::support::app::{app, apply, route, scale};
 
 fn service(project: &str, name: &str) -> AppSpec {
     let mut spec = app(&format!("{project}-{name}"), 1);
@@ -107,5 +107,30 @@ fn a_loopback_route_shares_its_port_with_no_other() {
     };
     for is_first in [true, false] {
         assert_refused(&mut started(listening("a", is_first)), apply(listening("b", !is_first)), "9000");
+    }
+}
+
+#[test]
+fn a_database_on_a_shared_volume_never_runs_twice() {
+    let database = |name| {
+        let mut spec = AppSpec { mounts: shared_db("1").mounts, ..service("shop", name) };
+        spec.release.recreates = true;
+        spec
+    };
+    let mut cluster = two_nodes();
+    cluster.agents.values_mut().for_each(|agent| agent.stop_takes = Millis(4_000));
+    apply_with_new_volume(&mut cluster, database("db"));
+    cluster.run(Millis(1_000));
+    assert_refused(&mut cluster, apply(database("pg")), "If it was renamed, add --prune");
+    for requests in
+        [vec![request(vec![database("pg").into()], Some(&[]))], vec![scale("shop-pg", 0), scale("shop-pg", 1)]]
+    {
+        requests.into_iter().for_each(|request| send(&mut cluster, request));
+        for _ in 0..60 {
+            let replicas = cluster.agents.values().flat_map(|agent| agent.replicas.values());
+            assert!(replicas.filter(|one| one.is_running()).count() <= 1);
+            cluster.run(Millis(100));
+        }
+        assert_eq!(cluster.running(cluster.app("shop-pg")).len(), 1);
     }
 }

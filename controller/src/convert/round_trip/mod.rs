@@ -160,8 +160,8 @@ fn outcome() -> impl Strategy<Value = Outcome> {
 fn revision() -> impl Strategy<Value = Revision> {
     let range = any::<(u32, u32)>().prop_map(|(first, last)| (RevisionNumber(first), RevisionNumber(last)));
     let numbers = (any::<(u32, u32, u64, bool)>(), vec(range, 0..3));
-    (numbers, digest(), spec(), text()).prop_map(|(((number, since, at, proven), same_as), digest, spec, by)| {
-        Revision {
+    (numbers, digest(), spec().boxed(), text()).prop_map(
+        |(((number, since, at, proven), same_as), digest, spec, by)| Revision {
             number: RevisionNumber(number),
             runs_since: RevisionNumber(since),
             same_as,
@@ -170,8 +170,8 @@ fn revision() -> impl Strategy<Value = Revision> {
             spec,
             at: Timestamp(at),
             by,
-        }
-    })
+        },
+    )
 }
 
 fn app() -> impl Strategy<Value = App> {

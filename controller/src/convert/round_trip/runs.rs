@@ -132,7 +132,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn runs_are_restored_and_rejected_by_earlier_releases(mut app in app().boxed(), run in record(), runs in runs()) {
+    fn runs_are_restored_and_rejected_by_earlier_releases(mut app in app().boxed(), run in record().boxed(), runs in runs().boxed()) {
         (app.run, app.runs) = (Some(Box::new(run)), runs);
         let model = Model { apps: [(app.id, app)].into(), ..Model::default() };
         let stored = model_to_log(&model);

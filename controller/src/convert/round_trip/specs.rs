@@ -152,6 +152,8 @@ fn container() -> impl Strategy<Value = ContainerOptions> {
     let ulimit = (word(), any::<u64>(), any::<u64>()).prop_map(|(name, soft, hard)| Ulimit { name, soft, hard });
     ([text(), text(), text()], any::<(bool, bool, u64)>(), vec(ulimit, 0..3), labels()).prop_map(
         |([user, working_dir, hostname], (read_only, no_init, shm), ulimits, sysctls)| ContainerOptions {
+            extra_hosts: sysctls.clone(),
+            stop_signal: user.repeat(2),
             user,
             working_dir,
             hostname,

@@ -133,16 +133,18 @@ impl RunHandle {
     /// Prints the output of each attempt, and exits as the last one did.
     pub async fn follow(&mut self) -> Result<(), Failure> {
         let mut printed = None;
+        let mut lost = None;
         loop {
             // A new leader names no replica, or an earlier one, until the node has reported.
             let newer = move |run: &Run| run.replica.filter(|replica| Some(start_order(replica)) > printed);
             let run = self.until(|run| newer(run).is_some()).await.map_err(|failure| failure.with_exit_code(FAILED))?;
-            let Some(replica) = newer(&run) else { return exit_as(&run) };
+            let Some(replica) = newer(&run) else { return exit_as(&run).and(lost.map_or(Ok(()), Err)) };
             printed = Some(start_order(&replica));
             let log = print_log(self.connection.clone(), replica, true);
             tokio::select! {
                 result = log => if let Err(failure) = result {
                     eprintln!("warning: the output of run {} is incomplete: {}", run.id, failure.message());
+                    lost = Some(incomplete_output(run.id));
                 },
                 result = self.until_given_up(replica) => result.map_err(|failure| failure.with_exit_code(FAILED))?,
             }
@@ -158,6 +160,12 @@ impl RunHandle {
     }
 }
 
+fn incomplete_output(run: u32) -> Failure {
+    Failure::failed(format!("run {run} succeeded, but some of its output is missing"))
+        .hint("use `bellows run -i` for dumps and other data")
+        .with_exit_code(FAILED)
+}
+
 /// Later replicas compare as greater.
 fn start_order(replica: &ReplicaId) -> (u64, u64, u64) {
     let fence = replica.fence.unwrap_or_default();
@@ -170,7 +178,7 @@ async fn print_log(connection: Connection, replica: ReplicaId, follow: bool) -> 
     while let Some(data) = stream.next().await? {
         output::bytes(&data)?;
     }
-    Ok(())
+    if follow && stream.has_gap { Err(Failure::failed("its log was overwritten before it was read")) } else { Ok(()) }
 }
 
 /// Returns the exit code of a program that has ended without being stopped.

@@ -1,5 +1,7 @@
 //! `bellows run`.
 
+use std::io::IsTerminal;
+
 use bellows_proto::operator::{Run, StartRunRequest};
 use bellows_types::capability::JOBS;
 use clap::Args;
@@ -24,7 +26,7 @@ Ctrl-C stops the run. Without -i and -t, the run goes on when the connection bre
 
 Exit codes:
   the program's own, or 128 + N if signal N ended it
-  125  the run could not start, was stopped, or its result is unknown
+  125  the run could not start, was stopped, its result is unknown, or some of its output is missing
 
 JSON: with --detach, one entry of `bellows job ls`";
 
@@ -75,6 +77,11 @@ pub async fn run(arguments: RunOnceArgs, globals: &Globals) -> Result<(), Failur
     if arguments.detach {
         let text = format!("run {0} of {1} requested; `bellows job logs {0} --follow` waits for it", run.id, run.app);
         return output::result(globals, &job::view(&run), &text);
+    }
+    if !arguments.is_interactive() && !std::io::stdout().is_terminal() && std::io::stderr().is_terminal() {
+        eprintln!(
+            "note: the output is the run's log, and includes its errors; add -i for exactly what the program writes"
+        );
     }
     let mut handle = RunHandle { connection, tenant: run.tenant, id: run.id };
     let attached = async {

@@ -35,6 +35,17 @@ fn a_command_has_the_secrets_and_network_of_its_app_and_returns_its_exit_code() 
 
     let states: Vec<String> = cli.rows(&["job", "ls"]).iter().map(|run| field(run, "state")).collect();
     assert_eq!(states, ["failed", "succeeded", "failed", "failed"]);
+
+    // Nothing is read until the program has written far more than its log keeps.
+    let unread = cli
+        .command(&["run", "tool", "--", "sh", "-c", "busybox yes $(busybox seq 300) | busybox head -c 40000000"])
+        .spawn();
+    eventually(|| {
+        let runs = cli.rows(&["job", "ls"]);
+        if runs.get(4).is_some_and(|run| run["state"] == "succeeded") { Ok(()) } else { Err(format!("{runs:?}")) }
+    });
+    let output = unread.and_then(|child| child.wait_with_output()).expect("it runs");
+    assert_eq!(output.status.code(), Some(125), "{}", text(&output.stderr));
     cluster.end();
 }
 

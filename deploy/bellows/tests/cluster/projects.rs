@@ -1,9 +1,9 @@
 //! Projects from app files: names, ports, folders, export and pruning.
 
 use std::fs;
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 
-use super::support::cli::field;
+use super::support::cli::{BELLOWS, field};
 use super::support::cluster_processes::{ClusterProcesses, free_port};
 use super::support::{http, machine};
 use super::together::{server, shell, until_prints};
@@ -46,12 +46,14 @@ fn two_projects_have_their_own_names_and_are_pruned_apart() {
 }
 
 #[test]
-fn apps_names_the_remedy_for_a_wrong_protocol_an_undeclared_port_and_a_full_layer() {
+fn apps_names_the_remedy_for_wrong_ports_and_a_full_layer() {
     machine(&["busybox"]);
     let cluster = with_busybox(&["--nodes", "1"]);
     let cli = &cluster.dev.cli;
-    cli.apply(&server(""), &["--wait"]);
+    let _other_program = TcpListener::bind("127.0.0.1:9000").expect("the test has its own network");
+    cli.apply(&server("routes: [{listen: 9000}]"), &["--wait"]);
     let cases = [
+        ("true", "free that port"),
         (r"printf '*1\r\n$4\r\nPING\r\n' | busybox nc -w 5 api 8080", "protocol: tcp"),
         ("echo | busybox nc -w 5 api 7000", "add it to `ports`"),
         ("dd if=/dev/zero of=/upload bs=64k", "scratch_on"),
@@ -85,17 +87,41 @@ fn a_layer_on_disk_takes_more_than_the_memory_limit() {
 #[test]
 fn a_loopback_route_listens_on_no_other_address() {
     machine(&["busybox"]);
-    let cluster = ClusterProcesses::start(2);
+    let cluster = ClusterProcesses::start_changed(BELLOWS.as_ref(), 1, |arguments| {
+        arguments.iter_mut().filter(|word| *word == "127.0.0.1").for_each(|ingress| *ingress = "0.0.0.0".into());
+    });
     load_busybox(&cluster.cli);
     let port = free_port();
-    let public = (cluster.ingresses[1].ip(), port).into();
+    let public = ([127, 0, 0, 2], port).into();
     for (loopback, address) in [(false, public), (true, ([127, 0, 0, 1], port).into()), (false, public)] {
         cluster.cli.apply(&server(&format!("routes: [{{listen: {port}, loopback: {loopback}}}]")), &["--wait"]);
-        eventually(|| match (http::get(address, "/"), TcpStream::connect(public).is_err()) {
+        eventually(|| match (http::get(address, "/"), TcpStream::connect_timeout(&public, super::TIMEOUT).is_err()) {
             (Ok(page), is_closed) if page.ends_with("welcome") && is_closed == loopback => Ok(()),
             other => Err(format!("{other:?}")),
         });
     }
     cluster.cli.json(&["rm", "api", "--wait"]);
+    cluster.end();
+}
+
+#[test]
+fn a_service_reaches_itself_by_name_gets_its_stop_signal_and_keeps_its_volume() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let cluster = with_busybox(&["--nodes", "1"]);
+    let cli = &cluster.dev.cli;
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let compose = "name: shop\nservices:\n  db:\n    image: busybox\n    container_name: my_db\n    volumes: ['./files:/files']\n    \
+        command: sh -c 'trap \"echo quit >/files/signal; exit\" USR1; httpd -f -h /www & wait'\n    \
+        stop_signal: SIGUSR1\n    healthcheck: {test: 'busybox wget -qO- my_db'}";
+    fs::write(folder.path().join("compose.yaml"), compose).expect("writable");
+    let apply = ["apply", "-f", &folder.path().to_string_lossy(), "--wait", "--timeout", "1m"];
+    cli.json(&apply);
+    let run = cli.run(&["run", "shop-db", "--", "sh", "-c", "busybox wget -qO- db my_db"]);
+    assert_eq!(run.stdout, b"busybox serves\n".repeat(2), "{run:?}");
+    cli.json(&["restart", "shop-db", "--wait"]);
+    assert_eq!(shell(cli, "shop-db", "cat /files/signal"), "quit\n");
+
+    fs::create_dir_all(folder.path().join("files/new")).expect("writable");
+    cli.fails(&apply, "would become a read-only copy");
     cluster.end();
 }

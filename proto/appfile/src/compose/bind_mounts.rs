@@ -1,6 +1,6 @@
 //! Decides what a bind mount becomes. The project's folder is not on the nodes, so it cannot be mounted.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bellows_proto::types::FileMount;
 use bellows_proto::types::folder_entry::Content;
@@ -60,9 +60,12 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
     let working_folder = &draft.project.options.working_folder;
     let context = context_folder(&draft.app, working_folder).filter(|_| draft.added_layers == 0);
     if context.as_deref().is_some_and(|context| is_source_tree(draft, context, source)) {
-        return Ok(BindTranslation::LeftOut(IN_IMAGE));
+        return match has_database(source) && !is_set(mount, "read_only")? {
+true => mount.refuse(format!("{shown} has a database file, and changes to it cannot be kept; move the database to a named volume, or remove this mount")),
+false => Ok(BindTranslation::LeftOut(IN_IMAGE)),
+};
     }
-    if !is_set(mount, "read_only")? && is_data(source, target) {
+    if !is_set(mount, "read_only")? && (is_data(source, target) || has_database(source)) {
         return mount.refuse(format!(
             "{shown} has data, and changes to it cannot be kept; use a named volume and fill it with `bellows cp`, or add `:ro` for a copy"
         ));
@@ -148,6 +151,14 @@ fn is_data(source: &Path, target: &str) -> bool {
     let has_data_name = DATA_NAMES.split(' ').any(|name| Path::new(target).ends_with(name));
     let is_state = source.is_dir() && Path::new(target).parent() == Some(Path::new("/var/lib"));
     has_data_name || is_state || has_ending(source, DATA_ENDINGS)
+}
+
+/// Looks at the folder and its direct subfolders, where frameworks put SQLite's file.
+fn has_database(folder: &Path) -> bool {
+    let entries = |folder: &Path| folder.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+    let is_visible = |path: &PathBuf| !path.file_name().unwrap_or_default().as_encoded_bytes().starts_with(b".");
+    let mut paths = entries(folder).filter(is_visible).flat_map(|path| entries(&path).chain([path]));
+    paths.any(|path| has_ending(&path, DATA_ENDINGS) && !path.ends_with("Thumbs.db"))
 }
 
 fn has_secrets(draft: &AppDraft<'_>, source: &Path) -> bool {

@@ -12,7 +12,7 @@ const TRANSLATED: &str = "image command entrypoint environment env_file labels l
     user working_dir hostname read_only init shm_size ulimits sysctls cap_add cap_drop platform runtime pid ipc \
     cpus cpu_count cpu_shares cpu_quota cpu_period mem_limit mem_reservation pids_limit scale storage_opt.size \
     ports expose networks network_mode container_name links extra_hosts volumes volumes_from tmpfs secrets configs \
-    depends_on restart stop_grace_period \
+    depends_on restart stop_signal stop_grace_period \
     healthcheck.test healthcheck.interval healthcheck.timeout healthcheck.retries healthcheck.disable \
     build.context build.dockerfile build.dockerfile_inline build.args build.target build.labels build.additional_contexts \
     build.secrets build.no_cache build.pull build.network \
@@ -27,7 +27,6 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
     ("logging", "the nodes store the output for `bellows logs`"),
     ("pull_policy pull_refresh_after", "an app keeps its image until `bellows apply --pull` or `--build`"),
     ("develop", "release changes with `bellows apply --build`"),
-    ("stop_signal", "the image's signal is used; set STOPSIGNAL in its Dockerfile"),
     ("dns dns_opt dns_search domainname", "replicas resolve other names as their node does"),
     ("mac_address deploy.endpoint_mode", "the cluster assigns the addresses"),
     ("external_links", "call other apps of the tenant by their app names"),

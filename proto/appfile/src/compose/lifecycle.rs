@@ -53,8 +53,10 @@ pub fn add_dependencies(draft: &mut AppDraft<'_>) -> ComposeResult {
         if is_set(dependency, "restart")? {
             draft.findings.without_effect(dependency, "restart", "an app keeps its address when it is released");
         }
-        if dependency.read("required", boolean)? != Some(false) || draft.project.is_active(name) {
+        if dependency.read("required", boolean)? != Some(false) {
             depend_on(draft, name, dependency)?;
+        } else if draft.project.is_active(name) {
+            draft.findings.note(dependency, "is not waited for, because it is not required");
         }
     }
     for key in ["links", "volumes_from"] {
@@ -67,10 +69,15 @@ pub fn add_dependencies(draft: &mut AppDraft<'_>) -> ComposeResult {
 }
 
 fn depend_on(draft: &mut AppDraft<'_>, name: &str, place: &Tree) -> ComposeResult {
-    draft.project.declared("services", name, place)?;
+    let other = draft.project.declared("services", name, place)?;
     if !draft.project.is_active(name) {
         return place
             .refuse(format!("the profile of {name} is not selected; pass --profile, or add `required: false`"));
+    }
+    let is_off = ["scale", "deploy.replicas", "x-bellows.replicas"].iter().any(|key| other.scalar_at(key) == Some("0"));
+    if is_off || (other.has("x-bellows.schedule") && place.scalar_at("condition") != Some(COMPLETED)) {
+        draft.findings.note(place, format!("is not waited for, because {name} does not start with the project"));
+        return Ok(());
     }
     draft.app.push("depends_on", place.holding(draft.project.app_name(name)));
     Ok(())

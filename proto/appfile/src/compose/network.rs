@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use bellows_types::app::bounds::is_name;
+use bellows_types::app::container::OWN_ADDRESS;
 use serde_json::json;
 
 use super::draft::{AppDraft, has_one_replica};
@@ -55,7 +56,7 @@ pub fn add_names(draft: &mut AppDraft<'_>) -> ComposeResult {
         has_egress |= !draft.project.find("networks", name).map_or(Ok(false), |network| is_set(network, "internal"))?;
     }
     draft.app.set_default("egress", has_egress);
-    check_extra_hosts(draft)
+    add_extra_hosts(draft)
 }
 
 fn network_mode(mode: &Tree) -> ComposeResult<&str> {
@@ -83,28 +84,45 @@ fn add_alias(draft: &mut AppDraft<'_>, alias: &Tree) -> ComposeResult {
     Ok(())
 }
 
-fn check_extra_hosts(draft: &mut AppDraft<'_>) -> ComposeResult {
-    for host in draft.service.get("extra_hosts").iter().flat_map(|hosts| hosts.descendants()) {
-        match host.scalar() {
-            Some(text) if text.ends_with("host-gateway") => {
-                draft.findings.note(host, "has no effect: replicas cannot reach their node")
-            }
-            Some(_) => {
-                return host.refuse("is not supported; add the name to /etc/hosts of the nodes, or use the address");
-            }
-            None => {}
+fn add_extra_hosts(draft: &mut AppDraft<'_>) -> ComposeResult {
+    let Some(declared) = draft.service.get("extra_hosts") else { return Ok(()) };
+    let mut entries = Vec::new();
+    for (name, addresses) in declared.fields() {
+        for address in addresses.items() {
+            entries.push((address, (name.as_str(), address.text()?)));
+        }
+    }
+    for item in declared.items().iter().filter(|_| declared.map().is_err()) {
+        entries.push((item, item.text()?.split_once(['=', ':']).ok_or_else(|| item.expected("NAME=ADDRESS"))?));
+    }
+    for (place, (name, address)) in entries {
+        if address == "host-gateway" {
+            draft.findings.note(place, "has no effect: replicas cannot reach their node");
+        } else if !add_host(&mut draft.app, &name.to_lowercase(), place.holding(address.trim_matches(['[', ']']))) {
+            draft.findings.note(place, "has no effect: a name has only its first address");
         }
     }
     Ok(())
 }
 
-/// A service's name leads only to ready replicas. As its host name, it also works for a replica that calls itself before that.
-/// Several replicas keep different host names if they can, because programs such as Celery identify themselves by them.
-pub fn add_default_hostname(draft: &mut AppDraft<'_>) -> ComposeResult {
-    let check = draft.app.items_at("health.readiness.exec").iter().filter_map(Tree::scalar);
-    let checks_by_name = check.flat_map(|word| word.split([' ', '/', ':', '='])).skip(1).any(|word| word == draft.name);
-    if draft.app.has("aliases") && is_name(draft.name) && (has_one_replica(&draft.app) || checks_by_name) {
-        draft.app.set_default("hostname", draft.name);
+/// Returns whether the name is new.
+fn add_host(app: &mut Tree, name: &str, address: Tree) -> bool {
+    app.set_default("extra_hosts", json!({}));
+    let hosts = app.field_mut("extra_hosts").filter(|hosts| hosts.field(name).is_none());
+    hosts.map(|hosts| hosts.insert(name, address)).is_some()
+}
+
+/// A service's names lead only to ready replicas. A replica that checks itself by such a name, or binds to it, needs its own address.
+/// Several replicas keep different host names, because programs such as Celery identify themselves by them.
+pub fn add_own_names(AppDraft { app, name, .. }: &mut AppDraft<'_>) -> ComposeResult {
+    if app.has("aliases") && is_name(name) && has_one_replica(app) {
+        app.set_default("hostname", *name);
+    }
+    for alias in app.items_at("aliases").to_vec() {
+        let name = alias.text()?;
+        if app.scalar_at("hostname") != Some(name) {
+            add_host(app, name, alias.holding(OWN_ADDRESS));
+        }
     }
     Ok(())
 }

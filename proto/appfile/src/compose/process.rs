@@ -95,6 +95,9 @@ pub fn add_options(draft: &mut AppDraft<'_>) -> ComposeResult {
     // Images with s6 or systemd start only as process 1.
     draft.app.set_default("init", false);
     draft.convert("stop_grace_period", "stop_grace", |value| duration_ms(value).map(print::duration));
+    draft.convert("stop_signal", "stop_signal", |name| {
+        Ok(name.text()?.to_uppercase().trim_start_matches("SIG").to_owned())
+    });
     draft.convert("ulimits", "ulimits", numbers);
     draft.service.get("sysctls").into_iter().for_each(|sysctls| draft.app.insert("sysctls", sysctls.clone()));
     add_capabilities(draft);

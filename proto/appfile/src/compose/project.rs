@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use bellows_types::app::bounds::MAX_NAME_BYTES;
+use bellows_types::app::names::is_project_name;
 use sha2::{Digest, Sha256};
 
 use super::findings::ComposeFindings;
@@ -25,7 +26,7 @@ impl<'a> ProjectModel<'a> {
         let name = fit(dashed(written));
         if name.is_empty() {
             return model.refuse("the project's name has no letter or digit; set `name`, or pass --project-name");
-        } else if name != written {
+        } else if !is_project_name(written) {
             findings.note(model, format!("the project {written} is called {name} in the cluster"));
         }
         findings.without_effect(model, "version", "it is obsolete");
@@ -50,6 +51,11 @@ impl<'a> ProjectModel<'a> {
                 .refuse("the project has no service to run; add one to `services`, or select one with --profile");
         }
         Ok(Self { name, model, options, active, inactive })
+    }
+
+    /// Keeps underscores, so that the controller does not let `my_app` take over the apps of `my-app`.
+    pub fn stored_name(&self) -> &str {
+        self.model.scalar_at("name").filter(|written| is_project_name(written)).unwrap_or(&self.name)
     }
 
     pub fn services(&self) -> impl Iterator<Item = &'a Tree> + use<'a> {

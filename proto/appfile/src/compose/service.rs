@@ -26,7 +26,7 @@ const STEPS: [fn(&mut AppDraft<'_>) -> ComposeResult; 20] = [
     extension::apply,
     resources::add_defaults,
     lifecycle::add_default_drain_deadline,
-    network::add_default_hostname,
+    network::add_own_names,
     mounts::note_database_without_volume,
 ];
 
@@ -62,6 +62,6 @@ fn translate(mut draft: AppDraft<'_>) -> Tree {
 fn add_name(draft: &mut AppDraft<'_>) -> ComposeResult {
     let name = draft.project.app_name(draft.name);
     draft.app.set_default("name", &*name);
-    draft.app.set_default("project", &*draft.project.name);
+    draft.app.set_default("project", draft.project.stored_name());
     draft.objects.claim(&format!("app name {name}"), draft.name, draft.service)
 }

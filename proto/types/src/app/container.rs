@@ -6,6 +6,9 @@ use super::bounds;
 use super::validate::Validator;
 use crate::units::Bytes;
 
+pub const OWN_ADDRESS: &str = "self";
+pub const STOP_SIGNALS: [&str; 9] = ["TERM", "INT", "QUIT", "HUP", "USR1", "USR2", "WINCH", "PWR", "KILL"];
+
 /// Settings of a replica's container. Empty texts and zero keep the image's setting or the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerOptions {
@@ -21,6 +24,12 @@ pub struct ContainerOptions {
     pub shm: Bytes,
     pub ulimits: Vec<Ulimit>,
     pub sysctls: BTreeMap<String, String>,
+    /// Entries of `/etc/hosts`: an address or [`OWN_ADDRESS`] for each name.
+    #[serde(default)]
+    pub extra_hosts: BTreeMap<String, String>,
+    /// One of [`STOP_SIGNALS`].
+    #[serde(default)]
+    pub stop_signal: String,
 }
 
 /// A resource limit of a process. `u64::MAX` means none.
@@ -47,6 +56,18 @@ impl ContainerOptions {
             format!("{:?} is not a valid host name", self.hostname),
             "use 1 to 63 letters, digits, dashes and dots",
         );
+        validator.require(
+            self.extra_hosts.iter().all(|(name, address)| super::names::is_alias(name) && is_host_address(address)),
+            "extra_hosts",
+            "has an invalid entry",
+            "use host names in lower case, each with an IP address or `self`",
+        );
+        validator.require(
+            self.stop_signal.is_empty() || STOP_SIGNALS.contains(&&*self.stop_signal),
+            "stop_signal",
+            "is not supported",
+            "use for example INT or QUIT",
+        );
         if self.shm != Bytes(0) {
             validator.require_range(bounds::SHM_BYTES, "shm_size", self.shm.0, Bytes);
         }
@@ -55,6 +76,10 @@ impl ContainerOptions {
             validator.reject(&field, "the soft limit is above the hard limit", "raise the hard limit");
         }
     }
+}
+
+pub fn is_host_address(text: &str) -> bool {
+    text == OWN_ADDRESS || text.parse::<core::net::IpAddr>().is_ok()
 }
 
 fn is_hostname(text: &str) -> bool {
@@ -83,6 +108,8 @@ mod wire {
                 shm_bytes: self.shm.0,
                 ulimits: self.ulimits.iter().map(ulimit).collect(),
                 sysctls: self.sysctls.clone(),
+                extra_hosts: self.extra_hosts.clone(),
+                stop_signal: self.stop_signal.clone(),
             };
             (message != proto::ContainerOptions::default()).then_some(message)
         }
@@ -100,6 +127,8 @@ mod wire {
                 shm: Bytes(message.shm_bytes),
                 ulimits: message.ulimits.into_iter().map(ulimit).collect(),
                 sysctls: message.sysctls,
+                extra_hosts: message.extra_hosts,
+                stop_signal: message.stop_signal,
             }
         }
     }

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::bounds::{self, is_name};
+use super::container::OWN_ADDRESS;
 use super::validate::{NAME_RULE, Validator, number};
 use super::{AppNames, AppSpec, HealthChecks, Scale, Traffic};
 use crate::units::Millis;
@@ -107,8 +108,17 @@ impl AppSpec {
 
     /// Returns the spec for a run of this app. It keeps the name, so that it gets the app's secrets and may call what the app may call.
     pub fn for_run(&self, options: RunOptions) -> Self {
+        // The app's names must lead to its replicas, as in `bellows run db -- psql -h db`.
+        let mut container = self.container.clone();
+        let names_app =
+            |name: &String| self.job().is_none() && (*name == self.name || self.names.aliases.contains(name));
+        container.extra_hosts.retain(|name, address| address != OWN_ADDRESS || !names_app(name));
+        if names_app(&container.hostname.to_lowercase()) {
+            container.hostname.clear();
+        }
         Self {
             kind: AppKind::Run(options),
+            container,
             scale: Scale::Fixed { replicas: 1 },
             names: AppNames { project: self.names.project.clone(), ..AppNames::default() },
             release: ReleaseRules::default(),

@@ -176,6 +176,8 @@ impl AppSpec {
             ("before_release", self.release.before.is_some()),
             ("resources.scratch_on", self.limits.scratch_on_disk),
             ("health", self.health.follows_redirects()),
+            ("extra_hosts", !self.container.extra_hosts.is_empty()),
+            ("stop_signal", !self.container.stop_signal.is_empty()),
             ("routes.loopback", self.has_loopback_route()),
         ];
         fields.into_iter().find_map(|(field, is_used)| is_used.then_some(field)).or(self.mounts.list_with_options())

@@ -33,7 +33,7 @@ impl AppNames {
 
     pub(super) fn validate(&self, validator: &mut Validator) {
         if let Some(name) = &self.project {
-            validator.require(is_name(name), "project", format!("{name:?} is not a valid name"), NAME_RULE);
+            validator.require(is_project_name(name), "project", format!("{name:?} is not a valid name"), NAME_RULE);
         }
         if self.aliases.len() > MAX_ALIASES {
             return validator.reject("aliases", format!("has more than {MAX_ALIASES} elements"), "remove some");
@@ -52,6 +52,11 @@ pub fn is_alias(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_".contains(&byte);
     let is_label = |label: &str| (1..=63).contains(&label.len()) && label.bytes().all(is_allowed);
     text.len() <= 253 && text.split('.').all(is_label) && text != "localhost"
+}
+
+/// Compose tells `my_app` from `my-app`.
+pub fn is_project_name(text: &str) -> bool {
+    is_name(&text.replace('_', "-"))
 }
 
 pub fn is_well_known_tcp_port(port: u32) -> bool {

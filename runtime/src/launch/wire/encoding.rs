@@ -155,6 +155,10 @@ fn write_spec(to: &mut PacketWriter, spec: &ContainerSpec) {
         to.long(limit.soft);
         to.long(limit.hard);
     });
+    to.list(&spec.extra_hosts, |to, (name, address)| {
+        text(to, name);
+        text(to, &address.map(|address| address.to_string()).unwrap_or_default());
+    });
     to.list(&spec.sysctls, |to, (name, value)| {
         to.bytes(name.as_bytes());
         to.bytes(value.as_bytes());
@@ -169,6 +173,7 @@ fn read_spec(from: &mut PacketReader<'_>) -> io::Result<ContainerSpec> {
     Ok(ContainerSpec {
         id: ContainerId::new(from.text()?).map_err(io::Error::other)?,
         tenant: String::new(),
+
         hostname: from.text()?,
         root: PathBuf::new(),
         args: from.list(PacketReader::text)?,
@@ -197,6 +202,7 @@ fn read_spec(from: &mut PacketReader<'_>) -> io::Result<ContainerSpec> {
         shm_bytes: from.long()?,
         ulimits: from
             .list(|from| Ok(ResourceLimit { resource: from.word()?, soft: from.long()?, hard: from.long()? }))?,
+        extra_hosts: from.list(|from| Ok((from.text()?, from.text()?.parse().ok())))?,
         sysctls: from.list(|from| Ok((from.text()?, from.text()?)))?,
         init: from.byte()? != 0,
         stop_signal: from.word()?.cast_signed(),

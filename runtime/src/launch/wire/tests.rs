@@ -11,6 +11,7 @@ fn encode(message: &impl Encode) -> Vec<u8> {
 fn full_spec() -> ContainerSpec {
     let mut spec = ContainerSpec::new(ContainerId::new("web-1.2").expect("an id"), "", &["app", "-x", ""]);
     spec.hostname = "web".into();
+    spec.extra_hosts = vec![("me".into(), None), ("mail".into(), Some([192, 0, 2, 1].into()))];
     spec.env = vec!["A=1".into(), "B=\u{fc}".into()];
     spec.working_dir = "/srv".into();
     spec.user = User { uid: 33, gid: 44, groups: vec![5, 6] };

@@ -226,7 +226,7 @@ impl ClusterProcesses {
         })
     }
 
-    fn start_changed(executable: &Path, agents: u8, change_agent: impl Fn(&mut Vec<OsString>)) -> Self {
+    pub fn start_changed(executable: &Path, agents: u8, change_agent: impl Fn(&mut Vec<OsString>)) -> Self {
         let state = tempfile::tempdir().expect("a temporary folder");
         let log = state.path().join("log");
         let (mut controller, ready) =

@@ -4,7 +4,8 @@ mod translations;
 use super::*;
 
 /// The files beside each Compose file of these tests.
-const FILES: [(&str, &str); 10] = [
+const FILES: [(&str, &str); 11] = [
+    ("flask/instance/app.db", ""),
     (".env", "\u{feff}MAX=7\r\nTOKEN=hunter2\r\n"),
     ("password.txt", "hunter2\r\n"),
     ("broken.env", "A=1\nB='hunter2\n"),

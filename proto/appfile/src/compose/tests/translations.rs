@@ -124,3 +124,25 @@ fn secrets_come_from_files_and_variables() {
     let values: Vec<_> = secrets.iter().map(|secret| (&*secret.name, &*secret.value)).collect();
     assert_eq!(values, [("shop-a", &b"hunter2"[..]), ("shop-b", b"hunter2")]);
 }
+
+#[test]
+fn names_signals_and_optional_dependencies_work_as_under_docker() {
+    check(
+        true,
+        &[
+            ("container_name: my_web", &["my_web: self"]),
+            ("scale: 2", &["web: self", "!hostname"]),
+            (
+                "extra_hosts: ['a.test:192.0.2.1', 'B=[::1]', 'c:host-gateway']",
+                &["a.test", "192.0.2.1", "b: \"::1\"", "their node"],
+            ),
+            ("extra_hosts: {a: [192.0.2.1, 192.0.2.2]}", &["192.0.2.1", "only its first"]),
+            ("stop_signal: SIGQUIT", &["stop_signal: QUIT"]),
+            ("\nname: my_app", &["name: my-app-web", "project: my_app"]),
+            ("depends_on: {b: {required: false}}\n  b: {image: b}", &["not waited for", "![shop-b]"]),
+            ("depends_on: [b]\n  b: {image: b, scale: 0}", &["not waited for", "![shop-b]"]),
+            ("depends_on: [b]\n  b: {image: b, x-bellows: {schedule: '0 0 1 1 *'}}", &["not waited for", "![shop-b]"]),
+        ],
+    );
+    check(false, &[("volumes: ['./flask:/app']", &["has data"])]);
+}
