@@ -127,7 +127,7 @@ pub enum RunStep {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunStart {
     pub declaration: AppDeclaration,
-    /// Refused unless this is the app's newest revision.
+    /// Refused unless this is the app's newest revision, or the one whose schedule holds.
     pub revision: RevisionNumber,
     pub trigger: RunTrigger,
     pub fence: Fence,
@@ -216,6 +216,16 @@ impl App {
         self.runs.before_release.is_some() && self.has_no_trial()
     }
 
+    /// Returns the revision whose schedule holds. While the newest one waits, that is the last one that did not.
+    pub fn scheduled_revision(&self) -> Option<&Revision> {
+        if self.runs.wait.is_some() { self.last_good.as_ref() } else { Some(&self.current) }
+    }
+
+    /// A job has no trial, so it needs an earlier revision only for [`Self::scheduled_revision`].
+    pub(super) fn forget_earlier_schedule(&mut self) {
+        self.last_good.take_if(|good| good.spec.job().is_some() && self.runs.wait.is_none());
+    }
+
     /// Decides what `next` has to wait for. Call it before `next` becomes the current revision.
     pub(super) fn prepare_runs_for(&mut self, next: &Revision) {
         let before = &self.current.spec;
@@ -230,6 +240,9 @@ impl App {
             self.runs.wait.take_if(|_| !next.spec.release.has_conditions());
         } else {
             let good_serves = self.last_good.as_ref().is_some_and(|good| self.serving().runs_like(good.number));
+            if before.job_schedule().is_some() && self.runs.wait.is_none() {
+                self.last_good = Some(self.current.clone());
+            }
             self.runs.begin_program(next, good_serves);
             // A rollback waits for nothing. Its migration has run, and might reject the newer data.
             let has_worked = || self.history().iter().any(|old| old.proven && old.spec.runs_same(&next.spec));
@@ -266,7 +279,11 @@ impl Model {
     pub fn check_run_start(&self, app: AppId, start: &RunStart) -> Result<&App, Refusal> {
         let name = &start.declaration.spec.name;
         let changed = || Refusal::Conflict(format!("app {name} was changed meanwhile, and nothing was run; retry"));
-        let app = self.apps.get(&app).filter(|app| app.current.number == start.revision).ok_or_else(changed)?;
+        let is_valid = |app: &&App| {
+            let revision = if start.scheduled.is_some() { app.scheduled_revision() } else { Some(&app.current) };
+            revision.is_some_and(|revision| revision.number == start.revision)
+        };
+        let app = self.apps.get(&app).filter(is_valid).ok_or_else(changed)?;
         let is_due = match start.trigger {
             RunTrigger::Manual | RunTrigger::Command => true,
             RunTrigger::Schedule => start.scheduled > Some(app.runs.scheduled_until),

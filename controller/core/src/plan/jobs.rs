@@ -1,6 +1,6 @@
 //! Decides when a job gets a run: once for each program, or at the times of its schedule.
 
-use bellows_types::app::{JobSchedule, JobSpec, Overlap, RunOptions};
+use bellows_types::app::{JobSchedule, Overlap, RunOptions};
 use bellows_types::{Millis, Timestamp};
 
 use super::conditions::check_again;
@@ -12,16 +12,15 @@ use crate::model::runs::{MAX_ACTIVE_RUNS, RunStart, RunStep, RunTrigger};
 /// A time counts as missed after this. An election or a restart of the controller takes less.
 const MISSED_AFTER: Millis = Millis(60_000);
 
-pub fn plan(ctx: &mut LeaderContext<'_>, declared: &App, job: &JobSpec) {
-    if declared.runs.wait.is_some() {
-        return;
-    }
+pub fn plan(ctx: &mut LeaderContext<'_>, declared: &App) {
+    let Some(revision) = declared.scheduled_revision() else { return };
+    let Some(job) = revision.spec.job() else { return };
     if !may_start_runs(&ctx.view()) {
         return check_again(ctx, declared);
     }
     let start = |view: &ClusterView<'_>, trigger| {
-        let spec = declared.current.spec.for_run(RunOptions { limits: job.limits, is_interactive: false });
-        new_run(view, declared, spec, trigger)
+        let spec = revision.spec.for_run(RunOptions { limits: job.limits, is_interactive: false });
+        RunStart { revision: revision.number, ..new_run(view, declared, spec, trigger) }
     };
     let Some(schedule) = &job.schedule else {
         if !declared.runs.has_started() && declared.runs.active.len() < MAX_ACTIVE_RUNS {

@@ -118,7 +118,7 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId) {
     conditions::advance(ctx, declared);
     match (&declared.run, declared.current.spec.job()) {
         (Some(run), _) => runs::plan(ctx, declared, run),
-        (None, Some(job)) => jobs::plan(ctx, declared, job),
+        (None, Some(_)) => jobs::plan(ctx, declared),
         (None, None) => plan_service(ctx, declared),
     }
 }

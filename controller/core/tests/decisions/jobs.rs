@@ -206,3 +206,23 @@ fn a_correction_replaces_a_run_that_fits_nowhere() {
     exit(&mut cluster, 0);
     assert_eq!(settled(&cluster, "job"), Settled::Yes);
 }
+
+#[test]
+fn a_schedule_goes_on_while_its_next_revision_waits() {
+    let stack = |version: &str| {
+        let backup = AppSpec { name: "backup".to_owned(), ..scheduled("* * * * *", Overlap::Skip, false) };
+        Request::apply(
+            [job(0, None), crate::release_rules::after("job", backup)]
+                .map(|spec| AppSpec { image: version.to_owned(), ..spec }),
+        )
+    };
+    let mut cluster = two_nodes();
+    for (version, code, revision) in [("1", 0, 1), ("2", 1, 1), ("3", 1, 1), ("4", 0, 4)] {
+        send(&mut cluster, stack(version));
+        exit(&mut cluster, code);
+        cluster.run(MINUTE);
+        exit(&mut cluster, 0);
+        assert_eq!(ended(&cluster, "backup").last().map(|run| run.revision.0), Some(revision));
+        assert_eq!(settled(&cluster, "backup") == Settled::Yes, code == 0);
+    }
+}

@@ -164,6 +164,7 @@ impl Application<'_> {
         let before = std::mem::replace(&mut app.current, next);
         self.model.replace_routes(id, Some(&before.spec), Some(&spec));
         let app = self.app_mut(id);
+        app.forget_earlier_schedule();
         app.earlier.extend(app.previous.replace(before));
         forget_oldest(&mut app.earlier, MAX_EARLIER_REVISIONS);
     }

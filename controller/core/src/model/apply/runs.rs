@@ -39,6 +39,7 @@ impl Application<'_> {
             RunStep::Stop(result) => self.stop_run(*subject, result.clone()),
             RunStep::Stopped => self.end_run(*subject),
         }
+        self.app_mut(app).forget_earlier_schedule();
         Ok(Outcome::App { app, generation, changed: true })
     }
 
