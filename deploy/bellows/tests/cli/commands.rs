@@ -387,7 +387,7 @@ fn damaged_images_are_not_sent() {
     assert_eq!(outcome.code, 2, "{outcome:?}");
     assert!(outcome.err.contains("was not loaded"), "{outcome:?}");
     assert!(mock.requests().is_empty(), "nothing was sent");
-    assert_eq!(mock.run(&["image", "load", "/nonexistent"]).code, 5);
+    assert_eq!(mock.run(&["image", "load", &layout.join("missing").to_string_lossy()]).code, 5);
 }
 
 /// An OCI layout with one file in one layer.

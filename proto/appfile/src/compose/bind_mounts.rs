@@ -78,9 +78,7 @@ false => Ok(BindTranslation::LeftOut(IN_IMAGE)),
         }
         Err(error) => return mount.refuse(format!("cannot read {shown}: {error}")),
     };
-    if context.is_some_and(|context| copied_paths(draft).any(|path| source.starts_with(context.join(path))))
-        && !has_secrets(draft, source)
-    {
+    if context.is_some_and(|context| is_copied_to(draft, &context, source, target)) && !has_secrets(draft, source) {
         return Ok(BindTranslation::LeftOut(IN_IMAGE));
     }
     if !has_secrets(draft, source) && can_add_layer(draft, source, target) {
@@ -100,6 +98,37 @@ fn copied_paths(draft: &AppDraft<'_>) -> impl Iterator<Item = String> {
     all.into_iter().flatten().flat_map(|arguments| arguments.into_iter().rev().skip(1))
 }
 
+/// Returns whether the image has `source` at `target`, as far as the Dockerfile shows without its base image.
+fn is_copied_to(draft: &AppDraft<'_>, context: &Path, source: &Path, target: &str) -> bool {
+    let ignored = super::load::read_text(&context.join(".dockerignore"), draft.service).unwrap_or_default();
+    let mut folders = ignored.lines().map(|line| line.trim().trim_matches(['/', '*'])).filter(|line| !line.is_empty());
+    if folders.any(|folder| source.starts_with(context.join(folder))) {
+        return false;
+    }
+    let all = ["COPY", "ADD"].map(|name| instructions(&draft.app, &draft.project.options.working_folder, name));
+    all.iter().flatten().filter_map(|arguments| arguments.split_last()).any(|(destination, paths)| {
+        // A relative destination, or one with a variable, shows only how the path ends.
+        let known =
+            if destination.contains('$') { "" } else { destination.trim_start_matches("./").trim_end_matches('.') };
+        let mut rests = paths.iter().filter_map(|path| source.strip_prefix(context.join(path)).ok());
+        rests.any(|rest| Path::new(target).ends_with(Path::new(known).join(rest)))
+    })
+}
+
+/// Returns a folder within `source` that is a volume of another service only.
+pub fn foreign_volume_within(draft: &AppDraft<'_>, source: &Path) -> Option<PathBuf> {
+    let folders = |service: &Tree| -> Vec<PathBuf> {
+        let binds = service.items_at("volumes").iter().filter(|mount| mount.scalar_at("type") == Some("bind"));
+        binds.filter_map(|mount| mount.get("source")).flat_map(Tree::path).collect()
+    };
+    let own = folders(draft.service);
+    draft
+        .project
+        .services()
+        .flat_map(folders)
+        .find(|folder| folder.starts_with(source) && !own.contains(folder) && is_missing_or_empty(folder))
+}
+
 /// Returns whether the Dockerfile copies this very folder. Such a mount only saves a build during development.
 fn is_source_tree(draft: &AppDraft<'_>, context: &Path, source: &Path) -> bool {
     source == context && copied_paths(draft).any(|path| context.join(path) == source)
@@ -107,8 +136,9 @@ fn is_source_tree(draft: &AppDraft<'_>, context: &Path, source: &Path) -> bool {
 
 /// Git cannot store an empty folder, so projects put a file into it.
 fn is_missing_or_empty(source: &Path) -> bool {
-    let is_placeholder =
-        |entry: std::fs::DirEntry| [".gitkeep", ".keep", ".gitignore"].iter().any(|name| entry.file_name() == *name);
+    let is_placeholder = |entry: std::fs::DirEntry| {
+        [".gitkeep", ".keep", ".gitignore", ".DS_Store", "Thumbs.db"].iter().any(|name| entry.file_name() == *name)
+    };
     match source.read_dir() {
         Ok(mut entries) => entries.all(|entry| entry.is_ok_and(is_placeholder)),
         Err(error) => error.kind() == std::io::ErrorKind::NotFound,

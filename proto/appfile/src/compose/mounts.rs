@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::bind_mounts::{self, BindTranslation};
 use super::draft::{AppDraft, has_one_replica, is_job};
+use super::findings::ComposeFindings;
 use super::project::is_external;
 use super::resources::size;
 use super::tree::{ComposeResult, EXTENSION, Tree, resolve};
@@ -108,7 +109,14 @@ fn add_bind_mount(draft: &mut AppDraft<'_>, mount: &Tree, path: &str) -> Compose
     let source = mount.require("source")?.path()?;
     let shown = draft.project.shown(&source);
     let is_writable = !is_set(mount, "read_only")?;
-    match bind_mounts::classify(draft, mount, &source, path)? {
+    let translation = bind_mounts::classify(draft, mount, &source, path)?;
+    if !matches!(translation, BindTranslation::NodeFolder)
+        && let Some(inner) = bind_mounts::foreign_volume_within(draft, &source)
+    {
+        let inner = draft.project.shown(&inner);
+        draft.findings.note(mount, format!("lacks what other services write to {inner}; mount that folder here too"));
+    }
+    match translation {
         BindTranslation::LeftOut(reason) => draft.findings.note(mount, format!("has no effect: {reason}")),
         BindTranslation::Copy { bytes } => {
             if is_writable {
@@ -193,10 +201,26 @@ pub fn note_database_without_volume(AppDraft { app, findings, .. }: &mut AppDraf
     Ok(())
 }
 
+/// Data in a node's folder would stay behind if a replica moved. An empty volume keeps all users of such folders on one node.
+pub fn keep_with_node_folders(apps: &mut [Tree], inactive: &[Tree], volume: &str, findings: &mut ComposeFindings) {
+    let folders = apps.iter().chain(inactive).flat_map(|app| app.items_at("host_folders"));
+    let writable = folders.filter(|folder| folder.scalar_at("writable") == Some("true"));
+    let written: Vec<String> = writable.filter_map(|folder| folder.scalar_at("source")).map(str::to_owned).collect();
+    let has_data = |source: &str| written.iter().any(|other| is_within(source, other) || is_within(other, source));
+    for app in apps.iter_mut().filter(|app| !app.has("constraints")) {
+        let found = app.items_at("host_folders").iter().find(|folder| folder.scalar_at("source").is_some_and(has_data));
+        let Some(folder) = found.cloned() else { continue };
+        findings.note(&folder, format!("keeps the service on the node of the empty volume {volume}; to choose the node, set `deploy.placement.constraints`"));
+        let mount =
+            json!({ "name": volume, "path": "/.node-folders", "size": "16Mi", "shared": true, "read_only": true });
+        app.push("volumes", folder.holding(mount));
+    }
+}
+
 /// Marks the volumes that several replicas use.
 ///
 /// A single replica that writes to one is stopped before its successor starts, as under Docker: two databases would damage the files.
-pub fn share_volumes(apps: &mut [Tree], inactive: &[Tree]) {
+pub fn share_volumes(apps: &mut [Tree], inactive: &[Tree], findings: &mut ComposeFindings) {
     let all: Vec<Tree> = apps.iter().chain(inactive).flat_map(|app| app.items_at("volumes")).cloned().collect();
     for app in apps {
         let is_single = has_one_replica(app);
@@ -212,7 +236,8 @@ pub fn share_volumes(apps: &mut [Tree], inactive: &[Tree]) {
             }
             may_overlap |= is_true(volume, "shared") && !is_true(volume, "read_only");
         }
-        if may_overlap && is_single && !is_job(app) {
+        if may_overlap && is_single && !is_job(app) && !app.has("strategy") {
+            findings.note(app, "writes to shared storage, so a release stops it first; if two can run at once, set `deploy.update_config.order: start-first`");
             app.set_default("strategy", "recreate");
         }
     }

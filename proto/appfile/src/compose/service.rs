@@ -44,7 +44,9 @@ pub fn translate_all(
     let inactive = project.inactive.iter().map(|service| {
         translate(AppDraft::new(project, service, &mut ProjectObjects::default(), &mut ComposeFindings::default()))
     });
-    mounts::share_volumes(&mut apps, &inactive.collect::<Vec<_>>());
+    let inactive: Vec<Tree> = inactive.collect();
+    mounts::keep_with_node_folders(&mut apps, &inactive, &project.scoped_name("node-folders"), findings);
+    mounts::share_volumes(&mut apps, &inactive, findings);
     elastic::complete_all(&mut apps, &project.options.working_folder, findings);
     apps
 }

@@ -36,7 +36,14 @@ fn translate_files(folder: &Path, paths: &[PathBuf]) -> Result<ComposeProject, V
 fn translate_text(text: &str) -> Result<ComposeProject, Vec<Problem>> {
     let root = tempfile::tempdir().expect("a folder");
     let folder = root.path().join("shop");
-    for (path, content) in FILES.into_iter().chain([("compose.yaml", text)]) {
+    let large = "x".repeat(300_000);
+    for (path, content) in FILES.into_iter().chain([
+        ("compose.yaml", text),
+        ("big/src/a.js", &large),
+        ("big/models/a", &large),
+        ("big/Dockerfile", "FROM node\nCOPY . ."),
+        ("big/.dockerignore", "models/"),
+    ]) {
         std::fs::create_dir_all(folder.join(path).parent().expect("in a folder")).expect("writable");
         std::fs::write(folder.join(path), content).expect("writable");
     }

@@ -146,3 +146,41 @@ fn names_signals_and_optional_dependencies_work_as_under_docker() {
     );
     check(false, &[("volumes: ['./flask:/app']", &["has data"])]);
 }
+
+#[test]
+fn a_mount_is_left_out_only_if_the_image_has_its_files() {
+    check(
+        true,
+        &[
+            ("build: big\n    volumes: ['./big/src:/app/src']", &["built image's files"]),
+            ("volumes: ['./big/src:/site:ro']", &["FROM web", "always: true"]),
+            (
+                "volumes: ['./conf:/site:ro']\n  b: {image: b, volumes: ['./conf/up:/up']}",
+                &["mount that folder here too"],
+            ),
+        ],
+    );
+    check(
+        false,
+        &[
+            ("build: big\n    volumes: ['./big/src:/other:ro']", &["exceeds"]),
+            ("build: big\n    volumes: ['./big/models:/app/models']", &["exceeds"]),
+            ("volumes: ['./big/src:/site']", &["add `:ro`"]),
+        ],
+    );
+}
+
+#[test]
+fn services_stay_with_the_data_in_folders_of_a_node() {
+    check(
+        true,
+        &[
+            ("volumes: ['/srv/a:/a:ro']", &["!node-folders"]),
+            (
+                "volumes: ['/srv:/a:ro']\n  b: {image: b, volumes: ['/srv/b:/b']}",
+                &["web.volumes[0]: keeps", "b.volumes[0]: keeps", "!lacks", "stops it first"],
+            ),
+            ("volumes: ['/srv/a:/a']\n    x-bellows: {constraints: [{label: disk, in: [a]}]}", &["!node-folders"]),
+        ],
+    );
+}
