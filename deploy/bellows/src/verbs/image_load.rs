@@ -116,7 +116,8 @@ pub fn layer_cache() -> Option<PathBuf> {
 
 pub fn cache_folder(name: &str) -> Option<PathBuf> {
     let folder = |variable: &str| std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
-    let caches = folder("XDG_CACHE_HOME").or_else(|| folder("HOME").map(|home| home.join(".cache")))?;
+    let caches = folder("XDG_CACHE_HOME")
+        .or_else(|| folder("HOME").filter(|home| home.is_dir()).map(|home| home.join(".cache")))?;
     Some(caches.join("bellows").join(name))
 }
 
