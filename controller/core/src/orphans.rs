@@ -139,6 +139,11 @@ impl<'a> ClusterView<'a> {
                 );
                 (OrphanKind::Release, revision.to_string(), text)
             }
+            Some(_) if spec.is_some_and(|spec| spec.run_options().is_some()) => (
+                OrphanKind::Release,
+                app.to_string(),
+                format!("a run{image} that is not recorded; it ends with its program"),
+            ),
             Some(_) => {
                 (OrphanKind::Release, app.to_string(), format!("{replicas}{image} of another app with this name"))
             }

@@ -29,6 +29,8 @@ pub(crate) struct JobWorkload {
     /// Those that will return 0 unless they are stopped, and when.
     succeeding: BTreeMap<Attempt, u64>,
     succeeded_runs: BTreeSet<AppId>,
+    /// Names of services that have had a replica.
+    served: BTreeSet<String>,
     /// Of jobs and migrations. Each revision has its own.
     succeeded_images: BTreeSet<String>,
 }
@@ -43,6 +45,7 @@ impl JobWorkload {
             started: BTreeMap::new(),
             succeeding: BTreeMap::new(),
             succeeded_runs: BTreeSet::new(),
+            served: BTreeSet::new(),
             succeeded_images: BTreeSet::new(),
         }
     }
@@ -148,6 +151,13 @@ impl Simulation {
             self.invariants
                 .require(has_succeeded, 60, || format!("{} starts before {awaited} has succeeded", spec.image));
         }
+        if view.model.active_run(app).is_some_and(|run| run.trigger == RunTrigger::BeforeRelease) {
+            let can_return = !self.jobs.served.contains(&spec.name)
+                || view.model.app_named(spec).is_some_and(|owner| owner.is_on_trial());
+            self.invariants
+                .require(can_return, 22, || format!("nothing would serve if the migration of {} failed", spec.image));
+        }
+        self.jobs.served.extend(spec.run_options().is_none().then(|| spec.name.clone()));
         let is_exclusive = view.model.active_run(app).is_some_and(|run| run.trigger != RunTrigger::Command);
         let reached = self.servers.iter().filter(|server| server.node.is_some_and(|node| view.is_connected(node)));
         for (attempt, process) in reached.flat_map(|server| &server.runtime.processes) {

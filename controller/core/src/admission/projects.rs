@@ -15,7 +15,9 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeS
     in_projects().try_for_each(|spec| {
         let problem = match view.model.app_named(spec) {
             Some(app) => replaced_volume(&app.current.spec, spec),
-            None => earlier_name(view, spec, &mentioned),
+            None => earlier_name(view, spec, &mentioned).or_else(|| {
+                removed.iter().find_map(|id| replaced_volume(&view.model.apps.get(id)?.current.spec, spec))
+            }),
         };
         problem.map_or(Ok(()), |problem| Err(Refusal::Conflict(problem).of_app(spec, specs.len())))
     })
@@ -30,7 +32,7 @@ fn earlier_name(view: &ClusterView<'_>, spec: &AppSpec, mentioned: &BTreeSet<App
             let mut writable = other.mounts.volumes.iter().filter(|theirs| !theirs.read_only);
             other.names.project == spec.names.project && other.release.recreates && writable.any(|theirs| (&theirs.name, &theirs.path) == (&mount.name, &mount.path))
         })?;
-        Some(format!("app {} also writes to volume {} at {}, and is not in these files. If it was renamed, add --prune; if both should run, apply them together", other.name, mount.name, mount.path))
+        Some(format!("app {} also writes to volume {} at {}, and would keep running. If it was renamed, add --prune or remove it; if both should run, apply them together", other.name, mount.name, mount.path))
     })
 }
 

@@ -239,10 +239,13 @@ impl App {
         if is_same {
             self.runs.wait.take_if(|_| !next.spec.release.has_conditions());
         } else {
-            let good_serves = self.last_good.as_ref().is_some_and(|good| self.serving().runs_like(good.number));
-            if before.job_schedule().is_some() && self.runs.wait.is_none() {
+            // What runs now must go on during the wait, also if it has not been ready for `min_ready` yet. An earlier one may not know its data.
+            let is_in_use = before.job().map_or(!self.is_on_trial(), |job| job.schedule.is_some());
+            if is_in_use && self.runs.wait.is_none() && next.spec.release.has_conditions() {
                 self.last_good = Some(self.current.clone());
             }
+            let good_serves = self.last_good.as_ref().is_some_and(|good| self.serving().runs_like(good.number));
+
             self.runs.begin_program(next, good_serves);
             // A rollback waits for nothing. Its migration has run, and might reject the newer data.
             let has_worked = || self.history().iter().any(|old| old.proven && old.spec.runs_same(&next.spec));

@@ -436,7 +436,10 @@ pub fn retire_removed_app(ctx: &mut LeaderContext<'_>, app: AppId) {
         return;
     };
     let slots: Vec<ReplicaSlot> = status.replicas.values().copied().collect();
-    let reason = Reason::new("app_removed", format!("app {} was removed", status.name));
+    let reason = match status.run_of.filter(|owner| ctx.model.apps.contains_key(owner)) {
+        Some(_) => Reason::new("run_stopped", "its attempt was given up while its node was silent"),
+        None => Reason::new("app_removed", format!("app {} was removed", status.name)),
+    };
     for slot in slots {
         let replica = ctx.state.replicas.at(slot);
         if replica.ownership == OwnershipStatus::AppRemoved && is_retirable(replica) {

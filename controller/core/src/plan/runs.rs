@@ -14,7 +14,7 @@ use crate::model::command::{AppDeclaration, Change};
 use crate::model::runs::{RunChange, RunOutcome, RunPlacement, RunRecord, RunResult, RunStart, RunStep, RunTrigger};
 use crate::model::{App, TerminatedReplica};
 use crate::state::placement::StartReason;
-use crate::state::replica::{Reachability, Replica, RetirementCause};
+use crate::state::replica::{OwnershipStatus, Reachability, Replica, RetirementCause};
 
 /// A proposal can be dropped.
 const REPEAT_AFTER: Millis = Millis(2_000);
@@ -183,9 +183,28 @@ fn obstacle(view: &ClusterView<'_>, declared: &App, run: &RunRecord) -> Option<S
     if has_replicas(run.id) || (must_be_alone && (has_replicas(run.app) || view.may_miss_replicas())) {
         return Some("the end of earlier replicas".to_owned());
     }
+    if let Some(replica) = unrecorded_run(view, declared).filter(|_| run.is_declared() && !owner.allows_overlap()) {
+        return Some(format!("replica {}, a run from before the restore; `bellows orphan ls` lists it", replica.id));
+    }
     let first = view.model.active_runs(owner).find(|other| other.is_declared())?;
     (run.is_declared() && first.id < run.id && !owner.allows_overlap())
         .then(|| format!("the end of run {}", first.id.0))
+}
+
+/// Returns a run of the same app that began after the restored backup was made.
+fn unrecorded_run<'a>(view: &ClusterView<'a>, declared: &App) -> Option<&'a Replica> {
+    let own = &declared.current.spec;
+    let is_same_app =
+        |spec: &AppSpec| spec.run_options().is_some() && (&spec.tenant, &spec.name) == (&own.tenant, &own.name);
+    if view.model.incarnation == 1 || !view.state.reported_specs.values().any(is_same_app) {
+        return None;
+    }
+    let mut orphans = view
+        .state
+        .replicas
+        .iter()
+        .filter(|one| one.ownership == OwnershipStatus::Orphan && one.reachability != Reachability::Lost);
+    orphans.find(|one| view.spec_of(&one.origin()).is_some_and(is_same_app))
 }
 
 fn stop_unwanted(ctx: &mut LeaderContext<'_>, declared: &App, run: &RunRecord) {

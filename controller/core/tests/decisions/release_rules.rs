@@ -124,3 +124,47 @@ fn recreate_never_mixes_revisions() {
         assert_eq!(revisions(&cluster, "web"), [2; 2]);
     }
 }
+
+#[test]
+fn a_revision_that_had_only_just_started_returns_after_a_failed_migration() {
+    for age in [10, 1_000] {
+        let mut cluster = two_nodes();
+        apply_with_new_volume(&mut cluster, db("1"));
+        cluster.run(RELEASE);
+        cluster.request(apply(db("2")));
+        cluster.run(Millis(age));
+        send(&mut cluster, apply(migrating(db("3"))));
+        migrate(&mut cluster, 1);
+        assert_eq!(revisions(&cluster, "db"), [2]);
+    }
+}
+
+#[test]
+fn a_revision_that_never_had_a_replica_starts_after_a_failed_migration() {
+    let mut cluster = started(app("web", 0));
+    send(&mut cluster, apply(migrating(web("2"))));
+    migrate(&mut cluster, 1);
+    assert_eq!(revisions(&cluster, "web"), [1; 2]);
+}
+
+#[test]
+fn a_migration_waits_for_one_that_a_restored_state_lacks() {
+    let mut cluster = started(web("1"));
+    cluster.run(RELEASE);
+    let copy = (cluster.core.applied(), cluster.core.model().clone());
+    send(&mut cluster, apply(migrating(web("2"))));
+    let specs: Vec<_> = cluster
+        .core
+        .model()
+        .apps
+        .values()
+        .filter(|app| app.run.is_some())
+        .map(|app| (app.current.digest, *app.current.spec.clone()))
+        .collect();
+    cluster.agents.values_mut().for_each(|agent| agent.facts.specs.clone_from(&specs));
+    crate::restored::restore(&mut cluster, &copy, bellows_core::Config { restored: true, ..Default::default() });
+    send(&mut cluster, apply(migrating(web("3"))));
+    migrate(&mut cluster, 0);
+    migrate(&mut cluster, 0);
+    assert_eq!(settled(&cluster, "web"), Settled::Yes);
+}

@@ -115,6 +115,10 @@ pub fn add_kind(draft: &mut AppDraft<'_>) -> ComposeResult {
         draft.findings.without_effect(service, "deploy.restart_policy.max_attempts", REASON);
         return Ok(());
     }
+    if let Some(count) = draft.app.get("replicas").filter(|count| count.scalar() == Some("0")) {
+        return count
+            .refuse("cannot switch off a job; give it `profiles`, and run `bellows rm` if it was applied before");
+    }
     draft.app.set_default("kind", "job");
     if let Some(restart) = restart {
         draft.app.insert("retries", restart.holding(retries.unwrap_or(RETRIES_ON_FAILURE)));

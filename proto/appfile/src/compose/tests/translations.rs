@@ -144,7 +144,13 @@ fn names_signals_and_optional_dependencies_work_as_under_docker() {
             ("depends_on: [b]\n  b: {image: b, x-bellows: {schedule: '0 0 1 1 *'}}", &["not waited for", "![shop-b]"]),
         ],
     );
-    check(false, &[("volumes: ['./flask:/app']", &["has data"])]);
+    check(
+        false,
+        &[
+            ("volumes: ['./flask:/app']", &["has data"]),
+            ("scale: 0\n    x-bellows: {kind: job}", &["switch off a job"]),
+        ],
+    );
 }
 
 #[test]
