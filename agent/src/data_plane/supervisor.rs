@@ -440,7 +440,7 @@ impl Supervisor {
     }
 
     pub(super) fn has_nothing_to_serve(&self) -> bool {
-        self.phase == SupervisorPhase::Active && self.containers.is_empty() && !self.routes.wire.has_apps()
+        self.phase == SupervisorPhase::Active && self.containers.is_empty() && !self.routes.wire.has_apps_with_ports()
     }
 
     /// Ends the supervision, and returns the processes.

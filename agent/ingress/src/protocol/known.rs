@@ -50,8 +50,9 @@ impl WireRoutes {
         self.apps.as_ref()?.get(&app)
     }
 
-    pub fn has_apps(&self) -> bool {
-        self.apps.as_ref().is_some_and(|apps| !apps.is_empty())
+    pub fn has_apps_with_ports(&self) -> bool {
+        let mut apps = self.apps.iter().flat_map(BTreeMap::values).filter_map(|app| app.entrance.as_ref());
+        apps.any(|app| app.all_ports || !app.ports.is_empty() || !app.routes.is_empty())
     }
 
     pub fn is_draining(&self) -> Option<bool> {
