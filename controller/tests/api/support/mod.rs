@@ -333,7 +333,7 @@ impl Agent {
                     self.specs.extend(batch.specs);
                     return batch.orders;
                 }
-                Some(node::to_agent::Body::Acknowledge(_)) => {}
+                Some(node::to_agent::Body::Acknowledge(_) | node::to_agent::Body::Entrances(_)) => {}
                 other => panic!("no orders but {other:?}"),
             }
         }
