@@ -146,6 +146,24 @@ fn a_move_is_given_up_when_its_replacement_fails() {
 }
 
 #[test]
+fn a_drain_during_a_move_does_not_delay_the_next_one() {
+    for drained in ["n1", "n2", "n3"] {
+        let spec = AppSpec { spread: spread("node", 1, WhenFull::Relax), ..app("web", 6) };
+        let (mut cluster, _) = two_nodes_with(spec, Config::default());
+        let new = join(&mut cluster, "n3");
+        cluster.agents.entry(new).or_default().start_takes = Millis(2_000);
+        while moves(&cluster) == 0 {
+            cluster.run(Millis(10));
+        }
+        for state in [NodeState::Draining { deadline: cluster.now + Millis(60_000) }, NodeState::Active] {
+            cluster.request(Request::SetNodeState { node: drained.to_owned(), state });
+            cluster.run(Millis(30_000));
+        }
+        assert_eq!(per_node(&cluster), [2, 2, 2], "{drained}");
+    }
+}
+
+#[test]
 fn a_node_that_stays_overloaded_is_relieved_and_not_filled_again() {
     let (mut cluster, _) = two_nodes_with(app("web", 4), Config::default());
     let set_use = |cluster: &mut TestCluster, other_cpu| {

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use super::retire::{may_retire, retire, unpark_one};
 use bellows_types::{AppId, Millis, Reason, ReplicaId};
 
-use self::projection::{MoveCause, Projection};
+use self::projection::{MoveCause, Projection, is_in_service};
 pub use self::projection::{PlannedMove, RebalanceScope};
 pub use self::volumes::replicas_in_the_way;
 use super::start::start_on;
@@ -27,7 +27,7 @@ use crate::state::placement::StartReason;
 use crate::state::rebalance::RunningMove;
 use crate::state::replica::{Reachability, Replica, ReplicaRole, RetirementCause, RetirementStage};
 
-/// An app is not moved for this long after a move was given up.
+/// An app is not moved for this long after a move has failed.
 const PAUSE_AFTER_FAILURE: Millis = Millis(1_800_000);
 /// A parked replica that is still busy then has work of its own, or connections that stay open.
 const LONGEST_WAIT_FOR_IDLE: Millis = Millis(120_000);
@@ -103,7 +103,7 @@ pub fn follow_moves(ctx: &mut LeaderContext<'_>, app: AppId) {
     let ended: Vec<ReplicaId> = running.filter(|(id, one)| has_ended(&view, **id, one)).map(|(id, _)| *id).collect();
     for id in ended {
         let moves = &mut ctx.state.apps.entry(app).or_default().moves;
-        let replacement = moves.running.remove(&id).map(|running| running.replacement);
+        let Some(RunningMove { replacement, to, .. }) = moves.running.remove(&id) else { continue };
         let Some(slot) = ctx.state.replicas.find(id) else { continue };
         if ctx.state.replicas.at(slot).retirement.is_some() {
             unpark_one(ctx, slot, Reason::new("busy", "it does not become idle, so it is not moved"));
@@ -112,7 +112,7 @@ pub fn follow_moves(ctx: &mut LeaderContext<'_>, app: AppId) {
         let role = ctx.view().classify(&origin).1;
         ctx.state.change(slot, |replica| replica.role = role);
         // The plan might choose the old replica again, because parking has left it without requests.
-        let replacement = replacement.and_then(|id| ctx.state.replicas.find(id));
+        let replacement = ctx.state.replicas.find(replacement);
         if let Some(new) = replacement
             .filter(|new| role == ReplicaRole::Current && is_best_to_end(&ctx.view(), ctx.state.replicas.at(*new)))
         {
@@ -124,8 +124,16 @@ pub fn follow_moves(ctx: &mut LeaderContext<'_>, app: AppId) {
                 None,
             );
         }
-        ctx.state.apps.entry(app).or_default().moves.paused_until = ctx.now + PAUSE_AFTER_FAILURE;
-        let text = format!("its move is given up, and none of this app follows for {PAUSE_AFTER_FAILURE}");
+        // A release, a drain or a lost node says nothing about how the app's next move will go.
+        let has_target = ctx.state.node(to).is_some_and(|status| is_in_service(&ctx.view(), to, status));
+        let text = if role != ReplicaRole::Current {
+            "its move is given up, because it is replaced anyway".to_owned()
+        } else if has_target {
+            ctx.state.apps.entry(app).or_default().moves.paused_until = ctx.now + PAUSE_AFTER_FAILURE;
+            format!("its move is given up, and none of this app follows for {PAUSE_AFTER_FAILURE}")
+        } else {
+            format!("its move is given up, because {} takes no replicas now", ctx.view().node_name(to))
+        };
         ctx.emit(EventKind::Rollout, EventSubject::replica(app, id, origin.node), Reason::new("move_given_up", text));
     }
 }
