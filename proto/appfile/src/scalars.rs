@@ -88,7 +88,10 @@ pub fn name() -> ValueFormat<String> {
 }
 
 pub fn project_name() -> ValueFormat<String> {
-    text_not_number("^[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?$").only(bellows_types::app::names::is_project_name, "is not a valid name; expected at most 63 lower-case letters and digits, with dashes and underscores between them")
+    text_not_number("^[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?$").only(
+        bellows_types::app::names::is_project_name,
+        "is not a valid name; expected at most 63 lower-case letters and digits, with dashes and underscores between them",
+    )
 }
 
 /// The key of a node label.

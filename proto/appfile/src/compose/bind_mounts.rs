@@ -61,52 +61,56 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
     let context = context_folder(&draft.app, working_folder).filter(|_| draft.added_layers == 0);
     if context.as_deref().is_some_and(|context| is_source_tree(draft, context, source)) {
         return match has_database(source) && !is_set(mount, "read_only")? {
-true => mount.refuse(format!("{shown} has a database file, and changes to it cannot be kept; move the database to a named volume, or remove this mount")),
-false => Ok(BindTranslation::LeftOut(IN_IMAGE)),
-};
+            true => mount.refuse(format!("{shown} has a database file, and changes to it cannot be kept; move the database to a named volume, or remove this mount")),
+            false => Ok(BindTranslation::LeftOut(IN_IMAGE)),
+        };
     }
     if !is_set(mount, "read_only")? && (is_data(source, target) || has_database(source)) {
-        return mount.refuse(format!(
-            "{shown} has data, and changes to it cannot be kept; use a named volume and fill it with `bellows cp`, or add `:ro` for a copy"
-        ));
+        return mount.refuse(format!("{shown} has data, and changes to it cannot be kept; use a named volume and fill it with `bellows cp`, or add `:ro` for a copy"));
+    }
+    let remedy = "mount single files, COPY it in a `build`, or fill a named volume with `bellows cp`";
+    if has_secrets(draft, source) {
+        let obstacle = "contains the project's secrets or .env, which `bellows diff` would show";
+        return mount.refuse(format!("{shown} {obstacle}; {remedy}"));
     }
     let obstacle = match file_sources::read(source, target, false).map(|copy| size(&copy)) {
-        _ if has_secrets(draft, source) => "contains the project's secrets or .env, which `bellows diff` would show",
         Ok(bytes) if draft.copied_bytes + bytes <= MAX_BYTES => return Ok(BindTranslation::Copy { bytes }),
         Ok(_) | Err(FileSourceError::TooLarge | FileSourceError::TooManyEntries) => {
             "exceeds the 250 KiB that are copied into an app"
         }
         Err(error) => return mount.refuse(format!("cannot read {shown}: {error}")),
     };
-    if context.is_some_and(|context| is_copied_to(draft, &context, source, target)) && !has_secrets(draft, source) {
+    if let Some(context) = context
+        && is_copied_to(draft, &context, source, target)
+        && !is_ignored(draft, &context, source)?
+    {
         return Ok(BindTranslation::LeftOut(IN_IMAGE));
     }
-    if !has_secrets(draft, source) && can_add_layer(draft, source, target) {
+    if can_add_layer(draft, source, target) {
         return match is_set(mount, "read_only")? || (source.is_file() && has_ending(source, INPUT_ENDINGS)) {
-true => Ok(BindTranslation::ImageLayer),
-false => mount.refuse(format!("{shown} {obstacle}; add `:ro` to have it built into the image, or fill a named volume with `bellows cp`")),
-};
+            true => Ok(BindTranslation::ImageLayer),
+            false => mount.refuse(format!("{shown} {obstacle}; add `:ro` to have it built into the image, or fill a named volume with `bellows cp`")),
+        };
     }
-    mount.refuse(format!(
-        "{shown} {obstacle}; mount single files, COPY it in a `build`, or fill a named volume with `bellows cp`"
-    ))
+    mount.refuse(format!("{shown} {obstacle}; {remedy}"))
 }
 
-/// Returns what the Dockerfile takes from the context.
-fn copied_paths(draft: &AppDraft<'_>) -> impl Iterator<Item = String> {
+/// Returns what the Dockerfile takes from the context: each destination with its sources.
+fn copies(draft: &AppDraft<'_>) -> impl Iterator<Item = (String, Vec<String>)> {
     let all = ["COPY", "ADD"].map(|name| instructions(&draft.app, &draft.project.options.working_folder, name));
-    all.into_iter().flatten().flat_map(|arguments| arguments.into_iter().rev().skip(1))
+    all.into_iter().flatten().filter_map(|mut arguments| Some((arguments.pop()?, arguments)))
+}
+
+fn is_ignored(draft: &AppDraft<'_>, context: &Path, source: &Path) -> ComposeResult<bool> {
+    let file = context.join(".dockerignore");
+    let ignored = if file.exists() { super::load::read_text(&file, draft.service)? } else { String::new() };
+    let mut folders = ignored.lines().map(|line| line.trim().trim_matches(['/', '*'])).filter(|line| !line.is_empty());
+    Ok(folders.any(|folder| source.starts_with(context.join(folder))))
 }
 
 /// Returns whether the image has `source` at `target`, as far as the Dockerfile shows without its base image.
 fn is_copied_to(draft: &AppDraft<'_>, context: &Path, source: &Path, target: &str) -> bool {
-    let ignored = super::load::read_text(&context.join(".dockerignore"), draft.service).unwrap_or_default();
-    let mut folders = ignored.lines().map(|line| line.trim().trim_matches(['/', '*'])).filter(|line| !line.is_empty());
-    if folders.any(|folder| source.starts_with(context.join(folder))) {
-        return false;
-    }
-    let all = ["COPY", "ADD"].map(|name| instructions(&draft.app, &draft.project.options.working_folder, name));
-    all.iter().flatten().filter_map(|arguments| arguments.split_last()).any(|(destination, paths)| {
+    copies(draft).any(|(destination, paths)| {
         // A relative destination, or one with a variable, shows only how the path ends.
         let known =
             if destination.contains('$') { "" } else { destination.trim_start_matches("./").trim_end_matches('.') };
@@ -117,21 +121,19 @@ fn is_copied_to(draft: &AppDraft<'_>, context: &Path, source: &Path, target: &st
 
 /// Returns a folder within `source` that is a volume of another service only.
 pub fn foreign_volume_within(draft: &AppDraft<'_>, source: &Path) -> Option<PathBuf> {
-    let folders = |service: &Tree| -> Vec<PathBuf> {
-        let binds = service.items_at("volumes").iter().filter(|mount| mount.scalar_at("type") == Some("bind"));
-        binds.filter_map(|mount| mount.get("source")).flat_map(Tree::path).collect()
-    };
-    let own = folders(draft.service);
-    draft
-        .project
-        .services()
-        .flat_map(folders)
-        .find(|folder| folder.starts_with(source) && !own.contains(folder) && is_missing_or_empty(folder))
+    let from_source = draft.project.bind_sources.range(source.to_owned()..);
+    let mut within = from_source.take_while(|folder| folder.starts_with(source)).filter(|folder| *folder != source);
+    within.find(|folder| is_missing_or_empty(folder) && bind_sources(draft.service).all(|own| own != **folder)).cloned()
+}
+
+pub fn bind_sources(service: &Tree) -> impl Iterator<Item = PathBuf> {
+    let binds = service.items_at("volumes").iter().filter(|mount| mount.scalar_at("type") == Some("bind"));
+    binds.filter_map(|mount| mount.get("source")).flat_map(Tree::path)
 }
 
 /// Returns whether the Dockerfile copies this very folder. Such a mount only saves a build during development.
 fn is_source_tree(draft: &AppDraft<'_>, context: &Path, source: &Path) -> bool {
-    source == context && copied_paths(draft).any(|path| context.join(path) == source)
+    source == context && copies(draft).flat_map(|(_, paths)| paths).any(|path| context.join(path) == source)
 }
 
 /// Git cannot store an empty folder, so projects put a file into it.

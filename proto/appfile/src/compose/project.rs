@@ -1,12 +1,13 @@
 //! The selected services of a project, and the names of its objects in the cluster.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bellows_types::app::bounds::MAX_NAME_BYTES;
 use bellows_types::app::names::is_project_name;
 use sha2::{Digest, Sha256};
 
+use super::bind_mounts::bind_sources;
 use super::findings::ComposeFindings;
 use super::load::ComposeOptions;
 use super::tree::{ComposeResult, Tree, shown_path};
@@ -18,6 +19,8 @@ pub struct ProjectModel<'a> {
     pub options: &'a ComposeOptions,
     pub active: Vec<&'a (String, Tree)>,
     pub inactive: Vec<&'a (String, Tree)>,
+    /// Of all services.
+    pub bind_sources: BTreeSet<PathBuf>,
 }
 
 impl<'a> ProjectModel<'a> {
@@ -50,7 +53,8 @@ impl<'a> ProjectModel<'a> {
             return model
                 .refuse("the project has no service to run; add one to `services`, or select one with --profile");
         }
-        Ok(Self { name, model, options, active, inactive })
+        let bind_sources = services.iter().flat_map(|(_, service)| bind_sources(service)).collect();
+        Ok(Self { name, model, options, active, inactive, bind_sources })
     }
 
     /// Keeps underscores, so that the controller does not let `my_app` take over the apps of `my-app`.
