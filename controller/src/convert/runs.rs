@@ -2,9 +2,7 @@
 
 use std::str::FromStr;
 
-use bellows_core::model::runs::{
-    AppRuns, ReleaseWait, RunChange, RunPlacement, RunRecord, RunResult, RunStart, RunStep,
-};
+use bellows_core::model::runs::{AppRuns, RunChange, RunPlacement, RunRecord, RunResult, RunStart, RunStep};
 use bellows_proto::log as wire;
 use bellows_types::wire::{InvalidField, convert_each, convert_required, required};
 use bellows_types::{AppId, NodeId, RevisionNumber, Timestamp};
@@ -63,7 +61,7 @@ pub(super) fn runs_to_log(runs: &AppRuns) -> Option<wire::AppRuns> {
         started_for: runs.started_for.0,
         succeeded_for: runs.succeeded_for.0,
         scheduled_until_unix_ms: runs.scheduled_until.0,
-        waits_with_good: runs.wait.map(|wait| wait.good_serves),
+        waits: runs.waits,
     })
 }
 
@@ -76,7 +74,7 @@ pub(super) fn runs_from_log(runs: wire::AppRuns) -> Result<AppRuns> {
         started_for: RevisionNumber(runs.started_for),
         succeeded_for: RevisionNumber(runs.succeeded_for),
         scheduled_until: Timestamp(runs.scheduled_until_unix_ms),
-        wait: runs.waits_with_good.map(|good_serves| ReleaseWait { good_serves }),
+        waits: runs.waits,
     })
 }
 

@@ -91,14 +91,8 @@ pub struct AppRuns {
     pub succeeded_for: RevisionNumber,
     /// Times of the schedule up to this one were run or skipped.
     pub scheduled_until: Timestamp,
-    pub wait: Option<ReleaseWait>,
-}
-
-/// The newest revision may not start before its `depends_on` and `before_release` are met.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReleaseWait {
-    /// No revision has served since the last good one, so that one still understands the app's data.
-    pub good_serves: bool,
+    /// The newest revision may not start before its `depends_on` and `before_release` are met. The last good one serves meanwhile.
+    pub waits: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -186,17 +180,16 @@ impl AppRuns {
     /// Returns the state of a new app.
     pub(super) fn of_first(revision: &Revision) -> Self {
         let mut runs = Self::default();
-        runs.begin_program(revision, false);
+        runs.begin_program(revision);
         if revision.spec.job_schedule().is_some() {
             runs.scheduled_until = revision.at;
         }
         runs
     }
 
-    fn begin_program(&mut self, revision: &Revision, good_serves: bool) {
-        let has_conditions = revision.spec.release.has_conditions();
-        self.wait = has_conditions.then_some(ReleaseWait { good_serves });
-        if has_conditions || revision.spec.job().is_some() {
+    fn begin_program(&mut self, revision: &Revision) {
+        self.waits = revision.spec.release.has_conditions();
+        if self.waits || revision.spec.job().is_some() {
             self.count_since = revision.number;
         }
     }
@@ -207,8 +200,13 @@ impl App {
         self.current.spec.run_options().unwrap_or_default().limits
     }
 
+    /// Returns the rule of the schedule that holds.
+    pub fn overlap(&self) -> Option<Overlap> {
+        Some(self.scheduled_revision()?.spec.job_schedule()?.overlap)
+    }
+
     pub fn allows_overlap(&self) -> bool {
-        self.current.spec.job_schedule().is_some_and(|schedule| schedule.overlap == Overlap::Allow)
+        self.overlap() == Some(Overlap::Allow)
     }
 
     /// Returns whether the app is stopped, because `before_release` may not run beside an earlier revision.
@@ -218,12 +216,12 @@ impl App {
 
     /// Returns the revision whose schedule holds. While the newest one waits, that is the last one that did not.
     pub fn scheduled_revision(&self) -> Option<&Revision> {
-        if self.runs.wait.is_some() { self.last_good.as_ref() } else { Some(&self.current) }
+        if self.runs.waits { self.last_good.as_ref() } else { Some(&self.current) }
     }
 
     /// A job has no trial, so it needs an earlier revision only for [`Self::scheduled_revision`].
     pub(super) fn forget_earlier_schedule(&mut self) {
-        self.last_good.take_if(|good| good.spec.job().is_some() && self.runs.wait.is_none());
+        self.last_good.take_if(|good| good.spec.job().is_some() && !self.runs.waits);
     }
 
     /// Decides what `next` has to wait for. Call it before `next` becomes the current revision.
@@ -237,20 +235,18 @@ impl App {
             self.runs.scheduled_until = self.runs.scheduled_until.max(next.at);
         }
         if is_same {
-            self.runs.wait.take_if(|_| !next.spec.release.has_conditions());
+            self.runs.waits &= next.spec.release.has_conditions();
         } else {
             // What runs now must go on during the wait, also if it has not been ready for `min_ready` yet. An earlier one may not know its data.
             let is_in_use = before.job().map_or(!self.is_on_trial(), |job| job.schedule.is_some());
-            if is_in_use && self.runs.wait.is_none() && next.spec.release.has_conditions() {
+            if is_in_use && !self.runs.waits && next.spec.release.has_conditions() {
                 self.last_good = Some(self.current.clone());
             }
-            let good_serves = self.last_good.as_ref().is_some_and(|good| self.serving().runs_like(good.number));
-
-            self.runs.begin_program(next, good_serves);
+            self.runs.begin_program(next);
             // A rollback waits for nothing. Its migration has run, and might reject the newer data.
             let has_worked = || self.history().iter().any(|old| old.proven && old.spec.runs_same(&next.spec));
             if next.proven || (next.spec.job().is_none() && has_worked()) {
-                self.runs.wait = None;
+                self.runs.waits = false;
             }
         }
     }

@@ -21,7 +21,7 @@ pub fn advance(ctx: &mut LeaderContext<'_>, declared: &App) {
     let spec = &declared.current.spec;
     let is_left_to_run =
         declared.runs.before_release.is_some() || (spec.release.before.is_some() && declared.runs.has_started());
-    if declared.runs.wait.is_none() || is_left_to_run {
+    if !declared.runs.waits || is_left_to_run {
         return;
     }
     if unmet(&ctx.view(), declared).is_some() {
@@ -79,7 +79,7 @@ fn dependency_problem(view: &ClusterView<'_>, other: &App) -> Option<&'static st
     }
     let ready = view.state.apps.get(&other.id).map_or(0, |status| status.counts.current_ready);
     match view.wanted(other.id) {
-        _ if other.runs.wait.is_some() || view.needs_trial(other) => Some("does not run its newest revision yet"),
+        _ if other.runs.waits || view.needs_trial(other) => Some("does not run its newest revision yet"),
         _ if view.is_paused(other) => Some("is stopped for a moment"),
         0 => view.bounds(other).is_none().then_some("is scaled to 0 replicas"),
         _ => (ready == 0).then_some("is not ready"),
@@ -92,7 +92,7 @@ pub fn blocks_starts(view: &ClusterView<'_>, declared: &App) -> bool {
 }
 
 fn is_serving_revision_waiting(declared: &App) -> bool {
-    declared.runs.wait.is_some() && !declared.is_on_trial()
+    declared.runs.waits && !declared.is_on_trial()
 }
 
 fn may_run_other_revision(view: &ClusterView<'_>, declared: &App) -> bool {

@@ -166,7 +166,7 @@ fn replacing_revision(view: &ClusterView<'_>, declared: &App, run: &RunRecord) -
             true
         }
         RunTrigger::Applied => is_outdated,
-        RunTrigger::BeforeRelease => is_outdated || owner.runs.wait.is_none(),
+        RunTrigger::BeforeRelease => is_outdated || !owner.runs.waits,
         RunTrigger::Schedule | RunTrigger::Manual => false,
     };
     is_replaced.then_some(owner.current.number)

@@ -93,7 +93,7 @@ impl View<'_> {
     fn explain_release(&self, id: AppId) -> Option<Answer> {
         let release = self
             .release(id)
-            .filter(|_| self.model().apps.get(&id).is_some_and(|app| app.is_on_trial() && app.runs.wait.is_none()))?;
+            .filter(|_| self.model().apps.get(&id).is_some_and(|app| app.is_on_trial() && !app.runs.waits))?;
         Some(Answer::new("Why does the newest revision not serve yet?", release.text, Vec::new()))
     }
 

@@ -82,18 +82,18 @@ impl<'a> View<'a> {
 
     /// Returns the run whose failure only an operator can overcome: that of the app, or of one that it waits for.
     pub(super) fn blocking_run(&self, declared: &'a App) -> Option<&'a RunRecord> {
-        if declared.runs.wait.is_none() && declared.current.spec.job().is_none() {
+        if !declared.runs.waits && declared.current.spec.job().is_none() {
             return None;
         }
         let mut seen = BTreeSet::new();
         let mut apps = vec![declared];
         while let Some(app) = apps.pop() {
-            let is_needed = app.current.spec.job().map_or(app.runs.wait.is_some(), |job| job.schedule.is_none());
+            let is_needed = app.current.spec.job().map_or(app.runs.waits, |job| job.schedule.is_none());
             let failed = app.runs.latest_result().filter(|_| is_needed && !app.runs.has_succeeded());
             if failed.is_some() && self.declared_run(app).is_none() {
                 return failed;
             }
-            if app.runs.wait.is_some() && !app.runs.has_started() {
+            if app.runs.waits && !app.runs.has_started() {
                 apps.extend(
                     dependencies(&self.cluster()?, app)
                         .filter_map(|(_, other)| other)
@@ -127,7 +127,7 @@ impl<'a> View<'a> {
         if let Some(failed) = self.failed_run(declared) {
             return self.failure_text(failed).map(|text| Reason::new("run_failed", text));
         }
-        if declared.runs.wait.is_some() || declared.is_stopped_for_run() {
+        if declared.runs.waits || declared.is_stopped_for_run() {
             let running = declared.runs.before_release.and_then(|run| self.model().active_run(run));
             let running = running.map(|run| format!("`before_release`; {}", self.run_line(run)));
             let awaited =
@@ -150,7 +150,7 @@ impl<'a> View<'a> {
     /// A job with a schedule is settled without a run.
     pub(super) fn awaits_run(&self, declared: &App) -> bool {
         let runs_once = declared.current.spec.job().is_some_and(|job| job.schedule.is_none());
-        declared.runs.wait.is_some() || declared.is_stopped_for_run() || (runs_once && !declared.runs.has_succeeded())
+        declared.runs.waits || declared.is_stopped_for_run() || (runs_once && !declared.runs.has_succeeded())
     }
 
     pub(super) fn unsettled_run(&self, declared: &'a App) -> Option<Settled> {

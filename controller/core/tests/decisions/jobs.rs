@@ -226,3 +226,19 @@ fn a_schedule_goes_on_while_its_next_revision_waits() {
         assert_eq!(settled(&cluster, "backup") == Settled::Yes, code == 0);
     }
 }
+
+#[test]
+fn the_overlap_of_a_waiting_revision_does_not_hold_yet() {
+    let stack = |version: &str, overlap| {
+        let backup = AppSpec { name: "backup".to_owned(), ..scheduled("* * * * *", overlap, false) };
+        let specs = [job(0, None), crate::release_rules::after("job", backup)];
+        Request::apply(specs.map(|spec| AppSpec { image: version.to_owned(), ..spec }))
+    };
+    let mut cluster = two_nodes();
+    for (version, overlap, code) in [("1", Overlap::Allow, 0), ("2", Overlap::Replace, 1)] {
+        send(&mut cluster, stack(version, overlap));
+        exit(&mut cluster, code);
+    }
+    cluster.run(Millis(3 * MINUTE.0));
+    assert_eq!((attempts(&cluster).len(), ended(&cluster, "backup").len()), (3, 0));
+}

@@ -111,8 +111,8 @@ fn record() -> impl Strategy<Value = RunRecord> {
 }
 
 fn runs() -> impl Strategy<Value = AppRuns> {
-    (vec((1..u32::MAX).prop_map(AppId), 0..3), vec(record(), 0..3), any::<([u32; 3], Option<bool>)>(), time()).prop_map(
-        |(active, ended, (revisions, wait), scheduled_until)| {
+    (vec((1..u32::MAX).prop_map(AppId), 0..3), vec(record(), 0..3), any::<([u32; 3], bool)>(), time()).prop_map(
+        |(active, ended, (revisions, waits), scheduled_until)| {
             let [count_since, started_for, succeeded_for] = revisions.map(RevisionNumber);
             AppRuns {
                 before_release: active.first().copied(),
@@ -122,7 +122,7 @@ fn runs() -> impl Strategy<Value = AppRuns> {
                 started_for,
                 succeeded_for,
                 scheduled_until,
-                wait: wait.map(|good_serves| ReleaseWait { good_serves }),
+                waits,
             }
         },
     )

@@ -239,7 +239,7 @@ impl Application<'_> {
     pub(super) fn record_good(&mut self, id: AppId, revision: RevisionNumber) {
         if let Some(app) = self.model.apps.get_mut(&id).filter(|app| app.current.runs_like(revision)) {
             app.current.proven = true;
-            app.runs.wait = None;
+            app.runs.waits = false;
             app.last_good = Some(app.current.clone());
         }
     }

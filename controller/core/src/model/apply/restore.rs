@@ -115,7 +115,7 @@ impl Application<'_> {
         let first = self.revision(spec, digest, *number);
         let outcome = self.insert_app(*id, first, self.skipped_after_adopted(*number));
         // It runs already, so its conditions were met.
-        self.app_mut(*id).runs.wait = None;
+        self.app_mut(*id).runs.waits = false;
         outcome
     }
 

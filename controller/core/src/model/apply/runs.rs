@@ -27,7 +27,7 @@ impl Application<'_> {
             RunStep::Skip { scheduled, cause } => self.skip_run(app, *scheduled, cause),
             RunStep::DependenciesMet(revision) => {
                 let app = self.app_mut(app);
-                app.runs.wait.take_if(|_| app.current.number == *revision);
+                app.runs.waits &= app.current.number != *revision;
             }
             RunStep::Placed(placed) => {
                 if let Some(run) = self.run_mut(*subject).filter(|run| run.awaits(placed.replica)) {
@@ -45,8 +45,7 @@ impl Application<'_> {
 
     fn start_run(&mut self, app: AppId, start: &RunStart) -> Result<Outcome, Refusal> {
         let owner = self.model.check_run_start(app, start)?;
-        let schedule = owner.current.spec.job_schedule().filter(|_| start.scheduled.is_some());
-        let replaces = schedule.is_some_and(|schedule| schedule.overlap == Overlap::Replace);
+        let replaces = start.scheduled.is_some() && owner.overlap() == Some(Overlap::Replace);
         let replaced = self.model.active_runs(owner).filter(|run| replaces && run.is_declared());
         let replaced: Vec<AppId> = replaced.map(|run| run.id).collect();
         let id = self.insert_run(app, start);
@@ -150,7 +149,7 @@ impl Application<'_> {
         if run.is_declared() && run.outcome() == Some(RunOutcome::Succeeded) {
             runs.succeeded_for = runs.succeeded_for.max(run.revision);
             if runs.has_succeeded() {
-                runs.wait = None;
+                runs.waits = false;
             }
         }
         runs.ended.push(run);
