@@ -16,7 +16,10 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeS
         let problem = match view.model.app_named(spec) {
             Some(app) => replaced_volume(&app.current.spec, spec),
             None => earlier_name(view, spec, &mentioned).or_else(|| {
-                removed.iter().find_map(|id| replaced_volume(&view.model.apps.get(id)?.current.spec, spec))
+                let pruned = removed.iter().filter_map(|id| view.model.apps.get(id)).map(|app| &app.current.spec);
+                let mut own =
+                    pruned.filter(|old| (&old.tenant, &old.names.project) == (&spec.tenant, &spec.names.project));
+                own.find_map(|old| replaced_volume(old, spec))
             }),
         };
         problem.map_or(Ok(()), |problem| Err(Refusal::Conflict(problem).of_app(spec, specs.len())))
@@ -27,12 +30,18 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeS
 fn earlier_name(view: &ClusterView<'_>, spec: &AppSpec, mentioned: &BTreeSet<AppId>) -> Option<String> {
     spec.mounts.volumes.iter().filter(|mount| spec.release.recreates && !mount.read_only).find_map(|mount| {
         let key = object_key(&spec.tenant, &mount.name);
-        let mut others = view.volume_users(&key).filter(|app| !mentioned.contains(&app.id)).map(|app| &app.current.spec);
+        let mut others =
+            view.volume_users(&key).filter(|app| !mentioned.contains(&app.id)).map(|app| &app.current.spec);
         let other = others.find(|other| {
             let mut writable = other.mounts.volumes.iter().filter(|theirs| !theirs.read_only);
-            other.names.project == spec.names.project && other.release.recreates && writable.any(|theirs| (&theirs.name, &theirs.path) == (&mount.name, &mount.path))
+            other.names.project == spec.names.project
+                && other.release.recreates
+                && writable.any(|theirs| (&theirs.name, &theirs.path) == (&mount.name, &mount.path))
         })?;
-        Some(format!("app {} also writes to volume {} at {}, and would keep running. If it was renamed, add --prune or remove it; if both should run, apply them together", other.name, mount.name, mount.path))
+        Some(format!(
+            "app {} also writes to volume {} at {}, and would keep running. If it was renamed, add --prune or remove it; if both should run, apply them together",
+            other.name, mount.name, mount.path
+        ))
     })
 }
 

@@ -122,6 +122,7 @@ fn a_database_on_a_shared_volume_never_runs_twice() {
     apply_with_new_volume(&mut cluster, database("db"));
     cluster.run(Millis(1_000));
     assert_refused(&mut cluster, apply(database("pg")), "If it was renamed, add --prune");
+    assert_refused(&mut cluster, scale("shop-db", 2), "set `replicas` in its file");
     for requests in
         [vec![request(vec![database("pg").into()], Some(&[]))], vec![scale("shop-pg", 0), scale("shop-pg", 1)]]
     {

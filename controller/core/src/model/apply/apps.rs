@@ -278,7 +278,20 @@ pub(super) fn check_replicas(spec: &AppSpec, replicas: u32) -> Result<(), Refusa
             "app {name} has a volume with one writer; use 0 or 1 replicas, or set `shared: true` on the volume"
         )));
     }
+    if replicas > 1 && may_be_only_writer(spec) {
+        return Err(Refusal::BadSpec(format!(
+            "app {name} is declared as a single replica that writes to stored data, and two databases would damage it; if several can write at once, set `replicas` in its file (`deploy.replicas` in Compose)"
+        )));
+    }
     Ok(())
+}
+
+/// In a Compose project, a volume is `shared` as soon as another service reads it. Nobody has said that it can have two writers.
+fn may_be_only_writer(spec: &AppSpec) -> bool {
+    let writes = spec.mounts.volumes.iter().any(|volume| !volume.read_only)
+        || spec.mounts.host_folders.iter().any(|folder| folder.writable);
+    let is_single = matches!(spec.scale, Scale::Fixed { replicas: ..=1 });
+    writes && is_single && spec.release.recreates && spec.names.project.is_some()
 }
 
 /// Returns why an app file leads to this count.
