@@ -41,7 +41,8 @@ fn on_nodes_that_are_short_of_memory() {
 }
 
 /// 43: a replica that had just been woken counted as idle for long, and was ended.
-/// 144: `max` ends a replica on its way into standby. 147: a node is lost during a trial on a full cluster. 231: a wake crosses a start.
+/// 144: `max` ends a replica on its way into standby. 147: a node is lost during a trial on a full cluster. 231: a wake crosses a start,
+/// and a drain interrupts the repair of a spread.
 /// 458: a replica was frozen with its busy mark, and never stopped.
 #[test]
 fn seeds_that_once_failed() {
@@ -63,7 +64,7 @@ fn with_volumes_and_restores() {
 #[test]
 fn injected_bugs_are_found() {
     let bugs = [
-        (InjectedBug::WakeWithoutRoom, 25..26, 50),
+        (InjectedBug::WakeWithoutRoom, 32..38, 50),
         (InjectedBug::SkipWake, 16..20, 51),
         (InjectedBug::HideStandbyRoutes, 0..1, 54),
         (InjectedBug::HideMemoryUse, 17..18, 58),
