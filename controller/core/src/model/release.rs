@@ -104,6 +104,11 @@ impl App {
         spec
     }
 
+    /// Returns whether its first start waits for `depends_on` or `before_release`.
+    pub fn is_serving_revision_waiting(&self) -> bool {
+        self.runs.waits && !self.is_on_trial()
+    }
+
     pub fn is_on_trial(&self) -> bool {
         self.serving().number != self.current.number
     }

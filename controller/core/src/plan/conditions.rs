@@ -88,11 +88,7 @@ fn dependency_problem(view: &ClusterView<'_>, other: &App) -> Option<&'static st
 
 /// Returns whether no replica of the serving revision may start now.
 pub fn blocks_starts(view: &ClusterView<'_>, declared: &App) -> bool {
-    is_serving_revision_waiting(declared) || (declared.recreates() && may_run_other_revision(view, declared))
-}
-
-fn is_serving_revision_waiting(declared: &App) -> bool {
-    declared.runs.waits && !declared.is_on_trial()
+    declared.is_serving_revision_waiting() || (declared.recreates() && may_run_other_revision(view, declared))
 }
 
 fn may_run_other_revision(view: &ClusterView<'_>, declared: &App) -> bool {
@@ -120,6 +116,6 @@ pub fn restrict(view: &ClusterView<'_>, declared: &App, input: &PlanInput, plan:
     if !blocks_starts(view, declared) {
         return plan;
     }
-    let stays = if is_serving_revision_waiting(declared) { input.wanted } else { 0 };
+    let stays = if declared.is_serving_revision_waiting() { input.wanted } else { 0 };
     ReplicaPlan { start: 0, replace: 0, retire_outdated: input.observed.outdated.saturating_sub(stays), ..plan }
 }

@@ -114,9 +114,7 @@ impl OpenTotals {
 pub(crate) fn why_pinned(view: &ClusterView<'_>, data: &NodesWithData, node: NodeId) -> Option<&'static str> {
     let why = |replica: &Replica| match view.spec_of(&replica.origin()) {
         _ if replica.ownership == OwnershipStatus::Orphan => Some("it runs a replica of an unknown app"),
-        Some(spec) if spec.mounts.host_folders.iter().any(|folder| folder.writable) => {
-            Some("a replica writes to a folder of the host")
-        }
+        Some(spec) if spec.mounts.has_writable_host_folder() => Some("a replica writes to a folder of the host"),
         _ if view.model.active_run(replica.app).is_some() => Some("a job runs there"),
         _ if view.model.apps.get(&replica.app).is_some_and(|app| view.is_single_server(app)) => {
             Some("it runs the only replica of an app with a TCP port")

@@ -165,7 +165,7 @@ fn waiting_reason(view: &ClusterView<'_>, app: AppId) -> String {
     if let Some(cause) = declared.and_then(|declared| view.pause_cause(declared)) {
         return format!("it is stopped while {cause}");
     }
-    if declared.is_some_and(|declared| declared.runs.waits && !declared.is_on_trial()) {
+    if declared.is_some_and(|declared| declared.is_serving_revision_waiting()) {
         return "its start waits for `depends_on` or `before_release`".to_owned();
     }
     if let Some(reason) = switched_off_reason(status) {

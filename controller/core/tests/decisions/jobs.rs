@@ -207,18 +207,17 @@ fn a_correction_replaces_a_run_that_fits_nowhere() {
     assert_eq!(settled(&cluster, "job"), Settled::Yes);
 }
 
+fn apply_backup_after_job(version: &str, overlap: Overlap) -> Request {
+    let backup = AppSpec { name: "backup".to_owned(), ..scheduled("* * * * *", overlap, false) };
+    let specs = [job(0, None), crate::release_rules::after("job", backup)];
+    Request::apply(specs.map(|spec| AppSpec { image: version.to_owned(), ..spec }))
+}
+
 #[test]
 fn a_schedule_goes_on_while_its_next_revision_waits() {
-    let stack = |version: &str| {
-        let backup = AppSpec { name: "backup".to_owned(), ..scheduled("* * * * *", Overlap::Skip, false) };
-        Request::apply(
-            [job(0, None), crate::release_rules::after("job", backup)]
-                .map(|spec| AppSpec { image: version.to_owned(), ..spec }),
-        )
-    };
     let mut cluster = two_nodes();
     for (version, code, revision) in [("1", 0, 1), ("2", 1, 1), ("3", 1, 1), ("4", 0, 4)] {
-        send(&mut cluster, stack(version));
+        send(&mut cluster, apply_backup_after_job(version, Overlap::Skip));
         exit(&mut cluster, code);
         cluster.run(MINUTE);
         exit(&mut cluster, 0);
@@ -229,14 +228,9 @@ fn a_schedule_goes_on_while_its_next_revision_waits() {
 
 #[test]
 fn the_overlap_of_a_waiting_revision_does_not_hold_yet() {
-    let stack = |version: &str, overlap| {
-        let backup = AppSpec { name: "backup".to_owned(), ..scheduled("* * * * *", overlap, false) };
-        let specs = [job(0, None), crate::release_rules::after("job", backup)];
-        Request::apply(specs.map(|spec| AppSpec { image: version.to_owned(), ..spec }))
-    };
     let mut cluster = two_nodes();
     for (version, overlap, code) in [("1", Overlap::Allow, 0), ("2", Overlap::Replace, 1)] {
-        send(&mut cluster, stack(version, overlap));
+        send(&mut cluster, apply_backup_after_job(version, overlap));
         exit(&mut cluster, code);
     }
     cluster.run(Millis(3 * MINUTE.0));

@@ -117,6 +117,10 @@ impl Mounts {
         lists.into_iter().find_map(|(list, is_used)| is_used.then_some(list))
     }
 
+    pub fn has_writable_host_folder(&self) -> bool {
+        self.host_folders.iter().any(|folder| folder.writable)
+    }
+
     pub fn has_one_writer(&self) -> bool {
         self.volumes.iter().any(|volume| !volume.shared)
     }

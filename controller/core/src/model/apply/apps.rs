@@ -286,10 +286,9 @@ pub(super) fn check_replicas(spec: &AppSpec, replicas: u32) -> Result<(), Refusa
     Ok(())
 }
 
-/// In a Compose project, a volume is `shared` as soon as another service reads it. Nobody has said that it can have two writers.
+/// The Compose translation sets `shared` when a second service only reads a volume, so in a project it does not prove that two writers are safe.
 fn may_be_only_writer(spec: &AppSpec) -> bool {
-    let writes = spec.mounts.volumes.iter().any(|volume| !volume.read_only)
-        || spec.mounts.host_folders.iter().any(|folder| folder.writable);
+    let writes = spec.mounts.volumes.iter().any(|volume| !volume.read_only) || spec.mounts.has_writable_host_folder();
     let is_single = matches!(spec.scale, Scale::Fixed { replicas: ..=1 });
     writes && is_single && spec.release.recreates && spec.names.project.is_some()
 }

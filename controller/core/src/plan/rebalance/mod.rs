@@ -124,7 +124,7 @@ pub fn follow_moves(ctx: &mut LeaderContext<'_>, app: AppId) {
                 None,
             );
         }
-        // A release, a drain or a lost node says nothing about how the app's next move will go.
+        // A move that a release, a drain or a lost node has interrupted does not count as failed.
         let has_target = ctx.state.node(to).is_some_and(|status| is_in_service(&ctx.view(), to, status));
         let text = if role != ReplicaRole::Current {
             "its move is given up, because it is replaced anyway".to_owned()

@@ -286,7 +286,7 @@ fn has_jobs(status: &AppStatus) -> bool {
 }
 
 fn keeps_data_on_node(declared: &App) -> bool {
-    declared.has_volumes() || declared.serving().spec.mounts.host_folders.iter().any(|folder| folder.writable)
+    declared.has_volumes() || declared.serving().spec.mounts.has_writable_host_folder()
 }
 
 /// Returns whether a replica is idle, or will be soon after it has been parked. Under load, a server is idle only then.
