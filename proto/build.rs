@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["types", "operator", "node", "member", "log", "ingress"].map(|name| format!("bellows/{name}.proto"));
+    let files =
+        ["types", "operator", "access", "node", "member", "log", "ingress"].map(|name| format!("bellows/{name}.proto"));
     let descriptors = protox::compile(&files, ["."])?;
     let descriptor_path = PathBuf::from(std::env::var("OUT_DIR")?).join("bellows.bin");
     std::fs::write(&descriptor_path, prost_encode(&descriptors))?;

@@ -17,6 +17,12 @@ mod bellows {
             tonic::include_proto!("bellows.operator.v1");
         }
     }
+    pub mod access {
+        /// Version 1.
+        pub mod v1 {
+            tonic::include_proto!("bellows.access.v1");
+        }
+    }
     pub mod node {
         /// Version 1.
         pub mod v1 {
@@ -43,6 +49,8 @@ mod bellows {
     }
 }
 
+/// Users, tokens, quotas and the audit log.
+pub use bellows::access::v1 as access;
 /// Messages between an agent and its ingress processes.
 pub use bellows::ingress::v1 as ingress;
 /// Stored commands and snapshots.

@@ -57,10 +57,11 @@ pub fn with_scheme(address: &str) -> String {
 }
 
 pub fn mutual_tls(authority_pem: &str, certificate_pem: &str, key_pem: &str) -> ClientTlsConfig {
-    ClientTlsConfig::new()
-        .domain_name(SERVER_NAME)
-        .ca_certificate(Certificate::from_pem(authority_pem))
-        .identity(Identity::from_pem(certificate_pem, key_pem))
+    anonymous_tls(authority_pem).identity(Identity::from_pem(certificate_pem, key_pem))
+}
+
+pub fn anonymous_tls(authority_pem: &str) -> ClientTlsConfig {
+    ClientTlsConfig::new().domain_name(SERVER_NAME).ca_certificate(Certificate::from_pem(authority_pem))
 }
 
 pub fn endpoint(address: &str, tls: ClientTlsConfig) -> Result<Endpoint, DialError> {

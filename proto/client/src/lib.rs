@@ -5,7 +5,9 @@ mod pinned;
 mod token;
 mod trust;
 
-pub use dial::{DialError, SERVER_NAME, connect, connect_any, endpoint, join_endpoint, mutual_tls, with_scheme};
+pub use dial::{
+    DialError, SERVER_NAME, anonymous_tls, connect, connect_any, endpoint, join_endpoint, mutual_tls, with_scheme,
+};
 pub use token::{JoinToken, TokenError};
 use tonic::{Code, Status};
 pub use trust::is_certificate_error;

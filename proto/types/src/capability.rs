@@ -55,6 +55,8 @@ pub const FOLLOW_REDIRECTS: &str = "follow-redirects";
 pub const LOOPBACK_ROUTES: &str = "loopback-routes";
 pub const EXTRA_HOSTS: &str = "extra-hosts";
 pub const STOP_SIGNAL: &str = "stop-signal";
+/// The service `Access`, `Settings.access`, single-use join tokens, and an agent that keeps `Assignments`.
+pub const ACCOUNTS: &str = "accounts";
 
 /// What the last release without named capabilities understands. The one before it understands none of them.
 pub const BEFORE_NAMES: [&str; 11] = [
@@ -71,7 +73,8 @@ pub const BEFORE_NAMES: [&str; 11] = [
     ROUTE_TIMEOUTS,
 ];
 
-const SINCE_NAMES: [&str; 23] = [
+const SINCE_NAMES: [&str; 24] = [
+    ACCOUNTS,
     EXTRA_HOSTS,
     STOP_SIGNAL,
     LOOPBACK_ROUTES,
