@@ -65,6 +65,14 @@ impl<T: Copy + Ord> CertificateClaims<T> {
         }
     }
 
+    /// Returns the tenants that have a route for this host.
+    pub fn tenants_on(&self, host: &str, is_ignored: impl Fn(T) -> bool) -> impl Iterator<Item = &str> {
+        let claims = self.0.get(&CertificateScope::Host(host.to_owned())).into_iter().flatten();
+        claims
+            .filter(move |(_, owners)| owners.iter().any(|owner| !is_ignored(*owner)))
+            .map(|(claim, _)| &*claim.tenant)
+    }
+
     pub fn find_conflict(&self, spec: &AppSpec, is_ignored: impl Fn(T) -> bool) -> Option<CertificateConflict<T>> {
         let routes = spec.traffic.routes.iter().enumerate();
         let mut all = routes.flat_map(|(index, route)| claims(spec, route).map(move |claim| (index, claim)));
@@ -80,15 +88,16 @@ impl<T: Copy + Ord> CertificateClaims<T> {
 
 impl<T> CertificateConflict<T> {
     /// `other` is the owner's spec.
-    pub fn describe(&self, spec: &AppSpec, other: &AppSpec) -> String {
+    pub fn describe(&self, model: &super::Model, spec: &AppSpec, other: &AppSpec) -> String {
         let Self { route, scope, theirs, .. } = self;
         let AppSpec { name, tenant, .. } = other;
+        let owner = model.access.name_other_app(spec, other);
         match theirs.as_ref().filter(|_| *tenant == spec.tenant) {
             Some(theirs) => format!(
                 "routes[{route}]: {scope} has one certificate, and app {name} has {theirs} for it. Use the same, or apply both apps together"
             ),
             None => format!(
-                "routes[{route}]: app {name} of tenant {tenant} also has a route for {scope}, and both would get the same certificate. \
+                "routes[{route}]: {owner} also has a route for {scope}, and both would get the same certificate. \
                  Tenants can share it only if all their routes have `tls: auto`, or if none has `auto` or a secret"
             ),
         }

@@ -17,6 +17,9 @@ use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Bytes, Millis};
 
+/// `Command::by` of the leader's own records.
+pub const LEADER: &str = "leader";
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
     /// The proposer's clock. For people and for expiry, never for order.
@@ -201,6 +204,8 @@ pub enum Change {
     Pool(super::pools::PoolChange),
     /// Needs feature level 8.
     Run(Box<super::runs::RunChange>),
+    /// Needs feature level 9.
+    Access(Box<super::access::AccessChange>),
 }
 
 impl Change {
@@ -386,6 +391,9 @@ pub enum Refusal {
     /// A volume, a secret, a revision, an operation or an orphan does not exist.
     #[error("{0}")]
     NotFound(String),
+    /// The caller lacks the right.
+    #[error("{0}")]
+    Forbidden(String),
 }
 
 impl Refusal {

@@ -15,7 +15,8 @@ use super::permitted::PermittedOptions;
 /// apps in one entry, and skipped ids. 4: `idle_grace: auto`, and the defaults for the CPU limit and `hold.time`.
 /// 5: certificates of routes, and ACME. 6: standby replicas. 7: metrics, schedules, overrides, `no_wake`, priorities, disruption budgets and node pools.
 /// 8: jobs, projects, conditions of releases, volumes of several apps, and more options for mounts and checks.
-pub const FEATURE_LEVEL: u32 = 8;
+/// 9: users, API tokens, quotas, and join tokens that are revoked or for one server.
+pub const FEATURE_LEVEL: u32 = 9;
 /// Seven voters and two replacements. Each further one only slows down changes.
 const MAX_MEMBERS: usize = 9;
 

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use bellows_types::is_same_image;
 use serde::{Deserialize, Serialize};
 
+use super::command::Refusal;
+use super::name_match::nearest;
 use super::{App, ImageRecord, Model, Revision, SealedSecret};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,23 +40,91 @@ impl App {
     }
 }
 
+/// Returns the key of an image's name or of a registry's host: `@TENANT/NAME` if a tenant owns it. No registry accepts such a name.
+pub fn owned_key(owner: Option<&str>, name: &str) -> String {
+    match owner {
+        Some(tenant) if built_for(name) != owner => format!("@{tenant}/{name}"),
+        _ => name.to_owned(),
+    }
+}
+
+/// Returns the tenant in the default name of a built image, which needs no further prefix.
+fn built_for(name: &str) -> Option<&str> {
+    Some(name.strip_prefix("_built/")?.split_once('/')?.0)
+}
+
+/// `tenant` is an isolated tenant, which sees its own images and the shared ones. `None` sees each image under its key.
 impl Model {
-    /// Finds an image by a spelling of its name, or by its digest. A loaded image wins over a pulled one.
-    pub fn find_image(&self, name: &str) -> Option<(&String, &ImageRecord)> {
-        let matching = self.images.iter().filter(|(known, image)| is_same_image(known, name) || image.digest == name);
-        let loaded = self.images.get_key_value(name).filter(|(_, image)| !image.is_pulled());
-        loaded.or_else(|| matching.min_by_key(|(known, image)| (image.is_pulled(), *known != name)))
+    /// Reverses [`owned_key`].
+    pub fn split_owner<'k>(&self, key: &'k str) -> (Option<&'k str>, &'k str) {
+        let owned = key.strip_prefix('@').and_then(|rest| rest.split_once('/')).or(built_for(key).zip(Some(key)));
+        owned.and_then(|(tenant, name)| Some((Some(self.access.isolated(tenant)?), name))).unwrap_or((None, key))
+    }
+
+    /// Returns the images that a tenant may use, each with its name there and its key.
+    pub fn images_of<'m>(
+        &'m self,
+        tenant: Option<&str>,
+    ) -> impl Iterator<Item = (&'m str, &'m String, &'m ImageRecord)> {
+        self.images.iter().filter_map(move |(key, image)| match self.split_owner(key) {
+            _ if tenant.is_none() => Some((key.as_str(), key, image)),
+            (owner, name) => (owner == tenant || owner.or(built_for(key)).is_none()).then_some((name, key, image)),
+        })
+    }
+
+    /// The same for lists. They leave out shared images that were pulled for the apps of other tenants.
+    pub fn listed_images(&self, tenant: Option<&str>) -> Vec<(&str, &String, &ImageRecord)> {
+        let revisions = tenant.into_iter().flat_map(|tenant| self.apps_of(tenant)).flat_map(App::revisions);
+        let used: BTreeSet<_> = revisions.map(|revision| &revision.spec.image_digest).collect();
+        let is_shared = |key| tenant.is_some() && self.split_owner(key).0.is_none();
+        self.images_of(tenant)
+            .filter(|(_, key, image)| !is_shared(key) || !image.is_pulled() || used.contains(&image.digest))
+            .collect()
+    }
+
+    /// Finds an image by a spelling of its name, or by its digest, and returns its key. The tenant's own comes first, then a loaded one.
+    pub fn find_image(&self, tenant: Option<&str>, name: &str) -> Option<(&String, &ImageRecord)> {
+        let exact = self.images.get_key_value(&owned_key(tenant, name)).filter(|(_, image)| !image.is_pulled());
+        exact.or_else(|| {
+            let matching =
+                self.images_of(tenant).filter(|(known, _, image)| is_same_image(known, name) || image.digest == name);
+            let best = matching.min_by_key(|(known, key, image)| {
+                (self.split_owner(key).0 != tenant, image.is_pulled(), *known != name)
+            });
+            best.map(|(_, key, image)| (key, image))
+        })
+    }
+
+    pub fn similar_image(&self, tenant: Option<&str>, name: &str) -> Option<String> {
+        let names: Vec<String> = self.listed_images(tenant).into_iter().map(|(known, ..)| known.to_owned()).collect();
+        nearest(name, names.iter())
+    }
+
+    pub fn unknown_image(&self, tenant: Option<&str>, name: &str) -> Refusal {
+        Refusal::UnknownImage { name: name.to_owned(), nearest: self.similar_image(tenant, name) }
     }
 
     /// Returns the repository of a pulled image, also if its tag means another image by now.
-    pub fn image_source(&self, digest: &str) -> Option<&str> {
+    pub fn image_source(&self, tenant: Option<&str>, digest: &str) -> Option<&str> {
         let by_revision = || {
-            let revision =
-                self.apps.values().flat_map(App::revisions).find(|revision| revision.spec.image_digest == digest)?;
-            self.find_image(&revision.spec.image)
+            let mut specs = self.apps.values().flat_map(App::revisions).map(|revision| &revision.spec);
+            let spec = specs.find(|spec| spec.image_digest == digest && tenant.is_none_or(|own| own == spec.tenant))?;
+            self.find_image(self.access.isolated(&spec.tenant), &spec.image)
         };
-        let (_, image) = self.find_image(digest).or_else(by_revision)?;
+        let (_, image) = self.find_image(tenant, digest).or_else(by_revision)?;
         image.is_pulled().then_some(&image.source)
+    }
+
+    /// Returns the settings of a registry with the tenant's own password, or else the shared one, and the key of that password.
+    pub fn registry_for(&self, tenant: Option<&str>, host: &str) -> (String, RegistrySettings) {
+        let shared = self.registries.get(host).cloned().unwrap_or_default();
+        match self.registries.get_key_value(&owned_key(tenant, host)) {
+            Some((key, own)) => (
+                key.clone(),
+                RegistrySettings { username: own.username.clone(), password: own.password.clone(), ..shared },
+            ),
+            None => (host.to_owned(), shared),
+        }
     }
 
     /// Returns the digests of all revisions that may run again.

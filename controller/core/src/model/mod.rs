@@ -1,5 +1,6 @@
 //! What operators declared, replicated by Raft. The same on every member at the same log index.
 
+pub mod access;
 pub mod acme;
 mod addresses;
 pub mod apply;
@@ -8,12 +9,14 @@ mod certificate_claims;
 pub mod checks;
 pub mod command;
 mod derived;
+pub mod grant;
 pub mod group;
 mod images;
 mod name_match;
 pub mod operations;
 pub mod permitted;
 pub mod pools;
+pub mod quota;
 mod release;
 pub mod route_index;
 pub mod routes;
@@ -36,7 +39,7 @@ use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Bytes;
 use command::{Change, NodeState, Outcome};
-pub use images::RegistrySettings;
+pub use images::{RegistrySettings, owned_key};
 use route_index::RouteIndex;
 pub use secrets::SealedSecret;
 
@@ -58,8 +61,9 @@ pub struct Model {
     pub app_names: BTreeMap<(String, String), AppId>,
     pub nodes: BTreeMap<NodeId, Node>,
     pub node_names: BTreeMap<String, NodeId>,
+    /// By name, or by [`owned_key`].
     pub images: BTreeMap<String, ImageRecord>,
-    /// By host.
+    /// By host. An entry under an [`owned_key`] has only the password of a tenant.
     pub registries: BTreeMap<String, RegistrySettings>,
     /// Expiry of each join token, by the token's hash.
     pub tokens: BTreeMap<String, Timestamp>,
@@ -103,6 +107,8 @@ pub struct Model {
     pub rebalances: bool,
     #[serde(default)]
     pub pools: pools::PoolRecords,
+    #[serde(default)]
+    pub access: access::AccessState,
     #[serde(skip)]
     pub certificate_claims: derived::Derived<certificate_claims::CertificateClaims<AppId>>,
     #[serde(skip)]

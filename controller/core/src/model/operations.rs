@@ -92,6 +92,15 @@ impl OperationPhase {
 }
 
 impl Work {
+    /// Returns the tenant whose volumes or secret it changes.
+    pub fn tenant(&self) -> Option<&str> {
+        match self {
+            Self::Transfer(transfer) => transfer.volumes.keys().next().map(|key| super::split_key(key).0),
+            Self::SecretRollout(key) => Some(super::split_key(key).0),
+            Self::Drain(_) | Self::KeyRotation => None,
+        }
+    }
+
     pub fn first_phase(&self) -> OperationPhase {
         match self {
             Self::Transfer(Transfer { source: TransferSource::Upload(_), .. }) => OperationPhase::Receiving,

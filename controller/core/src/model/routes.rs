@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::Model;
 use super::certificate_claims::CertificateClaims;
 use super::route_index::RouteOwners;
+use super::{App, Model};
 use crate::ids::AppId;
 use bellows_types::app::traffic::conflict;
 use bellows_types::app::{AppSpec, Route};
@@ -40,12 +40,14 @@ impl Model {
         let mut earlier_claims = CertificateClaims::<usize>::default();
         specs.iter().enumerate().find_map(|(index, spec)| {
             replaced.extend(id(spec));
-            let among = earlier.find_conflict(spec, |_| false).and_then(|(at, other)| taken(spec, at, specs[other]));
+            let among =
+                earlier.find_conflict(spec, |_| false).and_then(|(at, other)| self.taken(spec, at, specs[other]));
             let among = among.or_else(|| {
                 earlier_claims
                     .find_conflict(spec, |_| false)
-                    .map(|conflict| conflict.describe(spec, specs[conflict.owner]))
+                    .map(|conflict| conflict.describe(self, spec, specs[conflict.owner]))
             });
+            let among = among.or_else(|| self.host_conflict(spec, &earlier_claims, |_| false));
             earlier.add(index, spec);
             earlier_claims.add(index, spec);
             Some((index, among.or_else(|| self.route_conflict(spec, &replaced))?))
@@ -56,23 +58,59 @@ impl Model {
         if spec.traffic.routes.is_empty() {
             return None;
         }
-        self.match_conflict(spec, replaced).or_else(|| self.certificate_conflict(spec, replaced))
+        self.host_conflict(spec, self.claims(), |app| replaced.contains(&app))
+            .or_else(|| self.match_conflict(spec, replaced))
+            .or_else(|| self.certificate_conflict(spec, replaced))
     }
 
-    fn certificate_conflict(&self, spec: &AppSpec, replaced: &BTreeSet<AppId>) -> Option<String> {
-        let claims = self.certificate_claims.get_or_init(|| {
+    /// Returns the routes whose port, host and path the app does not have yet, with their positions.
+    pub fn new_routes<'s>(&self, spec: &'s AppSpec) -> impl Iterator<Item = (usize, &'s Route)> {
+        let known = self.app_named(spec).map_or(&[][..], |app| &app.current.spec.traffic.routes);
+        let is_same = |one: &Route, other: &Route| {
+            one.listen == other.listen && one.host == other.host && one.path_prefix() == other.path_prefix()
+        };
+        spec.traffic.routes.iter().enumerate().filter(move |(_, route)| !known.iter().any(|old| is_same(old, route)))
+    }
+
+    /// A longer path would take requests from the other tenant, and any path would get its cookies.
+    fn host_conflict<T: Copy + Ord>(
+        &self,
+        spec: &AppSpec,
+        claims: &CertificateClaims<T>,
+        is_ignored: impl Fn(T) -> bool,
+    ) -> Option<String> {
+        let access = Some(&self.access).filter(|access| !access.isolated_tenants.is_empty())?;
+        let excludes =
+            |other: &str| other != spec.tenant && access.isolated(other).or(access.isolated(&spec.tenant)).is_some();
+        let mut hosts = self.new_routes(spec).map(|(index, route)| (index, &route.host));
+        let (index, host) = hosts.find(|(_, host)| {
+            !access.settings.shared_hosts.contains(*host) && claims.tenants_on(host, &is_ignored).any(excludes)
+        })?;
+        Some(format!(
+            "routes[{index}]: another tenant has the host {host}. Choose another one, or ask an admin to run `bellows settings add --shared-host {host}`"
+        ))
+    }
+
+    fn claims(&self) -> &CertificateClaims<AppId> {
+        self.certificate_claims.get_or_init(|| {
             let mut claims = CertificateClaims::default();
             self.apps.values().for_each(|app| claims.add(app.id, &app.current.spec));
             claims
-        });
-        let conflict = claims.find_conflict(spec, |app| replaced.contains(&app))?;
-        Some(conflict.describe(spec, &self.apps.get(&conflict.owner)?.current.spec))
+        })
+    }
+
+    fn certificate_conflict(&self, spec: &AppSpec, replaced: &BTreeSet<AppId>) -> Option<String> {
+        let conflict = self.claims().find_conflict(spec, |app| replaced.contains(&app))?;
+        Some(conflict.describe(self, spec, &self.apps.get(&conflict.owner)?.current.spec))
     }
 
     /// Returns an app that has this port as `listen`.
     pub fn listener_on(&self, port: u16, ignored: &BTreeSet<AppId>) -> Option<&AppSpec> {
-        let app = self.route_owners().listening_on(port).find(|app| !ignored.contains(app))?;
-        Some(&self.apps.get(&app)?.current.spec)
+        Some(&self.listeners_on(port).find(|app| !ignored.contains(&app.id))?.current.spec)
+    }
+
+    pub fn listeners_on(&self, port: u16) -> impl Iterator<Item = &App> {
+        self.route_owners().listening_on(port).filter_map(|app| self.apps.get(&app))
     }
 
     fn route_owners(&self) -> &RouteOwners<AppId> {
@@ -85,7 +123,7 @@ impl Model {
 
     fn match_conflict(&self, spec: &AppSpec, replaced: &BTreeSet<AppId>) -> Option<String> {
         let (at, other) = self.route_owners().find_conflict(spec, |app| replaced.contains(&app))?;
-        taken(spec, at, &self.apps.get(&other)?.current.spec)
+        self.taken(spec, at, &self.apps.get(&other)?.current.spec)
     }
 
     /// Replaces the routes of an app by those of its new spec.
@@ -98,18 +136,18 @@ impl Model {
         before.into_iter().for_each(|spec| owners.remove(app, spec));
         after.into_iter().for_each(|spec| owners.add(app, spec));
     }
-}
 
-fn taken(spec: &AppSpec, at: usize, theirs: &AppSpec) -> Option<String> {
-    let ours = &spec.traffic.routes[at];
-    let conflicts =
-        |route: &&Route| conflict((ours, ours.protocol(&spec.ports)), (route, route.protocol(&theirs.ports)));
-    let route = theirs.traffic.routes.iter().find(conflicts)?;
-    Some(format!(
-        "routes[{at}]: {} is taken: {} leads to app {} of tenant {}. Choose another host, path or port, or remove that route first",
-        ours.describe(),
-        route.describe(),
-        theirs.name,
-        theirs.tenant
-    ))
+    fn taken(&self, spec: &AppSpec, at: usize, theirs: &AppSpec) -> Option<String> {
+        let ours = &spec.traffic.routes[at];
+        let conflicts =
+            |route: &&Route| conflict((ours, ours.protocol(&spec.ports)), (route, route.protocol(&theirs.ports)));
+        let route = theirs.traffic.routes.iter().find(conflicts)?;
+        let is_hidden = self.access.isolated(&spec.tenant).is_some_and(|own| own != theirs.tenant);
+        Some(format!(
+            "routes[{at}]: {} is taken: {} leads to {}. Choose another host, path or port, or remove that route first",
+            ours.describe(),
+            if is_hidden { "it".to_owned() } else { route.describe() },
+            self.access.name_other_app(spec, theirs)
+        ))
+    }
 }

@@ -1,5 +1,6 @@
 //! Applies committed commands to the model. Depends only on the model and the command, so all members agree.
 
+mod access;
 mod acme;
 mod apps;
 mod nodes;
@@ -12,7 +13,7 @@ mod volumes;
 
 use std::collections::BTreeMap;
 
-use super::command::{Change, Command, NodeState, Outcome, Refusal};
+use super::command::{Change, Command, LEADER, NodeState, Outcome, Refusal};
 use super::runs::RunStep;
 use super::{App, IdempotentReply, ImageRecord, Model, RegistrySettings, SealedSecret};
 use crate::effect::{Event, EventKind};
@@ -37,8 +38,10 @@ pub fn apply(model: &mut Model, _index: LogIndex, command: &Command) -> Applied 
     if let Some(outcome) = earlier_reply(model, command) {
         return Applied { outcome, events: Vec::new() };
     }
+    // A rollback by the leader ends a failure, so no quota refuses it.
+    let checked = if command.by == LEADER { Ok(()) } else { model.check_quotas(&command.change, command.at) };
     let mut application = Application { model, command, events: Vec::new() };
-    let outcome = application.run(&command.change).unwrap_or_else(Outcome::Refused);
+    let outcome = checked.and_then(|()| application.run(&command.change)).unwrap_or_else(Outcome::Refused);
     let events = application.events;
     store_reply(model, command, &outcome);
     Applied { outcome, events }
@@ -134,11 +137,8 @@ impl Application<'_> {
             Change::RollBack { app, revision } => self.roll_back(*app, *revision)?,
             Change::RegisterImage { name, digest, size, source } => self.register_image(name, digest, *size, source),
             Change::SetRegistry { host, settings } => self.set_registry(host, settings),
-            Change::CreateToken { hash, expires } => {
-                let now = self.command.at;
-                self.model.tokens.retain(|_, until| *until > now);
-                self.model.tokens.insert(hash.clone(), *expires);
-            }
+            Change::CreateToken { hash, expires } => self.add_join_token(hash, *expires),
+            Change::Access(change) => return self.change_access(change),
             Change::ChooseRange(range) => self.model.range = self.model.range.or(Some(*range)),
             Change::SetGroup { group, description } => {
                 self.model.group.clone_from(group);
@@ -215,13 +215,13 @@ impl Application<'_> {
     }
 
     fn remove_image(&mut self, name: &str) -> Result<Outcome, Refusal> {
-        let Some(image) = self.model.images.get(name) else {
-            let nearest = nearest(name, self.model.images.keys());
-            return Err(Refusal::UnknownImage { name: name.to_owned(), nearest });
+        let (owner, own_name) = self.model.split_owner(name);
+        let image = self.model.images.get(name).ok_or_else(|| self.model.unknown_image(owner, own_name))?;
+        let uses = |app: &&App| {
+            app.current.spec.image_digest == image.digest && owner.is_none_or(|owner| owner == app.current.spec.tenant)
         };
-        let uses = |app: &&App| app.current.spec.image_digest == image.digest;
         if let Some(app) = self.model.apps.values().find(uses) {
-            return Err(Refusal::ImageInUse { name: name.to_owned(), app: app.current.spec.name.clone() });
+            return Err(Refusal::ImageInUse { name: own_name.to_owned(), app: app.current.spec.name.clone() });
         }
         self.model.images.remove(name);
         self.audit(EventKind::ImageChanged, None, None, "image_removed", format!("image {name} removed"));

@@ -1,0 +1,131 @@
+//! Commands that change accounts, quotas, their settings, and join tokens.
+
+use bellows_types::Timestamp;
+
+use super::Application;
+use crate::effect::EventKind;
+use crate::model::access::{AccessChange, AccessSettings, Account};
+use crate::model::command::{Outcome, Refusal};
+use crate::model::quota::QuotaLimits;
+
+/// For each tenant, and for the accounts without one.
+const MAX_ACCOUNTS: usize = 1_000;
+
+impl Application<'_> {
+    pub(super) fn change_access(&mut self, change: &AccessChange) -> Result<Outcome, Refusal> {
+        let text = match change {
+            AccessChange::AddAccount(account) => self.add_account(account)?,
+            AccessChange::RemoveAccount { id, keep_tokens, next_admin } => {
+                self.remove_account(id, *keep_tokens, next_admin)?
+            }
+            AccessChange::SetQuota { tenant, set, remove } => self.set_quota(tenant, set, remove),
+            AccessChange::UpdateSettings { add, remove } => self.update_access_settings(add, remove)?,
+            AccessChange::AddSingleUseToken { hash, expires } => {
+                self.add_join_token(hash, *expires);
+                self.model.access.single_use_tokens.insert(hash.clone(), None);
+                "a join token for one server was created".to_owned()
+            }
+            AccessChange::RemoveJoinToken { hash } => {
+                self.model.tokens.remove(hash);
+                self.model.access.single_use_tokens.remove(hash);
+                "a join token was revoked".to_owned()
+            }
+            AccessChange::JoinOnce { hash, name, machine, labels } => {
+                self.check_unused(hash, name)?;
+                let outcome = self.join(name, machine, labels.clone())?;
+                self.model.access.single_use_tokens.insert(hash.clone(), self.model.node_names.get(name).copied());
+                return Ok(outcome);
+            }
+        };
+        self.model.access.version += 1;
+        self.audit(EventKind::ClusterChanged, None, None, "access_changed", text);
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn add_join_token(&mut self, hash: &str, expires: Timestamp) {
+        let tokens = &mut self.model.tokens;
+        tokens.retain(|_, until| *until > self.command.at);
+        tokens.insert(hash.to_owned(), expires);
+        self.model.access.single_use_tokens.retain(|hash, _| tokens.contains_key(hash));
+    }
+
+    /// The same node may repeat its request, because the response can get lost.
+    fn check_unused(&self, hash: &str, name: &str) -> Result<(), Refusal> {
+        match self.model.access.single_use_tokens.get(hash) {
+            Some(None) => Ok(()),
+            Some(Some(node)) if self.model.node_names.get(name) == Some(node) => Ok(()),
+            _ => Err(Refusal::Forbidden(
+                "this join token admits one server, and was used; create another one with `bellows token`".to_owned(),
+            )),
+        }
+    }
+
+    /// Replaces an expired account of the same name.
+    fn add_account(&mut self, account: &Account) -> Result<String, Refusal> {
+        let now = self.command.at;
+        let access = &mut self.model.access;
+        // The creator may have been revoked since the admission.
+        access.authenticate(&account.creator, now).map_err(Refusal::Forbidden)?;
+        let of_tenant = || access.all().filter(|other| other.tenant() == account.tenant());
+        let same = of_tenant().find(|other| other.name == account.name && other.is_token == account.is_token);
+        let command = if account.is_token { "`bellows api-token rm`" } else { "`bellows user rm`" };
+        let name = account.full_name();
+        if same.as_ref().is_some_and(|same| !same.has_expired(now)) {
+            return Err(Refusal::Conflict(format!(
+                "{name} exists; choose another name, or revoke it first with {command}"
+            )));
+        }
+        if same.is_none() && of_tenant().count() >= MAX_ACCOUNTS {
+            return Err(Refusal::Conflict(format!(
+                "there are {MAX_ACCOUNTS} users and tokens, which is the limit; remove some with {command}"
+            )));
+        }
+        if let Some(expired) = same.map(|same| same.id.clone()) {
+            access.accounts.remove(&expired);
+        }
+        access.accounts.insert(account.id.clone(), account.clone());
+        access.isolated_tenants.extend(account.grant.tenant.clone());
+        access.settings.require_login |= account.needs_login();
+        Ok(format!("{name} added with the role {}", account.grant.role))
+    }
+
+    fn remove_account(&mut self, id: &str, keep_tokens: bool, next_admin: &str) -> Result<String, Refusal> {
+        let access = &mut self.model.access;
+        let name = access
+            .find(id)
+            .ok_or_else(|| Refusal::NotFound("the account was revoked meanwhile".to_owned()))?
+            .full_name();
+        if access.accounts.remove(id).is_none() {
+            access.admin = Some(next_admin.to_owned());
+        }
+        access.accounts.retain(|_, other| keep_tokens || !other.is_token || other.creator != id);
+        Ok(format!("{name} revoked"))
+    }
+
+    fn set_quota(&mut self, tenant: &str, set: &QuotaLimits, remove: &QuotaLimits) -> String {
+        let quotas = &mut self.model.access.quotas;
+        let limits = quotas.remove(tenant).unwrap_or_default().updated(set, remove);
+        if limits != QuotaLimits::default() {
+            quotas.insert(tenant.to_owned(), limits);
+        }
+        format!("the quota of tenant {tenant} changed")
+    }
+
+    fn update_access_settings(&mut self, add: &AccessSettings, remove: &AccessSettings) -> Result<String, Refusal> {
+        let access = &mut self.model.access;
+        let before = &access.settings;
+        let require_metrics_token =
+            (before.require_metrics_token || add.require_metrics_token) && !remove.require_metrics_token;
+        // The pages show all that the metrics do.
+        let needs_login = require_metrics_token || access.accounts.values().any(Account::needs_login);
+        if needs_login && remove.require_login {
+            return Err(Refusal::Conflict("pages need a log-in while the cluster has users, tokens of a tenant, or --require-metrics-token; remove those first".to_owned()));
+        }
+        access.settings = AccessSettings {
+            require_login: (needs_login || before.require_login || add.require_login) && !remove.require_login,
+            require_metrics_token,
+            shared_hosts: &(&before.shared_hosts | &add.shared_hosts) - &remove.shared_hosts,
+        };
+        Ok("the settings changed".to_owned())
+    }
+}
