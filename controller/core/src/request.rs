@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bellows_types::{AppId, AppSpec, Bytes, ClusterRange, Generation, Millis, OperationId, ReplicaId, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use crate::model::access::AccessChange;
 use crate::model::acme::AcmeSettings;
 use crate::model::command::{MetricUpdate, NodeState, OverrideRequest};
 use crate::model::group::GroupState;
@@ -14,8 +15,10 @@ use crate::model::{RegistrySettings, SealedSecret};
 /// Each with the name that events show.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Requester {
-    /// A client with an operator's certificate.
+    /// A client with all rights, whose credential needs no check.
     Operator(String),
+    /// A user or a token. Admission looks up its rights.
+    Account { id: String, name: String },
     /// A server with a join token.
     Joining(String),
     /// This controller itself.
@@ -24,7 +27,7 @@ pub enum Requester {
 
 impl Requester {
     pub fn name(&self) -> &str {
-        let (Self::Operator(name) | Self::Joining(name) | Self::Controller(name)) = self;
+        let (Self::Operator(name) | Self::Account { name, .. } | Self::Joining(name) | Self::Controller(name)) = self;
         name
     }
 }
@@ -161,6 +164,7 @@ pub enum Request {
     KillReplica {
         id: ReplicaId,
     },
+    Access(Box<AccessChange>),
     StartRun(Box<RunRequest>),
     StopRun {
         tenant: String,
@@ -214,5 +218,11 @@ impl Request {
             certificates: BTreeMap::new(),
             prune_except: None,
         }
+    }
+}
+
+impl From<AccessChange> for Request {
+    fn from(change: AccessChange) -> Self {
+        Self::Access(Box::new(change))
     }
 }

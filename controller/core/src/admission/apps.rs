@@ -154,6 +154,7 @@ fn release(
     }
     let specs: Vec<&AppSpec> = apps.iter().map(|app| &*app.spec).collect();
     require_feature_level(view, if removed.is_empty() { 0 } else { 8 })?;
+    specs.iter().try_for_each(|spec| super::permissions::check_routes(ctx, spec))?;
     relations::check(model, &specs, &removed)?;
     projects::check(view, &specs, &removed)?;
     let ports = PortCheck::new(*view, &specs, &removed);

@@ -1,12 +1,14 @@
-//! Decides whether a request is accepted, and what it changes. gRPC, the dashboard and dry runs all come through [`admit`].
+//! Decides whether a request is accepted, and what it changes. gRPC, HTTP, the dashboard and dry runs all come through [`admit`].
 //!
 //! Checks that depend on the declared state are in `model::checks`, and run again when the entry is applied.
 
+mod accounts;
 mod apps;
 mod certificates;
 mod defaults;
 mod nodes_for_volumes;
 mod orphans;
+mod permissions;
 mod ports;
 mod projects;
 mod relations;
@@ -90,7 +92,7 @@ impl From<OperationStart> for AdmittedRequest {
 }
 
 pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedRequest, Refusal> {
-    check_requester(ctx.requester, &request)?;
+    permissions::check(ctx, &request)?;
     if let Some(outcome) = earlier_outcome(ctx, &request) {
         return Ok(AdmittedAction::Answer(outcome).into());
     }
@@ -147,22 +149,12 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
         }
         Request::AdoptOrphan { id } => orphans::adopt(ctx, &view.find_orphan(&id)?)?,
         Request::RemoveOrphan { id } => orphans::remove(view, &view.find_orphan(&id)?)?,
+        Request::Access(change) => accounts::admit(ctx, *change)?.into(),
         Request::StartRun(request) => runs::start(ctx, &request)?,
         Request::StopRun { tenant, id, exit_code } => runs::stop(ctx, &tenant, id, exit_code)?,
         Request::KillReplica { id } => kill::check(view, id).map(|()| AdmittedAction::KillReplica(id))?.into(),
     };
     check_changes(view, &admission.action).map(|()| admission)
-}
-
-/// Servers that join are known only by their token, so they may only add themselves.
-fn check_requester(requester: &Requester, request: &Request) -> Result<(), Refusal> {
-    let is_join = matches!(request, Request::Join { .. } | Request::ChooseRange(_) | Request::SetGroup { .. });
-    match requester {
-        Requester::Joining(name) if !is_join => {
-            Err(Refusal::Conflict(format!("{name} is no operator, and can only join")))
-        }
-        Requester::Joining(_) | Requester::Operator(_) | Requester::Controller(_) => Ok(()),
-    }
 }
 
 fn check_changes(view: &ClusterView<'_>, action: &AdmittedAction) -> Result<(), Refusal> {
@@ -174,6 +166,7 @@ fn check_changes(view: &ClusterView<'_>, action: &AdmittedAction) -> Result<(), 
         if change.needs_feature_level_7() {
             require_feature_level(view, 7)?;
         }
+        view.model.check_quotas(change, view.now)?;
         match change {
             Change::StartOperation(start) => view.model.check_operation_start(start).map(drop),
             _ => Ok(()),
@@ -201,6 +194,15 @@ fn earlier_outcome(ctx: &AdmissionContext<'_>, request: &Request) -> Option<Outc
         (_, Change::StartOperation(start)) => has_started(ctx.view.model, request, &start.work),
         (Request::StartRun(request), Change::Run(first)) => {
             ctx.view.model.find_app(&request.tenant, &request.name).is_ok_and(|app| app.id == first.subject)
+        }
+        (Request::Scale { tenant, name, replicas, expected }, first) => {
+            *first
+                == Change::ScaleApp {
+                    tenant: tenant.clone(),
+                    name: name.clone(),
+                    replicas: *replicas,
+                    expected: *expected,
+                }
         }
         (Request::CancelOperation { id }, Change::CancelOperation { id: first }) => id == first,
         (Request::RemoveVolume { key }, Change::RemoveVolume { key: first }) => key == first,

@@ -45,7 +45,8 @@ impl<'a> PortCheck<'a> {
         };
         let mut new = spec.traffic.routes.iter().enumerate().filter(|(_, route)| !is_known(route));
         new.find_map(|(index, route)| {
-            let on_node = |ports| self.as_listener(ports, (spec, route)).or_else(|| self.as_shared(ports, route));
+            let on_node =
+                |ports| self.as_listener(ports, (spec, route)).or_else(|| self.as_shared(ports, (spec, route)));
             let problem = self.view.state.route_changes.node_ports.iter().find_map(on_node)?;
             Some(format!("spec.routes[{index}]: {problem}"))
         })
@@ -69,8 +70,8 @@ impl<'a> PortCheck<'a> {
             self.sharing.get_or_init(|| [needs_shared_ports, needs_tls_port].map(|needs| self.find_route(needs)));
         let (other, _) = sharing.iter().flatten().find(|(_, shared)| excludes(ports, own, shared))?;
         Some(format!(
-            "port {port} is shared by all apps, and app {} of tenant {} needs it; choose another `listen`",
-            other.name, other.tenant
+            "port {port} is shared by all apps, and {} needs it; choose another `listen`",
+            self.view.model.access.name_other_app(own.0, other)
         ))
     }
 
@@ -80,16 +81,17 @@ impl<'a> PortCheck<'a> {
         all.flat_map(routes_of).find(|(_, route)| matches(route))
     }
 
-    fn as_shared(&self, ports: &NodePorts, route: &Route) -> Option<String> {
+    fn as_shared(&self, ports: &NodePorts, (spec, route): AppRoute<'a>) -> Option<String> {
         ports.http.iter().chain(&ports.tls).chain(&ports.on_demand_tls).find_map(|port| {
             let existing = || {
                 let spec = self.view.model.listener_on(*port, &self.replaced)?;
                 routes_of(spec).find(|(_, route)| route.listen == Some(*port))
             };
-            let (other, _) = self.listening.get(port).copied().or_else(existing).filter(|one| excludes(ports, *one, route))?;
+            let (other, _) =
+                self.listening.get(port).copied().or_else(existing).filter(|one| excludes(ports, *one, route))?;
             Some(format!(
-                "it needs the shared port {port}, which app {} of tenant {} has as `listen`; change that route, or give the agents other ports (--ingress-port, --ingress-tls-port)",
-                other.name, other.tenant
+                "it needs the shared port {port}, which {} has as `listen`; change that route, or give the agents other ports (--ingress-port, --ingress-tls-port)",
+                self.view.model.access.name_other_app(spec, other)
             ))
         })
     }

@@ -1,0 +1,157 @@
+//! Checks that the requester may make a request.
+
+use bellows_types::app::Route;
+use bellows_types::{AppId, AppSpec};
+
+use super::{AdmissionContext, relations};
+use crate::context::ClusterView;
+use crate::model::access::{AccessChange, Account};
+use crate::model::command::Refusal;
+use crate::model::grant::{AccessAction, AccessTarget};
+use crate::model::split_key;
+use crate::request::{Request, Requester};
+
+pub(super) fn check(ctx: &AdmissionContext<'_>, request: &Request) -> Result<(), Refusal> {
+    match ctx.requester {
+        Requester::Account { id, .. } => {
+            let account = ctx.view.model.access.authenticate(id, ctx.view.now).map_err(Refusal::Forbidden)?;
+            check_account(&ctx.view, &account, request)
+        }
+        // Servers that join are known only by their token, so they may only add themselves.
+        Requester::Joining(name) if !is_join(request) => {
+            Err(Refusal::Forbidden(format!("{name} is no operator, and can only join")))
+        }
+        Requester::Joining(_) | Requester::Operator(_) | Requester::Controller(_) => Ok(()),
+    }
+}
+
+fn is_join(request: &Request) -> bool {
+    match request {
+        Request::Access(change) => matches!(**change, AccessChange::JoinOnce { .. }),
+        _ => matches!(request, Request::Join { .. } | Request::ChooseRange(_) | Request::SetGroup { .. }),
+    }
+}
+
+/// Has no catch-all arm, so that a new kind of request needs a decision here.
+fn check_account(view: &ClusterView<'_>, account: &Account, request: &Request) -> Result<(), Refusal> {
+    use {
+        AccessAction::*,
+        AccessTarget::{App, Tenant},
+    };
+    let model = view.model;
+    let owner = |key| AccessTarget::tenant_or_cluster(model.split_owner(key).0);
+    match request {
+        Request::Apply { apps, prune_except, .. } => {
+            apps.iter().try_for_each(|app| account.check(Apply, App(&app.spec.tenant, &app.spec.name)))?;
+            let pruned = prune_except.as_ref().map(|kept| relations::pruned(model, apps, kept)).transpose()?;
+            pruned.into_iter().flatten().try_for_each(|app| account.check(Delete, view.target_of(app)))
+        }
+        Request::Revise { tenant, name, .. } => account.check(Apply, App(tenant, name)),
+        Request::Scale { tenant, name, .. } => account.check(Scale, App(tenant, name)),
+        Request::OverrideScale(request) => account.check(Scale, App(&request.tenant, &request.name)),
+        Request::SetMetric(update) => account.check(Metric, App(&update.tenant, &update.app)),
+        Request::Remove { tenant, name, .. } => account.check(Delete, App(tenant, name)),
+        Request::StartRun(run) => check_run(account, run),
+        Request::StopRun { tenant, id, .. } => account.check(Run, target_of_run(view, tenant, *id)),
+        Request::KillReplica { id } => {
+            view.state.replicas.get(*id).map_or(Ok(()), |replica| account.check(Delete, view.target_of(replica.app)))
+        }
+        // `apply` pulls the images of its apps.
+        Request::RegisterImage { name, source, .. }
+            if !source.is_empty()
+                && account.grant.has_action(Apply)
+                && account.tenant().is_none_or(|own| owner(name) == Tenant(own)) =>
+        {
+            Ok(())
+        }
+        Request::RegisterImage { name, .. } | Request::RemoveImage { name } => account.check(Images, owner(name)),
+        Request::SetRegistry { host, .. } if owner(host) != AccessTarget::Cluster => account.check(Images, owner(host)),
+        Request::SetSecret { key, .. } | Request::RemoveSecret { key } => {
+            account.check(Secrets, Tenant(split_key(key).0))
+        }
+        Request::MoveVolume { key, .. } | Request::RestoreVolume { key, .. } | Request::RemoveVolume { key } => {
+            account.check(Volumes, Tenant(split_key(key).0))
+        }
+        Request::CancelOperation { id } => {
+            let operation = model.operation(*id).ok_or_else(|| Refusal::unknown_operation(*id))?;
+            // A move that is part of a drain belongs to the admin who has started that.
+            let tenant = operation.work.tenant().filter(|_| operation.parent.is_none());
+            account.check(if tenant.is_some() { Volumes } else { Cluster }, AccessTarget::tenant_or_cluster(tenant))
+        }
+        Request::Access(change) => check_access_change(view, account, change),
+        Request::SetRebalancing(_)
+        | Request::ResumePools
+        | Request::SetNodeState { .. }
+        | Request::RemoveNode { .. }
+        | Request::Join { .. }
+        | Request::CreateToken { .. }
+        | Request::Resume
+        | Request::ChooseRange(_)
+        | Request::SetRegistry { .. }
+        | Request::SetGroup { .. }
+        | Request::UpdateAcmeSettings { .. }
+        | Request::RotateKey
+        | Request::DrainWithVolumes { .. }
+        | Request::AdoptOrphan { .. }
+        | Request::RemoveOrphan { .. } => account.check(Cluster, AccessTarget::Cluster),
+    }
+}
+
+/// A run with its own command or variables can read the app's secrets, as `exec` can.
+fn check_run(account: &Account, run: &crate::request::RunRequest) -> Result<(), Refusal> {
+    let app = AccessTarget::App(&run.tenant, &run.name);
+    account.check(AccessAction::Run, app)?;
+    let has_program = run.is_interactive || !run.command.is_empty() || !run.args.is_empty();
+    let is_changed = has_program || !run.env.is_empty() || run.user.is_some() || run.working_dir.is_some();
+    if is_changed { account.check(AccessAction::Exec, app) } else { Ok(()) }
+}
+
+fn target_of_run<'a>(view: &ClusterView<'a>, tenant: &'a str, id: AppId) -> AccessTarget<'a> {
+    let owner = view
+        .model
+        .apps_of(tenant)
+        .find(|app| app.runs.active.contains(&id) || app.runs.ended.iter().any(|run| run.id == id));
+    owner.map_or(AccessTarget::Tenant(tenant), |app| view.target_of(app.id))
+}
+
+fn check_access_change(view: &ClusterView<'_>, account: &Account, change: &AccessChange) -> Result<(), Refusal> {
+    match change {
+        AccessChange::AddAccount(new) => account.check_manages(new),
+        AccessChange::RemoveAccount { id, .. } => {
+            view.model.access.find(id).map_or(Ok(()), |other| account.check_manages(&other))
+        }
+        _ => account.check(AccessAction::Cluster, AccessTarget::Cluster),
+    }
+}
+
+/// Refuses a tenant's user a new route without a host on a port that other tenants use. It would get requests for their hosts.
+pub(super) fn check_routes(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Result<(), Refusal> {
+    let Requester::Account { id, .. } = ctx.requester else { return Ok(()) };
+    let model = ctx.view.model;
+    if model.access.find(id).is_some_and(|account| account.tenant().is_none()) {
+        return Ok(());
+    }
+    let is_shared =
+        |port: u16| {
+            ctx.view.state.route_changes.node_ports.iter().any(|ports| {
+                ports.http.iter().chain(&ports.tls).chain(&ports.on_demand_tls).any(|shared| *shared == port)
+            })
+        };
+    let problem = |route: &Route| match route.listen.filter(|port| !is_shared(*port)) {
+        None => {
+            route.host.is_empty().then_some("without `host`, it would get the requests for all tenants on this port")
+        }
+        Some(port) => {
+            let others =
+                model.listeners_on(port).map(|app| &app.current.spec).filter(|other| other.tenant != spec.tenant);
+            let mut theirs =
+                others.flat_map(|other| &other.traffic.routes).filter(|other| other.listen == route.listen);
+            theirs
+                .any(|other| other.host.is_empty() || route.host.is_empty())
+                .then_some("another tenant uses this port, so all its routes need a `host`")
+        }
+    };
+    model.new_routes(spec).find_map(|(index, route)| Some((index, problem(route)?))).map_or(Ok(()), |(index, problem)| {
+        Err(Refusal::Forbidden(format!("app {}: routes[{index}]: {problem}; set `host`, choose a free port with `listen`, or ask an admin of the cluster to apply it", spec.name)))
+    })
+}
