@@ -18,8 +18,7 @@ use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
-/// `Command::by` of the leader's own records.
-pub const LEADER: &str = "leader";
+pub use crate::model::command::LEADER;
 /// Running agents find a new leader within this time after a failover.
 pub const NODES_CONNECT_WITHIN: Millis = Millis(3_000);
 

@@ -96,6 +96,12 @@ pub enum Effect {
         /// Room that they and wakes must leave to other apps.
         kept: Vec<bellows_types::KeptRoom>,
     },
+    /// Send proofs that a node was given these apps. They replace the earlier ones. Orders and allowances carry further proofs.
+    Assignments {
+        node: NodeId,
+        session: SessionId,
+        apps: Vec<AppId>,
+    },
     /// Tell a node about itself.
     Notice {
         node: NodeId,

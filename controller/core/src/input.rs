@@ -126,6 +126,9 @@ pub struct AgentIdentity {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFacts {
+    /// The apps for which its agent has shown a valid proof from an earlier leader. `None`: it is too old to keep proofs.
+    #[serde(default)]
+    pub proven_apps: Option<Vec<AppId>>,
     /// Changes at every boot of the server.
     pub boot: String,
     /// What the agent's cgroup subtree may use.

@@ -8,6 +8,7 @@ use bellows_types::{AppId, AppSpec};
 
 use crate::context::ClusterView;
 use crate::model::command::NodeState;
+use crate::model::grant::AccessTarget;
 use crate::model::volumes::{mounts_volume, volume_keys};
 use crate::model::{App, Revision};
 use crate::state::replica::{OwnershipStatus, ReplicaOrigin, ReplicaRole};
@@ -18,6 +19,15 @@ impl<'a> ClusterView<'a> {
         let kept = self.model.apps.get(&origin.app).and_then(|app| app.revision(origin.revision));
         let kept = kept.filter(|revision| revision.digest == origin.digest).map(|revision| &*revision.spec);
         kept.or_else(|| self.state.reported_specs.get(&origin.digest))
+    }
+
+    /// Returns the tenant and the name of an app or a run, also after its removal. An unknown one concerns the whole cluster.
+    pub fn target_of(&self, app: AppId) -> AccessTarget<'a> {
+        let declared = self.model.apps.get(&app).map(|app| (&app.current.spec.tenant, &app.current.spec.name));
+        let names = declared.or_else(|| self.state.apps.get(&app).map(|status| (&status.tenant, &status.name)));
+        names
+            .filter(|(_, name)| !name.is_empty())
+            .map_or(AccessTarget::Cluster, |(tenant, name)| AccessTarget::App(tenant, name))
     }
 
     pub fn classify(&self, origin: &ReplicaOrigin) -> (OwnershipStatus, ReplicaRole) {

@@ -1,4 +1,4 @@
-//! Decides which `min` and `max` apply now. An override comes first, then the schedule, then the policy.
+//! Decides which `min` and `max` apply now. An override comes first, then the schedule, then the policy. The tenant's quota may lower both.
 
 use std::sync::Arc;
 
@@ -17,14 +17,19 @@ const LEAD_MARGIN: Millis = Millis(30_000);
 /// A new leader has measured no start.
 const UNMEASURED_LEAD: Millis = Millis(120_000);
 
-/// Follows the clock, and moves the wanted count into the new bounds at once.
+/// Follows the clock and the quota, and moves the wanted count into the new bounds at once.
 pub(super) fn follow_clock(ctx: &mut LeaderContext<'_>, declared: &App, policy: &Autoscaling) {
     let (now, lead) = (ctx.now, lead_time(ctx.state, declared));
+    let quota = super::quota::room(&ctx.view(), declared);
     let Some(status) = ctx.state.apps.get_mut(&declared.id) else { return };
     let Some(scaling) = &mut status.scaling else { return };
     let (earlier_source, before) = (scaling.bounds.source, scaling.wanted);
+    let earlier_bounds = scaling.bounds.without_quota;
+    scaling.bounds.quota = quota;
     let Some((min, max)) = scaling.bounds.update(now, declared, policy, lead) else { return };
+    let is_only_quota = earlier_source == scaling.bounds.source && earlier_bounds == scaling.bounds.without_quota;
     let cause = match (earlier_source, scaling.bounds.source) {
+        _ if is_only_quota => "the room in its tenant's quota has changed",
         (BoundsSource::Override { .. }, _) => "the override has expired",
         (_, BoundsSource::Policy) => "a window of the schedule has ended",
         _ => "a window of the schedule starts or ends now, or after the time that replicas need to start",
@@ -32,10 +37,13 @@ pub(super) fn follow_clock(ctx: &mut LeaderContext<'_>, declared: &App, policy: 
     scaling.wanted = before.clamp(min, max);
     let change = if scaling.wanted == before { String::new() } else { format!(": {before} -> {}", scaling.wanted) };
     let reason = Reason::new("bounds_changed", format!("{cause}; between {min} and {max}{change}"));
-    (scaling.reason, scaling.decided_at) = (reason.clone(), now);
+    // The room changes whenever another app of the tenant scales.
+    if !is_only_quota || scaling.wanted != before {
+        (scaling.reason, scaling.decided_at) = (reason.clone(), now);
+        ctx.emit(EventKind::Scaled, EventSubject::app(declared.id), reason);
+    }
     ctx.state.to_plan.insert(declared.id);
     ctx.state.waiting_reason_changed(declared.id);
-    ctx.emit(EventKind::Scaled, EventSubject::app(declared.id), reason);
 }
 
 /// Returns how long before a window its replicas start. A pool may have to add servers for them first.
@@ -58,12 +66,16 @@ impl ActiveBounds {
                 .scheduled(policy)
                 .map_or((BoundsSource::Policy, (policy.min, policy.max)), |bounds| (BoundsSource::Schedule, bounds)),
         };
+        self.without_quota = Some((min, max));
+        let max = self.quota.map_or(max, |room| max.min(room.replicas.max(declared.declared_replicas(now))));
+        let min = min.min(max);
         let earlier = self.policy.as_deref().unwrap_or(policy);
         if (source, min, max) == (self.source, earlier.min, earlier.max) {
             return None;
         }
         self.source = source;
-        self.policy = (source != BoundsSource::Policy).then(|| Arc::new(Autoscaling { min, max, ..policy.clone() }));
+        self.policy = (source != BoundsSource::Policy || max != policy.max)
+            .then(|| Arc::new(Autoscaling { min, max, ..policy.clone() }));
         Some((min, max))
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::concurrency::{ConcurrencyInput, ConcurrentRequests, LASTING, concurrent_requests};
 use super::decide::UnorderedStart;
-use super::{bounds, hold, memory, metrics, policy};
+use super::{bounds, hold, memory, metrics, policy, quota};
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::ids::{AppId, NodeId};
@@ -23,9 +23,13 @@ use bellows_types::units::Millis;
 
 /// Evaluates the elastic apps whose demand changed.
 pub fn evaluate_changed(ctx: &mut LeaderContext<'_>) {
+    quota::enforce(ctx);
     for app in std::mem::take(&mut ctx.state.to_scale) {
         evaluate(ctx, app);
+        quota::record(ctx, app);
     }
+    // The first replica of an app may have taken the room of another one.
+    quota::enforce(ctx);
 }
 
 /// Marks all elastic apps: a count may fall because time passed.
@@ -79,6 +83,7 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
         ctx.state.to_plan.insert(app);
     }
     metrics::report_changes(ctx, declared);
+    quota::report(ctx, declared);
     hold::update(ctx, declared, bounds, open.map_or(Millis(0), |open| open.oldest_held));
 }
 
@@ -102,6 +107,7 @@ pub fn accept_running(ctx: &mut LeaderContext<'_>, app: AppId, origin: Unordered
     let active = scaling.bounds.policy.clone();
     if scaling.accept_running(ctx.now, active.as_deref().unwrap_or(bounds), running, origin) {
         let reason = scaling.reason.clone();
+        ctx.state.to_plan.insert(app);
         ctx.emit(EventKind::Scaled, EventSubject::app(app), reason);
     }
 }

@@ -10,4 +10,5 @@ pub mod memory;
 pub mod metrics;
 mod overdue_starts;
 pub mod policy;
+pub mod quota;
 pub mod readers;

@@ -10,6 +10,7 @@ use crate::events::{liveness, sessions, terminated, traffic, volumes};
 use crate::ids::{AppId, NodeId};
 use crate::input::{ExitStatus, Lifecycle};
 use crate::model::App;
+use crate::model::access::AccessChange;
 use crate::model::command::{AdoptedRevision, Change, Command, NodeState, Outcome};
 use crate::model::operations::Operation;
 use crate::operations::{self, secret_rollout};
@@ -65,6 +66,10 @@ pub fn committed(ctx: &mut LeaderContext<'_>, command: &Command, outcome: &Outco
         Change::Run(change) => {
             ctx.state.apps.entry(change.subject).or_default().run_step_proposed_at = None;
             app_changed(ctx, change.subject);
+        }
+        Change::Access(change) if matches!(**change, AccessChange::SetQuota { .. }) => {
+            ctx.state.quotas = Default::default();
+            ctx.plan_all();
         }
         Change::Pool(change) => ctx.state.pools.note_committed(&change.key),
         Change::RejectNode(node) => drop(ctx.state.unknown_nodes.remove(&node.id)),
@@ -203,6 +208,7 @@ fn adopt_declaration(now: Timestamp, status: &mut AppStatus, declared: &App, lea
     status.evicted_at = None;
     status.run_of = declared.run.as_ref().map(|run| run.app);
     status.name.clone_from(&spec.name);
+    status.tenant.clone_from(&spec.tenant);
     if spec.drain_deadline < status.drain_deadline {
         status.stops_to_shorten = status.replicas.keys().copied().collect();
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use crate::context::{EventSubject, LeaderContext};
 use crate::effect::{Effect, EventKind};
-use crate::events::{changes, liveness, replica_report, sessions, terminated, traffic, volumes};
+use crate::events::{assignments, changes, liveness, replica_report, sessions, terminated, traffic, volumes};
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId, SessionId};
 use crate::input::{
     Activity, AgentReport, ExitStatus, NodeFacts, NodeUsage, RejectedOrder, RejectionCause, ReplicaReport,
@@ -47,6 +47,7 @@ pub fn hello(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, hell
     status.measured =
         NodeUsage { used: used.fold(Resources::default(), |sum, next| sum + next), ..NodeUsage::default() };
     status.measured_at = Some(now);
+    assignments::take_proofs(ctx, node, inventory.iter().chain(&remembered));
     // Before the replicas and the routes, which depend on both.
     ctx.state.reported_specs.extend(specs);
     ctx.state.route_changes.node_ports.insert(ports);
@@ -64,7 +65,10 @@ pub fn hello(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, hell
     let reported: BTreeSet<ReplicaId> = inventory.iter().map(|report| report.id).collect();
     end_unreported(ctx, node, &reported, rebooted);
     for mut report in remembered {
-        if let Some(end) = report.termination.take() {
+        // The proofs of ended replicas are not kept. Only the result of a run decides anything.
+        let is_trusted = ctx.model.active_run(report.app).is_none()
+            || assignments::may_report(&ctx.view(), node, report.app, report.id);
+        if let Some(end) = report.termination.take().filter(|_| is_trusted) {
             terminated::remember_report(ctx, node, report, end);
         }
     }
@@ -73,6 +77,7 @@ pub fn hello(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, hell
     }
     take_reports(ctx, node, session, inventory);
     allowances::adopt(ctx, node);
+    assignments::send(ctx, node);
     changes::node_changed(ctx, node);
     replica_report::resume_retirements(ctx, node);
     // Only the apps on this node are planned, so that 10,000 hellos to a new leader do not plan all apps 10,000 times.
@@ -113,6 +118,9 @@ pub fn report(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, rep
     }
     take_reports(ctx, node, session, report.replicas);
     allowances::confirmed(ctx, node, report.allowances_version);
+    if heartbeat {
+        assignments::forget_unused(ctx, node);
+    }
 }
 
 fn note_disk(ctx: &mut LeaderContext<'_>, node: NodeId) {

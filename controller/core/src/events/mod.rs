@@ -1,5 +1,6 @@
 //! Reactions to what happened: committed changes, agent sessions and their reports, silence.
 
+mod assignments;
 pub mod changes;
 pub mod inventory;
 pub mod liveness;

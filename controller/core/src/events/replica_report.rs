@@ -4,7 +4,7 @@ use crate::autoscale::decide::UnorderedStart;
 use crate::autoscale::evaluate::accept_running;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
-use crate::events::{standby, terminated};
+use crate::events::{assignments, standby, terminated};
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId};
 use crate::input::{Activity, ExitStatus, Lifecycle, ReplicaReport, Termination};
 use crate::placement::own_room;
@@ -29,7 +29,8 @@ pub fn running(ctx: &mut LeaderContext<'_>, node: NodeId, report: &mut ReplicaRe
             let text = format!("two nodes report replica {}; only the first report counts", report.id);
             ctx.emit(EventKind::Orphan, subject, Reason::new("claimed_twice", text));
         }
-        None => adopt(ctx, node, report),
+        None if assignments::may_report(&ctx.view(), node, report.app, report.id) => adopt(ctx, node, report),
+        None => assignments::reject(ctx, node, report),
     }
 }
 
@@ -42,6 +43,7 @@ pub fn ended(ctx: &mut LeaderContext<'_>, node: NodeId, report: ReplicaReport, e
             terminated::end_reported(ctx, slot, end, crashed);
         }
         Some(_) => {}
+        None if !assignments::may_report(&ctx.view(), node, report.app, report.id) => {}
         None => {
             // It may have ended between two leaders.
             if end.reason.code != ROOM {

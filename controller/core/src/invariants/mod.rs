@@ -5,6 +5,7 @@
 mod apps;
 mod model;
 mod nodes;
+mod quotas;
 mod replicas;
 
 use std::collections::BTreeMap;
@@ -16,7 +17,7 @@ use crate::state::cluster::ClusterState;
 use crate::state::replica::Replica;
 use crate::step::Core;
 
-pub const INVARIANTS: [(u32, &str); 22] = [
+pub const INVARIANTS: [(u32, &str); 23] = [
     (1, "the declared resources of a node's replicas fit into the node, unless they ran before this leader"),
     (2, "a node's sums are those of its replicas"),
     (3, "an app's counts are those of its replicas"),
@@ -45,6 +46,7 @@ pub const INVARIANTS: [(u32, &str); 22] = [
     (20, "while a revision is on trial, only its one trial replica runs it"),
     (21, "standby replicas run the serving revision, and are within `policy.standby` and `policy.max`"),
     (22, "a run has at most one replica that is not being stopped"),
+    (23, "above its quota, a tenant's elastic apps want only their declared replicas, or one"),
 ];
 
 /// An invariant that does not hold.
@@ -90,6 +92,7 @@ pub fn check(core: &Core) -> Vec<Violation> {
     checker.check_nodes();
     checker.check_apps();
     checker.check_replicas();
+    checker.check_quotas();
     violations.append(&mut checker.violations);
     violations
 }

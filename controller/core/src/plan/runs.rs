@@ -8,6 +8,7 @@ use bellows_types::{AppId, AppSpec, ExitStatus, Millis, NodeId, Reason, Revision
 use super::conditions::check_again;
 use super::retire::{self, is_retirable};
 use super::{drains, start};
+use crate::autoscale::quota;
 use crate::context::{ClusterView, LeaderContext};
 use crate::limits::Limits;
 use crate::model::command::{AppDeclaration, Change};
@@ -53,6 +54,7 @@ pub fn plan(ctx: &mut LeaderContext<'_>, declared: &App, run: &RunRecord) {
         RunNeed::Node(..) | RunNeed::Other(_) => check_again(ctx, declared),
         RunNeed::Replica => unplaced = 1 - start::start_replicas(ctx, run.id, 1, StartReason::Growth),
     }
+    quota::record(ctx, run.id);
     start::report_unplaced(ctx, run.id, unplaced, StartReason::Growth);
 }
 
@@ -178,6 +180,9 @@ fn obstacle(view: &ClusterView<'_>, declared: &App, run: &RunRecord) -> Option<S
     let owner = view.model.apps.get(&run.app)?;
     if view.is_paused(declared) {
         return Some("its volume, which is being moved or restored".to_owned());
+    }
+    if let Some(limit) = quota::limit_of_first(view, declared).filter(|_| run.trigger != RunTrigger::BeforeRelease) {
+        return Some(format!("room in {}", limit.describe()));
     }
     let must_be_alone = run.trigger == RunTrigger::BeforeRelease && owner.is_stopped_for_run();
     if has_replicas(run.id) || (must_be_alone && (has_replicas(run.app) || view.may_miss_replicas())) {

@@ -186,6 +186,9 @@ fn waiting_reason(view: &ClusterView<'_>, app: AppId) -> String {
 fn switched_off_reason(status: &AppStatus) -> Option<String> {
     let bounds = &status.scaling.as_ref()?.bounds;
     bounds.policy.as_ref().filter(|policy| policy.max == 0)?;
+    if let Some(room) = bounds.quota.filter(|room| room.replicas == 0) {
+        return Some(format!("{} is used up", room.describe()));
+    }
     Some(match bounds.source {
         BoundsSource::Override { until } => format!("it is scaled to 0 replicas until {}", until.utc()),
         _ => "it is scaled to 0 replicas by its schedule".to_owned(),

@@ -26,6 +26,8 @@ use bellows_types::units::Millis;
 pub struct AppStatus {
     /// Empty when the app was removed before this leader's time.
     pub name: String,
+    /// Empty if `name` is.
+    pub tenant: String,
     /// From SIGTERM to SIGKILL.
     pub stop_grace: Millis,
     /// The longest of its kept revisions.

@@ -47,6 +47,7 @@ pub struct ClusterState {
     pub fence: Fence,
     /// See `Config::leadership_id`.
     pub leadership_id: u64,
+    pub quotas: super::quotas::QuotaSums,
     /// Since when this member leads.
     pub since: Timestamp,
     /// Every node that may run replicas unknown to this leader has reported or is lost.
@@ -139,6 +140,7 @@ impl ClusterState {
         Self {
             fence,
             leadership_id: 0,
+            quotas: Default::default(),
             since: now,
             all_accounted: false,
             had_unknown_nodes: false,
@@ -288,6 +290,7 @@ impl ClusterState {
         }
         if let Some(node) = self.node_mut(node_id) {
             node.replicas.insert(id, slot);
+            node.assigned.insert(app);
             node.reserved += resources;
             node.unmeasured += unmeasured;
         }
@@ -423,6 +426,7 @@ impl ClusterState {
             return;
         };
         node.allowances.insert(granted.allowance.id, granted);
+        node.assigned.insert(granted.allowance.app);
         let status = self.apps.entry(granted.allowance.app).or_default();
         status.allowances.insert(granted.allowance.id, granted.node);
     }

@@ -23,6 +23,7 @@ pub mod outbox;
 pub mod placement;
 pub mod pools;
 pub mod promises;
+pub mod quotas;
 pub mod rebalance;
 pub mod replica;
 pub mod replica_index;

@@ -89,6 +89,10 @@ pub struct NodeStatus {
     pub subscriptions: BTreeSet<AppId>,
     /// At its previous heartbeat. Kept only while it has subscriptions.
     pub was_overloaded: bool,
+    /// The apps whose replicas it may report. See `events::assignments`.
+    pub assigned: BTreeSet<AppId>,
+    /// Other replicas that it has reported in this session, and was ordered to stop.
+    pub unassigned: BTreeSet<ReplicaId>,
 }
 
 impl NodeStatus {
@@ -107,6 +111,8 @@ impl NodeStatus {
             heard: since,
             facts: NodeFacts::default(),
             replicas: ReplicaIndex::default(),
+            assigned: BTreeSet::new(),
+            unassigned: BTreeSet::new(),
             session: None,
             recent_losses: (0, Timestamp(0)),
             last_agent: None,

@@ -13,6 +13,12 @@ pub struct ActiveBounds {
     #[serde(skip)]
     pub policy: Option<Arc<Autoscaling>>,
     pub source: BoundsSource,
+    /// What the tenant's quota leaves to the app.
+    pub quota: Option<crate::model::quota::QuotaRoom>,
+    /// `min` and `max` of the source. `None` until the first update.
+    pub without_quota: Option<(u32, u32)>,
+    /// An event has said that the app is at the quota.
+    pub is_quota_reported: bool,
     /// In the order of the schedule.
     pub windows: Vec<WindowStatus>,
 }

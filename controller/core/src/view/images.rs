@@ -12,23 +12,30 @@ use crate::state::replica::Replica;
 
 const MAX_LISTED_NODES: usize = 10;
 
-impl View<'_> {
+impl<'a> View<'a> {
     /// Returns the names of the nodes that have an image unpacked.
     pub fn image_holders(&self, digest: &str) -> Vec<String> {
         let holders = self.state().into_iter().flat_map(|state| state.images.holders(digest, NodeId(0)));
         holders.map(|node| self.node_name(node).to_string()).collect()
     }
 
-    /// Returns whether a node needs an image: for a replica, for an allowance, or to keep it ready.
-    pub fn node_needs_image(&self, node: NodeId, digest: &str) -> bool {
-        let Some((state, status)) = self.state().and_then(|state| Some((state, state.node(node)?))) else {
-            return false;
-        };
-        let kept = state.images.nodes.get(&node).and_then(|images| images.kept.as_ref());
-        let replicas = status.replicas.values().map(|slot| state.replicas.at(*slot).app);
-        let mut apps = replicas.chain(status.allowances.values().map(|reserved| reserved.allowance.app));
-        kept.is_some_and(|kept| kept.contains(digest))
-            || apps.any(|app| self.model().apps.get(&app).is_some_and(|app| app.uses_image(digest)))
+    /// Returns the apps for which a node needs an image: for a replica, for an allowance, or to keep it ready.
+    pub fn image_users_on(&self, node: NodeId, digest: &str) -> Vec<&'a App> {
+        let Some((cluster, status)) = self.cluster().zip(self.node_status(node)) else { return Vec::new() };
+        let kept = cluster.state.images.nodes.get(&node).and_then(|images| images.kept.as_ref());
+        let replicas = cluster.replicas_of_node(node).map(|replica| replica.app);
+        let here = replicas.chain(status.allowances.values().map(|reserved| reserved.allowance.app));
+        let mut users: Vec<&App> =
+            here.filter_map(|app| self.model().apps.get(&app)).filter(|app| app.uses_image(digest)).collect();
+        if users.is_empty() && kept.is_some_and(|kept| kept.contains(digest)) {
+            users.extend(
+                self.model()
+                    .apps
+                    .values()
+                    .filter(|app| app.uses_image(digest) && prefetch::nodes_for(&cluster, app).contains(&node)),
+            );
+        }
+        users
     }
 
     /// Describes the pull that a replica waits for.
@@ -45,7 +52,7 @@ impl View<'_> {
         let (digest, images) = (&spec.image_digest, &cluster.state.images);
         let kept: Vec<String> =
             prefetch::nodes_for(&cluster, declared).into_iter().map(|node| self.node_name(node).to_string()).collect();
-        if kept.is_empty() && self.model().image_source(digest).is_none() {
+        if kept.is_empty() && self.model().image_source(self.model().access.isolated(&spec.tenant), digest).is_none() {
             return None;
         }
         let holders = self.image_holders(digest);

@@ -1,4 +1,4 @@
-//! Limits of an app's own file that keep it from handling its load.
+//! Limits of an app's own file and of its quota that keep it from handling its load.
 
 use super::View;
 use crate::autoscale::memory::{idle_memory_above, memory_target, target_bytes};
@@ -14,7 +14,13 @@ const HIGH_THROTTLING: Permille = Permille(250);
 impl View<'_> {
     /// Returns each limit that the app has reached, with what to raise.
     pub(super) fn reached_limits(&self, app: AppId) -> impl Iterator<Item = Reason> + use<> {
-        [self.at_max(app), self.unreachable_memory_target(app), self.throttling(app)].into_iter().flatten()
+        [self.at_quota(app).or_else(|| self.at_max(app)), self.unreachable_memory_target(app), self.throttling(app)]
+            .into_iter()
+            .flatten()
+    }
+
+    pub fn at_quota(&self, app: AppId) -> Option<Reason> {
+        crate::autoscale::quota::shortage(&self.cluster()?, self.model().apps.get(&app)?)
     }
 
     fn at_max(&self, app: AppId) -> Option<Reason> {

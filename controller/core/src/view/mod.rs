@@ -1,5 +1,6 @@
 //! What people and programs see. Read only; every row is a value of its own with stable field names.
 
+mod access;
 pub mod certificates;
 pub mod explain;
 mod explain_node;
@@ -103,11 +104,22 @@ impl<'a> View<'a> {
 
     /// Returns where a replica runs, or ran while its end is remembered.
     pub fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
+        self.locate(replica).map(|(_, node)| node)
+    }
+
+    /// The same, with the replica's app.
+    pub fn locate(&self, replica: ReplicaId) -> Option<(AppId, NodeId)> {
         let state = self.state()?;
         let terminated = state.apps.values().flat_map(|status| &status.terminated);
-        let running = state.replicas.get(replica).map(|replica| replica.node);
-        let of_runs = self.model().apps.values().flat_map(|app| self.runs_of(app)).flat_map(|run| &run.last_attempt);
-        running.or_else(|| terminated.chain(of_runs).find(|one| one.id == replica).map(|one| one.node))
+        let running = state.replicas.get(replica).map(|replica| (replica.app, replica.node));
+        let of_runs = self
+            .model()
+            .apps
+            .values()
+            .flat_map(|app| self.runs_of(app))
+            .filter_map(|run| Some((run.app, run.last_attempt.as_ref()?)));
+        let mut ended = of_runs.chain(terminated.map(|one| (one.app, one)));
+        running.or_else(|| ended.find(|(_, one)| one.id == replica).map(|(app, one)| (app, one.node)))
     }
 
     /// Returns the mean of the resources that the replicas declare. Standby replicas count with their full size.

@@ -236,7 +236,7 @@ impl<'a> View<'a> {
         ReplicaRow {
             id: replica.id,
             app: replica.app,
-            tenant: spec.map(|spec| spec.tenant.clone()).unwrap_or_default(),
+            tenant: self.target_of(replica.app).tenant().unwrap_or_default().to_owned(),
             app_name: spec.map_or_else(|| self.app_name(replica.app), |spec| spec.name.clone()),
             revision: replica.revision,
             node: replica.node,

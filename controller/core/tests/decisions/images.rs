@@ -61,11 +61,9 @@ fn two_nodes_in_service_keep_the_image_of_a_sleeping_app() {
         let nodes: Vec<NodeId> =
             cluster.kept_images.iter().filter(|(_, images)| !images.is_empty()).map(|(node, _)| *node).collect();
         // Only these may receive the registry's password.
-        assert!(
-            (1..=NODES)
-                .map(NodeId)
-                .all(|node| cluster.core.view().node_needs_image(node, &spec.image_digest) == nodes.contains(&node))
-        );
+        assert!((1..=NODES).map(NodeId).all(|node| {
+            cluster.core.view().image_users_on(node, &spec.image_digest).is_empty() != nodes.contains(&node)
+        }));
         (nodes.len(), nodes.contains(&holder))
     };
     assert_eq!(keepers(&cluster), (2, true));

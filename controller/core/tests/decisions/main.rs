@@ -1,6 +1,7 @@
 //! The leader's decisions, without any I/O. These tests are one binary, because each binary would compile the generic code of the crate again.
 
 mod abandoned_trials;
+mod accounts;
 mod busy_mark;
 mod certificates;
 mod convergence;
@@ -21,6 +22,7 @@ mod ports;
 mod preempted_workers;
 mod priority;
 mod projects;
+mod quotas;
 mod rebalance;
 mod release_rules;
 mod releases;

@@ -74,6 +74,7 @@ pub struct FakeAgent {
     pub routes: BTreeMap<AppId, (RouteUpdate, BTreeMap<ReplicaId, RouteReplica>)>,
 }
 
+#[derive(Clone)]
 pub struct FakeReplica {
     pub report: ReplicaReport,
     pub ready_at: Option<Timestamp>,

@@ -120,6 +120,9 @@ impl TestCluster {
                 self.metric_readers.retain(|app, (reader, ..)| *reader != node || !stopped.contains(app));
                 self.metric_readers.extend(apps.into_iter().map(|one| (one.app, (node, session, one))));
             }
+            Effect::Assignments { node, apps, .. } => {
+                self.agents.entry(node).or_default().facts.proven_apps = Some(apps.into_iter().collect())
+            }
             Effect::Certificates(all) => self.certificates = all,
             Effect::Challenges { version, challenges } => self.challenges = (version, challenges),
             Effect::StartTask { id, task } => drop(self.tasks.insert(id, task)),
@@ -195,6 +198,9 @@ impl TestCluster {
             Effect::Orders { session, fence, orders, .. } if agent.session == Some(session) => {
                 assert!(fence >= agent.fence, "an order under a lower fence");
                 agent.obey(now, orders, &declared);
+                if let Some(proofs) = &mut agent.facts.proven_apps {
+                    proofs.extend(agent.replicas.values().map(|replica| replica.report.app));
+                }
             }
             Effect::Acknowledge { session, ended, .. } if agent.session == Some(session) => {
                 let ended = ended.iter().filter_map(|id| agent.replicas.remove(id));
@@ -380,15 +386,20 @@ impl TestCluster {
         self.request_with_key("", request)
     }
 
+    #[track_caller]
+    pub fn accept(&mut self, request: Request) {
+        let outcome = self.request(request);
+        assert!(!matches!(outcome, None | Some(Outcome::Refused(_))), "{outcome:?}");
+    }
+
     pub fn request_with_key(&mut self, key: &str, request: Request) -> Option<Outcome> {
+        self.request_by(Requester::Operator("ann".to_owned()), key, request)
+    }
+
+    pub fn request_by(&mut self, by: Requester, key: &str, request: Request) -> Option<Outcome> {
         self.tokens += 1;
         let token = self.tokens;
-        self.step(Input::Request {
-            token: Token(token),
-            by: Requester::Operator("ann".to_owned()),
-            key: key.to_owned(),
-            request,
-        });
+        self.step(Input::Request { token: Token(token), by, key: key.to_owned(), request });
         self.run(Millis(10));
         self.replies.remove(&token)
     }

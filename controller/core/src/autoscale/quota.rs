@@ -1,0 +1,123 @@
+//! Lowers the `max` of elastic apps to what is left of their tenant's quota.
+//!
+//! Declared replicas, runs and the first replica of each app come first. Other elastic apps shrink for them.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use bellows_types::app::Scale;
+use bellows_types::{AppId, Reason};
+
+use super::bounds::follow_clock;
+use crate::context::{ClusterView, EventSubject, LeaderContext};
+use crate::effect::EventKind;
+use crate::model::App;
+use crate::model::quota::{QuotaLimits, QuotaRoom, QuotaUse};
+use crate::model::runs::RunTrigger;
+use crate::state::quotas::QuotaShare;
+
+fn limits_of<'a>(view: &ClusterView<'a>, declared: &App) -> Option<&'a QuotaLimits> {
+    view.model.access.quotas.get(&declared.current.spec.tenant)
+}
+
+/// Returns what an app or a run takes of the quota. A release needs none of its own, so that a full quota cannot block it.
+pub fn share(view: &ClusterView<'_>, declared: &App) -> QuotaShare {
+    let status = view.state.apps.get(&declared.id);
+    let least = declared.declared_replicas(view.now);
+    let (all, kept) = match (&declared.run, view.bounds(declared)) {
+        (Some(run), _) => {
+            let runs = run.placed.is_some() || status.is_some_and(|status| status.counts.alive() > 0);
+            let counted = u32::from(runs && run.trigger != RunTrigger::BeforeRelease);
+            (counted, counted)
+        }
+        (None, Some(bounds)) => {
+            let wanted = status.and_then(|status| status.scaling.as_ref()).map_or(declared.wanted, |one| one.wanted);
+            (wanted.saturating_add(bounds.standby.replicas).min(bounds.max).max(least), wanted.min(1).max(least))
+        }
+        (None, None) => (least, least),
+    };
+    QuotaShare { all: QuotaUse::of(all, declared.quota_size()), kept: QuotaUse::of(kept, declared.quota_size()) }
+}
+
+/// Updates the sums after a change of an app.
+pub fn record(ctx: &mut LeaderContext<'_>, app: AppId) {
+    if ctx.model.access.quotas.is_empty() {
+        return;
+    }
+    match ctx.model.apps.get(&app).filter(|declared| limits_of(&ctx.view(), declared).is_some()) {
+        Some(declared) => {
+            let share = share(&ctx.view(), declared);
+            ctx.state.quotas.set(app, &declared.current.spec.tenant, share);
+        }
+        None => ctx.state.quotas.remove(app),
+    }
+}
+
+/// Returns the most replicas that an elastic app may have now.
+pub(super) fn room(view: &ClusterView<'_>, declared: &App) -> Option<QuotaRoom> {
+    let limits = limits_of(view, declared)?;
+    let others = view.state.quotas.without(&declared.current.spec.tenant, declared.id);
+    let mut room = limits.room(others.all, declared.quota_size())?;
+    let has_first = limit_of_first(view, declared).is_none();
+    room.replicas = room.replicas.max(has_first.into()).max(declared.declared_replicas(view.now));
+    Some(room)
+}
+
+/// Returns the limit that leaves no room for a run or a first replica, even if elastic apps shrink.
+pub fn limit_of_first(view: &ClusterView<'_>, declared: &App) -> Option<QuotaRoom> {
+    let others = view.state.quotas.without(&declared.current.spec.tenant, declared.id);
+    limits_of(view, declared)?.room(others.kept, declared.quota_size()).filter(|room| room.replicas == 0)
+}
+
+/// Takes in the changed apps, and shrinks elastic apps of the tenants that are above their quota.
+pub(super) fn enforce(ctx: &mut LeaderContext<'_>) {
+    let model = ctx.model;
+    if model.access.quotas.is_empty() {
+        return;
+    }
+    let changed = ctx.state.to_plan.clone();
+    changed.iter().for_each(|app| record(ctx, *app));
+    let tenants: BTreeSet<_> =
+        changed.iter().filter_map(|app| Some(&model.apps.get(app)?.current.spec.tenant)).collect();
+    for tenant in tenants {
+        if model.access.quotas.get(tenant).is_none_or(|limits| limits.allows(ctx.state.quotas.of(tenant).all)) {
+            continue;
+        }
+        let mut apps: Vec<&App> = model.apps_of(tenant).collect();
+        apps.sort_by_cached_key(|app| (app.current.spec.priority, Reverse(ctx.view().wanted(app.id))));
+        for declared in apps {
+            if let Scale::Auto(policy) = &declared.current.spec.scale {
+                follow_clock(ctx, declared, policy);
+                record(ctx, declared.id);
+            }
+        }
+    }
+}
+
+/// Returns why an app has fewer replicas than its load or its schedule asks for, if that is the quota.
+pub fn shortage(view: &ClusterView<'_>, declared: &App) -> Option<Reason> {
+    let scaling = view.state.apps.get(&declared.id)?.scaling.as_ref()?;
+    let room = scaling.bounds.quota.filter(|room| scaling.wanted >= room.replicas)?;
+    let (min, max) = scaling.bounds.without_quota?;
+    let required = scaling.reading.required(view.bounds(declared)?.spare).clamp(min, max);
+    (required > room.replicas).then(|| {
+        let text = format!(
+            "it requires {required}, but {} leaves room for {}; ask an admin to raise it (`bellows quota ls`)",
+            room.describe(),
+            room.replicas
+        );
+        Reason::new("at_quota", text)
+    })
+}
+
+/// Emits one event each time that an app reaches the quota.
+pub(super) fn report(ctx: &mut LeaderContext<'_>, declared: &App) {
+    let shortage = shortage(&ctx.view(), declared);
+    let Some(scaling) = ctx.state.apps.get_mut(&declared.id).and_then(|status| status.scaling.as_mut()) else { return };
+    let bounds = &mut scaling.bounds;
+    bounds.is_quota_reported &= bounds.quota.is_some_and(|room| scaling.wanted >= room.replicas);
+    if let Some(reason) = shortage.filter(|_| !bounds.is_quota_reported) {
+        bounds.is_quota_reported = true;
+        ctx.emit(EventKind::Scaled, EventSubject::app(declared.id), reason);
+    }
+}

@@ -1,0 +1,32 @@
+//! Invariants of quotas.
+
+use bellows_types::app::Scale;
+
+use super::Checker;
+use crate::model::App;
+use crate::model::quota::QuotaUse;
+
+impl Checker<'_> {
+    pub(super) fn check_quotas(&mut self) {
+        let Self { model, state, .. } = *self;
+        let wanted = |app: &App| {
+            state.apps.get(&app.id).and_then(|status| status.scaling.as_ref()).map_or(app.wanted, |one| one.wanted)
+        };
+        let could_shrink = |app: &&App| match &app.current.spec.scale {
+            Scale::Fixed { .. } => false,
+            Scale::Auto(policy) => {
+                wanted(app) > policy.min.max(app.scale_override.map_or(0, |one| one.replicas)).max(1)
+            }
+        };
+        for (tenant, limits) in &model.access.quotas {
+            let used = model
+                .apps_of(tenant)
+                .fold(QuotaUse::default(), |sum, app| sum + QuotaUse::of(wanted(app), app.current.spec.resources));
+            for app in model.apps_of(tenant).filter(could_shrink) {
+                self.require(limits.allows(used), 23, || {
+                    format!("{} wants {}, with {used:?} of {limits:?}", app.id, wanted(app))
+                });
+            }
+        }
+    }
+}

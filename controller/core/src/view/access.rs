@@ -1,0 +1,44 @@
+//! Which apps an account sees, and how much of its quota a tenant uses.
+
+use bellows_types::{AppId, Bytes, CpuMilli};
+
+use super::View;
+use crate::autoscale::quota::share;
+use crate::model::App;
+use crate::model::grant::{AccessAction, AccessTarget, Grant};
+use crate::model::quota::{QuotaLimits, QuotaUse};
+
+impl<'a> View<'a> {
+    /// See `ClusterView::target_of`.
+    pub fn target_of(&self, app: AppId) -> AccessTarget<'a> {
+        self.cluster().map_or(AccessTarget::Cluster, |cluster| cluster.target_of(app))
+    }
+
+    pub fn may_read(&self, grant: &Grant, app: AppId) -> bool {
+        grant.tenant.is_none() || grant.permits(AccessAction::Read, self.target_of(app))
+    }
+
+    /// Returns the declared apps that a grant covers, by id. It does not visit those of other tenants.
+    pub fn readable_apps(&self, grant: &Grant) -> Vec<&'a App> {
+        let Some(tenant) = &grant.tenant else { return self.model().declared_apps().collect() };
+        let mut apps: Vec<&App> = self.model().apps_of(tenant).filter(|app| self.may_read(grant, app.id)).collect();
+        apps.sort_by_key(|app| app.id);
+        apps
+    }
+
+    /// Returns the smallest quota within which the tenant is now.
+    pub fn quota_use(&self, tenant: &str) -> QuotaLimits {
+        let model = self.model();
+        let runs = model.apps_of(tenant).flat_map(|app| &app.runs.active).filter_map(|run| model.apps.get(run));
+        let shares = model.apps_of(tenant).chain(runs).filter_map(|app| Some(share(&self.cluster()?, app).all));
+        let [replicas, cpu, memory] =
+            shares.fold(QuotaUse::default(), |sum, one| sum + one).0.map(|sum| u64::try_from(sum).ok());
+        QuotaLimits {
+            replicas,
+            cpu: cpu.map(CpuMilli),
+            memory: memory.map(Bytes),
+            volumes: Some(model.volume_space(tenant, &[])),
+            priority: model.apps_of(tenant).map(|app| app.current.spec.priority).max(),
+        }
+    }
+}

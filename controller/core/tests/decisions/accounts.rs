@@ -1,0 +1,120 @@
+//! Admission knows the caller, and a node counts only for the apps that it was given.
+
+use bellows_core::Config;
+use bellows_core::ids::NodeId;
+use bellows_core::input::{Request, Requester};
+use bellows_core::model::access::{AccessChange, AccessSettings, Account};
+use bellows_core::model::command::Outcome;
+use bellows_core::model::grant::AccessRole::{self, Admin, Deployer, Viewer};
+use bellows_core::model::grant::{AccessAction, Grant};
+use bellows_types::{AppSpec, Millis};
+
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, remove, resources, route, scale};
+
+fn user(name: &str, role: AccessRole, tenant: &str) -> Account {
+    Account { grant: Grant::new(role, Some(tenant.to_owned())), ..Account::built_in(name, role) }
+}
+
+fn token(name: &str, role: AccessRole, tenant: &str) -> Account {
+    Account { is_token: true, ..user(name, role, tenant) }
+}
+
+fn add(account: Account) -> Request {
+    AccessChange::AddAccount(account).into()
+}
+
+/// Ann deploys in `default`, and Bob is the admin of `bank`.
+fn with_users() -> TestCluster {
+    let mut cluster = TestCluster::new(Config::default());
+    cluster.accept(add(user("ann", Deployer, "default")));
+    cluster.accept(add(user("bob", Admin, "bank")));
+    cluster
+}
+
+fn may(cluster: &mut TestCluster, name: &str, request: Request) -> bool {
+    let outcome = cluster.request_by(Requester::Account { id: name.to_owned(), name: name.to_owned() }, "", request);
+    !matches!(outcome.expect("an answer"), Outcome::Refused(_))
+}
+
+#[test]
+fn no_account_creates_one_with_more_rights() {
+    let cluster = &mut with_users();
+    assert!(!may(cluster, "ann", add(token("ci", Admin, "default"))));
+    assert!(!may(cluster, "ann", add(token("ci", Viewer, "bank"))));
+    assert!(!may(cluster, "ann", add(user("eve", Viewer, "default"))));
+    assert!(!may(cluster, "bob", add(Account::built_in("eve", Viewer))));
+    assert!(may(cluster, "bob", add(token("ci", Admin, "bank"))));
+    assert!(!may(cluster, "ci", add(token("more", Viewer, "bank"))));
+}
+
+#[test]
+fn a_token_does_only_what_it_names_and_ends_with_its_creator() {
+    let cluster = &mut with_users();
+    let mut scaler = token("scaler", Deployer, "default");
+    (scaler.grant.apps, scaler.grant.actions) = (["web".to_owned()].into(), [AccessAction::Scale].into());
+    assert!(may(cluster, "ann", add(scaler)) && may(cluster, "ann", Request::apply([app("web", 1), app("db", 1)])));
+    assert!(may(cluster, "scaler", scale("web", 2)));
+    for request in [scale("db", 0), remove("web"), apply(app("web", 3))] {
+        assert!(!may(cluster, "scaler", request));
+    }
+    cluster.accept(
+        AccessChange::RemoveAccount { id: "ann".to_owned(), keep_tokens: false, next_admin: "next".to_owned() }.into(),
+    );
+    assert!(!may(cluster, "scaler", scale("web", 3)) && !may(cluster, "ann", scale("web", 3)));
+}
+
+#[test]
+fn a_host_name_belongs_to_one_tenant_until_an_admin_shares_it() {
+    let cluster = &mut with_users();
+    let routed = |tenant: &str, host, path: &str| {
+        let mut spec = AppSpec { tenant: tenant.to_owned(), ..app("web", 0) };
+        spec.traffic.routes.push(bellows_types::app::Route { path: path.to_owned(), ..route(host) });
+        apply(spec)
+    };
+    assert!(may(cluster, "bob", routed("bank", "bank.example", "")));
+    assert!(!may(cluster, "ann", routed("default", "bank.example", "/login")));
+    assert!(!may(cluster, "ann", routed("default", "", "/login")));
+    let add = AccessSettings { shared_hosts: ["bank.example".to_owned()].into(), ..AccessSettings::default() };
+    cluster.accept(AccessChange::UpdateSettings { add, remove: AccessSettings::default() }.into());
+    assert!(may(cluster, "ann", routed("default", "bank.example", "/login")));
+}
+
+#[test]
+fn the_first_account_waits_for_agents_that_keep_proofs() {
+    let mut cluster = TestCluster::new(Config::default());
+    cluster.join("old", resources(1_000, 1_024), Default::default());
+    cluster.run(Millis(2_000));
+    let outcome = format!("{:?}", cluster.request(add(user("ann", Viewer, "shop"))));
+    assert!(outcome.contains("upgrade all agents first"), "{outcome}");
+}
+
+#[test]
+fn a_node_cannot_claim_a_replica_or_make_one_up() {
+    for (has_new_leader, id_offset) in [(false, 0), (false, 7), (true, 0), (true, 7)] {
+        let mut cluster = with_users();
+        let join = |cluster: &mut TestCluster, name| -> NodeId {
+            let node = cluster.join(name, resources(4_000, 1_024), Default::default());
+            cluster.agents.entry(node).or_default().facts.proven_apps = Some(Vec::new());
+            node
+        };
+        let owner = join(&mut cluster, "owner");
+        cluster.accept(apply(app("web", 1)));
+        cluster.run(Millis(3_000));
+        let (other, web) = (join(&mut cluster, "other"), cluster.app("web"));
+        let real = cluster.running(web);
+        let mut claimed = cluster.agents[&owner].replicas[&real[0]].clone();
+        claimed.report.id.counter += id_offset;
+        cluster.agents.entry(other).or_default().replicas.insert(claimed.report.id, claimed);
+        if has_new_leader {
+            cluster.elect_leader();
+            cluster.connect(other);
+        }
+        for _ in 0..100 {
+            cluster.run(Millis(100));
+            assert!(cluster.core.view().image_users_on(other, "sha256:00").is_empty());
+        }
+        assert!(cluster.agents[&owner].replicas[&real[0]].is_running());
+        assert_eq!(cluster.core.view().app(web).map(|row| row.ready), Some(1));
+    }
+}

@@ -1,0 +1,112 @@
+//! Quotas refuse declarations, and limit the autoscaler.
+
+use bellows_core::Config;
+use bellows_core::ids::NodeId;
+use bellows_core::input::Request;
+use bellows_core::model::access::AccessChange;
+use bellows_core::model::quota::QuotaLimits;
+use bellows_types::app::mounts::VolumeMount;
+use bellows_types::app::{AppSpec, Scale, ScalingPolicy};
+use bellows_types::{Bytes, CpuMilli, Millis};
+
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, elastic, remove, resources, route, scale};
+
+fn quota(set: QuotaLimits) -> Request {
+    AccessChange::SetQuota { tenant: "default".to_owned(), set, remove: QuotaLimits::default() }.into()
+}
+
+fn replicas(count: u64) -> QuotaLimits {
+    QuotaLimits { replicas: Some(count), ..QuotaLimits::default() }
+}
+
+fn cluster_with(limits: QuotaLimits) -> TestCluster {
+    let mut cluster = TestCluster::new(Config::default());
+    cluster.join("n1", resources(64_000, 65_536), Default::default());
+    cluster.accept(quota(limits));
+    cluster
+}
+
+#[track_caller]
+fn refuse(cluster: &mut TestCluster, request: Request) {
+    let outcome = format!("{:?}", cluster.request(request));
+    assert!(outcome.contains("quota exceeded"), "{outcome}");
+}
+
+fn add_busy_app(cluster: &mut TestCluster, name: &str) {
+    let policy = elastic(0, 20, Millis(60_000), vec![ScalingPolicy::Concurrency { target: 1 }]);
+    let mut spec = AppSpec { scale: Scale::Auto(policy), ..app(name, 0) };
+    spec.traffic.routes.push(route(name));
+    cluster.accept(apply(spec));
+    cluster.hold(NodeId(1), cluster.app(name), 15, 15);
+}
+
+fn running_later(cluster: &mut TestCluster, name: &str) -> usize {
+    cluster.run(Millis(20_000));
+    cluster.running(cluster.app(name)).len()
+}
+
+#[test]
+fn declarations_above_a_limit_are_refused() {
+    let none = QuotaLimits::default();
+    for limits in [
+        replicas(4),
+        QuotaLimits { cpu: Some(CpuMilli(2_000)), ..none },
+        QuotaLimits { memory: Some(Bytes(512 << 20)), ..none },
+    ] {
+        let mut cluster = cluster_with(limits);
+        refuse(&mut cluster, Request::apply([app("a", 3), app("b", 2)]));
+        cluster.accept(Request::apply([app("a", 3), app("b", 1)]));
+        refuse(&mut cluster, scale("b", 2));
+        cluster.accept(apply(AppSpec { tenant: "other".to_owned(), ..app("a", 9) }));
+        cluster.accept(remove("a"));
+        cluster.accept(scale("b", 4));
+    }
+}
+
+#[test]
+fn priority_and_volume_space_are_limited() {
+    let mut cluster =
+        cluster_with(QuotaLimits { priority: Some(5), volumes: Some(Bytes(100 << 20)), ..Default::default() });
+    refuse(&mut cluster, apply(AppSpec { priority: 6, ..app("a", 1) }));
+    let with_volume = |name: &str| {
+        let mut spec = AppSpec { priority: 5, ..app(name, 1) };
+        spec.mounts.volumes.push(VolumeMount {
+            name: name.to_owned(),
+            path: "/data".to_owned(),
+            size_bytes: 64 << 20,
+            ..Default::default()
+        });
+        apply(spec)
+    };
+    cluster.accept(with_volume("a"));
+    refuse(&mut cluster, with_volume("b"));
+}
+
+#[test]
+fn a_lowered_quota_stops_no_declared_replica_and_blocks_no_release() {
+    let mut cluster = cluster_with(replicas(5));
+    cluster.accept(apply(app("a", 5)));
+    cluster.accept(quota(replicas(2)));
+    cluster.accept(apply(AppSpec { image: "newer".to_owned(), ..app("a", 5) }));
+    assert_eq!(running_later(&mut cluster, "a"), 5);
+    cluster.accept(scale("a", 4));
+    refuse(&mut cluster, scale("a", 5));
+}
+
+#[test]
+fn the_autoscaler_takes_what_is_left_and_says_so() {
+    let mut cluster = cluster_with(replicas(6));
+    add_busy_app(&mut cluster, "web");
+    assert_eq!(running_later(&mut cluster, "web"), 6);
+    assert_eq!(cluster.events.iter().filter(|event| event.reason.code == "at_quota").count(), 1);
+    cluster.accept(apply(app("fixed", 2)));
+    assert_eq!(running_later(&mut cluster, "web"), 4);
+    add_busy_app(&mut cluster, "late");
+    assert_eq!(running_later(&mut cluster, "late"), 1, "a first replica comes before further ones");
+    cluster.elect_leader();
+    assert_eq!(running_later(&mut cluster, "web") + running_later(&mut cluster, "late"), 4);
+    cluster.accept(quota(replicas(100)));
+    assert!(running_later(&mut cluster, "web") >= 15);
+    cluster.assert_replay();
+}
