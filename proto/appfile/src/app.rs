@@ -48,7 +48,13 @@ pub fn apps(documents: &[YamlNode], tenant: &str, problems: &mut Problems<'_>) -
         if !names.insert((spec.tenant.clone(), spec.name.clone())) {
             problems.add(node.position, "name", format!("app \"{}\" is defined twice in this file", spec.name));
         }
-        if let Some(build) = &mut build {
+        if build.is_some() && problems.is_received {
+            problems.add(
+                node.position,
+                "build",
+                "`build` needs the files of your machine; name an `image`, or use `bellows apply`",
+            );
+        } else if let Some(build) = &mut build {
             build.resolve_paths(problems.folder());
             if spec.image.is_empty() {
                 spec.image = ImageBuild::default_image(&spec.tenant, &spec.name);

@@ -6,9 +6,9 @@ use super::foreign;
 use super::yaml::{Position, YamlNode, YamlValue};
 
 /// A mistake in an input file.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, schemars::JsonSchema)]
 pub struct Problem {
-    /// The path as given on the command line, or "stdin".
+    /// The path as given on the command line, "stdin", or "body" in the HTTP API.
     pub file: String,
     /// Counted from 1.
     pub line: u64,
@@ -23,11 +23,13 @@ pub struct Problem {
 pub struct Problems<'f> {
     file: &'f str,
     problems: Vec<Problem>,
+    /// The text came over the network, so its paths must not be read here.
+    pub is_received: bool,
 }
 
 impl<'f> Problems<'f> {
     pub fn new(file: &'f str) -> Self {
-        Self { file, problems: Vec::new() }
+        Self { file, problems: Vec::new(), is_received: false }
     }
 
     /// Returns the folder of the app file.

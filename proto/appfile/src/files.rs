@@ -85,6 +85,11 @@ fn complete(FileItem { mount, from, is_binary }: &mut FileItem, block: &Block<'_
     if from.is_empty() {
         return;
     }
+    if problems.is_received {
+        let message =
+            "`from` needs the files of your machine; use `content`, `base64` or `entries`, or `bellows apply`";
+        return problems.add(block.position_of("from"), &block.path_of("from"), message);
+    }
     let source = problems.folder().join(from);
     match file_sources::read(&source, &mount.path, *is_binary) {
         Ok(read) => *mount = FileMount { mode: declared_mode.unwrap_or(read.mode), owner: mount.owner.clone(), ..read },

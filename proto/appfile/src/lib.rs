@@ -108,8 +108,19 @@ pub fn parse(file: &str, text: &str, tenant: &str) -> Result<Vec<AppSpec>, Vec<P
 
 /// Parses all apps of a text. Paths in it are relative to `file`.
 pub fn parse_declared(file: &str, text: &str, tenant: &str) -> Result<Vec<DeclaredApp>, Vec<Problem>> {
-    let mut problems = block::Problems::new(file);
-    let apps = match yaml::documents(text) {
+    parse_with(block::Problems::new(file), text, tenant)
+}
+
+/// As [`parse`], for a text from the network. It reads no file, and bounds what aliases may add by the text's length.
+pub fn parse_received(name: &str, text: &str, tenant: &str) -> Result<Vec<AppSpec>, Vec<Problem>> {
+    let mut problems = block::Problems::new(name);
+    problems.is_received = true;
+    Ok(parse_with(problems, text, tenant)?.into_iter().map(|app| app.spec).collect())
+}
+
+fn parse_with(mut problems: block::Problems<'_>, text: &str, tenant: &str) -> Result<Vec<DeclaredApp>, Vec<Problem>> {
+    let documents = if problems.is_received { yaml::received_documents(text) } else { yaml::documents(text) };
+    let apps = match documents {
         Ok(documents) => match foreign::document_advice(&documents).or_else(|| foreign::text_advice(text)) {
             Some((position, message)) => {
                 problems.add(position, "", message);

@@ -42,11 +42,12 @@ pub struct SyntaxError {
 }
 
 /// Allows as many values as a file of the maximum size can have. The limits stop aliases that multiply.
-fn options() -> serde_saphyr::Options {
+fn options(max_nodes: usize, max_text_bytes: usize) -> serde_saphyr::Options {
     serde_saphyr::options! {
         budget: serde_saphyr::budget! {
             max_documents: 100_000,
-            max_nodes: 1_000_000,
+            max_nodes: max_nodes,
+            max_total_scalar_bytes: max_text_bytes,
             max_events: 4_000_000,
             // Large stacks use one anchor in every service.
             enforce_alias_anchor_ratio: false,
@@ -56,8 +57,25 @@ fn options() -> serde_saphyr::Options {
 
 /// Returns all documents except empty ones.
 pub fn documents(text: &str) -> Result<Vec<YamlNode>, SyntaxError> {
-    let raw: Vec<RawNode> =
-        serde_saphyr::from_multiple_with_options(text, options()).map_err(|error| syntax_error(&error, text))?;
+    read(text, options(1_000_000, 64 << 20)).map_err(|error| syntax_error(&error, text))
+}
+
+/// As [`documents`], with limits that keep the work in proportion to the text.
+pub fn received_documents(text: &str) -> Result<Vec<YamlNode>, SyntaxError> {
+    let limits = options((1_000 + 2 * text.len()).min(100_000), (64 << 10) + 8 * text.len());
+    read(text, limits).map_err(|error| {
+        let mut found = syntax_error(&error, text);
+        // Inside an alias, the parser keeps only the text of that error.
+        if matches!(error.without_snippet(), Error::Budget { .. }) || found.message.contains("budget breached") {
+            found.message =
+                "this text has too many values, or aliases multiply it too often; use `bellows apply`".to_owned();
+        }
+        found
+    })
+}
+
+fn read(text: &str, options: serde_saphyr::Options) -> Result<Vec<YamlNode>, Error> {
+    let raw: Vec<RawNode> = serde_saphyr::from_multiple_with_options(text, options)?;
     Ok(raw.into_iter().map(|raw| node(raw, text)).collect())
 }
 
