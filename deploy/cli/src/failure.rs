@@ -6,33 +6,8 @@ use std::process::ExitCode;
 
 pub use bellows_appfile::Problem;
 use bellows_types::error_chain;
-
-/// The class of an error. Its number is the exit code.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub enum FailureKind {
-    Failed = 1,
-    /// The command line or an input file is invalid. Nothing was sent.
-    Usage = 2,
-    /// No controller answers, or there is no leader.
-    Unreachable = 3,
-    /// `--timeout` expired. The requested change stays in effect.
-    TimedOut = 4,
-    NotFound = 5,
-}
-
-impl FailureKind {
-    /// The name in JSON errors.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Failed => "failed",
-            Self::Usage => "usage",
-            Self::Unreachable => "unreachable",
-            Self::TimedOut => "timed_out",
-            Self::NotFound => "not_found",
-        }
-    }
-}
+pub use bellows_views::FailureKind;
+use bellows_views::{ErrorDocument, ErrorView};
 
 #[derive(Debug)]
 pub struct Failure {
@@ -44,11 +19,21 @@ pub struct Failure {
     quiet: bool,
     /// Replaces the kind's exit code.
     exit_code: Option<u8>,
+    /// The credential is valid, but lacks the permission.
+    pub is_denied: bool,
 }
 
 impl Failure {
     pub fn new(kind: FailureKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), hints: Vec::new(), problems: Vec::new(), quiet: false, exit_code: None }
+        Self {
+            kind,
+            message: message.into(),
+            hints: Vec::new(),
+            problems: Vec::new(),
+            quiet: false,
+            exit_code: None,
+            is_denied: false,
+        }
     }
 
     pub fn failed(message: impl Into<String>) -> Self {
@@ -134,13 +119,14 @@ impl Failure {
     }
 
     fn as_json(&self) -> serde_json::Value {
-        serde_json::json!({ "error": {
-            "kind": self.kind.name(),
-            "exit_code": self.exit_code(),
-            "message": self.message,
-            "mend": self.hints,
-            "problems": self.problems,
-        }})
+        let error = ErrorView {
+            kind: self.kind.name(),
+            exit_code: self.exit_code(),
+            message: self.message.clone(),
+            mend: self.hints.clone(),
+            problems: self.problems.clone(),
+        };
+        serde_json::json!(ErrorDocument { error })
     }
 }
 

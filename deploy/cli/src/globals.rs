@@ -34,15 +34,18 @@ pub struct Globals {
     )]
     pub output: OutputFormat,
 
-    /// Tenant whose apps the command works on
+    /// Tenant whose apps the command works on [default: the credential's tenant, or `default`]
     #[arg(
-        long,
+        long = "tenant",
         global = true,
         env = "BELLOWS_TENANT",
-        default_value = "default",
         value_name = "NAME",
         help_heading = "Global options"
     )]
+    pub named_tenant: Option<String>,
+
+    /// With its default applied.
+    #[arg(skip = "default")]
     pub tenant: String,
 }
 

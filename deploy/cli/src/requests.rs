@@ -34,7 +34,11 @@ pub async fn remove_other_nodes(connection: &mut Connection, names: &[String]) -
 }
 
 pub async fn register_image(connection: &mut Connection, name: &str, digest: &str) -> Result<(), Failure> {
-    let request = wire::RegisterImageRequest { name: name.to_owned(), digest: digest.to_owned() };
+    let request = wire::RegisterImageRequest {
+        tenant: connection.named_tenant(),
+        name: name.to_owned(),
+        digest: digest.to_owned(),
+    };
     connection.call(async |client| client.register_image(request.clone()).await).await.map(drop)
 }
 
@@ -65,7 +69,8 @@ pub async fn until_settled(
 }
 
 pub async fn ready_addresses(connection: &mut Connection, tenant: &str, app: &str) -> Result<Vec<String>, Failure> {
-    let request = wire::ListReplicasRequest { tenant: tenant.to_owned(), app: app.to_owned(), ended: false };
+    let request =
+        wire::ListReplicasRequest { tenant: tenant.to_owned(), app: app.to_owned(), ended: false, only_tenant: false };
     let replicas = connection.call(async |client| client.list_replicas(request.clone()).await).await?.replicas;
     Ok(replicas.into_iter().filter(|replica| replica.ready).map(|replica| replica.address).collect())
 }

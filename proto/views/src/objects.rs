@@ -1,17 +1,18 @@
-//! JSON output. Field names are a stable interface: add fields, never rename or remove them.
+//! Apps, replicas, nodes, events and images.
 
 use bellows_proto::operator;
 use bellows_proto::types::{self, ended::Exit};
 use bellows_types::{AppId, Fence, NodeId, ReplicaId};
+use schemars::JsonSchema;
 use serde::Serialize;
 
-#[derive(Serialize, Clone, Debug)]
+#[derive(Serialize, JsonSchema, Clone, Debug)]
 pub struct ReasonView {
     pub code: String,
     pub text: String,
 }
 
-#[derive(Serialize, Debug)]
+#[derive(Serialize, JsonSchema, Debug)]
 pub struct AppView {
     pub id: String,
     pub app: String,
@@ -32,7 +33,7 @@ pub struct AppView {
     pub start_ms: Option<u64>,
 }
 
-#[derive(Serialize, Debug, Clone, Copy)]
+#[derive(Serialize, JsonSchema, Debug, Clone, Copy)]
 pub struct StandbyView {
     pub declared: u32,
     pub ready: u32,
@@ -43,7 +44,7 @@ pub struct StandbyView {
     pub wake_ms: Option<u64>,
 }
 
-#[derive(Serialize, Debug)]
+#[derive(Serialize, JsonSchema, Debug)]
 pub struct ReplicaView {
     pub id: String,
     pub app: String,
@@ -67,14 +68,14 @@ pub struct ReplicaView {
     pub ended: Option<TerminationView>,
 }
 
-#[derive(Serialize, Debug)]
+#[derive(Serialize, JsonSchema, Debug)]
 pub struct ExitView {
     pub exit: &'static str,
     pub exit_code: Option<i32>,
     pub signal: Option<i32>,
 }
 
-#[derive(Serialize, Debug)]
+#[derive(Serialize, JsonSchema, Debug)]
 pub struct TerminationView {
     #[serde(flatten)]
     pub exit: ExitView,
@@ -82,7 +83,7 @@ pub struct TerminationView {
     pub at_unix_ms: u64,
 }
 
-#[derive(Serialize, Debug)]
+#[derive(Serialize, JsonSchema, Debug)]
 pub struct NodeView {
     pub id: String,
     pub node: String,
@@ -107,32 +108,35 @@ pub struct NodeView {
 }
 
 /// Another node that does not reach this one.
-#[derive(Serialize, Debug)]
+#[derive(Serialize, JsonSchema, Debug)]
 pub struct BrokenLinkView {
     pub from: String,
     pub cause: String,
 }
 
-#[derive(Serialize, Debug, Clone, Copy)]
+#[derive(Serialize, JsonSchema, Debug, Clone, Copy)]
 pub struct ResourcesView {
     pub cpu_milli: u64,
     pub memory_bytes: u64,
 }
 
-#[derive(Serialize, Debug)]
+#[derive(Serialize, JsonSchema, Debug)]
 pub struct EventView {
     pub sequence: u64,
     pub at_unix_ms: u64,
     pub kind: String,
+    pub tenant: Option<String>,
     pub app: Option<String>,
     pub replica: Option<String>,
     pub node: Option<String>,
     pub reason: Option<ReasonView>,
 }
 
-#[derive(Serialize, Debug)]
+#[derive(Serialize, JsonSchema, Debug)]
 pub struct ImageView {
     pub image: String,
+    /// Absent for an image that all tenants share.
+    pub tenant: Option<String>,
     pub digest: String,
     /// Registry and repository. Absent for an image that was loaded from a file.
     pub source: Option<String>,
@@ -140,7 +144,7 @@ pub struct ImageView {
     pub at_unix_ms: u64,
 }
 
-#[derive(Serialize, Debug)]
+#[derive(Serialize, JsonSchema, Debug)]
 pub struct ChangeView {
     pub id: String,
     pub app: String,
@@ -161,7 +165,7 @@ pub struct ChangeView {
     pub waited: Option<WaitResult>,
 }
 
-#[derive(Serialize, Debug, Clone, Copy)]
+#[derive(Serialize, JsonSchema, Debug, Clone, Copy)]
 pub struct WaitResult {
     pub wanted: u32,
     pub ready: u32,
@@ -332,6 +336,7 @@ impl From<operator::Event> for EventView {
             sequence: event.sequence,
             at_unix_ms: event.at_unix_ms,
             kind: event.kind,
+            tenant: non_empty(event.tenant),
             app: non_empty(event.app),
             replica: event.replica.map(|id| replica_id(&id)),
             node: non_empty(event.node),
@@ -344,6 +349,7 @@ impl From<operator::Image> for ImageView {
     fn from(image: operator::Image) -> Self {
         Self {
             image: image.name,
+            tenant: non_empty(image.tenant),
             source: non_empty(image.source),
             digest: image.digest,
             size_bytes: image.size_bytes,
@@ -412,5 +418,19 @@ pub fn change(response: operator::AppChanged, tenant: &str, app: &str) -> Change
         diff: None,
         removed: false,
         waited: None,
+    }
+}
+
+#[derive(Serialize, JsonSchema, Debug)]
+pub struct MetricView {
+    pub app: String,
+    pub tenant: String,
+    pub metric: String,
+    pub value: f64,
+}
+
+impl From<operator::SetMetricRequest> for MetricView {
+    fn from(set: operator::SetMetricRequest) -> Self {
+        Self { app: set.app, tenant: set.tenant, metric: set.name, value: set.value_milli as f64 / 1_000.0 }
     }
 }

@@ -3,6 +3,7 @@
 use std::io;
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use bellows_controller::{Credential, CredentialError};
 use bellows_types::error_chain;
@@ -18,7 +19,7 @@ const SERVER_FILES: [&str; 2] = ["/var/lib/bellows/controller/credential.json", 
 pub fn find(globals: &Globals) -> Result<(Credential, PathBuf), Failure> {
     let context = || globals.context.clone().or_else(contexts::current).map(|name| contexts::existing(&name));
     if let Some(path) = &globals.credential.clone().map(Ok).or_else(context).transpose()? {
-        let credential = Credential::load(path).map_err(|error| not_loaded(path, &error))?;
+        let credential = load(path).map_err(|error| not_loaded(path, &error))?;
         return Ok((credential, path.clone()));
     }
     let paths = default_paths();
@@ -30,6 +31,18 @@ pub fn find(globals: &Globals) -> Result<(Credential, PathBuf), Failure> {
         }
     }
     Err(none_found(&paths))
+}
+
+/// Keeps what it has read from a pipe, as with `--credential <(pass bellows)`, because a command reads it twice.
+fn load(path: &Path) -> Result<Credential, CredentialError> {
+    static FROM_PIPE: OnceLock<Credential> = OnceLock::new();
+    if path.is_file() {
+        return Credential::load(path);
+    }
+    FROM_PIPE
+        .get()
+        .cloned()
+        .map_or_else(|| Credential::load(path).map(|read| FROM_PIPE.get_or_init(|| read).clone()), Ok)
 }
 
 fn default_paths() -> Vec<PathBuf> {

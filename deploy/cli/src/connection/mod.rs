@@ -15,6 +15,7 @@ use bellows_client::{
     mutual_tls, with_scheme,
 };
 use bellows_controller::Credential;
+use bellows_proto::access::access_client::AccessClient;
 use bellows_proto::operator::operator_client::OperatorClient;
 use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint};
@@ -22,6 +23,7 @@ use tonic::{Response, Status};
 
 use crate::failure::{Failure, FailureKind};
 use crate::globals::Globals;
+use crate::output::{local_time, now_unix_ms};
 
 pub use status::failure;
 
@@ -49,7 +51,8 @@ pub struct Connection {
     /// The one in use comes first.
     controllers: Vec<(String, Endpoint)>,
     /// Connected by the first request.
-    client: Option<OperatorClient<Channel>>,
+    channel: Option<Channel>,
+    named_tenant: Option<String>,
     response_timeout: Duration,
 }
 
@@ -58,8 +61,14 @@ impl Connection {
     pub fn open(globals: &Globals) -> Result<Self, Failure> {
         let (credential, path) = credential::find(globals)?;
         let addresses = [std::slice::from_ref(&credential.controller), &credential.members].concat();
-        let mut connection =
-            Self { credential, path, controllers: Vec::new(), client: None, response_timeout: RESPONSE_TIMEOUT };
+        let mut connection = Self {
+            credential,
+            path,
+            controllers: Vec::new(),
+            channel: None,
+            named_tenant: globals.named_tenant.clone(),
+            response_timeout: RESPONSE_TIMEOUT,
+        };
         for address in addresses {
             connection.add_controller(&address).map_err(|error| credential::invalid(&connection.path, &error))?;
         }
@@ -69,6 +78,11 @@ impl Connection {
     /// Fails a request if the controller does not answer within this time.
     pub fn set_response_timeout(&mut self, timeout: Duration) {
         self.response_timeout = timeout;
+    }
+
+    /// Returns `--tenant`. Without it the text is empty, and the controller chooses.
+    pub fn named_tenant(&self) -> String {
+        self.named_tenant.clone().unwrap_or_default()
     }
 
     pub fn credential(&self) -> &Credential {
@@ -85,10 +99,25 @@ impl Connection {
         &mut self,
         request: impl AsyncFn(&mut OperatorClient<Channel>) -> Result<Response<T>, Status>,
     ) -> Result<T, Failure> {
+        self.retry(async |channel| request(&mut operator_client(channel)).await).await
+    }
+
+    /// The same for users, tokens, quotas and the audit log.
+    pub async fn call_access<T>(
+        &mut self,
+        request: impl AsyncFn(&mut AccessClient<Channel>) -> Result<Response<T>, Status>,
+    ) -> Result<T, Failure> {
+        self.retry(async |channel| {
+            request(&mut AccessClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES)).await
+        })
+        .await
+    }
+
+    async fn retry<T>(&mut self, request: impl AsyncFn(Channel) -> Result<Response<T>, Status>) -> Result<T, Failure> {
         let started = Instant::now();
         loop {
-            let response = match self.connect().await {
-                Ok(mut client) => tokio::time::timeout(self.response_timeout, request(&mut client)).await,
+            let response = match self.channel().await {
+                Ok(channel) => tokio::time::timeout(self.response_timeout, request(channel)).await,
                 Err(status) => Ok(Err(status)),
             };
             let status = match response {
@@ -125,21 +154,24 @@ impl Connection {
 
     /// Returns a client of the first controller that answers.
     pub async fn connect(&mut self) -> Result<OperatorClient<Channel>, Status> {
-        if let Some(client) = &self.client {
-            return Ok(client.clone());
+        self.channel().await.map(operator_client)
+    }
+
+    async fn channel(&mut self) -> Result<Channel, Status> {
+        if let Some(channel) = &self.channel {
+            return Ok(channel.clone());
         }
         let endpoints: Vec<_> = self.controllers.iter().map(|(_, endpoint)| endpoint.clone()).collect();
         let (index, channel) = connect_any(&endpoints).await?;
         self.controllers.rotate_left(index);
-        let client = OperatorClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
-        Ok(self.client.insert(client).clone())
+        Ok(self.channel.insert(channel).clone())
     }
 
     /// Makes the next request try this controller first.
     pub fn prefer(&mut self, address: &str) -> Result<(), DialError> {
         let index = self.add_controller(address)?;
         self.controllers.rotate_left(index);
-        self.client = None;
+        self.channel = None;
         Ok(())
     }
 
@@ -186,6 +218,12 @@ impl Connection {
 
     /// Converts the error of a request that was tried for this long.
     pub fn failure(&self, status: &Status, tried_for: Duration) -> Failure {
+        let end = bellows_client::certificate_end_unix_ms(&self.credential.certificate_pem);
+        if let Some(end) = end.filter(|end| is_unanswered(status) && *end < now_unix_ms()) {
+            let message = format!("the credential {} expired at {}", self.path.display(), local_time(end));
+            return Failure::failed(message)
+                .hint("an admin creates a new one with `bellows user add` or `bellows api-token create`");
+        }
         if is_unanswered(status) { self.unreachable(status, tried_for) } else { failure(status) }
     }
 
@@ -205,6 +243,18 @@ impl Connection {
             format!("no controller answers at {} (tried for {}): {cause}", self.address(), units::show_ms(tried_ms));
         Failure::new(FailureKind::Unreachable, message)
             .hint("is it running? Start it with `bellows dev` or `bellows controller`, or check the firewall and the address in the credential file")
+    }
+}
+
+fn operator_client(channel: Channel) -> OperatorClient<Channel> {
+    OperatorClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES)
+}
+
+/// Sets `tenant`. A credential that cannot be read is reported by the commands that need one.
+pub fn select_tenant(globals: &mut Globals) {
+    let named = globals.named_tenant.clone().filter(|tenant| !tenant.is_empty());
+    if let Some(tenant) = named.or_else(|| credential::find(globals).ok()?.0.tenant) {
+        globals.tenant = tenant;
     }
 }
 

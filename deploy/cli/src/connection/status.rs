@@ -19,14 +19,8 @@ pub fn failure(status: &Status) -> Failure {
         )
         .hint("the controller may have restarted: run the command again");
     }
-    let kind = match status.code() {
-        Code::InvalidArgument | Code::OutOfRange => FailureKind::Usage,
-        Code::NotFound => FailureKind::NotFound,
-        Code::Unavailable => FailureKind::Unreachable,
-        Code::DeadlineExceeded => FailureKind::TimedOut,
-        _ => FailureKind::Failed,
-    };
-    let failure = Failure::new(kind, message(status));
+    let mut failure = Failure::new(status.code().into(), message(status));
+    failure.is_denied = status.code() == Code::PermissionDenied;
     match hint(status.code()) {
         Some(hint) => failure.hint(hint),
         None => failure,
@@ -43,9 +37,10 @@ fn message(status: &Status) -> String {
 
 fn hint(code: Code) -> Option<&'static str> {
     match code {
-        Code::Unauthenticated | Code::PermissionDenied => Some(
-            "this credential belongs to another cluster or lacks the permission; pass the right one with --credential",
-        ),
+        Code::Unauthenticated => Some("pass a valid credential with --credential or $BELLOWS_CREDENTIAL"),
+        Code::PermissionDenied => {
+            Some("`bellows whoami` shows what this credential may do; pass another one with --credential")
+        }
         Code::Unimplemented => {
             Some("the controller runs another version of Bellows; compare `bellows status` with `bellows --version`")
         }

@@ -1,7 +1,6 @@
 //! Output of commands: tables for people, JSON for programs.
 
 mod table;
-pub mod views;
 
 use std::io::{IsTerminal, Write};
 
@@ -9,6 +8,7 @@ use serde::Serialize;
 
 use crate::failure::Failure;
 
+pub use bellows_views as views;
 pub use table::Table;
 
 /// Prints an indented JSON document.
