@@ -1,0 +1,100 @@
+//! Calls this controller's gRPC services without a connection, in the name of an HTTP client.
+
+use std::convert::Infallible;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use axum::http::request::Parts;
+use axum::http::{self, Extensions, HeaderValue, header};
+use bellows_proto::access::WhoAmIRequest;
+use bellows_proto::access::access_client::AccessClient;
+use bellows_proto::operator::operator_client::OperatorClient;
+use bellows_proto::types::Account;
+use tonic::body::Body;
+use tonic::{Response, Status};
+use tower::Service;
+use tower::util::BoxCloneSyncService;
+
+use crate::error::ApiError;
+
+/// Longer than an election.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(4);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub type GrpcService = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Infallible>;
+
+/// An extension of a gRPC call: the size of the HTTP body that is read after it. It counts for the caller's rate.
+#[derive(Clone, Copy)]
+pub struct HttpBodyBytes(pub usize);
+
+#[derive(Clone)]
+pub(crate) struct ApiClient {
+    service: GrpcService,
+    extensions: Extensions,
+    authorization: Option<HeaderValue>,
+}
+
+impl ApiClient {
+    pub(crate) fn new(service: GrpcService, head: &Parts) -> Self {
+        Self {
+            service,
+            extensions: head.extensions.clone(),
+            authorization: head.headers.get(header::AUTHORIZATION).cloned(),
+        }
+    }
+
+    pub(crate) fn operator(&self) -> OperatorClient<Self> {
+        OperatorClient::new(self.clone()).max_decoding_message_size(usize::MAX)
+    }
+
+    pub(crate) fn access(&self) -> AccessClient<Self> {
+        AccessClient::new(self.clone())
+    }
+
+    /// For an invalid request that has made no call. It counts for the rate too, and a wrong token is reported first.
+    pub(crate) async fn reject(&self, mistake: ApiError) -> ApiError {
+        self.authenticate(0).await.map_or_else(ApiError::from, |_| mistake)
+    }
+
+    pub(crate) async fn authenticate(&self, body_bytes: usize) -> Result<Account, Status> {
+        let mut client = self.clone();
+        client.extensions.insert(HttpBodyBytes(body_bytes));
+        retried(|| async { client.access().who_am_i(WhoAmIRequest {}).await }).await
+    }
+}
+
+impl Service<http::Request<Body>> for ApiClient {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = <GrpcService as Service<http::Request<Body>>>::Future;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.service.poll_ready(context)
+    }
+
+    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        request.extensions_mut().extend(self.extensions.clone());
+        request.headers_mut().extend(self.authorization.clone().map(|token| (header::AUTHORIZATION, token)));
+        self.service.call(request)
+    }
+}
+
+/// Repeats a call while the leader changes. A change must have an idempotency key.
+pub(crate) async fn retried<T, F: Future<Output = Result<Response<T>, Status>>>(
+    call: impl Fn() -> F,
+) -> Result<T, Status> {
+    let started = Instant::now();
+    loop {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, call()).await {
+            Ok(Err(status)) if bellows_client::is_unanswered(&status) && started.elapsed() < RETRY_TIMEOUT => {}
+            Ok(answer) => return answer.map(Response::into_inner),
+            Err(_) => {
+                return Err(Status::deadline_exceeded(
+                    "the leader did not answer in time; a change may still take effect",
+                ));
+            }
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}

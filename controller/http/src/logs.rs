@@ -1,0 +1,153 @@
+//! Streams logs. A problem after the first byte is reported in a line that begins with `bellows:`.
+
+use std::time::Duration;
+
+use bellows_proto::operator::{ListReplicasRequest, LogChunk, LogsRequest};
+use bellows_views::{replica_id, replicas_for_logs, take_lines};
+use futures_util::StreamExt;
+use futures_util::stream::{self, BoxStream};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use tonic::{Status, Streaming};
+
+use crate::bodies::TextStream;
+use crate::client::{ApiClient, retried};
+use crate::error::{ApiError, ApiResult};
+use crate::request::ApiRequest;
+use crate::runs;
+
+const MAX_REPLICAS: usize = 50;
+/// Among several logs, a longer line is split.
+const MAX_LINE_BYTES: usize = 64 << 10;
+/// How long a node may take to send the next part of a log that is complete.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AppLogParameters {
+    /// Only this replica. Among several, each line begins with its replica's id.
+    replica: Option<String>,
+    /// Continue with new lines until these replicas have ended.
+    #[serde(default)]
+    follow: bool,
+    /// Start with this many last lines of each replica.
+    tail: Option<u32>,
+    /// Only lines from this time on.
+    #[serde(default)]
+    since_unix_ms: u64,
+    /// Read the attempt before the current one.
+    #[serde(default)]
+    previous: bool,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RunLogParameters {
+    /// Continue with new lines until the attempt has ended.
+    #[serde(default)]
+    follow: bool,
+    /// Start with this many last lines.
+    tail: Option<u32>,
+}
+
+pub(crate) async fn of_app(
+    ApiRequest { client, path, query, .. }: ApiRequest<AppLogParameters>,
+) -> ApiResult<TextStream> {
+    let AppLogParameters { replica, follow, tail, since_unix_ms, previous } = query;
+    let request = ListReplicasRequest { tenant: path.tenant, app: path.app, ended: true, only_tenant: true };
+    let mut replicas = retried(|| async { client.operator().list_replicas(request.clone()).await }).await?.replicas;
+    replicas.retain(|one| replica.is_none() || replica == one.id.as_ref().map(replica_id));
+    let replicas = replicas_for_logs(replicas);
+    if replicas.is_empty() {
+        let what = replica.map_or("replicas".to_owned(), |id| format!("replica {id:.80}"));
+        return Err(ApiError::not_found(format!("app {} has no {what}", request.app)));
+    }
+    if replicas.len() > MAX_REPLICAS {
+        return Err(ApiError::usage(format!(
+            "app {} has more than {MAX_REPLICAS} replicas; choose one with ?replica=ID",
+            request.app
+        )));
+    }
+    let log = LogsRequest { follow, tail_lines: tail, since_unix_ms, previous, ..Default::default() };
+    merge(&client, replicas.into_iter().map(|one| LogsRequest { replica: one.id, ..log }).collect()).await
+}
+
+pub(crate) async fn of_run(
+    ApiRequest { client, path, query, .. }: ApiRequest<RunLogParameters>,
+) -> ApiResult<TextStream> {
+    let run = runs::find(&client, path).await?;
+    if run.replica.is_none() {
+        return Err(ApiError::not_found(format!(
+            "run {} has not started a program ({}: {})",
+            run.id, run.state, run.detail
+        )));
+    }
+    merge(
+        &client,
+        vec![LogsRequest { replica: run.replica, follow: query.follow, tail_lines: query.tail, ..Default::default() }],
+    )
+    .await
+}
+
+/// Fails only if none of the logs can be read.
+async fn merge(client: &ApiClient, requests: Vec<LogsRequest>) -> ApiResult<TextStream> {
+    let open = |request: LogsRequest| retried(move || async move { client.operator().logs(request).await });
+    let opened = futures_util::future::join_all(requests.clone().into_iter().map(open)).await;
+    if let Some(Err(status)) = opened.first().filter(|_| opened.iter().all(Result::is_err)) {
+        return Err(status.clone().into());
+    }
+    let logs = requests.iter().zip(opened).map(|(request, chunks)| {
+        let prefix = request.replica.as_ref().filter(|_| requests.len() > 1).map(replica_id);
+        let timeout = if request.follow { Duration::MAX } else { SILENCE_TIMEOUT };
+        OpenLog { chunks, timeout, prefix, rest: Vec::new() }.into_stream()
+    });
+    Ok(TextStream(stream::select_all(logs).boxed()))
+}
+
+struct OpenLog {
+    chunks: Result<Streaming<LogChunk>, Status>,
+    timeout: Duration,
+    prefix: Option<String>,
+    /// The beginning of a line.
+    rest: Vec<u8>,
+}
+
+impl OpenLog {
+    fn into_stream(self) -> BoxStream<'static, Vec<u8>> {
+        let next = |log: Option<Self>| async move {
+            let mut log = log?;
+            let has_ended = log.receive().await.unwrap_or_else(|status| {
+                log.add_notice(&format!("the log is incomplete: {}", status.message()));
+                true
+            });
+            Some((log.take(has_ended), (!has_ended).then_some(log)))
+        };
+        stream::unfold(Some(self), next).boxed()
+    }
+
+    /// Returns whether the log has ended.
+    async fn receive(&mut self) -> Result<bool, Status> {
+        let chunks = self.chunks.as_mut().map_err(|status| status.clone())?;
+        let next = tokio::time::timeout(self.timeout, chunks.message()).await;
+        let Some(chunk) = next.map_err(|_| Status::unavailable("the node does not answer"))?? else { return Ok(true) };
+        if !chunk.notice.is_empty() {
+            self.add_notice(&chunk.notice);
+        }
+        self.rest.extend(chunk.data);
+        Ok(false)
+    }
+
+    fn add_notice(&mut self, text: &str) {
+        self.rest.extend(format!("\nbellows: {text}\n").bytes());
+    }
+
+    fn take(&mut self, has_ended: bool) -> Vec<u8> {
+        let Some(prefix) = &self.prefix else { return std::mem::take(&mut self.rest) };
+        let mut lines = take_lines(prefix, &mut self.rest);
+        if self.rest.len() > MAX_LINE_BYTES || (has_ended && !self.rest.is_empty()) {
+            self.rest.push(b'\n');
+            lines.extend(take_lines(prefix, &mut self.rest));
+        }
+        lines
+    }
+}
