@@ -7,7 +7,6 @@
 //! (DNS rebinding), no cross-origin headers are sent, and the page loads nothing from elsewhere.
 
 mod data;
-mod listener;
 mod live;
 mod page;
 mod pages;
@@ -15,26 +14,22 @@ mod sessions;
 mod source;
 mod updates;
 
-use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{ConnectInfo, Request};
+use axum::extract::{Extension, Request};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use tokio::sync::Semaphore;
 
-pub use listener::PageListener;
-pub use pages::{render_on_leader, render_without_leader};
+pub use pages::{PageKind, render_on_leader, render_without_leader};
 pub use source::{
-    AppSample, CLUSTER, CoreReader, Overview, PageAction, PageHost, SampleResolution, SampleSeries, TrafficSummary,
-    ViewSource,
+    AppSample, CLUSTER, CoreReader, Overview, PageAction, PageClient, PageHost, SampleResolution, SampleSeries,
+    TrafficSummary, ViewSource,
 };
-
-use listener::Transport;
 
 const MAX_OPEN_PAGES: usize = 64;
 const MAX_RENDERS: usize = 4;
@@ -55,14 +50,8 @@ struct PageState {
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
      img-src data:; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 
-/// Serves the dashboard and the routes of `monitoring` until `stopped` completes.
-pub async fn serve(
-    listener: PageListener,
-    host: Arc<dyn PageHost>,
-    monitoring: Router,
-    stopped: impl Future<Output = ()> + Send + 'static,
-) -> io::Result<()> {
-    let is_local = listener.tcp.local_addr()?.ip().is_loopback();
+/// Returns the routes of the dashboard together with `others`. Each request needs a [`PageClient`] as an extension.
+pub fn router(host: Arc<dyn PageHost>, is_local: bool, others: Router) -> Router {
     let state = PageState {
         // Logs may contain secrets.
         live: live::Feed::start(host.clone(), is_local),
@@ -72,12 +61,6 @@ pub async fn serve(
         renders: Arc::new(Semaphore::new(MAX_RENDERS)),
         is_local,
     };
-    axum::serve(listener, router(state, monitoring).into_make_service_with_connect_info::<Transport>())
-        .with_graceful_shutdown(stopped)
-        .await
-}
-
-fn router(state: PageState, monitoring: Router) -> Router {
     let page = Router::new()
         .fallback(get(page::show))
         .route("/action", get(page::show).post(page::act))
@@ -89,14 +72,14 @@ fn router(state: PageState, monitoring: Router) -> Router {
         .route("/page.js", get(page::script))
         .route("/live", get(live::live))
         .layer(middleware::from_fn(require_own_host));
-    // Monitoring systems use host names. Their pages have only numbers, so it does no harm if another site reads them.
-    page.with_state(state).merge(monitoring).layer(middleware::from_fn(add_security_headers))
+    // Programs and monitoring systems use host names. Browsers send their tokens to no other site.
+    page.with_state(state).merge(others).layer(middleware::from_fn(add_security_headers))
 }
 
-async fn require_own_host(ConnectInfo(transport): ConnectInfo<Transport>, request: Request, next: Next) -> Response {
+async fn require_own_host(Extension(client): Extension<PageClient>, request: Request, next: Next) -> Response {
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     // Over TLS the browser has checked the name.
-    if transport == Transport::Tls || names_this_server(host) {
+    if client.is_tls || names_this_server(host) {
         return next.run(request).await;
     }
     (StatusCode::MISDIRECTED_REQUEST, "use the address of this server or localhost in the URL\n").into_response()

@@ -16,6 +16,8 @@ use tonic::Status;
 
 use super::PageState;
 use super::data::{self, Snapshot};
+use super::page::{render, view_request};
+use super::sessions::Visitor;
 use crate::source::PageHost;
 
 const MIN_INTERVAL: Duration = Duration::from_millis(250);
@@ -73,7 +75,12 @@ async fn publish_all(
     }
 }
 
-pub(super) async fn live(State(state): State<PageState>) -> Response {
+pub(super) async fn live(State(state): State<PageState>, visitor: Visitor) -> Response {
+    // A leader of an earlier release does not know this view, and has no users.
+    let (code, _) = render(&state, &visitor, view_request(&state, &visitor, "/live", "")).await;
+    if !matches!(code, StatusCode::OK | StatusCode::NOT_FOUND) {
+        return (code, "/live needs a leader, and a log-in or a token for all tenants\n").into_response();
+    }
     if state.live.snapshots.receiver_count() >= MAX_PAGES {
         return (StatusCode::SERVICE_UNAVAILABLE, "too many pages are open; close some of them\n").into_response();
     }
@@ -87,7 +94,7 @@ pub(super) async fn live(State(state): State<PageState>) -> Response {
     };
     // A full channel already has a request. A closed one means that the controller has stopped, which ends the reader.
     let _ = state.live.request.try_send(());
-    tokio::spawn(reader.run());
+    tokio::spawn(reader.run(visitor));
     Sse::new(ReceiverStream::new(receiver)).keep_alive(KeepAlive::default()).into_response()
 }
 
@@ -103,11 +110,12 @@ struct Reader {
 }
 
 impl Reader {
-    async fn run(mut self) {
+    async fn run(mut self, visitor: Visitor) {
         let host = self.host.clone();
         // The page reconnects by itself when the stream ends.
         tokio::select! {
             () = host.stopped() => {}
+            () = host.access_ended(visitor.account()) => {}
             () = async { while self.update().await.is_some() {} } => {}
         }
     }

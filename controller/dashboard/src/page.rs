@@ -42,12 +42,16 @@ pub(super) fn view_request(state: &PageState, visitor: &Visitor, path: &str, que
         operator,
         is_local: state.is_local,
         is_action: false,
+        account: visitor.account().map(str::to_owned),
+        address: visitor.client.address.to_string(),
     }
 }
 
 /// An error is a view, too.
-pub(super) async fn render(state: &PageState, request: PageRequest) -> (StatusCode, PageContent) {
+pub(super) async fn render(state: &PageState, visitor: &Visitor, request: PageRequest) -> (StatusCode, PageContent) {
     let rendered = async {
+        visitor.client.token_account.clone()?;
+        state.host.wait_for_turn(visitor.account(), visitor.client.address).await?;
         let _few_at_a_time = state.renders.acquire().await;
         state.host.page(request).await
     };
@@ -58,16 +62,32 @@ pub(super) async fn render(state: &PageState, request: PageRequest) -> (StatusCo
     };
     let code = match status.code() {
         Code::NotFound => StatusCode::NOT_FOUND,
+        Code::Unauthenticated => {
+            state.sessions.end(visitor);
+            StatusCode::UNAUTHORIZED
+        }
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
         Code::PermissionDenied => StatusCode::FORBIDDEN,
         Code::InvalidArgument | Code::FailedPrecondition => StatusCode::BAD_REQUEST,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    (code, pages::content(code.canonical_reason().unwrap_or_default(), &html! { p.problem { (status.message()) } }))
+    (
+        code,
+        pages::content(
+            code.canonical_reason().unwrap_or_default(),
+            &html! { p.problem { (pages::sentence(status.message())) } },
+        ),
+    )
+}
+
+pub(super) fn is_refusal(code: StatusCode) -> bool {
+    matches!(code, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
 }
 
 async fn respond(state: &PageState, visitor: &Visitor, request: PageRequest) -> Response {
-    let (code, content) = render(state, request.clone()).await;
-    (code, Html(frame(&request, visitor, &content).into_string())).into_response()
+    let (code, content) = render(state, visitor, request.clone()).await;
+    let challenge = (code == StatusCode::UNAUTHORIZED).then_some([(header::WWW_AUTHENTICATE, "Bearer")]);
+    (code, challenge, Html(frame(&request, visitor, &content).into_string())).into_response()
 }
 
 pub(super) async fn style() -> impl IntoResponse {
@@ -80,6 +100,9 @@ pub(super) async fn script() -> impl IntoResponse {
 
 fn frame(request: &PageRequest, visitor: &Visitor, content: &PageContent) -> Markup {
     let list = LISTS.into_iter().find(|list| request.path.strip_prefix('/') == Some(list));
+    let has_tenant = visitor.session.as_ref().is_some_and(|session| session.has_tenant);
+    let is_offered =
+        |list: &str| !has_tenant || format!("/{list}").parse().is_ok_and(|kind: pages::PageKind| !kind.shows_cluster());
     let search = list.map_or("Search".to_owned(), |list| format!("Filter {list}"));
     html! {
         (DOCTYPE)
@@ -95,7 +118,7 @@ fn frame(request: &PageRequest, visitor: &Visitor, content: &PageContent) -> Mar
             body {
                 a.skip href="#main" { "Skip to the content" }
                 header.choices {
-                    nav.choices { a href="/" { strong { "Bellows" } } @for name in LISTS { a href={ "/" (name) } aria-current=(list == Some(name)) { (name) } } }
+                    nav.choices { a href="/" { strong { "Bellows" } } @for name in LISTS.into_iter().filter(|name| is_offered(name)) { a href={ "/" (name) } aria-current=(list == Some(name)) { (name) } } }
                     form role="search" action={ "/" (list.unwrap_or("search")) } {
                         input #search type="search" name="q" aria-label=(search) placeholder={ (search) " (/)" } value=[request.parameters.get("q")];
                     }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use axum::extract::{ConnectInfo, FromRequestParts, State};
+use axum::extract::{FromRequestParts, State};
 use axum::http::{StatusCode, Uri, header, request::Parts};
 use axum::response::{IntoResponse, Redirect};
 use sha2::{Digest, Sha256};
 
 use super::PageState;
-use super::listener::Transport;
+use crate::source::PageClient;
 
 const LIFETIME: Duration = Duration::from_secs(8 * 3_600);
 
@@ -18,7 +18,11 @@ type Forbidden = (StatusCode, &'static str);
 
 #[derive(Clone)]
 pub(super) struct PageSession {
+    /// The full name of the account.
     pub(super) operator: String,
+    pub(super) has_tenant: bool,
+    /// The id of the account.
+    account: String,
     /// Other sites cannot read it, so they cannot send forms.
     pub(super) form_token: String,
     /// Stays known after a log-out, so that a link works only once.
@@ -37,8 +41,12 @@ impl PageSessions {
         visitor.session = self
             .lock()
             .get(&visitor.cookie_hash)
-            .filter(|session| !session.logged_out && visitor.transport != Transport::Plain)
+            .filter(|session| !session.logged_out && visitor.is_private())
             .cloned();
+    }
+
+    pub(super) fn end(&self, visitor: &Visitor) {
+        self.lock().entry(visitor.cookie_hash.clone()).and_modify(|session| session.logged_out = true);
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, PageSession>> {
@@ -51,14 +59,14 @@ impl PageSessions {
 pub(super) struct Visitor {
     pub(super) session: Option<PageSession>,
     cookie_hash: String,
-    transport: Transport,
+    pub(super) client: PageClient,
 }
 
 impl FromRequestParts<PageState> for Visitor {
     type Rejection = StatusCode;
 
     async fn from_request_parts(parts: &mut Parts, state: &PageState) -> Result<Self, StatusCode> {
-        let ConnectInfo(transport) = *parts.extensions.get().ok_or(StatusCode::INTERNAL_SERVER_ERROR)?;
+        let client = parts.extensions.remove().ok_or(StatusCode::INTERNAL_SERVER_ERROR)?;
         let mut cookies = parts
             .headers
             .get_all(header::COOKIE)
@@ -67,13 +75,24 @@ impl FromRequestParts<PageState> for Visitor {
             .flat_map(|list| list.split("; "));
         let cookie_hash =
             cookies.find_map(|cookie| cookie.strip_prefix(&cookie_prefix(state))).map(hash_secret).unwrap_or_default();
-        let mut visitor = Self { session: None, cookie_hash, transport };
+        let mut visitor = Self { session: None, cookie_hash, client };
         state.sessions.refresh(&mut visitor);
         Ok(visitor)
     }
 }
 
 impl Visitor {
+    /// Returns the id of the account that its token or its session names.
+    pub(super) fn account(&self) -> Option<&str> {
+        let of_token = self.client.token_account.as_ref().ok().and_then(Option::as_deref);
+        of_token.or(self.session.as_ref().map(|session| &*session.account))
+    }
+
+    /// Returns whether others on the network cannot read the connection.
+    fn is_private(&self) -> bool {
+        self.client.is_tls || self.client.address.is_loopback()
+    }
+
     pub(super) fn check_form(&self, form: &str) -> Result<(), Forbidden> {
         match self.session.as_ref().zip(parameters(form).get("token")) {
             Some((session, token)) if hash_secret(token) == hash_secret(&session.form_token) => Ok(()),
@@ -108,28 +127,33 @@ pub(super) async fn log_in(
         .and_then(|token| hex::decode(token).ok())
         .unwrap_or_default();
     let mut sessions = state.sessions.lock();
-    let operator = state
+    let account = state
         .host
-        .operator_of_login(&login_token)
+        .account_of_login(&login_token)
         .filter(|_| sessions.values().all(|session| session.login_token != login_token));
-    let operator = operator
-        .ok_or((StatusCode::FORBIDDEN, "this link was used or has expired; run `bellows dashboard` again\n"))?;
+    let account =
+        account.ok_or((StatusCode::FORBIDDEN, "this link was used or has expired; run `bellows dashboard` again\n"))?;
     let [cookie, form_token] = rand::random::<[[u8; 24]; 2]>().map(hex::encode);
     // A link that has travelled without TLS is used up, too.
     sessions.insert(
         hash_secret(&cookie),
-        PageSession { operator, form_token, login_token, began: Instant::now(), logged_out: false },
+        PageSession {
+            operator: account.full_name(),
+            has_tenant: account.tenant().is_some(),
+            account: account.id,
+            form_token,
+            login_token,
+            began: Instant::now(),
+            logged_out: false,
+        },
     );
-    let secure = match visitor.transport {
-        Transport::Plain => {
-            return Err((
-                StatusCode::FORBIDDEN,
-                "a log-in from another machine needs https://; run `bellows dashboard` again\n",
-            ));
-        }
-        Transport::Loopback => "",
-        Transport::Tls => "; Secure",
-    };
+    if !visitor.is_private() {
+        return Err((
+            StatusCode::FORBIDDEN,
+            "a log-in from another machine needs https://; run `bellows dashboard` again\n",
+        ));
+    }
+    let secure = if visitor.client.is_tls { "; Secure" } else { "" };
     Ok((
         [(header::SET_COOKIE, format!("{}{cookie}; Path=/; HttpOnly; SameSite=Lax{secure}", cookie_prefix(&state)))],
         Redirect::to("/"),
@@ -142,6 +166,6 @@ pub(super) async fn log_out(
     form: String,
 ) -> Result<Redirect, Forbidden> {
     visitor.check_form(&form)?;
-    state.sessions.lock().entry(visitor.cookie_hash).and_modify(|session| session.logged_out = true);
+    state.sessions.end(&visitor);
     Ok(Redirect::to("/"))
 }

@@ -1,9 +1,11 @@
 //! What the dashboard needs from a controller.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use bellows_core::Core;
 use bellows_core::model::App;
+use bellows_core::model::access::Account;
 use bellows_proto::member::{PageContent, PageRequest};
 use bellows_proto::node::call::Body as CallBody;
 use bellows_proto::node::call_reply::Body as ReplyBody;
@@ -15,17 +17,32 @@ use tonic::Status;
 /// Stands for all apps together.
 pub const CLUSTER: AppId = AppId(0);
 
+/// Where a request comes from.
+#[derive(Clone)]
+pub struct PageClient {
+    pub address: IpAddr,
+    pub is_tls: bool,
+    /// The id of the account whose API token it has.
+    pub token_account: Result<Option<String>, Status>,
+}
+
 /// The controller that a visitor is connected to. It need not be the leader.
 #[tonic::async_trait]
 pub trait PageHost: Send + Sync {
+    /// Waits for the rate limit of the account with this id, or of the address.
+    async fn wait_for_turn(&self, account: Option<&str>, address: IpAddr) -> Result<(), Status>;
+
     /// Renders a view or performs an action, through the leader.
     async fn page(&self, request: PageRequest) -> Result<PageContent, Status>;
 
     /// Returns a name that no other controller of any cluster has.
     fn unique_name(&self) -> String;
 
-    /// Returns the operator of a log-in token that has not expired.
-    fn operator_of_login(&self, token: &[u8]) -> Option<String>;
+    /// Returns the account of a log-in token that has not expired.
+    fn account_of_login(&self, token: &[u8]) -> Option<Account>;
+
+    /// Waits until the account is revoked. Without one, it waits until pages need a log-in.
+    async fn access_ended(&self, account: Option<&str>);
 
     /// Returns the state for `/live`. `with_logs` adds the last log line to the reasons of failing apps.
     async fn overview(&self, with_logs: bool) -> Result<Overview, Status>;
@@ -46,6 +63,9 @@ pub type CoreReader = Box<dyn FnOnce(&Core) + Send>;
 /// The controller that renders a view. Except for `members`, only the leader's answers are complete.
 #[tonic::async_trait]
 pub trait ViewSource: Send + Sync {
+    /// Returns the account for which the other functions check and filter. A reader of the core must do that itself.
+    fn visitor(&self) -> &Account;
+
     fn now(&self) -> Timestamp;
 
     /// Returns after `reader` has run.
@@ -80,7 +100,7 @@ pub trait ViewSource: Send + Sync {
     async fn call_agent(&self, node: NodeId, call: CallBody) -> Result<Vec<ReplyBody>, Status>;
 
     /// Changes an app (`TENANT/APP`) or a node. Repeating it with the same `key` changes nothing more.
-    async fn perform(&self, by: &str, key: &str, name: &str, action: PageAction) -> Result<(), Status>;
+    async fn perform(&self, key: &str, name: &str, action: PageAction) -> Result<(), Status>;
 }
 
 #[derive(Clone, Copy, Debug)]

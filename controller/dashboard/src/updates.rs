@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::PageState;
-use super::page::{render, view_request};
+use super::page::{is_refusal, render, view_request};
 use super::sessions::Visitor;
 
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,36 +24,50 @@ const BYTES_PER_SECOND: f64 = 14_000.0;
 const DIFF_TIMEOUT: Duration = Duration::from_millis(20);
 
 pub(super) async fn follow(State(state): State<PageState>, mut visitor: Visitor, uri: Uri) -> Response {
+    let mut view = render_view(&state, &mut visitor, &uri).await;
+    if is_refusal(view.0) {
+        return view.0.into_response();
+    }
     let Ok(permit) = state.open_pages.clone().try_acquire_owned() else {
         return (StatusCode::SERVICE_UNAVAILABLE, "too many pages are open; close some of them\n").into_response();
     };
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
         let (_permit, mut sent) = (permit, String::new());
+        let mut has_ended = false;
         loop {
-            state.sessions.refresh(&mut visitor);
-            let request = view_request(
-                &state,
-                &visitor,
-                uri.path().trim_start_matches("/updates"),
-                uri.query().unwrap_or_default(),
-            );
-            let (started, html) = (Instant::now(), render(&state, request).await.1.html);
+            let (code, html, started) = view;
             let edits = difference(&sent, &html).to_string();
             let pause =
                 (started.elapsed() * PAUSE_FACTOR).max(Duration::from_secs_f64(edits.len() as f64 / BYTES_PER_SECOND));
             if html != sent && sender.send(Ok::<_, Infallible>(Event::default().data(edits))).await.is_err() {
                 return;
             }
+            // The refusal has replaced what the page showed.
+            if has_ended || is_refusal(code) {
+                return;
+            }
             sent = html;
             tokio::select! {
                 () = tokio::time::sleep(pause.clamp(MIN_INTERVAL, MAX_INTERVAL)) => {}
                 () = sender.closed() => return,
+                () = state.host.access_ended(visitor.account()) => has_ended = true,
                 () = state.host.stopped() => return,
             }
+            view = render_view(&state, &mut visitor, &uri).await;
         }
     });
     Sse::new(ReceiverStream::new(receiver)).keep_alive(KeepAlive::default()).into_response()
+}
+
+/// Also returns when it began.
+async fn render_view(state: &PageState, visitor: &mut Visitor, uri: &Uri) -> (StatusCode, String, Instant) {
+    let started = Instant::now();
+    state.sessions.refresh(visitor);
+    let request =
+        view_request(state, visitor, uri.path().trim_start_matches("/updates"), uri.query().unwrap_or_default());
+    let (code, content) = render(state, visitor, request).await;
+    (code, content.html, started)
 }
 
 /// Describes `new` as a list of texts and of ranges `[start, end]` of the pieces of `old`. The script cuts pieces in the same way.

@@ -1,6 +1,7 @@
 //! Changes from the dashboard. Each has a page that asks for confirmation.
 
 use bellows_appfile::units::duration_ms;
+use bellows_core::model::grant::{AccessAction, AccessTarget};
 use bellows_core::model::{App, split_key};
 use bellows_types::Millis;
 use bellows_types::app::bounds;
@@ -8,7 +9,7 @@ use bellows_types::wire::check_text;
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::view::{PageView, link, url};
+use super::view::{PageView, denied, link, url};
 use crate::source::PageAction;
 
 const DRAIN_DEADLINE: Millis = Millis(300_000);
@@ -24,6 +25,14 @@ const ACTIONS: [(&str, &str, &str); 7] = [
     ("uncordon", "node", "Lets the node take replicas again."),
 ];
 
+fn needed_for(action: &str) -> AccessAction {
+    match action {
+        "scale" | "override" | "resume" => AccessAction::Scale,
+        "restart" | "roll back" => AccessAction::Apply,
+        _ => AccessAction::Cluster,
+    }
+}
+
 impl PageView<'_> {
     pub(super) async fn named_app(&self) -> Result<App, Status> {
         let (tenant, name) = split_key(self.get("name"));
@@ -32,7 +41,7 @@ impl PageView<'_> {
 
     pub(super) fn action(&self, action: &str, number: u32) -> Markup {
         let target = url("/action", &[("action", action), ("name", self.get("name")), ("number", &number.to_string())]);
-        html! { @if self.is_logged_in() { a.button href=(target) { (action) } } }
+        html! { @if self.has_action(needed_for(action)) { a.button href=(target) { (action) } } }
     }
 
     fn requested_action(&self) -> Result<(&str, &str, &str), Status> {
@@ -48,6 +57,9 @@ impl PageView<'_> {
     /// The frame of the page adds the session's token to this form.
     pub(super) fn confirmation(&self) -> Result<Markup, Status> {
         let (action, kind, effect) = self.requested_action()?;
+        let (tenant, app) = split_key(self.get("name"));
+        let target = if kind == "app" { AccessTarget::App(tenant, app) } else { AccessTarget::Cluster };
+        self.source.visitor().check(needed_for(action), target).map_err(denied)?;
         // With this key, sending the form twice changes nothing more.
         let key = format!("page-{:032x}", rand::random::<u128>());
         Ok(html! {
@@ -64,7 +76,7 @@ impl PageView<'_> {
 
     pub(super) async fn perform(&self) -> Result<Markup, Status> {
         let (action, kind, _) = self.requested_action()?;
-        let (by, key) = (format!("{} in the dashboard", self.request.operator), self.get("key"));
+        let key = self.get("key");
         check_text("key", key, 64)?;
         let number =
             self.get("number").parse().map_err(|_| Status::invalid_argument("expected a whole number from 0"))?;
@@ -83,7 +95,7 @@ impl PageView<'_> {
             "roll back" => PageAction::RollBack { revision: number },
             _ => PageAction::Restart,
         };
-        self.source.perform(&by, key, self.get("name"), change).await?;
+        self.source.perform(key, self.get("name"), change).await?;
         Ok(html! { p { "Accepted: " (action) " " (link(kind, self.get("name"))) } })
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bellows_appfile::to_app_file;
 use bellows_core::Core;
 use bellows_core::model::App;
+use bellows_core::model::grant::AccessAction;
 use bellows_core::state::schedule::BoundsSource;
 use bellows_proto::node::call::Body as CallBody;
 use bellows_proto::node::call_reply::Body as ReplyBody;
@@ -121,7 +122,7 @@ impl PageView<'_> {
             .find_map(|reply| if let ReplyBody::Stats(mut stats) = reply { stats.usages.pop() } else { None });
         let (why, log) = (
             self.explain("", self.get("name")).await?,
-            if self.is_logged_in() { self.log(node, id).await } else { needs_login() },
+            if self.has_action(AccessAction::Logs) { self.log(node, id).await } else { needs_login() },
         );
         Ok(html! {
             @if let Some((app, row)) = row {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bellows_core::Core;
+use bellows_core::model::grant::Grant;
 use bellows_core::model::{ImageRecord, object_key};
 use bellows_core::state::node::Liveness;
 use bellows_core::view::rows::{AppRow, NodeRow, state_word};
@@ -39,19 +40,25 @@ const TROUBLE: &str = "trouble: ";
 
 impl PageView<'_> {
     pub(super) async fn search(&self) -> Result<Markup, Status> {
-        let lists = [
+        let mut lists = vec![
             ("Apps", self.apps(&self.problems().await?).await?),
-            ("Nodes", self.nodes(self.node_rows().await?)),
             ("Replicas", self.replicas(None, None).await?),
             ("Images", self.images().await?),
         ];
+        if self.shows_cluster() {
+            lists.insert(1, ("Nodes", self.nodes(self.node_rows().await?)));
+        }
         Ok(html! { @for (title, list) in lists { (section(title, list)) } })
     }
 
     pub(super) async fn apps(&self, problems: &[ClusterProblem]) -> Result<Markup, Status> {
         let causes: BTreeMap<_, _> =
             problems.iter().filter(|one| one.kind == "app").map(|one| (&one.name, &one.cause)).collect();
-        let rows = self.read(|core| core.view().apps()).await?;
+        let grant = self.grant();
+        let read = move |core: &Core| {
+            core.view().readable_apps(&grant).iter().filter_map(|app| core.view().app(app.id)).collect()
+        };
+        let rows: Vec<AppRow> = self.read(read).await?;
         let listed = |row: AppRow| {
             let key = object_key(&row.tenant, &row.name);
             let state = match (causes.get(&key), &row.release) {
@@ -114,7 +121,8 @@ impl PageView<'_> {
     }
 
     pub(super) async fn replicas(&self, app: Option<AppId>, node: Option<NodeId>) -> Result<Markup, Status> {
-        let mut replicas = self.read(move |core| list_replicas(core, app, node)).await?;
+        let grant = self.grant();
+        let mut replicas = self.read(move |core| list_replicas(core, &grant, app, node)).await?;
         replicas.sort_by_key(|replica| (replica.state == "ready", replica.id));
         let columns: [Column<ListedReplica>; 8] = [
             ("Replica", |one| Text(one.id.to_string().into())),
@@ -134,7 +142,14 @@ impl PageView<'_> {
     }
 
     pub(super) async fn images(&self) -> Result<Markup, Status> {
-        let images = self.read(|core| core.model().images.clone().into_iter().collect()).await?;
+        let grant = self.grant();
+        let read = move |core: &Core| {
+            // Images belong to the whole tenant, so a token for some apps sees none.
+            let listed =
+                core.model().listed_images(grant.tenant.as_deref()).into_iter().filter(|_| grant.apps.is_empty());
+            listed.map(|(name, _, image)| (name.to_owned(), image.clone())).collect()
+        };
+        let images = self.read(read).await?;
         let columns: [Column<(String, ImageRecord)>; 5] = [
             ("Image", |(name, _)| text(name)),
             ("Source", |(_, one)| text(&one.source)),
@@ -181,17 +196,14 @@ pub(super) fn labels(node: &NodeRow) -> String {
 }
 
 pub(super) fn app_key(core: &Core, app: AppId) -> String {
-    object_key(
-        core.model().apps.get(&app).map_or("default", |app| &app.current.spec.tenant),
-        &core.view().app_name(app),
-    )
+    object_key(core.view().target_of(app).tenant().unwrap_or("default"), &core.view().app_name(app))
 }
 
-fn list_replicas(core: &Core, app: Option<AppId>, node: Option<NodeId>) -> Vec<ListedReplica> {
+fn list_replicas(core: &Core, grant: &Grant, app: Option<AppId>, node: Option<NodeId>) -> Vec<ListedReplica> {
     let (mut apps, mut nodes) = (BTreeMap::new(), BTreeMap::new());
     let all = core.state().into_iter().flat_map(|state| state.replicas.iter());
     let selected = all.filter(|one| app.is_none_or(|app| app == one.app) && node.is_none_or(|node| node == one.node));
-    let listed = selected.map(|one| ListedReplica {
+    let listed = selected.filter(|one| core.view().may_read(grant, one.app)).map(|one| ListedReplica {
         id: one.id,
         app: Arc::clone(apps.entry(one.app).or_insert_with(|| app_key(core, one.app).into())),
         node: Arc::clone(nodes.entry(one.node).or_insert_with(|| core.view().node_name(one.node).into())),

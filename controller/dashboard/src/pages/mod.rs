@@ -10,12 +10,66 @@ mod plot;
 mod table;
 mod view;
 
+use bellows_core::model::grant::{AccessAction, AccessTarget};
 use bellows_proto::member::{PageContent, PageRequest};
 use maud::{Markup, html};
 use tonic::Status;
 use view::PageView;
+pub(crate) use view::sentence;
 
 use crate::source::ViewSource;
+
+/// The views, by their paths.
+#[derive(Clone, Copy, strum::EnumString, strum::VariantNames)]
+pub enum PageKind {
+    #[strum(serialize = "/")]
+    Overview,
+    #[strum(serialize = "/action")]
+    Action,
+    #[strum(serialize = "/apps")]
+    Apps,
+    #[strum(serialize = "/nodes")]
+    Nodes,
+    #[strum(serialize = "/replicas")]
+    Replicas,
+    #[strum(serialize = "/images")]
+    Images,
+    #[strum(serialize = "/controllers")]
+    Controllers,
+    #[strum(serialize = "/events")]
+    Events,
+    #[strum(serialize = "/search")]
+    Search,
+    #[strum(serialize = "/app")]
+    App,
+    #[strum(serialize = "/node")]
+    Node,
+    #[strum(serialize = "/replica")]
+    Replica,
+    /// Has no content. It asks the leader whether the visitor may read `/live`.
+    #[strum(serialize = "/live")]
+    Live,
+}
+
+impl PageKind {
+    pub const PATHS: &[&str] = <Self as strum::VariantNames>::VARIANTS;
+
+    /// Returns whether an account with a tenant may not open it. The other views show such an account only its own apps.
+    pub(crate) fn shows_cluster(self) -> bool {
+        match self {
+            Self::Nodes | Self::Node | Self::Controllers | Self::Live => true,
+            Self::Overview
+            | Self::Action
+            | Self::Apps
+            | Self::App
+            | Self::Replicas
+            | Self::Replica
+            | Self::Images
+            | Self::Events
+            | Self::Search => false,
+        }
+    }
+}
 
 /// Shows why there is no leader, and the members as this controller sees them.
 pub async fn render_without_leader(
@@ -23,6 +77,9 @@ pub async fn render_without_leader(
     request: PageRequest,
     cause: &str,
 ) -> Result<PageContent, Status> {
+    if !source.visitor().grant.permits(AccessAction::Read, AccessTarget::Cluster) {
+        return Err(Status::unavailable(cause));
+    }
     let members = PageView { source, request }.controllers().await?;
     Ok(content("No leader", &html! { p.problem { (cause) } (members) }))
 }
@@ -31,23 +88,34 @@ pub async fn render_without_leader(
 pub async fn render_on_leader(source: &dyn ViewSource, request: PageRequest) -> Result<PageContent, Status> {
     let page = PageView { source, request };
     let name = page.get("name");
-    let (title, body) = match page.request.path.as_str() {
-        "/action" if page.request.is_action => ("Done".to_owned(), page.perform().await?),
-        "/action" => (format!("Confirm: {} {name}", page.get("action")), page.confirmation()?),
-        "/" => (page.read(|core| format!("Cluster {}", core.model().cluster)).await?, page.overview().await?),
-        "/apps" => ("Apps".to_owned(), page.apps(&page.problems().await?).await?),
-        "/nodes" => ("Nodes".to_owned(), page.nodes(page.node_rows().await?)),
-        "/replicas" => ("Replicas".to_owned(), page.replicas(None, None).await?),
-        "/images" => ("Images".to_owned(), page.images().await?),
-        "/controllers" => ("Controllers".to_owned(), page.controllers().await?),
-        "/events" => {
+    let kind: PageKind = page.request.path.parse().map_err(|_| Status::not_found("there is no such page"))?;
+    let checked = match kind.shows_cluster() {
+        true => source.visitor().check(AccessAction::Read, AccessTarget::Cluster),
+        false => source.visitor().check_action(AccessAction::Read),
+    };
+    checked.map_err(view::denied)?;
+    let (title, body) = match kind {
+        PageKind::Action if page.request.is_action => ("Done".to_owned(), page.perform().await?),
+        PageKind::Action => (format!("Confirm: {} {name}", page.get("action")), page.confirmation()?),
+        PageKind::Overview if !page.shows_cluster() => {
+            (format!("Tenant {}", source.visitor().tenant().unwrap_or_default()), page.tenant_overview().await?)
+        }
+        PageKind::Overview => {
+            (page.read(|core| format!("Cluster {}", core.model().cluster)).await?, page.overview().await?)
+        }
+        PageKind::Apps => ("Apps".to_owned(), page.apps(&page.problems().await?).await?),
+        PageKind::Nodes => ("Nodes".to_owned(), page.nodes(page.node_rows().await?)),
+        PageKind::Replicas => ("Replicas".to_owned(), page.replicas(None, None).await?),
+        PageKind::Images => ("Images".to_owned(), page.images().await?),
+        PageKind::Controllers => ("Controllers".to_owned(), page.controllers().await?),
+        PageKind::Events => {
             ("Events".to_owned(), events::grouped(&source.latest_events(page.get("q"), 2_000, &|_| true), 100))
         }
-        "/search" => (format!("Search: {}", page.get("q")), page.search().await?),
-        "/app" => (format!("App {name}"), page.app().await?),
-        "/node" => (format!("Node {name}"), page.node().await?),
-        "/replica" => (format!("Replica {name}"), page.replica().await?),
-        _ => return Err(Status::not_found("there is no such page")),
+        PageKind::Search => (format!("Search: {}", page.get("q")), page.search().await?),
+        PageKind::App => (format!("App {name}"), page.app().await?),
+        PageKind::Node => (format!("Node {name}"), page.node().await?),
+        PageKind::Replica => (format!("Replica {name}"), page.replica().await?),
+        PageKind::Live => (String::new(), html! {}),
     };
     Ok(content(&title, &body))
 }

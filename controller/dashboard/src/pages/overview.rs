@@ -1,5 +1,6 @@
 //! The start page: trouble first.
 
+use bellows_core::model::grant::AccessAction;
 use bellows_core::model::split_key;
 use bellows_core::state::node::Liveness;
 use bellows_core::view::rows::NodeRow;
@@ -39,6 +40,14 @@ impl PageView<'_> {
         })
     }
 
+    pub(super) async fn tenant_overview(&self) -> Result<Markup, Status> {
+        let problems = self.problems().await?;
+        let attention = self.attention(&problems).await;
+        let apps = self.apps(&problems).await?;
+        let events = grouped(&self.source.latest_events("", 1_000, &|_| true), 12);
+        Ok(html! { (attention) (section("Apps", apps)) (section("Events", events)) })
+    }
+
     pub(super) async fn problems(&self) -> Result<Vec<ClusterProblem>, Status> {
         self.source.problems().await
     }
@@ -62,8 +71,9 @@ impl PageView<'_> {
 
     /// Logs may contain secrets, so visitors from other machines see none.
     async fn last_log_line(&self, problem: &ClusterProblem) -> Option<String> {
-        let (tenant, name) = (problem.kind == "app" && (self.is_logged_in() || self.request.is_local))
-            .then(|| split_key(&problem.name))?;
+        let may_read_logs =
+            if self.is_logged_in() { self.has_action(AccessAction::Logs) } else { self.request.is_local };
+        let (tenant, name) = (problem.kind == "app" && may_read_logs).then(|| split_key(&problem.name))?;
         let app = self.source.app(tenant, name).await.ok()?.id;
         self.source.last_log_line(app).await
     }

@@ -1,6 +1,8 @@
 //! A requested view, and the small parts that all views use.
 
 use bellows_core::Core;
+use bellows_core::model::command::Refusal;
+use bellows_core::model::grant::{AccessAction, Grant};
 use bellows_proto::member::PageRequest;
 use bellows_types::{Resources, Timestamp};
 use maud::{Markup, html};
@@ -20,7 +22,19 @@ impl PageView<'_> {
     }
 
     pub(super) fn is_logged_in(&self) -> bool {
-        !self.request.operator.is_empty()
+        !self.request.operator.is_empty() || self.request.account.is_some()
+    }
+
+    pub(super) fn grant(&self) -> Grant {
+        self.source.visitor().grant.clone()
+    }
+
+    pub(super) fn has_action(&self, action: AccessAction) -> bool {
+        self.is_logged_in() && self.source.visitor().grant.has_action(action)
+    }
+
+    pub(super) fn shows_cluster(&self) -> bool {
+        self.source.visitor().tenant().is_none()
     }
 
     pub(super) async fn read<T: Send + 'static>(
@@ -45,6 +59,10 @@ impl PageView<'_> {
     }
 }
 
+pub(super) fn denied(refusal: Refusal) -> Status {
+    Status::permission_denied(refusal.to_string())
+}
+
 pub(super) fn url(path: &str, parameters: &[(&str, &str)]) -> String {
     format!("{path}?{}", form_urlencoded::Serializer::new(String::new()).extend_pairs(parameters).finish())
 }
@@ -67,7 +85,7 @@ pub(super) fn facts(facts: &[(&str, String)]) -> Markup {
 }
 
 /// Shows what stands between backticks as code.
-pub(super) fn sentence(text: &str) -> Markup {
+pub(crate) fn sentence(text: &str) -> Markup {
     html! { @for (index, part) in text.split('`').enumerate() { @if index % 2 == 1 { code { (part) } } @else { (part) } } }
 }
 
