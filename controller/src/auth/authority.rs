@@ -1,6 +1,6 @@
 //! The cluster's certificate authority. It issues the controller's certificate, operators' credentials and nodes' certificates.
 //!
-//! There are no revocation lists: a removed node is rejected because its id is no longer in the model.
+//! There are no revocation lists: a removed node or account is rejected because its id is no longer in the model.
 
 use std::fs;
 use std::io;
@@ -8,16 +8,21 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bellows_client::SERVER_NAME;
-use bellows_core::ids::NodeId;
+use bellows_core::ids::{AppId, NodeId};
+use bellows_core::model::access::FIRST_ADMIN;
+use bellows_proto::node::Assignments;
 use bellows_types::time::Timestamp;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose,
     IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
 };
+use ring::hmac;
 use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer, pem::PemObject};
 use sha2::{Digest as _, Sha256};
 
 use bellows_image::files::replace_file;
+
+use super::role::{Caller, ClientCertificate};
 
 /// 2026-01-01. A clock before it is wrong, and must not issue certificates that have expired.
 const EARLIEST_NOW: Duration = Duration::from_secs(1_767_225_600);
@@ -25,8 +30,8 @@ const EARLIEST_NOW: Duration = Duration::from_secs(1_767_225_600);
 /// 20 years of 365.25 days.
 const AUTHORITY_LIFE: Duration = Duration::from_secs(20 * 31_557_600);
 
-/// 5 years, because certificates are renewed only by joining again.
-const CERTIFICATE_LIFE: Duration = Duration::from_secs(5 * 31_557_600);
+/// 5 years, for certificates that are not renewed: those of accounts, and of agents of earlier releases.
+pub(crate) const CREDENTIAL_LIFE: Duration = Duration::from_secs(5 * 31_557_600);
 
 const CERTIFICATE_HEADING: &str = "-----BEGIN CERTIFICATE-----";
 
@@ -60,6 +65,8 @@ pub enum AuthorityError {
     Request(#[source] rcgen::Error),
     #[error("certificate_request_der has {bytes} bytes; the limit is {MAX_REQUEST_BYTES}")]
     RequestTooLong { bytes: usize },
+    #[error("TLS cannot use a certificate of the cluster's authority")]
+    Unusable(#[source] io::Error),
 }
 
 pub(crate) struct Authority {
@@ -67,6 +74,9 @@ pub(crate) struct Authority {
     private_pem: String,
     fingerprint: String,
     issuer: Issuer<'static, KeyPair>,
+    pub(crate) certificate_der: CertificateDer<'static>,
+    /// Derived from the authority's key, which all controllers have and which outlasts rotations and restores.
+    proof_key: hmac::Key,
 }
 
 /// A certificate with its key.
@@ -80,8 +90,13 @@ pub(crate) struct NodeRequest(pub(crate) rcgen::PublicKey);
 
 impl Authority {
     /// Issues a server certificate that has no role in the cluster.
-    pub(crate) fn dashboard(&self, names: Vec<String>, now: Timestamp) -> Result<Identity, AuthorityError> {
-        self.identity("dashboard", names, &[ExtendedKeyUsagePurpose::ServerAuth], now)
+    pub(crate) fn dashboard(
+        &self,
+        names: Vec<String>,
+        now: Timestamp,
+        life: Duration,
+    ) -> Result<Identity, AuthorityError> {
+        self.identity("dashboard", names, &[ExtendedKeyUsagePurpose::ServerAuth], now, life)
     }
 
     /// Reads or creates the authority. Key and certificate are in one file, so that one never exists without the other.
@@ -98,9 +113,18 @@ impl Authority {
         let pair = KeyPair::from_pem(text).map_err(|error| damaged(error.into()))?;
         let der = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|error| damaged(error.into()))?;
         let begin = text.find(CERTIFICATE_HEADING).unwrap_or(0);
+        let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, pair.serialized_der()), b"assignments");
+        let proof_key = hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref());
         let issuer = Issuer::from_ca_cert_der(&der, pair).map_err(|error| damaged(error.into()))?;
         let fingerprint = hex::encode(Sha256::digest(&der));
-        Ok(Self { certificate_pem: text[begin..].to_owned(), private_pem: text.to_owned(), fingerprint, issuer })
+        Ok(Self {
+            certificate_pem: text[begin..].to_owned(),
+            private_pem: text.to_owned(),
+            fingerprint,
+            issuer,
+            certificate_der: der,
+            proof_key,
+        })
     }
 
     fn create(path: &Path, cluster: &str, now: Timestamp) -> Result<Self, AuthorityError> {
@@ -136,16 +160,43 @@ impl Authority {
         key: &KeyPair,
         advertise: &[String],
         now: Timestamp,
+        life: Duration,
     ) -> Result<String, AuthorityError> {
         let names = std::iter::once(SERVER_NAME.to_owned()).chain(advertise.iter().cloned()).collect::<Vec<_>>();
         let usages = [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let name = format!("member:{id}");
-        let certificate = leaf(&name, names, &usages, now).and_then(|params| params.signed_by(key, &self.issuer));
+        let certificate = leaf(&name, names, &usages, now, life).and_then(|params| params.signed_by(key, &self.issuer));
         Ok(certificate.map_err(create_error(&name))?.pem())
     }
 
-    pub(crate) fn operator(&self, name: &str, now: Timestamp) -> Result<Identity, AuthorityError> {
-        self.identity(&format!("operator:{name}"), Vec::new(), &[ExtendedKeyUsagePurpose::ClientAuth], now)
+    /// The certificate outlasts an account that ends at `end`, so that its holder gets a message instead of a failed handshake.
+    pub(crate) fn account(&self, id: &str, end: Timestamp) -> Result<Identity, AuthorityError> {
+        // Controllers of earlier releases accept only this form, and give it all rights.
+        let kind = if id == FIRST_ADMIN { "operator" } else { "account" };
+        self.identity(&format!("{kind}:{id}"), Vec::new(), &[ExtendedKeyUsagePurpose::ClientAuth], end, CREDENTIAL_LIFE)
+    }
+
+    /// Returns the node to which this authority has issued a certificate for the request's key. It may have expired.
+    pub(crate) fn node_of(&self, certificate_pem: &str, request: &NodeRequest) -> Option<NodeId> {
+        let der = CertificateDer::from_pem_slice(certificate_pem.as_bytes()).ok()?;
+        let (_, own) = x509_parser::parse_x509_certificate(&self.certificate_der).ok()?;
+        x509_parser::parse_x509_certificate(&der).ok()?.1.verify_signature(Some(own.public_key())).ok()?;
+        match ClientCertificate::read(&der)? {
+            ClientCertificate { holder: Caller::Node(node), key } if key == key_fingerprint(&request.0) => Some(node),
+            _ => None,
+        }
+    }
+
+    /// Returns the proofs that a node was given these apps.
+    pub(crate) fn prove(&self, node: NodeId, apps: impl Iterator<Item = AppId>) -> Assignments {
+        let proof = |app| hmac::sign(&self.proof_key, &assignment(node, app)).as_ref().to_vec();
+        Assignments { proofs: apps.map(|app| (app.0, proof(app))).collect() }
+    }
+
+    pub(crate) fn proven_apps(&self, node: NodeId, shown: &Assignments) -> Vec<AppId> {
+        let proofs = shown.proofs.iter().map(|(app, proof)| (AppId(*app), proof));
+        let valid = proofs.filter(|(app, proof)| hmac::verify(&self.proof_key, &assignment(node, *app), proof).is_ok());
+        valid.map(|(app, _)| app).collect()
     }
 
     /// Verifies a node's certificate request.
@@ -158,9 +209,15 @@ impl Authority {
     }
 
     /// Issues a node's certificate. Only the key is taken from its request.
-    pub(crate) fn node(&self, node: NodeId, request: &NodeRequest, now: Timestamp) -> Result<String, AuthorityError> {
+    pub(crate) fn node(
+        &self,
+        node: NodeId,
+        request: &NodeRequest,
+        now: Timestamp,
+        life: Duration,
+    ) -> Result<String, AuthorityError> {
         let name = format!("node:{}", node.0);
-        let certificate = leaf(&name, Vec::new(), &[ExtendedKeyUsagePurpose::ClientAuth], now)
+        let certificate = leaf(&name, Vec::new(), &[ExtendedKeyUsagePurpose::ClientAuth], now, life)
             .and_then(|params| params.signed_by(&request.0, &self.issuer));
         Ok(certificate.map_err(create_error(&name))?.pem())
     }
@@ -171,14 +228,19 @@ impl Authority {
         alternative_names: Vec<String>,
         usages: &[ExtendedKeyUsagePurpose],
         now: Timestamp,
+        life: Duration,
     ) -> Result<Identity, AuthorityError> {
         let create = || -> Result<Identity, rcgen::Error> {
             let pair = KeyPair::generate()?;
-            let certificate = leaf(name, alternative_names, usages, now)?.signed_by(&pair, &self.issuer)?;
+            let certificate = leaf(name, alternative_names, usages, now, life)?.signed_by(&pair, &self.issuer)?;
             Ok(Identity { certificate_pem: certificate.pem(), key_pem: pair.serialize_pem() })
         };
         create().map_err(create_error(name))
     }
+}
+
+fn assignment(node: NodeId, app: AppId) -> [u8; 8] {
+    (u64::from(node.0) << 32 | u64::from(app.0)).to_be_bytes()
 }
 
 /// Returns what identifies the member with this key.
@@ -205,6 +267,7 @@ fn leaf(
     alternative_names: Vec<String>,
     usages: &[ExtendedKeyUsagePurpose],
     now: Timestamp,
+    life: Duration,
 ) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::new(alternative_names)?;
     params.distinguished_name = rcgen::DistinguishedName::new();
@@ -212,7 +275,7 @@ fn leaf(
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = usages.to_vec();
     params.use_authority_key_identifier_extension = true;
-    set_validity(&mut params, now, CERTIFICATE_LIFE);
+    set_validity(&mut params, now, life);
     Ok(params)
 }
 

@@ -20,6 +20,9 @@ pub struct Credential {
     pub key_pem: String,
     /// The cluster's name.
     pub name: String,
+    /// The default of `--tenant`, for an account that is limited to one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
 }
 
 impl std::fmt::Debug for Credential {

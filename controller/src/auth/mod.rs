@@ -1,13 +1,19 @@
-//! Authentication and authorisation. The cluster's first member creates a certificate authority. The common name of each certificate has a
-//! role: `operator:<name>`, `node:<id>` or `member:<id>`. Every call except `Join` requires one.
+//! Who a caller is. The cluster's first member creates a certificate authority. The common name of each certificate names its holder:
+//! `account:<id>`, `node:<id>`, `member:<id>`, or `operator:admin` for a first admin that was never revoked.
 
+mod anonymous;
 mod authority;
+mod call;
 mod credential;
+mod renewing;
 mod role;
 mod token;
 
+pub(crate) use anonymous::{AnonymousConnections, AnonymousSlot, NoSlot};
 pub use authority::AuthorityError;
-pub(crate) use authority::{Authority, key_fingerprint};
+pub(crate) use authority::{Authority, CREDENTIAL_LIFE, Identity, key_fingerprint};
+pub(crate) use call::{ApiCall, AuditNotes};
 pub use credential::{Credential, CredentialError};
-pub(crate) use role::{Caller, caller, caller_of, member_of, require_any, require_member, require_operator};
-pub(crate) use token::{JoinToken, hash_secret};
+pub(crate) use renewing::{RenewingCertificate, certified_key};
+pub(crate) use role::{Caller, CallerConnection, ClientCertificate, connection_of, member_of, node_of};
+pub(crate) use token::{JoinToken, bearer_account, hash_secret, join_token_id, new_api_token};

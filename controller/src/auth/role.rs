@@ -1,106 +1,103 @@
-//! Roles of callers, read from certificates that TLS has already verified.
+//! The holders of certificates, and what is known of a connection's client.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bellows_core::ids::NodeId;
-use rustls_pki_types::CertificateDer;
+use bellows_core::model::access::FIRST_ADMIN;
 use sha2::{Digest, Sha256};
-use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
-use tonic::{Extensions, Request, Status};
+use tonic::{Extensions, Status};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// The role in a certificate's common name.
+use super::anonymous::AnonymousSlot;
+
+/// The holder that a certificate's common name names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Caller {
-    Operator { name: String },
+    /// With its id. The account may have been revoked.
+    Account(String),
     Node(NodeId),
     Member(u64),
 }
 
 impl Caller {
     fn parse(common_name: &str) -> Option<Self> {
-        let (kind, rest) = common_name.split_once(':')?;
-        match kind {
-            "operator" if !rest.is_empty() => Some(Self::Operator { name: rest.to_owned() }),
-            "node" => rest.parse().ok().map(|id| Self::Node(NodeId(id))),
-            "member" => rest.parse().ok().map(Self::Member),
+        match common_name.split_once(':').filter(|(_, rest)| !rest.is_empty())? {
+            ("operator", _) => Some(Self::Account(FIRST_ADMIN.to_owned())),
+            ("account", id) => Some(Self::Account(id.to_owned())),
+            ("node", id) => id.parse().ok().map(|id| Self::Node(NodeId(id))),
+            ("member", id) => id.parse().ok().map(Self::Member),
             _ => None,
         }
     }
 
-    /// Returns the caller's name for logs and for the record of changes.
     pub(crate) fn name(&self) -> String {
         match self {
-            Self::Operator { name } => name.clone(),
+            Self::Account(_) => "a user".to_owned(),
             Self::Node(node) => format!("node {node}"),
             Self::Member(id) => format!("member {id}"),
         }
     }
 }
 
-/// Returns the caller's role.
-pub(crate) fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
-    caller_of(request.extensions())
+pub(crate) struct ClientCertificate {
+    pub(crate) holder: Caller,
+    /// SHA-256 of its public key.
+    pub(crate) key: String,
 }
 
-pub(crate) fn caller_of(extensions: &Extensions) -> Result<Caller, Status> {
-    extensions.get::<Caller>().cloned().map_or_else(|| from_certificates(certificates(extensions)), Ok)
+impl ClientCertificate {
+    /// Does not check the signature. Returns `None` for a certificate that names no holder, or several.
+    pub(crate) fn read(der: &[u8]) -> Option<Self> {
+        let (_, parsed) = X509Certificate::from_der(der).ok()?;
+        let mut names = parsed.subject().iter_common_name();
+        let holder = Caller::parse(names.next()?.as_str().ok()?)?;
+        names.next().is_none().then(|| Self { holder, key: hex::encode(Sha256::digest(parsed.public_key().raw)) })
+    }
+}
+
+/// Each request has its connection's as an extension.
+pub(crate) struct CallerConnection {
+    pub(crate) address: IpAddr,
+    pub(crate) is_tls: bool,
+    /// It came to the dashboard's port.
+    pub(crate) is_http: bool,
+    /// Verified by TLS.
+    pub(crate) certificate: Option<ClientCertificate>,
+    pub(crate) slot: AnonymousSlot,
+}
+
+impl CallerConnection {
+    pub(crate) fn holder(&self) -> Option<&Caller> {
+        self.certificate.as_ref().map(|certificate| &certificate.holder)
+    }
+}
+
+pub(crate) fn connection_of(extensions: &Extensions) -> Result<&Arc<CallerConnection>, Status> {
+    extensions.get().ok_or_else(|| Status::internal("the request has no connection; please report this defect"))
+}
+
+fn certificate_of(extensions: &Extensions) -> Result<&ClientCertificate, Status> {
+    let certificate = connection_of(extensions)?.certificate.as_ref();
+    certificate
+        .ok_or_else(|| Status::unauthenticated("this call requires the client certificate of a server of this cluster"))
 }
 
 /// Returns the id of the calling member and the fingerprint of its key.
 pub(crate) fn member_of(extensions: &Extensions) -> Result<(u64, String), Status> {
-    let fingerprint = || {
-        let certificates = certificates(extensions)?;
-        let (_, leaf) = X509Certificate::from_der(certificates.first()?).ok()?;
-        Some(hex::encode(Sha256::digest(leaf.public_key().raw)))
-    };
-    match (caller_of(extensions)?, fingerprint()) {
-        (Caller::Member(id), Some(key)) => Ok((id, key)),
-        (other, _) => Err(Status::permission_denied(format!("{} is not a member of the Raft group", other.name()))),
+    match certificate_of(extensions)? {
+        ClientCertificate { holder: Caller::Member(id), key } => Ok((*id, key.clone())),
+        other => Err(Status::permission_denied(format!("{} is not a member of the Raft group", other.holder.name()))),
     }
 }
 
-fn certificates(extensions: &Extensions) -> Option<Arc<Vec<CertificateDer<'static>>>> {
-    extensions.get::<TlsConnectInfo<TcpConnectInfo>>()?.peer_certs()
-}
-
-fn from_certificates(certificates: Option<Arc<Vec<CertificateDer<'static>>>>) -> Result<Caller, Status> {
-    let missing =
-        || Status::unauthenticated("this call requires a client certificate; use the controller's credential.json");
-    let certificates = certificates.ok_or_else(missing)?;
-    let leaf = certificates.first().ok_or_else(missing)?;
-    common_name(leaf).as_deref().and_then(Caller::parse).ok_or_else(|| {
-        Status::unauthenticated("the client certificate has no role in this cluster (operator, node or member)")
-    })
-}
-
-fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
-    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    let mut names = parsed.subject().iter_common_name();
-    let name = names.next()?.as_str().ok()?.to_owned();
-    // With two common names, the role would be ambiguous.
-    names.next().is_none().then_some(name)
-}
-
-/// Interceptor that accepts members only, before a message is decoded.
-pub(crate) fn require_member(request: Request<()>) -> Result<Request<()>, Status> {
-    member_of(request.extensions()).map(|_| request)
-}
-
-/// Returns the operator's name.
-pub(crate) fn require_operator(caller: Caller) -> Result<String, Status> {
-    match caller {
-        Caller::Operator { name } => Ok(name),
-        other => Err(Status::permission_denied(format!(
-            "{} is not an operator; use an operator's credential.json",
-            other.name()
-        ))),
+pub(crate) fn node_of(extensions: &Extensions) -> Result<NodeId, Status> {
+    match &certificate_of(extensions)?.holder {
+        Caller::Node(node) => Ok(*node),
+        other => {
+            Err(Status::permission_denied(format!("{} is not a node; only agents can make this call", other.name())))
+        }
     }
-}
-
-/// Interceptor that accepts every certificate of this cluster.
-pub(crate) fn require_any(request: Request<()>) -> Result<Request<()>, Status> {
-    caller(&request).map(|_| request)
 }
 
 #[cfg(test)]
@@ -109,7 +106,7 @@ mod tests {
 
     #[test]
     fn invalid_roles_are_rejected() {
-        assert_eq!(Caller::parse("operator:admin"), Some(Caller::Operator { name: "admin".to_owned() }));
+        assert_eq!(Caller::parse("operator:admin"), Some(Caller::Account("admin".to_owned())));
         assert_eq!(Caller::parse("node:7"), Some(Caller::Node(NodeId(7))));
         assert_eq!(Caller::parse("member:1"), Some(Caller::Member(1)));
         for invalid in
