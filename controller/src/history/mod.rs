@@ -1,6 +1,8 @@
-//! Events and samples: bounded, outside the Raft log, appended to a file and copied between members.
+//! Events, samples and the audit log: bounded, outside the Raft log, appended to a file and copied between members.
 //!
-//! Only the leader creates records, and their keys are unique, so members merge their histories by adding what they lack.
+//! The keys of records are unique, so members merge their histories by adding what they lack.
+
+mod audit;
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -33,10 +35,12 @@ pub(crate) enum Series {
     FineSamples = 2,
     /// 25 hours, by time.
     CoarseSamples = 3,
+    Audit = 4,
 }
 
 /// Most records and bytes of each series.
-const LIMITS: [(usize, usize); 4] = [(10_000, 4 << 20), (30_000, 8 << 20), (720, 16 << 20), (750, 16 << 20)];
+const LIMITS: [(usize, usize); 5] =
+    [(10_000, 4 << 20), (30_000, 8 << 20), (720, 16 << 20), (750, 16 << 20), (100_000, 16 << 20)];
 
 pub(crate) struct History {
     path: PathBuf,
@@ -44,6 +48,8 @@ pub(crate) struct History {
     /// Length of the file. `None`: its end may be incomplete.
     file_bytes: Mutex<Option<usize>>,
     changed: watch::Sender<()>,
+    /// Signals a new audit record of this member.
+    audited: tokio::sync::Notify,
 }
 
 #[derive(Default)]
@@ -51,6 +57,7 @@ struct Records {
     series: [BTreeMap<u64, Vec<u8>>; LIMITS.len()],
     bytes: [usize; LIMITS.len()],
     last_sequence: u64,
+    audit_shares: audit::AuditShares,
     /// Series and key of the records that are not in the file.
     unsaved: Vec<(usize, u64)>,
 }
@@ -60,9 +67,14 @@ impl Records {
         let series = series as usize;
         let Some(records) = self.series.get_mut(series).filter(|records| !records.contains_key(&key)) else { return };
         self.bytes[series] += data.len();
+        let is_audit = series == Series::Audit as usize;
+        if is_audit {
+            self.audit_shares.add(key, &data);
+        }
         records.insert(key, data);
         while records.len() > LIMITS[series].0 || self.bytes[series] > LIMITS[series].1 {
-            self.bytes[series] -= records.pop_first().map_or(0, |(_, oldest)| oldest.len());
+            let oldest = if is_audit { self.audit_shares.pop() } else { records.keys().next().copied() };
+            self.bytes[series] -= oldest.and_then(|key| records.remove(&key)).map_or(0, |data| data.len());
         }
         self.unsaved.push((series, key));
         if series <= Series::OtherEvents as usize {
@@ -102,6 +114,7 @@ impl History {
             records: Mutex::new(records),
             file_bytes: Mutex::default(),
             changed: watch::channel(()).0,
+            audited: Default::default(),
         }
     }
 
@@ -126,12 +139,19 @@ impl History {
 
     /// Returns the events after a sequence. One that does not exist yet is from before a restore: all events are returned then.
     pub(crate) fn events(&self, after: u64) -> Vec<Event> {
+        self.events_with("", after).0
+    }
+
+    /// The same for the events that contain `text`. Also returns the newest sequence of all.
+    pub(crate) fn events_with(&self, text: &str, after: u64) -> (Vec<Event>, u64) {
+        let finder = memchr::memmem::Finder::new(text);
         let records = self.lock();
         let position = [if after > records.last_sequence { 0 } else { after }; 2];
-        let mut found: Vec<_> = records.after(&position).collect();
+        let mut found: Vec<_> = records.after(&position).filter(|record| finder.find(&record.data).is_some()).collect();
+        let newest = records.last_sequence;
         drop(records);
         found.sort_by_key(|record| record.key);
-        found.iter().filter_map(|record| Event::decode(&*record.data).ok()).collect()
+        (found.iter().filter_map(|record| Event::decode(&*record.data).ok()).collect(), newest)
     }
 
     /// Returns the time of the newest event, or 0.

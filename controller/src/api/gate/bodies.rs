@@ -1,0 +1,89 @@
+//! Wraps the bodies of calls: to count their bytes, and to end them when their caller is revoked.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http_body::Frame;
+use http_body_util::BodyExt;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::pacing::PacedCall;
+use crate::api::Services;
+use crate::auth::Caller;
+
+/// Keeps the call open for as long as the body lives. The bytes of streams, such as images and logs, are free.
+pub(super) fn counted(body: Body, call: Option<Arc<PacedCall>>, is_stream: bool) -> Body {
+    let Some(call) = call else { return body };
+    Body::new(body.map_frame(move |frame| {
+        if let Some(data) = frame.data_ref().filter(|_| !is_stream) {
+            call.charge_bytes(data.len());
+        }
+        frame
+    }))
+}
+
+/// Waits until the caller is revoked or has expired, and returns the error for it.
+pub(crate) fn revoked(services: &Services, caller: Caller) -> BoxFuture<'static, Status> {
+    let mut changes = services.driver.access_changes();
+    let clock = services.clock;
+    Box::pin(async move {
+        loop {
+            let expires = match &caller {
+                Caller::Account(id) => match changes.borrow_and_update().authenticate(id, clock.now()) {
+                    Ok(account) => account.expires,
+                    Err(status) => return status,
+                },
+                Caller::Node(node) if changes.borrow_and_update().removed_nodes.contains(node) => {
+                    return Status::permission_denied(format!("node {node} was removed from this cluster"));
+                }
+                Caller::Node(_) | Caller::Member(_) => None,
+            };
+            let left = expires.map_or(Duration::MAX, |expires| Duration::from_millis((expires - clock.now()).0));
+            if let Ok(Err(_)) = tokio::time::timeout(left, changes.changed()).await {
+                // The controller is stopping, which ends the call in its own way.
+                return std::future::pending().await;
+            }
+        }
+    })
+}
+
+pub(super) struct RevocableBody {
+    body: Body,
+    /// `None` after the revocation.
+    revoked: Option<BoxFuture<'static, Status>>,
+    is_response: bool,
+}
+
+impl RevocableBody {
+    pub(super) fn wrap(body: Body, revoked: BoxFuture<'static, Status>, is_response: bool) -> Body {
+        Body::new(Self { body, revoked: Some(revoked), is_response })
+    }
+}
+
+impl http_body::Body for RevocableBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Some(Poll::Ready(status)) = self.revoked.as_mut().map(|revoked| revoked.as_mut().poll(cx)) else {
+            return Pin::new(&mut self.body).poll_frame(cx);
+        };
+        self.revoked = None;
+        self.body = Body::empty();
+        // An error would reset the stream, and the client would not get the message.
+        let mut trailers = http::HeaderMap::new();
+        Poll::Ready(Some(match self.is_response {
+            true => status.add_header(&mut trailers).map(|()| Frame::trailers(trailers)),
+            false => Err(status),
+        }))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+}
