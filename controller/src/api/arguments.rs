@@ -1,16 +1,15 @@
 //! Checks the arguments that many calls have.
 
+use bellows_core::model::grant::AccessTarget;
 use bellows_core::model::object_key;
 use bellows_types::app::bounds::is_name;
 use bellows_types::wire::{InvalidField, check_text};
 use tonic::Status;
 
+use crate::auth::ApiCall;
+
 /// Limit of the names of apps, nodes and images. The core validates their characters.
 const MAX_NAME_BYTES: usize = 512;
-
-pub(super) fn tenant_or_default(name: String) -> String {
-    if name.is_empty() { "default".to_owned() } else { name }
-}
 
 pub(super) fn check_name(field: &str, text: String) -> Result<String, Status> {
     if text.is_empty() {
@@ -20,13 +19,30 @@ pub(super) fn check_name(field: &str, text: String) -> Result<String, Status> {
     Ok(text)
 }
 
-/// Returns the key of a secret or a volume.
-pub(super) fn checked_key(tenant: String, name: &str) -> Result<String, Status> {
-    let tenant = tenant_or_default(tenant);
-    match [("tenant", &*tenant), ("name", name)].into_iter().find(|(_, text)| !is_name(text)) {
-        Some((field, _)) => {
-            Err(InvalidField::new(field, "is not a valid name; use 1 to 63 of a-z, 0-9 and \"-\"").into())
+/// Each function adds its object to the audit record, and checks that the caller may use it.
+impl ApiCall {
+    /// Returns the tenant and the name of an app.
+    pub(super) fn app(&self, tenant: String, name: String) -> Result<(String, String), Status> {
+        let tenant = check_name("tenant", self.tenant_or_default(tenant))?;
+        let name = check_name("app", name)?;
+        self.notes.object(Some(&tenant), format!("app {tenant}/{name}"));
+        self.check(AccessTarget::App(&tenant, &name)).map(|()| (tenant, name))
+    }
+
+    /// Returns the key of a secret or a volume.
+    pub(super) fn key(&self, kind: &str, tenant: String, name: &str) -> Result<String, Status> {
+        let tenant = self.tenant_or_default(tenant);
+        if let Some((field, _)) = [("tenant", &*tenant), ("name", name)].into_iter().find(|(_, text)| !is_name(text)) {
+            return Err(InvalidField::new(field, "is not a valid name; use 1 to 63 of a-z, 0-9 and \"-\"").into());
         }
-        None => Ok(object_key(&tenant, name)),
+        self.notes.object(Some(&tenant), format!("{kind} {tenant}/{name}"));
+        self.check(AccessTarget::Tenant(&tenant)).map(|()| object_key(&tenant, name))
+    }
+
+    /// Returns the name of a node or of another object of the cluster.
+    pub(super) fn cluster_object(&self, kind: &str, name: String) -> Result<String, Status> {
+        let name = check_name(kind, name)?;
+        self.notes.object(None, format!("{kind} {name}"));
+        self.check(AccessTarget::Cluster).map(|()| name)
     }
 }

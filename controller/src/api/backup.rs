@@ -31,7 +31,7 @@ pub(super) async fn stream(services: Services, passphrase: String) -> Result<Res
     let mut blobs = BTreeSet::new();
     for image in images {
         // A registry may be down; the restored controller asks it again.
-        if model.image_source(&image.to_string()).is_none() {
+        if model.image_source(None, &image.to_string()).is_none() {
             services.images.complete(image).await?;
         }
         blobs.extend(services.images.stored_blobs(image).await?);

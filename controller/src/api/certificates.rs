@@ -16,6 +16,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::Services;
+use crate::auth::ApiCall;
 use crate::certificates::{HeldCertificates, read_secrets};
 use crate::driver::AgentMessage;
 use crate::status::ResponseStream;
@@ -46,7 +47,7 @@ impl Services {
     /// Returns the settings afterwards.
     pub(super) async fn update_acme_settings(
         &self,
-        by: &str,
+        by: &ApiCall,
         add: AcmeSettings,
         remove: AcmeSettings,
     ) -> Result<AcmeSettings, Status> {

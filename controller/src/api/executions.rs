@@ -12,8 +12,8 @@ use wire::exec_request::Body as RequestBody;
 use wire::exec_response::Body as ResponseBody;
 
 use super::Services;
+use crate::auth::ApiCall;
 use crate::calls::{CallBody, CallInput, ReplyBody};
-use crate::driver::Query;
 use crate::status::ResponseStream;
 
 /// Limit of one input message.
@@ -22,6 +22,7 @@ pub(super) const MAX_INPUT_BYTES: usize = 32 << 10;
 /// Executes a program in a replica. It is killed when the client stops reading.
 pub(super) async fn execute(
     services: &Services,
+    by: &ApiCall,
     mut stream: Streaming<wire::ExecRequest>,
 ) -> Result<ResponseStream<wire::ExecResponse>, Status> {
     let begin = match stream.message().await?.and_then(|first| first.body) {
@@ -29,8 +30,9 @@ pub(super) async fn execute(
         _ => return Err(InvalidField::new("body", "the first message must be `begin`").into()),
     };
     let execution = required("begin.execution", begin.execution)?;
+    by.notes.detail(execution.command.join(" "));
     let replica: ReplicaId = convert_required("begin.replica", begin.replica)?;
-    let node = services.driver.query(|reply| Query::NodeOf { replica, reply }).await?;
+    let node = services.node_of(by, replica).await?;
     let body = CallBody::Exec(agent::ExecCall { replica: begin.replica, execution: Some(execution) });
     let call = services.calls.open(node, body)?;
     let input = |request: wire::ExecRequest| match request.body {
@@ -47,6 +49,7 @@ pub(super) async fn execute(
 /// Transfers files into or out of a replica. The transfer ends when the client stops reading.
 pub(super) async fn copy(
     services: &Services,
+    by: &ApiCall,
     mut stream: Streaming<wire::CopyRequest>,
 ) -> Result<ResponseStream<wire::CopyResponse>, Status> {
     use wire::copy_request::Body;
@@ -55,8 +58,9 @@ pub(super) async fn copy(
         _ => return Err(InvalidField::new("body", "the first message must be `begin`").into()),
     };
     let copy = required("begin.copy", begin.copy)?;
+    by.notes.detail(format!("{} {}", if copy.into { "to" } else { "from" }, copy.path));
     let replica: ReplicaId = convert_required("begin.replica", begin.replica)?;
-    let node = services.driver.query(|reply| Query::NodeOf { replica, reply }).await?;
+    let node = services.node_of(by, replica).await?;
     let call =
         services.calls.open(node, CallBody::Copy(agent::CopyCall { replica: begin.replica, copy: Some(copy) }))?;
     let input = |request: wire::CopyRequest| match request.body {
@@ -71,10 +75,10 @@ pub(super) async fn copy(
     })))
 }
 
-/// Forwards input until the client's stream or the call ends. Invalid input cancels the call.
+/// Forwards input until the client's stream or the call ends. Invalid input or a revocation cancels the call.
 async fn forward<T>(mut stream: Streaming<T>, input: impl Fn(T) -> Option<Input>, call: CallInput) {
-    while let Ok(Some(request)) = stream.message().await {
-        match input(request) {
+    while let Some(request) = stream.next().await {
+        match request.ok().and_then(&input) {
             Some(input) if is_valid(&input) => {
                 if !call.send(input).await {
                     return;

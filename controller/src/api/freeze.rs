@@ -10,16 +10,21 @@ use tokio_stream::StreamExt;
 use tonic::Status;
 
 use super::Services;
+use crate::auth::ApiCall;
 use crate::calls::{CallBody, ReplyBody};
-use crate::driver::Query;
 
 /// Enough to write the memory of a large replica to swap.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) async fn set_frozen(services: &Services, request: FreezeRequest) -> Result<FreezeResponse, Status> {
+pub(super) async fn set_frozen(
+    services: &Services,
+    by: &ApiCall,
+    request: FreezeRequest,
+) -> Result<FreezeResponse, Status> {
     let FreezeRequest { replica, frozen, force } = request;
     let id: ReplicaId = convert_required("replica", replica)?;
-    let owner = services.driver.query(|reply| Query::NodeOf { replica: id, reply }).await?;
+    by.notes.detail(if frozen { "freeze" } else { "thaw" });
+    let owner = services.node_of(by, id).await?;
     let mut call = services.calls.open(owner, CallBody::Freeze(FreezeCall { replica, frozen, force }))?;
     let answer = tokio::time::timeout(TIMEOUT, call.next()).await;
     match answer.map_err(|_| no_answer())?.transpose()? {

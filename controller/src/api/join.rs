@@ -1,6 +1,7 @@
-//! Adds a server to the cluster. `Join` is the only call without a certificate: a token authorises it.
+//! Adds a server to the cluster. The call has no certificate: a join token authorises it.
 
 use bellows_core::input::{Request, Requester};
+use bellows_core::model::access::AccessChange;
 use bellows_core::model::command::Outcome;
 use bellows_proto::node as wire;
 use bellows_types::wire::{InvalidField, check_text};
@@ -8,7 +9,8 @@ use bellows_types::{ClusterRange, error_chain};
 use tonic::Status;
 
 use super::Services;
-use crate::auth::hash_secret;
+use crate::auth::{CREDENTIAL_LIFE, hash_secret};
+use crate::clock::wall_clock;
 use crate::convert::check_labels;
 use crate::driver::Query;
 use crate::status::accepted;
@@ -29,15 +31,20 @@ pub(super) async fn join(services: &Services, request: wire::JoinRequest) -> Res
         return Err(InvalidField::new("machine", "is empty").into());
     }
     check_labels("labels", &request.labels)?;
-    check_token(services, &request.token).await?;
+    let hash = check_token(services, &request.token).await?;
     let key = services.identity.authority.check_request(&request.certificate_request_der);
     let key = key.map_err(|error| Status::invalid_argument(error_chain(&error)))?;
-    let change = Request::Join { name: request.name.clone(), machine: request.machine, labels: request.labels };
+    let wire::JoinRequest { name, machine, labels, .. } = request.clone();
+    let change = match services.driver.access().state.single_use_tokens.contains_key(&hash) {
+        true => AccessChange::JoinOnce { hash, name, machine, labels }.into(),
+        false => Request::Join { name, machine, labels },
+    };
     let by = Requester::Joining(format!("join of {}", request.name));
     let Outcome::Node { node } = accepted(services.driver.request(by.clone(), "", change).await?)? else {
         return Err(Status::internal("unexpected result of a join; please report this defect"));
     };
-    let certificate = services.identity.authority.node(node, &key, services.clock.now());
+    let life = if request.renews_certificate { services.certificate_life } else { CREDENTIAL_LIFE };
+    let certificate = services.identity.authority.node(node, &key, wall_clock(), life);
     let certificate_pem = certificate.map_err(|error| Status::internal(error_chain(&error)))?;
     let cluster = services.driver.membership(node).await?;
     tracing::info!(%node, name = request.name, "a node joined");
@@ -88,13 +95,14 @@ pub(super) fn check_name(name: &str) -> Result<(), Status> {
     }
 }
 
-async fn check_token(services: &Services, token: &str) -> Result<(), Status> {
+/// Returns the token's hash.
+async fn check_token(services: &Services, token: &str) -> Result<String, Status> {
     check_text("token", token, MAX_TOKEN_BYTES)?;
     let hash = hash_secret(token);
-    match services.driver.query(|reply| Query::IsTokenValid { hash, reply }).await? {
-        true => Ok(()),
+    match services.driver.query(|reply| Query::IsTokenValid { hash: hash.clone(), reply }).await? {
+        true => Ok(hash),
         false => Err(Status::unauthenticated(
-            "the join token is wrong or has expired; create a new one with `bellows token`",
+            "the join token is wrong or has expired, or was revoked; create a new one with `bellows token`",
         )),
     }
 }

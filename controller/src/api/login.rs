@@ -9,7 +9,7 @@ use super::Services;
 const VALID_MS: u64 = 120_000;
 
 impl Services {
-    pub(super) fn login_urls(&self, operator: &str) -> Vec<String> {
+    pub(super) fn login_urls(&self, account: &str) -> Vec<String> {
         let mut members: Vec<_> = self.peers.reachable().into_values().collect();
         members.sort_by_key(|member| member.id != self.peers.id);
         let urls = members.into_iter().filter_map(|member| {
@@ -23,17 +23,17 @@ impl Services {
             let token = self
                 .identity
                 .cluster_key
-                .seal(&purpose(member.id), format!("{} {operator}", member.clock_unix_ms + VALID_MS).as_bytes());
+                .seal(&purpose(member.id), format!("{} {account}", member.clock_unix_ms + VALID_MS).as_bytes());
             Some(format!("{origin}/login?token={}", hex::encode(token.0)))
         });
         urls.collect()
     }
 
-    /// Returns the operator of a token that has not expired.
+    /// Returns the account's id for a token that has not expired.
     pub(super) fn check_login(&self, token: &[u8]) -> Option<String> {
         let text = self.identity.cluster_key.unseal(&purpose(self.peers.id), &SealedSecret(token.to_vec()))?;
-        let (expires, operator) = str::from_utf8(&text).ok()?.split_once(' ')?;
-        (self.peers.own().clock_unix_ms < expires.parse().ok()?).then(|| operator.to_owned())
+        let (expires, account) = str::from_utf8(&text).ok()?.split_once(' ')?;
+        (self.peers.own().clock_unix_ms < expires.parse().ok()?).then(|| account.to_owned())
     }
 }
 

@@ -89,7 +89,13 @@ impl Members for MemberService {
 
     async fn page(&self, request: Request<wire::PageRequest>) -> Result<Response<wire::PageContent>, Status> {
         self.member(&request)?;
-        bellows_dashboard::render_on_leader(&self.services, request.into_inner()).await.map(Response::new)
+        self.services.render_page(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn store_history(&self, request: Request<wire::HistoryRecords>) -> Result<Response<wire::Receipt>, Status> {
+        self.member(&request)?;
+        self.services.history.merge(request.into_inner().records);
+        Ok(Response::new(wire::Receipt {}))
     }
 
     async fn read_history(

@@ -1,4 +1,4 @@
-//! The service for agents. Every call except the joins requires the certificate of a node of this cluster.
+//! The service for agents. Every call except the joins and the renewal requires the certificate of a node of this cluster.
 
 use bellows_core::ids::NodeId;
 use bellows_proto::node as wire;
@@ -7,36 +7,33 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use wire::nodes_server::Nodes;
 
-use super::forward::find_leader;
-use super::{GroupService, Services, join, session};
-use crate::auth::{Caller, caller};
+use super::gate::find_leader;
+use super::{GroupService, Services, join, renewal, session};
+use crate::auth::{AuditNotes, node_of};
 use crate::status::ResponseStream;
 
 #[derive(Clone)]
 pub(super) struct NodeService(pub(super) Services);
 
 impl NodeService {
-    fn node<T>(request: &Request<T>) -> Result<NodeId, Status> {
-        match caller(request)? {
-            Caller::Node(node) => Ok(node),
-            other => Err(Status::permission_denied(format!(
-                "{} is not a node; only agents can make this call",
-                other.name()
-            ))),
-        }
-    }
-
     /// Also rejects removed nodes, whose certificates are still valid.
     async fn member<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
-        let node = Self::node(request)?;
+        let node = node_of(request.extensions())?;
         self.0.driver.membership(node).await?;
         Ok(node)
+    }
+}
+
+fn note_server<T>(request: &Request<T>, server: String) {
+    if let Some(notes) = request.extensions().get::<AuditNotes>() {
+        notes.object(None, server);
     }
 }
 
 #[tonic::async_trait]
 impl Nodes for NodeService {
     async fn join(&self, request: Request<wire::JoinRequest>) -> Result<Response<wire::JoinResponse>, Status> {
+        note_server(&request, format!("node {}", request.get_ref().name));
         Ok(Response::new(join::join(&self.0, request.into_inner()).await?))
     }
 
@@ -44,7 +41,15 @@ impl Nodes for NodeService {
         &self,
         request: Request<wire::JoinMemberRequest>,
     ) -> Result<Response<wire::JoinMemberResponse>, Status> {
+        note_server(&request, format!("controller {}", request.get_ref().address));
         Ok(Response::new(self.0.group.join(request.into_inner()).await?))
+    }
+
+    async fn renew_certificate(
+        &self,
+        request: Request<wire::RenewCertificateRequest>,
+    ) -> Result<Response<wire::RenewCertificateResponse>, Status> {
+        renewal::renew(&self.0, request.into_inner()).await.map(Response::new)
     }
 
     type WatchMembersStream = ResponseStream<wire::MemberAddresses>;
@@ -63,14 +68,14 @@ impl Nodes for NodeService {
         &self,
         request: Request<Streaming<wire::FromAgent>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let node = Self::node(&request)?;
+        let node = node_of(request.extensions())?;
         // Agents talk to the leader directly: forwarding all heartbeats would double their cost.
         if let Some((leader, _)) = find_leader(&self.0).await? {
             let (text, leader_address) = (format!("m{leader} is the leader"), self.0.peers.address_of(leader));
             let body = Some(wire::to_agent::Body::Refusal(wire::Refusal { text, retry: true, leader_address }));
             return Ok(Response::new(Box::pin(tokio_stream::once(Ok(wire::ToAgent { body })))));
         }
-        Ok(Response::new(session::serve(self.0.driver.clone(), node, request.into_inner())))
+        Ok(Response::new(session::serve(self.0.driver.clone(), self.0.identity.clone(), node, request.into_inner())))
     }
 
     type CallsStream = ResponseStream<wire::Call>;
@@ -114,7 +119,7 @@ impl Nodes for NodeService {
         &self,
         request: Request<Streaming<wire::CertificatesReport>>,
     ) -> Result<Response<Self::WatchCertificatesStream>, Status> {
-        Ok(Response::new(self.0.watch_certificates(Self::node(&request)?, request.into_inner())))
+        Ok(Response::new(self.0.watch_certificates(node_of(request.extensions())?, request.into_inner())))
     }
 
     type FetchBlobStream = ResponseStream<BlobChunk>;

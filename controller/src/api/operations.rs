@@ -11,16 +11,23 @@ use super::Services;
 use crate::status::status_of_refusal;
 
 impl Services {
-    /// Returns one operation, or all of them.
-    pub(super) async fn list_operations(&self, id: Option<OperationId>) -> Result<Vec<wire::Operation>, Status> {
-        if let Some(id) = id {
-            return Ok(vec![self.find_operation(id).await?.1]);
-        }
-        let read = |core: &Core| {
+    /// Returns one operation, or all of them. With a tenant, it finds only those on its volumes and secrets.
+    pub(super) async fn list_operations(
+        &self,
+        tenant: Option<String>,
+        id: Option<OperationId>,
+    ) -> Result<Vec<wire::Operation>, Status> {
+        let read = move |core: &Core| {
             let all = core.model().ended_operations.iter().chain(core.model().operations.values());
-            all.map(|operation| operation_to_wire(core, operation)).collect::<Vec<_>>()
+            let selected = all.filter(|one| {
+                id.is_none_or(|id| id == one.id) && (tenant.is_none() || one.work.tenant() == tenant.as_deref())
+            });
+            selected.map(|operation| operation_to_wire(core, operation)).collect::<Vec<_>>()
         };
         let mut operations = self.driver.read(read).await?;
+        if let Some(id) = id.filter(|_| operations.is_empty()) {
+            return Err(status_of_refusal(&Refusal::unknown_operation(id)));
+        }
         operations.sort_by_key(|operation| operation.id);
         Ok(operations)
     }

@@ -10,6 +10,7 @@ use bellows_proto::operator as wire;
 use tonic::Status;
 
 use super::Services;
+use crate::auth::ApiCall;
 
 impl Services {
     pub(super) async fn list_orphans(&self) -> Result<wire::ListOrphansResponse, Status> {
@@ -26,7 +27,7 @@ impl Services {
 
     pub(super) async fn resolve_orphan(
         &self,
-        by: &str,
+        by: &ApiCall,
         key: &str,
         request: Request,
     ) -> Result<wire::OrphanResolved, Status> {

@@ -6,6 +6,7 @@ use bellows_proto::operator::{ListPoolsResponse, Pool, PoolServerStatus};
 use tonic::Status;
 
 use super::Services;
+use crate::auth::ApiCall;
 
 impl Services {
     pub(super) async fn list_pools(&self) -> Result<ListPoolsResponse, Status> {
@@ -13,7 +14,7 @@ impl Services {
         Ok(ListPoolsResponse { pools: rows.into_iter().map(pool_to_wire).collect() })
     }
 
-    pub(super) async fn resume_pools(&self, by: &str) -> Result<ListPoolsResponse, Status> {
+    pub(super) async fn resume_pools(&self, by: &ApiCall) -> Result<ListPoolsResponse, Status> {
         self.request(by, "", Request::ResumePools).await?;
         self.list_pools().await
     }

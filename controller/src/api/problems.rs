@@ -1,6 +1,7 @@
 //! What needs attention, and what the agents' statistics add to the core's explanations.
 
 use bellows_core::Core;
+use bellows_core::model::grant::Grant;
 use bellows_core::model::with_tenant_flag;
 use bellows_core::orphans::Orphan;
 use bellows_core::state::node::Liveness;
@@ -19,23 +20,28 @@ const MAX_CLOCK_DIFFERENCE_MS: u64 = 5_000;
 const MAKE_ROOM: &str = "make room, for example with `bellows image prune`";
 const BREAK_THE_LOOP: &str = "let one of these apps listen and become ready before it calls the next";
 
-pub(super) async fn list(services: &Services) -> Result<Vec<ClusterProblem>, Status> {
+/// A grant with a tenant gets only the problems of its apps.
+pub(super) async fn list(services: &Services, grant: Grant) -> Result<Vec<ClusterProblem>, Status> {
     let mut problems = Vec::new();
-    for member in services.group.list().await?.members {
+    let members = if grant.tenant.is_none() { services.group.list().await?.members } else { Vec::new() };
+    for member in members {
         for text in &member.problems {
             let (cause, next_step) = text.split_once("; ").unwrap_or((text, "wait"));
             problems.push(problem("controller", &format!("m{}", member.id), (cause.to_owned(), next_step.to_owned())));
         }
     }
     let telemetry = services.telemetry.clone();
+    let renewal_margin_ms = CERTIFICATE_WARNING_MS.min(services.certificate_life.as_secs() * 1_000 / 3);
     let read = move |core: &Core| {
         let telemetry = telemetry.lock();
-        problems.extend(of_nodes(core, &telemetry));
-        problems.extend(of_data(core));
-        for pool in core.view().pools() {
-            problems.extend(pool.problems.iter().map(|text| problem("pool", &pool.name, cause_and_remedy(text))));
+        if grant.tenant.is_none() {
+            problems.extend(of_nodes(core, &telemetry, renewal_margin_ms));
+            problems.extend(of_data(core));
+            for pool in core.view().pools() {
+                problems.extend(pool.problems.iter().map(|text| problem("pool", &pool.name, cause_and_remedy(text))));
+            }
         }
-        for app in core.model().declared_apps() {
+        for app in core.view().readable_apps(&grant) {
             let spec = &app.current.spec;
             problems.extend(
                 of_app(core, &telemetry, app.id)
@@ -51,7 +57,7 @@ fn problem(kind: &str, name: &str, (cause, next_step): (String, String)) -> Clus
     ClusterProblem { kind: kind.to_owned(), name: name.to_owned(), cause, next_step }
 }
 
-fn of_nodes(core: &Core, telemetry: &TelemetryState) -> Vec<ClusterProblem> {
+fn of_nodes(core: &Core, telemetry: &TelemetryState, renewal_margin_ms: u64) -> Vec<ClusterProblem> {
     let mut problems = Vec::new();
     let broken_links = super::links::broken_links(core, telemetry);
     for (node, status) in core.state().into_iter().flat_map(|state| state.nodes()) {
@@ -98,10 +104,10 @@ fn of_nodes(core: &Core, telemetry: &TelemetryState) -> Vec<ClusterProblem> {
                 "replace that file and its key; the agent loads them without a restart",
             );
         }
-        if server.reported.certificate_ends_unix_ms < soon {
+        if server.reported.certificate_ends_unix_ms < server.reported.clock_unix_ms.saturating_add(renewal_margin_ms) {
             add(
-                "its certificate ends within 21 days".to_owned(),
-                "delete identity/certificate.pem in the agent's state folder, and restart it with a new token",
+                "its certificate ends within 21 days, and was not renewed".to_owned(),
+                "upgrade its agent if it is older than the controllers, or read the agent's log",
             );
         }
     }
@@ -136,6 +142,9 @@ fn of_app(core: &Core, telemetry: &TelemetryState, app: AppId) -> Option<(String
     let spec = &core.model().apps.get(&app)?.current.spec;
     let name = || with_tenant_flag(&spec.tenant, &spec.name);
     let Some((kind, cause)) = core.view().troubles(app).into_iter().next() else {
+        if let Some(reason) = core.view().at_quota(app) {
+            return Some(cause_and_remedy(&reason.text));
+        }
         let latest = telemetry.apps.get(&app)?.latest;
         let percent = 100.0 * latest.responses[4] / latest.requests();
         return (percent >= 5.0).then(|| {

@@ -7,9 +7,10 @@ use bellows_core::admission::{AdmittedAction, AdmittedApp, AdmittedRequest};
 use bellows_core::input::{AppRequest, Request};
 use bellows_core::model::App;
 use bellows_core::model::command::Outcome;
+use bellows_core::model::grant::AccessTarget;
 use bellows_proto::operator::{
     AppChanged, AppRevision, AppToApply, ApplyAppsRequest, ApplyAppsResponse, ApplyRequest, ListRevisionsResponse,
-    PrunedApp,
+    PrunedApp, ReviseRequest,
 };
 use bellows_types::app::{AppSpec, check_size};
 use bellows_types::wire::{convert_required, required};
@@ -17,11 +18,12 @@ use bellows_types::{AppId, Generation, capability};
 use tonic::Status;
 
 use super::Services;
-use super::arguments::{check_name, tenant_or_default};
+use super::arguments::check_name;
+use crate::auth::ApiCall;
 use crate::status::{accepted, status_of_refusal};
 
 impl Services {
-    pub(super) async fn apply(&self, by: &str, request: ApplyRequest) -> Result<AppChanged, Status> {
+    pub(super) async fn apply(&self, by: &ApiCall, request: ApplyRequest) -> Result<AppChanged, Status> {
         let ApplyRequest { spec, idempotency_key, expected_generation, dry_run, pull } = request;
         let apps = vec![AppToApply { spec, expected_generation }];
         let request = ApplyAppsRequest { apps, idempotency_key, dry_run, pull, ..Default::default() };
@@ -31,11 +33,12 @@ impl Services {
     /// A dry run returns the specs of changed apps, and with `all_specs` those of the others too.
     pub(super) async fn apply_apps(
         &self,
-        by: &str,
+        by: &ApiCall,
         request: ApplyAppsRequest,
         all_specs: bool,
     ) -> Result<ApplyAppsResponse, Status> {
         check_capabilities(&request.required_capabilities)?;
+        by.notes.set_read_only(request.dry_run);
         let count = request.apps.len();
         let convert = |app: AppToApply| {
             let name = app
@@ -44,7 +47,7 @@ impl Services {
                 .filter(|_| count > 1)
                 .map(|spec| format!("app {:.63}: ", spec.name))
                 .unwrap_or_default();
-            app_request(app).map_err(|status| Status::new(status.code(), format!("{name}{}", status.message())))
+            app_request(by, app).map_err(|status| Status::new(status.code(), format!("{name}{}", status.message())))
         };
         let mut apps: Vec<AppRequest> = request.apps.into_iter().map(convert).collect::<Result<_, _>>()?;
         let specs = apps.iter_mut().map(|app| &mut app.spec).collect();
@@ -57,6 +60,9 @@ impl Services {
             true => self.dry_run(by, admitted, all_specs).await?,
             false => self.release(by, &request.idempotency_key, admitted).await?,
         };
+        if let [only] = &changes.apps[..] {
+            by.notes.detail(format!("revision {}{}", only.revision, if only.changed { "" } else { ", unchanged" }));
+        }
         for (change, notices) in changes.apps.iter_mut().zip(image_notices) {
             let own = Some(std::mem::take(&mut change.notice)).filter(|notice| !notice.is_empty());
             change.notice = notices.into_iter().chain(own).collect::<Vec<_>>().join("; ");
@@ -65,26 +71,25 @@ impl Services {
     }
 
     /// Restarts an app, or returns to a revision.
-    pub(super) async fn revise(
-        &self,
-        by: &str,
-        key: &str,
-        (tenant, name): (String, String),
-        roll_back_to: Option<u32>,
-    ) -> Result<AppChanged, Status> {
-        let (tenant, name) = (tenant_or_default(tenant), check_name("app", name)?);
+    pub(super) async fn revise(&self, by: &ApiCall, message: ReviseRequest) -> Result<AppChanged, Status> {
+        let ReviseRequest { tenant, app, idempotency_key, roll_back_to } = message;
+        by.notes.detail(if roll_back_to.is_some() { "rollback" } else { "restart" });
+        let (tenant, name) = by.app(tenant, app)?;
         let request = Request::Revise { tenant: tenant.clone(), name: name.clone(), roll_back_to };
-        if let Some(changed) = self.release(by, key, request).await?.apps.pop() {
+        if let Some(changed) = self.release(by, &idempotency_key, request).await?.apps.pop() {
             return Ok(changed);
         }
         // The request was repeated, so admission has only looked up the first reply.
-        let app = self.find_app(tenant, name).await?;
+        let app = self.find_app((tenant, name)).await?;
         Ok(AppChanged { changed: true, ..state_of(&app) })
     }
 
-    async fn release(&self, by: &str, key: &str, request: Request) -> Result<ApplyAppsResponse, Status> {
+    async fn release(&self, by: &ApiCall, key: &str, request: Request) -> Result<ApplyAppsResponse, Status> {
         let _no_gc = self.images.gc_lock.read().await;
         let admission = self.preview(by, key, request.clone()).await?;
+        for spec in admission.pruned.iter().map(|app| &app.current.spec) {
+            by.notes.object(Some(&spec.tenant), format!("pruned app {}/{}", spec.tenant, spec.name));
+        }
         let outcome = match admission.action {
             AdmittedAction::Answer(outcome) => accepted(outcome)?,
             _ => {
@@ -105,7 +110,7 @@ impl Services {
         })
     }
 
-    async fn dry_run(&self, by: &str, request: Request, all_specs: bool) -> Result<ApplyAppsResponse, Status> {
+    async fn dry_run(&self, by: &ApiCall, request: Request, all_specs: bool) -> Result<ApplyAppsResponse, Status> {
         let AdmittedRequest { apps, pruned, .. } = self.preview(by, "", request).await?;
         let row = move |core: &Core, app: &AdmittedApp| AppChanged {
             spec: (all_specs || app.changed).then(|| (&app.spec).into()),
@@ -140,8 +145,7 @@ impl Services {
         self.driver.read(move |core| apps.iter().map(|app| row(core, app)).collect()).await?
     }
 
-    pub(super) async fn find_app(&self, tenant: String, name: String) -> Result<App, Status> {
-        let tenant = tenant_or_default(tenant);
+    pub(super) async fn find_app(&self, (tenant, name): (String, String)) -> Result<App, Status> {
         let found = self.driver.read(move |core| core.model().find_app(&tenant, &name).cloned()).await?;
         found.map_err(|refusal| status_of_refusal(&refusal))
     }
@@ -156,13 +160,16 @@ fn check_capabilities(required: &[String]) -> Result<(), Status> {
     })
 }
 
-fn app_request(app: AppToApply) -> Result<AppRequest, Status> {
-    let spec = required("spec", app.spec)?;
+fn app_request(by: &ApiCall, app: AppToApply) -> Result<AppRequest, Status> {
+    let mut spec = required("spec", app.spec)?;
+    spec.tenant = by.tenant_or_default(spec.tenant);
+    by.notes.object(Some(&spec.tenant), format!("app {:.63}/{:.63}", spec.tenant, spec.name));
+    // Before its image is pulled with the tenant's password.
+    by.check(AccessTarget::App(&spec.tenant, &spec.name))?;
     check_size(&spec).map_err(|error| error.within("spec"))?;
     let default_memory = spec.default_memory;
     let ports_without_protocol = spec.ports_without_protocol.iter().copied().collect();
-    let mut spec: AppSpec = convert_required("spec", Some(spec))?;
-    spec.tenant = tenant_or_default(spec.tenant);
+    let spec: AppSpec = convert_required("spec", Some(spec))?;
     check_name("spec.image", spec.image.clone())?;
     Ok(AppRequest { spec, expected: app.expected_generation.map(Generation), default_memory, ports_without_protocol })
 }

@@ -1,12 +1,14 @@
 //! Passes an operator's request to the core's admission.
 
 use bellows_core::admission::AdmittedRequest;
-use bellows_core::input::{Request, Requester};
+use bellows_core::input::Request;
 use bellows_core::model::command::Outcome;
 use bellows_types::wire::check_text;
+use bellows_types::{NodeId, ReplicaId};
 use tonic::Status;
 
 use super::Services;
+use crate::auth::ApiCall;
 use crate::driver::Query;
 use crate::status::accepted;
 
@@ -14,15 +16,39 @@ const MAX_KEY_BYTES: usize = 256;
 
 impl Services {
     /// Returns when the change is committed. `key` is the idempotency key, or empty.
-    pub(super) async fn request(&self, by: &str, key: &str, request: Request) -> Result<Outcome, Status> {
-        check_text("idempotency_key", key, MAX_KEY_BYTES)?;
-        accepted(self.driver.request(Requester::Operator(by.to_owned()), key, request).await?)
+    pub(super) async fn request(&self, by: &ApiCall, key: &str, request: Request) -> Result<Outcome, Status> {
+        let key = own_key(by, key)?;
+        accepted(self.driver.request(by.requester.clone(), &key, request).await?)
     }
 
     /// Runs the checks of [`Self::request`], and returns what it would do.
-    pub(super) async fn preview(&self, by: &str, key: &str, request: Request) -> Result<AdmittedRequest, Status> {
-        check_text("idempotency_key", key, MAX_KEY_BYTES)?;
-        let (by, key) = (Requester::Operator(by.to_owned()), key.to_owned());
+    pub(super) async fn preview(&self, by: &ApiCall, key: &str, request: Request) -> Result<AdmittedRequest, Status> {
+        let key = own_key(by, key)?;
+        let by = by.requester.clone();
         self.driver.query(|reply| Query::Preview { by, key, request, reply }).await
     }
+
+    /// Checks that the caller may use a replica, and returns its node.
+    pub(super) async fn node_of(&self, by: &ApiCall, replica: ReplicaId) -> Result<NodeId, Status> {
+        self.driver.query(|reply| Query::NodeOf { by: Box::new(by.clone()), replica, reply }).await
+    }
+
+    /// Checks a subject that may be a replica, an app or a node. A caller with a tenant can name no node.
+    pub(super) async fn check_subject(&self, by: &ApiCall, tenant: &str, subject: &str) -> Result<(), Status> {
+        match subject.parse() {
+            _ if by.account.tenant().is_none() => Ok(()),
+            Ok(replica) => self.node_of(by, replica).await.map(drop),
+            Err(_) => by.app(tenant.to_owned(), subject.to_owned()).map(drop),
+        }
+    }
+}
+
+/// Pipelines of different tenants may choose the same key.
+fn own_key(by: &ApiCall, key: &str) -> Result<String, Status> {
+    check_text("idempotency_key", key, MAX_KEY_BYTES)?;
+    Ok(by
+        .account
+        .tenant()
+        .filter(|_| !key.is_empty())
+        .map_or_else(|| key.to_owned(), |tenant| format!("{tenant}/{key}")))
 }

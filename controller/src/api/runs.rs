@@ -4,6 +4,7 @@ use bellows_core::Core;
 use bellows_core::input::{Request, RunRequest, Termination};
 use bellows_core::model::App;
 use bellows_core::model::command::Refusal;
+use bellows_core::model::grant::Grant;
 use bellows_core::view::runs::RunRow;
 use bellows_proto::operator::{ListRunsRequest, ListRunsResponse, Run, StartRunRequest, StopRunRequest};
 use bellows_types::wire::InvalidField;
@@ -12,15 +13,15 @@ use prost::Message;
 use tonic::Status;
 
 use super::Services;
-use super::arguments::{check_name, tenant_or_default};
 use super::releases::app_changed;
+use crate::auth::ApiCall;
 use crate::status::status_of_refusal;
 
 /// The command and the variables are stored in the log.
 const MAX_REQUEST_BYTES: usize = 64 << 10;
 
 impl Services {
-    pub(super) async fn start_run(&self, by: &str, message: StartRunRequest) -> Result<Run, Status> {
+    pub(super) async fn start_run(&self, by: &ApiCall, message: StartRunRequest) -> Result<Run, Status> {
         if message.encoded_len() > MAX_REQUEST_BYTES {
             return Err(InvalidField::new(
                 "command",
@@ -28,10 +29,11 @@ impl Services {
             )
             .into());
         }
-        let tenant = tenant_or_default(message.tenant);
+        by.notes.detail([&message.command[..], &message.args].concat().join(" "));
+        let (tenant, name) = by.app(message.tenant, message.app)?;
         let request = Request::StartRun(Box::new(RunRequest {
             tenant: tenant.clone(),
-            name: check_name("app", message.app)?,
+            name,
             command: message.command,
             args: message.args,
             env: message.env,
@@ -43,31 +45,44 @@ impl Services {
         let notices = self.preview(by, &message.idempotency_key, request.clone()).await?.notices;
         self.group.lock_out_first_release().await?;
         let id = app_changed(self.request(by, &message.idempotency_key, request).await?)?.id;
-        Ok(Run { notice: notices.join("; "), ..self.find_run(tenant, id).await? })
+        Ok(Run { notice: notices.join("; "), ..self.find_run(by, tenant, id).await? })
     }
 
-    pub(super) async fn stop_run(&self, by: &str, message: StopRunRequest) -> Result<Run, Status> {
-        let tenant = tenant_or_default(message.tenant);
+    pub(super) async fn stop_run(&self, by: &ApiCall, message: StopRunRequest) -> Result<Run, Status> {
+        let tenant = by.tenant_or_default(message.tenant);
+        by.notes.object(Some(&tenant), format!("run {}", message.id));
         let request = Request::StopRun { tenant: tenant.clone(), id: AppId(message.id), exit_code: message.exit_code };
         self.request(by, "", request).await?;
-        self.find_run(tenant, message.id).await
+        self.find_run(by, tenant, message.id).await
     }
 
-    pub(super) async fn list_runs(&self, message: ListRunsRequest) -> Result<ListRunsResponse, Status> {
-        let runs = self.driver.read(move |core| select(core, message)).await?;
+    pub(super) async fn list_runs(
+        &self,
+        by: &ApiCall,
+        mut message: ListRunsRequest,
+    ) -> Result<ListRunsResponse, Status> {
+        message.tenant = by.tenant_or_default(message.tenant);
+        if !message.app.is_empty() {
+            by.app(message.tenant.clone(), message.app.clone())?;
+        }
+        let grant = by.listed_apps(message.tenant.clone())?;
+        let runs = self.driver.read(move |core| select(core, &grant, message)).await?;
         Ok(ListRunsResponse { runs: runs.map_err(|refusal| status_of_refusal(&refusal))? })
     }
 
-    async fn find_run(&self, tenant: String, id: u32) -> Result<Run, Status> {
-        let found = self.list_runs(ListRunsRequest { tenant, app: String::new(), id }).await?.runs.pop();
+    async fn find_run(&self, by: &ApiCall, tenant: String, id: u32) -> Result<Run, Status> {
+        let found = self.list_runs(by, ListRunsRequest { tenant, app: String::new(), id }).await?.runs.pop();
         found.ok_or_else(|| status_of_refusal(&Refusal::unknown_run(AppId(id))))
     }
 }
 
-fn select(core: &Core, ListRunsRequest { tenant, app, id }: ListRunsRequest) -> Result<Vec<Run>, Refusal> {
-    let tenant = tenant_or_default(tenant);
+fn select(
+    core: &Core,
+    grant: &Grant,
+    ListRunsRequest { tenant, app, id }: ListRunsRequest,
+) -> Result<Vec<Run>, Refusal> {
     let apps: Vec<&App> = match app.is_empty() {
-        true => core.model().apps_of(&tenant).collect(),
+        true => core.view().readable_apps(grant),
         false => vec![core.model().find_app(&tenant, &app)?],
     };
     let mut runs = Vec::new();

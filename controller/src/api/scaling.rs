@@ -3,17 +3,26 @@
 use bellows_core::input::Request;
 use bellows_core::model::command::{MetricUpdate, OverrideRequest};
 use bellows_core::view::moves::MoveRow;
-use bellows_proto::operator::{RebalanceRequest, RebalanceResponse, ReplicaMove, ScaleRequest, SetMetricRequest};
+use bellows_proto::operator::{
+    AppChanged, RebalanceRequest, RebalanceResponse, ReplicaMove, ScaleRequest, SetMetricRequest,
+};
 use bellows_types::app::MetricValue;
 use bellows_types::wire::InvalidField;
 use bellows_types::{Generation, Millis};
 use tonic::Status;
 
 use super::Services;
-use super::arguments::{check_name, tenant_or_default};
+use super::arguments::check_name;
+use super::releases::app_changed;
+use crate::auth::ApiCall;
 
-pub(super) fn scale_request(message: ScaleRequest) -> Result<Request, Status> {
-    let (tenant, name) = (tenant_or_default(message.tenant), check_name("app", message.app)?);
+fn scale_request(by: &ApiCall, message: ScaleRequest) -> Result<Request, Status> {
+    by.notes.detail(match message.for_ms {
+        _ if message.resume => "resume".to_owned(),
+        0 => format!("to {}", message.replicas),
+        length => format!("to {} for {}", message.replicas, Millis(length)),
+    });
+    let (tenant, name) = by.app(message.tenant, message.app)?;
     let expected = message.expected_generation.map(Generation);
     let replicas_for = match (message.for_ms, message.resume) {
         (0, false) => return Ok(Request::Scale { tenant, name, replicas: message.replicas, expected }),
@@ -24,18 +33,25 @@ pub(super) fn scale_request(message: ScaleRequest) -> Result<Request, Status> {
     Ok(Request::OverrideScale(OverrideRequest { tenant, name, replicas_for, expected }))
 }
 
-pub(super) fn metric_request(message: SetMetricRequest) -> Result<Request, Status> {
+pub(super) fn metric_request(by: &ApiCall, message: SetMetricRequest) -> Result<Request, Status> {
+    let (tenant, app) = by.app(message.tenant, message.app)?;
     Ok(Request::SetMetric(MetricUpdate {
-        tenant: tenant_or_default(message.tenant),
-        app: check_name("app", message.app)?,
+        tenant,
+        app,
         name: check_name("name", message.name)?,
         value: MetricValue(message.value_milli),
     }))
 }
 
 impl Services {
-    pub(super) async fn rebalance(&self, by: &str, request: RebalanceRequest) -> Result<RebalanceResponse, Status> {
+    pub(super) async fn scale(&self, by: &ApiCall, message: ScaleRequest) -> Result<AppChanged, Status> {
+        app_changed(self.request(by, &message.idempotency_key.clone(), scale_request(by, message)?).await?)
+    }
+
+    pub(super) async fn rebalance(&self, by: &ApiCall, request: RebalanceRequest) -> Result<RebalanceResponse, Status> {
+        by.notes.set_read_only(request.enabled.is_none());
         if let Some(is_on) = request.enabled {
+            by.notes.detail(if is_on { "on" } else { "off" });
             self.request(by, "", Request::SetRebalancing(is_on)).await?;
         }
         let (enabled, moves) = self.driver.read(|core| (core.model().rebalances, core.view().moves())).await?;

@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use super::Services;
+use crate::auth::ApiCall;
 use crate::certificates::read_certificate;
 use crate::status::ResponseStream;
 
@@ -28,7 +29,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Services {
     /// Returns when all apps have a revision with the new version. Setting the same value again completes a cancelled rollout.
-    pub(super) async fn set_secret(&self, by: &str, key: String, value: Vec<u8>) -> Result<Secret, Status> {
+    pub(super) async fn set_secret(&self, by: &ApiCall, key: String, value: Vec<u8>) -> Result<Secret, Status> {
         if value.len() > MAX_SECRET_BYTES {
             let problem = "is larger than 512 KiB; keep the data in a volume or an image, and only its key in a secret";
             return Err(InvalidField::new("value", problem).into());

@@ -6,12 +6,13 @@
 //!
 //! The response stream is returned before the agent's first message arrives, so that neither side waits for the other's headers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellows_core::input::{AgentIdentity, ImageReport};
 use bellows_proto::node as wire;
 use bellows_types::wire::{InvalidField, check_text, convert_all, convert_required, truncated};
-use bellows_types::{Leadership, NodeId, SessionId};
+use bellows_types::{AppId, Leadership, NodeId, SessionId};
 use tokio::sync::oneshot;
 use tonic::{Status, Streaming};
 use wire::from_agent::Body;
@@ -19,6 +20,7 @@ use wire::from_agent::Body;
 use super::join::{check_name, check_protocol};
 use crate::convert::{AgentHello, subscription_from_wire, traffic_report_from_wire};
 use crate::driver::{AgentMessage, Handle, Outbox, OutboxClosed, outbox};
+use crate::identity::MemberIdentity;
 use crate::status::ResponseStream;
 
 /// Time limit for the agent's first message.
@@ -27,10 +29,15 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limit of the ids of a machine, a boot and an agent process.
 const MAX_IDENTITY_BYTES: usize = 128;
 
-pub(super) fn serve(driver: Handle, node: NodeId, stream: Streaming<wire::FromAgent>) -> ResponseStream<wire::ToAgent> {
+pub(super) fn serve(
+    driver: Handle,
+    identity: Arc<MemberIdentity>,
+    node: NodeId,
+    stream: Streaming<wire::FromAgent>,
+) -> ResponseStream<wire::ToAgent> {
     let (outbox, messages, closed) = outbox();
     tokio::spawn(async move {
-        if let Err(status) = run(&driver, node, stream, outbox, closed).await {
+        if let Err(status) = run(&driver, &identity, node, stream, outbox, closed).await {
             tracing::debug!(%node, status = status.message(), "an agent's session ended");
         }
     });
@@ -39,6 +46,7 @@ pub(super) fn serve(driver: Handle, node: NodeId, stream: Streaming<wire::FromAg
 
 async fn run(
     driver: &Handle,
+    identity: &MemberIdentity,
     node: NodeId,
     mut stream: Streaming<wire::FromAgent>,
     outbox: Outbox,
@@ -51,6 +59,12 @@ async fn run(
             return Err(status);
         }
     };
+    let proven_apps = open.assignments.map(|shown| identity.authority.proven_apps(node, &shown));
+    if proven_apps.is_none() && driver.access().state.requires_proofs() {
+        let text = "this agent is too old for a cluster with users or tokens; upgrade it".to_owned();
+        outbox.close(wire::Refusal { text, retry: true, ..Default::default() });
+        return Ok(());
+    }
     // A new agent has no fence.
     let obeyed = Leadership {
         fence: open.fence.map(Into::into).unwrap_or_default(),
@@ -63,7 +77,7 @@ async fn run(
     driver.agent(connecting).await?;
     let session = session.await.map_err(|_| Status::unavailable("this controller is stopping"))?;
     let result = tokio::select! {
-        result = receive(driver, node, session, &mut stream) => result,
+        result = receive(driver, node, session, proven_apps, &mut stream) => result,
         () = closed.closed() => Ok(()), // the driver ended the session
     };
     driver.agent(AgentMessage::Disconnected { node, session }).await?;
@@ -90,11 +104,17 @@ async fn receive(
     driver: &Handle,
     node: NodeId,
     session: SessionId,
+    mut proven_apps: Option<Vec<AppId>>,
     stream: &mut Streaming<wire::FromAgent>,
 ) -> Result<(), Status> {
     while let Some(message) = stream.message().await? {
         match convert(node, session, message) {
-            Ok(message) => driver.agent(message).await?,
+            Ok(mut message) => {
+                if let AgentMessage::Hello { facts, .. } = &mut message {
+                    facts.proven_apps = proven_apps.take();
+                }
+                driver.agent(message).await?;
+            }
             Err(error) => {
                 let reason = error.to_string();
                 driver.agent(AgentMessage::Invalid { node, session, reason }).await?;

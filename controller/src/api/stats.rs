@@ -12,6 +12,7 @@ use tokio_stream::StreamExt;
 use tonic::Status;
 
 use super::Services;
+use crate::auth::ApiCall;
 use crate::calls::{CallBody, ReplyBody};
 use crate::driver::Query;
 
@@ -27,10 +28,15 @@ struct NodeReplicas {
 /// Measures the replicas of an app or node, or a single one. The response lists nodes that do not answer.
 pub(super) async fn collect(
     services: &Services,
+    by: &ApiCall,
     tenant: String,
     subject: String,
 ) -> Result<wire::StatsResponse, Status> {
-    let replicas = services.driver.query(|reply| Query::FindReplicas { tenant, subject, reply }).await?;
+    if !subject.is_empty() {
+        services.check_subject(by, &tenant, &subject).await?;
+    }
+    let grant = by.listed_apps(if subject.is_empty() { tenant.clone() } else { String::new() })?;
+    let replicas = services.driver.query(|reply| Query::FindReplicas { grant, tenant, subject, reply }).await?;
     let mut apps: BTreeMap<Vec<u8>, (String, String)> = BTreeMap::new();
     let mut nodes: BTreeMap<NodeId, NodeReplicas> = BTreeMap::new();
     for (node, row) in replicas {

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
+use bellows_core::model::grant::{AccessAction, AccessTarget, Grant};
+use bellows_proto::access::{AuditRecord, ReadAuditRequest};
 use bellows_proto::operator as wire;
+use prost::Message;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -10,6 +13,7 @@ use tonic::{Code, Status};
 
 use super::Services;
 use crate::driver::{Handle, Query};
+use crate::history::History;
 use crate::status::ResponseStream;
 
 /// Messages that can wait for a slow client. When the queue is full, the task waits and skips intermediate states.
@@ -20,9 +24,17 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Streams progress until the app has settled. Ends with an error if the app does not exist.
 pub(super) fn await_settled(driver: Handle, request: wire::AwaitRequest) -> ResponseStream<wire::AwaitProgress> {
+    stream_of(|sender| async move { follow_settled(&driver, &request, &sender).await })
+}
+
+/// Runs a task that sends the messages of a stream. Its error ends the stream.
+fn stream_of<T: Send + 'static, F: Future<Output = Result<(), Status>> + Send + 'static>(
+    send: impl FnOnce(mpsc::Sender<Result<T, Status>>) -> F,
+) -> ResponseStream<T> {
     let (sender, receiver) = mpsc::channel(QUEUE);
+    let sending = send(sender.clone());
     tokio::spawn(async move {
-        if let Err(status) = follow_settled(&driver, &request, &sender).await {
+        if let Err(status) = sending.await {
             // The client may have disconnected.
             let _ = sender.send(Err(status)).await;
         }
@@ -89,39 +101,70 @@ async fn progress(driver: &Handle, request: &wire::AwaitRequest) -> Result<wire:
 }
 
 /// Streams events after a sequence. With `follow`, it continues with new ones.
-pub(super) fn events(services: Services, request: wire::EventsRequest) -> ResponseStream<wire::Event> {
-    let (sender, receiver) = mpsc::channel(QUEUE);
-    tokio::spawn(async move {
-        if let Err(status) = follow_events(&services, request, &sender).await {
-            // The client may have disconnected.
-            let _ = sender.send(Err(status)).await;
-        }
-    });
-    Box::pin(ReceiverStream::new(receiver))
-}
-
-async fn follow_events(
-    services: &Services,
-    request: wire::EventsRequest,
-    sender: &mpsc::Sender<Result<wire::Event, Status>>,
-) -> Result<(), Status> {
-    let (mut changes, mut leader, mut after) = (services.history.changes(), services.driver.leader(), request.after);
-    loop {
-        for event in services.history.events(after) {
-            after = event.sequence;
-            if is_selected(&request, &event) && sender.send(Ok(event)).await.is_err() {
+pub(super) fn events(services: Services, grant: Grant, request: wire::EventsRequest) -> ResponseStream<wire::Event> {
+    stream_of(|sender| async move {
+        let mut changes = services.history.changes();
+        let mut after = request.after;
+        loop {
+            let (events, newest) = services.history.events_with(grant.tenant.as_deref().unwrap_or_default(), after);
+            after = newest;
+            for event in events.into_iter().filter(|event| may_read(&grant, event) && is_selected(&request, event)) {
+                if sender.send(Ok(event)).await.is_err() {
+                    return Ok(());
+                }
+            }
+            if !request.follow || !next_record(&services, &mut changes, &sender).await? {
                 return Ok(());
             }
         }
-        if !request.follow {
-            return Ok(());
-        }
-        tokio::select! {
-            () = sender.closed() => return Ok(()),
-            _ = changes.changed() => {}
-            _ = leader.wait_for(|leader| !leader.is_some_and(|leader| leader.is_own)) => {
-                return Err(Status::unavailable("this controller no longer leads; continue at another one"));
+    })
+}
+
+/// Events without an app concern the whole cluster.
+pub(super) fn may_read(grant: &Grant, event: &wire::Event) -> bool {
+    grant.permits(AccessAction::Read, AccessTarget::App(&event.tenant, &event.app))
+}
+
+/// `None` selects all tenants.
+pub(super) fn audit_records(
+    services: Services,
+    tenant: Option<String>,
+    request: ReadAuditRequest,
+) -> ResponseStream<AuditRecord> {
+    stream_of(|sender| async move {
+        let mut changes = services.history.changes();
+        let mut after = request.after.max(History::audit_position(request.since_unix_ms));
+        loop {
+            let page = services.history.audit_page(after);
+            for record in page.iter().filter_map(|stored| AuditRecord::decode(&*stored.data).ok()) {
+                if tenant.as_ref().is_none_or(|tenant| *tenant == record.tenant)
+                    && sender.send(Ok(record)).await.is_err()
+                {
+                    return Ok(());
+                }
             }
+            match page.last() {
+                Some(last) => after = last.key,
+                None if request.follow && next_record(&services, &mut changes, &sender).await? => {}
+                None => return Ok(()),
+            }
+            tokio::task::yield_now().await;
+        }
+    })
+}
+
+/// Waits for a change of the history. Returns false when the client has disconnected.
+async fn next_record<T>(
+    services: &Services,
+    changes: &mut watch::Receiver<()>,
+    sender: &mpsc::Sender<T>,
+) -> Result<bool, Status> {
+    let mut leader = services.driver.leader();
+    tokio::select! {
+        () = sender.closed() => Ok(false),
+        _ = changes.changed() => Ok(true),
+        _ = leader.wait_for(|leader| !leader.is_some_and(|leader| leader.is_own)) => {
+            Err(Status::unavailable("this controller no longer leads; continue at another one"))
         }
     }
 }

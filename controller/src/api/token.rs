@@ -1,13 +1,17 @@
-//! Creates join tokens, for operators and for the process that runs the controller.
+//! Creates, lists and revokes join tokens.
 
+use bellows_core::Core;
 use bellows_core::input::Request;
+use bellows_core::model::access::AccessChange;
 use bellows_core::model::group::MemberToken;
+use bellows_proto::access::JoinTokenInfo;
+use bellows_proto::operator::CreateTokenResponse;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 use tonic::Status;
 
 use super::Services;
-use crate::auth::JoinToken;
+use crate::auth::{ApiCall, JoinToken, hash_secret, join_token_id};
 
 /// One hour.
 const DEFAULT_VALID: Millis = Millis(60 * 60 * 1000);
@@ -17,19 +21,20 @@ const MAX_VALID: Millis = Millis(365 * 24 * 60 * 60 * 1000);
 
 pub(crate) enum TokenUse {
     Agents,
+    OneAgent,
     /// A controller gets all secrets, so its token is of another kind and works once.
     Controller {
         replaces: Option<u64>,
     },
 }
 
-/// Returns a new token and the time at which it expires. A `valid` of zero selects the default.
+/// A `valid` of zero selects the default.
 pub(crate) async fn create_token(
     services: &Services,
-    by: &str,
+    by: &ApiCall,
     valid: Millis,
     admits: TokenUse,
-) -> Result<(String, Timestamp), Status> {
+) -> Result<CreateTokenResponse, Status> {
     let valid = if valid == Millis(0) { DEFAULT_VALID } else { valid };
     if valid < MIN_VALID || valid > MAX_VALID {
         return Err(Status::invalid_argument(format!(
@@ -38,11 +43,61 @@ pub(crate) async fn create_token(
     }
     let token = JoinToken::create(services.identity.authority.fingerprint());
     let expires = services.clock.now() + valid;
-    if let TokenUse::Controller { replaces } = admits {
-        services.group.add_token(by, token.hash(), MemberToken { expires, replaces, used_by: None }).await?;
-        return Ok((token.to_string(), expires));
+    let hash = token.hash();
+    let id = join_token_id(&hash);
+    by.notes.object(None, format!("join token {id}"));
+    match admits {
+        TokenUse::Agents => drop(services.request(by, "", Request::CreateToken { hash, expires }).await?),
+        TokenUse::OneAgent => services.change_access(by, AccessChange::AddSingleUseToken { hash, expires }).await?,
+        TokenUse::Controller { replaces } => {
+            services.group.add_token(by, hash, MemberToken { expires, replaces, used_by: None }).await?
+        }
     }
-    let request = Request::CreateToken { hash: token.hash(), expires };
-    services.request(by, "", request).await?;
-    Ok((token.to_string(), expires))
+    Ok(CreateTokenResponse { token: token.to_string(), expires_unix_ms: expires.0, id })
+}
+
+impl Services {
+    /// Returns the tokens that have not expired, each with its hash.
+    pub(super) async fn join_tokens(&self) -> Result<Vec<(String, JoinTokenInfo)>, Status> {
+        let mut tokens = self.driver.read(stored_tokens).await?;
+        tokens.retain(|(_, token)| token.expires_unix_ms > self.clock.now().0);
+        tokens.sort_by_key(|(_, token)| token.expires_unix_ms);
+        Ok(tokens)
+    }
+
+    /// Takes an id or a whole token, and returns the id.
+    pub(super) async fn remove_join_token(&self, by: &ApiCall, named: &str) -> Result<String, Status> {
+        let id = named
+            .parse::<bellows_client::JoinToken>()
+            .map_or_else(|_| named.to_owned(), |token| join_token_id(&hash_secret(&token.secret)));
+        let found = self.join_tokens().await?.into_iter().find(|(_, token)| token.id == id);
+        let (hash, token) = found.ok_or_else(|| {
+            Status::not_found("there is no such join token, or it has expired; `bellows token ls` lists them")
+        })?;
+        by.notes.object(None, format!("join token {id}"));
+        match token.for_controller {
+            true => self.group.remove_token(by, &hash).await?,
+            false => self.change_access(by, AccessChange::RemoveJoinToken { hash }).await?,
+        }
+        Ok(id)
+    }
+}
+
+fn stored_tokens(core: &Core) -> Vec<(String, JoinTokenInfo)> {
+    let model = core.model();
+    let plain = |hash, expires: Timestamp| JoinTokenInfo {
+        id: join_token_id(hash),
+        expires_unix_ms: expires.0,
+        ..Default::default()
+    };
+    let of_agents = model.tokens.iter().map(|(hash, expires)| {
+        let user = model.access.single_use_tokens.get(hash);
+        let used_by = user.copied().flatten().map(|node| model.node_name(node).into_owned()).unwrap_or_default();
+        (hash.clone(), JoinTokenInfo { single_use: user.is_some(), used_by, ..plain(hash, *expires) })
+    });
+    let of_controllers = model.group.tokens.iter().map(|(hash, token)| {
+        let used_by = token.used_by.map(|member| format!("m{member}")).unwrap_or_default();
+        (hash.clone(), JoinTokenInfo { for_controller: true, single_use: true, used_by, ..plain(hash, token.expires) })
+    });
+    of_agents.chain(of_controllers).collect()
 }

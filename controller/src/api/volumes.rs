@@ -18,8 +18,8 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::Services;
-use super::arguments::checked_key;
 use super::orphans::orphan_to_wire;
+use crate::auth::ApiCall;
 use crate::calls::CallBody;
 use crate::status::status_of_refusal;
 use crate::tasks::{DataStream, data_of, size_of};
@@ -81,7 +81,7 @@ impl Services {
         self.driver.read(read).await
     }
 
-    pub(super) async fn remove_volume(&self, by: &str, key: String) -> Result<(), Status> {
+    pub(super) async fn remove_volume(&self, by: &ApiCall, key: String) -> Result<(), Status> {
         let wanted = key.clone();
         let read = move |core: &Core| {
             core.model()
@@ -107,19 +107,19 @@ impl Services {
         Ok(Box::pin(data_of(call.map_err(failed)?).map_err(failed)))
     }
 
-    pub(super) async fn move_volume(&self, by: &str, target: VolumeTarget) -> Result<VolumeList, Status> {
-        let (key, node) = key_and_node(&target)?;
+    pub(super) async fn move_volume(&self, by: &ApiCall, target: VolumeTarget) -> Result<VolumeList, Status> {
+        let (key, node) = key_and_node(by, &target)?;
         let outcome = self.request(by, &target.idempotency_key, Request::MoveVolume { key: key.clone(), node }).await?;
         self.transferred(key, &outcome, target.detach).await
     }
 
     pub(super) async fn restore_volume(
         &self,
-        by: &str,
+        by: &ApiCall,
         target: VolumeTarget,
         mut backup: DataStream,
     ) -> Result<VolumeList, Status> {
-        let (key, node) = key_and_node(&target)?;
+        let (key, node) = key_and_node(by, &target)?;
         let mut beginning = Vec::new();
         while beginning.len() < BACKUP_HEADER_BYTES
             && let Some(data) = backup.try_next().await?
@@ -151,9 +151,9 @@ impl Services {
     }
 }
 
-fn key_and_node(target: &VolumeTarget) -> Result<(String, Option<String>), Status> {
+fn key_and_node(by: &ApiCall, target: &VolumeTarget) -> Result<(String, Option<String>), Status> {
     let node = Some(target.node.clone()).filter(|node| !node.is_empty());
-    Ok((checked_key(target.tenant.clone(), &target.name)?, node))
+    Ok((by.key("volume", target.tenant.clone(), &target.name)?, node))
 }
 
 fn file_to_export(core: &Core, key: &str) -> Result<(NodeId, VolumeLabel), Refusal> {

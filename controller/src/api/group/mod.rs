@@ -16,6 +16,7 @@ use bellows_types::wire::InvalidField;
 use tokio::sync::Mutex;
 use tonic::Status;
 
+use crate::auth::ApiCall;
 use crate::auth::{hash_secret, key_fingerprint};
 use crate::clock::Clock;
 use crate::config::PermittedOptions;
@@ -39,6 +40,16 @@ pub(crate) struct GroupService {
 }
 
 impl GroupService {
+    pub(crate) fn new(
+        driver: Handle,
+        peers: Arc<Peers>,
+        identity: Arc<MemberIdentity>,
+        clock: Clock,
+        initial_settings: PermittedOptions,
+    ) -> Arc<Self> {
+        Arc::new(Self { driver, peers, identity, clock, initial_settings, changing: Mutex::default() })
+    }
+
     /// Returns the stored group. While there is none, it consists of this controller and its flags.
     pub(crate) async fn current(&self) -> Result<GroupState, Status> {
         let mut group = self.driver.read(|core| core.model().group.clone()).await?;
@@ -98,13 +109,19 @@ impl GroupService {
         blocking(move || identity.save()).await.map_err(|error| Status::failed_precondition(error_chain(&error)))
     }
 
-    pub(super) async fn add_token(&self, by: &str, hash: String, token: MemberToken) -> Result<(), Status> {
+    pub(super) async fn add_token(&self, by: &ApiCall, hash: String, token: MemberToken) -> Result<(), Status> {
         let description = "a token for a controller was created".to_owned();
-        self.update(Requester::Operator(by.to_owned()), |group| {
-            group.add_token(hash, token, self.clock.now()).map(|()| description)
-        })
-        .await
-        .map(drop)
+        self.update(by.requester.clone(), |group| group.add_token(hash, token, self.clock.now()).map(|()| description))
+            .await
+            .map(drop)
+    }
+
+    pub(super) async fn remove_token(&self, by: &ApiCall, hash: &str) -> Result<(), Status> {
+        let remove = |group: &mut GroupState| {
+            group.tokens.remove(hash);
+            Ok("a token for a controller was revoked".to_owned())
+        };
+        self.update(by.requester.clone(), remove).await.map(drop)
     }
 
     pub(super) async fn join(&self, request: JoinMemberRequest) -> Result<JoinMemberResponse, Status> {
@@ -126,9 +143,9 @@ impl GroupService {
         Ok(JoinMemberResponse { id, group: self.identity.group, cluster_keys, sealed_authority })
     }
 
-    pub(super) async fn remove(&self, by: &str, id: u64) -> Result<(), Status> {
+    pub(super) async fn remove(&self, by: &ApiCall, id: u64) -> Result<(), Status> {
         let description = format!("member m{id} removed");
-        self.update(Requester::Operator(by.to_owned()), |group| {
+        self.update(by.requester.clone(), |group| {
             group.remove(id, self.peers.id, &self.observed()).map(|()| description)
         })
         .await
@@ -137,7 +154,7 @@ impl GroupService {
 
     pub(super) async fn update_settings(
         &self,
-        by: &str,
+        by: &ApiCall,
         add: PermittedOptions,
         remove: PermittedOptions,
     ) -> Result<PermittedOptions, Status> {
@@ -145,7 +162,7 @@ impl GroupService {
             group.permitted.update(add, remove);
             Ok("the settings changed".to_owned())
         };
-        Ok(self.update(Requester::Operator(by.to_owned()), update).await?.permitted)
+        Ok(self.update(by.requester.clone(), update).await?.permitted)
     }
 
     fn observed(&self) -> ObservedMembers {

@@ -1,0 +1,76 @@
+//! Decides whose images and registry passwords a request means.
+
+use bellows_core::Core;
+use bellows_proto::operator::update_registry_request::Update;
+use bellows_proto::operator::{ListImagesResponse, ListRegistriesResponse, Registry, UpdateRegistryRequest};
+use bellows_types::wire::required;
+use tonic::Status;
+
+use super::Services;
+use super::arguments::check_name;
+use crate::auth::ApiCall;
+use crate::convert::images::{image_to_wire, registry_to_wire};
+use crate::images::TenantImage;
+
+impl Services {
+    /// Returns `None` for what all tenants share. Tenants that never had an account have nothing else.
+    fn image_owner(&self, by: &ApiCall, tenant: String) -> Result<Option<String>, Status> {
+        Ok(by.whole_tenant(tenant)?.filter(|tenant| self.driver.access().state.isolated(tenant).is_some()))
+    }
+
+    pub(super) fn image_name(&self, by: &ApiCall, tenant: String, name: String) -> Result<TenantImage, Status> {
+        let name = check_name("name", name)?;
+        by.notes.object(Some(&tenant), format!("image {name}"));
+        Ok(TenantImage { tenant: self.image_owner(by, tenant)?, name })
+    }
+
+    pub(super) async fn list_images(&self, by: &ApiCall, tenant: String) -> Result<ListImagesResponse, Status> {
+        let tenant = self.image_owner(by, tenant)?;
+        let read = move |core: &Core| {
+            let listed = core.model().listed_images(tenant.as_deref()).into_iter();
+            listed.map(|(_, key, image)| image_to_wire(core.model(), tenant.as_deref(), (key, image))).collect()
+        };
+        Ok(ListImagesResponse { images: self.driver.read(read).await? })
+    }
+
+    pub(super) async fn update_registry(
+        &self,
+        by: &ApiCall,
+        request: UpdateRegistryRequest,
+    ) -> Result<Registry, Status> {
+        by.notes.object(Some(&request.tenant), format!("registry {}", request.host));
+        let owner = self.image_owner(by, request.tenant)?;
+        let update = required("update", request.update)?;
+        let (detail, owner) = match update {
+            Update::Login(_) => ("login", owner),
+            Update::Logout(_) => ("logout", owner),
+            // Mirrors and certificate authorities decide which images all tenants get.
+            Update::Options(_) => ("options", None),
+        };
+        by.notes.detail(detail);
+        if owner.is_none() {
+            by.check_cluster_change()?;
+        }
+        self.images.update_registry(by, owner.as_deref(), &request.host, update).await
+    }
+
+    /// A tenant does not see the user names of shared passwords.
+    pub(super) async fn list_registries(&self, by: &ApiCall) -> Result<ListRegistriesResponse, Status> {
+        let tenant = by.whole_tenant(String::new())?;
+        let read = move |core: &Core| {
+            let row = |key: &String| {
+                let (owner, host) = core.model().split_owner(key);
+                let (_, mut settings) = core.model().registry_for(owner, host);
+                if tenant.is_some() && owner.is_none() && !settings.username.is_empty() {
+                    settings.username = "(shared)".to_owned();
+                }
+                owner
+                    .zip(tenant.as_deref())
+                    .is_none_or(|(owner, own)| owner == own)
+                    .then(|| registry_to_wire(owner, host, &settings))
+            };
+            core.model().registries.keys().filter_map(row).collect()
+        };
+        Ok(ListRegistriesResponse { registries: self.driver.read(read).await? })
+    }
+}

@@ -1,0 +1,58 @@
+//! Requests that drain, cordon and remove nodes.
+
+use bellows_core::input::Request;
+use bellows_core::model::apply::state_name;
+use bellows_core::model::command::{NodeState, Outcome};
+use bellows_proto::operator::set_node_state_request::State;
+use bellows_proto::operator::{NodeChanged, RemoveNodeRequest, SetNodeStateRequest};
+use bellows_types::Millis;
+use bellows_types::wire::InvalidField;
+use tonic::Status;
+
+use super::Services;
+use crate::auth::ApiCall;
+use crate::status::unexpected;
+
+/// Ten minutes.
+const DEFAULT_DRAIN: Millis = Millis(600_000);
+
+impl Services {
+    pub(super) async fn set_node_state(
+        &self,
+        by: &ApiCall,
+        message: SetNodeStateRequest,
+    ) -> Result<NodeChanged, Status> {
+        let timeout = if message.deadline_ms == 0 { DEFAULT_DRAIN } else { Millis(message.deadline_ms) };
+        let state = match message.state() {
+            State::Active => NodeState::Active,
+            State::Cordoned => NodeState::Cordoned,
+            State::Draining => NodeState::Draining { deadline: self.clock.now() + timeout },
+            State::Unspecified => return Err(InvalidField::new("state", "must be active, cordoned or draining").into()),
+        };
+        by.notes.detail(state_name(state));
+        let node = by.cluster_object("node", message.node)?;
+        if let (NodeState::Draining { deadline }, true) = (state, message.move_volumes) {
+            let id = self.node_with_volumes(node.clone()).await?.id;
+            let outcome =
+                self.request(by, &message.idempotency_key, Request::DrainWithVolumes { node, deadline }).await?;
+            return Ok(NodeChanged { id, operation: self.operation_of(&outcome).await?, ..Default::default() });
+        }
+        match self.request(by, &message.idempotency_key, Request::SetNodeState { node, state }).await? {
+            Outcome::Node { node } => Ok(NodeChanged { id: node.0, ..Default::default() }),
+            Outcome::Done => Ok(NodeChanged::default()),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    pub(super) async fn remove_node(&self, by: &ApiCall, message: RemoveNodeRequest) -> Result<NodeChanged, Status> {
+        by.notes.set_read_only(message.dry_run);
+        let node = by.cluster_object("node", message.node)?;
+        // Before the removal, after which the leader forgets the node's files.
+        let removed = self.node_with_volumes(node.clone()).await?;
+        match message.dry_run {
+            true => drop(self.preview(by, "", Request::RemoveNode { node }).await?),
+            false => drop(self.request(by, &message.idempotency_key, Request::RemoveNode { node }).await?),
+        }
+        Ok(removed)
+    }
+}
