@@ -22,3 +22,8 @@ impl Clock {
         Timestamp(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
     }
 }
+
+/// Returns the system's time, which may jump. Certificates are checked against it.
+pub(crate) fn wall_clock() -> Timestamp {
+    Clock::start().now()
+}

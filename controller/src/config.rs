@@ -2,10 +2,14 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 pub use bellows_core::Rules;
 pub use bellows_core::model::group::FEATURE_LEVEL;
 pub use bellows_core::model::permitted::{PermittedOption, PermittedOptions};
+
+/// 365 days.
+pub const DEFAULT_CERTIFICATE_LIFE: Duration = Duration::from_secs(365 * 86_400);
 
 #[derive(Clone, Debug)]
 pub struct ControllerConfig {
@@ -13,10 +17,12 @@ pub struct ControllerConfig {
     pub state: PathBuf,
     /// Address of the gRPC services, with mutual TLS. Port 0 selects a free port.
     pub listen: SocketAddr,
-    /// Address of the web page, `/metrics` and `/health`: plain HTTP and read-only, so it should be a loopback address.
+    /// Address of the pages, the HTTP API, `/metrics` and `/health`, over HTTP and HTTPS.
     pub dashboard: SocketAddr,
     /// PEM file with the dashboard's certificate chain and key. Absent: the cluster's authority issues one.
     pub dashboard_certificate: Option<PathBuf>,
+    /// Of the certificates that this controller issues to itself and to nodes. They are renewed after a third of it.
+    pub certificate_life: Duration,
     /// Image store, with blobs in `blobs/sha256/<hex>`. An agent on the same machine can share it.
     pub store: PathBuf,
     /// The cluster's name. Used only when the state directory is new.
@@ -52,6 +58,7 @@ impl ControllerConfig {
             listen: any_port,
             dashboard: any_port,
             dashboard_certificate: None,
+            certificate_life: DEFAULT_CERTIFICATE_LIFE,
             cluster: "bellows".to_owned(),
             advertise: Vec::new(),
             permitted: PermittedOptions::default(),

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellows_core::model::group::GroupState;
-use bellows_dashboard::PageListener;
 use bellows_registry::blocking;
 use bellows_types::error_chain;
 use bellows_types::units::Millis;
@@ -16,16 +15,18 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 use crate::api::{self, Services, TokenUse};
-use crate::auth::Credential;
-use crate::config::{ControllerConfig, PermittedOptions, host_and_port};
+use crate::auth::{ApiCall, RenewingCertificate};
+use crate::config::{ControllerConfig, PermittedOptions};
 use crate::driver::{ControllerError, KnownLeader};
 use crate::error::{CreateTokenError, StartError, not_writable};
 use crate::identity::FOUNDER;
-use crate::monitoring;
+use crate::listener::ClientListener;
 use crate::origin::Origin;
+use crate::peers::Peers;
 use crate::startup::ControllerParts;
 use crate::state_dir::CREDENTIAL;
 use crate::tasks::{ProviderRunner, TaskRunner};
+use crate::web::WebServer;
 
 /// A new member reports that it is ready when it votes, or after this time if it is still copying images.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -47,26 +48,32 @@ pub struct Controller {
 impl Controller {
     /// Opens the state directory and starts the servers. A single controller returns when it leads. One of several does not wait for the others.
     pub async fn start(config: ControllerConfig) -> Result<Self, StartError> {
-        // tonic uses the process's default provider. An error means that it is already set.
+        // rustls uses the process's default provider. An error means that it is already set.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let (stop, stopped) = watch::channel(false);
-        let ControllerParts { services, driver, tasks, ports, tls, metrics, addresses, restored, joined } =
-            ControllerParts::build(&config, stopped.clone()).await?;
-        let (router, health) = api::router(tls, &services)?;
+        let ControllerParts {
+            services,
+            driver,
+            tasks,
+            ports,
+            dashboard_certificate,
+            metrics,
+            addresses,
+            restored,
+            joined,
+        } = ControllerParts::build(&config, stopped.clone()).await?;
+        let (gate, health) = api::gate(&services)?;
         let (address, dashboard, credential) = (ports.address, ports.dashboard_address, config.state.join(CREDENTIAL));
         let mut controller =
             Self { address, dashboard, credential, services: services.clone(), stop, driver, servers: JoinSet::new() };
-        let (page_listener, certificate_ends_unix_ms) = page_listener(ports.dashboard, &services, &config)?;
+        let web = WebServer::new(ports.dashboard, &config, gate.clone(), metrics, dashboard_certificate.clone())?;
+        let listener =
+            ClientListener::for_grpc(ports.grpc, services.peers.certificate.clone(), &services.identity.authority)?;
         controller.prepare(&config, restored).await?;
-        let grpc = router.serve_with_incoming_shutdown(ports.incoming, until_stopped(stopped.clone()));
+        controller.spawn(certify_own_address(services.peers.clone(), dashboard_certificate));
+        let grpc = api::serve(gate, listener, until_stopped(stopped.clone()));
         controller.servers.spawn(async move { grpc.await.map_err(|error| server_error("the gRPC server", &error)) });
-        let monitoring = monitoring::router(services.clone(), metrics, certificate_ends_unix_ms);
-        let page = bellows_dashboard::serve(
-            page_listener,
-            Arc::new(services.clone()),
-            monitoring,
-            until_stopped(stopped.clone()),
-        );
+        let page = web.serve(until_stopped(stopped.clone()));
         controller
             .servers
             .spawn(async move { page.await.map_err(|error| server_error("the web page's server", &error)) });
@@ -95,6 +102,7 @@ impl Controller {
         controller.spawn(services.group.clone().watch_disk());
         controller.spawn(services.group.clone().copy_history(services.history.clone()));
         controller.spawn(services.history.clone().save_regularly());
+        controller.spawn(api::spread_audit_records(services.clone()));
         controller.spawn(services.images.clone().maintain());
         controller.spawn(api::record_samples(services.clone()));
         if joined {
@@ -118,9 +126,7 @@ impl Controller {
     /// Checks the stored state before any other process is contacted.
     async fn prepare(&mut self, config: &ControllerConfig, restored: bool) -> Result<(), StartError> {
         let Services { driver, peers, images, .. } = self.services.clone();
-        let Ok((group, name)) =
-            driver.read_at_start(|core| (core.model().group.clone(), core.model().cluster.clone())).await
-        else {
+        let Ok(group) = driver.read_at_start(|core| core.model().group.clone()).await else {
             return Err(self.driver_failure().await);
         };
         group.check_feature_level(config.feature_level)?;
@@ -137,9 +143,6 @@ impl Controller {
             }
             false => {}
         }
-        let (written, port) = (peers.addresses(), self.address.port());
-        write_credential(&self.services, config, port, if name.is_empty() { config.cluster.clone() } else { name })?;
-        self.spawn(keep_credential(self.services.clone(), config.clone(), port, written));
         if alone {
             if driver.leader().wait_for(Option::is_some).await.is_err() {
                 return Err(self.driver_failure().await);
@@ -149,6 +152,8 @@ impl Controller {
                 tracing::warn!(error = status.message(), "cannot pin the stored images; retrying in a minute");
             }
         }
+        self.services.admin_credential.refresh().await?;
+        self.spawn(self.services.admin_credential.clone().keep_current());
         // Not earlier: if this start fails, the next one must detect the copy again.
         let origin = Origin::new(&config.state);
         origin.claim().map_err(not_writable(origin.path()))
@@ -202,8 +207,8 @@ impl Controller {
     /// Creates a join token that is valid for 1 second to 365 days.
     pub async fn create_token(&self, valid: Duration) -> Result<String, CreateTokenError> {
         let valid = Millis(u64::try_from(valid.as_millis()).unwrap_or(u64::MAX));
-        let result = api::create_token(&self.services, "controller", valid, TokenUse::Agents).await;
-        result.map(|(token, _)| token).map_err(|status| CreateTokenError { reason: status.message().to_owned() })
+        let result = api::create_token(&self.services, &ApiCall::internal("controller"), valid, TokenUse::Agents).await;
+        result.map(|created| created.token).map_err(|status| CreateTokenError { reason: status.message().to_owned() })
     }
 
     /// Waits until the controller stops by itself, and returns the error.
@@ -240,35 +245,14 @@ impl Controller {
     }
 }
 
-/// Writes the administrator's credential, with the current addresses.
-fn write_credential(services: &Services, config: &ControllerConfig, port: u16, name: String) -> Result<(), StartError> {
-    let authority = &services.identity.authority;
-    let identity = authority.operator("admin", services.clock.now())?;
-    let credential = Credential {
-        controller: format!("https://{}", host_and_port(&config.advertised_host(), port)),
-        members: services.peers.addresses(),
-        authority_pem: authority.certificate_pem().to_owned(),
-        certificate_pem: identity.certificate_pem,
-        key_pem: identity.key_pem,
-        name,
-    };
-    let path = config.state.join(CREDENTIAL);
-    credential.save(&path).map_err(not_writable(&path))
-}
-
-async fn keep_credential(services: Services, config: ControllerConfig, port: u16, mut written: Vec<String>) {
-    let mut changes = services.peers.changes();
+/// Adds the address that this controller has learned for itself to its certificates. Clients other than Bellows' own check that.
+async fn certify_own_address(peers: Arc<Peers>, dashboard: Arc<RenewingCertificate>) {
+    let mut changes = peers.changes();
     loop {
-        let addresses = services.peers.addresses();
-        if addresses != written
-            && let Ok(name) = services.driver.read(|core| core.model().cluster.clone()).await
-        {
-            let (services, config) = (services.clone(), config.clone());
-            if let Err(error) = blocking(move || write_credential(&services, &config, port, name)).await {
-                tracing::warn!(error = error_chain(&error), "cannot update the list of controllers in the credential");
-            }
-            written = addresses;
-        }
+        let address = peers.address_of(peers.id);
+        let host = address.rsplit_once(':').map(|(host, _)| host.trim_matches(['[', ']']));
+        peers.certificate.with_name(host);
+        dashboard.with_name(host);
         if changes.changed().await.is_err() {
             return;
         }
@@ -308,29 +292,6 @@ async fn report_health(health: HealthReporter, mut leader: watch::Receiver<Optio
             return;
         }
     }
-}
-
-/// Also returns the end of its certificate, as Unix time in milliseconds.
-fn page_listener(
-    tcp: tokio::net::TcpListener,
-    services: &Services,
-    config: &ControllerConfig,
-) -> Result<(PageListener, Option<u64>), StartError> {
-    let pem = match &config.dashboard_certificate {
-        Some(path) => std::fs::read_to_string(path),
-        None => {
-            let own = ["localhost".to_owned(), config.advertised_host(), config.dashboard.ip().to_string()];
-            let identity =
-                services.identity.authority.dashboard([&own[..], &config.advertise].concat(), services.clock.now())?;
-            Ok(identity.certificate_pem + &*identity.key_pem)
-        }
-    };
-    let listener =
-        pem.and_then(|pem| Ok((PageListener::new(tcp, &pem)?, bellows_client::certificate_end_unix_ms(&pem))));
-    listener.map_err(|source| StartError::Unreadable {
-        path: config.dashboard_certificate.clone().unwrap_or_default(),
-        source,
-    })
 }
 
 #[cfg(test)]

@@ -55,8 +55,6 @@ pub enum StartError {
     },
     #[error("the cluster's certificates cannot be used")]
     Authority(#[from] AuthorityError),
-    #[error("the server's TLS configuration is invalid; check the names given with --advertise")]
-    Tls(#[source] tonic::transport::Error),
     #[error("gRPC reflection cannot be served; this build of Bellows is damaged")]
     Reflection(#[source] tonic_reflection::server::Error),
     #[error("cannot open the image store; repair it, or choose another directory with --store")]

@@ -10,12 +10,13 @@
 //!   storage/ (own thread)          sessions, handlers
 //! ```
 //!
-//! `peers/` connects the members, `api/forward` sends calls to the leader, and `api/group` changes the members.
+//! `peers/` connects the members, `api/gate` checks each call and sends it to the leader, and `api/group` changes the members.
 //! `images/` resolves, stores and replicates images. `calls` reaches the agents, and `tasks/` runs the slow work that the core orders.
 //! `api/pages` provides the dashboard with its data.
 //!
 //! All decisions about nodes and replicas are made in the core.
 
+mod admin_credential;
 mod api;
 mod auth;
 mod calls;
@@ -31,6 +32,7 @@ mod history;
 mod identity;
 mod images;
 mod join;
+mod listener;
 mod monitoring;
 mod origin;
 mod peers;
@@ -40,12 +42,14 @@ mod state_dir;
 mod status;
 mod tasks;
 mod telemetry;
+mod web;
 
 pub mod storage;
 
 pub use auth::{AuthorityError, Credential, CredentialError};
-pub use config::{ControllerConfig, FEATURE_LEVEL, PermittedOption, PermittedOptions, Rules};
+pub use config::{ControllerConfig, DEFAULT_CERTIFICATE_LIFE, FEATURE_LEVEL, PermittedOption, PermittedOptions, Rules};
 pub use controller::Controller;
 pub use convert::settings_to_wire;
 pub use driver::ControllerError;
 pub use error::{CreateTokenError, StartError};
+pub use monitoring::MONITORING_PATHS;

@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bellows_client::mutual_tls;
 use bellows_core::limits::Limits;
 use bellows_core::step::Config as CoreConfig;
 use bellows_image::{Error as StoreError, Pins, Store};
@@ -14,9 +13,10 @@ use prometheus::Registry;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
-use tonic::transport::ServerTlsConfig;
 
-use crate::api::{self, GroupService, Services};
+use crate::admin_credential::AdminCredential;
+use crate::api::{GroupService, Services};
+use crate::auth::{AuthorityError, Identity, RenewingCertificate};
 use crate::calls::CallHub;
 use crate::clock::Clock;
 use crate::config::{ControllerConfig, host_and_port};
@@ -29,7 +29,7 @@ use crate::join;
 use crate::monitoring::MetricsSource;
 use crate::origin::Origin;
 use crate::peers::{Peers, own_address_towards};
-use crate::state_dir::{HISTORY, RAFT, StateDir, UNFINISHED};
+use crate::state_dir::{CREDENTIAL, HISTORY, RAFT, StateDir, UNFINISHED};
 use crate::storage::DiskLog;
 use crate::telemetry::Telemetry;
 
@@ -39,7 +39,7 @@ pub(crate) struct ControllerParts {
     pub(crate) driver: JoinHandle<Result<(), ControllerError>>,
     pub(crate) tasks: mpsc::UnboundedReceiver<TaskOrder>,
     pub(crate) ports: ControllerPorts,
-    pub(crate) tls: ServerTlsConfig,
+    pub(crate) dashboard_certificate: Arc<RenewingCertificate>,
     pub(crate) metrics: MetricsSource,
     pub(crate) addresses: watch::Sender<MemberAddresses>,
     /// The state directory is a copy.
@@ -61,7 +61,7 @@ impl ControllerParts {
         }
         let identity = Arc::new(MemberIdentity::open(&config.state, &config.cluster, clock.now())?);
         join::check_same_cluster(config, &identity.authority)?;
-        let (peers, tls) = peers_and_tls(config, &identity, &ports, address, clock)?;
+        let peers = peers(config, &identity, &ports, address, clock)?;
         let registry = Registry::new();
         let metrics = Arc::new(Metrics::register(&registry).map_err(StartError::Metrics)?);
         let history = Arc::new(History::open(&config.state.join(HISTORY)));
@@ -84,16 +84,13 @@ impl ControllerParts {
         };
         let (handle, driver) = driver::start(parts, stopped);
         let images = Arc::new(ImageService::new(store, pins, identity.clone(), peers.clone(), handle.clone(), clock));
-        let group = Arc::new(GroupService {
-            driver: handle.clone(),
-            peers: peers.clone(),
-            identity: identity.clone(),
-            clock,
-            initial_settings: config.permitted.clone(),
-            changing: Default::default(),
-        });
+        let group = GroupService::new(handle.clone(), peers.clone(), identity.clone(), clock, config.permitted.clone());
         let (addresses, published) = watch::channel(MemberAddresses::default());
+        let dashboard_certificate = dashboard_certificate(config, identity.clone())?;
         let services = Services {
+            admin_credential: admin_credential(config, ports.address.port(), &group),
+            certificate_life: config.certificate_life,
+            pacer: Default::default(),
             driver: handle,
             identity,
             peers,
@@ -109,7 +106,7 @@ impl ControllerParts {
             range: config.range,
         };
         let metrics = MetricsSource { registry, metrics };
-        Ok(Self { services, driver, tasks, ports, tls, metrics, addresses, restored, joined })
+        Ok(Self { services, driver, tasks, ports, dashboard_certificate, metrics, addresses, restored, joined })
     }
 }
 
@@ -143,15 +140,56 @@ async fn own_address(config: &ControllerConfig, port: u16) -> String {
     found.unwrap_or_else(|| host_and_port(&config.advertised_host(), port))
 }
 
-fn peers_and_tls(
+fn admin_credential(config: &ControllerConfig, port: u16, group: &GroupService) -> Arc<AdminCredential> {
+    Arc::new(AdminCredential {
+        path: config.state.join(CREDENTIAL),
+        controller: format!("https://{}", host_and_port(&config.advertised_host(), port)),
+        cluster: config.cluster.clone(),
+        identity: group.identity.clone(),
+        peers: group.peers.clone(),
+        driver: group.driver.clone(),
+        written: Default::default(),
+    })
+}
+
+fn own_names(config: &ControllerConfig, listening: SocketAddr) -> Vec<String> {
+    let local = ["localhost".to_owned(), "127.0.0.1".to_owned(), config.advertised_host(), listening.ip().to_string()];
+    [&local[..], &config.advertise].concat()
+}
+
+fn dashboard_certificate(
     config: &ControllerConfig,
-    identity: &MemberIdentity,
+    identity: Arc<MemberIdentity>,
+) -> Result<Arc<RenewingCertificate>, AuthorityError> {
+    let life = config.certificate_life;
+    let issue = move |names, now| identity.authority.dashboard(names, now, life);
+    RenewingCertificate::new(own_names(config, config.dashboard), life, Box::new(issue))
+}
+
+fn member_certificate(
+    config: &ControllerConfig,
+    identity: Arc<MemberIdentity>,
+) -> Result<Arc<RenewingCertificate>, AuthorityError> {
+    let life = config.certificate_life;
+    let issue = move |names: Vec<String>, now| {
+        let own = identity.authority.member(identity.id, &identity.key, &names, now, life)?;
+        // Includes the authority's certificate: a joining server only knows its hash.
+        Ok(Identity {
+            certificate_pem: own + identity.authority.certificate_pem(),
+            key_pem: identity.key.serialize_pem(),
+        })
+    };
+    RenewingCertificate::new(own_names(config, config.listen), life, Box::new(issue))
+}
+
+fn peers(
+    config: &ControllerConfig,
+    identity: &Arc<MemberIdentity>,
     ports: &ControllerPorts,
     address: String,
     clock: Clock,
-) -> Result<(Arc<Peers>, ServerTlsConfig), StartError> {
-    let (authority, key) = (&identity.authority, identity.key.serialize_pem());
-    let certificate = authority.member(identity.id, &identity.key, &config.advertise, clock.now())?;
+) -> Result<Arc<Peers>, StartError> {
+    let certificate = member_certificate(config, identity.clone())?;
     let own = MemberStatus {
         id: identity.id,
         group: identity.group,
@@ -161,14 +199,13 @@ fn peers_and_tls(
         feature_level: config.feature_level,
         ..MemberStatus::default()
     };
-    let client = mutual_tls(authority.certificate_pem(), &certificate, &key);
-    let peers = Peers::new(own, client, clock, config.has_no_address().then_some(ports.address.port()));
-    Ok((Arc::new(peers), api::tls_config(authority, &certificate, &key)))
+    let wildcard_port = config.has_no_address().then_some(ports.address.port());
+    Ok(Arc::new(Peers::new(own, certificate, identity.authority.certificate_pem().to_owned(), clock, wildcard_port)))
 }
 
 /// Both listeners. They are bound before anything is started.
 pub(crate) struct ControllerPorts {
-    pub(crate) incoming: tonic::transport::server::TcpIncoming,
+    pub(crate) grpc: TcpListener,
     pub(crate) address: SocketAddr,
     pub(crate) dashboard: TcpListener,
     pub(crate) dashboard_address: SocketAddr,
@@ -179,11 +216,11 @@ impl ControllerPorts {
         let grpc = |source| StartError::Listen { address: config.listen, purpose: "gRPC", flag: "--listen", source };
         let page =
             |source| StartError::Listen { address: config.dashboard, purpose: "web page", flag: "--dashboard", source };
-        let incoming = api::bind(config.listen)?;
+        let listener = TcpListener::bind(config.listen).await.map_err(grpc)?;
         let dashboard = TcpListener::bind(config.dashboard).await.map_err(page)?;
         Ok(Self {
-            address: incoming.local_addr().map_err(grpc)?,
-            incoming,
+            address: listener.local_addr().map_err(grpc)?,
+            grpc: listener,
             dashboard_address: dashboard.local_addr().map_err(page)?,
             dashboard,
         })

@@ -26,6 +26,7 @@ pub(crate) fn status_of_refusal(refusal: &Refusal) -> Status {
         | Refusal::UnknownNode { .. }
         | Refusal::UnknownImage { .. }
         | Refusal::NotFound(_) => Status::not_found(text),
+        Refusal::Forbidden(_) => Status::permission_denied(text),
         Refusal::BadSpec(_) | Refusal::KeyReused { .. } => Status::invalid_argument(text),
         Refusal::WrongGeneration { .. }
         | Refusal::ScaledByPolicy { .. }
@@ -57,4 +58,9 @@ pub(crate) fn status_of_registry(error: RegistryError) -> Status {
         }
         _ => Status::failed_precondition(error.to_string()),
     }
+}
+
+/// Reports a result that does not belong to the request, which is a defect.
+pub(crate) fn unexpected(outcome: &Outcome) -> Status {
+    Status::internal(format!("unexpected result of this request: {outcome:?}; please report this defect"))
 }

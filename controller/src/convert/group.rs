@@ -48,6 +48,7 @@ pub fn settings_to_wire(settings: PermittedOptions) -> Settings {
         host_folders: list(settings.host_folders),
         writable_host_folders: list(settings.writable_host_folders),
         acme: None,
+        access: None,
     }
 }
 

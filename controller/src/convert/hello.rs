@@ -35,6 +35,7 @@ impl TryFrom<proto::Hello> for AgentHello {
         check_count("capabilities", hello.capabilities.len(), MAX_CAPABILITIES)?;
         let facts = NodeFacts {
             boot: hello.boot,
+            proven_apps: None, // set by the session, which checks the proofs
             is_disk_full: hello.disk_full,
             capacity: capacity_from_wire(hello.capacity)?,
             labels: hello.labels,

@@ -18,6 +18,7 @@ use bellows_types::{
 };
 
 use super::Result;
+use super::access::{access_change_from_log, access_change_to_log};
 use super::acme::{acme_change_from_log, acme_change_to_log};
 use super::declarations::{
     adopted_from_log, adopted_to_log, apps_from_log, apps_to_log, awaited_from_log, awaited_to_log,
@@ -106,6 +107,7 @@ fn change_to_log(change: &Change) -> wire::command::Change {
         Change::OverrideScale(request) => Wire::OverrideScale(override_request_to_log(request)),
         Change::SetRebalancing(is_on) => Wire::SetRebalancing(*is_on),
         Change::Run(change) => Wire::Run(run_change_to_log(change)),
+        Change::Access(change) => Wire::Access(access_change_to_log(change)),
         Change::Pool(change) => Wire::Pool(pool_change_to_log(change)),
         Change::SetMetric(update) => Wire::SetMetric(metric_update_to_log(update)),
     }
@@ -212,6 +214,7 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
         Wire::OverrideScale(request) => Change::OverrideScale(override_request_from_log(request)?),
         Wire::SetRebalancing(is_on) => Change::SetRebalancing(is_on),
         Wire::Run(change) => Change::Run(run_change_from_log(change)?),
+        Wire::Access(change) => Change::Access(access_change_from_log(change)?),
         Wire::Pool(change) => Change::Pool(pool_change_from_log(change)?),
         Wire::SetMetric(update) => Change::SetMetric(metric_update_from_log(update)),
     })

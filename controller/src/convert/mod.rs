@@ -2,6 +2,7 @@
 //!
 //! Outside data is checked here for its form: lengths, counts, enum values and ids. The core checks whether it makes sense.
 
+pub(crate) mod access;
 mod acme;
 mod declarations;
 mod group;

@@ -31,6 +31,7 @@ pub(super) fn refusal_to_log(refusal: &Refusal) -> wire::Refusal {
         Refusal::BadSpec(text) => Wire::BadSpec(text.clone()),
         Refusal::Conflict(text) => Wire::Conflict(text.clone()),
         Refusal::NotFound(text) => Wire::NotFound(text.clone()),
+        Refusal::Forbidden(text) => Wire::Forbidden(text.clone()),
     };
     wire::Refusal { refusal: Some(refusal) }
 }
@@ -51,5 +52,6 @@ pub(super) fn refusal_from_log(refusal: wire::Refusal) -> Result<Refusal> {
         Wire::BadSpec(text) => Refusal::BadSpec(text),
         Wire::Conflict(text) => Refusal::Conflict(text),
         Wire::NotFound(text) => Refusal::NotFound(text),
+        Wire::Forbidden(text) => Refusal::Forbidden(text),
     })
 }

@@ -16,6 +16,7 @@ use bellows_types::{
 };
 
 use super::Result;
+use super::access::{access_from_log, access_to_log};
 use super::acme::{acme_from_log, acme_to_log};
 use super::group::{group_from_log, group_to_log};
 use super::images::{registry_from_log, registry_to_log};
@@ -28,18 +29,21 @@ use super::operations::{operation_from_log, operation_to_log};
 use super::runs::{run_from_log, run_to_log, runs_from_log, runs_to_log};
 
 /// The newest version of the stored form. Later ones are rejected.
-const FORMAT: u32 = 7;
+const FORMAT: u32 = 8;
 
-/// Earlier releases would drop the data of feature levels 3 to 8 silently, so a snapshot with any of it has a format that they reject.
+/// Earlier releases would drop the data of feature levels 3 to 9 silently, so a snapshot with any of it has a format that they reject.
 /// The defaults of level 4 do not count: an earlier release applies its own.
 fn format(model: &Model) -> u32 {
+    if model.access.version > 0 {
+        return FORMAT;
+    }
     let specs = || model.apps.values().flat_map(App::history).map(|revision| &revision.spec);
     if model.apps.values().any(|app| app.runs != Default::default())
         || model.keys.iter().any(|reply| matches!(reply.change, Change::Run(_)))
         || model.has_volume_of_several_apps()
         || specs().any(|spec| spec.field_of_feature_level_8().is_some())
     {
-        return FORMAT;
+        return 7;
     }
     let has_override = model.apps.values().any(|app| app.scale_override.is_some());
     let has_new_replies = model.keys.iter().any(|reply| reply.change.needs_feature_level_7());
@@ -99,6 +103,7 @@ pub(crate) fn model_to_log(model: &Model) -> wire::Snapshot {
         removed_nodes: model.removed.iter().map(removed_to_log).collect(),
         ended: model.ended.iter().map(terminated_to_log).collect(),
         acme: acme_to_log(&model.acme),
+        access: access_to_log(&model.access),
         rebalances: model.rebalances,
         pool_servers: pool_servers_to_log(&model.pools),
         pools_resumed_for: model.pools.resumed_for,
@@ -149,6 +154,7 @@ pub(crate) fn model_from_log(snapshot: wire::Snapshot) -> Result<Model> {
         ended_operations,
         replaced: convert_each("replaced_volumes", snapshot.replaced_volumes, replaced_from_log)?.into_iter().collect(),
         acme: acme_from_log(snapshot.acme),
+        access: access_from_log(snapshot.access.unwrap_or_default())?,
         rebalances: snapshot.rebalances,
         pools: pools_from_log(snapshot.pool_servers, snapshot.pools_resumed_for)?,
         certificate_claims: Default::default(),

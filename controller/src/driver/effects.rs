@@ -46,6 +46,10 @@ impl Driver {
                 tracing::info!(%node, %session, why, retry, "closed an agent's session");
                 self.sessions.close(session, why, retry, self.core.model());
             }
+            Effect::Assignments { node, session, apps } => {
+                let proofs = self.sessions.replace_proofs(node, session, apps);
+                self.send(node, session, Body::Assignments(proofs));
+            }
             Effect::KeepImages { node, session, digests } => {
                 self.send(node, session, Body::KeepImages(proto::KeepImages { digests }));
             }

@@ -9,6 +9,7 @@ use bellows_types::{Fence, NodeId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tonic::Status;
 
+use super::access::KnownAccess;
 use super::message::{AgentMessage, ChangeResult, DriverMessage, Query};
 
 /// A member that leads with a quorum and has applied all earlier commands, as far as this member knows.
@@ -28,6 +29,7 @@ pub(crate) struct Handle {
     pub(super) agents_share: Arc<Semaphore>,
     pub(super) changes: watch::Receiver<u64>,
     pub(super) leader: watch::Receiver<Option<KnownLeader>>,
+    pub(super) access: watch::Receiver<Arc<KnownAccess>>,
     /// Limit of requests and queries.
     pub(super) answer_timeout: Duration,
 }
@@ -132,6 +134,15 @@ impl Handle {
         self.leader.clone()
     }
 
+    /// On a follower, it may lack the latest changes.
+    pub(crate) fn access(&self) -> Arc<KnownAccess> {
+        self.access.borrow().clone()
+    }
+
+    pub(crate) fn access_changes(&self) -> watch::Receiver<Arc<KnownAccess>> {
+        self.access.clone()
+    }
+
     pub(crate) fn leads(&self) -> bool {
         self.leader.borrow().is_some_and(|leader| leader.is_own)
     }
@@ -160,7 +171,17 @@ mod tests {
         let (inbox, unread) = mpsc::channel(2);
         let (changes, leader) = (watch::channel(0).1, watch::channel(None).1);
         let agents_share = Arc::new(Semaphore::new(1));
-        (Handle { inbox, agents_share, changes, leader, answer_timeout: Duration::from_millis(5) }, unread)
+        (
+            Handle {
+                inbox,
+                agents_share,
+                changes,
+                leader,
+                access: watch::channel(Arc::default()).1,
+                answer_timeout: Duration::from_millis(5),
+            },
+            unread,
+        )
     }
 
     #[tokio::test]

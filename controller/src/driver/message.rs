@@ -3,6 +3,7 @@
 use bellows_core::admission::AdmittedRequest;
 use bellows_core::input::{AgentIdentity, ImageReport, Input, NodeFacts, Request, Requester, TrafficReport};
 use bellows_core::model::command::Outcome;
+use bellows_core::model::grant::Grant;
 use bellows_core::task::{Task, TaskId};
 use bellows_dashboard::Overview;
 use bellows_member::MemberId;
@@ -15,6 +16,7 @@ use tonic::Status;
 
 use super::outbox::Outbox;
 use super::view::Gauges;
+use crate::auth::ApiCall;
 
 pub(crate) enum DriverMessage {
     /// Requests a change of the declared state.
@@ -135,22 +137,24 @@ pub(crate) enum AgentMessage {
 
 pub(super) type Reply<T> = oneshot::Sender<Result<T, Status>>;
 
-/// Reads the driver's state without changing it.
+/// Reads the driver's state without changing it. A grant selects the apps that the answer covers.
 pub(crate) enum Query {
-    Apps(Reply<Vec<proto::App>>),
+    Apps(Grant, Reply<Vec<proto::App>>),
     Replicas {
+        grant: Grant,
         tenant: String,
         app: String,
         ended: bool,
         reply: Reply<Vec<proto::Replica>>,
     },
     Nodes(Reply<Vec<proto::Node>>),
-    Status(Reply<proto::StatusResponse>),
+    Status(Grant, Reply<proto::StatusResponse>),
     Settled {
         request: proto::AwaitRequest,
         reply: Reply<proto::AwaitProgress>,
     },
     Explain {
+        with_nodes: bool,
         tenant: String,
         subject: String,
         reply: Reply<Vec<proto::Explanation>>,
@@ -168,12 +172,14 @@ pub(crate) enum Query {
     },
     /// Returns the running replicas of an app, of a node, or with this id. An empty subject selects all replicas of the tenant.
     FindReplicas {
+        grant: Grant,
         tenant: String,
         subject: String,
         reply: Reply<Vec<(NodeId, proto::Replica)>>,
     },
-    /// Returns the node of a replica.
+    /// Checks that the caller may use a replica, and returns its node.
     NodeOf {
+        by: Box<ApiCall>,
         replica: ReplicaId,
         reply: Reply<NodeId>,
     },

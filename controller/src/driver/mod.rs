@@ -11,6 +11,7 @@
 //!
 //! The member returns a committed command only after the disk has it, so a client never gets an answer that a crash could undo.
 
+mod access;
 mod agents;
 mod effects;
 mod handle;

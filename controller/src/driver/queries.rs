@@ -7,6 +7,7 @@ use bellows_core::input::{Request, Requester};
 use bellows_core::invariants::check;
 use bellows_core::model::apply::{nearest, token_holds};
 use bellows_core::model::command::Refusal;
+use bellows_core::model::grant::{AccessRole, AccessTarget, Grant};
 use bellows_core::state::node::Liveness;
 use bellows_core::view::explain::Answer;
 use bellows_core::view::settled::Settled;
@@ -20,6 +21,7 @@ use tonic::Status;
 use super::message::Query;
 use super::run::Driver;
 use super::view::{self, Gauges};
+use crate::auth::ApiCall;
 use crate::status::status_of_refusal;
 
 /// Interval of the invariant check. With 100,000 replicas, a check takes about 0.1 s.
@@ -31,19 +33,25 @@ impl Driver {
     /// Sends the answer. It is dropped if the client has disconnected.
     pub(super) fn answer(&mut self, query: Query) {
         match query {
-            Query::Apps(reply) => drop(reply.send(self.require_leader().map(|()| view::apps(&self.core)))),
-            Query::Replicas { tenant, app, ended, reply } => {
-                drop(reply.send(self.replicas(&tenant, &app, ended)));
+            Query::Apps(grant, reply) => {
+                drop(reply.send(self.require_leader().map(|()| view::apps(&self.core, &grant))))
+            }
+            Query::Replicas { grant, tenant, app, ended, reply } => {
+                drop(reply.send(self.replicas(&grant, &tenant, &app, ended)));
             }
             Query::Nodes(reply) => drop(reply.send(self.require_leader().map(|()| view::nodes(self.core.view())))),
-            Query::Status(reply) => drop(reply.send(Ok(self.status()))),
+            Query::Status(grant, reply) => drop(reply.send(Ok(self.status(&grant)))),
             Query::Settled { request, reply } => drop(reply.send(self.settled(&request))),
-            Query::Explain { tenant, subject, reply } => drop(reply.send(self.explain(&tenant, &subject))),
+            Query::Explain { with_nodes, tenant, subject, reply } => {
+                drop(reply.send(self.explain(&tenant, &subject, with_nodes)))
+            }
             Query::ConfirmLeadership(reply) => self.confirm_leadership(reply),
             Query::WriteDelay(reply) => drop(reply.send(Ok(self.writer.delay()))),
             Query::Preview { by, key, request, reply } => drop(reply.send(self.preview(&by, &key, request))),
-            Query::FindReplicas { tenant, subject, reply } => drop(reply.send(self.find_replicas(&tenant, &subject))),
-            Query::NodeOf { replica, reply } => drop(reply.send(self.node_of(replica))),
+            Query::FindReplicas { grant, tenant, subject, reply } => {
+                drop(reply.send(self.find_replicas(&grant, &tenant, &subject)))
+            }
+            Query::NodeOf { by, replica, reply } => drop(reply.send(self.node_of(&by, replica))),
             Query::IsTokenValid { hash, reply } => {
                 let valid = token_holds(self.core.model(), &hash, self.clock.now());
                 drop(reply.send(self.require_leader().map(|()| valid)));
@@ -63,10 +71,10 @@ impl Driver {
         }
     }
 
-    fn replicas(&self, tenant: &str, app: &str, ended: bool) -> QueryResult<Vec<wire::Replica>> {
+    fn replicas(&self, grant: &Grant, tenant: &str, app: &str, ended: bool) -> QueryResult<Vec<wire::Replica>> {
         self.require_leader()?;
         let app = if app.is_empty() { None } else { Some(self.find_app(tenant, app)?) };
-        Ok(view::replicas(&self.core, app, ended))
+        Ok(view::replicas(&self.core, grant, app, ended))
     }
 
     /// Also finds a removed app whose replicas are still known.
@@ -75,8 +83,12 @@ impl Driver {
             return Ok(app.id);
         }
         let mut removed = self.core.state().into_iter().flat_map(|cluster_state| cluster_state.apps.iter().rev());
-        let removed = removed
-            .find(|(id, seen)| seen.name == name && seen.run_of.is_none() && !self.core.model().apps.contains_key(id));
+        let removed = removed.find(|(id, seen)| {
+            seen.tenant == tenant
+                && seen.name == name
+                && seen.run_of.is_none()
+                && !self.core.model().apps.contains_key(id)
+        });
         removed.map(|(id, _)| *id).ok_or_else(|| {
             let names = self.core.model().app_names.keys().filter(|(of, _)| of == tenant).map(|(_, name)| name);
             let (tenant, nearest) = (tenant.to_owned(), nearest(name, names));
@@ -87,7 +99,11 @@ impl Driver {
     fn settled(&self, request: &wire::AwaitRequest) -> QueryResult<wire::AwaitProgress> {
         self.require_leader()?;
         let name = &request.app;
-        let is_removed = |id: &AppId| id.0 > 0 && !self.core.model().apps.contains_key(id);
+        // The id must not reveal the replicas of another app.
+        let own = [AccessTarget::App(&request.tenant, name), AccessTarget::Cluster];
+        let is_removed = |id: &AppId| {
+            id.0 > 0 && !self.core.model().apps.contains_key(id) && own.contains(&self.core.view().target_of(*id))
+        };
         let app = match Some(AppId(request.removed_id)).filter(is_removed) {
             Some(removed) => removed,
             None => self.find_app(&request.tenant, name)?,
@@ -134,7 +150,7 @@ impl Driver {
     }
 
     /// Explains the replica with this id, or everything with this name: an app, a node or a removed node.
-    fn explain(&self, tenant: &str, subject: &str) -> QueryResult<Vec<wire::Explanation>> {
+    fn explain(&self, tenant: &str, subject: &str, with_nodes: bool) -> QueryResult<Vec<wire::Explanation>> {
         self.require_leader()?;
         let view = self.core.view();
         let wire = |answers: Vec<Answer>| answers.into_iter().map(explanation_to_wire).collect();
@@ -142,8 +158,11 @@ impl Driver {
             return Ok(wire(view.explain_replica(id)));
         }
         let app = view.find_app(tenant, subject).map(|app| view.explain_app(app.id));
-        let node =
-            view.find_node(subject).or_else(|| view.find_removed_node(subject)).map(|node| view.explain_node(node));
+        let node = view
+            .find_node(subject)
+            .or_else(|| view.find_removed_node(subject))
+            .filter(|_| with_nodes)
+            .map(|node| view.explain_node(node));
         let found: Vec<Answer> = app.into_iter().chain(node).flatten().collect();
         match found.is_empty() {
             false => Ok(wire(found)),
@@ -162,12 +181,12 @@ impl Driver {
     }
 
     /// Returns the replica with this id, or all replicas of the apps and nodes with this name.
-    fn find_replicas(&self, tenant: &str, subject: &str) -> QueryResult<Vec<(NodeId, wire::Replica)>> {
+    fn find_replicas(&self, grant: &Grant, tenant: &str, subject: &str) -> QueryResult<Vec<(NodeId, wire::Replica)>> {
         self.require_leader()?;
         let id = subject.parse::<ReplicaId>().ok();
         if let Some(id) = id {
-            self.node_of(id)?;
-        } else if !subject.is_empty() && self.core.view().find_node(subject).is_none() {
+            self.locate(id)?;
+        } else if !subject.is_empty() && (grant.tenant.is_some() || self.core.view().find_node(subject).is_none()) {
             self.find_app(tenant, subject)?;
         }
         let wanted = |row: &wire::Replica| match (id, subject) {
@@ -175,14 +194,27 @@ impl Driver {
             (None, "") => row.tenant == tenant,
             (None, name) => row.node == name || row.app == name && row.tenant == tenant,
         };
-        let rows = view::replicas(&self.core, None, false).into_iter().filter(wanted);
+        let rows = view::replicas(&self.core, grant, None, false).into_iter().filter(wanted);
         let node = |row: &wire::Replica| self.core.view().find_node(&row.node);
         Ok(rows.filter_map(|row| Some((node(&row)?, row))).collect())
     }
 
-    fn node_of(&self, replica: ReplicaId) -> QueryResult<NodeId> {
+    fn node_of(&self, by: &ApiCall, replica: ReplicaId) -> QueryResult<NodeId> {
+        let (app, node) = self.locate(replica)?;
+        let target = self.core.view().target_of(app);
+        let checked = by.check(target);
+        // The caller's tenant reads the record, so that of a refusal does not name the app.
+        let owner = match (target, &checked) {
+            (AccessTarget::App(tenant, name), Ok(())) => format!(" of app {tenant}/{name}"),
+            _ => String::new(),
+        };
+        by.notes.object(target.tenant(), format!("replica {replica}{owner}"));
+        checked.map(|()| node)
+    }
+
+    fn locate(&self, replica: ReplicaId) -> QueryResult<(AppId, NodeId)> {
         self.require_leader()?;
-        self.core.view().node_of(replica).ok_or_else(|| {
+        self.core.view().locate(replica).ok_or_else(|| {
             let text = format!("there is no replica {replica}; `bellows replicas --ended` lists all known ones");
             Status::not_found(text)
         })
@@ -200,10 +232,10 @@ impl Driver {
         }
     }
 
-    fn status(&self) -> wire::StatusResponse {
+    fn status(&self, grant: &Grant) -> wire::StatusResponse {
         let (view, model) = (self.core.view(), self.core.model());
-        let nodes = view.nodes();
-        let apps = view.apps();
+        let nodes = self.core.state().into_iter().flat_map(|state| state.nodes());
+        let apps: Vec<_> = view.readable_apps(grant).iter().filter_map(|app| view.app(app.id)).collect();
         let count = |nodes: usize| u32::try_from(nodes).unwrap_or(u32::MAX);
         let fence = self.core.state().map(|cluster_state| cluster_state.fence);
         wire::StatusResponse {
@@ -211,8 +243,8 @@ impl Driver {
             fence: fence.map(Into::into),
             leading: view.leads(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            nodes_up: count(nodes.iter().filter(|node| node.liveness == Liveness::Up).count()),
-            nodes: count(nodes.len()),
+            nodes_up: count(nodes.filter(|(_, node)| node.liveness == Liveness::Up).count()),
+            nodes: count(model.nodes.len()),
             apps: count(apps.len()),
             replicas_ready: apps.iter().map(|app| app.ready).sum(),
             replicas_wanted: apps.iter().map(|app| app.wanted).sum(),
@@ -228,16 +260,17 @@ impl Driver {
     }
 
     fn overview(&self) -> Overview {
+        let all = Grant::new(AccessRole::Viewer, None);
         Overview {
-            status: self.status(),
-            apps: view::apps(&self.core),
+            status: self.status(&all),
+            apps: view::apps(&self.core, &all),
             nodes: view::nodes(self.core.view()),
-            replicas: view::replicas(&self.core, None, false),
+            replicas: view::replicas(&self.core, &all, None, false),
         }
     }
 
     fn gauges(&mut self) -> Gauges {
-        let apps = view::apps(&self.core);
+        let apps = view::apps(&self.core, &Grant::new(AccessRole::Viewer, None));
         Gauges {
             leading: self.leads_with_quorum(),
             nodes: view::count_nodes(&self.core),

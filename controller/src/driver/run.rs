@@ -16,6 +16,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
 use super::ControllerError;
+use super::access::KnownAccess;
 use super::handle::{Handle, KnownLeader};
 use super::message::{ChangeResult, DriverMessage, Reply, TaskOrder};
 use super::metrics::Metrics;
@@ -86,6 +87,7 @@ pub(super) struct Driver {
     pub(super) writer: Writer,
     pub(super) last_token: u64,
     ticks: u64,
+    access: watch::Sender<Arc<KnownAccess>>,
     changes: watch::Sender<u64>,
     leader: watch::Sender<Option<KnownLeader>>,
 }
@@ -98,14 +100,15 @@ pub(crate) fn start(
     let (inbox, messages) = mpsc::channel(INBOX);
     let (changes, changes_seen) = watch::channel(0);
     let (leader, leader_seen) = watch::channel(None);
+    let (access, access_seen) = watch::channel(Arc::default());
     let driver = Driver {
         core: Core::with_rules(parts.core, Rules { spec_digest: AppSpec::digest, ..parts.rules }),
         member: parts.member,
         clock: parts.clock,
         metrics: parts.metrics,
         peers: parts.peers,
+        sessions: Sessions::new(parts.identity.clone()),
         identity: parts.identity,
-        sessions: Sessions::default(),
         proposals: Proposals::default(),
         history_until: Timestamp(parts.history.last_event_unix_ms()),
         history: parts.history,
@@ -123,12 +126,19 @@ pub(crate) fn start(
         writer: parts.writer,
         last_token: 0,
         ticks: 0,
+        access,
         changes,
         leader,
     };
     let agents_share = Arc::new(Semaphore::new(MESSAGES_PER_ITERATION));
-    let handle =
-        Handle { inbox, agents_share, changes: changes_seen, leader: leader_seen, answer_timeout: ANSWER_TIMEOUT };
+    let handle = Handle {
+        inbox,
+        agents_share,
+        changes: changes_seen,
+        leader: leader_seen,
+        access: access_seen,
+        answer_timeout: ANSWER_TIMEOUT,
+    };
     (handle, tokio::spawn(driver.run(messages, stop)))
 }
 
@@ -224,6 +234,8 @@ impl Driver {
             self.metrics.step_seconds.observe(started.elapsed().as_secs_f64());
             request.into_iter().for_each(|token| self.limit_state(token, &mut effects));
             self.changed |= !is_tick || !effects.is_empty();
+            // Before the replies, so that a client's next call finds its change.
+            KnownAccess::publish(&self.access, self.core.model());
             effects.into_iter().for_each(|effect| self.perform(effect));
         }
     }

@@ -1,6 +1,7 @@
 //! Open sessions of agents. Orders and routes of one iteration are collected and sent together.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bellows_core::model::Model;
 use bellows_core::state::routes::RouteUpdate;
@@ -11,20 +12,24 @@ use bellows_types::{
 use proto::to_agent::Body;
 
 use super::outbox::{ORDERS_PER_MESSAGE, Outbox, OutboxFull};
+use crate::auth::Authority;
 use crate::convert::routes_to_wire;
+use crate::identity::MemberIdentity;
 
 struct Session {
     node: NodeId,
     outbox: Outbox,
     /// Specs that the agent has received in this session.
     sent_specs: BTreeSet<SpecDigest>,
+    /// Apps for which it has a proof. `None`: it keeps no proofs.
+    proven: Option<BTreeSet<AppId>>,
     orders: Vec<Order>,
     routes: Vec<RouteUpdate>,
     fence: Fence,
 }
 
-#[derive(Default)]
 pub(super) struct Sessions {
+    identity: Arc<MemberIdentity>,
     open: BTreeMap<SessionId, Session>,
     /// Sessions with collected orders or routes.
     pending: BTreeSet<SessionId>,
@@ -34,11 +39,22 @@ pub(super) struct Sessions {
 type SpecKey = (AppId, RevisionNumber, SpecDigest);
 
 impl Sessions {
+    pub(super) fn new(identity: Arc<MemberIdentity>) -> Self {
+        Self { identity, open: BTreeMap::new(), pending: BTreeSet::new() }
+    }
+
+    /// Returns the proofs that replace all which the agent has.
+    pub(super) fn replace_proofs(&mut self, node: NodeId, id: SessionId, apps: Vec<AppId>) -> proto::Assignments {
+        self.open.entry(id).and_modify(|session| session.proven = Some(apps.iter().copied().collect()));
+        self.identity.authority.prove(node, apps.into_iter())
+    }
+
     pub(super) fn open(&mut self, node: NodeId, id: SessionId, outbox: Outbox) {
         let session = Session {
             node,
             outbox,
             sent_specs: BTreeSet::new(),
+            proven: None,
             orders: Vec::new(),
             routes: Vec::new(),
             fence: Fence::default(),
@@ -83,7 +99,9 @@ impl Sessions {
     ) -> proto::Allowances {
         let key = |allowance: &Allowance| (allowance.app, allowance.revision, allowance.digest);
         let specs = self.open.get_mut(&id).map(|session| session.new_specs(allowances.iter().map(key), model));
+        let apps = allowances.iter().map(|allowance| allowance.app);
         proto::Allowances {
+            assignments: self.open.get_mut(&id).and_then(|session| session.new_proofs(apps, &self.identity.authority)),
             fence: Some(fence.into()),
             session: id.0,
             version,
@@ -99,7 +117,7 @@ impl Sessions {
         for id in std::mem::take(&mut self.pending) {
             let Some(session) = self.open.get_mut(&id) else { continue };
             sent += session.orders.len() as u64;
-            if session.flush(id, model).is_err() {
+            if session.flush(id, model, &self.identity.authority).is_err() {
                 slow.push((session.node, id));
             }
         }
@@ -111,7 +129,7 @@ impl Sessions {
         let Some(mut session) = self.open.remove(&id) else { return };
         let refusal = proto::Refusal { text, retry, leader_address: String::new() };
         let has_orders = !session.orders.is_empty();
-        match has_orders && session.flush(id, model).is_ok() {
+        match has_orders && session.flush(id, model, &self.identity.authority).is_ok() {
             true => session.outbox.close_after_queue(refusal),
             false => session.outbox.close(refusal),
         }
@@ -124,10 +142,11 @@ impl Sessions {
 }
 
 impl Session {
-    fn flush(&mut self, id: SessionId, model: &Model) -> Result<(), OutboxFull> {
+    fn flush(&mut self, id: SessionId, model: &Model, authority: &Authority) -> Result<(), OutboxFull> {
         let orders = std::mem::take(&mut self.orders);
         for orders in orders.chunks(ORDERS_PER_MESSAGE) {
             let batch = proto::OrderBatch {
+                assignments: self.new_proofs(orders.iter().filter_map(started_spec).map(|(app, ..)| app), authority),
                 fence: Some(self.fence.into()),
                 session: id.0,
                 specs: self.new_specs(orders.iter().filter_map(started_spec), model),
@@ -140,6 +159,11 @@ impl Session {
             self.outbox.send(Body::Routes(routes_to_wire(id, self.fence, &routes)))?;
         }
         Ok(())
+    }
+
+    fn new_proofs(&mut self, apps: impl Iterator<Item = AppId>, authority: &Authority) -> Option<proto::Assignments> {
+        let proven = self.proven.as_mut()?;
+        Some(authority.prove(self.node, apps.filter(|app| proven.insert(*app)))).filter(|new| !new.proofs.is_empty())
     }
 
     /// Returns those of the specs that the agent has not received yet, and marks them as sent.

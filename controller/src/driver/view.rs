@@ -4,6 +4,7 @@ use bellows_core::effect::Event;
 use bellows_core::ids::AppId;
 use bellows_core::input::Termination;
 use bellows_core::model::TerminatedReplica;
+use bellows_core::model::grant::Grant;
 use bellows_core::state::app::AppStatus;
 use bellows_core::state::node::Liveness;
 use bellows_core::step::Core;
@@ -48,13 +49,16 @@ pub(super) fn count_replicas(apps: &[wire::App]) -> [(&'static str, u64); 7] {
 }
 
 /// Returns declared apps, and removed ones whose replicas are still stopping.
-pub(super) fn apps(core: &Core) -> Vec<wire::App> {
+pub(super) fn apps(core: &Core, grant: &Grant) -> Vec<wire::App> {
     let view = core.view();
-    let declared = view.apps().into_iter().map(|row| app_to_wire(core, row));
+    let declared =
+        view.readable_apps(grant).into_iter().filter_map(|app| view.app(app.id)).map(|row| app_to_wire(core, row));
     let seen = core.state().into_iter().flat_map(|cluster_state| &cluster_state.apps);
     let removing = seen
         .filter(|(id, seen)| !core.model().apps.contains_key(id) && seen.counts.alive() > 0 && seen.run_of.is_none());
-    declared.chain(removing.map(|(id, seen)| removing_to_wire(*id, seen))).collect()
+    declared
+        .chain(removing.filter(|(id, _)| view.may_read(grant, **id)).map(|(id, seen)| removing_to_wire(*id, seen)))
+        .collect()
 }
 
 fn app_to_wire(core: &Core, row: AppRow) -> wire::App {
@@ -120,6 +124,7 @@ fn removing_to_wire(id: AppId, seen: &AppStatus) -> wire::App {
     wire::App {
         id: id.0,
         name: seen.name.clone(),
+        tenant: seen.tenant.clone(),
         stopping: seen.counts.alive(),
         removing: true,
         reason: Some((&Reason::new("removed", "the app was removed; its replicas are stopping")).into()),
@@ -132,11 +137,18 @@ fn seen(core: &Core, app: AppId) -> Option<&AppStatus> {
 }
 
 /// Returns the replicas of one app or of all. `ended` includes ended replicas that are still remembered.
-pub(super) fn replicas(core: &Core, app: Option<AppId>, ended: bool) -> Vec<wire::Replica> {
+pub(super) fn replicas(core: &Core, grant: &Grant, app: Option<AppId>, ended: bool) -> Vec<wire::Replica> {
     let view = core.view();
-    let mut rows: Vec<_> = view.replicas(app, None).into_iter().map(replica_to_wire).collect();
+    let statuses = core.state().into_iter().flat_map(|cluster_state| &cluster_state.apps);
+    let apps = statuses.filter(|(id, _)| view.may_read(grant, **id));
+    let running = match app.is_none() && grant.tenant.is_some() {
+        true => {
+            apps.clone().flat_map(|(_, status)| status.replicas.keys()).filter_map(|id| view.replica(*id)).collect()
+        }
+        false => view.replicas(app, None),
+    };
+    let mut rows: Vec<_> = running.into_iter().map(replica_to_wire).collect();
     if ended {
-        let apps = core.state().into_iter().flat_map(|cluster_state| &cluster_state.apps);
         let ids: Option<Vec<AppId>> = app.map(|app| view.with_runs_of_job(app).collect());
         let selected = apps.filter(|(id, _)| ids.as_ref().is_none_or(|ids| ids.contains(id)));
         rows.extend(
@@ -147,7 +159,8 @@ pub(super) fn replicas(core: &Core, app: Option<AppId>, ended: bool) -> Vec<wire
 }
 
 fn tenant_of(core: &Core, app: AppId) -> String {
-    core.model().apps.get(&core.view().owner_of(app)).map(|app| app.current.spec.tenant.clone()).unwrap_or_default()
+    let declared = core.model().apps.get(&app).map(|app| &*app.current.spec.tenant);
+    declared.or_else(|| core.view().target_of(app).tenant()).unwrap_or_default().to_owned()
 }
 
 fn replica_to_wire(row: ReplicaRow) -> wire::Replica {

@@ -40,8 +40,8 @@ pub(crate) async fn missing(store: Store, digests: Vec<String>) -> Result<Vec<St
     blocking(find).await.map_err(status_of_store)
 }
 
-/// Stores the blob that the stream carries.
-pub(crate) async fn put(store: Store, mut stream: Streaming<wire::PutBlobRequest>) -> Result<(), Status> {
+/// Stores the blob that the stream carries, and returns its digest.
+pub(crate) async fn put(store: Store, mut stream: Streaming<wire::PutBlobRequest>) -> Result<Digest, Status> {
     let first = stream.message().await?.and_then(|first| first.body);
     let Some(Body::Digest(text)) = first else {
         return Err(InvalidField::new("digest", "is missing in the first message").into());
@@ -50,7 +50,8 @@ pub(crate) async fn put(store: Store, mut stream: Streaming<wire::PutBlobRequest
         Some(Body::Data(data)) => Ok(data),
         _ => Err(InvalidField::new("data", "is missing in a message after the first").into()),
     });
-    store_chunks(store, parse_digest(&text)?, data).await
+    let digest = parse_digest(&text)?;
+    store_chunks(store, digest, data).await.map(|()| digest)
 }
 
 pub(super) async fn store_chunks(

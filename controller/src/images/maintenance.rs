@@ -17,6 +17,7 @@ use futures_util::future::join_all;
 use tonic::Status;
 
 use super::ImageService;
+use crate::auth::ApiCall;
 use crate::calls::{CallBody, CallHub, ReplyBody};
 
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -30,7 +31,7 @@ const MAX_AGE: Millis = Millis(7 * 24 * 3_600_000);
 /// The same under disk pressure: ten minutes, to apply an app after `image pull`.
 const MIN_AGE: Millis = Millis(600_000);
 /// An upload sends blobs first and the name last. The largest blob (16 GiB) takes one hour at 40 Mbit/s.
-const UPLOAD_GRACE: Duration = Duration::from_secs(3_600);
+pub(super) const UPLOAD_GRACE: Duration = Duration::from_secs(3_600);
 /// Verifying reads a node's whole store.
 const NODE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
@@ -98,7 +99,7 @@ impl ImageService {
             }
             let collect = async {
                 let pressure = self.on_disk(|store| store.has_disk_pressure()).await?;
-                self.collect("garbage collection", if pressure { MIN_AGE } else { MAX_AGE }).await
+                self.collect(&ApiCall::internal("garbage collection"), if pressure { MIN_AGE } else { MAX_AGE }).await
             };
             if let Err(status) = collect.await {
                 tracing::warn!(
@@ -110,7 +111,7 @@ impl ImageService {
     }
 
     /// Removes unused pulled images of this age, and all blobs that no image needs. Loaded images stay: they may exist nowhere else.
-    async fn collect(&self, by: &str, age: Millis) -> Result<GcReport, Status> {
+    async fn collect(&self, by: &ApiCall, age: Millis) -> Result<GcReport, Status> {
         let _exclusive = self.gc_lock.write().await;
         let now = self.clock.now();
         let unused = self.driver.read(move |core| unused_names(core, |pulled| now - pulled >= age));
@@ -128,7 +129,7 @@ impl ImageService {
         self.on_disk(move |_| pins.replace(&needed)).await
     }
 
-    pub(crate) async fn prune(&self, by: &str, calls: &CallHub) -> Result<StoreReports, Status> {
+    pub(crate) async fn prune(&self, by: &ApiCall, calls: &CallHub) -> Result<StoreReports, Status> {
         let removed = self.collect(by, Millis(0)).await?;
         let own = StoreReport { blobs: removed.blobs, freed_bytes: removed.bytes, ..StoreReport::default() };
         self.with_nodes(own, calls, CallBody::Prune(PruneCall {})).await
@@ -184,9 +185,11 @@ fn unused_names(core: &Core, is_old: impl Fn(bellows_types::Timestamp) -> bool) 
     let names: BTreeSet<&str> =
         model.apps.values().flat_map(|app| app.revisions()).map(|revision| short_name(&revision.spec.image)).collect();
     let old = model.images.iter().filter(|(_, image)| image.is_pulled() && is_old(image.at));
-    old.filter(|(name, image)| !digests.contains(&image.digest) && !names.contains(short_name(name)))
-        .map(|(name, _)| name.clone())
-        .collect()
+    old.filter(|(name, image)| {
+        !digests.contains(&image.digest) && !names.contains(short_name(model.split_owner(name).1))
+    })
+    .map(|(name, _)| name.clone())
+    .collect()
 }
 
 pub(crate) fn needed_images(core: &Core) -> BTreeSet<Digest> {

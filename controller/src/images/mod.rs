@@ -9,15 +9,14 @@ mod pull;
 mod registries;
 mod replicate;
 mod resolve;
+mod uploads;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
-use bellows_core::input::{Request, Requester};
-use bellows_core::model::Model;
-use bellows_core::model::apply::nearest;
-use bellows_core::model::command::Refusal;
+use bellows_core::input::Request;
+use bellows_core::model::{ImageRecord, Model, owned_key};
 use bellows_image::{Digest, Pins, Store};
 use bellows_proto::operator::InspectImageResponse;
 use bellows_registry::{RegistryClient, blocking};
@@ -27,12 +26,35 @@ pub(crate) use maintenance::needed_images;
 use tokio::sync::{Mutex, Notify, RwLock};
 use tonic::Status;
 
+use crate::auth::ApiCall;
 use crate::clock::Clock;
 use crate::convert::images::image_to_wire;
 use crate::driver::Handle;
 use crate::identity::MemberIdentity;
 use crate::peers::Peers;
 use crate::status::{accepted, status_of_refusal, status_of_store};
+
+/// The name or digest of an image, as a tenant means it.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TenantImage {
+    /// `None` unless the tenant has its own images.
+    pub(crate) tenant: Option<String>,
+    pub(crate) name: String,
+}
+
+impl TenantImage {
+    fn key(&self) -> String {
+        owned_key(self.tenant.as_deref(), &self.name)
+    }
+
+    fn find<'m>(&self, model: &'m Model) -> Option<(&'m String, &'m ImageRecord)> {
+        model.find_image(self.tenant.as_deref(), &self.name)
+    }
+
+    fn unknown(&self, model: &Model) -> Status {
+        status_of_refusal(&model.unknown_image(self.tenant.as_deref(), &self.name))
+    }
+}
 
 pub(crate) struct ImageService {
     pub(crate) store: Store,
@@ -52,6 +74,8 @@ pub(crate) struct ImageService {
     failed_checks: Mutex<BTreeMap<String, Instant>>,
     /// Signals images whose layers are not stored.
     incomplete: Notify,
+    /// When which tenant has sent which blob, oldest first.
+    uploaded: Mutex<VecDeque<(Instant, String, Digest)>>,
 }
 
 impl ImageService {
@@ -76,29 +100,54 @@ impl ImageService {
             settings_lock: Mutex::default(),
             failed_checks: Mutex::default(),
             incomplete: Notify::new(),
+            uploaded: Mutex::default(),
         }
     }
 
     /// Names an uploaded image. Fails if one of its blobs is missing.
-    pub(crate) async fn register(&self, by: &str, name: String, digest: &str) -> Result<(), Status> {
+    pub(crate) async fn register(&self, by: &ApiCall, image: &TenantImage, digest: &str) -> Result<(), Status> {
         let digest = parse_digest(digest)?;
         let _no_gc = self.gc_lock.read().await;
+        by.notes.detail(digest.to_string());
+        if let Some(tenant) = by.account.tenant() {
+            self.require_own_blobs(tenant, digest).await?;
+        }
         let size = self
             .on_disk(move |store| store.referenced_blobs(&digest)?.iter().map(|blob| store.blob_bytes(blob)).sum())
             .await?;
         self.protect(digest).await?;
         self.commit(
             by,
-            Request::RegisterImage { name, digest: digest.to_string(), size: Bytes(size), source: String::new() },
+            Request::RegisterImage {
+                name: image.key(),
+                digest: digest.to_string(),
+                size: Bytes(size),
+                source: String::new(),
+            },
         )
         .await
     }
 
-    pub(crate) async fn inspect(&self, name: String) -> Result<InspectImageResponse, Status> {
+    pub(crate) async fn remove(&self, by: &ApiCall, wanted: TenantImage) -> Result<(), Status> {
+        let registered = move |core: &bellows_core::Core| {
+            let found = wanted.find(core.model()).filter(|(_, image)| image.digest != wanted.name);
+            found.map_or_else(|| wanted.key(), |(key, _)| key.clone())
+        };
+        self.commit(by, Request::RemoveImage { name: self.driver.read(registered).await? }).await
+    }
+
+    pub(crate) async fn inspect(&self, wanted: TenantImage) -> Result<InspectImageResponse, Status> {
         let described = self.driver.read(move |core| {
-            let image =
-                core.model().find_image(&name).map(image_to_wire).ok_or_else(|| unknown_image(core.model(), &name))?;
-            let users = core.model().declared_apps().filter(|app| app.uses_image(&image.digest));
+            let tenant = wanted.tenant.as_deref();
+            let image = image_to_wire(
+                core.model(),
+                tenant,
+                wanted.find(core.model()).ok_or_else(|| wanted.unknown(core.model()))?,
+            );
+            let users = core
+                .model()
+                .declared_apps()
+                .filter(|app| app.uses_image(&image.digest) && tenant.is_none_or(|own| own == app.current.spec.tenant));
             let apps = users.map(|app| format!("{}/{}", app.current.spec.tenant, app.current.spec.name)).collect();
             Ok::<_, Status>((core.view().image_holders(&image.digest), apps, image))
         });
@@ -122,11 +171,11 @@ impl ImageService {
         self.on_disk(move |store| pins.add(&digest).and_then(|()| store.end_grace(&digest))).await
     }
 
-    async fn commit(&self, by: &str, request: Request) -> Result<(), Status> {
+    async fn commit(&self, by: &ApiCall, request: Request) -> Result<(), Status> {
         if let Request::RegisterImage { digest, .. } = &request {
             self.replicate(parse_digest(digest)?).await?;
         }
-        accepted(self.driver.request(Requester::Operator(by.to_owned()), "", request).await?).map(drop)
+        accepted(self.driver.request(by.requester.clone(), "", request).await?).map(drop)
     }
 
     async fn on_disk<T: Send + 'static>(
@@ -136,10 +185,6 @@ impl ImageService {
         let store = self.store.clone();
         blocking(move || work(&store)).await.map_err(status_of_store)
     }
-}
-
-fn unknown_image(model: &Model, name: &str) -> Status {
-    status_of_refusal(&Refusal::UnknownImage { name: name.to_owned(), nearest: nearest(name, model.images.keys()) })
 }
 
 fn parse_digest(text: &str) -> Result<Digest, Status> {

@@ -1,8 +1,10 @@
 //! Downloads the layers of pulled images into the controller's store.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellows_core::Core;
 use bellows_image::Digest;
 use bellows_proto::operator::PullProgress;
 use bellows_proto::types::RegistryEndpoint;
@@ -11,7 +13,8 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 use tonic::Status;
 
-use super::ImageService;
+use super::{ImageService, TenantImage};
+use crate::auth::ApiCall;
 use crate::status::{ResponseStream, status_of_registry};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -22,13 +25,18 @@ type ProgressSender = watch::Sender<Result<PullProgress, Status>>;
 
 impl ImageService {
     /// Resolves a name again, and streams the progress until the image is stored.
-    pub(crate) async fn pull(self: Arc<Self>, by: &str, name: &str) -> Result<ResponseStream<PullProgress>, Status> {
-        let (digest, size_bytes) = self.resolve_in_registry(&self.name_for_pull(name).await?, Some(by)).await?;
+    pub(crate) async fn pull(
+        self: Arc<Self>,
+        by: &ApiCall,
+        image: TenantImage,
+    ) -> Result<ResponseStream<PullProgress>, Status> {
+        let (digest, size_bytes) = self.resolve_in_registry(&self.name_for_pull(&image).await?, Some(by)).await?;
+        let endpoints = self.endpoints_for(digest.to_string(), |_, _| [image.tenant].into()).await?;
         let first = PullProgress { digest: digest.to_string(), size_bytes, ..PullProgress::default() };
         let (sender, receiver) = watch::channel(Ok(first.clone()));
         tokio::spawn(async move {
             tokio::select! {
-                result = self.pull_with_progress(digest, first, &sender) => drop(sender.send_replace(result)),
+                result = self.pull_with_progress(digest, endpoints, first, &sender) => drop(sender.send_replace(result)),
                 () = sender.closed() => {}
             }
         });
@@ -38,10 +46,10 @@ impl ImageService {
     async fn pull_with_progress(
         &self,
         digest: Digest,
+        endpoints: Vec<RegistryEndpoint>,
         first: PullProgress,
         sender: &ProgressSender,
     ) -> Result<PullProgress, Status> {
-        let endpoints = self.endpoints_of(digest).await?;
         let (progress, mut wait_left) = (DownloadProgress::default(), MAX_WAIT);
         let message = |waiting| PullProgress {
             stored_bytes: first.size_bytes.saturating_sub(progress.missing_bytes()),
@@ -84,7 +92,7 @@ impl ImageService {
         {
             return Ok(());
         }
-        let endpoints = self.endpoints_of(digest).await?;
+        let endpoints = self.endpoints_for(digest.to_string(), tenants_with).await?;
         if endpoints.is_empty() {
             return Err(Status::failed_precondition(format!(
                 "blobs of image {digest} are missing, and no registry has them; load the image again"
@@ -92,13 +100,6 @@ impl ImageService {
         }
         self.download(digest, &endpoints, &DownloadProgress::default()).await.map_err(status_of_registry)?;
         self.protect(digest).await
-    }
-
-    async fn endpoints_of(&self, digest: Digest) -> Result<Vec<RegistryEndpoint>, Status> {
-        match self.driver.read(move |core| core.model().image_source(&digest.to_string()).map(str::to_owned)).await? {
-            Some(source) => self.endpoints(&source).await,
-            None => Ok(Vec::new()),
-        }
     }
 
     async fn download(
@@ -112,4 +113,17 @@ impl ImageService {
         })
         .await
     }
+}
+
+/// Returns the tenants that have pulled an image or that run it.
+fn tenants_with(core: &Core, digest: &str) -> BTreeSet<Option<String>> {
+    let model = core.model();
+    let owners =
+        model.images.iter().filter(|(_, image)| image.digest == digest).map(|(key, _)| model.split_owner(key).0);
+    let users = model
+        .apps
+        .values()
+        .filter(|app| app.uses_image(digest))
+        .map(|app| model.access.isolated(&app.current.spec.tenant));
+    owners.chain(users).map(|tenant| tenant.map(str::to_owned)).collect()
 }

@@ -1,17 +1,21 @@
 //! Settings and credentials of registries.
 
+use std::collections::BTreeSet;
+
+use bellows_core::Core;
 use bellows_core::input::Request;
 use bellows_core::model::secrets::registry_purpose;
-use bellows_core::model::{Model, RegistrySettings, SealedSecret};
+use bellows_core::model::{RegistrySettings, owned_key};
 use bellows_proto::operator::update_registry_request::Update;
-use bellows_proto::operator::{Registry, RegistryLogin, UpdateRegistryRequest};
+use bellows_proto::operator::{Registry, RegistryLogin};
 use bellows_proto::types::{RegistryEndpoint, RegistryOptions};
 use bellows_registry::{ImageReference, check_certificates, registry_host};
 use bellows_types::NodeId;
-use bellows_types::wire::{InvalidField, check_count, check_length, check_text, required};
+use bellows_types::wire::{InvalidField, check_count, check_length, check_text};
 use tonic::Status;
 
 use super::ImageService;
+use crate::auth::ApiCall;
 use crate::convert::images::registry_to_wire;
 use crate::status::status_of_registry;
 
@@ -22,31 +26,54 @@ const MAX_NAME_BYTES: usize = 255;
 const MAX_PASSWORD_BYTES: usize = 16 << 10;
 
 impl ImageService {
-    pub(crate) async fn update_registry(&self, by: &str, request: UpdateRegistryRequest) -> Result<Registry, Status> {
-        let host = registry_host(&request.host).map_err(status_of_registry)?;
-        let _one_at_a_time = self.settings_lock.lock().await;
-        let key = host.clone();
-        let before = self.driver.read(move |core| settings_of(core.model(), &key)).await?;
-        let settings = match required("update", request.update)? {
-            Update::Options(options) => with_options(before, options)?,
-            Update::Login(login) => self.log_in(&host, before, login).await?,
-            Update::Logout(_) if before.username.is_empty() => {
+    /// With an `owner`, it changes that tenant's password.
+    pub(crate) async fn update_registry(
+        &self,
+        by: &ApiCall,
+        owner: Option<&str>,
+        host: &str,
+        update: Update,
+    ) -> Result<Registry, Status> {
+        let host = registry_host(host).map_err(status_of_registry)?;
+        let key = owned_key(owner, &host);
+        let (password_key, before) = self.settings_for(owner, &host).await?;
+        // Outside of the lock, because a tenant's registry may answer slowly.
+        let login = match update.clone() {
+            Update::Login(login) => Some(self.log_in(&key, &host, before, login).await?),
+            Update::Logout(_) if before.username.is_empty() || password_key != key => {
+                let who = owner.map_or("the cluster".to_owned(), |tenant| format!("tenant {tenant}"));
                 return Err(Status::not_found(format!(
-                    "the cluster is not logged in to {host}; `bellows registry ls` lists the registries"
+                    "{who} is not logged in to {host}; `bellows registry ls` lists the registries"
                 )));
             }
-            Update::Logout(_) => {
-                RegistrySettings { username: String::new(), password: SealedSecret::default(), ..before }
-            }
+            Update::Logout(_) | Update::Options(_) => None,
         };
-        let registry = registry_to_wire((&host, &settings));
-        self.commit(by, Request::SetRegistry { host, settings }).await?;
+        let RegistrySettings { username, password, .. } = login.unwrap_or_default();
+        let _one_at_a_time = self.settings_lock.lock().await;
+        let (_, shared) = self.settings_for(None, &host).await?;
+        let mut settings = match update {
+            Update::Options(options) => with_options(shared, options)?,
+            Update::Login(_) | Update::Logout(_) => RegistrySettings { username, password, ..shared },
+        };
+        let registry = registry_to_wire(owner, &host, &settings);
+        if owner.is_some() {
+            settings =
+                RegistrySettings { username: settings.username, password: settings.password, ..Default::default() };
+        }
+        self.commit(by, Request::SetRegistry { host: key, settings }).await?;
         self.incomplete.notify_one();
         Ok(registry)
     }
 
+    async fn settings_for(&self, tenant: Option<&str>, host: &str) -> Result<(String, RegistrySettings), Status> {
+        let tenant = tenant.map(str::to_owned);
+        let host = host.to_owned();
+        self.driver.read(move |core| core.model().registry_for(tenant.as_deref(), &host)).await
+    }
+
     async fn log_in(
         &self,
+        key: &str,
         host: &str,
         settings: RegistrySettings,
         login: RegistryLogin,
@@ -59,52 +86,67 @@ impl ImageService {
         }
         let settings = RegistrySettings {
             username,
-            password: self.identity.cluster_key.seal(&registry_purpose(host), password.as_bytes()),
+            password: self.identity.cluster_key.seal(&registry_purpose(key), password.as_bytes()),
             ..settings
         };
         if !settings.blocked {
-            self.client.check_login(self.endpoint(host, settings.clone())?).await.map_err(status_of_registry)?;
+            self.client.check_login(self.endpoint(key, host, settings.clone())?).await.map_err(status_of_registry)?;
         }
         Ok(settings)
     }
 
     /// Returns where a node can pull an image. A node that does not need the image learns nothing.
     pub(crate) async fn locate(&self, node: NodeId, digest: String) -> Result<Vec<RegistryEndpoint>, Status> {
-        let source = self.driver.read(move |core| {
-            core.model()
-                .image_source(&digest)
-                .filter(|_| core.view().node_needs_image(node, &digest))
-                .map(str::to_owned)
-        });
-        match source.await? {
-            Some(source) => self.endpoints(&source).await,
-            None => Ok(Vec::new()),
+        let tenants_there = move |core: &Core, digest: &str| {
+            let users = core.view().image_users_on(node, digest).into_iter();
+            users.map(|app| core.model().access.isolated(&app.current.spec.tenant).map(str::to_owned)).collect()
+        };
+        self.endpoints_for(digest, tenants_there).await
+    }
+
+    /// Returns where these tenants have pulled an image, with their passwords.
+    pub(super) async fn endpoints_for(
+        &self,
+        digest: String,
+        tenants: impl FnOnce(&Core, &str) -> BTreeSet<Option<String>> + Send + 'static,
+    ) -> Result<Vec<RegistryEndpoint>, Status> {
+        let read = move |core: &Core| {
+            let with_source = |tenant: Option<String>| {
+                Some((core.model().image_source(tenant.as_deref(), &digest)?.to_owned(), tenant))
+            };
+            tenants(core, &digest).into_iter().filter_map(with_source).collect::<Vec<_>>()
+        };
+        let mut endpoints = Vec::new();
+        for (source, tenant) in self.driver.read(read).await? {
+            let mut more = self.endpoints(tenant.as_deref(), &source).await?;
+            more.retain(|endpoint| !endpoints.contains(endpoint));
+            endpoints.extend(more);
         }
+        Ok(endpoints)
     }
 
     /// Returns the mirrors of a repository and then its registry, each with its own settings and credentials.
-    pub(super) async fn endpoints(&self, source: &str) -> Result<Vec<RegistryEndpoint>, Status> {
-        let source = source.to_owned();
-        let places = self.driver.read(move |core| {
-            let (host, repository) = split_host(&source);
-            let mirrors =
-                settings_of(core.model(), host).mirrors.into_iter().map(|mirror| format!("{mirror}/{repository}"));
-            mirrors
-                .chain([source.clone()])
-                .map(|place| (settings_of(core.model(), split_host(&place).0), place))
-                .collect::<Vec<_>>()
-        });
-        let allowed = places.await?.into_iter().filter(|(settings, _)| !settings.blocked);
-        allowed.map(|(settings, place)| self.endpoint(&place, settings)).collect()
+    pub(super) async fn endpoints(&self, tenant: Option<&str>, source: &str) -> Result<Vec<RegistryEndpoint>, Status> {
+        let (host, repository) = split_host(source);
+        let mirrors = self.settings_for(None, host).await?.1.mirrors;
+        let mut endpoints = Vec::new();
+        for place in mirrors.into_iter().map(|mirror| format!("{mirror}/{repository}")).chain([source.to_owned()]) {
+            let (key, settings) = self.settings_for(tenant, split_host(&place).0).await?;
+            if !settings.blocked {
+                endpoints.push(self.endpoint(&key, &place, settings)?);
+            }
+        }
+        Ok(endpoints)
     }
 
-    fn endpoint(&self, place: &str, settings: RegistrySettings) -> Result<RegistryEndpoint, Status> {
+    /// `key` is that of the password.
+    fn endpoint(&self, key: &str, place: &str, settings: RegistrySettings) -> Result<RegistryEndpoint, Status> {
         let (host, repository) = split_host(place);
         let RegistrySettings { plain_http, ca_pem, username, password, .. } = settings;
         let password = if username.is_empty() {
             Some(Vec::new())
         } else {
-            self.identity.cluster_key.unseal(&registry_purpose(host), &password)
+            self.identity.cluster_key.unseal(&registry_purpose(key), &password)
         };
         let password = password.and_then(|bytes| String::from_utf8(bytes).ok()).ok_or_else(|| {
             Status::failed_precondition(format!("the password of {host} was sealed with another cluster.key; restore that file, or run `bellows registry login {host}`"))
@@ -144,10 +186,6 @@ fn parse_mirror(text: &str) -> Result<String, Status> {
             Err(InvalidField::new("mirrors", problem).into())
         }
     }
-}
-
-fn settings_of(model: &Model, host: &str) -> RegistrySettings {
-    model.registries.get(host).cloned().unwrap_or_default()
 }
 
 pub(super) fn split_host(place: &str) -> (&str, &str) {

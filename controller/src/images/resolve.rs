@@ -17,7 +17,8 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::registries::split_host;
-use super::{ImageService, parse_digest, unknown_image};
+use super::{ImageService, TenantImage, parse_digest};
+use crate::auth::ApiCall;
 use crate::status::status_of_registry;
 
 /// Clients wait 30 s for an answer.
@@ -63,7 +64,7 @@ impl ImageService {
         &self,
         specs: Vec<&mut AppSpec>,
         pull: bool,
-        by: Option<&str>,
+        by: Option<&ApiCall>,
     ) -> Result<Vec<Vec<String>>, Status> {
         let name_of =
             |spec: &AppSpec| if spec.image_digest.is_empty() { spec.image.clone() } else { spec.image_digest.clone() };
@@ -71,10 +72,10 @@ impl ImageService {
         let look_up_all = move |core: &Core| {
             keys.iter().map(|(tenant, app, name)| look_up(core, tenant, app, name)).collect::<Vec<_>>()
         };
-        let mut resolved: BTreeMap<(String, KnownImage), ResolvedImage> = BTreeMap::new();
+        let mut resolved: BTreeMap<(TenantImage, KnownImage), ResolvedImage> = BTreeMap::new();
         let mut notices = Vec::new();
         for (spec, known) in specs.into_iter().zip(self.driver.read(look_up_all).await?) {
-            let image = match resolved.entry((name_of(spec), known)) {
+            let image = match resolved.entry(known) {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => {
                     let image = self.resolve(&entry.key().0, &entry.key().1, pull, by).await?;
@@ -89,23 +90,24 @@ impl ImageService {
 
     async fn resolve(
         &self,
-        name: &str,
+        image: &TenantImage,
         known: &KnownImage,
         pull: bool,
-        by: Option<&str>,
+        by: Option<&ApiCall>,
     ) -> Result<ResolvedImage, Status> {
+        let name = image.name.as_str();
         let (digest, notice) = match known {
             KnownImage::Loaded(digest) => (digest.clone(), (pull && name != digest).then(|| was_loaded(name))),
             KnownImage::Unknown if name == NOT_BUILT && by.is_none() => (name.to_owned(), None),
             KnownImage::Unknown if name.starts_with("sha256:") => {
-                let name = name.to_owned();
-                return Err(self.driver.read(move |core| unknown_image(core.model(), &name)).await?);
+                let image = image.clone();
+                return Err(self.driver.read(move |core| image.unknown(core.model())).await?);
             }
             KnownImage::Pinned(digest) if !pull || name.contains("sha256:") => {
-                (digest.clone(), self.moved_tag(name, digest).await)
+                (digest.clone(), self.moved_tag(image, digest).await)
             }
             KnownImage::Pinned(_) | KnownImage::Unknown => {
-                (self.resolve_in_registry(name, by).await?.0.to_string(), None)
+                (self.resolve_in_registry(image, by).await?.0.to_string(), None)
             }
         };
         Ok(ResolvedImage { data_paths: self.data_paths(&digest).await, digest, notice })
@@ -124,7 +126,7 @@ impl ImageService {
     pub(crate) async fn require_known(&self, spec: &AppSpec) -> Result<(), Status> {
         let (tenant, app, digest) = (spec.tenant.clone(), spec.name.clone(), spec.image_digest.clone());
         let manifest = parse_digest(&digest)?;
-        let known = self.driver.read(move |core| look_up(core, &tenant, &app, &digest)).await?;
+        let (_, known) = self.driver.read(move |core| look_up(core, &tenant, &app, &digest)).await?;
         match known {
             KnownImage::Unknown if !self.on_disk(move |store| store.has_blob(&manifest)).await? => {
                 Err(Status::aborted(format!("image {} was removed meanwhile; apply the file again", spec.image)))
@@ -134,12 +136,16 @@ impl ImageService {
     }
 
     /// Asks the registry, stores manifest and config, and names the image unless `by` is `None`. Returns its digest and size.
-    pub(super) async fn resolve_in_registry(&self, name: &str, by: Option<&str>) -> Result<(Digest, u64), Status> {
-        let reference = match ImageReference::parse(name) {
+    pub(super) async fn resolve_in_registry(
+        &self,
+        wanted: &TenantImage,
+        by: Option<&ApiCall>,
+    ) -> Result<(Digest, u64), Status> {
+        let reference = match ImageReference::parse(&wanted.name) {
             Ok(reference) => reference,
-            Err(error) => return Err(self.not_pulled(name, error, &[]).await?),
+            Err(error) => return Err(self.not_pulled(wanted, error, &[]).await?),
         };
-        let endpoints = self.endpoints(&reference.source).await?;
+        let endpoints = self.endpoints(wanted.tenant.as_deref(), &reference.source).await?;
         let slow = |_| {
             Err(RegistryError::Unreachable {
                 host: split_host(&reference.source).0.to_owned(),
@@ -151,14 +157,14 @@ impl ImageService {
             .unwrap_or_else(slow)
         {
             Ok(image) => image,
-            Err(error) => return Err(self.not_pulled(name, error, &endpoints).await?),
+            Err(error) => return Err(self.not_pulled(wanted, error, &endpoints).await?),
         };
         let _no_gc = self.gc_lock.read().await;
         let (digest, size) =
             (image.digest, self.on_disk(move |store| store.put_metadata(&image.manifest, &image.config)).await?);
         if let Some(by) = by {
             self.protect(digest).await?;
-            let name = self.name_for_pull(name).await?;
+            let name = self.name_for_pull(wanted).await?.key();
             self.commit(
                 by,
                 Request::RegisterImage {
@@ -175,12 +181,15 @@ impl ImageService {
     }
 
     /// Returns the spelling under which the name is registered. Fails for a loaded image.
-    pub(super) async fn name_for_pull(&self, name: &str) -> Result<String, Status> {
-        let name = name.to_owned();
-        let find = move |core: &Core| match core.model().find_image(&name) {
-            Some((known, image)) if image.is_pulled() => Ok(known.clone()),
+    pub(super) async fn name_for_pull(&self, wanted: &TenantImage) -> Result<TenantImage, Status> {
+        let wanted = wanted.clone();
+        let find = move |core: &Core| match wanted
+            .find(core.model())
+            .map(|(key, image)| (core.model().split_owner(key).1, image))
+        {
+            Some((known, image)) if image.is_pulled() => Ok(TenantImage { name: known.to_owned(), ..wanted }),
             Some((known, _)) => Err(Status::failed_precondition(was_loaded(known))),
-            None => Ok(name),
+            None => Ok(wanted),
         };
         self.driver.read(find).await?
     }
@@ -188,10 +197,11 @@ impl ImageService {
     /// Explains a failed pull, with the most similar tag of the repository or name in the cluster.
     async fn not_pulled(
         &self,
-        name: &str,
+        wanted: &TenantImage,
         error: RegistryError,
         endpoints: &[RegistryEndpoint],
     ) -> Result<Status, Status> {
+        let name = wanted.name.as_str();
         let tags = match error {
             RegistryError::Store(_) | RegistryError::Invalid { .. } => return Ok(status_of_registry(error)),
             RegistryError::NotFound { .. } => {
@@ -203,12 +213,13 @@ impl ImageService {
             name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(untagged, _)| untagged);
         let tagged: Vec<String> =
             tags.into_iter().flatten().take(1_000).map(|tag| format!("{untagged}:{tag}")).collect();
-        let (name, similar_tag) = (name.to_owned(), nearest(name, tagged.iter()));
+        let similar_tag = nearest(name, tagged.iter());
+        let TenantImage { tenant, name } = wanted.clone();
         self.driver.read(move |core| {
-            if core.model().find_image(&name).is_some() {
+            if core.model().find_image(tenant.as_deref(), &name).is_some() {
                 return Status::failed_precondition(format!("cannot pull {name} again, so it stays as it is: {error}"));
             }
-            let similar = similar_tag.or_else(|| nearest(&name, core.model().images.keys()));
+            let similar = similar_tag.or_else(|| core.model().similar_image(tenant.as_deref(), &name));
             let hint = similar.map(|similar| format!(" (did you mean {similar:?}?)")).unwrap_or_default();
             if !error.is_missing_image() {
                 return Status::failed_precondition(format!("cannot pull {name:?}{hint}: {error}"));
@@ -219,13 +230,17 @@ impl ImageService {
     }
 
     /// Returns a notice if the registry has another image under the tag, or none. An unreachable registry is no obstacle for `apply`.
-    async fn moved_tag(&self, name: &str, pinned: &str) -> Option<String> {
+    async fn moved_tag(&self, TenantImage { tenant, name }: &TenantImage, pinned: &str) -> Option<String> {
         let reference = ImageReference::parse(name).ok().filter(ImageReference::is_tag)?;
         let (host, _) = split_host(&reference.source);
         if self.failed_checks.lock().await.get(host).is_some_and(|failed| failed.elapsed() < CHECK_PAUSE) {
             return None;
         }
-        let endpoints = self.endpoints(&reference.source).await.ok().filter(|endpoints| !endpoints.is_empty())?;
+        let endpoints = self
+            .endpoints(tenant.as_deref(), &reference.source)
+            .await
+            .ok()
+            .filter(|endpoints| !endpoints.is_empty())?;
         let problem = match timeout(HINT_TIMEOUT, self.client.current_digest(&endpoints, &reference.version)).await {
             Ok(Ok(digest)) if digest.to_string() == pinned => return None,
             Ok(Ok(digest)) => {
@@ -244,17 +259,19 @@ impl ImageService {
 }
 
 /// A loaded image comes first, then the digest that this app has for the name, then the one that the cluster has.
-fn look_up(core: &Core, tenant: &str, app: &str, name: &str) -> KnownImage {
+fn look_up(core: &Core, tenant: &str, app: &str, name: &str) -> (TenantImage, KnownImage) {
+    let image = TenantImage { tenant: core.model().access.isolated(tenant).map(str::to_owned), name: name.to_owned() };
     let view = core.view();
     let mut specs =
         view.find_app(tenant, app).into_iter().flat_map(|app| app.revisions()).map(|revision| &revision.spec);
     let own = specs.find(|spec| is_same_image(&spec.image, name) || spec.image_digest == name);
-    match (core.model().find_image(name), own) {
+    let known = match (image.find(core.model()), own) {
         (Some((_, image)), _) if !image.is_pulled() => KnownImage::Loaded(image.digest.clone()),
         (_, Some(spec)) => KnownImage::Pinned(spec.image_digest.clone()),
         (Some((_, image)), None) => KnownImage::Pinned(image.digest.clone()),
         (None, None) => KnownImage::Unknown,
-    }
+    };
+    (image, known)
 }
 
 fn was_loaded(name: &str) -> String {

@@ -6,14 +6,20 @@ mod object_metrics;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::http::StatusCode;
+use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use prometheus::Registry;
 
 use crate::api::Services;
 use crate::driver::Metrics;
+
+pub const MONITORING_PATHS: [&str; 3] = ["/metrics", "/targets", "/health"];
+
+/// Returns the end of a certificate, as Unix time in milliseconds.
+pub(crate) type CertificateEnd = Arc<dyn Fn() -> Option<u64> + Send + Sync>;
 
 pub(crate) struct MetricsSource {
     pub(crate) registry: Registry,
@@ -26,15 +32,25 @@ struct MonitoringState {
     services: Services,
     metrics: Arc<MetricsSource>,
     /// Of the dashboard's certificate.
-    certificate_ends_unix_ms: Option<u64>,
+    certificate_end: CertificateEnd,
 }
 
-pub(crate) fn router(services: Services, metrics: MetricsSource, certificate_ends_unix_ms: Option<u64>) -> Router {
+pub(crate) fn router(services: Services, metrics: MetricsSource, certificate_end: CertificateEnd) -> Router {
+    let [metrics_path, targets_path, health_path] = MONITORING_PATHS;
     Router::new()
-        .route("/metrics", get(metrics::metrics))
-        .route("/targets", get(object_metrics::targets))
-        .route("/health", get(health))
-        .with_state(MonitoringState { services, metrics: Arc::new(metrics), certificate_ends_unix_ms })
+        .route(metrics_path, get(metrics::metrics))
+        .route(targets_path, get(object_metrics::targets))
+        .route_layer(middleware::from_fn_with_state(services.clone(), require_token))
+        .route(health_path, get(health))
+        .with_state(MonitoringState { services, metrics: Arc::new(metrics), certificate_end })
+}
+
+async fn require_token(State(services): State<Services>, request: Request, next: Next) -> Response {
+    let (head, body) = request.into_parts();
+    match services.authorize_monitoring(&head).await {
+        Ok(()) => next.run(Request::from_parts(head, body)).await,
+        Err(status) => bellows_http::ApiError::from(status).into_response(),
+    }
 }
 
 /// Returns 200 while this controller accepts calls.

@@ -77,7 +77,7 @@ pub(super) async fn gather(state: &MonitoringState) -> Result<Vec<MetricFamily>,
         families.add_disk(&[], disk);
     }
     let authority = bellows_client::certificate_end_unix_ms(services.identity.authority.certificate_pem());
-    for (name, end) in [("authority", authority), ("dashboard", state.certificate_ends_unix_ms)] {
+    for (name, end) in [("authority", authority), ("dashboard", (state.certificate_end)())] {
         end.into_iter().for_each(|end| families.add_certificate(&[("certificate", name)], end));
     }
     Ok(families.0.into_values().collect())

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bellows_client::{connect, endpoint, is_certificate_error};
+use bellows_client::{connect, endpoint, is_certificate_error, mutual_tls};
 use bellows_proto::member::Envelope;
 use bellows_proto::member::members_client::MembersClient;
 use tokio::sync::{mpsc, watch};
@@ -96,9 +96,15 @@ impl Peers {
     /// Connects and introduces this member. Returns the other's id too.
     async fn dial(&self, address: &str) -> Result<(u64, Endpoint, MembersClient<Channel>), Status> {
         self.learn_own_address(address).await;
-        let endpoint = endpoint(address, self.tls.clone()).map_err(|error| Status::unavailable(error.to_string()))?;
+        let endpoint = self.endpoint(address)?;
         let mut client = MembersClient::new(in_time(connect(&endpoint)).await?);
         Ok((self.introduce(&mut client).await?, endpoint, client))
+    }
+
+    fn endpoint(&self, address: &str) -> Result<Endpoint, Status> {
+        let own = &self.certificate.current().identity;
+        let tls = mutual_tls(&self.authority_pem, &own.certificate_pem, &own.key_pem);
+        endpoint(address, tls).map_err(|error| Status::unavailable(error.to_string()))
     }
 
     async fn introduce(&self, client: &mut MembersClient<Channel>) -> Result<u64, Status> {
@@ -109,6 +115,7 @@ impl Peers {
     }
 
     async fn serve_connection(&self, to: u64, address: &str) -> Result<Infallible, Status> {
+        let mut certificate = self.certificate.current();
         let (found, endpoint, mut client) = self.dial(address).await?;
         if found != to {
             return Err(Status::unavailable(format!("member m{found} has this address now")));
@@ -117,13 +124,18 @@ impl Peers {
         let envelopes = ReceiverStream::new(queued).map(move |message| Envelope { from, to, message });
         let mut responses = in_time(client.exchange(envelopes)).await?.into_inner();
         let (snapshot, calls) = (watch::channel(None).0, endpoint.connect_lazy());
-        let snapshots = snapshot::send_all(MembersClient::new(calls.clone()), snapshot.clone());
+        let snapshots = snapshot::send_all(|| self.channel(to), snapshot.clone());
         self.lock().connections.insert(to, PeerConnection { messages, snapshot, calls });
         self.changed.send_replace(());
         let introductions = async {
             while !self.group().is_removed(to) {
                 tokio::time::sleep(INTRODUCE_INTERVAL).await;
                 self.introduce(&mut client).await?;
+                // A channel reconnects with the certificate that it was created with. Open calls keep the earlier channel.
+                if !Arc::ptr_eq(&std::mem::replace(&mut certificate, self.certificate.current()), &certificate) {
+                    let calls = self.endpoint(address)?.connect_lazy();
+                    self.lock().connections.entry(to).and_modify(|peer| peer.calls = calls);
+                }
             }
             Err(Status::unavailable("it was removed"))
         };

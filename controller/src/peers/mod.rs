@@ -19,8 +19,9 @@ use bellows_proto::member::members_client::MembersClient;
 pub(crate) use snapshot::SnapshotReceiver;
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
-use tonic::transport::{Channel, ClientTlsConfig};
+use tonic::transport::Channel;
 
+use crate::auth::RenewingCertificate;
 use crate::clock::Clock;
 
 /// A member counts as unreachable after four missed introductions.
@@ -30,7 +31,8 @@ pub(crate) const JOIN_AGAIN: &str = "To use this server as a controller again, e
 
 pub(crate) struct Peers {
     pub(crate) id: u64,
-    tls: ClientTlsConfig,
+    pub(crate) certificate: Arc<RenewingCertificate>,
+    authority_pem: String,
     clock: Clock,
     /// The port of a controller that listens on all addresses and advertises none.
     wildcard_port: Option<u16>,
@@ -84,9 +86,15 @@ impl Directory {
 }
 
 impl Peers {
-    pub(crate) fn new(own: MemberStatus, tls: ClientTlsConfig, clock: Clock, wildcard_port: Option<u16>) -> Self {
+    pub(crate) fn new(
+        own: MemberStatus,
+        certificate: Arc<RenewingCertificate>,
+        authority_pem: String,
+        clock: Clock,
+        wildcard_port: Option<u16>,
+    ) -> Self {
         let (id, directory) = (own.id, Mutex::new(Directory { own, ..Directory::default() }));
-        Self { id, tls, clock, wildcard_port, directory, changed: watch::channel(()).0 }
+        Self { id, certificate, authority_pem, clock, wildcard_port, directory, changed: watch::channel(()).0 }
     }
 
     pub(crate) fn group(&self) -> Arc<GroupState> {

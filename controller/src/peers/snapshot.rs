@@ -16,13 +16,14 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// Sends each message that appears in `pending`, and clears it.
 pub(super) async fn send_all(
-    mut client: MembersClient<Channel>,
+    channel: impl Fn() -> Option<Channel>,
     pending: watch::Sender<Option<Arc<Vec<u8>>>>,
 ) -> Result<Infallible, Status> {
     let mut waiting = pending.subscribe();
     loop {
         let message =
             waiting.wait_for(Option::is_some).await.ok().and_then(|message| message.clone()).unwrap_or_default();
+        let mut client = MembersClient::new(channel().ok_or_else(|| Status::unavailable("it is not connected"))?);
         let (digest, mut offset) = (Sha256::digest(&*message), 0);
         while offset < message.len() {
             offset = client.put_snapshot(chunk(&message, &digest, offset)).await?.into_inner().received_bytes as usize;

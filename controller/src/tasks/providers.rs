@@ -13,6 +13,7 @@ use tokio::process::{Child, Command};
 use tonic::Status;
 
 use crate::api::{Services, TokenUse, create_token};
+use crate::auth::ApiCall;
 
 /// The keys of 10,000 servers take half of it.
 const MAX_OUTPUT_BYTES: usize = 1 << 20;
@@ -50,8 +51,9 @@ impl ProviderRunner {
         command.env_remove("BELLOWS_TOKEN");
         if matches!(call, ProviderCall::Create(_)) {
             // This write also shows that this controller still leads.
-            let (token, _) = create_token(&self.0, "controller", pool.join_timeout, TokenUse::Agents).await?;
-            command.env("BELLOWS_TOKEN", token);
+            let created =
+                create_token(&self.0, &ApiCall::internal("controller"), pool.join_timeout, TokenUse::Agents).await?;
+            command.env("BELLOWS_TOKEN", created.token);
         }
         // In a task of its own, so that the end of the leadership does not interrupt a half-made server.
         let run = tokio::spawn(output_of(command, Duration::from_millis(PROVIDER_TIMEOUT.0)));
