@@ -11,8 +11,9 @@ use bellows_proto::node::nodes_client::NodesClient;
 use bellows_types::error_chain;
 use rand::seq::SliceRandom;
 use tonic::Status;
-use tonic::transport::{Channel, ClientTlsConfig};
+use tonic::transport::Channel;
 
+use crate::identity::NodeIdentity;
 use crate::state_dir::{read_if_exists, replace_file};
 
 const WATCH_AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -24,17 +25,17 @@ pub(crate) struct ControllerList {
     advertised: Mutex<Option<String>>,
     /// Keeps the reported ones for the next start.
     file: PathBuf,
-    tls: ClientTlsConfig,
+    identity: NodeIdentity,
 }
 
 impl ControllerList {
-    pub(crate) fn new(configured: Vec<String>, file: PathBuf, tls: ClientTlsConfig) -> Self {
+    pub(crate) fn new(configured: Vec<String>, file: PathBuf, identity: NodeIdentity) -> Self {
         let stored = read_if_exists(&file).unwrap_or_else(|error| {
             tracing::warn!(error = error_chain(&error), "using only the controllers given with --controller");
             None
         });
         let reported = Mutex::new(stored.unwrap_or_default().lines().map(str::to_owned).collect());
-        Self { configured, reported, advertised: Mutex::default(), file, tls }
+        Self { configured, reported, advertised: Mutex::default(), file, identity }
     }
 
     /// Returns all addresses in random order, so that a member that is cut off from the others does not keep an agent.
@@ -55,7 +56,7 @@ impl ControllerList {
     /// Returns the first of these controllers that answers.
     pub(crate) async fn connect(&self, addresses: &[String]) -> Result<(String, Channel), Status> {
         let endpoints: Result<Vec<_>, _> =
-            addresses.iter().map(|address| endpoint(address, self.tls.clone())).collect();
+            addresses.iter().map(|address| endpoint(address, self.identity.tls())).collect();
         let (index, channel) = connect_any(&endpoints.map_err(|error| Status::unavailable(error.to_string()))?).await?;
         Ok((addresses[index].clone(), channel))
     }

@@ -24,8 +24,10 @@
 //! ```
 
 mod agent;
+mod assignment_proofs;
 mod backoff;
 mod calls;
+mod certificate_renewal;
 mod clean_up;
 mod clock;
 mod closed_ports;

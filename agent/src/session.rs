@@ -19,6 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
+use crate::assignment_proofs::ProofFile;
 use crate::backoff::Backoff;
 use crate::calls::CallServer;
 use crate::controllers::ControllerList;
@@ -41,6 +42,7 @@ const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(300);
 pub(crate) struct SessionClient {
     pub(crate) controllers: Arc<ControllerList>,
     pub(crate) identity: NodeIdentity,
+    pub(crate) proofs: tokio::sync::Mutex<ProofFile>,
     /// The name with which this node joined.
     pub(crate) name: String,
     /// Boot id of the server.
@@ -152,6 +154,9 @@ impl SessionClient {
         };
         let failed = |status| match leader_address(&status) {
             Some(leader) => SessionEnd::NotLeader(leader),
+            None if self.identity.has_expired() => SessionEnd::Lost(
+                "the certificate of this node has expired, and is renewed when a controller answers".to_owned(),
+            ),
             None if is_certificate_error(&status) => SessionEnd::OtherCluster(cause(&status)),
             None => SessionEnd::Lost(cause(&status)),
         };
@@ -160,7 +165,7 @@ impl SessionClient {
 
     async fn try_session(&self, channel: Channel, backoff: &mut Backoff) -> Result<SessionEnd, Status> {
         let (messages, outbound) = mpsc::channel(MAX_QUEUED_REPORTS);
-        messages.try_send(self.open_message()).expect("a new channel has room for one message");
+        messages.try_send(self.open_message().await).expect("a new channel has room for one message");
         let mut client = NodesClient::new(channel.clone())
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
@@ -170,11 +175,13 @@ impl SessionClient {
             .unwrap_or_else(|invalid| Ok(SessionEnd::Lost(error_chain(&invalid))))
     }
 
-    fn open_message(&self) -> FromAgent {
+    async fn open_message(&self) -> FromAgent {
+        let assignments = Some(self.proofs.lock().await.all());
         let Leadership { fence, id: leadership, restored_unix_ms } = *self.leadership.borrow();
         let (machine, boot, instance) = (self.identity.machine.clone(), self.boot.clone(), self.instance.clone());
         let name = self.name.clone();
         let open = Open {
+            assignments,
             protocol: PROTOCOL,
             machine,
             name,
@@ -252,7 +259,18 @@ impl SessionClient {
                 Ok(None) => return Ok(Ok(SessionEnd::Lost("the controller closed the session".to_owned()))),
                 Err(status) => return Ok(Err(status)),
             };
+            if let Some(
+                to_agent::Body::Orders(wire::OrderBatch { assignments: Some(new), .. })
+                | to_agent::Body::Allowances(wire::Allowances { assignments: Some(new), .. }),
+            ) = &body
+            {
+                self.proofs.lock().await.add(new.clone()).await;
+            }
             let event = match body {
+                Some(to_agent::Body::Assignments(all)) => {
+                    self.proofs.lock().await.replace(all).await;
+                    continue;
+                }
                 Some(to_agent::Body::Refusal(refusal)) => return Ok(Ok(refused(refusal))),
                 Some(to_agent::Body::Probe(Probe { nonce })) => {
                     let alive = FromAgent { body: Some(from_agent::Body::Alive(Alive { nonce })) };
@@ -310,6 +328,7 @@ fn driver_event(session: SessionId, body: Option<to_agent::Body>) -> Result<Driv
             to_agent::Body::Refusal(_)
             | to_agent::Body::Probe(_)
             | to_agent::Body::Notice(_)
+            | to_agent::Body::Assignments(_)
             | to_agent::Body::ReadMetrics(_),
         )
         | None => Err(InvalidMessage::new("body", "has an unknown kind")),

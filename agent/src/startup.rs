@@ -18,7 +18,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tonic::transport::Channel;
 
 use crate::agent::{Agent, StartError};
+use crate::assignment_proofs::ProofFile;
 use crate::calls::CallServer;
+use crate::certificate_renewal::CertificateRenewal;
 use crate::clock::Clock;
 use crate::config::{AgentConfig, Links};
 use crate::containers::{ContainerRuntime, parse_container_id};
@@ -29,7 +31,7 @@ use crate::event::DriverEvent;
 use crate::exit_watcher::ExitWatcher;
 use crate::failure_signal::{FailureSignal, propagate_panic};
 use crate::health::HealthChecker;
-use crate::identity::NodeIdentity;
+use crate::identity::{CERTIFICATE_FILE, NodeIdentity};
 use crate::images::Images;
 use crate::job_queue::JobQueue;
 use crate::link_checks;
@@ -84,7 +86,7 @@ impl Components {
         let exits = ExitWatcher::new(queue.clone()).map_err(|errno| StartError::Thread(errno.into()))?;
         let file = state_dir.path().join("controllers");
         Ok(Self {
-            controllers: Arc::new(ControllerList::new(config.controllers.clone(), file, identity.tls())),
+            controllers: Arc::new(ControllerList::new(config.controllers.clone(), file, identity.clone())),
             config,
             state_dir,
             identity,
@@ -208,6 +210,20 @@ impl Components {
         mounts
     }
 
+    /// Returns a checker that has the current certificate.
+    fn start_renewal(&self, data_plane: DataPlane) -> Result<LinkChecker, StartError> {
+        let checker = LinkChecker::new(&self.identity.link_identity())?;
+        let renewal = CertificateRenewal {
+            identity: self.identity.clone(),
+            file: self.state_dir.identity()?.join(CERTIFICATE_FILE),
+            controllers: self.controllers.clone(),
+            checker: checker.clone(),
+            data_plane,
+        };
+        self.spawn_until_closing(renewal.run());
+        Ok(checker)
+    }
+
     fn start_statistics(
         &self,
         data_plane: DataPlane,
@@ -215,8 +231,8 @@ impl Components {
     ) -> Result<Arc<StatisticsSource>, StartError> {
         let (link_peers, peers) = watch::channel(Vec::new());
         let (failures, link_failures) = watch::channel(Vec::new());
+        let checker = self.start_renewal(data_plane.clone())?;
         if self.config.ingress.is_some() {
-            let checker = LinkChecker::new(&self.identity.link_identity())?;
             self.spawn_until_closing(link_checks::run(checker, peers, failures));
         }
         let source = Arc::new(StatisticsSource {
@@ -226,10 +242,7 @@ impl Components {
             containers: self.containers.clone(),
             leader,
             state: self.state_dir.path().to_owned(),
-            certificate_ends_unix_ms: bellows_client::certificate_end_unix_ms(
-                &self.identity.link_identity().certificate_pem,
-            )
-            .unwrap_or(0),
+            identity: self.identity.clone(),
             metrics_address: self.config.metrics,
         });
         if let Some(address) = self.config.metrics {
@@ -346,6 +359,7 @@ impl Components {
         channel: watch::Sender<Option<Channel>>,
     ) -> impl Future<Output = ()> + Send + use<> {
         let sessions = SessionClient {
+            proofs: ProofFile::read(self.state_dir.path().join("assignments")).into(),
             controllers: self.controllers.clone(),
             identity: self.identity.clone(),
             name: self.identity.name.clone().unwrap_or_else(|| self.config.name.clone()),

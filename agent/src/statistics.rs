@@ -25,7 +25,7 @@ pub(crate) struct StatisticsSource {
     pub(crate) containers: Arc<dyn ContainerRuntime>,
     pub(crate) leader: watch::Receiver<Option<Channel>>,
     pub(crate) state: PathBuf,
-    pub(crate) certificate_ends_unix_ms: u64,
+    pub(crate) identity: crate::identity::NodeIdentity,
     pub(crate) metrics_address: Option<SocketAddr>,
     /// The nodes to check, and those of them that were not reached.
     pub(crate) link_peers: watch::Sender<Vec<LinkPeer>>,
@@ -63,7 +63,7 @@ impl StatisticsSource {
             link_failures: self.link_failures.borrow().clone(),
             disk_free_bytes,
             disk_bytes,
-            certificate_ends_unix_ms: self.certificate_ends_unix_ms,
+            certificate_ends_unix_ms: self.identity.certificate_end_unix_ms(),
             ingress_certificate: self.data_plane.first_certificate_to_end(),
             clock_unix_ms: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
             metrics_address: self.metrics_address.map(|address| address.to_string()).unwrap_or_default(),

@@ -240,6 +240,11 @@ impl Ingress {
         }
     }
 
+    /// Uses a renewed certificate of this node for new links.
+    pub fn set_node_certificate(&self, pem: &str) -> Result<(), LinkError> {
+        self.state.link_tls.iter().try_for_each(|tls| tls.renew(pem))
+    }
+
     /// Applies the leader's report about an app's replicas.
     pub fn update_backends(&self, app: AppId, update: BackendUpdate) {
         self.state.app(app).update(update);

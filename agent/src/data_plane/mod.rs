@@ -66,6 +66,10 @@ impl DataPlane {
         self.with(|supervisor| supervisor.remove_container(replica));
     }
 
+    pub(crate) fn set_node_certificate(&self, pem: String) {
+        self.with(|supervisor| supervisor.set_node_certificate(pem));
+    }
+
     pub(crate) fn set_resolver(&self, config: ResolverConfig) {
         self.with(|supervisor| supervisor.set_resolver(config));
     }

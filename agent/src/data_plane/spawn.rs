@@ -56,7 +56,10 @@ impl IngressSpawner {
         // An upgrade replaces the file. Reading it all would take longer than the rest of the start.
         let file = std::fs::metadata(&command.program)?;
         let program = (file.dev(), file.ino(), file.size(), file.mtime(), file.mtime_nsec());
-        let digest = Sha256::new().chain_update(settings.encode_to_vec());
+        // A running process takes a renewed certificate.
+        let mut fixed = settings.clone();
+        fixed.identity.iter_mut().for_each(|identity| identity.certificate.clear());
+        let digest = Sha256::new().chain_update(fixed.encode_to_vec());
         let digest = digest.chain_update(format!("{program:?} {user} {}", command.log_filter));
         settings.fingerprint = hex::encode(digest.finalize());
         Ok(Self { dir, command, user, settings })

@@ -315,6 +315,11 @@ impl Supervisor {
         self.send_to_all(&Body::Certificates(self.certificates.clone()));
     }
 
+    pub(super) fn set_node_certificate(&mut self, pem: String) {
+        self.spawner.settings.identity.iter_mut().for_each(|identity| identity.certificate.clone_from(&pem));
+        self.send_to_all(&Body::NodeCertificate(pem));
+    }
+
     pub(super) fn set_resolver(&mut self, config: ResolverConfig) {
         let resolver = resolver_to_wire(config);
         self.send_to_all(&Body::Resolver(resolver.clone()));

@@ -9,10 +9,10 @@ use bellows_client::{
 use bellows_proto::PROTOCOL;
 use bellows_proto::node::nodes_client::NodesClient;
 use bellows_proto::node::{JoinRequest, JoinResponse};
-use rcgen::{CertificateParams, KeyPair};
+use rcgen::KeyPair;
 use tonic::{Code, Status};
 
-use super::{NodeIdentity, machine_id};
+use super::{NodeIdentity, certificate_request, machine_id};
 use crate::backoff::Backoff;
 use crate::config::AgentConfig;
 use crate::state_dir::{StateError, read_if_exists, replace_file};
@@ -58,7 +58,7 @@ pub(crate) async fn join(config: &AgentConfig, dir: &Path) -> Result<NodeIdentit
         name: Some(config.name.clone()),
         range: response.range.parse().ok(),
         key_pem: key.serialize_pem(),
-        certificate_pem: response.certificate_pem,
+        certificate_pem: tokio::sync::watch::Sender::new(response.certificate_pem),
         authority_pem: response.authority_pem,
     };
     identity.store(dir)?;
@@ -78,15 +78,14 @@ fn key(dir: &Path) -> Result<KeyPair, JoinError> {
 }
 
 fn request(config: &AgentConfig, token: &JoinToken, machine: &str, key: &KeyPair) -> Result<JoinRequest, JoinError> {
-    let params = CertificateParams::new(Vec::new()).map_err(JoinError::Key)?;
-    let certificate_request = params.serialize_request(key).map_err(JoinError::Key)?;
     Ok(JoinRequest {
         token: token.secret.clone(),
         name: config.name.clone(),
         machine: machine.to_owned(),
         labels: config.labels.clone().into_iter().collect(),
-        certificate_request_der: certificate_request.der().to_vec(),
+        certificate_request_der: certificate_request(key).map_err(JoinError::Key)?,
         protocol: PROTOCOL,
+        renews_certificate: true,
         used_ranges: crate::subnet::used_candidates()?,
     })
 }

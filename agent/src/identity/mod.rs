@@ -9,12 +9,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bellows_ingress::LinkIdentity;
+use bellows_proto::node::RenewCertificateRequest;
+use rcgen::{CertificateParams, KeyPair};
+use tokio::sync::watch;
 use tonic::transport::ClientTlsConfig;
 
 pub use join::JoinError;
 pub(crate) use join::join;
 
 use crate::state_dir::{StateError, file_error, read_if_exists, replace_file};
+
+pub(crate) const CERTIFICATE_FILE: &str = "certificate.pem";
 
 /// A node that has joined the cluster.
 #[derive(Debug, Clone)]
@@ -26,14 +31,15 @@ pub(crate) struct NodeIdentity {
     /// The cluster's address range at the time of the join.
     pub(crate) range: Option<bellows_types::ClusterRange>,
     key_pem: String,
-    certificate_pem: String,
+    /// All clones see a renewal.
+    certificate_pem: watch::Sender<String>,
     authority_pem: String,
 }
 
 impl NodeIdentity {
     /// Returns `None` before the node has joined.
     pub(crate) fn load(dir: &Path) -> Result<Option<Self>, StateError> {
-        let Some(certificate_pem) = read_if_exists(&dir.join("certificate.pem"))? else { return Ok(None) };
+        let Some(certificate_pem) = read_if_exists(&dir.join(CERTIFICATE_FILE))? else { return Ok(None) };
         let require = |name: &str| {
             let path = dir.join(name);
             let gone = || {
@@ -54,7 +60,7 @@ impl NodeIdentity {
             name: read_if_exists(&dir.join("name"))?,
             range: read_if_exists(&dir.join("range"))?.and_then(|text| text.parse().ok()),
             key_pem: require("key.pem")?,
-            certificate_pem,
+            certificate_pem: watch::Sender::new(certificate_pem),
             authority_pem: require("authority.pem")?,
         }))
     }
@@ -69,13 +75,13 @@ impl NodeIdentity {
             replace_file(&dir.join("range"), range.to_string().as_bytes(), 0o600)?;
         }
         replace_file(&dir.join("authority.pem"), self.authority_pem.as_bytes(), 0o600)?;
-        replace_file(&dir.join("certificate.pem"), self.certificate_pem.as_bytes(), 0o600)
+        replace_file(&dir.join(CERTIFICATE_FILE), self.certificate().as_bytes(), 0o600)
     }
 
     /// Returns the identity for links between the ingresses of nodes.
     pub(crate) fn link_identity(&self) -> LinkIdentity {
         LinkIdentity {
-            certificate_pem: self.certificate_pem.clone(),
+            certificate_pem: self.certificate(),
             key_pem: self.key_pem.clone(),
             authority_pem: self.authority_pem.clone(),
         }
@@ -83,8 +89,37 @@ impl NodeIdentity {
 
     /// Returns the settings for mutual TLS with a controller.
     pub(crate) fn tls(&self) -> ClientTlsConfig {
-        bellows_client::mutual_tls(&self.authority_pem, &self.certificate_pem, &self.key_pem)
+        bellows_client::mutual_tls(&self.authority_pem, &self.certificate(), &self.key_pem)
     }
+
+    pub(crate) fn tls_without_certificate(&self) -> ClientTlsConfig {
+        bellows_client::anonymous_tls(&self.authority_pem)
+    }
+
+    pub(crate) fn certificate(&self) -> String {
+        self.certificate_pem.borrow().clone()
+    }
+
+    pub(crate) fn set_certificate(&self, pem: String) {
+        self.certificate_pem.send_replace(pem);
+    }
+
+    pub(crate) fn certificate_end_unix_ms(&self) -> u64 {
+        bellows_client::certificate_end_unix_ms(&self.certificate()).unwrap_or(0)
+    }
+
+    pub(crate) fn has_expired(&self) -> bool {
+        std::time::UNIX_EPOCH.elapsed().is_ok_and(|now| now.as_millis() > self.certificate_end_unix_ms().into())
+    }
+
+    pub(crate) fn renewal_request(&self) -> Result<RenewCertificateRequest, rcgen::Error> {
+        let certificate_request_der = certificate_request(&KeyPair::from_pem(&self.key_pem)?)?;
+        Ok(RenewCertificateRequest { certificate_pem: self.certificate(), certificate_request_der })
+    }
+}
+
+fn certificate_request(key: &KeyPair) -> Result<Vec<u8>, rcgen::Error> {
+    Ok(CertificateParams::new(Vec::new())?.serialize_request(key)?.der().to_vec())
 }
 
 /// Returns the machine id, 128 random bits in hex. It is created at the first start.

@@ -189,6 +189,13 @@ async fn forward<T: Send + 'static>(mut from: Streaming<T>, to: mpsc::Sender<T>)
 
 #[tonic::async_trait]
 impl Nodes for Service {
+    async fn renew_certificate(
+        &self,
+        _: Request<bellows_proto::node::RenewCertificateRequest>,
+    ) -> Result<Response<bellows_proto::node::RenewCertificateResponse>, Status> {
+        Err(Status::unimplemented("as a controller of an earlier release"))
+    }
+
     type SessionStream = ReceiverStream<Result<ToAgent, Status>>;
     type CallsStream = ReceiverStream<Result<Call, Status>>;
     async fn locate_image(

@@ -80,6 +80,7 @@ pub fn orders(session: u64, first: u64, spec: AppSpec, actions: Vec<(u64, order:
         session,
         specs: vec![Spec { digest: vec![7; 32], spec: Some(spec) }],
         orders: (first..).zip(actions).map(one).collect(),
+        assignments: None,
     };
     ToAgent { body: Some(to_agent::Body::Orders(batch)) }
 }

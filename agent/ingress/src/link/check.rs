@@ -34,6 +34,10 @@ impl LinkChecker {
         LinkTls::new(identity).map(Self)
     }
 
+    pub fn renew(&self, certificate_pem: &str) -> Result<(), LinkError> {
+        self.0.renew(certificate_pem)
+    }
+
     pub async fn check(&self, node: u32, address: &str) -> Result<(), LinkCheckError> {
         let fault = |error: io::Error| LinkCheckError::Fault(fault_of(&error));
         let connected = timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(address)).await;

@@ -1,11 +1,13 @@
 //! TLS between ingresses. Both ends show a certificate of a node of this cluster.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 
+use rustls::client::ResolvesClientCert;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -43,14 +45,30 @@ type RevokedNodes = watch::Sender<BTreeSet<u32>>;
 pub(crate) struct LinkTls {
     pub(super) server: Arc<ServerConfig>,
     pub(super) client: Arc<ClientConfig>,
+    own: Arc<OwnCertificate>,
     revoked: Arc<RevokedNodes>,
 }
 
 impl LinkTls {
     pub(crate) fn new(identity: &LinkIdentity) -> Result<Self, LinkError> {
         let revoked = Arc::new(watch::channel(BTreeSet::new()).0);
-        let (server, client) = tls_configs(identity, revoked.clone())?;
-        Ok(Self { server, client, revoked })
+        let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes()).map_err(LinkError::Pem)?;
+        let own = CertifiedKey::from_der(
+            certificates(&identity.certificate_pem)?,
+            key,
+            &rustls::crypto::ring::default_provider(),
+        );
+        let own = Arc::new(OwnCertificate(RwLock::new(Arc::new(own.map_err(LinkError::Tls)?))));
+        let (server, client) = tls_configs(identity, own.clone(), revoked.clone())?;
+        Ok(Self { server, client, own, revoked })
+    }
+
+    /// New links use this certificate, which must be for the same key. Open ones continue.
+    pub(crate) fn renew(&self, certificate_pem: &str) -> Result<(), LinkError> {
+        let renewed = CertifiedKey::new(certificates(certificate_pem)?, self.own.current().key.clone());
+        renewed.keys_match().map_err(LinkError::Tls)?;
+        *self.own.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(renewed);
+        Ok(())
     }
 
     /// Rejects the certificates of these nodes from now on.
@@ -76,14 +94,40 @@ pub(super) fn to_owned(chain: &[CertificateDer<'_>]) -> Vec<CertificateDer<'stat
     chain.iter().map(|certificate| certificate.clone().into_owned()).collect()
 }
 
+#[derive(Debug)]
+struct OwnCertificate(RwLock<Arc<CertifiedKey>>);
+
+impl OwnCertificate {
+    fn current(&self) -> Arc<CertifiedKey> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+impl ResolvesServerCert for OwnCertificate {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.current())
+    }
+}
+
+impl ResolvesClientCert for OwnCertificate {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        Some(self.current())
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, LinkError> {
+    CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(LinkError::Pem)
+}
+
 fn tls_configs(
     identity: &LinkIdentity,
+    own: Arc<OwnCertificate>,
     revoked: Arc<RevokedNodes>,
 ) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>), LinkError> {
-    let certificates = |pem: &str| -> Result<Vec<CertificateDer<'static>>, _> {
-        CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(LinkError::Pem)
-    };
-    let key = || PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes()).map_err(LinkError::Pem);
     let mut roots = RootCertStore::empty();
     for authority in certificates(&identity.authority_pem)? {
         roots.add(authority).map_err(LinkError::Tls)?;
@@ -92,20 +136,20 @@ fn tls_configs(
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone());
     let verifier = verifier.build().map_err(LinkError::Authority)?;
     let verifier = Arc::new(NodeCertificateVerifier { verifier, revoked });
-    let chain = certificates(&identity.certificate_pem)?;
     let mut server = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(LinkError::Tls)?
         .with_client_cert_verifier(verifier.clone())
-        .with_single_cert(chain.clone(), key()?)
-        .map_err(LinkError::Tls)?;
+        .with_cert_resolver(own.clone());
     let mut client = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(LinkError::Tls)?
         .dangerous()
         .with_custom_certificate_verifier(verifier)
-        .with_client_auth_cert(chain, key()?)
-        .map_err(LinkError::Tls)?;
+        .with_client_cert_resolver(own);
+    // A resumed session skips the check of the certificate, which may have been revoked since.
+    server.send_tls13_tickets = 0;
+    client.resumption = rustls::client::Resumption::disabled();
     server.alpn_protocols = vec![b"h2".to_vec()];
     client.alpn_protocols = vec![b"h2".to_vec()];
     Ok((Arc::new(server), Arc::new(client)))

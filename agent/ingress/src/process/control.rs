@@ -154,6 +154,7 @@ impl Control {
             Body::EndpointEnded(replica) => self.ingress.remove_local_replica(replica.try_into()?),
             Body::Listener(listener) => self.set_listener(listener_from_wire(listener)?, descriptors)?,
             Body::Certificates(all) => self.set_certificates(all),
+            Body::NodeCertificate(pem) => self.ingress.set_node_certificate(&pem).map_err(io::Error::other)?,
             Body::Resolver(resolver) => self.ingress.set_resolver(resolver_from_wire(resolver)?),
             Body::RouteCertificates(all) => {
                 self.ingress.set_route_certificates(&all.certificates);
