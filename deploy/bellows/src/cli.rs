@@ -90,6 +90,8 @@ enum Command {
     #[command(subcommand)]
     Node(NodeCommand),
     Token(verbs::token::TokenArgs),
+    #[command(flatten)]
+    Access(verbs::access::AccessCommand),
     /// Pull, load, list and remove images
     #[command(subcommand)]
     Image(ImageCommand),
@@ -99,7 +101,7 @@ enum Command {
     /// List, remove and replace controllers
     #[command(subcommand)]
     Member(verbs::member::MemberCommand),
-    /// Show and change what apps may use
+    /// Show and change the cluster's settings
     #[command(subcommand)]
     Settings(verbs::settings::SettingsCommand),
     Backup(verbs::recovery::BackupArgs),
@@ -207,10 +209,11 @@ pub fn run() -> ExitCode {
     {
         return Failure::from_error(&error).report(wants_json());
     }
-    let cli = match Cli::try_parse() {
+    let mut cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => return report_parse_error(&error),
     };
+    crate::connection::select_tenant(&mut cli.globals);
     let json = cli.globals.json();
     match dispatch(cli.command, &cli.globals).and_then(|()| Ok(std::io::stdout().flush()?)) {
         Ok(()) => ExitCode::SUCCESS,
@@ -267,6 +270,7 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::Uncordon(arguments) => client(verbs::node_state::uncordon(arguments, globals)),
         Command::Node(NodeCommand::Rm(arguments)) => client(verbs::node_rm::run(arguments, globals)),
         Command::Token(arguments) => client(verbs::token::run(arguments, globals)),
+        Command::Access(command) => client(verbs::access::run(command, globals)),
         Command::Image(command) => client(run_image_command(command, globals)),
         Command::Registry(command) => client(verbs::registry::run(command, globals)),
         Command::Member(command) => client(verbs::member::run(command, globals)),
@@ -288,9 +292,7 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::Context(command) => verbs::context::run(command, globals),
         Command::Install(arguments) => verbs::install::run(arguments, Cli::command(), globals),
         Command::Uninstall(arguments) => verbs::install::uninstall::run(arguments, globals),
-        Command::Man { folder } => {
-            Ok(std::fs::create_dir_all(&folder).and_then(|()| clap_mangen::generate_to(Cli::command(), folder))?)
-        }
+        Command::Man { folder } => Ok(write_man_pages(&folder)?),
         Command::Status(arguments) => client(verbs::status::run(arguments, globals)),
         Command::Sim(SimCommand::Chaos(arguments)) => verbs::sim_chaos::run(arguments, globals),
         Command::Sim(SimCommand::Replay(arguments)) => verbs::sim_replay::run(&arguments, globals),
@@ -308,6 +310,11 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
             Err(Failure::usage("this internal command must be the first argument"))
         }
     }
+}
+
+fn write_man_pages(folder: &std::path::Path) -> std::io::Result<()> {
+    std::fs::create_dir_all(folder)?;
+    clap_mangen::generate_to(Cli::command(), folder)
 }
 
 fn warn_if_unoptimised() {

@@ -160,7 +160,7 @@ async fn report_problems(
 
 /// Returns why apps are not ready whose replicas fail, have no node, or wait for an image or a volume. By tenant and name.
 async fn find_problems(connection: &mut Connection) -> Result<BTreeMap<(String, String), String>, Failure> {
-    let apps = connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await?.apps;
+    let apps = connection.call(async |client| client.list_apps(ListAppsRequest::default()).await).await?.apps;
     let is_problem = |code: &str| {
         matches!(
             code,

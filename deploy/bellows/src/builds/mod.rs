@@ -44,7 +44,8 @@ pub struct NamedBuild {
 }
 
 pub async fn cluster_images(connection: &mut Connection) -> Result<Vec<Image>, Failure> {
-    Ok(connection.call(async |client| client.list_images(ListImagesRequest {}).await).await?.images)
+    let request = ListImagesRequest { tenant: connection.named_tenant() };
+    Ok(connection.call(async |client| client.list_images(request.clone()).await).await?.images)
 }
 
 /// Returns one upload for each build.

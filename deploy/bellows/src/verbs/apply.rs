@@ -143,7 +143,14 @@ pub async fn diff(DiffArgs { files, compose, exit_code, prune }: DiffArgs, globa
 
 /// Fails if no node, and no server of a pool, can ever run one of the apps.
 async fn check_nodes(connection: &mut Connection, specs: &[AppSpec]) -> Result<(), Failure> {
-    let mut nodes = connection.call(async |client| client.list_nodes(ListNodesRequest {}).await).await?.nodes;
+    // Only a credential for the whole cluster may see the nodes.
+    if connection.credential().tenant.is_some() {
+        return Ok(());
+    }
+    let mut nodes = match connection.call(async |client| client.list_nodes(ListNodesRequest {}).await).await {
+        Err(failure) if failure.is_denied => return Ok(()),
+        answer => answer?.nodes,
+    };
     if specs.iter().any(|spec| no_fitting_node(spec, &nodes).is_some())
         && LeaderCapabilities::fetch(connection).await?.has(bellows_types::capability::POOLS)
     {
@@ -208,7 +215,7 @@ async fn apply(
         changes.push(views::ChangeView { dry_run: arguments.dry_run, diff, changed, ..change });
     }
     apply_project::add_notes(&mut changes, extras);
-    changes.extend(pruned.iter().filter_map(|app| removal(app, arguments.dry_run)));
+    changes.extend(pruned.iter().filter_map(|app| views::removal(app, arguments.dry_run)));
     if arguments.waiting.wait {
         let targets: Vec<_> = specs
             .iter()
@@ -220,13 +227,6 @@ async fn apply(
         changes.iter_mut().zip(results).for_each(|(change, waited)| change.waited = Some(waited));
     }
     Ok(changes)
-}
-
-fn removal(app: &PrunedApp, dry_run: bool) -> Option<views::ChangeView> {
-    let spec = app.spec.as_ref()?;
-    let changed = AppChanged { id: app.id, generation: app.generation, changed: true, ..AppChanged::default() };
-    let diff = dry_run.then(|| super::revisions::unified_diff(&spec.name, &bellows_appfile::to_app_file(spec), ""));
-    Some(views::ChangeView { dry_run, diff, removed: true, ..views::change(changed, &spec.tenant, &spec.name) })
 }
 
 fn removal_target(app: &PrunedApp) -> Option<WaitTarget<'_>> {

@@ -38,8 +38,10 @@ pub struct AppsArgs {
 
 pub async fn run(arguments: AppsArgs, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
+    let tenant = if arguments.all_tenants { String::new() } else { globals.tenant.clone() };
+    let request = ListAppsRequest { tenant, app: String::new() };
     let fetch = async || {
-        let mut apps = connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await?.apps;
+        let mut apps = connection.call(async |client| client.list_apps(request.clone()).await).await?.apps;
         apps.retain(|app| arguments.all_tenants || app.tenant == globals.tenant);
         let labelled = apps.into_iter().map(|mut app| (app.spec.take().map(|spec| spec.labels), AppView::from(app)));
         Ok(labelled.filter_map(|(labels, app)| arguments.list.selects(&app, labels.as_ref()).then_some(app)).collect())

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bellows_controller::{Controller, ControllerConfig, FEATURE_LEVEL, Rules};
+use bellows_controller::{Controller, ControllerConfig, DEFAULT_CERTIFICATE_LIFE, FEATURE_LEVEL, Rules};
 use clap::Args;
 use serde_json::json;
 
@@ -45,13 +45,17 @@ pub struct ControllerArgs {
     #[arg(long, value_name = "ADDRESS", value_parser = units::listen_address, default_value = "0.0.0.0:7400")]
     listen: SocketAddr,
 
-    /// Address for the dashboard and /metrics, over HTTP and HTTPS
+    /// Address for the dashboard, the HTTP API and /metrics, over HTTP and HTTPS
     #[arg(long, value_name = "ADDRESS", value_parser = units::listen_address, default_value = "127.0.0.1:7480")]
     dashboard: SocketAddr,
 
     /// PEM file with the dashboard's certificate chain and key [default: one from the cluster's authority]
     #[arg(long, value_name = "FILE")]
     dashboard_certificate: Option<PathBuf>,
+
+    /// How long the certificates of nodes and controllers are valid; they renew themselves [default: a year]
+    #[arg(long, value_name = "DURATION", value_parser = certificate_life)]
+    certificate_life: Option<Duration>,
 
     /// Folder for images [default: `images` in the state folder]
     #[arg(long, value_name = "FOLDER")]
@@ -88,6 +92,12 @@ pub struct ControllerArgs {
     allowed: super::settings::AllowFlags,
 }
 
+fn certificate_life(text: &str) -> Result<Duration, String> {
+    let life = Duration::from_millis(units::duration_ms(text)?);
+    let is_possible = (Duration::from_secs(10)..=5 * DEFAULT_CERTIFICATE_LIFE).contains(&life);
+    is_possible.then_some(life).ok_or_else(|| "expected 10s to five years, for example 90d".to_owned())
+}
+
 pub async fn run(arguments: ControllerArgs, globals: &Globals) -> Result<(), Failure> {
     logging::start();
     let mut signals = ShutdownSignals::install()?;
@@ -112,6 +122,7 @@ fn config(arguments: ControllerArgs) -> Result<ControllerConfig, Failure> {
         dashboard: arguments.dashboard,
         dashboard_certificate: arguments.dashboard_certificate,
         cluster: arguments.cluster,
+        certificate_life: arguments.certificate_life.unwrap_or(DEFAULT_CERTIFICATE_LIFE),
         advertise: arguments.advertise,
         permitted: arguments.allowed.into(),
         join: arguments.join,

@@ -21,7 +21,7 @@ Examples:
   bellows events -f --app web            and new ones as they happen, until Ctrl-C
   bellows events -f -o json | jq -c 'select(.kind == \"ended\")'
 
-JSON: one event per line: {sequence, at_unix_ms, kind, app, replica, node, reason: {code, text}}";
+JSON: one event per line: {sequence, at_unix_ms, kind, tenant, app, replica, node, reason: {code, text}}";
 
 /// Longest pause between two events that the controller already has.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,6 +59,8 @@ pub struct EventsArgs {
 pub async fn run(arguments: EventsArgs, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
     let mut request = EventsRequest {
+        // Nodes belong to no tenant.
+        tenant: if arguments.node.is_some() { String::new() } else { connection.named_tenant() },
         follow: arguments.follow,
         after: arguments.after,
         app: arguments.app.unwrap_or_default(),

@@ -48,7 +48,8 @@ struct ImageDetails {
 }
 
 pub async fn run(arguments: ImageInspectArgs, globals: &Globals) -> Result<(), Failure> {
-    let request = InspectImageRequest { name: arguments.image };
+    let request =
+        InspectImageRequest { tenant: globals.named_tenant.clone().unwrap_or_default(), name: arguments.image };
     let response = Connection::open(globals)?.call(async |client| client.inspect_image(request.clone()).await).await?;
     let parse = |text: &str| {
         serde_json::from_str(text)

@@ -92,7 +92,11 @@ pub async fn upload(
 ) -> Result<Upload, Failure> {
     let bytes = send(connection, store, blobs, globals).await?;
     for name in &image.names {
-        let request = RegisterImageRequest { name: name.clone(), digest: image.digest.to_string() };
+        let request = RegisterImageRequest {
+            tenant: connection.named_tenant(),
+            name: name.clone(),
+            digest: image.digest.to_string(),
+        };
         connection.call(async |client| client.register_image(request.clone()).await).await?;
     }
     Ok(Upload { image, blobs: blobs.len(), bytes })

@@ -14,7 +14,7 @@ const AFTER: &str = "\
 Example:
   bellows image ls -o json | jq -r '.[] | .image + \" \" + .digest'
 
-JSON: a list of {image, digest, source, size_bytes, at_unix_ms}. source is null for a loaded image";
+JSON: a list of {image, tenant, digest, source, size_bytes, at_unix_ms}. source is null for a loaded image";
 
 /// Length of the digests in the table.
 const SHORT_DIGEST: usize = "sha256:".len() + 12;
@@ -26,7 +26,8 @@ pub struct ImageLsArgs {}
 
 pub async fn run(_arguments: ImageLsArgs, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
-    let response = connection.call(async |client| client.list_images(ListImagesRequest {}).await).await?;
+    let request = ListImagesRequest { tenant: connection.named_tenant() };
+    let response = connection.call(async |client| client.list_images(request.clone()).await).await?;
     let images: Vec<ImageView> = response.images.into_iter().map(ImageView::from).collect();
     if globals.json() {
         return output::json(&images);
@@ -35,7 +36,7 @@ pub async fn run(_arguments: ImageLsArgs, globals: &Globals) -> Result<(), Failu
     for image in images {
         let digest = image.digest.get(..SHORT_DIGEST).unwrap_or(&image.digest).to_owned();
         table.row(vec![
-            image.image,
+            image.tenant.map_or(image.image.clone(), |tenant| format!("{} ({tenant})", image.image)),
             digest,
             units::show_bytes(image.size_bytes),
             image.source.unwrap_or_else(|| "loaded".to_owned()),

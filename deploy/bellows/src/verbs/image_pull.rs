@@ -29,8 +29,8 @@ pub struct ImagePullArgs {
 
 pub async fn run(ImagePullArgs { image }: ImagePullArgs, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
-    let mut stream =
-        connection.call(async |client| client.pull_image(PullImageRequest { name: image.clone() }).await).await?;
+    let request = PullImageRequest { name: image.clone(), tenant: connection.named_tenant() };
+    let mut stream = connection.call(async |client| client.pull_image(request.clone()).await).await?;
     let style = ProgressStyle::with_template("{prefix} [{bar:30}] {bytes}/{total_bytes}, {bytes_per_sec}")
         .expect("the template is valid");
     let bar = output::progress_bar(globals.json())

@@ -25,7 +25,7 @@ pub struct ImageRmArgs {
 
 pub async fn run(arguments: ImageRmArgs, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
-    let request = RemoveImageRequest { name: arguments.image.clone() };
+    let request = RemoveImageRequest { tenant: connection.named_tenant(), name: arguments.image.clone() };
     connection.call(async |client| client.remove_image(request.clone()).await).await?;
     match globals.json() {
         true => output::json(&json!({ "image": arguments.image, "state": "removed" })),

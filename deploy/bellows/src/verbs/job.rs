@@ -6,11 +6,9 @@ use bellows_cli::log_stream::LogStream;
 use bellows_proto::operator::{ListRunsRequest, LogsRequest, Run, StopRunRequest};
 use bellows_proto::types::ReplicaId;
 use bellows_proto::types::ended::Exit;
-use bellows_types::reason::EXITED;
 use clap::Subcommand;
-use serde_json::{Value, json};
 
-use super::exec::{self, FAILED, SIGNALLED};
+use super::exec::{self, FAILED};
 use crate::connection::Connection;
 use crate::failure::{Failure, FailureKind};
 use crate::globals::Globals;
@@ -23,7 +21,6 @@ const SLOWEST_POLL: Duration = Duration::from_millis(500);
 const QUIET_FOR: Duration = Duration::from_secs(1);
 /// The run outlives its leader, so the wait outlasts an election or a restart.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(60);
-const SIGKILL: i32 = 9;
 
 #[derive(Subcommand, Debug)]
 pub enum JobCommand {
@@ -76,7 +73,11 @@ pub async fn run(command: JobCommand, globals: &Globals) -> Result<(), Failure> 
             let mut handle = RunHandle { connection, tenant, id: run };
             handle.stop(None).await?;
             let ended = handle.until(|_| false).await?;
-            output::result(globals, &view(&ended), &format!("run {run} of {} {}", ended.app, ended.state))
+            output::result(
+                globals,
+                &views::RunView::from(&ended),
+                &format!("run {run} of {} {}", ended.app, ended.state),
+            )
         }
     }
 }
@@ -181,20 +182,9 @@ async fn print_log(connection: Connection, replica: ReplicaId, follow: bool) -> 
     if follow && stream.has_gap { Err(Failure::failed("its log was overwritten before it was read")) } else { Ok(()) }
 }
 
-/// Returns the exit code of a program that has ended without being stopped.
-fn exit_code(run: &Run) -> Option<u8> {
-    let ended = run.exit.as_ref().filter(|ended| ended.why.as_ref().is_some_and(|why| why.code == EXITED))?;
-    match ended.exit? {
-        Exit::Code(code) => Some(exec::code(code)),
-        Exit::Signal(signal) => Some(exec::code(SIGNALLED + signal)),
-        Exit::OutOfMemory(_) => Some(exec::code(SIGNALLED + SIGKILL)),
-        Exit::NotStarted(_) | Exit::Unknown(_) => None,
-    }
-}
-
 /// Adds a message only if Bellows knows more than the exit code.
 pub fn exit_as(run: &Run) -> Result<(), Failure> {
-    match exit_code(run) {
+    match views::exit_code(run) {
         _ if run.state == "succeeded" => Ok(()),
         Some(code) if run.detail == bellows_types::ExitStatus::Code(code.into()).to_string() => exec::exit_with(code),
         code => {
@@ -204,27 +194,9 @@ pub fn exit_as(run: &Run) -> Result<(), Failure> {
     }
 }
 
-pub fn view(run: &Run) -> Value {
-    json!({
-        "run": run.id,
-        "app": run.app,
-        "tenant": run.tenant,
-        "revision": run.revision,
-        "trigger": run.trigger,
-        "by": run.by,
-        "state": run.state,
-        "detail": views::non_empty(run.detail.clone()),
-        "attempts": run.attempts,
-        "exit_code": exit_code(run),
-        "replica": run.replica.as_ref().map(views::replica_id),
-        "created_unix_ms": run.created_unix_ms,
-        "ended_unix_ms": run.ended_unix_ms,
-    })
-}
-
 fn print_list(runs: &[Run], globals: &Globals) -> Result<(), Failure> {
     if globals.json() {
-        return output::json(&runs.iter().map(view).collect::<Value>());
+        return output::json(&runs.iter().map(views::RunView::from).collect::<Vec<_>>());
     }
     let mut table = Table::new(&[">RUN", "APP", "TRIGGER", "STATE", "REQUESTED", ">TOOK", ">ATTEMPTS", "DETAIL"]);
     for run in runs {

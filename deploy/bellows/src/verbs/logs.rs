@@ -75,7 +75,7 @@ pub async fn run(arguments: LogsArgs, globals: &Globals) -> Result<(), Failure> 
             let (sender, chunks) = mpsc::channel(MAX_QUEUED_CHUNKS);
             let sources = sources.into_iter().map(|source| (source, sender.clone())).collect();
             drop(sender);
-            print(sources, chunks, connection, &arguments, take_lines).await
+            print(sources, chunks, connection, &arguments, views::take_lines).await
         }
     }
 }
@@ -95,15 +95,10 @@ async fn sources_of(connection: &mut Connection, subject: &str, globals: &Global
         return Ok(vec![LogSource { id: views::wire_replica_id(id), node: String::new(), restarted: false }]);
     }
     let app = subject.to_owned();
-    let request = ListReplicasRequest { tenant: globals.tenant.clone(), app: app.clone(), ended: true };
+    let request =
+        ListReplicasRequest { tenant: globals.tenant.clone(), app: app.clone(), ended: true, only_tenant: false };
     let response = connection.call(async |client| client.list_replicas(request.clone()).await).await?;
-    let (mut ended, mut running): (Vec<_>, Vec<_>) =
-        response.replicas.into_iter().partition(|replica| replica.ended.is_some());
-    if running.is_empty() {
-        // Between two attempts of an app that crashes, the last one shows why.
-        ended.sort_by_key(|replica| replica.ended.as_ref().map(|ended| ended.at_unix_ms));
-        running.extend(ended.pop());
-    }
+    let running = views::replicas_for_logs(response.replicas);
     if running.is_empty() {
         return Err(Failure::not_found(format!("app \"{app}\" has no replicas"))
             .hint(format!("`bellows explain {app}` shows why")));
@@ -210,28 +205,5 @@ fn unreadable(source: &LogSource, id: &str, failure: Failure) -> Failure {
     match source.node.as_str() {
         "" => failure,
         node => failure.context(&format!("cannot read the log of replica {id} on node \"{node}\"")),
-    }
-}
-
-/// Removes the complete lines from `rest` and returns them with their prefix.
-fn take_lines(id: &str, rest: &mut Vec<u8>) -> Vec<u8> {
-    let end = rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |newline| newline + 1);
-    let complete: Vec<u8> = rest.drain(..end).collect();
-    let lines = complete.split_inclusive(|byte| *byte == b'\n');
-    lines.flat_map(|line| [id.as_bytes(), b" | ", line].concat()).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::take_lines;
-
-    #[test]
-    fn lines_are_complete_and_prefixed() {
-        let mut rest = b"a\nb\nhalf".to_vec();
-        assert_eq!(take_lines("1-1-1", &mut rest), b"1-1-1 | a\n1-1-1 | b\n");
-        assert_eq!(rest, b"half");
-        assert_eq!(take_lines("1-1-1", &mut rest), b"");
-        rest.extend_from_slice(b" more\n");
-        assert_eq!(take_lines("1-1-1", &mut rest), b"1-1-1 | half more\n");
     }
 }

@@ -5,7 +5,6 @@ use bellows_proto::operator::SetMetricRequest;
 use bellows_types::app::MetricValue;
 use bellows_types::capability::METRICS;
 use clap::Subcommand;
-use serde_json::json;
 
 use crate::capabilities::LeaderCapabilities;
 use crate::connection::Connection;
@@ -34,6 +33,6 @@ pub async fn run(MetricCommand::Set { app, name, value }: MetricCommand, globals
     let request =
         SetMetricRequest { tenant: globals.tenant.clone(), app: app.clone(), name: name.clone(), value_milli: value };
     connection.call(async |client| client.set_metric(request.clone()).await).await?;
-    let view = json!({ "app": app, "tenant": globals.tenant, "metric": name, "value": value as f64 / 1_000.0 });
+    let view = output::views::MetricView::from(request);
     output::result(globals, &view, &format!("metric {name} of {app} set to {}", MetricValue(value)))
 }

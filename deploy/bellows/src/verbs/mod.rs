@@ -1,5 +1,6 @@
 //! One module for each command: its arguments and its implementation.
 
+pub mod access;
 pub mod agent;
 pub mod apply;
 mod apply_project;

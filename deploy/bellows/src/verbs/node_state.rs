@@ -162,7 +162,7 @@ async fn until_empty(connection: &mut Connection, name: &str, globals: &Globals)
 
 /// Describes each replica on the node, and why it is still there.
 async fn remaining_replicas(connection: &mut Connection, node: &str, tenant: &str) -> Result<Vec<String>, Failure> {
-    let apps = connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await?.apps;
+    let apps = connection.call(async |client| client.list_apps(ListAppsRequest::default()).await).await?.apps;
     let reasons: BTreeMap<String, String> =
         apps.into_iter().map(AppView::from).map(|app| (app.app, views::reason_text(&app.reason))).collect();
     let request = ListReplicasRequest { tenant: tenant.to_owned(), ..ListReplicasRequest::default() };

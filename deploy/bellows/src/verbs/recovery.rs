@@ -106,6 +106,11 @@ pub fn restore(arguments: RestoreArgs, globals: &Globals) -> Result<(), Failure>
         &password::read("passphrase", passphrase_stdin)?,
         (!dry_run).then_some((&state, &store)),
     );
+    if data.is_ok() && !dry_run && !globals.json() {
+        eprintln!(
+            "note: users and tokens that were revoked after this backup are valid again; check `bellows user ls` and `bellows api-token ls`"
+        );
+    }
     print(&data.map_err(|error| Failure::from_error(&error))?, (!dry_run).then_some(&state), globals)
 }
 

@@ -44,6 +44,7 @@ pub struct ReplicasArgs {
 pub async fn run(arguments: ReplicasArgs, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
     let request = ListReplicasRequest {
+        only_tenant: globals.named_tenant.is_some(),
         tenant: globals.tenant.clone(),
         app: arguments.app.unwrap_or_default(),
         ended: arguments.ended,
@@ -51,7 +52,7 @@ pub async fn run(arguments: ReplicasArgs, globals: &Globals) -> Result<(), Failu
     let fetch = async || {
         let mut labels = BTreeMap::new();
         if arguments.list.has_selector() {
-            let apps = connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await?.apps;
+            let apps = connection.call(async |client| client.list_apps(ListAppsRequest::default()).await).await?.apps;
             labels.extend(apps.into_iter().filter_map(|app| Some(((app.tenant, app.name), app.spec?.labels))));
         }
         let replicas = connection.call(async |client| client.list_replicas(request.clone()).await).await?.replicas;

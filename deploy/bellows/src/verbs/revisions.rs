@@ -7,7 +7,7 @@ use bellows_appfile::to_app_file;
 use bellows_proto::operator::{
     AppRevision, ListAppsRequest, ListRevisionsRequest, ListRevisionsResponse, ReviseRequest,
 };
-use bellows_proto::types::{AppSpec, app_spec::Scale};
+use bellows_proto::types::AppSpec;
 use clap::Subcommand;
 use serde_json::json;
 
@@ -15,6 +15,7 @@ use crate::connection::Connection;
 use crate::connection::idempotency_key;
 use crate::failure::{Failure, FailureKind};
 use crate::globals::Globals;
+use crate::output::views::{current_file, unified_diff};
 use crate::output::{self, Table, views};
 use crate::units;
 use crate::waiting::{self, WaitFlags, WaitTarget};
@@ -150,14 +151,10 @@ pub async fn difference(connection: &mut Connection, spec: &AppSpec, exists: boo
     Ok(unified_diff(&spec.name, &before, &to_app_file(spec)))
 }
 
-pub fn unified_diff(app: &str, in_cluster: &str, in_file: &str) -> String {
-    let [old, new] = ["cluster", "file"].map(|place| format!("{place}/{app}"));
-    similar::TextDiff::from_lines(in_cluster, in_file).unified_diff().header(&old, &new).to_string()
-}
-
 /// Prints the tenant's apps as one file.
 async fn export(connection: &mut Connection, project: Option<String>, globals: &Globals) -> Result<(), Failure> {
-    let apps = connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await?.apps;
+    let request = ListAppsRequest { tenant: globals.tenant.clone(), app: String::new() };
+    let apps = connection.call(async |client| client.list_apps(request.clone()).await).await?.apps;
     let names: BTreeSet<String> =
         apps.into_iter().filter(|app| app.tenant == globals.tenant).map(|app| app.name).collect();
     let (mut rows, mut files) = (Vec::new(), Vec::new());
@@ -191,15 +188,6 @@ async fn list(connection: &mut Connection, tenant: &str, app: &str) -> Result<Li
 
 fn file_of(revision: &AppRevision) -> String {
     revision.spec.as_ref().map(to_app_file).unwrap_or_default()
-}
-
-/// Has the number of replicas that `bellows scale` has set.
-fn current_file(all: &ListRevisionsResponse) -> String {
-    let mut spec = all.revisions.first().and_then(|newest| newest.spec.clone()).unwrap_or_default();
-    if let Some(Scale::Replicas(replicas)) = &mut spec.scale {
-        *replicas = all.wanted;
-    }
-    to_app_file(&spec)
 }
 
 fn history(revisions: &[AppRevision], globals: &Globals) -> Result<(), Failure> {

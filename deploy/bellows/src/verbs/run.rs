@@ -76,7 +76,7 @@ pub async fn run(arguments: RunOnceArgs, globals: &Globals) -> Result<(), Failur
     }
     if arguments.detach {
         let text = format!("run {0} of {1} requested; `bellows job logs {0} --follow` waits for it", run.id, run.app);
-        return output::result(globals, &job::view(&run), &text);
+        return output::result(globals, &output::views::RunView::from(&run), &text);
     }
     if !arguments.is_interactive() && !std::io::stdout().is_terminal() && std::io::stderr().is_terminal() {
         eprintln!(

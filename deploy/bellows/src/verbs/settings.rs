@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use bellows_controller::{PermittedOption, PermittedOptions, settings_to_wire};
 use bellows_proto::operator::UpdateSettingsRequest;
-use bellows_proto::types::{AcmeSettings, Settings};
+use bellows_proto::types::{AccessSettings, AcmeSettings, Settings};
 use bellows_runtime::names;
-use bellows_types::capability::ROUTE_CERTIFICATES;
+use bellows_types::capability::{ACCOUNTS, ROUTE_CERTIFICATES};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
@@ -18,12 +18,12 @@ use crate::output::{self, Table};
 
 #[derive(Subcommand, Debug)]
 pub enum SettingsCommand {
-    /// List what apps may use beyond the defaults, and the ACME settings
+    /// List the settings that differ from the defaults
     #[command(
         after_help = "Example:\n  bellows settings ls\n\nJSON: [{setting, tenant, name}]; tenant is null for all tenants"
     )]
     Ls,
-    /// Allow apps a capability, a system call or a host folder, or set the authority for `tls: auto`
+    /// Allow apps a capability, a system call or a host folder, set the authority for `tls: auto`, or require a log-in
     #[command(
         after_help = "Examples:\n  bellows settings add --allow-capability ops:sys_ptrace\n  bellows settings add --acme-email ops@example.org\n\nJSON: as `bellows settings ls`"
     )]
@@ -32,8 +32,10 @@ pub enum SettingsCommand {
         allow: AllowFlags,
         #[command(flatten)]
         acme: AcmeFlags,
+        #[command(flatten)]
+        access: AccessFlags,
     },
-    /// Withdraw a permission, or reset an ACME setting; apps that have the permission keep running until they are applied again
+    /// Withdraw a permission, or reset a setting; apps that have the permission keep running until they are applied again
     #[command(
         after_help = "Example:\n  bellows settings rm --allow-capability ops:sys_ptrace\n\nJSON: as `bellows settings ls`"
     )]
@@ -42,6 +44,8 @@ pub enum SettingsCommand {
         allow: AllowFlags,
         #[command(flatten)]
         acme: AcmeResetFlags,
+        #[command(flatten)]
+        access: AccessFlags,
     },
 }
 
@@ -75,6 +79,19 @@ pub struct AcmeResetFlags {
     acme_email: bool,
 }
 
+#[derive(Args, Debug)]
+pub struct AccessFlags {
+    /// The dashboard shows nothing without a log-in; the first user turns this on
+    #[arg(long)]
+    require_login: bool,
+    /// /metrics and /targets need an API token with the action `monitor`
+    #[arg(long)]
+    require_metrics_token: bool,
+    /// Host name on which several tenants may have routes; can be repeated
+    #[arg(long = "shared-host", value_name = "HOST")]
+    shared_hosts: Vec<String>,
+}
+
 impl AcmeFlags {
     fn read(self) -> Result<AcmeSettings, Failure> {
         let read = |path: PathBuf| match std::fs::read_to_string(&path) {
@@ -100,20 +117,12 @@ impl From<AcmeResetFlags> for AcmeSettings {
     }
 }
 
-fn to_wire(allow: AllowFlags, acme: AcmeSettings) -> Option<Settings> {
+fn to_wire(allow: AllowFlags, acme: AcmeSettings, access: AccessFlags) -> Option<Settings> {
     let acme = Some(acme).filter(|acme| *acme != AcmeSettings::default());
-    Some(Settings { acme, ..settings_to_wire(allow.into()) })
-}
-
-/// Returns the settings that differ from the defaults, each with its value.
-fn acme_rows(AcmeSettings { directory, ca_pem, email }: AcmeSettings) -> impl Iterator<Item = (&'static str, String)> {
-    let roots = match ca_pem.matches("-----BEGIN CERTIFICATE-----").count() {
-        0 => String::new(),
-        roots => bellows_types::reason::count(roots as u64, "certificate", "certificates"),
-    };
-    [("acme-directory", directory), ("acme-ca", roots), ("acme-email", email)]
-        .into_iter()
-        .filter(|(_, value)| !value.is_empty())
+    let AccessFlags { require_login, require_metrics_token, shared_hosts } = access;
+    let access = Some(AccessSettings { require_login, require_metrics_token, shared_hosts })
+        .filter(|access| *access != AccessSettings::default());
+    Some(Settings { acme, access, ..settings_to_wire(allow.into()) })
 }
 
 #[derive(Args, Debug)]
@@ -180,25 +189,22 @@ impl From<AllowFlags> for PermittedOptions {
 pub async fn run(command: SettingsCommand, globals: &Globals) -> Result<(), Failure> {
     let request = match command {
         SettingsCommand::Ls => UpdateSettingsRequest::default(),
-        SettingsCommand::Add { allow, acme } => {
-            UpdateSettingsRequest { add: to_wire(allow, acme.read()?), remove: None }
+        SettingsCommand::Add { allow, acme, access } => {
+            UpdateSettingsRequest { add: to_wire(allow, acme.read()?, access), remove: None }
         }
-        SettingsCommand::Rm { allow, acme } => UpdateSettingsRequest { add: None, remove: to_wire(allow, acme.into()) },
+        SettingsCommand::Rm { allow, acme, access } => {
+            UpdateSettingsRequest { add: None, remove: to_wire(allow, acme.into(), access) }
+        }
     };
     let mut connection = Connection::open(globals)?;
     if request.add.iter().chain(&request.remove).any(|settings| settings.acme.is_some()) {
         LeaderCapabilities::fetch(&mut connection).await?.require(ROUTE_CERTIFICATES, "an ACME setting")?;
     }
+    if request.add.iter().chain(&request.remove).any(|settings| settings.access.is_some()) {
+        LeaderCapabilities::fetch(&mut connection).await?.require(ACCOUNTS, "this setting")?;
+    }
     let settings = connection.call(async |client| client.update_settings(request.clone()).await).await?;
-    let lists = [
-        ("allow-capability", settings.capabilities),
-        ("allow-call", settings.calls),
-        ("allow-host-folder", settings.host_folders),
-        ("allow-writable-host-folder", settings.writable_host_folders),
-    ];
-    let rows =
-        lists.into_iter().flat_map(|(setting, list)| list.into_iter().map(move |one| (setting, one.tenant, one.name)));
-    let rows = rows.chain(acme_rows(settings.acme.unwrap_or_default()).map(|(setting, value)| (setting, None, value)));
+    let rows = output::views::setting_rows(settings).into_iter();
     if globals.json() {
         return output::json(
             &rows

@@ -36,6 +36,10 @@ pub struct ChaosArgs {
     /// What the simulated clients do
     #[arg(long, value_enum, default_value = "all")]
     workload: WorkloadName,
+
+    /// Add a user, so that nodes must prove their apps to each leader, and change a quota
+    #[arg(long)]
+    accounts: bool,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -62,7 +66,7 @@ fn seeds(text: &str) -> Result<Range<u64>, String> {
 }
 
 pub fn run(arguments: ChaosArgs, globals: &Globals) -> Result<(), Failure> {
-    let ChaosArgs { seeds, diary, workload } = arguments;
+    let ChaosArgs { seeds, diary, workload, accounts } = arguments;
     let workload = match workload {
         WorkloadName::Scaling => SimulatedWorkload::Scaling,
         WorkloadName::Data => SimulatedWorkload::Data,
@@ -71,11 +75,12 @@ pub fn run(arguments: ChaosArgs, globals: &Globals) -> Result<(), Failure> {
         WorkloadName::Both => SimulatedWorkload::Both,
         WorkloadName::All => SimulatedWorkload::All,
     };
+    let options = ChaosOptions { workload, accounts, standby: true, ..ChaosOptions::default() };
     if diary {
-        return run_one(&seeds, workload, globals);
+        return run_one(&seeds, options, globals);
     }
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let report = chaos::run(seeds, &ChaosOptions { workload, standby: true, threads, ..ChaosOptions::default() });
+    let report = chaos::run(seeds, &ChaosOptions { threads, ..options });
     if globals.json() {
         output::json(&report)?
     } else {
@@ -85,21 +90,19 @@ pub fn run(arguments: ChaosArgs, globals: &Globals) -> Result<(), Failure> {
         None => Ok(()),
         Some(first) => Err(Failure::failed(format!("{} of {} seeds failed", report.failures.len(), report.seeds))
             .hint(format!(
-                "`bellows sim chaos --seeds {}..{} --diary` prints every event of the first",
+                "`bellows sim chaos --seeds {}..{}{} --diary` prints every event of the first",
                 first.seed,
-                first.seed + 1
+                first.seed + 1,
+                if accounts { " --accounts" } else { "" }
             ))),
     }
 }
 
-fn run_one(seeds: &Range<u64>, workload: SimulatedWorkload, globals: &Globals) -> Result<(), Failure> {
+fn run_one(seeds: &Range<u64>, options: ChaosOptions, globals: &Globals) -> Result<(), Failure> {
     if seeds.end - seeds.start != 1 {
         return Err(Failure::usage("--diary works with a single seed, for example --seeds 42..43"));
     }
-    let report = chaos::run_seed(
-        seeds.start,
-        &ChaosOptions { workload, standby: true, keep_event_log: true, ..ChaosOptions::default() },
-    );
+    let report = chaos::run_seed(seeds.start, &ChaosOptions { keep_event_log: true, ..options });
     if globals.json() {
         output::json(&report)?
     } else {

@@ -1,13 +1,15 @@
 //! `bellows token`.
 
+use bellows_proto::access::{ListJoinTokensRequest, RemoveJoinTokenRequest};
 use bellows_proto::operator::{CreateMemberTokenRequest, CreateTokenRequest, CreateTokenResponse};
-use clap::Args;
+use clap::{Args, Subcommand};
 use serde_json::json;
 
+use super::access;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
-use crate::output;
+use crate::output::{self, Table, views};
 use crate::units;
 
 const AFTER: &str = "\
@@ -17,7 +19,7 @@ Examples:
 
 Treat the token as a password: until it expires, it can add servers to the cluster.
 
-JSON: {token, expires_unix_ms, controller}";
+JSON: {token, id, expires_unix_ms, controller}";
 
 pub const DEFAULT_VALID_MS: u64 = 3_600_000;
 
@@ -25,6 +27,9 @@ pub const DEFAULT_VALID_MS: u64 = 3_600_000;
 #[derive(Args, Debug)]
 #[command(after_help = AFTER)]
 pub struct TokenArgs {
+    #[command(subcommand)]
+    command: Option<JoinTokenCommand>,
+
     /// How long the token is valid
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = units::duration_ms)]
     valid: u64,
@@ -32,19 +37,73 @@ pub struct TokenArgs {
     /// Admit one controller instead of agents
     #[arg(long)]
     controller: bool,
+
+    /// Admit only one server
+    #[arg(long)]
+    once: bool,
+}
+
+#[derive(Subcommand, Debug)]
+enum JoinTokenCommand {
+    /// List the join tokens that have not expired
+    #[command(
+        after_help = "Example:\n  bellows token ls\n\nJSON: a list of {id, admits: agent|controller, once, used_by, expires_unix_ms}"
+    )]
+    Ls,
+    /// Revoke a join token; servers that have joined stay
+    #[command(after_help = "Example:\n  bellows token rm 3f9a1c0b7d2e\n\nJSON: {id}")]
+    Rm {
+        /// Its id in `bellows token ls`, or the whole token
+        id: String,
+    },
 }
 
 pub async fn run(arguments: TokenArgs, globals: &Globals) -> Result<(), Failure> {
+    match arguments.command {
+        Some(JoinTokenCommand::Ls) => return list(globals).await,
+        Some(JoinTokenCommand::Rm { id }) => return remove(id, globals).await,
+        None => {}
+    }
     if arguments.valid == 0 {
         return Err(Failure::usage("--valid must be longer than 0s, for example 10m"));
     }
     if arguments.controller {
         return for_controller(arguments.valid, None, globals).await;
     }
-    let mut connection = Connection::open(globals)?;
-    let request = CreateTokenRequest { valid_ms: arguments.valid };
+    let mut connection = if arguments.once { access::connect(globals).await? } else { Connection::open(globals)? };
+    let request = CreateTokenRequest { valid_ms: arguments.valid, single_use: arguments.once };
     let response = connection.call(async |client| client.create_token(request).await).await?;
     print(&response, &connection, arguments.valid, "bellows agent --controller", globals)
+}
+
+async fn list(globals: &Globals) -> Result<(), Failure> {
+    let mut connection = access::connect(globals).await?;
+    let tokens =
+        connection.call_access(async |client| client.list_join_tokens(ListJoinTokensRequest {}).await).await?.tokens;
+    let (mut table, mut rows) = (Table::new(&["ID", "ADMITS", "USED BY", "EXPIRES"]), Vec::new());
+    for token in tokens {
+        let kind = if token.for_controller { "controller" } else { "agent" };
+        let admits = if token.single_use { format!("one {kind}") } else { format!("{kind}s") };
+        table.row(vec![token.id.clone(), admits, token.used_by.clone(), output::local_time(token.expires_unix_ms)]);
+        rows.push(json!({
+            "id": token.id,
+            "admits": kind,
+            "once": token.single_use,
+            "used_by": views::non_empty(token.used_by),
+            "expires_unix_ms": token.expires_unix_ms,
+        }));
+    }
+    if globals.json() {
+        output::json(&rows)
+    } else {
+        table.print("There are no join tokens. `bellows token` creates one.")
+    }
+}
+
+async fn remove(id: String, globals: &Globals) -> Result<(), Failure> {
+    let (mut connection, request) = (access::connect(globals).await?, RemoveJoinTokenRequest { id });
+    let id = connection.call_access(async |client| client.remove_join_token(request.clone()).await).await?.id;
+    output::result(globals, &json!({ "id": id }), &format!("join token {id} revoked"))
 }
 
 pub async fn for_controller(valid_ms: u64, replaces: Option<u64>, globals: &Globals) -> Result<(), Failure> {
@@ -64,7 +123,7 @@ fn print(
     let controller = connection.address().trim_start_matches("https://").to_owned();
     if globals.json() {
         return output::json(
-            &json!({ "token": response.token, "expires_unix_ms": response.expires_unix_ms, "controller": controller }),
+            &json!({ "token": response.token, "id": views::non_empty(response.id.clone()), "expires_unix_ms": response.expires_unix_ms, "controller": controller }),
         );
     }
     let valid = units::show_ms(valid_ms);

@@ -61,7 +61,7 @@ pub async fn run(mut arguments: TopArgs, globals: &Globals) -> Result<(), Failur
     };
     let fetch = async || {
         let mut rows = Vec::new();
-        for app in connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await?.apps {
+        for app in connection.call(async |client| client.list_apps(ListAppsRequest::default()).await).await?.apps {
             let used = app.used.unwrap_or_default();
             let row = TopRow {
                 app: app.name,

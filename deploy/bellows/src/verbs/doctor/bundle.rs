@@ -29,7 +29,7 @@ pub(super) async fn write(path: &Path, findings: &[Finding], globals: &Globals) 
 
 async fn lists(globals: &Globals) -> Result<Vec<(&'static str, Value)>, Failure> {
     let mut connection = Connection::open(globals)?;
-    let apps = connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await?.apps;
+    let apps = connection.call(async |client| client.list_apps(ListAppsRequest::default()).await).await?.apps;
     let nodes = connection.call(async |client| client.list_nodes(ListNodesRequest {}).await).await?.nodes;
     let replicas = connection
         .call(async |client| client.list_replicas(ListReplicasRequest { ended: true, ..Default::default() }).await)

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use bellows_proto::operator::{ListMembersRequest, ListNodesRequest, ListProblemsRequest};
+use bellows_proto::operator::{ListMembersRequest, ListNodesRequest, ListProblemsRequest, UpdateSettingsRequest};
 
 use super::Finding;
+use crate::capabilities::LeaderCapabilities;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -18,7 +19,11 @@ pub(super) async fn check(globals: &Globals) -> Vec<Finding> {
     };
     let credential = connection.credential();
     let certificates = [
-        ("credential", &credential.certificate_pem, "restart a controller, and copy its new credential.json"),
+        (
+            "credential",
+            &credential.certificate_pem,
+            "get a new one from `bellows user add`, or copy a controller's credential.json",
+        ),
         ("authority", &credential.authority_pem, "move the apps to a new cluster"),
     ];
     let mut findings = Vec::from(certificates.map(|(name, pem, remedy)| {
@@ -30,17 +35,51 @@ pub(super) async fn check(globals: &Globals) -> Vec<Finding> {
 }
 
 async fn ask(connection: &mut Connection) -> Result<Vec<Finding>, Failure> {
-    let members = connection.call(async |client| client.list_members(ListMembersRequest {}).await).await?.members;
-    let nodes = connection.call(async |client| client.list_nodes(ListNodesRequest {}).await).await?.nodes;
     let state = connection.call(async |client| client.list_problems(ListProblemsRequest {}).await).await?;
     let seconds = state.clock_unix_ms.abs_diff(now_unix_ms()) / 1_000;
+    let mut findings = Vec::new();
+    if connection.credential().tenant.is_none() {
+        findings.extend(check_servers(connection).await?);
+        findings.extend(check_metrics_token(connection).await?);
+    }
+    findings.push(Finding::new(
+        "leader's clock",
+        seconds <= 5,
+        format!("differs by {seconds} s"),
+        "turn on time synchronisation on both servers",
+    ));
+    findings.extend(
+        state
+            .problems
+            .into_iter()
+            .map(|one| Finding::new(&format!("{} {}", one.kind, one.name), false, one.cause, one.next_step)),
+    );
+    Ok(findings)
+}
+
+async fn check_metrics_token(connection: &mut Connection) -> Result<Option<Finding>, Failure> {
+    if !LeaderCapabilities::fetch(connection).await?.has(bellows_types::capability::ACCOUNTS) {
+        return Ok(None);
+    }
+    let settings =
+        connection.call(async |client| client.update_settings(UpdateSettingsRequest::default()).await).await?;
+    let is_required = settings.access.is_some_and(|access| access.require_metrics_token);
+    let found = if is_required { "required" } else { "/metrics and /targets name all apps and nodes without one" };
+    let remedy = "give Prometheus a token from `bellows api-token create prometheus --role viewer --action monitor`, \
+                  then run `bellows settings add --require-metrics-token`";
+    Ok(Some(Finding::new("metrics token", is_required, found, remedy).at_worst_a_warning()))
+}
+
+async fn check_servers(connection: &mut Connection) -> Result<Vec<Finding>, Failure> {
+    let members = connection.call(async |client| client.list_members(ListMembersRequest {}).await).await?.members;
+    let nodes = connection.call(async |client| client.list_nodes(ListNodesRequest {}).await).await?.nodes;
     let versions = members
         .iter()
         .map(|one| &*one.version)
         .chain(nodes.iter().map(|one| &*one.version))
         .chain([env!("CARGO_PKG_VERSION")]);
     let versions = Vec::from_iter(versions.filter(|version| !version.is_empty()).collect::<BTreeSet<_>>());
-    let mut findings = vec![
+    Ok(vec![
         Finding::new(
             "controllers",
             members.len() >= 3,
@@ -49,18 +88,5 @@ async fn ask(connection: &mut Connection) -> Result<Vec<Finding>, Failure> {
         )
         .at_worst_a_warning(),
         Finding::new("versions", versions.len() == 1, versions.join(", "), "finish the upgrade").at_worst_a_warning(),
-        Finding::new(
-            "leader's clock",
-            seconds <= 5,
-            format!("differs by {seconds} s"),
-            "turn on time synchronisation on both servers",
-        ),
-    ];
-    findings.extend(
-        state
-            .problems
-            .into_iter()
-            .map(|one| Finding::new(&format!("{} {}", one.kind, one.name), false, one.cause, one.next_step)),
-    );
-    Ok(findings)
+    ])
 }

@@ -22,6 +22,7 @@ use self::terminal::RawTerminal;
 use crate::connection::{self, Connection};
 use crate::failure::Failure;
 use crate::globals::Globals;
+use crate::output::views::SIGNALLED;
 use crate::output::{self, views};
 
 const AFTER: &str = "\
@@ -47,8 +48,6 @@ const INPUT_BYTES: usize = 32 << 10;
 pub const FAILED: u8 = 125;
 const CANNOT_EXECUTE: u8 = 126;
 const NO_SUCH_PROGRAM: u8 = 127;
-/// Added to the number of the signal that ended the program, as in shells.
-pub const SIGNALLED: i32 = 128;
 
 /// Run a program in a running replica
 #[derive(Args, Debug)]
@@ -168,7 +167,7 @@ pub async fn replica(
 ) -> Result<types::ReplicaId, Failure> {
     let id = subject.parse::<ReplicaId>().ok();
     let app = if id.is_some() { String::new() } else { subject.to_owned() };
-    let request = ListReplicasRequest { tenant: globals.tenant.clone(), app, ended: false };
+    let request = ListReplicasRequest { tenant: globals.tenant.clone(), app, ended: false, only_tenant: false };
     // Needed for an id too: this call finds the leader and can be retried, unlike the execution itself.
     let response = connection.call(async |client| client.list_replicas(request.clone()).await).await?;
     if let Some(id) = id {

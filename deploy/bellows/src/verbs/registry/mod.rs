@@ -46,7 +46,7 @@ const LS: &str = "\
 Example:
   bellows registry ls
 
-JSON: a list of {registry, username, plain_http, private_ca, mirrors, blocked}";
+JSON: a list of {registry, tenant, username, plain_http, private_ca, mirrors, blocked}";
 
 #[derive(Subcommand, Debug)]
 pub enum RegistryCommand {
@@ -128,7 +128,7 @@ pub async fn run(command: RegistryCommand, globals: &Globals) -> Result<(), Fail
             };
         }
     };
-    let request = UpdateRegistryRequest { host, update: Some(update) };
+    let request = UpdateRegistryRequest { tenant: connection.named_tenant(), host, update: Some(update) };
     let registry = connection.call(async |client| client.update_registry(request.clone()).await).await?;
     if globals.json() { output::json(&as_json(registry)) } else { table(vec![registry]) }
 }
@@ -154,6 +154,7 @@ fn as_json(registry: Registry) -> Value {
     let options = registry.options.unwrap_or_default();
     json!({
         "registry": registry.host,
+        "tenant": views::non_empty(registry.tenant),
         "username": views::non_empty(registry.username),
         "plain_http": options.plain_http,
         "private_ca": !options.ca_pem.is_empty(),
@@ -173,6 +174,7 @@ fn table(registries: Vec<Registry>) -> Result<(), Failure> {
             _ => "TLS",
         };
         let user = views::non_empty(registry.username).unwrap_or_else(|| "(anonymous)".to_owned());
+        let user = if registry.tenant.is_empty() { user } else { format!("{user} (tenant {})", registry.tenant) };
         table.row(vec![registry.host, user, connection.to_owned(), options.mirrors.join(", ")]);
     }
     table.print("No registry has credentials or settings. Public images need none.")

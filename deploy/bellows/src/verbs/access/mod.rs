@@ -1,0 +1,52 @@
+//! `bellows user`, `api-token`, `whoami`, `quota` and `audit`.
+
+mod accounts;
+mod audit;
+mod quota;
+
+use bellows_types::capability::ACCOUNTS;
+use clap::Subcommand;
+
+use crate::capabilities::LeaderCapabilities;
+use crate::connection::Connection;
+use crate::failure::Failure;
+use crate::globals::Globals;
+
+#[derive(Subcommand, Debug)]
+pub enum AccessCommand {
+    /// Add, list and revoke the credentials of people
+    #[command(subcommand)]
+    User(accounts::UserCommand),
+    /// Create, list and revoke the tokens of programs
+    #[command(subcommand)]
+    ApiToken(accounts::ApiTokenCommand),
+    /// Show whose credential this is, and what it may do
+    #[command(after_help = "Example:\n  bellows whoami\n\nJSON: one entry of `bellows user ls`")]
+    Whoami,
+    /// Limit what a tenant may use
+    #[command(subcommand)]
+    Quota(quota::QuotaCommand),
+    Audit(audit::AuditArgs),
+}
+
+pub async fn run(command: AccessCommand, globals: &Globals) -> Result<(), Failure> {
+    // An unset variable in a script must not create an account for all tenants.
+    if globals.named_tenant.as_deref() == Some("") {
+        return Err(Failure::usage("--tenant or $BELLOWS_TENANT is empty").hint("name a tenant, or leave it out"));
+    }
+    let connection = &mut connect(globals).await?;
+    match command {
+        AccessCommand::User(command) => accounts::run_user_command(command, connection, globals).await,
+        AccessCommand::ApiToken(command) => accounts::run_token_command(command, connection, globals).await,
+        AccessCommand::Whoami => accounts::who_am_i(connection, globals).await,
+        AccessCommand::Quota(command) => quota::run(command, connection, globals).await,
+        AccessCommand::Audit(arguments) => audit::run(arguments, connection, globals).await,
+    }
+}
+
+/// Fails if the leader is too old for accounts.
+pub async fn connect(globals: &Globals) -> Result<Connection, Failure> {
+    let mut connection = Connection::open(globals)?;
+    LeaderCapabilities::fetch(&mut connection).await?.require(ACCOUNTS, "this command")?;
+    Ok(connection)
+}
