@@ -128,3 +128,17 @@ fn seeds_that_once_failed() {
         assert!(report.holds(), "{report}");
     }
 }
+
+#[test]
+fn quotas_hold_and_honest_nodes_prove_all_their_replicas() {
+    use chaos::SimulatedWorkload::{Jobs, Scaling, Traffic};
+    let changed = "users and quotas changed";
+    for (workload, seeds, must_happen) in
+        [(Scaling, 0..4, "event: at quota"), (Traffic, 0..2, changed), (Jobs, 0..4, changed)]
+    {
+        let report =
+            chaos::run(seeds, &ChaosOptions { workload, accounts: true, standby: true, ..ChaosOptions::default() });
+        assert!(report.holds() && report.counts.contains_key(must_happen), "{report}");
+        assert!(!report.counts.contains_key("event: replica without a proof"), "{report}");
+    }
+}

@@ -14,7 +14,7 @@ use tokio::process::{Child, Command};
 use super::test_cluster::{parse_app, poll, register_tiny_image, scale};
 
 /// No node has its label, so its number of replicas is only a stored value.
-const REGISTER: &str =
+pub const REGISTER: &str =
     "name: register\nimage: tiny\ncommand: [/bin/payload]\nreplicas: 0\nconstraints: [{label: none, in: [none]}]\n";
 
 /// Kills its processes when dropped.
@@ -86,6 +86,6 @@ pub async fn write_register(connection: &mut Connection, value: u32) -> Result<u
 
 /// Returns value and generation.
 pub async fn read_register(connection: &mut Connection) -> Result<(u32, u64), Failure> {
-    let apps = connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await?.apps;
+    let apps = connection.call(async |client| client.list_apps(ListAppsRequest::default()).await).await?.apps;
     Ok(apps.iter().find(|app| app.name == "register").map_or((0, 0), |app| (app.wanted, app.generation)))
 }

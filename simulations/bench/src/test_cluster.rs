@@ -155,7 +155,8 @@ impl TestCluster {
 
     /// Removes all apps, waits for their replicas and stops the cluster.
     pub async fn end(mut self) -> Result<(), Failure> {
-        let apps = self.connection.call(async |client| client.list_apps(wire::ListAppsRequest {}).await).await?.apps;
+        let apps =
+            self.connection.call(async |client| client.list_apps(wire::ListAppsRequest::default()).await).await?.apps;
         for app in apps {
             let request = wire::RemoveAppRequest {
                 tenant: app.tenant,

@@ -35,6 +35,7 @@ pub(crate) enum RequestTarget {
     /// A request of the workload with data, by its number.
     Data(usize),
     Jobs,
+    Access,
 }
 
 #[derive(Clone, Debug)]
@@ -87,6 +88,7 @@ impl ExpectedReplicas {
 
 pub(crate) struct ClientWorkload {
     random: RandomStream,
+    pub(crate) accounts: super::accounts::AccountWorkload,
     pub(crate) requests: Vec<ClientRequest>,
     /// The request without a response for each target.
     pub(crate) open: BTreeMap<RequestTarget, usize>,
@@ -104,6 +106,7 @@ impl ClientWorkload {
         Self {
             random: RandomStream::new(seed, "people"),
             requests: Vec::new(),
+            accounts: super::accounts::AccountWorkload::new(seed),
             open: BTreeMap::new(),
             declared: vec![None; SLOTS],
             revision: vec![0; SLOTS],
@@ -207,6 +210,9 @@ impl Simulation {
     }
 
     pub(crate) fn join_server(&mut self, server: ServerIndex) {
+        if self.options.accounts {
+            self.servers[server].proofs.get_or_insert_default();
+        }
         let known = &self.servers[server];
         let (name, machine, labels) = (known.name.clone(), known.identity.clone(), known.labels());
         self.request(RequestTarget::Server(server), Request::Join { name, machine, labels });
@@ -388,6 +394,15 @@ impl Simulation {
                 self.servers[server].node = Some(node);
                 self.start_agent(server);
             }
+            // The first user is refused until all nodes have reported.
+            (RequestTarget::Access, Outcome::Refused(_)) if !self.clients.accounts.has_user => {}
+            (RequestTarget::Access, outcome) if !matches!(outcome, Outcome::Refused(_)) => {
+                self.clients.accounts.has_user = true;
+                self.counts.count("users and quotas changed");
+            }
+            (_, Outcome::Refused(refusal)) if refusal.to_string().contains("quota exceeded") => {
+                self.counts.count("requests above the quota")
+            }
             (_, Outcome::Refused(_)) if self.has_data() => self.counts.count("requests about data refused"),
             (_, Outcome::Refused(refusal)) => self.check_refusal(number, &refusal),
             _ => {}
@@ -443,6 +458,8 @@ pub(crate) fn event_name(event: &Event) -> &'static str {
         EventKind::Run => "event: run",
         EventKind::Metric => "event: metric",
         EventKind::AppChanged => "event: app changed",
+        EventKind::Scaled if code == "at_quota" => "event: at quota",
+        EventKind::Refused if code == "not_assigned" => "event: replica without a proof",
         EventKind::Scaled => "event: scaled",
         EventKind::Placed => "event: placed",
         EventKind::Unplaced => "event: unplaced",

@@ -390,6 +390,9 @@ impl Simulation {
             Effect::Challenges { version, challenges } => self.send_challenges(index, version, challenges),
             // It only serves load balancers and diagnosis.
             Effect::Notice { .. } => {}
+            Effect::Assignments { node, session, apps } => {
+                self.send_to_agent(index, node, session, ToAgent::Assignments(apps))
+            }
             Effect::StartTask { id, task } => self.start_task(index, id, task),
             Effect::CancelTask { id } => self.cancel_task(id),
             Effect::Event(event) => {

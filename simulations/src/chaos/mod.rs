@@ -17,6 +17,7 @@
 //!
 //! Commands and snapshots are not serialized: raft carries their index in a list.
 
+mod accounts;
 mod agent_faults;
 mod client_workload;
 mod controller;
@@ -63,6 +64,8 @@ pub struct ChaosOptions {
     pub injected_bug: InjectedBug,
     /// Lets six of ten seeds give their apps standby replicas.
     pub standby: bool,
+    /// Adds a user, so that nodes must prove their apps, and changes a quota.
+    pub accounts: bool,
     /// Number of seeds that run at the same time. Does not change the result.
     pub threads: usize,
     /// Keeps every line of the event log, not only its hash.
@@ -82,6 +85,7 @@ impl Default for ChaosOptions {
             settle_seconds: 120,
             injected_bug: InjectedBug::None,
             standby: false,
+            accounts: false,
             threads: 2,
             keep_event_log: false,
             release: None,

@@ -46,6 +46,7 @@ pub(crate) enum ToController {
 /// From a controller to an agent.
 #[derive(Clone, Debug)]
 pub(crate) enum ToAgent {
+    Assignments(Vec<agent::AppId>),
     Greeting {
         leadership: agent::Leadership,
         session: agent::SessionId,

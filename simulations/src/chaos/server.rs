@@ -52,6 +52,8 @@ pub(crate) struct SimulatedServer {
     pub(crate) ingress: SimulatedIngress,
     /// Survives a power cut.
     pub(crate) disk: SimulatedDisk,
+    /// The apps that it can prove to a leader. Absent in a simulation without accounts.
+    pub(crate) proofs: Option<std::collections::BTreeSet<agent::AppId>>,
     pub(crate) stale_until: u64,
     last_load: agent::NodeUsage,
     last_load_at: u64,
@@ -81,6 +83,7 @@ impl SimulatedServer {
             last_contact: 0,
             stream: None,
             last_order: 0,
+            proofs: None,
             target: number as usize,
             wake_at: u64::MAX,
             runtime: SimulatedRuntime::default(),
@@ -129,6 +132,7 @@ impl SimulatedServer {
             capabilities: bellows_types::capability::all(),
             volumes: Some(self.disk.report()),
             specs: Vec::new(),
+            proven_apps: self.proofs.clone().map(Vec::from_iter),
             ports: core::input::NodePorts { http: vec![8080], on_demand_tls: Some(8443), ..Default::default() },
         }
     }
@@ -271,6 +275,7 @@ impl Simulation {
                     self.counts.count("orders received after their session ended");
                 }
                 self.check_delivery(index, fence, session);
+                self.add_proofs(index, orders.iter().filter_map(super::accounts::started_app));
                 let input = self.with_agent_faults(index, OrderDelivery { fence, session, specs, orders });
                 self.agent(index, [input]);
                 self.invariants.delivered();
@@ -278,7 +283,10 @@ impl Simulation {
             ToAgent::Routes(updates) if current => self.receive_routes(index, updates),
             ToAgent::Entrances { whole, apps, gone } if current => self.receive_entrances(index, whole, apps, gone),
             ToAgent::Routes(_) | ToAgent::Entrances { .. } => {}
+            ToAgent::Assignments(apps) if current => self.servers[index].proofs = Some(apps.into_iter().collect()),
+            ToAgent::Assignments(_) => {}
             ToAgent::Allowances { fence, session, version, specs, allowances, kept } => {
+                self.add_proofs(index, allowances.iter().map(|one| one.app));
                 self.agent(index, [agent::Input::Allowances { fence, session, version, specs, allowances, kept }]);
             }
             ToAgent::Acknowledged { session, ended } => {
@@ -303,6 +311,7 @@ impl Simulation {
         }
         self.agent(index, inputs.into_iter().chain([agent::Input::Heartbeat { load: seen }]));
         self.check_memory_pressure(index, &load);
+        self.change_access();
     }
 
     /// Adds what the ingress knows of each replica, as the live agent does.

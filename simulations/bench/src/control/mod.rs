@@ -3,6 +3,7 @@
 mod agent;
 mod chromium;
 pub mod dashboard;
+mod flood;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -41,7 +42,7 @@ pub struct Arguments {
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(2..=20_000))]
     resting_agents: u32,
 
-    /// How long the leader is measured at rest
+    /// How long the leader is measured at rest, and a tenant's calls with and without another's flood
     #[arg(long, default_value = "20s", value_parser = bellows_appfile::units::duration_ms)]
     rest: u64,
 }
@@ -52,6 +53,8 @@ pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Fa
     let mut group = ControllerGroup::start(folder.path(), globals).await?;
     let (leader, first_term) = (healthy_leader(&mut group.connection).await?, group.term().await?);
     let pid = group.members[leader.id as usize - 1].id().unwrap_or_default();
+    // Without agents, whose heartbeats would hide a small delay.
+    let flood = flood::measure(&mut group.connection, &leader.address, Duration::from_millis(arguments.rest)).await?;
     let agents = simulated_agents(&mut group, leader.address).await?;
     let first = add_agents(&mut group, &agents, 0..arguments.agents).await?;
     let app = parse_app(&format!("name: many\nreplicas: 0\n{APP}"), "default")?;
@@ -82,7 +85,7 @@ pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Fa
         Row::new("nodes up at the end", group.status().await?.nodes_up.into(), "nodes")
             .at_least((arguments.agents.max(arguments.resting_agents) - 1).into()),
     ];
-    group.end().await.map(|()| rows)
+    group.end().await.map(|()| [rows, flood].concat())
 }
 
 async fn simulated_agents(group: &mut ControllerGroup, leader: String) -> Result<Arc<SimulatedAgents>, Failure> {

@@ -117,7 +117,8 @@ pub async fn many(archive: &Path, count: u32, globals: &Globals) -> Result<Vec<R
     tokio::time::sleep(OBSERVATION).await;
     let after = own.cpu()?;
     let mut samples = own.wake_workers().await?;
-    let apps = own.cluster.connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await?.apps;
+    let apps =
+        own.cluster.connection.call(async |client| client.list_apps(ListAppsRequest::default()).await).await?.apps;
     let missing = |prefix: &str| {
         let of_kind = apps.iter().filter(|app| app.name.starts_with(prefix));
         of_kind.filter(|app| app.reason.as_ref().is_some_and(|reason| reason.code.contains("metric"))).count() as f64

@@ -74,7 +74,8 @@ pub async fn run(rounds: u32, globals: &Globals) -> Result<Vec<Row>, Failure> {
 async fn wait_until_asleep(hosts: &mut LocalHosts, name: &str) -> Result<(), Failure> {
     bellows_cli::requests::nodes_up(&mut hosts.connection, &["n1".to_owned(), "n2".to_owned()]).await?;
     poll("an app to sleep", async || {
-        let apps = hosts.connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await.ok()?.apps;
+        let apps =
+            hosts.connection.call(async |client| client.list_apps(ListAppsRequest::default()).await).await.ok()?.apps;
         apps.iter()
             .any(|app| app.name == name && app.ready + app.starting + app.parked + app.stopping == 0)
             .then_some(())

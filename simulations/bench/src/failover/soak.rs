@@ -167,7 +167,8 @@ async fn converge(hosts: &mut LocalHosts, nodes: &[String]) -> Result<(), Failur
     hosts.leader().await?;
     requests::nodes_up(&mut hosts.connection, nodes).await?;
     poll("the counts to converge", async || {
-        let apps = hosts.connection.call(async |client| client.list_apps(ListAppsRequest {}).await).await.ok()?.apps;
+        let apps =
+            hosts.connection.call(async |client| client.list_apps(ListAppsRequest::default()).await).await.ok()?.apps;
         apps.iter().all(|app| app.ready == app.wanted && app.starting + app.parked + app.stopping == 0).then_some(())
     })
     .await

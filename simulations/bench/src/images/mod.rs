@@ -121,7 +121,7 @@ async fn first_start(
 ) -> Result<FirstStart, Failure> {
     let mut cluster = TestCluster::start(globals, ClusterOptions::one_node(2_000)).await?;
     let update = Some(Update::Options(RegistryOptions { plain_http: true, ..RegistryOptions::default() }));
-    let request = UpdateRegistryRequest { host: registry.host.clone(), update };
+    let request = UpdateRegistryRequest { host: registry.host.clone(), update, tenant: String::new() };
     cluster.connection.call(async |client| client.update_registry(request.clone()).await).await?;
     let agent = cluster.processes.agents[0].pid();
     rustix::fs::sync();

@@ -1,0 +1,60 @@
+//! An admin who adds a user and changes a quota, and agents that keep the proofs of their apps.
+
+use bellows_agent_core::{AppId, Order, OrderAction};
+use bellows_core::model::access::{AccessChange, Account};
+use bellows_core::model::grant::AccessRole;
+use bellows_core::model::quota::QuotaLimits;
+use bellows_types::CpuMilli;
+
+use super::SimulatedWorkload;
+use super::client_workload::RequestTarget;
+use super::event::ServerIndex;
+use super::simulation::Simulation;
+use crate::random::RandomStream;
+
+pub(crate) struct AccountWorkload {
+    random: RandomStream,
+    next_at: u64,
+    pub(crate) has_user: bool,
+}
+
+impl AccountWorkload {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self { random: RandomStream::new(seed, "accounts"), next_at: 0, has_user: false }
+    }
+}
+
+pub(super) fn started_app(order: &Order) -> Option<AppId> {
+    if let OrderAction::Start { app, .. } = order.action { Some(app) } else { None }
+}
+
+impl Simulation {
+    pub(super) fn add_proofs(&mut self, server: ServerIndex, apps: impl Iterator<Item = AppId>) {
+        if let Some(proofs) = &mut self.servers[server].proofs {
+            proofs.extend(apps);
+        }
+    }
+
+    pub(super) fn change_access(&mut self) {
+        let is_due = self.options.accounts && self.faults_active() && self.now >= self.clients.accounts.next_at;
+        if !is_due || self.clients.open.contains_key(&RequestTarget::Access) {
+            return;
+        }
+        let AccountWorkload { random, next_at, has_user } = &mut self.clients.accounts;
+        *next_at = self.now + random.between(2_000, 20_000);
+        let change = match self.options.workload {
+            _ if !*has_user => AccessChange::AddAccount(Account::built_in("ann", AccessRole::Viewer)),
+            SimulatedWorkload::Scaling => {
+                let set = QuotaLimits {
+                    replicas: Some(random.between(20, 90)),
+                    cpu: Some(CpuMilli(random.between(5_000, 20_000))),
+                    ..QuotaLimits::default()
+                };
+                AccessChange::SetQuota { tenant: "default".to_owned(), set, remove: QuotaLimits::default() }
+            }
+            // Their invariants expect that apps get the replicas which they need.
+            _ => return,
+        };
+        self.request(RequestTarget::Access, change.into());
+    }
+}
