@@ -6,6 +6,10 @@ global:
 rule_files: [alerts.yml]
 scrape_configs:
   - job_name: bellows
+    # With `bellows settings add --require-metrics-token`, here and below `url`:
+    #   authorization: {credentials_file: /etc/prometheus/bellows-token}
+    # From another machine, a token needs `scheme: https` and, in both places:
+    #   tls_config: {ca_file: /etc/prometheus/bellows-authority.pem}
     static_configs:
       - targets: ["127.0.0.1:7480"]
   # Finds the agents that run with --metrics.
