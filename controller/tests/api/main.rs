@@ -1,8 +1,11 @@
 //! A live controller through gRPC and HTTP. These tests are one binary, because each binary would compile the clients again.
 
+mod accounts;
 mod agents;
 mod dashboard;
+mod http_api;
 mod operators;
+mod permissions;
 mod restored;
 mod security;
 mod support;

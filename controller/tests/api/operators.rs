@@ -19,13 +19,13 @@ async fn declared_apps_survive_a_kill() {
 
     let test = test.killed_and_restarted().await;
     let mut client = test.operator().await;
-    let apps = client.list_apps(wire::ListAppsRequest {}).await.expect("listed").into_inner().apps;
+    let apps = client.list_apps(wire::ListAppsRequest::default()).await.expect("listed").into_inner().apps;
     assert_eq!(apps.len(), 1);
     assert_eq!((apps[0].name.as_str(), apps[0].wanted, apps[0].generation), ("web", 5, 2));
     let status = client.status(wire::StatusRequest {}).await.expect("status").into_inner();
     assert_eq!((status.cluster.as_str(), status.leading), ("test", true));
     assert_eq!(status.fence.expect("a fence").incarnation, 1);
-    let images = client.list_images(wire::ListImagesRequest {}).await.expect("images").into_inner().images;
+    let images = client.list_images(wire::ListImagesRequest::default()).await.expect("images").into_inner().images;
     assert_eq!(images[0].digest, digest);
     test.controller.shutdown().await;
 }
@@ -74,7 +74,7 @@ async fn repeated_requests_are_applied_once_and_outdated_ones_rejected() {
     client.scale(scale("web", 7)).await.expect("scaled");
     let again = client.apply(keyed.clone()).await.expect("answered").into_inner();
     assert_eq!(first, again, "the first answer, and nothing changed");
-    let apps = client.list_apps(wire::ListAppsRequest {}).await.expect("listed").into_inner().apps;
+    let apps = client.list_apps(wire::ListAppsRequest::default()).await.expect("listed").into_inner().apps;
     assert_eq!(apps[0].wanted, 7);
     let other = wire::ApplyRequest { spec: Some(spec("other", "web:1", 1)), ..keyed };
     assert_eq!(client.apply(other).await.expect_err("a key reused").code(), Code::InvalidArgument);
@@ -97,7 +97,7 @@ async fn default_memory_changes_no_app_that_is_applied_again() {
         let change = client.apply(apply(same)).await.expect("applied").into_inner();
         assert_eq!(change.changed, changed, "{name}");
     }
-    let apps = client.list_apps(wire::ListAppsRequest {}).await.expect("listed").into_inner().apps;
+    let apps = client.list_apps(wire::ListAppsRequest::default()).await.expect("listed").into_inner().apps;
     let limits = apps.into_iter().map(|app| (app.name, app.spec.expect("a spec").memory_limit_bytes));
     assert_eq!(limits.collect::<Vec<_>>(), [("old".to_owned(), None), ("new".to_owned(), Some(512 << 20))]);
     test.controller.shutdown().await;
@@ -111,7 +111,7 @@ async fn a_dry_run_changes_nothing() {
     let dry = wire::ApplyRequest { dry_run: true, ..apply(spec("web", "web:1", 3)) };
     let result = client.apply(dry.clone()).await.expect("checked").into_inner();
     assert_eq!((result.id, result.generation, result.changed), (0, 0, true));
-    assert!(client.list_apps(wire::ListAppsRequest {}).await.expect("listed").into_inner().apps.is_empty());
+    assert!(client.list_apps(wire::ListAppsRequest::default()).await.expect("listed").into_inner().apps.is_empty());
     client.apply(apply(spec("web", "web:1", 3))).await.expect("applied");
     assert!(!client.apply(dry.clone()).await.expect("checked").into_inner().changed);
     let with_way = |name| {
@@ -136,7 +136,10 @@ async fn rejections_name_the_invalid_field() {
     let mut client = test.operator().await;
     let blocked = bellows_proto::types::RegistryOptions { blocked: true, ..Default::default() };
     let update = Some(wire::update_registry_request::Update::Options(blocked));
-    client.update_registry(wire::UpdateRegistryRequest { host: "docker.io".to_owned(), update }).await.expect("stored");
+    client
+        .update_registry(wire::UpdateRegistryRequest { host: "docker.io".to_owned(), update, tenant: String::new() })
+        .await
+        .expect("stored");
     let mut refusal = async |spec| client.apply(apply(spec)).await.expect_err("rejected");
     let unknown = refusal(spec("web", "web:2", 1)).await;
     assert_eq!(unknown.code(), Code::NotFound);
@@ -171,7 +174,7 @@ async fn blobs_with_a_wrong_digest_are_rejected() {
     let request = wire::MissingBlobsRequest { digests: vec![right.clone(), wrong.clone()] };
     let missing = client.missing_blobs(request).await.expect("answered").into_inner().digests;
     assert_eq!(missing, vec![wrong]);
-    let request = wire::RegisterImageRequest { name: "no-image".to_owned(), digest: right };
+    let request = wire::RegisterImageRequest { name: "no-image".to_owned(), digest: right, tenant: String::new() };
     let refusal = client.register_image(request).await.expect_err("no manifest");
     assert_eq!(refusal.code(), Code::InvalidArgument);
     let traversal = wire::MissingBlobsRequest { digests: vec!["sha256:../../../etc/passwd".to_owned()] };

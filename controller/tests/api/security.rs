@@ -96,7 +96,7 @@ async fn a_rejected_join_changes_nothing() {
 async fn calls_need_a_certificate_with_the_right_role() {
     let test = TestController::new().await;
     let mut stranger = OperatorClient::new(test.channel(None).await);
-    let refusal = stranger.list_apps(operator::ListAppsRequest {}).await.expect_err("no certificate");
+    let refusal = stranger.list_apps(operator::ListAppsRequest::default()).await.expect_err("no certificate");
     assert_eq!(refusal.code(), Code::Unauthenticated);
     let mut stranger = NodesClient::new(test.channel(None).await);
     let refusal = stranger.session(tokio_stream::iter(Vec::new())).await.expect_err("no certificate");
@@ -129,7 +129,7 @@ async fn certificates_of_other_clusters_are_rejected() {
         .identity(identity);
     let endpoint = tonic::transport::Endpoint::from_shared(ours.controller).expect("an address");
     let channel = endpoint.tls_config(tls).expect("sound TLS").connect_lazy();
-    let refusal = OperatorClient::new(channel).list_apps(operator::ListAppsRequest {}).await;
+    let refusal = OperatorClient::new(channel).list_apps(operator::ListAppsRequest::default()).await;
     let refusal = refusal.expect_err("a stranger's certificate");
     // TLS refuses it: depending on who speaks first, the client sees a closed connection or an alert.
     assert!(matches!(refusal.code(), Code::Unavailable | Code::Unknown), "{refusal:?}");

@@ -1,5 +1,7 @@
 //! A controller in a temporary directory, an operator's client and a simulated agent.
 
+pub mod accounts;
+
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -55,6 +57,7 @@ pub fn config(dir: &Path) -> ControllerConfig {
         seed: 1,
         rules: Rules::default(),
         dashboard_certificate: None,
+        certificate_life: bellows_controller::DEFAULT_CERTIFICATE_LIFE,
     }
 }
 
@@ -151,11 +154,12 @@ impl TestController {
             certificate_request_der: request.expect("a request").der().to_vec(),
             used_ranges: vec![USED_RANGE.to_owned()],
             protocol: bellows_proto::PROTOCOL,
+            renews_certificate: true,
         };
         let mut client = NodesClient::new(self.channel(None).await);
         let response = within_timeout("joining", client.join(request)).await?.into_inner();
         let identity = Identity::from_pem(&response.certificate_pem, key.serialize_pem());
-        Ok(Joined { node: response.node, machine: format!("machine-of-{name}"), identity, response })
+        Ok(Joined { node: response.node, machine: format!("machine-of-{name}"), identity, key, response })
     }
 
     /// Registers an image with one layer and returns its digest.
@@ -166,7 +170,8 @@ impl TestController {
         let manifest =
             format!(r#"{{"schemaVersion":2,"config":{{"digest":"{config}"}},"layers":[{{"digest":"{layer}"}}]}}"#);
         let digest = put_blob(&mut client, manifest.as_bytes()).await;
-        let request = operator::RegisterImageRequest { name: name.to_owned(), digest: digest.clone() };
+        let request =
+            operator::RegisterImageRequest { name: name.to_owned(), digest: digest.clone(), tenant: String::new() };
         client.register_image(request).await.expect("registered");
         digest
     }
@@ -232,6 +237,7 @@ pub struct Joined {
     pub node: u32,
     pub machine: String,
     pub identity: Identity,
+    pub key: rcgen::KeyPair,
     pub response: node::JoinResponse,
 }
 
@@ -266,6 +272,7 @@ pub fn open_message_after(machine: &str, fence: types::Fence, leadership: u64) -
         boot,
         instance,
         leadership,
+        assignments: Some(Default::default()),
         ..Default::default()
     }))
 }
@@ -333,7 +340,11 @@ impl Agent {
                     self.specs.extend(batch.specs);
                     return batch.orders;
                 }
-                Some(node::to_agent::Body::Acknowledge(_) | node::to_agent::Body::Entrances(_)) => {}
+                Some(
+                    node::to_agent::Body::Acknowledge(_)
+                    | node::to_agent::Body::Assignments(_)
+                    | node::to_agent::Body::Entrances(_),
+                ) => {}
                 other => panic!("no orders but {other:?}"),
             }
         }

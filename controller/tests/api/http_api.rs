@@ -1,0 +1,90 @@
+//! The HTTP API.
+
+use serde_json::Value;
+
+use crate::support::TestController;
+use crate::support::accounts::account;
+
+const WEB: &str = "{name: web, image: tiny, replicas: 1}";
+
+struct HttpTest {
+    test: TestController,
+    token: String,
+}
+
+impl HttpTest {
+    async fn new() -> Self {
+        let test = TestController::new().await;
+        test.load_image("tiny").await;
+        Self { token: test.api_token(account("deployer", "shop")).await, test }
+    }
+
+    /// The path is below the tenant.
+    async fn expect(&self, status: u16, line: &str, body: &str) -> Value {
+        let (actual, text) = self.test.http(&self.token, &line.replacen(' ', " /api/v1/tenants/shop", 1), body).await;
+        assert_eq!(actual, status, "{line}: {text}");
+        serde_json::from_str(&text).expect(&text)
+    }
+}
+
+#[tokio::test]
+async fn an_app_is_applied_scaled_read_and_removed_at_the_expected_generation() {
+    let api = HttpTest::new().await;
+    assert_eq!(api.expect(200, "PUT /apps/web?expected_generation=0", WEB).await["generation"], 1);
+    api.expect(409, "PUT /apps/web?expected_generation=0", WEB).await;
+    api.expect(200, "PUT /apps/web/scale", r#"{"replicas": 5, "expected_generation": 1}"#).await;
+    api.expect(409, "PUT /apps/web/scale?expected_generation=1", r#"{"replicas": 6}"#).await;
+    let preview = api.expect(200, "PUT /apps/web?dry_run=true", WEB).await;
+    assert!(preview["diff"].as_str().is_some_and(|diff| diff.contains("-replicas: 5")), "{preview}");
+    let app = api.expect(200, "GET /apps/web", "").await;
+    assert_eq!([&app["wanted"], &app["generation"]], [5, 2]);
+    api.expect(409, "DELETE /apps/web?expected_generation=1", "").await;
+    api.expect(200, "PUT /apps/web", app["file"].as_str().expect("a file")).await;
+    assert_eq!(api.expect(200, "GET /apps", "").await[0]["wanted"], 5);
+    api.expect(200, "DELETE /apps/web", "").await;
+    assert_eq!(api.expect(404, "GET /apps/web", "").await["error"]["exit_code"], 5);
+}
+
+#[tokio::test]
+async fn a_repeated_request_with_its_key_changes_nothing() {
+    let api = HttpTest::new().await;
+    api.expect(200, "PUT /apps/web", WEB).await;
+    for (key, replicas) in [("a", 2), ("b", 3), ("a", 2)] {
+        let request = api.test.http_request(&api.token, "PUT /api/v1/tenants/shop/apps/web/scale");
+        let sent = request.header("Idempotency-Key", key).body(format!(r#"{{"replicas": {replicas}}}"#)).send();
+        assert_eq!(sent.await.expect("answered").status(), 200);
+    }
+    assert_eq!(api.expect(200, "GET /apps/web", "").await["wanted"], 3);
+}
+
+#[tokio::test]
+async fn mistakes_are_named_and_change_nothing() {
+    let api = HttpTest::new().await;
+    api.expect(200, "PUT /apps/web", WEB).await;
+    let own_file = api.test.controller.credential_path().display();
+    let with_file = format!("{{name: web, image: tiny, files: [{{path: /a, from: {own_file}}}]}}");
+    let levels = (1..9).map(|level| format!("a{level}: &a{level} [{}]\n", format!("*a{}, ", level - 1).repeat(9)));
+    let aliases = format!("a0: &a0 x\n{}", levels.collect::<String>());
+    for (status, line, body, text) in [
+        (400, "PUT /apps/web/scale", "", "missing field `replicas`"),
+        (400, "PUT /apps/web/scale", "[0, null, null]", "a JSON object"),
+        (400, "PUT /apps/web/scale", r#"{"replicas": "2"}"#, "replicas: invalid type"),
+        (400, "PUT /apps/web/scale", r#"{"replicas": 2}{"replicas": 3}"#, "trailing"),
+        (400, "PUT /apps/web/scale", r#"{"replicas": 2, "generation": 7}"#, "unknown field"),
+        (400, "DELETE /apps/web?dry_run=true", "", "unknown field"),
+        (400, "DELETE /apps/web", r#"{"expected_generation": 7}"#, "takes no body"),
+        (400, "GET /apps//replicas", "", "lower-case"),
+        (400, "PUT /apps/other", WEB, "the URL names other"),
+        (400, "POST /apps", "{name: web, tenant: bank, image: tiny}", "the URL names shop"),
+        (400, "PUT /apps/web", "name: web\nimage: tiny\nreplica: 2", r#""line":3"#),
+        (400, "PUT /apps/web", "{name: web, build: {context: .}}", "files of your machine"),
+        (400, "PUT /apps/web", &with_file, "files of your machine"),
+        (400, "PUT /apps/web", &aliases, "too many values"),
+        (405, "POST /apps/web/scale", "", "no method POST"),
+        (404, "GET /pods", "", "no such route"),
+    ] {
+        let error = api.expect(status, line, body).await["error"].to_string();
+        assert!(error.contains(text), "{line} {body}: {error}");
+    }
+    assert_eq!(api.expect(200, "GET /apps/web", "").await["generation"], 1);
+}
