@@ -362,6 +362,7 @@ impl Operator for MockService {
             digest: changed(1).image_digest,
             size_bytes: 5 << 20,
             at_unix_ms: 1_700_000_000_000,
+            tenant: String::new(),
         };
         Ok(Response::new(ListImagesResponse { images: vec![image] }))
     }
@@ -375,7 +376,11 @@ impl Operator for MockService {
 
     async fn create_token(&self, request: Request<CreateTokenRequest>) -> RpcResult<CreateTokenResponse> {
         self.record("CreateToken", request.get_ref())?;
-        Ok(Response::new(CreateTokenResponse { token: "bellows-token".to_owned(), expires_unix_ms: 1_700_000_000_000 }))
+        Ok(Response::new(CreateTokenResponse {
+            token: "bellows-token".to_owned(),
+            expires_unix_ms: 1_700_000_000_000,
+            id: String::new(),
+        }))
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> RpcResult<StatusResponse> {

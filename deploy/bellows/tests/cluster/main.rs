@@ -7,6 +7,7 @@ extern crate bellows_testkit;
 mod support;
 
 mod alerts;
+mod api;
 mod bench;
 mod builds;
 mod compose;

@@ -12,6 +12,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("bellows-proto", &[]),
     ("bellows-client", &[]),
     ("bellows-appfile", &["bellows-proto", "bellows-runtime"]),
+    ("bellows-views", &["bellows-proto", "bellows-appfile"]),
+    ("bellows-http", &["bellows-proto", "bellows-appfile", "bellows-client", "bellows-views"]),
     ("bellows-core", &[]),
     ("bellows-member", &[]),
     ("bellows-agent-core", &[]),
@@ -29,6 +31,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "bellows-image",
             "bellows-registry",
             "bellows-dashboard",
+            "bellows-http",
+            "bellows-views",
         ],
     ),
     ("bellows-ingress", &["bellows-proto", "bellows-agent-core", "bellows-runtime"]),
@@ -53,6 +57,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "bellows-cli",
         &[
+            "bellows-views",
             "bellows-proto",
             "bellows-appfile",
             "bellows-client",

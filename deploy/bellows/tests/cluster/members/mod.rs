@@ -1,9 +1,11 @@
 //! Several controllers, as processes with their own loopback addresses.
 
+mod accounts;
 mod changes;
 mod faults;
 mod history;
 mod recovery;
+mod renewal;
 mod serving;
 
 use std::collections::BTreeMap;

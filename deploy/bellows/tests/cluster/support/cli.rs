@@ -40,6 +40,12 @@ impl Cli {
         serde_json::from_str(&message).unwrap_or_else(|e| panic!("bellows {}: {e}\n{message}", arguments.join(" ")))
     }
 
+    /// Runs a command that prints a credential, and returns a client with it.
+    pub fn new_account(&self, arguments: &[&str], file: &Path) -> Self {
+        std::fs::write(file, self.json(arguments).to_string()).expect("writable");
+        Self::new(file)
+    }
+
     /// Runs a command that must fail with this message.
     pub fn fails(&self, arguments: &[&str], message: &str) {
         let output = self.run(arguments);

@@ -90,6 +90,12 @@ impl ClusterProcess {
         self.start_again();
     }
 
+    /// Stops it, and starts it with one more argument.
+    pub fn add_argument(&mut self, argument: &str) {
+        self.arguments.push(argument.into());
+        self.replace(&self.executable.clone());
+    }
+
     /// Starts a process that has ended, and waits until it is ready.
     pub fn start_again(&mut self) {
         self.child = spawn(&self.executable, &self.arguments, &self.log);

@@ -77,7 +77,7 @@ pub fn served(ingress: SocketAddr) {
 }
 
 /// The duration of the load.
-fn go_on(length: Duration) {
+pub fn go_on(length: Duration) {
     let until = Instant::now() + length;
     while let Some(left) = until.checked_duration_since(Instant::now()) {
         std::thread::park_timeout(left);

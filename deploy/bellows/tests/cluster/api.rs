@@ -1,0 +1,112 @@
+//! Teams and their programs on a real cluster: the examples of `docs/api.md`, and other projects' tools.
+
+use std::path::Path;
+use std::process::Command;
+
+use bellows_testkit::needs;
+
+use crate::support::cli::{BELLOWS, field, text};
+use crate::support::cluster_processes::ClusterProcesses;
+use crate::support::machine;
+use crate::{app, load_busybox, sleeper};
+
+const MANUAL: &str = include_str!("../../../../docs/api.md");
+
+fn examples(language: &str) -> impl Iterator<Item = &'static str> {
+    MANUAL.split("```").filter_map(move |block| block.strip_prefix(language)?.strip_prefix('\n'))
+}
+
+/// Runs a script with the cluster's ports in place of the default ones, and returns its output.
+fn run_script(cluster: &ClusterProcesses, script: &str) -> String {
+    let ready = |name| field(&cluster.controller.ready, name);
+    let script = script
+        .replace("http://127.0.0.1:7480", &ready("dashboard"))
+        .replace("127.0.0.1:7400", ready("controller").trim_start_matches("https://"));
+    let programs = Path::new(BELLOWS).parent().expect("a folder").display();
+    let mut shell = Command::new("bash");
+    shell.args(["-euo", "pipefail", "-c", &format!("PATH='{programs}':$PATH\n{script}")]).current_dir(cluster.state());
+    let output = shell.env("BELLOWS_CREDENTIAL", ready("credential")).env("no_proxy", "*").output().expect("bash runs");
+    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+    text(&output.stdout)
+}
+
+#[test]
+fn the_examples_in_curl_and_python_work() {
+    machine(&["busybox", "curl", "python3"]);
+    let cluster = ClusterProcesses::start(1);
+    load_busybox(&cluster.cli);
+    std::fs::write(cluster.state().join("example.py"), examples("python").collect::<String>()).expect("writable");
+    let script: String = examples("sh").filter(|block| !block.contains("grpcurl")).collect();
+    let output = run_script(&cluster, &script);
+    for expected in [r#""wanted":5"#, " | started", r#""kind":"ready""#, r#""value":42.0"#, "succeeded: hello"] {
+        assert!(output.contains(expected), "{expected}: {output}");
+    }
+    assert!(!output.contains(r#"{"error""#), "{output}");
+    cluster.clean_up();
+}
+
+#[test]
+fn a_team_works_in_its_tenant_without_naming_it() {
+    machine(&["busybox"]);
+    let mut cluster = ClusterProcesses::start(1);
+    let admin = cluster.cli.clone();
+    let ann = admin
+        .new_account(&["user", "add", "ann", "--role=deployer", "--tenant=shop"], &cluster.state().join("ann.json"));
+    admin.json(&["quota", "set", "shop", "--replicas=2"]);
+    load_busybox(&ann);
+    assert!(ann.run_with_input(&["secret", "set", "password"], "opensesame").status.success());
+    let web = app("web", "[sleep, \"100000\"]", "secrets: [{name: password, env: PASSWORD}]");
+    ann.apply(&web, &["--dry-run"]);
+    assert_eq!(ann.apply(&web, &["--wait"])[0]["tenant"], "shop");
+    ann.fails(&["scale", "web", "3"], "quota exceeded");
+    ann.fails(&["quota", "rm", "shop"], "permission denied");
+    ann.fails(&["apps", "--tenant=default"], "permission denied");
+
+    // Only the agent's file says that the app was given to it.
+    let before = field(&ann.replicas("web")[0], "id");
+    cluster.all().for_each(|process| process.kill());
+    cluster.all().for_each(|process| process.start_again());
+    ann.json(&["wait", "web"]);
+    assert_eq!(field(&ann.replicas("web")[0], "id"), before);
+
+    assert_eq!(text(&ann.exec("web", &["sh", "-c", "echo $PASSWORD"]).stdout), "opensesame\n");
+    let records = admin.json_lines(&["audit", "--tenant=shop"]);
+    assert!(
+        records.iter().any(|one| one["caller"] == "shop/ann" && field(one, "detail").contains("echo $PASSWORD")),
+        "{records:#?}"
+    );
+    assert!(!format!("{records:?}").contains("opensesame"));
+    cluster.clean_up();
+}
+
+#[test(slow)]
+fn the_example_for_grpcurl_works() {
+    machine(&["busybox", "python3"]);
+    if !needs::is_installed("grpcurl") {
+        needs::ignore("not installed: grpcurl, which Debian does not have");
+    }
+    let cluster = ClusterProcesses::start(0);
+    load_busybox(&cluster.cli);
+    cluster.cli.apply(&sleeper("web", 0), &[]);
+    let script: String =
+        examples("sh").filter(|block| block.contains("api-token") || block.contains("authority.pem")).collect();
+    assert!(run_script(&cluster, &script).contains("bellows.access.v1.Access"));
+    assert_eq!(cluster.cli.rows(&["apps"])[0]["wanted"], 2);
+}
+
+/// The test's network has only loopback, so generated image names reach no registry. Without agents, generated apps never start.
+#[test(slow)]
+fn schemathesis_finds_no_answer_that_contradicts_the_document() {
+    machine(&["busybox", "schemathesis"]);
+    let cluster = ClusterProcesses::start(0);
+    let layout = crate::support::images::busybox(cluster.state());
+    for name in ["busybox", "web:1"] {
+        cluster.cli.json(&["image", "load", &layout.to_string_lossy(), "--name", name]);
+    }
+    cluster.cli.json(&["registry", "set", "docker.io", "--blocked"]);
+    cluster.cli.apply(&sleeper("web", 1), &[]);
+    std::fs::write(cluster.state().join("schemathesis.toml"), include_str!("schemathesis.toml")).expect("writable");
+    let script = "TOKEN=$(bellows api-token create fuzzer --role admin)\n\
+        schemathesis run http://127.0.0.1:7480/api/v1/openapi.json --header \"Authorization: Bearer $TOKEN\" --seed 1 --max-examples 20";
+    println!("{}", run_script(&cluster, script));
+}
