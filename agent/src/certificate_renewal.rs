@@ -39,8 +39,7 @@ impl CertificateRenewal {
         let mut received = self.file.metadata().and_then(|file| file.modified()).unwrap_or(UNIX_EPOCH);
         let mut has_warned = false;
         loop {
-            let end = UNIX_EPOCH + Duration::from_millis(self.identity.certificate_end_unix_ms());
-            if let Ok(left) = renewal_time(received, end).duration_since(SystemTime::now()) {
+            if let Ok(left) = renewal_time(received, self.end()).duration_since(SystemTime::now()) {
                 tokio::time::sleep(left.min(MAX_PAUSE)).await;
                 continue;
             }
@@ -53,9 +52,13 @@ impl CertificateRenewal {
                     tracing::warn!(cause = cause(&status), "cannot renew the certificate of this node; retrying")
                 }
             }
-            let left = end.duration_since(SystemTime::now()).unwrap_or_default();
+            let left = self.end().duration_since(SystemTime::now()).unwrap_or_default();
             tokio::time::sleep((left / 20).clamp(MIN_PAUSE, MAX_PAUSE)).await;
         }
+    }
+
+    fn end(&self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_millis(self.identity.certificate_end_unix_ms())
     }
 
     async fn renew(&self) -> Result<(), Status> {
