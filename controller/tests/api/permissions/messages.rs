@@ -51,11 +51,16 @@ impl Definitions {
                 (Type::String, "digest") => crate::support::digest_of(b"unknown").into(),
                 (Type::Message, "spec") => target.spec.encode_to_vec(),
                 (Type::Message, "replica") => target.replica.encode_to_vec(),
-                (Type::Message, "apps" | "begin" | "target" | "account" | "execution" | "copy" | "logout" | "add") => {
-                    self.request(field.type_name(), target)
-                }
-                (_, "expected_generation" | "roll_back_to" | "is_token" | "enabled") => {
+                (
+                    Type::Message,
+                    "apps" | "begin" | "target" | "account" | "execution" | "copy" | "logout" | "add" | "access",
+                ) => self.request(field.type_name(), target),
+                (_, "expected_generation" | "roll_back_to" | "is_token" | "enabled" | "require_login") => {
                     uint64::encode(number, &999, &mut encoded);
+                    continue;
+                }
+                (_, "protocol") => {
+                    uint64::encode(number, &bellows_proto::PROTOCOL.into(), &mut encoded);
                     continue;
                 }
                 _ => continue,

@@ -22,7 +22,8 @@ use crate::support::{Agent, TestController, apply, spec, within_timeout};
 const FOREIGN: &str = "unseen";
 const ROLES: [&str; 3] = ["viewer", "deployer", "admin"];
 const LEGEND: &str = "-: refused. own: only for its tenant. all: for every tenant. yes: allowed, and it names no tenant.\n\
-    t-: limited to a tenant. scaler: a token that may only scale one app.\n";
+    t-: limited to a tenant. scaler: a token that may only scale one app.\n\
+    Join, JoinMember and RenewCertificate ignore the caller. They check the join token or the key in their request.\n";
 
 struct TestCaller {
     heading: String,
@@ -139,6 +140,8 @@ async fn entry_points<'a>(test: &TestController, definitions: &'a Definitions) -
         serde_json::from_str(&test.http("", "GET /api/v1/openapi.json", "").await.1).expect("JSON");
     let mut points: Vec<_> =
         definitions.methods().into_iter().map(|(path, method)| EntryPoint::Method(path, method)).collect();
+    // Later, the audit log has the foreign names from the caller's own refused calls.
+    points.sort_by_key(|point| !matches!(point, EntryPoint::Method(_, method) if method.name() == "ReadAudit"));
     for (path, methods) in document["paths"].as_object().expect("paths") {
         let methods = methods.as_object().expect("methods").keys();
         points.extend(methods.map(|method| EntryPoint::Route(format!("{} {path}", method.to_uppercase()))));

@@ -106,6 +106,7 @@ fn schemathesis_finds_no_answer_that_contradicts_the_document() {
     cluster.cli.json(&["registry", "set", "docker.io", "--blocked"]);
     cluster.cli.apply(&sleeper("web", 1), &[]);
     std::fs::write(cluster.state().join("schemathesis.toml"), include_str!("schemathesis.toml")).expect("writable");
+    std::fs::write(cluster.state().join("hooks.py"), include_str!("schemathesis_hooks.py")).expect("writable");
     let script = "TOKEN=$(bellows api-token create fuzzer --role admin)\n\
         schemathesis run http://127.0.0.1:7480/api/v1/openapi.json --header \"Authorization: Bearer $TOKEN\" --seed 1 --max-examples 20";
     println!("{}", run_script(&cluster, script));

@@ -1,0 +1,11 @@
+import re
+import uuid
+
+import schemathesis
+
+
+@schemathesis.hook
+def before_call(context, case, kwargs):
+    """Generated keys repeat, so most changes would be refused for their key."""
+    if re.fullmatch("[!-~]{1,256}", str(case.headers.get("Idempotency-Key", ""))):
+        case.headers["Idempotency-Key"] = str(uuid.uuid4())
