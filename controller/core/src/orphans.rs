@@ -56,6 +56,11 @@ impl OrphanKind {
 }
 
 impl Orphan<'_> {
+    pub fn tenant_of_replaced_data(&self) -> Option<&str> {
+        let OrphanSubject::File(_, file) = self.subject else { return None };
+        (self.kind == OrphanKind::Replaced).then(|| crate::model::split_key(&file.label.key).0)
+    }
+
     pub fn generation(&self) -> Option<VolumeGeneration> {
         match self.subject {
             OrphanSubject::File(_, file) => Some(file.label.generation),

@@ -1,7 +1,7 @@
 //! Checks that the requester may make a request.
 
 use bellows_types::app::Route;
-use bellows_types::{AppId, AppSpec};
+use bellows_types::{AppId, AppSpec, Bytes};
 
 use super::{AdmissionContext, relations};
 use crate::context::ClusterView;
@@ -69,15 +69,17 @@ fn check_account(view: &ClusterView<'_>, account: &Account, request: &Request) -
         Request::SetSecret { key, .. } | Request::RemoveSecret { key } => {
             account.check(Secrets, Tenant(split_key(key).0))
         }
-        Request::MoveVolume { key, .. } | Request::RestoreVolume { key, .. } | Request::RemoveVolume { key } => {
-            account.check(Volumes, Tenant(split_key(key).0))
+        Request::MoveVolume { key, .. } | Request::RestoreVolume { key, .. } => {
+            account.check(Volumes, Tenant(split_key(key).0)).and_then(|()| check_replaced_data(view, account))
         }
+        Request::RemoveVolume { key } => account.check(Volumes, Tenant(split_key(key).0)),
         Request::CancelOperation { id } => {
             let operation = model.operation(*id).ok_or_else(|| Refusal::unknown_operation(*id))?;
             // A move that is part of a drain belongs to the admin who has started that.
             let tenant = operation.work.tenant().filter(|_| operation.parent.is_none());
             account.check(if tenant.is_some() { Volumes } else { Cluster }, AccessTarget::tenant_or_cluster(tenant))
         }
+        Request::AdoptOrphan { id } | Request::RemoveOrphan { id } => check_orphan(view, account, id),
         Request::Access(change) => check_access_change(view, account, change),
         Request::SetRebalancing(_)
         | Request::ResumePools
@@ -91,9 +93,35 @@ fn check_account(view: &ClusterView<'_>, account: &Account, request: &Request) -
         | Request::SetGroup { .. }
         | Request::UpdateAcmeSettings { .. }
         | Request::RotateKey
-        | Request::DrainWithVolumes { .. }
-        | Request::AdoptOrphan { .. }
-        | Request::RemoveOrphan { .. } => account.check(Cluster, AccessTarget::Cluster),
+        | Request::DrainWithVolumes { .. } => account.check(Cluster, AccessTarget::Cluster),
+    }
+}
+
+/// A tenant can undo its own restores and moves, and delete the data that they have replaced.
+fn check_orphan(view: &ClusterView<'_>, account: &Account, id: &str) -> Result<(), Refusal> {
+    let orphan = view.find_orphan(id).ok();
+    match orphan.as_ref().and_then(|orphan| orphan.tenant_of_replaced_data()) {
+        Some(tenant) if account.grant.permits(AccessAction::Volumes, AccessTarget::Tenant(tenant)) => Ok(()),
+        _ => account.check(AccessAction::Cluster, AccessTarget::Cluster),
+    }
+}
+
+/// Each move and restore keeps the earlier data for a day. A tenant's own accounts can keep as much of it as the quota allows for volumes.
+fn check_replaced_data(view: &ClusterView<'_>, account: &Account) -> Result<(), Refusal> {
+    let Some(limit) = account.tenant().and_then(|tenant| view.model.access.quotas.get(tenant)?.volumes) else {
+        return Ok(());
+    };
+    let files = view.state.volumes.all_files().filter(|(node, file)| {
+        view.is_connected(*node)
+            && view
+                .orphaned_file(*node, file)
+                .is_some_and(|orphan| orphan.tenant_of_replaced_data() == account.tenant())
+    });
+    match files.fold(Bytes(0), |sum, (_, file)| sum + file.size) {
+        kept if kept > limit => Err(Refusal::Conflict(format!(
+            "quota exceeded: earlier moves and restores keep {kept} of replaced data, but the quota is {limit}; remove some with `bellows orphan rm` (`bellows orphan ls`)"
+        ))),
+        _ => Ok(()),
     }
 }
 
@@ -138,6 +166,9 @@ pub(super) fn check_routes(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Result
             })
         };
     let problem = |route: &Route| match route.listen.filter(|port| !is_shared(*port)) {
+        None if route.host == "localhost" || route.host.parse::<std::net::IpAddr>().is_ok() => {
+            Some("this `host` names a node, which all tenants share")
+        }
         None => {
             route.host.is_empty().then_some("without `host`, it would get the requests for all tenants on this port")
         }
@@ -151,7 +182,13 @@ pub(super) fn check_routes(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Result
                 .then_some("another tenant uses this port, so all its routes need a `host`")
         }
     };
-    model.new_routes(spec).find_map(|(index, route)| Some((index, problem(route)?))).map_or(Ok(()), |(index, problem)| {
-        Err(Refusal::Forbidden(format!("app {}: routes[{index}]: {problem}; set `host`, choose a free port with `listen`, or ask an admin of the cluster to apply it", spec.name)))
-    })
+    model.new_routes(spec).find_map(|(index, route)| Some((index, problem(route)?))).map_or(
+        Ok(()),
+        |(index, problem)| {
+            Err(Refusal::Forbidden(format!(
+                "app {}: routes[{index}]: {problem}; set `host` to your domain, choose a free port with `listen`, or ask an admin of the cluster to apply it",
+                spec.name
+            )))
+        },
+    )
 }

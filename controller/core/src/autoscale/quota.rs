@@ -26,8 +26,7 @@ pub fn share(view: &ClusterView<'_>, declared: &App) -> QuotaShare {
     let least = declared.declared_replicas(view.now);
     let (all, kept) = match (&declared.run, view.bounds(declared)) {
         (Some(run), _) => {
-            let runs = run.placed.is_some() || status.is_some_and(|status| status.counts.alive() > 0);
-            let counted = u32::from(runs && run.trigger != RunTrigger::BeforeRelease);
+            let counted = u32::from(has_started(view, declared) && run.trigger != RunTrigger::BeforeRelease);
             (counted, counted)
         }
         (None, Some(bounds)) => {
@@ -64,9 +63,28 @@ pub(super) fn room(view: &ClusterView<'_>, declared: &App) -> Option<QuotaRoom> 
 }
 
 /// Returns the limit that leaves no room for a run or a first replica, even if elastic apps shrink.
-pub fn limit_of_first(view: &ClusterView<'_>, declared: &App) -> Option<QuotaRoom> {
+fn limit_of_first(view: &ClusterView<'_>, declared: &App) -> Option<QuotaRoom> {
     let others = view.state.quotas.without(&declared.current.spec.tenant, declared.id);
     limits_of(view, declared)?.room(others.kept, declared.quota_size()).filter(|room| room.replicas == 0)
+}
+
+fn has_started(view: &ClusterView<'_>, declared: &App) -> bool {
+    declared.run.as_ref().is_some_and(|run| run.placed.is_some())
+        || view.state.apps.get(&declared.id).is_some_and(|status| status.counts.alive() > 0)
+}
+
+/// Returns the limit for which a run waits. A tenant's first `before_release` needs no room, but those beside it do.
+pub fn limit_of_run(view: &ClusterView<'_>, declared: &App) -> Option<QuotaRoom> {
+    let limits = limits_of(view, declared)?;
+    let is_for_release = |app: &App| app.run.as_ref().is_some_and(|run| run.trigger == RunTrigger::BeforeRelease);
+    if !is_for_release(declared) {
+        return limit_of_first(view, declared);
+    }
+    let tenant = &declared.current.spec.tenant;
+    let runs = view.model.apps_of(tenant).flat_map(|app| &app.runs.active).filter_map(|id| view.model.apps.get(id));
+    let others = runs.filter(|other| other.id != declared.id && is_for_release(other) && has_started(view, other));
+    let used = others.map(|other| QuotaUse::of(1, other.quota_size())).reduce(|sum, one| sum + one)?;
+    limits.room(used + view.state.quotas.of(tenant).kept, declared.quota_size()).filter(|room| room.replicas == 0)
 }
 
 /// Takes in the changed apps, and shrinks elastic apps of the tenants that are above their quota.

@@ -21,13 +21,15 @@ pub struct AccessState {
     pub accounts: BTreeMap<String, Account>,
     /// The first admin's id after a revocation.
     pub admin: Option<String>,
-    /// Tenants that have or had an account. They have their own images, registry passwords and host names.
+    /// Tenants that were given an account, an image or a registry password. They have their own images, registry passwords and host names.
     pub isolated_tenants: BTreeSet<String>,
     /// By tenant.
     pub quotas: BTreeMap<String, QuotaLimits>,
     pub settings: AccessSettings,
     /// Those of `Model::tokens` that admit one server, with its node once it has joined.
     pub single_use_tokens: BTreeMap<String, Option<NodeId>>,
+    /// The full name of the account that has created each join token, by its hash. Not stored at version 0.
+    pub join_token_creators: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,7 +140,10 @@ impl Account {
 
     /// The refusal does not name the target, which the caller may know only by an id.
     pub fn check(&self, action: AccessAction, target: AccessTarget<'_>) -> Result<(), Refusal> {
-        self.check_action(action)?;
+        // No higher role would help an account that lacks the tenant.
+        if self.tenant().is_none_or(|own| target.tenant() == Some(own)) {
+            self.check_action(action)?;
+        }
         let tenant = self.tenant().unwrap_or_default();
         Err(self.forbidden(&match target {
             _ if self.grant.permits(action, target) => return Ok(()),
@@ -150,7 +155,10 @@ impl Account {
                 format!("is limited to the apps {}, but this concerns another app", list(&self.grant.apps))
             }
             AccessTarget::Tenant(_) => {
-                format!("is limited to the apps {}, but this concerns the whole tenant", list(&self.grant.apps))
+                format!(
+                    "is limited to the apps {}, but this concerns the whole tenant, which needs a token with --action images, secrets or volumes",
+                    list(&self.grant.apps)
+                )
             }
         }))
     }
@@ -208,6 +216,15 @@ impl AccessState {
     /// Returns the tenant if it has its own images, registry passwords and host names.
     pub fn isolated<'t>(&self, tenant: &'t str) -> Option<&'t str> {
         self.isolated_tenants.contains(tenant).then_some(tenant)
+    }
+
+    pub fn join_token_creator(&self, hash: &str) -> &str {
+        self.join_token_creators.get(hash).map_or(FIRST_ADMIN, String::as_str)
+    }
+
+    /// Returns whether an image or a password for a named tenant becomes its own. Earlier releases share them all.
+    pub fn separates_tenants(&self) -> bool {
+        !self.accounts.is_empty() || !self.isolated_tenants.is_empty()
     }
 
     /// Returns whether nodes must prove to a new leader which apps they were given. Agents of earlier releases cannot.

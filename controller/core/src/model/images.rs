@@ -61,24 +61,26 @@ impl Model {
         owned.and_then(|(tenant, name)| Some((Some(self.access.isolated(tenant)?), name))).unwrap_or((None, key))
     }
 
-    /// Returns the images that a tenant may use, each with its name there and its key.
-    pub fn images_of<'m>(
-        &'m self,
-        tenant: Option<&str>,
-    ) -> impl Iterator<Item = (&'m str, &'m String, &'m ImageRecord)> {
+    /// Returns a tenant's images and those without an owner, each with its name there and its key.
+    fn images_of<'m>(&'m self, tenant: Option<&str>) -> impl Iterator<Item = (&'m str, &'m String, &'m ImageRecord)> {
         self.images.iter().filter_map(move |(key, image)| match self.split_owner(key) {
             _ if tenant.is_none() => Some((key.as_str(), key, image)),
-            (owner, name) => (owner == tenant || owner.or(built_for(key)).is_none()).then_some((name, key, image)),
+            (owner, name) => [tenant, None].contains(&owner.or(built_for(key))).then_some((name, key, image)),
         })
     }
 
-    /// The same for lists. They leave out shared images that were pulled for the apps of other tenants.
+    /// A pulled image without an owner may be private, and from a time without accounts. Other tenants must ask the registry themselves.
+    fn is_only_for_its_users(&self, tenant: Option<&str>, key: &str, image: &ImageRecord) -> bool {
+        tenant.is_some() && image.is_pulled() && self.split_owner(key).0.is_none()
+    }
+
+    /// Returns the images that a tenant may use, as `images_of` does.
     pub fn listed_images(&self, tenant: Option<&str>) -> Vec<(&str, &String, &ImageRecord)> {
         let revisions = tenant.into_iter().flat_map(|tenant| self.apps_of(tenant)).flat_map(App::revisions);
         let used: BTreeSet<_> = revisions.map(|revision| &revision.spec.image_digest).collect();
-        let is_shared = |key| tenant.is_some() && self.split_owner(key).0.is_none();
+
         self.images_of(tenant)
-            .filter(|(_, key, image)| !is_shared(key) || !image.is_pulled() || used.contains(&image.digest))
+            .filter(|(_, key, image)| !self.is_only_for_its_users(tenant, key, image) || used.contains(&image.digest))
             .collect()
     }
 
@@ -88,7 +90,10 @@ impl Model {
         exact.or_else(|| {
             let matching =
                 self.images_of(tenant).filter(|(known, _, image)| is_same_image(known, name) || image.digest == name);
-            let best = matching.min_by_key(|(known, key, image)| {
+            let is_used = |digest| tenant.is_some_and(|tenant| self.apps_of(tenant).any(|app| app.uses_image(digest)));
+            let usable = matching
+                .filter(|(_, key, image)| !self.is_only_for_its_users(tenant, key, image) || is_used(&image.digest));
+            let best = usable.min_by_key(|(known, key, image)| {
                 (self.split_owner(key).0 != tenant, image.is_pulled(), *known != name)
             });
             best.map(|(_, key, image)| (key, image))

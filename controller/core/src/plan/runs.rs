@@ -181,7 +181,7 @@ fn obstacle(view: &ClusterView<'_>, declared: &App, run: &RunRecord) -> Option<S
     if view.is_paused(declared) {
         return Some("its volume, which is being moved or restored".to_owned());
     }
-    if let Some(limit) = quota::limit_of_first(view, declared).filter(|_| run.trigger != RunTrigger::BeforeRelease) {
+    if let Some(limit) = quota::limit_of_run(view, declared) {
         return Some(format!("room in {}", limit.describe()));
     }
     let must_be_alone = run.trigger == RunTrigger::BeforeRelease && owner.is_stopped_for_run();

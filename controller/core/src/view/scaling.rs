@@ -118,7 +118,9 @@ fn automatic_grace_fact(scaling: &ScalingState) -> String {
 fn bounds_fact(scaling: &ScalingState, bounds: &Autoscaling) -> String {
     let required = scaling.reading.required(bounds.spare);
     let largest = required - bounds.spare.min(required);
+    let is_lowered = scaling.bounds.without_quota.is_some_and(|(_, max)| bounds.max < max);
     let limited = match required {
+        _ if is_lowered => format!("its tenant's quota leaves room for {}", bounds.max),
         _ if scaling.bounds.source != BoundsSource::Policy => {
             format!("between {} and {} for now, instead of the policy's bounds", bounds.min, bounds.max)
         }

@@ -74,7 +74,9 @@ fn a_host_name_belongs_to_one_tenant_until_an_admin_shares_it() {
     };
     assert!(may(cluster, "bob", routed("bank", "bank.example", "")));
     assert!(!may(cluster, "ann", routed("default", "bank.example", "/login")));
-    assert!(!may(cluster, "ann", routed("default", "", "/login")));
+    for host in ["", "10.0.0.5", "localhost"] {
+        assert!(!may(cluster, "ann", routed("default", host, "/login")));
+    }
     let add = AccessSettings { shared_hosts: ["bank.example".to_owned()].into(), ..AccessSettings::default() };
     cluster.accept(AccessChange::UpdateSettings { add, remove: AccessSettings::default() }.into());
     assert!(may(cluster, "ann", routed("default", "bank.example", "/login")));
@@ -117,4 +119,23 @@ fn a_node_cannot_claim_a_replica_or_make_one_up() {
         assert!(cluster.agents[&owner].replicas[&real[0]].is_running());
         assert_eq!(cluster.core.view().app(web).map(|row| row.ready), Some(1));
     }
+}
+
+#[test]
+fn an_image_that_was_pulled_before_the_accounts_is_only_for_the_tenants_that_run_it() {
+    let mut cluster = with_users();
+    let pull = |name: &str| Request::RegisterImage {
+        name: name.to_owned(),
+        digest: "sha256:00".to_owned(),
+        size: bellows_types::Bytes(1),
+        source: "registry.example/private".to_owned(),
+    };
+    cluster.accept(pull("busybox"));
+    cluster.accept(apply(app("web", 0)));
+    for name in ["busybox", "sha256:00"] {
+        let finds = |tenant| cluster.core.model().find_image(Some(tenant), name).is_some();
+        assert!(finds("default") && !finds("bank"));
+    }
+    cluster.accept(pull("@default/busybox"));
+    cluster.accept(Request::RemoveImage { name: "busybox".to_owned() });
 }

@@ -4,8 +4,10 @@ use bellows_types::Timestamp;
 
 use super::Application;
 use crate::effect::EventKind;
+use crate::model::Model;
 use crate::model::access::{AccessChange, AccessSettings, Account};
 use crate::model::command::{Outcome, Refusal};
+use crate::model::group::GroupState;
 use crate::model::quota::QuotaLimits;
 
 /// For each tenant, and for the accounts without one.
@@ -47,6 +49,35 @@ impl Application<'_> {
         tokens.retain(|_, until| *until > self.command.at);
         tokens.insert(hash.to_owned(), expires);
         self.model.access.single_use_tokens.retain(|hash, _| tokens.contains_key(hash));
+        self.record_creator(hash);
+    }
+
+    pub(super) fn set_group(&mut self, group: &GroupState, description: &str) {
+        let before = std::mem::replace(&mut self.model.group, group.clone());
+        group
+            .tokens
+            .keys()
+            .filter(|hash| !before.tokens.contains_key(*hash))
+            .for_each(|hash| self.record_creator(hash));
+        self.audit(EventKind::ClusterChanged, None, None, "cluster_changed", description.to_owned());
+    }
+
+    fn record_creator(&mut self, hash: &str) {
+        let Model { access, tokens, group, .. } = &mut *self.model;
+        if access.version > 0 {
+            access.join_token_creators.insert(hash.to_owned(), self.command.by.clone());
+            access.join_token_creators.retain(|hash, _| tokens.contains_key(hash) || group.tokens.contains_key(hash));
+        }
+    }
+
+    /// Lets an admin give a tenant its images and passwords before its first user.
+    pub(super) fn isolate_owner(&mut self, key: &str) {
+        let access = &mut self.model.access;
+        if let Some((tenant, _)) =
+            key.strip_prefix('@').and_then(|rest| rest.split_once('/')).filter(|_| access.version > 0)
+        {
+            access.version += u64::from(access.isolated_tenants.insert(tenant.to_owned()));
+        }
     }
 
     /// The same node may repeat its request, because the response can get lost.
@@ -98,7 +129,16 @@ impl Application<'_> {
         if access.accounts.remove(id).is_none() {
             access.admin = Some(next_admin.to_owned());
         }
-        access.accounts.retain(|_, other| keep_tokens || !other.is_token || other.creator != id);
+        if !keep_tokens {
+            let is_own_token = |other: &Account| other.is_token && other.creator == id;
+            let own_tokens = access.accounts.values().filter(|other| is_own_token(other));
+            let revoked: Vec<_> = own_tokens.map(Account::full_name).chain([name.clone()]).collect();
+            access.accounts.retain(|_, other| !is_own_token(other));
+            let stays = |hash: &str| !revoked.iter().any(|name| name == access.join_token_creator(hash));
+            self.model.tokens.retain(|hash, _| stays(hash));
+            self.model.group.tokens.retain(|hash, _| stays(hash));
+            access.single_use_tokens.retain(|hash, _| self.model.tokens.contains_key(hash));
+        }
         Ok(format!("{name} revoked"))
     }
 
@@ -119,7 +159,9 @@ impl Application<'_> {
         // The pages show all that the metrics do.
         let needs_login = require_metrics_token || access.accounts.values().any(Account::needs_login);
         if needs_login && remove.require_login {
-            return Err(Refusal::Conflict("pages need a log-in while the cluster has users, tokens of a tenant, or --require-metrics-token; remove those first".to_owned()));
+            return Err(Refusal::Conflict(
+                "pages need a log-in while the cluster has users, tokens of a tenant, or --require-metrics-token; remove those first".to_owned(),
+            ));
         }
         access.settings = AccessSettings {
             require_login: (needs_login || before.require_login || add.require_login) && !remove.require_login,

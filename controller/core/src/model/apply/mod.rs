@@ -140,10 +140,7 @@ impl Application<'_> {
             Change::CreateToken { hash, expires } => self.add_join_token(hash, *expires),
             Change::Access(change) => return self.change_access(change),
             Change::ChooseRange(range) => self.model.range = self.model.range.or(Some(*range)),
-            Change::SetGroup { group, description } => {
-                self.model.group.clone_from(group);
-                self.audit(EventKind::ClusterChanged, None, None, "cluster_changed", description.clone());
-            }
+            Change::SetGroup { group, description } => self.set_group(group, description),
             Change::Reseal { old, new } => self.model.reseal(old, new),
             Change::SetSecret { key, value } => self.set_secret(key, value.clone()),
             Change::SetVolumes { volumes, description } => self.set_volumes(volumes, description),
@@ -202,11 +199,13 @@ impl Application<'_> {
     fn register_image(&mut self, name: &str, digest: &str, size: bellows_types::Bytes, source: &str) {
         let image = ImageRecord { digest: digest.to_owned(), size, source: source.to_owned(), at: self.command.at };
         let text = format!("image {name} stored as {}", image.digest);
+        self.isolate_owner(name);
         self.model.images.insert(name.to_owned(), image);
         self.audit(EventKind::ImageChanged, None, None, "image_stored", text);
     }
 
     fn set_registry(&mut self, host: &str, settings: &RegistrySettings) {
+        self.isolate_owner(host);
         match *settings == RegistrySettings::default() {
             true => self.model.registries.remove(host),
             false => self.model.registries.insert(host.to_owned(), settings.clone()),
@@ -218,7 +217,11 @@ impl Application<'_> {
         let (owner, own_name) = self.model.split_owner(name);
         let image = self.model.images.get(name).ok_or_else(|| self.model.unknown_image(owner, own_name))?;
         let uses = |app: &&App| {
-            app.current.spec.image_digest == image.digest && owner.is_none_or(|owner| owner == app.current.spec.tenant)
+            let tenant = Some(&*app.current.spec.tenant);
+            let has_own =
+                || self.model.images.get(&super::owned_key(tenant, name)).is_some_and(|own| own.digest == image.digest);
+            let needs_shared = || self.model.access.isolated(&app.current.spec.tenant).is_none() || !has_own();
+            app.current.spec.image_digest == image.digest && (owner == tenant || owner.is_none() && needs_shared())
         };
         if let Some(app) = self.model.apps.values().find(uses) {
             return Err(Refusal::ImageInUse { name: own_name.to_owned(), app: app.current.spec.name.clone() });

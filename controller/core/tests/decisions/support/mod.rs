@@ -22,6 +22,7 @@ use bellows_types::request_totals::{AnswerTimes, MeteredRequests};
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Millis, Resources};
 
+#[expect(clippy::large_enum_variant, reason = "only a few are queued at a time")]
 enum Delivery {
     ToLeader(Input),
     ToAgent(NodeId, Effect),
