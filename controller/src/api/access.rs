@@ -37,6 +37,7 @@ impl Access for AccessService {
         request: Request<wire::CreateAccountRequest>,
     ) -> GrpcAnswer<wire::CreateAccountResponse> {
         let (by, message) = ApiCall::split(request)?;
+        let by = managing(by, message.account.as_ref().is_some_and(|account| account.is_token));
         self.0.create_account(&by, message).await.map(Response::new)
     }
 
@@ -45,7 +46,7 @@ impl Access for AccessService {
         request: Request<wire::ListAccountsRequest>,
     ) -> GrpcAnswer<wire::ListAccountsResponse> {
         let (by, wire::ListAccountsRequest { is_token, tenant }) = ApiCall::split(request)?;
-        let by = if is_token { by } else { ApiCall { action: AccessAction::Users, ..by } };
+        let by = managing(by, is_token);
         let tenant = by.whole_tenant(tenant)?;
         let mut accounts = self.0.accounts_of(&by);
         accounts.retain(|one| one.is_token == is_token && (tenant.is_none() || one.grant.tenant == tenant));
@@ -57,7 +58,7 @@ impl Access for AccessService {
         request: Request<wire::RemoveAccountRequest>,
     ) -> GrpcAnswer<wire::RemoveAccountResponse> {
         let (by, message) = ApiCall::split(request)?;
-        self.0.remove_account(&by, message).await.map(Response::new)
+        self.0.remove_account(&managing(by, message.is_token), message).await.map(Response::new)
     }
 
     async fn list_join_tokens(
@@ -109,6 +110,10 @@ impl Access for AccessService {
     }
 }
 
+fn managing(by: ApiCall, is_token: bool) -> ApiCall {
+    ApiCall { action: if is_token { AccessAction::Tokens } else { AccessAction::Users }, ..by }
+}
+
 fn quota_of(core: &Core, tenant: &str) -> wire::TenantQuota {
     let limits = core.model().access.quotas.get(tenant).copied().unwrap_or_default();
     wire::TenantQuota {
@@ -121,7 +126,10 @@ fn quota_of(core: &Core, tenant: &str) -> wire::TenantQuota {
 fn note(by: &ApiCall, account: &Account) {
     by.notes
         .object(account.tenant(), format!("{}{}", if account.is_token { "" } else { "user " }, account.full_name()));
-    by.notes.detail(format!("role {}, {}", account.grant.role, credential_label(&account.id)));
+    let types::Account { role, apps, actions, .. } = account_to_wire(account);
+    let limits = [("actions", actions), ("apps", apps)].into_iter().filter(|(_, names)| !names.is_empty());
+    let limits: String = limits.map(|(kind, names)| format!(", {kind} {}", names.join(","))).collect();
+    by.notes.detail(format!("role {role}, {}{limits}", credential_label(&account.id)));
 }
 
 impl Services {
@@ -150,6 +158,7 @@ impl Services {
         let mut account = account_from_wire(required("account", request.account)?, id.clone(), String::new())?;
         account.grant.tenant = account.grant.tenant.or_else(|| by.account.grant.tenant.clone());
         note(by, &account);
+        by.check(AccessTarget::tenant_or_cluster(account.tenant()))?;
         let valid = match request.valid_ms {
             0 if account.is_token => TOKEN_VALID_MS,
             0 => USER_VALID_MS,
@@ -178,6 +187,7 @@ impl Services {
         let account = self.find_account(by, &request)?;
         note(by, &account);
         let created: Vec<_> = self.accounts_of(by).into_iter().filter(|other| other.creator == account.id).collect();
+        let mut join_tokens = self.join_tokens().await?;
         let change = AccessChange::RemoveAccount {
             id: account.id.clone(),
             keep_tokens: request.keep_tokens,
@@ -191,7 +201,10 @@ impl Services {
         let access = self.driver.access();
         let (kept, removed): (Vec<_>, Vec<_>) =
             [account].into_iter().chain(created).partition(|one| access.state.find(&one.id).is_some());
+        let left: BTreeSet<_> = self.join_tokens().await?.into_iter().map(|(hash, _)| hash).collect();
+        join_tokens.retain(|(hash, _)| by.account.tenant().is_none() && !left.contains(hash));
         Ok(wire::RemoveAccountResponse {
+            join_tokens: join_tokens.into_iter().map(|(_, token)| token.id).collect(),
             removed: removed.iter().map(account_to_wire).collect(),
             kept: kept.iter().map(account_to_wire).collect(),
         })

@@ -39,6 +39,11 @@ impl ApiCall {
         self.check(AccessTarget::Tenant(&tenant)).map(|()| object_key(&tenant, name))
     }
 
+    /// Admission checks the permission, which depends on the kind of orphan.
+    pub(super) fn orphan(&self, id: String) -> Result<String, Status> {
+        check_name("orphan", id).inspect(|id| self.notes.object(None, format!("orphan {id}")))
+    }
+
     /// Returns the name of a node or of another object of the cluster.
     pub(super) fn cluster_object(&self, kind: &str, name: String) -> Result<String, Status> {
         let name = check_name(kind, name)?;

@@ -3,7 +3,8 @@
 use bellows_core::Core;
 use bellows_proto::operator::update_registry_request::Update;
 use bellows_proto::operator::{ListImagesResponse, ListRegistriesResponse, Registry, UpdateRegistryRequest};
-use bellows_types::wire::required;
+use bellows_types::app::bounds::is_name;
+use bellows_types::wire::{InvalidField, required};
 use tonic::Status;
 
 use super::Services;
@@ -13,9 +14,14 @@ use crate::convert::images::{image_to_wire, registry_to_wire};
 use crate::images::TenantImage;
 
 impl Services {
-    /// Returns `None` for what all tenants share. Tenants that never had an account have nothing else.
+    /// Returns `None` for what all tenants share.
     fn image_owner(&self, by: &ApiCall, tenant: String) -> Result<Option<String>, Status> {
-        Ok(by.whole_tenant(tenant)?.filter(|tenant| self.driver.access().state.isolated(tenant).is_some()))
+        match by.whole_tenant(tenant)?.filter(|_| self.driver.access().state.separates_tenants()) {
+            Some(tenant) if !is_name(&tenant) => {
+                Err(InvalidField::new("tenant", "is not a valid name; use 1 to 63 of a-z, 0-9 and \"-\"").into())
+            }
+            owner => Ok(owner),
+        }
     }
 
     pub(super) fn image_name(&self, by: &ApiCall, tenant: String, name: String) -> Result<TenantImage, Status> {

@@ -203,7 +203,7 @@ impl Operator for OperatorService {
         let (by, message) = ApiCall::split(request)?;
         let image = self.0.image_name(&by, message.tenant, message.name)?;
         self.0.images.register(&by, &image, &message.digest).await?;
-        Ok(Response::new(proto::RegisterImageResponse {}))
+        Ok(Response::new(proto::RegisterImageResponse { tenant: image.tenant.unwrap_or_default() }))
     }
 
     async fn list_images(&self, request: Request<proto::ListImagesRequest>) -> GrpcAnswer<proto::ListImagesResponse> {
@@ -398,19 +398,22 @@ impl Operator for OperatorService {
         self.0.operation_of(&outcome).await?.map(Response::new).ok_or_else(|| unexpected(&outcome))
     }
 
-    async fn list_orphans(&self, _: Request<proto::ListOrphansRequest>) -> GrpcAnswer<proto::ListOrphansResponse> {
-        self.0.list_orphans().await.map(Response::new)
+    async fn list_orphans(
+        &self,
+        request: Request<proto::ListOrphansRequest>,
+    ) -> GrpcAnswer<proto::ListOrphansResponse> {
+        self.0.list_orphans(&ApiCall::split(request)?.0).await.map(Response::new)
     }
 
     async fn adopt_orphan(&self, request: Request<proto::OrphanRequest>) -> GrpcAnswer<proto::OrphanResolved> {
         let (by, message) = ApiCall::split(request)?;
-        let change = Change::AdoptOrphan { id: by.cluster_object("orphan", message.id)? };
+        let change = Change::AdoptOrphan { id: by.orphan(message.id)? };
         self.0.resolve_orphan(&by, &message.idempotency_key, change).await.map(Response::new)
     }
 
     async fn remove_orphan(&self, request: Request<proto::OrphanRequest>) -> GrpcAnswer<proto::OrphanResolved> {
         let (by, message) = ApiCall::split(request)?;
-        let change = Change::RemoveOrphan { id: by.cluster_object("orphan", message.id)? };
+        let change = Change::RemoveOrphan { id: by.orphan(message.id)? };
         self.0.resolve_orphan(&by, &message.idempotency_key, change).await.map(Response::new)
     }
 

@@ -13,12 +13,15 @@ use super::Services;
 use crate::auth::ApiCall;
 
 impl Services {
-    pub(super) async fn list_orphans(&self) -> Result<wire::ListOrphansResponse, Status> {
-        let read = |core: &Core| {
+    pub(super) async fn list_orphans(&self, by: &ApiCall) -> Result<wire::ListOrphansResponse, Status> {
+        let tenant = by.whole_tenant(String::new())?;
+        let read = move |core: &Core| {
             let cluster = core.view().cluster()?;
-            let silent = cluster.state.nodes().filter(|(_, status)| !status.ever_heard);
+            let silent = cluster.state.nodes().filter(|(_, status)| !status.ever_heard && tenant.is_none());
+            let is_shown =
+                |orphan: &&Orphan<'_>| tenant.is_none() || orphan.tenant_of_replaced_data() == tenant.as_deref();
             Some(wire::ListOrphansResponse {
-                orphans: cluster.orphans().iter().map(orphan_to_wire).collect(),
+                orphans: cluster.orphans().iter().filter(is_shown).map(orphan_to_wire).collect(),
                 silent_nodes: silent.map(|(node, _)| cluster.node_name(node).into_owned()).collect(),
             })
         };

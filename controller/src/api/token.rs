@@ -42,7 +42,7 @@ pub(crate) async fn create_token(
         )));
     }
     let token = JoinToken::create(services.identity.authority.fingerprint());
-    let expires = services.clock.now() + valid;
+    let expires = (services.clock.now() + valid).min(by.account.expires.unwrap_or(Timestamp(u64::MAX)));
     let hash = token.hash();
     let id = join_token_id(&hash);
     by.notes.object(None, format!("join token {id}"));
@@ -87,6 +87,7 @@ fn stored_tokens(core: &Core) -> Vec<(String, JoinTokenInfo)> {
     let model = core.model();
     let plain = |hash, expires: Timestamp| JoinTokenInfo {
         id: join_token_id(hash),
+        created_by: model.access.join_token_creator(hash).to_owned(),
         expires_unix_ms: expires.0,
         ..Default::default()
     };

@@ -129,7 +129,8 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let mut all = AnonymousConnections { limit: 3, ..AnonymousConnections::new() };
         let mut connect = |host: u8| {
-            let client = TcpStream::connect(listener.local_addr().expect("bound")).expect("connected");
+            let client = TcpStream::connect_timeout(&listener.local_addr().expect("bound"), Duration::from_secs(10))
+                .expect("connected");
             let slot = all.add(listener.accept().expect("accepted").0, [192, 0, 2, host].into());
             (client, slot.inspect(|slot| slot.set_in_handshake(true)))
         };

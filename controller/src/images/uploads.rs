@@ -63,7 +63,11 @@ impl ImageService {
             .collect();
         let tenant = tenant.to_owned();
         let read = move |core: &Core| {
-            core.model().images_of(Some(&tenant)).filter_map(|(.., image)| image.digest.parse().ok()).collect()
+            core.model()
+                .listed_images(Some(&tenant))
+                .into_iter()
+                .filter_map(|(.., image)| image.digest.parse().ok())
+                .collect()
         };
         let images: BTreeSet<Digest> = self.driver.read(read).await?;
         self.on_disk(move |store| {

@@ -1,6 +1,8 @@
 //! What tenants keep apart, and how credentials end.
 
-use bellows_proto::access::{CreateAccountRequest, RemoveJoinTokenRequest};
+use bellows_proto::access::{
+    CreateAccountRequest, ListJoinTokensRequest, RemoveAccountRequest, RemoveJoinTokenRequest,
+};
 use bellows_proto::node::RenewCertificateRequest;
 use bellows_proto::node::nodes_client::NodesClient;
 use bellows_proto::operator::operator_client::OperatorClient;
@@ -104,4 +106,57 @@ async fn only_a_node_of_the_cluster_with_its_key_gets_a_new_certificate() {
         .await
         .expect("removed");
     assert!(renew(&joined.key).await.is_err());
+}
+
+#[tokio::test]
+async fn the_join_tokens_of_a_revoked_admin_end_too() {
+    let test = TestController::new().await;
+    let mut other = OperatorClient::new(test.connect_as(account("admin", "")).await);
+    let kept =
+        test.operator().await.create_token(wire::CreateTokenRequest::default()).await.expect("created").into_inner();
+    other.create_member_token(wire::CreateMemberTokenRequest::default()).await.expect("created");
+    for single_use in [false, true] {
+        other.create_token(wire::CreateTokenRequest { valid_ms: 0, single_use }).await.expect("created");
+    }
+    let mut access = test.access().await;
+    let removed =
+        access.remove_account(RemoveAccountRequest { name: "admin-1".to_owned(), ..Default::default() }).await;
+    assert_eq!(removed.expect("revoked").into_inner().join_tokens.len(), 3);
+    let left = access.list_join_tokens(ListJoinTokensRequest {}).await.expect("listed").into_inner().tokens;
+    assert_eq!(left.into_iter().map(|token| token.id).collect::<Vec<_>>(), [kept.id]);
+}
+
+#[tokio::test]
+async fn an_image_for_a_tenant_is_private_before_its_first_user() {
+    let test = TestController::new().await;
+    let digest = test.load_image("base").await;
+    let mut bank = OperatorClient::new(test.connect_as(account("viewer", "bank")).await);
+    let request = wire::RegisterImageRequest { name: "private".to_owned(), digest, tenant: "shop".to_owned() };
+    test.operator().await.register_image(request).await.expect("registered");
+    let mut shop = OperatorClient::new(test.connect_as(account("viewer", "shop")).await);
+    for (client, expected) in [(&mut bank, &["base"][..]), (&mut shop, &["private", "base"])] {
+        let images = client.list_images(wire::ListImagesRequest::default()).await.expect("listed").into_inner().images;
+        assert_eq!(images.iter().map(|image| &image.name).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_tenant_cannot_fill_the_state_of_the_cluster() {
+    let test = TestController::new().await;
+    test.api_token(account("viewer", "shop")).await;
+    test.api_token(account("viewer", "bank")).await;
+    let mut admin = test.operator().await;
+    let mut set = async |tenant: &str, number: u32| {
+        let request = wire::SetSecretRequest {
+            tenant: tenant.to_owned(),
+            name: format!("s{number}"),
+            value: vec![b'x'; 512 << 10],
+        };
+        admin.set_secret(request).await.map(drop).map_err(|status| status.message().to_owned())
+    };
+    for number in 0..79 {
+        assert_eq!(set("shop", number).await, Ok(()));
+    }
+    assert!(set("shop", 79).await.is_err_and(|message| message.contains("tenant shop has 39 MiB")));
+    assert_eq!(set("bank", 0).await, Ok(()));
 }

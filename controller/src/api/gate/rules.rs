@@ -116,14 +116,15 @@ fn operator_rule(method: &str) -> Option<MethodRule> {
         "RegisterImage" | "RemoveImage" | "UpdateRegistry" => audited(&[Images]).costing(5),
         "BackupVolume" | "RestoreVolume" => audited(&[Volumes]).stream(),
         "MoveVolume" | "RemoveVolume" | "CancelOperation" => audited(&[Volumes]),
-        "ListNodes" | "ListMembers" | "ListPools" | "ListOrphans" => needs(&[Read, Cluster]).on_cluster(),
+        "ListOrphans" => needs(&[Read, Volumes, Cluster]),
+        // For other orphans than replaced volumes, admission checks the action `cluster`.
+        "AdoptOrphan" | "RemoveOrphan" => audited(&[Volumes, Cluster]),
+        "ListNodes" | "ListMembers" | "ListPools" => needs(&[Read, Cluster]).on_cluster(),
         // With an empty request they only read. Their handlers check a change.
         "UpdateSettings" | "Rebalance" => audited(&[Read, Cluster]).on_cluster(),
         "Backup" => audited(&[Cluster]).on_cluster().stream(),
         "SetNodeState" | "RemoveNode" | "PruneImages" | "VerifyImages" | "CreateToken" | "CreateMemberToken"
-        | "RemoveMember" | "RotateKey" | "AdoptOrphan" | "RemoveOrphan" | "ResumePools" => {
-            audited(&[Cluster]).on_cluster()
-        }
+        | "RemoveMember" | "RotateKey" | "ResumePools" => audited(&[Cluster]).on_cluster(),
         _ => return None,
     })
 }
@@ -132,9 +133,9 @@ fn access_rule(method: &str) -> Option<MethodRule> {
     use AccessAction::*;
     Some(match method {
         "WhoAmI" => needs(&[Status]),
-        // For a user, admission also checks the action `users`.
-        "CreateAccount" | "RemoveAccount" => audited(&[Tokens]).costing(5),
-        "ListAccounts" => needs(&[Tokens]),
+        // Their handlers check `users` or `tokens`, depending on the request.
+        "CreateAccount" | "RemoveAccount" => audited(&[Status]).costing(5),
+        "ListAccounts" => needs(&[Status]),
         "ListQuotas" => needs(&[Read]),
         "ReadAudit" => needs(&[Audit]).stream().costing(50),
         "ListJoinTokens" => needs(&[Cluster]).on_cluster(),

@@ -1,5 +1,6 @@
 //! Everything that the core stores survives encoding and decoding.
 
+mod access;
 mod acme;
 mod operations;
 mod runs;
@@ -371,6 +372,6 @@ proptest! {
 
 #[test]
 fn a_newer_snapshot_is_rejected() {
-    let newer = stored::Snapshot { format: 8, ..Default::default() };
-    assert!(model_from_log(newer).expect_err("refused").to_string().starts_with("format: 8 is not known"));
+    let newer = stored::Snapshot { format: 9, ..Default::default() };
+    assert!(model_from_log(newer).expect_err("refused").to_string().starts_with("format: 9 is not known"));
 }
