@@ -97,7 +97,10 @@ pub async fn upload(
             name: name.clone(),
             digest: image.digest.to_string(),
         };
-        connection.call(async |client| client.register_image(request.clone()).await).await?;
+        let registered = connection.call(async |client| client.register_image(request.clone()).await).await?;
+        if !name.starts_with("_built/") {
+            super::access::warn_if_shared("image", &registered.tenant, globals);
+        }
     }
     Ok(Upload { image, blobs: blobs.len(), bytes })
 }

@@ -145,7 +145,7 @@ impl RunHandle {
             tokio::select! {
                 result = log => if let Err(failure) = result {
                     eprintln!("warning: the output of run {} is incomplete: {}", run.id, failure.message());
-                    lost = Some(incomplete_output(run.id));
+                    lost = (!failure.is_denied).then(|| incomplete_output(run.id));
                 },
                 result = self.until_given_up(replica) => result.map_err(|failure| failure.with_exit_code(FAILED))?,
             }

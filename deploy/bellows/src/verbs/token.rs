@@ -47,7 +47,7 @@ pub struct TokenArgs {
 enum JoinTokenCommand {
     /// List the join tokens that have not expired
     #[command(
-        after_help = "Example:\n  bellows token ls\n\nJSON: a list of {id, admits: agent|controller, once, used_by, expires_unix_ms}"
+        after_help = "Example:\n  bellows token ls\n\nJSON: a list of {id, admits: agent|controller, once, created_by, used_by, expires_unix_ms}"
     )]
     Ls,
     /// Revoke a join token; servers that have joined stay
@@ -80,15 +80,22 @@ async fn list(globals: &Globals) -> Result<(), Failure> {
     let mut connection = access::connect(globals).await?;
     let tokens =
         connection.call_access(async |client| client.list_join_tokens(ListJoinTokensRequest {}).await).await?.tokens;
-    let (mut table, mut rows) = (Table::new(&["ID", "ADMITS", "USED BY", "EXPIRES"]), Vec::new());
+    let (mut table, mut rows) = (Table::new(&["ID", "ADMITS", "CREATED BY", "USED BY", "EXPIRES"]), Vec::new());
     for token in tokens {
         let kind = if token.for_controller { "controller" } else { "agent" };
         let admits = if token.single_use { format!("one {kind}") } else { format!("{kind}s") };
-        table.row(vec![token.id.clone(), admits, token.used_by.clone(), output::local_time(token.expires_unix_ms)]);
+        table.row(vec![
+            token.id.clone(),
+            admits,
+            token.created_by.clone(),
+            token.used_by.clone(),
+            output::local_time(token.expires_unix_ms),
+        ]);
         rows.push(json!({
             "id": token.id,
             "admits": kind,
             "once": token.single_use,
+            "created_by": token.created_by,
             "used_by": views::non_empty(token.used_by),
             "expires_unix_ms": token.expires_unix_ms,
         }));

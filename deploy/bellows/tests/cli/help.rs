@@ -25,6 +25,11 @@ const COMMANDS: &[&[&str]] = &[
     &["uncordon"],
     &["node", "rm"],
     &["token"],
+    &["user", "add"],
+    &["user", "rm"],
+    &["api-token", "create"],
+    &["quota", "set"],
+    &["audit"],
     &["image", "build"],
     &["image", "load"],
     &["image", "ls"],
@@ -76,7 +81,7 @@ fn help_texts() {
 fn without_globals(help: &str, keep: bool) -> String {
     match (help.split_once("Global options:"), keep) {
         (Some((before, after)), false) => {
-            let rest = after.split_once("[default: default]").map_or("", |(_, rest)| rest);
+            let rest = after.split_once("[env: BELLOWS_TENANT=]").map_or("", |(_, rest)| rest);
             format!("{}\n{}", before.trim_end(), rest.trim_end())
         }
         _ => help.to_owned(),

@@ -351,7 +351,7 @@ impl Operator for MockService {
 
     async fn register_image(&self, request: Request<RegisterImageRequest>) -> RpcResult<RegisterImageResponse> {
         self.record("RegisterImage", request.get_ref())?;
-        Ok(Response::new(RegisterImageResponse {}))
+        Ok(Response::new(RegisterImageResponse::default()))
     }
 
     async fn list_images(&self, request: Request<ListImagesRequest>) -> RpcResult<ListImagesResponse> {

@@ -8,7 +8,7 @@ use bellows_testkit::needs;
 use crate::support::cli::{BELLOWS, field, text};
 use crate::support::cluster_processes::ClusterProcesses;
 use crate::support::machine;
-use crate::{app, load_busybox, sleeper};
+use crate::{app, eventually, load_busybox, sleeper};
 
 const MANUAL: &str = include_str!("../../../../docs/api.md");
 
@@ -76,6 +76,40 @@ fn a_team_works_in_its_tenant_without_naming_it() {
         "{records:#?}"
     );
     assert!(!format!("{records:?}").contains("opensesame"));
+    cluster.clean_up();
+}
+
+#[test]
+fn a_team_manages_its_replaced_volumes_and_waits_with_further_migrations() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let cluster = ClusterProcesses::start(1);
+    let [ann, bob] = ["shop", "bank"].map(|tenant| {
+        cluster
+            .cli
+            .new_account(&["user", "add", "dev", "--role=deployer", "--tenant", tenant], &cluster.state().join(tenant))
+    });
+    cluster.cli.json(&["quota", "set", "shop", "--replicas=1", "--volumes=32Mi"]);
+    load_busybox(&cluster.cli);
+    ann.apply(&(sleeper("db", 1) + "volumes: [{name: data, path: /data, size: 32Mi}]"), &["--wait"]);
+    let backup = cluster.state().join("backup").display().to_string();
+    ann.json(&["volume", "backup", "data", &backup]);
+    let restore = ["volume", "restore", "data", &backup];
+    ann.json(&restore);
+    ann.json(&restore);
+    let replaced =
+        eventually(|| Some(ann.rows(&["orphan", "ls"])).filter(|rows| rows.len() == 2).ok_or("not two".to_owned()));
+    ann.fails(&restore, "replaced data");
+    assert!(bob.rows(&["orphan", "ls"]).is_empty());
+    bob.fails(&["orphan", "adopt", &field(&replaced[0], "orphan")], "permission denied");
+    ann.json(&["orphan", "adopt", &field(&replaced[0], "orphan")]);
+
+    let apps = ["a", "b", "c"].map(|name| sleeper(name, 0) + "before_release: [sleep, \"1000\"]\n");
+    ann.apply(&apps.join("---\n"), &[]);
+    eventually(|| {
+        let runs = ann.rows(&["job", "ls"]);
+        let count = |name, text| runs.iter().filter(|run| field(run, name).contains(text)).count();
+        (count("state", "running") == 1 && count("detail", "quota") == 2).then_some(()).ok_or(format!("{runs:?}"))
+    });
     cluster.clean_up();
 }
 

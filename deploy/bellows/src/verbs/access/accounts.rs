@@ -48,11 +48,13 @@ pub enum UserCommand {
     /// Revoke a user and the user's tokens, and end their streams and dashboard sessions
     ///
     /// For the first user, `admin`, each controller writes a new credential.json, and all copies stop working.
-    #[command(after_help = "Example:\n  bellows user rm ann\n\nJSON: {removed, kept}, each as `bellows user ls`")]
+    #[command(
+        after_help = "Example:\n  bellows user rm ann\n\nJSON: {removed, kept}, each as `bellows user ls`, and join_tokens"
+    )]
     Rm {
         /// The user; add --tenant if several tenants have this name
         name: String,
-        /// Keep the API tokens that the user has created
+        /// Keep the API tokens and join tokens that the user has created
         #[arg(long)]
         keep_tokens: bool,
     },
@@ -208,11 +210,16 @@ async fn remove(request: RemoveAccountRequest, connection: &mut Connection, glob
     let response = connection.call_access(async |client| client.remove_account(request.clone()).await).await?;
     let (removed, kept) = (views(response.removed), views(response.kept));
     let mut lines: Vec<_> = removed.iter().map(|one| format!("{} {} revoked", one.kind, one.name)).collect();
+    lines.extend(response.join_tokens.iter().map(|id| format!("join token {id} revoked")));
     lines.extend(kept.iter().map(|one| format!("{} {}, created by {}, stays valid", one.kind, one.name, request.name)));
     if removed.iter().any(|one| one.expires_unix_ms.is_none()) {
         lines.push("each controller has a new credential.json in its state folder".to_owned());
     }
-    output::result(globals, &json!({ "removed": removed, "kept": kept }), &lines.join("\n"))
+    output::result(
+        globals,
+        &json!({ "removed": removed, "kept": kept, "join_tokens": response.join_tokens }),
+        &lines.join("\n"),
+    )
 }
 
 fn views(accounts: Vec<Account>) -> Vec<AccountView> {

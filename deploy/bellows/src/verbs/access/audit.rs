@@ -15,7 +15,7 @@ const AFTER: &str = "\
 Examples:
   bellows audit --since 1h --tenant shop
   bellows audit --refused
-  bellows audit --follow -o json >> audit.jsonl      keep more than the cluster does
+  bellows audit --follow -o json > audit.jsonl       keep more than the cluster does
 
 JSON: one record per line: {sequence, at_unix_ms, caller, address, via, method, tenant, object, detail, \
 result: ok|failed|refused|unknown, message}";

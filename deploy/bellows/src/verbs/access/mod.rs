@@ -50,3 +50,11 @@ pub async fn connect(globals: &Globals) -> Result<Connection, Failure> {
     LeaderCapabilities::fetch(&mut connection).await?.require(ACCOUNTS, "this command")?;
     Ok(connection)
 }
+
+pub fn warn_if_shared(what: &str, owner: &str, globals: &Globals) {
+    if owner.is_empty() && globals.tenant != "default" && !globals.json() {
+        eprintln!(
+            "warning: all tenants can use this {what}, because the cluster has no users yet; to keep it private, remove it, add a user, and repeat this"
+        );
+    }
+}

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use bellows_proto::access::WhoAmIRequest;
 use bellows_proto::operator::{ListMembersRequest, ListNodesRequest, ListProblemsRequest, UpdateSettingsRequest};
 
 use super::Finding;
@@ -17,6 +18,9 @@ pub(super) async fn check(globals: &Globals) -> Vec<Finding> {
         Ok(connection) => connection,
         Err(failure) => return vec![failed(failure).at_worst_a_warning()],
     };
+    // An account ends before its certificate. Earlier controllers have no accounts, and `ask` reports other errors.
+    let account = connection.call_access(async |client| client.who_am_i(WhoAmIRequest {}).await).await;
+    let account_end = account.ok().and_then(|account| account.expires_unix_ms);
     let credential = connection.credential();
     let certificates = [
         (
@@ -27,8 +31,14 @@ pub(super) async fn check(globals: &Globals) -> Vec<Finding> {
         ("authority", &credential.authority_pem, "move the apps to a new cluster"),
     ];
     let mut findings = Vec::from(certificates.map(|(name, pem, remedy)| {
-        let days = bellows_client::certificate_end_unix_ms(pem).unwrap_or(0).saturating_sub(now_unix_ms()) / 86_400_000;
-        Finding::new(name, days >= 21, format!("its certificate is valid for {days} more days"), remedy)
+        let account_end = account_end.filter(|_| name == "credential");
+        let days = account_end
+            .or_else(|| bellows_client::certificate_end_unix_ms(pem))
+            .unwrap_or(0)
+            .saturating_sub(now_unix_ms())
+            / 86_400_000;
+        let finding = Finding::new(name, days >= 21, format!("it is valid for {days} more days"), remedy);
+        if account_end.is_some() { finding.at_worst_a_warning() } else { finding }
     }));
     findings.extend(ask(&mut connection).await.unwrap_or_else(|failure| vec![failed(failure)]));
     findings

@@ -130,6 +130,9 @@ pub async fn run(command: RegistryCommand, globals: &Globals) -> Result<(), Fail
     };
     let request = UpdateRegistryRequest { tenant: connection.named_tenant(), host, update: Some(update) };
     let registry = connection.call(async |client| client.update_registry(request.clone()).await).await?;
+    if matches!(request.update, Some(Update::Login(_))) {
+        super::access::warn_if_shared("password", &registry.tenant, globals);
+    }
     if globals.json() { output::json(&as_json(registry)) } else { table(vec![registry]) }
 }
 

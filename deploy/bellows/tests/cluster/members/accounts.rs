@@ -10,7 +10,8 @@ use crate::support::machine;
 
 /// Returns when the response has begun.
 fn open_stream(url: &str, path: &str, token: &str) -> BufReader<TcpStream> {
-    let mut stream = TcpStream::connect(url.trim_start_matches("http://")).expect("it listens");
+    let address = url.trim_start_matches("http://").parse().expect("an address");
+    let mut stream = TcpStream::connect_timeout(&address, crate::TIMEOUT).expect("it listens");
     stream.set_read_timeout(Some(crate::TIMEOUT)).expect("a socket");
     write!(stream, "GET {path} HTTP/1.0\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\n\r\n").expect("sent");
     let (mut stream, mut status) = (BufReader::new(stream), String::new());

@@ -29,7 +29,7 @@ fn serve(life: Duration, lives: u32) {
         cluster.agents[index].start_again();
         eventually(|| (read() != first).then_some(()).ok_or("not renewed".to_owned()));
     }
-    until_all_are_ready(&group.cli);
+    until_all_are_up(&group.cli);
     group.cli.json(&["user", "add", "ann", "--role=viewer"]);
     for node in ["node-1", "node-3"] {
         group.cli.json(&["cordon", node]);
@@ -46,7 +46,7 @@ fn serve(life: Duration, lives: u32) {
         cluster.agents[2].start_again();
         cluster.controller.kill();
         cluster.controller.start_again();
-        until_all_are_ready(&group.cli);
+        until_all_are_up(&group.cli);
         served(cluster.ingresses[2]);
     }
     let (count, failed) = load.end();
@@ -56,11 +56,10 @@ fn serve(life: Duration, lives: u32) {
     cluster.clean_up();
 }
 
-/// A node's first report to a leader causes no event.
-fn until_all_are_ready(cli: &Cli) {
+fn until_all_are_up(cli: &Cli) {
     eventually(|| {
         let nodes = cli.rows(&["nodes"]);
-        (crate::ready(&nodes) == nodes.len()).then_some(()).ok_or(format!("{nodes:?}"))
+        nodes.iter().all(|node| node["liveness"] == "up").then_some(()).ok_or(format!("{nodes:?}"))
     });
 }
 
