@@ -15,6 +15,7 @@ pub(crate) struct ProofFile {
     all: Assignments,
     /// The file has all of them.
     is_stored: bool,
+    has_failed: bool,
 }
 
 impl ProofFile {
@@ -25,7 +26,7 @@ impl ProofFile {
         });
         let lines = text.iter().flat_map(|text| text.lines()).filter_map(|line| line.split_once(' '));
         let proofs = lines.filter_map(|(app, proof)| Some((app.parse().ok()?, hex::decode(proof).ok()?))).collect();
-        Self { path, all: Assignments { proofs }, is_stored: text.is_some() }
+        Self { path, all: Assignments { proofs }, is_stored: text.is_some(), has_failed: false }
     }
 
     pub(crate) fn all(&self) -> Assignments {
@@ -54,10 +55,20 @@ impl ProofFile {
         self.store(append).await;
     }
 
+    /// Writes what a full disk has refused.
+    pub(crate) async fn retry(&mut self) {
+        if self.has_failed {
+            self.replace(self.all()).await;
+        }
+    }
+
     async fn store(&mut self, write: impl FnOnce() -> Result<(), StateError> + Send + 'static) {
         self.is_stored = false;
         match bellows_registry::blocking(write).await {
-            Ok(()) => self.is_stored = true,
+            Ok(()) => (self.is_stored, self.has_failed) = (true, false),
+            Err(error) if std::mem::replace(&mut self.has_failed, true) => {
+                tracing::debug!(%error, "the proofs are still not stored")
+            }
             Err(error) => tracing::warn!(
                 error = error_chain(&error),
                 "after a restart of this agent, a new leader may replace its newest replicas"
@@ -74,6 +85,17 @@ fn lines(assignments: &Assignments) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_failed_write_is_repeated() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (path, all) = (folder.path().join("later/assignments"), Assignments { proofs: [(1, vec![1])].into() });
+        let mut file = ProofFile::read(path.clone());
+        file.add(all.clone()).await;
+        std::fs::create_dir(folder.path().join("later")).expect("a folder");
+        file.retry().await;
+        assert_eq!(ProofFile::read(path).all(), all);
+    }
 
     #[tokio::test]
     async fn proofs_outlive_the_agent_and_a_line_that_was_cut_off() {

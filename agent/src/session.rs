@@ -35,6 +35,8 @@ const MAX_QUEUED_REPORTS: usize = 8_192;
 /// An inventory of 10,000 replicas at about 500 bytes is 5 MB.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
+const PROOF_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
 /// The same refusal is logged again after this time.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(300);
 
@@ -90,9 +92,17 @@ impl SessionClient {
     pub(crate) async fn run(self, mut closing: watch::Receiver<bool>) {
         tokio::select! {
             () = self.run_sessions() => {}
+            () = self.retry_storing_proofs() => {}
             _ = closing.wait_for(|closing| *closing) => {}
         }
         self.channel.send_replace(None);
+    }
+
+    async fn retry_storing_proofs(&self) {
+        loop {
+            tokio::time::sleep(PROOF_RETRY_INTERVAL).await;
+            self.proofs.lock().await.retry().await;
+        }
     }
 
     async fn run_sessions(&self) {
