@@ -55,12 +55,12 @@ impl OrphanKind {
     }
 }
 
-impl Orphan<'_> {
-    pub fn tenant_of_replaced_data(&self) -> Option<&str> {
-        let OrphanSubject::File(_, file) = self.subject else { return None };
-        (self.kind == OrphanKind::Replaced).then(|| crate::model::split_key(&file.label.key).0)
-    }
+/// Returns the tenant in the id of replaced data, which may lack its last parts.
+pub fn tenant_of_replaced_data(id: &str) -> Option<&str> {
+    id.strip_prefix(OrphanKind::Replaced.name())?.strip_prefix('/')?.split('/').next()
+}
 
+impl Orphan<'_> {
     pub fn generation(&self) -> Option<VolumeGeneration> {
         match self.subject {
             OrphanSubject::File(_, file) => Some(file.label.generation),

@@ -118,7 +118,12 @@ fn frame(request: &PageRequest, visitor: &Visitor, content: &PageContent) -> Mar
             body {
                 a.skip href="#main" { "Skip to the content" }
                 header.choices {
-                    nav.choices { a href="/" { strong { "Bellows" } } @for name in LISTS.into_iter().filter(|name| is_offered(name)) { a href={ "/" (name) } aria-current=(list == Some(name)) { (name) } } }
+                    nav.choices {
+                        a href="/" { strong { "Bellows" } }
+                        @for name in LISTS.into_iter().filter(|name| is_offered(name)) {
+                            a href={ "/" (name) } aria-current=(list == Some(name)) { (name) }
+                        }
+                    }
                     form role="search" action={ "/" (list.unwrap_or("search")) } {
                         input #search type="search" name="q" aria-label=(search) placeholder={ (search) " (/)" } value=[request.parameters.get("q")];
                     }

@@ -2,6 +2,7 @@
 
 use bellows_core::model::grant::AccessTarget;
 use bellows_core::model::object_key;
+use bellows_core::orphans::tenant_of_replaced_data;
 use bellows_types::app::bounds::is_name;
 use bellows_types::wire::{InvalidField, check_text};
 use tonic::Status;
@@ -41,7 +42,7 @@ impl ApiCall {
 
     /// Admission checks the permission, which depends on the kind of orphan.
     pub(super) fn orphan(&self, id: String) -> Result<String, Status> {
-        check_name("orphan", id).inspect(|id| self.notes.object(None, format!("orphan {id}")))
+        check_name("orphan", id).inspect(|id| self.notes.object(tenant_of_replaced_data(id), format!("orphan {id}")))
     }
 
     /// Returns the name of a node or of another object of the cluster.

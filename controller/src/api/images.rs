@@ -2,7 +2,10 @@
 
 use bellows_core::Core;
 use bellows_proto::operator::update_registry_request::Update;
-use bellows_proto::operator::{ListImagesResponse, ListRegistriesResponse, Registry, UpdateRegistryRequest};
+use bellows_proto::operator::{
+    ListImagesResponse, ListRegistriesResponse, RegisterImageRequest, RegisterImageResponse, Registry,
+    UpdateRegistryRequest,
+};
 use bellows_types::app::bounds::is_name;
 use bellows_types::wire::{InvalidField, required};
 use tonic::Status;
@@ -28,6 +31,27 @@ impl Services {
         let name = check_name("name", name)?;
         by.notes.object(Some(&tenant), format!("image {name}"));
         Ok(TenantImage { tenant: self.image_owner(by, tenant)?, name })
+    }
+
+    pub(super) async fn register_image(
+        &self,
+        by: &ApiCall,
+        request: RegisterImageRequest,
+    ) -> Result<RegisterImageResponse, Status> {
+        let image = self.image_name(by, request.tenant, request.name)?;
+        self.images.register(by, &image, &request.digest).await?;
+        if let Some(tenant) = image.tenant {
+            return Ok(RegisterImageResponse { tenant, hidden_in: Vec::new() });
+        }
+        let read = move |core: &Core| {
+            let others =
+                core.model().images.keys().filter(|key| **key != image.name).map(|key| core.model().split_owner(key));
+            others
+                .filter(|(_, name)| bellows_types::is_same_image(name, &image.name))
+                .filter_map(|(owner, _)| Some(owner?.to_owned()))
+                .collect()
+        };
+        Ok(RegisterImageResponse { tenant: String::new(), hidden_in: self.driver.read(read).await? })
     }
 
     pub(super) async fn list_images(&self, by: &ApiCall, tenant: String) -> Result<ListImagesResponse, Status> {

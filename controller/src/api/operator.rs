@@ -201,9 +201,7 @@ impl Operator for OperatorService {
         request: Request<proto::RegisterImageRequest>,
     ) -> GrpcAnswer<proto::RegisterImageResponse> {
         let (by, message) = ApiCall::split(request)?;
-        let image = self.0.image_name(&by, message.tenant, message.name)?;
-        self.0.images.register(&by, &image, &message.digest).await?;
-        Ok(Response::new(proto::RegisterImageResponse { tenant: image.tenant.unwrap_or_default() }))
+        self.0.register_image(&by, message).await.map(Response::new)
     }
 
     async fn list_images(&self, request: Request<proto::ListImagesRequest>) -> GrpcAnswer<proto::ListImagesResponse> {

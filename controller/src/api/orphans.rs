@@ -4,7 +4,7 @@ use bellows_core::Core;
 use bellows_core::admission::AdmittedAction;
 use bellows_core::input::Request;
 use bellows_core::model::volumes::VolumeFile;
-use bellows_core::orphans::Orphan;
+use bellows_core::orphans::{Orphan, tenant_of_replaced_data};
 use bellows_core::state::volumes::Deletion;
 use bellows_proto::operator as wire;
 use tonic::Status;
@@ -19,7 +19,7 @@ impl Services {
             let cluster = core.view().cluster()?;
             let silent = cluster.state.nodes().filter(|(_, status)| !status.ever_heard && tenant.is_none());
             let is_shown =
-                |orphan: &&Orphan<'_>| tenant.is_none() || orphan.tenant_of_replaced_data() == tenant.as_deref();
+                |orphan: &&Orphan<'_>| tenant.is_none() || tenant_of_replaced_data(&orphan.id) == tenant.as_deref();
             Some(wire::ListOrphansResponse {
                 orphans: cluster.orphans().iter().filter(is_shown).map(orphan_to_wire).collect(),
                 silent_nodes: silent.map(|(node, _)| cluster.node_name(node).into_owned()).collect(),

@@ -132,12 +132,15 @@ async fn an_image_for_a_tenant_is_private_before_its_first_user() {
     let digest = test.load_image("base").await;
     let mut bank = OperatorClient::new(test.connect_as(account("viewer", "bank")).await);
     let request = wire::RegisterImageRequest { name: "private".to_owned(), digest, tenant: "shop".to_owned() };
-    test.operator().await.register_image(request).await.expect("registered");
+    test.operator().await.register_image(request.clone()).await.expect("registered");
     let mut shop = OperatorClient::new(test.connect_as(account("viewer", "shop")).await);
     for (client, expected) in [(&mut bank, &["base"][..]), (&mut shop, &["private", "base"])] {
         let images = client.list_images(wire::ListImagesRequest::default()).await.expect("listed").into_inner().images;
         assert_eq!(images.iter().map(|image| &image.name).collect::<Vec<_>>(), expected);
     }
+    let shared =
+        test.operator().await.register_image(wire::RegisterImageRequest { tenant: String::new(), ..request }).await;
+    assert_eq!(shared.expect("registered").into_inner().hidden_in, ["shop"]);
 }
 
 #[tokio::test]

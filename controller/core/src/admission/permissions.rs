@@ -1,5 +1,7 @@
 //! Checks that the requester may make a request.
 
+use std::collections::BTreeSet;
+
 use bellows_types::app::Route;
 use bellows_types::{AppId, AppSpec, Bytes};
 
@@ -9,7 +11,8 @@ use crate::model::access::{AccessChange, Account};
 use crate::model::command::Refusal;
 use crate::model::grant::{AccessAction, AccessTarget};
 use crate::model::split_key;
-use crate::request::{Request, Requester};
+use crate::orphans::{OrphanSubject, tenant_of_replaced_data};
+use crate::request::{AppRequest, Request, Requester};
 
 pub(super) fn check(ctx: &AdmissionContext<'_>, request: &Request) -> Result<(), Refusal> {
     match ctx.requester {
@@ -43,6 +46,7 @@ fn check_account(view: &ClusterView<'_>, account: &Account, request: &Request) -
     match request {
         Request::Apply { apps, prune_except, .. } => {
             apps.iter().try_for_each(|app| account.check(Apply, App(&app.spec.tenant, &app.spec.name)))?;
+            check_hosts_of_orphans(view, account, apps)?;
             let pruned = prune_except.as_ref().map(|kept| relations::pruned(model, apps, kept)).transpose()?;
             pruned.into_iter().flatten().try_for_each(|app| account.check(Delete, view.target_of(app)))
         }
@@ -79,7 +83,7 @@ fn check_account(view: &ClusterView<'_>, account: &Account, request: &Request) -
             let tenant = operation.work.tenant().filter(|_| operation.parent.is_none());
             account.check(if tenant.is_some() { Volumes } else { Cluster }, AccessTarget::tenant_or_cluster(tenant))
         }
-        Request::AdoptOrphan { id } | Request::RemoveOrphan { id } => check_orphan(view, account, id),
+        Request::AdoptOrphan { id } | Request::RemoveOrphan { id } => check_orphan(account, id),
         Request::Access(change) => check_access_change(view, account, change),
         Request::SetRebalancing(_)
         | Request::ResumePools
@@ -97,10 +101,29 @@ fn check_account(view: &ClusterView<'_>, account: &Account, request: &Request) -
     }
 }
 
+/// After a restored backup, apps that it lacks keep their hosts until an admin adopts or removes them.
+fn check_hosts_of_orphans(view: &ClusterView<'_>, account: &Account, apps: &[AppRequest]) -> Result<(), Refusal> {
+    let Some(tenant) = account.tenant().filter(|_| view.model.incarnation > 1) else { return Ok(()) };
+    let hosts = apps.iter().flat_map(|app| view.model.new_routes(&app.spec)).map(|(_, route)| &route.host);
+    let hosts: BTreeSet<_> =
+        hosts.filter(|host| !host.is_empty() && !view.model.access.settings.shared_hosts.contains(*host)).collect();
+    if hosts.is_empty() {
+        return Ok(());
+    }
+    let taken = view.orphans().into_iter().find_map(|orphan| match orphan.subject {
+        OrphanSubject::Replicas { spec: Some(spec), .. } if spec.tenant != tenant => {
+            spec.traffic.routes.iter().find(|route| hosts.contains(&route.host))
+        }
+        _ => None,
+    });
+    taken.map_or(Ok(()), |route| {
+        Err(Refusal::Conflict(format!("another tenant has the host {}; choose another one", route.host)))
+    })
+}
+
 /// A tenant can undo its own restores and moves, and delete the data that they have replaced.
-fn check_orphan(view: &ClusterView<'_>, account: &Account, id: &str) -> Result<(), Refusal> {
-    let orphan = view.find_orphan(id).ok();
-    match orphan.as_ref().and_then(|orphan| orphan.tenant_of_replaced_data()) {
+fn check_orphan(account: &Account, id: &str) -> Result<(), Refusal> {
+    match tenant_of_replaced_data(id) {
         Some(tenant) if account.grant.permits(AccessAction::Volumes, AccessTarget::Tenant(tenant)) => Ok(()),
         _ => account.check(AccessAction::Cluster, AccessTarget::Cluster),
     }
@@ -115,7 +138,7 @@ fn check_replaced_data(view: &ClusterView<'_>, account: &Account) -> Result<(), 
         view.is_connected(*node)
             && view
                 .orphaned_file(*node, file)
-                .is_some_and(|orphan| orphan.tenant_of_replaced_data() == account.tenant())
+                .is_some_and(|orphan| tenant_of_replaced_data(&orphan.id) == account.tenant())
     });
     match files.fold(Bytes(0), |sum, (_, file)| sum + file.size) {
         kept if kept > limit => Err(Refusal::Conflict(format!(

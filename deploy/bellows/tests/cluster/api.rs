@@ -5,7 +5,7 @@ use std::process::Command;
 
 use bellows_testkit::needs;
 
-use crate::support::cli::{BELLOWS, field, text};
+use crate::support::cli::{BELLOWS, Cli, field, text};
 use crate::support::cluster_processes::ClusterProcesses;
 use crate::support::machine;
 use crate::{app, eventually, load_busybox, sleeper};
@@ -28,6 +28,14 @@ fn run_script(cluster: &ClusterProcesses, script: &str) -> String {
     let output = shell.env("BELLOWS_CREDENTIAL", ready("credential")).env("no_proxy", "*").output().expect("bash runs");
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
     text(&output.stdout)
+}
+
+fn two_teams(cluster: &ClusterProcesses) -> [Cli; 2] {
+    ["shop", "bank"].map(|tenant| {
+        cluster
+            .cli
+            .new_account(&["user", "add", "dev", "--role=deployer", "--tenant", tenant], &cluster.state().join(tenant))
+    })
 }
 
 #[test]
@@ -83,11 +91,7 @@ fn a_team_works_in_its_tenant_without_naming_it() {
 fn a_team_manages_its_replaced_volumes_and_waits_with_further_migrations() {
     machine(&["busybox", "mkfs.ext4"]);
     let cluster = ClusterProcesses::start(1);
-    let [ann, bob] = ["shop", "bank"].map(|tenant| {
-        cluster
-            .cli
-            .new_account(&["user", "add", "dev", "--role=deployer", "--tenant", tenant], &cluster.state().join(tenant))
-    });
+    let [ann, bob] = two_teams(&cluster);
     cluster.cli.json(&["quota", "set", "shop", "--replicas=1", "--volumes=32Mi"]);
     load_busybox(&cluster.cli);
     ann.apply(&(sleeper("db", 1) + "volumes: [{name: data, path: /data, size: 32Mi}]"), &["--wait"]);
@@ -100,6 +104,7 @@ fn a_team_manages_its_replaced_volumes_and_waits_with_further_migrations() {
         eventually(|| Some(ann.rows(&["orphan", "ls"])).filter(|rows| rows.len() == 2).ok_or("not two".to_owned()));
     ann.fails(&restore, "replaced data");
     assert!(bob.rows(&["orphan", "ls"]).is_empty());
+    ann.fails(&["orphan", "adopt", "replaced/shop/data"], "several orphans");
     bob.fails(&["orphan", "adopt", &field(&replaced[0], "orphan")], "permission denied");
     ann.json(&["orphan", "adopt", &field(&replaced[0], "orphan")]);
 
@@ -110,6 +115,27 @@ fn a_team_manages_its_replaced_volumes_and_waits_with_further_migrations() {
         let count = |name, text| runs.iter().filter(|run| field(run, name).contains(text)).count();
         (count("state", "running") == 1 && count("detail", "quota") == 2).then_some(()).ok_or(format!("{runs:?}"))
     });
+    cluster.clean_up();
+}
+
+#[test]
+fn an_app_that_a_restored_backup_lacks_keeps_its_host() {
+    machine(&["busybox"]);
+    let mut cluster = ClusterProcesses::start(1);
+    let [ann, bob] = two_teams(&cluster);
+    load_busybox(&cluster.cli);
+    cluster.controller.kill();
+    run_script(&cluster, "cp -a controller copy");
+    cluster.controller.start_again();
+    let web = app("web", "[httpd, -f, -p, \"8080\"]", "ports: [8080]\nroutes: [{host: shop.test}]");
+    ann.apply(&web, &["--wait"]);
+    cluster.controller.kill();
+    run_script(&cluster, "mv controller newer; mv copy controller");
+    cluster.controller.start_again();
+    eventually(|| cluster.cli.rows(&["orphan", "ls"]).pop().ok_or("no orphan".to_owned()));
+    let refused = bob.run_with_input(&["apply", "-f", "-"], &web);
+    assert!(text(&refused.stderr).contains("another tenant has the host"), "{refused:?}");
+    cluster.cli.json(&["orphan", "adopt", "app/shop/web"]);
     cluster.clean_up();
 }
 
