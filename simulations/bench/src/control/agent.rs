@@ -53,6 +53,7 @@ impl SimulatedAgents {
             machine: name.clone(),
             boot: name.clone(),
             instance: name.clone(),
+            assignments: Some(Default::default()),
             ..Default::default()
         };
         sender.send(FromAgent { body: Some(from_agent::Body::Open(open)) }).await?;
