@@ -98,6 +98,9 @@ pub async fn upload(
             digest: image.digest.to_string(),
         };
         let registered = connection.call(async |client| client.register_image(request.clone()).await).await?;
+        for tenant in registered.hidden_in.iter().filter(|_| !globals.json()) {
+            eprintln!("warning: tenant {tenant} keeps its own image {name}; to replace that, add --tenant {tenant}");
+        }
         if !name.starts_with("_built/") {
             super::access::warn_if_shared("image", &registered.tenant, globals);
         }

@@ -108,7 +108,8 @@ pub fn restore(arguments: RestoreArgs, globals: &Globals) -> Result<(), Failure>
     );
     if data.is_ok() && !dry_run && !globals.json() {
         eprintln!(
-            "note: users and tokens that were revoked after this backup are valid again; check `bellows user ls` and `bellows api-token ls`"
+            "note: users, tokens and settings are those of the backup. Later revocations are undone, and without a user the pages need no \
+             log-in; check `bellows user ls`, `bellows api-token ls` and `bellows settings ls`"
         );
     }
     print(&data.map_err(|error| Failure::from_error(&error))?, (!dry_run).then_some(&state), globals)

@@ -129,9 +129,12 @@ fn print(
 ) -> Result<(), Failure> {
     let controller = connection.address().trim_start_matches("https://").to_owned();
     if globals.json() {
-        return output::json(
-            &json!({ "token": response.token, "id": views::non_empty(response.id.clone()), "expires_unix_ms": response.expires_unix_ms, "controller": controller }),
-        );
+        return output::json(&json!({
+            "token": response.token,
+            "id": views::non_empty(response.id.clone()),
+            "expires_unix_ms": response.expires_unix_ms,
+            "controller": controller,
+        }));
     }
     let valid = units::show_ms(valid_ms);
     match controller.strip_prefix("127.0.0.1:") {

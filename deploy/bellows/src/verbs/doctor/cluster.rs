@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use bellows_proto::access::WhoAmIRequest;
-use bellows_proto::operator::{ListMembersRequest, ListNodesRequest, ListProblemsRequest, UpdateSettingsRequest};
+use bellows_proto::operator::{
+    ListMembersRequest, ListNodesRequest, ListProblemsRequest, ListRegistriesRequest, UpdateSettingsRequest,
+};
 
 use super::Finding;
 use crate::capabilities::LeaderCapabilities;
@@ -50,7 +52,7 @@ async fn ask(connection: &mut Connection) -> Result<Vec<Finding>, Failure> {
     let mut findings = Vec::new();
     if connection.credential().tenant.is_none() {
         findings.extend(check_servers(connection).await?);
-        findings.extend(check_metrics_token(connection).await?);
+        findings.extend(check_access(connection).await?);
     }
     findings.push(Finding::new(
         "leader's clock",
@@ -67,17 +69,29 @@ async fn ask(connection: &mut Connection) -> Result<Vec<Finding>, Failure> {
     Ok(findings)
 }
 
-async fn check_metrics_token(connection: &mut Connection) -> Result<Option<Finding>, Failure> {
+async fn check_access(connection: &mut Connection) -> Result<Vec<Finding>, Failure> {
     if !LeaderCapabilities::fetch(connection).await?.has(bellows_types::capability::ACCOUNTS) {
-        return Ok(None);
+        return Ok(Vec::new());
     }
     let settings =
         connection.call(async |client| client.update_settings(UpdateSettingsRequest::default()).await).await?;
-    let is_required = settings.access.is_some_and(|access| access.require_metrics_token);
+    let access = settings.access.unwrap_or_default();
+    let is_required = access.require_metrics_token;
     let found = if is_required { "required" } else { "/metrics and /targets name all apps and nodes without one" };
     let remedy = "give Prometheus a token from `bellows api-token create prometheus --role viewer --action monitor`, \
                   then run `bellows settings add --require-metrics-token`";
-    Ok(Some(Finding::new("metrics token", is_required, found, remedy).at_worst_a_warning()))
+    let mut findings = vec![Finding::new("metrics token", is_required, found, remedy)];
+    let all = connection.call(async |client| client.list_registries(ListRegistriesRequest {}).await).await?.registries;
+    for shared in all.iter().filter(|one| access.require_login && one.tenant.is_empty() && !one.username.is_empty()) {
+        let remedy = "if it is one team's, log out without --tenant, and log in with it";
+        findings.push(Finding::new(
+            &format!("registry {}", shared.host),
+            false,
+            "all tenants can pull with its password",
+            remedy,
+        ));
+    }
+    Ok(findings.into_iter().map(Finding::at_worst_a_warning).collect())
 }
 
 async fn check_servers(connection: &mut Connection) -> Result<Vec<Finding>, Failure> {
