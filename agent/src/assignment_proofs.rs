@@ -13,9 +13,15 @@ use crate::state_dir::{StateError, file_error, read_if_exists, replace_file};
 pub(crate) struct ProofFile {
     path: PathBuf,
     all: Assignments,
-    /// The file has all of them.
-    is_stored: bool,
-    has_failed: bool,
+    state: FileState,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum FileState {
+    Complete,
+    /// It does not exist, or a write has not ended.
+    Incomplete,
+    WriteFailed,
 }
 
 impl ProofFile {
@@ -26,7 +32,8 @@ impl ProofFile {
         });
         let lines = text.iter().flat_map(|text| text.lines()).filter_map(|line| line.split_once(' '));
         let proofs = lines.filter_map(|(app, proof)| Some((app.parse().ok()?, hex::decode(proof).ok()?))).collect();
-        Self { path, all: Assignments { proofs }, is_stored: text.is_some(), has_failed: false }
+        let state = if text.is_some() { FileState::Complete } else { FileState::Incomplete };
+        Self { path, all: Assignments { proofs }, state }
     }
 
     pub(crate) fn all(&self) -> Assignments {
@@ -34,7 +41,7 @@ impl ProofFile {
     }
 
     pub(crate) async fn replace(&mut self, all: Assignments) {
-        if all == self.all && self.is_stored {
+        if all == self.all && self.state == FileState::Complete {
             return;
         }
         let (path, text) = (self.path.clone(), lines(&all));
@@ -45,7 +52,7 @@ impl ProofFile {
     pub(crate) async fn add(&mut self, new: Assignments) {
         let (path, text) = (self.path.clone(), lines(&new));
         self.all.proofs.extend(new.proofs);
-        if !self.is_stored {
+        if self.state != FileState::Complete {
             return self.replace(self.all()).await;
         }
         let append = move || {
@@ -57,22 +64,27 @@ impl ProofFile {
 
     /// Writes what a full disk has refused.
     pub(crate) async fn retry(&mut self) {
-        if self.has_failed {
+        if self.state == FileState::WriteFailed {
             self.replace(self.all()).await;
         }
     }
 
     async fn store(&mut self, write: impl FnOnce() -> Result<(), StateError> + Send + 'static) {
-        self.is_stored = false;
+        if self.state == FileState::Complete {
+            self.state = FileState::Incomplete;
+        }
         match bellows_registry::blocking(write).await {
-            Ok(()) => (self.is_stored, self.has_failed) = (true, false),
-            Err(error) if std::mem::replace(&mut self.has_failed, true) => {
+            Ok(()) => self.state = FileState::Complete,
+            Err(error) if self.state == FileState::WriteFailed => {
                 tracing::debug!(%error, "the proofs are still not stored")
             }
-            Err(error) => tracing::warn!(
-                error = error_chain(&error),
-                "after a restart of this agent, a new leader may replace its newest replicas"
-            ),
+            Err(error) => {
+                self.state = FileState::WriteFailed;
+                tracing::warn!(
+                    error = error_chain(&error),
+                    "after a restart of this agent, a new leader may replace its newest replicas"
+                );
+            }
         }
     }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use bellows_client::{cause, connect_any, endpoint};
+use bellows_client::cause;
 use bellows_ingress::LinkChecker;
 use bellows_proto::node::nodes_client::NodesClient;
 use bellows_registry::blocking;
@@ -63,10 +63,7 @@ impl CertificateRenewal {
 
     async fn renew(&self) -> Result<(), Status> {
         let request = self.identity.renewal_request().map_err(internal)?;
-        let addresses = self.controllers.addresses();
-        let endpoints = addresses.iter().map(|address| endpoint(address, self.identity.tls_without_certificate()));
-        let endpoints: Vec<_> = endpoints.collect::<Result<_, _>>().map_err(internal)?;
-        let mut client = NodesClient::new(connect_any(&endpoints).await?.1);
+        let mut client = NodesClient::new(self.controllers.connect_without_certificate().await?);
         let response = tokio::time::timeout(RESPONSE_TIMEOUT, client.renew_certificate(request)).await;
         let pem = response.map_err(internal)??.into_inner().certificate_pem;
         self.checker.renew(&pem).map_err(internal)?;

@@ -11,7 +11,7 @@ use bellows_proto::node::nodes_client::NodesClient;
 use bellows_types::error_chain;
 use rand::seq::SliceRandom;
 use tonic::Status;
-use tonic::transport::Channel;
+use tonic::transport::{Channel, ClientTlsConfig};
 
 use crate::identity::NodeIdentity;
 use crate::state_dir::{read_if_exists, replace_file};
@@ -55,10 +55,12 @@ impl ControllerList {
 
     /// Returns the first of these controllers that answers.
     pub(crate) async fn connect(&self, addresses: &[String]) -> Result<(String, Channel), Status> {
-        let endpoints: Result<Vec<_>, _> =
-            addresses.iter().map(|address| endpoint(address, self.identity.tls())).collect();
-        let (index, channel) = connect_any(&endpoints.map_err(|error| Status::unavailable(error.to_string()))?).await?;
-        Ok((addresses[index].clone(), channel))
+        connect_with(addresses, self.identity.tls()).await
+    }
+
+    /// Connects to any controller, also if this node's certificate has expired.
+    pub(crate) async fn connect_without_certificate(&self) -> Result<Channel, Status> {
+        Ok(connect_with(&self.addresses(), self.identity.tls_without_certificate()).await?.1)
     }
 
     /// Follows the list of controllers during a session, and returns the address of the next leader.
@@ -118,4 +120,10 @@ impl ControllerList {
     fn reported(&self) -> MutexGuard<'_, Vec<String>> {
         self.reported.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+async fn connect_with(addresses: &[String], tls: ClientTlsConfig) -> Result<(String, Channel), Status> {
+    let endpoints: Result<Vec<_>, _> = addresses.iter().map(|address| endpoint(address, tls.clone())).collect();
+    let (index, channel) = connect_any(&endpoints.map_err(|error| Status::unavailable(error.to_string()))?).await?;
+    Ok((addresses[index].clone(), channel))
 }

@@ -123,10 +123,9 @@ impl Components {
         on_listening: oneshot::Sender<()>,
     ) -> Result<Agent, StartError> {
         let StoredState { journal, specs, records, adopted, image_store, volumes, capacity, boot } = stored;
-        let last_contact = self.last_contact(&boot);
         let (leadership, leadership_changes) = watch::channel(highest_leadership(&records));
         let found = self.adopt_all(adopted, &live_replicas(&records), &ingress.survivors.unready());
-        let first = Input::Adopted { records, found, last_contact, boot: boot.clone() };
+        let first = Input::Adopted { records, found, last_contact: self.last_contact(&boot), boot: boot.clone() };
         let (events, receiver) = mpsc::channel(MAX_QUEUED_EVENTS);
         let (channel, controller) = watch::channel(None);
         let (refused, refused_changes) = watch::channel(None);
@@ -136,7 +135,8 @@ impl Components {
         let mounts = self.start_mounts(images.clone(), volumes, controller.clone());
         tokio::spawn(failure.clone().watch_task("the maintenance of images", images.clone().maintain()));
         let data_plane = self.start_data_plane(ingress, &controller, &events, &failure)?;
-        let statistics = self.start_statistics(data_plane.clone(), controller)?;
+        let checker = self.start_renewal(data_plane.clone())?;
+        let statistics = self.start_statistics(data_plane.clone(), checker, controller)?;
         let driver = Driver {
             core: AgentCore::new(AgentCoreConfig { capacity: Some(capacity), ..AgentCoreConfig::default() }),
             journal,
@@ -227,11 +227,11 @@ impl Components {
     fn start_statistics(
         &self,
         data_plane: DataPlane,
+        checker: LinkChecker,
         leader: watch::Receiver<Option<Channel>>,
     ) -> Result<Arc<StatisticsSource>, StartError> {
         let (link_peers, peers) = watch::channel(Vec::new());
         let (failures, link_failures) = watch::channel(Vec::new());
-        let checker = self.start_renewal(data_plane.clone())?;
         if self.config.ingress.is_some() {
             self.spawn_until_closing(link_checks::run(checker, peers, failures));
         }
