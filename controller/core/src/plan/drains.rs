@@ -11,10 +11,14 @@ use crate::state::replica::{OwnershipStatus, Reachability, Replica, ReplicaSlot,
 /// Stops an app's replicas on nodes whose drain deadline has passed, and its queue workers in time for that.
 pub fn enforce_deadlines(ctx: &mut LeaderContext<'_>, app: AppId) {
     let stays = ctx.model.apps.get(&app).is_some_and(|declared| declared.has_volumes());
-    if stays || ctx.state.apps.get(&app).is_none_or(|status| status.counts.leaving() == 0 && !status.has_discarded) {
+    let view = ctx.view();
+    let is_drained = view.state.apps.get(&app).is_some_and(|status| {
+        (status.counts.leaving() > 0 || status.has_discarded)
+            && status.per_node.keys().any(|node| drain_deadline(&view, *node).is_some())
+    });
+    if stays || !is_drained {
         return;
     }
-    let view = ctx.view();
     let replicas = view.replicas_of(app).filter(|(_, replica)| replica.ownership != OwnershipStatus::Orphan);
     let drained: Vec<_> = replicas.filter_map(|(slot, one)| Some((slot, drain_deadline(&view, one.node)?))).collect();
     for (slot, deadline) in drained {
