@@ -173,6 +173,12 @@ pub struct NodePorts {
     pub reserved: Vec<u16>,
 }
 
+impl NodePorts {
+    pub fn shared(&self) -> impl Iterator<Item = &u16> {
+        self.http.iter().chain(&self.tls).chain(&self.on_demand_tls)
+    }
+}
+
 impl NodeFacts {
     pub fn has(&self, capability: &str) -> bool {
         self.capabilities.contains(capability)

@@ -96,6 +96,7 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
     if let Some(outcome) = earlier_outcome(ctx, &request) {
         return Ok(AdmittedAction::Answer(outcome).into());
     }
+    permissions::check_replaced_data(ctx, &request)?;
     let (view, model) = (&ctx.view, ctx.view.model);
     let admission = match request {
         Request::Apply { apps, unfit_secrets, certificates, prune_except } => {

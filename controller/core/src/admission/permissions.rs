@@ -73,10 +73,9 @@ fn check_account(view: &ClusterView<'_>, account: &Account, request: &Request) -
         Request::SetSecret { key, .. } | Request::RemoveSecret { key } => {
             account.check(Secrets, Tenant(split_key(key).0))
         }
-        Request::MoveVolume { key, .. } | Request::RestoreVolume { key, .. } => {
-            account.check(Volumes, Tenant(split_key(key).0)).and_then(|()| check_replaced_data(view, account))
+        Request::MoveVolume { key, .. } | Request::RestoreVolume { key, .. } | Request::RemoveVolume { key } => {
+            account.check(Volumes, Tenant(split_key(key).0))
         }
-        Request::RemoveVolume { key } => account.check(Volumes, Tenant(split_key(key).0)),
         Request::CancelOperation { id } => {
             let operation = model.operation(*id).ok_or_else(|| Refusal::unknown_operation(*id))?;
             // A move that is part of a drain belongs to the admin who has started that.
@@ -130,7 +129,14 @@ fn check_orphan(account: &Account, id: &str) -> Result<(), Refusal> {
 }
 
 /// Each move and restore keeps the earlier data for a day. A tenant's own accounts can keep as much of it as the quota allows for volumes.
-fn check_replaced_data(view: &ClusterView<'_>, account: &Account) -> Result<(), Refusal> {
+pub(super) fn check_replaced_data(ctx: &AdmissionContext<'_>, request: &Request) -> Result<(), Refusal> {
+    let (Requester::Account { id, .. }, Request::MoveVolume { .. } | Request::RestoreVolume { .. }) =
+        (ctx.requester, request)
+    else {
+        return Ok(());
+    };
+    let view = &ctx.view;
+    let account = view.model.access.authenticate(id, view.now).map_err(Refusal::Forbidden)?;
     let Some(limit) = account.tenant().and_then(|tenant| view.model.access.quotas.get(tenant)?.volumes) else {
         return Ok(());
     };
@@ -182,12 +188,9 @@ pub(super) fn check_routes(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Result
     if model.access.find(id).is_some_and(|account| account.tenant().is_none()) {
         return Ok(());
     }
-    let is_shared =
-        |port: u16| {
-            ctx.view.state.route_changes.node_ports.iter().any(|ports| {
-                ports.http.iter().chain(&ports.tls).chain(&ports.on_demand_tls).any(|shared| *shared == port)
-            })
-        };
+    let is_shared = |port: u16| {
+        ctx.view.state.route_changes.node_ports.iter().any(|ports| ports.shared().any(|shared| *shared == port))
+    };
     let problem = |route: &Route| match route.listen.filter(|port| !is_shared(*port)) {
         None if route.host == "localhost" || route.host.parse::<std::net::IpAddr>().is_ok() => {
             Some("this `host` names a node, which all tenants share")

@@ -82,7 +82,7 @@ impl<'a> PortCheck<'a> {
     }
 
     fn as_shared(&self, ports: &NodePorts, (spec, route): AppRoute<'a>) -> Option<String> {
-        ports.http.iter().chain(&ports.tls).chain(&ports.on_demand_tls).find_map(|port| {
+        ports.shared().find_map(|port| {
             let existing = || {
                 let spec = self.view.model.listener_on(*port, &self.replaced)?;
                 routes_of(spec).find(|(_, route)| route.listen == Some(*port))

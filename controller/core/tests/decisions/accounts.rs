@@ -7,8 +7,11 @@ use bellows_core::model::access::{AccessChange, AccessSettings, Account};
 use bellows_core::model::command::Outcome;
 use bellows_core::model::grant::AccessRole::{self, Admin, Deployer, Viewer};
 use bellows_core::model::grant::{AccessAction, Grant};
-use bellows_types::{AppSpec, Millis};
+use bellows_core::model::quota::QuotaLimits;
+use bellows_types::volume::{HeldVolume, VolumeFileState};
+use bellows_types::{AppSpec, Bytes, Millis};
 
+use crate::restored_volumes::{apply_with_new_volume, db, report_files};
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, remove, resources, route, scale};
 
@@ -138,4 +141,33 @@ fn an_image_that_was_pulled_before_the_accounts_is_only_for_the_tenants_that_run
     }
     cluster.accept(pull("@default/busybox"));
     cluster.accept(Request::RemoveImage { name: "busybox".to_owned() });
+}
+
+#[test]
+fn a_repeated_move_gets_its_first_answer_above_the_limit_of_replaced_data() {
+    let cluster = &mut with_users();
+    let [_, _, third] = ["n1", "n2", "n3"].map(|name| cluster.join(name, resources(4_000, 4_096), Default::default()));
+    apply_with_new_volume(cluster, db("one"));
+    cluster.run(Millis(5_000));
+    let move_with_key = |cluster: &mut TestCluster, key| {
+        let ann = Requester::Account { id: "ann".to_owned(), name: "ann".to_owned() };
+        cluster.request_by(
+            ann,
+            key,
+            Request::MoveVolume { key: "default/data".to_owned(), node: Some("n2".to_owned()) },
+        )
+    };
+    let first = move_with_key(cluster, "first");
+    assert!(!matches!(first, None | Some(Outcome::Refused(_))), "{first:?}");
+
+    let mut label = cluster.core.model().volumes["default/data"].label("default/data");
+    label.generation = Default::default();
+    let (state, size) = (VolumeFileState::SetAside, Bytes(64 << 20));
+    report_files(cluster, third, vec![HeldVolume { label, state, size, usage: None, problem: None }]);
+    let set = QuotaLimits { volumes: Some(Bytes(32 << 20)), ..Default::default() };
+    cluster.accept(AccessChange::SetQuota { tenant: "default".to_owned(), set, remove: Default::default() }.into());
+
+    assert_eq!(move_with_key(cluster, "first"), first);
+    let other = format!("{:?}", move_with_key(cluster, "second"));
+    assert!(other.contains("of replaced data"), "{other}");
 }
