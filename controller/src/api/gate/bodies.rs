@@ -43,8 +43,12 @@ pub(crate) fn revoked(services: &Services, caller: Caller) -> BoxFuture<'static,
                 }
                 Caller::Node(_) | Caller::Member(_) => None,
             };
-            let left = expires.map_or(Duration::MAX, |expires| Duration::from_millis((expires - clock.now()).0));
-            if let Ok(Err(_)) = tokio::time::timeout(left, changes.changed()).await {
+            let changed = match expires.map(|expires| Duration::from_millis((expires - clock.now()).0)) {
+                // Boxed, because the many streams of nodes need no timer.
+                Some(left) => Box::pin(tokio::time::timeout(left, changes.changed())).await.unwrap_or(Ok(())),
+                None => changes.changed().await,
+            };
+            if changed.is_err() {
                 // The controller is stopping, which ends the call in its own way.
                 return std::future::pending().await;
             }
