@@ -20,6 +20,13 @@ pub(super) fn check_name(field: &str, text: String) -> Result<String, Status> {
     Ok(text)
 }
 
+pub(super) fn check_dns_label(field: &str, text: &str) -> Result<(), Status> {
+    if !is_name(text) {
+        return Err(InvalidField::new(field, "is not a valid name; use 1 to 63 of a-z, 0-9 and \"-\"").into());
+    }
+    Ok(())
+}
+
 /// Each function adds its object to the audit record, and checks that the caller may use it.
 impl ApiCall {
     /// Returns the tenant and the name of an app.
@@ -33,9 +40,8 @@ impl ApiCall {
     /// Returns the key of a secret or a volume.
     pub(super) fn key(&self, kind: &str, tenant: String, name: &str) -> Result<String, Status> {
         let tenant = self.tenant_or_default(tenant);
-        if let Some((field, _)) = [("tenant", &*tenant), ("name", name)].into_iter().find(|(_, text)| !is_name(text)) {
-            return Err(InvalidField::new(field, "is not a valid name; use 1 to 63 of a-z, 0-9 and \"-\"").into());
-        }
+        check_dns_label("tenant", &tenant)?;
+        check_dns_label("name", name)?;
         self.notes.object(Some(&tenant), format!("{kind} {tenant}/{name}"));
         self.check(AccessTarget::Tenant(&tenant)).map(|()| object_key(&tenant, name))
     }

@@ -6,12 +6,11 @@ use bellows_proto::operator::{
     ListImagesResponse, ListRegistriesResponse, RegisterImageRequest, RegisterImageResponse, Registry,
     UpdateRegistryRequest,
 };
-use bellows_types::app::bounds::is_name;
-use bellows_types::wire::{InvalidField, required};
+use bellows_types::wire::required;
 use tonic::Status;
 
 use super::Services;
-use super::arguments::check_name;
+use super::arguments::{check_dns_label, check_name};
 use crate::auth::ApiCall;
 use crate::convert::images::{image_to_wire, registry_to_wire};
 use crate::images::TenantImage;
@@ -19,12 +18,8 @@ use crate::images::TenantImage;
 impl Services {
     /// Returns `None` for what all tenants share.
     fn image_owner(&self, by: &ApiCall, tenant: String) -> Result<Option<String>, Status> {
-        match by.whole_tenant(tenant)?.filter(|_| self.driver.access().state.separates_tenants()) {
-            Some(tenant) if !is_name(&tenant) => {
-                Err(InvalidField::new("tenant", "is not a valid name; use 1 to 63 of a-z, 0-9 and \"-\"").into())
-            }
-            owner => Ok(owner),
-        }
+        let owner = by.whole_tenant(tenant)?.filter(|_| self.driver.access().state.separates_tenants());
+        owner.map(|tenant| check_dns_label("tenant", &tenant).map(|()| tenant)).transpose()
     }
 
     pub(super) fn image_name(&self, by: &ApiCall, tenant: String, name: String) -> Result<TenantImage, Status> {

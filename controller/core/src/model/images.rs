@@ -48,6 +48,11 @@ pub fn owned_key(owner: Option<&str>, name: &str) -> String {
     }
 }
 
+/// Splits `@TENANT/NAME`.
+pub(super) fn split_tenant_prefix(key: &str) -> Option<(&str, &str)> {
+    key.strip_prefix('@')?.split_once('/')
+}
+
 /// Returns the tenant in the default name of a built image, which needs no further prefix.
 fn built_for(name: &str) -> Option<&str> {
     Some(name.strip_prefix("_built/")?.split_once('/')?.0)
@@ -57,7 +62,7 @@ fn built_for(name: &str) -> Option<&str> {
 impl Model {
     /// Reverses [`owned_key`].
     pub fn split_owner<'k>(&self, key: &'k str) -> (Option<&'k str>, &'k str) {
-        let owned = key.strip_prefix('@').and_then(|rest| rest.split_once('/')).or(built_for(key).zip(Some(key)));
+        let owned = split_tenant_prefix(key).or(built_for(key).zip(Some(key)));
         owned.and_then(|(tenant, name)| Some((Some(self.access.isolated(tenant)?), name))).unwrap_or((None, key))
     }
 

@@ -122,8 +122,7 @@ fn over_quota(subject: &str, needed: &str, limit: &str) -> Refusal {
 /// The last good revision starts all further replicas while a new one is on trial, so the larger of the two counts.
 fn replica_size(spec: &AppSpec, known: Option<&App>) -> Resources {
     let good = known.and_then(|app| app.last_good.as_ref()).filter(|_| spec.job().is_none());
-    let good = good.map(|good| good.spec.resources).unwrap_or_default();
-    Resources { cpu: spec.resources.cpu.max(good.cpu), memory: spec.resources.memory.max(good.memory) }
+    good.map_or(spec.resources, |good| spec.resources.max(good.spec.resources))
 }
 
 fn least_replicas(spec: &AppSpec, known: Option<&App>, now: Timestamp) -> u32 {

@@ -8,6 +8,7 @@ use crate::model::Model;
 use crate::model::access::{AccessChange, AccessSettings, Account};
 use crate::model::command::{Outcome, Refusal};
 use crate::model::group::GroupState;
+use crate::model::images::split_tenant_prefix;
 use crate::model::quota::QuotaLimits;
 
 /// For each tenant, and for the accounts without one.
@@ -73,9 +74,7 @@ impl Application<'_> {
     /// Lets an admin give a tenant its images and passwords before its first user.
     pub(super) fn isolate_owner(&mut self, key: &str) {
         let access = &mut self.model.access;
-        if let Some((tenant, _)) =
-            key.strip_prefix('@').and_then(|rest| rest.split_once('/')).filter(|_| access.version > 0)
-        {
+        if let Some((tenant, _)) = split_tenant_prefix(key).filter(|_| access.version > 0) {
             access.version += u64::from(access.isolated_tenants.insert(tenant.to_owned()));
         }
     }
