@@ -1,8 +1,8 @@
 //! `bellows image ls`.
 
-use bellows_proto::operator::ListImagesRequest;
 use clap::Args;
 
+use crate::builds::cluster_images;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -26,9 +26,7 @@ pub struct ImageLsArgs {}
 
 pub async fn run(_arguments: ImageLsArgs, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
-    let request = ListImagesRequest { tenant: connection.named_tenant() };
-    let response = connection.call(async |client| client.list_images(request.clone()).await).await?;
-    let images: Vec<ImageView> = response.images.into_iter().map(ImageView::from).collect();
+    let images: Vec<ImageView> = cluster_images(&mut connection).await?.into_iter().map(ImageView::from).collect();
     if globals.json() {
         return output::json(&images);
     }
