@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bellows_cli::failure::Failure;
 use bellows_cli::globals::Globals;
 use bellows_cli::requests;
-use bellows_proto::operator::CreateTokenRequest;
+use bellows_proto::operator::{CreateTokenRequest, RebalanceRequest};
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::task::JoinHandle;
@@ -89,6 +89,8 @@ pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Fa
 }
 
 async fn simulated_agents(group: &mut ControllerGroup, leader: String) -> Result<Arc<SimulatedAgents>, Failure> {
+    // It would move replicas to the agents that join later, and simulated agents stop none. The leader would never come to rest.
+    group.connection.call(async |client| client.rebalance(RebalanceRequest { enabled: Some(false) }).await).await?;
     let created =
         group.connection.call(async |client| client.create_token(CreateTokenRequest::default()).await).await?;
     SimulatedAgents::new(leader, &created.token).map(Arc::new)
