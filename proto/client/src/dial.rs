@@ -46,6 +46,8 @@ fn plain_endpoint(address: &str) -> Result<Endpoint, DialError> {
     Ok(endpoint
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
+        // Late frames of cancelled calls count as errors. A follower's connection carries the calls of all its clients.
+        .http2_max_local_error_reset_streams(None)
         .http2_keep_alive_interval(PING)
         .keep_alive_timeout(PING)
         .keep_alive_while_idle(true))

@@ -14,6 +14,10 @@ use super::{CONNECTION_WINDOW, MAX_HEADER_LIST, MAX_STREAMS, SEND_BUFFER, STREAM
 use crate::http1::upstream::{ConnectionPool, ReplicaPort};
 
 const MAX_IDLE: Duration = Duration::from_secs(10);
+/// How many cancelled streams are remembered, and for how long. h2 counts the late frames of any other as errors of the app, and closes the
+/// connection at 1,024 of them.
+const MAX_RESET_STREAMS: usize = 8_192;
+const REMEMBER_RESETS_FOR: Duration = Duration::from_secs(5);
 
 /// The connections of one thread.
 #[derive(Default)]
@@ -104,6 +108,8 @@ async fn connect(pool: &ConnectionPool, port: ReplicaPort) -> std::io::Result<H2
     let mut builder = h2::client::Builder::new();
     builder
         .enable_push(false)
+        .max_concurrent_reset_streams(MAX_RESET_STREAMS)
+        .reset_stream_duration(REMEMBER_RESETS_FOR)
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_header_list_size(MAX_HEADER_LIST)

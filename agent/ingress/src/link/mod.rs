@@ -31,6 +31,9 @@ const STREAM_WINDOW: u32 = 256 << 10;
 const LINK_WINDOW: u32 = (1 << 31) - 1;
 /// More than an ingress can hold.
 const MAX_STREAMS: u32 = 1 << 20;
+/// h2 counts an error for each frame that arrives for a reset stream which it has forgotten, and by default closes a connection at 1,024 of
+/// them in its whole life. Such frames are normal on a link, which carries the requests of all clients.
+const MAX_STREAM_ERRORS: Option<usize> = None;
 
 // Header fields between ingresses. Nodes of other versions use the same names.
 const APP: HeaderName = HeaderName::from_static("bellows-app");

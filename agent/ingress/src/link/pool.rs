@@ -19,7 +19,9 @@ use tokio_rustls::client::TlsStream;
 use super::ping::until_unresponsive;
 use super::stream::LinkStream;
 use super::tls::{LinkTls, to_owned};
-use super::{APP, CAPACITY, CONNECT_TIMEOUT, HTTP2, IN_FLIGHT, LINK_WINDOW, PORT, REPLICA, STREAM_WINDOW};
+use super::{
+    APP, CAPACITY, CONNECT_TIMEOUT, HTTP2, IN_FLIGHT, LINK_WINDOW, MAX_STREAM_ERRORS, PORT, REPLICA, STREAM_WINDOW,
+};
 use crate::app_port::AppPort;
 use crate::keepalive::enable_keepalive;
 
@@ -101,6 +103,7 @@ impl LinkPool {
         let handshake = h2::client::Builder::new()
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(LINK_WINDOW)
+            .max_local_error_reset_streams(MAX_STREAM_ERRORS)
             .handshake(secure);
         let (link, mut connection) = handshake.await.map_err(io::Error::other)?;
         let unresponsive = until_unresponsive(connection.ping_pong());

@@ -16,7 +16,10 @@ use tokio_rustls::server::TlsStream;
 use super::ping::until_unresponsive;
 use super::stream::{EndMarker, LinkStream};
 use super::tls::{LinkTls, to_owned};
-use super::{APP, CAPACITY, CONNECT_TIMEOUT, HTTP2, IN_FLIGHT, LINK_WINDOW, MAX_STREAMS, PORT, REPLICA, STREAM_WINDOW};
+use super::{
+    APP, CAPACITY, CONNECT_TIMEOUT, HTTP2, IN_FLIGHT, LINK_WINDOW, MAX_STREAM_ERRORS, MAX_STREAMS, PORT, REPLICA,
+    STREAM_WINDOW,
+};
 use crate::app::BackendAddress;
 use crate::buffer::PooledBuffer;
 use crate::http1::upstream::ReplicaPort;
@@ -47,6 +50,8 @@ async fn accept(stream: TcpStream, tls: &LinkTls) -> std::io::Result<(Link, Opti
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(LINK_WINDOW)
         .max_concurrent_streams(MAX_STREAMS)
+        .max_pending_accept_reset_streams(MAX_STREAMS as usize)
+        .max_local_error_reset_streams(MAX_STREAM_ERRORS)
         .handshake(secure);
     Ok((handshake.await.map_err(std::io::Error::other)?, certificates))
 }

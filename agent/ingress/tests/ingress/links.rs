@@ -289,3 +289,33 @@ fn links_require_a_node_certificate_of_the_cluster() {
         assert_eq!(owner.ingress.in_flight(replica_id(1)), 0);
     }
 }
+
+#[test(slow)]
+fn aborted_transfers_do_not_close_a_link() {
+    let send_until_closed = |mut stream: &std::net::TcpStream| {
+        while stream.write_all(&[b'u'; 256]).is_ok() {
+            std::thread::yield_now();
+        }
+    };
+    let server = Server::start(1, 0, move |mut stream| match read_bytes(&mut stream, 1)[0] {
+        b'e' => drop(std::io::copy(&mut &stream, &mut &stream)),
+        b'd' => send_until_closed(&stream),
+        _ => {}
+    });
+    let (entry, _owner, address) = pair(server.port, TrafficPolicy::default(), Protocol::Tcp, nodes());
+    entry.add_remote_replica(1, 2, TrafficPolicy::default(), address);
+    let exchange = |mut stream: &std::net::TcpStream, bytes: &[u8]| {
+        stream.write_all(bytes).and_then(|()| stream.read_exact(&mut [0])).expect("the link is open");
+    };
+    let lasting = [(); 4].map(|()| entry.connect());
+    lasting.iter().for_each(|stream| exchange(stream, b"ex"));
+    std::thread::scope(|scope| {
+        for _ in 0..8 {
+            scope.spawn(|| {
+                (0..700).for_each(|_| exchange(&entry.connect(), b"d"));
+                (0..700).for_each(|_| send_until_closed(&entry.connect()));
+            });
+        }
+    });
+    lasting.iter().for_each(|stream| exchange(stream, b"x"));
+}

@@ -287,3 +287,46 @@ fn large_http2_headers_get_status_431() {
         }
     });
 }
+
+/// An app whose data is still under way when a response is cancelled. After `cancellations` of them, it ends its first response.
+fn send_data_after_resets(mut stream: std::net::TcpStream, mut cancellations: usize) -> std::io::Result<()> {
+    const DATA: u8 = 0;
+    const HEADERS: u8 = 1;
+    const RESET: u8 = 3;
+    const SETTINGS: u8 = 4;
+    let frame =
+        |kind, flags, id: &[u8], payload: &[u8]| [&[0, 0, payload.len() as u8, kind, flags], id, payload].concat();
+    stream.set_nodelay(true)?;
+    stream.read_exact(&mut [0; 24])?;
+    stream.write_all(&frame(SETTINGS, 0, &[0; 4], b""))?;
+    while cancellations > 0 {
+        let header = read_bytes(&mut stream, 9);
+        let payload = read_bytes(&mut stream, u16::from_be_bytes([header[1], header[2]]).into());
+        match header[3] {
+            HEADERS => stream.write_all(&frame(HEADERS, 4, &header[5..], b"\x88"))?, // status 200
+            RESET if payload == u32::from(Reason::CANCEL).to_be_bytes() => {
+                stream.write_all(&frame(DATA, 0, &header[5..], b"late"))?;
+                cancellations -= 1;
+            }
+            _ => {}
+        }
+    }
+    stream.write_all(&frame(DATA, 1, &[0, 0, 0, 1], b"whole"))?;
+    std::io::copy(&mut stream, &mut std::io::sink()).map(drop)
+}
+
+#[test]
+fn cancelled_responses_do_not_close_the_connection_to_an_app() {
+    const CANCELLED: usize = 2_000;
+    let server = Server::start(1, 0, |stream| drop(send_data_after_resets(stream, CANCELLED)));
+    let node = h2_node(server.port, TrafficPolicy::default());
+    run(async {
+        let (link, mut bodies) = (dial(&node).await, Vec::new());
+        for _ in 0..=CANCELLED {
+            let (answer, _) = link.clone().ready().await.expect("ready").send_request(get("/"), true).expect("sent");
+            bodies.push(answer.await.expect("a response").into_body());
+            bodies.truncate(1);
+        }
+        assert_eq!(all(bodies.remove(0)).await.expect("a whole body").0, b"whole");
+    });
+}

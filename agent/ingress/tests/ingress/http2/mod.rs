@@ -34,6 +34,7 @@ pub async fn dial(node: &TestNode) -> SendRequest<Bytes> {
 async fn dial_with(node: &TestNode, builder: &h2::client::Builder) -> SendRequest<Bytes> {
     let stream = node.connect();
     stream.set_nonblocking(true).expect("set");
+    stream.set_nodelay(true).expect("set");
     let stream = tokio::net::TcpStream::from_std(stream).expect("a stream");
     let (link, connection) = builder.handshake(stream).await.expect("a beginning");
     tokio::task::spawn_local(async move { connection.await.ok() });
