@@ -294,24 +294,23 @@ fn send_data_after_resets(mut stream: std::net::TcpStream, mut cancellations: us
     const HEADERS: u8 = 1;
     const RESET: u8 = 3;
     const SETTINGS: u8 = 4;
-    let frame =
-        |kind, flags, id: &[u8], payload: &[u8]| [&[0, 0, payload.len() as u8, kind, flags], id, payload].concat();
     stream.set_nodelay(true)?;
     stream.read_exact(&mut [0; 24])?;
-    stream.write_all(&frame(SETTINGS, 0, &[0; 4], b""))?;
+    stream.write_all(&frame(SETTINGS, 0, 0, b""))?;
     while cancellations > 0 {
         let header = read_bytes(&mut stream, 9);
         let payload = read_bytes(&mut stream, u16::from_be_bytes([header[1], header[2]]).into());
+        let id = u32::from_be_bytes([header[5], header[6], header[7], header[8]]);
         match header[3] {
-            HEADERS => stream.write_all(&frame(HEADERS, 4, &header[5..], b"\x88"))?, // status 200
+            HEADERS => stream.write_all(&frame(HEADERS, 4, id, b"\x88"))?, // status 200
             RESET if payload == u32::from(Reason::CANCEL).to_be_bytes() => {
-                stream.write_all(&frame(DATA, 0, &header[5..], b"late"))?;
+                stream.write_all(&frame(DATA, 0, id, b"late"))?;
                 cancellations -= 1;
             }
             _ => {}
         }
     }
-    stream.write_all(&frame(DATA, 1, &[0, 0, 0, 1], b"whole"))?;
+    stream.write_all(&frame(DATA, 1, 1, b"whole"))?;
     std::io::copy(&mut stream, &mut std::io::sink()).map(drop)
 }
 
