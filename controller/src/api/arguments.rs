@@ -3,6 +3,7 @@
 use bellows_core::model::grant::AccessTarget;
 use bellows_core::model::object_key;
 use bellows_core::orphans::tenant_of_replaced_data;
+use bellows_types::app::NAME_RULE;
 use bellows_types::app::bounds::is_name;
 use bellows_types::wire::{InvalidField, check_text};
 use tonic::Status;
@@ -22,7 +23,7 @@ pub(super) fn check_name(field: &str, text: String) -> Result<String, Status> {
 
 pub(super) fn check_dns_label(field: &str, text: &str) -> Result<(), Status> {
     if !is_name(text) {
-        return Err(InvalidField::new(field, "is not a valid name; use 1 to 63 of a-z, 0-9 and \"-\"").into());
+        return Err(InvalidField::new(field, format!("is not a valid name; {NAME_RULE}")).into());
     }
     Ok(())
 }

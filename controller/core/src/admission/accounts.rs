@@ -1,5 +1,6 @@
 //! Admits changes of accounts, quotas and their settings. `permissions` has checked the requester.
 
+use bellows_types::app::NAME_RULE;
 use bellows_types::app::bounds::is_name;
 
 use super::{AdmissionContext, require_feature_level};
@@ -47,9 +48,7 @@ fn set_creator(ctx: &AdmissionContext<'_>, account: &mut Account) {
 fn check_name(field: &str, name: &str) -> Result<(), Refusal> {
     match is_name(name) {
         true => Ok(()),
-        false => {
-            Err(Refusal::BadSpec(format!("{field} {name:.63?} is not a valid name; use 1 to 63 of a-z, 0-9 and \"-\"")))
-        }
+        false => Err(Refusal::BadSpec(format!("{field} {name:.63?} is not a valid name; {NAME_RULE}"))),
     }
 }
 

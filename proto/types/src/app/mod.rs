@@ -45,7 +45,7 @@ pub use schedule::ScheduleWindow;
 pub use security::SecurityOptions;
 pub use standby::{StandbyMode, StandbyPolicy, StandbyTerms, WarmUpRequest};
 pub use traffic::{FallbackReplica, HoldLimits, Port, Protocol, Route, RouteTimeouts, Traffic};
-pub use validate::FieldError;
+pub use validate::{FieldError, NAME_RULE};
 #[cfg(feature = "wire")]
 pub use wire::check_size;
 

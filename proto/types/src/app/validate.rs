@@ -8,7 +8,8 @@ use super::bounds::{self, Bounds, is_name};
 use super::{AppSpec, DisconnectPolicy};
 use crate::units::{Bytes, CpuMilli, Millis};
 
-pub(super) const NAME_RULE: &str = "use 1 to 63 of a-z, 0-9 and \"-\", beginning and ending with a letter or digit";
+/// What to tell a user whose name [`is_name`] rejects.
+pub const NAME_RULE: &str = "use 1 to 63 of a-z, 0-9 and \"-\", beginning and ending with a letter or digit";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub struct FieldError {
