@@ -136,15 +136,14 @@ pub(super) fn check_replaced_data(ctx: &AdmissionContext<'_>, request: &Request)
         return Ok(());
     };
     let view = &ctx.view;
-    let account = view.model.access.authenticate(id, view.now).map_err(Refusal::Forbidden)?;
-    let Some(limit) = account.tenant().and_then(|tenant| view.model.access.quotas.get(tenant)?.volumes) else {
+    let account = view.model.access.find(id);
+    let tenant = account.as_deref().and_then(Account::tenant);
+    let Some(limit) = tenant.and_then(|tenant| view.model.access.quotas.get(tenant)?.volumes) else {
         return Ok(());
     };
     let files = view.state.volumes.all_files().filter(|(node, file)| {
         view.is_connected(*node)
-            && view
-                .orphaned_file(*node, file)
-                .is_some_and(|orphan| tenant_of_replaced_data(&orphan.id) == account.tenant())
+            && view.orphaned_file(*node, file).is_some_and(|orphan| tenant_of_replaced_data(&orphan.id) == tenant)
     });
     match files.fold(Bytes(0), |sum, (_, file)| sum + file.size) {
         kept if kept > limit => Err(Refusal::Conflict(format!(
