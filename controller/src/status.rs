@@ -64,3 +64,7 @@ pub(crate) fn status_of_registry(error: RegistryError) -> Status {
 pub(crate) fn unexpected(outcome: &Outcome) -> Status {
     Status::internal(format!("unexpected result of this request: {outcome:?}; please report this defect"))
 }
+
+pub(crate) fn stopping() -> Status {
+    Status::unavailable("this controller is stopping; retry in a moment")
+}

@@ -21,7 +21,7 @@ use super::join::{check_name, check_protocol};
 use crate::convert::{AgentHello, subscription_from_wire, traffic_report_from_wire};
 use crate::driver::{AgentMessage, Handle, Outbox, OutboxClosed, outbox};
 use crate::identity::MemberIdentity;
-use crate::status::ResponseStream;
+use crate::status::{ResponseStream, stopping};
 
 /// Time limit for the agent's first message.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -75,7 +75,7 @@ async fn run(
     let agent = AgentIdentity { machine: open.machine, boot: open.boot, instance: open.instance, name: open.name };
     let connecting = AgentMessage::Connecting { node, agent, obeyed, outbox, session: reply };
     driver.agent(connecting).await?;
-    let session = session.await.map_err(|_| Status::unavailable("this controller is stopping"))?;
+    let session = session.await.map_err(|_| stopping())?;
     let result = tokio::select! {
         result = receive(driver, node, session, proven_apps, &mut stream) => result,
         () = closed.closed() => Ok(()), // the driver ended the session

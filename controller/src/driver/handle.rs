@@ -11,6 +11,7 @@ use tonic::Status;
 
 use super::access::KnownAccess;
 use super::message::{AgentMessage, ChangeResult, DriverMessage, Query};
+use crate::status::stopping;
 
 /// A member that leads with a quorum and has applied all earlier commands, as far as this member knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -155,10 +156,6 @@ impl Handle {
     async fn send(&self, message: DriverMessage) -> Result<(), Status> {
         self.inbox.send(message).await.map_err(|_| stopping())
     }
-}
-
-fn stopping() -> Status {
-    Status::unavailable("this controller is stopping; retry in a moment")
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::support::TestController;
 use crate::support::accounts::account;
+use crate::support::{TestController, within_timeout};
 
 const WEB: &str = "{name: web, image: tiny, replicas: 1}";
 
@@ -87,4 +87,19 @@ async fn mistakes_are_named_and_change_nothing() {
         assert!(error.contains(text), "{line} {body}: {error}");
     }
     assert_eq!(api.expect(200, "GET /apps/web", "").await["generation"], 1);
+}
+
+#[tokio::test]
+async fn a_stream_ends_with_an_error_line_when_its_controller_stops() {
+    for is_forwarded in [false, true] {
+        let HttpTest { test: leader, token } = HttpTest::new().await;
+        let test = if is_forwarded { leader.add_follower().await } else { leader };
+        let request = test.http_request(&token, "GET /api/v1/tenants/shop/events?follow=true");
+        let response = request.send().await.expect("answered");
+        assert_eq!(response.status(), 200);
+        test.controller.shutdown().await;
+        let text = within_timeout("the end of the stream", response.text()).await.expect("a whole body");
+        let last: Value = serde_json::from_str(text.lines().last().expect("a line")).expect(&text);
+        assert_eq!(last["error"]["kind"], "unreachable", "forwarded: {is_forwarded}: {text}");
+    }
 }

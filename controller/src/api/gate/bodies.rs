@@ -1,4 +1,4 @@
-//! Wraps the bodies of calls: to count their bytes, and to end them when their caller is revoked.
+//! Wraps the bodies of calls: to count their bytes, and to end them when their caller is revoked or the controller stops.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use tonic::body::Body;
 use super::pacing::PacedCall;
 use crate::api::Services;
 use crate::auth::Caller;
+use crate::status::stopping;
 
 /// Keeps the call open for as long as the body lives. The bytes of streams, such as images and logs, are free.
 pub(super) fn counted(body: Body, call: Option<Arc<PacedCall>>, is_stream: bool) -> Body {
@@ -56,28 +57,40 @@ pub(crate) fn revoked(services: &Services, caller: Caller) -> BoxFuture<'static,
     })
 }
 
-pub(super) struct RevocableBody {
+/// For a forwarded stream, which the leader would keep open until this member exits and cuts the connection.
+pub(super) fn until_stopped(services: &Services, response: Body) -> Body {
+    let driver = services.driver.clone();
+    let stopped = async move {
+        driver.stopped().await;
+        stopping()
+    };
+    InterruptibleBody::wrap(response, Box::pin(stopped), true)
+}
+
+/// Ends with the status of its interruption.
+pub(super) struct InterruptibleBody {
     body: Body,
-    /// `None` after the revocation.
-    revoked: Option<BoxFuture<'static, Status>>,
+    /// `None` after it has happened.
+    interruption: Option<BoxFuture<'static, Status>>,
     is_response: bool,
 }
 
-impl RevocableBody {
-    pub(super) fn wrap(body: Body, revoked: BoxFuture<'static, Status>, is_response: bool) -> Body {
-        Body::new(Self { body, revoked: Some(revoked), is_response })
+impl InterruptibleBody {
+    pub(super) fn wrap(body: Body, interruption: BoxFuture<'static, Status>, is_response: bool) -> Body {
+        Body::new(Self { body, interruption: Some(interruption), is_response })
     }
 }
 
-impl http_body::Body for RevocableBody {
+impl http_body::Body for InterruptibleBody {
     type Data = Bytes;
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Some(Poll::Ready(status)) = self.revoked.as_mut().map(|revoked| revoked.as_mut().poll(cx)) else {
+        let Some(Poll::Ready(status)) = self.interruption.as_mut().map(|interruption| interruption.as_mut().poll(cx))
+        else {
             return Pin::new(&mut self.body).poll_frame(cx);
         };
-        self.revoked = None;
+        self.interruption = None;
         self.body = Body::empty();
         // An error would reset the stream, and the client would not get the message.
         let mut trailers = http::HeaderMap::new();

@@ -16,7 +16,7 @@ use std::task::{Context, Poll};
 pub(crate) use audit::{AuditEntry, credential_label, is_refusal, spread_audit_records};
 use bellows_core::model::grant::{AccessAction, AccessTarget};
 pub(super) use bodies::revoked;
-use bodies::{RevocableBody, counted};
+use bodies::{InterruptibleBody, counted, until_stopped};
 pub(super) use forward::find_leader;
 use futures_util::future::BoxFuture;
 use http::request::Parts;
@@ -119,7 +119,10 @@ impl Gate {
             && let Some(leader) = forward::route(&self.services, &call.method, call.origin.is_forwarded).await?
         {
             call.origin.write(&mut head.headers)?;
-            return forward::forward(&self.services, leader, Request::from_parts(head, body)).await;
+            let response = forward::forward(&self.services, leader, Request::from_parts(head, body)).await?;
+            return Ok(
+                response.map(|body| if call.rule().is_stream { until_stopped(&self.services, body) } else { body })
+            );
         }
         let mut entry = AuditEntry::new(&self.services, &call.origin, &call.method);
         entry.is_audited = call.rule().is_audited;
@@ -145,11 +148,11 @@ impl Gate {
         let revocation = || call.origin.caller.clone().map(|caller| revoked(&self.services, caller));
         // A client could also hold back the only message of a call until after its revocation.
         if let Some(revoked) = (is_account || rule.is_stream).then(revocation).flatten() {
-            body = RevocableBody::wrap(body, revoked, false);
+            body = InterruptibleBody::wrap(body, revoked, false);
         }
         let Ok(response) = self.routes.clone().oneshot(Request::from_parts(head, body)).await;
         Ok(match rule.is_stream.then(revocation).flatten() {
-            Some(revoked) => response.map(|body| RevocableBody::wrap(body, revoked, true)),
+            Some(revoked) => response.map(|body| InterruptibleBody::wrap(body, revoked, true)),
             None => response,
         })
     }

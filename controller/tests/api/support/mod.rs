@@ -71,6 +71,16 @@ impl TestController {
         Self { dir, controller }
     }
 
+    /// Starts another controller of this cluster.
+    pub async fn add_follower(&self) -> Self {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let created = self.operator().await.create_member_token(operator::CreateMemberTokenRequest::default()).await;
+        let token = Some(created.expect("a token").into_inner().token);
+        let config =
+            ControllerConfig { join: vec![self.credential().controller], token, seed: 2, ..config(dir.path()) };
+        Self { dir, controller: Controller::start(config).await.expect("the controller joins") }
+    }
+
     pub fn path(&self) -> &Path {
         self.dir.path()
     }
