@@ -37,7 +37,8 @@ struct HubState {
     last_id: u64,
 }
 
-type CallSender = mpsc::UnboundedSender<Result<proto::Call, Status>>;
+/// Boxed, because even an empty channel has room for 32 calls, and each agent has one.
+type CallSender = mpsc::UnboundedSender<Box<proto::Call>>;
 
 struct AgentStream {
     id: u64,
@@ -64,14 +65,14 @@ impl AgentStream {
     fn cancel(&mut self, id: u64) {
         if self.open.remove(&id).is_some() {
             // A closed channel means that the agent has disconnected, which ends its calls too.
-            let _ = self.calls.send(Ok(proto::Call { id, body: Some(CallBody::Cancel(proto::Cancel {})) }));
+            let _ = self.calls.send(Box::new(proto::Call { id, body: Some(CallBody::Cancel(proto::Cancel {})) }));
         }
     }
 }
 
 impl CallHub {
     /// Registers an agent's stream, and closes an older one of the same node.
-    pub(crate) fn connect(&self, node: NodeId) -> (u64, mpsc::UnboundedReceiver<Result<proto::Call, Status>>) {
+    pub(crate) fn connect(&self, node: NodeId) -> (u64, mpsc::UnboundedReceiver<Box<proto::Call>>) {
         #[expect(clippy::disallowed_methods, reason = "bounded by MAX_CALLS, each with WINDOW messages")]
         let (calls, receiver) = mpsc::unbounded_channel();
         let mut state = self.lock();
@@ -106,7 +107,7 @@ impl CallHub {
             let text = format!("the node's agent already has {MAX_CALLS} open calls; end some, or retry later");
             return Err(Status::resource_exhausted(text));
         }
-        agent.calls.send(Ok(proto::Call { id, body: Some(body) })).map_err(|_| not_connected())?;
+        agent.calls.send(Box::new(proto::Call { id, body: Some(body) })).map_err(|_| not_connected())?;
         let (replies, receiver) = mpsc::channel(REPLY_QUEUE);
         let input_window = Arc::new(Semaphore::new(WINDOW));
         let overflowed = Arc::new(AtomicBool::new(false));
@@ -146,7 +147,7 @@ impl CallHub {
     fn send(&self, node: NodeId, id: u64, body: CallBody) -> bool {
         let state = self.lock();
         let agent = state.agents.get(&node).filter(|agent| agent.open.contains_key(&id));
-        agent.is_some_and(|agent| agent.calls.send(Ok(proto::Call { id, body: Some(body) })).is_ok())
+        agent.is_some_and(|agent| agent.calls.send(Box::new(proto::Call { id, body: Some(body) })).is_ok())
     }
 
     fn lock(&self) -> MutexGuard<'_, HubState> {
@@ -263,7 +264,7 @@ mod tests {
         let hub = CallHub::default();
         let (stream, mut calls) = hub.connect(NODE);
         let call = hub.open(NODE, CallBody::Exec(proto::ExecCall::default())).expect("connected");
-        let id = calls.recv().await.expect("a call").expect("no error").id;
+        let id = calls.recv().await.expect("a call").id;
         let sender = call.input();
         for n in 0..WINDOW {
             assert!(sender.send(input("a")).await, "{n}");
@@ -279,7 +280,7 @@ mod tests {
         assert!(!sender.send(input("c")).await, "the call has ended");
         let mut sent = Vec::new();
         while let Ok(call) = calls.try_recv() {
-            sent.push(call.expect("no error").body.expect("a body"));
+            sent.push(call.body.expect("a body"));
         }
         assert_eq!(sent.len(), WINDOW + 2);
         assert_eq!(sent.last(), Some(&CallBody::Cancel(proto::Cancel {})));
@@ -290,11 +291,11 @@ mod tests {
         let hub = CallHub::default();
         let (stream, mut calls) = hub.connect(NODE);
         let mut call = hub.open(NODE, CallBody::Exec(proto::ExecCall::default())).expect("connected");
-        let id = calls.recv().await.expect("a call").expect("no error").id;
+        let id = calls.recv().await.expect("a call").id;
         hub.reply(NODE, stream, data(id));
         assert!(calls.try_recv().is_err(), "not read yet");
         assert_eq!(call.next().await.expect("a reply").expect("no error"), data(id));
-        let confirmed = calls.try_recv().expect("a message").expect("no error");
+        let confirmed = calls.try_recv().expect("a message");
         assert_eq!(confirmed.body, Some(CallBody::Taken(proto::Taken { messages: 1 })));
         hub.disconnect(NODE, stream);
         assert!(call.next().await.expect("a last item").is_err(), "the answer is incomplete");
@@ -306,12 +307,12 @@ mod tests {
         let (stream, mut calls) = hub.connect(NODE);
         let mut slow = hub.open(NODE, CallBody::Logs(proto::LogsCall::default())).expect("connected");
         let mut other = hub.open(NODE, CallBody::Exec(proto::ExecCall::default())).expect("connected");
-        let ids = [calls.recv().await, calls.recv().await].map(|call| call.expect("a call").expect("no error").id);
+        let ids = [calls.recv().await, calls.recv().await].map(|call| call.expect("a call").id);
         (0..=REPLY_QUEUE).for_each(|_| hub.reply(NODE, stream, data(ids[0])));
         hub.reply(NODE, stream, data(ids[1]));
         assert_eq!(other.next().await.expect("a reply").expect("no error"), data(ids[1]));
-        let cancelled = calls.recv().await.expect("a message").expect("no error");
-        assert_eq!(cancelled, proto::Call { id: ids[0], body: Some(CallBody::Cancel(proto::Cancel {})) });
+        let cancelled = calls.recv().await.expect("a message");
+        assert_eq!(*cancelled, proto::Call { id: ids[0], body: Some(CallBody::Cancel(proto::Cancel {})) });
         for _ in 0..REPLY_QUEUE {
             assert!(slow.next().await.expect("a queued reply").is_ok());
         }

@@ -3,6 +3,7 @@
 use bellows_core::ids::NodeId;
 use bellows_proto::node as wire;
 use bellows_proto::types::BlobChunk;
+use tokio_stream::StreamExt;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use wire::nodes_server::Nodes;
@@ -92,7 +93,7 @@ impl Nodes for NodeService {
             }
             hub.disconnect(node, stream);
         });
-        Ok(Response::new(Box::pin(UnboundedReceiverStream::new(calls))))
+        Ok(Response::new(Box::pin(UnboundedReceiverStream::new(calls).map(|call| Ok(*call)))))
     }
 
     async fn locate_image(

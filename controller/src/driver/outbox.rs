@@ -17,7 +17,8 @@ pub(super) const ORDERS_PER_MESSAGE: usize = 1_000;
 
 /// The driver's end of the queue.
 pub(crate) struct Outbox {
-    queue: mpsc::Sender<wire::to_agent::Body>,
+    /// Boxed, because even an empty channel has room for 32 messages, and each agent has one.
+    queue: mpsc::Sender<Box<wire::to_agent::Body>>,
     closing: oneshot::Sender<LastMessage>,
     /// Closed when the outbox is dropped, which [`OutboxClosed`] reports to the reading side.
     _open: oneshot::Sender<Infallible>,
@@ -42,7 +43,7 @@ impl OutboxClosed {
 
 /// The connection's end of the queue.
 pub(crate) struct OutboxStream {
-    queue: mpsc::Receiver<wire::to_agent::Body>,
+    queue: mpsc::Receiver<Box<wire::to_agent::Body>>,
     closing: oneshot::Receiver<LastMessage>,
     /// Sent when the queue is empty.
     last: Option<wire::Refusal>,
@@ -67,7 +68,7 @@ pub(crate) fn outbox() -> (Outbox, OutboxStream, OutboxClosed) {
 impl Outbox {
     /// Queues a message without waiting. If the connection is closed, the message is dropped: its handler reports the disconnect.
     pub(crate) fn send(&self, body: wire::to_agent::Body) -> Result<(), OutboxFull> {
-        match self.queue.try_send(body) {
+        match self.queue.try_send(Box::new(body)) {
             Err(mpsc::error::TrySendError::Full(_)) => Err(OutboxFull),
             Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => Ok(()),
         }
@@ -112,7 +113,7 @@ impl Stream for OutboxStream {
             }
         }
         match (self.queue.poll_recv(context), self.last.is_some()) {
-            (Poll::Ready(Some(body)), _) => Poll::Ready(Some(Ok(wire::ToAgent { body: Some(body) }))),
+            (Poll::Ready(Some(body)), _) => Poll::Ready(Some(Ok(wire::ToAgent { body: Some(*body) }))),
             (Poll::Ready(None), true) => {
                 self.ended = true;
                 Poll::Ready(self.last.take().map(|refusal| Ok(message(refusal))))
