@@ -93,7 +93,9 @@ async fn mistakes_are_named_and_change_nothing() {
 async fn a_stream_ends_with_an_error_line_when_its_controller_stops() {
     for is_forwarded in [false, true] {
         let HttpTest { test: leader, token } = HttpTest::new().await;
-        let test = if is_forwarded { leader.add_follower().await } else { leader };
+        // Without a third member, the leader would lose its quorum and end the stream itself.
+        let (follower, _third) = (leader.add_follower().await, leader.add_follower().await);
+        let test = if is_forwarded { follower } else { leader };
         let request = test.http_request(&token, "GET /api/v1/tenants/shop/events?follow=true");
         let response = request.send().await.expect("answered");
         assert_eq!(response.status(), 200);
