@@ -134,17 +134,6 @@ impl Core {
         self.state.as_ref()
     }
 
-    #[cfg(test)]
-    pub(crate) fn state_mut(&mut self) -> &mut ClusterState {
-        self.state.as_mut().expect("the test elected a leader")
-    }
-
-    /// Returns a copy with another declared state, as after a damaged snapshot.
-    #[cfg(test)]
-    pub(crate) fn with_model(&self, model: Model) -> Self {
-        Self { model, ..self.clone() }
-    }
-
     pub fn config(&self) -> &Config {
         &self.config
     }

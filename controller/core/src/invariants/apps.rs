@@ -1,12 +1,11 @@
 //! Invariants of apps.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use super::Checker;
+use super::{Checker, Groups};
 use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::input::Lifecycle;
 use crate::plan::eviction::UNREADY_FOR_TRIAL;
 use crate::plan::first_readings;
+use crate::state::allowance::GrantedAllowance;
 use crate::state::app::AppStatus;
 use crate::state::replica::{
     OwnershipStatus, Reachability, Replica, ReplicaRole, Retirement, RetirementCause, RetirementStage,
@@ -28,39 +27,38 @@ fn is_stopping(replica: &Replica) -> bool {
 
 impl<'a> Checker<'a> {
     fn bounds(&self, app: AppId) -> Option<&'a Autoscaling> {
-        self.core.view().cluster()?.bounds(self.model.apps.get(&app)?)
+        self.view.bounds(self.model.apps.get(&app)?)
     }
 
     pub(super) fn check_apps(&mut self) {
         let state = self.state;
+        let by_app = Groups::new(state.replicas.iter(), |replica| replica.app);
+        let on_nodes = state.nodes().flat_map(|(_, node)| node.allowances.values());
+        let allowances = Groups::new(on_nodes, |one| one.allowance.app);
         for (id, status) in &state.apps {
-            let replicas = self.by_app.get(id).cloned().unwrap_or_default();
-            self.check_lists(*id, status, &replicas);
-            self.check_counts(*id, status, &replicas);
-            self.check_requests(*id, status, &replicas);
-            self.check_routes(*id, status, &replicas);
-            self.check_allowances(*id, status, &replicas);
-            self.check_wanted(*id, status, &replicas);
-            self.check_trial(*id, status, &replicas);
+            let replicas = by_app.get(*id);
+            self.check_lists(*id, status, replicas);
+            self.check_counts(*id, status, replicas);
+            self.check_requests(*id, status, replicas);
+            self.check_routes(*id, status, replicas);
+            self.check_allowances(*id, status, replicas, allowances.get(*id));
+            self.check_wanted(*id, status, replicas);
+            self.check_trial(*id, status, replicas);
         }
     }
 
     fn check_lists(&mut self, id: AppId, status: &AppStatus, replicas: &[&Replica]) {
-        let listed: Vec<ReplicaId> = status.replicas.keys().copied().collect();
-        let actual: Vec<ReplicaId> = replicas.iter().map(|replica| replica.id).collect();
-        self.require(listed == actual, 4, || format!("{id} lists {listed:?}, actual {actual:?}"));
-        let mut per_node: BTreeMap<NodeId, u32> = BTreeMap::new();
-        replicas.iter().for_each(|replica| *per_node.entry(replica.node).or_default() += 1);
-        let stored = &status.per_node;
-        self.require(per_node == *stored, 3, || format!("{id} has {stored:?} per node, actual {per_node:?}"));
-        let retiring = replicas.iter().filter(|replica| replica.retirement.is_some());
-        let retiring: BTreeSet<ReplicaId> = retiring.map(|replica| replica.id).collect();
-        let stored = &status.retiring;
-        self.require(retiring == *stored, 3, || format!("{id} retires {stored:?}, actual {retiring:?}"));
-        let standby: BTreeSet<ReplicaId> =
-            replicas.iter().filter(|one| one.standby.is_some()).map(|one| one.id).collect();
-        let stored = &status.standby.replicas;
-        self.require(standby == *stored, 4, || format!("{id} lists {stored:?} for standby, actual {standby:?}"));
+        let ids = |filter: fn(&Replica) -> bool| replicas.iter().filter(move |one| filter(one)).map(|one| &one.id);
+        self.require_same(status.replicas.keys(), ids(|_| true), 4, format_args!("{id} lists"));
+        let mut nodes: Vec<NodeId> = replicas.iter().map(|replica| replica.node).collect();
+        nodes.sort_unstable();
+        let per_node = nodes.chunk_by(PartialEq::eq).map(|same| (same[0], same.len() as u32));
+        let stored = status.per_node.iter().map(|(node, count)| (*node, *count));
+        self.require_same(stored, per_node, 3, format_args!("{id} has per node"));
+        let retiring = ids(|one| one.retirement.is_some());
+        self.require_same(status.retiring.iter(), retiring, 3, format_args!("{id} retires"));
+        let standby = ids(|one| one.standby.is_some());
+        self.require_same(status.standby.replicas.iter(), standby, 4, format_args!("{id} lists for standby"));
     }
 
     fn check_counts(&mut self, id: AppId, status: &AppStatus, replicas: &[&Replica]) {
@@ -113,8 +111,7 @@ impl<'a> Checker<'a> {
 
     fn check_routes(&mut self, id: AppId, status: &AppStatus, replicas: &[&Replica]) {
         let Some(table) = &status.routes else { return };
-        let routed: Vec<(ReplicaId, bool)> =
-            table.replicas.iter().map(|(id, route)| (*id, route.ready && !route.parked)).collect();
+        let routed = table.replicas.iter().map(|(id, route)| (*id, route.ready && !route.parked));
         let is_kept = |one: &Replica| one.is_last_resort && one.ownership.counts();
         let visible = |one: &&&Replica| {
             (counts(one) || is_kept(one))
@@ -125,21 +122,17 @@ impl<'a> Checker<'a> {
         };
         let takes_requests =
             |one: &Replica| one.observed.ready && !one.observed.parked && one.retirement.is_none() && one.is_awake();
-        let actual: Vec<(ReplicaId, bool)> =
-            replicas.iter().filter(visible).map(|one| (one.id, takes_requests(one))).collect();
-        self.require(routed == actual, 16, || format!("{id} is routed to {routed:?}, actual {actual:?}"));
+        let actual = replicas.iter().filter(visible).map(|one| (one.id, takes_requests(one)));
+        self.require_same(routed, actual, 16, format_args!("{id} is routed to"));
         let unknown = table.subscribers.iter().any(|node| !status.requests.ingresses.contains_key(node));
         self.require(!unknown, 16, || format!("{id} has a subscriber that did not subscribe"));
     }
 
-    fn check_allowances(&mut self, id: AppId, status: &AppStatus, replicas: &[&Replica]) {
-        let listed: Vec<ReplicaId> = status.allowances.keys().copied().collect();
-        let on_nodes = || self.state.nodes().flat_map(|(_, node)| node.allowances.values());
-        let own = || on_nodes().filter(|one| one.allowance.app == id);
-        let mut actual: Vec<ReplicaId> = own().map(|one| one.allowance.id).collect();
-        let valid = own().filter(|one| one.withdrawn_in.is_none()).count();
+    fn check_allowances(&mut self, id: AppId, status: &AppStatus, replicas: &[&Replica], own: &[&GrantedAllowance]) {
+        let mut actual: Vec<ReplicaId> = own.iter().map(|one| one.allowance.id).collect();
         actual.sort_unstable();
-        self.require(listed == actual, 18, || format!("{id} lists allowances {listed:?}, actual {actual:?}"));
+        self.require_same(status.allowances.keys(), actual.iter(), 18, format_args!("{id} lists allowances"));
+        let valid = own.iter().filter(|one| one.withdrawn_in.is_none()).count();
         let used = replicas.iter().find(|one| status.allowances.contains_key(&one.id)).map(|one| one.id);
         self.require(used.is_none(), 18, || format!("{used:?} is a replica and still an allowance"));
         if let Some(bounds) = self.bounds(id) {
@@ -248,7 +241,7 @@ impl<'a> Checker<'a> {
     }
 
     fn check_missing(&mut self, id: AppId, wanted: u32, status: &AppStatus, replicas: &[&Replica]) {
-        let now = self.core.now();
+        let now = self.view.now;
         let present = |one: &&&Replica| {
             let held = matches!(one.reachability, Reachability::PresumedRunning(_));
             one.ownership == OwnershipStatus::Declared
@@ -257,17 +250,18 @@ impl<'a> Checker<'a> {
         };
         let backing_off = status.backoff.delay.retry_at.iter().filter(|at| **at > now).count();
         let total = replicas.iter().filter(present).count() + backing_off;
+        if total >= wanted as usize {
+            return;
+        }
         let explained = status.unplaced.is_some()
             || now < self.state.replacement_limiter.active_until
             || status.assumed > 0
-            || self.core.view().cluster().is_some_and(|view| {
-                view.starts_postponed_until(id).is_some()
-                    || first_readings::must_wait(&view, id)
-                    || self.model.apps.get(&id).is_some_and(|app| crate::plan::conditions::blocks_starts(&view, app))
-            })
+            || self.view.starts_postponed_until(id).is_some()
+            || first_readings::must_wait(&self.view, id)
+            || self.model.apps.get(&id).is_some_and(|app| crate::plan::conditions::blocks_starts(&self.view, app))
             || !status.allowances.is_empty()
             || replicas.iter().any(|one| one.role != ReplicaRole::Current || one.retirement.is_some());
-        self.require(explained || total >= wanted as usize, 12, || {
+        self.require(explained, 12, || {
             format!("{id} wants {wanted}, {total} run or back off, and nothing explains the rest")
         });
     }

@@ -1,6 +1,7 @@
 //! What must hold after every step, computed naively: nothing here calls the rules of the planner.
 //!
-//! Used by tests, by the simulator and as a metric of the live controller. Costs O(replicas x log replicas).
+//! Used by tests, by the simulator and as a metric of the live controller. The leader sends no Raft heartbeat meanwhile,
+//! so the cost must stay O(n log n) in the sum of nodes, apps and replicas.
 
 mod apps;
 mod model;
@@ -8,13 +9,11 @@ mod nodes;
 mod quotas;
 mod replicas;
 
-use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::ids::{AppId, NodeId};
+use crate::context::ClusterView;
 use crate::model::Model;
 use crate::state::cluster::ClusterState;
-use crate::state::replica::Replica;
 use crate::step::Core;
 
 pub const INVARIANTS: [(u32, &str); 23] = [
@@ -66,35 +65,44 @@ impl fmt::Display for Violation {
 }
 
 struct Checker<'a> {
-    core: &'a Core,
+    view: ClusterView<'a>,
     model: &'a Model,
     state: &'a ClusterState,
-    by_app: BTreeMap<AppId, Vec<&'a Replica>>,
-    by_node: BTreeMap<NodeId, Vec<&'a Replica>>,
-    by_app_and_node: BTreeMap<(AppId, NodeId), usize>,
     violations: Vec<Violation>,
 }
 
 /// Returns all violations. On a follower only the declared state is checked.
 pub fn check(core: &Core) -> Vec<Violation> {
-    let mut violations = model::check(core.model());
-    let Some(state) = core.state() else {
-        return violations;
-    };
-    let (by_app, by_node, by_app_and_node) = Default::default();
-    let mut checker =
-        Checker { core, model: core.model(), state, by_app, by_node, by_app_and_node, violations: Vec::new() };
-    for replica in state.replicas.iter() {
-        checker.by_app.entry(replica.app).or_default().push(replica);
-        checker.by_node.entry(replica.node).or_default().push(replica);
-        *checker.by_app_and_node.entry((replica.app, replica.node)).or_default() += 1;
-    }
+    core.view().cluster().map_or_else(|| model::check(core.model()), check_leader)
+}
+
+/// Returns all violations in a leader's declared and observed state.
+pub fn check_leader(view: ClusterView<'_>) -> Vec<Violation> {
+    let mut checker = Checker { view, model: view.model, state: view.state, violations: model::check(view.model) };
     checker.check_nodes();
     checker.check_apps();
     checker.check_replicas();
     checker.check_quotas();
-    violations.append(&mut checker.violations);
-    violations
+    checker.violations
+}
+
+/// Items sorted by a key. Those with the same key keep their order.
+struct Groups<K, T> {
+    keys: Vec<K>,
+    items: Vec<T>,
+}
+
+impl<K: Copy + Ord, T> Groups<K, T> {
+    fn new(items: impl Iterator<Item = T>, key: impl Fn(&T) -> K) -> Self {
+        let mut keyed: Vec<(K, T)> = items.map(|item| (key(&item), item)).collect();
+        keyed.sort_by_key(|(key, _)| *key);
+        let (keys, items) = keyed.into_iter().unzip();
+        Self { keys, items }
+    }
+
+    fn get(&self, key: K) -> &[T] {
+        &self.items[self.keys.partition_point(|one| *one < key)..self.keys.partition_point(|one| *one <= key)]
+    }
 }
 
 impl Checker<'_> {
@@ -103,79 +111,17 @@ impl Checker<'_> {
             self.violations.push(Violation { number, text: text() });
         }
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::state::scaling::{PolicyResult, ScalingDemand, ScalingState};
-    use crate::workload::{BEGIN, PlacementRule, Workload};
-    use bellows_types::app::{Autoscaling, Scale, ScalingPolicy};
-    use bellows_types::units::{CpuMilli, Millis, Resources};
-
-    const APP: AppId = AppId(1);
-    const NODE: NodeId = NodeId(1);
-
-    /// One app with 3 replicas on 3 nodes.
-    fn core() -> Core {
-        let workload = Workload { nodes: 3, apps: 1, requests: 1, replicas_each: 3, rule: PlacementRule::None };
-        let mut core = Core::new(Default::default());
-        for input in workload.setup().into_iter().chain(workload.requests()) {
-            core.step(BEGIN, input);
-        }
-        assert_eq!(check(&core), []);
-        core
-    }
-
-    type Damage = fn(&mut ClusterState);
-
-    #[test]
-    fn damaged_state_is_found() {
-        let cases: [(u32, Damage); 6] = [
-            (1, |state| state.node_mut(NODE).expect("it joined").facts.capacity = Resources::default()),
-            (2, |state| state.node_mut(NODE).expect("it joined").reserved.cpu = CpuMilli(1)),
-            (3, |state| state.apps.entry(APP).or_default().counts.current += 1),
-            (4, |state| state.apps.entry(APP).or_default().replicas = Default::default()),
-            (5, |state| state.last_replica = 0),
-            (9, |state| state.node_mut(NODE).expect("it joined").session = None),
-        ];
-        for (number, damage) in cases {
-            let mut core = core();
-            damage(core.state_mut());
-            let numbers: Vec<u32> = check(&core).iter().map(|violation| violation.number).collect();
-            assert!(numbers.contains(&number), "invariant {number} was not found, only {numbers:?}");
-        }
-    }
-
-    /// 9 requests at 4 each need 3 replicas. Adding those that are not ready yet would start more with every report.
-    #[test]
-    fn a_count_that_follows_from_running_replicas_is_found() {
-        let policies = vec![ScalingPolicy::Concurrency { target: 4 }];
-        let bounds = Autoscaling {
-            min: 0,
-            max: 12,
-            idle_grace: Millis(0),
-            auto_idle_grace: false,
-            spare: 0,
-            policies,
-            up: None,
-            down: None,
-            standby: Default::default(),
-            metrics: Vec::new(),
-            schedule: Vec::new(),
-        };
-        let mut core = core();
-        let mut declared = core.model().apps[&APP].clone();
-        declared.current.spec.scale = Scale::Auto(bounds);
-        let mut scaling = ScalingState::new(3, &declared.counted);
-        scaling.reading.demand = ScalingDemand { held: 9, concurrent: 9, ..ScalingDemand::default() };
-        for (required, violations) in [(3, 0), (5, 1)] {
-            scaling.reading.policies = vec![PolicyResult { required, text: String::new() }];
-            core.state_mut().apps.entry(APP).or_default().scaling = Some(scaling.clone());
-            let model = Model { apps: [(APP, declared.clone())].into(), ..core.model().clone() };
-            let core = core.with_model(model);
-            let found = check(&core).into_iter().filter(|violation| violation.number == 17).count();
-            assert_eq!(found, violations, "{required} replicas for 9 requests at 4 each");
-        }
+    /// Requires that a stored list equals the one computed here. `what` continues with the stored list in the message.
+    fn require_same<T: PartialEq + fmt::Debug>(
+        &mut self,
+        stored: impl Iterator<Item = T> + Clone,
+        actual: impl Iterator<Item = T> + Clone,
+        number: u32,
+        what: fmt::Arguments<'_>,
+    ) {
+        self.require(stored.clone().eq(actual.clone()), number, || {
+            format!("{what} {:?}, actual {:?}", Vec::from_iter(stored), Vec::from_iter(actual))
+        });
     }
 }

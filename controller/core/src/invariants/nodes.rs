@@ -1,7 +1,7 @@
 //! Invariants of nodes.
 
-use super::Checker;
-use crate::ids::{NodeId, ReplicaId};
+use super::{Checker, Groups};
+use crate::ids::NodeId;
 use crate::input::Lifecycle;
 use crate::state::allowance::ALLOWANCE;
 use crate::state::node::{Liveness, NodeStatus};
@@ -11,13 +11,13 @@ use bellows_types::units::Resources;
 impl Checker<'_> {
     pub(super) fn check_nodes(&mut self) {
         let state = self.state;
+        let by_node = Groups::new(state.replicas.iter(), |replica| replica.node);
         for (id, status) in state.nodes() {
-            let replicas = self.by_node.get(&id).cloned().unwrap_or_default();
-            self.check_sums(id, status, &replicas);
-            self.check_capacity(id, status, &replicas);
-            let listed: Vec<ReplicaId> = status.replicas.keys().copied().collect();
-            let actual: Vec<ReplicaId> = replicas.iter().map(|replica| replica.id).collect();
-            self.require(listed == actual, 4, || format!("{id} lists {listed:?}, actual {actual:?}"));
+            let replicas = by_node.get(id);
+            self.check_sums(id, status, replicas);
+            self.check_capacity(id, status, replicas);
+            let actual = replicas.iter().map(|replica| &replica.id);
+            self.require_same(status.replicas.keys(), actual, 4, format_args!("{id} lists"));
             let live = status.live_session().is_some();
             self.require(status.liveness != Liveness::Up || live, 9, || format!("{id} is up without a live session"));
         }
@@ -30,7 +30,7 @@ impl Checker<'_> {
         let reserved = sum(&|replica| replica.resources);
         let stored = status.reserved;
         self.require(reserved == stored, 2, || format!("{id} has {stored:?} reserved, actual {reserved:?}"));
-        let measured_after = self.core.config().limits.measured_after;
+        let measured_after = self.view.limits.measured_after;
         let unmeasured = sum(&|replica| {
             let observed = &replica.observed;
             let young = observed.running_for < measured_after && observed.lifecycle < Lifecycle::Stopping;

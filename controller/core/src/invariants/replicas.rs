@@ -31,7 +31,7 @@ impl Checker<'_> {
         let (id, stage, never_ready) = (replica.id, retirement.stage, retirement.never_ready);
         let parked = stage != RetirementStage::StoppingIfIdle || replica.observed.parked || never_ready;
         self.require(parked, 7, || format!("{id} is stopped if idle, but not parked"));
-        let late = self.core.now() >= retirement.deadline;
+        let late = self.view.now >= retirement.deadline;
         let allowed = late || retirement.after_job || never_ready || replica.observed.lifecycle >= Lifecycle::Stopping;
         self.require(stage != RetirementStage::Stopping || allowed, 7, || {
             format!("{id} is stopped before its deadline {}", retirement.deadline)
@@ -64,8 +64,9 @@ impl Checker<'_> {
         let (id, node, spec) = (replica.id, replica.node, &app.current.spec);
         let violated = spec.constraints.iter().any(|constraint| !self.meets(node, constraint));
         self.require(!violated, 10, || format!("{id} violates a constraint on {node}"));
-        let here = self.by_app_and_node.get(&(replica.app, node)).copied().unwrap_or(0);
-        let too_many = spec.max_per_node.is_some_and(|most| here > most as usize);
+        // Invariant 3 compares this count with the replicas.
+        let here = self.state.apps.get(&replica.app).and_then(|status| status.per_node.get(&node)).map_or(0, |n| *n);
+        let too_many = spec.max_per_node.is_some_and(|most| here > most);
         self.require(!too_many, 10, || format!("{id} is one of {here} on {node}"));
         let spread = spec.spread.as_ref().filter(|spread| spread.when_full == WhenFull::Refuse && spread.by != "node");
         let unlabelled = spread.is_some_and(|spread| self.label(node, &spread.by).is_none());

@@ -81,11 +81,11 @@ impl ReplicaIndex {
     }
 
     /// Iterates in the order of the ids, like `keys` and `values`.
-    pub fn iter(&self) -> impl Iterator<Item = (&ReplicaId, &ReplicaSlot)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&ReplicaId, &ReplicaSlot)> + Clone {
         self.older.iter().flatten().chain(&self.newest).map(|(id, slot)| (id, slot))
     }
 
-    pub fn keys(&self) -> impl Iterator<Item = &ReplicaId> {
+    pub fn keys(&self) -> impl Iterator<Item = &ReplicaId> + Clone {
         self.iter().map(|(id, _)| id)
     }
 

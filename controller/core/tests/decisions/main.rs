@@ -11,6 +11,7 @@ mod fallback;
 mod full_releases;
 mod idempotency;
 mod images;
+mod invariants;
 mod jobs;
 mod kept_room;
 mod large_claims;
