@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bellows_testkit::needs;
 use bellows_vm::Guest;
-use built::{built, guest, packed};
+use built::{BuiltPackage, guest, packed};
 
 bellows_testkit::main!();
 
@@ -137,18 +137,14 @@ fn podman_works_over_bellows() {
 
 #[test(slow)]
 fn the_validation_cases_hold_over_cgroup_v2() {
-    let built = built(&["oci"]);
-    let cases = built.iter().find(|one| one.name == "oci").expect("cargo builds the cases");
-    let parts = built.iter().map(|one| one.executable.clone()).chain([bellows()]);
-    let guest = packed(parts.into_iter().try_fold(guest(), |guest, part| guest.program(&part)));
-    let cases = cases.executable.display();
+    let package = BuiltPackage::of("bellows");
+    let guest = packed([package.test("oci"), package.program("bellows")].into_iter().try_fold(guest(), Guest::program));
+    let cases = package.test("oci").display();
     expect(guest, &format!("{cases} --test-threads=1 --color=never 2>&1\necho \"cases: $?\"\n"), &["cases: 0"]);
 }
 
-/// Cargo builds the executable for any test binary of its package.
 fn bellows() -> PathBuf {
-    let executable = built(&["oci"]).into_iter().find(|one| one.name == "bellows");
-    executable.expect("cargo builds the executable").executable
+    BuiltPackage::of("bellows").program("bellows").to_owned()
 }
 
 fn expect(guest: Guest, script: &str, lines: &[&str]) {

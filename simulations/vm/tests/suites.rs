@@ -8,11 +8,12 @@ extern crate bellows_testkit;
 
 mod built;
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bellows_testkit::needs;
-use bellows_vm::GuestRun;
-use built::{TestExecutable, built, guest, packed};
+use bellows_vm::{Guest, GuestRun};
+use built::{BuiltPackage, guest, packed};
 
 bellows_testkit::main!();
 
@@ -55,26 +56,24 @@ fn volumes_grow_while_they_are_mounted() {
 /// Runs a script, then these test binaries one after the other in one guest, and returns its console.
 fn run_suites(preparation: &str, names: &[&str]) -> String {
     let (guest, tools) = (guest(), TOOLS.map(needs::program));
-    let built = built(names);
-    let suites: Vec<&TestExecutable> =
-        names.iter().filter_map(|name| built.iter().find(|one| one.name == *name)).collect();
-    assert_eq!(suites.len(), names.len(), "cargo builds every suite: {built:?}");
-    let mut programs = built.iter().map(|one| &one.executable).chain(&tools);
-    let guest = packed(programs.try_fold(guest, |guest, path| guest.program(path)));
+    let runtime = BuiltPackage::of("bellows-runtime");
+    let suites: Vec<(&str, &Path)> = names.iter().map(|name| (*name, runtime.test(name))).collect();
+    let programs = suites.iter().map(|(_, path)| *path).chain([runtime.program("bellows-launcher")]);
+    let mut programs = programs.chain(tools.iter().map(PathBuf::as_path));
+    let guest = packed(programs.try_fold(guest, Guest::program));
     let ran = guest.run(&(preparation.to_owned() + &script(&suites)), LIMIT).unwrap_or_else(|error| panic!("{error}"));
     let console = ran.printed.console.join("\n");
     println!("{console}");
-    for suite in &suites {
-        assert!(console.contains(&format!("suite {}: 0\n", suite.name)), "{} failed", suite.name);
+    for name in names {
+        assert!(console.contains(&format!("suite {name}: 0\n")), "{name} failed");
     }
     assert_eq!(ran.code, 0, "the script itself");
     console
 }
 
-fn script(suites: &[&TestExecutable]) -> String {
-    let run = |suite: &&TestExecutable| {
-        let (name, path) = (&suite.name, suite.executable.display());
-        format!("{path} --test-threads=1 --color=never 2>&1\necho \"suite {name}: $?\"\n")
+fn script(suites: &[(&str, &Path)]) -> String {
+    let run = |(name, path): &(&str, &Path)| {
+        format!("{} --test-threads=1 --color=never 2>&1\necho \"suite {name}: $?\"\n", path.display())
     };
     format!("export {INSIDE}\n{}", suites.iter().map(run).collect::<String>())
 }

@@ -1,32 +1,73 @@
 //! Builds test binaries and packs them into a guest.
 
-use std::path::PathBuf;
+use std::env;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bellows_testkit::needs;
 use bellows_vm::{Guest, PackError};
+use serde_json::Value;
 
-#[derive(Debug)]
-pub struct TestExecutable {
-    pub name: String,
-    pub executable: PathBuf,
+/// Cargo sets variables with these prefixes for a test. Build scripts depend on them, so a second cargo would compile everything again.
+const PACKAGE_VARIABLES: [&str; 3] = ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"];
+
+/// The programs and integration tests of one package.
+pub struct BuiltPackage {
+    executables: Vec<BuiltExecutable>,
 }
 
-/// Returns these test binaries and the programs they use. Cargo reports the current files and builds only what is
-/// missing.
-pub fn built(tests: &[&str]) -> Vec<TestExecutable> {
-    let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["test", "--workspace", "--no-run", "--quiet", "--message-format=json", "--locked", "--offline"]);
-    cargo.args(tests.iter().flat_map(|name| ["--test", name]));
-    let reported = cargo.current_dir(env!("CARGO_MANIFEST_DIR")).output().expect("cargo runs: it runs this test");
-    let text = String::from_utf8_lossy(&reported.stdout);
-    assert!(reported.status.success(), "{text}\n{}", String::from_utf8_lossy(&reported.stderr));
-    let messages = text.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
-    let executable = |message: serde_json::Value| {
-        let name = message["target"]["name"].as_str()?.to_owned();
-        Some(TestExecutable { name, executable: message["executable"].as_str()?.into() })
-    };
-    messages.filter_map(executable).collect()
+#[derive(Debug)]
+struct BuiltExecutable {
+    name: String,
+    is_test: bool,
+    path: PathBuf,
+}
+
+impl BuiltPackage {
+    /// Asks cargo for the current files. After `cargo test --workspace` it builds nothing.
+    pub fn of(package: &str) -> Self {
+        let mut cargo = Command::new(env!("CARGO"));
+        // With a selection of tests, dependencies would get other settings and be compiled again.
+        cargo.args(["test", "--workspace", "--no-run", "--quiet", "--message-format=json", "--locked", "--offline"]);
+        for (name, _) in env::vars_os() {
+            if PACKAGE_VARIABLES.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+                cargo.env_remove(name);
+            }
+        }
+        let reported = cargo.current_dir(env!("CARGO_MANIFEST_DIR")).output().expect("cargo runs: it runs this test");
+        let text = String::from_utf8_lossy(&reported.stdout);
+        assert!(reported.status.success(), "{text}\n{}", String::from_utf8_lossy(&reported.stderr));
+        let messages = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let own = messages.filter(|message| message["package_id"].as_str().and_then(package_name) == Some(package));
+        Self { executables: own.filter_map(executable).collect() }
+    }
+
+    pub fn test(&self, name: &str) -> &Path {
+        self.find(name, true)
+    }
+
+    pub fn program(&self, name: &str) -> &Path {
+        self.find(name, false)
+    }
+
+    fn find(&self, name: &str, is_test: bool) -> &Path {
+        let found = self.executables.iter().find(|one| one.name == name && one.is_test == is_test);
+        &found.unwrap_or_else(|| panic!("cargo has not built {name}, only {:?}", self.executables)).path
+    }
+}
+
+/// Takes `URL#NAME@VERSION`, or `URL#VERSION` if the last folder has the package's name.
+fn package_name(id: &str) -> Option<&str> {
+    let (url, fragment) = id.rsplit_once('#')?;
+    fragment.split_once('@').map(|(name, _)| name).or_else(|| url.rsplit('/').next())
+}
+
+fn executable(message: Value) -> Option<BuiltExecutable> {
+    Some(BuiltExecutable {
+        name: message["target"]["name"].as_str()?.to_owned(),
+        is_test: message["profile"]["test"].as_bool()?,
+        path: message["executable"].as_str()?.into(),
+    })
 }
 
 pub fn guest() -> Guest {
