@@ -25,8 +25,8 @@ pub fn share(view: &ClusterView<'_>, declared: &App) -> QuotaShare {
     let status = view.state.apps.get(&declared.id);
     let least = declared.declared_replicas(view.now);
     let (all, kept) = match (&declared.run, view.bounds(declared)) {
-        (Some(run), _) => {
-            let counted = u32::from(has_started(view, declared) && run.trigger != RunTrigger::BeforeRelease);
+        (Some(_), _) => {
+            let counted = u32::from(has_started(view, declared) && !is_for_release(view, declared));
             (counted, counted)
         }
         (None, Some(bounds)) => {
@@ -73,16 +73,31 @@ fn has_started(view: &ClusterView<'_>, declared: &App) -> bool {
         || view.state.apps.get(&declared.id).is_some_and(|status| status.counts.alive() > 0)
 }
 
-/// Returns the limit for which a run waits. A tenant's first `before_release` needs no room, but those beside it do.
+/// Returns whether a run is a `before_release`, or belongs to a job for which a revision waits.
+///
+/// The waiting app holds its part of the quota meanwhile, so at a full quota such a run would never get room.
+fn is_for_release(view: &ClusterView<'_>, declared: &App) -> bool {
+    let spec = &declared.current.spec;
+    let awaits_job = |app: &App| app.runs.waits && app.current.spec.release.depends_on.contains(&spec.name);
+    declared.run.as_ref().is_some_and(|run| match run.trigger {
+        RunTrigger::BeforeRelease => true,
+        RunTrigger::Applied | RunTrigger::Schedule | RunTrigger::Manual => {
+            view.model.apps_of(&spec.tenant).any(awaits_job)
+        }
+        RunTrigger::Command => false,
+    })
+}
+
+/// Returns the limit for which a run waits. A tenant's first run for a release needs no room, but those beside it do.
 pub fn limit_of_run(view: &ClusterView<'_>, declared: &App) -> Option<QuotaRoom> {
     let limits = limits_of(view, declared)?;
-    let is_for_release = |app: &App| app.run.as_ref().is_some_and(|run| run.trigger == RunTrigger::BeforeRelease);
-    if !is_for_release(declared) {
+    if !is_for_release(view, declared) {
         return limit_of_first(view, declared);
     }
     let tenant = &declared.current.spec.tenant;
     let runs = view.model.apps_of(tenant).flat_map(|app| &app.runs.active).filter_map(|id| view.model.apps.get(id));
-    let others = runs.filter(|other| other.id != declared.id && is_for_release(other) && has_started(view, other));
+    let others =
+        runs.filter(|other| other.id != declared.id && has_started(view, other) && is_for_release(view, other));
     let used = others.map(|other| QuotaUse::of(1, other.quota_size())).reduce(|sum, one| sum + one)?;
     limits.room(used + view.state.quotas.of(tenant).kept, declared.quota_size()).filter(|room| room.replicas == 0)
 }

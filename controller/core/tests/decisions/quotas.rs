@@ -9,6 +9,8 @@ use bellows_types::app::mounts::VolumeMount;
 use bellows_types::app::{AppSpec, Scale, ScalingPolicy};
 use bellows_types::{Bytes, CpuMilli, Millis};
 
+use crate::jobs::{attempts, exit, job};
+use crate::release_rules::after;
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, elastic, remove, resources, route, scale};
 
@@ -109,4 +111,34 @@ fn the_autoscaler_takes_what_is_left_and_says_so() {
     cluster.accept(quota(replicas(100)));
     assert!(running_later(&mut cluster, "web") >= 15);
     cluster.assert_replay();
+}
+
+#[test]
+fn a_job_for_which_a_release_waits_runs_at_a_full_quota() {
+    let mut cluster = cluster_with(replicas(2));
+    for image in ["1", "2"] {
+        let of_image = |spec| AppSpec { image: image.to_owned(), ..spec };
+        let migration = after("db", of_image(job(0, None)));
+        cluster.accept(Request::apply([app("db", 1), migration, after("job", of_image(app("web", 1)))]));
+        cluster.run(Millis(20_000));
+        exit(&mut cluster, 0);
+        assert_eq!(running_later(&mut cluster, "web"), 1);
+        assert_eq!(cluster.core.model().apps[&cluster.app("web")].serving().spec.image, image);
+    }
+    cluster.accept(apply(AppSpec { image: "3".to_owned(), ..job(0, None) }));
+    cluster.run(Millis(20_000));
+    assert_eq!(attempts(&cluster), [], "no release waits for this run");
+}
+
+#[test]
+fn jobs_for_releases_exceed_a_quota_one_at_a_time() {
+    let mut cluster = cluster_with(replicas(1));
+    let second = AppSpec { name: "second".to_owned(), ..job(0, None) };
+    cluster.accept(Request::apply([job(0, None), second, after("job", after("second", app("web", 1)))]));
+    for _ in 0..2 {
+        cluster.run(Millis(20_000));
+        assert_eq!(attempts(&cluster).len(), 1);
+        exit(&mut cluster, 0);
+    }
+    assert_eq!(running_later(&mut cluster, "web"), 1);
 }
