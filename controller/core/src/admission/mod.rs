@@ -193,9 +193,7 @@ fn earlier_outcome(ctx: &AdmissionContext<'_>, request: &Request) -> Option<Outc
             *fingerprint == apps::revise_fingerprint(tenant, name, *roll_back_to)
         }
         (_, Change::StartOperation(start)) => has_started(ctx.view.model, request, &start.work),
-        (Request::StartRun(request), Change::Run(first)) => {
-            ctx.view.model.find_app(&request.tenant, &request.name).is_ok_and(|app| app.id == first.subject)
-        }
+        (Request::StartRun(request), Change::Run(first)) => runs::is_repeated(ctx.view.model, request, first),
         (Request::Scale { tenant, name, replicas, expected }, first) => {
             *first
                 == Change::ScaleApp {

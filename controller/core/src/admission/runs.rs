@@ -5,10 +5,10 @@ use bellows_types::{AppId, AppSpec, ExitStatus};
 
 use super::apps::check_permitted;
 use super::{AdmissionContext, AdmittedAction, AdmittedRequest, require_feature_level};
-use crate::model::App;
 use crate::model::checks::check_fields;
 use crate::model::command::{Change, Outcome, Refusal};
 use crate::model::runs::{RunChange, RunOutcome, RunResult, RunStep, RunTrigger};
+use crate::model::{App, Model, Revision};
 use crate::plan::runs::new_run;
 use crate::request::RunRequest;
 
@@ -17,28 +17,48 @@ pub(super) fn start(ctx: &AdmissionContext<'_>, request: &RunRequest) -> Result<
     let view = &ctx.view;
     require_feature_level(view, 8)?;
     let app = view.model.find_app(&request.tenant, &request.name)?;
-    let has_program = request.is_interactive || !request.command.is_empty() || !request.args.is_empty();
-    let job = app.current.spec.job().filter(|_| !has_program);
-    if !has_program && job.is_none() {
+    if !has_program(request) && app.current.spec.job().is_none() {
         let name = &request.name;
         return Err(Refusal::BadSpec(format!(
             "app {name} is no job, so a run needs a command: `bellows run {name} -- COMMAND`"
         )));
     }
-    let mut limits = job.map(|job| job.limits).unwrap_or_default();
-    limits.deadline = request.deadline.or(limits.deadline);
-    let mut spec = app.current.spec.for_run(RunOptions { limits, is_interactive: request.is_interactive });
-    if has_program {
-        spec = spec.with_program(&request.command, &request.args);
-    }
-    apply_options(&mut spec, request);
+    let mut spec = spec_of_run(&app.current.spec, request);
     let notices = leave_out_used_volumes(app, &mut spec);
     check_permitted(ctx, &spec)?;
     check_fields(&spec)?;
-    let start = new_run(view, app, spec, if has_program { RunTrigger::Command } else { RunTrigger::Manual });
+    let start = new_run(view, app, spec, if has_program(request) { RunTrigger::Command } else { RunTrigger::Manual });
     view.model.check_run_start(app.id, &start)?;
     let change = Change::Run(Box::new(RunChange { subject: app.id, step: RunStep::Start(start) }));
     Ok(AdmittedRequest { notices, ..change.into() })
+}
+
+/// Returns whether this request has started that run. Of a run whose revision is no longer kept, only the app is compared.
+pub(super) fn is_repeated(model: &Model, request: &RunRequest, first: &RunChange) -> bool {
+    let (Ok(app), RunStep::Start(start)) = (model.find_app(&request.tenant, &request.name), &first.step) else {
+        return false;
+    };
+    let is_same = |revision: &Revision| {
+        let (again, first) = (spec_of_run(&revision.spec, request), &start.declaration.spec);
+        // Which volumes are left out depends on the number of replicas at the time.
+        AppSpec { mounts: first.mounts.clone(), ..again } == **first
+    };
+    app.id == first.subject && app.revision(start.revision).is_none_or(is_same)
+}
+
+fn has_program(request: &RunRequest) -> bool {
+    request.is_interactive || !request.command.is_empty() || !request.args.is_empty()
+}
+
+fn spec_of_run(app: &AppSpec, request: &RunRequest) -> AppSpec {
+    let mut limits = app.job().filter(|_| !has_program(request)).map(|job| job.limits).unwrap_or_default();
+    limits.deadline = request.deadline.or(limits.deadline);
+    let mut spec = app.for_run(RunOptions { limits, is_interactive: request.is_interactive });
+    if has_program(request) {
+        spec = spec.with_program(&request.command, &request.args);
+    }
+    apply_options(&mut spec, request);
+    spec
 }
 
 fn apply_options(spec: &mut AppSpec, request: &RunRequest) {

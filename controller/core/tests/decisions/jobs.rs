@@ -2,6 +2,7 @@
 
 use bellows_core::Config;
 use bellows_core::input::{ExitStatus, Request, RunRequest};
+use bellows_core::model::command::{Outcome, Refusal};
 use bellows_core::model::runs::{RunOutcome, RunRecord};
 use bellows_core::view::settled::Settled;
 use bellows_types::app::{AppKind, JobSchedule, JobSpec, Overlap, RunLimits};
@@ -173,6 +174,27 @@ fn missed_times_give_at_most_one_run() {
             assert_eq!(attempts(&cluster).len(), usize::from(!skips_missed));
         }
     }
+}
+
+#[test]
+fn a_key_names_one_command_also_after_a_release() {
+    let mut cluster = started(app("web", 1));
+    let first = cluster.request_with_key("key", run_request("web", &["migrate"]));
+    send(&mut cluster, apply(AppSpec { image: "newer".to_owned(), ..app("web", 1) }));
+    let changes: [fn(&mut RunRequest); 4] = [
+        |run| run.command = vec!["other".to_owned()],
+        |run| run.env = [("A".to_owned(), "1".to_owned())].into(),
+        |run| run.user = Some("www".to_owned()),
+        |run| run.deadline = Some(MINUTE),
+    ];
+    for change in changes {
+        let Request::StartRun(mut other) = run_request("web", &["migrate"]) else { panic!("it starts a run") };
+        change(&mut other);
+        let outcome = cluster.request_with_key("key", Request::StartRun(other));
+        assert_eq!(outcome, Some(Outcome::Refused(Refusal::KeyReused { key: "key".to_owned() })));
+    }
+    assert_eq!(cluster.request_with_key("key", run_request("web", &["migrate"])), first);
+    assert_eq!(attempts(&cluster).len(), 1);
 }
 
 #[test]
