@@ -231,7 +231,7 @@ impl Stream for OpenCall {
                 Some(Ok(reply))
             }
             None => Some(Err(Status::unavailable(
-                "the node's answer is incomplete: its agent disconnected, or the client read too slowly",
+                "the node's answer is incomplete: its agent disconnected, the leader changed, or the client read too slowly",
             ))),
         })
     }

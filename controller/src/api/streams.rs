@@ -164,7 +164,7 @@ async fn next_record<T>(
         () = sender.closed() => Ok(false),
         _ = changes.changed() => Ok(true),
         _ = leader.wait_for(|leader| !leader.is_some_and(|leader| leader.is_own)) => {
-            Err(Status::unavailable("this controller no longer leads; continue at another one"))
+            Err(Status::unavailable("the leader has stopped or changed; repeat the request at any controller that runs"))
         }
     }
 }

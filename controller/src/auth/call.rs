@@ -31,7 +31,7 @@ impl AuditNotes {
         self.lock().detail = detail.into();
     }
 
-    /// A dry run is recorded only if it is refused.
+    /// A dry run is recorded only if the account lacks the permission.
     pub(crate) fn set_read_only(&self, is_read_only: bool) {
         self.lock().is_read_only = is_read_only;
     }
