@@ -24,8 +24,8 @@ pub async fn with_secrets(
         return Ok(request);
     }
     let tenant = &globals.tenant;
-    let stored =
-        connection.call(async |client| client.list_secrets(TenantRequest { tenant: tenant.clone() }).await).await?;
+    let stored = connection.call(async |client| client.list_secrets(TenantRequest { tenant: tenant.clone() }).await);
+    let stored = stored.await.map_err(explain_denial)?;
     let versions: BTreeMap<_, _> = stored.secrets.into_iter().map(|secret| (secret.name, secret.version)).collect();
     let mut trial = ApplyAppsRequest { dry_run: true, idempotency_key: String::new(), ..request.clone() };
     for name in secrets.iter().map(|secret| &secret.name).filter(|name| !versions.contains_key(*name)) {
@@ -43,12 +43,21 @@ pub async fn with_secrets(
     connection.call(async |client| client.apply_apps(trial.clone()).await).await?;
     for secret in secrets {
         let set = SetSecretRequest { tenant: tenant.clone(), name: secret.name.clone(), value: secret.value.clone() };
-        let stored = connection.call(async |client| client.set_secret(set.clone()).await).await?;
+        let stored =
+            connection.call(async |client| client.set_secret(set.clone()).await).await.map_err(explain_denial)?;
         if versions.get(&stored.name) != Some(&stored.version) && !globals.json() {
             eprintln!("secret {} is at version {}", stored.name, stored.version);
         }
     }
     Ok(request)
+}
+
+fn explain_denial(failure: Failure) -> Failure {
+    match failure.is_denied {
+        true => failure
+            .hint("`apply` stores the `secrets` of a Compose project, so a token for it also needs the action secrets"),
+        false => failure,
+    }
 }
 
 /// The controller refuses a secret that does not exist. A label takes its place, so that the difference still shows it.
