@@ -266,7 +266,12 @@ impl Components {
     }
 
     fn node_info(&self, boot: &str, capacity: Resources) -> NodeInfo {
-        NodeInfo { boot: boot.to_owned(), capacity, labels: self.config.labels.clone() }
+        NodeInfo {
+            boot: boot.to_owned(),
+            capacity,
+            labels: self.config.labels.clone(),
+            metrics_address: self.config.metrics,
+        }
     }
 
     fn health_checker(&self, mounts: &Arc<ReplicaMounts>) -> HealthChecker {

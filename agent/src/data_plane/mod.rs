@@ -167,8 +167,8 @@ impl DataPlane {
         self.with(|supervisor| supervisor.first_certificate_to_end.clone())
     }
 
-    pub(crate) fn ports(&self) -> Option<bellows_proto::node::NodePorts> {
-        self.with(|supervisor| Some(supervisor.ports()))
+    pub(crate) fn ports(&self, metrics: Option<SocketAddr>) -> Option<bellows_proto::node::NodePorts> {
+        self.with(|supervisor| Some(supervisor.ports(metrics)))
     }
 
     /// Returns the address at which other nodes reach the ingress.

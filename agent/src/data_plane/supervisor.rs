@@ -287,9 +287,9 @@ impl Supervisor {
         .collect()
     }
 
-    pub(super) fn ports(&self) -> NodePorts {
+    pub(super) fn ports(&self, metrics: Option<SocketAddr>) -> NodePorts {
         let wire::Settings { shared_ports, tls_ports, on_demand_tls_port, .. } = &self.spawner.settings;
-        let reserved = [self.listeners.link_address(), self.listeners.address_of(ListenerRole::Health)];
+        let reserved = [self.listeners.link_address(), self.listeners.address_of(ListenerRole::Health), metrics];
         NodePorts {
             http: shared_ports.clone(),
             tls: tls_ports.clone(),

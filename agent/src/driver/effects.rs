@@ -204,7 +204,7 @@ impl Driver {
             inventory: reports(inventory),
             remembered: reports(remembered),
             ingress_address: self.data_plane.link_address().map(|address| address.to_string()).unwrap_or_default(),
-            ports: self.data_plane.ports(),
+            ports: self.data_plane.ports(self.info.metrics_address),
             disk_full: crate::node_limits::full_disk(self.state_dir.path()).is_some(),
             supports_mounts: true,
             capabilities: capability::all()

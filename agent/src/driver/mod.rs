@@ -7,6 +7,7 @@ mod standby;
 mod volumes;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,6 +54,7 @@ pub(crate) struct NodeInfo {
     pub(crate) boot: String,
     pub(crate) capacity: Resources,
     pub(crate) labels: BTreeMap<String, String>,
+    pub(crate) metrics_address: Option<SocketAddr>,
 }
 
 pub(crate) struct Driver {

@@ -41,6 +41,8 @@ pub enum Input {
     SteppedDown,
     /// Whether a quorum answered within the election timeout. Without one no order is sent.
     Quorum { heard: bool },
+    /// Ports on which controllers serve gRPC or the dashboard. They add to those already known, because a stopped controller reports none.
+    ControllerPorts(BTreeSet<u16>),
     /// A proposal will not be committed.
     ProposalDropped {
         token: Token,
@@ -169,7 +171,7 @@ pub struct NodePorts {
     pub tls: Vec<u16>,
     /// A shared port with TLS that is opened only for routes with a certificate.
     pub on_demand_tls: Option<u16>,
-    /// For links and health checks.
+    /// For links, health checks and metrics.
     pub reserved: Vec<u16>,
 }
 

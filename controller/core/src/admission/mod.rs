@@ -18,6 +18,8 @@ mod signals;
 pub mod transfers;
 mod volume_groups;
 
+use std::collections::BTreeSet;
+
 use bellows_types::volume::{VolumeFileState, VolumeLabel};
 use bellows_types::{AppSpec, Millis, NodeId, ReplicaId};
 
@@ -37,6 +39,8 @@ pub struct AdmissionContext<'a> {
     pub view: ClusterView<'a>,
     /// The cluster's settings, or this controller's flags while none are stored.
     pub permitted: &'a PermittedOptions,
+    /// See `Input::ControllerPorts`.
+    pub controller_ports: &'a BTreeSet<u16>,
     pub requester: &'a Requester,
     /// Idempotency key, or empty.
     pub key: &'a str,

@@ -14,6 +14,9 @@ use crate::model::split_key;
 use crate::orphans::{OrphanSubject, tenant_of_replaced_data};
 use crate::request::{AppRequest, Request, Requester};
 
+/// Controllers and agents that join later use these, unless their flags name others.
+const DEFAULT_PORTS: [u16; 5] = [7400, 7443, 7480, 7481, 7482];
+
 pub(super) fn check(ctx: &AdmissionContext<'_>, request: &Request) -> Result<(), Refusal> {
     match ctx.requester {
         Requester::Account { id, .. } => {
@@ -180,7 +183,7 @@ fn check_access_change(view: &ClusterView<'_>, account: &Account, change: &Acces
     }
 }
 
-/// Refuses a tenant's user a new route without a host on a port that other tenants use. It would get requests for their hosts.
+/// Refuses a tenant's user a new route that would get requests for other tenants, for Bellows, or for the nodes' own services.
 pub(super) fn check_routes(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Result<(), Refusal> {
     let Requester::Account { id, .. } = ctx.requester else { return Ok(()) };
     let model = ctx.view.model;
@@ -191,29 +194,44 @@ pub(super) fn check_routes(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Result
         ctx.view.state.route_changes.node_ports.iter().any(|ports| ports.shared().any(|shared| *shared == port))
     };
     let problem = |route: &Route| match route.listen.filter(|port| !is_shared(*port)) {
-        None if route.host == "localhost" || route.host.parse::<std::net::IpAddr>().is_ok() => {
-            Some("this `host` names a node, which all tenants share")
-        }
-        None => {
-            route.host.is_empty().then_some("without `host`, it would get the requests for all tenants on this port")
-        }
-        Some(port) => {
-            let others =
-                model.listeners_on(port).map(|app| &app.current.spec).filter(|other| other.tenant != spec.tenant);
-            let mut theirs =
-                others.flat_map(|other| &other.traffic.routes).filter(|other| other.listen == route.listen);
-            theirs
-                .any(|other| other.host.is_empty() || route.host.is_empty())
-                .then_some("another tenant uses this port, so all its routes need a `host`")
-        }
+        None => host_problem(route)
+            .map(|problem| format!("{problem}; set `host` to your domain, choose a free port with `listen`")),
+        Some(port) => reserved_port(ctx, port)
+            .or_else(|| port_of_other_tenant(ctx, spec, route, port))
+            .map(|problem| format!("port {port} {problem}; choose another port")),
     };
-    model.new_routes(spec).find_map(|(index, route)| Some((index, problem(route)?))).map_or(
-        Ok(()),
-        |(index, problem)| {
-            Err(Refusal::Forbidden(format!(
-                "app {}: routes[{index}]: {problem}; set `host` to your domain, choose a free port with `listen`, or ask an admin of the cluster to apply it",
-                spec.name
-            )))
-        },
-    )
+    match model.new_routes(spec).find_map(|(index, route)| Some((index, problem(route)?))) {
+        Some((index, problem)) => Err(Refusal::Forbidden(format!(
+            "app {}: routes[{index}]: {problem}, or ask an admin of the cluster to apply it",
+            spec.name
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn host_problem(route: &Route) -> Option<&'static str> {
+    if route.host == "localhost" || route.host.parse::<std::net::IpAddr>().is_ok() {
+        return Some("this `host` names a node, which all tenants share");
+    }
+    route.host.is_empty().then_some("without `host`, it would get the requests for all tenants on this port")
+}
+
+/// The ingress would take such a port while its program restarts, and get that program's clients.
+fn reserved_port(ctx: &AdmissionContext<'_>, port: u16) -> Option<&'static str> {
+    let suffix = format!(":{port}");
+    let is_of_member = ctx.view.model.group.members.values().any(|member| member.address.ends_with(&suffix));
+    if is_of_member || ctx.controller_ports.contains(&port) || DEFAULT_PORTS.contains(&port) {
+        return Some("is reserved for Bellows");
+    }
+    (port < 1024 && ![80, 443].contains(&port))
+        .then_some("is reserved for the nodes' own services, like all below 1024 except 80 and 443")
+}
+
+fn port_of_other_tenant(ctx: &AdmissionContext<'_>, spec: &AppSpec, route: &Route, port: u16) -> Option<&'static str> {
+    let others =
+        ctx.view.model.listeners_on(port).map(|app| &app.current.spec).filter(|other| other.tenant != spec.tenant);
+    let mut theirs = others.flat_map(|other| &other.traffic.routes).filter(|other| other.listen == route.listen);
+    theirs
+        .any(|other| other.host.is_empty() || route.host.is_empty())
+        .then_some("is used by another tenant, and can be shared only if the routes of both have a `host`")
 }

@@ -55,7 +55,9 @@ impl<'a> PortCheck<'a> {
     fn as_listener(&self, ports: &NodePorts, own @ (_, route): AppRoute<'a>) -> Option<String> {
         let port = route.listen?;
         if ports.reserved.contains(&port) {
-            return Some(format!("the agents use port {port} for --links or --health; choose another `listen`"));
+            return Some(format!(
+                "the agents use port {port} for --links, --health or --metrics; choose another `listen`"
+            ));
         }
         let is_shared = ports.http.contains(&port) || ports.tls.contains(&port);
         if is_shared && route.host.is_empty() && route.certificate.is_some() {

@@ -155,8 +155,12 @@ impl Account {
                 format!("is limited to the apps {}, but this concerns another app", list(&self.grant.apps))
             }
             AccessTarget::Tenant(_) => {
+                let needed = match action {
+                    AccessAction::Read => "without --app".to_owned(),
+                    _ => format!("with --action {action}"),
+                };
                 format!(
-                    "is limited to the apps {}, but this concerns the whole tenant, which needs a token with --action images, secrets or volumes",
+                    "is limited to the apps {}, but this concerns the whole tenant, which needs a token {needed}",
                     list(&self.grant.apps)
                 )
             }

@@ -2,11 +2,11 @@
 
 use bellows_core::Config;
 use bellows_core::ids::NodeId;
-use bellows_core::input::{Request, Requester};
+use bellows_core::input::{Input, Request, Requester};
 use bellows_core::model::access::{AccessChange, AccessSettings, Account};
 use bellows_core::model::command::Outcome;
 use bellows_core::model::grant::AccessRole::{self, Admin, Deployer, Viewer};
-use bellows_core::model::grant::{AccessAction, Grant};
+use bellows_core::model::grant::{AccessAction, AccessTarget, Grant};
 use bellows_core::model::quota::QuotaLimits;
 use bellows_types::volume::{HeldVolume, VolumeFileState};
 use bellows_types::{AppSpec, Bytes, Millis};
@@ -68,6 +68,16 @@ fn a_token_does_only_what_it_names_and_ends_with_its_creator() {
 }
 
 #[test]
+fn a_token_for_some_apps_is_told_which_token_reaches_the_whole_tenant() {
+    let mut limited = token("ci", Deployer, "default");
+    limited.grant.apps = ["web".to_owned()].into();
+    for (action, advice) in [(AccessAction::Read, "without --app"), (AccessAction::Images, "with --action images")] {
+        let refusal = limited.check(action, AccessTarget::Tenant("default")).expect_err("it is limited").to_string();
+        assert!(refusal.contains(advice), "{refusal}");
+    }
+}
+
+#[test]
 fn a_host_name_belongs_to_one_tenant_until_an_admin_shares_it() {
     let cluster = &mut with_users();
     let routed = |tenant: &str, host, path: &str| {
@@ -83,6 +93,28 @@ fn a_host_name_belongs_to_one_tenant_until_an_admin_shares_it() {
     let add = AccessSettings { shared_hosts: ["bank.example".to_owned()].into(), ..AccessSettings::default() };
     cluster.accept(AccessChange::UpdateSettings { add, remove: AccessSettings::default() }.into());
     assert!(may(cluster, "ann", routed("default", "bank.example", "/login")));
+}
+
+#[test]
+fn a_tenant_cannot_listen_on_a_port_of_bellows_or_of_the_system() {
+    let cluster = &mut with_users();
+    cluster.step(Input::ControllerPorts([7403, 7483].into()));
+    // The controller with those ports has stopped.
+    cluster.step(Input::ControllerPorts([7401].into()));
+    cluster.elect_leader();
+    let listening = |port, replicas| {
+        let mut spec = app("web", replicas);
+        spec.traffic.routes.push(bellows_types::app::Route { listen: Some(port), ..route("") });
+        apply(spec)
+    };
+    for port in [7400, 7443, 7480, 7401, 7403, 7483, 22, 1023] {
+        assert!(!may(cluster, "ann", listening(port, 0)), "port {port}");
+    }
+    for port in [80, 443, 1024, 7402] {
+        assert!(may(cluster, "ann", listening(port, 0)), "port {port}");
+    }
+    cluster.accept(listening(25, 0));
+    assert!(may(cluster, "ann", listening(25, 1)), "the tenant keeps the port that an admin has given it");
 }
 
 #[test]

@@ -69,6 +69,13 @@ fn a_team_works_in_its_tenant_without_naming_it() {
     ann.fails(&["scale", "web", "3"], "quota exceeded");
     ann.fails(&["quota", "rm", "shop"], "permission denied");
     ann.fails(&["apps", "--tenant=default"], "permission denied");
+    for server in ["controller", "dashboard"] {
+        let url = field(&cluster.controller.ready, server);
+        let port = url.rsplit(':').next().expect("a URL has a last part");
+        let listening = app("grab", "[sleep, \"100000\"]", &format!("ports: [80]\nroutes: [{{listen: {port}}}]"));
+        let refused = ann.run_with_input(&["apply", "-f", "-"], &listening);
+        assert!(text(&refused.stderr).contains("is reserved for Bellows"), "{server}: {refused:?}");
+    }
 
     // Only the agent's file says that the app was given to it.
     let before = field(&ann.replicas("web")[0], "id");
@@ -84,6 +91,29 @@ fn a_team_works_in_its_tenant_without_naming_it() {
         "{records:#?}"
     );
     assert!(!format!("{records:?}").contains("opensesame"));
+    cluster.clean_up();
+}
+
+#[test]
+fn a_token_for_a_project_with_secrets_is_told_which_action_it_lacks() {
+    machine(&["busybox"]);
+    let cluster = ClusterProcesses::start(1);
+    load_busybox(&cluster.cli);
+    let project = "name: shop
+services: {web: {image: busybox, entrypoint: sleep 1000, init: true, secrets: [key]}}
+secrets: {key: {file: key}}";
+    let file = cluster.state().join("compose.yaml");
+    std::fs::write(&file, project).expect("writable");
+    std::fs::write(cluster.state().join("key"), "opensesame").expect("writable");
+    let apply = ["apply", "--wait", "-f", file.to_str().expect("temporary paths are text")];
+    let token = |name, actions| {
+        let create = ["api-token", "create", name, "--role=deployer", "--action", actions, "--as-credential"];
+        cluster.cli.new_account(&create, &cluster.state().join(name))
+    };
+    for (name, actions) in [("applies", "apply"), ("reads", "apply,read")] {
+        token(name, actions).fails(&apply, "also needs the action secrets");
+    }
+    token("stores", "apply,secrets").json(&apply);
     cluster.clean_up();
 }
 
