@@ -88,18 +88,19 @@ fn is_for_release(view: &ClusterView<'_>, declared: &App) -> bool {
     })
 }
 
-/// Returns the limit for which a run waits. A tenant's first run for a release needs no room, but those beside it do.
+/// Returns the limit for which a run waits. One for a release needs no room, unless started runs already exceed the quota.
 pub fn limit_of_run(view: &ClusterView<'_>, declared: &App) -> Option<QuotaRoom> {
     let limits = limits_of(view, declared)?;
     if !is_for_release(view, declared) {
         return limit_of_first(view, declared);
     }
-    let tenant = &declared.current.spec.tenant;
-    let runs = view.model.apps_of(tenant).flat_map(|app| &app.runs.active).filter_map(|id| view.model.apps.get(id));
-    let others =
-        runs.filter(|other| other.id != declared.id && has_started(view, other) && is_for_release(view, other));
-    let used = others.map(|other| QuotaUse::of(1, other.quota_size())).reduce(|sum, one| sum + one)?;
-    limits.room(used + view.state.quotas.of(tenant).kept, declared.quota_size()).filter(|room| room.replicas == 0)
+    let apps = || view.model.apps_of(&declared.current.spec.tenant);
+    // Runs of every kind count here: a job continues when the release that it was started for is withdrawn.
+    let runs = apps().flat_map(|app| &app.runs.active).filter_map(|id| view.model.apps.get(id));
+    let started = runs.filter(|other| other.id != declared.id && has_started(view, other));
+    let of_runs = started.map(|other| QuotaUse::of(1, other.quota_size())).reduce(|sum, one| sum + one)?;
+    let used = apps().fold(of_runs, |sum, app| sum + share(view, app).kept);
+    limits.room(used, declared.quota_size()).filter(|room| room.replicas == 0 && !limits.allows(used))
 }
 
 /// Takes in the changed apps, and shrinks elastic apps of the tenants that are above their quota.

@@ -142,3 +142,14 @@ fn jobs_for_releases_exceed_a_quota_one_at_a_time() {
     }
     assert_eq!(running_later(&mut cluster, "web"), 1);
 }
+
+#[test]
+fn a_job_whose_release_was_withdrawn_still_counts_against_the_next() {
+    let mut cluster = cluster_with(replicas(1));
+    for name in ["first", "second", "third"] {
+        let endless = AppSpec { name: name.to_owned(), ..job(0, None) };
+        cluster.accept(Request::apply([endless, after(name, app("web", 1))]));
+        cluster.run(Millis(20_000));
+        assert_eq!(attempts(&cluster).len(), 1, "with job {name}");
+    }
+}
