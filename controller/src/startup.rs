@@ -70,7 +70,7 @@ impl ControllerParts {
         #[expect(clippy::disallowed_methods, reason = "the core runs one task for each volume and operation")]
         let (task_sender, tasks) = mpsc::unbounded_channel();
         let parts = DriverParts {
-            core: core_config(config, restored),
+            core: core_config(config, &ports, restored),
             rules: config.rules,
             identity: identity.clone(),
             member,
@@ -110,7 +110,7 @@ impl ControllerParts {
     }
 }
 
-fn core_config(config: &ControllerConfig, restored: bool) -> CoreConfig {
+fn core_config(config: &ControllerConfig, ports: &ControllerPorts, restored: bool) -> CoreConfig {
     CoreConfig {
         cluster: config.cluster.clone(),
         seed: config.seed,
@@ -120,6 +120,7 @@ fn core_config(config: &ControllerConfig, restored: bool) -> CoreConfig {
         pools: config.pools.clone(),
         feature_level: config.feature_level,
         permitted: config.permitted.clone(),
+        own_ports: vec![ports.address.port(), ports.dashboard_address.port()],
     }
 }
 

@@ -41,8 +41,6 @@ pub enum Input {
     SteppedDown,
     /// Whether a quorum answered within the election timeout. Without one no order is sent.
     Quorum { heard: bool },
-    /// Ports on which controllers serve gRPC or the dashboard. They add to those already known, because a stopped controller reports none.
-    ControllerPorts(BTreeSet<u16>),
     /// A proposal will not be committed.
     ProposalDropped {
         token: Token,

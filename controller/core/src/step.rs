@@ -7,8 +7,6 @@
 //!    v the model only           v the model, the cluster state, orders
 //! ```
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 
 use crate::admission::{AdmissionContext, AdmittedAction, AdmittedRequest, admit};
@@ -55,6 +53,9 @@ pub struct Config {
     /// In the order in which they are tried.
     #[serde(default)]
     pub pools: Vec<PoolSpec>,
+    /// Of this controller's gRPC server and dashboard. A single controller is not in the stored group.
+    #[serde(default)]
+    pub own_ports: Vec<u16>,
 }
 
 impl Default for Config {
@@ -68,6 +69,7 @@ impl Default for Config {
             feature_level: FEATURE_LEVEL,
             permitted: PermittedOptions::default(),
             pools: Vec::new(),
+            own_ports: Vec::new(),
         }
     }
 }
@@ -82,7 +84,6 @@ pub struct Core {
     applied: LogIndex,
     /// Present while this member leads.
     state: Option<ClusterState>,
-    controller_ports: BTreeSet<u16>,
     now: Timestamp,
 }
 
@@ -92,15 +93,7 @@ impl Core {
     }
 
     pub fn with_rules(config: Config, rules: Rules) -> Self {
-        Self {
-            config,
-            rules,
-            model: Model::default(),
-            applied: LogIndex(0),
-            state: None,
-            controller_ports: BTreeSet::new(),
-            now: Timestamp(0),
-        }
+        Self { config, rules, model: Model::default(), applied: LogIndex(0), state: None, now: Timestamp(0) }
     }
 
     pub fn step(&mut self, now: Timestamp, input: Input) -> Vec<Effect> {
@@ -111,7 +104,6 @@ impl Core {
             Input::Restored { index, model } => self.restored(index, *model, &mut effects),
             Input::BecameLeader { term } => self.became_leader(term, &mut effects),
             Input::SteppedDown => self.state = None,
-            Input::ControllerPorts(ports) => self.controller_ports.extend(ports),
             Input::Request { token, by, key, request } => self.request(token, by, key, request, &mut effects),
             Input::ProposalDropped { token, why } => effects.push(Effect::Unanswered { token, why }),
             Input::Connecting { node, session, .. } if self.state.is_none() || self.config.restored => {
@@ -266,7 +258,7 @@ impl Core {
         let not_leading = || Refusal::Conflict("this controller has just lost its leadership; retry".to_owned());
         let view = self.view().cluster().ok_or_else(not_leading)?;
         let permitted = if self.model.group.version > 0 { &self.model.group.permitted } else { &self.config.permitted };
-        admit(&AdmissionContext { view, permitted, controller_ports: &self.controller_ports, requester, key }, request)
+        admit(&AdmissionContext { view, permitted, own_ports: &self.config.own_ports, requester, key }, request)
     }
 }
 
@@ -362,7 +354,6 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
         | Input::Restored { .. }
         | Input::BecameLeader { .. }
         | Input::SteppedDown
-        | Input::ControllerPorts(_)
         | Input::ProposalDropped { .. }
         | Input::Request { .. } => {}
     }

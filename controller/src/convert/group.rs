@@ -7,8 +7,9 @@ use bellows_proto::types::{Permission, Settings};
 use bellows_types::Timestamp;
 
 pub(super) fn group_to_log(group: GroupState) -> Group {
-    let member =
-        |(id, MemberRecord { key, address, voter, replaces })| (id, GroupMember { key, address, voter, replaces });
+    let member = |(id, MemberRecord { key, address, voter, replaces, dashboard_port })| {
+        (id, GroupMember { key, address, voter, replaces, dashboard_port: dashboard_port.map(u32::from) })
+    };
     let token = |(hash, MemberToken { expires, replaces, used_by })| {
         (hash, GroupToken { expires_unix_ms: expires.0, replaces, used_by })
     };
@@ -23,8 +24,10 @@ pub(super) fn group_to_log(group: GroupState) -> Group {
 }
 
 pub(super) fn group_from_log(group: Group) -> GroupState {
-    let member =
-        |(id, GroupMember { key, address, voter, replaces })| (id, MemberRecord { key, address, voter, replaces });
+    let member = |(id, GroupMember { key, address, voter, replaces, dashboard_port })| {
+        let dashboard_port = dashboard_port.and_then(|port| u16::try_from(port).ok());
+        (id, MemberRecord { key, address, voter, replaces, dashboard_port })
+    };
     let token = |(hash, GroupToken { expires_unix_ms, replaces, used_by })| {
         (hash, MemberToken { expires: Timestamp(expires_unix_ms), replaces, used_by })
     };

@@ -1,6 +1,6 @@
 //! The driver's loop.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -87,8 +87,6 @@ pub(super) struct Driver {
     pub(super) writer: Writer,
     pub(super) last_token: u64,
     ticks: u64,
-    /// As last passed to the core.
-    controller_ports: BTreeSet<u16>,
     access: watch::Sender<Arc<KnownAccess>>,
     changes: watch::Sender<u64>,
     leader: watch::Sender<Option<KnownLeader>>,
@@ -128,7 +126,6 @@ pub(crate) fn start(
         writer: parts.writer,
         last_token: 0,
         ticks: 0,
-        controller_ports: BTreeSet::new(),
         access,
         changes,
         leader,
@@ -154,7 +151,6 @@ impl Driver {
         let mut ticker = tokio::time::interval(MEMBER_TICK);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut messages = Vec::with_capacity(MESSAGES_PER_ITERATION);
-        self.learn_controller_ports();
         let result = loop {
             if let Err(error) = self.process() {
                 break Err(error);
@@ -194,16 +190,7 @@ impl Driver {
         self.ticks += 1;
         let per_core_tick = (self.core.config().limits.tick.0 / MEMBER_TICK.as_millis() as u64).max(1);
         if self.ticks.is_multiple_of(per_core_tick) {
-            self.learn_controller_ports();
             self.inputs.push_back(Input::Tick);
-        }
-    }
-
-    fn learn_controller_ports(&mut self) {
-        let ports = self.peers.ports();
-        if ports != self.controller_ports {
-            self.controller_ports.clone_from(&ports);
-            self.inputs.push_back(Input::ControllerPorts(ports));
         }
     }
 

@@ -7,7 +7,7 @@ mod address;
 mod link;
 mod snapshot;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -127,12 +127,6 @@ impl Peers {
         let (own, directory) = (self.own(), self.lock());
         let others = directory.connections.keys().filter_map(|id| directory.recently_heard(*id).cloned());
         others.chain([own]).map(|status| (status.id, status)).collect()
-    }
-
-    /// Returns the ports of gRPC and of the dashboard, for this member and those that answer it.
-    pub(crate) fn ports(&self) -> BTreeSet<u16> {
-        let addresses = self.reachable().into_values().flat_map(|status| [status.address, status.dashboard]);
-        addresses.filter_map(|address| address.rsplit_once(':')?.1.parse().ok()).collect()
     }
 
     pub(crate) fn address_of(&self, id: u64) -> String {

@@ -179,7 +179,7 @@ fn start_group(
         key: key_fingerprint(&identity.key),
         address: address.unwrap_or_default(),
         voter: true,
-        replaces: None,
+        ..MemberRecord::default()
     };
     (group.members, group.last_member) = ([(id, own)].into(), group.last_member.max(id));
     group.tokens.clear();

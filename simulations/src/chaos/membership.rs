@@ -52,6 +52,7 @@ impl Simulation {
             let answering = member.behind().into_iter().chain([(leader.id, 0)]).filter(|(id, _)| exists(&id.0));
             let observe = |behind| ObservedMember {
                 address: String::new(),
+                dashboard_port: None,
                 feature_level: FEATURE_LEVEL,
                 caught_up: behind == 0,
             };

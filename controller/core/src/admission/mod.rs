@@ -18,8 +18,6 @@ mod signals;
 pub mod transfers;
 mod volume_groups;
 
-use std::collections::BTreeSet;
-
 use bellows_types::volume::{VolumeFileState, VolumeLabel};
 use bellows_types::{AppSpec, Millis, NodeId, ReplicaId};
 
@@ -39,8 +37,8 @@ pub struct AdmissionContext<'a> {
     pub view: ClusterView<'a>,
     /// The cluster's settings, or this controller's flags while none are stored.
     pub permitted: &'a PermittedOptions,
-    /// See `Input::ControllerPorts`.
-    pub controller_ports: &'a BTreeSet<u16>,
+    /// See `Config::own_ports`.
+    pub own_ports: &'a [u16],
     pub requester: &'a Requester,
     /// Idempotency key, or empty.
     pub key: &'a str,

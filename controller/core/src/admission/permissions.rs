@@ -16,6 +16,8 @@ use crate::request::{AppRequest, Request, Requester};
 
 /// Controllers and agents that join later use these, unless their flags name others.
 const DEFAULT_PORTS: [u16; 5] = [7400, 7443, 7480, 7481, 7482];
+/// Assumed while no agent has reported any.
+const DEFAULT_SHARED_PORTS: [u16; 2] = [8080, 8443];
 
 pub(super) fn check(ctx: &AdmissionContext<'_>, request: &Request) -> Result<(), Refusal> {
     match ctx.requester {
@@ -190,9 +192,13 @@ pub(super) fn check_routes(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Result
     if model.access.find(id).is_some_and(|account| account.tenant().is_none()) {
         return Ok(());
     }
-    let is_shared = |port: u16| {
-        ctx.view.state.route_changes.node_ports.iter().any(|ports| ports.shared().any(|shared| *shared == port))
-    };
+    if !knows_node_ports(&ctx.view) && model.new_routes(spec).any(|(_, route)| route.listen.is_some()) {
+        return Err(Refusal::Conflict(format!(
+            "app {}: a new `listen` cannot be checked, because the nodes have not reported their ports to the new leader; retry in a moment",
+            spec.name
+        )));
+    }
+    let is_shared = |port: u16| is_shared_port(&ctx.view, port);
     let problem = |route: &Route| match route.listen.filter(|port| !is_shared(*port)) {
         None => host_problem(route)
             .map(|problem| format!("{problem}; set `host` to your domain, choose a free port with `listen`")),
@@ -209,6 +215,18 @@ pub(super) fn check_routes(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Result
     }
 }
 
+fn knows_node_ports(view: &ClusterView<'_>) -> bool {
+    !view.may_miss_replicas() && (view.state.node_count() == 0 || view.state.nodes().any(|(_, node)| node.ever_heard))
+}
+
+fn is_shared_port(view: &ClusterView<'_>, port: u16) -> bool {
+    let mut known = view.state.route_changes.node_ports.iter().flat_map(|ports| ports.shared()).peekable();
+    match known.peek() {
+        Some(_) => known.any(|shared| *shared == port),
+        None => DEFAULT_SHARED_PORTS.contains(&port),
+    }
+}
+
 fn host_problem(route: &Route) -> Option<&'static str> {
     if route.host == "localhost" || route.host.parse::<std::net::IpAddr>().is_ok() {
         return Some("this `host` names a node, which all tenants share");
@@ -218,9 +236,8 @@ fn host_problem(route: &Route) -> Option<&'static str> {
 
 /// The ingress would take such a port while its program restarts, and get that program's clients.
 fn reserved_port(ctx: &AdmissionContext<'_>, port: u16) -> Option<&'static str> {
-    let suffix = format!(":{port}");
-    let is_of_member = ctx.view.model.group.members.values().any(|member| member.address.ends_with(&suffix));
-    if is_of_member || ctx.controller_ports.contains(&port) || DEFAULT_PORTS.contains(&port) {
+    let is_of_member = ctx.view.model.group.members.values().any(|member| member.uses_port(port));
+    if is_of_member || ctx.own_ports.contains(&port) || DEFAULT_PORTS.contains(&port) {
         return Some("is reserved for Bellows");
     }
     (port < 1024 && ![80, 443].contains(&port))

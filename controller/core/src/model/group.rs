@@ -15,7 +15,7 @@ use super::permitted::PermittedOptions;
 /// apps in one entry, and skipped ids. 4: `idle_grace: auto`, and the defaults for the CPU limit and `hold.time`.
 /// 5: certificates of routes, and ACME. 6: standby replicas. 7: metrics, schedules, overrides, `no_wake`, priorities, disruption budgets and node pools.
 /// 8: jobs, projects, conditions of releases, volumes of several apps, and more options for mounts and checks.
-/// 9: users, API tokens, quotas, and join tokens that are revoked or for one server.
+/// 9: users, API tokens, quotas, join tokens that are revoked or for one server, and the members' dashboard ports.
 pub const FEATURE_LEVEL: u32 = 9;
 /// Seven voters and two replacements. Each further one only slows down changes.
 const MAX_MEMBERS: usize = 9;
@@ -43,6 +43,20 @@ pub struct MemberRecord {
     pub voter: bool,
     /// The member that is removed when this one votes.
     pub replaces: Option<u64>,
+    /// Stored so that tenants cannot take it while the member is down.
+    #[serde(default)]
+    pub dashboard_port: Option<u16>,
+}
+
+impl MemberRecord {
+    pub fn uses_port(&self, port: u16) -> bool {
+        port_of(&self.address) == Some(port) || self.dashboard_port == Some(port)
+    }
+}
+
+/// Takes `HOST:PORT`, or a URL without a path.
+pub fn port_of(address: &str) -> Option<u16> {
+    address.rsplit_once(':')?.1.parse().ok()
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +70,7 @@ pub struct MemberToken {
 #[derive(Clone, Debug)]
 pub struct ObservedMember {
     pub address: String,
+    pub dashboard_port: Option<u16>,
     pub feature_level: u32,
     /// It has the log and the loaded images.
     pub caught_up: bool,
@@ -128,7 +143,8 @@ impl GroupState {
         }
         self.last_member += 1;
         token.used_by = Some(self.last_member);
-        self.members.insert(self.last_member, MemberRecord { key, address, voter: false, replaces: token.replaces });
+        let learner = MemberRecord { key, address, replaces: token.replaces, ..MemberRecord::default() };
+        self.members.insert(self.last_member, learner);
         Ok(self.last_member)
     }
 
@@ -155,6 +171,12 @@ impl GroupState {
             if member.address != seen.address {
                 member.address.clone_from(&seen.address);
                 return Ok(Some(format!("member m{id} has moved to {}", member.address)));
+            }
+            if let Some(port) =
+                seen.dashboard_port.filter(|port| self.feature_level >= 9 && member.dashboard_port != Some(*port))
+            {
+                member.dashboard_port = Some(port);
+                return Ok(Some(format!("member m{id} has its dashboard on port {port}")));
             }
             if !member.voter && seen.caught_up {
                 member.voter = true;

@@ -2,11 +2,12 @@
 
 use bellows_core::Config;
 use bellows_core::ids::NodeId;
-use bellows_core::input::{Input, Request, Requester};
+use bellows_core::input::{Request, Requester};
 use bellows_core::model::access::{AccessChange, AccessSettings, Account};
 use bellows_core::model::command::Outcome;
 use bellows_core::model::grant::AccessRole::{self, Admin, Deployer, Viewer};
 use bellows_core::model::grant::{AccessAction, AccessTarget, Grant};
+use bellows_core::model::group::{FEATURE_LEVEL, GroupState, MemberRecord, ObservedMember};
 use bellows_core::model::quota::QuotaLimits;
 use bellows_types::volume::{HeldVolume, VolumeFileState};
 use bellows_types::{AppSpec, Bytes, Millis};
@@ -95,19 +96,25 @@ fn a_host_name_belongs_to_one_tenant_until_an_admin_shares_it() {
     assert!(may(cluster, "ann", routed("default", "bank.example", "/login")));
 }
 
+fn listening(port: u16, replicas: u32) -> Request {
+    let mut spec = app("web", replicas);
+    spec.traffic.routes.push(bellows_types::app::Route { listen: Some(port), ..route("") });
+    apply(spec)
+}
+
 #[test]
 fn a_tenant_cannot_listen_on_a_port_of_bellows_or_of_the_system() {
-    let cluster = &mut with_users();
-    cluster.step(Input::ControllerPorts([7403, 7483].into()));
-    // The controller with those ports has stopped.
-    cluster.step(Input::ControllerPorts([7401].into()));
+    let cluster = &mut TestCluster::new(Config { own_ports: vec![7401], ..Config::default() });
+    cluster.accept(add(user("ann", Deployer, "default")));
+    let address = "other:7403".to_owned();
+    let mut group = GroupState { version: 1, last_member: 1, feature_level: FEATURE_LEVEL, ..GroupState::default() };
+    group.members.insert(1, MemberRecord { address: address.clone(), voter: true, ..MemberRecord::default() });
+    let seen = ObservedMember { address, dashboard_port: Some(7483), feature_level: FEATURE_LEVEL, caught_up: true };
+    let description = group.advance(1, &[(1, seen)].into()).expect("it is allowed").expect("the port is new");
+    assert_eq!(group.advance(1, &[].into()), Ok(None), "the port stays while the member is down");
+    cluster.accept(Request::SetGroup { group: Box::new(group), description });
     cluster.elect_leader();
-    let listening = |port, replicas| {
-        let mut spec = app("web", replicas);
-        spec.traffic.routes.push(bellows_types::app::Route { listen: Some(port), ..route("") });
-        apply(spec)
-    };
-    for port in [7400, 7443, 7480, 7401, 7403, 7483, 22, 1023] {
+    for port in [7400, 7443, 7480, 7401, 7403, 7483, 8080, 8443, 22, 1023] {
         assert!(!may(cluster, "ann", listening(port, 0)), "port {port}");
     }
     for port in [80, 443, 1024, 7402] {
@@ -115,6 +122,27 @@ fn a_tenant_cannot_listen_on_a_port_of_bellows_or_of_the_system() {
     }
     cluster.accept(listening(25, 0));
     assert!(may(cluster, "ann", listening(25, 1)), "the tenant keeps the port that an admin has given it");
+}
+
+#[test]
+fn a_new_leader_gives_a_tenant_no_port_before_it_knows_those_of_the_nodes() {
+    let cluster = &mut with_users();
+    let node = cluster.join("n1", resources(4_000, 1_024), Default::default());
+    let facts = &mut cluster.agents.entry(node).or_default().facts;
+    facts.proven_apps = Some(Vec::new());
+    facts.ports.http = vec![9000];
+    cluster.disconnect(node);
+    cluster.elect_leader();
+    cluster.disconnect(node);
+    for wait in [Millis(0), Millis(60_000)] {
+        cluster.run(wait);
+        assert!(!may(cluster, "ann", listening(9000, 0)), "after {wait}");
+    }
+    assert!(may(cluster, "ann", apply(app("web", 0))));
+    cluster.connect(node);
+    cluster.run(Millis(1_500));
+    assert!(!may(cluster, "ann", listening(9000, 0)));
+    assert!(may(cluster, "ann", listening(8080, 0)));
 }
 
 #[test]

@@ -7,7 +7,9 @@ mod upkeep;
 use std::sync::Arc;
 
 use bellows_core::input::{Request, Requester};
-use bellows_core::model::group::{GroupError, GroupState, MemberRecord, MemberToken, ObservedMember, ObservedMembers};
+use bellows_core::model::group::{
+    GroupError, GroupState, MemberRecord, MemberToken, ObservedMember, ObservedMembers, port_of,
+};
 use bellows_proto::member::MemberStatus;
 use bellows_proto::node::{JoinMemberRequest, JoinMemberResponse};
 use bellows_registry::blocking;
@@ -54,9 +56,10 @@ impl GroupService {
     pub(crate) async fn current(&self) -> Result<GroupState, Status> {
         let mut group = self.driver.read(|core| core.model().group.clone()).await?;
         if group.version == 0 {
-            let MemberStatus { id, address, feature_level, .. } = self.peers.own();
+            let MemberStatus { id, address, dashboard, feature_level, .. } = self.peers.own();
             let key = key_fingerprint(&self.identity.key);
-            group.members.insert(id, MemberRecord { key, address, voter: true, replaces: None });
+            let dashboard_port = port_of(&dashboard).filter(|_| feature_level >= 9);
+            group.members.insert(id, MemberRecord { key, address, voter: true, replaces: None, dashboard_port });
             (group.last_member, group.feature_level) = (id, feature_level);
             group.permitted = self.initial_settings.clone();
         }
@@ -172,6 +175,7 @@ impl GroupService {
                 && other.applied + CAUGHT_UP_WITHIN_ENTRIES >= own.applied
                 && other.missing_images <= own.missing_images,
             address: other.address,
+            dashboard_port: port_of(&other.dashboard),
             feature_level: other.feature_level,
         };
         self.peers.reachable().into_iter().map(|(id, status)| (id, observe(status))).collect()
