@@ -3,7 +3,9 @@
 use bellows_runtime::{ChainManager, chains_that_drop_by_default, firewalld};
 use bellows_types::error_chain;
 
-use crate::config::{AgentConfig, LINK_PORT, Links};
+use bellows_types::ports::LINK_PORT;
+
+use crate::config::{AgentConfig, Links};
 
 /// Checks in the background, because firewalld takes half a second to answer.
 pub(crate) fn report(config: &AgentConfig) {

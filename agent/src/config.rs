@@ -11,9 +11,6 @@ use bellows_runtime::handle::{Capacity, Ipv4Subnet, LauncherCommand};
 /// Default of `join_timeout`. A cluster that starts together with this agent is ready within seconds.
 pub const DEFAULT_JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The port of [`Links::Auto`].
-pub(crate) const LINK_PORT: u16 = 7443;
-
 pub const DEFAULT_IMAGE_MAX_AGE: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// Default of `handover_time`. Most pools of database connections renew each connection within this time.

@@ -10,8 +10,6 @@ use super::link::{LinkError, LinkIdentity};
 use super::tls::TlsError;
 use super::trusted_proxies::TrustedProxies;
 
-pub const DEFAULT_TLS_PORT: u16 = 8443;
-
 #[derive(Debug, Clone)]
 pub struct IngressConfig {
     /// Threads, each with an event loop.

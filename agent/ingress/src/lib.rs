@@ -75,7 +75,7 @@ use bellows_runtime::CallSockets;
 use tokio::sync::watch;
 
 pub use callers::CallerIdentity;
-pub use config::{DEFAULT_TLS_PORT, IngressConfig, IngressError, Timeouts};
+pub use config::{IngressConfig, IngressError, Timeouts};
 pub use dialer::Dialer;
 pub use handover::{DirectRequestWatch, DirectRequests};
 pub use link::{LinkCheckError, LinkChecker, LinkError, LinkIdentity};

@@ -14,7 +14,7 @@ use crate::config::Links;
 use crate::controllers::ControllerList;
 use crate::event::DriverEvent;
 
-const PORT: u16 = crate::config::LINK_PORT;
+const PORT: u16 = bellows_types::ports::LINK_PORT;
 /// Between two attempts to find an address that other nodes can use.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

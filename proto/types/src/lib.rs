@@ -13,6 +13,7 @@ pub mod kept_room;
 pub mod metric_reading;
 pub mod order;
 pub mod pool;
+pub mod ports;
 pub mod reason;
 pub mod report;
 pub mod request_totals;

@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 
 use bellows_types::app::Route;
+use bellows_types::ports::{
+    AGENT_METRICS_PORT, CONTROLLER_PORT, DASHBOARD_PORT, HEALTH_PORT, INGRESS_PORT, INGRESS_TLS_PORT, LINK_PORT,
+};
 use bellows_types::{AppId, AppSpec, Bytes};
 
 use super::{AdmissionContext, relations};
@@ -15,9 +18,9 @@ use crate::orphans::{OrphanSubject, tenant_of_replaced_data};
 use crate::request::{AppRequest, Request, Requester};
 
 /// Controllers and agents that join later use these, unless their flags name others.
-const DEFAULT_PORTS: [u16; 5] = [7400, 7443, 7480, 7481, 7482];
+const DEFAULT_PORTS: [u16; 5] = [CONTROLLER_PORT, DASHBOARD_PORT, LINK_PORT, AGENT_METRICS_PORT, HEALTH_PORT];
 /// Assumed while no agent has reported any.
-const DEFAULT_SHARED_PORTS: [u16; 2] = [8080, 8443];
+const DEFAULT_SHARED_PORTS: [u16; 2] = [INGRESS_PORT, INGRESS_TLS_PORT];
 
 pub(super) fn check(ctx: &AdmissionContext<'_>, request: &Request) -> Result<(), Refusal> {
     match ctx.requester {

@@ -6,15 +6,10 @@ use std::path::Path;
 
 use bellows_runtime::handle::Ipv4Subnet;
 use bellows_types::ClusterRange;
+use bellows_types::ports::{INGRESS_PORT, LINK_PORT};
 
 use super::plan::{DevFolders, NodePlan, parse_range};
 use crate::failure::Failure;
-
-/// Port on which the nodes forward requests to each other.
-pub const LINK_PORT: u16 = 7443;
-
-/// Port on which the nodes accept requests to apps.
-pub const INGRESS_PORT: u16 = 8080;
 
 /// Second bytes of the ranges `10.N.0.0/16` to try. 10.98 is the default of `bellows local`.
 const CANDIDATES: [u8; 24] = [

@@ -6,11 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::task::Poll;
 
 use bellows_agent::{Agent, AgentConfig, Links, NodeIngress, ReplicaShutdown};
-use bellows_ingress::DEFAULT_TLS_PORT;
 use bellows_ingress::IngressConfig;
 use bellows_types::error_chain;
+use bellows_types::ports::{INGRESS_PORT, INGRESS_TLS_PORT, LINK_PORT};
 
-use super::addresses::{INGRESS_PORT, LINK_PORT, link_address};
+use super::addresses::link_address;
 use super::cluster::DevConfig;
 use super::plan::NodePlan;
 use crate::execution;
@@ -48,7 +48,7 @@ pub async fn start(
             command: crate::ingress::command(),
             settings: IngressConfig {
                 shared_ports: vec![INGRESS_PORT],
-                on_demand_tls_port: Some(DEFAULT_TLS_PORT),
+                on_demand_tls_port: Some(INGRESS_TLS_PORT),
                 ..IngressConfig::default()
             },
         }),

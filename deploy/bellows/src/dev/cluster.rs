@@ -9,6 +9,7 @@ use bellows_controller::{Controller, ControllerConfig};
 use bellows_image::Store;
 use bellows_proto::operator::CreateTokenRequest;
 use bellows_types::error_chain;
+use bellows_types::ports::INGRESS_PORT;
 
 use super::agents;
 use super::announce::{self, DevReady, Programs};
@@ -67,7 +68,7 @@ impl DevCluster {
             credential: config.folders.credential(),
             controller: address,
             dashboard: format!("http://{page}/"),
-            ingress: ingresses.iter().map(|address| format!("http://{address}:{}", addresses::INGRESS_PORT)).collect(),
+            ingress: ingresses.iter().map(|address| format!("http://{address}:{INGRESS_PORT}")).collect(),
             nodes: names,
             commands: announce::commands(demo.as_deref(), &programs),
             demo,

@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 
 use bellows_runtime::Runtime;
 use bellows_runtime::handle::Ipv4Subnet;
+use bellows_types::ports::{CONTROLLER_PORT, DASHBOARD_PORT};
 use clap::Args;
 
 use crate::execution::require_root;
@@ -40,8 +41,8 @@ pub use requirements::{capacity, require_kernel};
 
 /// Commands look here for a credential by default.
 const DEFAULT_STATE: &str = "/var/lib/bellows/dev";
-const DEFAULT_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7400);
-const DEFAULT_DASHBOARD: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7480);
+const DEFAULT_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), CONTROLLER_PORT);
+const DEFAULT_DASHBOARD: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), DASHBOARD_PORT);
 
 /// After this time, a signal aborts the shutdown. Stopping all replicas takes a few seconds.
 const ABORTABLE_AFTER: Duration = Duration::from_secs(20);

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bellows_agent::{Agent, AgentConfig, HealthAddress, Links, NodeIngress, ReplicaShutdown};
-use bellows_ingress::{DEFAULT_TLS_PORT, IngressConfig, ProxyRange, TlsConfig, TrustedProxies};
+use bellows_ingress::{IngressConfig, ProxyRange, TlsConfig, TrustedProxies};
 use bellows_runtime::Runtime;
 use bellows_runtime::handle::{Capacity, Feature, Ipv4Subnet};
+use bellows_types::ports::{AGENT_METRICS_PORT, HEALTH_PORT, INGRESS_PORT, INGRESS_TLS_PORT};
 use clap::Args;
 use serde_json::json;
 
@@ -16,9 +17,6 @@ use crate::globals::Globals;
 use crate::output::Table;
 use crate::signals::ShutdownSignals;
 use crate::{dev, execution, logging, output, units};
-
-const DEFAULT_METRICS_PORT: u16 = 7481;
-const DEFAULT_HEALTH_PORT: u16 = 7482;
 
 const AFTER: &str = "\
 Needs root. SIGTERM and Ctrl-C stop the agent only: its replicas and its ingress keep serving, and the next agent with the same --state adopts them. \
@@ -111,7 +109,7 @@ pub struct AgentArgs {
     health: Option<LinkAddress>,
 
     /// Port for routes without `listen`; can be repeated
-    #[arg(long = "ingress-port", value_name = "PORT", default_value = "8080")]
+    #[arg(long = "ingress-port", value_name = "PORT", default_values_t = [INGRESS_PORT])]
     ingress_ports: Vec<u16>,
 
     /// Folder with TLS certificates, NAME.crt and NAME.key in PEM format; new files are loaded without a restart
@@ -277,7 +275,7 @@ fn config(arguments: AgentArgs) -> Result<AgentConfig, Failure> {
     };
     let towards_controller = |port| towards_controller(&arguments.controllers, port).map(Some);
     let metrics = match arguments.metrics {
-        LinkAddress::Auto => towards_controller(DEFAULT_METRICS_PORT)?,
+        LinkAddress::Auto => towards_controller(AGENT_METRICS_PORT)?,
         // The controller lists this address at /targets, and Prometheus cannot connect to 0.0.0.0.
         LinkAddress::Fixed(address) if address.ip().is_unspecified() => towards_controller(address.port())?,
         LinkAddress::Fixed(address) => Some(address),
@@ -309,12 +307,12 @@ fn node_ingress(arguments: &AgentArgs) -> NodeIngress {
     let default = arguments.default_certificate.clone();
     let certificates = arguments.certificates.clone().map(|directory| TlsConfig { directory, default });
     let tls_ports = match certificates.is_some() && arguments.tls_ports.is_empty() {
-        true => vec![DEFAULT_TLS_PORT],
+        true => vec![INGRESS_TLS_PORT],
         false => arguments.tls_ports.clone(),
     };
-    let is_on_demand = tls_ports.is_empty() && !arguments.ingress_ports.contains(&DEFAULT_TLS_PORT);
+    let is_on_demand = tls_ports.is_empty() && !arguments.ingress_ports.contains(&INGRESS_TLS_PORT);
     let health = match arguments.health {
-        None | Some(LinkAddress::Auto) => Some(SocketAddr::new(arguments.ingress, DEFAULT_HEALTH_PORT)),
+        None | Some(LinkAddress::Auto) => Some(SocketAddr::new(arguments.ingress, HEALTH_PORT)),
         Some(LinkAddress::Fixed(address)) => Some(address),
         Some(LinkAddress::Off) => None,
     };
@@ -332,7 +330,7 @@ fn node_ingress(arguments: &AgentArgs) -> NodeIngress {
             },
             shared_ports: arguments.ingress_ports.clone(),
             tls_ports,
-            on_demand_tls_port: is_on_demand.then_some(DEFAULT_TLS_PORT),
+            on_demand_tls_port: is_on_demand.then_some(INGRESS_TLS_PORT),
             ..IngressConfig::default()
         },
     }

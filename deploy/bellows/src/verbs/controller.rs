@@ -1,11 +1,12 @@
 //! `bellows controller`.
 
 use std::io::IsTerminal;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use bellows_controller::{Controller, ControllerConfig, DEFAULT_CERTIFICATE_LIFE, FEATURE_LEVEL, Rules};
+use bellows_types::ports::{CONTROLLER_PORT, DASHBOARD_PORT};
 use clap::Args;
 use serde_json::json;
 
@@ -42,11 +43,11 @@ pub struct ControllerArgs {
     state: PathBuf,
 
     /// Address for commands and agents, with mutual TLS; port 0 picks a free port
-    #[arg(long, value_name = "ADDRESS", value_parser = units::listen_address, default_value = "0.0.0.0:7400")]
+    #[arg(long, value_name = "ADDRESS", value_parser = units::listen_address, default_value_t = (Ipv4Addr::UNSPECIFIED, CONTROLLER_PORT).into())]
     listen: SocketAddr,
 
     /// Address for the dashboard, the HTTP API and /metrics, over HTTP and HTTPS
-    #[arg(long, value_name = "ADDRESS", value_parser = units::listen_address, default_value = "127.0.0.1:7480")]
+    #[arg(long, value_name = "ADDRESS", value_parser = units::listen_address, default_value_t = (Ipv4Addr::LOCALHOST, DASHBOARD_PORT).into())]
     dashboard: SocketAddr,
 
     /// PEM file with the dashboard's certificate chain and key [default: one from the cluster's authority]

@@ -6,14 +6,20 @@ use std::process::Command;
 
 use bellows_runtime::{ChainManager, DroppingChain, Runtime, firewalld};
 use bellows_types::error_chain;
+use bellows_types::ports::{CONTROLLER_PORT, DASHBOARD_PORT, HEALTH_PORT, INGRESS_PORT, INGRESS_TLS_PORT, LINK_PORT};
 
 use super::Finding;
 use crate::units::show_bytes;
 
 /// The ports of a controller and of a node to which other machines connect.
-const PUBLIC_PORTS: [&[u16]; 2] = [&[7400], &[7443, 8080, 8443]];
-const PORTS: [(u16, &str); 5] =
-    [(7400, "--listen"), (7480, "--dashboard"), (7443, "--links"), (7482, "--health"), (8080, "--ingress-port")];
+const PUBLIC_PORTS: [&[u16]; 2] = [&[CONTROLLER_PORT], &[LINK_PORT, INGRESS_PORT, INGRESS_TLS_PORT]];
+const PORTS: [(u16, &str); 5] = [
+    (CONTROLLER_PORT, "--listen"),
+    (DASHBOARD_PORT, "--dashboard"),
+    (LINK_PORT, "--links"),
+    (HEALTH_PORT, "--health"),
+    (INGRESS_PORT, "--ingress-port"),
+];
 
 pub(super) fn check(state: &Path) -> Vec<Finding> {
     let mut findings = match nix::unistd::geteuid().is_root() {
