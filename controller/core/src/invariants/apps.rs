@@ -27,11 +27,11 @@ fn is_stopping(replica: &Replica) -> bool {
 
 impl<'a> Checker<'a> {
     fn bounds(&self, app: AppId) -> Option<&'a Autoscaling> {
-        self.view.bounds(self.model.apps.get(&app)?)
+        self.view.bounds(self.view.model.apps.get(&app)?)
     }
 
     pub(super) fn check_apps(&mut self) {
-        let state = self.state;
+        let state = self.view.state;
         let by_app = Groups::new(state.replicas.iter(), |replica| replica.app);
         let on_nodes = state.nodes().flat_map(|(_, node)| node.allowances.values());
         let allowances = Groups::new(on_nodes, |one| one.allowance.app);
@@ -141,13 +141,13 @@ impl<'a> Checker<'a> {
     }
 
     fn check_wanted(&mut self, id: AppId, status: &AppStatus, replicas: &[&Replica]) {
-        let Some(declared) = self.model.apps.get(&id) else {
+        let Some(declared) = self.view.model.apps.get(&id) else {
             return;
         };
         if declared.run.is_some() {
             let attempts =
                 replicas.iter().filter(|one| one.reachability == Reachability::Reachable && !is_stopping(one)).count();
-            let may_order = self.state.has_quorum && !self.model.observing;
+            let may_order = self.view.state.has_quorum && !self.view.model.observing;
             return self.require(attempts <= 1 || !may_order, 22, || format!("the run {id} has {attempts} replicas"));
         }
         let wanted = match (self.bounds(id), &status.scaling) {
@@ -160,9 +160,9 @@ impl<'a> Checker<'a> {
             _ => declared.wanted,
         };
         let is_paused =
-            declared.is_stopped_for_run() || declared.volume_keys().any(|key| self.model.is_volume_paused(&key));
+            declared.is_stopped_for_run() || declared.volume_keys().any(|key| self.view.model.is_volume_paused(&key));
         let wanted = if is_paused { 0 } else { wanted };
-        if self.state.has_quorum && !self.model.observing && self.model.incarnation > 0 {
+        if self.view.state.has_quorum && !self.view.model.observing && self.view.model.incarnation > 0 {
             self.check_surplus(id, wanted, replicas);
             self.check_missing(id, wanted, status, replicas);
             self.check_standby(id, status, replicas);
@@ -170,7 +170,7 @@ impl<'a> Checker<'a> {
     }
 
     fn check_trial(&mut self, id: AppId, status: &AppStatus, replicas: &[&Replica]) {
-        let Some(declared) = self.model.apps.get(&id).filter(|declared| declared.is_on_trial()) else {
+        let Some(declared) = self.view.model.apps.get(&id).filter(|declared| declared.is_on_trial()) else {
             return;
         };
         let (good, applied) = (declared.serving(), declared.current.at);
@@ -254,11 +254,11 @@ impl<'a> Checker<'a> {
             return;
         }
         let explained = status.unplaced.is_some()
-            || now < self.state.replacement_limiter.active_until
+            || now < self.view.state.replacement_limiter.active_until
             || status.assumed > 0
             || self.view.starts_postponed_until(id).is_some()
             || first_readings::must_wait(&self.view, id)
-            || self.model.apps.get(&id).is_some_and(|app| crate::plan::conditions::blocks_starts(&self.view, app))
+            || self.view.model.apps.get(&id).is_some_and(|app| crate::plan::conditions::blocks_starts(&self.view, app))
             || !status.allowances.is_empty()
             || replicas.iter().any(|one| one.role != ReplicaRole::Current || one.retirement.is_some());
         self.require(explained, 12, || {

@@ -12,8 +12,6 @@ mod replicas;
 use std::fmt;
 
 use crate::context::ClusterView;
-use crate::model::Model;
-use crate::state::cluster::ClusterState;
 use crate::step::Core;
 
 pub const INVARIANTS: [(u32, &str); 23] = [
@@ -66,8 +64,6 @@ impl fmt::Display for Violation {
 
 struct Checker<'a> {
     view: ClusterView<'a>,
-    model: &'a Model,
-    state: &'a ClusterState,
     violations: Vec<Violation>,
 }
 
@@ -78,7 +74,7 @@ pub fn check(core: &Core) -> Vec<Violation> {
 
 /// Returns all violations in a leader's declared and observed state.
 pub fn check_leader(view: ClusterView<'_>) -> Vec<Violation> {
-    let mut checker = Checker { view, model: view.model, state: view.state, violations: model::check(view.model) };
+    let mut checker = Checker { view, violations: model::check(view.model) };
     checker.check_nodes();
     checker.check_apps();
     checker.check_replicas();

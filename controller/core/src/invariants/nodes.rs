@@ -10,7 +10,7 @@ use bellows_types::units::Resources;
 
 impl Checker<'_> {
     pub(super) fn check_nodes(&mut self) {
-        let state = self.state;
+        let state = self.view.state;
         let by_node = Groups::new(state.replicas.iter(), |replica| replica.node);
         for (id, status) in state.nodes() {
             let replicas = by_node.get(id);

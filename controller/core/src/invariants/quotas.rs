@@ -8,7 +8,7 @@ use crate::model::quota::QuotaUse;
 
 impl Checker<'_> {
     pub(super) fn check_quotas(&mut self) {
-        let Self { model, state, .. } = *self;
+        let (model, state) = (self.view.model, self.view.state);
         let wanted = |app: &App| {
             state.apps.get(&app.id).and_then(|status| status.scaling.as_ref()).map_or(app.wanted, |one| one.wanted)
         };

@@ -8,7 +8,7 @@ use bellows_types::app::{Constraint, ConstraintOperator, WhenFull};
 
 impl Checker<'_> {
     pub(super) fn check_replicas(&mut self) {
-        let state = self.state;
+        let state = self.view.state;
         for replica in state.replicas.iter() {
             let (id, fence, last) = (replica.id, state.fence, state.last_replica);
             let counted = id.fence != fence || id.counter <= last;
@@ -42,7 +42,7 @@ impl Checker<'_> {
         let Some(order) = replica.start_order else {
             return;
         };
-        let status = self.state.node(replica.node);
+        let status = self.view.state.node(replica.node);
         let Some(session) = status.and_then(|status| status.live_session()) else {
             return;
         };
@@ -53,7 +53,7 @@ impl Checker<'_> {
 
     /// Checks only replicas whose start is not acknowledged: rules and labels may have changed since the others were placed.
     fn check_placement(&mut self, replica: &Replica) {
-        let Some(app) = self.model.apps.get(&replica.app).filter(|_| replica.start_order.is_some()) else {
+        let Some(app) = self.view.model.apps.get(&replica.app).filter(|_| replica.start_order.is_some()) else {
             return;
         };
         // The rules may have changed while the order was on its way. During a trial, each of the two revisions follows its own.
@@ -65,7 +65,8 @@ impl Checker<'_> {
         let violated = spec.constraints.iter().any(|constraint| !self.meets(node, constraint));
         self.require(!violated, 10, || format!("{id} violates a constraint on {node}"));
         // Invariant 3 compares this count with the replicas.
-        let here = self.state.apps.get(&replica.app).and_then(|status| status.per_node.get(&node)).map_or(0, |n| *n);
+        let here =
+            self.view.state.apps.get(&replica.app).and_then(|status| status.per_node.get(&node)).map_or(0, |n| *n);
         let too_many = spec.max_per_node.is_some_and(|most| here > most);
         self.require(!too_many, 10, || format!("{id} is one of {here} on {node}"));
         let spread = spec.spread.as_ref().filter(|spread| spread.when_full == WhenFull::Refuse && spread.by != "node");
@@ -74,7 +75,7 @@ impl Checker<'_> {
     }
 
     fn label(&self, node: NodeId, key: &str) -> Option<String> {
-        self.state.node(node)?.facts.labels.get(key).cloned()
+        self.view.state.node(node)?.facts.labels.get(key).cloned()
     }
 
     fn meets(&self, node: NodeId, constraint: &Constraint) -> bool {
