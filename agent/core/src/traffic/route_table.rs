@@ -29,6 +29,8 @@ pub struct IngressRoute {
     pub https: HttpsPolicy,
     /// It names a shared port, but has another protocol. It is served only while no other route needs that port.
     pub yields_port: bool,
+    /// Its `listen` is a shared port of this node. That may not have been known when the route was admitted.
+    pub names_shared_port: bool,
     /// Largest request body; unlimited if absent.
     pub max_body: Option<Bytes>,
     pub timeouts: RouteTimeouts,
@@ -292,7 +294,8 @@ impl RouteTable {
     /// Finds the app for a request. A route with a host precedes one without, and a longer path a shorter one. `host` may have any case
     /// and a port.
     ///
-    /// A request for a host with one tenant's certificate never matches another tenant's route without a host.
+    /// A request for a host with one tenant's certificate never matches another tenant's route without a host. If that route
+    /// `names_shared_port`, the same holds for hosts without a certificate.
     pub fn find(&self, port: u16, host: &str, path: &str) -> Option<RouteMatch<'_>> {
         let PortRoutes(hosts) = self.served(port)?;
         let host = without_port(host);
@@ -304,10 +307,14 @@ impl RouteTable {
             return self.route(key);
         }
         let for_any_host = self.route(hosts.get("")?.find(path)?)?;
-        let mut owners = exact.into_iter().flat_map(|routes| self.apps_with_certificate(routes));
-        owners
-            .all(|owner| self.app(for_any_host.app).is_some_and(|app| app.tenant == owner.tenant))
-            .then_some(for_any_host)
+        exact.is_none_or(|routes| self.may_take_other_paths(for_any_host, routes)).then_some(for_any_host)
+    }
+
+    /// Tells whether a route without a host gets the requests that none of a host's routes matches.
+    fn may_take_other_paths(&self, for_any_host: RouteMatch<'_>, routes: &HostRoutes) -> bool {
+        let is_own = |owner: &RoutedApp| self.app(for_any_host.app).is_some_and(|app| app.tenant == owner.tenant);
+        let has_host = || routes.keys().filter_map(|key| self.app(key.app)).any(is_own);
+        self.apps_with_certificate(routes).all(is_own) && (!for_any_host.route.names_shared_port || has_host())
     }
 
     /// Tells whether a request that has matched `app` arrived under another tenant's certificate. `server_name` is the host of the TLS
@@ -445,6 +452,17 @@ mod tests {
         for (server_name, host, app, expected) in requests {
             assert_eq!(table.is_misdirected(80, server_name, host, AppId(app)), expected, "{server_name} {host}");
         }
+    }
+
+    #[test]
+    fn a_route_whose_listen_is_a_shared_port_gets_no_requests_for_hosts_of_other_tenants() {
+        let routes = vec![IngressRoute { names_shared_port: true, ..route("", "") }, route("own.example", "/app")];
+        let stranger = RoutedApp { tenant: "other".to_owned(), ..(*app(2, routes)).clone() };
+        let mut table = RouteTable::default();
+        let changed = vec![app(1, vec![route("a.example", "/app")]), Arc::new(stranger)];
+        table.update(&RouteChange { changed, ..RouteChange::default() });
+        let found = ["a.example", "own.example", "10.0.0.5"].map(|host| table.find(80, host, "/login").is_some());
+        assert_eq!(found, [false, true, true]);
     }
 
     #[test]

@@ -59,6 +59,7 @@ pub fn routed_app(app: AppEntrance, config: &IngressConfig) -> Result<RoutedApp,
                     route.tls,
                     config.tls_ports.contains(&listen),
                 ),
+            names_shared_port: route.listen != 0 && shared.contains(&listen),
             max_body,
             timeouts,
             no_wake: route.no_wake.iter().cloned().map(Into::into).collect(),
@@ -190,6 +191,15 @@ mod tests {
             app.entrance.as_mut().expect("it has one").routes[0].tls = tls;
             assert_eq!(routed_app(app, &with_tls()).expect("valid").routes[0].yields_port, yields, "{listen}");
         }
+    }
+
+    #[test]
+    fn a_route_is_marked_if_its_listen_is_a_shared_port() {
+        let marked = [0, 8080, 8443, 9000].map(|listen| {
+            let app = routed_app(wire_entrance(listen, types::port::Protocol::Http), &with_tls()).expect("valid");
+            app.routes.iter().any(|route| route.names_shared_port)
+        });
+        assert_eq!(marked, [false, true, true, false]);
     }
 
     #[test]
