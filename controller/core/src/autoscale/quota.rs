@@ -24,18 +24,20 @@ fn limits_of<'a>(view: &ClusterView<'a>, declared: &App) -> Option<&'a QuotaLimi
 pub fn share(view: &ClusterView<'_>, declared: &App) -> QuotaShare {
     let status = view.state.apps.get(&declared.id);
     let least = declared.declared_replicas(view.now);
+    let of = |replicas| QuotaUse::of(replicas, declared.quota_size());
     let (all, kept) = match (&declared.run, view.bounds(declared)) {
-        (Some(_), _) => {
-            let counted = u32::from(has_started(view, declared) && !is_for_release(view, declared));
-            (counted, counted)
+        (Some(_), _) if !has_started(view, declared) => (0, 0),
+        (Some(_), _) if is_for_release(view, declared) => {
+            return QuotaShare { for_releases: of(1), ..QuotaShare::default() };
         }
+        (Some(_), _) => (1, 1),
         (None, Some(bounds)) => {
             let wanted = status.and_then(|status| status.scaling.as_ref()).map_or(declared.wanted, |one| one.wanted);
             (wanted.saturating_add(bounds.standby.replicas).min(bounds.max).max(least), wanted.min(1).max(least))
         }
         (None, None) => (least, least),
     };
-    QuotaShare { all: QuotaUse::of(all, declared.quota_size()), kept: QuotaUse::of(kept, declared.quota_size()) }
+    QuotaShare { all: of(all), kept: of(kept), ..QuotaShare::default() }
 }
 
 /// Updates the sums after a change of an app.
@@ -57,15 +59,14 @@ pub(super) fn room(view: &ClusterView<'_>, declared: &App) -> Option<QuotaRoom> 
     let limits = limits_of(view, declared)?;
     let others = view.state.quotas.without(&declared.current.spec.tenant, declared.id);
     let mut room = limits.room(others.all, declared.quota_size())?;
-    let has_first = limit_of_first(view, declared).is_none();
+    let has_first = limit_of_one(limits, others.kept, declared).is_none();
     room.replicas = room.replicas.max(has_first.into()).max(declared.declared_replicas(view.now));
     Some(room)
 }
 
-/// Returns the limit that leaves no room for a run or a first replica, even if elastic apps shrink.
-fn limit_of_first(view: &ClusterView<'_>, declared: &App) -> Option<QuotaRoom> {
-    let others = view.state.quotas.without(&declared.current.spec.tenant, declared.id);
-    limits_of(view, declared)?.room(others.kept, declared.quota_size()).filter(|room| room.replicas == 0)
+/// Returns the limit that leaves no room for one replica beside what is used.
+fn limit_of_one(limits: &QuotaLimits, used: QuotaUse, declared: &App) -> Option<QuotaRoom> {
+    limits.room(used, declared.quota_size()).filter(|room| room.replicas == 0)
 }
 
 fn has_started(view: &ClusterView<'_>, declared: &App) -> bool {
@@ -91,16 +92,17 @@ fn is_for_release(view: &ClusterView<'_>, declared: &App) -> bool {
 /// Returns the limit for which a run waits. One for a release needs no room, unless started runs already exceed the quota.
 pub fn limit_of_run(view: &ClusterView<'_>, declared: &App) -> Option<QuotaRoom> {
     let limits = limits_of(view, declared)?;
+    // Runs of every kind count in both cases: a job continues when the release that it was started for is withdrawn.
     if !is_for_release(view, declared) {
-        return limit_of_first(view, declared);
+        let others = view.state.quotas.without(&declared.current.spec.tenant, declared.id);
+        return limit_of_one(limits, others.kept + others.for_releases, declared);
     }
     let apps = || view.model.apps_of(&declared.current.spec.tenant);
-    // Runs of every kind count here: a job continues when the release that it was started for is withdrawn.
     let runs = apps().flat_map(|app| &app.runs.active).filter_map(|id| view.model.apps.get(id));
     let started = runs.filter(|other| other.id != declared.id && has_started(view, other));
     let of_runs = started.map(|other| QuotaUse::of(1, other.quota_size())).reduce(|sum, one| sum + one)?;
     let used = apps().fold(of_runs, |sum, app| sum + share(view, app).kept);
-    limits.room(used, declared.quota_size()).filter(|room| room.replicas == 0 && !limits.allows(used))
+    limit_of_one(limits, used, declared).filter(|_| !limits.allows(used))
 }
 
 /// Takes in the changed apps, and shrinks elastic apps of the tenants that are above their quota.

@@ -13,6 +13,8 @@ pub struct QuotaShare {
     pub all: QuotaUse,
     /// The part that is not given up for other apps: the declared replicas, or the first one.
     pub kept: QuotaUse,
+    /// Started runs that a release waits for. They are in neither of the other sums, so no elastic app shrinks for them.
+    pub for_releases: QuotaUse,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -24,8 +26,12 @@ pub struct QuotaSums {
 impl QuotaSums {
     pub fn set(&mut self, app: AppId, tenant: &str, share: QuotaShare) {
         let others = self.without(tenant, app);
-        self.by_tenant
-            .insert(tenant.to_owned(), QuotaShare { all: others.all + share.all, kept: others.kept + share.kept });
+        let sum = QuotaShare {
+            all: others.all + share.all,
+            kept: others.kept + share.kept,
+            for_releases: others.for_releases + share.for_releases,
+        };
+        self.by_tenant.insert(tenant.to_owned(), sum);
         self.by_app.insert(app, (tenant.to_owned(), share));
     }
 
@@ -44,6 +50,10 @@ impl QuotaSums {
     pub fn without(&self, tenant: &str, app: AppId) -> QuotaShare {
         let sum = self.of(tenant);
         let own = self.by_app.get(&app).map(|(_, share)| *share).unwrap_or_default();
-        QuotaShare { all: sum.all - own.all, kept: sum.kept - own.kept }
+        QuotaShare {
+            all: sum.all - own.all,
+            kept: sum.kept - own.kept,
+            for_releases: sum.for_releases - own.for_releases,
+        }
     }
 }

@@ -30,9 +30,11 @@ impl<'a> View<'a> {
     pub fn quota_use(&self, tenant: &str) -> QuotaLimits {
         let model = self.model();
         let runs = model.apps_of(tenant).flat_map(|app| &app.runs.active).filter_map(|run| model.apps.get(run));
-        let shares = model.apps_of(tenant).chain(runs).filter_map(|app| Some(share(&self.cluster()?, app).all));
-        let [replicas, cpu, memory] =
-            shares.fold(QuotaUse::default(), |sum, one| sum + one).0.map(|sum| u64::try_from(sum).ok());
+        let shares = model.apps_of(tenant).chain(runs).filter_map(|app| Some(share(&self.cluster()?, app)));
+        let [replicas, cpu, memory] = shares
+            .fold(QuotaUse::default(), |sum, one| sum + one.all + one.for_releases)
+            .0
+            .map(|sum| u64::try_from(sum).ok());
         QuotaLimits {
             replicas,
             cpu: cpu.map(CpuMilli),

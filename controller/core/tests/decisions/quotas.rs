@@ -153,3 +153,19 @@ fn a_job_whose_release_was_withdrawn_still_counts_against_the_next() {
         assert_eq!(attempts(&cluster).len(), 1, "with job {name}");
     }
 }
+
+#[test]
+fn a_job_that_was_started_for_a_release_is_listed_and_counts_against_other_runs() {
+    let mut cluster = cluster_with(replicas(1));
+    cluster.accept(Request::apply([job(0, None), after("job", app("web", 1))]));
+    cluster.run(Millis(20_000));
+    assert_eq!(cluster.core.view().quota_use("default").replicas, Some(2));
+    cluster.accept(remove("web"));
+    cluster.accept(apply(AppSpec { name: "other".to_owned(), ..job(0, None) }));
+    for _ in 0..2 {
+        cluster.run(Millis(20_000));
+        assert_eq!(attempts(&cluster).len(), 1);
+        assert_eq!(cluster.core.view().quota_use("default").replicas, Some(1));
+        exit(&mut cluster, 0);
+    }
+}
