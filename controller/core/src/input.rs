@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use bellows_types::order::{RejectedOrder, RejectionCause};
+pub use bellows_types::ports::NodePorts;
 pub use bellows_types::report::*;
 pub use bellows_types::{Allowance, LastOrder};
 use serde::{Deserialize, Serialize};
@@ -158,25 +159,6 @@ pub struct NodeFacts {
     /// No replica can start. Heartbeats update it.
     #[serde(default)]
     pub is_disk_full: bool,
-}
-
-/// The ports that an agent's flags set.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct NodePorts {
-    /// Shared by the routes without `listen`.
-    pub http: Vec<u16>,
-    /// The same, with TLS.
-    pub tls: Vec<u16>,
-    /// A shared port with TLS that is opened only for routes with a certificate.
-    pub on_demand_tls: Option<u16>,
-    /// For links, health checks and metrics.
-    pub reserved: Vec<u16>,
-}
-
-impl NodePorts {
-    pub fn shared(&self) -> impl Iterator<Item = &u16> {
-        self.http.iter().chain(&self.tls).chain(&self.on_demand_tls)
-    }
 }
 
 impl NodeFacts {

@@ -15,7 +15,7 @@ use crate::certificates;
 use crate::context::LeaderContext;
 use crate::effect::Effect;
 use crate::events::inventory::{self, Hello};
-use crate::events::{changes, run_timers, sessions, terminated, traffic, volumes};
+use crate::events::{changes, node_ports, run_timers, sessions, terminated, traffic, volumes};
 use crate::ids::{Fence, LogIndex, Token};
 use crate::input::{Input, Request, Requester};
 use crate::limits::{Limits, incarnation_step};
@@ -308,6 +308,7 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
             autoscale::readers::assign(ctx);
             autoscale::evaluate::record_counts(ctx);
             terminated::record(ctx);
+            node_ports::record(ctx);
             prefetch::plan(ctx);
             plan::restore::record_awaited_nodes(ctx);
             routing::mark_unconfirmed(ctx);

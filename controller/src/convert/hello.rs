@@ -1,18 +1,16 @@
-use bellows_core::input::{NodeFacts, NodePorts};
+use bellows_core::input::NodeFacts;
 use bellows_proto::node as proto;
 use bellows_types::units::Resources;
-use bellows_types::wire::{
-    InvalidField, check_count, check_text, convert_all, convert_each, convert_required, port_number,
-};
+use bellows_types::wire::{InvalidField, check_count, check_text, convert_all, convert_each, convert_required};
 use bellows_types::{AppSpec, ReplicaReport, SpecDigest, capability};
 
+use super::node_ports::ports_from_wire;
 use super::{Result, check_labels};
 
 /// Limit of a boot id, a version and an address.
 const MAX_TEXT_BYTES: usize = 256;
 
 const MAX_CAPABILITIES: usize = 1_024;
-const MAX_PORTS: usize = 1_024;
 
 /// An agent's answer to the leader's greeting.
 #[derive(Debug)]
@@ -49,25 +47,12 @@ impl TryFrom<proto::Hello> for AgentHello {
                 .map_err(|error: InvalidField| error.within("volumes"))?,
             specs: convert_each("specs", hello.specs, spec_from_wire)?,
             allowances: convert_all("allowances", hello.allowances)?,
-            ports: ports_from_wire(hello.ports.unwrap_or_default()).map_err(|error| error.within("ports"))?,
+            ports: ports_from_wire(hello.ports)?,
         };
         let inventory = ReplicaReport::list_from_wire("inventory", hello.inventory)?;
         let remembered = ReplicaReport::list_from_wire("remembered", hello.remembered)?;
         Ok(Self { facts, inventory, remembered })
     }
-}
-
-fn ports_from_wire(ports: proto::NodePorts) -> Result<NodePorts> {
-    let list = |field, ports: Vec<u32>| {
-        check_count(field, ports.len(), MAX_PORTS)?;
-        convert_each(field, ports, |port| port_number("port", port))
-    };
-    Ok(NodePorts {
-        http: list("http", ports.http)?,
-        tls: list("tls", ports.tls)?,
-        on_demand_tls: Some(port_number("on_demand_tls", ports.on_demand_tls)?).filter(|port| *port != 0),
-        reserved: list("reserved", ports.reserved)?,
-    })
 }
 
 fn spec_from_wire(spec: proto::Spec) -> Result<(SpecDigest, AppSpec)> {

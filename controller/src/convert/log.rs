@@ -27,6 +27,7 @@ use super::declarations::{
 use super::group::{group_from_log, group_to_log};
 use super::images::{registry_from_log, registry_to_log};
 use super::mounts::{file_from_log, file_to_log, volume_from_log, volume_to_log, volumes_from_log, volumes_to_log};
+use super::node_ports::{recorded_ports_from_log, recorded_ports_to_log};
 use super::operations::{start_from_log, start_to_log, step_from_log, step_to_log};
 use super::rejection::{refusal_from_log, refusal_to_log};
 use super::runs::{run_change_from_log, run_change_to_log};
@@ -108,6 +109,7 @@ fn change_to_log(change: &Change) -> wire::command::Change {
         Change::SetRebalancing(is_on) => Wire::SetRebalancing(*is_on),
         Change::Run(change) => Wire::Run(run_change_to_log(change)),
         Change::Access(change) => Wire::Access(access_change_to_log(change)),
+        Change::RecordPorts { nodes, ports } => Wire::RecordPorts(recorded_ports_to_log(nodes, ports)),
         Change::Pool(change) => Wire::Pool(pool_change_to_log(change)),
         Change::SetMetric(update) => Wire::SetMetric(metric_update_to_log(update)),
     }
@@ -215,6 +217,7 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
         Wire::SetRebalancing(is_on) => Change::SetRebalancing(is_on),
         Wire::Run(change) => Change::Run(run_change_from_log(change)?),
         Wire::Access(change) => Change::Access(access_change_from_log(change)?),
+        Wire::RecordPorts(record) => recorded_ports_from_log(record)?,
         Wire::Pool(change) => Change::Pool(pool_change_from_log(change)?),
         Wire::SetMetric(update) => Change::SetMetric(metric_update_from_log(update)),
     })

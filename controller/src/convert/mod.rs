@@ -10,6 +10,7 @@ mod hello;
 pub(crate) mod images;
 mod log;
 mod mounts;
+mod node_ports;
 mod operations;
 mod pools;
 mod rejection;

@@ -25,6 +25,7 @@ use super::log::{
     outcome_to_log, range_from_log, terminated_from_log, terminated_to_log,
 };
 use super::mounts::{file_from_log, file_to_log, secrets_from_log, secrets_to_log, volumes_from_log, volumes_to_log};
+use super::node_ports::{ports_from_wire, ports_to_wire};
 use super::operations::{operation_from_log, operation_to_log};
 use super::runs::{run_from_log, run_to_log, runs_from_log, runs_to_log};
 
@@ -263,6 +264,7 @@ fn node_to_log(node: &Node) -> wire::Node {
         labels: node.labels.clone(),
         state: Some(node_state_to_log(node.state)),
         joined_unix_ms: node.joined.0,
+        ports: ports_to_wire(&node.ports),
     }
 }
 
@@ -274,6 +276,7 @@ fn node_from_log(node: wire::Node) -> Result<Node> {
         labels: node.labels,
         state: node_state_from_log(node.state)?,
         joined: Timestamp(node.joined_unix_ms),
+        ports: ports_from_wire(node.ports)?,
     })
 }
 

@@ -195,19 +195,15 @@ pub(super) fn check_routes(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Result
     if model.access.find(id).is_some_and(|account| account.tenant().is_none()) {
         return Ok(());
     }
-    if !knows_node_ports(&ctx.view) && model.new_routes(spec).any(|(_, route)| route.listen.is_some()) {
-        return Err(Refusal::Conflict(format!(
-            "app {}: a new `listen` cannot be checked, because the nodes have not reported their ports to the new leader; retry in a moment",
-            spec.name
-        )));
-    }
-    let is_shared = |port: u16| is_shared_port(&ctx.view, port);
-    let problem = |route: &Route| match route.listen.filter(|port| !is_shared(*port)) {
-        None => host_problem(route)
-            .map(|problem| format!("{problem}; set `host` to your domain, choose a free port with `listen`")),
-        Some(port) => reserved_port(ctx, port)
+    let problem = |route: &Route| match route.listen {
+        Some(port) if is_port_of_bellows(ctx, port) => {
+            Some(format!("port {port} is reserved for Bellows; choose another port"))
+        }
+        Some(port) if !is_shared_port(&ctx.view, port) => system_port(port)
             .or_else(|| port_of_other_tenant(ctx, spec, route, port))
             .map(|problem| format!("port {port} {problem}; choose another port")),
+        _ => host_problem(route)
+            .map(|problem| format!("{problem}; set `host` to your domain, choose a free port with `listen`")),
     };
     match model.new_routes(spec).find_map(|(index, route)| Some((index, problem(route)?))) {
         Some((index, problem)) => Err(Refusal::Forbidden(format!(
@@ -218,12 +214,8 @@ pub(super) fn check_routes(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Result
     }
 }
 
-fn knows_node_ports(view: &ClusterView<'_>) -> bool {
-    !view.may_miss_replicas() && (view.state.node_count() == 0 || view.state.nodes().any(|(_, node)| node.ever_heard))
-}
-
 fn is_shared_port(view: &ClusterView<'_>, port: u16) -> bool {
-    let mut known = view.state.route_changes.node_ports.iter().flat_map(|ports| ports.shared()).peekable();
+    let mut known = view.state.node_ports.settings.iter().flat_map(|ports| ports.shared()).peekable();
     match known.peek() {
         Some(_) => known.any(|shared| *shared == port),
         None => DEFAULT_SHARED_PORTS.contains(&port),
@@ -238,11 +230,12 @@ fn host_problem(route: &Route) -> Option<&'static str> {
 }
 
 /// The ingress would take such a port while its program restarts, and get that program's clients.
-fn reserved_port(ctx: &AdmissionContext<'_>, port: u16) -> Option<&'static str> {
+fn is_port_of_bellows(ctx: &AdmissionContext<'_>, port: u16) -> bool {
     let is_of_member = ctx.view.model.group.members.values().any(|member| member.uses_port(port));
-    if is_of_member || ctx.own_ports.contains(&port) || DEFAULT_PORTS.contains(&port) {
-        return Some("is reserved for Bellows");
-    }
+    is_of_member || ctx.own_ports.contains(&port) || DEFAULT_PORTS.contains(&port)
+}
+
+fn system_port(port: u16) -> Option<&'static str> {
     (port < 1024 && ![80, 443].contains(&port))
         .then_some("is reserved for the nodes' own services, like all below 1024 except 80 and 443")
 }

@@ -47,7 +47,7 @@ impl<'a> PortCheck<'a> {
         new.find_map(|(index, route)| {
             let on_node =
                 |ports| self.as_listener(ports, (spec, route)).or_else(|| self.as_shared(ports, (spec, route)));
-            let problem = self.view.state.route_changes.node_ports.iter().find_map(on_node)?;
+            let problem = self.view.state.node_ports.settings.iter().find_map(on_node)?;
             Some(format!("spec.routes[{index}]: {problem}"))
         })
     }

@@ -6,7 +6,7 @@ use crate::autoscale::evaluate::accept_running;
 use crate::certificates;
 use crate::context::{EventSubject, LeaderContext};
 use crate::effect::{Effect, EventKind, OrderAction};
-use crate::events::{liveness, sessions, terminated, traffic, volumes};
+use crate::events::{liveness, node_ports, sessions, terminated, traffic, volumes};
 use crate::ids::{AppId, NodeId};
 use crate::input::{ExitStatus, Lifecycle};
 use crate::model::App;
@@ -42,6 +42,7 @@ pub fn model_replaced(ctx: &mut LeaderContext<'_>) {
     for node in watched.into_iter().chain(ctx.model.nodes.keys().copied()) {
         node_changed(ctx, node);
     }
+    node_ports::collect(ctx);
     let apps: Vec<AppId> = ctx.model.apps.keys().chain(ctx.state.apps.keys()).copied().collect();
     ctx.state.operations.due = true;
     ctx.state.certificates.outdated = true;
@@ -71,6 +72,7 @@ pub fn committed(ctx: &mut LeaderContext<'_>, command: &Command, outcome: &Outco
             ctx.state.quotas = Default::default();
             ctx.plan_all();
         }
+        Change::RecordPorts { .. } => node_ports::recorded(ctx),
         Change::Pool(change) => ctx.state.pools.note_committed(&change.key),
         Change::RejectNode(node) => drop(ctx.state.unknown_nodes.remove(&node.id)),
         Change::Adopt { revision: Some(adopted), .. } => {

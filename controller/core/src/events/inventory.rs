@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 
 use crate::context::{EventSubject, LeaderContext};
 use crate::effect::{Effect, EventKind};
-use crate::events::{assignments, changes, liveness, replica_report, sessions, terminated, traffic, volumes};
+use crate::events::{
+    assignments, changes, liveness, node_ports, replica_report, sessions, terminated, traffic, volumes,
+};
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId, SessionId};
 use crate::input::{
     Activity, AgentReport, ExitStatus, NodeFacts, NodeUsage, RejectedOrder, RejectionCause, ReplicaReport,
@@ -50,7 +52,7 @@ pub fn hello(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, hell
     assignments::take_proofs(ctx, node, inventory.iter().chain(&remembered));
     // Before the replicas and the routes, which depend on both.
     ctx.state.reported_specs.extend(specs);
-    ctx.state.route_changes.node_ports.insert(ports);
+    node_ports::reported(ctx, ports);
     volumes::reported(ctx, node, files);
     liveness::node_up(ctx, node);
     if has_moved {

@@ -4,6 +4,7 @@ mod assignments;
 pub mod changes;
 pub mod inventory;
 pub mod liveness;
+pub mod node_ports;
 pub mod replica_report;
 pub mod sessions;
 mod standby;

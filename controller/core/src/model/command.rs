@@ -13,6 +13,7 @@ use super::volumes::{VolumeFile, VolumeRecord};
 use super::{TerminatedReplica, with_tenant_flag};
 use crate::ids::{AppId, Generation, NodeId, OperationId, RevisionNumber, SpecDigest, VolumeGeneration};
 use bellows_types::app::{AppSpec, MetricValue};
+use bellows_types::ports::NodePorts;
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Bytes, Millis};
@@ -204,8 +205,13 @@ pub enum Change {
     Pool(super::pools::PoolChange),
     /// Needs feature level 8.
     Run(Box<super::runs::RunChange>),
-    /// Needs feature level 9.
+    /// This and the following change need feature level 9.
     Access(Box<super::access::AccessChange>),
+    /// The agents of these nodes have reported these ports.
+    RecordPorts {
+        nodes: Vec<NodeId>,
+        ports: NodePorts,
+    },
 }
 
 impl Change {

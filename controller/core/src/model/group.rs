@@ -15,8 +15,10 @@ use super::permitted::PermittedOptions;
 /// apps in one entry, and skipped ids. 4: `idle_grace: auto`, and the defaults for the CPU limit and `hold.time`.
 /// 5: certificates of routes, and ACME. 6: standby replicas. 7: metrics, schedules, overrides, `no_wake`, priorities, disruption budgets and node pools.
 /// 8: jobs, projects, conditions of releases, volumes of several apps, and more options for mounts and checks.
-/// 9: users, API tokens, quotas, join tokens that are revoked or for one server, and the members' dashboard ports.
+/// 9: users, API tokens, quotas, join tokens that are revoked or for one server, and the ports of members and nodes.
 pub const FEATURE_LEVEL: u32 = 9;
+/// Members below this level would drop `MemberRecord::dashboard_port`.
+pub const DASHBOARD_PORT_LEVEL: u32 = 9;
 /// Seven voters and two replacements. Each further one only slows down changes.
 const MAX_MEMBERS: usize = 9;
 
@@ -172,8 +174,9 @@ impl GroupState {
                 member.address.clone_from(&seen.address);
                 return Ok(Some(format!("member m{id} has moved to {}", member.address)));
             }
-            if let Some(port) =
-                seen.dashboard_port.filter(|port| self.feature_level >= 9 && member.dashboard_port != Some(*port))
+            if let Some(port) = seen
+                .dashboard_port
+                .filter(|port| self.feature_level >= DASHBOARD_PORT_LEVEL && member.dashboard_port != Some(*port))
             {
                 member.dashboard_port = Some(port);
                 return Ok(Some(format!("member m{id} has its dashboard on port {port}")));

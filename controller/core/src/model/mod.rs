@@ -35,6 +35,7 @@ use crate::ids::{
 pub use addresses::MAX_ADDRESS;
 use bellows_types::ExitStatus;
 use bellows_types::app::{AppSpec, MetricValue};
+use bellows_types::ports::NodePorts;
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Bytes;
@@ -199,6 +200,9 @@ pub struct Node {
     pub labels: BTreeMap<String, String>,
     pub state: NodeState,
     pub joined: Timestamp,
+    /// As its agent has last reported them. Empty in a cluster that has never had an account or a quota.
+    #[serde(default)]
+    pub ports: NodePorts,
 }
 
 /// Its id is never given out again; its name may be.

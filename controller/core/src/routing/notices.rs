@@ -1,9 +1,8 @@
 //! Tells each node whether it is being drained, and which other nodes it checks its links to.
 
-use std::collections::BTreeSet;
-
 use crate::context::LeaderContext;
 use crate::effect::Effect;
+use crate::events::node_ports;
 use crate::ids::NodeId;
 use crate::model::command::NodeState;
 use crate::state::node::Liveness;
@@ -18,14 +17,7 @@ pub fn send_notices(ctx: &mut LeaderContext<'_>) {
     if !std::mem::take(&mut ctx.state.route_changes.nodes_changed) {
         return;
     }
-    ctx.state.route_changes.node_ports = ctx
-        .state
-        .nodes()
-        .map(|(_, status)| &status.facts.ports)
-        .collect::<BTreeSet<_>>()
-        .into_iter()
-        .cloned()
-        .collect();
+    node_ports::collect(ctx);
     let linked =
         ctx.state.nodes().filter(|(_, status)| status.liveness != Liveness::Lost && !status.facts.ingress.is_empty());
     let mut ring: Vec<_> =

@@ -131,6 +131,7 @@ pub struct ClusterState {
     pub unknown_nodes: BTreeMap<NodeId, UnknownNode>,
     /// The next record of `plan::restore` may be proposed from this time on.
     pub restore_record_due: Timestamp,
+    pub node_ports: super::routes::KnownPorts,
     /// An event says that nodes obey other controllers. Their agents retry all the time.
     pub is_replacement_reported: bool,
 }
@@ -190,6 +191,7 @@ impl ClusterState {
             reported_specs: BTreeMap::new(),
             unknown_nodes: BTreeMap::new(),
             restore_record_due: Timestamp(0),
+            node_ports: Default::default(),
             is_replacement_reported: false,
         }
     }

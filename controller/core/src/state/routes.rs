@@ -158,8 +158,16 @@ pub struct RouteChanges {
     pub complete: bool,
     /// The state, liveness or session of a node has changed since notices were sent.
     pub nodes_changed: bool,
+}
+
+/// The ports that the agents' flags set.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct KnownPorts {
     /// The different settings of the nodes. One that no node has any more is dropped with the next notices.
-    pub node_ports: BTreeSet<crate::input::NodePorts>,
+    pub settings: BTreeSet<crate::input::NodePorts>,
+    /// The reported ports of a node may differ from the stored ones.
+    pub may_be_unrecorded: bool,
+    pub record_due: Timestamp,
 }
 
 impl RouteChanges {

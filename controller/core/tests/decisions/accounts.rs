@@ -2,7 +2,7 @@
 
 use bellows_core::Config;
 use bellows_core::ids::NodeId;
-use bellows_core::input::{Request, Requester};
+use bellows_core::input::{NodePorts, Request, Requester};
 use bellows_core::model::access::{AccessChange, AccessSettings, Account};
 use bellows_core::model::command::Outcome;
 use bellows_core::model::grant::AccessRole::{self, Admin, Deployer, Viewer};
@@ -124,25 +124,53 @@ fn a_tenant_cannot_listen_on_a_port_of_bellows_or_of_the_system() {
     assert!(may(cluster, "ann", listening(25, 1)), "the tenant keeps the port that an admin has given it");
 }
 
-#[test]
-fn a_new_leader_gives_a_tenant_no_port_before_it_knows_those_of_the_nodes() {
-    let cluster = &mut with_users();
-    let node = cluster.join("n1", resources(4_000, 1_024), Default::default());
+fn restart_with_ports(cluster: &mut TestCluster, node: NodeId, ports: NodePorts) {
+    cluster.disconnect(node);
     let facts = &mut cluster.agents.entry(node).or_default().facts;
     facts.proven_apps = Some(Vec::new());
-    facts.ports.http = vec![9000];
-    cluster.disconnect(node);
+    facts.ports = ports;
+    cluster.connect(node);
+    cluster.run(Millis(3_000));
+}
+
+#[test]
+fn a_new_leader_keeps_tenants_from_the_ports_of_a_node_that_is_down() {
+    let cluster = &mut TestCluster::new(Config::default());
+    let [up, down] = ["up", "down"].map(|name| cluster.join(name, resources(4_000, 1_024), Default::default()));
+    restart_with_ports(cluster, up, NodePorts { http: vec![80], ..NodePorts::default() });
+    let ports = NodePorts { http: vec![9000], tls: vec![9443], on_demand_tls: None, reserved: vec![9401] };
+    restart_with_ports(cluster, down, ports);
+    assert_eq!(cluster.core.model().nodes[&down].ports, NodePorts::default(), "an earlier release can read the log");
+    cluster.accept(add(user("ann", Deployer, "default")));
+    cluster.run(Millis(1_500));
+    cluster.disconnect(down);
     cluster.elect_leader();
-    cluster.disconnect(node);
+    cluster.disconnect(down);
     for wait in [Millis(0), Millis(60_000)] {
         cluster.run(wait);
-        assert!(!may(cluster, "ann", listening(9000, 0)), "after {wait}");
+        for port in [80, 9000, 9443, 9401] {
+            assert!(!may(cluster, "ann", listening(port, 0)), "port {port} after {wait}");
+        }
+        assert!(may(cluster, "ann", listening(8080, 0)), "after {wait}");
     }
-    assert!(may(cluster, "ann", apply(app("web", 0))));
-    cluster.connect(node);
+
+    restart_with_ports(cluster, down, NodePorts { http: vec![9001], ..NodePorts::default() });
+    assert!(may(cluster, "ann", listening(9000, 0)) && !may(cluster, "ann", listening(9001, 0)));
+    cluster.accept(Request::RemoveNode { node: "down".to_owned() });
     cluster.run(Millis(1_500));
-    assert!(!may(cluster, "ann", listening(9000, 0)));
-    assert!(may(cluster, "ann", listening(8080, 0)));
+    assert!(may(cluster, "ann", listening(9001, 0)));
+}
+
+#[test]
+fn a_node_cannot_open_the_port_of_the_controllers_for_a_tenant() {
+    let cluster = &mut with_users();
+    let node = cluster.join("n1", resources(4_000, 1_024), Default::default());
+    restart_with_ports(cluster, node, NodePorts { http: vec![7400, 81], ..NodePorts::default() });
+    for (port, is_allowed) in [(7400, false), (81, true)] {
+        let mut spec = app("web", 0);
+        spec.traffic.routes.push(bellows_types::app::Route { listen: Some(port), ..route("a.example") });
+        assert_eq!(may(cluster, "ann", apply(spec)), is_allowed, "port {port}");
+    }
 }
 
 #[test]

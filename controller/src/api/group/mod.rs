@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bellows_core::input::{Request, Requester};
 use bellows_core::model::group::{
-    GroupError, GroupState, MemberRecord, MemberToken, ObservedMember, ObservedMembers, port_of,
+    DASHBOARD_PORT_LEVEL, GroupError, GroupState, MemberRecord, MemberToken, ObservedMember, ObservedMembers, port_of,
 };
 use bellows_proto::member::MemberStatus;
 use bellows_proto::node::{JoinMemberRequest, JoinMemberResponse};
@@ -58,7 +58,7 @@ impl GroupService {
         if group.version == 0 {
             let MemberStatus { id, address, dashboard, feature_level, .. } = self.peers.own();
             let key = key_fingerprint(&self.identity.key);
-            let dashboard_port = port_of(&dashboard).filter(|_| feature_level >= 9);
+            let dashboard_port = port_of(&dashboard).filter(|_| feature_level >= DASHBOARD_PORT_LEVEL);
             group.members.insert(id, MemberRecord { key, address, voter: true, replaces: None, dashboard_port });
             (group.last_member, group.feature_level) = (id, feature_level);
             group.permitted = self.initial_settings.clone();

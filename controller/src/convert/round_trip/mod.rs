@@ -9,6 +9,7 @@ mod specs;
 
 use std::collections::BTreeMap;
 
+use bellows_core::input::NodePorts;
 use bellows_core::model::command::{Change, Command, Decision, NodeState, Outcome, Refusal};
 use bellows_core::model::{
     App, CountRecord, IdempotentReply, ImageRecord, Model, Node, RegistrySettings, RemovedNode, Revision, SealedSecret,
@@ -109,6 +110,8 @@ fn change() -> impl Strategy<Value = Change> {
         (word(), any::<bool>()).prop_map(|(host, flag)| Change::SetRegistry { host, settings: registry(flag) }),
         word().prop_map(|name| Change::RemoveImage { name }),
         (word(), any::<u64>()).prop_map(|(hash, at)| Change::CreateToken { hash, expires: Timestamp(at) }),
+        (vec(any::<u32>().prop_map(NodeId), 0..3), node_ports())
+            .prop_map(|(nodes, ports)| Change::RecordPorts { nodes, ports }),
         Just(Change::Resume),
         change_of_level_3(),
         acme_change().prop_map(Change::Acme),
@@ -206,15 +209,26 @@ fn removed() -> impl Strategy<Value = RemovedNode> {
     })
 }
 
+fn node_ports() -> impl Strategy<Value = NodePorts> {
+    let list = || vec(any::<u16>(), 0..2);
+    (list(), list(), of(1..=u16::MAX), list()).prop_map(|(http, tls, on_demand_tls, reserved)| NodePorts {
+        http,
+        tls,
+        on_demand_tls,
+        reserved,
+    })
+}
+
 fn node() -> impl Strategy<Value = Node> {
-    (any::<(u32, u64)>(), word(), word(), labels(), node_state()).prop_map(
-        |((id, joined), name, machine, labels, state)| Node {
+    (any::<(u32, u64)>(), word(), word(), labels(), node_state(), node_ports()).prop_map(
+        |((id, joined), name, machine, labels, state, ports)| Node {
             id: NodeId(id),
             name,
             machine,
             labels,
             state,
             joined: Timestamp(joined),
+            ports,
         },
     )
 }

@@ -139,6 +139,7 @@ impl Application<'_> {
             Change::SetRegistry { host, settings } => self.set_registry(host, settings),
             Change::CreateToken { hash, expires } => self.add_join_token(hash, *expires),
             Change::Access(change) => return self.change_access(change),
+            Change::RecordPorts { nodes, ports } => self.record_ports(nodes, ports),
             Change::ChooseRange(range) => self.model.range = self.model.range.or(Some(*range)),
             Change::SetGroup { group, description } => self.set_group(group, description),
             Change::Reseal { old, new } => self.model.reseal(old, new),

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use bellows_types::ports::NodePorts;
+
 use super::{Application, forget_oldest, state_name};
 use crate::effect::EventKind;
 use crate::ids::NodeId;
@@ -44,7 +46,8 @@ impl Application<'_> {
         self.set_server_phase(name, ServerPhase::Active);
         let (name, machine) = (name.to_owned(), machine.to_owned());
         let text = format!("node {name} joined");
-        let node = Node { id, name, machine, labels, state: NodeState::Active, joined: self.command.at };
+        let ports = NodePorts::default();
+        let node = Node { id, name, machine, labels, state: NodeState::Active, joined: self.command.at, ports };
         self.model.node_names.insert(node.name.clone(), id);
         self.model.nodes.insert(id, node);
         self.audit(EventKind::NodeChanged, None, Some(id), "joined", text);
@@ -64,6 +67,14 @@ impl Application<'_> {
             self.audit(EventKind::NodeChanged, None, Some(id), state_name(state), text);
         }
         Ok(Outcome::Node { node: id })
+    }
+
+    pub(super) fn record_ports(&mut self, nodes: &[NodeId], ports: &NodePorts) {
+        for id in nodes {
+            if let Some(node) = self.model.nodes.get_mut(id) {
+                node.ports.clone_from(ports);
+            }
+        }
     }
 
     pub(super) fn remove_node(&mut self, id: NodeId) -> Result<Outcome, Refusal> {
