@@ -24,18 +24,21 @@ fn https_policy(route: &types::Route) -> HttpsPolicy {
     }
 }
 
+fn protocol_of(route: &types::Route, ports: &[types::Port]) -> Protocol {
+    match ports.iter().find(|port| port.port == route.port).map(types::Port::protocol) {
+        Some(types::port::Protocol::Tcp) => Protocol::Tcp,
+        Some(types::port::Protocol::Http2) => Protocol::Http2,
+        _ => Protocol::Http,
+    }
+}
+
 /// Converts an app's entry points. A route without a port listens on all shared ports.
 pub fn routed_app(app: AppEntrance, config: &IngressConfig) -> Result<RoutedApp, InvalidField> {
     let shared = config.all_shared_ports();
     let entrance = required("entrance", app.entrance)?;
     let mut routes = Vec::new();
     for route in entrance.routes.into_iter().chain(entrance.loopback_routes) {
-        let declared = entrance.ports.iter().find(|port| port.port == route.port).map(types::Port::protocol);
-        let protocol = match declared {
-            Some(types::port::Protocol::Tcp) => Protocol::Tcp,
-            Some(types::port::Protocol::Http2) => Protocol::Http2,
-            _ => Protocol::Http,
-        };
+        let protocol = protocol_of(&route, &entrance.ports);
         let https = https_policy(&route);
         let ports = match port_number("listen", route.listen)? {
             0 => shared.clone(),
