@@ -8,7 +8,7 @@ use bellows_types::CpuMilli;
 
 use super::SimulatedWorkload;
 use super::client_workload::RequestTarget;
-use super::event::ServerIndex;
+use super::event::{ControllerIndex, ServerIndex};
 use super::simulation::Simulation;
 use crate::random::RandomStream;
 
@@ -33,6 +33,14 @@ impl Simulation {
         if let Some(proofs) = &mut self.servers[server].proofs {
             proofs.extend(apps);
         }
+    }
+
+    pub(super) fn unrecorded_ports(&self, leader: ControllerIndex) -> Option<String> {
+        let model = Some(self.controllers[leader].core.model()).filter(|model| model.access.version > 0)?;
+        self.servers.iter().filter(|server| !server.removed).find_map(|server| {
+            let (stored, actual) = (&model.nodes.get(&server.node?)?.ports, server.ports());
+            (*stored != actual).then(|| format!("{} has {actual:?}, but {stored:?} is stored", server.name))
+        })
     }
 
     pub(super) fn change_access(&mut self) {

@@ -14,7 +14,7 @@ use bellows_core::state::replica::{OwnershipStatus, Reachability, Replica, Repli
 use bellows_types::app::{AppSpec, DisconnectPolicy};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub const INVARIANTS: [(u32, &str); 62] = [
+pub const INVARIANTS: [(u32, &str); 63] = [
     (1, "no agent accepts a lower fence after a higher one"),
     (2, "orders take effect only in the session that carries them"),
     (3, "a term has one leader"),
@@ -77,6 +77,7 @@ pub const INVARIANTS: [(u32, &str); 62] = [
     (60, "a revision starts only after its migration and the jobs that it depends on have succeeded"),
     (61, "among the nodes that the leader reaches, neither runs of one job nor recreated revisions overlap"),
     (62, "a run is recorded as succeeded only if its program has completed"),
+    (63, "after the faults a cluster with accounts has stored the ports of each node, for the next leader"),
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -133,8 +133,14 @@ impl SimulatedServer {
             volumes: Some(self.disk.report()),
             specs: Vec::new(),
             proven_apps: self.proofs.clone().map(Vec::from_iter),
-            ports: core::input::NodePorts { http: vec![8080], on_demand_tls: Some(8443), ..Default::default() },
+            ports: self.ports(),
         }
+    }
+
+    /// Each start of the agent has another port for its metrics.
+    pub(crate) fn ports(&self) -> core::input::NodePorts {
+        let reserved = vec![9_400 + (self.life % 100) as u16];
+        core::input::NodePorts { http: vec![8080], tls: Vec::new(), on_demand_tls: Some(8443), reserved }
     }
 }
 

@@ -71,6 +71,9 @@ impl Simulation {
         else {
             return Some((17, "no controller leads".to_owned()));
         };
+        if let Some(why) = self.unrecorded_ports(leader) {
+            return Some((63, why));
+        }
         if self.has_jobs() {
             return self.unsettled_jobs(leader);
         }
