@@ -110,6 +110,7 @@ impl Simulation {
         }
         let target = (bounds.standby.replicas as usize).min((bounds.max as usize).saturating_sub(awake.len()));
         let has_room = spec.mounts.volumes.is_empty()
+            && !model.access.quotas.contains_key(&spec.tenant)
             && (0..self.servers.len()).any(|server| self.has_ample_room(model, server, spec.resources));
         let is_filled = kept.len() == target || (kept.len() < target && !has_room);
         (!is_filled).then(|| format!("{} has {} of {target} replicas in standby", spec.name, kept.len()))
