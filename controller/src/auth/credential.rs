@@ -39,7 +39,9 @@ pub enum CredentialError {
         #[source]
         source: io::Error,
     },
-    #[error("{path} is not a credential; remove it and restart the controller, which writes a new one")]
+    #[error(
+        "{path} is not a credential. Ask an admin for a new one (`bellows user add`); if the controller has written it, remove it and restart the controller"
+    )]
     Parse {
         path: PathBuf,
         #[source]
