@@ -13,7 +13,7 @@ use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::model::App;
 use crate::model::quota::{QuotaLimits, QuotaRoom, QuotaUse};
-use crate::model::runs::RunTrigger;
+use crate::model::runs::{RunRecord, RunTrigger};
 use crate::state::quotas::QuotaShare;
 
 fn limits_of<'a>(view: &ClusterView<'a>, declared: &App) -> Option<&'a QuotaLimits> {
@@ -30,7 +30,7 @@ pub fn share(view: &ClusterView<'_>, declared: &App) -> QuotaShare {
         (Some(_), _) if is_for_release(view, declared) => {
             return QuotaShare { for_releases: of(1), ..QuotaShare::default() };
         }
-        (Some(_), _) => (1, 1),
+        (Some(_), _) => return QuotaShare { all: of(1), runs: of(1), ..QuotaShare::default() },
         (None, Some(bounds)) => {
             let wanted = status.and_then(|status| status.scaling.as_ref()).map_or(declared.wanted, |one| one.wanted);
             (wanted.saturating_add(bounds.standby.replicas).min(bounds.max).max(least), wanted.min(1).max(least))
@@ -41,16 +41,36 @@ pub fn share(view: &ClusterView<'_>, declared: &App) -> QuotaShare {
 }
 
 /// Updates the sums after a change of an app.
+///
+/// If it has freed room, all waiting runs of its tenant are planned in this step. That happens by id, so the oldest that fits gets it.
 pub fn record(ctx: &mut LeaderContext<'_>, app: AppId) {
     if ctx.model.access.quotas.is_empty() {
         return;
     }
+    let before = ctx.state.quotas.recorded(app).cloned();
     match ctx.model.apps.get(&app).filter(|declared| limits_of(&ctx.view(), declared).is_some()) {
         Some(declared) => {
             let share = share(&ctx.view(), declared);
             ctx.state.quotas.set(app, &declared.current.spec.tenant, share);
         }
         None => ctx.state.quotas.remove(app),
+    }
+    let Some((tenant, before)) = before else { return };
+    let after = ctx.state.quotas.recorded(app).map(|(_, share)| share.ahead_of_runs()).unwrap_or_default();
+    if before.ahead_of_runs().0.iter().zip(after.0).any(|(before, after)| after < *before) {
+        ctx.state.to_plan.extend(ctx.state.quotas.waiting(&tenant));
+    }
+}
+
+/// Notes whether a run waits for room, and emits an event when that begins.
+pub fn record_run(ctx: &mut LeaderContext<'_>, declared: &App, run: &RunRecord, is_blocked: bool) {
+    record(ctx, run.id);
+    let view = ctx.view();
+    let limit = (is_blocked && !has_started(&view, declared)).then(|| limit_of_run(&view, declared)).flatten();
+    let has_begun = ctx.state.quotas.set_waiting(run.id, &declared.current.spec.tenant, limit.is_some());
+    if let Some(limit) = limit.filter(|_| has_begun) {
+        let text = format!("run {} waits for room in {} (`bellows quota ls`)", run.id.0, limit.describe());
+        ctx.emit(EventKind::Unplaced, EventSubject::app(run.app), Reason::new("at_quota", text));
     }
 }
 
@@ -59,7 +79,10 @@ pub(super) fn room(view: &ClusterView<'_>, declared: &App) -> Option<QuotaRoom> 
     let limits = limits_of(view, declared)?;
     let others = view.state.quotas.without(&declared.current.spec.tenant, declared.id);
     let mut room = limits.room(others.all, declared.quota_size())?;
-    let has_first = limit_of_one(limits, others.kept, declared).is_none();
+    // Runs can exceed the quota. That keeps an app from waking, but does not stop one that serves.
+    let is_awake = share(view, declared).kept != QuotaUse::default();
+    let ahead = if is_awake { others.kept } else { others.kept + others.runs };
+    let has_first = limit_of_one(limits, ahead, declared).is_none();
     room.replicas = room.replicas.max(has_first.into()).max(declared.declared_replicas(view.now));
     Some(room)
 }
@@ -95,7 +118,7 @@ pub fn limit_of_run(view: &ClusterView<'_>, declared: &App) -> Option<QuotaRoom>
     // Runs of every kind count in both cases: a job continues when the release that it was started for is withdrawn.
     if !is_for_release(view, declared) {
         let others = view.state.quotas.without(&declared.current.spec.tenant, declared.id);
-        return limit_of_one(limits, others.kept + others.for_releases, declared);
+        return limit_of_one(limits, others.ahead_of_runs(), declared);
     }
     let apps = || view.model.apps_of(&declared.current.spec.tenant);
     let runs = apps().flat_map(|app| &app.runs.active).filter_map(|id| view.model.apps.get(id));

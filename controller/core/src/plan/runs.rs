@@ -47,14 +47,16 @@ pub fn plan(ctx: &mut LeaderContext<'_>, declared: &App, run: &RunRecord) {
         ctx.plan_at(run.id, deadline);
     }
     let mut unplaced = 0;
-    match next_need(&ctx.view(), declared, run) {
+    let need = next_need(&ctx.view(), declared, run);
+    let is_blocked = matches!(need, RunNeed::Other(_));
+    match need {
         RunNeed::Record(step) => propose(ctx, run.id, step),
         RunNeed::End => {}
         RunNeed::Retry(at) => ctx.plan_at(run.id, at),
         RunNeed::Node(..) | RunNeed::Other(_) => check_again(ctx, declared),
         RunNeed::Replica => unplaced = 1 - start::start_replicas(ctx, run.id, 1, StartReason::Growth),
     }
-    quota::record(ctx, run.id);
+    quota::record_run(ctx, declared, run, is_blocked);
     start::report_unplaced(ctx, run.id, unplaced, StartReason::Growth);
 }
 

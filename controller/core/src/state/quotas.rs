@@ -1,6 +1,6 @@
 //! Sums of what the apps of tenants with a quota take of it. They let the autoscaler decide without visiting other apps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
@@ -9,37 +9,73 @@ use crate::model::quota::QuotaUse;
 
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct QuotaShare {
-    /// Wanted and standby replicas.
+    /// Wanted and standby replicas, and `runs`.
     pub all: QuotaUse,
-    /// The part that is not given up for other apps: the declared replicas, or the first one.
+    /// The part of an app that is not given up for others: the declared replicas, or the first one.
     pub kept: QuotaUse,
-    /// Started runs that a release waits for. They are in neither of the other sums, so no elastic app shrinks for them.
+    /// Started runs that no release waits for.
+    pub runs: QuotaUse,
+    /// The other started runs. They are not in `all`, so no elastic app shrinks for them.
     pub for_releases: QuotaUse,
+}
+
+impl QuotaShare {
+    /// Returns what no elastic app gives up for a run.
+    pub fn ahead_of_runs(&self) -> QuotaUse {
+        self.kept + self.runs + self.for_releases
+    }
+
+    fn combine(self, other: Self, each: fn(QuotaUse, QuotaUse) -> QuotaUse) -> Self {
+        Self {
+            all: each(self.all, other.all),
+            kept: each(self.kept, other.kept),
+            runs: each(self.runs, other.runs),
+            for_releases: each(self.for_releases, other.for_releases),
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct QuotaSums {
     by_tenant: BTreeMap<String, QuotaShare>,
     by_app: BTreeMap<AppId, (String, QuotaShare)>,
+    /// By tenant: the runs that wait for room.
+    waiting: BTreeMap<String, BTreeSet<AppId>>,
 }
 
 impl QuotaSums {
     pub fn set(&mut self, app: AppId, tenant: &str, share: QuotaShare) {
         let others = self.without(tenant, app);
-        let sum = QuotaShare {
-            all: others.all + share.all,
-            kept: others.kept + share.kept,
-            for_releases: others.for_releases + share.for_releases,
-        };
-        self.by_tenant.insert(tenant.to_owned(), sum);
+        self.by_tenant.insert(tenant.to_owned(), others.combine(share, |sum, one| sum + one));
         self.by_app.insert(app, (tenant.to_owned(), share));
     }
 
     pub fn remove(&mut self, app: AppId) {
-        if let Some((tenant, _)) = self.by_app.get(&app) {
-            self.by_tenant.insert(tenant.clone(), self.without(tenant, app));
+        if let Some((tenant, _)) = self.by_app.get(&app).cloned() {
+            self.set_waiting(app, &tenant, false);
+            self.by_tenant.insert(tenant.clone(), self.without(&tenant, app));
             self.by_app.remove(&app);
         }
+    }
+
+    /// Returns the tenant and the share that were last set.
+    pub fn recorded(&self, app: AppId) -> Option<&(String, QuotaShare)> {
+        self.by_app.get(&app)
+    }
+
+    /// Returns whether the run has begun to wait.
+    pub fn set_waiting(&mut self, run: AppId, tenant: &str, waits: bool) -> bool {
+        if waits {
+            return self.waiting.entry(tenant.to_owned()).or_default().insert(run);
+        }
+        if let Some(runs) = self.waiting.get_mut(tenant) {
+            runs.remove(&run);
+        }
+        false
+    }
+
+    pub fn waiting(&self, tenant: &str) -> impl Iterator<Item = AppId> {
+        self.waiting.get(tenant).into_iter().flatten().copied()
     }
 
     pub fn of(&self, tenant: &str) -> QuotaShare {
@@ -50,10 +86,6 @@ impl QuotaSums {
     pub fn without(&self, tenant: &str, app: AppId) -> QuotaShare {
         let sum = self.of(tenant);
         let own = self.by_app.get(&app).map(|(_, share)| *share).unwrap_or_default();
-        QuotaShare {
-            all: sum.all - own.all,
-            kept: sum.kept - own.kept,
-            for_releases: sum.for_releases - own.for_releases,
-        }
+        sum.combine(own, |sum, one| sum - one)
     }
 }

@@ -6,10 +6,10 @@ use bellows_core::input::Request;
 use bellows_core::model::access::AccessChange;
 use bellows_core::model::quota::QuotaLimits;
 use bellows_types::app::mounts::VolumeMount;
-use bellows_types::app::{AppSpec, Scale, ScalingPolicy};
+use bellows_types::app::{AppKind, AppSpec, JobSchedule, JobSpec, Overlap, Scale, ScalingPolicy};
 use bellows_types::{Bytes, CpuMilli, Millis};
 
-use crate::jobs::{attempts, exit, job};
+use crate::jobs::{attempts, exit, job, run_request};
 use crate::release_rules::after;
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, elastic, remove, resources, route, scale};
@@ -168,4 +168,52 @@ fn a_job_that_was_started_for_a_release_is_listed_and_counts_against_other_runs(
         assert_eq!(cluster.core.view().quota_use("default").replicas, Some(1));
         exit(&mut cluster, 0);
     }
+}
+
+#[test]
+fn a_run_above_the_quota_does_not_stop_an_app_that_serves() {
+    let mut cluster = cluster_with(replicas(2));
+    add_busy_app(&mut cluster, "busy");
+    cluster.accept(apply(job(0, None)));
+    assert_eq!(running_later(&mut cluster, "busy"), 1);
+    cluster.accept(apply(app("web", 1)));
+    assert_eq!(running_later(&mut cluster, "busy"), 1);
+    assert_eq!(attempts(&cluster).len(), 1);
+}
+
+#[test]
+fn a_run_that_fills_the_quota_keeps_an_app_from_waking() {
+    let mut cluster = cluster_with(replicas(1));
+    cluster.accept(apply(job(0, None)));
+    cluster.run(Millis(5_000));
+    add_busy_app(&mut cluster, "busy");
+    assert_eq!(running_later(&mut cluster, "busy"), 0);
+    exit(&mut cluster, 0);
+    assert_eq!(running_later(&mut cluster, "busy"), 1);
+}
+
+#[test]
+fn the_run_that_has_waited_longest_gets_freed_room_and_each_wait_is_one_event() {
+    let mut cluster = cluster_with(replicas(1));
+    let mut eager = job(0, None);
+    let schedule = JobSchedule {
+        cron: "0 0 1 1 *".to_owned(),
+        time_zone: "UTC".to_owned(),
+        overlap: Overlap::Allow,
+        skips_missed: true,
+    };
+    eager.kind = AppKind::Job(JobSpec { schedule: Some(schedule), ..JobSpec::default() });
+    cluster.accept(Request::apply([AppSpec { name: "other".to_owned(), ..eager.clone() }, eager]));
+    let order = ["job", "other", "job", "job", "other"];
+    for name in order {
+        cluster.accept(run_request(name, &[]));
+        cluster.run(Millis(1_300));
+    }
+    for name in order {
+        let [(node, id)] = attempts(&cluster)[..] else { panic!("attempts: {:?}", attempts(&cluster)) };
+        let run = cluster.agents[&node].replicas[&id].report.app;
+        assert_eq!(cluster.core.model().apps[&run].current.spec.name, name);
+        exit(&mut cluster, 0);
+    }
+    assert_eq!(cluster.events.iter().filter(|event| event.reason.code == "at_quota").count(), 4);
 }
