@@ -19,7 +19,6 @@ use crate::request::{AppRequest, Request, Requester};
 
 /// Controllers and agents that join later use these, unless their flags name others.
 const DEFAULT_PORTS: [u16; 5] = [CONTROLLER_PORT, DASHBOARD_PORT, LINK_PORT, AGENT_METRICS_PORT, HEALTH_PORT];
-/// Assumed while no agent has reported any.
 const DEFAULT_SHARED_PORTS: [u16; 2] = [INGRESS_PORT, INGRESS_TLS_PORT];
 
 pub(super) fn check(ctx: &AdmissionContext<'_>, request: &Request) -> Result<(), Refusal> {
@@ -196,13 +195,8 @@ pub(super) fn check_routes(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Result
         return Ok(());
     }
     let problem = |route: &Route| match route.listen {
-        Some(port) if is_port_of_bellows(ctx, port) => {
-            Some(format!("port {port} is reserved for Bellows; choose another port"))
-        }
-        Some(port) if !is_shared_port(&ctx.view, port) => system_port(port)
-            .or_else(|| port_of_other_tenant(ctx, spec, route, port))
-            .map(|problem| format!("port {port} {problem}; choose another port")),
-        _ => host_problem(route)
+        Some(port) => port_problem(ctx, port).map(|problem| format!("port {port} {problem}")),
+        None => host_problem(route)
             .map(|problem| format!("{problem}; set `host` to your domain, choose a free port with `listen`")),
     };
     match model.new_routes(spec).find_map(|(index, route)| Some((index, problem(route)?))) {
@@ -215,11 +209,8 @@ pub(super) fn check_routes(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Result
 }
 
 fn is_shared_port(view: &ClusterView<'_>, port: u16) -> bool {
-    let mut known = view.state.node_ports.settings.iter().flat_map(|ports| ports.shared()).peekable();
-    match known.peek() {
-        Some(_) => known.any(|shared| *shared == port),
-        None => DEFAULT_SHARED_PORTS.contains(&port),
-    }
+    let reported = view.state.node_ports.settings.iter().flat_map(|ports| ports.shared());
+    DEFAULT_SHARED_PORTS.iter().chain(reported).any(|shared| *shared == port)
 }
 
 fn host_problem(route: &Route) -> Option<&'static str> {
@@ -229,22 +220,17 @@ fn host_problem(route: &Route) -> Option<&'static str> {
     route.host.is_empty().then_some("without `host`, it would get the requests for all tenants on this port")
 }
 
-/// The ingress would take such a port while its program restarts, and get that program's clients.
-fn is_port_of_bellows(ctx: &AdmissionContext<'_>, port: u16) -> bool {
+/// The ingress would take a reserved port while its program restarts, and get that program's clients. On a shared port, a route with
+/// another protocol would keep the other tenants from adding theirs.
+fn port_problem(ctx: &AdmissionContext<'_>, port: u16) -> Option<&'static str> {
     let is_of_member = ctx.view.model.group.members.values().any(|member| member.uses_port(port));
-    is_of_member || ctx.own_ports.contains(&port) || DEFAULT_PORTS.contains(&port)
-}
-
-fn system_port(port: u16) -> Option<&'static str> {
-    (port < 1024 && ![80, 443].contains(&port))
-        .then_some("is reserved for the nodes' own services, like all below 1024 except 80 and 443")
-}
-
-fn port_of_other_tenant(ctx: &AdmissionContext<'_>, spec: &AppSpec, route: &Route, port: u16) -> Option<&'static str> {
-    let others =
-        ctx.view.model.listeners_on(port).map(|app| &app.current.spec).filter(|other| other.tenant != spec.tenant);
-    let mut theirs = others.flat_map(|other| &other.traffic.routes).filter(|other| other.listen == route.listen);
-    theirs
-        .any(|other| other.host.is_empty() || route.host.is_empty())
-        .then_some("is used by another tenant, and can be shared only if the routes of both have a `host`")
+    if is_of_member || ctx.own_ports.contains(&port) || DEFAULT_PORTS.contains(&port) {
+        return Some("is reserved for Bellows; choose another port");
+    }
+    if is_shared_port(&ctx.view, port) {
+        return Some("is shared by all tenants; set `host` instead of `listen`, choose another port");
+    }
+    (port < 1024 && ![80, 443].contains(&port)).then_some(
+        "is reserved for the nodes' own services, like all below 1024 except 80 and 443; choose another port",
+    )
 }

@@ -22,6 +22,8 @@ pub(super) struct PortCheck<'a> {
     listening: BTreeMap<u16, AppRoute<'a>>,
     /// One route that needs the shared ports, and one that needs the TLS port that is opened on demand.
     sharing: OnceCell<[Option<AppRoute<'a>>; 2]>,
+    /// The same before the request.
+    sharing_before: OnceCell<[Option<AppRoute<'a>>; 2]>,
 }
 
 impl<'a> PortCheck<'a> {
@@ -33,7 +35,14 @@ impl<'a> PortCheck<'a> {
             .chain(removed.iter().copied())
             .collect();
         let listening = specs.iter().copied().flat_map(routes_of).filter_map(|one| Some((one.1.listen?, one)));
-        Self { view, specs, replaced, listening: listening.collect(), sharing: OnceCell::new() }
+        Self {
+            view,
+            specs,
+            replaced,
+            listening: listening.collect(),
+            sharing: OnceCell::new(),
+            sharing_before: OnceCell::new(),
+        }
     }
 
     /// Checks the routes that are new to the app, so that an earlier collision does not block other changes.
@@ -83,14 +92,21 @@ impl<'a> PortCheck<'a> {
         all.flat_map(routes_of).find(|(_, route)| matches(route))
     }
 
+    /// A change of the agents' ports can cause that. A further route changes nothing for the listener, so it is not refused.
+    fn collides_already(&self, ports: &NodePorts, listener: AppRoute<'a>) -> bool {
+        let all = || self.view.model.apps.values().flat_map(|app| routes_of(&app.current.spec));
+        let find = || [needs_shared_ports, needs_tls_port].map(|needs| all().find(|(_, route)| needs(route)));
+        self.sharing_before.get_or_init(find).iter().flatten().any(|(_, shared)| excludes(ports, listener, shared))
+    }
+
     fn as_shared(&self, ports: &NodePorts, (spec, route): AppRoute<'a>) -> Option<String> {
         ports.shared().find_map(|port| {
             let existing = || {
                 let spec = self.view.model.listener_on(*port, &self.replaced)?;
                 routes_of(spec).find(|(_, route)| route.listen == Some(*port))
             };
-            let (other, _) =
-                self.listening.get(port).copied().or_else(existing).filter(|one| excludes(ports, *one, route))?;
+            let listener = self.listening.get(port).copied().or_else(existing);
+            let (other, _) = listener.filter(|one| excludes(ports, *one, route) && !self.collides_already(ports, *one))?;
             Some(format!(
                 "it needs the shared port {port}, which {} has as `listen`; change that route, or give the agents other ports (--ingress-port, --ingress-tls-port)",
                 self.view.model.access.name_other_app(spec, other)

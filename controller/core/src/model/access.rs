@@ -236,6 +236,11 @@ impl AccessState {
         !self.accounts.is_empty()
     }
 
+    /// Returns whether these are two tenants, of which at least one is isolated.
+    pub fn keeps_apart(&self, one: &str, other: &str) -> bool {
+        one != other && self.isolated(one).or(self.isolated(other)).is_some()
+    }
+
     /// Names `other` in a message for the owner of `own`.
     pub fn name_other_app(&self, own: &AppSpec, other: &AppSpec) -> String {
         match self.isolated(&own.tenant).is_some_and(|tenant| tenant != other.tenant) {

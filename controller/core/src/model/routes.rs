@@ -61,6 +61,7 @@ impl Model {
         self.host_conflict(spec, self.claims(), |app| replaced.contains(&app))
             .or_else(|| self.match_conflict(spec, replaced))
             .or_else(|| self.certificate_conflict(spec, replaced))
+            .or_else(|| self.port_conflict(spec, replaced))
     }
 
     /// Returns the routes whose port, host and path the app does not have yet, with their positions.
@@ -80,8 +81,7 @@ impl Model {
         is_ignored: impl Fn(T) -> bool,
     ) -> Option<String> {
         let access = Some(&self.access).filter(|access| !access.isolated_tenants.is_empty())?;
-        let excludes =
-            |other: &str| other != spec.tenant && access.isolated(other).or(access.isolated(&spec.tenant)).is_some();
+        let excludes = |other: &str| access.keeps_apart(&spec.tenant, other);
         let mut hosts = self.new_routes(spec).map(|(index, route)| (index, &route.host));
         let (index, host) = hosts.find(|(_, host)| {
             !access.settings.shared_hosts.contains(*host) && claims.tenants_on(host, &is_ignored).any(excludes)
@@ -89,6 +89,20 @@ impl Model {
         Some(format!(
             "routes[{index}]: another tenant has the host {host}. Choose another one, or ask an admin to run `bellows settings add --shared-host {host}`"
         ))
+    }
+
+    /// A route without a host would get the other tenant's unmatched requests, or lose its own to that tenant.
+    fn port_conflict(&self, spec: &AppSpec, replaced: &BTreeSet<AppId>) -> Option<String> {
+        let access = Some(&self.access).filter(|access| !access.isolated_tenants.is_empty())?;
+        self.new_routes(spec).find_map(|(index, route)| {
+            let port = route.listen?;
+            let others = self.listeners_on(port).filter(|app| !replaced.contains(&app.id)).map(|app| &app.current.spec);
+            let others = others.filter(|other| access.keeps_apart(&spec.tenant, &other.tenant));
+            let mut theirs = others.flat_map(|other| &other.traffic.routes).filter(|other| other.listen == route.listen);
+            theirs.any(|other| other.host.is_empty() || route.host.is_empty()).then(|| format!(
+                "routes[{index}]: port {port} is used by another tenant, and can be shared only if the routes of both have a `host`. Choose another port"
+            ))
+        })
     }
 
     fn claims(&self) -> &CertificateClaims<AppId> {

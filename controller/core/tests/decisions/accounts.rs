@@ -148,10 +148,10 @@ fn a_new_leader_keeps_tenants_from_the_ports_of_a_node_that_is_down() {
     cluster.disconnect(down);
     for wait in [Millis(0), Millis(60_000)] {
         cluster.run(wait);
-        for port in [80, 9000, 9443, 9401] {
+        for port in [80, 8080, 8443, 9000, 9443, 9401] {
             assert!(!may(cluster, "ann", listening(port, 0)), "port {port} after {wait}");
         }
-        assert!(may(cluster, "ann", listening(8080, 0)), "after {wait}");
+        assert!(may(cluster, "ann", listening(8081, 0)), "after {wait}");
     }
 
     restart_with_ports(cluster, down, NodePorts { http: vec![9001], ..NodePorts::default() });
@@ -161,16 +161,33 @@ fn a_new_leader_keeps_tenants_from_the_ports_of_a_node_that_is_down() {
     assert!(may(cluster, "ann", listening(9001, 0)));
 }
 
+fn listening_for(tenant: &str, port: u16, host: &str) -> AppSpec {
+    let mut spec = AppSpec { tenant: tenant.to_owned(), ..app("web", 0) };
+    spec.traffic.routes.push(bellows_types::app::Route { listen: Some(port), ..route(host) });
+    spec
+}
+
 #[test]
-fn a_node_cannot_open_the_port_of_the_controllers_for_a_tenant() {
+fn a_tenant_cannot_name_a_shared_port_even_with_a_host() {
     let cluster = &mut with_users();
     let node = cluster.join("n1", resources(4_000, 1_024), Default::default());
-    restart_with_ports(cluster, node, NodePorts { http: vec![7400, 81], ..NodePorts::default() });
-    for (port, is_allowed) in [(7400, false), (81, true)] {
-        let mut spec = app("web", 0);
-        spec.traffic.routes.push(bellows_types::app::Route { listen: Some(port), ..route("a.example") });
-        assert_eq!(may(cluster, "ann", apply(spec)), is_allowed, "port {port}");
+    let ports = NodePorts { http: vec![7400, 80], tls: vec![9443], ..NodePorts::default() };
+    restart_with_ports(cluster, node, ports);
+    for (port, is_allowed) in [(7400, false), (80, false), (9443, false), (8443, false), (443, true)] {
+        assert_eq!(may(cluster, "ann", apply(listening_for("default", port, "a.example"))), is_allowed, "port {port}");
     }
+}
+
+#[test]
+fn tenants_share_a_port_only_with_hosts_also_when_an_earlier_revision_returns() {
+    let cluster = &mut with_users();
+    let earlier = listening_for("default", 9000, "");
+    assert!(may(cluster, "ann", apply(earlier.clone())));
+    assert!(!may(cluster, "bob", apply(listening_for("bank", 9000, "bank.example"))));
+    assert!(may(cluster, "ann", apply(listening_for("default", 9000, "a.example"))));
+    assert!(may(cluster, "bob", apply(listening_for("bank", 9000, "bank.example"))));
+    assert!(!may(cluster, "ann", apply(earlier.clone())));
+    assert_eq!(cluster.core.model().split_taken_routes(&earlier), (Vec::new(), earlier.traffic.routes.clone()));
 }
 
 #[test]

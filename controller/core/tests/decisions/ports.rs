@@ -73,3 +73,18 @@ fn a_port_of_the_agent_itself_is_refused() {
     let refusal = refusal(&mut cluster(), listening(7482, Protocol::Http, false));
     assert!(refusal.as_ref().is_some_and(|text| text.contains("--health")), "{refusal:?}");
 }
+
+#[test]
+fn a_collision_that_a_later_node_causes_blocks_no_further_route() {
+    let mut cluster = cluster();
+    assert_eq!(refusal(&mut cluster, listening(9000, Protocol::Tcp, false)), None);
+    assert_eq!(refusal(&mut cluster, shared(None)), None);
+    let node = cluster.join("n2", resources(4_000, 4_096), BTreeMap::new());
+    cluster.disconnect(node);
+    cluster.agents.get_mut(&node).expect("it joined").facts.ports.http = vec![9000];
+    cluster.connect(node);
+    cluster.run(Millis(1_500));
+    let mut further = app("further", 0);
+    further.traffic.routes.push(route("b.example"));
+    assert_eq!(refusal(&mut cluster, further), None);
+}
