@@ -6,6 +6,8 @@
 //!
 //! The leader commits the attempt before it sends a request to the authority. So a leader without a quorum orders nothing, and its successor waits.
 
+use std::collections::BTreeMap;
+
 use bellows_types::app::{CertificateScope, CertificateSource};
 use bellows_types::capability::ROUTE_CERTIFICATES;
 use bellows_types::{Millis, NodeId, Reason, Timestamp};
@@ -84,24 +86,31 @@ fn record_use(ctx: &mut LeaderContext<'_>) {
     }
 }
 
-/// The hosts that are due longest start first. Without an account only one starts, so that only one is registered.
+/// The tenant with the fewest running orders starts first, with the host that is due longest. Slow orders of one tenant then delay no
+/// other for long. Without an account only one starts, so that only one is registered.
 fn start_due(ctx: &mut LeaderContext<'_>) {
     let (view, acme) = (ctx.view(), &ctx.model.acme);
     let status = &view.state.certificates;
     let due_at = |host: &String, changed| acme.hosts.get(host).map(|record| record.next_order(&acme.settings, changed));
     let hosts = status.needed.iter().filter_map(|(scope, needed)| match (scope, &needed.source) {
         (CertificateScope::Host(host), CertificateSource::Auto) => {
-            Some((due_at(host, needed.changed).unwrap_or_default(), host))
+            Some((due_at(host, needed.changed).unwrap_or_default(), host, &needed.tenant))
         }
         _ => None,
     });
-    let mut due: Vec<_> = hosts.filter(|(at, host)| *at <= view.now && !status.orders.contains_key(*host)).collect();
+    let (running, others): (Vec<_>, Vec<_>) = hosts.partition(|(_, host, _)| status.orders.contains_key(*host));
+    let mut due: Vec<_> = others.into_iter().filter(|(at, ..)| *at <= view.now).collect();
     if due.is_empty() || obstacle(&view).is_some() {
         return;
     }
     due.sort();
+    let mut orders = BTreeMap::<&String, usize>::new();
+    let mut count = |tenant| *orders.entry(tenant).and_modify(|count| *count += 1).or_insert(1);
+    running.iter().for_each(|(.., tenant)| _ = count(*tenant));
+    let mut due: Vec<_> = due.into_iter().map(|(at, host, tenant)| (count(tenant), at, host)).collect();
+    due.sort();
     let limit = if acme.current_account().is_some() { MAX_CONCURRENT_ORDERS } else { 1 };
-    let starting = due.into_iter().take(limit.saturating_sub(status.orders.len())).map(|(_, host)| host.clone());
+    let starting = due.into_iter().take(limit.saturating_sub(status.orders.len())).map(|(.., host)| host.clone());
     for host in starting.collect::<Vec<_>>() {
         let attempt =
             AcmeHostChange::Attempt(acme.hosts.get(&host).map_or(0, |record| record.attempts).saturating_add(1));

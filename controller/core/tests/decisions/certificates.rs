@@ -395,3 +395,21 @@ fn a_lower_feature_level_stores_neither_certificates_nor_settings() {
         assert!(refusal(&mut cluster, request).contains("feature level 5"));
     }
 }
+
+#[test]
+fn many_slow_orders_of_one_tenant_delay_another_by_one_order_at_most() {
+    let mut cluster = cluster(1);
+    for number in 0..8 {
+        cluster.accept(apply(site("shop", &format!("web{number}"), &format!("a{number}.example.org"), "auto")));
+    }
+    cluster.run(Millis(1_100));
+    cluster.register();
+    cluster.run(Millis(1_100));
+    cluster.accept(apply(site("blog", "web", "z.example.org", "auto")));
+    let is_ordered = |cluster: &TestCluster| cluster.core.model().acme.hosts.contains_key("z.example.org");
+    cluster.run(Millis(1_100));
+    assert!(!is_ordered(&cluster));
+    cluster.fail(AcmeFailure::new("no answer"));
+    cluster.run(Millis(1_100));
+    assert!(is_ordered(&cluster));
+}
