@@ -37,7 +37,24 @@ pub fn share(view: &ClusterView<'_>, declared: &App) -> QuotaShare {
         }
         (None, None) => (least, least),
     };
-    QuotaShare { all: of(all), kept: of(kept), ..QuotaShare::default() }
+    let waking = of((kept == 0 && waits_for_runs(view, declared)).into());
+    QuotaShare { all: of(all), kept: of(kept), waking, ..QuotaShare::default() }
+}
+
+/// Returns whether an app at zero needs a replica, and would have room for it without the tenant's runs.
+fn waits_for_runs(view: &ClusterView<'_>, declared: &App) -> bool {
+    let fits = |limits| {
+        let others = view.state.quotas.without(&declared.current.spec.tenant, declared.id);
+        limit_of_one(limits, others.kept, declared).is_none()
+    };
+    required_without_quota(view, declared).is_some_and(|required| required > 0)
+        && limits_of(view, declared).is_some_and(fits)
+}
+
+fn required_without_quota(view: &ClusterView<'_>, declared: &App) -> Option<u32> {
+    let scaling = view.state.apps.get(&declared.id)?.scaling.as_ref()?;
+    let (min, max) = scaling.bounds.without_quota?;
+    Some(scaling.reading.required(view.bounds(declared)?.spare).clamp(min, max))
 }
 
 /// Updates the sums after a change of an app.
@@ -157,8 +174,7 @@ pub(super) fn enforce(ctx: &mut LeaderContext<'_>) {
 pub fn shortage(view: &ClusterView<'_>, declared: &App) -> Option<Reason> {
     let scaling = view.state.apps.get(&declared.id)?.scaling.as_ref()?;
     let room = scaling.bounds.quota.filter(|room| scaling.wanted >= room.replicas)?;
-    let (min, max) = scaling.bounds.without_quota?;
-    let required = scaling.reading.required(view.bounds(declared)?.spare).clamp(min, max);
+    let required = required_without_quota(view, declared)?;
     (required > room.replicas).then(|| {
         let text = format!(
             "it requires {required}, but {} leaves room for {}; ask an admin to raise it (`bellows quota ls`)",

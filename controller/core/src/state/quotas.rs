@@ -17,12 +17,14 @@ pub struct QuotaShare {
     pub runs: QuotaUse,
     /// The other started runs. They are not in `all`, so no elastic app shrinks for them.
     pub for_releases: QuotaUse,
+    /// The first replica of an app that only runs keep from waking. No further run gets that room.
+    pub waking: QuotaUse,
 }
 
 impl QuotaShare {
     /// Returns what no elastic app gives up for a run.
     pub fn ahead_of_runs(&self) -> QuotaUse {
-        self.kept + self.runs + self.for_releases
+        self.kept + self.runs + self.for_releases + self.waking
     }
 
     fn combine(self, other: Self, each: fn(QuotaUse, QuotaUse) -> QuotaUse) -> Self {
@@ -31,6 +33,7 @@ impl QuotaShare {
             kept: each(self.kept, other.kept),
             runs: each(self.runs, other.runs),
             for_releases: each(self.for_releases, other.for_releases),
+            waking: each(self.waking, other.waking),
         }
     }
 }

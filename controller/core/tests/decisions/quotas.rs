@@ -182,17 +182,6 @@ fn a_run_above_the_quota_does_not_stop_an_app_that_serves() {
 }
 
 #[test]
-fn a_run_that_fills_the_quota_keeps_an_app_from_waking() {
-    let mut cluster = cluster_with(replicas(1));
-    cluster.accept(apply(job(0, None)));
-    cluster.run(Millis(5_000));
-    add_busy_app(&mut cluster, "busy");
-    assert_eq!(running_later(&mut cluster, "busy"), 0);
-    exit(&mut cluster, 0);
-    assert_eq!(running_later(&mut cluster, "busy"), 1);
-}
-
-#[test]
 fn the_run_that_has_waited_longest_gets_freed_room_and_each_wait_is_one_event() {
     let mut cluster = cluster_with(replicas(1));
     let mut eager = job(0, None);
@@ -216,4 +205,30 @@ fn the_run_that_has_waited_longest_gets_freed_room_and_each_wait_is_one_event() 
         exit(&mut cluster, 0);
     }
     assert_eq!(cluster.events.iter().filter(|event| event.reason.code == "at_quota").count(), 4);
+}
+
+#[test]
+fn an_app_with_held_requests_gets_freed_room_before_waiting_runs() {
+    let mut cluster = cluster_with(replicas(1));
+    cluster.accept(Request::apply([job(0, None), AppSpec { name: "next".to_owned(), ..job(0, None) }]));
+    cluster.run(Millis(5_000));
+    add_busy_app(&mut cluster, "busy");
+    assert_eq!(running_later(&mut cluster, "busy"), 0);
+    exit(&mut cluster, 0);
+    assert_eq!(running_later(&mut cluster, "busy"), 1);
+    assert_eq!(attempts(&cluster), []);
+    cluster.accept(remove("busy"));
+    cluster.run(Millis(60_000));
+    assert_eq!(attempts(&cluster).len(), 1);
+}
+
+#[test]
+fn an_app_that_could_not_wake_anyway_holds_up_no_run() {
+    let mut cluster = cluster_with(QuotaLimits { cpu: Some(CpuMilli(600)), ..QuotaLimits::default() });
+    cluster.accept(apply(AppSpec { resources: resources(250, 16), ..app("fixed", 1) }));
+    add_busy_app(&mut cluster, "busy");
+    assert_eq!(running_later(&mut cluster, "busy"), 0);
+    cluster.accept(apply(AppSpec { resources: resources(50, 16), ..job(0, None) }));
+    cluster.run(Millis(5_000));
+    assert_eq!(attempts(&cluster).len(), 1);
 }
