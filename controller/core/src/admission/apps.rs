@@ -168,6 +168,7 @@ fn release(
         check_agents_have_standby(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         app.notices.extend(ignored_route_fields(view, &app.spec));
         app.notices.extend(stop_grace_needs_restart(view, &app.spec));
+        app.notices.extend(super::ports::blocking_notice(view, &app.spec));
         app.notices.extend(frozen_with_volume(&app.spec));
         app.notices.extend(projects::dropped_volumes(view, &app.spec));
         app.notices.extend(signals::missing_reader(view, &app.spec));

@@ -9,7 +9,7 @@ mod defaults;
 mod nodes_for_volumes;
 mod orphans;
 mod permissions;
-mod ports;
+pub mod ports;
 mod projects;
 mod relations;
 mod runs;

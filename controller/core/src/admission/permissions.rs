@@ -8,7 +8,7 @@ use bellows_types::ports::{
 };
 use bellows_types::{AppId, AppSpec, Bytes};
 
-use super::{AdmissionContext, relations};
+use super::{AdmissionContext, ports, relations};
 use crate::context::ClusterView;
 use crate::model::access::{AccessChange, Account};
 use crate::model::command::Refusal;
@@ -199,7 +199,12 @@ pub(super) fn check_routes(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Result
         None => host_problem(route)
             .map(|problem| format!("{problem}; set `host` to your domain, choose a free port with `listen`")),
     };
-    match model.new_routes(spec).find_map(|(index, route)| Some((index, problem(route)?))) {
+    let of_new_route = model.new_routes(spec).find_map(|(index, route)| Some((index, problem(route)?)));
+    let of_changed_route = || {
+        let (index, port) = ports::newly_blocking(&ctx.view, spec)?;
+        Some((index, format!("port {port} is shared by all tenants; keep the route's `tls`, `loopback` and protocol")))
+    };
+    match of_new_route.or_else(of_changed_route) {
         Some((index, problem)) => Err(Refusal::Forbidden(format!(
             "app {}: routes[{index}]: {problem}, or ask an admin of the cluster to apply it",
             spec.name
@@ -228,7 +233,9 @@ fn port_problem(ctx: &AdmissionContext<'_>, port: u16) -> Option<&'static str> {
         return Some("is reserved for Bellows; choose another port");
     }
     if is_shared_port(&ctx.view, port) {
-        return Some("is shared by all tenants; set `host` instead of `listen`, choose another port");
+        return Some(
+            "is shared by all tenants; use `routes` with a `host` and no `listen` (in a Compose file under `x-bellows`), choose another port",
+        );
     }
     (port < 1024 && ![80, 443].contains(&port)).then_some(
         "is reserved for the nodes' own services, like all below 1024 except 80 and 443; choose another port",

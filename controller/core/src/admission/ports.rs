@@ -13,6 +13,35 @@ use crate::input::NodePorts;
 /// A route with its app.
 type AppRoute<'a> = (&'a AppSpec, &'a Route);
 
+/// Returns the routes of an app's earlier spec that are still free, and those that another app or an agent has taken since.
+pub fn split_taken_routes(view: &ClusterView<'_>, spec: &AppSpec) -> (Vec<Route>, Vec<Route>) {
+    let mut with_one = spec.clone();
+    spec.traffic.routes.iter().cloned().partition(|route| {
+        with_one.traffic.routes = vec![route.clone()];
+        view.model.find_route_conflict(&with_one).is_none()
+            && PortCheck::new(*view, &[&with_one], &BTreeSet::new()).problem(&with_one).is_none()
+    })
+}
+
+/// Returns the position and the port of a route that takes a shared port for another protocol, unless the app has done so before.
+pub(super) fn newly_blocking(view: &ClusterView<'_>, spec: &AppSpec) -> Option<(usize, u16)> {
+    let before = view.model.app_named(spec).map(|app| &*app.current.spec);
+    let blocks = |one: AppRoute<'_>| view.state.node_ports.settings.iter().any(|ports| has_other_protocol(ports, one));
+    let was_blocking =
+        |port| before.into_iter().flat_map(routes_of).any(|old| old.1.listen == Some(port) && blocks(old));
+    routes_of(spec)
+        .enumerate()
+        .find_map(|(index, one)| Some((index, one.1.listen.filter(|port| blocks(one) && !was_blocking(*port))?)))
+}
+
+/// Warns an admin who applies a route for a tenant, because the other tenants cannot see what blocks them.
+pub(super) fn blocking_notice(view: &ClusterView<'_>, spec: &AppSpec) -> Option<String> {
+    let (index, port) = newly_blocking(view, spec).filter(|_| !view.model.access.isolated_tenants.is_empty())?;
+    Some(format!(
+        "routes[{index}] takes the shared port {port}, so no tenant can add a route without `listen` until you choose another port"
+    ))
+}
+
 /// The routes that exist once a request is applied.
 pub(super) struct PortCheck<'a> {
     view: ClusterView<'a>,

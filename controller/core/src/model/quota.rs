@@ -183,6 +183,14 @@ impl Model {
         self.apps_of(tenant).fold(QuotaUse::default(), |sum, app| sum + app.declared_use(now))
     }
 
+    /// Returns how many replicas of this size the app may declare, and at least as many as it does. `None`: any number.
+    pub fn room_to_declare(&self, app: &App, each: Resources, now: Timestamp) -> Option<u32> {
+        let tenant = &app.current.spec.tenant;
+        let limits = self.access.quotas.get(tenant)?;
+        let room = limits.room(self.declared_use(tenant, now) - app.declared_use(now), each)?;
+        Some(room.replicas.max(app.declared_replicas(now)))
+    }
+
     fn check_count(&self, tenant: &str, name: &str, replicas: u32, now: Timestamp) -> Result<(), Refusal> {
         let Some(limits) = self.access.quotas.get(tenant) else { return Ok(()) };
         let app = self.find_app(tenant, name)?;

@@ -15,15 +15,6 @@ impl Model {
         self.route_conflict(spec, &self.app_named(spec).map(|app| app.id).into_iter().collect())
     }
 
-    /// Returns the routes of an app's earlier spec that are still free, and those that another app has taken since.
-    pub fn split_taken_routes(&self, spec: &AppSpec) -> (Vec<Route>, Vec<Route>) {
-        let mut with_one = spec.clone();
-        spec.traffic.routes.iter().cloned().partition(|route| {
-            with_one.traffic.routes = vec![route.clone()];
-            self.find_route_conflict(&with_one).is_none()
-        })
-    }
-
     /// Returns the first of these specs whose routes cannot be used, and why.
     ///
     /// If they are not applied `together`, a route is free only when an earlier spec has given it up.
@@ -48,6 +39,8 @@ impl Model {
                     .map(|conflict| conflict.describe(self, spec, specs[conflict.owner]))
             });
             let among = among.or_else(|| self.host_conflict(spec, &earlier_claims, |_| false));
+            let among =
+                among.or_else(|| self.port_conflict(spec, |port| earlier.listening_on(port).map(|other| specs[other])));
             earlier.add(index, spec);
             earlier_claims.add(index, spec);
             Some((index, among.or_else(|| self.route_conflict(spec, &replaced))?))
@@ -61,7 +54,10 @@ impl Model {
         self.host_conflict(spec, self.claims(), |app| replaced.contains(&app))
             .or_else(|| self.match_conflict(spec, replaced))
             .or_else(|| self.certificate_conflict(spec, replaced))
-            .or_else(|| self.port_conflict(spec, replaced))
+            .or_else(|| {
+                let listeners = |port| self.listeners_on(port).filter(|app| !replaced.contains(&app.id));
+                self.port_conflict(spec, |port| listeners(port).map(|app| &*app.current.spec))
+            })
     }
 
     /// Returns the routes whose port, host and path the app does not have yet, with their positions.
@@ -92,12 +88,15 @@ impl Model {
     }
 
     /// A route without a host would get the other tenant's unmatched requests, or lose its own to that tenant.
-    fn port_conflict(&self, spec: &AppSpec, replaced: &BTreeSet<AppId>) -> Option<String> {
+    fn port_conflict<'s, I: Iterator<Item = &'s AppSpec>>(
+        &self,
+        spec: &AppSpec,
+        listeners: impl Fn(u16) -> I,
+    ) -> Option<String> {
         let access = Some(&self.access).filter(|access| !access.isolated_tenants.is_empty())?;
         self.new_routes(spec).find_map(|(index, route)| {
             let port = route.listen?;
-            let others = self.listeners_on(port).filter(|app| !replaced.contains(&app.id)).map(|app| &app.current.spec);
-            let others = others.filter(|other| access.keeps_apart(&spec.tenant, &other.tenant));
+            let others = listeners(port).filter(|other| access.keeps_apart(&spec.tenant, &other.tenant));
             let mut theirs = others.flat_map(|other| &other.traffic.routes).filter(|other| other.listen == route.listen);
             theirs.any(|other| other.host.is_empty() || route.host.is_empty()).then(|| format!(
                 "routes[{index}]: port {port} is used by another tenant, and can be shared only if the routes of both have a `host`. Choose another port"
@@ -157,10 +156,14 @@ impl Model {
             |route: &&Route| conflict((ours, ours.protocol(&spec.ports)), (route, route.protocol(&theirs.ports)));
         let route = theirs.traffic.routes.iter().find(conflicts)?;
         let is_hidden = self.access.isolated(&spec.tenant).is_some_and(|own| own != theirs.tenant);
+        let taken = match is_hidden {
+            false => route.describe(),
+            true if (&route.host, route.path_prefix()) == (&ours.host, ours.path_prefix()) => "it".to_owned(),
+            true => "its port, with another `tls`, `loopback` or protocol,".to_owned(),
+        };
         Some(format!(
-            "routes[{at}]: {} is taken: {} leads to {}. Choose another host, path or port, or remove that route first",
+            "routes[{at}]: {} is taken: {taken} leads to {}. Choose another host, path or port, or remove that route first",
             ours.describe(),
-            if is_hidden { "it".to_owned() } else { route.describe() },
             self.access.name_other_app(spec, theirs)
         ))
     }

@@ -4,11 +4,12 @@ use bellows_types::app::Scale;
 use bellows_types::{AppSpec, Millis, Reason};
 
 use super::postpone_for_newer_data;
-use crate::context::{EventSubject, LeaderContext};
+use crate::admission::ports::split_taken_routes;
+use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::ids::AppId;
 use crate::model::command::Change;
-use crate::model::{App, Model, Revision, callers};
+use crate::model::{App, Revision, callers};
 
 /// The proposal is refused if the app or one of its routes changes before it is committed.
 const REPEAT_AFTER: Millis = Millis(2_000);
@@ -54,7 +55,7 @@ pub fn roll_back_if_due(ctx: &mut LeaderContext<'_>, app: AppId) {
 }
 
 fn propose(ctx: &mut LeaderContext<'_>, declared: &App, good: &Revision, is_first: bool) {
-    let (spec, left_out) = spec_to_return_to(ctx.model, declared, good);
+    let (spec, left_out) = spec_to_return_to(&ctx.view(), declared, good);
     if is_first {
         let without = if left_out.is_empty() { String::new() } else { format!(", without {}", left_out.join(" and ")) };
         let text = format!(
@@ -68,17 +69,25 @@ fn propose(ctx: &mut LeaderContext<'_>, declared: &App, good: &Revision, is_firs
     ctx.plan_at(declared.id, ctx.now + REPEAT_AFTER);
 }
 
-/// No operator checks this change. So it keeps the number of replicas, allows no caller again, and takes no route from another app.
-/// Returns what it leaves out for that.
-fn spec_to_return_to(model: &Model, declared: &App, good: &Revision) -> (AppSpec, Vec<String>) {
+/// No operator checks this change. So it keeps the number of replicas, allows no caller again, takes no route from another app,
+/// and stays within the quota. Returns what it leaves out for that.
+fn spec_to_return_to(view: &ClusterView<'_>, declared: &App, good: &Revision) -> (AppSpec, Vec<String>) {
     let mut spec = declared.with_wanted(*good.spec.clone());
     if let (true, Scale::Fixed { replicas }) = (spec.mounts.has_one_writer(), &mut spec.scale) {
         *replicas = (*replicas).min(1);
     }
-    let (free, taken) = model.split_taken_routes(&spec);
+    let room = view.model.room_to_declare(declared, spec.resources, view.now).unwrap_or(u32::MAX);
+    let least = match &mut spec.scale {
+        Scale::Fixed { replicas } => replicas,
+        Scale::Auto(policy) => &mut policy.min,
+    };
+    let above_quota =
+        (*least > room).then(|| format!("{} of its {least} replicas (the quota has no room)", *least - room));
+    *least = (*least).min(room);
+    let (free, taken) = split_taken_routes(view, &spec);
     spec.traffic.routes = free;
-    let routes = taken.iter().map(|route| format!("{} (another app has it now)", route.describe()));
+    let routes = taken.iter().map(|route| format!("{} (it is taken now)", route.describe()));
     let revoked = callers::limit(&mut spec.allow, &declared.current.spec.allow);
     let revoked = revoked.iter().map(|caller| format!("the revoked caller {caller}"));
-    (spec, routes.chain(revoked).collect())
+    (spec, routes.chain(revoked).chain(above_quota).collect())
 }

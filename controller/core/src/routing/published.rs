@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::admission::ports::split_taken_routes;
 use crate::context::{ClusterView, LeaderContext};
 use crate::effect::Effect;
 use crate::ids::{AppId, NodeId, SessionId};
@@ -106,7 +107,7 @@ fn published_app(view: &ClusterView<'_>, declared: &App) -> Option<PublishedApp>
         name: newest.name.clone(),
         tenant: newest.tenant.clone(),
         routes: match lacks_port || declared.publishes_earlier_routes() {
-            true => view.model.split_taken_routes(serving).0,
+            true => split_taken_routes(view, serving).0,
             false => declared.published_routes().to_vec(),
         },
         ports: serving.ports.clone(),

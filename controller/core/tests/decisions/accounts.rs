@@ -187,7 +187,27 @@ fn tenants_share_a_port_only_with_hosts_also_when_an_earlier_revision_returns() 
     assert!(may(cluster, "ann", apply(listening_for("default", 9000, "a.example"))));
     assert!(may(cluster, "bob", apply(listening_for("bank", 9000, "bank.example"))));
     assert!(!may(cluster, "ann", apply(earlier.clone())));
-    assert_eq!(cluster.core.model().split_taken_routes(&earlier), (Vec::new(), earlier.traffic.routes.clone()));
+    let view = cluster.core.view().cluster().expect("it leads");
+    assert_eq!(bellows_core::admission::ports::split_taken_routes(&view, &earlier).1, earlier.traffic.routes);
+    let together = Request::apply([listening_for("default", 9001, ""), listening_for("bank", 9001, "bank.example")]);
+    let outcome = format!("{:?}", cluster.request(together));
+    assert!(outcome.contains("is used by another tenant"), "{outcome}");
+}
+
+#[test]
+fn only_an_admin_can_give_a_route_on_a_shared_port_another_protocol_and_is_warned() {
+    let cluster = &mut with_users();
+    let node = cluster.join("n1", resources(4_000, 1_024), Default::default());
+    restart_with_ports(cluster, node, NodePorts { http: vec![8080], ..NodePorts::default() });
+    let mut spec = listening_for("default", 8080, "a.example");
+    cluster.accept(apply(spec.clone()));
+    spec.traffic.routes[0].loopback = true;
+    assert!(!may(cluster, "ann", apply(spec.clone())));
+    let admin = Requester::Operator("admin".to_owned());
+    let admitted = cluster.core.preview(&admin, "", apply(spec.clone())).expect("an admin may");
+    assert!(admitted.apps[0].notices.concat().contains("takes the shared port 8080"), "{admitted:?}");
+    cluster.accept(apply(spec.clone()));
+    assert!(may(cluster, "ann", apply(AppSpec { image: "next".to_owned(), ..spec })));
 }
 
 #[test]

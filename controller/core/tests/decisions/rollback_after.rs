@@ -2,11 +2,13 @@
 
 use bellows_core::Config;
 use bellows_core::ids::{NodeId, RevisionNumber};
-use bellows_types::app::{Port, Route};
+use bellows_core::model::access::AccessChange;
+use bellows_core::model::quota::QuotaLimits;
+use bellows_types::app::{Port, Route, Scale, ScalingPolicy};
 use bellows_types::{AppSpec, Millis};
 
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, digest, resources, route, scale};
+use crate::support::app::{app, apply, digest, elastic, resources, route, scale};
 
 const NODE: NodeId = NodeId(1);
 
@@ -71,4 +73,33 @@ fn a_route_that_another_app_has_taken_stays_with_it() {
         assert_eq!(hosts(&cluster), ["kept.example"]);
         assert!(event.contains("taken.example"), "{event}");
     }
+}
+
+#[test]
+fn a_listen_stays_out_if_other_routes_need_its_port_by_now() {
+    let mut good = with_routes(app("web", 1), &["a.example"]);
+    good.traffic.routes[0] = Route { listen: Some(8080), loopback: true, ..good.traffic.routes[0].clone() };
+    let mut cluster = release(good, app("web", 1));
+    cluster.disconnect(NODE);
+    cluster.agents.entry(NODE).or_default().facts.ports.http = vec![8080];
+    cluster.connect(NODE);
+    cluster.accept(apply(with_routes(app("api", 1), &["b.example"])));
+    let event = wait_for_rollback(&mut cluster);
+    assert!(event.contains("without port 8080"), "{event}");
+    assert_eq!(cluster.agents[&NODE].published[&cluster.app("web")].routes, []);
+}
+
+#[test]
+fn an_earlier_min_returns_only_as_far_as_the_quota_has_room() {
+    let with_min = |min| {
+        let policy = elastic(min, 10, Millis(60_000), vec![ScalingPolicy::Concurrency { target: 1 }]);
+        AppSpec { scale: Scale::Auto(policy), ..app("web", 0) }
+    };
+    let mut cluster = release(with_min(4), with_min(1));
+    let set = QuotaLimits { replicas: Some(4), ..QuotaLimits::default() };
+    cluster.accept(AccessChange::SetQuota { tenant: "default".to_owned(), set, remove: Default::default() }.into());
+    cluster.accept(apply(app("other", 2)));
+    let event = wait_for_rollback(&mut cluster);
+    assert!(event.contains("without 2 of its 4 replicas"), "{event}");
+    assert_eq!(cluster.core.view().quota_use("default").replicas, Some(4));
 }
