@@ -156,14 +156,17 @@ impl Model {
             |route: &&Route| conflict((ours, ours.protocol(&spec.ports)), (route, route.protocol(&theirs.ports)));
         let route = theirs.traffic.routes.iter().find(conflicts)?;
         let is_hidden = self.access.isolated(&spec.tenant).is_some_and(|own| own != theirs.tenant);
-        let taken = match is_hidden {
-            false => route.describe(),
-            true if (&route.host, route.path_prefix()) == (&ours.host, ours.path_prefix()) => "it".to_owned(),
-            true => "its port, with another `tls`, `loopback` or protocol,".to_owned(),
-        };
+        if let Some(port) =
+            ours.listen.filter(|_| is_hidden && (&route.host, route.path_prefix()) != (&ours.host, ours.path_prefix()))
+        {
+            return Some(format!(
+                "routes[{at}]: another tenant uses port {port} with another `tls`, `loopback` or protocol. Choose another port"
+            ));
+        }
         Some(format!(
-            "routes[{at}]: {} is taken: {taken} leads to {}. Choose another host, path or port, or remove that route first",
+            "routes[{at}]: {} is taken: {} leads to {}. Choose another host, path or port, or remove that route first",
             ours.describe(),
+            if is_hidden { "it".to_owned() } else { route.describe() },
             self.access.name_other_app(spec, theirs)
         ))
     }

@@ -187,6 +187,10 @@ fn tenants_share_a_port_only_with_hosts_also_when_an_earlier_revision_returns() 
     assert!(may(cluster, "ann", apply(listening_for("default", 9000, "a.example"))));
     assert!(may(cluster, "bob", apply(listening_for("bank", 9000, "bank.example"))));
     assert!(!may(cluster, "ann", apply(earlier.clone())));
+    let mut local = listening_for("default", 9000, "a.example");
+    local.traffic.routes[0].loopback = true;
+    let outcome = format!("{:?}", cluster.request(apply(local)));
+    assert!(outcome.contains("another tenant uses port 9000 with another"), "{outcome}");
     let view = cluster.core.view().cluster().expect("it leads");
     assert_eq!(bellows_core::admission::ports::split_taken_routes(&view, &earlier).1, earlier.traffic.routes);
     let together = Request::apply([listening_for("default", 9001, ""), listening_for("bank", 9001, "bank.example")]);
