@@ -10,7 +10,6 @@ use std::os::fd::AsFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 use bellows_runtime::{ContainerSpec, Runtime, names};
 use bellows_testkit::needs;
@@ -37,8 +36,8 @@ fn ready() -> (TestNode, PathBuf) {
 }
 
 struct RootfsView {
-    /// Creation time of the file system that holds its writable layer.
-    born: SystemTime,
+    /// The random id of its root file system. Creation times would be equal for two that are made within one tick of the kernel.
+    fsid: u64,
     /// Its network namespace.
     network: PathBuf,
     /// Its output.
@@ -54,7 +53,7 @@ fn life(runtime: &Runtime, mut spec: ContainerSpec, script: &str, meanwhile: imp
     let output = || lines(runtime, spec.id.as_str()).into_iter().map(|line| line.text).collect::<Vec<_>>();
     wait_until("it has done its work", || output().last().is_some_and(|line| line == "over"));
     let root = PathBuf::from(format!("/proc/{}/root", running.pid));
-    let born = fs::metadata(root.join("etc/hosts")).and_then(|file| file.created()).expect("a date");
+    let fsid = rustix::fs::statvfs(root.join("etc/hosts")).expect("it runs").f_fsid;
     let network = fs::read_link(format!("/proc/{}/ns/net", running.pid)).expect("it runs");
     let hosts = fs::read_to_string(root.join("etc/hosts")).expect("text");
     let own = format!("{}\t{}\n", running.address, spec.hostname);
@@ -66,7 +65,7 @@ fn life(runtime: &Runtime, mut spec: ContainerSpec, script: &str, meanwhile: imp
     runtime.reap(&spec.id).expect("reaped");
     runtime.forget(&spec.id).expect("forgotten");
     runtime.settle();
-    RootfsView { born, network, output, hosts }
+    RootfsView { fsid, network, output, hosts }
 }
 
 fn nothing(_: &Path) {}
@@ -78,7 +77,7 @@ fn at_home(runtime: &Runtime, spec: impl Fn(&str) -> ContainerSpec) -> RootfsVie
     for number in 0..20 {
         let this = life(runtime, spec(&format!("look-{number}")), LOOK, nothing);
         assert_eq!(this.output, last.output);
-        if this.born == last.born {
+        if this.fsid == last.fsid {
             return this;
         }
         last = this;
@@ -113,11 +112,11 @@ fn an_unchanged_root_serves_the_next_container_of_its_tenant() {
     });
     let after = life(&runtime, spec("e", "one"), LOOK, nothing);
     for seen in [&again, &scribbled, &after] {
-        assert_eq!(seen.born, before.born, "the root is reused");
+        assert_eq!(seen.fsid, before.fsid, "the root is reused");
     }
     // Never for another tenant.
     let other = life(&runtime, spec("f", "two"), LOOK, nothing);
-    assert_ne!(other.born, before.born);
+    assert_ne!(other.fsid, before.fsid);
     for seen in [&after, &other] {
         assert_eq!(seen.output, before.output);
         assert_eq!(seen.hosts, before.hosts);
@@ -137,9 +136,9 @@ fn a_container_with_added_capabilities_keeps_its_root() {
         spec.add_capabilities = names::grantable_capability("sys_ptrace").into_iter().collect();
         spec
     };
-    let all = ["a", "b", "c", "d"].map(|name| life(&runtime, spec(name), ":", nothing).born);
-    for (number, born) in all.iter().enumerate() {
-        assert!(!all[..number].contains(born), "a root of its own for each");
+    let all = ["a", "b", "c", "d"].map(|name| life(&runtime, spec(name), ":", nothing).fsid);
+    for (number, fsid) in all.iter().enumerate() {
+        assert!(!all[..number].contains(fsid), "a root of its own for each");
     }
     runtime.shutdown().expect("shut down");
     node.assert_clean();
@@ -205,9 +204,9 @@ fn a_changed_root_is_not_reused() {
             None if number == CHANGES.len() + 1 => ("flag", life(&runtime, spec("changing"), ":", flag)),
             None => ("socket", life(&runtime, spec("changing"), ":", left)),
         };
-        assert_eq!(changing.born, before.born, "{what}: it was another's, whose root it may change");
+        assert_eq!(changing.fsid, before.fsid, "{what}: it was another's, whose root it may change");
         let after = life(&runtime, spec("after"), LOOK, nothing);
-        assert_ne!(after.born, changing.born, "{what}");
+        assert_ne!(after.fsid, changing.fsid, "{what}");
         assert_eq!(after.output, before.output, "{what}");
         assert!(socket_left.is_none() || after.network != changing.network, "its name in that network may be seen");
         fs::remove_dir_all(&image).expect("removed");
