@@ -18,6 +18,7 @@ pub mod settled;
 mod signals;
 pub mod standby;
 pub mod trouble;
+pub mod usage;
 
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId, ReplicaId};

@@ -6,8 +6,9 @@ use bellows_core::Config;
 use bellows_core::ids::{Generation, NodeId};
 use bellows_core::view::rows::AppRow;
 use bellows_core::view::settled::Settled;
+use bellows_core::view::usage::AppUsage;
 use bellows_types::app::{AppSpec, Scale, ScalingPolicy};
-use bellows_types::{Bytes, ExitStatus, Millis, Permille, ReplicaReport};
+use bellows_types::{Bytes, CpuMilli, ExitStatus, Millis, Permille, ReplicaReport};
 
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, elastic, remove, resources, route, scale};
@@ -92,6 +93,32 @@ fn throttling_is_shown_while_it_is_high() {
         assert_eq!(row(&cluster).limited.is_some_and(|reason| reason.code == "throttled"), is_shown);
         assert_eq!(is_explained(&cluster, "1 replica is throttled by the CPU limit, up to 90%"), is_shown);
     }
+}
+
+#[test]
+fn usage_sums_the_replicas_of_nodes_that_are_not_lost() {
+    let mut spec = app("web", 2);
+    (spec.limits.cpu_limit, spec.limits.memory_limit) = (Some(CpuMilli(1_500)), Some(Bytes(256 << 20)));
+    let mut cluster = running(spec);
+    let replicas = cluster.agents.values_mut().flat_map(|agent| agent.replicas.values_mut());
+    for (replica, (used, throttled)) in replicas.zip([(resources(900, 10), 400), (resources(100, 70), 0)]) {
+        (replica.report.used, replica.report.cpu_throttled) = (used, Permille(throttled));
+    }
+    cluster.run(Millis(2_000));
+    let expected = AppUsage {
+        replicas: 2,
+        used: resources(1_000, 80),
+        reserved: resources(1_000, 256),
+        cpu_limit: Some(CpuMilli(3_000)),
+        memory_limit: Bytes(512 << 20),
+        largest: resources(900, 70),
+        throttled: Permille(400),
+    };
+    assert_eq!(cluster.core.view().usage(cluster.app("web")), Some(expected));
+    cluster.agents.values_mut().for_each(|agent| agent.silent = true);
+    cluster.run(Millis(120_000));
+    let none = AppUsage { cpu_limit: Some(CpuMilli(0)), ..AppUsage::default() };
+    assert_eq!(cluster.core.view().usage(cluster.app("web")), Some(none));
 }
 
 #[test]
