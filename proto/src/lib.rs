@@ -75,3 +75,67 @@ pub const LATENCY_BOUNDS_US: [u64; 14] = [
     250, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000, 10_000_000,
     60_000_000,
 ];
+
+/// Upper bounds of the buckets of [`node::AppStatistics::fine_latencies`], in microseconds. They include all of [`LATENCY_BOUNDS_US`].
+///
+/// From 1 s to 150 s, each is at most a quarter above the one before. Each bound costs a series for each app in Prometheus.
+/// Other bounds need another field, because releases run side by side.
+pub const FINE_LATENCY_BOUNDS_US: [u64; 51] = [
+    250,
+    500,
+    1_000,
+    2_500,
+    5_000,
+    7_500,
+    10_000,
+    15_000,
+    25_000,
+    35_000,
+    50_000,
+    75_000,
+    100_000,
+    150_000,
+    200_000,
+    250_000,
+    350_000,
+    500_000,
+    750_000,
+    1_000_000,
+    1_250_000,
+    1_500_000,
+    1_750_000,
+    2_000_000,
+    2_500_000,
+    3_000_000,
+    3_500_000,
+    4_000_000,
+    5_000_000,
+    6_000_000,
+    7_000_000,
+    8_500_000,
+    10_000_000,
+    12_000_000,
+    15_000_000,
+    17_500_000,
+    20_000_000,
+    25_000_000,
+    30_000_000,
+    35_000_000,
+    40_000_000,
+    50_000_000,
+    60_000_000,
+    75_000_000,
+    90_000_000,
+    100_000_000,
+    120_000_000,
+    150_000_000,
+    200_000_000,
+    300_000_000,
+    600_000_000,
+];
+
+/// Returns the bucket of [`node::AppStatistics::latencies`] that contains a bucket of [`node::AppStatistics::fine_latencies`].
+pub fn coarse_latency_bucket(fine_bucket: usize) -> usize {
+    let upper = FINE_LATENCY_BOUNDS_US.get(fine_bucket).copied().unwrap_or(u64::MAX);
+    LATENCY_BOUNDS_US.partition_point(|bound| *bound < upper)
+}

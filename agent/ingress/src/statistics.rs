@@ -5,13 +5,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bellows_agent_core::AppId;
-use bellows_proto::LATENCY_BOUNDS_US;
 use bellows_proto::node::AppStatistics;
+use bellows_proto::{FINE_LATENCY_BOUNDS_US, LATENCY_BOUNDS_US, coarse_latency_bucket};
 
 #[derive(Default)]
 pub(crate) struct RequestStatistics {
     responses: [AtomicU64; 5],
-    latencies: [AtomicU64; LATENCY_BOUNDS_US.len() + 1],
+    latencies: LatencyBuckets,
     latency_sum_us: AtomicU64,
     /// Responses were reported earlier.
     has_reported_responses: AtomicBool,
@@ -19,11 +19,19 @@ pub(crate) struct RequestStatistics {
     others: Mutex<AppStatistics>,
 }
 
+struct LatencyBuckets([AtomicU64; FINE_LATENCY_BOUNDS_US.len() + 1]);
+
+impl Default for LatencyBuckets {
+    fn default() -> Self {
+        Self(std::array::from_fn(|_| AtomicU64::new(0)))
+    }
+}
+
 impl RequestStatistics {
     pub(crate) fn add_response(&self, status: u16, latency: Duration) {
         let latency_us = latency.as_micros() as u64;
         self.responses[usize::from(status / 100).clamp(1, 5) - 1].fetch_add(1, Relaxed);
-        self.latencies[LATENCY_BOUNDS_US.partition_point(|bound| *bound < latency_us)].fetch_add(1, Relaxed);
+        self.latencies.0[FINE_LATENCY_BOUNDS_US.partition_point(|bound| *bound < latency_us)].fetch_add(1, Relaxed);
         self.latency_sum_us.fetch_add(latency_us, Relaxed);
     }
 
@@ -51,17 +59,19 @@ impl RequestStatistics {
 
     /// Returns the counts since the previous call, or the default value if there are none.
     pub(crate) fn take(&self) -> AppStatistics {
-        let take = |counters: &[AtomicU64]| match counters.iter().any(|counter| counter.load(Relaxed) > 0) {
-            true => counters.iter().map(|counter| counter.swap(0, Relaxed)).collect(),
-            false => Vec::new(),
-        };
         self.has_reported_responses.store(self.has_responded(), Relaxed);
         let mut others = self.others();
         let taken = std::mem::take(&mut *others);
         others.tcp_connections = taken.tcp_connections;
+        let mut responses = take_counters(&self.responses);
+        if !responses.is_empty() {
+            responses.resize(self.responses.len(), 0);
+        }
+        let fine_latencies = take_counters(&self.latencies.0);
         AppStatistics {
-            responses: take(&self.responses),
-            latencies: take(&self.latencies),
+            responses,
+            latencies: coarse_latencies(&fine_latencies),
+            fine_latencies,
             latency_sum_us: self.latency_sum_us.swap(0, Relaxed),
             ..taken
         }
@@ -69,5 +79,39 @@ impl RequestStatistics {
 
     fn others(&self) -> MutexGuard<'_, AppStatistics> {
         self.others.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Leaves out the zeros at the end.
+fn take_counters(counters: &[AtomicU64]) -> Vec<u64> {
+    let used = counters.iter().rposition(|counter| counter.load(Relaxed) > 0).map_or(0, |last| last + 1);
+    counters[..used].iter().map(|counter| counter.swap(0, Relaxed)).collect()
+}
+
+/// Returns the buckets that earlier agents and controllers read.
+fn coarse_latencies(fine: &[u64]) -> Vec<u64> {
+    let mut coarse = vec![0; if fine.is_empty() { 0 } else { LATENCY_BOUNDS_US.len() + 1 }];
+    for (bucket, count) in fine.iter().enumerate() {
+        coarse[coarse_latency_bucket(bucket)] += count;
+    }
+    coarse
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_response_is_reported_once_in_the_fine_and_in_the_coarse_buckets() {
+        let statistics = RequestStatistics::default();
+        for latency_ms in [1, 3_000, 8_000, 10_000, 61_000, 700_000] {
+            statistics.add_response(200, Duration::from_millis(latency_ms));
+        }
+        let report = statistics.take();
+        assert_eq!(report.latencies, [0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 3, 0, 2]);
+        let used = report.fine_latencies.iter().enumerate().filter(|(_, count)| **count == 1);
+        let bounds_ms: Vec<_> = used.map(|(bucket, _)| Some(FINE_LATENCY_BOUNDS_US.get(bucket)? / 1_000)).collect();
+        assert_eq!(bounds_ms, [Some(1), Some(3_000), Some(8_500), Some(10_000), Some(75_000), None]);
+        assert_eq!(statistics.take(), AppStatistics::default());
     }
 }

@@ -15,14 +15,13 @@ use bellows_core::view::pools::PoolRow;
 use bellows_core::view::rows::{AppRow, NodeRow};
 use bellows_core::view::standby::StandbyRow;
 use bellows_core::view::trouble::TroubleKind;
-use bellows_proto::LATENCY_BOUNDS_US;
 use bellows_types::app::CertificateSource;
 use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};
 use serde_json::{Value, json};
 use tonic::Status;
 
 use super::MonitoringState;
-use crate::telemetry::samples::ResponseCounts;
+use crate::telemetry::responses::ResponseCounts;
 use crate::telemetry::{AppCounters, ServerState};
 
 /// Apps in trouble come first, then those with replicas.
@@ -216,15 +215,15 @@ impl Families {
     }
 
     fn add_latencies(&mut self, labels: Labels<'_>, counts: &ResponseCounts) {
-        let bucket = |(index, bound_us): (usize, &u64)| {
+        let bucket = |(bound_us, responses): (u64, f64)| {
             let mut bucket = Bucket::default();
-            bucket.set_upper_bound(*bound_us as f64 / 1e6);
-            bucket.set_cumulative_count(counts.by_latency[..=index].iter().sum());
+            bucket.set_upper_bound(bound_us as f64 / 1e6);
+            bucket.set_cumulative_count(responses as u64);
             bucket
         };
         let (mut histogram, mut metric) = (Histogram::default(), Metric::default());
-        histogram.set_bucket(LATENCY_BOUNDS_US.iter().enumerate().map(bucket).collect());
-        histogram.set_sample_count(counts.by_latency.iter().sum());
+        histogram.set_bucket(counts.cumulative().map(bucket).collect());
+        histogram.set_sample_count(counts.count());
         histogram.set_sample_sum(counts.latency_sum_us as f64 / 1e6);
         metric.set_histogram(histogram);
         self.push(

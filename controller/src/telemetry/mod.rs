@@ -1,5 +1,6 @@
 //! Counts of requests and events, and the state of servers. Only people and monitoring systems read them, so they stay outside the core.
 
+pub(crate) mod responses;
 pub(crate) mod samples;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +13,7 @@ use bellows_dashboard::AppSample;
 use bellows_proto::node::NodeStatistics;
 use bellows_types::wire::truncated;
 use bellows_types::{AppId, NodeId};
-use samples::ResponseCounts;
+use responses::ResponseCounts;
 use tokio::sync::broadcast;
 
 /// Agents repeat what still holds every second.
@@ -94,7 +95,7 @@ impl Telemetry {
         let (mut state, now) = (self.lock(), Instant::now());
         for app in std::mem::take(&mut reported.apps) {
             let counters = state.apps.entry(AppId(app.app)).or_default();
-            counters.responses.add(&app.responses, &app.latencies, app.latency_sum_us);
+            counters.responses.add(&ResponseCounts::from(&app));
             counters.by_node.insert(node, (now, [app.replicas_without_names, app.tcp_connections]));
             counters.starting_callers.retain(|_, at| at.elapsed() < WAITING_FOR);
             counters.starting_callers.extend(app.starting_callers.iter().map(|caller| (AppId(*caller), now)));

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use bellows_dashboard::{AppSample, CLUSTER};
-use bellows_proto::LATENCY_BOUNDS_US;
 use bellows_types::AppId;
+
+use super::responses::ResponseCounts;
 
 /// The busiest apps are recorded.
 const MAX_APPS: usize = 500;
@@ -12,49 +13,13 @@ const MAX_APPS: usize = 500;
 /// The id of an app and the numbers of its sample.
 type EncodedRow = [[u8; 4]; 11];
 
-#[derive(Clone, Copy, Default)]
-pub(crate) struct ResponseCounts {
-    pub(crate) by_class: [u64; 5],
-    pub(crate) by_latency: [u64; LATENCY_BOUNDS_US.len() + 1],
-    pub(crate) latency_sum_us: u64,
-}
-
-impl ResponseCounts {
-    pub(super) fn add(&mut self, by_class: &[u64], by_latency: &[u64], latency_sum_us: u64) {
-        let pairs = self.by_class.iter_mut().zip(by_class).chain(self.by_latency.iter_mut().zip(by_latency));
-        pairs.for_each(|(sum, count)| *sum = sum.saturating_add(*count));
-        self.latency_sum_us = self.latency_sum_us.saturating_add(latency_sum_us);
-    }
-
-    fn since(mut self, before: &Self) -> Self {
-        let pairs =
-            self.by_class.iter_mut().zip(before.by_class).chain(self.by_latency.iter_mut().zip(before.by_latency));
-        pairs.for_each(|(sum, count)| *sum = sum.saturating_sub(count));
-        self
-    }
-
-    /// Interpolates within a bucket, as Prometheus does.
-    fn quantile_ms(&self, quantile: f32) -> f32 {
-        let (mut rank, mut lower) = (quantile * self.by_latency.iter().map(|count| *count as f32).sum::<f32>(), 0.0);
-        for (count, upper) in
-            self.by_latency.map(|count| count as f32).into_iter().zip(LATENCY_BOUNDS_US.map(|bound| bound as f32 / 1e3))
-        {
-            if rank <= count {
-                return lower + (upper - lower) * rank / count.max(1.0);
-            }
-            (rank, lower) = (rank - count, upper);
-        }
-        lower
-    }
-}
-
 fn sample_of([wanted, ready, held]: [f32; 3], counts: &ResponseCounts, seconds: f32) -> AppSample {
     AppSample {
         wanted,
         ready,
         held,
-        p50_ms: counts.quantile_ms(0.5),
-        p99_ms: counts.quantile_ms(0.99),
+        p50_ms: counts.quantile_ms(0.5).unwrap_or_default(),
+        p99_ms: counts.quantile_ms(0.99).unwrap_or_default(),
         responses: counts.by_class.map(|count| count as f32 / seconds),
     }
 }
@@ -117,7 +82,7 @@ impl Sampler {
         let (mut samples, mut sums, mut all) = (Vec::new(), [0.0; 3], ResponseCounts::default());
         for (app, gauges, counts) in apps {
             let counts = before.get(app).map_or(*counts, |before| counts.since(before));
-            all.add(&counts.by_class, &counts.by_latency, 0);
+            all.add(&counts);
             sums.iter_mut().zip(gauges).for_each(|(sum, value)| *sum += value);
             samples.push((*app, sample_of(*gauges, &counts, seconds)));
         }
@@ -141,13 +106,18 @@ pub(crate) fn encode(samples: &[(AppId, AppSample)]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use bellows_proto::node::AppStatistics;
+
     use super::*;
 
     #[test]
     fn a_record_keeps_the_busiest_apps_and_the_sum_of_all() {
         let app = |id: u32| {
-            let mut counts = ResponseCounts::default();
-            counts.add(&[0, id.into()], &[0, 0, 0, 0, id.into()], 0);
+            let counts = ResponseCounts::from(&AppStatistics {
+                responses: vec![0, id.into()],
+                latencies: vec![0, 0, 0, 0, id.into()],
+                ..AppStatistics::default()
+            });
             (AppId(id), [2.0, 1.0, 0.0], counts)
         };
         let (mut sampler, apps) = (Sampler::default(), (1..=600).map(app).collect::<Vec<_>>());
