@@ -123,7 +123,7 @@ fn http() -> ValueFormat<HttpCheck> {
     block.field("headers", headers(), |http| &mut http.headers).describe("Additional headers");
     block
         .field("follow_redirects", boolean(), |http| &mut http.follow_redirects)
-        .describe("Whether the page decides that a redirect to the same host leads to [default: false]");
+        .describe("Follows redirects to the same host; the status of the last page then decides [default: false]");
     block.build().named("HttpRequest", "An HTTP request to the replica")
 }
 

@@ -75,14 +75,20 @@ const OPERATORS: [(&str, &str, &str); 3] = [
 
 fn constraint() -> ValueFormat<Constraint> {
     let mut block = BlockFormat::<Constraint>::new("a condition, for example {label: zone, in: [a, b]}");
-    block.field("label", label_key(), |constraint| &mut constraint.label).required("zone").describe("");
-    for (name, operator) in [("in", Operator::In), ("not_in", Operator::NotIn)] {
+    block
+        .field("label", label_key(), |constraint| &mut constraint.label)
+        .required("zone")
+        .describe("Key of the node label");
+    for (name, operator, meaning) in [
+        ("in", Operator::In, "The node has the label, with one of these values"),
+        ("not_in", Operator::NotIn, "The node lacks the label, or has none of these values"),
+    ] {
         let get = move |constraint: &Constraint| (constraint.operator() == operator).then(|| constraint.values.clone());
         let set = move |constraint: &mut Constraint, values| {
             constraint.set_operator(operator);
             constraint.values = values;
         };
-        block.mapped_field(name, values(), get, set).describe("");
+        block.mapped_field(name, values(), get, set).describe(meaning);
     }
     let get = |constraint: &Constraint| match constraint.operator() {
         Operator::In | Operator::NotIn => None,
@@ -91,7 +97,9 @@ fn constraint() -> ValueFormat<Constraint> {
     let set = |constraint: &mut Constraint, exists| {
         constraint.set_operator(if exists { Operator::Exists } else { Operator::NotExists });
     };
-    block.mapped_field("exists", boolean(), get, set).describe("");
+    block
+        .mapped_field("exists", boolean(), get, set)
+        .describe("Whether the node must have the label, with any value, or must lack it");
     block.final_rule(|_, block, problems| match block.count(&OPERATORS.map(|(field, ..)| field)) {
         1 => Some(()),
         _ => block.reject(problems, "needs exactly one of in, not_in, exists; for example {label: zone, in: [a, b]}"),
@@ -157,7 +165,9 @@ fn when_cut_off() -> ValueFormat<Option<u64>> {
         keyword_schema(KEEP, "Keep the replicas running; the cluster may run more than wanted for a while"),
     );
     let mut stop = BlockFormat::<u64>::new(EXPECTED);
-    stop.field("stop_after", duration(bounds::STOP_AFTER_MS, "5m"), |after| after).required("5m").describe("");
+    stop.field("stop_after", duration(bounds::STOP_AFTER_MS, "5m"), |after| after).required("5m").describe(
+        "Time without a controller after which the agent stops the replicas; they are replaced only after that",
+    );
     stop.build()
         .named("StopAfter", "Stop the replicas after this time")
         .with_schema(json!({ "description": "Stop the replicas after this time; they are replaced only after that" }))

@@ -183,14 +183,14 @@ fn add_targets(block: &mut BlockFormat<Elastic>) {
     };
     add(
         "concurrency",
-        target(integer(bounds::CONCURRENCY, "10"), "10", "")
+        target(integer(bounds::CONCURRENCY, "10"), "10", "Requests that one replica should handle at a time")
             .named("ConcurrencyTarget", "Concurrent requests for each replica"),
         |target| Reading::Concurrency(ConcurrencyPolicy { target }),
         "Concurrent requests for each replica, including waiting ones",
     );
     add(
         "requests_per_second",
-        target(integer(bounds::REQUEST_RATE, "50"), "10", "")
+        target(integer(bounds::REQUEST_RATE, "50"), "10", "Requests that one replica should handle in a second")
             .named("RequestRateTarget", "Requests per second for each replica"),
         |target| Reading::RequestsPerSecond(RequestRatePolicy { target }),
         "Requests per second for each replica",

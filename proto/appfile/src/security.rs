@@ -81,12 +81,12 @@ fn confinement() -> ValueFormat<Confinement> {
     let item = one_of(names::grantable_capabilities(), "AdditionalCapability", "capability that can be added");
     block
         .field("add_capabilities", list("a list, for example [sys_ptrace]", item), |all| &mut all.add_capabilities)
-        .describe("Capabilities to add; the controller must allow them with --allow-capability");
+        .describe("Capabilities to add; `bellows settings add --allow-capability` must permit them");
 
     let item = one_of(names::grantable_syscalls(), "AdditionalSystemCall", "system call that can be added");
     block
         .field("add_calls", list("a list, for example [io_uring_setup]", item), |all| &mut all.add_calls)
-        .describe("System calls to allow; the controller must allow them with --allow-call");
+        .describe("System calls to allow; `bellows settings add --allow-call` must permit them");
 
     block.build().named("Security", SECURITY)
 }
