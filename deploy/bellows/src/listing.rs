@@ -1,7 +1,6 @@
 //! `--selector` and `--watch`, which the commands for lists share.
 
 use std::collections::BTreeMap;
-use std::io::IsTerminal;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -12,7 +11,6 @@ use crate::globals::Globals;
 use crate::output;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[2J";
 
 #[derive(clap::Args, Debug)]
 pub struct ListFlags {
@@ -69,14 +67,13 @@ impl ListFlags {
             if std::mem::replace(&mut printed, serde_json::json!(rows)) != printed {
                 match globals.json() {
                     true => output::json_line(&rows)?,
-                    false => output::bytes(if std::io::stdout().is_terminal() { CLEAR_SCREEN } else { b"\n" })
-                        .and_then(|()| table(&rows))?,
+                    false => output::next_screen().and_then(|()| table(&rows))?,
                 }
             }
             tokio::time::sleep(INTERVAL).await;
             match fetch().await {
                 Err(failure) if failure.kind() == FailureKind::Unreachable => {
-                    eprintln!("warning: no controller answers; retrying")
+                    output::message!("warning: {}; retrying", failure.message())
                 }
                 fetched => rows = fetched?,
             }

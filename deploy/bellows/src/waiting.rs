@@ -63,7 +63,7 @@ pub async fn until_settled(
     let bar = output::progress_bar(globals.json());
     let style = ProgressStyle::with_template("{prefix} [{bar:30}] {pos}/{len} ready, {elapsed_precise} {msg}");
     bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
-    bar.set_prefix(target.app.to_owned());
+    output::set_bar_prefix(&bar, target.app);
     let (mut last, mut problem) = (None, None);
     let mut other_connection = connection.clone();
     let settled = follow_progress(connection, target, &bar, &mut last);
@@ -151,7 +151,7 @@ async fn report_problems(
         for (target, problem) in targets.iter().zip(&mut *problems) {
             let Some(found) = all.remove(&(target.tenant.to_owned(), target.app.to_owned())) else { continue };
             if !json && problem.as_deref().map(without_numbers) != Some(without_numbers(&found)) {
-                bar.suspend(|| eprintln!("{} is not ready: {found}", target.app));
+                bar.suspend(|| output::message!("{} is not ready: {found}", target.app));
             }
             *problem = Some(found);
         }
@@ -216,7 +216,7 @@ async fn follow_progress(
 fn show(bar: &ProgressBar, progress: &AwaitProgress) {
     bar.set_length(u64::from(progress.wanted));
     bar.set_position(u64::from(progress.ready));
-    bar.set_message(reason(progress));
+    output::set_bar_message(bar, &reason(progress));
 }
 
 fn reason(progress: &AwaitProgress) -> String {

@@ -9,6 +9,11 @@ use bellows_types::error_chain;
 pub use bellows_views::FailureKind;
 use bellows_views::{ErrorDocument, ErrorView};
 
+use crate::escape;
+
+/// For each file. More would scroll the first ones, which often cause the others, off the screen.
+const MAX_PRINTED_PROBLEMS: usize = 20;
+
 #[derive(Debug)]
 pub struct Failure {
     kind: FailureKind,
@@ -110,11 +115,8 @@ impl Failure {
         if self.quiet {
             return ExitCode::from(self.exit_code.unwrap_or(0));
         }
-        if json {
-            eprintln!("{}", self.as_json());
-        } else {
-            eprint!("{self}");
-        }
+        let text = if json { self.as_json().to_string() } else { self.to_string() };
+        escape::to_stderr(text.trim_end_matches('\n'));
         ExitCode::from(self.exit_code())
     }
 
@@ -133,8 +135,14 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "error: {}", self.message)?;
-        for problem in &self.problems {
-            writeln!(f, "  {}:{}:{}: {}", problem.file, problem.line, problem.column, problem.message)?;
+        for of_file in self.problems.chunk_by(|one, next| one.file == next.file) {
+            let (shown, omitted) = of_file.split_at(of_file.len().min(MAX_PRINTED_PROBLEMS));
+            for problem in shown {
+                writeln!(f, "  {}:{}:{}: {}", problem.file, problem.line, problem.column, problem.message)?;
+            }
+            if let Some(first) = omitted.first() {
+                writeln!(f, "  and {} more in {}; --output json lists all", omitted.len(), first.file)?;
+            }
         }
         // The same name as in JSON errors.
         self.hints.iter().try_for_each(|hint| writeln!(f, " mend: {hint}"))

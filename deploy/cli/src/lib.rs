@@ -1,10 +1,12 @@
 //! What the commands of the executable and its benchmarks share.
 //!
 //! Reading order: [`failure`] (exit codes and error messages), [`globals`] (flags of every command), [`connection`] (client of the
-//! controller), [`requests`] and [`log_stream`] (use it), [`output`] (tables and JSON), [`execution`] and [`signals`] (the process).
+//! controller), [`requests`] and [`log_stream`] (use it), [`output`] (tables and JSON), [`escape`] (control characters in them),
+//! [`execution`] and [`signals`] (the process).
 
 pub mod connection;
 pub mod demo_image;
+pub mod escape;
 pub mod execution;
 pub mod failure;
 pub mod globals;

@@ -77,6 +77,7 @@ use bellows_proto::types::AppSpec;
 pub use block::Problem;
 pub use image_build::{BuildNetwork, BuildSecret, ImageBuild};
 pub use pools::parse_pools;
+pub use print::is_terminal_control;
 pub use schema::AppSchema;
 
 /// One document of an app file: the spec for the controller, and what only the command line uses.

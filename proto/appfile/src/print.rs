@@ -69,9 +69,15 @@ pub fn text(text: &str) -> String {
     }
 }
 
-/// YAML allows these characters only as escapes. JSON allows some of them as they are.
+/// Whether a terminal acts on this character instead of showing it: C0 and C1 controls, and those that reorder text or break lines.
+pub fn is_terminal_control(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// YAML or a terminal takes these characters only as escapes. JSON allows some of them as they are.
 fn needs_escape(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}')
+    is_terminal_control(c) || matches!(c, '\u{fffe}' | '\u{ffff}')
 }
 
 /// Writes a text line by line if YAML reads that as the same text. Only for a field of [`ITEM_LINES`].

@@ -10,6 +10,7 @@ use clap::Args;
 use super::{display_name, expand_folders, invalid_file, text};
 use crate::failure::{Failure, Problem};
 use crate::globals::Globals;
+use crate::output;
 
 #[derive(Args, Debug, Default, PartialEq)]
 pub struct ComposeFlags {
@@ -154,7 +155,7 @@ fn translate(files: &[ComposeFile], flags: &ComposeFlags, globals: &Globals) -> 
             .hint("to keep the file as it is, name a second one with the changes; `KEY: !reset null` there removes a key or a service")
     })?;
     for note in project.notes.iter().filter(|_| !globals.json()) {
-        eprintln!("note: {}", note_text(note));
+        output::message!("note: {}", note_text(note));
     }
     Ok(project)
 }

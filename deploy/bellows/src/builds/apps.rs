@@ -12,6 +12,7 @@ use super::{BuilderFlag, NamedBuild, build_and_load, cluster_images};
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
+use crate::output;
 use crate::verbs::image_load;
 
 #[derive(Args, Clone, Copy, Debug, Default)]
@@ -59,12 +60,12 @@ pub async fn provide_images(
     builds.retain(|named| !named.names.is_empty());
     if options.dry_run {
         for named in builds.iter().filter(|_| !globals.json()) {
-            eprintln!("note: {} would be built from {}", named.names.join(", "), named.build.context);
+            output::message!("note: {} would be built from {}", named.names.join(", "), named.build.context);
         }
     } else if !builds.is_empty() {
         let uploads = build_and_load(&builds, options.flags.builder, connection, globals).await;
         for upload in uploads.map_err(|failure| failure.hint("no app was changed"))? {
-            eprintln!("{}", image_load::text(&upload));
+            output::message!("{}", image_load::text(&upload));
             let digest = upload.image.digest.to_string();
             upload.image.names.iter().for_each(|name| set_digest(&mut specs, name, &digest));
         }

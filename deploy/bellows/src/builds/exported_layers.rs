@@ -10,6 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::output;
 use bellows_image::Digest;
 use serde_json::Value;
 
@@ -32,7 +33,7 @@ impl ExportedLayers {
         if let Some(folder) = folder.as_ref().filter(|folder| folder.exists()) {
             match read_descriptors(folder) {
                 Ok(found) => descriptors = found,
-                Err(error) => eprintln!("warning: cannot read the cache {}: {error}", folder.display()),
+                Err(error) => output::message!("warning: cannot read the cache {}: {error}", folder.display()),
             }
         }
         Self { folder, descriptors }
@@ -81,7 +82,7 @@ impl ExportedLayers {
         let written =
             fs::create_dir_all(folder).and_then(|()| fs::write(folder.join(diff_id.hex()), layer.to_string()));
         if let Err(error) = written {
-            eprintln!("warning: cannot update the cache {}: {error}", folder.display());
+            output::message!("warning: cannot update the cache {}: {error}", folder.display());
         }
     }
 }

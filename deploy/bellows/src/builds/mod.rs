@@ -28,6 +28,7 @@ use tempfile::TempDir;
 use crate::connection::{Connection, UPLOAD_TIMEOUT};
 use crate::failure::Failure;
 use crate::globals::Globals;
+use crate::output;
 use crate::verbs::image_load::{self, Upload};
 use builder::Builder;
 pub use builder::BuilderFlag;
@@ -71,7 +72,7 @@ pub async fn build_and_load(
     }
     let mut ids = Vec::new();
     for (build, (command, id_file)) in builds.iter().zip(commands) {
-        eprintln!("building {} with {}", build.names.join(", "), builder.name());
+        output::message!("building {} with {}", build.names.join(", "), builder.name());
         runner.run(command).await.map_err(|failure| failed(build, failure))?;
         ids.push(fs::read_to_string(&id_file).map_err(file_error("read the image's id from", &id_file))?);
     }

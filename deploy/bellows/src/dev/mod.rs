@@ -31,6 +31,7 @@ use clap::Args;
 use crate::execution::require_root;
 use crate::failure::Failure;
 use crate::globals::Globals;
+use crate::output;
 use crate::units;
 use cluster::{DevCluster, DevConfig};
 use lock::{FolderLock, LockError};
@@ -155,7 +156,7 @@ async fn stop(cluster: DevCluster, config: &DevConfig, signals: &mut DevSignals)
         tokio::select! {
             stopped = &mut stopped => return stopped,
             () = signals.next() => match started.elapsed() < ABORTABLE_AFTER {
-                true => eprintln!("stopping all replicas; this takes a few seconds"),
+                true => output::message!("stopping all replicas; this takes a few seconds"),
                 false => return Err(stop_aborted(&config.folders)),
             },
         }

@@ -92,7 +92,7 @@ pub async fn run(arguments: ApplyArgs, globals: &Globals) -> Result<(), Failure>
     let changes = apply(&mut connection, &specs, &extras, &arguments, globals).await?;
     for (index, change) in changes.iter().enumerate().filter(|_| !globals.json()) {
         output::line(&specs.get(index).map_or_else(|| removal_text(change), |spec| text(change, spec)))?;
-        output::bytes(change.diff.as_deref().unwrap_or_default().as_bytes())?;
+        output::text(change.diff.as_deref().unwrap_or_default())?;
     }
     if arguments.dry_run {
         check_nodes(&mut connection, &specs).await?;
@@ -136,7 +136,7 @@ pub async fn diff(DiffArgs { files, compose, exit_code, prune }: DiffArgs, globa
     if globals.json() {
         output::json(&changes)?
     } else {
-        output::bytes(text.as_bytes())?
+        output::text(&text)?
     }
     if exit_code && changes.iter().any(|change| change.changed) { Err(Failure::of_program(1)) } else { Ok(()) }
 }
@@ -202,7 +202,7 @@ async fn apply(
     let mut changes = Vec::new();
     for (spec, response) in specs.iter().zip(&responses) {
         if !response.notice.is_empty() && !globals.json() {
-            eprintln!("note: {}: {}", spec.name, response.notice);
+            output::message!("note: {}: {}", spec.name, response.notice);
         }
         let diff = match &response.spec {
             Some(completed) => {

@@ -11,6 +11,7 @@ use crate::appfile::{ProjectExtras, note_text};
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
+use crate::output;
 use crate::output::views::ChangeView;
 
 /// Stores the project's secrets and returns the request to send. For a dry run, that request does without the new secrets.
@@ -33,7 +34,7 @@ pub async fn with_secrets(
     }
     if request.dry_run {
         if !globals.json() {
-            eprintln!(
+            output::message!(
                 "note: the values of secrets are not compared; `bellows apply` stores those that are new or changed"
             );
         }
@@ -46,7 +47,7 @@ pub async fn with_secrets(
         let stored =
             connection.call(async |client| client.set_secret(set.clone()).await).await.map_err(explain_denial)?;
         if versions.get(&stored.name) != Some(&stored.version) && !globals.json() {
-            eprintln!("secret {} is at version {}", stored.name, stored.version);
+            output::message!("secret {} is at version {}", stored.name, stored.version);
         }
     }
     Ok(request)

@@ -1,11 +1,10 @@
 //! `bellows completions`.
 
-use std::io::Write;
-
 use clap::{Args, ValueEnum};
 use clap_complete::generate;
 
 use crate::failure::Failure;
+use crate::output;
 
 const AFTER: &str = "\
 Examples:
@@ -37,5 +36,5 @@ pub fn run(arguments: CompletionsArgs, command: &mut clap::Command) -> Result<()
     };
     let mut script = Vec::new();
     generate(shell, command, "bellows", &mut script);
-    Ok(std::io::stdout().write_all(&script)?)
+    output::text(&String::from_utf8_lossy(&script))
 }

@@ -59,7 +59,7 @@ pub fn run(command: ContextCommand, globals: &Globals) -> Result<(), Failure> {
             globals
                 .credential
                 .iter()
-                .for_each(|_| eprintln!("warning: $BELLOWS_CREDENTIAL comes before the context; unset it"));
+                .for_each(|_| output::message!("warning: $BELLOWS_CREDENTIAL comes before the context; unset it"));
         }
         ContextCommand::Rm { name } => {
             fs::remove_file(contexts::existing(&name)?)?;

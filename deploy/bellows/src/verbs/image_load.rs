@@ -99,7 +99,9 @@ pub async fn upload(
         };
         let registered = connection.call(async |client| client.register_image(request.clone()).await).await?;
         for tenant in registered.hidden_in.iter().filter(|_| !globals.json()) {
-            eprintln!("warning: tenant {tenant} keeps its own image {name}; to replace that, add --tenant {tenant}");
+            output::message!(
+                "warning: tenant {tenant} keeps its own image {name}; to replace that, add --tenant {tenant}"
+            );
         }
         if !name.starts_with("_built/") {
             super::access::warn_if_shared("image", &registered.tenant, globals);
@@ -229,7 +231,7 @@ fn stream(store: Store, digest: Digest, bar: ProgressBar) -> ReceiverStream<PutB
     tokio::task::spawn_blocking(move || {
         // The controller rejects an incomplete blob, because its digest differs.
         if let Err(error) = read(&store, &digest, &sender, &bar) {
-            eprintln!("warning: cannot read the blob {digest}: {error}");
+            output::message!("warning: cannot read the blob {digest}: {error}");
         }
     });
     ReceiverStream::new(receiver)

@@ -33,16 +33,14 @@ pub async fn run(ImagePullArgs { image }: ImagePullArgs, globals: &Globals) -> R
     let mut stream = connection.call(async |client| client.pull_image(request.clone()).await).await?;
     let style = ProgressStyle::with_template("{prefix} [{bar:30}] {bytes}/{total_bytes}, {bytes_per_sec}")
         .expect("the template is valid");
-    let bar = output::progress_bar(globals.json())
-        .with_style(style)
-        .with_prefix(image.clone())
-        .with_finish(ProgressFinish::AndClear);
+    let bar = output::progress_bar(globals.json()).with_style(style).with_finish(ProgressFinish::AndClear);
+    output::set_bar_prefix(&bar, &image);
     let mut last = PullProgress::default();
     while let Some(progress) = stream.message().await.map_err(|status| crate::connection::failure(&status))? {
         bar.set_length(progress.size_bytes);
         bar.set_position(progress.stored_bytes);
         if !progress.waiting.is_empty() && !globals.json() {
-            bar.suspend(|| eprintln!("waiting: {}", progress.waiting));
+            bar.suspend(|| output::message!("waiting: {}", progress.waiting));
         }
         last = progress;
     }

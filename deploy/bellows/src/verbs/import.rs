@@ -34,7 +34,7 @@ pub struct ImportArgs {
 pub fn run(arguments: &ImportArgs, globals: &Globals) -> Result<(), Failure> {
     let project = appfile::load_project(&arguments.files, &arguments.compose, globals)?;
     if !globals.json() {
-        return output::bytes(project.app_file.as_bytes());
+        return output::text(&project.app_file);
     }
     let secrets: Vec<_> = project.secrets.iter().map(|secret| &secret.name).collect();
     output::json(&json!({ "app_file": project.app_file, "secrets": secrets, "notes": project.notes }))

@@ -114,7 +114,7 @@ impl RunHandle {
                     answered = Instant::now();
                     let cause = run.detail.replace(|c: char| c.is_ascii_digit(), "");
                     if run.state == "waiting" && started.elapsed() > QUIET_FOR && cause != told {
-                        eprintln!("run {}: {}", run.id, run.detail);
+                        output::message!("run {}: {}", run.id, run.detail);
                         told = cause;
                     }
                 }
@@ -144,7 +144,7 @@ impl RunHandle {
             let log = print_log(self.connection.clone(), replica, true);
             tokio::select! {
                 result = log => if let Err(failure) = result {
-                    eprintln!("warning: the output of run {} is incomplete: {}", run.id, failure.message());
+                    output::message!("warning: the output of run {} is incomplete: {}", run.id, failure.message());
                     lost = (!failure.is_denied).then(|| incomplete_output(run.id));
                 },
                 result = self.until_given_up(replica) => result.map_err(|failure| failure.with_exit_code(FAILED))?,

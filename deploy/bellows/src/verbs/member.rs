@@ -82,7 +82,7 @@ fn print(list: ListMembersResponse, globals: &Globals) -> Result<(), Failure> {
         return output::json(&json!({ "feature_level": list.feature_level, "members": members }));
     }
     if !list.members.iter().any(|member| member.role == "leader") {
-        eprintln!(
+        output::message!(
             "warning: no leader. Start a majority of the controllers; if they are lost for good, run `bellows member recover`"
         );
     }

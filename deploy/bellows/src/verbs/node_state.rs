@@ -153,7 +153,10 @@ async fn until_empty(connection: &mut Connection, name: &str, globals: &Globals)
         }
         if !globals.json() && Instant::now() >= next_report {
             let remaining = remaining_replicas(connection, name, &globals.tenant).await?;
-            remaining.iter().filter(|line| !reported.contains(*line)).for_each(|line| eprintln!("waiting for {line}"));
+            remaining
+                .iter()
+                .filter(|line| !reported.contains(*line))
+                .for_each(|line| output::message!("waiting for {line}"));
             reported = remaining;
             next_report = Instant::now() + REPORT_INTERVAL;
         }

@@ -60,13 +60,13 @@ pub async fn follow(
     globals: &Globals,
 ) -> Result<Operation, Failure> {
     if !operation.warning.is_empty() && !globals.json() {
-        eprintln!("warning: {}", operation.warning);
+        output::message!("warning: {}", operation.warning);
     }
     let bar = output::progress_bar(globals.json());
     bar.set_style(indicatif::ProgressStyle::default_spinner());
     let mut answered = Instant::now();
     while !operation.ended {
-        bar.set_message(format!("{}: {}", title(&operation), progress(&operation)));
+        output::set_bar_message(&bar, &format!("{}: {}", title(&operation), progress(&operation)));
         tokio::time::sleep(POLL_INTERVAL).await;
         match find(connection, operation.id).await {
             Ok(next) => (operation, answered) = (next, Instant::now()),

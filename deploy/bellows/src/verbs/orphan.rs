@@ -48,7 +48,7 @@ pub async fn run(command: OrphanCommand, globals: &Globals) -> Result<(), Failur
     if let Some(started) = operation {
         operation::follow(connection, started, globals).await?;
     }
-    notices.iter().filter(|_| !globals.json()).for_each(|notice| eprintln!("note: {notice}"));
+    notices.iter().filter(|_| !globals.json()).for_each(|notice| output::message!("note: {notice}"));
     output::result(globals, &json!({ "orphan": id, "notices": notices }), &format!("{id} {verb}"))
 }
 
@@ -74,7 +74,7 @@ fn print_list(
         return output::json(&orphans.iter().map(view).collect::<Value>());
     }
     if !silent_nodes.is_empty() {
-        eprintln!("warning: these nodes have not reported, and may have more: {}", silent_nodes.join(", "));
+        output::message!("warning: these nodes have not reported, and may have more: {}", silent_nodes.join(", "));
     }
     let mut table = Table::new(&["ORPHAN", "NODES", "EXPIRES", "DESCRIPTION"]);
     for one in orphans {

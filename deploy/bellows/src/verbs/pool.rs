@@ -81,7 +81,7 @@ fn print(pools: &[Pool]) -> Result<(), Failure> {
             labels.join(" "),
         ]);
         pool.servers.iter().for_each(|one| servers.row(vec![one.key.clone(), one.state.clone(), one.detail.clone()]));
-        pool.problems.iter().for_each(|problem| eprintln!("warning: pool {}: {problem}", pool.name));
+        pool.problems.iter().for_each(|problem| output::message!("warning: pool {}: {problem}", pool.name));
     }
     table.print("There are no node pools; `bellows pool --help` shows how to add one.")?;
     if pools.iter().all(|pool| pool.servers.is_empty()) {

@@ -107,7 +107,7 @@ pub fn restore(arguments: RestoreArgs, globals: &Globals) -> Result<(), Failure>
         (!dry_run).then_some((&state, &store)),
     );
     if data.is_ok() && !dry_run && !globals.json() {
-        eprintln!(
+        output::message!(
             "note: users, tokens and settings are those of the backup. Later revocations are undone, and without a user the pages need no \
              log-in; check `bellows user ls`, `bellows api-token ls` and `bellows settings ls`"
         );

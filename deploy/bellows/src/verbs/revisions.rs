@@ -175,7 +175,7 @@ async fn export(connection: &mut Connection, project: Option<String>, globals: &
         return Err(Failure::not_found(format!("tenant {} has no project {project}", globals.tenant))
             .hint("`bellows get --all` shows the project of each app"));
     }
-    if globals.json() { output::json(&rows) } else { output::bytes(files.join("---\n").as_bytes()) }
+    if globals.json() { output::json(&rows) } else { output::text(&files.join("---\n")) }
 }
 
 async fn list(connection: &mut Connection, tenant: &str, app: &str) -> Result<ListRevisionsResponse, Failure> {

@@ -72,14 +72,14 @@ pub async fn run(arguments: RunOnceArgs, globals: &Globals) -> Result<(), Failur
     let mut connection = Connection::open(globals).map_err(failed)?;
     let run = start(&mut connection, &arguments, globals).await.map_err(failed)?;
     if !run.notice.is_empty() {
-        eprintln!("note: {}", run.notice);
+        output::message!("note: {}", run.notice);
     }
     if arguments.detach {
         let text = format!("run {0} of {1} requested; `bellows job logs {0} --follow` waits for it", run.id, run.app);
         return output::result(globals, &output::views::RunView::from(&run), &text);
     }
     if !arguments.is_interactive() && !std::io::stdout().is_terminal() && std::io::stderr().is_terminal() {
-        eprintln!(
+        output::message!(
             "note: the output is the run's log, and includes its errors; add -i for exactly what the program writes"
         );
     }
@@ -123,7 +123,7 @@ async fn interact(handle: &mut RunHandle, arguments: &RunOnceArgs) -> Result<(),
     let Some(replica) = run.replica.filter(|_| run.ended_unix_ms.is_none()) else { return job::exit_as(&run) };
     let code = exec::attach(&mut handle.connection, replica, &arguments.command, &arguments.options).await;
     if let Err(failure) = handle.stop(code.as_ref().ok().copied()).await {
-        eprintln!("warning: the result of run {} is not recorded: {}", run.id, failure.message());
+        output::message!("warning: the result of run {} is not recorded: {}", run.id, failure.message());
     }
     exec::exit_with(code?)
 }

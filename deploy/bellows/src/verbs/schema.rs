@@ -1,11 +1,10 @@
 //! `bellows schema`.
 
-use std::io::Write;
-
 use clap::Args;
 
 use crate::failure::Failure;
 use crate::globals::Globals;
+use crate::output;
 
 const AFTER: &str = "\
 Example, for editors with a YAML language server:
@@ -21,5 +20,5 @@ pub struct SchemaArgs {}
 
 pub fn run(_arguments: SchemaArgs, _globals: &Globals) -> Result<(), Failure> {
     let text = serde_json::to_string_pretty(&bellows_appfile::schema()).map_err(|error| Failure::from_error(&error))?;
-    Ok(writeln!(std::io::stdout(), "{text}")?)
+    output::line(&text)
 }

@@ -169,7 +169,7 @@ impl ReplicaStats {
 
 fn show(document: &StatsDocument, globals: &Globals, watching: bool) -> Result<(), Failure> {
     for node in &document.unheard {
-        eprintln!("warning: node {node} did not answer");
+        output::message!("warning: node {node} did not answer");
     }
     match (globals.json(), watching) {
         (true, true) => output::json_line(document),

@@ -139,12 +139,12 @@ fn print(
     let valid = units::show_ms(valid_ms);
     match controller.strip_prefix("127.0.0.1:") {
         Some(port) => {
-            eprintln!("Run on the new server within {valid}, with this machine's address as HOST:");
-            eprintln!("  {command} HOST:{port} --token TOKEN");
+            output::message!("Run on the new server within {valid}, with this machine's address as HOST:");
+            output::message!("  {command} HOST:{port} --token TOKEN");
         }
         None => {
-            eprintln!("Run on the new server within {valid}:");
-            eprintln!("  {command} {controller} --token TOKEN");
+            output::message!("Run on the new server within {valid}:");
+            output::message!("  {command} {controller} --token TOKEN");
         }
     }
     output::line(&response.token)

@@ -169,7 +169,7 @@ fn print(VolumeList { volumes, set_aside, .. }: &VolumeList, notice: &str, globa
     }
     table.print("There are no volumes. `volumes` in an app file creates them.")?;
     for one in set_aside {
-        eprintln!("note: orphan {}: {}; expires: {}", one.id, one.description, orphan::expiry(one));
+        output::message!("note: orphan {}: {}; expires: {}", one.id, one.description, orphan::expiry(one));
     }
     Ok(())
 }

@@ -251,3 +251,20 @@ fn mistakes_are_reported_without_a_controller() {
     assert_eq!(rejected.code, 2, "{rejected:?}");
     assert_eq!(bellows(Path::new("/nonexistent"), &["schema"]).code, 0);
 }
+
+#[test]
+fn at_most_twenty_mistakes_of_a_file_are_printed() {
+    let fields = |count, indent: &str| (0..count).map(|n| format!("{indent}unknown{n}: 1\n")).collect::<String>();
+    let apply = |file: &str, format| {
+        crate::executable::bellows_with_stdin(Path::new("/nonexistent"), &["apply", "-f", "-", "-o", format], file)
+    };
+    for (start, indent) in [(WEB, ""), ("services:\n  web:\n    image: web\n", "    ")] {
+        for (count, rest) in [(20, None), (27, Some("  and 7 more in stdin; --output json lists all"))] {
+            let file = format!("{start}{}", fields(count, indent));
+            let err = apply(&file, "table").err;
+            assert_eq!(err.lines().filter(|line| line.starts_with("  stdin:")).count(), 20, "{err}");
+            assert_eq!(err.lines().find(|line| line.contains(" more in ")), rest, "{err}");
+            assert_eq!(apply(&file, "json").error()["problems"].as_array().map(Vec::len), Some(count));
+        }
+    }
+}

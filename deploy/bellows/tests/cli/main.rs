@@ -7,6 +7,7 @@ mod authority;
 mod commands;
 mod compose;
 mod connection;
+mod escapes;
 mod executable;
 mod failed_starts;
 mod full_disk;

@@ -1,12 +1,13 @@
 //! Checks the source code of the whole workspace against the project's rules.
 //!
 //! Each rule is a function from source code to a list of violations, with tests of its own: `dependencies` (between crates), `imports`
-//! (between modules), `purity` (no clocks, randomness or I/O in pure crates), `sizes` (of functions and files), `type_names` (no
+//! (between modules), `printing` (only with control characters escaped), `purity` (no clocks, randomness or I/O in pure crates), `sizes` (of functions and files), `type_names` (no
 //! duplicates), `unrun_tests` (none passes or vanishes without running), `workspace` (lints and top-level entries). `exceptions` lists the violations that still exist.
 
 mod dependencies;
 mod exceptions;
 mod imports;
+mod printing;
 mod purity;
 mod sizes;
 mod source;
@@ -60,6 +61,14 @@ fn pure_crates_use_no_clocks_randomness_or_io() {
     assert!(!files.is_empty(), "the pure crates have source files");
     let violations: Vec<_> = files.iter().flat_map(|file| purity::violations(&file.name(&root()), file)).collect();
     check("pure crates: pass times, random values and data as arguments", &violations);
+}
+
+#[test]
+fn commands_print_only_escaped_text() {
+    let files: Vec<_> =
+        ["deploy/bellows/src", "deploy/cli/src"].iter().flat_map(|src| source::files(&root().join(src))).collect();
+    let violations: Vec<_> = files.iter().flat_map(|file| printing::violations(&file.name(&root()), file)).collect();
+    check("printing: use `output::line`, `output::text`, `output::message!` or `output::set_bar_message`", &violations);
 }
 
 #[test]

@@ -1,4 +1,7 @@
 //! Output of commands: tables for people, JSON for programs.
+//!
+//! All text passes through [`escape`] here, so that callers need not know which parts come from apps, files or servers.
+//! `deploy/bellows/tests/tidy` refuses other ways to print.
 
 mod table;
 
@@ -10,6 +13,16 @@ use crate::failure::Failure;
 
 pub use bellows_views as views;
 pub use table::Table;
+
+pub use crate::{escape, message};
+
+/// Prints a line to stderr, as `eprintln!` does, with control characters escaped.
+#[macro_export]
+macro_rules! message {
+    ($($format:tt)*) => {
+        $crate::output::escape::to_stderr(&format!($($format)*))
+    };
+}
 
 /// Prints an indented JSON document.
 pub fn json(value: &impl Serialize) -> Result<(), Failure> {
@@ -29,11 +42,20 @@ pub fn json_line(value: &impl Serialize) -> Result<(), Failure> {
 
 /// Prints a line and flushes, so that a reader behind a pipe sees it at once.
 pub fn line(text: &str) -> Result<(), Failure> {
-    let mut out = std::io::stdout().lock();
-    writeln!(out, "{text}")?;
-    Ok(out.flush()?)
+    self::text(&format!("{text}\n"))
 }
 
+/// Prints text that has its own line ends.
+pub fn text(text: &str) -> Result<(), Failure> {
+    bytes(escape::text(text).as_bytes())
+}
+
+/// Clears a terminal, or prints an empty line elsewhere.
+pub fn next_screen() -> Result<(), Failure> {
+    bytes(if std::io::stdout().is_terminal() { b"\x1b[H\x1b[2J" } else { b"\n" })
+}
+
+/// Prints bytes unchanged. Only for terminal sessions, and for data that goes to a pipe or a file.
 pub fn bytes(data: &[u8]) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     out.write_all(data)?;
@@ -47,6 +69,14 @@ pub fn progress_bar(json: bool) -> indicatif::ProgressBar {
     } else {
         indicatif::ProgressBar::new(0)
     }
+}
+
+pub fn set_bar_prefix(bar: &indicatif::ProgressBar, text: &str) {
+    bar.set_prefix(escape::one_line(text));
+}
+
+pub fn set_bar_message(bar: &indicatif::ProgressBar, text: &str) {
+    bar.set_message(escape::one_line(text));
 }
 
 pub fn local_time(unix_ms: u64) -> String {

@@ -2,7 +2,7 @@
 
 use comfy_table::{CellAlignment, ContentArrangement, presets};
 
-use super::line;
+use super::{escape, line};
 use crate::failure::Failure;
 
 pub struct Table {
@@ -32,21 +32,17 @@ impl Table {
     pub fn row(&mut self, cells: Vec<String>) {
         debug_assert_eq!(cells.len(), self.columns, "every heading has a cell");
         self.rows += 1;
-        self.inner
-            .add_row(cells.into_iter().map(|cell| if cell.is_empty() { "-".to_owned() } else { one_line(&cell) }));
+        self.inner.add_row(
+            cells.into_iter().map(|cell| if cell.is_empty() { "-".to_owned() } else { escape::one_line(&cell) }),
+        );
     }
 
     /// Prints the table, or `if_empty` to stderr.
     pub fn print(&self, if_empty: &str) -> Result<(), Failure> {
         if self.rows == 0 {
-            eprintln!("{if_empty}");
+            escape::to_stderr(if_empty);
             return Ok(());
         }
         self.inner.lines().try_for_each(|row| line(row.trim_end()))
     }
-}
-
-/// Replaces control characters, which could move the cursor or break a row.
-fn one_line(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

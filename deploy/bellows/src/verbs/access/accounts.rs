@@ -164,7 +164,7 @@ async fn create(
         CreateAccountRequest { account: Some(Account { name, role, ..limits }), valid_ms: valid.unwrap_or(0) };
     let created = connection.call_access(async |client| client.create_account(request.clone()).await).await?;
     if let Some(account) = created.account.clone().filter(|_| !globals.json()) {
-        eprintln!("created {}", describe(&account.into()));
+        output::message!("created {}", describe(&account.into()));
     }
     Ok(created)
 }
@@ -174,7 +174,10 @@ fn print_credential(created: CreateAccountResponse, connection: &Connection, glo
     let tenant = account.and_then(|account| account.tenant);
     let credential = Credential { certificate_pem, key_pem, tenant, ..connection.credential().clone() };
     if credential.controller.starts_with("https://127.") && credential.members.is_empty() && !globals.json() {
-        eprintln!("note: for use on another machine, replace the address {} in the credential", credential.controller);
+        output::message!(
+            "note: for use on another machine, replace the address {} in the credential",
+            credential.controller
+        );
     }
     output::json(&credential)
 }

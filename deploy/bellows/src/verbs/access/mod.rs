@@ -11,6 +11,7 @@ use crate::capabilities::LeaderCapabilities;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
+use crate::output;
 
 #[derive(Subcommand, Debug)]
 pub enum AccessCommand {
@@ -53,7 +54,7 @@ pub async fn connect(globals: &Globals) -> Result<Connection, Failure> {
 
 pub fn warn_if_shared(what: &str, owner: &str, globals: &Globals) {
     if owner.is_empty() && globals.tenant != "default" && !globals.json() {
-        eprintln!(
+        output::message!(
             "warning: all tenants can use this {what}, because the cluster has no users yet; to keep it private, remove it, add a user, and repeat this"
         );
     }

@@ -9,6 +9,7 @@ use bellows_types::error_chain;
 use serde_json::json;
 
 use super::arguments::LogFormat;
+use crate::output;
 
 pub struct Report {
     log: Option<PathBuf>,
@@ -30,7 +31,7 @@ impl Report {
 
     fn tell(&self, level: &str, message: &str) {
         let mut stderr = std::io::stderr();
-        let written = writeln!(stderr, "bellows-oci: {level}: {message}");
+        let written = writeln!(stderr, "bellows-oci: {level}: {}", output::escape::text(message));
         let Some(path) = &self.log else { return };
         let time = jiff::Timestamp::now().to_string();
         let line = match self.format {
@@ -41,7 +42,7 @@ impl Report {
         if let Err(error) = opened.and_then(|mut file| writeln!(file, "{line}"))
             && written.is_ok()
         {
-            eprintln!("bellows-oci: warning: cannot write the log {}: {error}", path.display());
+            output::message!("bellows-oci: warning: cannot write the log {}: {error}", path.display());
         }
     }
 }
