@@ -2,20 +2,38 @@
 
 #[cfg(test)]
 mod command_names;
+mod help;
+mod reference;
 mod unknown_command;
 
 use std::ffi::OsString;
-use std::io::Write;
 use std::process::ExitCode;
 
+use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::failure::Failure;
 use crate::globals::Globals;
-use crate::{demo, dev, execution, verbs};
+use crate::{demo, dev, execution, output, verbs};
 
 const ABOUT: &str = "Bellows runs as many replicas of your apps as the load needs. It starts them within milliseconds on the least \
                      loaded servers and stops idle ones first.";
+
+/// The headings of `--help` and of the command reference. A new command needs its name here, a variant of [`Command`], and an arm in [`dispatch`].
+const GROUPS: &[help::CommandGroup] = &[
+    ("Deploy apps", &["apply", "diff", "wait", "get", "history", "rollback", "restart", "rm", "import", "schema"]),
+    ("Scale apps and run jobs", &["scale", "metric", "run", "job"]),
+    ("See what is running", &["status", "apps", "replicas", "nodes", "top", "stats", "dashboard"]),
+    ("Find out why", &["explain", "logs", "events", "doctor"]),
+    ("Work with a replica", &["exec", "cp", "freeze", "thaw", "kill"]),
+    ("Manage images and data", &["image", "registry", "secret", "volume", "operation"]),
+    ("Set up a cluster", &["dev", "install", "uninstall", "controller", "agent", "token", "settings"]),
+    ("Maintain nodes", &["cordon", "drain", "uncordon", "node", "rebalance", "pool"]),
+    ("Maintain controllers and recover", &["member", "backup", "restore", "orphan"]),
+    ("Control access", &["context", "whoami", "user", "api-token", "quota", "audit"]),
+    ("Test and measure", &["local", "sim", "bench"]),
+    ("Use with other tools", &["completions", "man", "oci"]),
+];
 
 const AFTER: &str = "\
 Getting started:
@@ -149,6 +167,9 @@ enum Command {
         folder: std::path::PathBuf,
     },
     Schema(verbs::schema::SchemaArgs),
+    // Prints docs/commands.md.
+    #[command(name = "command-reference", hide = true)]
+    Reference,
     // For `ExecStopPost=` in the agent's unit.
     #[command(hide = true)]
     LeaveServiceCgroup,
@@ -215,7 +236,7 @@ pub fn run() -> ExitCode {
     };
     crate::connection::select_tenant(&mut cli.globals);
     let json = cli.globals.json();
-    match dispatch(cli.command, &cli.globals).and_then(|()| Ok(std::io::stdout().flush()?)) {
+    match dispatch(cli.command, &cli.globals) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(json),
     }
@@ -223,19 +244,31 @@ pub fn run() -> ExitCode {
 
 /// Also prints `--help` and `--version`, which clap returns as errors.
 fn report_parse_error(error: &clap::Error) -> ExitCode {
-    let arguments: Vec<_> = std::env::args().collect();
+    let arguments = arguments();
     if let Some(failure) = unknown_command::failure(error, &arguments) {
         return failure.report(wants_json());
     }
-    if !error.use_stderr() || !wants_json() {
-        error.exit();
+    // clap quotes arguments as they are, and the shell may have taken them from file names.
+    let needs_escapes = arguments.iter().any(|argument| output::escape::text(argument) != *argument);
+    if error.use_stderr() && (wants_json() || needs_escapes) {
+        return Failure::from_clap(error).report(wants_json());
     }
-    Failure::from_clap(error).report(true)
+    // Laying out the groups takes time, so only a command line that asks for help is parsed again with them.
+    if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand)
+        && let Err(help) = help::grouped(Cli::command(), GROUPS).try_get_matches()
+    {
+        help.exit();
+    }
+    error.exit()
+}
+
+fn arguments() -> Vec<String> {
+    std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()).collect()
 }
 
 /// Searches the arguments for `--output json`, for a command line that cannot be parsed.
 fn wants_json() -> bool {
-    let arguments: Vec<_> = std::env::args().collect();
+    let arguments = arguments();
     let is_pair =
         |pair: &[String]| matches!(pair, [flag, value] if (flag == "--output" || flag == "-o") && value == "json");
     arguments.windows(2).any(is_pair)
@@ -304,6 +337,7 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::Completions(arguments) => verbs::completions::run(arguments, &mut Cli::command()),
         Command::Import(arguments) => verbs::import::run(&arguments, globals),
         Command::Schema(arguments) => verbs::schema::run(arguments, globals),
+        Command::Reference => output::text(&reference::page(Cli::command(), GROUPS)),
         Command::LeaveServiceCgroup => crate::service_manager::leave_service_cgroup(),
         Command::Oci { arguments } => Err(oci_not_first(&arguments)),
         Command::RuntimeLauncher | Command::DemoApp(_) | Command::LocalHost | Command::LocalEnter => {
@@ -319,7 +353,7 @@ fn write_man_pages(folder: &std::path::Path) -> std::io::Result<()> {
 
 fn warn_if_unoptimised() {
     if cfg!(unoptimised) {
-        eprintln!(
+        output::message!(
             "warning: this executable is not optimised, so its figures say nothing about Bellows. Measure one from `cargo build --release`."
         );
     }
@@ -341,4 +375,19 @@ async fn run_image_command(command: ImageCommand, globals: &Globals) -> Result<(
 fn oci_not_first(arguments: &[OsString]) -> Failure {
     let command = arguments.first().map(|argument| argument.to_string_lossy().into_owned()).unwrap_or_default();
     Failure::usage(format!("`oci` must be the first argument: bellows oci {command} ..."))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_command_is_in_one_group() {
+        let root = Cli::command();
+        let mut commands: Vec<_> = help::visible_subcommands(&root).map(clap::Command::get_name).collect();
+        let mut grouped: Vec<_> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        commands.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(commands, grouped, "GROUPS in cli.rs must name each command once");
+    }
 }

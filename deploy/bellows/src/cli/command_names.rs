@@ -11,6 +11,9 @@ const MISSING: [&str; 2] = ["controller restore", "resume"];
 /// Texts that start like a command: names in certificates and logs, and `cargo test -p bellows`.
 const OTHER_TEXTS: [&str; 3] = ["authority of ", "launcher:", "--test "];
 
+/// This test, and the command reference: it has usage lines, and the help texts that are checked at their source.
+const SKIPPED_FILES: [&str; 2] = ["command_names.rs", "commands.md"];
+
 /// Folders and files with texts that users read, below the workspace. Tests are left out: they run invalid commands on purpose.
 const SOURCES: [&str; 13] = [
     "README.md",
@@ -56,7 +59,7 @@ fn collect(path: &Path, files: &mut Vec<PathBuf>) {
         if !is_test {
             entries.for_each(|entry| collect(&entry.expect("a readable entry").path(), files));
         }
-    } else if path.file_name().is_none_or(|name| name != "command_names.rs")
+    } else if path.file_name().is_none_or(|name| !SKIPPED_FILES.iter().any(|skipped| name == *skipped))
         && path.extension().and_then(|extension| extension.to_str()).is_some_and(is_text)
     {
         files.push(path.to_owned());

@@ -1,4 +1,5 @@
-//! `docs/app-file.md` is generated from the output of `bellows schema`. To write it anew: `BELLOWS_UPDATE=1 cargo test -p bellows --test manual`.
+//! `docs/app-file.md` is generated from the output of `bellows schema`, and `docs/commands.md` from the help texts.
+//! To write them anew: `BELLOWS_UPDATE=1 cargo test -p bellows --test manual`.
 
 use std::fmt::Write as _;
 use std::process::Command;
@@ -27,14 +28,37 @@ limits of quantities written as text, comparisons between fields (`min` and `max
 
 #[test]
 fn the_app_file_page_matches_the_schema() {
-    let output = Command::new(env!("CARGO_BIN_EXE_bellows")).arg("schema").output().expect("bellows runs");
-    let schema: Value = serde_json::from_slice(&output.stdout).expect("`bellows schema` prints JSON");
-    let page = Page { schema: &schema }.write();
-    let path = root().join("docs/app-file.md");
+    check_generated("docs/app-file.md", &Page { schema: &schema() }.write());
+}
+
+#[test]
+fn every_field_has_a_meaning() {
+    let page = Page { schema: &schema() }.write();
+    let unexplained: Vec<_> = page.lines().filter(|row| row.ends_with("|  |")).collect();
+    assert!(unexplained.is_empty(), "describe these fields in proto/appfile:\n{}", unexplained.join("\n"));
+}
+
+#[test]
+fn the_command_page_matches_the_help() {
+    check_generated("docs/commands.md", &output_of("command-reference"));
+}
+
+fn output_of(command: &str) -> String {
+    let output = Command::new(env!("CARGO_BIN_EXE_bellows")).arg(command).output().expect("bellows runs");
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).expect("bellows prints UTF-8")
+}
+
+fn schema() -> Value {
+    serde_json::from_str(&output_of("schema")).expect("`bellows schema` prints JSON")
+}
+
+fn check_generated(name: &str, page: &str) {
+    let path = root().join(name);
     if std::env::var_os("BELLOWS_UPDATE").is_some() {
-        std::fs::write(&path, &page).expect("the manual can be written");
+        std::fs::write(&path, page).expect("the manual can be written");
     }
-    assert!(read(&path) == page, "docs/app-file.md is outdated: run this test with BELLOWS_UPDATE=1");
+    assert!(read(&path) == page, "{name} is outdated: run this test with BELLOWS_UPDATE=1");
 }
 
 struct Page<'a> {
