@@ -3,6 +3,7 @@
 use super::idle_grace;
 use crate::limits::Limits;
 use crate::state::burst_gaps::BurstGaps;
+use crate::state::max_shortage::MaxShortage;
 use crate::state::scaling::{DemandReading, ScalingState};
 use bellows_types::app::Autoscaling;
 use bellows_types::reason::{Reason, count};
@@ -42,6 +43,7 @@ impl ScalingState {
             self.decided_at = now;
         }
         self.update_surplus(now, bounds, limits);
+        self.max_shortage = MaxShortage::next(self.max_shortage, now, self.required_above(bounds.max));
         self.wanted != before
     }
 

@@ -14,6 +14,7 @@ pub mod crashes;
 pub mod images;
 pub mod kept_room;
 pub mod load_history;
+pub mod max_shortage;
 pub mod metrics;
 pub mod node;
 pub mod node_changes;

@@ -77,6 +77,10 @@ impl QuotaSums {
         false
     }
 
+    pub fn is_waiting(&self, run: AppId, tenant: &str) -> bool {
+        self.waiting.get(tenant).is_some_and(|runs| runs.contains(&run))
+    }
+
     pub fn waiting(&self, tenant: &str) -> impl Iterator<Item = AppId> {
         self.waiting.get(tenant).into_iter().flatten().copied()
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::burst_gaps::BurstGaps;
+use super::max_shortage::MaxShortage;
 use super::metrics::{MissingMetric, ObservedMetric};
 use super::required_history::{RequiredHistory, RequiredMean};
 use super::schedule::ActiveBounds;
@@ -44,6 +45,7 @@ pub struct ScalingState {
     /// With a memory policy: the least that an idle replica of this revision has used.
     pub idle_memory: Option<(RevisionNumber, Bytes)>,
     pub bounds: ActiveBounds,
+    pub max_shortage: Option<MaxShortage>,
     /// By name.
     pub metrics: BTreeMap<String, ObservedMetric>,
 }
@@ -137,8 +139,14 @@ impl ScalingState {
             starting_since: None,
             idle_memory: None,
             bounds: ActiveBounds::default(),
+            max_shortage: None,
             metrics: BTreeMap::new(),
         }
+    }
+
+    /// Returns what the load requires, if that is more than `max` and the app has reached it.
+    pub fn required_above(&self, max: u32) -> Option<u32> {
+        Some(self.reading.required(0)).filter(|required| *required > max && self.wanted >= max)
     }
 
     pub fn required_lately(&self, now: Timestamp, length: Millis) -> u32 {

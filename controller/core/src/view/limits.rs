@@ -2,39 +2,70 @@
 
 use super::View;
 use crate::autoscale::memory::{idle_memory_above, memory_target, target_bytes};
+use crate::autoscale::quota;
 use crate::ids::AppId;
 use crate::state::schedule::BoundsSource;
 use bellows_types::app::Scale;
 use bellows_types::reason::{Reason, count};
-use bellows_types::units::Permille;
+use bellows_types::units::{Millis, Permille};
 
 /// Less throttling is not shown. The usual alert for Kubernetes, CPUThrottlingHigh, has the same threshold.
 const HIGH_THROTTLING: Permille = Permille(250);
+/// Runs that take turns within a quota wait for a while as a matter of course.
+const LONG_WAIT: Millis = Millis(60_000);
 
 impl View<'_> {
     /// Returns each limit that the app has reached, with what to raise.
     pub(super) fn reached_limits(&self, app: AppId) -> impl Iterator<Item = Reason> + use<> {
-        [self.at_quota(app).or_else(|| self.at_max(app)), self.unreachable_memory_target(app), self.throttling(app)]
+        let replicas = self.at_quota(app).or_else(|| self.at_max(app));
+        [replicas, self.waiting_run(app), self.unreachable_memory_target(app), self.throttling(app)]
             .into_iter()
             .flatten()
     }
 
-    pub fn at_quota(&self, app: AppId) -> Option<Reason> {
-        crate::autoscale::quota::shortage(&self.cluster()?, self.model().apps.get(&app)?)
+    pub(super) fn at_quota(&self, app: AppId) -> Option<Reason> {
+        quota::shortage(&self.cluster()?, self.model().apps.get(&app)?)
+    }
+
+    /// Describes the oldest run of the app that has waited long for room in the quota.
+    pub(super) fn waiting_run(&self, app: AppId) -> Option<Reason> {
+        let (cluster, declared) = (self.cluster()?, self.model().apps.get(&app)?);
+        let spec = &declared.current.spec;
+        let mut waiting = self.model().active_runs(declared).filter(|run| {
+            self.now() >= run.changed_at + LONG_WAIT && cluster.state.quotas.is_waiting(run.id, &spec.tenant)
+        });
+        let run = waiting.next()?;
+        let limit = quota::limit_of_run(&cluster, self.model().apps.get(&run.id)?)?.describe();
+        let text = format!(
+            "run {} has waited since {} for room in {limit}; ask an admin to raise it (`bellows quota ls`), or scale down other apps of the tenant",
+            run.id.0,
+            run.changed_at.utc()
+        );
+        Some(Reason::new("at_quota", text))
     }
 
     fn at_max(&self, app: AppId) -> Option<Reason> {
-        let bounds = self.bounds(self.model().apps.get(&app)?)?;
+        let max = self.bounds(self.model().apps.get(&app)?)?.max;
+        let required = self.app_status(app)?.scaling.as_ref()?.required_above(max)?;
+        Some(self.max_reason(app, required, max))
+    }
+
+    /// Unlike `at_max`, it ignores short bursts and dips, and a `max` that the quota has lowered.
+    pub(super) fn stuck_at_max(&self, app: AppId) -> Option<Reason> {
+        let max = self.bounds(self.model().apps.get(&app)?)?.max;
         let scaling = self.app_status(app)?.scaling.as_ref()?;
-        let (required, max) = (scaling.reading.required(0), bounds.max);
-        (required > max && scaling.wanted >= max).then(|| {
-            let limit = match self.bounds_source(app) {
-                BoundsSource::Policy => format!("policy.max is {max}; raise it"),
-                BoundsSource::Schedule => format!("the schedule allows {max} now; raise its `max`"),
-                BoundsSource::Override { .. } => format!("an override sets {max}; `bellows scale --resume` ends it"),
-            };
-            Reason::new("at_max", format!("the load requires {required} replicas, but {limit}"))
-        })
+        let is_lowered = scaling.bounds.without_quota.is_some_and(|(_, declared)| declared > max);
+        let shortage = scaling.max_shortage.filter(|one| one.is_stuck() && one.required > max && !is_lowered)?;
+        Some(self.max_reason(app, shortage.required, max))
+    }
+
+    fn max_reason(&self, app: AppId, required: u32, max: u32) -> Reason {
+        let limit = match self.bounds_source(app) {
+            BoundsSource::Policy => format!("policy.max is {max}; raise it in the app file"),
+            BoundsSource::Schedule => format!("the schedule allows {max} now; raise its `max`"),
+            BoundsSource::Override { .. } => format!("an override sets {max}; `bellows scale --resume` ends it"),
+        };
+        Reason::new("at_max", format!("the load requires {}, but {limit}", count(required, "replica", "replicas")))
     }
 
     fn unreachable_memory_target(&self, app: AppId) -> Option<Reason> {
@@ -50,7 +81,7 @@ impl View<'_> {
         Some(Reason::new("memory_target", text))
     }
 
-    fn throttling(&self, app: AppId) -> Option<Reason> {
+    pub fn throttling(&self, app: AppId) -> Option<Reason> {
         let (state, status) = (self.state()?, self.app_status(app)?);
         let shares = status.replicas.values().map(|slot| state.replicas.at(*slot).observed.cpu_throttled);
         let high: Vec<Permille> = shares.filter(|share| *share >= HIGH_THROTTLING).collect();

@@ -8,6 +8,7 @@ use crate::placement::succession;
 use crate::state::app::AppStatus;
 use crate::state::backoff::CrashDelay;
 use crate::state::replica::{Replica, ReplicaRole};
+use bellows_types::ExitStatus;
 use bellows_types::app::Scale;
 use bellows_types::reason::Reason;
 
@@ -60,10 +61,22 @@ impl View<'_> {
         self.cluster()?.orphan_notice(app).map(|text| Reason::new("orphans", text))
     }
 
-    /// Reports a process that was killed for lack of memory, as long as its replica runs.
+    /// Reports a process that was killed for lack of memory: a child as long as its replica runs, the main process for a while.
     pub(super) fn oom_kill(&self, app: AppId) -> Option<Reason> {
-        let (replica, reason) = self.app_status(app)?.last_oom_kill.as_ref()?;
-        self.state()?.replicas.get(*replica).map(|_| reason.clone())
+        let (state, status) = (self.state()?, self.app_status(app)?);
+        let of_child = status.last_oom_kill.as_ref().filter(|(replica, _)| state.replicas.get(*replica).is_some());
+        of_child.map(|(_, reason)| reason.clone()).or_else(|| {
+            let memory = self.core.config().limits.crash_memory;
+            let restarted = status.replicas.values().map(|slot| state.replicas.at(*slot)).find(|replica| {
+                let observed = &replica.observed;
+                observed.failures().last_exit == Some(ExitStatus::OutOfMemory) && observed.running_for < memory
+            })?;
+            let text = format!(
+                "replica {} ran out of memory, and was restarted; raise `resources.memory` or `memory_limit`",
+                restarted.id
+            );
+            Some(Reason::new("out_of_memory", text))
+        })
     }
 
     /// Reports a problem that a replica has although it runs, such as a full file system.

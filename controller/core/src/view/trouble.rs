@@ -10,6 +10,8 @@ const STABLE_AFTER: Millis = Millis(60_000);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TroubleKind {
+    AtMax,
+    AtQuota,
     Certificate,
     CrashLoop,
     FailedRun,
@@ -18,11 +20,14 @@ pub enum TroubleKind {
     NoCapacity,
     StuckRelease,
     Volume,
+    WaitingRun,
 }
 
 impl TroubleKind {
     pub fn name(self) -> &'static str {
         match self {
+            Self::AtMax => "at_max",
+            Self::AtQuota => "at_quota",
             Self::Certificate => "certificate",
             Self::CrashLoop => "crash_loop",
             Self::FailedRun => "failed_run",
@@ -31,6 +36,7 @@ impl TroubleKind {
             Self::NoCapacity => "no_capacity",
             Self::StuckRelease => "stuck_release",
             Self::Volume => "volume",
+            Self::WaitingRun => "waiting_run",
         }
     }
 }
@@ -84,10 +90,20 @@ impl View<'_> {
             (TroubleKind::CrashLoop, exit.map(|exit| format!("replicas keep ending: {exit}"))),
             (TroubleKind::FailingChecks, unhealthy.map(|seen| seen.failures().unhealthy.clone())),
             (TroubleKind::NoCapacity, unplaced.map(|unplaced| unplaced.text.clone())),
+            (TroubleKind::WaitingRun, self.waiting_run(app).map(|reason| reason.text)),
+            (TroubleKind::AtQuota, self.at_quota(app).map(|reason| reason.text)),
+            (TroubleKind::AtMax, self.stuck_at_max(app).map(|reason| reason.text)),
             (TroubleKind::Metric, self.metric_trouble(app).map(|reason| reason.text)),
             (TroubleKind::Certificate, certificate.filter(|why| why.code == "certificate_failed").map(|why| why.text)),
         ];
         all.into_iter().filter_map(|(kind, cause)| Some((kind, cause?))).collect()
+    }
+
+    /// Returns why an ingress last answered a request with status 503 itself, if that was at most this long ago.
+    pub fn latest_refusal(&self, app: AppId, within: Millis) -> Option<&str> {
+        let refusals = self.app_status(app)?.requests.ingresses.values().filter_map(|one| one.last_refusal.as_ref());
+        let (why, at) = refusals.max_by_key(|(_, at)| *at)?;
+        (self.now() <= *at + within).then_some(why)
     }
 }
 

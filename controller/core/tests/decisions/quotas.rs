@@ -5,6 +5,7 @@ use bellows_core::ids::NodeId;
 use bellows_core::input::Request;
 use bellows_core::model::access::AccessChange;
 use bellows_core::model::quota::QuotaLimits;
+use bellows_core::view::trouble::TroubleKind;
 use bellows_types::app::mounts::VolumeMount;
 use bellows_types::app::{AppKind, AppSpec, JobSchedule, JobSpec, Overlap, Scale, ScalingPolicy};
 use bellows_types::{Bytes, CpuMilli, Millis};
@@ -231,4 +232,40 @@ fn an_app_that_could_not_wake_anyway_holds_up_no_run() {
     cluster.accept(apply(AppSpec { resources: resources(50, 16), ..job(0, None) }));
     cluster.run(Millis(5_000));
     assert_eq!(attempts(&cluster).len(), 1);
+}
+
+fn troubles(cluster: &TestCluster, name: &str) -> Vec<TroubleKind> {
+    cluster.core.view().troubles(cluster.app(name)).into_iter().map(|(kind, _)| kind).collect()
+}
+
+#[test]
+fn an_app_that_the_quota_limits_is_not_said_to_be_at_its_maximum() {
+    for (limit, kind) in [(4, TroubleKind::AtQuota), (5, TroubleKind::AtMax), (9, TroubleKind::AtMax)] {
+        let mut cluster = cluster_with(replicas(limit));
+        let policy = elastic(0, 5, Millis(60_000), vec![ScalingPolicy::Concurrency { target: 1 }]);
+        let mut spec = AppSpec { scale: Scale::Auto(policy), ..app("web", 0) };
+        spec.traffic.routes.push(route("web"));
+        cluster.accept(apply(spec));
+        cluster.hold(NodeId(1), cluster.app("web"), 15, 15);
+        cluster.run(Millis(30_000));
+        assert_eq!(troubles(&cluster, "web"), [kind], "quota {limit}");
+    }
+}
+
+#[test]
+fn a_run_that_waits_long_for_the_quota_is_trouble_also_for_a_new_leader() {
+    let mut cluster = cluster_with(replicas(1));
+    cluster.accept(apply(app("web", 1)));
+    cluster.accept(run_request("web", &["report"]));
+    cluster.run(Millis(30_000));
+    assert_eq!(troubles(&cluster, "web"), []);
+    cluster.run(Millis(31_000));
+    assert_eq!(troubles(&cluster, "web"), [TroubleKind::WaitingRun]);
+    cluster.elect_leader();
+    cluster.run(Millis(5_000));
+    let [(_, cause)] = &cluster.core.view().troubles(cluster.app("web"))[..] else { panic!("not one trouble") };
+    assert!(cause.contains("for room in its tenant's quota of 1 replica; ask an admin"), "{cause}");
+    cluster.accept(quota(replicas(2)));
+    cluster.run(Millis(5_000));
+    assert_eq!(troubles(&cluster, "web"), []);
 }

@@ -6,6 +6,7 @@ use bellows_core::Config;
 use bellows_core::ids::{Generation, NodeId};
 use bellows_core::view::rows::AppRow;
 use bellows_core::view::settled::Settled;
+use bellows_core::view::trouble::TroubleKind;
 use bellows_core::view::usage::AppUsage;
 use bellows_types::app::{AppSpec, Scale, ScalingPolicy};
 use bellows_types::{Bytes, CpuMilli, ExitStatus, Millis, Permille, ReplicaReport};
@@ -132,6 +133,36 @@ fn an_app_that_needs_more_than_its_maximum_says_so() {
     }
     assert_eq!(row(&cluster).limited.expect("a reason").code, "at_max");
     assert!(is_explained(&cluster, "but policy.max is 2"));
+}
+
+#[test]
+fn an_app_is_stuck_at_its_maximum_through_a_dip_but_not_in_a_burst() {
+    let policy = elastic(1, 1, Millis(30_000), vec![ScalingPolicy::Memory { target: Permille(500) }]);
+    let mut cluster = running(AppSpec { scale: Scale::Auto(policy), ..app("web", 1) });
+    let phases =
+        [(1, 8, false), (0, 10, false), (1, 10, false), (1, 10, true), (0, 3, true), (1, 3, true), (0, 10, false)];
+    for (phase, (load, seconds, is_stuck)) in phases.into_iter().enumerate() {
+        cluster.set_in_flight(load, |_| true);
+        change_report(&mut cluster, |report| report.used = report.reserved.times(load));
+        cluster.run(Millis(seconds * 1_000));
+        let cause = "the load requires 2 replicas, but policy.max is 1; raise it in the app file".to_owned();
+        let expected = Vec::from_iter(is_stuck.then_some((TroubleKind::AtMax, cause)));
+        assert_eq!(cluster.core.view().troubles(cluster.app("web")), expected, "phase {phase}");
+    }
+}
+
+#[test]
+fn a_restart_for_lack_of_memory_is_shown_for_a_while_also_by_a_new_leader() {
+    let mut cluster = running(app("web", 1));
+    change_report(&mut cluster, |report| (report.attempt, report.last_exit) = (2, Some(ExitStatus::OutOfMemory)));
+    for _ in 0..2 {
+        cluster.run(Millis(5_000));
+        assert_eq!(row(&cluster).release.expect("a reason").code, "out_of_memory");
+        assert!(is_explained(&cluster, "ran out of memory, and was restarted"));
+        cluster.elect_leader();
+    }
+    cluster.run(Millis(600_000));
+    assert_eq!(row(&cluster).release, None);
 }
 
 #[test]
