@@ -1,5 +1,7 @@
 //! What needs attention, and what the agents' statistics add to the core's explanations.
 
+use std::time::Instant;
+
 use bellows_core::Core;
 use bellows_core::model::grant::Grant;
 use bellows_core::model::with_tenant_flag;
@@ -7,12 +9,13 @@ use bellows_core::orphans::Orphan;
 use bellows_core::state::node::Liveness;
 use bellows_core::view::trouble::TroubleKind;
 use bellows_proto::operator::{App, ClusterProblem, Explanation};
-use bellows_types::AppId;
 use bellows_types::reason::{Reason, count};
+use bellows_types::{AppId, ExitStatus, Millis};
 use tonic::Status;
 
 use super::Services;
-use crate::telemetry::TelemetryState;
+use crate::telemetry::recent::{HighErrors, SlowResponses};
+use crate::telemetry::{AppCounters, TelemetryState};
 
 /// Less than the 30 days at which ACME clients usually renew.
 const CERTIFICATE_WARNING_MS: u64 = 21 * 86_400_000;
@@ -27,7 +30,8 @@ pub(super) async fn list(services: &Services, grant: Grant) -> Result<Vec<Cluste
     for member in members {
         for text in &member.problems {
             let (cause, next_step) = text.split_once("; ").unwrap_or((text, "wait"));
-            problems.push(problem("controller", &format!("m{}", member.id), (cause.to_owned(), next_step.to_owned())));
+            let cause = if member.reachable { cause.to_owned() } else { format!("{cause} at {}", member.address) };
+            problems.push(problem("controller", &format!("m{}", member.id), (cause, next_step.to_owned())));
         }
     }
     let telemetry = services.telemetry.clone();
@@ -44,7 +48,7 @@ pub(super) async fn list(services: &Services, grant: Grant) -> Result<Vec<Cluste
         for app in core.view().readable_apps(&grant) {
             let spec = &app.current.spec;
             problems.extend(
-                of_app(core, &telemetry, app.id)
+                of_app(core, &telemetry, app)
                     .map(|found| problem("app", &format!("{}/{}", spec.tenant, spec.name), found)),
             );
         }
@@ -135,40 +139,77 @@ fn cause_and_remedy(text: &str) -> (String, String) {
     (cause.to_owned(), remedy.to_owned())
 }
 
-fn of_app(core: &Core, telemetry: &TelemetryState, app: AppId) -> Option<(String, String)> {
-    if let Some(cause) = call_loop(core, telemetry, app) {
-        return Some((cause, BREAK_THE_LOOP.to_owned()));
-    }
-    let spec = &core.model().apps.get(&app)?.current.spec;
-    let name = || with_tenant_flag(&spec.tenant, &spec.name);
-    let Some((kind, cause)) = core.view().troubles(app).into_iter().next() else {
-        if let Some(reason) = core.view().at_quota(app) {
-            return Some(cause_and_remedy(&reason.text));
-        }
-        let latest = telemetry.apps.get(&app)?.latest;
-        let percent = 100.0 * latest.responses[4] / latest.requests();
-        return (percent >= 5.0).then(|| {
-            (
-                format!("{percent:.0} % of its responses have status 5xx"),
-                format!("see `bellows logs {0}` and `bellows explain {0}`", name()),
-            )
-        });
-    };
+/// Returns the app's most informative trouble, and then what its clients notice.
+fn of_app(
+    core: &Core,
+    telemetry: &TelemetryState,
+    app: &bellows_core::model::App,
+) -> impl Iterator<Item = (String, String)> {
+    let name = with_tenant_flag(&app.current.spec.tenant, &app.current.spec.name);
+    let of_calls = call_loop(core, telemetry, app.id).map(|cause| (cause, BREAK_THE_LOOP.to_owned()));
+    let trouble =
+        || core.view().troubles(app.id).into_iter().next().map(|(kind, cause)| of_trouble(kind, cause, &name));
+    let of_responses = telemetry.apps.get(&app.id).and_then(|counters| {
+        of_errors(core, counters, app.id, &name).or_else(|| of_latency(core, counters, app.id, &name))
+    });
+    of_calls.or_else(trouble).into_iter().chain(of_responses)
+}
+
+fn of_trouble(kind: TroubleKind, cause: String, name: &str) -> (String, String) {
     let next_step = match kind {
-        TroubleKind::Volume | TroubleKind::FailedRun => return Some(cause_and_remedy(&cause)),
-        TroubleKind::Certificate if cause.contains("; run ") => return Some(cause_and_remedy(&cause)),
+        TroubleKind::Volume | TroubleKind::FailedRun | TroubleKind::AtQuota | TroubleKind::WaitingRun => {
+            return cause_and_remedy(&cause);
+        }
+        TroubleKind::AtMax => {
+            let (cause, remedy) = cause_and_remedy(&cause);
+            return (cause, format!("{remedy}; `bellows explain {name}` shows the load"));
+        }
+        TroubleKind::Certificate if cause.contains("; run ") => return cause_and_remedy(&cause),
         TroubleKind::Certificate => {
             "check that port 80 of the host leads to the nodes, and `bellows settings ls`".to_owned()
         }
-        TroubleKind::StuckRelease => format!("apply a corrected version, or run `bellows rollback {}`", name()),
-        TroubleKind::CrashLoop => format!("read `bellows logs {} --previous`", name()),
-        TroubleKind::FailingChecks => format!("compare `health` and `ports` with `bellows logs {}`", name()),
-        TroubleKind::Metric => {
-            format!("check its source, and `policy.metrics`; `bellows explain {}` shows the details", name())
+        TroubleKind::StuckRelease => format!("apply a corrected version, or run `bellows rollback {name}`"),
+        TroubleKind::CrashLoop if cause.contains(&ExitStatus::OutOfMemory.to_string()) => {
+            format!("raise `resources.memory` or `memory_limit`, or read `bellows logs {name} --previous`")
         }
-        TroubleKind::NoCapacity => format!("`bellows explain {}` shows what each node lacks", name()),
+        TroubleKind::CrashLoop => format!("read `bellows logs {name} --previous`"),
+        TroubleKind::FailingChecks => format!("compare `health` and `ports` with `bellows logs {name}`"),
+        TroubleKind::Metric => {
+            format!("check its source, and `policy.metrics`; `bellows explain {name}` shows the details")
+        }
+        TroubleKind::NoCapacity => format!("`bellows explain {name}` shows what each node lacks"),
     };
-    Some((cause, next_step))
+    (cause, next_step)
+}
+
+fn of_errors(core: &Core, counters: &AppCounters, app: AppId, name: &str) -> Option<(String, String)> {
+    let HighErrors { errors, percent } = counters.recent.high_errors(Instant::now())?;
+    let cause = format!("{percent} % of its responses have status 5xx ({errors} in the last minute)");
+    Some(match core.view().latest_refusal(app, Millis(60_000)) {
+        Some(why) => (
+            format!("{cause}. The ingress has refused requests: {why}"),
+            format!("`bellows explain {name}` shows what they waited for"),
+        ),
+        None => (cause, format!("read `bellows logs {name}`; after a release, run `bellows rollback {name}`")),
+    })
+}
+
+/// An app that has always been slow is left out, unless its CPU limit is the cause.
+fn of_latency(core: &Core, counters: &AppCounters, app: AppId, name: &str) -> Option<(String, String)> {
+    let SlowResponses { median_ms, usual_ms } = counters.recent.slow(Instant::now(), &counters.responses)?;
+    let usual = usual_ms.map(|usual_ms| format!(", and {usual_ms:.0} ms before")).unwrap_or_default();
+    let cause = format!("its median response took {:.1} s in the last minute{usual}", median_ms / 1e3);
+    match core.view().throttling(app) {
+        Some(reason) => Some(cause_and_remedy(&format!("{cause}: {}", reason.text))),
+        None => usual_ms.map(|_| {
+            (
+                cause,
+                format!(
+                    "read `bellows logs {name}`, and check what it calls; `bellows explain {name}` shows held requests"
+                ),
+            )
+        }),
+    }
 }
 
 fn call_loop(core: &Core, telemetry: &TelemetryState, app: AppId) -> Option<String> {

@@ -1,5 +1,6 @@
 //! Counts of requests and events, and the state of servers. Only people and monitoring systems read them, so they stay outside the core.
 
+pub(crate) mod recent;
 pub(crate) mod responses;
 pub(crate) mod samples;
 
@@ -13,6 +14,7 @@ use bellows_dashboard::AppSample;
 use bellows_proto::node::NodeStatistics;
 use bellows_types::wire::truncated;
 use bellows_types::{AppId, NodeId};
+use recent::RecentResponses;
 use responses::ResponseCounts;
 use tokio::sync::broadcast;
 
@@ -44,6 +46,7 @@ pub(crate) struct ServerState {
 #[derive(Clone, Default)]
 pub(crate) struct AppCounters {
     pub(crate) responses: ResponseCounts,
+    pub(crate) recent: RecentResponses,
     pub(crate) latest: AppSample,
     pub(crate) restarts: u64,
     pub(crate) cold_starts: u64,
@@ -95,7 +98,9 @@ impl Telemetry {
         let (mut state, now) = (self.lock(), Instant::now());
         for app in std::mem::take(&mut reported.apps) {
             let counters = state.apps.entry(AppId(app.app)).or_default();
-            counters.responses.add(&ResponseCounts::from(&app));
+            let responses = ResponseCounts::from(&app);
+            counters.responses.add(&responses);
+            counters.recent.add(now, &responses);
             counters.by_node.insert(node, (now, [app.replicas_without_names, app.tcp_connections]));
             counters.starting_callers.retain(|_, at| at.elapsed() < WAITING_FOR);
             counters.starting_callers.extend(app.starting_callers.iter().map(|caller| (AppId(*caller), now)));
@@ -139,7 +144,10 @@ impl Telemetry {
                 drop(self.app_changes.send(app));
             }
             EventKind::Restarted => self.lock().apps.entry(app).or_default().restarts += 1,
-            EventKind::Scaled => self.lock().apps.entry(app).or_default().scaling_decisions += 1,
+            // Reaching the quota is such an event too, but changes nothing.
+            EventKind::Scaled if event.reason.code != "at_quota" => {
+                self.lock().apps.entry(app).or_default().scaling_decisions += 1
+            }
             EventKind::Ready if is_first() == Some(true) => self.lock().apps.entry(app).or_default().cold_starts += 1,
             _ => {}
         }
