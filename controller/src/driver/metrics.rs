@@ -1,6 +1,6 @@
 //! Metrics of the controller.
 
-use prometheus::{Histogram, HistogramOpts, IntCounter, IntGauge, IntGaugeVec, Opts, Registry};
+use prometheus::{Histogram, HistogramOpts, IntCounter, IntGauge, Registry};
 
 /// From 10 us, which a heartbeat takes, to 2.6 s.
 const STEP_BUCKETS: [f64; 10] =
@@ -12,9 +12,7 @@ pub(crate) struct Metrics {
     pub(super) orders_sent: IntCounter,
     pub(super) placements: IntCounter,
     pub(super) messages_dropped: IntCounter,
-    pub(crate) nodes: IntGaugeVec,
     pub(crate) apps: IntGauge,
-    pub(crate) replica_counts: IntGaugeVec,
     pub(crate) sessions: IntGauge,
     pub(crate) leading: IntGauge,
     pub(crate) term: IntGauge,
@@ -27,9 +25,6 @@ impl Metrics {
     pub(crate) fn register(registry: &Registry) -> Result<Self, prometheus::Error> {
         let counter = |name: &str, help: &str| registered(registry, IntCounter::new(name, help)?);
         let gauge = |name: &str, help: &str| registered(registry, IntGauge::new(name, help)?);
-        let by = |name: &str, help: &str, label: &str| {
-            registered(registry, IntGaugeVec::new(Opts::new(name, help), &[label])?)
-        };
         let step = HistogramOpts::new("bellows_step_seconds", "Time that the core needed for one input.");
         Ok(Self {
             step_seconds: registered(registry, Histogram::with_opts(step.buckets(STEP_BUCKETS.to_vec()))?)?,
@@ -39,13 +34,7 @@ impl Metrics {
                 "bellows_raft_letters_dropped_total",
                 "Raft messages that could not be sent to their member.",
             )?,
-            nodes: by("bellows_nodes", "Nodes by liveness.", "liveness")?,
             apps: gauge("bellows_apps", "Declared apps.")?,
-            replica_counts: by(
-                "bellows_copies",
-                "Replicas of all apps: wanted, ready, starting, stopping, parked, unplaced.",
-                "state",
-            )?,
             sessions: gauge("bellows_agent_sessions", "Open sessions of agents.")?,
             leading: gauge("bellows_leading", "1 when this member leads with a quorum.")?,
             term: gauge("bellows_raft_term", "Raft's current term.")?,

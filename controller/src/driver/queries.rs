@@ -273,6 +273,7 @@ impl Driver {
         let apps = view::apps(&self.core, &Grant::new(AccessRole::Viewer, None));
         Gauges {
             leading: self.leads_with_quorum(),
+            knows_replicas: self.core.view().cluster().is_some_and(|cluster| !cluster.may_miss_replicas()),
             nodes: view::count_nodes(&self.core),
             replicas: view::count_replicas(&apps),
             apps: apps.iter().filter(|app| !app.removing).count(),

@@ -17,6 +17,8 @@ use bellows_types::reason::Reason;
 /// Values for `/metrics`.
 pub(crate) struct Gauges {
     pub(crate) leading: bool,
+    /// False on a follower, and on a new leader until the nodes have reported. `nodes` and `replicas` are incomplete then.
+    pub(crate) knows_replicas: bool,
     pub(crate) nodes: [(&'static str, u64); 3],
     /// Replicas by state.
     pub(crate) replicas: [(&'static str, u64); 7],

@@ -3,18 +3,19 @@
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use prometheus::{IntGaugeVec, TextEncoder};
+use prometheus::TextEncoder;
 
 use super::MonitoringState;
 use crate::driver::{Gauges, Metrics, Query};
 
 pub(super) async fn metrics(State(state): State<MonitoringState>) -> Response {
-    match state.services.driver.query(Query::Gauges).await {
-        Ok(gauges) => set(&state.metrics.metrics, &gauges),
+    let gauges = match state.services.driver.query(Query::Gauges).await {
+        Ok(gauges) => gauges,
         Err(status) => return (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", status.message())).into_response(),
-    }
+    };
+    set(&state.metrics.metrics, &gauges);
     let mut families = state.metrics.registry.gather();
-    match super::object_metrics::gather(&state).await {
+    match super::object_metrics::gather(&state, &gauges).await {
         Ok(more) => families.extend(more),
         Err(status) => return (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", status.message())).into_response(),
     }
@@ -26,8 +27,6 @@ pub(super) async fn metrics(State(state): State<MonitoringState>) -> Response {
 }
 
 fn set(metrics: &Metrics, gauges: &Gauges) {
-    set_all(&metrics.nodes, gauges.nodes);
-    set_all(&metrics.replica_counts, gauges.replicas);
     metrics.apps.set(count(gauges.apps));
     metrics.sessions.set(count(gauges.sessions));
     metrics.leading.set(i64::from(gauges.leading));
@@ -35,12 +34,6 @@ fn set(metrics: &Metrics, gauges: &Gauges) {
     metrics.applied.set(signed(gauges.applied));
     metrics.proposals_waiting.set(count(gauges.proposals));
     metrics.violations.set(count(gauges.violations));
-}
-
-fn set_all<const N: usize>(family: &IntGaugeVec, values: [(&'static str, u64); N]) {
-    for (label, value) in values {
-        family.with_label_values(&[label]).set(signed(value));
-    }
 }
 
 fn count(value: usize) -> i64 {

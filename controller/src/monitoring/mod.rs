@@ -1,5 +1,7 @@
 //! `/metrics`, `/targets` and `/health`. They share the dashboard's port.
 
+mod app_metrics;
+mod families;
 mod metrics;
 mod object_metrics;
 

@@ -1,4 +1,6 @@
-//! Metrics of each app and node, and the targets for Prometheus. They are built at each scrape, so removed objects leave no series.
+//! Metrics of nodes, volumes and controllers, and the targets for Prometheus. They are built at each scrape, so removed objects leave no series.
+//!
+//! A controller leaves out what it does not know: a gap is better than a wrong 0.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,66 +14,56 @@ use bellows_core::state::node::Liveness;
 use bellows_core::view::certificates::CertificateRow;
 use bellows_core::view::mounts::VolumeRow;
 use bellows_core::view::pools::PoolRow;
-use bellows_core::view::rows::{AppRow, NodeRow};
-use bellows_core::view::standby::StandbyRow;
-use bellows_core::view::trouble::TroubleKind;
+use bellows_core::view::rows::NodeRow;
+use bellows_types::Resources;
 use bellows_types::app::CertificateSource;
-use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};
+use prometheus::proto::MetricFamily;
 use serde_json::{Value, json};
 use tonic::Status;
 
 use super::MonitoringState;
-use crate::telemetry::responses::ResponseCounts;
-use crate::telemetry::{AppCounters, ServerState};
+use super::app_metrics::ObservedApp;
+use super::families::{Families, Labels};
+use crate::api::Services;
+use crate::driver::Gauges;
+use crate::telemetry::ServerState;
 
-/// Apps in trouble come first, then those with replicas.
-const MAX_APPS: usize = 2_000;
 /// Those with a problem come first.
 const MAX_VOLUMES: usize = 2_000;
 /// Those that end first come first.
 const MAX_CERTIFICATES: usize = 2_000;
 
-type Labels<'a> = &'a [(&'a str, &'a str)];
+/// What only a leader knows.
+struct LeaderObjects {
+    apps: Vec<ObservedApp>,
+    nodes: Vec<NodeRow>,
+    volumes: Vec<VolumeRow>,
+    certificates: Vec<CertificateRow>,
+    pools: Vec<PoolRow>,
+}
 
-#[derive(Default)]
-struct Families(BTreeMap<&'static str, MetricFamily>);
+impl LeaderObjects {
+    fn read(core: &Core) -> Option<Self> {
+        let view = core.view();
+        view.leads().then(|| Self {
+            apps: ObservedApp::read_all(core),
+            nodes: view.nodes(),
+            volumes: view.volumes(),
+            certificates: view.certificates(),
+            pools: view.pools(),
+        })
+    }
+}
 
-pub(super) async fn gather(state: &MonitoringState) -> Result<Vec<MetricFamily>, Status> {
+pub(super) async fn gather(state: &MonitoringState, gauges: &Gauges) -> Result<Vec<MetricFamily>, Status> {
     let (services, mut families) = (&state.services, Families::default());
-    let read = |core: &Core| {
-        let (state, view) = (core.state()?, core.view());
-        let apps = view
-            .apps()
-            .into_iter()
-            .map(|app| (view.troubles(app.id), state.apps.get(&app.id).map_or(0, |status| status.requests.held), app));
-        Some((apps.collect::<Vec<_>>(), view.nodes(), view.volumes(), view.certificates()))
-    };
-    let (mut apps, nodes, mut volumes, mut certificates) = services.driver.read(read).await?.unwrap_or_default();
-    apps.sort_by_key(|(troubles, _, app)| (troubles.is_empty(), app.wanted == 0));
-    for (troubles, held, app) in apps.iter().take(MAX_APPS) {
-        let counters = services.telemetry.lock().apps.get(&app.id).cloned().unwrap_or_default();
-        families.add_app(app, troubles, *held, &counters);
+    // A leader without a quorum may be cut off from the nodes too, and would report them as lost.
+    if gauges.leading
+        && let Some(objects) = services.driver.read(LeaderObjects::read).await?
+    {
+        families.add_of_leader(services, objects, gauges).await;
     }
-    volumes.sort_by_key(|volume| volume.problem.is_none());
-    volumes.iter().take(MAX_VOLUMES).for_each(|volume| families.add_volume(volume));
-    certificates.sort_by_key(|certificate| certificate.not_after.map_or(u64::MAX, |end| end.0));
-    certificates.iter().take(MAX_CERTIFICATES).for_each(|certificate| families.add_route_certificate(certificate));
-    for node in &nodes {
-        families.add_node(node, services.telemetry.lock().servers.get(&node.id));
-        tokio::task::coop::consume_budget().await;
-    }
-    services.driver.read(|core| core.view().pools()).await?.iter().for_each(|pool| families.add_pool(pool));
-    families.add(
-        ("metrics_omitted_apps", "Apps beyond the limit, which have no metrics."),
-        &[],
-        apps.len().saturating_sub(MAX_APPS) as f64,
-    );
-    families.add(("controllers", "Members of the cluster."), &[], services.peers.group().members.len().max(1) as f64);
-    families.add(
-        ("controllers_reachable", "Members that this one reaches, with itself."),
-        &[],
-        services.peers.reachable().len() as f64,
-    );
+    families.add_controllers(services).await?;
     if let Some(disk) = services.group.disk_space().await {
         families.add_disk(&[], disk);
     }
@@ -79,66 +71,45 @@ pub(super) async fn gather(state: &MonitoringState) -> Result<Vec<MetricFamily>,
     for (name, end) in [("authority", authority), ("dashboard", (state.certificate_end)())] {
         end.into_iter().for_each(|end| families.add_certificate(&[("certificate", name)], end));
     }
-    Ok(families.0.into_values().collect())
+    Ok(families.into_list())
 }
 
 impl Families {
-    fn add_app(&mut self, app: &AppRow, troubles: &[(TroubleKind, String)], held: u64, counters: &AppCounters) {
-        let [tenant, name] = [("tenant", &*app.tenant), ("app", &app.name)];
-        let values = [
-            ("app_replicas_wanted", "Replicas that the app should have.", app.wanted.into()),
-            ("app_replicas_ready", "Its ready replicas.", app.ready.into()),
-            ("app_requests_held", "Requests that wait for a replica.", held),
-            ("app_restarts_total", "Restarts after a crash or a failed check.", counters.restarts),
-            ("app_cold_starts_total", "Starts from zero replicas.", counters.cold_starts),
-            ("app_scaling_decisions_total", "Changes of the wanted number.", counters.scaling_decisions),
-            ("app_calls_refused_total", "Refused calls and name lookups from other apps.", counters.refused_calls),
-        ];
-        values.into_iter().for_each(|(metric, help, value)| self.add((metric, help), &[tenant, name], value as f64));
-        if let Some(time) = app.start_time {
-            self.add(
-                ("app_start_seconds", "From a replica's start to its first answer."),
-                &[tenant, name],
-                time.0 as f64 / 1e3,
-            );
+    async fn add_of_leader(&mut self, services: &Services, objects: LeaderObjects, gauges: &Gauges) {
+        let LeaderObjects { apps, nodes, mut volumes, mut certificates, pools } = objects;
+        self.add_apps(apps, &services.telemetry, gauges.knows_replicas).await;
+        certificates.sort_by_key(|certificate| certificate.not_after.map_or(u64::MAX, |end| end.0));
+        certificates.iter().take(MAX_CERTIFICATES).for_each(|certificate| self.add_route_certificate(certificate));
+        if !gauges.knows_replicas {
+            return;
         }
-        if app.standby.is_used() {
-            self.add_standby(&[tenant, name], app.standby);
+        for (liveness, nodes) in gauges.nodes {
+            self.add(("nodes", "Nodes by liveness."), &[("liveness", liveness)], nodes as f64);
         }
-        for (kind, _) in troubles {
-            self.add(
-                ("app_trouble", "1 while the app has this kind of trouble."),
-                &[tenant, name, ("kind", kind.name())],
-                1.0,
-            );
+        for (state, replicas) in gauges.replicas {
+            let help = "Replicas of all apps: wanted, ready, starting, stopping, parked, unplaced.";
+            self.add(("copies", help), &[("state", state)], replicas as f64);
         }
-        if counters.responses.by_class != [0; 5] {
-            for (class, count) in ["1xx", "2xx", "3xx", "4xx", "5xx"].into_iter().zip(counters.responses.by_class) {
-                self.add(
-                    ("app_requests_total", "HTTP responses by status class."),
-                    &[tenant, name, ("status", class)],
-                    count as f64,
-                );
-            }
-            self.add_latencies(&[tenant, name], &counters.responses);
+        volumes.sort_by_key(|volume| volume.problem.is_none());
+        volumes.iter().take(MAX_VOLUMES).for_each(|volume| self.add_volume(volume));
+        pools.iter().for_each(|pool| self.add_pool(pool));
+        for node in &nodes {
+            self.add_node(node, services.telemetry.lock().servers.get(&node.id));
+            tokio::task::coop::consume_budget().await;
         }
     }
 
-    fn add_standby(&mut self, labels: Labels<'_>, standby: StandbyRow) {
-        let values = [
-            ("app_replicas_standby", "Its standby replicas that a request wakes.", standby.ready.into()),
-            ("app_standby_reserved_bytes", "Memory that its standby replicas reserve.", standby.reserved.0),
-            ("app_standby_saved_bytes", "How much less memory they use than awake.", standby.saved.0),
-            ("app_wakes_total", "Wakes of standby replicas.", standby.wakes),
-        ];
-        values.into_iter().for_each(|(metric, help, value)| self.add((metric, help), labels, value as f64));
-        if let Some(time) = standby.wake_time {
-            self.add(
-                ("app_wake_seconds", "From the latest wake's first request to its answer."),
-                labels,
-                time.0 as f64 / 1e3,
-            );
+    /// Every member reports them, because a lost controller may leave the others without a leader.
+    async fn add_controllers(&mut self, services: &Services) -> Result<(), Status> {
+        let (members, reachable) = (services.group.current().await?.members, services.peers.reachable());
+        self.add(("controllers", "Members of the cluster."), &[], members.len() as f64);
+        self.add(("controllers_reachable", "Members that this one reaches, with itself."), &[], reachable.len() as f64);
+        for (id, member) in &members {
+            let family = ("controller_up", "1 while the reporting controller reaches this member.");
+            let labels = [("controller", &*format!("m{id}")), ("address", &member.address)];
+            self.add(family, &labels, reachable.contains_key(id).into());
         }
+        Ok(())
     }
 
     fn add_pool(&mut self, pool: &PoolRow) {
@@ -173,6 +144,10 @@ impl Families {
     fn add_node(&mut self, node: &NodeRow, server: Option<&ServerState>) {
         let name = ("node", &*node.name);
         self.add(("node_up", "0 while the node is lost."), &[name], (node.liveness != Liveness::Lost).into());
+        // A lost node may never have reported to this leader.
+        if node.capacity == Resources::default() {
+            return;
+        }
         self.add(("node_replicas", "Replicas on the node."), &[name], node.replicas.into());
         for (state, amount) in [("booked", node.reserved), ("used", node.used), ("capacity", node.capacity)] {
             self.add(("node_cpu_cores", "CPU of the node."), &[name, ("state", state)], amount.cpu.0 as f64 / 1e3);
@@ -212,59 +187,6 @@ impl Families {
             labels,
             (ends_unix_ms / 1_000) as f64,
         );
-    }
-
-    fn add_latencies(&mut self, labels: Labels<'_>, counts: &ResponseCounts) {
-        let bucket = |(bound_us, responses): (u64, f64)| {
-            let mut bucket = Bucket::default();
-            bucket.set_upper_bound(bound_us as f64 / 1e6);
-            bucket.set_cumulative_count(responses as u64);
-            bucket
-        };
-        let (mut histogram, mut metric) = (Histogram::default(), Metric::default());
-        histogram.set_bucket(counts.cumulative().map(bucket).collect());
-        histogram.set_sample_count(counts.count());
-        histogram.set_sample_sum(counts.latency_sum_us as f64 / 1e6);
-        metric.set_histogram(histogram);
-        self.push(
-            ("app_request_duration_seconds", "Time to the response's header, with the time held."),
-            MetricType::HISTOGRAM,
-            labels,
-            metric,
-        );
-    }
-
-    /// A name that ends in `_total` is a counter.
-    fn add(&mut self, family: (&'static str, &str), labels: Labels<'_>, value: f64) {
-        let (mut metric, mut counter, mut gauge) = (Metric::default(), Counter::default(), Gauge::default());
-        counter.set_value(value);
-        gauge.set_value(value);
-        metric.set_counter(counter);
-        metric.set_gauge(gauge);
-        self.push(
-            family,
-            if family.0.ends_with("_total") { MetricType::COUNTER } else { MetricType::GAUGE },
-            labels,
-            metric,
-        );
-    }
-
-    fn push(&mut self, (name, help): (&'static str, &str), kind: MetricType, labels: Labels<'_>, mut metric: Metric) {
-        let pair = |(name, value): &(&str, &str)| {
-            let mut pair = LabelPair::default();
-            pair.set_name(name.to_string());
-            pair.set_value(value.to_string());
-            pair
-        };
-        metric.set_label(labels.iter().map(pair).collect());
-        let family = self.0.entry(name).or_insert_with(|| {
-            let mut family = MetricFamily::default();
-            family.set_name(format!("bellows_{name}"));
-            family.set_help(help.to_owned());
-            family.set_field_type(kind);
-            family
-        });
-        family.mut_metric().push(metric);
     }
 }
 
