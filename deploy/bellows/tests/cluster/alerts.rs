@@ -1,25 +1,24 @@
 //! Runs Prometheus with the shipped configuration, and causes each kind of trouble for which there is an alert.
 
-use std::fs;
+mod prometheus;
+mod three_controllers;
+
 use std::path::Path;
 use std::process::Command;
 
 use bellows_image::files::replace_file;
-use serde_json::Value;
+use prometheus::{AlertDelays, Prometheus};
 
+use super::load_busybox;
 use super::operators::declare_apps_in_trouble;
 use super::support::cli::{BELLOWS, BackgroundProcess, field, text};
-use super::support::cluster_processes::{ClusterProcesses, free_port};
-use super::support::http::curl;
+use super::support::cluster_processes::{ClusterProcess, ClusterProcesses, free_port};
 use super::support::machine;
-use super::{eventually, load_busybox};
 
-const CONFIG: &str = include_str!("../../../prometheus/prometheus.yml");
 const ALERTS: &str = include_str!("../../../prometheus/alerts.yml");
-const BOARD: &str = include_str!("../../../grafana/bellows.json");
 
 #[test]
-fn alerts_fire_and_the_grafana_board_has_data() {
+fn alerts_fire_for_apps_certificates_disks_nodes_and_controllers() {
     machine(&["busybox", "prometheus", "curl", "unshare"]);
     let folder = tempfile::tempdir().expect("a temporary folder");
     write_certificate(folder.path(), 90);
@@ -27,8 +26,8 @@ fn alerts_fire_and_the_grafana_board_has_data() {
     let (certificates, tls_port) = (folder.path().to_string_lossy(), free_port().to_string());
     let flags = ["--metrics", &metrics, "--certificates", &certificates, "--ingress-tls-port", &tls_port];
     let mut cluster = ClusterProcesses::with_own_stores(1, &flags);
-    let prometheus =
-        Prometheus::start(folder.path(), &field(&cluster.controller.ready, "dashboard"), &second_dashboard);
+    let dashboards = [dashboard_of(&cluster.controller), second_dashboard.clone()];
+    let prometheus = Prometheus::start(folder.path(), &dashboards, AlertDelays::Removed);
     prometheus.wait_for("bellows_agent_connected{node='node-1'} == 1");
     prometheus.wait_for("bellows_certificate_expiry_timestamp_seconds{certificate='ingress'}");
     // The disk of this machine may be full.
@@ -37,22 +36,21 @@ fn alerts_fire_and_the_grafana_board_has_data() {
     write_certificate(folder.path(), 5);
     load_busybox(&cluster.cli);
     declare_apps_in_trouble(&cluster.cli);
-    cluster.cli.apply(&super::app("import", "['false']", "kind: job"), &[]);
-    prometheus.wait_for_alert("FailedRun", "app='import'");
     prometheus.wait_for_alert("CrashLoop", "app='broken'");
     prometheus.wait_for_alert("FailingChecks", "app='deaf'");
     prometheus.wait_for_alert("NoCapacity", "app='huge'");
     prometheus.wait_for_alert("StuckRelease", "app='released'");
     prometheus.wait_for_alert("CertificateEnds", "certificate='ingress'");
     assert!(text(&cluster.cli.run(&["doctor"]).stdout).contains("shop.crt ends within"));
-    board_queries().iter().for_each(|query| prometheus.wait_for(query));
 
     let second = join_with_a_full_disk(&cluster, &second_dashboard);
     cluster.agents[0].kill();
     prometheus.wait_for_alert("DiskAlmostFull", &format!("instance='{second_dashboard}'"));
     prometheus.wait_for_alert("NodesDown", "liveness='down'");
+    prometheus.wait_for_alert("NodeDown", "node='node-1'");
     cluster.controller.kill();
     prometheus.wait_for_alert("NobodyLeads", "");
+    prometheus.wait_for_alert("ControllerLost", "controller='m1'");
     prometheus.wait_for("absent(ALERTS{alertname='BellowsNoControllerAnswers'})");
     drop(second);
     prometheus.wait_for_alert("NoControllerAnswers", "");
@@ -67,49 +65,13 @@ fn each_alert_has_a_section_in_the_manual() {
     assert_eq!(sections, alerts);
 }
 
-struct Prometheus {
-    address: String,
-    _process: BackgroundProcess,
-}
-
-impl Prometheus {
-    /// Its alerts fire without a delay.
-    fn start(folder: &Path, first_url: &str, second: &str) -> Self {
-        let first = first_url.trim_start_matches("http://").trim_end_matches('/');
-        let config = CONFIG.replace("\"]", &format!("\", \"{second}\"]")).replace("127.0.0.1:7480", first);
-        let config = config.replace(": 5s", ": 1s") + "        refresh_interval: 1s\n";
-        let alerts: String = ALERTS.split_inclusive('\n').filter(|line| !line.trim().starts_with("for:")).collect();
-        fs::write(folder.join("prometheus.yml"), config).expect("writable");
-        fs::write(folder.join("alerts.yml"), alerts).expect("writable");
-        let (address, mut command) = (free_address(), Command::new("prometheus"));
-        command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data", "--log.level=error"]);
-        command.args(["--web.listen-address", &address]).current_dir(folder).stderr(std::process::Stdio::null());
-        Self { address, _process: BackgroundProcess::start(&mut command) }
-    }
-
-    /// Waits until the query has a result.
-    fn wait_for(&self, query: &str) {
-        eventually(|| {
-            let answer =
-                curl(&["--data-urlencode", &format!("query={query}"), &format!("{}/api/v1/query", self.address)]);
-            if answer.contains("\"metric\"") { Ok(()) } else { Err(format!("{query}: {answer}")) }
-        });
-    }
-
-    fn wait_for_alert(&self, name: &str, labels: &str) {
-        self.wait_for(&format!("ALERTS{{alertname='Bellows{name}',alertstate='firing',{labels}}}"));
-    }
+/// Returns HOST:PORT.
+fn dashboard_of(controller: &ClusterProcess) -> String {
+    field(&controller.ready, "dashboard").trim_start_matches("http://").trim_end_matches('/').to_owned()
 }
 
 fn free_address() -> String {
     format!("127.0.0.1:{}", free_port())
-}
-
-fn board_queries() -> Vec<String> {
-    let board: Value = serde_json::from_str(BOARD).expect("it is JSON");
-    let panels = board["panels"].as_array().expect("a list");
-    let targets = panels.iter().flat_map(|panel| panel["targets"].as_array().expect("a list"));
-    targets.map(|target| field(target, "expr").replace("$__rate_interval", "1m")).collect()
 }
 
 fn write_certificate(folder: &Path, days: u64) {
