@@ -63,7 +63,7 @@ pub fn idle_memory_above(status: &AppStatus, most: Bytes) -> Option<Bytes> {
 }
 
 /// Returns the memory that fewer replicas would have to hold. An idle replica's memory ends with it, unless it is above the target.
-pub(super) fn memory_load(view: &ClusterView<'_>, status: &AppStatus, declared: Bytes, target: Permille) -> Bytes {
+pub(crate) fn memory_load(view: &ClusterView<'_>, status: &AppStatus, declared: Bytes, target: Permille) -> Bytes {
     let most = target_bytes(declared, target);
     if idle_memory_above(status, most).is_some() {
         return Bytes(0);

@@ -75,7 +75,7 @@ pub(super) fn evaluate(view: &ClusterView<'_>, declared: &App, status: &AppStatu
     }
 }
 
-fn value_of(
+pub(crate) fn value_of(
     view: &ClusterView<'_>,
     declared: &App,
     metric: &MetricPolicy,

@@ -43,7 +43,7 @@ impl View<'_> {
         view.state.certificates.needed.iter().map(|(scope, needed)| row(&view, scope, needed)).collect()
     }
 
-    fn certificates_of(&self, app: &App) -> Vec<CertificateRow> {
+    pub fn certificates_of(&self, app: &App) -> Vec<CertificateRow> {
         let Some(view) = self.cluster() else { return Vec::new() };
         let provided = app.published_routes().iter().filter_map(|route| route.provided_certificate());
         let scopes: BTreeSet<_> = provided.map(|(scope, _)| scope).collect();

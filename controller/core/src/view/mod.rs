@@ -2,6 +2,7 @@
 
 mod access;
 pub mod certificates;
+pub mod demand;
 pub mod explain;
 mod explain_node;
 mod explain_replica;
