@@ -27,8 +27,8 @@ use tokio::sync::Semaphore;
 
 pub use pages::{PageKind, render_on_leader, render_without_leader};
 pub use source::{
-    AppSample, CLUSTER, CoreReader, Overview, PageAction, PageClient, PageHost, SampleResolution, SampleSeries,
-    TrafficSummary, ViewSource,
+    AppSample, CLUSTER, CoreReader, Overview, PageAction, PageClient, PageHost, SampleResolution, SignalSample,
+    TrafficSummary, UsageSample, ViewSource,
 };
 
 const MAX_OPEN_PAGES: usize = 64;

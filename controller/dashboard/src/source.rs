@@ -6,10 +6,11 @@ use std::time::Duration;
 use bellows_core::Core;
 use bellows_core::model::App;
 use bellows_core::model::access::Account;
+use bellows_core::view::demand::{ScalingSignal, SignalRow};
 use bellows_proto::member::{PageContent, PageRequest};
 use bellows_proto::node::call::Body as CallBody;
 use bellows_proto::node::call_reply::Body as ReplyBody;
-use bellows_proto::operator::{self as wire, ClusterProblem, Event, Explanation, Member};
+use bellows_proto::operator::{self as wire, ClusterProblem, Event, Explanation, Member, Operation};
 use bellows_types::{AppId, Millis, NodeId, ReplicaId, Timestamp};
 use tokio::sync::watch;
 use tonic::Status;
@@ -81,13 +82,29 @@ pub trait ViewSource: Send + Sync {
     /// Returns what `bellows doctor` lists.
     async fn problems(&self) -> Result<Vec<ClusterProblem>, Status>;
 
+    /// Returns what `bellows operation ls` lists.
+    async fn operations(&self) -> Result<Vec<Operation>, Status>;
+
     /// Returns what `bellows explain` shows for an app, a node or a replica.
     async fn explain(&self, tenant: &str, subject: &str) -> Result<Vec<Explanation>, Status>;
 
     /// Returns the newest events that contain `text` and are selected: up to `limit` about replicas, and as many others.
     fn latest_events(&self, text: &str, limit: usize, selected: &dyn Fn(&Event) -> bool) -> Vec<Event>;
 
-    fn samples(&self, app: AppId, resolution: SampleResolution, since_unix_ms: u64) -> SampleSeries;
+    /// Returns samples with their Unix times in milliseconds, the oldest first.
+    fn samples(&self, app: AppId, resolution: SampleResolution, since_unix_ms: u64) -> Vec<(u64, AppSample)>;
+
+    /// As `samples`, with the same times. Leaders of earlier releases have recorded none.
+    fn usage(&self, app: AppId, resolution: SampleResolution, since_unix_ms: u64) -> Vec<(u64, UsageSample)>;
+
+    /// As `usage`.
+    fn signal(
+        &self,
+        app: AppId,
+        signal: &ScalingSignal,
+        resolution: SampleResolution,
+        since_unix_ms: u64,
+    ) -> Vec<(u64, SignalSample)>;
 
     fn traffic(&self, app: AppId) -> TrafficSummary;
 
@@ -146,10 +163,13 @@ pub enum SampleResolution {
     Coarse,
 }
 
-pub struct SampleSeries {
-    pub interval: Duration,
-    /// With their Unix times in milliseconds, the oldest first.
-    pub samples: Vec<(u64, AppSample)>,
+impl SampleResolution {
+    pub const fn interval(self) -> Duration {
+        match self {
+            Self::Fine => Duration::from_secs(5),
+            Self::Coarse => Duration::from_secs(120),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -166,5 +186,51 @@ pub struct AppSample {
 impl AppSample {
     pub fn requests(&self) -> f32 {
         self.responses.iter().sum()
+    }
+}
+
+/// CPU is in CPUs, and memory in MiB.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct UsageSample {
+    pub starting: f32,
+    pub standby: f32,
+    /// The mean number of replicas that are not in standby.
+    pub running: f32,
+    /// The `max` that applies. 0 for a fixed number of replicas.
+    pub max: f32,
+    pub cpu_used: f32,
+    pub cpu_reserved: f32,
+    /// Of a single replica.
+    pub cpu_of_busiest: f32,
+    pub memory_used: f32,
+    pub memory_reserved: f32,
+    /// Of a single replica.
+    pub memory_of_largest: f32,
+}
+
+/// In the unit of its [`ScalingSignal`].
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct SignalSample {
+    /// For the whole app. `None` for a metric that cannot be read.
+    pub value: Option<f32>,
+    /// For each replica.
+    pub target: f32,
+}
+
+impl SignalSample {
+    /// Returns the replicas that the signal requires, before they are rounded up.
+    pub fn required(&self) -> Option<f32> {
+        Some(self.value? / self.target)
+    }
+
+    /// Returns the one that requires more replicas.
+    pub fn peak(self, other: Self) -> Self {
+        if other.required() >= self.required() { other } else { self }
+    }
+}
+
+impl From<&SignalRow> for SignalSample {
+    fn from(row: &SignalRow) -> Self {
+        Self { value: row.value.map(|value| value as f32 / 1e3), target: row.target as f32 / 1e3 }
     }
 }

@@ -2,20 +2,23 @@
 
 use bellows_core::model::access::Account;
 use bellows_core::model::{App, split_key};
-use bellows_dashboard::{CoreReader, PageAction, SampleResolution, SampleSeries, TrafficSummary, ViewSource};
+use bellows_core::view::demand::ScalingSignal;
+use bellows_dashboard::{
+    AppSample, CoreReader, PageAction, SampleResolution, SignalSample, TrafficSummary, UsageSample, ViewSource,
+};
 use bellows_proto::operator::set_node_state_request::State;
 use bellows_proto::operator::{
-    ClusterProblem, Event, Explanation, Member, ReviseRequest, ScaleRequest, SetNodeStateRequest,
+    ClusterProblem, Event, Explanation, Member, Operation, ReviseRequest, ScaleRequest, SetNodeStateRequest,
 };
 use bellows_types::{AppId, NodeId, ReplicaId, Timestamp};
 use tokio_stream::StreamExt;
 use tonic::Status;
 
-use super::sampling::{COARSE_INTERVAL, FINE_INTERVAL};
+use super::sampling::{REQUESTS, SIGNALS, USAGE};
 use super::{Services, last_log_line, problems, streams};
 use crate::auth::ApiCall;
 use crate::calls::{CallBody, ReplyBody};
-use crate::history::Series;
+use crate::history::usage::{SignalKey, find_signal, find_usage};
 use crate::telemetry::samples::find_sample;
 
 /// The controller as one visitor may see it.
@@ -54,6 +57,10 @@ impl ViewSource for VisitorSource<'_> {
         problems::list(self.services, self.by.account.grant.clone()).await
     }
 
+    async fn operations(&self) -> Result<Vec<Operation>, Status> {
+        self.services.list_operations(self.by.whole_tenant(String::new())?, None).await
+    }
+
     async fn explain(&self, tenant: &str, subject: &str) -> Result<Vec<Explanation>, Status> {
         self.services.explain(&self.by, tenant, subject).await
     }
@@ -64,13 +71,23 @@ impl ViewSource for VisitorSource<'_> {
         self.services.history.latest_events(text, limit, |event| streams::may_read(grant, event) && selected(event))
     }
 
-    fn samples(&self, app: AppId, resolution: SampleResolution, since_unix_ms: u64) -> SampleSeries {
-        let (series, interval) = match resolution {
-            SampleResolution::Fine => (Series::FineSamples, FINE_INTERVAL),
-            SampleResolution::Coarse => (Series::CoarseSamples, COARSE_INTERVAL),
-        };
-        let samples = self.services.history.samples(series, since_unix_ms, |record| find_sample(record, app));
-        SampleSeries { interval, samples }
+    fn samples(&self, app: AppId, resolution: SampleResolution, since_unix_ms: u64) -> Vec<(u64, AppSample)> {
+        self.services.history.samples(REQUESTS.series(resolution), since_unix_ms, |record| find_sample(record, app))
+    }
+
+    fn usage(&self, app: AppId, resolution: SampleResolution, since_unix_ms: u64) -> Vec<(u64, UsageSample)> {
+        self.services.history.samples(USAGE.series(resolution), since_unix_ms, |record| find_usage(record, app))
+    }
+
+    fn signal(
+        &self,
+        app: AppId,
+        signal: &ScalingSignal,
+        resolution: SampleResolution,
+        since_unix_ms: u64,
+    ) -> Vec<(u64, SignalSample)> {
+        let key = SignalKey::from(signal);
+        self.services.history.samples(SIGNALS.series(resolution), since_unix_ms, |record| find_signal(record, app, key))
     }
 
     fn traffic(&self, app: AppId) -> TrafficSummary {

@@ -1,67 +1,190 @@
 //! Adds samples to the history while this member leads.
 
-use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
 
 use bellows_core::Core;
-use bellows_types::{AppId, NodeId};
+use bellows_core::view::demand::DemandRow;
+use bellows_core::view::usage::AppUsage;
+use bellows_dashboard::{AppSample, CLUSTER, SampleResolution, SignalSample, UsageSample};
+use bellows_types::{AppId, Bytes, CpuMilli, NodeId};
 
 use super::Services;
+use crate::history::usage::{SignalKey, encode_signals, encode_usage, merge_signals, merge_usage};
 use crate::history::{History, Series};
 use crate::telemetry::samples::{Sampler, encode, merge};
 
-pub(super) const FINE_INTERVAL: Duration = Duration::from_secs(5);
-pub(super) const COARSE_INTERVAL: Duration = Duration::from_secs(120);
+/// A burst and the starts that it causes are often over within one sample, so the demand is read more often.
+const READINGS_PER_SAMPLE: u32 = 5;
+
+/// One kind of samples, in both resolutions.
+pub(super) struct SampleKind {
+    fine: Series,
+    coarse: Series,
+    merge: fn(&[&[u8]]) -> Vec<u8>,
+}
+
+pub(super) const REQUESTS: SampleKind = SampleKind { fine: Series::FineSamples, coarse: Series::CoarseSamples, merge };
+pub(super) const USAGE: SampleKind =
+    SampleKind { fine: Series::FineUsage, coarse: Series::CoarseUsage, merge: merge_usage };
+pub(super) const SIGNALS: SampleKind =
+    SampleKind { fine: Series::FineSignals, coarse: Series::CoarseSignals, merge: merge_signals };
+
+impl SampleKind {
+    pub(super) fn series(&self, resolution: SampleResolution) -> Series {
+        match resolution {
+            SampleResolution::Fine => self.fine,
+            SampleResolution::Coarse => self.coarse,
+        }
+    }
+}
 
 pub(crate) async fn record_samples(services: Services) {
     let (mut sampler, mut last) = (Sampler::default(), Instant::now());
     loop {
-        tokio::time::sleep(FINE_INTERVAL).await;
-        let Ok((gauges, nodes)) = services.driver.read(read).await else { continue };
+        let mut interval = DemandInterval::default();
+        for _ in 0..READINGS_PER_SAMPLE {
+            tokio::time::sleep(SampleResolution::Fine.interval() / READINGS_PER_SAMPLE).await;
+            // It fails only while the controller stops.
+            if let Ok(rows) = services.driver.read(read_demand).await {
+                interval.add(rows);
+            }
+        }
+        let Ok((usage, nodes)) = services.driver.read(read_usage).await else { continue };
+        interval.apps.retain(|app, _| usage.contains_key(app));
         let mut telemetry = services.telemetry.lock();
-        telemetry.apps.retain(|app, _| gauges.binary_search_by_key(app, |(id, _)| *id).is_ok());
+        telemetry.apps.retain(|app, _| usage.contains_key(app));
         telemetry.servers.retain(|node, _| nodes.contains(node));
-        let apps: Vec<_> = gauges
-            .into_iter()
-            .map(|(app, gauges)| (app, gauges, telemetry.apps.get(&app).map(|one| one.responses).unwrap_or_default()))
-            .collect();
+        let responses = |app| telemetry.apps.get(app).map(|one| one.responses).unwrap_or_default();
+        let apps: Vec<_> = interval.apps.iter().map(|(app, one)| (*app, one.gauges(), responses(app))).collect();
         let samples = sampler.sample(&apps, std::mem::replace(&mut last, Instant::now()).elapsed().as_secs_f32());
         for (app, sample) in &samples {
             telemetry.apps.entry(*app).and_modify(|counters| counters.latest = *sample);
         }
         drop(telemetry);
         if services.driver.leads() {
-            add_record(&services.history, services.clock.now().0, encode(&samples));
+            add_records(&services.history, services.clock.now().0, &samples, &interval, &usage);
         }
     }
 }
 
+/// `samples` has the busiest apps first. The other records keep that order when they cannot hold all.
+fn add_records(
+    history: &History,
+    now_unix_ms: u64,
+    samples: &[(AppId, AppSample)],
+    interval: &DemandInterval,
+    usage: &BTreeMap<AppId, AppUsage>,
+) {
+    let apps = || samples.iter().map(|(app, _)| *app);
+    let of_apps: Vec<_> = apps().filter_map(|app| Some((app, interval.usage(app, usage.get(&app)?)))).collect();
+    let total = of_apps.iter().fold(UsageSample::default(), |sum, (_, one)| UsageSample {
+        starting: sum.starting + one.starting,
+        standby: sum.standby + one.standby,
+        running: sum.running + one.running,
+        cpu_used: sum.cpu_used + one.cpu_used,
+        cpu_reserved: sum.cpu_reserved + one.cpu_reserved,
+        memory_used: sum.memory_used + one.memory_used,
+        memory_reserved: sum.memory_reserved + one.memory_reserved,
+        ..sum
+    });
+    add_record(history, &USAGE, now_unix_ms, encode_usage([(CLUSTER, total)].into_iter().chain(of_apps)));
+    add_record(history, &SIGNALS, now_unix_ms, encode_signals(apps().flat_map(|app| interval.signals(app))));
+    // Last, because a chart shows a time when it has this record.
+    add_record(history, &REQUESTS, now_unix_ms, encode(samples));
+}
+
 /// Also merges each finished interval into a coarse record. All members have the fine records, so a new leader leaves no gap.
-fn add_record(history: &History, now_unix_ms: u64, record: Vec<u8>) {
-    history.add_sample(Series::FineSamples, now_unix_ms, record);
-    let interval = COARSE_INTERVAL.as_millis() as u64;
-    let merged_until = history.samples(Series::CoarseSamples, 0, |_| Some(())).last().map_or(0, |(end, ())| *end);
-    let fine = history.samples(Series::FineSamples, merged_until + 1, |record| Some(record.to_vec()));
+fn add_record(history: &History, kind: &SampleKind, now_unix_ms: u64, record: Vec<u8>) {
+    history.add_sample(kind.fine, now_unix_ms, record);
+    let interval = SampleResolution::Coarse.interval().as_millis() as u64;
+    let merged_until = history.samples(kind.coarse, 0, |_| Some(())).last().map_or(0, |(end, ())| *end);
+    let fine = history.samples(kind.fine, merged_until + 1, |record| Some(record.to_vec()));
     for part in fine.chunk_by(|a, b| a.0.div_ceil(interval) == b.0.div_ceil(interval)) {
         let end = part[0].0.next_multiple_of(interval);
         if end <= now_unix_ms {
             let records: Vec<&[u8]> = part.iter().map(|(_, record)| &**record).collect();
-            history.add_sample(Series::CoarseSamples, end, merge(&records));
+            history.add_sample(kind.coarse, end, (kind.merge)(&records));
         }
     }
 }
 
-fn read(core: &Core) -> (Vec<(AppId, [f32; 3])>, BTreeSet<NodeId>) {
-    let Some(state) = core.state() else { return Default::default() };
-    let held = |app| state.apps.get(&app).map_or(0, |status| status.requests.held);
-    let apps =
-        core.view().apps().into_iter().map(|app| (app.id, [app.wanted as f32, app.ready as f32, held(app.id) as f32]));
-    (apps.collect(), core.model().nodes.keys().copied().collect())
+/// Visits no replicas, except those of apps with a memory policy.
+fn read_demand(core: &Core) -> Vec<(AppId, DemandRow)> {
+    core.model().declared_apps().filter_map(|app| Some((app.id, core.view().demand(app.id)?))).collect()
+}
+
+fn read_usage(core: &Core) -> (BTreeMap<AppId, AppUsage>, BTreeSet<NodeId>) {
+    let apps = core.model().declared_apps().filter_map(|app| Some((app.id, core.view().usage(app.id)?)));
+    (apps.collect(), core.model().nodes.keys().copied().filter(|_| core.view().leads()).collect())
+}
+
+/// The readings since the previous sample.
+#[derive(Default)]
+struct DemandInterval {
+    readings: u32,
+    apps: BTreeMap<AppId, DemandPeaks>,
+}
+
+#[derive(Default)]
+struct DemandPeaks {
+    latest: DemandRow,
+    starting: u32,
+    held: u64,
+    running_sum: u64,
+    signals: BTreeMap<SignalKey, SignalSample>,
+}
+
+impl DemandPeaks {
+    fn gauges(&self) -> [f32; 3] {
+        [self.latest.wanted as f32, self.latest.ready as f32, self.held as f32]
+    }
+}
+
+impl DemandInterval {
+    fn add(&mut self, rows: Vec<(AppId, DemandRow)>) {
+        self.readings += 1;
+        for (app, row) in rows {
+            let peaks = self.apps.entry(app).or_default();
+            peaks.starting = peaks.starting.max(row.starting);
+            peaks.held = peaks.held.max(row.held);
+            peaks.running_sum += u64::from(row.running);
+            for signal in &row.signals {
+                let sample = SignalSample::from(signal);
+                let peak = peaks.signals.entry((&signal.signal).into()).or_insert(sample);
+                *peak = peak.peak(sample);
+            }
+            peaks.latest = row;
+        }
+    }
+
+    fn usage(&self, app: AppId, usage: &AppUsage) -> UsageSample {
+        let Some(peaks) = self.apps.get(&app) else { return UsageSample::default() };
+        let cpus = |cpu: CpuMilli| cpu.0 as f32 / 1e3;
+        let mebibytes = |memory: Bytes| memory.0 as f32 / 1_048_576.0;
+        UsageSample {
+            starting: peaks.starting as f32,
+            standby: peaks.latest.standby as f32,
+            running: peaks.running_sum as f32 / self.readings as f32,
+            max: peaks.latest.max.unwrap_or(0) as f32,
+            cpu_used: cpus(usage.used.cpu),
+            cpu_reserved: cpus(usage.reserved.cpu),
+            cpu_of_busiest: cpus(usage.largest.cpu),
+            memory_used: mebibytes(usage.used.memory),
+            memory_reserved: mebibytes(usage.reserved.memory),
+            memory_of_largest: mebibytes(usage.largest.memory),
+        }
+    }
+
+    fn signals(&self, app: AppId) -> impl Iterator<Item = ((AppId, SignalKey), SignalSample)> {
+        let signals = self.apps.get(&app).into_iter().flat_map(|peaks| &peaks.signals);
+        signals.map(move |(key, sample)| ((app, *key), *sample))
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use bellows_dashboard::AppSample;
+    use bellows_core::view::demand::{ScalingSignal, SignalRow};
 
     use super::*;
     use crate::telemetry::samples::find_sample;
@@ -74,12 +197,25 @@ mod tests {
             encode(&[(AppId(1), AppSample { ready, responses: [0.0, rate, 0.0, 0.0, 0.0], ..AppSample::default() })])
         };
         let before = open();
-        add_record(&before, 5_000, record(40.0, 2_400.0));
+        add_record(&before, &REQUESTS, 5_000, record(40.0, 2_400.0));
         before.save().expect("writable");
         let after = open();
-        (2..=24 * 720).for_each(|tick| add_record(&after, tick * 5_000, record(1.0, 0.0)));
+        (2..=24 * 720).for_each(|tick| add_record(&after, &REQUESTS, tick * 5_000, record(1.0, 0.0)));
         let day = after.samples(Series::CoarseSamples, 0, |record| find_sample(record, AppId(1)));
         let day: Vec<_> = day.iter().map(|(at, sample)| (*at, sample.ready, sample.requests())).collect();
         assert_eq!((day.len(), day[0], day[1]), (720, (120_000, 40.0, 100.0), (240_000, 1.0, 0.0)));
+    }
+
+    #[test]
+    fn a_burst_between_two_samples_shows_in_the_signal_and_the_starting_replicas() {
+        let mut interval = DemandInterval::default();
+        for (running, starting, value) in [(1, 0, 2_000), (6, 5, 24_000), (6, 0, 0), (6, 0, 0), (6, 0, 1_000)] {
+            let signals = vec![SignalRow { signal: ScalingSignal::Concurrency, value: Some(value), target: 4_000 }];
+            interval.add(vec![(AppId(1), DemandRow { running, starting, signals, ..DemandRow::default() })]);
+        }
+        let usage = interval.usage(AppId(1), &AppUsage::default());
+        assert_eq!((usage.starting, usage.running), (5.0, 5.0));
+        let signals: Vec<_> = interval.signals(AppId(1)).map(|(_, sample)| sample).collect();
+        assert_eq!(signals, [SignalSample { value: Some(24.0), target: 4.0 }]);
     }
 }

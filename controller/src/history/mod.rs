@@ -3,6 +3,7 @@
 //! The keys of records are unique, so members merge their histories by adding what they lack.
 
 mod audit;
+pub(crate) mod usage;
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -36,11 +37,25 @@ pub(crate) enum Series {
     /// 25 hours, by time.
     CoarseSamples = 3,
     Audit = 4,
+    /// These have the times of the samples. See [`usage`].
+    FineUsage = 5,
+    CoarseUsage = 6,
+    FineSignals = 7,
+    CoarseSignals = 8,
 }
 
 /// Most records and bytes of each series.
-const LIMITS: [(usize, usize); 5] =
-    [(10_000, 4 << 20), (30_000, 8 << 20), (720, 16 << 20), (750, 16 << 20), (100_000, 16 << 20)];
+const LIMITS: [(usize, usize); 9] = [
+    (10_000, 4 << 20),
+    (30_000, 8 << 20),
+    (720, 16 << 20),
+    (750, 16 << 20),
+    (100_000, 16 << 20),
+    (720, 16 << 20),
+    (750, 16 << 20),
+    (720, 12 << 20),
+    (750, 12 << 20),
+];
 
 pub(crate) struct History {
     path: PathBuf,
@@ -271,6 +286,17 @@ mod tests {
         second.merge(first.page(&History::start_position()));
         second.save().expect("writable");
         assert_eq!(sequences(&History::open(&path), u64::MAX), [1, 2, 3, 1_000_000_001]);
+    }
+
+    #[test]
+    fn members_of_other_releases_exchange_the_series_that_both_know() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let history = History::open(&dir.path().join("history"));
+        history.add_sample(Series::FineSamples, 1, vec![1]);
+        history.add_sample(Series::FineUsage, 1, vec![2]);
+        history.merge(vec![HistoryRecord { series: 99, key: 1, data: vec![3] }]);
+        let series = |known| history.page(&vec![0; known]).iter().map(|record| record.series).collect::<Vec<_>>();
+        assert_eq!([series(5), series(100)], [vec![2], vec![2, 5]]);
     }
 
     #[test]

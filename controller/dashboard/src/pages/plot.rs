@@ -6,7 +6,7 @@ use maud::{Markup, html};
 
 use super::events::reason;
 use super::view::{PageView, section, time};
-use crate::source::{AppSample, CLUSTER, SampleResolution, SampleSeries};
+use crate::source::{AppSample, CLUSTER, SampleResolution};
 
 const HOUR_MS: u64 = 3_600_000;
 const RANGES: [(&str, u64); 5] =
@@ -58,14 +58,14 @@ impl PageView<'_> {
         // The axis moves rarely, because each move changes every point.
         let (end, length) = (self.source.now().0.next_multiple_of(length / 24), length + length / 24);
         let from = end.saturating_sub(length);
-        let SampleSeries { interval, samples } = self.source.samples(app, resolution, from);
-        (TimeAxis { from, length, step: interval.as_millis() as u64 }, samples)
+        let samples = self.source.samples(app, resolution, from);
+        (TimeAxis { from, length, step: resolution.interval().as_millis() as u64 }, samples)
     }
 
     /// The default is 15 minutes, or less in a new cluster.
     fn range(&self) -> (&'static str, u64) {
         RANGES.into_iter().find(|(name, _)| *name == self.get("range")).unwrap_or_else(|| {
-            let samples = self.source.samples(CLUSTER, SampleResolution::Fine, 0).samples;
+            let samples = self.source.samples(CLUSTER, SampleResolution::Fine, 0);
             let is_new = samples.first().is_none_or(|(at, _)| at + RANGES[0].1 > self.source.now().0);
             if is_new { RANGES[0] } else { RANGES[1] }
         })
