@@ -1,12 +1,15 @@
 //! The dashboard: the web page, its views and its live updates.
 //!
-//! Reading order: `source` (what a controller provides), `page` and `sessions` (requests and log-ins, on any controller), `pages` (the views,
+//! Reading order: `source` (what a controller provides), `page`, `frame` and `sessions` (requests and log-ins, on any controller), `pages` (the views,
 //! which the leader renders), `updates` (keeps open pages current), `live` and `data` (JSON for programs).
+//!
+//! `page.js` applies the updates in the browser, and `charts.js` draws with uPlot. `uplot/` has the unchanged files of its npm package, version 1.6.32.
 //!
 //! Other sites must not read the page through a visitor's browser. Requests for it whose host is neither an address nor `localhost` are rejected
 //! (DNS rebinding), no cross-origin headers are sent, and the page loads nothing from elsewhere.
 
 mod data;
+mod frame;
 mod live;
 mod page;
 mod pages;
@@ -70,6 +73,7 @@ pub fn router(host: Arc<dyn PageHost>, is_local: bool, others: Router) -> Router
         .route("/updates/{view}", get(updates::follow))
         .route("/page.css", get(page::style))
         .route("/page.js", get(page::script))
+        .route("/charts.js", get(page::chart_script))
         .route("/live", get(live::live))
         .layer(middleware::from_fn(require_own_host));
     // Programs and monitoring systems use host names. Browsers send their tokens to no other site.

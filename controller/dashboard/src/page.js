@@ -1,16 +1,34 @@
 // Keeps the page current. The server sends differences of the view's HTML; only changed nodes are touched, so focus, scrolling and selections stay.
 "use strict";
 
-const [main, statusLine, search, pause, theme] = ["main", "status", "search", "pause", "theme"].map((id) => document.getElementById(id));
-const timeFormat = new Intl.DateTimeFormat(undefined, { month: "short", day: "numeric", hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" });
+const [main, statusLine, search, pause, theme, menu] = ["main", "status", "search", "pause", "theme", "menu"].map((id) => document.getElementById(id));
+const clock = { hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" };
+const timeFormat = new Intl.DateTimeFormat(undefined, clock);
+const dateFormat = new Intl.DateTimeFormat(undefined, { year: "numeric", month: "short", day: "numeric", ...clock });
 let updates;
+let charts;
 
 function showLocalTimes(root) {
-  for (const time of root.querySelectorAll("time")) time.textContent = timeFormat.format(Number(time.dataset.ms));
+  const today = new Date().toDateString();
+  for (const time of root.querySelectorAll("time")) {
+    const date = new Date(Number(time.dataset.ms));
+    time.textContent = (date.toDateString() === today ? timeFormat : dateFormat).format(date);
+  }
+}
+
+function showCharts() {
+  if (main.querySelector("figure.chart")) charts ??= import("/charts.js");
+  charts?.then((module) => module.update());
+}
+
+function showStatus(state, text) {
+  statusLine.className = state;
+  statusLine.textContent = text;
 }
 
 function updateNode(old, fresh) {
-  if (old.isEqualNode(fresh)) return;
+  // The content of a drawing belongs to charts.js.
+  if (old.isEqualNode(fresh) || (old.className === "drawing" && fresh.className === "drawing")) return;
   if (old.nodeType === Node.TEXT_NODE) {
     if (getSelection().isCollapsed || !getSelection().containsNode(old, true)) old.data = fresh.data;
     return;
@@ -20,11 +38,17 @@ function updateNode(old, fresh) {
   updateChildren(old, fresh);
 }
 
+// An element with an id is kept when those before it come or go, because it may hold a chart or an open detail.
 function updateChildren(parent, fresh) {
   const wanted = [...fresh.childNodes];
   const ids = new Set(wanted.map((node) => node.id));
   for (const child of [...parent.children]) if (child.id && !ids.has(child.id)) child.remove();
+  const known = new Map([...parent.children].filter((child) => child.id).map((child) => [child.id, child]));
   wanted.forEach((node, index) => {
+    const moved = known.get(node.id);
+    known.delete(node.id);
+    while (moved && !parent.childNodes[index].id) parent.childNodes[index].remove();
+    if (moved && moved !== parent.childNodes[index]) parent.insertBefore(moved, parent.childNodes[index]);
     const old = parent.childNodes[index] ?? null;
     if (old?.nodeName === node.nodeName && old.id === node.id) updateNode(old, node);
     else parent.insertBefore(node, old);
@@ -35,13 +59,13 @@ function updateChildren(parent, fresh) {
 // Hidden tabs disconnect, because a browser opens only six connections to a server.
 function connect() {
   updates?.close();
-  statusLine.textContent = pause.ariaPressed === "true" ? "paused" : "";
+  showStatus("", pause.ariaPressed === "true" ? "paused" : "");
   if (document.hidden || pause.ariaPressed === "true" || location.pathname === "/action") return;
   let pieces = [];
   const source = (updates = new EventSource("/updates" + location.pathname + location.search));
-  source.onopen = () => (statusLine.textContent = "live");
+  source.onopen = () => showStatus("live", "live");
   source.onerror = () => {
-    statusLine.textContent = "no connection; this view is old";
+    showStatus("offline", "no connection to this controller, so this view is old; “bellows dashboard” links to the others");
     if (source.readyState === EventSource.CLOSED) setTimeout(connect, 5000);
   };
   source.onmessage = ({ data }) => {
@@ -50,6 +74,7 @@ function connect() {
     const { body } = new DOMParser().parseFromString(html, "text/html");
     showLocalTimes(body);
     updateChildren(main, body);
+    showCharts();
   };
 }
 
@@ -63,6 +88,8 @@ theme.onclick = () => {
   localStorage.theme = root.dataset.theme = getComputedStyle(root).colorScheme === "dark" ? "light" : "dark";
 };
 
+menu.onclick = () => (menu.ariaExpanded = String(menu.ariaExpanded !== "true"));
+
 document.onkeydown = (event) => {
   const row = event.target.closest("tbody tr");
   const next = { "/": search, ArrowDown: row?.nextElementSibling?.querySelector("a"), ArrowUp: row?.previousElementSibling?.querySelector("a") }[event.key];
@@ -74,4 +101,5 @@ document.onkeydown = (event) => {
 document.documentElement.dataset.theme = localStorage.theme ?? "";
 document.onvisibilitychange = connect;
 showLocalTimes(main);
+showCharts();
 connect();

@@ -1,4 +1,4 @@
-//! Puts a view into the frame of the page.
+//! Answers the requests for views, and for the files that they load.
 
 use std::time::Duration;
 
@@ -6,14 +6,14 @@ use axum::extract::State;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse, Response};
 use bellows_proto::member::{PageContent, PageRequest};
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::html;
 use tonic::{Code, Status};
 
 use super::PageState;
+use super::frame::frame;
 use super::sessions::{Visitor, parameters};
 use crate::pages;
 
-const LISTS: [&str; 6] = ["apps", "nodes", "replicas", "events", "images", "controllers"];
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn show(State(state): State<PageState>, visitor: Visitor, uri: Uri) -> Response {
@@ -71,13 +71,8 @@ pub(super) async fn render(state: &PageState, visitor: &Visitor, request: PageRe
         Code::InvalidArgument | Code::FailedPrecondition => StatusCode::BAD_REQUEST,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    (
-        code,
-        pages::content(
-            code.canonical_reason().unwrap_or_default(),
-            &html! { p.problem { (pages::sentence(status.message())) } },
-        ),
-    )
+    let body = html! { p.card.problem { (pages::sentence(status.message())) } };
+    (code, pages::PageParts::new(code.canonical_reason().unwrap_or_default(), body).into())
 }
 
 pub(super) fn is_refusal(code: StatusCode) -> bool {
@@ -91,54 +86,24 @@ async fn respond(state: &PageState, visitor: &Visitor, request: PageRequest) -> 
 }
 
 pub(super) async fn style() -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, "text/css; charset=utf-8")], include_str!("page.css"))
+    (
+        [(header::CONTENT_TYPE, "text/css; charset=utf-8")],
+        concat!(include_str!("uplot/uPlot.min.css"), "\n", include_str!("page.css")),
+    )
 }
 
 pub(super) async fn script() -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "text/javascript; charset=utf-8")], include_str!("page.js"))
 }
 
-fn frame(request: &PageRequest, visitor: &Visitor, content: &PageContent) -> Markup {
-    let list = LISTS.into_iter().find(|list| request.path.strip_prefix('/') == Some(list));
-    let has_tenant = visitor.session.as_ref().is_some_and(|session| session.has_tenant);
-    let is_offered =
-        |list: &str| !has_tenant || format!("/{list}").parse().is_ok_and(|kind: pages::PageKind| !kind.shows_cluster());
-    let search = list.map_or("Search".to_owned(), |list| format!("Filter {list}"));
-    html! {
-        (DOCTYPE)
-        html lang="en" {
-            head {
-                meta charset="utf-8";
-                meta name="viewport" content="width=device-width, initial-scale=1";
-                title { (content.title) " | Bellows" }
-                link rel="icon" href="data:,";
-                link rel="stylesheet" href="/page.css";
-                script src="/page.js" defer {}
-            }
-            body {
-                a.skip href="#main" { "Skip to the content" }
-                header.choices {
-                    nav.choices {
-                        a href="/" { strong { "Bellows" } }
-                        @for name in LISTS.into_iter().filter(|name| is_offered(name)) {
-                            a href={ "/" (name) } aria-current=(list == Some(name)) { (name) }
-                        }
-                    }
-                    form role="search" action={ "/" (list.unwrap_or("search")) } {
-                        input #search type="search" name="q" aria-label=(search) placeholder={ (search) " (/)" } value=[request.parameters.get("q")];
-                    }
-                    span #status.quiet role="status" {}
-                    button #pause aria-pressed="false" { "Pause" }
-                    button #theme { "Theme" }
-                    @if let Some(session) = &visitor.session {
-                        input type="hidden" form="confirm" name="token" value=(session.form_token);
-                        form method="post" action="/logout" { button name="token" value=(session.form_token) { "Log out " (session.operator) } }
-                    } @else {
-                        span.quiet { "Read-only; " code { "bellows dashboard" } " logs in" }
-                    }
-                }
-                main #main { (PreEscaped(&content.html)) }
-            }
-        }
-    }
+/// Only pages with charts load it. The library's licence requires its text in every copy.
+pub(super) async fn chart_script() -> impl IntoResponse {
+    let script = concat!(
+        "/*\n",
+        include_str!("uplot/LICENSE"),
+        "*/\n",
+        include_str!("uplot/uPlot.iife.min.js"),
+        include_str!("charts.js")
+    );
+    ([(header::CONTENT_TYPE, "text/javascript; charset=utf-8")], script)
 }

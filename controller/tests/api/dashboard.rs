@@ -2,10 +2,13 @@
 
 use std::net::SocketAddr;
 
+use bellows_controller::{Controller, ControllerConfig};
+use bellows_types::pool::PoolSpec;
+use bellows_types::{Bytes, CpuMilli, Millis, Resources};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::support::{Agent, TestController, apply, spec, within_timeout};
+use crate::support::{Agent, TestController, apply, config, spec, within_timeout};
 
 async fn ask(address: SocketAddr, path: &str, host: &str) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.expect("connected");
@@ -48,6 +51,8 @@ async fn the_page_allows_no_foreign_content() {
     assert!(fetch(&test, "/page.css").await.contains("prefers-color-scheme: dark"));
     let script = fetch(&test, "/page.js").await;
     assert!(script.contains("textContent") && !script.contains("innerHTML"));
+    let charts = fetch(&test, "/charts.js").await;
+    assert!(charts.contains("The MIT License") && charts.contains("var uPlot=") && !charts.contains("innerHTML"));
     for path in ["/", "/live"] {
         let answer = fetch_from(&test, path, "evil.example").await;
         assert!(answer.starts_with("HTTP/1.1 421"), "{path}: {answer}");
@@ -68,6 +73,28 @@ async fn changes_are_sent_to_open_pages() {
     read_until(&mut stream, &mut seen, "\"unplaced\":3").await;
     read_until(&mut stream, &mut seen, "\"kind\":\"app_changed\"").await;
     test.controller.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_pool_is_listed_with_the_failure_of_its_provider() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let pool = PoolSpec {
+        name: "burst".to_owned(),
+        size: Resources { cpu: CpuMilli(4_000), memory: Bytes(8 << 30) },
+        max: 20,
+        join_timeout: Millis(60_000),
+        unneeded_after: Millis(60_000),
+        provider: ["sh", "-c", "echo '<b>no quota' >&2; exit 1"].map(String::from).into(),
+        ..PoolSpec::default()
+    };
+    let config = ControllerConfig { pools: vec![pool], ..config(dir.path()) };
+    let controller = Controller::start(config).await.expect("the controller starts");
+    let (mut stream, mut seen) =
+        (ask(controller.dashboard_address(), "/updates/pools", "localhost").await, String::new());
+    for text in ["burst", "0 to 20", "4 CPU, 8 GiB", "&lt;b&gt;no quota"] {
+        read_until(&mut stream, &mut seen, text).await;
+    }
+    controller.shutdown().await;
 }
 
 #[tokio::test]

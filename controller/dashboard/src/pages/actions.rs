@@ -9,7 +9,8 @@ use bellows_types::wire::check_text;
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::view::{PageView, denied, link, url};
+use super::parts::{link, url};
+use super::view::{PageView, denied};
 use crate::source::PageAction;
 
 const DRAIN_DEADLINE: Millis = Millis(300_000);
@@ -39,9 +40,14 @@ impl PageView<'_> {
         self.source.app(tenant, name).await
     }
 
+    /// Returns the link to the action's confirmation, if the visitor may perform it.
+    pub(super) fn action_url(&self, action: &str, name: &str, number: u32) -> Option<String> {
+        let parameters = [("action", action), ("name", name), ("number", &number.to_string())];
+        self.has_action(needed_for(action)).then(|| url("/action", &parameters))
+    }
+
     pub(super) fn action(&self, action: &str, number: u32) -> Markup {
-        let target = url("/action", &[("action", action), ("name", self.get("name")), ("number", &number.to_string())]);
-        html! { @if self.has_action(needed_for(action)) { a.button href=(target) { (action) } } }
+        html! { @if let Some(target) = self.action_url(action, self.get("name"), number) { a.button.action href=(target) { (action) } } }
     }
 
     fn requested_action(&self) -> Result<(&str, &str, &str), Status> {
@@ -62,16 +68,16 @@ impl PageView<'_> {
         self.source.visitor().check(needed_for(action), target).map_err(denied)?;
         // With this key, sending the form twice changes nothing more.
         let key = format!("page-{:032x}", rand::random::<u128>());
-        Ok(html! {
+        Ok(html! { div.card {
             p { (effect) @if action == "roll back" && self.get("number") != "0" { " Revision: " (self.get("number")) } }
             form #confirm.choices method="post" action="/action" {
                 @for (name, value) in [("action", action), ("name", self.get("name")), ("key", &key)] { input type="hidden" name=(name) value=(value); }
                 label hidden[!matches!(action, "scale" | "override")] { "Replicas " input type="number" name="number" min="0" required value=(self.get("number")); }
                 @if action == "override" { label { "For " input type="text" name="for" size="6" required value="1h"; } }
-                button { "Confirm" }
+                button.primary { "Confirm" }
                 a href=(url(&format!("/{kind}"), &[("name", self.get("name"))])) { "Cancel" }
             }
-        })
+        } })
     }
 
     pub(super) async fn perform(&self) -> Result<Markup, Status> {
@@ -96,6 +102,6 @@ impl PageView<'_> {
             _ => PageAction::Restart,
         };
         self.source.perform(key, self.get("name"), change).await?;
-        Ok(html! { p { "Accepted: " (action) " " (link(kind, self.get("name"))) } })
+        Ok(html! { p.card { "Accepted: " (action) " " (link(kind, self.get("name"))) } })
     }
 }

@@ -2,20 +2,34 @@
 //! same size in any cluster.
 
 mod actions;
+mod app;
+mod app_list;
+mod attention;
+mod chart;
+mod charts;
 mod details;
 mod events;
+mod infrastructure;
+mod jobs;
 mod lists;
+mod log;
 mod overview;
-mod plot;
+mod parts;
+mod routes;
+mod sizing;
 mod table;
+mod text;
+mod timeline;
+mod traffic;
 mod view;
 
 use bellows_core::model::grant::{AccessAction, AccessTarget};
 use bellows_proto::member::{PageContent, PageRequest};
+use lists::ReplicaSelection;
 use maud::{Markup, html};
+pub(crate) use text::sentence;
 use tonic::Status;
 use view::PageView;
-pub(crate) use view::sentence;
 
 use crate::source::ViewSource;
 
@@ -32,6 +46,16 @@ pub enum PageKind {
     Nodes,
     #[strum(serialize = "/replicas")]
     Replicas,
+    #[strum(serialize = "/jobs")]
+    Jobs,
+    #[strum(serialize = "/routes")]
+    Routes,
+    #[strum(serialize = "/volumes")]
+    Volumes,
+    #[strum(serialize = "/pools")]
+    Pools,
+    #[strum(serialize = "/operations")]
+    Operations,
     #[strum(serialize = "/images")]
     Images,
     #[strum(serialize = "/controllers")]
@@ -42,6 +66,8 @@ pub enum PageKind {
     Search,
     #[strum(serialize = "/app")]
     App,
+    #[strum(serialize = "/logs")]
+    Logs,
     #[strum(serialize = "/node")]
     Node,
     #[strum(serialize = "/replica")]
@@ -57,13 +83,18 @@ impl PageKind {
     /// Returns whether an account with a tenant may not open it. The other views show such an account only its own apps.
     pub(crate) fn shows_cluster(self) -> bool {
         match self {
-            Self::Nodes | Self::Node | Self::Controllers | Self::Live => true,
+            Self::Nodes | Self::Node | Self::Pools | Self::Controllers | Self::Live => true,
             Self::Overview
             | Self::Action
             | Self::Apps
             | Self::App
             | Self::Replicas
             | Self::Replica
+            | Self::Logs
+            | Self::Jobs
+            | Self::Routes
+            | Self::Volumes
+            | Self::Operations
             | Self::Images
             | Self::Events
             | Self::Search => false,
@@ -81,7 +112,7 @@ pub async fn render_without_leader(
         return Err(Status::unavailable(cause));
     }
     let members = PageView { source, request }.controllers().await?;
-    Ok(content("No leader", &html! { p.problem { (cause) } (members) }))
+    Ok(PageParts::new("No leader", html! { p.card.problem { (sentence(cause)) } (members) }).into())
 }
 
 /// Renders a view or performs an action.
@@ -94,32 +125,56 @@ pub async fn render_on_leader(source: &dyn ViewSource, request: PageRequest) -> 
         false => source.visitor().check_action(AccessAction::Read),
     };
     checked.map_err(view::denied)?;
-    let (title, body) = match kind {
-        PageKind::Action if page.request.is_action => ("Done".to_owned(), page.perform().await?),
-        PageKind::Action => (format!("Confirm: {} {name}", page.get("action")), page.confirmation()?),
-        PageKind::Overview if !page.shows_cluster() => {
-            (format!("Tenant {}", source.visitor().tenant().unwrap_or_default()), page.tenant_overview().await?)
-        }
-        PageKind::Overview => {
-            (page.read(|core| format!("Cluster {}", core.model().cluster)).await?, page.overview().await?)
-        }
-        PageKind::Apps => ("Apps".to_owned(), page.apps(&page.problems().await?).await?),
-        PageKind::Nodes => ("Nodes".to_owned(), page.nodes(page.node_rows().await?)),
-        PageKind::Replicas => ("Replicas".to_owned(), page.replicas(None, None).await?),
-        PageKind::Images => ("Images".to_owned(), page.images().await?),
-        PageKind::Controllers => ("Controllers".to_owned(), page.controllers().await?),
+    let list = PageParts::new;
+    let parts = match kind {
+        PageKind::Action if page.request.is_action => PageParts::new("Done", page.perform().await?),
+        PageKind::Action => PageParts::new(format!("Confirm: {} {name}", page.get("action")), page.confirmation()?),
+        PageKind::Overview if !page.shows_cluster() => page.tenant_overview().await?,
+        PageKind::Overview => page.overview().await?,
+        PageKind::Apps => list("Apps", page.apps(page.app_rows(&page.problems().await?).await?)),
+        PageKind::Nodes => list("Nodes", page.nodes(page.node_rows().await?)),
+        PageKind::Replicas => list("Replicas", page.replicas(ReplicaSelection::All).await?),
+        PageKind::Jobs => list("Jobs", page.jobs().await?),
+        PageKind::Routes => list("Routes", page.routes(None).await?),
+        PageKind::Volumes => list("Volumes", page.volumes(None).await?),
+        PageKind::Pools => list("Pools", page.pools().await?),
+        PageKind::Operations => list("Operations", page.operations().await?),
+        PageKind::Images => list("Images", page.images().await?),
+        PageKind::Controllers => list("Controllers", page.controllers().await?),
         PageKind::Events => {
-            ("Events".to_owned(), events::grouped(&source.latest_events(page.get("q"), 2_000, &|_| true), 100))
+            let events = source.latest_events(page.get("q"), 2_000, &|_| true);
+            list("Events", events::event_list(&events, events::COARSE_STEPS_MS, 100))
         }
-        PageKind::Search => (format!("Search: {}", page.get("q")), page.search().await?),
-        PageKind::App => (format!("App {name}"), page.app().await?),
-        PageKind::Node => (format!("Node {name}"), page.node().await?),
-        PageKind::Replica => (format!("Replica {name}"), page.replica().await?),
-        PageKind::Live => (String::new(), html! {}),
+        PageKind::Search => PageParts::new(format!("Search: {}", page.get("q")), page.search().await?),
+        PageKind::App => page.app().await?,
+        PageKind::Logs => page.app_log().await?,
+        PageKind::Node => page.node().await?,
+        PageKind::Replica => page.replica().await?,
+        PageKind::Live => list("", html! {}),
     };
-    Ok(content(&title, &body))
+    Ok(parts.into())
 }
 
-pub(crate) fn content(title: &str, body: &Markup) -> PageContent {
-    PageContent { title: title.to_owned(), html: html! { h1 { (title) } (body) }.into_string() }
+/// A view before it is put together.
+pub(crate) struct PageParts {
+    title: String,
+    /// The state of the page's object, and its actions.
+    beside_title: Markup,
+    body: Markup,
+}
+
+impl PageParts {
+    pub(crate) fn new(title: impl Into<String>, body: Markup) -> Self {
+        Self { title: title.into(), beside_title: html! {}, body }
+    }
+
+    fn beside_title(self, beside_title: Markup) -> Self {
+        Self { beside_title, ..self }
+    }
+}
+
+impl From<PageParts> for PageContent {
+    fn from(PageParts { title, beside_title, body }: PageParts) -> Self {
+        Self { html: html! { div.heading { h1 { (title) } (beside_title) } (body) }.into_string(), title }
+    }
 }

@@ -1,85 +1,93 @@
 //! The start page: trouble first.
 
-use bellows_core::model::grant::AccessAction;
-use bellows_core::model::split_key;
 use bellows_core::state::node::Liveness;
 use bellows_core::view::rows::NodeRow;
-use bellows_proto::operator::ClusterProblem;
+use bellows_proto::operator::Member;
 use bellows_types::{Bytes, CpuMilli, Resources};
-use futures_util::future::join_all;
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::events::{grouped, is_landmark};
-use super::view::{PageView, bytes, capacity, cores, link, section, sentence};
+use super::app_list::{ListedApp, slowest};
+use super::attention::health;
+use super::chart::marks;
+use super::events::{COARSE_STEPS_MS, event_list, is_landmark};
+use super::parts::{bytes, capacity, cores, count_of, section, section_with, tile};
+use super::view::PageView;
+use super::{PageParts, charts, traffic};
 use crate::source::CLUSTER;
 
-const MAX_PROBLEMS: usize = 10;
 const DEFAULT_REPLICA: Resources = Resources { cpu: CpuMilli(100), memory: Bytes(64 << 20) };
 
 impl PageView<'_> {
-    pub(super) async fn overview(&self) -> Result<Markup, Status> {
-        let (problems, nodes) = tokio::try_join!(self.problems(), self.node_rows())?;
-        let up = || nodes.iter().filter(|node| node.liveness == Liveness::Up);
-        let sum = |part: fn(&NodeRow) -> Resources| up().map(part).fold(Resources::default(), |sum, one| sum + one);
-        let booked = sum(|node| node.reserved);
-        let replicas: u64 = up().map(|node| u64::from(node.replicas)).sum();
-        let average = self.read(|core| core.view().average_replica()).await?.unwrap_or(DEFAULT_REPLICA);
-        let capacity =
-            html! { (capacity(booked, sum(|node| node.used), sum(|node| node.capacity))) (room(&nodes, average)) };
-        let (attention, apps) = (self.attention(&problems).await, self.apps(&problems).await?);
-        let marks = ["node_lost", ", by "].map(|text| self.source.latest_events(text, 100, &is_landmark)).concat();
-        let events = grouped(&self.source.latest_events("", 1_000, &|_| true), 6);
-        Ok(html! {
-            p { "Nodes up: " strong { (up().count()) " of " (nodes.len()) } ". Replicas on them: " strong { (replicas) } "." }
-            (attention)
-            (section("Capacity", capacity))
-            div.columns { (self.plots(CLUSTER, &marks)) (section("Events", events)) }
-            (section("Apps", apps))
-            (section("Nodes", self.nodes(nodes)))
-        })
-    }
-
-    pub(super) async fn tenant_overview(&self) -> Result<Markup, Status> {
-        let problems = self.problems().await?;
-        let attention = self.attention(&problems).await;
-        let apps = self.apps(&problems).await?;
-        let events = grouped(&self.source.latest_events("", 1_000, &|_| true), 12);
-        Ok(html! { (attention) (section("Apps", apps)) (section("Events", events)) })
-    }
-
-    pub(super) async fn problems(&self) -> Result<Vec<ClusterProblem>, Status> {
-        self.source.problems().await
-    }
-
-    pub(super) async fn attention(&self, problems: &[ClusterProblem]) -> Markup {
-        let shown = &problems[..problems.len().min(MAX_PROBLEMS)];
-        let lines = join_all(shown.iter().map(|problem| self.last_log_line(problem))).await;
-        let list = html! {
-            @if problems.is_empty() { p.good { "Nothing needs attention." } }
-            @for (problem, line) in shown.iter().zip(lines) {
-                div.problem {
-                    p { strong { (problem.kind) " " (link(&problem.kind, &problem.name)) } ": " (sentence(&problem.cause)) }
-                    @if let Some(line) = line { p { "Last log line: " samp { (line) } } }
-                    p { "Next step: " (sentence(&problem.next_step)) }
-                }
-            }
-            @if problems.len() > MAX_PROBLEMS { p { (problems.len() - MAX_PROBLEMS) " more; " code { "bellows doctor" } " lists all." } }
+    pub(super) async fn overview(&self) -> Result<PageParts, Status> {
+        let cluster = self.read(|core| (core.model().cluster.clone(), core.view().average_replica()));
+        let (problems, nodes, members, (name, average)) =
+            tokio::try_join!(self.problems(), self.node_rows(), self.source.members(), cluster)?;
+        let (attention, apps) = tokio::join!(self.attention(&problems), self.app_rows(&problems));
+        let apps = apps?;
+        let points = self.timeline(CLUSTER, &[], self.range().1);
+        let landmarks =
+            ["node_lost", "leader", ", by "].map(|text| self.source.latest_events(text, 100, &is_landmark)).concat();
+        let history = html! {
+            div.card { (charts::replicas(&points, &[])) (charts::requests(&points)) (charts::latency(&points)) }
+            (marks(landmarks.iter(), &points))
         };
-        section("Needs attention", list)
+        let latest = points.last().map(|point| point.sample).unwrap_or_default();
+        let body = html! {
+            dl.tiles {
+                (replicas_tile(&apps))
+                (traffic::tiles(&latest, slowest(&apps)))
+                (server_tiles(&nodes, &members))
+            }
+            (attention)
+            div #top.columns {
+                (section_with("History", self.range_choice(&points), history))
+                (self.recent_events(7))
+            }
+            (section("Apps", self.apps(apps)))
+            (section_with("Nodes", room(&nodes, average.unwrap_or(DEFAULT_REPLICA)), self.nodes(nodes)))
+        };
+        Ok(PageParts::new(format!("Cluster {name}"), body).beside_title(health(&problems)))
     }
 
-    /// Logs may contain secrets, so visitors from other machines see none.
-    async fn last_log_line(&self, problem: &ClusterProblem) -> Option<String> {
-        let may_read_logs =
-            if self.is_logged_in() { self.has_action(AccessAction::Logs) } else { self.request.is_local };
-        let (tenant, name) = (problem.kind == "app" && may_read_logs).then(|| split_key(&problem.name))?;
-        let app = self.source.app(tenant, name).await.ok()?.id;
-        self.source.last_log_line(app).await
+    pub(super) async fn tenant_overview(&self) -> Result<PageParts, Status> {
+        let problems = self.problems().await?;
+        let (attention, apps) = (self.attention(&problems).await, self.app_rows(&problems).await?);
+        let body = html! { (attention) (section("Apps", self.apps(apps))) (self.recent_events(12)) };
+        let title = format!("Tenant {}", self.source.visitor().tenant().unwrap_or_default());
+        Ok(PageParts::new(title, body).beside_title(health(&problems)))
+    }
+
+    fn recent_events(&self, limit: usize) -> Markup {
+        let events = event_list(&self.source.latest_events("", 1_000, &|_| true), COARSE_STEPS_MS, limit);
+        section_with("Events", html! { div.tools { a href="/events" { "All events" } } }, events)
     }
 }
 
-pub(super) fn room(nodes: &[NodeRow], size: Resources) -> Markup {
+fn replicas_tile(apps: &[ListedApp]) -> Markup {
+    // Surplus replicas of one app must not hide those that another one lacks.
+    let ready = apps.iter().map(|app| u64::from(app.row.ready.min(app.row.wanted))).sum();
+    let wanted = apps.iter().map(|app| u64::from(app.row.wanted)).sum();
+    tile(
+        "Replicas ready",
+        count_of(ready, wanted),
+        html! { "in " (apps.len()) @if apps.len() == 1 { " app" } @else { " apps" } },
+    )
+}
+
+fn server_tiles(nodes: &[NodeRow], members: &[Member]) -> Markup {
+    let up = || nodes.iter().filter(|node| node.liveness == Liveness::Up);
+    let sum = |part: fn(&NodeRow) -> Resources| up().map(part).fold(Resources::default(), |sum, one| sum + one);
+    let answering = members.iter().filter(|member| member.reachable).count();
+    let controllers =
+        html! { (count_of(answering as u64, members.len() as u64)) " " a href="/controllers" { "controllers" } };
+    html! {
+        (tile("Nodes up", count_of(up().count() as u64, nodes.len() as u64), controllers))
+        (capacity(sum(|node| node.reserved), sum(|node| node.used), sum(|node| node.capacity)))
+    }
+}
+
+fn room(nodes: &[NodeRow], size: Resources) -> Markup {
     let fit = |node: &NodeRow| {
         let cpu = node.capacity.cpu.0.saturating_sub(node.reserved.cpu.0) / size.cpu.0.max(1);
         let memory = node.capacity.memory.0.saturating_sub(node.reserved.memory.0) / size.memory.0.max(1);
@@ -87,5 +95,5 @@ pub(super) fn room(nodes: &[NodeRow], size: Resources) -> Markup {
     };
     let replicas: u64 =
         nodes.iter().filter(|node| node.liveness == Liveness::Up && node.state == "active").map(fit).sum();
-    html! { p { "Room for " strong { (replicas) } " more replicas of " (cores(size.cpu.0)) " and " (bytes(size.memory.0)) "." } }
+    html! { span.quiet { "room for " (replicas) " more replicas of " (cores(size.cpu.0)) " and " (bytes(size.memory.0)) } }
 }

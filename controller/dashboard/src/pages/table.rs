@@ -25,13 +25,13 @@ fn contains(text: &str, word: &str) -> bool {
 pub(super) type Column<T> = (&'static str, fn(&T) -> SortKey<'_>);
 
 impl PageView<'_> {
-    /// `cells` is called only for the rows that are shown. The first column identifies a row.
-    pub(super) fn table<T>(
+    /// `cells` is called only for the rows that are shown. The first column identifies a row. Columns without a cell are only searched.
+    pub(super) fn table<T, const CELLS: usize>(
         &self,
         name: &str,
         mut rows: Vec<T>,
         columns: &[Column<T>],
-        cells: impl Fn(&T) -> Markup,
+        cells: impl Fn(&T) -> [Markup; CELLS],
     ) -> Markup {
         let (sort_parameter, page_parameter) = (format!("{name}-sort"), format!("{name}-page"));
         let (sort, size) = (self.get(&sort_parameter), if self.request.path.ends_with(name) { 50 } else { 15 });
@@ -60,20 +60,30 @@ impl PageView<'_> {
             SortKey::Text(text) => format!("{name}-{text}"),
             SortKey::Number(number) => format!("{name}-{number}"),
         };
+        let shown = &columns[..CELLS];
         html! {
-            div.scroll tabindex="0" role="region" aria-label=(name) {
-                table {
-                    thead { tr { @for (heading, _) in columns {
-                        @let next = if sort == *heading { format!("-{heading}") } else { heading.to_string() };
-                        th scope="col" aria-sort=[order(*heading)] { a href=(self.with(&sort_parameter, &next)) { (heading) } }
-                    } } }
-                    tbody { @for row in rows.iter().skip(page * size).take(size) { tr id=(id(row)) { (cells(row)) } } }
+            div.table {
+                @if rows.is_empty() {
+                    p.empty { "No " (name) @if !self.get("q").is_empty() { " match the filter" } "." }
+                } @else {
+                    table aria-label=(name) {
+                        thead { tr { @for (heading, _) in shown {
+                            @let next = if sort == *heading { format!("-{heading}") } else { heading.to_string() };
+                            th scope="col" aria-sort=[order(*heading)] { a href=(self.with(&sort_parameter, &next)) { (heading) } }
+                        } } }
+                        tbody { @for row in rows.iter().skip(page * size).take(size) {
+                            // A narrow screen shows each cell with its label.
+                            tr id=(id(row)) { @for ((heading, _), cell) in shown.iter().zip(cells(row)) { td data-label=(heading) { (cell) } } }
+                        } }
+                    }
                 }
-            }
-            p.choices {
-                span.quiet { (rows.len()) " in all" @if last_page > 0 { ", page " (page + 1) " of " (last_page + 1) } }
-                @if page > 0 { a href=(self.with(&page_parameter, &(page - 1).to_string())) { "Previous" } }
-                @if page < last_page { a href=(self.with(&page_parameter, &(page + 1).to_string())) { "Next" } }
+                @if last_page > 0 {
+                    p.pages {
+                        span.quiet { (rows.len()) " in all, page " (page + 1) " of " (last_page + 1) }
+                        @if page > 0 { a.button href=(self.with(&page_parameter, &(page - 1).to_string())) { "Previous" } }
+                        @if page < last_page { a.button href=(self.with(&page_parameter, &(page + 1).to_string())) { "Next" } }
+                    }
+                }
             }
         }
     }

@@ -148,7 +148,7 @@ async fn entry_points<'a>(test: &TestController, definitions: &'a Definitions) -
     }
     for path in bellows_dashboard::PageKind::PATHS.iter().chain(&bellows_controller::MONITORING_PATHS) {
         let query = match *path {
-            "/app" => "?name={tenant}/{app}",
+            "/app" | "/logs" => "?name={tenant}/{app}",
             "/action" => "?action=scale&name={tenant}/{app}",
             "/replica" => "?name={replica}",
             "/node" => "?name=n1",
