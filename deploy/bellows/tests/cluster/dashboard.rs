@@ -3,27 +3,109 @@
 use std::process::Command;
 
 use super::operators::declare_apps_in_trouble;
-use super::support::cli::{BELLOWS, field, text};
+use super::support::cli::{BELLOWS, Cli, field, text};
+use super::support::cluster_processes::ClusterProcess;
 use super::support::http::curl;
 use super::support::local_cluster::Local;
 use super::support::machine;
-use super::{load_busybox, sleeper, with_busybox};
+use super::{app, eventually, load_busybox, sleeper, with_busybox};
 
 #[test]
 fn every_view_and_action_works_in_chromium() {
     machine(&["busybox", "python3", "chromedriver"]);
     let cluster = with_busybox(&["--nodes", "2"]);
-    declare_apps_in_trouble(&cluster.dev.cli);
+    let cli = &cluster.dev.cli;
+    let shop = "ports: [8080]\nroutes: [{host: shop.example.com}]\nfiles: [{path: /site/index.html, content: welcome}]\n\
+        policy: {min: 1, max: 10, idle_grace: 10s, requests_per_second: {target: 10}}";
+    cli.apply(&app("shop", "[httpd, -f, -v, -p, '8080', -h, /site]", shop), &["--wait"]);
+    declare_objects(cli, "default", "report");
+    declare_apps_in_trouble(cli);
     let output = Command::new("python3")
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/browser.py"))
         .env("BELLOWS", BELLOWS)
         .env("BELLOWS_CREDENTIAL", field(&cluster.dev.ready, "credential"))
         .env("DASHBOARD", field(&cluster.dev.ready, "dashboard"))
+        .env("INGRESS", cluster.dev.ready["ingress"][0].as_str().expect("a URL"))
         .env("ARTEFACTS", env!("CARGO_TARGET_TMPDIR"))
         .output()
         .expect("python3 is installed");
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
     cluster.end();
+}
+
+/// Gives a tenant a route, a volume, an operation and a failed job, each with `word` in its name.
+fn declare_objects(cli: &Cli, tenant: &str, word: &str) {
+    let flags = ["--tenant", tenant];
+    let set_secret = |value| {
+        let output = cli.run_with_input(&[&["secret", "set", word], &flags[..]].concat(), value);
+        assert!(output.status.success(), "{output:?}");
+    };
+    set_secret("first");
+    let fields = format!(
+        "ports: [8080]\nroutes: [{{host: {word}.example.com}}]\nvolumes: [{{name: {word}, path: /data, size: 16Mi}}]\n\
+        secrets: [{{name: {word}, env: KEY}}]"
+    );
+    cli.apply(&app("store", "[httpd, -f, -p, '8080']", &fields), &[&flags[..], &["--wait"]].concat());
+    cli.apply(&app(&format!("{word}-job"), "[sh, -c, 'echo no bucket; exit 1']", "kind: job"), &flags);
+    set_secret("second");
+}
+
+#[test]
+fn lists_show_what_the_tenant_and_the_role_of_the_visitor_allow() {
+    machine(&["busybox", "curl"]);
+    let cluster = with_busybox(&["--nodes", "1"]);
+    let cli = &cluster.dev.cli;
+    declare_objects(cli, "default", "unseen");
+    declare_objects(cli, "shop", "mine");
+    let token = |arguments: &[&str]| {
+        field(&cli.json(&[&["api-token", "create", "--role=viewer"], arguments].concat()), "token")
+    };
+    let [of_all, of_tenant] = [token(&["all"]), token(&["own", "--tenant=shop"])];
+    let of_app = token(&["app", "--tenant=shop", "--app=store"]);
+    let get = |token: &str, path: &str| {
+        let url = field(&cluster.dev.ready, "dashboard") + path;
+        curl(&["-i", "-H", &format!("Authorization: Bearer {token}"), &url])
+    };
+    for list in ["routes", "volumes", "jobs", "operations", "search", "events"] {
+        let (all, own) = (get(&of_all, list), get(&of_tenant, list));
+        assert!(all.contains("mine") && all.contains("unseen"), "{list}: {all}");
+        assert!(own.contains("mine") && !own.contains("unseen"), "{list}: {own}");
+    }
+    assert!(get(&of_app, "routes").contains("mine.example.com") && !get(&of_app, "jobs").contains("mine-job"));
+    for (token, list) in [(&of_app, "volumes"), (&of_app, "operations"), (&of_tenant, "pools")] {
+        assert!(get(token, list).starts_with("HTTP/1.1 403"), "{list}");
+    }
+    let log_of_run = format!("replica?run={}", cli.rows(&["job", "ls"])[0]["run"]);
+    eventually(|| Some(get(&of_all, &log_of_run)).filter(|page| page.contains("no bucket")).ok_or("no log".to_owned()));
+    assert!(get(&of_tenant, &log_of_run).starts_with("HTTP/1.1 404"));
+    cluster.end();
+}
+
+#[test]
+fn the_certificate_names_the_address_of_each_printed_link() {
+    machine(&["curl", "ip"]);
+    assert!(Command::new("ip").args(["address", "add", "10.0.0.1/32", "dev", "lo"]).status().expect("ip").success());
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    // Neither is told its address: the second finds it when it joins, and the first when the second has joined.
+    let start = |number: u8, more: &[&str]| {
+        let state = folder.path().join(number.to_string());
+        let own = format!("controller -ojson --listen=0.0.0.0:740{number} --dashboard=0.0.0.0:748{number} --state");
+        let words = own.split(' ').chain(state.to_str()).chain(more.iter().copied());
+        ClusterProcess::start("a controller", words.map(Into::into).collect(), state.with_extension("log"))
+    };
+    let (_first, ready) = start(1, &[]);
+    let cli = Cli::new(field(&ready, "credential").as_ref());
+    let _second =
+        start(2, &["--join=10.0.0.1:7401", "--token", &field(&cli.json(&["token", "--controller"]), "token")]);
+    let authority = authority_file(&field(&ready, "credential"));
+    let links = eventually(|| match cli.rows(&["dashboard"]) {
+        links if links.iter().filter(|link| link.to_string().contains("https://10.0.0.1:")).count() == 2 => Ok(links),
+        links => Err(format!("{links:?}")),
+    });
+    for link in links {
+        let response = curl(&["-i", "--cacert", &authority.path().to_string_lossy(), link.as_str().expect("a link")]);
+        assert!(response.contains("set-cookie: "), "{link}: {response}");
+    }
 }
 
 #[test]
