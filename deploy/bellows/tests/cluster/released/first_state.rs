@@ -59,9 +59,12 @@ fn released_metrics_are_still_there() {
     let (_controller, _, ready) = controller(state.path());
     let page: SocketAddr =
         field(&ready, "dashboard").trim_start_matches("http://").parse().expect("the page has an address");
-    let metrics = http::body(page, "/metrics");
-    let today: BTreeSet<&str> = metrics.lines().filter_map(|line| Some(line.rsplit_once(' ')?.0)).collect();
     let released = Release::FIRST.text("offered/metrics.txt");
-    let missing: Vec<&str> = released.lines().filter(|name| !today.contains(name)).collect();
-    assert!(missing.is_empty(), "renamed or removed: {missing:#?}");
+    // A new leader counts nodes and replicas when the nodes have reported, or when it has given them up.
+    crate::eventually(|| {
+        let metrics = http::body(page, "/metrics");
+        let today: BTreeSet<&str> = metrics.lines().filter_map(|line| Some(line.rsplit_once(' ')?.0)).collect();
+        let missing: Vec<&str> = released.lines().filter(|name| !today.contains(name)).collect();
+        if missing.is_empty() { Ok(()) } else { Err(format!("renamed or removed: {missing:#?}")) }
+    });
 }
