@@ -34,7 +34,7 @@ pub(super) async fn execute(
     let replica: ReplicaId = convert_required("begin.replica", begin.replica)?;
     let node = services.node_of(by, replica).await?;
     let body = CallBody::Exec(agent::ExecCall { replica: begin.replica, execution: Some(execution) });
-    let call = services.calls.open(node, body)?;
+    let call = services.call_agent(node, body).await?;
     let input = |request: wire::ExecRequest| match request.body {
         Some(RequestBody::Input(input)) => Some(input),
         _ => None,
@@ -62,7 +62,7 @@ pub(super) async fn copy(
     let replica: ReplicaId = convert_required("begin.replica", begin.replica)?;
     let node = services.node_of(by, replica).await?;
     let call =
-        services.calls.open(node, CallBody::Copy(agent::CopyCall { replica: begin.replica, copy: Some(copy) }))?;
+        services.call_agent(node, CallBody::Copy(agent::CopyCall { replica: begin.replica, copy: Some(copy) })).await?;
     let input = |request: wire::CopyRequest| match request.body {
         Some(Body::Input(input)) => Some(input),
         _ => None,

@@ -9,6 +9,7 @@ use tonic::Status;
 
 use super::Services;
 use crate::auth::ApiCall;
+use crate::calls::{CallBody, OpenCall};
 use crate::driver::Query;
 use crate::status::accepted;
 
@@ -31,6 +32,16 @@ impl Services {
     /// Checks that the caller may use a replica, and returns its node.
     pub(super) async fn node_of(&self, by: &ApiCall, replica: ReplicaId) -> Result<NodeId, Status> {
         self.driver.query(|reply| Query::NodeOf { by: Box::new(by.clone()), replica, reply }).await
+    }
+
+    /// Sends a call to a node's agent. An error names the node, which the caller may know only by one of its replicas or volumes.
+    pub(super) async fn call_agent(&self, node: NodeId, body: CallBody) -> Result<OpenCall, Status> {
+        let status = match self.calls.open(node, body) {
+            Ok(call) => return Ok(call),
+            Err(status) => status,
+        };
+        let name = self.driver.read(move |core| core.view().node_name(node)).await?;
+        Err(Status::new(status.code(), format!("node {name}: {}", status.message())))
     }
 
     /// Checks a subject that may be a replica, an app or a node. A caller with a tenant can name no node.

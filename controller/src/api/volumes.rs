@@ -101,7 +101,7 @@ impl Services {
             .read(move |core| file_to_export(core, &key))
             .await?
             .map_err(|refusal| status_of_refusal(&refusal))?;
-        let call = self.calls.open(node, CallBody::Volume(label.call(VolumeOperation::Export, Bytes(0))));
+        let call = self.call_agent(node, CallBody::Volume(label.call(VolumeOperation::Export, Bytes(0)))).await;
         // Another controller would not reach the node either.
         let failed = |status: Status| Status::failed_precondition(status.message());
         Ok(Box::pin(data_of(call.map_err(failed)?).map_err(failed)))

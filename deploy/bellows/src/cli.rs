@@ -10,7 +10,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -46,7 +46,7 @@ Exit codes:
   0  success
   1  the operation was rejected or failed
   2  the command line or an input file is invalid; nothing was sent
-  3  no controller answers
+  3  a controller, its quorum or a node's agent cannot be reached; the message says which
   4  --timeout expired; the change stays in effect
   5  there is no such app, replica, node, image or file
 `bellows exec` exits with the code of its program; see its --help.
@@ -230,7 +230,7 @@ pub fn run() -> ExitCode {
     {
         return Failure::from_error(&error).report(wants_json());
     }
-    let mut cli = match Cli::try_parse() {
+    let mut cli = match parse() {
         Ok(cli) => cli,
         Err(error) => return report_parse_error(&error),
     };
@@ -242,10 +242,19 @@ pub fn run() -> ExitCode {
     }
 }
 
+fn parse() -> Result<Cli, clap::Error> {
+    let matches = Cli::command().try_get_matches()?;
+    let mut cli = Cli::from_arg_matches(&matches)?;
+    cli.globals
+        .choose_cluster(&matches)
+        .map_err(|message| Cli::command().error(ErrorKind::ArgumentConflict, message))?;
+    Ok(cli)
+}
+
 /// Also prints `--help` and `--version`, which clap returns as errors.
 fn report_parse_error(error: &clap::Error) -> ExitCode {
     let arguments = arguments();
-    if let Some(failure) = unknown_command::failure(error, &arguments) {
+    if let Some(failure) = unknown_command::failure(error, Cli::command(), &arguments) {
         return failure.report(wants_json());
     }
     // clap quotes arguments as they are, and the shell may have taken them from file names.
@@ -254,12 +263,16 @@ fn report_parse_error(error: &clap::Error) -> ExitCode {
         return Failure::from_clap(error).report(wants_json());
     }
     // Laying out the groups takes time, so only a command line that asks for help is parsed again with them.
-    if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand)
-        && let Err(help) = help::grouped(Cli::command(), GROUPS).try_get_matches()
-    {
-        help.exit();
-    }
-    error.exit()
+    let grouped = || help::grouped(Cli::command(), GROUPS);
+    let help = match error.kind() {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            grouped().try_get_matches().err()
+        }
+        // clap takes a variable such as $BELLOWS_CREDENTIAL for an argument, and would then print no help.
+        ErrorKind::MissingSubcommand => grouped().mut_args(|argument| argument.env(None)).try_get_matches().err(),
+        _ => None,
+    };
+    help.as_ref().unwrap_or(error).exit()
 }
 
 fn arguments() -> Vec<String> {

@@ -249,11 +249,12 @@ fn timed_out(
 
 /// The controller's progress and the app's row may name the same cause.
 fn joined_causes(state: String, problem: Option<String>) -> String {
-    match problem {
-        Some(problem) if problem.contains(&state) => problem,
-        Some(problem) if !state.contains(&problem) => format!("{state}; {problem}"),
-        Some(_) | None => state,
+    let Some(problem) = problem else { return state };
+    if problem.contains(&state) {
+        return problem;
     }
+    let further = problem.split("; ").filter(|part| !state.contains(part));
+    [state.as_str()].into_iter().chain(further).collect::<Vec<_>>().join("; ")
 }
 
 /// Returns for example `; 50 of 50 ready after 1.204 s`.
@@ -277,5 +278,6 @@ mod tests {
         assert_eq!(joined("no room", "it crashes"), "no room; it crashes");
         assert_eq!(joined("no room", "no room; it crashes"), "no room; it crashes");
         assert_eq!(joined("0 of 1 ready: no room", "no room"), "0 of 1 ready: no room");
+        assert_eq!(joined("0 ready; no room", "no room; n1 is lost"), "0 ready; no room; n1 is lost");
     }
 }

@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, ValueEnum};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, ValueEnum};
 
 #[derive(Args, Clone, Debug)]
 pub struct Globals {
@@ -12,14 +13,7 @@ pub struct Globals {
     pub credential: Option<PathBuf>,
 
     /// Cluster to use, by its name in `bellows context`
-    #[arg(
-        long,
-        global = true,
-        env = "BELLOWS_CONTEXT",
-        conflicts_with = "credential",
-        value_name = "NAME",
-        help_heading = "Global options"
-    )]
+    #[arg(long, global = true, env = "BELLOWS_CONTEXT", value_name = "NAME", help_heading = "Global options")]
     pub context: Option<String>,
 
     /// Output format. With json, results go to stdout and errors to stderr as JSON documents
@@ -58,6 +52,23 @@ pub enum OutputFormat {
 }
 
 impl Globals {
+    /// Keeps at most one of `credential` and `context`. A flag comes before the other one's variable.
+    pub fn choose_cluster(&mut self, matches: &ArgMatches) -> Result<(), &'static str> {
+        use ValueSource::{CommandLine, EnvVariable};
+        match (matches.value_source("credential"), matches.value_source("context")) {
+            (Some(CommandLine), Some(EnvVariable)) => self.context = None,
+            (Some(EnvVariable), Some(CommandLine)) => self.credential = None,
+            (Some(CommandLine), Some(_)) => {
+                return Err("--credential and --context both name a cluster; give only one");
+            }
+            (Some(_), Some(_)) => {
+                return Err("$BELLOWS_CREDENTIAL and $BELLOWS_CONTEXT both name a cluster; unset one");
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
     pub fn json(&self) -> bool {
         self.output == OutputFormat::Json
     }

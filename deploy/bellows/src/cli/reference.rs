@@ -27,23 +27,26 @@ pub fn page(mut root: Command, groups: &[CommandGroup]) -> String {
     page += &notes(&root);
     for (heading, names) in groups {
         page += &format!("\n## {heading}\n");
-        page.extend(members(&root, names).map(|command| section(command, "###")));
+        page.extend(members(&root, names).map(|command| section(command, &root, "###")));
     }
     page
 }
 
 /// Describes a command, and then its subcommands.
-fn section(command: &Command, level: &str) -> String {
+fn section(command: &Command, parent: &Command, level: &str) -> String {
     let name = command.get_bin_name().unwrap_or(command.get_name());
     let about = command.get_long_about().or(command.get_about()).map(ToString::to_string).unwrap_or_default();
     let mut text = format!("\n{level} `{name}`\n\n{}\n", prose(&about));
-    if !command.has_subcommands() {
+    if !command.is_subcommand_required_set() {
         let usage = command.clone().render_usage().to_string();
-        text += &code_block(usage.trim_start_matches("Usage: "));
+        text += &code_block(&usage.replace("Usage: ", "").replace("\n       ", "\n"));
     }
-    text += &table(command.get_arguments().filter(|argument| !argument.is_global_set()));
+    let is_inherited = |argument: &Arg| {
+        argument.is_global_set() && parent.get_arguments().any(|other| other.get_id() == argument.get_id())
+    };
+    text += &table(command.get_arguments().filter(|argument| !is_inherited(argument)));
     text += &notes(command);
-    text.extend(visible_subcommands(command).map(|subcommand| section(subcommand, "####")));
+    text.extend(visible_subcommands(command).map(|subcommand| section(subcommand, command, "####")));
     text
 }
 

@@ -96,7 +96,7 @@ pub struct AgentArgs {
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0")]
     ingress: IpAddr,
 
-    /// Address on which other nodes reach this node's replicas. `auto` is port 7443 on the interface towards the controller [default: auto if that port is free]
+    /// Address of this server on which other nodes forward requests to its replicas. `auto` is port 7443 of the address from which it reaches the controllers; with `off`, only requests that arrive here reach them [default: auto if that port is free]
     #[arg(long, value_name = "ADDRESS:PORT|auto|off", value_parser = link_address)]
     links: Option<LinkAddress>,
 
@@ -169,11 +169,11 @@ fn link_address(text: &str) -> Result<LinkAddress, String> {
 }
 
 /// Returns the address that this server uses to reach one of the controllers.
-fn towards_controller(controllers: &[String], port: u16) -> Result<SocketAddr, Failure> {
+fn towards_controller(controllers: &[String], flag: &str, port: u16) -> Result<SocketAddr, Failure> {
     let address = bellows_agent::addresses_towards(controllers).first().map(|ip| SocketAddr::new(*ip, port));
     address.ok_or_else(|| {
-        Failure::failed(format!("cannot find this server's address towards {} for --metrics", controllers.join(", ")))
-            .hint("set it, for example --metrics 10.0.0.6:7481")
+        Failure::failed(format!("cannot find this server's address towards {} for {flag}", controllers.join(", ")))
+            .hint(format!("set it, for example {flag} 10.0.0.6:{port}"))
     })
 }
 
@@ -267,13 +267,13 @@ fn config(arguments: AgentArgs) -> Result<AgentConfig, Failure> {
         Some(LinkAddress::Auto) => Links::Auto { required: true },
         // Other nodes cannot connect to 0.0.0.0.
         Some(LinkAddress::Fixed(address)) if address.ip().is_unspecified() => {
-            Links::Fixed(towards_controller(&arguments.controllers, address.port())?)
+            Links::Fixed(towards_controller(&arguments.controllers, "--links", address.port())?)
         }
         Some(LinkAddress::Fixed(address)) => Links::Fixed(address),
         Some(LinkAddress::Off) => Links::Off,
         None => Links::Auto { required: false },
     };
-    let towards_controller = |port| towards_controller(&arguments.controllers, port).map(Some);
+    let towards_controller = |port| towards_controller(&arguments.controllers, "--metrics", port).map(Some);
     let metrics = match arguments.metrics {
         LinkAddress::Auto => towards_controller(AGENT_METRICS_PORT)?,
         // The controller lists this address at /targets, and Prometheus cannot connect to 0.0.0.0.
@@ -389,8 +389,8 @@ mod tests {
     fn the_link_address_can_be_found() {
         assert_eq!(link_address("auto"), Ok(LinkAddress::Auto));
         assert!(link_address("somewhere").is_err());
-        let address =
-            towards_controller(&["https://127.0.0.1:7400".to_owned()], 7443).expect("the loopback interface is up");
+        let address = towards_controller(&["https://127.0.0.1:7400".to_owned()], "--links", 7443)
+            .expect("the loopback interface is up");
         assert_eq!(address.to_string(), "127.0.0.1:7443");
     }
 

@@ -19,6 +19,8 @@ const AFTER: &str = "\
 The first start creates the cluster: its certificate authority, an administrator's credential and an empty log. SIGTERM and Ctrl-C stop \
 the controller; kill -9 loses no acknowledged change either. Replicas keep running without it.
 
+The --allow-* flags only give the first values of the cluster's settings. Once those are stored, the flags are ignored: use `bellows settings add` and `bellows settings rm`.
+
 Examples:
   bellows controller --advertise 10.0.0.5
   bellows controller --join 10.0.0.5:7400 --token TOKEN       on two more servers, to survive the loss of one

@@ -25,8 +25,11 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Subcommand, Debug)]
 pub enum JobCommand {
     /// List the runs that have not ended, and the last 50 others of each app
-    #[command(after_help = "Example:\n  bellows job ls nightly\n\n\
-        JSON: a list of {run, app, tenant, revision, trigger, by, state, detail, attempts, exit_code, replica, created_unix_ms, ended_unix_ms}")]
+    #[command(
+        after_help = "Columns: TOOK counts from REQUESTED to the run's end. It includes waiting for room, a quota or an image, and the pauses between attempts.\n\n\
+        Example:\n  bellows job ls nightly\n\n\
+        JSON: a list of {run, app, tenant, revision, trigger, by, state, detail, attempts, exit_code, replica, created_unix_ms, ended_unix_ms}"
+    )]
     Ls {
         /// Only the runs of this app
         app: Option<String>,

@@ -23,7 +23,7 @@ JSON: {id, app, tenant, generation, changed, image_digest, dry_run}, with --wait
 
 /// Remove an app and stop its replicas
 #[derive(Args, Debug)]
-#[command(after_help = AFTER)]
+#[command(after_help = AFTER, mut_arg("wait", |flag| flag.help("Wait until its replicas have ended")))]
 pub struct RmArgs {
     /// The app's name
     app: String,

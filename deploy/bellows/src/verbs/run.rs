@@ -48,7 +48,7 @@ pub struct RunOnceArgs {
     #[arg(long, requires = "command", conflicts_with_all = ["stdin", "tty"])]
     keep_entrypoint: bool,
 
-    /// Stop the run after this time [default: the job's `deadline`, or never]
+    /// Stop the run this long after it has started; waiting for room does not count [default: the job's `deadline`, or never]
     #[arg(long, value_name = "DURATION", value_parser = units::duration_ms)]
     deadline: Option<u64>,
 

@@ -37,7 +37,9 @@ pub enum SettingsCommand {
     },
     /// Withdraw a permission, or reset a setting; apps that have the permission keep running until they are applied again
     #[command(
-        after_help = "Example:\n  bellows settings rm --allow-capability ops:sys_ptrace\n\nJSON: as `bellows settings ls`"
+        after_help = "Example:\n  bellows settings rm --allow-capability ops:sys_ptrace\n\nEach flag undoes what it does in `bellows settings add`.\n\nJSON: as `bellows settings ls`",
+        mut_arg("require_login", |flag| flag.help("Show the dashboard's pages without a log-in again; refused while there are users, tokens of a tenant, or --require-metrics-token")),
+        mut_arg("require_metrics_token", |flag| flag.help("Serve /metrics and /targets without a token again"))
     )]
     Rm {
         #[command(flatten)]

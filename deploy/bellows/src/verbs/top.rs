@@ -13,7 +13,7 @@ use crate::listing::ListFlags;
 use crate::output::Table;
 use crate::units;
 
-/// Show the busiest apps of all tenants; in a terminal, until Ctrl-C
+/// Show the busiest apps of all tenants that you may see; in a terminal, until Ctrl-C
 #[derive(Args, Debug)]
 #[command(
     after_help = "Example:\n  bellows top --sort requests\n\nJSON: a list of {app, tenant, wanted, ready, cpu_milli, memory_bytes, requests_per_second, errors_per_second, p99_ms}"

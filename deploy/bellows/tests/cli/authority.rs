@@ -10,6 +10,8 @@ use tonic::transport::{Certificate, Identity, ServerTlsConfig};
 pub struct TestAuthority {
     authority: String,
     issuer: Issuer<'static, KeyPair>,
+    /// A name, and the only year in which its certificate is valid.
+    valid_only_in: Option<(&'static str, i32)>,
 }
 
 impl TestAuthority {
@@ -18,7 +20,12 @@ impl TestAuthority {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().expect("a key");
         let authority = params.self_signed(&key).expect("a certificate").pem();
-        Self { authority, issuer: Issuer::new(params, key) }
+        Self { authority, issuer: Issuer::new(params, key), valid_only_in: None }
+    }
+
+    /// `name` is `bellows-controller` or `admin`.
+    pub fn with_certificate_of_year(name: &'static str, year: i32) -> Self {
+        Self { valid_only_in: Some((name, year)), ..Self::new() }
     }
 
     pub fn server_tls(&self) -> ServerTlsConfig {
@@ -30,7 +37,11 @@ impl TestAuthority {
 
     fn identity(&self, name: &str) -> (String, String) {
         let key = KeyPair::generate().expect("a key");
-        let params = CertificateParams::new(vec![name.to_owned()]).expect("a DNS name");
+        let mut params = CertificateParams::new(vec![name.to_owned()]).expect("a DNS name");
+        if let Some((_, year)) = self.valid_only_in.filter(|(limited, _)| *limited == name) {
+            params.not_before = rcgen::date_time_ymd(year, 1, 1);
+            params.not_after = rcgen::date_time_ymd(year, 12, 31);
+        }
         (params.signed_by(&key, &self.issuer).expect("a certificate").pem(), key.serialize_pem())
     }
 

@@ -141,3 +141,34 @@ fn another_clusters_controller_is_not_trusted() {
     assert!(outcome.err.contains("certificate") && outcome.err.contains("mend: pass the credential"), "{outcome:?}");
     assert!(mock.requests().is_empty());
 }
+
+#[test]
+fn a_certificate_outside_its_time_is_named() {
+    for (name, year, code, cause) in [
+        ("admin", 2001, 1, "credential.json expired at 2001-12-31"),
+        ("bellows-controller", 2001, 3, "error: the certificate of the controller at"),
+        ("bellows-controller", 2999, 3, "mend: compare the controller's clock"),
+    ] {
+        let mock = MockController::trusting(Arc::new(TestAuthority::with_certificate_of_year(name, year)));
+        let outcome = mock.run(&["apps"]);
+        assert!(outcome.code == code && outcome.err.contains(cause), "{name} in {year}: {outcome:?}");
+        assert!(!outcome.err.contains("no controller") && !outcome.err.contains("another cluster"), "{outcome:?}");
+    }
+}
+
+#[test]
+fn a_flag_for_the_cluster_comes_before_a_variable() {
+    let mock = MockController::start();
+    let file = mock.home.path().join(".config/bellows/credential.json").display().to_string();
+    assert_eq!(mock.run(&["context", "add", "own", &file]).code, 0);
+    let run = |words: &[&str], variables: &[(&str, &str)]| {
+        let mut command = crate::executable::command(mock.home.path(), words);
+        command.envs(variables.iter().copied());
+        outcome(command).code
+    };
+    assert_eq!(run(&["apps", "--context", "own"], &[("BELLOWS_CREDENTIAL", "/nonexistent")]), 0);
+    assert_eq!(run(&["--context", "own", "image", "ls"], &[("BELLOWS_CREDENTIAL", "/nonexistent")]), 0);
+    assert_eq!(run(&["apps", "--credential", &file], &[("BELLOWS_CONTEXT", "absent")]), 0);
+    assert_eq!(run(&["apps", "--credential", &file, "--context", "own"], &[]), 2);
+    assert_eq!(run(&["apps"], &[("BELLOWS_CREDENTIAL", &file), ("BELLOWS_CONTEXT", "own")]), 2);
+}

@@ -1,11 +1,13 @@
 //! Control characters from files, arguments and controllers are shown as text. JSON and printed app files keep their meaning.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use bellows_appfile::is_terminal_control;
 use tonic::Status;
 
-use crate::executable::{Outcome, bellows, bellows_with_stdin};
+use crate::executable::{Outcome, bellows, bellows_with_stdin, command, outcome};
 use crate::mock_controller::MockController;
 
 /// Clears the screen with ESC and with the C1 control CSI, and reverses what follows.
@@ -50,4 +52,18 @@ fn printed_app_files_keep_their_meaning() {
     assert_eq!(json.json()["app_file"], text.out);
     let apps = bellows_appfile::parse("printed", &text.out, "default").expect("a valid app file");
     assert!(format!("{apps:?}").contains(&format!("{RAW:?}")), "{apps:?}");
+}
+
+/// A script stands in for the builder, which passes on what a `RUN` instruction prints.
+#[test]
+fn the_output_of_a_build() {
+    let mock = MockController::start();
+    let folder = mock.home.path();
+    std::fs::write(folder.join("Dockerfile"), "FROM scratch\n").expect("a temporary file");
+    let script = format!("#!/bin/sh\nprintf 'out {RAW}\\n'; printf 'err {RAW}' >&2; exit 1\n");
+    std::fs::write(folder.join("docker"), script).expect("a temporary file");
+    std::fs::set_permissions(folder.join("docker"), Permissions::from_mode(0o755)).expect("its owner");
+    let mut build = command(folder, &["image", "build", "-t", "web", "--builder", "docker"]);
+    build.current_dir(folder).env("PATH", folder);
+    check(&outcome(build), &format!("out {SHOWN}\nerr {SHOWN}"));
 }

@@ -133,3 +133,13 @@ fn internal_commands_are_hidden() {
     let misplaced = bellows(Path::new("/nonexistent"), &["-o", "json", "runtime-launcher"]);
     assert_eq!((misplaced.code, misplaced.error()["kind"].as_str()), (2, Some("usage")));
 }
+
+#[test]
+fn no_command_prints_the_groups_also_with_a_variable() {
+    for variable in ["UNUSED", "BELLOWS_CREDENTIAL"] {
+        let mut command = crate::executable::command(Path::new("/nonexistent"), &[]);
+        command.env(variable, "credential.json");
+        let help = crate::executable::outcome(command);
+        assert!(help.code == 2 && help.err.contains("\nDeploy apps:\n  apply "), "{help:?}");
+    }
+}

@@ -42,6 +42,8 @@ fn commands_of_other_tools() {
         ),
         (&["ps"], "no command \"ps\"", "`bellows apps`"),
         (&["delete", "web"], "no command \"delete\"", "`bellows rm APP`"),
+        (&["secret", "delete", "a"], "no command \"secret delete\"", "has these commands: set, ls, rm"),
+        (&["node", "ls"], "no command \"node ls\"", "`bellows nodes`"),
     ] {
         let outcome = bellows(Path::new("/nonexistent"), words);
         assert_eq!(outcome.code, 2, "{outcome:?}");

@@ -2,6 +2,7 @@
 //!
 //! Every request can be retried: reads change nothing, and changes carry an idempotency key that is the same for all attempts.
 
+mod certificates;
 pub mod contexts;
 mod credential;
 mod status;
@@ -23,7 +24,6 @@ use tonic::{Response, Status};
 
 use crate::failure::{Failure, FailureKind};
 use crate::globals::Globals;
-use crate::output::{local_time, now_unix_ms};
 
 pub use status::failure;
 
@@ -218,29 +218,24 @@ impl Connection {
 
     /// Converts the error of a request that was tried for this long.
     pub fn failure(&self, status: &Status, tried_for: Duration) -> Failure {
-        let end = bellows_client::certificate_end_unix_ms(&self.credential.certificate_pem);
-        if let Some(end) = end.filter(|end| is_unanswered(status) && *end < now_unix_ms()) {
-            let message = format!("the credential {} expired at {}", self.path.display(), local_time(end));
-            return Failure::failed(message)
-                .hint("an admin creates a new one with `bellows user add` or `bellows api-token create`");
+        if !is_unanswered(status) {
+            return failure(status);
         }
-        if is_unanswered(status) { self.unreachable(status, tried_for) } else { failure(status) }
+        // The controller works. Its message names what it cannot reach: a quorum, the leader, an agent.
+        if self.channel.is_some() && !status::is_broken(status) {
+            let message = format!("{} (reported by the controller at {})", status.message(), self.address());
+            return Failure::new(FailureKind::Unreachable, message);
+        }
+        certificates::expired_credential(&self.credential, &self.path)
+            .or_else(|| certificates::rejected(status, self.address()))
+            .unwrap_or_else(|| self.unreachable(status, tried_for))
     }
 
     fn unreachable(&self, status: &Status, tried_for: Duration) -> Failure {
-        let cause = cause(status);
-        if is_certificate_error(status) {
-            let message = format!(
-                "the controller at {} belongs to another cluster than this credential: {cause}",
-                self.address()
-            );
-            return Failure::new(FailureKind::Unreachable, message)
-                .hint("pass the credential of that cluster with --credential or $BELLOWS_CREDENTIAL; its controller prints the path when it starts")
-                .hint("if the cluster was created again, the old credential is no longer valid: use the new one");
-        }
-        let tried_ms = tried_for.as_millis() as u64;
-        let message =
-            format!("no controller answers at {} (tried for {}): {cause}", self.address(), units::show_ms(tried_ms));
+        let addresses: Vec<_> = self.controllers.iter().map(|(address, _)| address.as_str()).collect();
+        let addresses = addresses.join(", ");
+        let tried_for = units::show_ms(tried_for.as_millis() as u64);
+        let message = format!("no controller answers at {addresses} (tried for {tried_for}): {}", cause(status));
         Failure::new(FailureKind::Unreachable, message)
             .hint("is it running? Start it with `bellows dev` or `bellows controller`, or check the firewall and the address in the credential file")
     }

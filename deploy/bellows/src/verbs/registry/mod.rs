@@ -17,7 +17,7 @@ use crate::globals::Globals;
 use crate::output::{self, Table, views};
 
 const LOGIN: &str = "\
-The controller checks the password with the registry and stores it encrypted. Apps of all tenants can use it.
+The controller checks the password with the registry and stores it encrypted. Apps of all tenants can use it, unless it is stored for a tenant that has users.
 
 Examples:
   bellows registry login registry.example.org                 use the result of `docker login`
