@@ -34,6 +34,28 @@ fn links_lead_to_files() {
     assert_eq!(missing, Vec::<String>::new());
 }
 
+/// Returns the anchors that GitHub gives the headings of a page.
+fn anchors(text: &str) -> Vec<String> {
+    let prose = text.split("```").step_by(2).flat_map(str::lines);
+    let headings = prose.filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches('#').trim());
+    let is_dropped = |c: char| !c.is_alphanumeric() && !" -_".contains(c);
+    headings.map(|heading| heading.to_lowercase().replace(is_dropped, "").replace(' ', "-")).collect()
+}
+
+#[test]
+fn links_lead_to_headings() {
+    let mut missing = Vec::new();
+    for page in pages() {
+        for (file, anchor) in targets(&read(&page)).into_iter().filter_map(|target| target.split_once('#')) {
+            let target = if file.is_empty() { page.clone() } else { page.with_file_name(file) };
+            if !anchors(&read(&target)).iter().any(|known| known == anchor) {
+                missing.push(format!("{}: {file}#{anchor}", page.display()));
+            }
+        }
+    }
+    assert_eq!(missing, Vec::<String>::new());
+}
+
 #[test]
 fn files_named_in_the_manual_exist() {
     const DIRECTORIES: [&str; 7] = ["agent/", "controller/", "deploy/", "proto/", "runtime/", "simulations/", ".ci/"];

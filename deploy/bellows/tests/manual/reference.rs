@@ -12,7 +12,7 @@ const HEAD: &str = "\
 # App file
 
 An app file is YAML with one app in each document (separated by `---`). `bellows apply -f FILE` declares them; applying the same file again changes
-nothing. `name` and `image` are required. `deploy/config/everything.yaml` shows every field in use.
+nothing. `name` is required, and so is `image` or `build`. `deploy/config/everything.yaml` shows every field in use.
 
 `bellows schema` prints the JSON Schema of this format, for editors and validators. `bellows apply` checks more than the schema can express:
 limits of quantities written as text, comparisons between fields (`min` and `max`), and ports that are listed twice.
@@ -115,8 +115,11 @@ impl Page<'_> {
 
     fn requires(&self, object: &Value, name: &str) -> bool {
         let object = self.resolve(object);
-        let required = &object.get("items").map_or(object, |items| self.resolve(items))["required"];
-        required.as_array().is_some_and(|names| names.iter().any(|required| required == name))
+        let object = object.get("items").map_or(object, |items| self.resolve(items));
+        let forms = ["anyOf", "oneOf"].iter().filter_map(|key| object[*key].as_array()).flatten();
+        let with_fields: Vec<_> = forms.filter(|form| !self.inner_fields(form).is_empty()).collect();
+        object["required"].as_array().is_some_and(|names| names.iter().any(|required| required == name))
+            || !with_fields.is_empty() && with_fields.iter().all(|form| self.requires(form, name))
     }
 
     fn description<'v>(&'v self, field: &'v Value) -> &'v str {
@@ -155,6 +158,7 @@ impl Page<'_> {
         // A quantity or a text may also be written as a number; that needs no words.
         let quantity = values.iter().find(|value| ["CPU", "size", "text"].contains(&value.as_str()));
         match quantity {
+            Some(quantity) if values.iter().any(|value| value == "fields") => format!("{quantity} or fields"),
             Some(quantity) => quantity.clone(),
             None if values.is_empty() => "fields".to_owned(),
             None => values.join(" or "),
