@@ -42,7 +42,7 @@ pub enum RevisionCommand {
     },
     /// List the last ten revisions of an app, and what each changed
     #[command(
-        after_help = "Example:\n  bellows history web\n\nJSON: a list of {revision, at_unix_ms, by, serving, worked, changed}, newest first"
+        after_help = "Example:\n  bellows history web\n\nJSON: a list of {revision, at_unix_ms, by, serving, waiting, worked, changed}, newest first"
     )]
     History {
         /// The app
