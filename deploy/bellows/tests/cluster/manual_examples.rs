@@ -57,6 +57,15 @@ fn completed(example: &str) -> String {
     added + example
 }
 
+/// Turns a `size` of 20Gi into 200Mi, so that the result does not depend on this machine's free disk space.
+fn with_small_volumes(yaml: &str) -> String {
+    let shrink = |part: &str| match part.split_once("Gi") {
+        Some((number, rest)) if number.parse::<u32>().is_ok() => format!("{number}0Mi{rest}"),
+        _ => part.to_owned(),
+    };
+    yaml.split("size: ").map(shrink).collect::<Vec<_>>().join("size: ")
+}
+
 /// Creates the files, apps and secrets that examples refer to.
 fn prepare(cli: &Cli, folder: &Path) {
     for (name, content) in FILES {
@@ -100,7 +109,7 @@ impl ExampleCluster {
             self.local.cli.json(&["image", "load", &self.layout, "--name", image]);
         }
         let file = self.folder.path().join(name);
-        fs::write(&file, yaml).expect("writable");
+        fs::write(&file, with_small_volumes(&yaml)).expect("writable");
         let output = self.local.cli.run(&["apply", "--dry-run", "-f", &file.to_string_lossy()]);
         output.status.success().then_some(()).ok_or_else(|| text(&output.stderr))
     }
