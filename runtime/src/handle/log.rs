@@ -48,7 +48,12 @@ struct Header {
 impl LogReader {
     /// Starts at position `at`; 0 is the first line ever written. The files stay readable when they are deleted.
     pub fn open(files: &LogFiles, at: u64) -> io::Result<Self> {
-        Ok(Self { files: [open(&files.older)?, open(&files.newer)?], at })
+        Self::open_paths([&files.older, &files.newer], at)
+    }
+
+    /// The same, with the two files in any order.
+    pub fn open_paths([first, second]: [&Path; 2], at: u64) -> io::Result<Self> {
+        Ok(Self { files: [open(first)?, open(second)?], at })
     }
 
     /// Returns the position after everything read so far.

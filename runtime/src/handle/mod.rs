@@ -253,6 +253,12 @@ impl Runtime {
         self.containers.log(id)
     }
 
+    /// Returns the two log files for [`LogReader::open_paths`]. Unlike those of [`Self::log`], they go to another container after
+    /// [`Self::forget`], which keeps launches quick. The caller must have stopped reading by then.
+    pub fn log_until_forgotten(&self, id: &ContainerId) -> Result<[std::path::PathBuf; 2], Error> {
+        Ok(self.containers.dir(id)?.log_paths())
+    }
+
     /// Freezes all processes of the container.
     pub fn freeze(&self, id: &ContainerId) -> Result<(), Error> {
         self.freeze_if(id, || true)

@@ -54,6 +54,12 @@ impl DirHandle {
         &self.path
     }
 
+    /// Returns the paths of the logs without preventing the directory's reuse.
+    pub fn log_paths(&self) -> [PathBuf; 2] {
+        let [first, second, _] = self.files();
+        [first, second]
+    }
+
     pub fn record_path(&self) -> PathBuf {
         self.path.join(RECORD)
     }
