@@ -9,6 +9,7 @@ use bellows_image::Error as StoreError;
 use bellows_runtime::handle::{Error as RuntimeError, Runtime, RuntimeConfig};
 use tokio::sync::{mpsc, watch};
 
+use crate::app_logs::AppLogs;
 use crate::config::{AgentConfig, ReplicaShutdown};
 use crate::containers::{ContainerRuntime, SharedRuntime};
 use crate::data_plane::{DataPlane, DataPlaneError, Survivors};
@@ -82,6 +83,7 @@ pub struct Agent {
     pub(crate) queue: Arc<JobQueue>,
     pub(crate) ports: Arc<PortWatcher>,
     pub(crate) exits: Arc<ExitWatcher>,
+    pub(crate) app_logs: Arc<AppLogs>,
     pub(crate) events: mpsc::Sender<DriverEvent>,
     pub(crate) closing: watch::Sender<bool>,
     /// Why a controller refused this node for good.
@@ -193,6 +195,7 @@ impl Agent {
         queue.close();
         ports.close();
         exits.close();
+        self.app_logs.close();
         let finish = move || {
             for thread in threads {
                 if thread.join().is_err() {

@@ -38,6 +38,8 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     fn layer_usage_at_exit(&self, id: &ContainerId) -> Result<Option<WritableLayerUsage>, Error>;
     fn node_usage(&self) -> Result<MachineUsage, Error>;
     fn log(&self, id: &ContainerId) -> Result<LogFiles, Error>;
+    /// Returns the same files. They go to another container after `forget`.
+    fn log_until_forgotten(&self, id: &ContainerId) -> Result<[std::path::PathBuf; 2], Error>;
     fn listening(&self, id: &ContainerId, port: u16) -> Result<bool, Error>;
     /// Returns the addresses of all its listening TCP sockets.
     fn listeners(&self, id: &ContainerId) -> Result<Vec<std::net::SocketAddr>, Error>;
@@ -141,6 +143,9 @@ impl ContainerRuntime for SharedRuntime {
     }
     fn log(&self, id: &ContainerId) -> Result<LogFiles, Error> {
         self.with(|runtime| runtime.log(id))
+    }
+    fn log_until_forgotten(&self, id: &ContainerId) -> Result<[std::path::PathBuf; 2], Error> {
+        self.with(|runtime| runtime.log_until_forgotten(id))
     }
     fn listening(&self, id: &ContainerId, port: u16) -> Result<bool, Error> {
         self.with(|runtime| runtime.listening(id, port))

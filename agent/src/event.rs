@@ -76,6 +76,8 @@ pub(crate) type FreezeReply = oneshot::Sender<Result<(u64, u64), String>>;
 pub(crate) struct ReplicaStatus {
     pub(crate) attempt: u32,
     pub(crate) lifecycle: Lifecycle,
+    /// It is frozen or in standby.
+    pub(crate) is_suspended: bool,
     /// `None` once the replica has ended and its spec was dropped.
     pub(crate) spec: Option<Arc<AppSpec>>,
 }

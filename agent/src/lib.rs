@@ -14,6 +14,7 @@
 //! | `mounts`, `secrets`, `volumes` | what replicas get besides their image |
 //! | `statistics`, `link_checks` | request counts and unreachable nodes for the leader, and the agent's metrics |
 //! | `images` | pulls images and removes unused ones |
+//! | `app_logs` | keeps the output of each app's replicas after their end |
 //! | `calls`, `logs`, `log_attempts`, `pending_freezes` | what users request through the controller |
 //! | `data_plane` | starts and supervises the process of [`bellows_ingress`], which carries the requests to apps |
 //!
@@ -24,6 +25,7 @@
 //! ```
 
 mod agent;
+mod app_logs;
 mod assignment_proofs;
 mod backoff;
 mod calls;

@@ -25,7 +25,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LogError {
-    #[error("this node has no log of replica {0}: it never ran here, or its log was deleted after its end")]
+    #[error(
+        "this node has no log of replica {0}: it has written nothing here, or its lines are past the limits of `logs` in its app file"
+    )]
     Unknown(ReplicaId),
     #[error("replica {0} has no previous attempt: this is its first")]
     NoPrevious(ReplicaId),
@@ -45,6 +47,14 @@ pub(crate) enum LogError {
         #[source]
         source: io::Error,
     },
+    #[error("cannot read the log in {}", folder.display())]
+    Search {
+        folder: std::path::PathBuf,
+        #[source]
+        source: io::Error,
+    },
+    #[error("the pattern is not valid")]
+    Pattern(#[from] regex::Error),
     #[error("the thread that reads the log ended early")]
     Interrupted,
 }
@@ -129,7 +139,7 @@ fn last_lines(files: &LogFiles, lines: u32) -> io::Result<LogReader> {
             if line_starts.len() > count {
                 line_starts.pop_front();
             }
-            line_ended = !matches!(split_line(line), Some((_, b"P", _)));
+            line_ended = RawLine::parse(line).is_none_or(|line| !line.is_partial);
             at += line.len() as u64;
         }
     }
@@ -137,23 +147,36 @@ fn last_lines(files: &LogFiles, lines: u32) -> io::Result<LogReader> {
     LogReader::open(files, at)
 }
 
-/// Returns time, tag and text of a line.
-fn split_line(line: &[u8]) -> Option<(u64, &[u8], &[u8])> {
-    let mut parts = line.splitn(4, |byte| *byte == b' ');
-    let (time, stream, tag, text) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
-    let known = matches!(stream, b"stdout" | b"stderr") && matches!(tag, b"F" | b"P");
-    let time = std::str::from_utf8(time).ok()?.parse().ok()?;
-    known.then_some((time, tag, text))
+/// A line as the container's init has written it.
+pub(crate) struct RawLine<'a> {
+    pub(crate) at_unix_ms: u64,
+    pub(crate) is_stderr: bool,
+    /// The next line of the same stream continues it.
+    pub(crate) is_partial: bool,
+    /// Without the line feed.
+    pub(crate) text: &'a [u8],
 }
 
-/// Returns the app's text. Tag `F` marks a full line, `P` a part that the next one continues. Other lines are returned unchanged.
+impl<'a> RawLine<'a> {
+    pub(crate) fn parse(line: &'a [u8]) -> Option<Self> {
+        let mut parts = line.strip_suffix(b"\n").unwrap_or(line).splitn(4, |byte| *byte == b' ');
+        let (time, stream, tag, text) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
+        let known = matches!(stream, b"stdout" | b"stderr") && matches!(tag, b"F" | b"P");
+        let at_unix_ms = std::str::from_utf8(time).ok()?.parse().ok()?;
+        known.then_some(Self { at_unix_ms, is_stderr: stream == b"stderr", is_partial: tag == b"P", text })
+    }
+}
+
+/// Returns the app's text. Lines in another format are returned unchanged.
 fn text_of(lines: &[u8], since_unix_ms: u64) -> Vec<u8> {
     let mut text = Vec::with_capacity(lines.len());
     for line in lines.split_inclusive(|byte| *byte == b'\n') {
-        match split_line(line) {
-            Some((time, _, _)) if time < since_unix_ms => {}
-            Some((_, b"P", rest)) => text.extend_from_slice(rest.strip_suffix(b"\n").unwrap_or(rest)),
-            Some((_, _, rest)) => text.extend_from_slice(rest),
+        match RawLine::parse(line) {
+            Some(line) if line.at_unix_ms < since_unix_ms => {}
+            Some(line) => {
+                text.extend_from_slice(line.text);
+                text.extend((!line.is_partial).then_some(b'\n'));
+            }
             None => text.extend_from_slice(line),
         }
     }

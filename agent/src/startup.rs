@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tonic::transport::Channel;
 
 use crate::agent::{Agent, StartError};
+use crate::app_logs::{AppLogs, Collector, LoggedAttempt};
 use crate::assignment_proofs::ProofFile;
 use crate::calls::CallServer;
 use crate::certificate_renewal::CertificateRenewal;
@@ -69,6 +70,7 @@ pub(crate) struct Components {
     queue: Arc<JobQueue>,
     ports: Arc<PortWatcher>,
     attempts: Arc<LogAttempts>,
+    app_logs: Arc<AppLogs>,
     closing: watch::Sender<bool>,
     exits: Arc<ExitWatcher>,
     clock: Clock,
@@ -94,6 +96,7 @@ impl Components {
             queue,
             ports: Arc::default(),
             attempts: Arc::default(),
+            app_logs: Arc::new(AppLogs::new().map_err(StartError::Thread)?),
             closing: watch::channel(false).0,
             exits: Arc::new(exits),
             clock: Clock::start(),
@@ -122,7 +125,7 @@ impl Components {
         ingress: IngressStart,
         on_listening: oneshot::Sender<()>,
     ) -> Result<Agent, StartError> {
-        let StoredState { journal, specs, records, adopted, image_store, volumes, capacity, boot } = stored;
+        let StoredState { journal, specs, records, adopted, logged, image_store, volumes, capacity, boot } = stored;
         let (leadership, leadership_changes) = watch::channel(highest_leadership(&records));
         let found = self.adopt_all(adopted, &live_replicas(&records), &ingress.survivors.unready());
         let first = Input::Adopted { records, found, last_contact: self.last_contact(&boot), boot: boot.clone() };
@@ -131,12 +134,10 @@ impl Components {
         let (refused, refused_changes) = watch::channel(None);
         let (stopping, stopping_changes) = watch::channel(0);
         let (failure, failed_changes) = FailureSignal::new();
-        let images = Arc::new(Images::new(image_store, controller.clone(), events.clone()));
+        let images = start_images(Images::new(image_store, controller.clone(), events.clone()), &failure);
         let mounts = self.start_mounts(images.clone(), volumes, controller.clone());
-        tokio::spawn(failure.clone().watch_task("the maintenance of images", images.clone().maintain()));
         let data_plane = self.start_data_plane(ingress, &controller, &events, &failure)?;
-        let checker = self.start_renewal(data_plane.clone())?;
-        let statistics = self.start_statistics(data_plane.clone(), checker, controller)?;
+        let statistics = self.start_statistics(data_plane.clone(), controller)?;
         let driver = Driver {
             core: AgentCore::new(AgentCoreConfig { capacity: Some(capacity), ..AgentCoreConfig::default() }),
             journal,
@@ -147,6 +148,7 @@ impl Components {
             queue: self.queue.clone(),
             ports: self.ports.clone(),
             attempts: self.attempts.clone(),
+            app_logs: self.app_logs.clone(),
             images,
             mounts: mounts.clone(),
             volumes: VolumeWatch::new(mounts.volumes.reports()),
@@ -164,7 +166,8 @@ impl Components {
             refused,
             stopping,
         };
-        let mut threads = self.start_threads(&mounts, &events, &failure, capacity.cpu.0).map_err(StartError::Thread)?;
+        let mut threads =
+            self.start_threads(&mounts, &events, &failure, capacity, logged).map_err(StartError::Thread)?;
         threads.push(start_driver(driver, receiver, first, on_listening, &failure).map_err(StartError::Thread)?);
         let sessions = self.sessions(boot, leadership_changes, self.call_server(mounts, &events), statistics, channel);
         let sessions = tokio::spawn(failure.watch_task("the session with the controller", sessions));
@@ -177,6 +180,7 @@ impl Components {
             queue: self.queue,
             ports: self.ports,
             exits: self.exits,
+            app_logs: self.app_logs,
             events,
             closing: self.closing,
             refused: refused_changes,
@@ -227,9 +231,9 @@ impl Components {
     fn start_statistics(
         &self,
         data_plane: DataPlane,
-        checker: LinkChecker,
         leader: watch::Receiver<Option<Channel>>,
     ) -> Result<Arc<StatisticsSource>, StartError> {
+        let checker = self.start_renewal(data_plane.clone())?;
         let (link_peers, peers) = watch::channel(Vec::new());
         let (failures, link_failures) = watch::channel(Vec::new());
         if self.config.ingress.is_some() {
@@ -284,22 +288,26 @@ impl Components {
         mounts: &Arc<ReplicaMounts>,
         events: &mpsc::Sender<DriverEvent>,
         failure: &FailureSignal,
-        cpu_milli: u64,
+        capacity: Resources,
+        adopted: Vec<LoggedAttempt>,
     ) -> std::io::Result<Vec<JoinHandle<()>>> {
         let worker = Worker {
             node: self.config.name.clone(),
             state: self.state_dir.path().to_owned(),
-            cpu_milli,
+            cpu_milli: capacity.cpu.0,
             containers: self.containers.clone(),
             images: mounts.images.clone(),
             mounts: mounts.clone(),
             queue: self.queue.clone(),
             exits: self.exits.clone(),
             attempts: self.attempts.clone(),
+            app_logs: self.app_logs.clone(),
             events: events.clone(),
             kept_logs: Mutex::default(),
         };
         let mut threads = worker::start(worker, failure)?;
+        let collector = Collector::new(self.app_logs.clone(), self.state_dir.logs(), self.config.name.clone());
+        threads.push(failure.spawn_thread("app-logs", move || collector.run(adopted))?);
         threads.push(self.exits.clone().start(failure)?);
         threads.push(port_watcher::start(self.ports.clone(), self.containers.clone(), events.clone(), failure)?);
         Ok(threads)
@@ -327,6 +335,7 @@ impl Components {
             survivors: start.survivors,
             containers: self.containers.clone(),
             clock: self.clock,
+            app_logs: self.app_logs.clone(),
             events: events.clone(),
             failure: failure.clone(),
         })?;
@@ -349,6 +358,7 @@ impl Components {
             node: self.config.name.clone(),
             containers: self.containers.clone(),
             attempts: self.attempts.clone(),
+            app_logs: self.app_logs.clone(),
             images: mounts.images.clone(),
             mounts,
             events: events.clone(),
@@ -428,6 +438,12 @@ impl Components {
 fn highest_leadership(records: &[Record]) -> Leadership {
     let obeyed = |record: &Record| if let Record::Fence(leadership) = record { Some(*leadership) } else { None };
     records.iter().filter_map(obeyed).max().unwrap_or_default()
+}
+
+fn start_images(images: Images, failure: &FailureSignal) -> Arc<Images> {
+    let images = Arc::new(images);
+    tokio::spawn(failure.clone().watch_task("the maintenance of images", images.clone().maintain()));
+    images
 }
 
 fn start_driver(

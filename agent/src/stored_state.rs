@@ -8,6 +8,7 @@ use bellows_image::Store;
 use bellows_runtime::handle::AdoptedContainer;
 
 use crate::agent::StartError;
+use crate::app_logs::LoggedAttempt;
 use crate::config::AgentConfig;
 use crate::containers::{ContainerRuntime, parse_container_id};
 use crate::images::NodeStore;
@@ -15,6 +16,7 @@ use crate::journal::Journal;
 use crate::spec_store::SpecStore;
 use crate::state_dir::{StateDir, StateVersion};
 use crate::volumes::VolumeStore;
+use crate::worker::log_failure;
 
 /// What was stored before this start, read by a blocking thread.
 pub(crate) struct StoredState {
@@ -22,6 +24,8 @@ pub(crate) struct StoredState {
     pub(crate) specs: SpecStore,
     pub(crate) records: Vec<Record>,
     pub(crate) adopted: Vec<AdoptedContainer>,
+    /// The same containers, for the logs of their apps.
+    pub(crate) logged: Vec<LoggedAttempt>,
     pub(crate) image_store: NodeStore,
     pub(crate) volumes: Arc<VolumeStore>,
     pub(crate) capacity: Resources,
@@ -50,10 +54,33 @@ impl StoredState {
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").map_err(StartError::Boot)?;
         let volumes = Arc::new(VolumeStore::open(dir.path().join("volumes"), dir.version.clone()));
         let boot = boot.trim().to_owned();
-        let stored = Self { journal, specs, records, adopted, image_store, volumes, capacity, boot };
+        let mut stored =
+            Self { journal, specs, records, adopted, logged: Vec::new(), image_store, volumes, capacity, boot };
+        stored.logged = stored.logged_attempts(containers);
         stored.claim_volumes();
         dir.version.reset(stored.needs_latest_version())?;
         Ok(stored)
+    }
+
+    /// Ended containers are included, because their last lines may not be copied yet.
+    fn logged_attempts(&self, containers: &dyn ContainerRuntime) -> Vec<LoggedAttempt> {
+        let ordered = |record: &Record| match record {
+            Record::Ordered { replica, digest, .. } => Some((*replica, self.specs.find(digest)?.clone())),
+            _ => None,
+        };
+        let specs: BTreeMap<_, _> = self.records.iter().filter_map(ordered).collect();
+        let logged = |container: &AdoptedContainer| {
+            let id = match container {
+                AdoptedContainer::Running(running) => &running.id,
+                AdoptedContainer::Ended(ended) => &ended.id,
+                AdoptedContainer::Unmanaged(_) => return None,
+            };
+            let attempt = parse_container_id(id)?;
+            let files =
+                containers.log_until_forgotten(id).map_err(|error| log_failure("find the log of", id, Err(error)));
+            Some(LoggedAttempt { attempt, files: files.ok()?, spec: specs.get(&attempt.0).cloned() })
+        };
+        self.adopted.iter().filter_map(logged).collect()
     }
 
     /// Gives running containers their claims, before a session can bring a call.

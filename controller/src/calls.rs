@@ -1,7 +1,7 @@
 //! Calls to agents. Each agent opens one stream; the controller sends calls on it, and the agent answers.
 //!
 //! All calls of a node share its stream, so no call may block it. For programs and file transfers, at most [`WINDOW`] data messages are
-//! unconfirmed in each direction. Logs have no such window: when the queue of a slow reader is full, its call is cancelled at once, and `logs`
+//! unconfirmed in each direction. A replica's log has no such window: when the queue of a slow reader is full, its call is cancelled at once, and `logs`
 //! opens another one at the reader's position.
 
 use std::collections::BTreeMap;
@@ -20,6 +20,8 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::Stream;
 use tonic::Status;
 
+use crate::log_index::LogLocations;
+
 /// Open calls for each agent.
 const MAX_CALLS: usize = 1_024;
 /// Replies that can wait for the reader of a call.
@@ -35,6 +37,7 @@ pub(crate) struct CallHub(Arc<Mutex<HubState>>);
 struct HubState {
     agents: BTreeMap<NodeId, AgentStream>,
     last_id: u64,
+    logs: LogLocations,
 }
 
 /// Boxed, because even an empty channel has room for 32 calls, and each agent has one.
@@ -122,6 +125,9 @@ impl CallHub {
         let id = reply.id;
         let mut state = self.lock();
         let Some(agent) = state.agents.get_mut(&node).filter(|agent| agent.id == stream) else { return };
+        if let Some(ReplyBody::LogIndex(report)) = &reply.body {
+            return state.logs.update(node, stream, report);
+        }
         let Some(call) = agent.open.get(&id) else { return };
         if let Some(ReplyBody::Taken(taken)) = &reply.body {
             return call.input_window.add_permits((taken.messages as usize).min(WINDOW));
@@ -135,6 +141,10 @@ impl CallHub {
                 agent.cancel(id);
             }
         }
+    }
+
+    pub(crate) fn with_log_locations<T>(&self, read: impl FnOnce(&LogLocations) -> T) -> T {
+        read(&self.lock().logs)
     }
 
     fn cancel(&self, node: NodeId, id: u64) {
@@ -203,9 +213,10 @@ impl OpenCall {
         self.overflowed.load(Ordering::Relaxed)
     }
 
-    /// Confirms a data message, so that the agent can send another one. Log data has a position and no window.
+    /// Confirms a data message, so that the agent can send another one. Data with a position in a replica's log has no window.
     fn confirm(&self, reply: &proto::CallReply) {
-        if matches!(reply.body, Some(ReplyBody::Data(_) | ReplyBody::Errors(_))) && reply.position.is_none() {
+        let is_data = matches!(reply.body, Some(ReplyBody::Data(_) | ReplyBody::Errors(_) | ReplyBody::Lines(_)));
+        if is_data && reply.position.is_none() {
             self.input.hub.send(self.input.node, self.input.id, CallBody::Taken(proto::Taken { messages: 1 }));
         }
     }

@@ -33,6 +33,7 @@ mod identity;
 mod images;
 mod join;
 mod listener;
+mod log_index;
 mod monitoring;
 mod origin;
 mod peers;

@@ -130,6 +130,8 @@ health:                   # health checks of each replica; default: none
     timeout: 500ms        # a check that takes longer has failed; default 1s
     success_threshold: 2  # successes in a row that count as passed; default 1, the only value for the other checks
     failure_threshold: 3  # failures in a row that count as failed; default 3
+logs: {max_age: 30d, max_size: 1Gi, access: true}
+prometheus: {port: 9100, path: /stats}  # each replica's own metrics
 labels: {team: shop}
 allow: [billing/api]                    # apps of other tenants that may call it
 files:

@@ -139,6 +139,11 @@ impl AgentCore {
         self.replicas.get(&replica).map(|replica| replica.app)
     }
 
+    /// Returns whether a request would disturb the replica, because it is frozen or its memory is in swap.
+    pub fn is_suspended(&self, replica: ReplicaId) -> bool {
+        self.replicas.get(&replica).is_some_and(|replica| replica.is_asleep() || replica.observed.frozen)
+    }
+
     pub fn spec_of(&self, replica: ReplicaId) -> Option<SpecDigest> {
         self.replicas.get(&replica).map(|replica| replica.digest)
     }

@@ -17,6 +17,7 @@
 //! | `kept_room` | which room wakes and allowances leave to other apps |
 //! | `adopt`, `compact` | the state after a restart, and the journal's shortest form |
 //! | [`volumes`] | what a call of the leader changes in the node's volume files |
+//! | [`log_retention`] | which files of the apps' logs are deleted |
 //! | [`traffic`] | which replica takes a request |
 //! | [`names`] | what a replica's DNS question means, and which name servers are asked |
 //!
@@ -49,6 +50,7 @@ mod images;
 pub mod input;
 pub mod journal;
 mod kept_room;
+pub mod log_retention;
 mod memory_pressure;
 pub mod names;
 mod orders;

@@ -13,6 +13,7 @@
 //! therefore exact.
 
 mod accept;
+mod access_log;
 mod app;
 mod app_port;
 mod backend_address;

@@ -42,6 +42,7 @@ pub(crate) struct IngressState {
     pub(crate) local_replicas: LocalReplicas,
     pub(crate) callers: Callers,
     pub(crate) resolver: OutsideResolver,
+    pub(crate) access_log: Arc<super::access_log::AccessLog>,
     pub(crate) health: Mutex<NodeHealth>,
     apps: Mutex<BTreeMap<AppId, Arc<AppIngress>>>,
     /// Set while `apps` is locked.
@@ -58,6 +59,7 @@ impl IngressState {
             descriptor_limit: config.descriptor_limit,
             trusted_proxies: config.trusted_proxies.clone(),
             link_tls,
+            access_log: Arc::default(),
             tls,
             https: HttpsResponder::new(config),
             on_demand_tls: config.on_demand_tls_port.zip(config.shared_ports.first().copied()),

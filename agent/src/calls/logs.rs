@@ -7,22 +7,42 @@ use bellows_proto::node::{CallReply, LogsCall, call_reply};
 use bellows_proto::types::LogPosition;
 use tokio::sync::{mpsc, watch};
 
-use super::CallServer;
+use super::{CallError, CallServer, ReplySender};
 use crate::containers::container_id;
 use crate::convert;
 use crate::log_attempts::LogAttempt;
 use crate::logs::{AttemptLog, LogChunk, LogError, LogGrowth, LogStart};
 
 impl CallServer {
-    pub(super) async fn logs(
-        &self,
-        id: u64,
-        call: LogsCall,
-        replies: &mpsc::Sender<CallReply>,
-    ) -> Result<(), LogError> {
+    /// Falls back on the app's log, unless a part was sent already.
+    pub(super) async fn logs(&self, call: LogsCall, replies: ReplySender) -> Result<(), CallError> {
         let replica = convert::replica(call.replica).map_err(LogError::InvalidMessage)?;
+        let (error, attempt) = match self.first_attempt(replica, &call) {
+            Ok(first) => {
+                let first_number = first.attempt;
+                match self.send_attempts(replica, first, &call, &replies).await {
+                    Err(error @ LogError::Deleted { attempt, .. }) if attempt == first_number => (error, Some(attempt)),
+                    result => return Ok(result?),
+                }
+            }
+            Err(error @ LogError::Unknown(_)) => (error, None),
+            Err(error) => return Err(error.into()),
+        };
+        match call.from.is_none() && self.deleted_log(&call, (replica, attempt), &replies).await? {
+            true => Ok(()),
+            false => Err(error.into()),
+        }
+    }
+
+    async fn send_attempts(
+        &self,
+        replica: ReplicaId,
+        FirstAttempt { mut attempt, mut start, must_exist }: FirstAttempt,
+        call: &LogsCall,
+        ReplySender { id, replies, .. }: &ReplySender,
+    ) -> Result<(), LogError> {
+        let id = *id;
         let mut changes = self.attempts.changes();
-        let FirstAttempt { mut attempt, mut start, must_exist } = self.first_attempt(replica, &call)?;
         let mut may_be_missing = !must_exist;
         loop {
             match self.open(replica, attempt, start, call.since_unix_ms).await? {

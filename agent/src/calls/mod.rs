@@ -3,12 +3,14 @@
 //! All calls share one gRPC stream in each direction. So that none blocks the others, at most [`WINDOW`] data messages of a call are in
 //! flight in each direction; the receiver returns a credit for each message that it has taken.
 
+mod app_log;
 mod copy;
 mod exec;
 mod freeze;
 mod logs;
 mod pipe;
 mod program;
+mod replica_port;
 mod stats;
 mod volume;
 
@@ -30,6 +32,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::transport::Channel;
 
+use crate::app_logs::AppLogs;
 use crate::backoff::Backoff;
 use crate::containers::ContainerRuntime;
 use crate::event::{CommandGuard, DriverEvent, ReplicaStatus};
@@ -48,6 +51,7 @@ pub(crate) struct CallServer {
     pub(crate) node: String,
     pub(crate) containers: Arc<dyn ContainerRuntime>,
     pub(crate) attempts: Arc<LogAttempts>,
+    pub(crate) app_logs: Arc<AppLogs>,
     pub(crate) images: Arc<Images>,
     pub(crate) mounts: Arc<ReplicaMounts>,
     pub(crate) events: mpsc::Sender<DriverEvent>,
@@ -59,6 +63,8 @@ pub(crate) enum CallError {
     Logs(#[from] crate::logs::LogError),
     #[error(transparent)]
     Exec(#[from] exec::ExecError),
+    #[error(transparent)]
+    Port(#[from] replica_port::PortError),
     #[error(transparent)]
     Image(#[from] ImageError),
     #[error(transparent)]
@@ -108,6 +114,13 @@ impl ReplySender {
         self.send(body).await
     }
 
+    /// Says what is missing in a log. It takes a credit like data, so that many notices cannot fill the controller's queue.
+    async fn send_notice(&self, notice: String) -> Result<(), CallerDisconnected> {
+        self.credits.acquire().await.map_err(|_| CallerDisconnected)?.forget();
+        let body = Some(call_reply::Body::Data(Vec::new()));
+        self.replies.send(CallReply { id: self.id, body, notice, position: None }).await.map_err(|_| CallerDisconnected)
+    }
+
     /// Returns the credit of one input message.
     pub(crate) async fn acknowledge_input(&self) -> Result<(), CallerDisconnected> {
         self.send(call_reply::Body::Taken(Taken { messages: 1 })).await
@@ -136,9 +149,9 @@ impl CallServer {
     /// Answers the calls of one stream. When it ends, unfinished calls are aborted.
     async fn serve_stream(self: &Arc<Self>, channel: Channel) -> Result<(), Status> {
         let (replies, outbound) = mpsc::channel(MAX_QUEUED_REPLIES);
-        replies.try_send(CallReply::default()).expect("a new channel has room for one message");
-        let mut calls = NodesClient::new(channel).calls(ReceiverStream::new(outbound)).await?.into_inner();
         let mut tasks = JoinSet::new();
+        tasks.spawn(app_log::report_index(self.app_logs.clone(), replies.clone()));
+        let mut calls = NodesClient::new(channel).calls(ReceiverStream::new(outbound)).await?.into_inner();
         let mut active: BTreeMap<u64, ActiveCall> = BTreeMap::new();
         while let Some(Call { id, body }) = calls.message().await? {
             active.retain(|_, call| !call.task.is_finished());
@@ -167,7 +180,10 @@ impl CallServer {
     async fn answer(self: Arc<Self>, request: Option<Body>, caller: Caller) {
         let (id, replies) = (caller.id, caller.replies.clone());
         let result = match request {
-            Some(Body::Logs(logs)) => self.logs(id, logs, &replies).await.map_err(CallError::from),
+            Some(Body::Logs(logs)) => self.logs(logs, caller.split().0).await,
+            Some(Body::AppLog(call)) => self.app_log(call, caller.split().0).await,
+            Some(Body::Forward(call)) => self.forward(call, caller).await.map_err(CallError::from),
+            Some(Body::Scrape(call)) => self.scrape(call, caller.split().0).await.map_err(CallError::from),
             Some(Body::Exec(call)) => self.exec(call, caller).await.map_err(CallError::from),
             Some(Body::Copy(call)) => self.copy(call, caller).await.map_err(CallError::from),
             Some(Body::Freeze(call)) => self.freeze(call, caller.split().0).await.map_err(CallError::from),

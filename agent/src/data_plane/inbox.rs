@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::SyncSender;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bellows_agent_core::traffic::{CombinedDemand, Demand, IngressId};
 use bellows_agent_core::{AppId, Input};
@@ -11,10 +11,12 @@ use bellows_proto::ingress::AppDemand;
 use bellows_proto::node::AppStatistics;
 use tokio::sync::mpsc;
 
+use crate::app_logs::AppLogs;
 use crate::clock::Clock;
 use crate::event::DriverEvent;
 
 pub(super) struct Inbox {
+    pub(super) app_logs: Arc<AppLogs>,
     clock: Clock,
     events: mpsc::Sender<DriverEvent>,
     supervisor: SyncSender<()>,
@@ -26,8 +28,14 @@ pub(super) struct Inbox {
 }
 
 impl Inbox {
-    pub(super) fn new(clock: Clock, events: mpsc::Sender<DriverEvent>, supervisor: SyncSender<()>) -> Self {
+    pub(super) fn new(
+        clock: Clock,
+        events: mpsc::Sender<DriverEvent>,
+        supervisor: SyncSender<()>,
+        app_logs: Arc<AppLogs>,
+    ) -> Self {
         Self {
+            app_logs,
             clock,
             events,
             supervisor,
@@ -135,7 +143,12 @@ mod tests {
 
     #[test]
     fn the_statistics_of_two_processes_are_added() {
-        let inbox = Inbox::new(Clock::start(), mpsc::channel(1).0, std::sync::mpsc::sync_channel(1).0);
+        let inbox = Inbox::new(
+            Clock::start(),
+            mpsc::channel(1).0,
+            std::sync::mpsc::sync_channel(1).0,
+            Arc::new(AppLogs::new().expect("a descriptor")),
+        );
         let counts = |responses: &[u64], tcp_connections| AppStatistics {
             app: 1,
             responses: responses.to_vec(),

@@ -153,7 +153,7 @@ impl IngressHandle {
                 Some(Report::RouteCertificates(all)) => greeting.route_certificates = Some(all),
                 Some(Report::Demand(report)) => greeting.demand.extend(report.apps),
                 Some(Report::Counts(_)) => break,
-                Some(Report::Statistics(_) | Report::Stopping(_)) | None => {}
+                Some(Report::Statistics(_) | Report::Stopping(_) | Report::Access(_)) | None => {}
             }
         }
         self.0.socket.socket().set_read_timeout(None)?;
@@ -187,6 +187,7 @@ impl IngressHandle {
             match message.body {
                 Some(Report::Demand(report)) => inbox.add_demand(id, report.apps),
                 Some(Report::Statistics(statistics)) => inbox.add_statistics(statistics.apps),
+                Some(Report::Access(records)) => inbox.app_logs.add_requests(records),
                 Some(Report::Counts(counts)) => {
                     let question = self.questions().as_mut().and_then(VecDeque::pop_front);
                     // The caller may have stopped waiting.

@@ -55,6 +55,7 @@ pub(crate) struct SupervisorParts {
     pub(crate) survivors: Survivors,
     pub(crate) containers: Arc<dyn ContainerRuntime>,
     pub(crate) clock: Clock,
+    pub(crate) app_logs: Arc<crate::app_logs::AppLogs>,
     pub(crate) events: mpsc::Sender<DriverEvent>,
     pub(crate) failure: FailureSignal,
 }
@@ -114,7 +115,7 @@ impl Supervisor {
             spawner,
             runtime: parts.containers,
             handover_time: config.handover_time,
-            inbox: Arc::new(Inbox::new(parts.clock, parts.events, wake)),
+            inbox: Arc::new(Inbox::new(parts.clock, parts.events, wake, parts.app_logs)),
             current: None,
             earlier: Vec::new(),
             last_id: IngressId(0),

@@ -67,6 +67,7 @@ pub(crate) struct Driver {
     pub(crate) queue: Arc<JobQueue>,
     pub(crate) ports: Arc<PortWatcher>,
     pub(crate) attempts: Arc<LogAttempts>,
+    pub(crate) app_logs: Arc<crate::app_logs::AppLogs>,
     pub(crate) images: Arc<Images>,
     pub(crate) mounts: Arc<ReplicaMounts>,
     pub(crate) volumes: VolumeWatch,
@@ -205,7 +206,7 @@ impl Driver {
     fn find_replica(&self, replica: ReplicaId) -> Option<ReplicaStatus> {
         let (attempt, lifecycle) = self.core.current_attempt(replica)?;
         let spec = self.core.spec_of(replica).and_then(|digest| self.specs.find(&digest)).cloned();
-        Some(ReplicaStatus { attempt, lifecycle, spec })
+        Some(ReplicaStatus { attempt, lifecycle, is_suspended: self.core.is_suspended(replica), spec })
     }
 
     fn greeted(&mut self, greeting: LeaderGreeting) -> Input {

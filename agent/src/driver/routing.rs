@@ -16,6 +16,7 @@ use crate::traffic::{AllowancePush, EntrancePush, RoutePush};
 impl Driver {
     pub(super) fn update_entrances(&self, push: EntrancePush) {
         if self.is_live(push.fence, push.session) {
+            self.app_logs.set_options(push.whole, &push.changed, &push.gone);
             self.data_plane.update_routes(push);
         }
     }

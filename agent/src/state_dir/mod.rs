@@ -12,6 +12,7 @@
 //!   certificates those of routes, with their keys
 //!   ingress/     one socket for each ingress process
 //!   volumes/     one file for each generation of a volume
+//!   logs/        the log of each app, in TENANT/APP
 //!   runtime/     owned by the container runtime
 //! ```
 
@@ -117,6 +118,10 @@ impl StateDir {
 
     pub(crate) fn runtime(&self) -> PathBuf {
         self.path.join("runtime")
+    }
+
+    pub(crate) fn logs(&self) -> PathBuf {
+        self.path.join("logs")
     }
 
     pub(crate) fn routes(&self) -> PathBuf {

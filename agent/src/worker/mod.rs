@@ -15,7 +15,8 @@ use bellows_runtime::handle::{self, Error, MainThreadState, RunningContainer};
 use bellows_types::error_chain;
 use tokio::sync::mpsc;
 
-use crate::containers::{ContainerRuntime, container_id, parse_container_id};
+use crate::app_logs::{AppLogs, LoggedAttempt};
+use crate::containers::{ContainerRuntime, container_id};
 use crate::event::{DriverEvent, FreezeReply};
 use crate::exit_watcher::ExitWatcher;
 use crate::failure_signal::FailureSignal;
@@ -26,7 +27,7 @@ use crate::log_attempts::LogAttempts;
 use crate::mounts::ReplicaMounts;
 use crate::node_limits;
 
-/// Logs of this many acknowledged attempts stay readable.
+/// This many acknowledged attempts keep their own log files, for readers that follow them. The apps' logs have the older output.
 const MAX_KEPT_LOGS: usize = 64;
 
 pub(crate) struct Worker {
@@ -40,9 +41,10 @@ pub(crate) struct Worker {
     pub(crate) queue: Arc<JobQueue>,
     pub(crate) exits: Arc<ExitWatcher>,
     pub(crate) attempts: Arc<LogAttempts>,
+    pub(crate) app_logs: Arc<AppLogs>,
     pub(crate) events: mpsc::Sender<DriverEvent>,
     /// Acknowledged attempts whose logs still exist, oldest first.
-    pub(crate) kept_logs: Mutex<VecDeque<ContainerId>>,
+    pub(crate) kept_logs: Mutex<VecDeque<(ReplicaId, u32)>>,
 }
 
 /// Returns more threads than CPUs, because a launch mostly waits for its launcher. Beyond 16, a burst would only queue in the kernel.
@@ -99,10 +101,18 @@ impl Worker {
         }
     }
 
-    fn launch(&self, replica: ReplicaId, attempt: u32, spec: &AppSpec) {
+    fn launch(&self, replica: ReplicaId, attempt: u32, spec: &Arc<AppSpec>) {
         match self.try_launch(replica, attempt, spec) {
             Ok(running) => {
                 self.attempts.started(replica, attempt);
+                let logged = self.containers.log_until_forgotten(&running.id).map(|files| {
+                    self.app_logs.add_attempt(LoggedAttempt {
+                        attempt: (replica, attempt),
+                        files,
+                        spec: Some(spec.clone()),
+                    });
+                });
+                log_failure("find the log of", &running.id, logged);
                 // Sent before the exit is watched, so that `Exited` never comes before `Launched`.
                 self.send_input(Input::Launched { replica, attempt, address: running.address.to_string() });
                 self.exits.watch(replica, attempt, running.pidfd);
@@ -199,14 +209,16 @@ impl Worker {
     /// Keeps this attempt's log for a while and deletes the oldest kept one.
     fn forget(&self, replica: ReplicaId, attempt: u32) {
         let mut kept = self.kept_logs.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.push_back(container_id(replica, attempt));
+        kept.push_back((replica, attempt));
         let oldest = if kept.len() > MAX_KEPT_LOGS { kept.pop_front() } else { None };
         drop(kept);
-        let Some(id) = oldest else { return };
-        log_failure("forget", &id, self.containers.forget(&id));
-        if let Some((replica, number)) = parse_container_id(&id) {
-            self.attempts.deleted(replica, number);
-        }
+        let Some((replica, number)) = oldest else { return };
+        let (containers, attempts) = (self.containers.clone(), self.attempts.clone());
+        self.app_logs.release((replica, number), move || {
+            let id = container_id(replica, number);
+            log_failure("forget", &id, containers.forget(&id));
+            attempts.deleted(replica, number);
+        });
     }
 
     fn sample(&self, replica: ReplicaId, attempt: u32) -> ReplicaSample {

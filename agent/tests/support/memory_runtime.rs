@@ -170,6 +170,9 @@ impl ContainerRuntime for MemoryRuntime {
         let newer = self.logs.join(id.as_str());
         Ok(LogFiles { older: self.logs.join("none"), newer, rotations: 0, lost_bytes: 0 })
     }
+    fn log_until_forgotten(&self, id: &ContainerId) -> Result<[std::path::PathBuf; 2], Error> {
+        self.log(id).map(|files| [files.older, files.newer])
+    }
     fn listening(&self, id: &ContainerId, port: u16) -> Result<bool, Error> {
         self.program(id)?;
         Ok(port == 80)

@@ -1,4 +1,4 @@
-//! Forwards executed programs and file transfers between clients and agents.
+//! Forwards executed programs, file transfers and TCP connections between clients and agents.
 
 use bellows_proto::node as agent;
 use bellows_proto::operator as wire;
@@ -75,6 +75,33 @@ pub(super) async fn copy(
     })))
 }
 
+/// Carries a TCP connection to a port of a replica. It is closed when the client stops reading.
+pub(super) async fn forward_port(
+    services: &Services,
+    by: &ApiCall,
+    mut stream: Streaming<wire::PortForwardRequest>,
+) -> Result<ResponseStream<wire::PortForwardResponse>, Status> {
+    use wire::port_forward_request::Body;
+    let wire::PortForwardBegin { replica, port } = match stream.message().await?.and_then(|first| first.body) {
+        Some(Body::Begin(begin)) => begin,
+        _ => return Err(InvalidField::new("body", "the first message must be `begin`").into()),
+    };
+    by.notes.detail(format!("port {port}"));
+    let node = services.node_of(by, convert_required("begin.replica", replica)?).await?;
+    let call = services.calls.open(node, CallBody::Forward(agent::ForwardCall { replica, port }))?;
+    let input = |request: wire::PortForwardRequest| match request.body {
+        Some(Body::Input(input)) => Some(input),
+        _ => None,
+    };
+    tokio::spawn(forward(stream, input, call.input()));
+    Ok(Box::pin(call.filter_map(|reply| match reply.map(|reply| reply.body) {
+        Ok(Some(ReplyBody::Started(_))) => Some(Ok(wire::PortForwardResponse::default())),
+        Ok(Some(ReplyBody::Data(data))) => Some(Ok(wire::PortForwardResponse { end: data.is_empty(), data })),
+        Ok(_) => None,
+        Err(status) => Some(Err(status)),
+    })))
+}
+
 /// Forwards input until the client's stream or the call ends. Invalid input or a revocation cancels the call.
 async fn forward<T>(mut stream: Streaming<T>, input: impl Fn(T) -> Option<Input>, call: CallInput) {
     while let Some(request) = stream.next().await {
@@ -110,6 +137,9 @@ fn response_body(reply: agent::CallReply) -> Option<ResponseBody> {
         | ReplyBody::Stats(_)
         | ReplyBody::Frozen(_)
         | ReplyBody::Volume(_)
+        | ReplyBody::Lines(_)
+        | ReplyBody::LogIndex(_)
+        | ReplyBody::ContentType(_)
         | ReplyBody::Store(_) => return None,
     })
 }

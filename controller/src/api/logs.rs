@@ -1,21 +1,36 @@
-//! Streams logs to clients at their own speed.
+//! Streams the log of a replica to clients at their own speed.
 
-use bellows_proto::node::{CallReply, LogsCall};
-use bellows_proto::operator::LogChunk;
-use bellows_types::NodeId;
+use bellows_core::Core;
+use bellows_core::model::grant::AccessTarget;
+use bellows_proto::node::{CallReply, LoggedApp, LogsCall};
+use bellows_proto::operator::{LogChunk, LogsRequest};
+use bellows_types::wire::convert_required;
+use bellows_types::{NodeId, ReplicaId};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use super::Services;
+use crate::auth::ApiCall;
 use crate::calls::{CallBody, CallHub, OpenCall, ReplyBody};
 use crate::status::ResponseStream;
 
 type ChunkSender = mpsc::Sender<Result<LogChunk, Status>>;
 
 /// Reads a log from its node. When the client reads more slowly than the agent sends, the rest is requested again from the client's position.
-pub(super) fn stream(hub: CallHub, node: NodeId, call: LogsCall) -> Result<ResponseStream<LogChunk>, Status> {
-    let replies = hub.open(node, CallBody::Logs(call))?;
+pub(super) async fn stream(
+    services: &Services,
+    by: &ApiCall,
+    request: LogsRequest,
+) -> Result<ResponseStream<LogChunk>, Status> {
+    let LogsRequest { replica, follow, tail_lines, from, since_unix_ms, previous } = request;
+    let id = convert_required("replica", replica)?;
+    let node = services.node_of(by, id).await?;
+    let app = services.driver.read(move |core| logged_app(core, id)).await?;
+    let call = LogsCall { replica, follow, tail_lines, from, since_unix_ms, previous, app };
+    let hub = services.calls.clone();
+    let replies = hub.open(node, CallBody::Logs(call.clone()))?;
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
         if let Err(status) = forward(&hub, node, call, replies, &sender).await {
@@ -24,6 +39,14 @@ pub(super) fn stream(hub: CallHub, node: NodeId, call: LogsCall) -> Result<Respo
         }
     });
     Ok(Box::pin(ReceiverStream::new(receiver)))
+}
+
+/// Returns the app in whose log a replica's lines are.
+pub(super) fn logged_app(core: &Core, replica: ReplicaId) -> Option<LoggedApp> {
+    match core.view().target_of(core.view().locate(replica)?.0) {
+        AccessTarget::App(tenant, name) => Some(LoggedApp { tenant: tenant.to_owned(), name: name.to_owned() }),
+        _ => None,
+    }
 }
 
 async fn forward(
@@ -46,7 +69,7 @@ async fn forward(
                     return Ok(());
                 }
             }
-            Some(Err(_)) if replies.overflowed() => replies = hub.open(node, CallBody::Logs(call))?,
+            Some(Err(_)) if replies.overflowed() => replies = hub.open(node, CallBody::Logs(call.clone()))?,
             Some(Err(status)) => return Err(status),
         }
     }

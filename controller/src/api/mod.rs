@@ -1,6 +1,7 @@
 //! The gRPC services, all on one port. Handlers validate and convert requests, call the driver and convert its answers.
 
 mod access;
+mod app_log;
 mod arguments;
 mod backup;
 mod certificates;

@@ -117,10 +117,25 @@ impl Operator for OperatorService {
 
     async fn logs(&self, request: Request<proto::LogsRequest>) -> GrpcAnswer<Self::LogsStream> {
         let (by, message) = ApiCall::split(request)?;
-        let node_id = self.0.node_of(&by, convert_required("replica", message.replica)?).await?;
-        let proto::LogsRequest { replica, follow, tail_lines, from, since_unix_ms, previous } = message;
-        let call = node::LogsCall { replica, follow, tail_lines, from, since_unix_ms, previous };
-        Ok(Response::new(logs::stream(self.0.calls.clone(), node_id, call)?))
+        logs::stream(&self.0, &by, message).await.map(Response::new)
+    }
+
+    type AppLogStream = ResponseStream<proto::AppLogResponse>;
+
+    async fn app_log(&self, request: Request<proto::AppLogRequest>) -> GrpcAnswer<Self::AppLogStream> {
+        let (by, message) = ApiCall::split(request)?;
+        let (tenant, name) = by.app(message.tenant.clone(), message.app.clone())?;
+        self.0.app_log(node::LoggedApp { tenant, name }, message).await.map(Response::new)
+    }
+
+    type PortForwardStream = ResponseStream<proto::PortForwardResponse>;
+
+    async fn port_forward(
+        &self,
+        request: Request<Streaming<proto::PortForwardRequest>>,
+    ) -> GrpcAnswer<Self::PortForwardStream> {
+        let (by, stream) = ApiCall::split(request)?;
+        executions::forward_port(&self.0, &by, stream).await.map(Response::new)
     }
 
     type ExecStream = ResponseStream<proto::ExecResponse>;

@@ -42,6 +42,7 @@ fn entrance_to_wire(entrance: &PublishedApp) -> proto::Entrance {
         asleep: entrance.asleep,
         address: entrance.address,
         allow: entrance.allow.clone(),
+        logs: entrance.logs.to_wire(),
         project: entrance.names.project.clone().unwrap_or_default(),
         aliases: entrance.names.aliases.clone(),
         all_ports: entrance.names.all_ports,

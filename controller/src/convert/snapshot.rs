@@ -30,15 +30,18 @@ use super::operations::{operation_from_log, operation_to_log};
 use super::runs::{run_from_log, run_to_log, runs_from_log, runs_to_log};
 
 /// The newest version of the stored form. Later ones are rejected.
-const FORMAT: u32 = 8;
+const FORMAT: u32 = 9;
 
-/// Earlier releases would drop the data of feature levels 3 to 9 silently, so a snapshot with any of it has a format that they reject.
+/// Earlier releases would drop the data of feature levels 3 to 10 silently, so a snapshot with any of it has a format that they reject.
 /// The defaults of level 4 do not count: an earlier release applies its own.
 fn format(model: &Model) -> u32 {
-    if model.access.version > 0 {
+    let specs = || model.apps.values().flat_map(App::history).map(|revision| &revision.spec);
+    if specs().any(|spec| spec.field_of_feature_level_10().is_some()) {
         return FORMAT;
     }
-    let specs = || model.apps.values().flat_map(App::history).map(|revision| &revision.spec);
+    if model.access.version > 0 {
+        return 8;
+    }
     if model.apps.values().any(|app| app.runs != Default::default())
         || model.keys.iter().any(|reply| matches!(reply.change, Change::Run(_)))
         || model.has_volume_of_several_apps()

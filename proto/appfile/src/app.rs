@@ -23,7 +23,7 @@ const DESCRIPTION: &str =
 pub const PRINT_ORDER: &str = "name tenant project kind labels image build command args env schedule retries deadline replicas policy resources \
     user workdir hostname extra_hosts read_only init shm_size ulimits sysctls security \
     ports all_ports aliases routes concurrency hold slow_start allow egress files secrets volumes host_folders tmpfs \
-    health constraints spread max_per_node priority disruption_budget stop_signal stop_grace drain_deadline \
+    health logs prometheus constraints spread max_per_node priority disruption_budget stop_signal stop_grace drain_deadline \
     depends_on before_release strategy min_ready rollback_after when_cut_off";
 
 thread_local! {
@@ -80,6 +80,7 @@ fn format() -> ValueFormat<DeclaredApp> {
     policy::add_fields(&mut app);
     traffic::add_fields(&mut app);
     security::add_fields(&mut app);
+    super::observability::add_fields(&mut app);
     jobs::add_fields(&mut app);
     let mut app = app.inside(|declared: &mut DeclaredApp| &mut declared.spec);
     image_build::add_fields(&mut app);

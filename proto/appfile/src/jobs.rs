@@ -17,7 +17,7 @@ use super::value_format::ValueFormat;
 use super::yaml::YamlValue;
 
 const ONLY_FOR_JOBS: [&str; 3] = ["schedule", "retries", "deadline"];
-pub const ONLY_FOR_SERVICES: [&str; 18] = [
+pub const ONLY_FOR_SERVICES: [&str; 19] = [
     "replicas",
     "policy",
     "ports",
@@ -29,6 +29,7 @@ pub const ONLY_FOR_SERVICES: [&str; 18] = [
     "slow_start",
     "allow",
     "health",
+    "prometheus",
     "spread",
     "max_per_node",
     "disruption_budget",

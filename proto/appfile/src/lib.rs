@@ -47,6 +47,7 @@ mod image_build;
 mod jobs;
 mod metrics;
 mod mounts;
+mod observability;
 mod placement;
 mod policy;
 mod pools;

@@ -37,7 +37,7 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
         .field("log", size(bounds::LOG_BYTES, "16Mi"), |app| &mut app.log_bytes)
         .default(16 << 20)
         .omit_zero()
-        .describe("Size of the stored log [default: {}]");
+        .describe("Size of each replica's own log files, from which the agent copies into the app's log [default: {}]");
     block
         .field("cpu_weight", integer(bounds::CPU_WEIGHT, "100").optional(), |app| &mut app.cpu_weight)
         .describe("Priority when the CPU is overloaded; 100 is normal [default: in proportion to `cpu`]");

@@ -57,6 +57,10 @@ pub const EXTRA_HOSTS: &str = "extra-hosts";
 pub const STOP_SIGNAL: &str = "stop-signal";
 /// The service `Access`, `Settings.access`, single-use join tokens, and an agent that keeps `Assignments`.
 pub const ACCOUNTS: &str = "accounts";
+/// `logs` and `AppLog`.
+pub const APP_LOGS: &str = "app-logs";
+/// `prometheus`, `PortForward`, and their calls to agents.
+pub const REPLICA_PORTS: &str = "replica-ports";
 
 /// What the last release without named capabilities understands. The one before it understands none of them.
 pub const BEFORE_NAMES: [&str; 11] = [
@@ -73,7 +77,9 @@ pub const BEFORE_NAMES: [&str; 11] = [
     ROUTE_TIMEOUTS,
 ];
 
-const SINCE_NAMES: [&str; 24] = [
+const SINCE_NAMES: [&str; 26] = [
+    APP_LOGS,
+    REPLICA_PORTS,
     ACCOUNTS,
     EXTRA_HOSTS,
     STOP_SIGNAL,
@@ -163,6 +169,8 @@ impl AppSpec {
             (MOUNT_OPTIONS, self.mounts.list_with_options().is_some()),
             (SCRATCH_ON_DISK, self.limits.scratch_on_disk),
             (FOLLOW_REDIRECTS, self.health.follows_redirects()),
+            (APP_LOGS, self.observability.logs != Default::default()),
+            (REPLICA_PORTS, self.observability.prometheus.is_some()),
         ];
         used.into_iter().filter_map(|(name, is_used)| is_used.then_some(name))
     }

@@ -10,6 +10,8 @@ mod error_chain;
 pub mod ids;
 pub mod image_name;
 pub mod kept_room;
+#[cfg(feature = "wire")]
+pub mod log_pattern;
 pub mod metric_reading;
 pub mod order;
 pub mod pool;

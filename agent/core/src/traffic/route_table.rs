@@ -69,6 +69,7 @@ pub struct RoutedApp {
     /// Apps of other tenants that may call it.
     pub allow: Vec<String>,
     pub names: AppNames,
+    pub has_access_log: bool,
     pub volumes: VolumeRoute,
     /// `None` if the leader has sent none. The route table then keeps the earlier one.
     pub fallback: Option<FallbackRoute>,

@@ -1,6 +1,6 @@
 //! A client's connection: reads one request after the other and forwards each to its app.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use bellows_agent_core::traffic::route_table::HttpsPolicy;
 use super::exchange::{Exchange, ExchangeResult};
 use super::framing::BodyFraming;
 use super::request::{ClientInfo, InvalidRequest, MAX_HEADER_SIZE, MethodKind, RequestHeader};
+use crate::access_log::{LoggedRequest, RequestLine};
 use crate::app::{AdmissionResult, AppIngress};
 use crate::buffer::PooledBuffer;
 use crate::callers::EntryPoint;
@@ -44,6 +45,8 @@ pub(crate) struct ClientConnection<S> {
     keep_alive: Cell<Duration>,
     /// The app and the arrival of a request whose response is not counted yet.
     uncounted: Cell<Option<(Arc<AppIngress>, Instant)>>,
+    /// The current request, if its app has an access log.
+    logged: RefCell<Option<Box<LoggedRequest>>>,
 }
 
 /// Start of each HTTP/2 connection, and of no HTTP/1.1 request.
@@ -71,13 +74,32 @@ pub(crate) enum AfterRequest {
 impl<S: ByteStream> ClientConnection<S> {
     pub(crate) fn new(stream: S, client: ClientInfo, entry: EntryPoint, worker: Rc<IngressWorker>) -> Self {
         let keep_alive = Cell::new(worker.state.timeouts.keep_alive);
-        Self { stream, client, entry, worker, keep_alive, uncounted: Cell::default() }
+        Self { stream, client, entry, worker, keep_alive, uncounted: Cell::default(), logged: RefCell::default() }
     }
 
     pub(super) fn count_response(&self, status: u16) {
         if let Some((app, arrival)) = self.uncounted.take() {
             app.statistics.add_response(status, arrival.elapsed());
         }
+        self.update_logged(|request| request.answered(status));
+    }
+
+    pub(super) fn update_logged(&self, update: impl FnOnce(&mut LoggedRequest)) {
+        if let Some(request) = self.logged.borrow_mut().as_deref_mut() {
+            update(request);
+        }
+    }
+
+    fn begin_logging(&self, app: &AppIngress, request: &RequestHeader, bytes: &[u8]) {
+        let table = self.worker.route_table.borrow();
+        // Cloning the app for every request would make all threads write to its counter.
+        let Some(app) = table.app(app.id).filter(|app| app.has_access_log).and_then(|app| table.shared_app(app.app))
+        else {
+            return;
+        };
+        let (method, host, target) = (request.method(bytes), request.host(bytes), request.path(bytes));
+        let line = RequestLine { client: self.client.address, method, host, target };
+        self.logged.replace(Some(Box::new(self.worker.state.access_log.begin(app, &line))));
     }
 
     /// Serves the connection until it ends. If the client speaks HTTP/2, returns the stream and the bytes that were received.
@@ -183,10 +205,12 @@ impl<S: ByteStream> ClientConnection<S> {
 
     async fn serve_request(&self, inbound: &mut PooledBuffer, request: RequestHeader) -> AfterRequest {
         let method = request.method_kind;
-        match self.forward_request(inbound, request).await {
+        let after = match self.forward_request(inbound, request).await {
             Ok(after) => after,
             Err(response) => self.respond(response, method).await,
-        }
+        };
+        drop(self.logged.take());
+        after
     }
 
     async fn forward_request(
@@ -205,6 +229,7 @@ impl<S: ByteStream> ClientConnection<S> {
         {
             return Err(ErrorResponse::misdirected(host, server_name));
         }
+        self.begin_logging(&app, &request, inbound.filled());
         if port.https != HttpsPolicy::Optional {
             self.require_https(port.https, &request, inbound.filled())?;
         }

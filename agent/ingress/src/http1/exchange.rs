@@ -114,6 +114,7 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
             Ok(upstream) => upstream,
             Err(reason) => return ExchangeResult::Declined(permit, reason),
         };
+        self.connection.update_logged(|request| request.handed_to(replica));
         match self.forward(inbound, upstream, &permit).await {
             Ok(after) => {
                 permit.set_outcome(RequestOutcome::Answered);
@@ -123,6 +124,7 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
                 // The whole body is still in the buffer, and the next attempt takes it again.
                 self.body = self.request.body;
                 self.body_allowance = self.max_body;
+                self.connection.update_logged(crate::access_log::LoggedRequest::taken_back);
                 ExchangeResult::Declined(permit, DeclineReason::Unreachable)
             }
             Err(ExchangeError::Client(response)) => ExchangeResult::Failed(response),

@@ -142,6 +142,10 @@ impl RequestHeader {
     }
 
     /// Returns the path with its query. Empty if the client sent a URL without a path.
+    pub(crate) fn method<'b>(&self, bytes: &'b [u8]) -> &'b str {
+        text(bytes, &self.method)
+    }
+
     pub(crate) fn path<'b>(&self, bytes: &'b [u8]) -> &'b str {
         text(bytes, &self.target.span)
     }

@@ -47,6 +47,13 @@ impl AgentLink {
     pub(super) fn send_last_reports(&self, ingress: &Ingress) {
         self.send_with(|| demand_report(ingress, ingress.demand()));
         self.send_statistics(ingress);
+        self.send_access_log(ingress);
+    }
+
+    pub(super) fn send_access_log(&self, ingress: &Ingress) {
+        if self.is_connected() {
+            ingress.state.access_log.take().into_iter().for_each(|records| self.send(Body::Access(records)));
+        }
     }
 
     pub(super) fn send_statistics(&self, ingress: &Ingress) {

@@ -47,6 +47,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// A helper that needs longer for an answer is given up, and the agent replaces both processes.
 const HELPER_TIMEOUT: Duration = Duration::from_secs(5);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+/// The time in which records of the access log are gathered for one message.
+const ACCESS_LOG_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, thiserror::Error)]
 pub enum IngressProcessError {
@@ -98,6 +100,8 @@ pub fn run_ingress(user: u32) -> Result<(), IngressProcessError> {
     spawn("helper", move || for_helper.watch_helper())?;
     let for_demand = process.clone();
     spawn("demand", move || for_demand.report_demand())?;
+    let for_access_log = process.clone();
+    spawn("access-log", move || for_access_log.send_access_log())?;
     process.ingress.wait_until_stopped();
     process.agent.send_last_reports(&process.ingress);
     Ok(())
@@ -181,6 +185,15 @@ impl IngressProcess {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
         loop {
             self.agent.send_demand(&self.ingress, &runtime.block_on(self.ingress.demand_changes()));
+        }
+    }
+
+    /// Also has a thread of its own. Without an agent, the records stay in their buffers for the next one.
+    fn send_access_log(&self) -> io::Result<()> {
+        loop {
+            self.ingress.state.access_log.wait();
+            self.agent.send_access_log(&self.ingress);
+            std::thread::park_timeout(ACCESS_LOG_INTERVAL);
         }
     }
 

@@ -87,6 +87,7 @@ pub fn routed_app(app: AppEntrance, config: &IngressConfig) -> Result<RoutedApp,
     Ok(RoutedApp {
         app: AppId(entrance.app),
         name: entrance.name,
+        has_access_log: entrance.logs.is_some_and(|logs| logs.access),
         routes,
         elastic: entrance.elastic,
         asleep: entrance.asleep,

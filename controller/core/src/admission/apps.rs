@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::app::StandbyMode;
-use bellows_types::capability::{LOOPBACK_ROUTES, NO_WAKE, ROUTE_CERTIFICATES, ROUTE_TIMEOUTS, STANDBY};
+use bellows_types::capability::{
+    APP_LOGS, LOOPBACK_ROUTES, NO_WAKE, REPLICA_PORTS, ROUTE_CERTIFICATES, ROUTE_TIMEOUTS, STANDBY,
+};
 use bellows_types::{AppId, AppSpec, Generation, NodeId};
 
 use super::defaults::{choose_protocols, with_defaults};
@@ -166,7 +168,7 @@ fn release(
         require_feature_level(view, if app.spec.needs_feature_level_2() { 2 } else { 0 })?;
         check_policy_level(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         check_agents_have_standby(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
-        app.notices.extend(ignored_route_fields(view, &app.spec));
+        app.notices.extend(ignored_fields(view, &app.spec));
         app.notices.extend(stop_grace_needs_restart(view, &app.spec));
         app.notices.extend(super::ports::blocking_notice(view, &app.spec));
         app.notices.extend(frozen_with_volume(&app.spec));
@@ -225,8 +227,9 @@ fn stop_grace_needs_restart(view: &ClusterView<'_>, spec: &AppSpec) -> Option<St
 
 fn check_policy_level(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
     let newest = spec
-        .field_of_feature_level_8()
-        .map(|field| (field, 8))
+        .field_of_feature_level_10()
+        .map(|field| (field, 10))
+        .or(spec.field_of_feature_level_8().map(|field| (field, 8)))
         .or(spec.field_of_feature_level_7().map(|field| (field, 7)))
         .or(spec.standby().map(|_| ("policy.standby", 6)));
     if let Some((field, level)) = newest.filter(|(_, level)| view.feature_level() < *level) {
@@ -300,19 +303,21 @@ fn frozen_with_volume(spec: &AppSpec) -> Option<String> {
     (is_frozen && !spec.mounts.volumes.is_empty()).then(|| text.to_owned())
 }
 
-/// Every ingress applies a route's fields, so placement cannot avoid an agent that would ignore them.
-fn ignored_route_fields(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
+/// Placement does not avoid an agent that would ignore these fields. For routes it cannot, because every ingress applies them.
+fn ignored_fields(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
     let notice = |(capability, fields): (&str, &str)| {
         spec.required_capabilities().find(|name| *name == capability)?;
         let (node, _) = view.state.nodes().find(|(_, status)| status.ever_heard && !status.facts.has(capability))?;
         let node = view.node_name(node);
-        Some(format!("the agent of {node} is too old for the {fields} of routes, and ignores them; upgrade it"))
+        Some(format!("the agent of {node} is too old for {fields}, and ignores them; upgrade it"))
     };
     [
-        (ROUTE_TIMEOUTS, "timeouts"),
-        (ROUTE_CERTIFICATES, "certificates"),
-        (NO_WAKE, "`no_wake`"),
-        (LOOPBACK_ROUTES, "loopback ports"),
+        (ROUTE_TIMEOUTS, "the timeouts of routes"),
+        (ROUTE_CERTIFICATES, "the certificates of routes"),
+        (NO_WAKE, "the `no_wake` of routes"),
+        (LOOPBACK_ROUTES, "the loopback ports of routes"),
+        (APP_LOGS, "the fields of `logs`"),
+        (REPLICA_PORTS, "the fields of `prometheus`"),
     ]
     .into_iter()
     .filter_map(notice)

@@ -16,7 +16,8 @@ use super::permitted::PermittedOptions;
 /// 5: certificates of routes, and ACME. 6: standby replicas. 7: metrics, schedules, overrides, `no_wake`, priorities, disruption budgets and node pools.
 /// 8: jobs, projects, conditions of releases, volumes of several apps, and more options for mounts and checks.
 /// 9: users, API tokens, quotas, join tokens that are revoked or for one server, and the ports of members and nodes.
-pub const FEATURE_LEVEL: u32 = 9;
+/// 10: the blocks `logs` and `prometheus` of apps.
+pub const FEATURE_LEVEL: u32 = 10;
 /// Members below this level would drop `MemberRecord::dashboard_port`.
 pub const DASHBOARD_PORT_LEVEL: u32 = 9;
 /// Seven voters and two replacements. Each further one only slows down changes.

@@ -30,6 +30,8 @@ pub struct PublishedApp {
     /// Apps of other tenants that may call it.
     pub allow: Vec<String>,
     #[serde(default)]
+    pub logs: bellows_types::app::LogOptions,
+    #[serde(default)]
     pub names: AppNames,
     /// The newest generation of each of its volumes, by name. Replicas with an older one get no requests.
     pub volume_generations: BTreeMap<String, VolumeGeneration>,

@@ -139,4 +139,17 @@ proptest! {
         prop_assert_eq!(stored.format, 7);
         prop_assert_eq!(model_from_log(stored).expect("just converted"), model);
     }
+
+    #[test]
+    fn log_options_and_endpoints_are_restored_and_rejected_by_earlier_releases(mut app in app().boxed(), numbers: (u64, Option<u64>, bool, Option<u16>)) {
+        use bellows_types::app::{LogOptions, Observability, PrometheusEndpoint};
+        let (age, size, access, port) = numbers;
+        let logs = LogOptions { max_age: Some(bellows_types::Millis(age)), max_size: size.map(bellows_types::Bytes), access };
+        let prometheus = port.map(|port| PrometheusEndpoint { port, path: "/metrics".to_owned() });
+        app.current.spec.observability = Observability { logs, prometheus };
+        let model = Model { apps: [(app.id, app)].into(), ..Model::default() };
+        let stored = model_to_log(&model);
+        prop_assert_eq!(stored.format, 9);
+        prop_assert_eq!(model_from_log(stored).expect("just converted"), model);
+    }
 }

@@ -225,6 +225,8 @@ impl Operator for MockService {
         Ok(Response::new(ExplainResponse { subject: request.subject, explanations: vec![one] }))
     }
 
+    type AppLogStream = Streamed<AppLogResponse>;
+    type PortForwardStream = Streamed<PortForwardResponse>;
     type LogsStream = Streamed<LogChunk>;
 
     async fn logs(&self, request: Request<LogsRequest>) -> RpcResult<Self::LogsStream> {
@@ -435,6 +437,8 @@ impl Operator for MockService {
         start_run(StartRunRequest) -> Run;
         list_runs(ListRunsRequest) -> ListRunsResponse;
         stop_run(StopRunRequest) -> Run;
+        app_log(AppLogRequest) -> Self::AppLogStream;
+        port_forward(tonic::Streaming<PortForwardRequest>) -> Self::PortForwardStream;
         kill_replica(KillReplicaRequest) -> KillReplicaResponse;
     }
 }

@@ -54,6 +54,9 @@ pub const SHM_BYTES: Bounds = bounds(4 * KIB, 64 * TIB);
 pub const VOLUME_BYTES: Bounds = Bounds { min: 16 << 20, max: 15 << 40 };
 /// A smaller log has no room for a stack trace.
 pub const LOG_BYTES: Bounds = bounds(64 * KIB, 64 * GIB);
+/// The log of an app on one node has eight files, and each must have room for a long line.
+pub const APP_LOG_BYTES: Bounds = bounds(MIB, 64 * GIB);
+pub const LOG_AGE_MS: Bounds = bounds(60 * SECOND_MS, 366 * DAY_MS);
 pub const PORT: Bounds = bounds(1, 65_535);
 
 // Times above a day (or an hour, where a client waits) are typing errors.

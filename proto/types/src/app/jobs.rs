@@ -132,6 +132,7 @@ impl AppSpec {
             spread: None,
             max_per_node: None,
             disruption_budget: None,
+            observability: super::Observability { prometheus: None, ..self.observability },
             ..self.clone()
         }
     }
@@ -155,6 +156,7 @@ impl AppSpec {
             ("ports", self.takes_calls()),
             ("aliases", !self.names.aliases.is_empty()),
             ("health", self.health != HealthChecks::default()),
+            ("prometheus", self.observability.prometheus.is_some()),
             ("strategy", self.release.recreates),
             ("before_release", self.release.before.is_some()),
         ];

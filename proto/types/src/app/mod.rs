@@ -14,6 +14,7 @@ pub mod limits;
 pub mod metrics;
 pub mod mounts;
 pub mod names;
+pub mod observability;
 pub mod placement;
 pub mod request_match;
 pub mod scale;
@@ -38,6 +39,7 @@ pub use limits::{DiskRates, ReplicaLimits};
 pub use metrics::{MetricPolicy, MetricSource, MetricValue};
 pub use mounts::Mounts;
 pub use names::AppNames;
+pub use observability::{LogOptions, Observability, PrometheusEndpoint};
 pub use placement::{Constraint, ConstraintOperator, DisruptionBudget, Spread, WhenFull};
 pub use request_match::RequestMatch;
 pub use scale::{Autoscaling, Scale, ScalingPolicy, ScalingRate};
@@ -118,6 +120,8 @@ pub struct AppSpec {
     pub kind: AppKind,
     #[serde(default)]
     pub release: ReleaseRules,
+    #[serde(default)]
+    pub observability: Observability,
 }
 
 /// What an agent does with an app's replicas while it has no connection to a leader.
@@ -183,6 +187,13 @@ impl AppSpec {
         fields.into_iter().find_map(|(field, is_used)| is_used.then_some(field)).or(self.mounts.list_with_options())
     }
 
+    /// The same for feature level 10.
+    pub fn field_of_feature_level_10(&self) -> Option<&'static str> {
+        let Observability { logs, prometheus } = &self.observability;
+        let fields = [("logs", *logs != LogOptions::default()), ("prometheus", prometheus.is_some())];
+        fields.into_iter().find_map(|(field, is_used)| is_used.then_some(field))
+    }
+
     pub fn schedule(&self) -> &[ScheduleWindow] {
         match &self.scale {
             Scale::Auto(bounds) => &bounds.schedule,
@@ -221,6 +232,7 @@ impl AppSpec {
         same_rules.allow.clone_from(&self.allow);
         same_rules.labels.clone_from(&self.labels);
         same_rules.names.aliases.clone_from(&self.names.aliases);
+        same_rules.observability = self.observability.clone();
         same_rules.release.recreates = self.release.recreates;
         same_rules.release.depends_on.clone_from(&self.release.depends_on);
         if let (AppKind::Job(other), Some(own)) = (&mut same_rules.kind, self.job()) {

@@ -133,6 +133,7 @@ impl AppSpec {
         validator.require_range(bounds::CPU_MILLI, "resources.cpu", self.resources.cpu.0, CpuMilli);
         validator.require_range(bounds::MEMORY_BYTES, "resources.memory", self.resources.memory.0, Bytes);
         self.limits.validate(self.resources, validator);
+        self.observability.validate(validator);
     }
 
     fn validate_times(&self, validator: &mut Validator) {

@@ -105,6 +105,8 @@ impl From<&AppSpec> for proto::AppSpec {
             recreate: spec.release.recreates,
             depends_on: spec.release.depends_on.clone(),
             before_release: spec.release.before.clone().map(Into::into),
+            logs: spec.observability.logs.to_wire(),
+            prometheus: spec.observability.prometheus.clone().map(Into::into),
             ..spec.limits.to_wire()
         }
     }
@@ -159,6 +161,10 @@ impl TryFrom<proto::AppSpec> for AppSpec {
                 recreates: spec.recreate,
                 depends_on: spec.depends_on,
                 before: spec.before_release.map(Into::into),
+            },
+            observability: super::Observability {
+                logs: super::LogOptions::from_wire(spec.logs),
+                prometheus: spec.prometheus.map(TryInto::try_into).transpose()?,
             },
         })
     }

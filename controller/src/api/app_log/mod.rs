@@ -1,0 +1,243 @@
+//! The log of an app: asks the nodes that keep a part of it, and merges their lines by time.
+//!
+//! The lines from before the call are merged strictly, which needs an answer of each node. New lines are sent as they arrive.
+
+mod merge;
+mod node_reader;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bellows_core::Core;
+use bellows_proto::node::{AppLogCall, LoggedApp};
+use bellows_proto::operator::{AppLogCursor, AppLogRequest, AppLogResponse};
+use bellows_types::capability::APP_LOGS;
+use bellows_types::wire::InvalidField;
+use bellows_types::{NodeId, log_pattern};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{StreamExt, StreamMap};
+use tonic::Status;
+
+use self::merge::LogMerge;
+use self::node_reader::{NodeEvent, NodeReader};
+use super::Services;
+use crate::status::ResponseStream;
+
+/// How often a followed log looks for further nodes.
+const NODE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// What the next replies of all nodes may take together. Each node may be 16 replies ahead.
+const BATCH_BYTES_OF_ALL: usize = 1 << 20;
+const MAX_REPLICAS: usize = 100_000;
+const MAX_NAMED_NODES: usize = 5;
+
+/// One client's call.
+struct AppLogStream {
+    services: Services,
+    /// What each node gets, apart from its position.
+    call: AppLogCall,
+    merge: LogMerge,
+    events: StreamMap<NodeId, ReceiverStream<NodeEvent>>,
+    /// Aborted when the client disconnects.
+    readers: JoinSet<()>,
+    client: mpsc::Sender<Result<AppLogResponse, Status>>,
+}
+
+impl Services {
+    /// The caller has checked that its client may read the log of `app`, which replaces the names in the request.
+    pub(super) async fn app_log(
+        &self,
+        app: LoggedApp,
+        request: AppLogRequest,
+    ) -> Result<ResponseStream<AppLogResponse>, Status> {
+        let AppLogRequest { filter, follow, tail_lines, from, .. } = request;
+        let filter = filter.unwrap_or_default();
+        log_pattern::compile(&filter.pattern)
+            .map_err(|error| InvalidField::new("filter.pattern", error.to_string()))?;
+        if filter.replicas.len() > MAX_REPLICAS {
+            return Err(InvalidField::new("filter.replicas", format!("has more than {MAX_REPLICAS} elements")).into());
+        }
+        let nodes = self.calls.with_log_locations(|locations| locations.nodes_of(&app));
+        if nodes.is_empty() && from.is_none() {
+            self.find_app((app.tenant.clone(), app.name.clone())).await?;
+        }
+        let unreported = self.unreported_nodes(app.clone()).await?;
+        let began_unix_ms = from.as_ref().map_or(self.clock.now().0, |cursor| cursor.began_unix_ms);
+        let batch_bytes = (BATCH_BYTES_OF_ALL / nodes.len().max(16)) as u32;
+        let filter = Some(filter);
+        let call = AppLogCall { app: Some(app), filter, follow, tail_lines, from: None, began_unix_ms, batch_bytes };
+        let mut merge = LogMerge::new(began_unix_ms);
+        if from.is_none() && !unreported.is_empty() {
+            merge.add_notice(unreported_notice(&unreported));
+        }
+        let (client, responses) = mpsc::channel(1);
+        let stream = AppLogStream {
+            services: self.clone(),
+            call,
+            merge,
+            events: StreamMap::new(),
+            readers: JoinSet::new(),
+            client,
+        };
+        tokio::spawn(stream.serve(nodes, from));
+        Ok(Box::pin(ReceiverStream::new(responses)))
+    }
+
+    /// Returns the nodes that have never told this leader which logs they keep. Fails if the app runs on one that never will.
+    async fn unreported_nodes(&self, app: LoggedApp) -> Result<Vec<String>, Status> {
+        let calls = self.calls.clone();
+        let read = move |core: &Core| {
+            let (state, model) = (core.state().ok_or_else(not_leading)?, core.model());
+            let status = core.view().find_app(&app.tenant, &app.name).and_then(|app| state.apps.get(&app.id));
+            let is_old =
+                |node: &&NodeId| state.node(**node).is_some_and(|node| node.ever_heard && !node.facts.has(APP_LOGS));
+            if let Some(node) = status.and_then(|status| status.per_node.keys().find(is_old)) {
+                let node = model.node_name(*node);
+                return Err(Status::unimplemented(format!(
+                    "the agent of {node} is too old to keep the log of an app; upgrade it"
+                )));
+            }
+            Ok(calls.with_log_locations(|locations| {
+                model
+                    .nodes
+                    .iter()
+                    .filter(|(id, _)| !locations.has_reported(**id))
+                    .map(|(_, node)| node.name.clone())
+                    .collect()
+            }))
+        };
+        self.driver.read(read).await?
+    }
+}
+
+impl AppLogStream {
+    async fn serve(mut self, nodes: BTreeSet<NodeId>, from: Option<AppLogCursor>) {
+        let client = self.client.clone();
+        let result = tokio::select! {
+            () = client.closed() => return,
+            result = self.run(nodes, from) => result,
+        };
+        if let Err(status) = result {
+            // The client may have disconnected.
+            drop(client.send(Err(status)).await);
+        }
+    }
+
+    async fn run(&mut self, mut nodes: BTreeSet<NodeId>, from: Option<AppLogCursor>) -> Result<(), Status> {
+        let positions = from.map(|cursor| cursor.positions);
+        nodes.extend(positions.iter().flat_map(BTreeMap::keys).map(|node| NodeId(*node)));
+        self.add_nodes(nodes, positions.as_ref()).await?;
+        self.send_earlier_lines(self.call.tail_lines.filter(|_| positions.is_none())).await?;
+        let mut node_check = tokio::time::interval(NODE_CHECK_INTERVAL);
+        while self.call.follow {
+            tokio::select! {
+                Some((node, event)) = self.events.next() => self.receive(node, event)?,
+                _ = node_check.tick() => self.add_new_nodes().await?,
+            }
+            while self.merge.take_line(true) {
+                self.send_if_large().await?;
+            }
+            self.send().await?;
+        }
+        Ok(())
+    }
+
+    async fn send_earlier_lines(&mut self, tail_lines: Option<u32>) -> Result<(), Status> {
+        while let Some(node) = self.merge.awaited_node() {
+            self.receive_from(node).await?;
+        }
+        let mut surplus = tail_lines.map_or(0, |wanted| self.merge.tail_lines().saturating_sub(wanted.into()));
+        loop {
+            while let Some(node) = self.merge.awaited_node() {
+                // A cursor that was sent while lines are skipped would bring them back after a reconnect.
+                if surplus == 0 {
+                    self.send().await?;
+                }
+                self.receive_from(node).await?;
+            }
+            if !self.merge.take_line(surplus == 0) {
+                return self.send().await;
+            }
+            surplus = surplus.saturating_sub(1);
+            self.send_if_large().await?;
+        }
+    }
+
+    /// `positions` is present if the stream has begun before: in an earlier call, or in this one.
+    async fn add_nodes(
+        &mut self,
+        nodes: BTreeSet<NodeId>,
+        positions: Option<&BTreeMap<u32, u64>>,
+    ) -> Result<(), Status> {
+        let named = move |core: &Core| -> Vec<_> {
+            nodes.into_iter().filter_map(|node| Some((node, core.model().nodes.get(&node)?.name.clone()))).collect()
+        };
+        for (node, name) in self.services.driver.read(named).await? {
+            let mut call = self.call.clone();
+            call.from = positions.and_then(|positions| positions.get(&node.0)).copied();
+            // The last lines were chosen without this node, so it adds only newer ones.
+            if positions.is_some() && call.from.is_none() && call.tail_lines.take().is_some() {
+                let filter = call.filter.get_or_insert_default();
+                filter.since_unix_ms = filter.since_unix_ms.max(call.began_unix_ms);
+            }
+            let (events, receiver) = mpsc::channel(1);
+            let reader = NodeReader { hub: self.services.calls.clone(), node, call, events };
+            self.readers.spawn(reader.run(positions.is_some()));
+            self.events.insert(node, ReceiverStream::new(receiver));
+            self.merge.add_node(node, name);
+        }
+        Ok(())
+    }
+
+    async fn add_new_nodes(&mut self) -> Result<(), Status> {
+        self.require_leader()?;
+        while self.readers.try_join_next().is_some() {}
+        let app = self.call.app.clone().unwrap_or_default();
+        let mut nodes = self.services.calls.with_log_locations(|locations| locations.nodes_of(&app));
+        let read: BTreeSet<&NodeId> = self.events.keys().collect();
+        nodes.retain(|node| !read.contains(node));
+        if nodes.is_empty() { Ok(()) } else { self.add_nodes(nodes, Some(&BTreeMap::new())).await }
+    }
+
+    async fn receive_from(&mut self, node: NodeId) -> Result<(), Status> {
+        let Some(mut events) = self.events.remove(&node) else { return self.receive(node, NodeEvent::Ended) };
+        let event = events.next().await;
+        self.events.insert(node, events);
+        self.receive(node, event.unwrap_or(NodeEvent::Ended))
+    }
+
+    fn receive(&mut self, node: NodeId, event: NodeEvent) -> Result<(), Status> {
+        if matches!(event, NodeEvent::Unreadable(_)) {
+            self.require_leader()?;
+        }
+        self.merge.receive(node, event);
+        Ok(())
+    }
+
+    /// The agents leave a controller that no longer leads. The client continues at the new leader.
+    fn require_leader(&self) -> Result<(), Status> {
+        if self.services.driver.leads() { Ok(()) } else { Err(not_leading()) }
+    }
+
+    async fn send_if_large(&mut self) -> Result<(), Status> {
+        if self.merge.is_response_large() { self.send().await } else { Ok(()) }
+    }
+
+    async fn send(&mut self) -> Result<(), Status> {
+        let Some(response) = self.merge.take_response() else { return Ok(()) };
+        self.client.send(Ok(response)).await.map_err(|_| Status::cancelled("the client has disconnected"))
+    }
+}
+
+fn not_leading() -> Status {
+    Status::unavailable("this controller does not lead; ask another one, or retry in a moment")
+}
+
+fn unreported_notice(nodes: &[String]) -> String {
+    let mut names = nodes[..nodes.len().min(MAX_NAMED_NODES)].join(", ");
+    if nodes.len() > MAX_NAMED_NODES {
+        names += &format!(" and {} more", nodes.len() - MAX_NAMED_NODES);
+    }
+    format!("lines on these nodes would be missing, because their agents are not connected or too old: {names}")
+}
