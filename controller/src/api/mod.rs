@@ -43,7 +43,7 @@ mod streams;
 mod token;
 mod volumes;
 
-pub(crate) use gate::{Gate, spread_audit_records};
+pub(crate) use gate::{Gate, REPLICA_METRICS_PATH, spread_audit_records};
 pub(crate) use group::GroupService;
 pub(crate) use sampling::record_samples;
 pub(crate) use server::{Services, gate, serve};

@@ -1,9 +1,10 @@
-//! `/metrics`, `/targets` and `/health`. They share the dashboard's port.
+//! `/metrics`, `/targets`, `/health` and the replicas' own metrics. They share the dashboard's port.
 
 mod app_metrics;
 mod families;
 mod metrics;
 mod object_metrics;
+mod replica_metrics;
 
 use std::sync::Arc;
 
@@ -15,10 +16,10 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use prometheus::Registry;
 
-use crate::api::Services;
+use crate::api::{REPLICA_METRICS_PATH, Services};
 use crate::driver::Metrics;
 
-pub const MONITORING_PATHS: [&str; 3] = ["/metrics", "/targets", "/health"];
+pub const MONITORING_PATHS: [&str; 5] = ["/metrics", "/targets", "/health", "/replica-targets", REPLICA_METRICS_PATH];
 
 /// Returns the end of a certificate, as Unix time in milliseconds.
 pub(crate) type CertificateEnd = Arc<dyn Fn() -> Option<u64> + Send + Sync>;
@@ -38,10 +39,12 @@ struct MonitoringState {
 }
 
 pub(crate) fn router(services: Services, metrics: MetricsSource, certificate_end: CertificateEnd) -> Router {
-    let [metrics_path, targets_path, health_path] = MONITORING_PATHS;
+    let [metrics_path, targets_path, health_path, replica_targets_path, replica_metrics_path] = MONITORING_PATHS;
     Router::new()
         .route(metrics_path, get(metrics::metrics))
         .route(targets_path, get(object_metrics::targets))
+        .route(replica_targets_path, get(replica_metrics::targets))
+        .route(replica_metrics_path, get(replica_metrics::metrics))
         .route_layer(middleware::from_fn_with_state(services.clone(), require_token))
         .route(health_path, get(health))
         .with_state(MonitoringState { services, metrics: Arc::new(metrics), certificate_end })

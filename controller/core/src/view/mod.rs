@@ -15,6 +15,7 @@ pub mod release;
 pub mod rows;
 pub mod runs;
 mod scaling;
+pub mod scraping;
 pub mod settled;
 mod signals;
 pub mod standby;

@@ -36,6 +36,9 @@ use crate::status::status_of_refusal;
 
 /// In calls, for the rate limit.
 const MONITORING_COST: u32 = 5;
+pub(crate) const REPLICA_METRICS_PATH: &str = "/replica-metrics";
+/// Prometheus makes one such request for each replica.
+const REPLICA_METRICS_COST: u32 = 1;
 
 #[derive(Clone)]
 pub(crate) struct Gate {
@@ -214,7 +217,8 @@ impl Services {
         let connection = connection_of(&head.extensions)?;
         let mut origin = CallOrigin::of(connection);
         let identified = origin.read(self, connection, head);
-        let _open = self.pace(&origin, connection, MONITORING_COST).await?;
+        let cost = if head.uri.path() == REPLICA_METRICS_PATH { REPLICA_METRICS_COST } else { MONITORING_COST };
+        let _open = self.pace(&origin, connection, cost).await?;
         let account = identified.and_then(|()| self.valid_account(&origin));
         let checked = account.and_then(|account| {
             ApiCall::new(account, AccessAction::Monitor, AuditNotes::default()).check(AccessTarget::Cluster)

@@ -151,6 +151,7 @@ async fn entry_points<'a>(test: &TestController, definitions: &'a Definitions) -
             "/app" | "/logs" => "?name={tenant}/{app}",
             "/action" => "?action=scale&name={tenant}/{app}",
             "/replica" => "?name={replica}",
+            "/replica-metrics" => "?replica=1-1-1",
             "/node" => "?name=n1",
             "/search" => "?q=e",
             _ => "",
