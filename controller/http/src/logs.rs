@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use bellows_proto::operator::{ListReplicasRequest, LogChunk, LogsRequest};
-use bellows_views::{replica_id, replicas_for_logs, take_lines};
+use bellows_proto::operator::{AppLogRequest, AppLogResponse, ListReplicasRequest, LogChunk, LogsRequest};
+use bellows_proto::types::LogFilter;
+use bellows_types::ReplicaId;
+use bellows_views::{LinePrefix, log_note, replica_id, replicas_for_logs, take_lines, wire_replica_id, write_log_line};
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use schemars::JsonSchema;
@@ -38,6 +40,18 @@ pub(crate) struct AppLogParameters {
     /// Read the attempt before the current one.
     #[serde(default)]
     previous: bool,
+    /// Read the app's whole log, with ended replicas and merged by time. `follow` then includes new replicas, and `tail` counts the
+    /// lines of all together. The following parameters imply it.
+    #[serde(default)]
+    all: bool,
+    /// Only lines that match this regular expression.
+    grep: Option<String>,
+    /// Begin each line with its time in UTC.
+    #[serde(default)]
+    timestamps: bool,
+    /// Read the access log instead of the replicas' output.
+    #[serde(default)]
+    access: bool,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -53,7 +67,10 @@ pub(crate) struct RunLogParameters {
 pub(crate) async fn of_app(
     ApiRequest { client, path, query, .. }: ApiRequest<AppLogParameters>,
 ) -> ApiResult<TextStream> {
-    let AppLogParameters { replica, follow, tail, since_unix_ms, previous } = query;
+    if query.all || query.grep.is_some() || query.timestamps || query.access {
+        return whole_log(&client, (path.tenant, path.app), query).await;
+    }
+    let AppLogParameters { replica, follow, tail, since_unix_ms, previous, .. } = query;
     let request = ListReplicasRequest { tenant: path.tenant, app: path.app, ended: true, only_tenant: true };
     let mut replicas = retried(|| async { client.operator().list_replicas(request.clone()).await }).await?.replicas;
     replicas.retain(|one| replica.is_none() || replica == one.id.as_ref().map(replica_id));
@@ -70,6 +87,46 @@ pub(crate) async fn of_app(
     }
     let log = LogsRequest { follow, tail_lines: tail, since_unix_ms, previous, ..Default::default() };
     merge(&client, replicas.into_iter().map(|one| LogsRequest { replica: one.id, ..log }).collect()).await
+}
+
+async fn whole_log(
+    client: &ApiClient,
+    (tenant, app): (String, String),
+    query: AppLogParameters,
+) -> ApiResult<TextStream> {
+    if query.previous {
+        return Err(ApiError::usage("`previous` cannot be combined with `all`, `grep`, `timestamps` or `access`"));
+    }
+    let replica = query.replica.map(|id| id.parse::<ReplicaId>()).transpose();
+    let replica = replica.map_err(|error| ApiError::usage(format!("{:.200}", error.to_string())))?;
+    let filter = LogFilter {
+        since_unix_ms: query.since_unix_ms,
+        pattern: query.grep.unwrap_or_default(),
+        replicas: replica.map(wire_replica_id).into_iter().collect(),
+        with_new_replicas: false,
+        access: query.access,
+    };
+    let request =
+        AppLogRequest { tenant, app, filter: Some(filter), follow: query.follow, tail_lines: query.tail, from: None };
+    let responses = retried(|| async { client.operator().app_log(request.clone()).await }).await?;
+    let prefix = LinePrefix { time: query.timestamps, replica: true };
+    Ok(TextStream(responses.map(move |response| response_text(response, prefix)).boxed()))
+}
+
+fn response_text(response: Result<AppLogResponse, Status>, prefix: LinePrefix) -> Vec<u8> {
+    let notice = |text: &str| format!("bellows: {text}\n").into_bytes();
+    let response = match response {
+        Ok(response) => response,
+        Err(status) => return notice(&format!("the log is incomplete: {}", status.message())),
+    };
+    let mut text: Vec<u8> = response.notices.iter().flat_map(|text| notice(text)).collect();
+    for line in &response.lines {
+        match log_note(line) {
+            Some(note) => text.extend(notice(&note)),
+            None => write_log_line(line, prefix, &mut text),
+        }
+    }
+    text
 }
 
 pub(crate) async fn of_run(

@@ -25,7 +25,7 @@ const GROUPS: &[help::CommandGroup] = &[
     ("Scale apps and run jobs", &["scale", "metric", "run", "job"]),
     ("See what is running", &["status", "apps", "replicas", "nodes", "top", "stats", "dashboard"]),
     ("Find out why", &["explain", "logs", "events", "doctor"]),
-    ("Work with a replica", &["exec", "cp", "freeze", "thaw", "kill"]),
+    ("Work with a replica", &["exec", "cp", "port-forward", "freeze", "thaw", "kill"]),
     ("Manage images and data", &["image", "registry", "secret", "volume", "operation"]),
     ("Set up a cluster", &["dev", "install", "uninstall", "controller", "agent", "token", "settings"]),
     ("Maintain nodes", &["cordon", "drain", "uncordon", "node", "rebalance", "pool"]),
@@ -90,6 +90,7 @@ enum Command {
     #[command(subcommand)]
     Job(verbs::job::JobCommand),
     Cp(verbs::cp::CpArgs),
+    PortForward(verbs::port_forward::PortForwardArgs),
     Stats(verbs::stats::StatsArgs),
     Freeze(verbs::freeze::FreezeArgs),
     Thaw(verbs::freeze::ThawArgs),
@@ -307,6 +308,7 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::Freeze(arguments) => client(verbs::freeze::freeze(arguments, globals)),
         Command::Thaw(arguments) => client(verbs::freeze::thaw(arguments, globals)),
         Command::Cp(arguments) => client(verbs::cp::run(arguments, globals)),
+        Command::PortForward(arguments) => client(verbs::port_forward::run(arguments, globals)),
         Command::Events(arguments) => client(verbs::events::run(arguments, globals)),
         Command::Explain(arguments) => client(verbs::explain::run(arguments, globals)),
         Command::Rm(arguments) => client(verbs::rm::run(arguments, globals)),
@@ -342,10 +344,7 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::Status(arguments) => client(verbs::status::run(arguments, globals)),
         Command::Sim(SimCommand::Chaos(arguments)) => verbs::sim_chaos::run(arguments, globals),
         Command::Sim(SimCommand::Replay(arguments)) => verbs::sim_replay::run(&arguments, globals),
-        Command::Bench(arguments) => {
-            warn_if_unoptimised();
-            bellows_bench::run(arguments, globals)
-        }
+        Command::Bench(arguments) => run_benchmark(arguments, globals),
         Command::Local(arguments) => verbs::local::run(arguments, globals),
         Command::Completions(arguments) => verbs::completions::run(arguments, &mut Cli::command()),
         Command::Import(arguments) => verbs::import::run(&arguments, globals),
@@ -357,6 +356,11 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
             Err(Failure::usage("this internal command must be the first argument"))
         }
     }
+}
+
+fn run_benchmark(arguments: bellows_bench::Arguments, globals: &Globals) -> Result<(), Failure> {
+    warn_if_unoptimised();
+    bellows_bench::run(arguments, globals)
 }
 
 fn write_man_pages(folder: &std::path::Path) -> std::io::Result<()> {

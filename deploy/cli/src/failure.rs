@@ -26,6 +26,8 @@ pub struct Failure {
     exit_code: Option<u8>,
     /// The credential is valid, but lacks the permission.
     pub is_denied: bool,
+    /// The controller or an agent is too old for the request.
+    pub is_unsupported: bool,
 }
 
 impl Failure {
@@ -38,6 +40,7 @@ impl Failure {
             quiet: false,
             exit_code: None,
             is_denied: false,
+            is_unsupported: false,
         }
     }
 

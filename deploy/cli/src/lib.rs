@@ -4,6 +4,7 @@
 //! controller), [`requests`] and [`log_stream`] (use it), [`output`] (tables and JSON), [`escape`] (control characters in them),
 //! [`execution`] and [`signals`] (the process).
 
+pub mod app_log_stream;
 pub mod connection;
 pub mod demo_image;
 pub mod escape;

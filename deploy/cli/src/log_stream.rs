@@ -1,5 +1,6 @@
 //! Log stream of one replica. Every chunk has a position, from which the stream resumes when the connection breaks.
 
+use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use bellows_proto::operator::{LogChunk, LogsRequest};
@@ -7,6 +8,7 @@ use tonic::{Code, Status, Streaming};
 
 use crate::connection::{self, Connection};
 use crate::failure::{Failure, FailureKind};
+use crate::output::{self, escape::StreamEscaper};
 
 /// Delay between reconnects. Each attempt retries for some seconds by itself.
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
@@ -45,7 +47,7 @@ impl LogStream {
     fn accept(&mut self, chunk: LogChunk) -> Vec<u8> {
         let LogChunk { data, position, notice } = chunk;
         if !notice.is_empty() {
-            eprintln!("warning: {notice}");
+            output::message!("warning: {notice}");
             self.has_gap = true;
         }
         if !data.is_empty() {
@@ -77,7 +79,7 @@ impl LogStream {
                 return Err(failure);
             }
             if !warned {
-                eprintln!("warning: lost the log stream ({}); waiting for a controller", cause.message());
+                output::message!("warning: lost the log stream ({}); waiting for a controller", cause.message());
                 warned = true;
             }
             tokio::time::sleep(RECONNECT_DELAY).await;
@@ -85,8 +87,30 @@ impl LogStream {
     }
 }
 
+/// Prints the output of apps: exactly into a pipe or a file, and with control characters as text on a terminal.
+pub struct LogPrinter(Option<StreamEscaper>);
+
+impl Default for LogPrinter {
+    fn default() -> Self {
+        Self(std::io::stdout().is_terminal().then(StreamEscaper::default))
+    }
+}
+
+impl LogPrinter {
+    pub fn print(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        match &mut self.0 {
+            Some(escaper) => output::bytes(escaper.push(bytes).as_bytes()),
+            None => output::bytes(bytes),
+        }
+    }
+
+    pub fn finish(self) -> Result<(), Failure> {
+        self.0.map_or(Ok(()), |mut escaper| output::bytes(escaper.finish().as_bytes()))
+    }
+}
+
 /// Whether the connection failed, not the request.
-fn is_transient(status: &Status) -> bool {
+pub(crate) fn is_transient(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::Unavailable | Code::Unknown | Code::Internal | Code::Cancelled | Code::Aborted | Code::DeadlineExceeded

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use bellows_cli::log_stream::LogStream;
+use bellows_cli::log_stream::{LogPrinter, LogStream};
 use bellows_proto::operator::{ListRunsRequest, LogsRequest, Run, StopRunRequest};
 use bellows_proto::types::ReplicaId;
 use bellows_proto::types::ended::Exit;
@@ -179,9 +179,11 @@ fn start_order(replica: &ReplicaId) -> (u64, u64, u64) {
 async fn print_log(connection: Connection, replica: ReplicaId, follow: bool) -> Result<(), Failure> {
     let request = LogsRequest { replica: Some(replica), follow, ..LogsRequest::default() };
     let mut stream = LogStream::open(connection, request).await?;
+    let mut printer = LogPrinter::default();
     while let Some(data) = stream.next().await? {
-        output::bytes(&data)?;
+        printer.print(&data)?;
     }
+    printer.finish()?;
     if follow && stream.has_gap { Err(Failure::failed("its log was overwritten before it was read")) } else { Ok(()) }
 }
 

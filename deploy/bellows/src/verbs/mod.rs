@@ -37,6 +37,7 @@ pub mod oci;
 pub mod operation;
 pub mod orphan;
 pub mod pool;
+pub mod port_forward;
 pub mod rebalance;
 pub mod recovery;
 pub mod registry;

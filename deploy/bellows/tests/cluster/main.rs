@@ -8,6 +8,7 @@ mod support;
 
 mod alerts;
 mod api;
+mod app_logs;
 mod bench;
 mod builds;
 mod compose;
@@ -42,6 +43,7 @@ mod recipes;
 mod registries;
 mod released;
 mod releases;
+mod replica_ports;
 mod scaling;
 mod signals;
 mod standby;

@@ -11,9 +11,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("deploy/bellows/src/logging.rs", "escapes the fields of log entries"),
     ("deploy/bellows/src/builds/process.rs", "escapes the builder's output as a stream"),
     ("deploy/bellows/src/verbs/exec/", "a terminal session passes bytes"),
-    ("deploy/bellows/src/verbs/logs", "logs stay exact in pipes and files"),
-    ("deploy/bellows/src/verbs/job.rs", "the output of runs stays exact in pipes and files"),
-    ("deploy/cli/src/log_stream.rs", "reads logs"),
+    ("deploy/cli/src/log_stream.rs", "escapes logs for a terminal, and keeps them exact in pipes and files"),
     ("deploy/bellows/src/verbs/oci/", "answers podman and containerd in the formats of runc"),
     ("deploy/bellows/src/demo/mod.rs", "runs in a replica, and writes to its log"),
 ];

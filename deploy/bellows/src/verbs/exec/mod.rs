@@ -42,9 +42,9 @@ Exit codes:
   127  the program does not exist";
 
 /// Messages queued for the network.
-const MAX_QUEUED: usize = 16;
+pub const MAX_QUEUED: usize = 16;
 /// Bytes of one message. The controller rejects larger ones.
-const INPUT_BYTES: usize = 32 << 10;
+pub const INPUT_BYTES: usize = 32 << 10;
 pub const FAILED: u8 = 125;
 const CANNOT_EXECUTE: u8 = 126;
 const NO_SUCH_PROGRAM: u8 = 127;

@@ -4,6 +4,7 @@ mod accounts;
 mod changes;
 mod faults;
 mod history;
+mod logs;
 mod recovery;
 mod renewal;
 mod serving;

@@ -1,33 +1,19 @@
-//! `bellows logs`.
+//! Reads the own log files of replicas. They have each byte as it was written, and need no upgraded agent.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use bellows_cli::log_stream::LogStream;
-use bellows_proto::operator::{ListReplicasRequest, LogsRequest, Replica};
+use bellows_cli::log_stream::{LogPrinter, LogStream};
+use bellows_proto::operator::{LogsRequest, Replica};
 use bellows_proto::types;
 use bellows_types::ReplicaId;
-use clap::Args;
 use tokio::sync::mpsc;
 use tokio::task::LocalSet;
 
+use super::{LogsArgs, known_replicas};
 use crate::connection::Connection;
 use crate::failure::{Failure, FailureKind};
 use crate::globals::Globals;
-use crate::output::{self, views};
-use crate::units;
-
-const AFTER: &str = "\
-Examples:
-  bellows logs 1-2-57                    one replica, also one that ended recently
-  bellows logs web --tail 20             all replicas of an app, each line prefixed with the replica's id
-  bellows logs web --since 10m           the last ten minutes
-  bellows logs web -f                    continue with new lines, until Ctrl-C
-  bellows logs 1-2-57 --previous         the attempt before the current one: why it crashed
-
-With -f, output continues across log rotations, restarts of the app, and restarts of the controller or an agent, without lost or \
-repeated lines. If the app writes faster than the output is read, a warning on stderr says how many bytes were rotated away.
-
-The output is exactly what the app wrote, also with --output json.";
+use crate::output::views;
 
 /// Chunks waiting to be printed. When stdout blocks, the streams wait.
 const MAX_QUEUED_CHUNKS: usize = 64;
@@ -35,49 +21,24 @@ const MAX_QUEUED_CHUNKS: usize = 64;
 /// How long a node may take to send the next part of a log that is complete.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Show the logs of a replica or of all replicas of an app
-#[derive(Args, Debug)]
-#[command(after_help = AFTER)]
-pub struct LogsArgs {
-    /// Replica id or app name
-    #[arg(value_name = "REPLICA|APP", required = true)]
-    subjects: Vec<String>,
-
-    /// Continue with new lines
-    #[arg(short, long)]
-    follow: bool,
-
-    /// Start with the last lines of each replica
-    #[arg(long, value_name = "LINES")]
-    tail: Option<u32>,
-
-    /// Only lines that are newer than this
-    #[arg(long, value_name = "DURATION", value_parser = units::duration_ms)]
-    since: Option<u64>,
-
-    /// Show the attempt before the current one
-    #[arg(short, long, conflicts_with = "follow")]
-    previous: bool,
-}
-
-pub async fn run(arguments: LogsArgs, globals: &Globals) -> Result<(), Failure> {
-    let mut connection = Connection::open(globals)?;
+pub(super) async fn print_logs(
+    mut connection: Connection,
+    arguments: &LogsArgs,
+    globals: &Globals,
+) -> Result<(), Failure> {
     let mut sources = Vec::new();
     for subject in &arguments.subjects {
         sources.extend(sources_of(&mut connection, subject, globals).await?);
     }
-    match <[LogSource; 1]>::try_from(sources) {
-        Ok([source]) => {
-            let (sender, chunks) = mpsc::channel(MAX_QUEUED_CHUNKS);
-            print(vec![(source, sender)], chunks, connection, &arguments, |_, rest| std::mem::take(rest)).await
-        }
-        Err(sources) => {
-            let (sender, chunks) = mpsc::channel(MAX_QUEUED_CHUNKS);
-            let sources = sources.into_iter().map(|source| (source, sender.clone())).collect();
-            drop(sender);
-            print(sources, chunks, connection, &arguments, views::take_lines).await
-        }
-    }
+    let format: Format = match sources.len() {
+        1 => |_, rest| std::mem::take(rest),
+        _ if arguments.no_prefix => |_, rest| views::take_complete_lines(rest),
+        _ => views::take_lines,
+    };
+    let (sender, chunks) = mpsc::channel(MAX_QUEUED_CHUNKS);
+    let sources = sources.into_iter().map(|source| (source, sender.clone())).collect();
+    drop(sender);
+    print(sources, chunks, connection, arguments, format).await
 }
 
 /// A replica whose log is read.
@@ -94,14 +55,11 @@ async fn sources_of(connection: &mut Connection, subject: &str, globals: &Global
     if let Ok(id) = subject.parse::<ReplicaId>() {
         return Ok(vec![LogSource { id: views::wire_replica_id(id), node: String::new(), restarted: false }]);
     }
-    let app = subject.to_owned();
-    let request =
-        ListReplicasRequest { tenant: globals.tenant.clone(), app: app.clone(), ended: true, only_tenant: false };
-    let response = connection.call(async |client| client.list_replicas(request.clone()).await).await?;
-    let running = views::replicas_for_logs(response.replicas);
+    let running = views::replicas_for_logs(known_replicas(connection, subject, globals).await?);
     if running.is_empty() {
-        return Err(Failure::not_found(format!("app \"{app}\" has no replicas"))
-            .hint(format!("`bellows explain {app}` shows why")));
+        return Err(Failure::not_found(format!("app \"{subject}\" has no replicas")).hint(format!(
+            "`bellows explain {subject}` shows why, and `bellows logs {subject} --all` what earlier ones wrote"
+        )));
     }
     let source =
         |replica: Replica| Some(LogSource { id: replica.id?, node: replica.node, restarted: replica.attempt > 1 });
@@ -109,14 +67,12 @@ async fn sources_of(connection: &mut Connection, subject: &str, globals: &Global
 }
 
 fn request(replica: types::ReplicaId, arguments: &LogsArgs) -> LogsRequest {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-    let now = u64::try_from(now).unwrap_or(u64::MAX);
     LogsRequest {
         replica: Some(replica),
         follow: arguments.follow,
         tail_lines: arguments.tail,
         from: None,
-        since_unix_ms: arguments.since.map_or(0, |since| now.saturating_sub(since)),
+        since_unix_ms: arguments.since_unix_ms(),
         previous: arguments.previous,
     }
 }
@@ -140,9 +96,11 @@ async fn print(
         reads.push(tasks.spawn_local(read(source, request, connection.clone(), sender, format)));
     }
     let print = async {
+        let mut printer = LogPrinter::default();
         while let Some(chunk) = chunks.recv().await {
-            output::bytes(&chunk)?;
+            printer.print(&chunk)?;
         }
+        printer.finish()?;
         let mut result = Ok(());
         for read in reads {
             let read = read.await.unwrap_or_else(|_| Err(Failure::failed("a task that reads a log panicked")));
@@ -203,6 +161,9 @@ async fn copy_log(
 /// Names the replica and its node, which the controller's message may lack.
 fn unreadable(source: &LogSource, id: &str, failure: Failure) -> Failure {
     match source.node.as_str() {
+        "" if failure.kind() == FailureKind::NotFound => {
+            failure.hint(format!("if it ended longer ago, use `bellows logs APP --replica {id}`"))
+        }
         "" => failure,
         node => failure.context(&format!("cannot read the log of replica {id} on node \"{node}\"")),
     }

@@ -1,0 +1,158 @@
+//! Reads the logs that the nodes keep for each app. They have the time of each line, and the lines of ended replicas.
+
+use std::collections::VecDeque;
+
+use bellows_cli::app_log_stream::AppLogStream;
+use bellows_cli::log_stream::LogPrinter;
+use bellows_proto::operator::{AppLogRequest, Replica};
+use bellows_proto::types::{self, LogFilter, LogLine};
+use bellows_types::ReplicaId;
+
+use super::{LogsArgs, known_replicas};
+use crate::connection::Connection;
+use crate::failure::{Failure, FailureKind};
+use crate::globals::Globals;
+use crate::output::{self, views};
+
+pub(super) struct OpenLog {
+    stream: AppLogStream,
+    /// The lines of this replica get no prefix, because it is the only one that was expected.
+    only_replica: Option<types::ReplicaId>,
+    lines: VecDeque<LogLine>,
+}
+
+pub(super) async fn open_logs(
+    connection: &mut Connection,
+    arguments: &LogsArgs,
+    globals: &Globals,
+) -> Result<Vec<OpenLog>, Failure> {
+    let mut logs = Vec::new();
+    for subject in &arguments.subjects {
+        let (request, only_replica) = match subject.parse() {
+            Ok(id) => of_replica(connection, id, arguments, globals).await?,
+            Err(_) => of_app(connection, subject, arguments, globals).await?,
+        };
+        let only_replica = only_replica.filter(|_| arguments.subjects.len() == 1);
+        let stream = AppLogStream::open(connection.clone(), request).await?;
+        logs.push(OpenLog { stream, only_replica, lines: VecDeque::new() });
+    }
+    Ok(logs)
+}
+
+type LogChoice = (AppLogRequest, Option<types::ReplicaId>);
+
+async fn of_replica(
+    connection: &mut Connection,
+    id: ReplicaId,
+    arguments: &LogsArgs,
+    globals: &Globals,
+) -> Result<LogChoice, Failure> {
+    let wanted = views::wire_replica_id(id);
+    let known = known_replicas(connection, "", globals).await?.into_iter().find(|one| one.id == Some(wanted));
+    let Replica { tenant, app, .. } = known.ok_or_else(|| {
+        Failure::not_found(format!("there is no replica {id}"))
+            .hint(format!("if it ended longer ago, use `bellows logs APP --replica {id}`"))
+    })?;
+    let filter = LogFilter { replicas: vec![wanted], ..filter(arguments) };
+    Ok((request(tenant, app, filter, arguments), Some(wanted)))
+}
+
+async fn of_app(
+    connection: &mut Connection,
+    app: &str,
+    arguments: &LogsArgs,
+    globals: &Globals,
+) -> Result<LogChoice, Failure> {
+    let mut filter = filter(arguments);
+    let request = |filter| request(globals.tenant.clone(), app.to_owned(), filter, arguments);
+    if arguments.all || arguments.grep.is_some() || arguments.access || !arguments.replica.is_empty() {
+        return Ok((request(filter), None));
+    }
+    let known = match known_replicas(connection, app, globals).await {
+        // The log of a removed app stays on the nodes.
+        Err(failure) if failure.kind() == FailureKind::NotFound => Vec::new(),
+        known => known?,
+    };
+    let expected: Vec<Replica> = match arguments.since {
+        Some(_) => {
+            let ran_since = |one: &Replica| one.ended.as_ref().is_none_or(|end| end.at_unix_ms >= filter.since_unix_ms);
+            known.into_iter().filter(ran_since).collect()
+        }
+        None => views::replicas_for_logs(known),
+    };
+    let expected: Vec<_> = expected.into_iter().filter_map(|one| one.id).collect();
+    let only_replica = expected.first().copied().filter(|_| expected.len() == 1 && !arguments.timestamps);
+    if arguments.since.is_some() {
+        return Ok((request(filter), only_replica));
+    }
+    // An empty list would select every replica that has ever run.
+    filter.replicas = if expected.is_empty() { vec![views::wire_replica_id(ReplicaId::default())] } else { expected };
+    filter.with_new_replicas = true;
+    Ok((request(filter), only_replica))
+}
+
+fn filter(arguments: &LogsArgs) -> LogFilter {
+    LogFilter {
+        since_unix_ms: arguments.since_unix_ms(),
+        pattern: arguments.grep.clone().unwrap_or_default(),
+        replicas: arguments.replica.iter().copied().map(views::wire_replica_id).collect(),
+        with_new_replicas: false,
+        access: arguments.access,
+    }
+}
+
+fn request(tenant: String, app: String, filter: LogFilter, arguments: &LogsArgs) -> AppLogRequest {
+    AppLogRequest {
+        tenant,
+        app,
+        filter: Some(filter),
+        follow: arguments.follow,
+        tail_lines: arguments.tail,
+        from: None,
+    }
+}
+
+pub(super) async fn print_logs(logs: Vec<OpenLog>, arguments: &LogsArgs) -> Result<(), Failure> {
+    match arguments.follow {
+        true => futures_util::future::try_join_all(logs.into_iter().map(|log| print_merged(vec![log], arguments)))
+            .await
+            .map(drop),
+        false => print_merged(logs, arguments).await,
+    }
+}
+
+/// Prints the earliest line of all logs, until each has ended.
+async fn print_merged(mut logs: Vec<OpenLog>, arguments: &LogsArgs) -> Result<(), Failure> {
+    let (mut printer, mut text) = (LogPrinter::default(), Vec::new());
+    let (mut is_empty, mut is_incomplete) = (true, false);
+    loop {
+        while let Some(index) = logs.iter().position(|log| log.lines.is_empty()) {
+            printer.print(&std::mem::take(&mut text))?;
+            match logs[index].stream.next().await? {
+                Some(lines) => logs[index].lines = lines.into(),
+                None => is_incomplete |= logs.remove(index).stream.is_incomplete,
+            }
+        }
+        let Some(log) = logs.iter_mut().min_by_key(|log| log.lines.front().map(|line| line.at_unix_ms)) else { break };
+        let Some(line) = log.lines.pop_front() else { continue };
+        is_empty = false;
+        if let Some(note) = views::log_note(&line) {
+            printer.print(&std::mem::take(&mut text))?;
+            output::message!("warning: {note}");
+            continue;
+        }
+        let is_only_replica = log.only_replica.is_some() && line.replica == log.only_replica;
+        let prefix =
+            views::LinePrefix { time: arguments.timestamps, replica: !arguments.no_prefix && !is_only_replica };
+        views::write_log_line(&line, prefix, &mut text);
+    }
+    printer.finish()?;
+    if is_incomplete {
+        return Err(Failure::new(FailureKind::Unreachable, "the log is incomplete")
+            .hint("`bellows nodes` shows the state of each node"));
+    }
+    if is_empty && arguments.access {
+        output::message!("No requests were found. They are logged only with `logs: {{access: true}}` in the app file.");
+    }
+    Ok(())
+}
