@@ -166,8 +166,7 @@ impl Components {
             refused,
             stopping,
         };
-        let mut threads =
-            self.start_threads(&mounts, &events, &failure, capacity, logged).map_err(StartError::Thread)?;
+        let mut threads = self.start_threads(&mounts, &events, &failure, capacity, logged)?;
         threads.push(start_driver(driver, receiver, first, on_listening, &failure).map_err(StartError::Thread)?);
         let sessions = self.sessions(boot, leadership_changes, self.call_server(mounts, &events), statistics, channel);
         let sessions = tokio::spawn(failure.watch_task("the session with the controller", sessions));
@@ -290,7 +289,7 @@ impl Components {
         failure: &FailureSignal,
         capacity: Resources,
         adopted: Vec<LoggedAttempt>,
-    ) -> std::io::Result<Vec<JoinHandle<()>>> {
+    ) -> Result<Vec<JoinHandle<()>>, StartError> {
         let worker = Worker {
             node: self.config.name.clone(),
             state: self.state_dir.path().to_owned(),
@@ -305,11 +304,12 @@ impl Components {
             events: events.clone(),
             kept_logs: Mutex::default(),
         };
-        let mut threads = worker::start(worker, failure)?;
+        let mut threads = worker::start(worker, failure).map_err(StartError::Thread)?;
         let collector = Collector::new(self.app_logs.clone(), self.state_dir.logs(), self.config.name.clone());
-        threads.push(failure.spawn_thread("app-logs", move || collector.run(adopted))?);
-        threads.push(self.exits.clone().start(failure)?);
-        threads.push(port_watcher::start(self.ports.clone(), self.containers.clone(), events.clone(), failure)?);
+        threads.push(failure.spawn_thread("app-logs", move || collector.run(adopted)).map_err(StartError::Thread)?);
+        threads.push(self.exits.clone().start(failure).map_err(StartError::Thread)?);
+        let ports = port_watcher::start(self.ports.clone(), self.containers.clone(), events.clone(), failure);
+        threads.push(ports.map_err(StartError::Thread)?);
         Ok(threads)
     }
 

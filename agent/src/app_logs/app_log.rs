@@ -32,6 +32,7 @@ pub(super) struct AppLog {
     sources: BTreeMap<AttemptKey, OutputSource>,
     /// The sources that may have lines to copy.
     unfinished: BTreeSet<AttemptKey>,
+    missing_requests: u64,
     stored: LogCheckpoint,
 }
 
@@ -46,6 +47,7 @@ impl AppLog {
             access: LogSeries::open(&folder, "access"),
             sources: BTreeMap::new(),
             unfinished: BTreeSet::new(),
+            missing_requests: 0,
             stored,
             folder,
         }
@@ -65,7 +67,7 @@ impl AppLog {
     }
 
     pub(super) fn is_unused(&self) -> bool {
-        !self.has_files() && self.sources.is_empty()
+        !self.has_files() && self.sources.is_empty() && self.missing_requests == 0
     }
 
     pub(super) fn sizes(&self) -> [u64; 2] {
@@ -143,20 +145,30 @@ impl AppLog {
         }
     }
 
+    /// Requests that cannot be written are counted for the next note.
     pub(super) fn add_requests(&mut self, requests: &AccessRecords, now: Timestamp, share: Bytes) -> io::Result<()> {
         let (limits, mut lines) = (LogLimits::new(self.options, share), Vec::new());
-        for record in &requests.records {
+        self.missing_requests = self.missing_requests.saturating_add(requests.dropped);
+        let mut unwritten = requests.records.len() as u64;
+        for (index, record) in requests.records.iter().enumerate() {
             self.origin.write_request(record, &mut lines);
-            if lines.len() >= WRITE_BYTES {
-                self.access.append(&std::mem::take(&mut lines), limits, now)?;
+            let remaining = (requests.records.len() - index - 1) as u64;
+            if lines.len() >= WRITE_BYTES || remaining == 0 {
+                let appended = self.access.append(&std::mem::take(&mut lines), limits, now);
+                appended.inspect_err(|_| self.missing_requests = self.missing_requests.saturating_add(unwritten))?;
+                unwritten = remaining;
             }
         }
-        if requests.dropped > 0 {
-            let text =
-                format!("{} requests are missing here: they came faster than they could be logged", requests.dropped);
+        if self.missing_requests > 0 {
+            let text = format!(
+                "{} requests are missing: they came faster than they were logged, the agent was down, or the disk was full",
+                self.missing_requests
+            );
             self.origin.write_note(requests.records.last().map_or(now.0, |last| last.at_unix_ms), text, &mut lines);
+            self.access.append(&lines, limits, now)?;
+            self.missing_requests = 0;
         }
-        self.access.append(&lines, limits, now)
+        Ok(())
     }
 
     /// Deletes the files even if the checkpoint cannot be written, because that frees a full disk.

@@ -257,9 +257,15 @@ fn overwritten_output_and_a_failed_write_leave_no_silent_gap() {
     node.write(1, 1, "stdout F later");
     let obstacle = node.folder.path().join("logs");
     fs::write(&obstacle, "").expect("writable");
+    let app = AppKey::new("shop", "web").map(|app| app.to_wire());
+    let requests = AccessRecords { app, records: vec![AccessRecord::default(); 2], dropped: 3 };
+    node.logs.add_requests(requests.clone());
     node.round(1);
     fs::remove_file(obstacle).expect("it is there");
+    node.logs.add_requests(AccessRecords { dropped: 0, ..requests });
     node.round(2);
+    let access = fs::read_to_string(&node.stored("web", "access")[0]).expect("readable");
+    assert!(access.lines().count() == 3 && access.contains("\"5 requests are missing"), "{access}");
     let texts = node.texts("web");
     assert!(
         texts.len() == 2 && texts[0].starts_with("5000 bytes of output were overwritten") && texts[1] == "later",

@@ -4,6 +4,7 @@
 
 mod merge;
 mod node_reader;
+mod nodes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,7 +12,6 @@ use std::time::Duration;
 use bellows_core::Core;
 use bellows_proto::node::{AppLogCall, LoggedApp};
 use bellows_proto::operator::{AppLogCursor, AppLogRequest, AppLogResponse};
-use bellows_types::capability::APP_LOGS;
 use bellows_types::wire::InvalidField;
 use bellows_types::{NodeId, log_pattern};
 use tokio::sync::mpsc;
@@ -22,6 +22,7 @@ use tonic::Status;
 
 use self::merge::LogMerge;
 use self::node_reader::{NodeEvent, NodeReader};
+use self::nodes::LogNodes;
 use super::Services;
 use crate::status::ResponseStream;
 
@@ -30,7 +31,6 @@ const NODE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// What the next replies of all nodes may take together. Each node may be 16 replies ahead.
 const BATCH_BYTES_OF_ALL: usize = 1 << 20;
 const MAX_REPLICAS: usize = 100_000;
-const MAX_NAMED_NODES: usize = 5;
 
 /// One client's call.
 struct AppLogStream {
@@ -58,18 +58,17 @@ impl Services {
         if filter.replicas.len() > MAX_REPLICAS {
             return Err(InvalidField::new("filter.replicas", format!("has more than {MAX_REPLICAS} elements")).into());
         }
-        let nodes = self.calls.with_log_locations(|locations| locations.nodes_of(&app));
-        if nodes.is_empty() && from.is_none() {
+        let began_unix_ms = from.as_ref().map_or(self.clock.now().0, |cursor| cursor.began_unix_ms);
+        let nodes = LogNodes::find(self, &app).await?;
+        if nodes.to_ask.is_empty() && from.is_none() {
             self.find_app((app.tenant.clone(), app.name.clone())).await?;
         }
-        let unreported = self.unreported_nodes(app.clone()).await?;
-        let began_unix_ms = from.as_ref().map_or(self.clock.now().0, |cursor| cursor.began_unix_ms);
-        let batch_bytes = (BATCH_BYTES_OF_ALL / nodes.len().max(16)) as u32;
+        let batch_bytes = (BATCH_BYTES_OF_ALL / nodes.to_ask.len().max(16)) as u32;
         let filter = Some(filter);
         let call = AppLogCall { app: Some(app), filter, follow, tail_lines, from: None, began_unix_ms, batch_bytes };
         let mut merge = LogMerge::new(began_unix_ms);
-        if from.is_none() && !unreported.is_empty() {
-            merge.add_notice(unreported_notice(&unreported));
+        if let Some(notice) = nodes.notice().filter(|_| from.is_none()) {
+            merge.add_notice(notice);
         }
         let (client, responses) = mpsc::channel(1);
         let stream = AppLogStream {
@@ -80,34 +79,8 @@ impl Services {
             readers: JoinSet::new(),
             client,
         };
-        tokio::spawn(stream.serve(nodes, from));
+        tokio::spawn(stream.serve(nodes.to_ask, from));
         Ok(Box::pin(ReceiverStream::new(responses)))
-    }
-
-    /// Returns the nodes that have never told this leader which logs they keep. Fails if the app runs on one that never will.
-    async fn unreported_nodes(&self, app: LoggedApp) -> Result<Vec<String>, Status> {
-        let calls = self.calls.clone();
-        let read = move |core: &Core| {
-            let (state, model) = (core.state().ok_or_else(not_leading)?, core.model());
-            let status = core.view().find_app(&app.tenant, &app.name).and_then(|app| state.apps.get(&app.id));
-            let is_old =
-                |node: &&NodeId| state.node(**node).is_some_and(|node| node.ever_heard && !node.facts.has(APP_LOGS));
-            if let Some(node) = status.and_then(|status| status.per_node.keys().find(is_old)) {
-                let node = model.node_name(*node);
-                return Err(Status::unimplemented(format!(
-                    "the agent of {node} is too old to keep the log of an app; upgrade it"
-                )));
-            }
-            Ok(calls.with_log_locations(|locations| {
-                model
-                    .nodes
-                    .iter()
-                    .filter(|(id, _)| !locations.has_reported(**id))
-                    .map(|(_, node)| node.name.clone())
-                    .collect()
-            }))
-        };
-        self.driver.read(read).await?
     }
 }
 
@@ -232,12 +205,4 @@ impl AppLogStream {
 
 fn not_leading() -> Status {
     Status::unavailable("this controller does not lead; ask another one, or retry in a moment")
-}
-
-fn unreported_notice(nodes: &[String]) -> String {
-    let mut names = nodes[..nodes.len().min(MAX_NAMED_NODES)].join(", ");
-    if nodes.len() > MAX_NAMED_NODES {
-        names += &format!(" and {} more", nodes.len() - MAX_NAMED_NODES);
-    }
-    format!("lines on these nodes would be missing, because their agents are not connected or too old: {names}")
 }

@@ -105,10 +105,7 @@ fn ended_replicas_are_merged_by_time_after_many_others_have_ended() {
     cluster.all().for_each(|process| process.kill());
     cluster.all().for_each(|process| process.start_again());
     cluster.until_ready(2);
-    eventually(|| {
-        let found = text(&cli.run(&["logs", "web", "--all", "--tail", "4"]).stdout);
-        found.lines().eq(&expected).then_some(()).ok_or(found)
-    });
+    assert_eq!(logs(cli, &["web", "--all", "--tail", "4"]), expected);
     cluster.agents[0].kill();
     let partial = cli.run(&["logs", "web", "--all"]);
     assert_eq!((partial.status.code(), text(&partial.stdout).lines().count()), (Some(3), 3), "{partial:?}");

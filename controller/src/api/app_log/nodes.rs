@@ -1,0 +1,83 @@
+//! Finds the nodes to ask for an app's log.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bellows_core::Core;
+use bellows_core::state::node::Liveness;
+use bellows_proto::node::LoggedApp;
+use bellows_types::NodeId;
+use bellows_types::capability::APP_LOGS;
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::not_leading;
+use crate::api::Services;
+use crate::log_index::LogLocations;
+
+/// How long a call waits for agents that are still connecting to a new leader.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+const REPORT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+const MAX_NAMED_NODES: usize = 5;
+
+#[derive(Default)]
+pub(super) struct LogNodes {
+    pub(super) to_ask: BTreeSet<NodeId>,
+    /// Names of the nodes that have never told this leader which logs they keep.
+    unreported: Vec<String>,
+    /// One of these is about to.
+    expects_report: bool,
+}
+
+impl LogNodes {
+    /// Fails if the app runs on an agent that keeps none.
+    pub(super) async fn find(services: &Services, app: &LoggedApp) -> Result<Self, Status> {
+        let deadline = Instant::now() + REPORT_TIMEOUT;
+        loop {
+            let (calls, wanted) = (services.calls.clone(), app.clone());
+            let read = move |core: &Core| calls.with_log_locations(|locations| Self::read(core, locations, &wanted));
+            let nodes = services.driver.read(read).await??;
+            if !nodes.expects_report || Instant::now() >= deadline {
+                return Ok(nodes);
+            }
+            tokio::time::sleep(REPORT_CHECK_INTERVAL).await;
+        }
+    }
+
+    fn read(core: &Core, locations: &LogLocations, app: &LoggedApp) -> Result<Self, Status> {
+        let (state, model, view) = (core.state().ok_or_else(not_leading)?, core.model(), core.view());
+        let is_old = |node: NodeId| state.node(node).is_some_and(|node| node.ever_heard && !node.facts.has(APP_LOGS));
+        let declared = view.find_app(&app.tenant, &app.name);
+        let status = declared.and_then(|app| state.apps.get(&app.id));
+        let running = || status.into_iter().flat_map(|status| status.per_node.keys().copied());
+        if let Some(node) = running().find(|node| is_old(*node)) {
+            let node = model.node_name(node);
+            return Err(Status::unimplemented(format!(
+                "the agent of {node} is too old to keep the log of an app; upgrade it"
+            )));
+        }
+        let mut nodes = Self { to_ask: locations.nodes_of(app), ..Self::default() };
+        // A node reports a log a moment after its first line, and a script may ask sooner.
+        let ended = status.into_iter().flat_map(|status| &status.terminated);
+        let of_runs =
+            declared.into_iter().flat_map(|app| view.runs_of(app)).filter_map(|run| run.last_attempt.as_ref());
+        let is_connected = |node: &NodeId| {
+            locations.has_reported(*node) && state.node(*node).is_some_and(|node| node.live_session().is_some())
+        };
+        nodes.to_ask.extend(running().chain(ended.chain(of_runs).map(|one| one.node)).filter(is_connected));
+        for (id, node) in model.nodes.iter().filter(|(id, _)| !locations.has_reported(**id)) {
+            nodes.unreported.push(node.name.clone());
+            nodes.expects_report |= !is_old(*id) && state.node(*id).is_some_and(|node| node.liveness != Liveness::Lost);
+        }
+        Ok(nodes)
+    }
+
+    pub(super) fn notice(&self) -> Option<String> {
+        let mut names = self.unreported[..self.unreported.len().min(MAX_NAMED_NODES)].join(", ");
+        if self.unreported.len() > MAX_NAMED_NODES {
+            names += &format!(" and {} more", self.unreported.len() - MAX_NAMED_NODES);
+        }
+        let text = "the app's lines on these nodes, if it has any, are missing, because their agents are not connected or too old";
+        (!names.is_empty()).then(|| format!("{text}: {names}"))
+    }
+}
