@@ -85,8 +85,8 @@ impl PageView<'_> {
     fn scaling(&self, points: &[TimelinePoint], signals: &[SignalRow], events: &[Event]) -> Markup {
         let decisions: Vec<Event> =
             events.iter().filter(|event| event.kind == "scaled" || is_landmark(event)).cloned().collect();
-        let of_cluster =
-            ["node_lost", "leader"].map(|kind| self.source.latest_events(kind, 20, &|one| one.kind == kind));
+        let of_cluster = ["node_lost", "leads"]
+            .map(|text| self.source.latest_events(text, 20, &|one| one.app.is_empty() && is_landmark(one)));
         let landmarks = events.iter().filter(|event| is_landmark(event)).chain(of_cluster.iter().flatten());
         let body = html! {
             div.card.tall { (charts::replicas(points, signals)) (charts::signals(points, signals)) }

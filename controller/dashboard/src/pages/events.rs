@@ -67,7 +67,8 @@ fn object(event: &Event) -> EventObject<'_> {
 /// Returns what the repetitions of an event have in common: its kind, and its text without numbers and the object's name.
 fn pattern(event: &Event) -> String {
     let is_by_policy = event.kind == "scaled" && !is_landmark(event);
-    let words = reason(event).split(' ').filter(|word| !is_by_policy && *word != object(event).1);
+    let has_any_text = is_by_policy || event.kind == "unplaced";
+    let words = reason(event).split(' ').filter(|word| !has_any_text && *word != object(event).1);
     event.kind.chars().chain(words.flat_map(str::chars).filter(|one| !one.is_ascii_digit())).collect()
 }
 
@@ -175,12 +176,28 @@ fn merge(events: &[Event], steps_within_ms: u64) -> Vec<EventEntry<'_>> {
     merger.entries
 }
 
+/// Keeps the newest entries. A recent lost node or new leader stays, because what follows from it would soon push it out.
+fn shorten(mut entries: Vec<EventEntry<'_>>, limit: usize) -> Vec<EventEntry<'_>> {
+    let newest_ms = entries.first().map_or(0, |entry| entry.head().at_unix_ms);
+    let stays = |head: &Event| {
+        matches!(&*head.kind, "node_lost" | "leader") && newest_ms < head.at_unix_ms + REPEATED_WITHIN_MS
+    };
+    let older = entries.split_off(limit.min(entries.len()));
+    for entry in older.into_iter().filter(|entry| stays(entry.head())).take(limit / 3) {
+        if let Some(oldest) = entries.iter().rposition(|shown| !stays(shown.head())) {
+            entries.remove(oldest);
+            entries.push(entry);
+        }
+    }
+    entries
+}
+
 /// `events` has the newest first.
 pub(super) fn event_list(events: &[Event], steps_within_ms: u64, limit: usize) -> Markup {
     html! {
         ul.events.card {
             @if events.is_empty() { li.empty { "No events." } }
-            @for entry in merge(events, steps_within_ms).iter().take(limit) { (show(entry)) }
+            @for entry in shorten(merge(events, steps_within_ms), limit) { (show(&entry)) }
         }
     }
 }
@@ -320,7 +337,7 @@ mod tests {
 
     use super::*;
 
-    /// Each line is `SECOND KIND APP-OR-@NODE CODE TEXT`. Returns the headlines with the number of their events.
+    /// Each line is `SECOND KIND APP-OR-@NODE CODE TEXT`. Expects up to three headlines, with the number of their events.
     fn check(lines: &[&str], expected: &[&str]) {
         let event = |(sequence, line): (usize, &&str)| {
             let [second, kind, name, code, text] = line.splitn(5, ' ').collect::<Vec<_>>()[..] else {
@@ -343,7 +360,7 @@ mod tests {
                 if entry.has_many_objects { objects(entry).into_string() } else { object(entry.head()).1.into() };
             format!("{object} {} ({})", headline(entry), entry.causes.len() + entry.effects.len())
         };
-        assert_eq!(merge(&events, COARSE_STEPS_MS).iter().map(describe).collect::<Vec<_>>(), expected);
+        assert_eq!(shorten(merge(&events, COARSE_STEPS_MS), 3).iter().map(describe).collect::<Vec<_>>(), expected);
     }
 
     #[test]
@@ -385,6 +402,18 @@ mod tests {
         assert_eq!(short("demand_rose", "3 -> 6"), format!("{figures}: 3 -> 6"));
         let fall = "at most 4 required for 15 s, 8 -> 7, limited by policy.down";
         assert_eq!(short("demand_fell", fall), "at most 4 required for 15 s, limited by policy.down");
+    }
+
+    #[test]
+    fn the_consequences_of_a_lost_node_do_not_push_it_out() {
+        let lines = [
+            "0 node_lost @n2 lost node n2 was silent",
+            "1 unplaced a unplaced too little CPU",
+            "1 unplaced b unplaced too little CPU",
+            "1 unplaced c unplaced too little CPU",
+            "5 unplaced c unplaced its room is kept for another app",
+        ];
+        check(&lines, &["c cannot be placed, 2 times (2)", "b cannot be placed (1)", "n2 lost (1)"]);
     }
 
     #[test]

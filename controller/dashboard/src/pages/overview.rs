@@ -27,7 +27,7 @@ impl PageView<'_> {
         let apps = apps?;
         let points = self.timeline(CLUSTER, &[], self.range().1);
         let landmarks =
-            ["node_lost", "leader", ", by "].map(|text| self.source.latest_events(text, 100, &is_landmark)).concat();
+            ["node_lost", "leads", ", by "].map(|text| self.source.latest_events(text, 100, &is_landmark)).concat();
         let history = html! {
             div.card { (charts::replicas(&points, &[])) (charts::requests(&points)) (charts::latency(&points)) }
             (marks(landmarks.iter(), &points))
@@ -42,7 +42,7 @@ impl PageView<'_> {
             (attention)
             div #top.columns {
                 (section_with("History", self.range_choice(&points), history))
-                (self.recent_events(7))
+                (self.recent_events(6))
             }
             (section("Apps", self.apps(apps)))
             (section_with("Nodes", room(&nodes, average.unwrap_or(DEFAULT_REPLICA)), self.nodes(nodes)))
