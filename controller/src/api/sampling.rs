@@ -42,6 +42,8 @@ impl SampleKind {
 pub(crate) async fn record_samples(services: Services) {
     let (mut sampler, mut last) = (Sampler::default(), Instant::now());
     loop {
+        // A new leader has counted only a part of its first interval, which would look like a drop in requests.
+        let has_led = services.driver.leads();
         let mut interval = DemandInterval::default();
         for _ in 0..READINGS_PER_SAMPLE {
             tokio::time::sleep(SampleResolution::Fine.interval() / READINGS_PER_SAMPLE).await;
@@ -62,7 +64,7 @@ pub(crate) async fn record_samples(services: Services) {
             telemetry.apps.entry(*app).and_modify(|counters| counters.latest = *sample);
         }
         drop(telemetry);
-        if services.driver.leads() {
+        if has_led && services.driver.leads() {
             add_records(&services.history, services.clock.now().0, &samples, &interval, &usage);
         }
     }
