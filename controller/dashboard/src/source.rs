@@ -10,7 +10,9 @@ use bellows_core::view::demand::{ScalingSignal, SignalRow};
 use bellows_proto::member::{PageContent, PageRequest};
 use bellows_proto::node::call::Body as CallBody;
 use bellows_proto::node::call_reply::Body as ReplyBody;
-use bellows_proto::operator::{self as wire, ClusterProblem, Event, Explanation, Member, Operation};
+use bellows_proto::operator::{
+    self as wire, AppLogRequest, AppLogResponse, ClusterProblem, Event, Explanation, Member, Operation,
+};
 use bellows_types::{AppId, Millis, NodeId, ReplicaId, Timestamp};
 use tokio::sync::watch;
 use tonic::Status;
@@ -112,6 +114,9 @@ pub trait ViewSource: Send + Sync {
 
     /// Returns the last log line of a failing replica of the app, if its agent answers in time.
     async fn last_log_line(&self, app: AppId) -> Option<String>;
+
+    /// Returns the first `limit` lines of what `bellows logs` gets for this request. The caller has checked that the visitor may read them.
+    async fn app_log(&self, request: AppLogRequest, limit: usize) -> Result<AppLogResponse, Status>;
 
     /// Returns all replies of an agent to a call. It has no timeout.
     async fn call_agent(&self, node: NodeId, call: CallBody) -> Result<Vec<ReplyBody>, Status>;

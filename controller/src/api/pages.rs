@@ -6,9 +6,11 @@ use bellows_core::view::demand::ScalingSignal;
 use bellows_dashboard::{
     AppSample, CoreReader, PageAction, SampleResolution, SignalSample, TrafficSummary, UsageSample, ViewSource,
 };
+use bellows_proto::node::LoggedApp;
 use bellows_proto::operator::set_node_state_request::State;
 use bellows_proto::operator::{
-    ClusterProblem, Event, Explanation, Member, Operation, ReviseRequest, ScaleRequest, SetNodeStateRequest,
+    AppLogRequest, AppLogResponse, ClusterProblem, Event, Explanation, Member, Operation, ReviseRequest, ScaleRequest,
+    SetNodeStateRequest,
 };
 use bellows_types::{AppId, NodeId, ReplicaId, Timestamp};
 use tokio_stream::StreamExt;
@@ -103,6 +105,20 @@ impl ViewSource for VisitorSource<'_> {
     async fn last_log_line(&self, app: AppId) -> Option<String> {
         let line = last_log_line::of_app(&self.services.driver, &self.services.calls, app);
         tokio::time::timeout(last_log_line::TIMEOUT, line).await.ok()?
+    }
+
+    async fn app_log(&self, request: AppLogRequest, limit: usize) -> Result<AppLogResponse, Status> {
+        let (tenant, name) = self.by.app(request.tenant.clone(), request.app.clone())?;
+        let mut responses = self.services.app_log(LoggedApp { tenant, name }, request).await?;
+        let mut log = AppLogResponse::default();
+        while log.lines.len() < limit
+            && let Some(response) = responses.try_next().await?
+        {
+            log.lines.extend(response.lines);
+            log.notices.extend(response.notices);
+        }
+        log.lines.truncate(limit);
+        Ok(log)
     }
 
     async fn call_agent(&self, node: NodeId, call: CallBody) -> Result<Vec<ReplyBody>, Status> {

@@ -3,18 +3,19 @@
 use std::time::Duration;
 
 use bellows_core::Core;
-use bellows_core::model::grant::AccessAction;
+use bellows_core::model::grant::{AccessAction, AccessTarget};
 use bellows_core::model::object_key;
 use bellows_proto::node::call::Body as CallBody;
 use bellows_proto::node::call_reply::Body as ReplyBody;
-use bellows_proto::node::{LogsCall, StatsCall};
+use bellows_proto::node::{LoggedApp, LogsCall, StatsCall};
 use bellows_types::{NodeId, ReplicaId};
 use maud::{Markup, html};
 use tonic::Status;
 
 use super::PageParts;
 use super::events::{COARSE_STEPS_MS, event_list};
-use super::lists::{ReplicaSelection, app_key, labels, node_state};
+use super::lists::{ReplicaSelection, labels, node_state};
+use super::log::without_colors;
 use super::parts::{bytes, capacity, cores, link, needs_login, no_value, section, section_with, state_badge, tile};
 use super::view::PageView;
 
@@ -58,9 +59,9 @@ impl PageView<'_> {
         };
         let node = self.source.node_of(id).await?;
         let read = move |core: &Core| {
-            let app = core.view().locate(id).map(|(app, _)| match core.model().apps.get(&app) {
-                Some(declared) => object_key(&declared.current.spec.tenant, &declared.current.spec.name),
-                None => app_key(core, app),
+            let app = core.view().locate(id).and_then(|(app, _)| match core.view().target_of(app) {
+                AccessTarget::App(tenant, name) => Some(LoggedApp { tenant: tenant.to_owned(), name: name.to_owned() }),
+                _ => None,
             });
             (app, core.view().node_name(node), core.view().replica(id))
         };
@@ -72,7 +73,7 @@ impl PageView<'_> {
             .find_map(|reply| if let ReplyBody::Stats(mut stats) = reply { stats.usages.pop() } else { None });
         let why = self.explain("", &id.to_string()).await?;
         let log = if self.has_action(AccessAction::Logs) {
-            self.log("Log", node, id).await
+            self.log(node, id, app.clone()).await
         } else {
             section("Log", needs_login())
         };
@@ -91,14 +92,16 @@ impl PageView<'_> {
         };
         let heading = html! {
             (state_badge(row.as_ref().map_or("ended", |row| &row.state)))
-            span.quiet { @if let Some(app) = app { "of " (link("app", &app)) " " } "on " (self.node_link(&node_name)) }
+            span.quiet { @if let Some(app) = app { "of " (link("app", &object_key(&app.tenant, &app.name))) " " } "on " (self.node_link(&node_name)) }
         };
         Ok(PageParts::new(format!("Replica {id}"), body).beside_title(heading))
     }
 
-    pub(super) async fn log(&self, title: &str, node: NodeId, id: ReplicaId) -> Markup {
+    /// With `app`, the agent also finds the lines of a replica whose own files are deleted.
+    async fn log(&self, node: NodeId, id: ReplicaId, app: Option<LoggedApp>) -> Markup {
         let previous = self.get("attempt") == "previous";
-        let call = LogsCall { replica: Some(id.into()), tail_lines: Some(LOG_LINES), previous, ..LogsCall::default() };
+        let call =
+            LogsCall { replica: Some(id.into()), tail_lines: Some(LOG_LINES), previous, app, ..LogsCall::default() };
         let data: Vec<u8> = match self.ask(node, CallBody::Logs(call)).await {
             Ok(replies) => replies
                 .into_iter()
@@ -114,9 +117,9 @@ impl PageView<'_> {
         let lines = String::from_utf8_lossy(&data[data.len().saturating_sub(MAX_LOG_BYTES)..]);
         let body = html! {
             @if data.is_empty() { p.card.empty { "The log is empty." } }
-            @else { div.log.card tabindex="0" role="region" aria-label="log" { pre { (lines) } } }
+            @else { div.log.card tabindex="0" role="region" aria-label="log" { pre { (without_colors(&lines)) } } }
         };
-        section_with(title, attempts, body)
+        section_with("Log", attempts, body)
     }
 
     async fn ask(&self, node: NodeId, call: CallBody) -> Result<Vec<ReplyBody>, Status> {

@@ -179,7 +179,7 @@ pub(super) fn labels(labels: &BTreeMap<String, String>) -> String {
     labels.iter().map(|(key, value)| format!("{key}={value} ")).collect()
 }
 
-pub(super) fn app_key(core: &Core, app: AppId) -> String {
+fn app_key(core: &Core, app: AppId) -> String {
     object_key(core.view().target_of(app).tenant().unwrap_or("default"), &core.view().app_name(app))
 }
 

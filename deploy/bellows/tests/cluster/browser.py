@@ -210,7 +210,7 @@ def write_screenshot(browser: Browser, load: Load) -> None:
 
 def check_next_steps(browser: Browser) -> None:
     for command, page in [
-        ("bellows logs broken", "//pre[contains(., '<b id=markup>no database')]"),
+        ("bellows logs broken", "//*[@id='lines']//p[contains(., '<b id=markup>no database')]"),
         ("bellows job logs", "//pre[contains(., 'no bucket')]"),
         ("bellows rollback released", "//h1[.='Confirm: roll back default/released']"),
     ]:

@@ -1,5 +1,6 @@
 //! The dashboard in a browser, and who may change something through it.
 
+use std::collections::BTreeSet;
 use std::process::Command;
 
 use super::operators::declare_apps_in_trouble;
@@ -78,6 +79,38 @@ fn lists_show_what_the_tenant_and_the_role_of_the_visitor_allow() {
     let log_of_run = format!("replica?run={}", cli.rows(&["job", "ls"])[0]["run"]);
     eventually(|| Some(get(&of_all, &log_of_run)).filter(|page| page.contains("no bucket")).ok_or("no log".to_owned()));
     assert!(get(&of_tenant, &log_of_run).starts_with("HTTP/1.1 404"));
+    cluster.end();
+}
+
+#[test]
+fn the_log_page_has_the_lines_of_ended_replicas_and_can_be_paged_and_filtered() {
+    machine(&["busybox", "curl"]);
+    let cluster = with_busybox(&["--nodes", "2"]);
+    let cli = &cluster.dev.cli;
+    let counter = "[sh, -c, 'i=0; while [ $i -lt 150 ]; do i=$((i+1)); echo count $i; done; exec sleep 1000']";
+    cli.apply(&app("web", counter, "replicas: 2"), &["--wait"]);
+    let replica = field(&cli.replicas("web")[0], "id");
+    let token = |more: &[&str]| field(&cli.json(&[&["api-token", "create", "--role=viewer"], more].concat()), "token");
+    let [viewer, without_logs] = [token(&["viewer"]), token(&["reader", "--action=read"])];
+    let get = |token: &str, query: &str| {
+        let url = format!("{}logs?name=default/web&{query}", field(&cluster.dev.ready, "dashboard"));
+        curl(&["-i", "-H", &format!("Authorization: Bearer {token}"), &url])
+    };
+    let lines =
+        |page: &str| page.split("<p id=\"line-").skip(1).map(|line| between(line, "", "\"").to_owned()).collect();
+    let lines_of = |query: &str| -> BTreeSet<String> { lines(&get(&viewer, query)) };
+    eventually(|| {
+        Some(lines_of("grep=count+150")).filter(|last| last.len() == 2).ok_or("a last line is missing".into())
+    });
+    cli.json(&["scale", "web", "0", "--wait"]);
+
+    let oldest = get(&viewer, "from=0");
+    let next = between(between(&oldest, "after-log", "Later lines"), "from=", "\"");
+    let (first, second): (BTreeSet<String>, _) = (lines(&oldest), lines_of(&format!("from={next}")));
+    assert_eq!([first.len(), second.len(), first.union(&second).count()], [200, 100, 300]);
+    assert_eq!([lines_of("").len(), lines_of(&format!("replica={replica}")).len()], [200, 150]);
+    assert!(get(&viewer, "grep=(").contains("unclosed group"));
+    assert!(get(&without_logs, "").starts_with("HTTP/1.1 403"));
     cluster.end();
 }
 
