@@ -80,7 +80,6 @@ impl PageView<'_> {
         let body = html! {
             @if let Some(row) = &row { dl.tiles {
                 (tile("Attempt", row.attempt, format!("revision {}", row.revision.0)))
-                (tile("Address", &row.address, "on its node only"))
                 (tile("CPU", cores(row.used.cpu.0), format!("{} reserved", cores(row.declared.cpu.0))))
                 @if let Some(usage) = usage {
                     (tile("Memory", bytes(usage.memory_bytes), format!("{} reserved", bytes(row.declared.memory.0))))
@@ -93,6 +92,7 @@ impl PageView<'_> {
         let heading = html! {
             (state_badge(row.as_ref().map_or("ended", |row| &row.state)))
             span.quiet { @if let Some(app) = app { "of " (link("app", &object_key(&app.tenant, &app.name))) " " } "on " (self.node_link(&node_name)) }
+            @if let Some(row) = row.as_ref().filter(|row| !row.address.is_empty()) { code title="Its address on its node" { (row.address) } }
         };
         Ok(PageParts::new(format!("Replica {id}"), body).beside_title(heading))
     }
