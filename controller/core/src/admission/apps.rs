@@ -133,7 +133,7 @@ pub(super) fn check_permitted(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Res
     let Some(ForbiddenOption { field, flag, name }) = ctx.permitted.find_forbidden(spec) else { return Ok(()) };
     let tenant = &spec.tenant;
     Err(Refusal::BadSpec(format!(
-        "spec.{field}: tenant {tenant} may not add \"{name}\"; remove it, or run `bellows settings add {flag} {name}`"
+        "spec.{field}: tenant {tenant} may not add \"{name}\"; remove it, or run `bellows settings add {flag} {tenant}:{name}`"
     )))
 }
 
