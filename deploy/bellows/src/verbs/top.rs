@@ -47,6 +47,7 @@ struct TopRow {
     memory_bytes: u64,
     requests_per_second: f64,
     errors_per_second: f64,
+    /// 0 without requests, because released versions always print a number.
     p99_ms: f64,
 }
 
@@ -93,7 +94,8 @@ fn table(rows: &[TopRow]) -> Result<(), Failure> {
             units::show_cpu(row.cpu_milli),
             units::show_bytes(row.memory_bytes),
         ];
-        cells.extend([row.requests_per_second, row.errors_per_second, row.p99_ms].map(|value| format!("{value:.1}")));
+        cells.extend([row.requests_per_second, row.errors_per_second].map(|value| format!("{value:.1}")));
+        cells.push(if row.p99_ms > 0.0 { format!("{:.1}", row.p99_ms) } else { "-".to_owned() });
         table.row(cells);
     }
     table.print("There are no apps.")
