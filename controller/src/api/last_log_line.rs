@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use bellows_core::Core;
 use bellows_proto::node::LogsCall;
 use bellows_proto::operator::App;
-use bellows_types::{AppId, NodeId, ReplicaId};
+use bellows_types::{AppId, NodeId};
 use futures_util::future::join_all;
 use tokio_stream::StreamExt;
 
+use super::logs::logged_app;
 use crate::calls::{CallBody, CallHub, ReplyBody};
 use crate::driver::Handle;
 
@@ -34,16 +36,20 @@ pub(super) async fn add_last_log_lines(driver: &Handle, calls: &CallHub, apps: &
 }
 
 pub(super) async fn of_app(driver: &Handle, calls: &CallHub, app: AppId) -> Option<String> {
-    let (replica, node) = driver.read(move |core| core.view().failed_replica(app)).await.ok()??;
+    let read = move |core: &Core| {
+        let (replica, node) = core.view().failed_replica(app)?;
+        let app = logged_app(core, replica);
+        Some((node, LogsCall { replica: Some(replica.into()), tail_lines: Some(1), app, ..LogsCall::default() }))
+    };
+    let (node, call) = driver.read(read).await.ok()??;
     // An attempt that has just started has not written anything yet.
-    match of_attempt(calls, node, replica, false).await {
-        None => of_attempt(calls, node, replica, true).await,
+    match of_attempt(calls, node, call.clone()).await {
+        None => of_attempt(calls, node, LogsCall { previous: true, ..call }).await,
         line => line,
     }
 }
 
-async fn of_attempt(calls: &CallHub, node: NodeId, replica: ReplicaId, previous: bool) -> Option<String> {
-    let call = LogsCall { replica: Some(replica.into()), tail_lines: Some(1), previous, ..LogsCall::default() };
+async fn of_attempt(calls: &CallHub, node: NodeId, call: LogsCall) -> Option<String> {
     let mut replies = calls.open(node, CallBody::Logs(call)).ok()?;
     loop {
         let Some(ReplyBody::Data(data)) = replies.next().await?.ok()?.body else { continue };

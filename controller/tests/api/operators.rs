@@ -196,8 +196,11 @@ async fn added_capabilities_need_permission() {
     client.apply(asks("trusted", Some("sys_ptrace"), Some("kcmp"))).await.expect("allowed");
     client.apply(asks("other", None, Some("kcmp"))).await.expect("allowed to all");
     let refused = [
-        (asks("other", Some("sys_ptrace"), None), ["spec.security.add_capabilities", "--allow-capability sys_ptrace"]),
-        (asks("trusted", None, Some("userfaultfd")), ["spec.security.add_calls", "--allow-call userfaultfd"]),
+        (
+            asks("other", Some("sys_ptrace"), None),
+            ["spec.security.add_capabilities", "--allow-capability other:sys_ptrace"],
+        ),
+        (asks("trusted", None, Some("userfaultfd")), ["spec.security.add_calls", "--allow-call trusted:userfaultfd"]),
     ];
     for (request, parts) in refused {
         for dry_run in [true, false] {
