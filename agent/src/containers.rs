@@ -8,8 +8,9 @@ use std::sync::{PoisonError, RwLock};
 
 use bellows_agent_core::ReplicaId;
 use bellows_runtime::handle::{
-    AdoptedContainer, EndedContainer, Error, ExecProcess, ExecStdio, FileCopy, LogFiles, MachineUsage, MainThreadState,
-    MemoryAfterSwapOut, NetworkAccess, RunningContainer, Runtime, Stats, SwapOutOptions, Usage, WritableLayerUsage,
+    AdoptedContainer, EndedContainer, Error, ExecProcess, ExecStdio, FileCopy, LogFiles, LogPaths, MachineUsage,
+    MainThreadState, MemoryAfterSwapOut, NetworkAccess, RunningContainer, Runtime, Stats, SwapOutOptions, Usage,
+    WritableLayerUsage,
 };
 use bellows_runtime::mount_spec::MountedFile;
 use bellows_runtime::spec::EgressTarget;
@@ -39,7 +40,7 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     fn node_usage(&self) -> Result<MachineUsage, Error>;
     fn log(&self, id: &ContainerId) -> Result<LogFiles, Error>;
     /// Returns the same files. They go to another container after `forget`.
-    fn log_until_forgotten(&self, id: &ContainerId) -> Result<[std::path::PathBuf; 2], Error>;
+    fn log_until_forgotten(&self, id: &ContainerId) -> Result<LogPaths, Error>;
     fn listening(&self, id: &ContainerId, port: u16) -> Result<bool, Error>;
     /// Returns the addresses of all its listening TCP sockets.
     fn listeners(&self, id: &ContainerId) -> Result<Vec<std::net::SocketAddr>, Error>;
@@ -70,6 +71,7 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     fn execute(&self, spec: &ContainerSpec, how: ExecStdio) -> Result<ExecProcess, Error>;
     /// Returns a non-blocking TCP socket in the container's network namespace, not yet connected.
     fn socket(&self, id: &ContainerId) -> Result<OwnedFd, Error>;
+    fn socket_v6(&self, id: &ContainerId) -> Result<OwnedFd, Error>;
     fn address(&self, id: &ContainerId) -> Result<Ipv4Addr, Error>;
     fn network_access(&self, id: &ContainerId) -> Result<NetworkAccess, Error>;
     fn replace_secret(&self, id: &ContainerId, path: (&Path, &str), file: &MountedFile) -> Result<bool, Error>;
@@ -144,7 +146,7 @@ impl ContainerRuntime for SharedRuntime {
     fn log(&self, id: &ContainerId) -> Result<LogFiles, Error> {
         self.with(|runtime| runtime.log(id))
     }
-    fn log_until_forgotten(&self, id: &ContainerId) -> Result<[std::path::PathBuf; 2], Error> {
+    fn log_until_forgotten(&self, id: &ContainerId) -> Result<LogPaths, Error> {
         self.with(|runtime| runtime.log_until_forgotten(id))
     }
     fn listening(&self, id: &ContainerId, port: u16) -> Result<bool, Error> {
@@ -190,6 +192,9 @@ impl ContainerRuntime for SharedRuntime {
     }
     fn address(&self, id: &ContainerId) -> Result<Ipv4Addr, Error> {
         self.with(|runtime| runtime.address(id))
+    }
+    fn socket_v6(&self, id: &ContainerId) -> Result<OwnedFd, Error> {
+        self.with(|runtime| runtime.socket_v6(id))
     }
     fn socket(&self, id: &ContainerId) -> Result<OwnedFd, Error> {
         self.with(|runtime| runtime.socket(id))

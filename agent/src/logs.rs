@@ -147,6 +147,13 @@ fn last_lines(files: &LogFiles, lines: u32) -> io::Result<LogReader> {
     LogReader::open(files, at)
 }
 
+/// Describes output that an attempt's init could not write.
+pub(crate) fn lost_output(bytes: u64) -> String {
+    format!(
+        "some earlier output is missing, because the node's disk was full or failed ({bytes} bytes of log in this attempt so far)"
+    )
+}
+
 /// A line as the container's init has written it.
 pub(crate) struct RawLine<'a> {
     pub(crate) at_unix_ms: u64,

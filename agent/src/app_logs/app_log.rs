@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use bellows_agent_core::log_retention::LogLimits;
 use bellows_agent_core::{Bytes, Timestamp};
 use bellows_proto::ingress::AccessRecords;
+use bellows_runtime::handle::LogPaths;
 use bellows_types::app::LogOptions;
 
 use super::checkpoint::LogCheckpoint;
@@ -74,7 +75,7 @@ impl AppLog {
         [self.output.bytes(), self.access.bytes()]
     }
 
-    pub(super) fn add_source(&mut self, attempt: AttemptKey, files: [PathBuf; 2], copied: u64) {
+    pub(super) fn add_source(&mut self, attempt: AttemptKey, files: LogPaths, copied: u64) {
         self.sources.insert(attempt, OutputSource::new(files, copied));
     }
 
@@ -84,7 +85,7 @@ impl AppLog {
     }
 
     /// Returns the attempt's files.
-    pub(super) fn mark_grown(&mut self, attempt: AttemptKey) -> Option<&[PathBuf; 2]> {
+    pub(super) fn mark_grown(&mut self, attempt: AttemptKey) -> Option<&LogPaths> {
         let source = self.sources.get_mut(&attempt)?;
         source.mark_grown();
         self.unfinished.insert(attempt);

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use bellows_agent_core::log_retention::{LogDisk, largest_log};
 use bellows_agent_core::{AppId, Bytes, Timestamp};
+use bellows_runtime::handle::LogPaths;
 use bellows_types::app::LogOptions;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -156,7 +157,7 @@ impl Collector {
         self.add_source(app, attempt, files, 0);
     }
 
-    fn add_source(&mut self, app: AppKey, attempt: AttemptKey, files: [PathBuf; 2], copied: u64) {
+    fn add_source(&mut self, app: AppKey, attempt: AttemptKey, files: LogPaths, copied: u64) {
         self.app(&app).add_source(attempt, files, copied);
         self.app_of.insert(attempt, app);
         self.mark_grown(attempt);

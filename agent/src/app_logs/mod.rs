@@ -24,7 +24,6 @@ mod tests;
 mod watcher;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
@@ -32,6 +31,7 @@ use bellows_agent_core::{AppId, ReplicaId, Timestamp};
 use bellows_proto::ingress::AccessRecords;
 use bellows_proto::node::{Entrance, LoggedApp};
 use bellows_proto::types::AppSpec;
+use bellows_runtime::handle::LogPaths;
 use bellows_types::app::LogOptions;
 use bellows_types::app::bounds::is_name;
 use nix::sys::eventfd::{EfdFlags, EventFd};
@@ -65,7 +65,7 @@ pub(crate) struct AppReaders {
 /// A container whose output is copied.
 pub(crate) struct LoggedAttempt {
     pub(crate) attempt: AttemptKey,
-    pub(crate) files: [PathBuf; 2],
+    pub(crate) files: LogPaths,
     /// Absent for a container from before a restart whose spec the journal has dropped.
     pub(crate) spec: Option<Arc<AppSpec>>,
 }

@@ -2,13 +2,12 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::path::PathBuf;
 
 use bellows_agent_core::Timestamp;
-use bellows_runtime::handle::LogReader;
+use bellows_runtime::handle::LogPaths;
 
 use super::line::{NOTE_STREAM, OutputLine};
-use crate::logs::RawLine;
+use crate::logs::{RawLine, lost_output};
 
 /// Read at a time, and so kept in memory for each replica that is ahead of the copy.
 const CHUNK_BYTES: usize = 32 << 10;
@@ -16,20 +15,35 @@ const CHUNK_BYTES: usize = 32 << 10;
 pub(super) const MAX_LINE_BYTES: usize = 32 << 10;
 /// How long an unfinished line waits for its end.
 const PARTIAL_WAIT_MS: u64 = 1_000;
+/// Between two notes about output that is still being lost.
+const NOTE_INTERVAL_MS: u64 = 1_000;
 
 pub(super) struct OutputSource {
-    pub(super) files: [PathBuf; 2],
+    pub(super) files: LogPaths,
     /// The position after the last line that is in the app's log.
     pub(super) copied: u64,
     read: u64,
     /// The files may have grown since they were read to their end.
     has_unread: bool,
     parts: VecDeque<OutputLine>,
+    /// Output that the init could not write, and how much of it the latest note names.
+    lost_bytes: u64,
+    noted_bytes: u64,
+    noted_at: Timestamp,
 }
 
 impl OutputSource {
-    pub(super) fn new(files: [PathBuf; 2], copied: u64) -> Self {
-        Self { files, copied, read: copied, has_unread: true, parts: VecDeque::new() }
+    pub(super) fn new(files: LogPaths, copied: u64) -> Self {
+        Self {
+            files,
+            copied,
+            read: copied,
+            has_unread: true,
+            parts: VecDeque::new(),
+            lost_bytes: 0,
+            noted_bytes: 0,
+            noted_at: Timestamp(0),
+        }
     }
 
     pub(super) fn mark_grown(&mut self) {
@@ -37,7 +51,7 @@ impl OutputSource {
     }
 
     pub(super) fn is_drained(&self) -> bool {
-        !self.has_unread && self.parts.is_empty()
+        !self.has_unread && self.parts.is_empty() && self.lost_bytes == self.noted_bytes
     }
 
     /// Returns the lines after `copied` once more, because they could not be written.
@@ -49,6 +63,13 @@ impl OutputSource {
     pub(super) fn next_time(&mut self, now: Timestamp) -> io::Result<Option<u64>> {
         while self.complete_parts().is_none() && self.has_unread {
             self.read_more(now)?;
+        }
+        if !self.has_unread
+            && self.lost_bytes != self.noted_bytes
+            && self.noted_at.0.abs_diff(now.0) >= NOTE_INTERVAL_MS
+        {
+            (self.noted_bytes, self.noted_at) = (self.lost_bytes, now);
+            self.add_note(now.0, lost_output(self.lost_bytes), self.read);
         }
         let has_waited = self.parts.front().is_some_and(|first| first.at_unix_ms.abs_diff(now.0) >= PARTIAL_WAIT_MS);
         let count = self.complete_parts().or(has_waited.then_some(self.parts.len()));
@@ -80,10 +101,20 @@ impl OutputSource {
         })
     }
 
+    fn add_note(&mut self, at_unix_ms: u64, text: String, offset: u64) {
+        self.parts.push_back(OutputLine {
+            at_unix_ms,
+            stream: NOTE_STREAM,
+            text: text.into(),
+            is_partial: false,
+            offset,
+        });
+    }
+
     /// Opens the files each time, so that an idle replica costs no descriptors.
     fn read_more(&mut self, now: Timestamp) -> io::Result<()> {
         self.has_unread = false;
-        let mut reader = LogReader::open_paths([&self.files[0], &self.files[1]], self.read)?;
+        let mut reader = self.files.reader(self.read)?;
         let chunk = reader.read(CHUNK_BYTES)?;
         self.has_unread = reader.at() > self.read;
         self.read = reader.at();
@@ -92,16 +123,13 @@ impl OutputSource {
         if chunk.rotated_bytes > 0 {
             let at_unix_ms = lines().find_map(RawLine::parse).map_or(now.0, |line| line.at_unix_ms);
             let text = format!(
-                "{} bytes of output were overwritten before the agent had copied them; raise resources.log, or write less",
+                "{} bytes of the replica's own log files were overwritten before the agent had copied them; raise resources.log, or write less",
                 chunk.rotated_bytes
             );
-            self.parts.push_back(OutputLine {
-                at_unix_ms,
-                stream: NOTE_STREAM,
-                text: text.into(),
-                is_partial: false,
-                offset,
-            });
+            self.add_note(at_unix_ms, text, offset);
+        }
+        if !self.has_unread {
+            self.lost_bytes = self.files.lost_bytes()?;
         }
         for bytes in lines() {
             offset += bytes.len() as u64;

@@ -2,6 +2,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bellows_agent_core::Fence;
@@ -46,8 +47,9 @@ impl TestNode {
         node
     }
 
-    fn files(&self, replica: u64) -> [PathBuf; 2] {
-        [0, 1].map(|number| self.folder.path().join(format!("{replica}.{number}")))
+    fn files(&self, replica: u64) -> LogPaths {
+        let path = |name| self.folder.path().join(format!("{replica}.{name}"));
+        LogPaths { files: ["0", "1"].map(path), record: path("record") }
     }
 
     fn start(&self, app: &str, replica: u64, logs: types::LogOptions) {
@@ -61,12 +63,12 @@ impl TestNode {
     }
 
     fn begin_file(&self, replica: u64, number: u64, start: u64) {
-        fs::write(&self.files(replica)[0], format!("#{number:020} {start:020}\n")).expect("writable");
+        fs::write(&self.files(replica).files[0], format!("#{number:020} {start:020}\n")).expect("writable");
     }
 
     /// Takes the time after [`NOW`], and the rest of the line.
     fn write(&self, replica: u64, at: u64, rest: impl AsRef<[u8]>) {
-        let mut file = OpenOptions::new().append(true).open(&self.files(replica)[0]).expect("it was started");
+        let mut file = OpenOptions::new().append(true).open(&self.files(replica).files[0]).expect("it was started");
         file.write_all(&[format!("{} ", NOW + at).as_bytes(), rest.as_ref(), b"\n"].concat()).expect("writable");
     }
 
@@ -268,7 +270,7 @@ fn overwritten_output_and_a_failed_write_leave_no_silent_gap() {
     assert!(access.lines().count() == 3 && access.contains("\"5 requests are missing"), "{access}");
     let texts = node.texts("web");
     assert!(
-        texts.len() == 2 && texts[0].starts_with("5000 bytes of output were overwritten") && texts[1] == "later",
+        texts.len() == 2 && texts[0].starts_with("5000 bytes of the replica's own log files") && texts[1] == "later",
         "{texts:?}"
     );
 }

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::path::PathBuf;
 
+use bellows_runtime::handle::LogPaths;
 use nix::errno::Errno;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, WatchDescriptor};
 
@@ -36,10 +36,10 @@ impl OutputWatcher {
         !self.polled.is_empty()
     }
 
-    pub(super) fn watch(&mut self, attempt: AttemptKey, files: &[PathBuf; 2]) {
+    pub(super) fn watch(&mut self, attempt: AttemptKey, files: &LogPaths) {
         self.take_watches(attempt);
         let flags = AddWatchFlags::IN_MODIFY | AddWatchFlags::IN_ONESHOT;
-        for path in files {
+        for path in files.files.iter().chain([&files.record]) {
             match self.inotify.as_ref().map(|inotify| inotify.add_watch(path, flags)) {
                 Some(Ok(watch)) => {
                     self.attempts.insert(watch, attempt);

@@ -11,7 +11,7 @@ use super::{CallError, CallServer, ReplySender};
 use crate::containers::container_id;
 use crate::convert;
 use crate::log_attempts::LogAttempt;
-use crate::logs::{AttemptLog, LogChunk, LogError, LogGrowth, LogStart};
+use crate::logs::{AttemptLog, LogChunk, LogError, LogGrowth, LogStart, lost_output};
 
 impl CallServer {
     /// Falls back on the app's log, unless a part was sent already.
@@ -48,7 +48,8 @@ impl CallServer {
             match self.open(replica, attempt, start, call.since_unix_ms).await? {
                 Some((log, growth)) => {
                     let sender = LogSender { calls: self, id, replica, attempt, replies };
-                    if !sender.send_log(log, growth, &mut changes, call.follow).await? {
+                    let has_next = sender.send_log(log, growth, &mut changes, call.follow).await?;
+                    if sender.send_loss().await.is_err() || !has_next {
                         return Ok(());
                     }
                 }
@@ -152,6 +153,17 @@ impl LogSender<'_> {
                 () = self.replies.closed() => return Ok(false),
             }
         }
+    }
+
+    /// Says so if the attempt's init could not write all output. The app's log has that note if the files are deleted by now.
+    async fn send_loss(&self) -> Result<(), ()> {
+        let (containers, id) = (Arc::clone(&self.calls.containers), container_id(self.replica, self.attempt));
+        let read = move || containers.log(&id).map_or(0, |files| files.lost_bytes);
+        let notice = match tokio::task::spawn_blocking(read).await.map_err(|_| ())? {
+            0 => return Ok(()),
+            bytes => format!("replica {}: {}", self.replica, lost_output(bytes)),
+        };
+        self.replies.send(CallReply { id: self.id, notice, ..CallReply::default() }).await.map_err(|_| ())
     }
 
     async fn send(&self, chunk: LogChunk) -> Result<(), ()> {

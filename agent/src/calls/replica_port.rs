@@ -3,7 +3,7 @@
 //! They begin inside the replica's network and pass no ingress. So they count neither as requests nor as activity, and wake no app.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use bellows_agent_core::ReplicaId;
@@ -58,10 +58,13 @@ pub(crate) enum PortError {
 }
 
 impl CallServer {
-    /// Ends when both directions have ended. A standby replica is thawed for that time, as for a command.
+    /// Ends when both directions have ended. A standby replica is thawed for that time, as for a command. Port 0 only checks the replica.
     pub(super) async fn forward(&self, call: ForwardCall, caller: Caller) -> Result<(), PortError> {
         let id = convert::replica(call.replica).map_err(ExecError::from)?;
         let attempt = self.find_running(id).await?.attempt;
+        if call.port == 0 {
+            return Ok(());
+        }
         let _command = self.begin_command(id, attempt).await?;
         let stream = self.connect(id, attempt, call.port).await?;
         stream.set_nodelay(true)?;
@@ -101,21 +104,27 @@ impl CallServer {
         Ok(())
     }
 
-    /// Tries the loopback address first, where debug ports listen, and then the replica's own.
+    /// Tries the loopback address first, where debug ports listen, then the replica's own, and then that of IPv6.
     async fn connect(&self, replica: ReplicaId, attempt: u32, port: u32) -> Result<TcpStream, PortError> {
         let port = u16::try_from(port).ok().filter(|port| *port > 0).ok_or(PortError::InvalidPort(port))?;
         let id = container_id(replica, attempt);
         let runtime_error = |error| ExecError::Runtime(Box::new(error));
         let own = self.containers.address(&id).map_err(runtime_error)?;
         let mut source = io::ErrorKind::ConnectionRefused.into();
-        for address in [Ipv4Addr::LOCALHOST, own] {
-            let socket = TcpSocket::from_std_stream(self.containers.socket(&id).map_err(runtime_error)?.into());
-            match tokio::time::timeout(CONNECT_TIMEOUT, socket.connect(SocketAddr::new(IpAddr::V4(address), port)))
-                .await
-            {
-                Ok(Ok(stream)) => return Ok(stream),
-                Ok(Err(error)) => source = error,
-                Err(elapsed) => source = elapsed.into(),
+        for address in [IpAddr::V4(Ipv4Addr::LOCALHOST), own.into(), Ipv6Addr::LOCALHOST.into()] {
+            let socket = match address {
+                IpAddr::V4(_) => self.containers.socket(&id).map_err(runtime_error)?,
+                // A kernel may lack IPv6.
+                IpAddr::V6(_) => match self.containers.socket_v6(&id) {
+                    Ok(socket) => socket,
+                    Err(_) => break,
+                },
+            };
+            let connect = TcpSocket::from_std_stream(socket.into()).connect(SocketAddr::new(address, port));
+            match tokio::time::timeout(CONNECT_TIMEOUT, connect).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                Ok(stream) => return Ok(stream),
+                Err(error) if error.kind() == io::ErrorKind::TimedOut || address.is_ipv4() => source = error,
+                Err(_) => {}
             }
         }
         let listeners = self.containers.listeners(&id).map_err(runtime_error)?;

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bellows_agent::ContainerRuntime;
 use bellows_runtime::handle::{
     AdoptedContainer, ContainerExit, EndedContainer, Error, ExecProcess, ExecStdio, FileCopy, LaunchTimings, LogFiles,
-    MachineUsage, MainThreadState, MemoryAfterSwapOut, RunningContainer, Stats, SwapOutOptions, Usage,
+    LogPaths, MachineUsage, MainThreadState, MemoryAfterSwapOut, RunningContainer, Stats, SwapOutOptions, Usage,
     WritableLayerUsage,
 };
 use bellows_runtime::mount_spec::MountedFile;
@@ -170,8 +170,8 @@ impl ContainerRuntime for MemoryRuntime {
         let newer = self.logs.join(id.as_str());
         Ok(LogFiles { older: self.logs.join("none"), newer, rotations: 0, lost_bytes: 0 })
     }
-    fn log_until_forgotten(&self, id: &ContainerId) -> Result<[std::path::PathBuf; 2], Error> {
-        self.log(id).map(|files| [files.older, files.newer])
+    fn log_until_forgotten(&self, id: &ContainerId) -> Result<LogPaths, Error> {
+        self.log(id).map(|files| LogPaths { files: [files.older, files.newer], record: self.logs.join("none") })
     }
     fn listening(&self, id: &ContainerId, port: u16) -> Result<bool, Error> {
         self.program(id)?;
@@ -222,6 +222,9 @@ impl ContainerRuntime for MemoryRuntime {
         self.program(id).map(|_| Ipv4Addr::LOCALHOST)
     }
     fn leave(&self) {}
+    fn socket_v6(&self, id: &ContainerId) -> Result<OwnedFd, Error> {
+        self.socket(id)
+    }
     fn socket(&self, id: &ContainerId) -> Result<OwnedFd, Error> {
         Err(Error::NoSuchContainer(id.clone()))
     }

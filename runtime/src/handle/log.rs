@@ -11,8 +11,9 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use super::record::ContainerRecord;
 use super::types::LogFiles;
 
 /// `#`, 20 digits, a space, 20 digits and a newline. `init/init.rs` has the same number.
@@ -45,15 +46,31 @@ struct Header {
     start: u64,
 }
 
+/// The files that a container's init writes.
+#[derive(Debug, Clone, Default)]
+pub struct LogPaths {
+    /// In any order.
+    pub files: [PathBuf; 2],
+    /// It changes when output is lost.
+    pub record: PathBuf,
+}
+
+impl LogPaths {
+    pub fn reader(&self, at: u64) -> io::Result<LogReader> {
+        Ok(LogReader { files: [open(&self.files[0])?, open(&self.files[1])?], at })
+    }
+
+    /// Returns [`LogFiles::lost_bytes`].
+    pub fn lost_bytes(&self) -> io::Result<u64> {
+        let record = open(&self.record)?.map(|file| ContainerRecord::read(&file)).transpose()?;
+        Ok(record.flatten().map_or(0, |record| record.lost_bytes))
+    }
+}
+
 impl LogReader {
     /// Starts at position `at`; 0 is the first line ever written. The files stay readable when they are deleted.
     pub fn open(files: &LogFiles, at: u64) -> io::Result<Self> {
-        Self::open_paths([&files.older, &files.newer], at)
-    }
-
-    /// The same, with the two files in any order.
-    pub fn open_paths([first, second]: [&Path; 2], at: u64) -> io::Result<Self> {
-        Ok(Self { files: [open(first)?, open(second)?], at })
+        Ok(Self { files: [open(&files.older)?, open(&files.newer)?], at })
     }
 
     /// Returns the position after everything read so far.
@@ -133,7 +150,6 @@ fn read_full(file: &File, to: &mut [u8], mut offset: u64) -> io::Result<usize> {
 mod tests {
     use std::fs::OpenOptions;
     use std::io::Write;
-    use std::path::PathBuf;
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;

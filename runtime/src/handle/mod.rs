@@ -33,7 +33,7 @@ pub use config::{Capacity, Ipv4Subnet, LauncherCommand, PoolSizes, RuntimeConfig
 pub use error::Error;
 pub use exec::{ExecProcess, ExecStdio, ExecStreams, FileCopy, TerminalSize};
 pub use launchers::LauncherError;
-pub use log::{LogPart, LogReader};
+pub use log::{LogPart, LogPaths, LogReader};
 pub use slots::SlotError;
 pub use standby::{MemoryAfterSwapOut, SwapOutOptions};
 pub use types::{
@@ -49,6 +49,8 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use rustix::net::AddressFamily;
 
 use self::container_table::ContainerTable;
 use self::fd_reserve::FdReserve;
@@ -253,9 +255,9 @@ impl Runtime {
         self.containers.log(id)
     }
 
-    /// Returns the two log files for [`LogReader::open_paths`]. Unlike those of [`Self::log`], they go to another container after
+    /// Returns the files of the log. Unlike those of [`Self::log`], they go to another container after
     /// [`Self::forget`], which keeps launches quick. The caller must have stopped reading by then.
-    pub fn log_until_forgotten(&self, id: &ContainerId) -> Result<[std::path::PathBuf; 2], Error> {
+    pub fn log_until_forgotten(&self, id: &ContainerId) -> Result<LogPaths, Error> {
         Ok(self.containers.dir(id)?.log_paths())
     }
 
@@ -339,14 +341,20 @@ impl Runtime {
     /// Returns a TCP socket in the container's network namespace, not connected and non-blocking. Takes 2 us.
     pub fn socket(&self, id: &ContainerId) -> Result<OwnedFd, Error> {
         let host = self.slots.factory().networks.host_namespace();
-        self.containers.get(id)?.with_slot(id, |slot| Ok(net::socket_in(host, &slot.network)?))
+        self.containers.get(id)?.with_slot(id, |slot| Ok(net::socket_in(host, &slot.network, AddressFamily::INET)?))
+    }
+
+    /// The same for IPv6, of which a container has only the loopback address.
+    pub fn socket_v6(&self, id: &ContainerId) -> Result<OwnedFd, Error> {
+        let host = self.slots.factory().networks.host_namespace();
+        self.containers.get(id)?.with_slot(id, |slot| Ok(net::socket_in(host, &slot.network, AddressFamily::INET6)?))
     }
 
     /// Connects to the container's own address from inside its network namespace.
     pub fn dial(&self, id: &ContainerId, port: u16, timeout: Duration) -> Result<TcpStream, Error> {
         let container = self.containers.get(id)?;
         let host = self.slots.factory().networks.host_namespace();
-        let socket = container.with_slot(id, |slot| Ok(net::socket_in(host, &slot.network)?))?;
+        let socket = container.with_slot(id, |slot| Ok(net::socket_in(host, &slot.network, AddressFamily::INET)?))?;
         Ok(net::connect(socket, container.address(id)?, port, timeout)?)
     }
 

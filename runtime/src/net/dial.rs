@@ -15,10 +15,9 @@ use crate::kernel::namespace;
 
 /// Creates a TCP socket in the container's network. A socket keeps the namespace it was created in, so the calling thread is inside for three system calls
 /// (2 us) only, and the connection uses no link. `host` is the host's network namespace.
-pub fn socket_in(host: BorrowedFd<'_>, network: &ContainerNetwork) -> Result<OwnedFd, NetError> {
+pub fn socket_in(host: BorrowedFd<'_>, network: &ContainerNetwork, family: AddressFamily) -> Result<OwnedFd, NetError> {
     let failed = NetError::namespace(network.address, "create a socket in");
-    let create =
-        || socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None);
+    let create = || socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None);
     let socket = namespace::run_in_network(host, network.namespace.as_fd(), create).map_err(&failed)?;
     socket.map_err(|error| failed(error.into()))
 }

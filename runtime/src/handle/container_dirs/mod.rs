@@ -55,9 +55,9 @@ impl DirHandle {
     }
 
     /// Returns the paths of the logs without preventing the directory's reuse.
-    pub fn log_paths(&self) -> [PathBuf; 2] {
-        let [first, second, _] = self.files();
-        [first, second]
+    pub fn log_paths(&self) -> super::LogPaths {
+        let [first, second, record] = self.files();
+        super::LogPaths { files: [first, second], record }
     }
 
     pub fn record_path(&self) -> PathBuf {
