@@ -5,7 +5,7 @@ use std::time::Duration;
 use bellows_proto::operator::{AppLogRequest, AppLogResponse, ListReplicasRequest, LogChunk, LogsRequest};
 use bellows_proto::types::LogFilter;
 use bellows_types::ReplicaId;
-use bellows_views::{LinePrefix, log_note, replica_id, replicas_for_logs, take_lines, wire_replica_id, write_log_line};
+use bellows_views::{LinePrefix, LogWriter, log_note, replica_id, replicas_for_logs, take_lines, wire_replica_id};
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use schemars::JsonSchema;
@@ -110,23 +110,29 @@ async fn whole_log(
         AppLogRequest { tenant, app, filter: Some(filter), follow: query.follow, tail_lines: query.tail, from: None };
     let responses = retried(|| async { client.operator().app_log(request.clone()).await }).await?;
     let prefix = LinePrefix { time: query.timestamps, replica: true };
-    Ok(TextStream(responses.map(move |response| response_text(response, prefix)).boxed()))
+    let next = move |state: Option<(Streaming<AppLogResponse>, LogWriter)>| async move {
+        let (mut responses, mut writer) = state?;
+        match responses.message().await {
+            Ok(Some(response)) => {
+                add_response(&mut writer, &response, prefix);
+                return Some((writer.take(), Some((responses, writer))));
+            }
+            Ok(None) => {}
+            Err(status) => writer.add_notice(&format!("the log is incomplete: {}", status.message())),
+        }
+        Some((writer.finish(), None))
+    };
+    Ok(TextStream(stream::unfold(Some((responses, LogWriter::default())), next).boxed()))
 }
 
-fn response_text(response: Result<AppLogResponse, Status>, prefix: LinePrefix) -> Vec<u8> {
-    let notice = |text: &str| format!("bellows: {text}\n").into_bytes();
-    let response = match response {
-        Ok(response) => response,
-        Err(status) => return notice(&format!("the log is incomplete: {}", status.message())),
-    };
-    let mut text: Vec<u8> = response.notices.iter().flat_map(|text| notice(text)).collect();
+fn add_response(writer: &mut LogWriter, response: &AppLogResponse, prefix: LinePrefix) {
+    response.notices.iter().for_each(|notice| writer.add_notice(notice));
     for line in &response.lines {
         match log_note(line) {
-            Some(note) => text.extend(notice(&note)),
-            None => write_log_line(line, prefix, &mut text),
+            Some(note) => writer.add_notice(&note),
+            None => writer.add(line, prefix),
         }
     }
-    text
 }
 
 pub(crate) async fn of_run(

@@ -97,11 +97,16 @@ impl Default for LogPrinter {
 }
 
 impl LogPrinter {
-    pub fn print(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        match &mut self.0 {
-            Some(escaper) => output::bytes(escaper.push(bytes).as_bytes()),
-            None => output::bytes(bytes),
+    /// Writes in another thread, so that the connection and its timers go on while a pager does not read.
+    pub async fn print(&mut self, bytes: Vec<u8>) -> Result<(), Failure> {
+        if bytes.is_empty() {
+            return Ok(());
         }
+        let bytes = match &mut self.0 {
+            Some(escaper) => escaper.push(&bytes).into_bytes(),
+            None => bytes,
+        };
+        tokio::task::spawn_blocking(move || output::bytes(&bytes)).await.map_err(|error| Failure::from_error(&error))?
     }
 
     pub fn finish(self) -> Result<(), Failure> {

@@ -1,7 +1,7 @@
 //! The logs of several replicas.
 
 use bellows_proto::operator::Replica;
-use bellows_proto::types::LogLine;
+use bellows_proto::types::{LogLine, ReplicaId};
 
 use crate::replica_id;
 
@@ -18,17 +18,58 @@ pub fn log_note(line: &LogLine) -> Option<String> {
     (line.stream == "bellows").then(|| format!("{replica}{}", String::from_utf8_lossy(&line.text)))
 }
 
-/// Appends a line as `TIME REPLICA | TEXT`. Without a prefix, the parts of a long line are joined again.
-pub fn write_log_line(line: &LogLine, prefix: LinePrefix, into: &mut Vec<u8>) {
-    if prefix.time {
-        let time = jiff::Timestamp::from_millisecond(line.at_unix_ms.cast_signed()).unwrap_or_default();
-        into.extend(format!("{time:.3} ").bytes());
+/// Writes lines as `TIME REPLICA | TEXT`. The parts of a long or slow line are joined again, unless another line has come between them.
+#[derive(Default)]
+pub struct LogWriter {
+    text: Vec<u8>,
+    /// The last line, if it goes on.
+    open: Option<OpenLine>,
+}
+
+struct OpenLine {
+    /// Replica, attempt and stream.
+    source: (Option<ReplicaId>, u32, String),
+    has_prefix: bool,
+}
+
+impl LogWriter {
+    pub fn add(&mut self, line: &LogLine, prefix: LinePrefix) {
+        let source = (line.replica, line.attempt, line.stream.clone());
+        if self.open.as_ref().is_none_or(|open| open.source != source) {
+            self.end_line();
+            if prefix.time {
+                let time = jiff::Timestamp::from_millisecond(line.at_unix_ms.cast_signed()).unwrap_or_default();
+                self.text.extend(format!("{time:.3} ").bytes());
+            }
+            if prefix.replica {
+                self.text.extend(format!("{} | ", line.replica.as_ref().map_or("-".to_owned(), replica_id)).bytes());
+            }
+        }
+        self.text.extend(&line.text);
+        self.text.extend((!line.partial).then_some(b'\n'));
+        self.open = line.partial.then_some(OpenLine { source, has_prefix: prefix.time || prefix.replica });
     }
-    if prefix.replica {
-        into.extend(format!("{} | ", line.replica.as_ref().map_or("-".to_owned(), replica_id)).bytes());
+
+    pub fn add_notice(&mut self, notice: &str) {
+        self.end_line();
+        self.text.extend(format!("bellows: {notice}\n").bytes());
     }
-    into.extend(&line.text);
-    into.extend((!line.partial || prefix.time || prefix.replica).then_some(b'\n'));
+
+    /// Returns what was added since the previous call.
+    pub fn take(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.text)
+    }
+
+    /// Returns the rest. Without a prefix, an unfinished last line stays as the app wrote it.
+    pub fn finish(mut self) -> Vec<u8> {
+        self.open.take_if(|open| !open.has_prefix);
+        self.end_line();
+        self.text
+    }
+
+    fn end_line(&mut self) {
+        self.text.extend(self.open.take().map(|_| b'\n'));
+    }
 }
 
 /// Returns those of an app's replicas whose logs are shown.
@@ -59,16 +100,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_of_an_app_has_its_time_and_replica_on_request() {
-        let replica = Some(crate::wire_replica_id("1-2-57".parse().expect("an id")));
-        let line = LogLine { at_unix_ms: 1_500, replica, text: b"half".to_vec(), partial: true, ..LogLine::default() };
+    fn parts_of_a_line_are_joined_and_those_of_two_replicas_are_not() {
         let written = |time, replica| {
-            let mut text = Vec::new();
-            write_log_line(&line, LinePrefix { time, replica }, &mut text);
-            String::from_utf8(text).expect("text")
+            let mut writer = LogWriter::default();
+            for (id, text, partial) in
+                [("1-1-1", "a", true), ("1-1-1", "b", true), ("1-1-2", "c", false), ("1-1-1", "d", true)]
+            {
+                let id = Some(crate::wire_replica_id(id.parse().expect("an id")));
+                let line = LogLine { at_unix_ms: 1_500, replica: id, text: text.into(), partial, ..LogLine::default() };
+                writer.add(&line, LinePrefix { time, replica });
+            }
+            String::from_utf8(writer.finish()).expect("text")
         };
-        assert_eq!(written(true, true), "1970-01-01T00:00:01.500Z 1-2-57 | half\n");
-        assert_eq!(written(false, false), "half");
+        assert_eq!(written(false, true), "1-1-1 | ab\n1-1-2 | c\n1-1-1 | d\n");
+        assert_eq!(written(false, false), "ab\nc\nd");
+        assert!(written(true, true).starts_with("1970-01-01T00:00:01.500Z 1-1-1 | ab\n"));
     }
 
     #[test]

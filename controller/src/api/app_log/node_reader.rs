@@ -41,7 +41,8 @@ impl NodeReader {
             }
             let is_disconnected = status.code() == Code::Unavailable;
             if report_at.take_if(|at| !is_disconnected || Instant::now() >= *at).is_some() {
-                let sent = self.events.send(NodeEvent::Unreadable(status.message().to_owned())).await;
+                let cause = if is_disconnected { "its agent is not connected" } else { status.message() };
+                let sent = self.events.send(NodeEvent::Unreadable(cause.to_owned())).await;
                 if sent.is_err() || !self.call.follow {
                     return;
                 }

@@ -181,7 +181,7 @@ async fn print_log(connection: Connection, replica: ReplicaId, follow: bool) -> 
     let mut stream = LogStream::open(connection, request).await?;
     let mut printer = LogPrinter::default();
     while let Some(data) = stream.next().await? {
-        printer.print(&data)?;
+        printer.print(data).await?;
     }
     printer.finish()?;
     if follow && stream.has_gap { Err(Failure::failed("its log was overwritten before it was read")) } else { Ok(()) }

@@ -85,10 +85,10 @@ fn port_pair(text: &str) -> Result<PortPair, String> {
 
 pub async fn run(arguments: PortForwardArgs, globals: &Globals) -> Result<(), Failure> {
     let PortForwardArgs { subject, ports, address } = arguments;
-    let mut connection = Connection::open(globals)?;
-    exec::replica(&mut connection, &subject, globals).await?;
-    let mut signals = ShutdownSignals::install()?;
+    let connection = Connection::open(globals)?;
     let target = Rc::new(ForwardTarget { connection: Mutex::new(connection), subject, globals: globals.clone() });
+    target.check().await?;
+    let mut signals = ShutdownSignals::install()?;
     // Futures of `Connection::call` are not `Send`.
     let (tasks, mut forwarded) = (LocalSet::new(), Vec::new());
     for PortPair { local, remote } in ports {
@@ -129,17 +129,21 @@ async fn accept(listener: TcpListener, port: u16, target: Rc<ForwardTarget>) {
 }
 
 impl ForwardTarget {
-    async fn forward(&self, client: &mut TcpStream, port: u16) -> Result<(), Failure> {
+    /// Uses a connection of its own to the controller. On a shared one, a client that does not read would stall the others.
+    async fn open(
+        &self,
+        port: u16,
+    ) -> Result<(mpsc::Sender<PortForwardRequest>, Streaming<PortForwardResponse>), Failure> {
         let mut shared = self.connection.lock().await;
         let replica = match self.subject.parse() {
-            // This call finds the leader. It costs less than the list of all replicas.
-            Ok(id) => shared
-                .call(async |client| client.status(StatusRequest {}).await)
-                .await
-                .map(|_| output::views::wire_replica_id(id))?,
+            Ok(id) => {
+                // This call finds a controller that answers. It costs less than the list of all replicas.
+                shared.call(async |client| client.status(StatusRequest {}).await).await?;
+                output::views::wire_replica_id(id)
+            }
             Err(_) => exec::replica(&mut shared, &self.subject, &self.globals).await?,
         };
-        let mut connection = shared.clone();
+        let mut connection = shared.separate();
         drop(shared);
         let (sender, requests) = mpsc::channel(MAX_QUEUED);
         let begin = Body::Begin(PortForwardBegin { replica: Some(replica), port: port.into() });
@@ -148,6 +152,17 @@ impl ForwardTarget {
             .map_err(|_| Failure::failed("cannot send the request"))?;
         let responses =
             connection.call_once(async |client| client.port_forward(ReceiverStream::new(requests)).await).await?;
+        Ok((sender, responses))
+    }
+
+    /// Fails if the replica does not run, or the permission is missing.
+    async fn check(&self) -> Result<(), Failure> {
+        let (_sender, mut responses) = self.open(0).await?;
+        responses.message().await.map(drop).map_err(|status| connection::failure(&status))
+    }
+
+    async fn forward(&self, client: &mut TcpStream, port: u16) -> Result<(), Failure> {
+        let (sender, responses) = self.open(port).await?;
         client.set_nodelay(true)?;
         let (from_client, to_client) = client.split();
         tokio::select! {

@@ -14,9 +14,9 @@ use super::*;
 
 const MANUAL: &str = include_str!("../../../../docs/replica-metrics.md");
 
-/// Serves its id on port 8080, and metrics on its loopback address. Port 7 answers with the checksum of all that it receives.
+/// Serves its id on port 8080, and metrics on its loopback address. Port 7 answers with the checksum of all that it receives, and port 8 sends without end.
 const SERVER: &str = "[sh, -c, 'mkdir /w; echo $BELLOWS_REPLICA >/w/index.html; echo \"own{id=\\\"$BELLOWS_REPLICA\\\"} 1\" >/w/metrics; \
-    busybox seq 900000 >/w/large; httpd -p 127.0.0.1:9100 -h /w; busybox nc -ll -p 7 -e busybox md5sum & exec httpd -f -p 8080 -h /w']";
+    busybox seq 900000 >/w/large; httpd -p 127.0.0.1:9100 -h /w; httpd -p [::1]:9101 -h /w; busybox nc -ll -p 8 -e cat /dev/zero & busybox nc -ll -p 7 -e busybox md5sum & exec httpd -f -p 8080 -h /w']";
 
 fn server(more: &str) -> String {
     format!(
@@ -30,13 +30,21 @@ fn a_forwarded_port_carries_both_directions_and_outlasts_a_release() {
     let cluster = with_busybox(&["--nodes", "1"]);
     let cli = &cluster.dev.cli;
     cli.apply(&server(""), &["--wait"]);
-    let mut forward = BackgroundProcess::start(&mut cli.command(&["port-forward", "web", ":9100", ":7", ":1234"]));
-    let lines = BufReader::new(forward.0.stdout.take().expect("stdout is piped")).lines().take(3);
+    let mut forward =
+        BackgroundProcess::start(&mut cli.command(&["port-forward", "web", ":9100", ":7", ":1234", ":9101", ":8"]));
+    let lines = BufReader::new(forward.0.stdout.take().expect("stdout is piped")).lines().take(5);
     let listen = |line: std::io::Result<String>| {
         field(&serde_json::from_str(&line.expect("readable")).expect("JSON"), "listen").parse()
     };
     let addresses: Vec<SocketAddr> = lines.map(|line| listen(line).expect("an address")).collect();
-    let [on_loopback, checksum, closed] = addresses.try_into().expect("three ports");
+    let [on_loopback, checksum, closed, on_ipv6, endless] = addresses.try_into().expect("five ports");
+    let stall = |_| {
+        let mut stream = TcpStream::connect_timeout(&endless, TIMEOUT).expect("it listens");
+        stream.read_exact(&mut [0]).expect("it sends");
+        stream
+    };
+    let _stalled = [(); 4].map(stall);
+    assert_eq!(http::body(on_ipv6, "/").trim(), ids(cli, "web")[0]);
     assert_eq!(http::body(on_loopback, "/").trim(), ids(cli, "web")[0]);
     assert!(http::body(on_loopback, "/large").lines().map(|line| line.parse().ok()).eq((1..=900_000).map(Some)));
 
@@ -55,6 +63,7 @@ fn a_forwarded_port_carries_both_directions_and_outlasts_a_release() {
     assert_eq!(http::body(on_loopback, "/").trim(), ids(cli, "web")[0]);
     cli.fails(&["port-forward", "web", &format!("{}:80", on_loopback.port())], "cannot listen on");
     cli.fails(&["port-forward", "wep", "80"], "web");
+    cli.fails(&["port-forward", "9-9-9", "80"], "there is no replica 9-9-9");
     drop(forward);
     cluster.end();
 }

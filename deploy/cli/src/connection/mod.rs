@@ -167,6 +167,11 @@ impl Connection {
         Ok(self.channel.insert(channel).clone())
     }
 
+    /// Returns a client of the same controller that opens a TCP connection of its own.
+    pub fn separate(&self) -> Self {
+        Self { channel: None, ..self.clone() }
+    }
+
     /// Makes the next request try this controller first.
     pub fn prefer(&mut self, address: &str) -> Result<(), DialError> {
         let index = self.add_controller(address)?;

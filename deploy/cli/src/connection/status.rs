@@ -42,9 +42,9 @@ fn hint(code: Code) -> Option<&'static str> {
         Code::PermissionDenied => {
             Some("`bellows whoami` shows what this credential may do; pass another one with --credential")
         }
-        Code::Unimplemented => {
-            Some("the controller runs another version of Bellows; compare `bellows status` with `bellows --version`")
-        }
+        Code::Unimplemented => Some(
+            "the controller or an agent runs another version of Bellows; compare `bellows status` and `bellows nodes` with `bellows --version`",
+        ),
         Code::Internal | Code::Unknown | Code::DataLoss => {
             Some("check the controller's log; this is probably a bug in Bellows")
         }

@@ -1,6 +1,7 @@
 //! Reads the logs that the nodes keep for each app. They have the time of each line, and the lines of ended replicas.
 
 use std::collections::VecDeque;
+use std::io::IsTerminal;
 
 use bellows_cli::app_log_stream::AppLogStream;
 use bellows_cli::log_stream::LogPrinter;
@@ -81,7 +82,9 @@ async fn of_app(
         None => views::replicas_for_logs(known),
     };
     let expected: Vec<_> = expected.into_iter().filter_map(|one| one.id).collect();
-    let only_replica = expected.first().copied().filter(|_| expected.len() == 1 && !arguments.timestamps);
+    // Scripts rely on lines without a prefix. A person is better off with one on every line, because more replicas may come.
+    let is_for_script = !arguments.timestamps && !std::io::stdout().is_terminal();
+    let only_replica = expected.first().copied().filter(|_| expected.len() == 1 && is_for_script);
     if arguments.since.is_some() {
         return Ok((request(filter), only_replica));
     }
@@ -123,11 +126,12 @@ pub(super) async fn print_logs(logs: Vec<OpenLog>, arguments: &LogsArgs) -> Resu
 
 /// Prints the earliest line of all logs, until each has ended.
 async fn print_merged(mut logs: Vec<OpenLog>, arguments: &LogsArgs) -> Result<(), Failure> {
-    let (mut printer, mut text) = (LogPrinter::default(), Vec::new());
+    let mut printer = LogPrinter::default();
+    let mut writer = views::LogWriter::default();
     let (mut is_empty, mut is_incomplete) = (true, false);
     loop {
         while let Some(index) = logs.iter().position(|log| log.lines.is_empty()) {
-            printer.print(&std::mem::take(&mut text))?;
+            printer.print(writer.take()).await?;
             match logs[index].stream.next().await? {
                 Some(lines) => logs[index].lines = lines.into(),
                 None => is_incomplete |= logs.remove(index).stream.is_incomplete,
@@ -137,15 +141,16 @@ async fn print_merged(mut logs: Vec<OpenLog>, arguments: &LogsArgs) -> Result<()
         let Some(line) = log.lines.pop_front() else { continue };
         is_empty = false;
         if let Some(note) = views::log_note(&line) {
-            printer.print(&std::mem::take(&mut text))?;
+            printer.print(writer.take()).await?;
             output::message!("warning: {note}");
             continue;
         }
         let is_only_replica = log.only_replica.is_some() && line.replica == log.only_replica;
         let prefix =
             views::LinePrefix { time: arguments.timestamps, replica: !arguments.no_prefix && !is_only_replica };
-        views::write_log_line(&line, prefix, &mut text);
+        writer.add(&line, prefix);
     }
+    printer.print(writer.finish()).await?;
     printer.finish()?;
     if is_incomplete {
         return Err(Failure::new(FailureKind::Unreachable, "the log is incomplete")
@@ -153,6 +158,8 @@ async fn print_merged(mut logs: Vec<OpenLog>, arguments: &LogsArgs) -> Result<()
     }
     if is_empty && arguments.access {
         output::message!("No requests were found. They are logged only with `logs: {{access: true}}` in the app file.");
+    } else if is_empty && !arguments.replica.is_empty() {
+        output::message!("No lines were found. Check that the replica belongs to this app.");
     }
     Ok(())
 }

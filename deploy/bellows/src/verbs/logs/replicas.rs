@@ -98,7 +98,7 @@ async fn print(
     let print = async {
         let mut printer = LogPrinter::default();
         while let Some(chunk) = chunks.recv().await {
-            printer.print(&chunk)?;
+            printer.print(chunk).await?;
         }
         printer.finish()?;
         let mut result = Ok(());
