@@ -179,7 +179,10 @@ fn require_certificate<T>(request: &Request<T>) -> Result<(), Status> {
     }
 }
 
-async fn forward<T: Send + 'static>(mut from: Streaming<T>, to: mpsc::Sender<T>) {
+async fn forward<T: Send + 'static>(
+    mut from: impl tokio_stream::Stream<Item = Result<T, Status>> + Unpin,
+    to: mpsc::Sender<T>,
+) {
     while let Some(Ok(message)) = from.next().await {
         if to.send(message).await.is_err() {
             return;
@@ -251,7 +254,12 @@ impl Nodes for Service {
     async fn calls(&self, request: Request<Streaming<CallReply>>) -> Result<Response<Self::CallsStream>, Status> {
         require_certificate(&request)?;
         let ((up_sender, up), (down, down_receiver)) = (mpsc::channel(1_024), mpsc::channel(1_024));
-        tokio::spawn(forward(request.into_inner(), up_sender));
+        // Changes of the list of logs come at any time, and belong to no call.
+        let mut is_first = true;
+        let is_expected = move |reply: &Result<CallReply, Status>| {
+            std::mem::take(&mut is_first) || !reply.as_ref().is_ok_and(|reply| reply.id == 0)
+        };
+        tokio::spawn(forward(request.into_inner().filter(is_expected), up_sender));
         self.calls.send(CallStream { up, down }).await.map_err(|_| Status::unavailable("the test is over"))?;
         Ok(Response::new(ReceiverStream::new(down_receiver)))
     }

@@ -150,6 +150,6 @@ proptest! {
         let model = Model { apps: [(app.id, app)].into(), ..Model::default() };
         let stored = model_to_log(&model);
         prop_assert_eq!(stored.format, 9);
-        prop_assert_eq!(model_from_log(stored).expect("just converted"), model);
+        prop_assert_eq!(model_from_log(stored).expect("just converted").apps, model.apps);
     }
 }

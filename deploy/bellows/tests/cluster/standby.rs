@@ -72,7 +72,7 @@ fn a_frozen_replica_saves_memory_and_wakes_without_a_controller() {
         let are_measured = ["standby_saved_bytes", "standby_reserved_bytes", "wake_seconds", "start_seconds"];
         (are_counted && are_measured.iter().all(|name| value(name) > Some(0.0))).then_some(()).ok_or(metrics.clone())
     });
-    assert!(get("apps").contains("+ 1 standby"), "{}", get("apps"));
+    assert!(get("apps").contains("1 in standby"), "{}", get("apps"));
 
     for agent in &mut cluster.agents {
         agent.kill();
