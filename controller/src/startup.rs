@@ -70,7 +70,7 @@ impl ControllerParts {
         #[expect(clippy::disallowed_methods, reason = "the core runs one task for each volume and operation")]
         let (task_sender, tasks) = mpsc::unbounded_channel();
         let parts = DriverParts {
-            core: core_config(config, &ports, restored),
+            core: core_config(config, &ports, identity.id, restored),
             rules: config.rules,
             identity: identity.clone(),
             member,
@@ -110,8 +110,9 @@ impl ControllerParts {
     }
 }
 
-fn core_config(config: &ControllerConfig, ports: &ControllerPorts, restored: bool) -> CoreConfig {
+fn core_config(config: &ControllerConfig, ports: &ControllerPorts, member: u64, restored: bool) -> CoreConfig {
     CoreConfig {
+        member,
         cluster: config.cluster.clone(),
         seed: config.seed,
         leadership_id: rand::random::<u64>().max(1),

@@ -56,6 +56,9 @@ pub struct Config {
     /// Of this controller's gRPC server and dashboard. A single controller is not in the stored group.
     #[serde(default)]
     pub own_ports: Vec<u16>,
+    /// This controller's number in the group, which events name.
+    #[serde(default)]
+    pub member: u64,
 }
 
 impl Default for Config {
@@ -70,6 +73,7 @@ impl Default for Config {
             permitted: PermittedOptions::default(),
             pools: Vec::new(),
             own_ports: Vec::new(),
+            member: 1,
         }
     }
 }
@@ -193,7 +197,8 @@ impl Core {
         state.offered_feature_level = self.config.feature_level;
         state.pools = PoolsStatus::new(&self.config.pools);
         self.state = Some(state);
-        let (cluster, restored) = (self.config.cluster.clone(), self.config.restored);
+        let cluster = self.config.cluster.clone();
+        let Config { restored, member, .. } = self.config;
         self.as_leader(effects, |ctx| {
             match ctx.model.incarnation {
                 0 => ctx.propose(Change::FoundCluster {
@@ -211,7 +216,7 @@ impl Core {
                 }
                 _ => {}
             }
-            changes::start_leading(ctx);
+            changes::start_leading(ctx, member);
         });
     }
 

@@ -47,8 +47,12 @@ fn format_cpu(milli: u64, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     write!(f, "{milli}m")
 }
 
+/// Prints percent, with one decimal when it is not whole: `60 %`, `12.5 %`.
 fn format_permille(share: u64, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    write!(f, "{share}‰")
+    match share % 10 {
+        0 => write!(f, "{} %", share / 10),
+        tenth => write!(f, "{}.{tenth} %", share / 10),
+    }
 }
 
 /// Uses the largest unit that the amount reaches, with one decimal when it is not whole: `128 MiB`, `7.5 GiB`.

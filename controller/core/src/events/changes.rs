@@ -27,8 +27,8 @@ use bellows_types::{Millis, Timestamp};
 const MAX_REMEMBERED_RUNS: usize = 1_000;
 
 /// Runs when this member becomes the leader.
-pub fn start_leading(ctx: &mut LeaderContext<'_>) {
-    let text = format!("this controller leads with fence {}", ctx.state.fence);
+pub fn start_leading(ctx: &mut LeaderContext<'_>, member: u64) {
+    let text = format!("controller m{member} leads with fence {}", ctx.state.fence);
     ctx.emit(EventKind::Leader, EventSubject::default(), Reason::new("leads", text));
     // Nodes may look lost because this member was cut off itself: replacements start slowly.
     ctx.state.replacement_limiter.active_until = ctx.now + ctx.limits.limit_replacements_for;

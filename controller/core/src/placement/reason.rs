@@ -33,7 +33,7 @@ fn decision_reason(view: &ClusterView<'_>, decision: &PlacementDecision) -> Reas
     text.push_str("; ");
     text.push_str(&name);
     text.push_str(" had load ");
-    push_permille(&mut text, *load);
+    push_percent(&mut text, *load);
     text.push_str(" (measured ");
     push_millis(&mut text, *load_age);
     text.push_str(" ago)");
@@ -47,7 +47,7 @@ fn decision_reason(view: &ClusterView<'_>, decision: &PlacementDecision) -> Reas
             text.push_str(", next best ");
             text.push_str(&view.node_name(*node));
             text.push_str(" with load ");
-            push_permille(&mut text, *load);
+            push_percent(&mut text, *load);
             if decision.is_runner_up_overloaded {
                 text.push_str(" (overloaded)");
             }
@@ -73,9 +73,13 @@ fn push_number(text: &mut String, number: u64) {
     text.push(char::from(b'0' + (number % 10) as u8));
 }
 
-fn push_permille(text: &mut String, share: Permille) {
-    push_number(text, u64::from(share.0));
-    text.push('‰');
+fn push_percent(text: &mut String, share: Permille) {
+    push_number(text, u64::from(share.0 / 10));
+    if let tenth @ 1.. = share.0 % 10 {
+        text.push('.');
+        push_number(text, u64::from(tenth));
+    }
+    text.push_str(" %");
 }
 
 fn push_millis(text: &mut String, length: Millis) {

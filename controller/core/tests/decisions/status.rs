@@ -219,7 +219,7 @@ fn a_node_that_is_avoided_for_other_programs_on_its_machine_says_so() {
     assert_eq!([NodeId(1), hot].map(is_overloaded), [false, true]);
     let mut replicas = cluster.agents[&NodeId(1)].replicas.values();
     let reason = &replicas.next().expect("the replica runs on the light node").report.reason.text;
-    assert!(reason.ends_with("next best hot with load 0‰ (overloaded)"), "{reason}");
+    assert!(reason.ends_with("next best hot with load 0 % (overloaded)"), "{reason}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Shows the sentences of the controller: causes, reasons and next steps.
 
 use bellows_core::model::object_key;
+use bellows_types::units::Permille;
 use maud::{Markup, html};
 
 use super::PageKind;
@@ -20,12 +21,12 @@ fn with_links(text: &str, target: impl Fn(&str) -> Option<String>) -> Markup {
     }
 }
 
-/// Replaces `125‰` with `12.5 %`. Stored reasons and events have shares in thousandths.
+/// Replaces `125‰` with `12.5 %`. Earlier releases stored reasons and events with shares in thousandths.
 pub(super) fn in_percent(text: &str) -> String {
     let convert = |part: &str| {
         let rest = part.strip_suffix('‰')?;
         let start = rest.trim_end_matches(|one: char| one.is_ascii_digit());
-        Some(format!("{start}{} %", f64::from(rest[start.len()..].parse::<u32>().ok()?) / 10.0))
+        Some(format!("{start}{}", Permille(rest[start.len()..].parse().ok()?)))
     };
     text.split_inclusive('‰').map(|part| convert(part).unwrap_or_else(|| part.to_owned())).collect()
 }

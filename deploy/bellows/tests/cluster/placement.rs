@@ -111,13 +111,13 @@ struct Decision {
 }
 
 impl Decision {
-    /// Parses `...; NODE had load 12‰ (measured 391 ms ago) ...`.
+    /// Parses `...; NODE had load 1.2 % (measured 391 ms ago) ...`.
     fn of(row: &Value) -> Self {
         let text = field(&row["reason"], "text");
         let parsed = || {
             let (_, rest) = text.split_once(" had load ")?;
-            let (load, rest) = rest.split_once("‰ (measured ")?;
-            Some((load.parse().ok()?, rest.split_once(" ago)")?.0.to_owned()))
+            let (load, rest) = rest.split_once(" % (measured ")?;
+            Some(((load.parse::<f64>().ok()? * 10.0).round() as u64, rest.split_once(" ago)")?.0.to_owned()))
         };
         let (load, age) = parsed().unwrap_or_else(|| panic!("no load in the reason: {row}"));
         let copy = field(row, "id").rsplit('-').next().and_then(|counter| counter.parse().ok());
