@@ -68,3 +68,7 @@ pub(crate) fn unexpected(outcome: &Outcome) -> Status {
 pub(crate) fn stopping() -> Status {
     Status::unavailable("this controller is stopping; retry in a moment")
 }
+
+pub(crate) fn not_leading() -> Status {
+    Status::unavailable("this controller does not lead; ask another one, or retry in a moment")
+}

@@ -116,8 +116,7 @@ impl Drop for LoggedRequest {
 }
 
 fn shortened(text: &str) -> String {
-    let end = (0..=text.len().min(MAX_TEXT_BYTES)).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
-    text[..end].to_owned()
+    bellows_types::wire::start_of(text, MAX_TEXT_BYTES).to_owned()
 }
 
 #[cfg(test)]

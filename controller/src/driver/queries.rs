@@ -22,7 +22,7 @@ use super::message::Query;
 use super::run::Driver;
 use super::view::{self, Gauges};
 use crate::auth::ApiCall;
-use crate::status::status_of_refusal;
+use crate::status::{not_leading, status_of_refusal};
 
 /// Interval of the invariant check. With 100,000 replicas, a check takes about 0.1 s.
 const CHECK_INTERVAL: Millis = Millis(10_000);
@@ -67,7 +67,7 @@ impl Driver {
     pub(super) fn require_leader(&self) -> QueryResult<()> {
         match self.core.view().leads() {
             true => Ok(()),
-            false => Err(Status::unavailable("this controller does not lead; ask another one, or retry in a moment")),
+            false => Err(not_leading()),
         }
     }
 

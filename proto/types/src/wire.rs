@@ -95,11 +95,13 @@ pub fn port_number(field: &str, number: u32) -> Result<u16> {
 
 /// Cuts a text for people at [`MAX_TEXT_BYTES`], on a character boundary.
 pub fn truncated(mut text: String) -> String {
-    if text.len() > MAX_TEXT_BYTES {
-        let end = (0..=MAX_TEXT_BYTES).rev().find(|&end| text.is_char_boundary(end)).unwrap_or(0);
-        text.truncate(end);
-    }
+    text.truncate(start_of(&text, MAX_TEXT_BYTES).len());
     text
+}
+
+/// Returns the whole characters within the first `max_bytes`.
+pub fn start_of(text: &str, max_bytes: usize) -> &str {
+    &text[..(0..=text.len().min(max_bytes)).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0)]
 }
 
 /// Checks text that may have several lines.

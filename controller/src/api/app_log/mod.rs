@@ -24,7 +24,7 @@ use self::merge::LogMerge;
 use self::node_reader::{NodeEvent, NodeReader};
 use self::nodes::LogNodes;
 use super::Services;
-use crate::status::ResponseStream;
+use crate::status::{ResponseStream, not_leading};
 
 /// How often a followed log looks for further nodes.
 const NODE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -201,8 +201,4 @@ impl AppLogStream {
         let Some(response) = self.merge.take_response() else { return Ok(()) };
         self.client.send(Ok(response)).await.map_err(|_| Status::cancelled("the client has disconnected"))
     }
-}
-
-fn not_leading() -> Status {
-    Status::unavailable("this controller does not lead; ask another one, or retry in a moment")
 }

@@ -11,9 +11,9 @@ use bellows_types::capability::APP_LOGS;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::not_leading;
 use crate::api::Services;
 use crate::log_index::LogLocations;
+use crate::status::not_leading;
 
 /// How long a call waits for agents that are still connecting to a new leader.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -119,7 +119,7 @@ fn the_certificate_names_the_address_of_each_printed_link() {
     machine(&["curl", "ip"]);
     assert!(Command::new("ip").args(["address", "add", "10.0.0.1/32", "dev", "lo"]).status().expect("ip").success());
     let folder = tempfile::tempdir().expect("a temporary folder");
-    // Neither is told its address: the second finds it when it joins, and the first when the second has joined.
+    // Neither controller has `--advertise`: the second finds its address when it joins, and the first when the second has joined.
     let start = |number: u8, more: &[&str]| {
         let state = folder.path().join(number.to_string());
         let own = format!("controller -ojson --listen=0.0.0.0:740{number} --dashboard=0.0.0.0:748{number} --state");
