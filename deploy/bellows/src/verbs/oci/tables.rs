@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use bellows_cli::escape;
 use bellows_runtime::oci::verbs::ContainerStatus;
 use serde_json::{Value, json};
 
@@ -39,7 +40,13 @@ pub fn list(containers: &[ContainerStatus], format: TableFormat, quiet: bool) ->
     }
     let header = ["ID", "PID", "STATUS", "BUNDLE", "CREATED"].map(str::to_owned).to_vec();
     let row = |c: &ContainerStatus| {
-        vec![c.id.clone(), c.pid.to_string(), c.status.clone(), c.bundle.display().to_string(), created(c)]
+        vec![
+            c.id.clone(),
+            c.pid.to_string(),
+            c.status.clone(),
+            escape::one_line(&c.bundle.to_string_lossy()),
+            created(c),
+        ]
     };
     let rows: Vec<Vec<String>> = [header].into_iter().chain(containers.iter().map(row)).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
@@ -70,7 +77,7 @@ pub fn processes(pids: &[u32], format: TableFormat, words: &[String]) -> anyhow:
     for line in lines {
         let pid = line.split_whitespace().nth(column).and_then(|word| word.parse().ok());
         if pid.is_some_and(|pid: u32| pids.contains(&pid)) {
-            writeln!(out, "{line}")?;
+            writeln!(out, "{}", escape::text(line))?;
         }
     }
     Ok(())
