@@ -43,6 +43,7 @@ mod state_dir;
 mod status;
 mod tasks;
 mod telemetry;
+mod upstream;
 mod web;
 
 pub mod storage;

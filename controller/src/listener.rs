@@ -124,7 +124,8 @@ async fn handshake(
     stream.set_nodelay(true)?;
     stream.peek(&mut first).await?;
     let is_tls = !is_http || first == [TLS_HANDSHAKE];
-    let mut connection = CallerConnection { address, is_tls, is_http, certificate: None, slot };
+    let mut connection =
+        CallerConnection { address, is_tls, is_http, certificate: None, slot, upstream: Default::default() };
     if !is_tls {
         return Ok(ClientStream { io: Box::pin(stream), connection: Arc::new(connection) });
     }

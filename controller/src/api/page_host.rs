@@ -35,7 +35,7 @@ impl PageHost for Services {
     async fn page(&self, request: PageRequest) -> Result<PageContent, Status> {
         match find_leader(self).await {
             Ok(None) => self.render_page(request).await,
-            Ok(Some((_, leader))) => Ok(MembersClient::new(leader).page(request).await?.into_inner()),
+            Ok(Some((_, leader))) => Ok(MembersClient::new(leader.shared).page(request).await?.into_inner()),
             Err(status) if request.is_action => Err(status),
             Err(status) => {
                 render_without_leader(

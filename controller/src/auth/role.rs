@@ -10,6 +10,7 @@ use tonic::{Extensions, Status};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::anonymous::AnonymousSlot;
+use crate::upstream::LeaderUpstream;
 
 /// The holder that a certificate's common name names.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,6 +66,7 @@ pub(crate) struct CallerConnection {
     /// Verified by TLS.
     pub(crate) certificate: Option<ClientCertificate>,
     pub(crate) slot: AnonymousSlot,
+    pub(crate) upstream: LeaderUpstream,
 }
 
 impl CallerConnection {

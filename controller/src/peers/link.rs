@@ -15,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-use super::{JOIN_AGAIN, PeerConnection, Peers, SILENT_AFTER, snapshot};
+use super::{JOIN_AGAIN, PeerCalls, PeerConnection, Peers, SILENT_AFTER, snapshot};
 
 const INTRODUCE_INTERVAL: Duration = Duration::from_millis(500);
 /// Shorter than an election timeout, so that a restarted member hears the leader before it campaigns.
@@ -123,8 +123,8 @@ impl Peers {
         let (from, (messages, queued)) = (self.id, mpsc::channel(QUEUE));
         let envelopes = ReceiverStream::new(queued).map(move |message| Envelope { from, to, message });
         let mut responses = in_time(client.exchange(envelopes)).await?.into_inner();
-        let (snapshot, calls) = (watch::channel(None).0, endpoint.connect_lazy());
-        let snapshots = snapshot::send_all(|| self.channel(to), snapshot.clone());
+        let (snapshot, calls) = (watch::channel(None).0, PeerCalls::new(endpoint));
+        let snapshots = snapshot::send_all(|| self.calls(to).map(|calls| calls.shared), snapshot.clone());
         self.lock().connections.insert(to, PeerConnection { messages, snapshot, calls });
         self.changed.send_replace(());
         let introductions = async {
@@ -133,7 +133,7 @@ impl Peers {
                 self.introduce(&mut client).await?;
                 // A channel reconnects with the certificate that it was created with. Open calls keep the earlier channel.
                 if !Arc::ptr_eq(&std::mem::replace(&mut certificate, self.certificate.current()), &certificate) {
-                    let calls = self.endpoint(address)?.connect_lazy();
+                    let calls = PeerCalls::new(self.endpoint(address)?);
                     self.lock().connections.entry(to).and_modify(|peer| peer.calls = calls);
                 }
             }

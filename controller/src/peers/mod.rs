@@ -19,7 +19,7 @@ use bellows_proto::member::members_client::MembersClient;
 pub(crate) use snapshot::SnapshotReceiver;
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint};
 
 use crate::auth::RenewingCertificate;
 use crate::clock::Clock;
@@ -55,8 +55,22 @@ struct PeerConnection {
     messages: mpsc::Sender<Vec<u8>>,
     /// Set while a snapshot is being sent.
     snapshot: watch::Sender<Option<Arc<Vec<u8>>>>,
+    calls: PeerCalls,
+}
+
+/// How a member is called.
+#[derive(Clone)]
+pub(crate) struct PeerCalls {
     /// A second connection, so that images and forwarded calls do not delay Raft.
-    calls: Channel,
+    pub(crate) shared: Channel,
+    /// Opens further connections. It is replaced when the address or this member's certificate changes.
+    pub(crate) endpoint: Arc<Endpoint>,
+}
+
+impl PeerCalls {
+    fn new(endpoint: Endpoint) -> Self {
+        Self { shared: endpoint.connect_lazy(), endpoint: Arc::new(endpoint) }
+    }
 }
 
 impl Directory {
@@ -161,13 +175,13 @@ impl Peers {
             .collect()
     }
 
-    pub(crate) fn channel(&self, id: u64) -> Option<Channel> {
+    pub(crate) fn calls(&self, id: u64) -> Option<PeerCalls> {
         self.lock().connections.get(&id).map(|peer| peer.calls.clone())
     }
 
     /// Returns a client for each connected member.
     pub(crate) fn clients(&self) -> BTreeMap<u64, MembersClient<Channel>> {
-        self.lock().connections.iter().map(|(id, peer)| (*id, MembersClient::new(peer.calls.clone()))).collect()
+        self.lock().connections.iter().map(|(id, peer)| (*id, MembersClient::new(peer.calls.shared.clone()))).collect()
     }
 
     pub(crate) fn changes(&self) -> watch::Receiver<()> {

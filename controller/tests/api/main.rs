@@ -3,6 +3,7 @@
 mod accounts;
 mod agents;
 mod dashboard;
+mod forwarding;
 mod http_api;
 mod operators;
 mod permissions;

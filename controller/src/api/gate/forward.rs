@@ -12,6 +12,7 @@ use tonic::transport::Channel;
 use tower::ServiceExt;
 
 use crate::api::Services;
+use crate::peers::PeerCalls;
 
 /// Most elections end within this time. After it, the client tries another member, because this one may be cut off.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(800);
@@ -21,7 +22,7 @@ pub(super) async fn route(
     services: &Services,
     method: &str,
     is_forwarded: bool,
-) -> Result<Option<(u64, Channel)>, Status> {
+) -> Result<Option<(u64, PeerCalls)>, Status> {
     match find_leader(services).await {
         // These depend on no state but the log, or confirm the leadership by committing.
         Ok(None) if matches!(method, "Scale" | "RemoveApp" | "PutBlob" | "ListMembers") => Ok(None),
@@ -36,12 +37,12 @@ pub(super) async fn route(
 }
 
 /// Waits for a leader to which this member is connected. Returns `None` if it leads itself.
-pub(crate) async fn find_leader(services: &Services) -> Result<Option<(u64, Channel)>, Status> {
+pub(crate) async fn find_leader(services: &Services) -> Result<Option<(u64, PeerCalls)>, Status> {
     let (mut leader, mut connections) = (services.driver.leader(), services.peers.changes());
     let find = async {
         loop {
             let id = leader.borrow_and_update().map(|leader| leader.id);
-            let remote = id.and_then(|id| Some((id, services.peers.channel(id)?)));
+            let remote = id.and_then(|id| Some((id, services.peers.calls(id)?)));
             if remote.is_some() || id == Some(services.peers.id) {
                 return remote;
             }
@@ -61,7 +62,8 @@ pub(crate) async fn find_leader(services: &Services) -> Result<Option<(u64, Chan
 
 pub(super) async fn forward(
     services: &Services,
-    (id, channel): (u64, Channel),
+    id: u64,
+    channel: Channel,
     request: Request<Body>,
 ) -> Result<Response<Body>, Status> {
     let mut leader = services.driver.leader();

@@ -119,10 +119,15 @@ impl Gate {
 
     async fn answer(&self, call: &GatedCall, mut head: Parts, body: Body) -> Result<Response<Body>, Status> {
         if matches!(call.rule().audience, Audience::Accounts | Audience::ClusterAccounts | Audience::Joining)
-            && let Some(leader) = forward::route(&self.services, &call.method, call.origin.is_forwarded).await?
+            && let Some((leader, calls)) =
+                forward::route(&self.services, &call.method, call.origin.is_forwarded).await?
         {
             call.origin.write(&mut head.headers)?;
-            let response = forward::forward(&self.services, leader, Request::from_parts(head, body)).await?;
+            let channel = match call.rule().is_stream {
+                true => connection_of(&head.extensions)?.upstream.channel(&calls.endpoint),
+                false => calls.shared,
+            };
+            let response = forward::forward(&self.services, leader, channel, Request::from_parts(head, body)).await?;
             return Ok(
                 response.map(|body| if call.rule().is_stream { until_stopped(&self.services, body) } else { body })
             );
