@@ -49,12 +49,15 @@ impl LogLimits {
     }
 
     /// Returns how many of the files, which are sorted from the oldest, must be deleted.
+    ///
+    /// A file that was written under a higher limit may hold most of the log. It stays until newer files fill three quarters of the limit.
     pub fn expired_files(&self, files: &[LogFile], now: Timestamp) -> usize {
         let mut total: u64 = files.iter().map(|file| file.bytes).sum();
         let is_expired = |file: &&LogFile| {
             let is_too_large = total > self.size.0;
             total -= file.bytes;
-            is_too_large || now.0.saturating_sub(file.last_write.0) > self.age.0
+            let is_replaced = total > self.size.0 / 4 * 3;
+            (is_too_large && is_replaced) || now.0.saturating_sub(file.last_write.0) > self.age.0
         };
         files.iter().take_while(is_expired).count()
     }
@@ -91,8 +94,19 @@ mod tests {
         });
         let expired =
             |size, age| LogLimits { size: Bytes(size), age: Millis(age) }.expired_files(&files, Timestamp(10_000));
-        assert_eq!([expired(120, 9_000), expired(119, 9_000), expired(79, 9_000), expired(0, 9_000)], [0, 1, 2, 3]);
+        assert_eq!([expired(120, 9_000), expired(100, 9_000), expired(80, 9_000), expired(50, 9_000)], [0, 1, 1, 2]);
         assert_eq!([expired(120, 8_999), expired(120, 1_000), expired(120, 999)], [1, 2, 3]);
+    }
+
+    #[test]
+    fn a_lower_limit_keeps_the_newest_lines() {
+        let expired = |sizes: &[u64], limit| {
+            let files =
+                Vec::from_iter(sizes.iter().map(|&bytes| LogFile { start: 0, bytes, last_write: Timestamp(0) }));
+            LogLimits { size: Bytes(limit), age: Millis(1) }.expired_files(&files, Timestamp(0))
+        };
+        assert_eq!([expired(&[115], 100), expired(&[115], 0), expired(&[160, 160, 5], 100)], [0, 0, 1]);
+        assert_eq!([expired(&[115, 70], 100), expired(&[115, 80], 100)], [0, 1]);
     }
 
     #[test]
