@@ -10,6 +10,7 @@ use bellows_agent_core::{Bytes, Timestamp};
 use bellows_proto::ingress::AccessRecords;
 use bellows_runtime::handle::LogPaths;
 use bellows_types::app::LogOptions;
+use bellows_types::reason::count;
 
 use super::checkpoint::LogCheckpoint;
 use super::line::LineOrigin;
@@ -34,6 +35,10 @@ pub(super) struct AppLog {
     /// The sources that may have lines to copy.
     unfinished: BTreeSet<AttemptKey>,
     missing_requests: u64,
+    /// Attempts that were deleted with uncopied output, since the last note about that.
+    missing_attempts: u64,
+    /// The time of the first line that did not fit into the last round.
+    pub(super) backlog_since: Option<Timestamp>,
     stored: LogCheckpoint,
 }
 
@@ -49,6 +54,8 @@ impl AppLog {
             sources: BTreeMap::new(),
             unfinished: BTreeSet::new(),
             missing_requests: 0,
+            missing_attempts: 0,
+            backlog_since: None,
             stored,
             folder,
         }
@@ -68,7 +75,7 @@ impl AppLog {
     }
 
     pub(super) fn is_unused(&self) -> bool {
-        !self.has_files() && self.sources.is_empty() && self.missing_requests == 0
+        !self.has_files() && self.sources.is_empty() && self.missing_requests == 0 && self.missing_attempts == 0
     }
 
     pub(super) fn sizes(&self) -> [u64; 2] {
@@ -81,7 +88,7 @@ impl AppLog {
 
     pub(super) fn remove_source(&mut self, attempt: AttemptKey) {
         self.sources.remove(&attempt);
-        self.unfinished.remove(&attempt);
+        self.missing_attempts += u64::from(self.unfinished.remove(&attempt));
     }
 
     /// Returns the attempt's files.
@@ -97,12 +104,13 @@ impl AppLog {
     }
 
     pub(super) fn has_more(&self) -> bool {
-        !self.unfinished.is_empty()
+        !self.unfinished.is_empty() || self.missing_attempts > 0
     }
 
     /// Copies the lines up to `now`. Later ones wait, because a replica that was read before may have written an earlier one since.
     pub(super) fn copy_output(&mut self, now: Timestamp, share: Bytes) -> io::Result<()> {
         let limits = LogLimits::new(self.options, share);
+        self.backlog_since = None;
         let mut next = BinaryHeap::new();
         for attempt in self.unfinished.clone() {
             next.extend(self.next_of(attempt, now));
@@ -124,6 +132,21 @@ impl AppLog {
             written += lines.len();
         }
         self.unfinished.retain(|attempt| self.sources.get(attempt).is_some_and(|source| !source.is_drained()));
+        self.backlog_since = next.peek().map(|Reverse((time, _))| Timestamp(*time));
+        self.note_missing_attempts(limits, now)
+    }
+
+    fn note_missing_attempts(&mut self, limits: LogLimits, now: Timestamp) -> io::Result<()> {
+        if self.missing_attempts > 0 {
+            let replicas = count(self.missing_attempts, "ended replica", "ended replicas");
+            let text = format!(
+                "the last output of {replicas} is missing: the disk was full, or the app wrote faster than it was copied"
+            );
+            let mut line = Vec::new();
+            self.origin.write_note(self.backlog_since.unwrap_or(now).0, text, &mut line);
+            self.output.append(&line, limits, now)?;
+            self.missing_attempts = 0;
+        }
         Ok(())
     }
 

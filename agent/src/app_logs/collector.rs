@@ -19,7 +19,7 @@ use super::watcher::OutputWatcher;
 use super::{AppKey, AppLogs, AttemptKey, LogInbox, LoggedAttempt, PublishedOptions, wall_clock};
 
 /// From the start of one round to the next, unless a reader waits.
-const ROUND_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 /// How often ages and the disk are checked, and checkpoints are written.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
 /// How long an ended container is kept because its output cannot be copied.
@@ -117,11 +117,13 @@ impl Collector {
             self.busy.insert(app);
         }
         std::mem::take(&mut self.busy).into_iter().for_each(|app| self.copy(app, now));
-        // Dropping a sender wakes its reader.
-        drop(flushes);
+        for (app, reply) in flushes {
+            // The reader may have disconnected.
+            let _ = reply.send(self.apps.get(&app).and_then(|log| log.backlog_since));
+        }
         let since = Instant::now();
         self.releases.extend(released.into_iter().map(|(attempt, forget)| PendingRelease { attempt, forget, since }));
-        self.finish_releases();
+        self.finish_releases(since);
         !is_closed
     }
 
@@ -181,11 +183,11 @@ impl Collector {
         self.busy.extend(has_more.then_some(app));
     }
 
-    fn finish_releases(&mut self) {
+    pub(super) fn finish_releases(&mut self, now: Instant) {
         for release in std::mem::take(&mut self.releases) {
             let log = self.app_of.get(&release.attempt).and_then(|app| self.apps.get_mut(app));
             if log.as_ref().is_some_and(|log| !log.is_copied(release.attempt)) {
-                if release.since.elapsed() < RELEASE_TIMEOUT {
+                if now < release.since + RELEASE_TIMEOUT {
                     self.releases.push(release);
                     continue;
                 }

@@ -38,7 +38,7 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 use prost::Message;
 use tokio::sync::{oneshot, watch};
 
-pub(crate) use self::collector::Collector;
+pub(crate) use self::collector::{Collector, ROUND_INTERVAL};
 pub(crate) use self::search::{LineSelection, LogSearch};
 pub(crate) use self::series::SeriesReader;
 
@@ -89,7 +89,7 @@ struct LogInbox {
     published: Vec<PublishedOptions>,
     /// With their size in bytes.
     access: BTreeMap<AppKey, (AccessRecords, usize)>,
-    flushes: Vec<oneshot::Sender<std::convert::Infallible>>,
+    flushes: Vec<(AppKey, oneshot::Sender<Option<Timestamp>>)>,
     is_closed: bool,
 }
 
@@ -161,12 +161,17 @@ impl AppLogs {
         });
     }
 
-    /// Copies what the app's replicas have written so far, unless that is more than one round's share. Returns `None` without lines.
-    pub(crate) async fn flush(&self, app: &AppKey) -> Option<AppReaders> {
+    /// Copies one round's share of what the app's replicas have written. Returns the time of the first line beyond that.
+    pub(crate) async fn flush(&self, app: &AppKey) -> Option<Timestamp> {
         let (reply, flushed) = oneshot::channel();
-        self.send(|inbox| inbox.flushes.extend((!inbox.is_closed).then_some(reply)));
+        self.send(|inbox| inbox.flushes.extend((!inbox.is_closed).then_some((app.clone(), reply))));
         self.is_urgent.notify_one();
-        let Err(_round_has_ended) = flushed.await;
+        // There is no reply after the last round.
+        flushed.await.ok().flatten()
+    }
+
+    /// Returns `None` for an app without lines.
+    pub(crate) fn readers(&self, app: &AppKey) -> Option<AppReaders> {
         self.index.borrow().get(app).cloned()
     }
 
@@ -207,7 +212,7 @@ impl AppLogs {
 }
 
 /// The inits take their times from this clock too. The agent's own clock does not follow its steps.
-fn wall_clock() -> Timestamp {
+pub(crate) fn wall_clock() -> Timestamp {
     unix_time(SystemTime::now())
 }
 

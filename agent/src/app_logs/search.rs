@@ -60,10 +60,12 @@ impl LineSelection {
         let is_wanted_replica = self.replicas.is_empty()
             || replica.is_some_and(|id| self.replicas.contains(&id))
             || self.all_replicas_from_ms.is_some_and(|from| line.at_unix_ms >= from);
+        // Otherwise `^$` would match the empty text after the carriage return.
+        let text = line.text.strip_suffix(b"\r").unwrap_or(&line.text);
         line.at_unix_ms >= self.since_unix_ms
             && is_wanted_replica
             && self.attempt.is_none_or(|attempt| attempt == line.attempt)
-            && (line.stream == NOTE_STREAM || self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(&line.text)))
+            && (line.stream == NOTE_STREAM || self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(text)))
     }
 
     fn may_select_from(&self, file: &LogFile) -> bool {
@@ -111,7 +113,9 @@ impl LogSearch {
         block.split_inclusive(|byte| *byte == b'\n').filter_map(move |bytes| {
             let start = position;
             position += bytes.len() as u64;
-            let line = StoredLine::parse(bytes.strip_suffix(b"\n")?)?.into_wire(position)?;
+            let mut line = StoredLine::parse(bytes.strip_suffix(b"\n")?)?.into_wire(position)?;
+            // The next part that matches may belong to another line.
+            line.partial &= self.selection.pattern.is_none();
             self.selection.selects(&line).then_some((start, line))
         })
     }

@@ -289,3 +289,47 @@ fn a_file_that_an_operator_has_deleted_is_reported_as_a_gap() {
         node.search("web").and_then(|search| search.after(0).expect("readable")).is_some_and(|block| block.has_gap)
     );
 }
+
+#[test]
+fn output_that_is_deleted_while_the_disk_fails_leaves_a_note() {
+    let mut node = TestNode::new();
+    node.start("web", 1, Default::default());
+    node.write(1, 1, "stdout F last words");
+    let obstacle = node.folder.path().join("logs");
+    fs::write(&obstacle, "").expect("writable");
+    node.logs.release(attempt(1), || ());
+    node.round(1);
+    node.collector.finish_releases(std::time::Instant::now() + std::time::Duration::from_secs(60));
+    node.round(2);
+    node.collector.maintain(Timestamp(NOW + 2));
+    fs::remove_file(obstacle).expect("it is there");
+    (3..5).for_each(|at| node.round(at));
+    let texts = node.texts("web");
+    assert!(texts.len() == 1 && texts[0].starts_with("the last output of 1 ended replica is missing"), "{texts:?}");
+}
+
+#[tokio::test]
+async fn a_reader_learns_that_the_copy_is_behind() {
+    let mut node = TestNode::new();
+    node.start("web", 1, Default::default());
+    (0..2_000).for_each(|number| node.write(1, 1, format!("stdout F {number:01000}")));
+    let logs = node.logs.clone();
+    let app = AppKey::new("shop", "web").expect("valid names");
+    for expected in [Some(Timestamp(NOW + 1)), None] {
+        assert_eq!(tokio::join!(biased; logs.flush(&app), async { node.round(2) }).0, expected);
+    }
+}
+
+#[test]
+fn a_pattern_ignores_line_ends_and_joins_no_parts() {
+    let mut node = TestNode::new();
+    node.start("web", 1, Default::default());
+    ["stdout F a\r", "stdout P b", "stderr F \r"].into_iter().for_each(|rest| node.write(1, 1, rest));
+    node.round(1);
+    for (pattern, text) in [("a$", "a\r"), ("^$", "\r"), ("b", "b")] {
+        let mut search = node.search("web").expect("it has a log");
+        search.selection.pattern = bellows_types::log_pattern::compile(pattern).expect("it is valid");
+        let lines = search.after(0).expect("readable").expect("a block").lines;
+        assert_eq!(Vec::from_iter(lines.iter().map(|line| (&*line.text, line.partial))), [(text.as_bytes(), false)]);
+    }
+}

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bellows_agent_core::ReplicaId;
 use bellows_proto::node::call_reply::Body;
@@ -14,8 +15,11 @@ use prost::Message;
 use tokio::sync::mpsc;
 
 use super::{CallError, CallServer, ReplySender};
-use crate::app_logs::{AppKey, AppLogs, LineSelection, LogSearch};
+use crate::app_logs::{AppKey, AppLogs, LineSelection, LogSearch, ROUND_INTERVAL, wall_clock};
 use crate::logs::LogError;
+
+/// How long a reader waits for the copy after a burst of output.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Sends all apps with a log, and then each change. The first message also opens the stream of calls.
 pub(super) async fn report_index(logs: Arc<AppLogs>, replies: mpsc::Sender<CallReply>) {
@@ -35,8 +39,10 @@ pub(super) async fn report_index(logs: Arc<AppLogs>, replies: mpsc::Sender<CallR
 impl CallServer {
     pub(super) async fn app_log(&self, call: AppLogCall, replies: ReplySender) -> Result<(), CallError> {
         let Some(app) = AppKey::from_wire(call.app.as_ref()) else { return Ok(()) };
-        let Some(readers) = self.app_logs.flush(&app).await else { return Ok(()) };
         let filter = call.filter.unwrap_or_default();
+        self.catch_up(&app, if call.follow || filter.access { Duration::ZERO } else { CATCH_UP_TIMEOUT }, &replies)
+            .await?;
+        let Some(readers) = self.app_logs.readers(&app) else { return Ok(()) };
         let series = if filter.access { readers.access } else { readers.output };
         let mut files = series.files.clone();
         let end = series.end();
@@ -79,6 +85,17 @@ impl CallServer {
         Ok(())
     }
 
+    /// Waits until the output so far is copied. Empty replies keep the controller from taking the node for silent.
+    async fn catch_up(&self, app: &AppKey, timeout: Duration, replies: &ReplySender) -> Result<(), CallError> {
+        let asked_at = wall_clock();
+        let deadline = Instant::now() + timeout;
+        while self.app_logs.flush(app).await.is_some_and(|uncopied| uncopied <= asked_at) && Instant::now() < deadline {
+            replies.send_data(Body::Lines(LogLines::default())).await?;
+            tokio::time::sleep(ROUND_INTERVAL).await;
+        }
+        Ok(())
+    }
+
     /// Sends an attempt's output from the app's log, after the attempt's own files were deleted. Returns false if it has none.
     ///
     /// Without `attempt`, the latest one that has written anything counts as the replica's last.
@@ -89,7 +106,8 @@ impl CallServer {
         replies: &ReplySender,
     ) -> Result<bool, CallError> {
         let Some(app) = AppKey::from_wire(call.app.as_ref()) else { return Ok(false) };
-        let Some(readers) = self.app_logs.flush(&app).await else { return Ok(false) };
+        self.app_logs.flush(&app).await;
+        let Some(readers) = self.app_logs.readers(&app) else { return Ok(false) };
         let end = readers.output.end();
         let search = |selection| Arc::new(LogSearch { series: readers.output.clone(), selection });
         let mut selection = LineSelection { replicas: [replica].into(), ..LineSelection::default() };

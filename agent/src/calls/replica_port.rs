@@ -11,7 +11,7 @@ use bellows_proto::node::call_reply::Body;
 use bellows_proto::node::{ForwardCall, ScrapeCall, Started};
 use bellows_proto::types::Input;
 use bellows_proto::types::input::Part;
-use http::header::{ACCEPT, CONTENT_TYPE, HOST, USER_AGENT};
+use http::header::{ACCEPT, CONTENT_TYPE, HOST, LOCATION, USER_AGENT};
 use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -53,6 +53,8 @@ pub(crate) enum PortError {
     Response(#[from] hyper::Error),
     #[error("the replica answered with status {0}; check `prometheus.path`")]
     Status(u16),
+    #[error("the replica redirects to {0:.200}; set `prometheus.path` to the final path")]
+    Redirect(String),
     #[error(transparent)]
     Disconnected(#[from] CallerDisconnected),
 }
@@ -91,6 +93,9 @@ impl CallServer {
         let mut tasks = JoinSet::new();
         tasks.spawn(connection);
         let (head, mut body) = sender.send_request(request.body(String::new())?).await?.into_parts();
+        if let Some(target) = head.headers.get(LOCATION).filter(|_| head.status.is_redirection()) {
+            return Err(PortError::Redirect(String::from_utf8_lossy(target.as_bytes()).into_owned()));
+        }
         if head.status != http::StatusCode::OK {
             return Err(PortError::Status(head.status.as_u16()));
         }
