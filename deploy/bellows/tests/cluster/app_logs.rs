@@ -277,3 +277,23 @@ impl Drop for SmallDisk {
         nix::mount::umount2(self.0.path(), nix::mount::MntFlags::MNT_DETACH).expect("it is mounted");
     }
 }
+
+#[test]
+fn an_unfinished_line_of_one_followed_app_is_ended_before_a_line_of_another() {
+    let cluster = cluster(1);
+    let cli = &cluster.cli.clone();
+    cli.apply(&app("slow", "[sh, -c, 'printf waiting; exec sleep 1000']", ""), &["--wait"]);
+    cli.apply(&talker("web", ""), &["--wait"]);
+    until_logged(cli, "slow", "waiting");
+    let mut follower = AppFollower::start(cli, &["slow", "web", "--no-prefix"]);
+    let web = ids(cli, "web").remove(0);
+    let mut lines = (0..100).map(|_| {
+        say(cli, &web, "next");
+        follower.next()
+    });
+    assert_eq!(lines.find(|line| line.contains("waiting")).as_deref(), Some("waiting"));
+    for name in ["slow", "web"] {
+        cli.json(&["rm", name, "--wait"]);
+    }
+    cluster.end();
+}

@@ -8,6 +8,8 @@ use bellows_cli::log_stream::LogPrinter;
 use bellows_proto::operator::{AppLogRequest, Replica};
 use bellows_proto::types::{self, LogFilter, LogLine};
 use bellows_types::ReplicaId;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 
 use super::{LogsArgs, known_replicas};
 use crate::connection::Connection;
@@ -116,40 +118,12 @@ fn request(tenant: String, app: String, filter: LogFilter, arguments: &LogsArgs)
 }
 
 pub(super) async fn print_logs(logs: Vec<OpenLog>, arguments: &LogsArgs) -> Result<(), Failure> {
-    match arguments.follow {
-        true => futures_util::future::try_join_all(logs.into_iter().map(|log| print_merged(vec![log], arguments)))
-            .await
-            .map(drop),
-        false => print_merged(logs, arguments).await,
-    }
-}
-
-/// Prints the earliest line of all logs, until each has ended.
-async fn print_merged(mut logs: Vec<OpenLog>, arguments: &LogsArgs) -> Result<(), Failure> {
-    let mut printer = LogPrinter::default();
-    let mut writer = views::LogWriter::default();
-    let (mut is_empty, mut is_incomplete) = (true, false);
-    loop {
-        while let Some(index) = logs.iter().position(|log| log.lines.is_empty()) {
-            printer.print(writer.take()).await?;
-            match logs[index].stream.next().await? {
-                Some(lines) => logs[index].lines = lines.into(),
-                None => is_incomplete |= logs.remove(index).stream.is_incomplete,
-            }
-        }
-        let Some(log) = logs.iter_mut().min_by_key(|log| log.lines.front().map(|line| line.at_unix_ms)) else { break };
-        let Some(line) = log.lines.pop_front() else { continue };
-        is_empty = false;
-        if let Some(note) = views::log_note(&line) {
-            printer.print(writer.take()).await?;
-            output::message!("warning: {note}");
-            continue;
-        }
-        let is_only_replica = log.only_replica.is_some() && line.replica == log.only_replica;
-        let prefix =
-            views::LinePrefix { time: arguments.timestamps, replica: !arguments.no_prefix && !is_only_replica };
-        writer.add(&line, prefix);
-    }
+    let mut out = LinePrinter { arguments, printer: LogPrinter::default(), writer: Default::default(), is_empty: true };
+    let is_incomplete = match arguments.follow {
+        true => out.print_as_they_arrive(logs).await?,
+        false => out.print_by_time(logs).await?,
+    };
+    let LinePrinter { mut printer, writer, is_empty, .. } = out;
     printer.print(writer.finish()).await?;
     printer.finish()?;
     if is_incomplete {
@@ -162,4 +136,67 @@ async fn print_merged(mut logs: Vec<OpenLog>, arguments: &LogsArgs) -> Result<()
         output::message!("No lines were found. Check that the replica belongs to this app.");
     }
     Ok(())
+}
+
+/// All logs share one, so that an unfinished line of one app is ended before a line of another.
+struct LinePrinter<'a> {
+    arguments: &'a LogsArgs,
+    printer: LogPrinter,
+    writer: views::LogWriter,
+    is_empty: bool,
+}
+
+impl LinePrinter<'_> {
+    /// Returns whether a log is incomplete.
+    async fn print_as_they_arrive(&mut self, logs: Vec<OpenLog>) -> Result<bool, Failure> {
+        let read = |mut log: OpenLog| async move { (log.stream.next().await, log) };
+        let mut reads: FuturesUnordered<_> = logs.into_iter().map(read).collect();
+        let mut is_incomplete = false;
+        while let Some((lines, log)) = reads.next().await {
+            is_incomplete |= log.stream.is_incomplete;
+            let Some(lines) = lines? else { continue };
+            for line in lines {
+                self.add(&line, &log).await?;
+            }
+            self.flush().await?;
+            reads.push(read(log));
+        }
+        Ok(is_incomplete)
+    }
+
+    /// Prints the earliest line of all logs, until each has ended. Returns whether one is incomplete.
+    async fn print_by_time(&mut self, mut logs: Vec<OpenLog>) -> Result<bool, Failure> {
+        let mut is_incomplete = false;
+        loop {
+            while let Some(index) = logs.iter().position(|log| log.lines.is_empty()) {
+                self.flush().await?;
+                match logs[index].stream.next().await? {
+                    Some(lines) => logs[index].lines = lines.into(),
+                    None => is_incomplete |= logs.remove(index).stream.is_incomplete,
+                }
+            }
+            let earliest = logs.iter_mut().min_by_key(|log| log.lines.front().map(|line| line.at_unix_ms));
+            let Some(log) = earliest else { return Ok(is_incomplete) };
+            if let Some(line) = log.lines.pop_front() {
+                self.add(&line, log).await?;
+            }
+        }
+    }
+
+    async fn add(&mut self, line: &LogLine, log: &OpenLog) -> Result<(), Failure> {
+        self.is_empty = false;
+        if let Some(note) = views::log_note(line) {
+            self.flush().await?;
+            output::message!("warning: {note}");
+            return Ok(());
+        }
+        let is_only_replica = log.only_replica.is_some() && line.replica == log.only_replica;
+        let replica = !self.arguments.no_prefix && !is_only_replica;
+        self.writer.add(line, views::LinePrefix { time: self.arguments.timestamps, replica });
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<(), Failure> {
+        self.printer.print(self.writer.take()).await
+    }
 }
