@@ -15,7 +15,7 @@ use crate::certificates;
 use crate::context::LeaderContext;
 use crate::effect::Effect;
 use crate::events::inventory::{self, Hello};
-use crate::events::{changes, node_ports, run_timers, sessions, terminated, traffic, volumes};
+use crate::events::{changes, liveness, node_ports, run_timers, sessions, terminated, traffic, volumes};
 use crate::ids::{Fence, LogIndex, Token};
 use crate::input::{Input, Request, Requester};
 use crate::limits::{Limits, incarnation_step};
@@ -101,8 +101,13 @@ impl Core {
     }
 
     pub fn step(&mut self, now: Timestamp, input: Input) -> Vec<Effect> {
+        // Ticks come far more often, so this process has not run meanwhile.
+        let was_paused = now >= self.now + self.config.limits.node_late_after;
         self.now = self.now.max(now);
         let mut effects = Vec::new();
+        if was_paused {
+            self.as_leader(&mut effects, liveness::leader_resumed);
+        }
         match input {
             Input::Committed { index, token, command } => self.committed(index, token, &command, &mut effects),
             Input::Restored { index, model } => self.restored(index, *model, &mut effects),

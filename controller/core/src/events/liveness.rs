@@ -38,7 +38,20 @@ pub fn schedule_check(ctx: &mut LeaderContext<'_>, node: NodeId) {
 
 fn lost_at(status: &NodeStatus, leader_since: Timestamp, limits: &Limits) -> Timestamp {
     let from = if status.ever_heard { status.heard } else { (leader_since + limits.unknown_grace).max(status.heard) };
-    from.max(status.heard + limits.node_lost_after)
+    // Also after a report: it may have waited in a connection that the agent has given up.
+    status.awaited_since.map_or(from, |since| since + limits.unknown_grace).max(status.heard + limits.node_lost_after)
+}
+
+/// Gives the nodes as long to report as a new leader does. Their silence during the leader's own pause says nothing about them.
+///
+/// A node that has stayed silent since an earlier pause gets no more time, so that repeated pauses hide no loss.
+pub fn leader_resumed(ctx: &mut LeaderContext<'_>) {
+    for node in ctx.model.nodes.keys() {
+        let Some(status) = ctx.state.node_mut(*node) else { continue };
+        if status.awaited_since.is_none_or(|since| status.heard >= since) {
+            status.awaited_since = Some(ctx.now);
+        }
+    }
 }
 
 /// Declares the node late or lost if it was silent for too long.
@@ -59,7 +72,7 @@ pub fn check(ctx: &mut LeaderContext<'_>, node: NodeId) {
                 status.recent_losses.0 = 0;
             }
         }
-        ctx.state.node_changed(node);
+        ctx.state.node_rank_changed(node);
         schedule_check(ctx, node);
         return;
     }
@@ -78,7 +91,11 @@ fn node_lost(ctx: &mut LeaderContext<'_>, node: NodeId, silence: Millis) {
     status.liveness = Liveness::Lost;
     status.session = None;
     let (heard, replicas) = (status.heard, count(status.replicas.len() as u64, "replica", "replicas"));
-    let text = format!("node {} was silent for {silence}; it ran {replicas}", ctx.view().node_name(node));
+    let what = match status.ever_heard {
+        true => format!("was silent for {silence}; it ran {replicas}"),
+        false => format!("has not reported to this leader within {silence}"),
+    };
+    let text = format!("node {} {what}", ctx.view().node_name(node));
     ctx.emit(EventKind::NodeLost, EventSubject::node(node), Reason::new("node_lost", text));
     traffic::ingress_lost(ctx, node);
     allowances::release_all(ctx, node);

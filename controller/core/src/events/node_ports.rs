@@ -20,7 +20,9 @@ const MAX_ENTRIES_AT_ONCE: usize = 64;
 pub fn collect(ctx: &mut LeaderContext<'_>) {
     let reported = ctx.state.nodes().map(|(_, status)| &status.facts.ports);
     let stored = ctx.model.nodes.values().map(|node| &node.ports);
-    let different: BTreeSet<&NodePorts> = reported.chain(stored).collect();
+    // `collect` would sort the settings of all nodes, although few differ.
+    let mut different = BTreeSet::<&NodePorts>::new();
+    different.extend(reported.chain(stored));
     ctx.state.node_ports.settings = different.into_iter().cloned().collect();
 }
 

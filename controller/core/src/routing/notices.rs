@@ -12,7 +12,7 @@ use bellows_types::capability::NODE_NOTICES;
 /// Each node checks the nodes with the next ids. Up to nine nodes all check each other; in a larger cluster the work grows with its size only.
 const MAX_PEERS: usize = 8;
 
-/// Sends the notices that have changed. Runs once a second at most, because it looks at every node.
+/// Sends the notices that have changed. Runs once in a tick at most, because it looks at every node.
 pub fn send_notices(ctx: &mut LeaderContext<'_>) {
     if !std::mem::take(&mut ctx.state.route_changes.nodes_changed) {
         return;

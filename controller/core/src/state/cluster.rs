@@ -237,10 +237,15 @@ impl ClusterState {
 
     /// Call after a change of labels, scheduling state, liveness or session.
     pub fn node_changed(&mut self, id: NodeId) {
+        self.route_changes.nodes_changed = true;
+        self.node_rank_changed(id);
+    }
+
+    /// Call after a change that concerns only placement. Unlike [`Self::node_changed`], it causes no visit of all nodes.
+    pub fn node_rank_changed(&mut self, id: NodeId) {
         if let Some(node) = self.node_mut(id) {
             node.revision = node.revision.wrapping_add(1);
         }
-        self.route_changes.nodes_changed = true;
         self.node_load_changed(id);
     }
 

@@ -74,6 +74,8 @@ pub struct NodeStatus {
     pub measured_at: Option<Timestamp>,
     /// When it was last heard; until then, when this leader began to wait for it.
     pub heard: Timestamp,
+    /// When the leader last resumed after a pause in which it could not hear the node.
+    pub awaited_since: Option<Timestamp>,
     /// How often it was lost lately, and until when that worsens its rank.
     pub recent_losses: (u32, Timestamp),
     pub replicas: ReplicaIndex,
@@ -100,6 +102,7 @@ impl NodeStatus {
         Self {
             liveness: Liveness::Unknown,
             late: false,
+            awaited_since: None,
             ever_heard: false,
             draws: 0,
             revision: 0,

@@ -17,6 +17,7 @@ mod kept_room;
 mod large_claims;
 mod metrics;
 mod notices;
+mod paused_leader;
 mod placement;
 mod pools;
 mod ports;

@@ -55,3 +55,13 @@ fn a_node_learns_of_its_drain_also_from_a_new_leader() {
     told.dedup();
     assert_eq!(told, [false, true, false]);
 }
+
+#[test]
+fn a_cluster_at_rest_is_not_searched_for_changed_notices() {
+    let mut cluster = TestCluster::new(Config::default());
+    join(&mut cluster, 1..=3);
+    for _ in 0..500 {
+        cluster.run(Millis(10));
+        assert!(!cluster.core.state().expect("it leads").route_changes.nodes_changed, "at {:?}", cluster.now);
+    }
+}
