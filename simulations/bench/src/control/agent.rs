@@ -9,7 +9,7 @@ use bellows_client::{JoinToken, connect, endpoint, join_endpoint, mutual_tls};
 use bellows_proto::node::nodes_client::NodesClient;
 use bellows_proto::node::{self as wire, FromAgent, ToAgent, from_agent, order, to_agent};
 use bellows_proto::types::{Activity, Lifecycle, Resources};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, SetOnce, mpsc};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -23,13 +23,15 @@ pub struct SimulatedAgents {
     joins: Channel,
     /// Signals each order to start a replica.
     pub started: Notify,
+    /// Why the first session has ended. These agents do not connect again.
+    pub first_end: SetOnce<String>,
 }
 
 impl SimulatedAgents {
     pub fn new(leader: String, token: &str) -> Result<Self, Failure> {
         let token: JoinToken = token.parse().map_err(|error| Failure::from_error(&error))?;
         let joins = join_endpoint(&leader, &token).map_err(|error| Failure::from_error(&error))?.connect_lazy();
-        Ok(Self { leader, secret: token.secret, joins, started: Notify::new() })
+        Ok(Self { leader, secret: token.secret, joins, started: Notify::new(), first_end: SetOnce::new() })
     }
 
     /// Joins and opens a session. Aborting the task kills the agent.
@@ -73,8 +75,11 @@ impl SimulatedAgents {
         let other_streams =
             (client.calls(tokio_stream::pending()).await?, client.watch_members(wire::WatchMembersRequest {}).await?);
         Ok(tokio::spawn(async move {
-            // A session that ends shows in the number of nodes that are up.
-            drop((self.converse(&greeting, inbound, sender).await, other_streams));
+            let _open = other_streams;
+            if let Err(error) = self.converse(&greeting, inbound, sender).await {
+                // Later ones show in the number of nodes that are up.
+                drop(self.first_end.set(format!("{error:#}")));
+            }
         }))
     }
 
@@ -91,7 +96,11 @@ impl SimulatedAgents {
             let (load, replicas) = tokio::select! {
                 _ = heartbeats.tick() => (Some(wire::NodeUse { used: Some(Resources::default()), ..Default::default() }), running.clone()),
                 message = inbound.message() => {
-                    let Some(to_agent::Body::Orders(batch)) = message?.context("the session ended")?.body else { continue };
+                    let batch = match message?.context("the session ended")?.body {
+                        Some(to_agent::Body::Orders(batch)) => batch,
+                        Some(to_agent::Body::Refusal(refusal)) => anyhow::bail!(refusal.text),
+                        _ => continue,
+                    };
                     acknowledged = batch.orders.last().map_or(acknowledged, |order| order.sequence);
                     let started: Vec<_> = batch.orders.into_iter().filter_map(|order| started(greeting, order)).collect();
                     running.extend(started.clone());

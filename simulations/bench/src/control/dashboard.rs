@@ -50,7 +50,10 @@ pub async fn run(arguments: DashboardBenchArgs, globals: &Globals) -> Result<Vec
     let each = (arguments.replicas / arguments.apps).max(1);
     for number in 0..arguments.apps {
         let app = parse_app(&format!("name: app-{number}\nreplicas: {each}\n{APP}"), "default")?;
-        within(TIMEOUT, "the replicas", requests::apply_and_wait(&mut group.connection, app)).await?;
+        tokio::select! {
+            applied = within(TIMEOUT, "the replicas", requests::apply_and_wait(&mut group.connection, app)) => applied?,
+            cause = agents.first_end.wait() => return Err(overloaded(number * each, cause)),
+        }
     }
     eprintln!("note: measuring the dashboard at {}", leader.dashboard);
     let watch = Duration::from_millis(arguments.watch);
@@ -62,6 +65,11 @@ pub async fn run(arguments: DashboardBenchArgs, globals: &Globals) -> Result<Vec
     let nodes = Row::new("nodes up at the end", group.status().await?.nodes_up.into(), "nodes");
     group.end().await?;
     Ok(rows.into_iter().chain([nodes.at_least(arguments.nodes.into())]).collect())
+}
+
+fn overloaded(replicas: u32, cause: &str) -> Failure {
+    Failure::failed(format!("a simulated agent lost its session after {replicas} replicas had started: {cause}"))
+        .hint("the leader and the agents probably need more CPU than this machine has; lower --nodes and --replicas")
 }
 
 async fn keep_growing(connection: &mut Connection, mut replicas: u32) -> Failure {
