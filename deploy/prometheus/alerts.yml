@@ -145,6 +145,13 @@ groups:
         annotations:
           summary: Replicas of {{ $labels.tenant }}/{{ $labels.app }} keep crashing
           description: "`bellows logs APP --previous` shows the last attempt, `bellows explain APP` the exit code. After a release, use `bellows rollback APP`."
+      - alert: BellowsOutOfMemory
+        expr: max without (instance) (max_over_time(bellows_app_trouble{kind="out_of_memory"}[90s]))
+        for: 3m
+        labels: {severity: ticket}
+        annotations:
+          summary: A process of {{ $labels.tenant }}/{{ $labels.app }} was killed for lack of memory
+          description: "`bellows explain APP` names the replica. Raise `resources.memory` or `memory_limit`."
       - alert: BellowsFailedRun
         expr: max without (instance) (max_over_time(bellows_app_trouble{kind="failed_run"}[90s]))
         for: 3m

@@ -30,6 +30,7 @@ mod pools;
 mod problems;
 mod releases;
 mod renewal;
+mod request_problems;
 mod requests;
 mod runs;
 mod sampling;

@@ -94,8 +94,11 @@ impl ViewSource for VisitorSource<'_> {
 
     fn traffic(&self, app: AppId) -> TrafficSummary {
         let telemetry = self.services.telemetry.lock();
-        let counters = telemetry.apps.get(&app);
-        counters.map(|one| TrafficSummary { latest: one.latest, responses: one.responses.by_class }).unwrap_or_default()
+        let Some(counters) = telemetry.apps.get(&app) else { return TrafficSummary::default() };
+        let mut latest = counters.latest;
+        latest.responses =
+            counters.recent.by_class(std::time::Instant::now(), latest.requests()).unwrap_or(latest.responses);
+        TrafficSummary { latest, responses: counters.responses.by_class }
     }
 
     fn disk_free_bytes(&self, node: NodeId) -> Option<u64> {

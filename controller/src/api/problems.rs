@@ -1,7 +1,5 @@
 //! What needs attention, and what the agents' statistics add to the core's explanations.
 
-use std::time::Instant;
-
 use bellows_core::Core;
 use bellows_core::model::grant::Grant;
 use bellows_core::model::with_tenant_flag;
@@ -10,12 +8,13 @@ use bellows_core::state::node::Liveness;
 use bellows_core::view::trouble::TroubleKind;
 use bellows_proto::operator::{App, ClusterProblem, Explanation};
 use bellows_types::reason::{Reason, count};
-use bellows_types::{AppId, ExitStatus, Millis};
+use bellows_types::{AppId, ExitStatus};
 use tonic::Status;
 
 use super::Services;
-use crate::telemetry::recent::{HighErrors, SlowResponses};
-use crate::telemetry::{AppCounters, TelemetryState};
+use super::request_problems::RequestProblems;
+use crate::history::History;
+use crate::telemetry::TelemetryState;
 
 /// Less than the 30 days at which ACME clients usually renew.
 const CERTIFICATE_WARNING_MS: u64 = 21 * 86_400_000;
@@ -35,6 +34,7 @@ pub(super) async fn list(services: &Services, grant: Grant) -> Result<Vec<Cluste
         }
     }
     let telemetry = services.telemetry.clone();
+    let history = services.history.clone();
     let renewal_margin_ms = CERTIFICATE_WARNING_MS.min(services.certificate_life.as_secs() * 1_000 / 3);
     let read = move |core: &Core| {
         let telemetry = telemetry.lock();
@@ -45,13 +45,16 @@ pub(super) async fn list(services: &Services, grant: Grant) -> Result<Vec<Cluste
                 problems.extend(pool.problems.iter().map(|text| problem("pool", &pool.name, cause_and_remedy(text))));
             }
         }
+        let mut apps = Vec::new();
         for app in core.view().readable_apps(&grant) {
             let spec = &app.current.spec;
-            problems.extend(
-                of_app(core, &telemetry, app)
-                    .map(|found| problem("app", &format!("{}/{}", spec.tenant, spec.name), found)),
+            let (impact, found) = of_app(core, &telemetry, &history, app);
+            apps.extend(
+                found.into_iter().map(|one| (impact, problem("app", &format!("{}/{}", spec.tenant, spec.name), one))),
             );
         }
+        apps.sort_by_key(|(impact, _)| *impact);
+        problems.extend(apps.into_iter().map(|(_, problem)| problem));
         problems
     };
     services.driver.read(read).await
@@ -79,7 +82,8 @@ fn of_nodes(core: &Core, telemetry: &TelemetryState, renewal_margin_ms: u64) -> 
                     volumes.join(", ")
                 ),
             };
-            add(format!("lost; last heard at {}", status.heard.utc()), &next_step);
+            let when = if status.ever_heard { "at" } else { "before" };
+            add(format!("lost; last heard {when} {}", status.heard.utc()), &next_step);
             continue;
         }
         if status.facts.is_disk_full {
@@ -139,25 +143,48 @@ fn cause_and_remedy(text: &str) -> (String, String) {
     (cause.to_owned(), remedy.to_owned())
 }
 
+/// The worst comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum ProblemImpact {
+    FailedRequests,
+    MissingReplicas,
+    SlowRequests,
+    Other,
+}
+
 /// Returns the app's most informative trouble, and then what its clients notice.
 fn of_app(
     core: &Core,
     telemetry: &TelemetryState,
+    history: &History,
     app: &bellows_core::model::App,
-) -> impl Iterator<Item = (String, String)> {
+) -> (ProblemImpact, Vec<(String, String)>) {
     let name = with_tenant_flag(&app.current.spec.tenant, &app.current.spec.name);
     let of_calls = call_loop(core, telemetry, app.id).map(|cause| (cause, BREAK_THE_LOOP.to_owned()));
-    let trouble =
-        || core.view().troubles(app.id).into_iter().next().map(|(kind, cause)| of_trouble(kind, cause, &name));
-    let of_responses = telemetry.apps.get(&app.id).and_then(|counters| {
-        of_errors(core, counters, app.id, &name).or_else(|| of_latency(core, counters, app.id, &name))
+    let trouble = of_calls.or_else(|| {
+        core.view().troubles(app.id).into_iter().next().map(|(kind, cause)| of_trouble(kind, cause, &name))
     });
-    of_calls.or_else(trouble).into_iter().chain(of_responses)
+    let requests = RequestProblems { core, history, app, name: &name, counters: telemetry.apps.get(&app.id) };
+    let failure = requests.failure();
+    let slowness = if failure.is_none() { requests.slowness() } else { None };
+    let closed_port = requests.closed_port().map(|text| cause_and_remedy(&text));
+    let lacks_replicas = || core.view().demand(app.id).is_some_and(|row| row.ready < row.wanted);
+    let impact = match () {
+        () if failure.is_some() || closed_port.is_some() => ProblemImpact::FailedRequests,
+        () if trouble.is_some() && lacks_replicas() => ProblemImpact::MissingReplicas,
+        () if slowness.is_some() => ProblemImpact::SlowRequests,
+        () => ProblemImpact::Other,
+    };
+    (impact, [trouble, closed_port, failure, slowness].into_iter().flatten().collect())
 }
 
 fn of_trouble(kind: TroubleKind, cause: String, name: &str) -> (String, String) {
     let next_step = match kind {
-        TroubleKind::Volume | TroubleKind::FailedRun | TroubleKind::AtQuota | TroubleKind::WaitingRun => {
+        TroubleKind::Volume
+        | TroubleKind::OutOfMemory
+        | TroubleKind::FailedRun
+        | TroubleKind::AtQuota
+        | TroubleKind::WaitingRun => {
             return cause_and_remedy(&cause);
         }
         TroubleKind::AtMax => {
@@ -168,7 +195,9 @@ fn of_trouble(kind: TroubleKind, cause: String, name: &str) -> (String, String) 
         TroubleKind::Certificate => {
             "check that port 80 of the host leads to the nodes, and `bellows settings ls`".to_owned()
         }
-        TroubleKind::StuckRelease => format!("apply a corrected version, or run `bellows rollback {name}`"),
+        TroubleKind::StuckRelease => {
+            format!("read `bellows logs {name}`; apply a corrected version, or run `bellows rollback {name}`")
+        }
         TroubleKind::CrashLoop if cause.contains(&ExitStatus::OutOfMemory.to_string()) => {
             format!("raise `resources.memory` or `memory_limit`, or read `bellows logs {name} --previous`")
         }
@@ -180,36 +209,6 @@ fn of_trouble(kind: TroubleKind, cause: String, name: &str) -> (String, String) 
         TroubleKind::NoCapacity => format!("`bellows explain {name}` shows what each node lacks"),
     };
     (cause, next_step)
-}
-
-fn of_errors(core: &Core, counters: &AppCounters, app: AppId, name: &str) -> Option<(String, String)> {
-    let HighErrors { errors, percent } = counters.recent.high_errors(Instant::now())?;
-    let cause = format!("{percent} % of its responses have status 5xx ({errors} in the last minute)");
-    Some(match core.view().latest_refusal(app, Millis(60_000)) {
-        Some(why) => (
-            format!("{cause}. The ingress has refused requests: {why}"),
-            format!("`bellows explain {name}` shows what they waited for"),
-        ),
-        None => (cause, format!("read `bellows logs {name}`; after a release, run `bellows rollback {name}`")),
-    })
-}
-
-/// An app that has always been slow is left out, unless its CPU limit is the cause.
-fn of_latency(core: &Core, counters: &AppCounters, app: AppId, name: &str) -> Option<(String, String)> {
-    let SlowResponses { median_ms, usual_ms } = counters.recent.slow(Instant::now(), &counters.responses)?;
-    let usual = usual_ms.map(|usual_ms| format!(", and {usual_ms:.0} ms before")).unwrap_or_default();
-    let cause = format!("its median response took {:.1} s in the last minute{usual}", median_ms / 1e3);
-    match core.view().throttling(app) {
-        Some(reason) => Some(cause_and_remedy(&format!("{cause}: {}", reason.text))),
-        None => usual_ms.map(|_| {
-            (
-                cause,
-                format!(
-                    "read `bellows logs {name}`, and check what it calls; `bellows explain {name}` shows held requests"
-                ),
-            )
-        }),
-    }
 }
 
 fn call_loop(core: &Core, telemetry: &TelemetryState, app: AppId) -> Option<String> {

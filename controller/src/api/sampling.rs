@@ -12,7 +12,8 @@ use bellows_types::{AppId, Bytes, CpuMilli, NodeId};
 use super::Services;
 use crate::history::usage::{SignalKey, encode_signals, encode_usage, merge_signals, merge_usage};
 use crate::history::{History, Series};
-use crate::telemetry::samples::{Sampler, encode, merge};
+use crate::telemetry::recent::EarlierResponses;
+use crate::telemetry::samples::{Sampler, encode, find_sample, merge};
 
 /// A burst and the starts that it causes are often over within one sample, so the demand is read more often.
 const READINGS_PER_SAMPLE: u32 = 5;
@@ -43,7 +44,7 @@ pub(crate) async fn record_samples(services: Services) {
     let (mut sampler, mut last) = (Sampler::default(), Instant::now());
     loop {
         // A new leader has counted only a part of its first interval, which would look like a drop in requests.
-        let has_led = services.driver.leads();
+        let mut has_led = services.driver.leads();
         let mut interval = DemandInterval::default();
         for _ in 0..READINGS_PER_SAMPLE {
             tokio::time::sleep(SampleResolution::Fine.interval() / READINGS_PER_SAMPLE).await;
@@ -59,9 +60,18 @@ pub(crate) async fn record_samples(services: Services) {
         telemetry.servers.retain(|node, _| nodes.contains(node));
         let responses = |app| telemetry.apps.get(app).map(|one| one.responses).unwrap_or_default();
         let apps: Vec<_> = interval.apps.iter().map(|(app, one)| (*app, one.gauges(), responses(app))).collect();
-        let samples = sampler.sample(&apps, std::mem::replace(&mut last, Instant::now()).elapsed().as_secs_f32());
+        let length = std::mem::replace(&mut last, Instant::now()).elapsed();
+        // After a pause of this process, another member may lead already.
+        has_led &= length < 2 * SampleResolution::Fine.interval();
+        let samples = sampler.sample(&apps, length.as_secs_f32());
         for (app, sample) in &samples {
             telemetry.apps.entry(*app).and_modify(|counters| counters.latest = *sample);
+        }
+        for (app, one) in &interval.apps {
+            // An app that has never answered under this leader has no counters yet.
+            if one.latest.unanswered > 0 || telemetry.apps.contains_key(app) {
+                telemetry.apps.entry(*app).or_default().recent.set_unanswered(last, one.latest.unanswered);
+            }
         }
         drop(telemetry);
         if has_led && services.driver.leads() {
@@ -109,6 +119,25 @@ fn add_record(history: &History, kind: &SampleKind, now_unix_ms: u64, record: Ve
             history.add_sample(kind.coarse, end, (kind.merge)(&records));
         }
     }
+}
+
+/// Returns the app's responses of the last day, also those under earlier leaders. Fine samples are used as far as they reach.
+pub(super) fn earlier_responses(
+    history: &History,
+    app: AppId,
+    latency_ms: fn(&AppSample) -> f32,
+) -> Vec<EarlierResponses> {
+    let [fine, coarse] = [SampleResolution::Fine, SampleResolution::Coarse].map(|resolution| {
+        history.samples(REQUESTS.series(resolution), 0, |record| {
+            let sample = find_sample(record, app)?;
+            Some(EarlierResponses {
+                latency_ms: latency_ms(&sample),
+                count: sample.requests() * resolution.interval().as_secs_f32(),
+            })
+        })
+    });
+    let fine_since = fine.first().map_or(u64::MAX, |(at, _)| *at);
+    coarse.into_iter().filter(|(at, _)| *at < fine_since).chain(fine).map(|(_, responses)| responses).collect()
 }
 
 /// Visits no replicas, except those of apps with a memory policy.
@@ -189,7 +218,6 @@ mod tests {
     use bellows_core::view::demand::{ScalingSignal, SignalRow};
 
     use super::*;
-    use crate::telemetry::samples::find_sample;
 
     #[test]
     fn a_short_burst_is_visible_a_day_later_despite_a_restart_right_after_it() {
@@ -206,6 +234,10 @@ mod tests {
         let day = after.samples(Series::CoarseSamples, 0, |record| find_sample(record, AppId(1)));
         let day: Vec<_> = day.iter().map(|(at, sample)| (*at, sample.ready, sample.requests())).collect();
         assert_eq!((day.len(), day[0], day[1]), (720, (120_000, 40.0, 100.0), (240_000, 1.0, 0.0)));
+        assert_eq!(
+            earlier_responses(&after, AppId(1), |one| one.p50_ms).iter().map(|one| one.count).sum::<f32>(),
+            12_000.0
+        );
     }
 
     #[test]

@@ -170,7 +170,7 @@ fn note_oom_kill(ctx: &mut LeaderContext<'_>, app: AppId, id: ReplicaId, subject
     );
     let reason = Reason::new("out_of_memory", text);
     if let Some(status) = ctx.state.apps.get_mut(&app) {
-        status.last_oom_kill = Some((id, reason.clone()));
+        status.last_oom_kill = Some((id, ctx.now, reason.clone()));
     }
     ctx.emit(EventKind::Unhealthy, subject, reason);
 }

@@ -57,7 +57,7 @@ fn end_replica(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, end: Termination,
         ctx.state.apps.entry(app).or_default().last_crash_loop =
             Some(CrashLoopEnd { streak, revision, exit, at: ctx.now });
         if replica.role == ReplicaRole::Trial {
-            trial::failed(ctx, app, Reason::new(&why.code, format!("{exit}: {}", why.text)));
+            trial::failed(ctx, app, Reason::new(&why.code, exit_with_reason(exit, &why)));
         }
     }
     if why.code != ROOM && own_room::leaves_room_to_own_app(&ctx.view(), &replica) {
@@ -69,6 +69,12 @@ fn end_replica(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, end: Termination,
     let text = format!("{exit}: {}", why.text);
     ctx.emit(EventKind::Ended, EventSubject::replica(app, id, node), Reason::new(&why.code, text));
     TerminatedReplica { id, app, node, revision, exit, why, placed, at }
+}
+
+/// Leaves out the exit if the reason already names it.
+pub fn exit_with_reason(exit: impl ToString, reason: impl ToString) -> String {
+    let (exit, reason) = (exit.to_string(), reason.to_string());
+    if reason.contains(&exit) { reason } else { format!("{exit}: {reason}") }
 }
 
 /// Remembers a replica that ended before this leader knew it.

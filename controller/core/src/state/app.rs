@@ -52,8 +52,8 @@ pub struct AppStatus {
     pub requests: RequestCounts,
     /// From the start of a process until it is ready. It follows a slower start at once, and faster ones gradually.
     pub start_time: Option<Millis>,
-    /// The replica that last lost a process for lack of memory.
-    pub last_oom_kill: Option<(ReplicaId, bellows_types::Reason)>,
+    /// The replica that last lost a process for lack of memory, and when.
+    pub last_oom_kill: Option<(ReplicaId, bellows_types::Timestamp, bellows_types::Reason)>,
     /// What subscribed ingresses know; none without subscribers.
     pub routes: Option<Box<RouteTable>>,
     /// Replicas that agents may start without an order, with their nodes.

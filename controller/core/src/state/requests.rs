@@ -167,6 +167,12 @@ impl RequestCounts {
         self.service_time.estimate_us().or_else(|| self.start_backlog?.confirmed_service_us(now))
     }
 
+    /// Returns the requests in replicas whose responses have not begun, as far as connected ingresses count them.
+    pub fn unanswered(&self) -> u64 {
+        let count = |ingress: &IngressCounts| Some(ingress.forwarded?.saturating_sub(ingress.metered?.streaming));
+        self.ingresses.values().filter(|ingress| ingress.current).filter_map(count).map(u64::from).sum()
+    }
+
     /// Returns whether replicas have given no answer for unusually long. They wait for something, or requests have become much longer.
     pub fn is_stalled(&self, now: Timestamp) -> bool {
         let patience = SHORTEST_STALL.max(Millis(self.service_us(now).unwrap_or(0) / 1_000 * 2));

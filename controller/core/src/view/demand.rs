@@ -21,6 +21,8 @@ pub struct DemandRow {
     pub max: Option<u32>,
     /// Requests that wait for a replica.
     pub held: u64,
+    /// Requests in replicas whose responses have not begun.
+    pub unanswered: u64,
     pub signals: Vec<SignalRow>,
 }
 
@@ -61,6 +63,7 @@ impl View<'_> {
             running: counts.alive() - counts.standby,
             max: self.bounds(declared).map(|bounds| bounds.max),
             held: status.map_or(0, |status| status.requests.held),
+            unanswered: status.map_or(0, |status| status.requests.unanswered()),
             signals: self.signals(declared).unwrap_or_default(),
         })
     }

@@ -3,6 +3,7 @@
 use super::View;
 use super::explain::Answer;
 use super::rows::state_word;
+use crate::events::terminated::exit_with_reason;
 use crate::ids::{NodeId, ReplicaId};
 use crate::model::TerminatedReplica;
 use crate::placement::reason::placement_reason;
@@ -67,7 +68,7 @@ impl View<'_> {
             format!("why it ran there: {placed}"),
         ];
         let question = format!("Why did {} of {} end?", terminated.id, self.app_name(terminated.app));
-        Answer::new(question, format!("{}: {}", terminated.exit, terminated.why), facts)
+        Answer::new(question, exit_with_reason(terminated.exit, &terminated.why), facts)
     }
 
     fn explain_unknown(&self, id: ReplicaId) -> Answer {

@@ -1,16 +1,16 @@
 //! Why an app does not run its newest revision yet, or not in full.
 
 use super::View;
-use super::trouble::exit_with_reason;
+use crate::events::terminated::exit_with_reason;
 use crate::ids::{AppId, NodeId, ReplicaId, RevisionNumber};
 use crate::model::App;
 use crate::placement::succession;
 use crate::state::app::AppStatus;
 use crate::state::backoff::CrashDelay;
 use crate::state::replica::{Replica, ReplicaRole};
-use bellows_types::ExitStatus;
 use bellows_types::app::Scale;
 use bellows_types::reason::Reason;
+use bellows_types::{ExitStatus, Timestamp};
 
 impl View<'_> {
     /// Returns `None` when the newest revision runs as declared, or is on its way without a failure.
@@ -63,9 +63,15 @@ impl View<'_> {
 
     /// Reports a process that was killed for lack of memory: a child as long as its replica runs, the main process for a while.
     pub(super) fn oom_kill(&self, app: AppId) -> Option<Reason> {
+        self.oom_kill_since(app, Timestamp(0))
+    }
+
+    /// The same, without a child that was killed before `since`.
+    pub(super) fn oom_kill_since(&self, app: AppId, since: Timestamp) -> Option<Reason> {
         let (state, status) = (self.state()?, self.app_status(app)?);
-        let of_child = status.last_oom_kill.as_ref().filter(|(replica, _)| state.replicas.get(*replica).is_some());
-        of_child.map(|(_, reason)| reason.clone()).or_else(|| {
+        let of_child = status.last_oom_kill.as_ref();
+        let of_child = of_child.filter(|(replica, at, _)| *at >= since && state.replicas.get(*replica).is_some());
+        of_child.map(|(.., reason)| reason.clone()).or_else(|| {
             let memory = self.core.config().limits.crash_memory;
             let restarted = status.replicas.values().map(|slot| state.replicas.at(*slot)).find(|replica| {
                 let observed = &replica.observed;
@@ -118,9 +124,7 @@ impl View<'_> {
                 self.pull_of(declared, replica).unwrap_or_else(|| "its replica is not ready yet".to_owned())
             }
             None if declared.wanted == 0 => "it starts with the app's next replica".to_owned(),
-            None if self.cluster().is_some_and(|cluster| cluster.may_miss_replicas()) => {
-                "it starts when all nodes have reported to the new leader".to_owned()
-            }
+            None if self.may_miss_replicas() => "it starts when all nodes have reported to the new leader".to_owned(),
             None if status.unplaced.is_some() => "its replica waits for room, as others of the app do".to_owned(),
             None => "its replica is about to start".to_owned(),
         }
@@ -147,7 +151,11 @@ impl View<'_> {
         Some(format!("{why}; the next replica starts in {}", retry - self.now()))
     }
 
-    fn replicas_with<'a>(&'a self, status: &'a AppStatus, role: ReplicaRole) -> impl Iterator<Item = &'a Replica> {
+    pub(super) fn replicas_with<'a>(
+        &'a self,
+        status: &'a AppStatus,
+        role: ReplicaRole,
+    ) -> impl Iterator<Item = &'a Replica> {
         let replicas = self.state().map(|state| &state.replicas);
         let all = replicas.into_iter().flat_map(|replicas| status.replicas.values().map(|slot| replicas.at(*slot)));
         all.filter(move |replica| replica.role == role)

@@ -1,12 +1,17 @@
 //! What is wrong with an app, for the dashboard and for alerts.
 
-use bellows_types::{AppId, Millis};
+use bellows_types::{AppId, Millis, Reason, Timestamp};
 
 use super::View;
+use crate::events::terminated::exit_with_reason;
+use crate::input::Lifecycle;
 use crate::plan::rollout::blockers;
+use crate::state::app::AppStatus;
+use crate::state::replica::{ObservedReplica, ReplicaRole};
 
 /// A replica that was restarted counts as crashing until it has run for this long.
 const STABLE_AFTER: Millis = Millis(60_000);
+const MIN_START_ALLOWED: Millis = Millis(30_000);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TroubleKind {
@@ -18,6 +23,7 @@ pub enum TroubleKind {
     FailingChecks,
     Metric,
     NoCapacity,
+    OutOfMemory,
     StuckRelease,
     Volume,
     WaitingRun,
@@ -34,6 +40,7 @@ impl TroubleKind {
             Self::FailingChecks => "failing_checks",
             Self::Metric => "metric",
             Self::NoCapacity => "no_capacity",
+            Self::OutOfMemory => "out_of_memory",
             Self::StuckRelease => "stuck_release",
             Self::Volume => "volume",
             Self::WaitingRun => "waiting_run",
@@ -53,14 +60,6 @@ impl View<'_> {
                 .filter(|replica| replica.retirement.is_none())
         };
         let release = self.release(app);
-        let release_with =
-            |code| release.as_ref().filter(|release| release.code == code).map(|release| release.text.clone());
-        let stalled = || {
-            status
-                .rollout
-                .filter(|rollout| rollout.reported)
-                .map(|_| format!("the release makes no progress: {}", blockers(&cluster, app)))
-        };
         let restarting = replicas()
             .map(|replica| &replica.observed)
             .find(|seen| seen.attempt > 2 && seen.running_for < STABLE_AFTER);
@@ -71,7 +70,7 @@ impl View<'_> {
         });
         let unhealthy = replicas()
             .map(|replica| &replica.observed)
-            .find(|seen| !seen.ready && !seen.failures().unhealthy.is_empty());
+            .find(|seen| !seen.ready && !seen.failures().unhealthy.is_empty() && !may_be_starting(status, seen));
         let volume = self
             .model()
             .apps
@@ -82,12 +81,13 @@ impl View<'_> {
         let unplaced = [&app].into_iter().chain(&status.runs).find_map(|app| self.app_status(*app)?.unplaced.as_ref());
         let all = [
             (TroubleKind::Volume, volume.map(|reason| reason.text)),
+            (TroubleKind::StuckRelease, self.stuck_release(app, release.as_ref())),
+            (TroubleKind::FailedRun, release.filter(|why| why.code == "run_failed").map(|why| why.text)),
             (
-                TroubleKind::StuckRelease,
-                self.lost_secret(app).map(|reason| reason.text).or(release_with("trial_failing")).or_else(stalled),
+                TroubleKind::CrashLoop,
+                exit.map(|exit| format!("replicas keep ending: {exit}")).or_else(|| self.crash_loop(app)),
             ),
-            (TroubleKind::FailedRun, release_with("run_failed")),
-            (TroubleKind::CrashLoop, exit.map(|exit| format!("replicas keep ending: {exit}"))),
+            (TroubleKind::OutOfMemory, self.recent_oom_kill(app)),
             (TroubleKind::FailingChecks, unhealthy.map(|seen| seen.failures().unhealthy.clone())),
             (TroubleKind::NoCapacity, unplaced.map(|unplaced| unplaced.text.clone())),
             (TroubleKind::WaitingRun, self.waiting_run(app).map(|reason| reason.text)),
@@ -99,6 +99,35 @@ impl View<'_> {
         all.into_iter().filter_map(|(kind, cause)| Some((kind, cause?))).collect()
     }
 
+    fn stuck_release(&self, app: AppId, release: Option<&Reason>) -> Option<String> {
+        let (cluster, status) = (self.cluster()?, self.app_status(app)?);
+        let is_starting =
+            || self.replicas_with(status, ReplicaRole::Trial).any(|one| may_be_starting(status, &one.observed));
+        let of_trial = release.and_then(|Reason { code, text }| match (&**code, &status.trial.failure) {
+            ("trial_failing", None) if is_starting() => None,
+            ("trial_failing", _) => Some(text.clone()),
+            // The next trial replica looks healthy until it fails too.
+            ("on_trial", Some(failure)) => Some(format!("{text}. Its previous replica failed: {failure}")),
+            _ => None,
+        });
+        let stalled = || {
+            let reported = status.rollout.filter(|rollout| rollout.reported);
+            reported.map(|_| format!("the release makes no progress: {}", blockers(&cluster, app)))
+        };
+        self.lost_secret(app).map(|reason| reason.text).or(of_trial).or_else(stalled)
+    }
+
+    /// Describes a process of a running replica that was killed for lack of memory in the last minutes.
+    pub fn recent_oom_kill(&self, app: AppId) -> Option<String> {
+        let since = Timestamp(self.now().0.saturating_sub(self.core.config().limits.crash_memory.0));
+        self.oom_kill_since(app, since).map(|reason| reason.text)
+    }
+
+    /// Returns whether a new leader still waits for the first report of a node.
+    pub fn may_miss_replicas(&self) -> bool {
+        self.cluster().is_some_and(|cluster| cluster.may_miss_replicas())
+    }
+
     /// Returns why an ingress last answered a request with status 503 itself, if that was at most this long ago.
     pub fn latest_refusal(&self, app: AppId, within: Millis) -> Option<&str> {
         let refusals = self.app_status(app)?.requests.ingresses.values().filter_map(|one| one.last_refusal.as_ref());
@@ -107,8 +136,11 @@ impl View<'_> {
     }
 }
 
-/// Leaves out the exit if the reason already names it.
-pub(super) fn exit_with_reason(exit: impl ToString, reason: impl ToString) -> String {
-    let (exit, reason) = (exit.to_string(), reason.to_string());
-    if reason.contains(&exit) { reason } else { format!("{exit}: {reason}") }
+/// Checks fail during every start. That is normal for up to twice the app's measured start time.
+fn may_be_starting(status: &AppStatus, seen: &ObservedReplica) -> bool {
+    let usual = status.start_time.unwrap_or_default();
+    seen.attempt <= 1
+        && seen.lifecycle == Lifecycle::Running
+        && !seen.ever_ready
+        && seen.running_for < MIN_START_ALLOWED.max(usual + usual)
 }

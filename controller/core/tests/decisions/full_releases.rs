@@ -123,6 +123,21 @@ fn a_release_gets_the_room_of_its_own_replicas() {
 }
 
 #[test]
+fn a_failed_release_stays_a_trouble_while_its_next_replica_is_tried() {
+    let mut cluster = cluster();
+    cluster.request(apply(web("good", 1)));
+    cluster.run(Millis(10_000));
+    cluster.agents.entry(NODE).or_default().crashes = Some((digest("new"), Millis(2_000)));
+    cluster.request(apply(web("new", 1)));
+    cluster.run(Millis(4_000));
+    for _ in 0..30 {
+        cluster.run(Millis(1_000));
+        let troubles = cluster.core.view().troubles(cluster.app("web"));
+        assert_eq!(troubles.first().map(|(kind, _)| kind.name()), Some("stuck_release"));
+    }
+}
+
+#[test]
 fn the_room_of_a_failed_trial_returns_to_the_revision_that_works() {
     let mut cluster = cluster();
     cluster.request(apply(web("good", 3)));

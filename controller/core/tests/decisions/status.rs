@@ -166,6 +166,34 @@ fn a_restart_for_lack_of_memory_is_shown_for_a_while_also_by_a_new_leader() {
 }
 
 #[test]
+fn a_slow_start_is_no_trouble_at_first() {
+    let release = AppSpec { image: "next".to_owned(), ..app("web", 1) };
+    for (spec, kind) in [(app("web", 2), TroubleKind::FailingChecks), (release, TroubleKind::StuckRelease)] {
+        let mut cluster = running(app("web", 1));
+        cluster.agents.values_mut().for_each(|agent| agent.never_ready = true);
+        cluster.request(apply(spec));
+        cluster.run(Millis(2_000));
+        change_report(&mut cluster, |report| {
+            report.failing_check = if report.ready { "" } else { "no port" }.to_owned()
+        });
+        for expected in [None, Some(kind)] {
+            cluster.run(Millis(20_000));
+            assert_eq!(cluster.core.view().troubles(cluster.app("web")).first().map(|(kind, _)| *kind), expected);
+        }
+    }
+}
+
+#[test]
+fn a_killed_child_is_a_trouble_for_a_while() {
+    let mut cluster = running(app("web", 1));
+    change_report(&mut cluster, |report| report.oom_kills = 1);
+    for (length, expected) in [(5_000, Some(TroubleKind::OutOfMemory)), (600_000, None)] {
+        cluster.run(Millis(length));
+        assert_eq!(cluster.core.view().troubles(cluster.app("web")).first().map(|(kind, _)| *kind), expected);
+    }
+}
+
+#[test]
 fn a_memory_target_below_what_an_idle_replica_uses_adds_no_replicas() {
     let policy = ScalingPolicy::Memory { target: Permille(800) };
     let spec = AppSpec { scale: Scale::Auto(elastic(1, 8, Millis(3_000), vec![policy])), ..app("web", 1) };

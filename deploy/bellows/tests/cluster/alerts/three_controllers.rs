@@ -71,10 +71,34 @@ fn each_incident_lasts_long_enough_for_the_shipped_rules() {
     stage_incidents(AlertDelays::Shipped);
 }
 
+#[test]
+fn failures_without_a_status_are_diagnosed_before_lesser_problems() {
+    let cluster = WatchedCluster::start(AlertDelays::Removed);
+    let cli = &cluster.processes.cli;
+    let ingress = cluster.processes.ingresses[0];
+    let _other_program = std::net::TcpListener::bind("0.0.0.0:9123").expect("the port is free");
+    cli.apply(&app("batch", "['false']", "kind: job"), &[]);
+    for (name, listen) in [("blocked", 9123), ("stopped", 9124)] {
+        let route = format!("ports: [{{port: 6379, protocol: tcp}}]\nroutes: [{{listen: {listen}}}]\n");
+        cli.apply(&(sleeper(name, 0) + &route), &[]);
+    }
+    cli.apply(&server("hung", ""), &["--wait"]);
+    let waiting = [(); 5].map(|()| send(ingress, "hung", "/cgi-bin/wait?100"));
+    cluster.until_diagnosed("5 requests wait for its replicas' answers");
+    cluster.until_diagnosed("9123");
+    let _refused = TcpStream::connect_timeout(&SocketAddr::new(ingress.ip(), 9124), TIMEOUT).expect("a node listens");
+    cluster.until_diagnosed("its clients are refused");
+    let printed = text(&cli.run(&["doctor"]).stdout);
+    assert!(printed.find("default/hung") < printed.find("default/batch"), "{printed}");
+    cli.exec(&field(&cli.replicas("hung")[0], "id"), &["busybox", "killall", "sleep"]);
+    drop(waiting);
+    cluster.clean_up();
+}
+
 fn stage_incidents(delays: AlertDelays) {
     let mut cluster = WatchedCluster::start(delays);
     cluster.processes.cli.apply(&server("slow", ""), &["--wait"]);
-    // The dashboard compares an app's latency with that of more than a minute ago, which only the slow test waits for.
+    // The dashboard lists the app once its fast responses are a minute old, which only the slow test waits for.
     let fast_requests = if delays == AlertDelays::Shipped { 1_000 } else { 0 };
     (0..fast_requests).for_each(|_| request(cluster.processes.ingresses[0], "slow", "/index.html"));
     let load = cause_incidents(&cluster);
@@ -95,6 +119,9 @@ fn stage_incidents(delays: AlertDelays) {
     cluster.until_diagnosed(&format!("does not answer at {}", field(&leader, "address")));
     let of_others = format!("instance!='{}'", cluster.dashboards[index]);
     cluster.prometheus.wait_for(&format!("bellows_app_trouble{{kind='at_max',{of_others}}}"));
+    if fast_requests > 0 {
+        cluster.until_diagnosed("its median response took");
+    }
     for (alert, labels) in INCIDENTS {
         cluster.prometheus.wait_for_alert(alert, labels);
         let began_at = format!("ALERTS_FOR_STATE{{alertname='Bellows{alert}',{labels}}}");
@@ -264,8 +291,12 @@ impl Drop for RequestLoad {
 }
 
 fn request(ingress: SocketAddr, app: &str, path: &str) {
+    send(ingress, app, path).read_to_end(&mut Vec::new()).expect("the ingress answers");
+}
+
+fn send(ingress: SocketAddr, app: &str, path: &str) -> TcpStream {
     let mut stream = TcpStream::connect_timeout(&ingress, TIMEOUT).expect("the ingress listens");
     stream.set_read_timeout(Some(TIMEOUT)).expect("the timeout is not zero");
     write!(stream, "GET {path} HTTP/1.0\r\nHost: {app}.test\r\n\r\n").expect("the ingress reads");
-    stream.read_to_end(&mut Vec::new()).expect("the ingress answers");
+    stream
 }
