@@ -23,7 +23,7 @@ use tonic::Status;
 use crate::log_index::LogLocations;
 
 /// Open calls for each agent.
-const MAX_CALLS: usize = 1_024;
+const MAX_CALLS: usize = 2_048;
 /// Replies that can wait for the reader of a call.
 const REPLY_QUEUE: usize = 64;
 /// Unconfirmed data messages of a call in each direction. Agents use the same number.
@@ -31,7 +31,11 @@ const WINDOW: usize = 16;
 
 /// The connected agents. The lock is never held across an await.
 #[derive(Clone, Default)]
-pub(crate) struct CallHub(Arc<Mutex<HubState>>);
+pub(crate) struct CallHub {
+    state: Arc<Mutex<HubState>>,
+    /// The tenant towards whose share the calls of this handle count.
+    tenant: Option<Arc<str>>,
+}
 
 #[derive(Default)]
 struct HubState {
@@ -51,6 +55,7 @@ struct AgentStream {
 }
 
 struct PendingCall {
+    tenant: Option<Arc<str>>,
     replies: mpsc::Sender<proto::CallReply>,
     overflowed: Arc<AtomicBool>,
     /// Permits for input messages.
@@ -64,6 +69,17 @@ impl Drop for PendingCall {
 }
 
 impl AgentStream {
+    /// A tenant may use half of what the other callers leave, so that it cannot keep them from the agent.
+    fn check_room(&self, tenant: Option<&str>) -> Result<(), Status> {
+        let own = tenant.map_or(0, |_| self.open.values().filter(|call| call.tenant.as_deref() == tenant).count());
+        let open = match own {
+            _ if own < MAX_CALLS - self.open.len() => return Ok(()),
+            0 => format!("{MAX_CALLS} open calls"),
+            _ => format!("{own} open calls of this tenant"),
+        };
+        Err(Status::resource_exhausted(format!("the node's agent already has {open}; end some, or retry later")))
+    }
+
     /// Removes a call and tells the agent to stop it.
     fn cancel(&mut self, id: u64) {
         if self.open.remove(&id).is_some() {
@@ -74,6 +90,10 @@ impl AgentStream {
 }
 
 impl CallHub {
+    pub(crate) fn for_tenant(&self, tenant: Option<&str>) -> Self {
+        Self { state: self.state.clone(), tenant: tenant.map(Arc::from) }
+    }
+
     /// Registers an agent's stream, and closes an older one of the same node.
     pub(crate) fn connect(&self, node: NodeId) -> (u64, mpsc::UnboundedReceiver<Box<proto::Call>>) {
         #[expect(clippy::disallowed_methods, reason = "bounded by MAX_CALLS, each with WINDOW messages")]
@@ -106,15 +126,17 @@ impl CallHub {
         let not_connected =
             || Status::unavailable("the node's agent is not connected; check that it is running (`bellows nodes`)");
         let agent = state.agents.get_mut(&node).ok_or_else(not_connected)?;
-        if agent.open.len() >= MAX_CALLS {
-            let text = format!("the node's agent already has {MAX_CALLS} open calls; end some, or retry later");
-            return Err(Status::resource_exhausted(text));
-        }
+        agent.check_room(self.tenant.as_deref())?;
         agent.calls.send(Box::new(proto::Call { id, body: Some(body) })).map_err(|_| not_connected())?;
         let (replies, receiver) = mpsc::channel(REPLY_QUEUE);
         let input_window = Arc::new(Semaphore::new(WINDOW));
         let overflowed = Arc::new(AtomicBool::new(false));
-        let call = PendingCall { replies, overflowed: overflowed.clone(), input_window: input_window.clone() };
+        let call = PendingCall {
+            tenant: self.tenant.clone(),
+            replies,
+            overflowed: overflowed.clone(),
+            input_window: input_window.clone(),
+        };
         agent.open.insert(id, call);
         let input = CallInput { hub: self.clone(), node, id, window: input_window };
         Ok(OpenCall { input, replies: receiver, overflowed, ended: false })
@@ -162,7 +184,7 @@ impl CallHub {
 
     fn lock(&self) -> MutexGuard<'_, HubState> {
         // Every change is a single insertion or removal, so the state is consistent even after a panic.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -268,6 +290,19 @@ mod tests {
 
     fn data(id: u64) -> proto::CallReply {
         proto::CallReply { id, body: Some(ReplyBody::Data(b"x".to_vec())), ..Default::default() }
+    }
+
+    #[test]
+    fn a_tenant_leaves_calls_to_other_tenants_and_to_the_cluster() {
+        let hub = CallHub::default();
+        let _stream = hub.connect(NODE);
+        let open_all = |tenant| -> Vec<OpenCall> {
+            std::iter::from_fn(|| hub.for_tenant(tenant).open(NODE, CallBody::Forward(Default::default())).ok())
+                .collect()
+        };
+        let calls = [Some("a"), Some("b"), Some("a"), None].map(open_all);
+        assert_eq!(calls.map(|calls| calls.len()), [1_024, 512, 0, 512]);
+        assert_eq!(open_all(Some("b")).len(), 1_024, "the earlier calls have ended");
     }
 
     #[tokio::test]

@@ -34,7 +34,7 @@ pub(super) async fn execute(
     let replica: ReplicaId = convert_required("begin.replica", begin.replica)?;
     let node = services.node_of(by, replica).await?;
     let body = CallBody::Exec(agent::ExecCall { replica: begin.replica, execution: Some(execution) });
-    let call = services.call_agent(node, body).await?;
+    let call = services.call_agent(by, node, body).await?;
     let input = |request: wire::ExecRequest| match request.body {
         Some(RequestBody::Input(input)) => Some(input),
         _ => None,
@@ -61,8 +61,9 @@ pub(super) async fn copy(
     by.notes.detail(format!("{} {}", if copy.into { "to" } else { "from" }, copy.path));
     let replica: ReplicaId = convert_required("begin.replica", begin.replica)?;
     let node = services.node_of(by, replica).await?;
-    let call =
-        services.call_agent(node, CallBody::Copy(agent::CopyCall { replica: begin.replica, copy: Some(copy) })).await?;
+    let call = services
+        .call_agent(by, node, CallBody::Copy(agent::CopyCall { replica: begin.replica, copy: Some(copy) }))
+        .await?;
     let input = |request: wire::CopyRequest| match request.body {
         Some(Body::Input(input)) => Some(input),
         _ => None,
@@ -88,7 +89,7 @@ pub(super) async fn forward_port(
     };
     by.notes.detail(format!("port {port}"));
     let node = services.node_of(by, convert_required("begin.replica", replica)?).await?;
-    let call = services.calls.open(node, CallBody::Forward(agent::ForwardCall { replica, port }))?;
+    let call = services.call_agent(by, node, CallBody::Forward(agent::ForwardCall { replica, port })).await?;
     let input = |request: wire::PortForwardRequest| match request.body {
         Some(Body::Input(input)) => Some(input),
         _ => None,

@@ -25,7 +25,7 @@ pub(super) async fn set_frozen(
     let id: ReplicaId = convert_required("replica", replica)?;
     by.notes.detail(if frozen { "freeze" } else { "thaw" });
     let owner = services.node_of(by, id).await?;
-    let mut call = services.call_agent(owner, CallBody::Freeze(FreezeCall { replica, frozen, force })).await?;
+    let mut call = services.call_agent(by, owner, CallBody::Freeze(FreezeCall { replica, frozen, force })).await?;
     let answer = tokio::time::timeout(TIMEOUT, call.next()).await;
     match answer.map_err(|_| no_answer())?.transpose()? {
         Some(CallReply { body: Some(ReplyBody::Frozen(frozen)), .. }) => {

@@ -29,7 +29,7 @@ pub(super) async fn stream(
     let node = services.node_of(by, id).await?;
     let app = services.driver.read(move |core| logged_app(core, id)).await?;
     let call = LogsCall { replica, follow, tail_lines, from, since_unix_ms, previous, app };
-    let hub = services.calls.clone();
+    let hub = services.calls_of(by);
     let replies = hub.open(node, CallBody::Logs(call.clone()))?;
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {

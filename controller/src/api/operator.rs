@@ -125,7 +125,7 @@ impl Operator for OperatorService {
     async fn app_log(&self, request: Request<proto::AppLogRequest>) -> GrpcAnswer<Self::AppLogStream> {
         let (by, message) = ApiCall::split(request)?;
         let (tenant, name) = by.app(message.tenant.clone(), message.app.clone())?;
-        self.0.app_log(node::LoggedApp { tenant, name }, message).await.map(Response::new)
+        self.0.app_log(&by, node::LoggedApp { tenant, name }, message).await.map(Response::new)
     }
 
     type PortForwardStream = ResponseStream<proto::PortForwardResponse>;
@@ -374,7 +374,7 @@ impl Operator for OperatorService {
 
     async fn backup_volume(&self, request: Request<proto::ObjectRequest>) -> GrpcAnswer<Self::BackupVolumeStream> {
         let (by, proto::ObjectRequest { tenant, name }) = ApiCall::split(request)?;
-        let backup = self.0.export_volume(by.key("volume", tenant, &name)?).await?;
+        let backup = self.0.export_volume(&by, by.key("volume", tenant, &name)?).await?;
         Ok(Response::new(Box::pin(backup.map(|data| Ok(BlobChunk { data: data? })))))
     }
 

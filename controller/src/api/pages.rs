@@ -112,7 +112,7 @@ impl ViewSource for VisitorSource<'_> {
 
     async fn app_log(&self, request: AppLogRequest, limit: usize) -> Result<AppLogResponse, Status> {
         let (tenant, name) = self.by.app(request.tenant.clone(), request.app.clone())?;
-        let mut responses = self.services.app_log(LoggedApp { tenant, name }, request).await?;
+        let mut responses = self.services.app_log(&self.by, LoggedApp { tenant, name }, request).await?;
         let mut log = AppLogResponse::default();
         while log.lines.len() < limit
             && let Some(response) = responses.try_next().await?
@@ -126,7 +126,7 @@ impl ViewSource for VisitorSource<'_> {
 
     async fn call_agent(&self, node: NodeId, call: CallBody) -> Result<Vec<ReplyBody>, Status> {
         self.services
-            .calls
+            .calls_of(&self.by)
             .open(node, call)?
             .filter_map(|reply| reply.map(|reply| reply.body).transpose())
             .collect()

@@ -9,7 +9,7 @@ use tonic::Status;
 
 use super::Services;
 use crate::auth::ApiCall;
-use crate::calls::{CallBody, OpenCall};
+use crate::calls::{CallBody, CallHub, OpenCall};
 use crate::driver::Query;
 use crate::status::accepted;
 
@@ -34,9 +34,13 @@ impl Services {
         self.driver.query(|reply| Query::NodeOf { by: Box::new(by.clone()), replica, reply }).await
     }
 
+    pub(super) fn calls_of(&self, by: &ApiCall) -> CallHub {
+        self.calls.for_tenant(by.account.tenant())
+    }
+
     /// Sends a call to a node's agent. An error names the node, which the caller may know only by one of its replicas or volumes.
-    pub(super) async fn call_agent(&self, node: NodeId, body: CallBody) -> Result<OpenCall, Status> {
-        let status = match self.calls.open(node, body) {
+    pub(super) async fn call_agent(&self, by: &ApiCall, node: NodeId, body: CallBody) -> Result<OpenCall, Status> {
+        let status = match self.calls_of(by).open(node, body) {
             Ok(call) => return Ok(call),
             Err(status) => status,
         };

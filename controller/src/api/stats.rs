@@ -48,7 +48,7 @@ pub(super) async fn collect(
     }
     let mut calls = JoinSet::new();
     for (node, requested) in nodes {
-        let hub = services.calls.clone();
+        let hub = services.calls_of(by);
         calls.spawn(async move {
             let call = hub.open(node, CallBody::Stats(StatsCall { replicas: requested.replicas }));
             let answer = async { call.ok()?.next().await?.ok() };

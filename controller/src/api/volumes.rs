@@ -95,13 +95,13 @@ impl Services {
         self.await_deletion(file).await
     }
 
-    pub(super) async fn export_volume(&self, key: String) -> Result<DataStream, Status> {
+    pub(super) async fn export_volume(&self, by: &ApiCall, key: String) -> Result<DataStream, Status> {
         let (node, label) = self
             .driver
             .read(move |core| file_to_export(core, &key))
             .await?
             .map_err(|refusal| status_of_refusal(&refusal))?;
-        let call = self.call_agent(node, CallBody::Volume(label.call(VolumeOperation::Export, Bytes(0)))).await;
+        let call = self.call_agent(by, node, CallBody::Volume(label.call(VolumeOperation::Export, Bytes(0)))).await;
         // Another controller would not reach the node either.
         let failed = |status: Status| Status::failed_precondition(status.message());
         Ok(Box::pin(data_of(call.map_err(failed)?).map_err(failed)))

@@ -21,9 +21,11 @@ use tokio_stream::{StreamExt, StreamMap};
 use tonic::Status;
 
 use self::merge::LogMerge;
-use self::node_reader::{NodeEvent, NodeReader};
+use self::node_reader::{NodeEvent, NodeReader, replace_tail_with_new_lines};
 use self::nodes::LogNodes;
 use super::Services;
+use crate::auth::ApiCall;
+use crate::calls::CallHub;
 use crate::status::{ResponseStream, not_leading};
 
 /// How often a followed log looks for further nodes.
@@ -35,6 +37,7 @@ const MAX_REPLICAS: usize = 100_000;
 /// One client's call.
 struct AppLogStream {
     services: Services,
+    hub: CallHub,
     /// What each node gets, apart from its position.
     call: AppLogCall,
     merge: LogMerge,
@@ -48,6 +51,7 @@ impl Services {
     /// The caller has checked that its client may read the log of `app`, which replaces the names in the request.
     pub(super) async fn app_log(
         &self,
+        by: &ApiCall,
         app: LoggedApp,
         request: AppLogRequest,
     ) -> Result<ResponseStream<AppLogResponse>, Status> {
@@ -73,6 +77,7 @@ impl Services {
         let (client, responses) = mpsc::channel(1);
         let stream = AppLogStream {
             services: self.clone(),
+            hub: self.calls_of(by),
             call,
             merge,
             events: StreamMap::new(),
@@ -149,13 +154,11 @@ impl AppLogStream {
         for (node, name) in self.services.driver.read(named).await? {
             let mut call = self.call.clone();
             call.from = positions.and_then(|positions| positions.get(&node.0)).copied();
-            // The last lines were chosen without this node, so it adds only newer ones.
-            if positions.is_some() && call.from.is_none() && call.tail_lines.take().is_some() {
-                let filter = call.filter.get_or_insert_default();
-                filter.since_unix_ms = filter.since_unix_ms.max(call.began_unix_ms);
+            if positions.is_some() {
+                replace_tail_with_new_lines(&mut call);
             }
             let (events, receiver) = mpsc::channel(1);
-            let reader = NodeReader { hub: self.services.calls.clone(), node, call, events };
+            let reader = NodeReader { hub: self.hub.clone(), node, call, events };
             self.readers.spawn(reader.run(positions.is_some()));
             self.events.insert(node, ReceiverStream::new(receiver));
             self.merge.add_node(node, name);

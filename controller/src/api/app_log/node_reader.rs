@@ -46,6 +46,7 @@ impl NodeReader {
                 if sent.is_err() || !self.call.follow {
                     return;
                 }
+                replace_tail_with_new_lines(&mut self.call);
             }
             tokio::time::sleep(if is_disconnected { RETRY_DELAY } else { SILENCE_TIMEOUT }).await;
         }
@@ -68,5 +69,30 @@ impl NodeReader {
                 return Ok(());
             }
         }
+    }
+}
+
+/// The last lines were chosen without this node, so it adds all lines since the call began, and no earlier ones.
+pub(super) fn replace_tail_with_new_lines(call: &mut AppLogCall) {
+    if call.from.is_none() && call.tail_lines.take().is_some() {
+        let filter = call.filter.get_or_insert_default();
+        filter.since_unix_ms = filter.since_unix_ms.max(call.began_unix_ms);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_agent_that_connects_during_a_follow_sends_all_lines_since_its_start() {
+        let hub = CallHub::default();
+        let (events, mut received) = mpsc::channel(1);
+        let call = AppLogCall { follow: true, tail_lines: Some(10), began_unix_ms: 7, ..AppLogCall::default() };
+        tokio::spawn(NodeReader { hub: hub.clone(), node: NodeId(1), call, events }.run(false));
+        assert!(matches!(received.recv().await, Some(NodeEvent::Unreadable(_))));
+        let sent = hub.connect(NodeId(1)).1.recv().await.and_then(|call| call.body);
+        let Some(CallBody::AppLog(call)) = sent else { panic!("{sent:?}") };
+        assert_eq!((call.tail_lines, call.filter.map(|filter| filter.since_unix_ms)), (None, Some(7)));
     }
 }
