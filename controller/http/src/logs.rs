@@ -72,7 +72,15 @@ pub(crate) async fn of_app(
     }
     let AppLogParameters { replica, follow, tail, since_unix_ms, previous, .. } = query;
     let request = ListReplicasRequest { tenant: path.tenant, app: path.app, ended: true, only_tenant: true };
-    let mut replicas = retried(|| async { client.operator().list_replicas(request.clone()).await }).await?.replicas;
+    let whole_list = || async {
+        match client.operator().list_replicas(request.clone()).await? {
+            list if list.get_ref().incomplete => {
+                Err(Status::unavailable("not all nodes have reported to the new leader yet; retry in a moment"))
+            }
+            list => Ok(list),
+        }
+    };
+    let mut replicas = retried(whole_list).await?.replicas;
     replicas.retain(|one| replica.is_none() || replica == one.id.as_ref().map(replica_id));
     let replicas = replicas_for_logs(replicas);
     if replicas.is_empty() {

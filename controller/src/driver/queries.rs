@@ -215,6 +215,11 @@ impl Driver {
     fn locate(&self, replica: ReplicaId) -> QueryResult<(AppId, NodeId)> {
         self.require_leader()?;
         self.core.view().locate(replica).ok_or_else(|| {
+            if self.core.view().may_miss_replicas() {
+                return Status::unavailable(format!(
+                    "no node has reported replica {replica} to the new leader yet; retry in a moment"
+                ));
+            }
             let text = format!("there is no replica {replica}; `bellows replicas --ended` lists all known ones");
             Status::not_found(text)
         })

@@ -215,6 +215,10 @@ async fn a_restarted_controller_adopts_running_replicas() {
     let before = agent.greeting.fence.expect("a fence");
 
     let test = test.killed_and_restarted().await;
+    let early = test.operator().await.list_replicas(wire::ListReplicasRequest::default()).await.expect("listed");
+    assert!(early.get_ref().incomplete);
+    let log = test.operator().await.logs(wire::LogsRequest { replica: orders[0].replica, ..Default::default() }).await;
+    assert_eq!(log.expect_err("its node has not reported").code(), Code::Unavailable);
     let agent = agent.reconnect(&test, &joined).await;
     let after = agent.greeting.fence.expect("a fence");
     assert!((after.incarnation, after.term) > (before.incarnation, before.term), "{after:?} after {before:?}");
@@ -224,6 +228,7 @@ async fn a_restarted_controller_adopts_running_replicas() {
     let last = progress.last().expect("some progress");
     assert!(last.settled && last.ready == 2, "{last:?}");
     let replicas = client.list_replicas(wire::ListReplicasRequest::default()).await.expect("listed").into_inner();
+    assert!(!replicas.incomplete);
     let mut ids: Vec<_> = replicas.replicas.iter().filter_map(|replica| replica.id).collect();
     let mut known: Vec<_> = orders.iter().filter_map(|order| order.replica).collect();
     ids.sort_by_key(|id| id.counter);

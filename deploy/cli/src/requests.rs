@@ -6,10 +6,13 @@ use bellows_proto::operator as wire;
 use tokio_stream::StreamExt;
 
 use crate::connection::{self, Connection};
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 
 /// How often nodes are listed during startup. There is no event for a node's first report.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Together three times as long as a new leader waits for its nodes.
+const REPORT_POLLS: u32 = 120;
+const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Waits until all these nodes are up.
 pub async fn nodes_up(connection: &mut Connection, names: &[String]) -> Result<(), Failure> {
@@ -21,6 +24,26 @@ pub async fn nodes_up(connection: &mut Connection, names: &[String]) -> Result<(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Lists replicas. While a new leader may miss some, waits until the list `is_enough`.
+pub async fn list_replicas(
+    connection: &mut Connection,
+    request: wire::ListReplicasRequest,
+    is_enough: impl Fn(&[wire::Replica]) -> bool,
+) -> Result<Vec<wire::Replica>, Failure> {
+    for _ in 0..REPORT_POLLS {
+        let list = connection.call(async |client| client.list_replicas(request.clone()).await).await?;
+        if !list.incomplete || is_enough(&list.replicas) {
+            return Ok(list.replicas);
+        }
+        tokio::time::sleep(REPORT_POLL_INTERVAL).await;
+    }
+    Err(Failure::new(
+        FailureKind::Unreachable,
+        "the leader keeps changing before all nodes have reported their replicas",
+    )
+    .hint("check `bellows member list` and `bellows nodes`"))
 }
 
 /// Removes the nodes of an earlier start that are not in `names`.

@@ -170,7 +170,7 @@ impl Operator for MockService {
         check_app(&request.app)?;
         let mut replicas = crate::commands::some_replicas();
         replicas.retain(|replica| request.ended || replica.ended.is_none());
-        Ok(Response::new(ListReplicasResponse { replicas }))
+        Ok(Response::new(ListReplicasResponse { replicas, incomplete: false }))
     }
 
     async fn list_nodes(&self, request: Request<ListNodesRequest>) -> RpcResult<ListNodesResponse> {

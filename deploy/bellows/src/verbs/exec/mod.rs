@@ -169,12 +169,14 @@ pub async fn replica(
     let app = if id.is_some() { String::new() } else { subject.to_owned() };
     let request = ListReplicasRequest { tenant: globals.tenant.clone(), app, ended: false, only_tenant: false };
     // Needed for an id too: this call finds the leader and can be retried, unlike the execution itself.
-    let response = connection.call(async |client| client.list_replicas(request.clone()).await).await?;
+    let replicas = bellows_cli::requests::list_replicas(connection, request, |replicas| {
+        replicas.iter().any(|one| id.map_or(one.ready, |id| one.id == Some(views::wire_replica_id(id))))
+    })
+    .await?;
     if let Some(id) = id {
         return Ok(views::wire_replica_id(id));
     }
-    let usable =
-        response.replicas.into_iter().filter(|replica| replica.ready || replica.standby() != Standby::Unspecified);
+    let usable = replicas.into_iter().filter(|replica| replica.ready || replica.standby() != Standby::Unspecified);
     let best = usable.min_by_key(|replica| (!replica.ready, replica.standby() != Standby::SwappedOut));
     best.and_then(|replica| replica.id).ok_or_else(|| {
         Failure::not_found(format!("app \"{subject}\" has no ready replica")).hint(format!(

@@ -114,5 +114,5 @@ pub async fn run(arguments: LogsArgs, globals: &Globals) -> Result<(), Failure> 
 async fn known_replicas(connection: &mut Connection, app: &str, globals: &Globals) -> Result<Vec<Replica>, Failure> {
     let request =
         ListReplicasRequest { tenant: globals.tenant.clone(), app: app.to_owned(), ended: true, only_tenant: false };
-    Ok(connection.call(async |client| client.list_replicas(request.clone()).await).await?.replicas)
+    bellows_cli::requests::list_replicas(connection, request, |_| false).await
 }
