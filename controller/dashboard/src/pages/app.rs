@@ -7,7 +7,6 @@ use bellows_core::state::schedule::BoundsSource;
 use bellows_core::view::demand::{ScalingSignal, SignalRow};
 use bellows_core::view::rows::AppRow;
 use bellows_proto::operator::Event;
-use bellows_types::Resources;
 use maud::{Markup, html};
 use tonic::Status;
 
@@ -18,7 +17,8 @@ use super::lists::ReplicaSelection;
 use super::parts::{
     Tone, badge, bytes, cores, count_of, duration, link, needs_login, number, section, section_with, tile, time, url,
 };
-use super::sizing::{MIN_HISTORY_MS, ResourceSuggestion, replica_hours, suggest_resources};
+use super::sizing::{MIN_HISTORY_MS, replica_hours, suggest_resources};
+use super::suggestion::CurrentResources;
 use super::timeline::{DAY_MS, TimelinePoint};
 use super::view::PageView;
 use super::{PageParts, charts, traffic};
@@ -27,14 +27,16 @@ impl PageView<'_> {
     pub(super) async fn app(&self) -> Result<PageParts, Status> {
         let app = self.named_app().await?;
         let (id, spec) = (app.id, &app.current.spec);
-        let read = self.read(move |core| core.view().app(id).zip(core.view().demand(id)));
+        let read = self.read(move |core| {
+            Some((core.view().app(id)?, core.view().demand(id)?, core.view().recent_oom_kill(id).is_some()))
+        });
         let (rows, problems, why, parts) = tokio::try_join!(
             read,
             self.own_problems("app"),
             self.explain(&spec.tenant, &spec.name),
             self.app_parts(&app)
         )?;
-        let (row, demand) = rows.ok_or_else(|| Status::not_found("the app was removed"))?;
+        let (row, demand, lacks_memory) = rows.ok_or_else(|| Status::not_found("the app was removed"))?;
         let events =
             self.source.latest_events(&spec.name, 500, &|event| event.app == spec.name && event.tenant == spec.tenant);
         let signals: Vec<_> = demand.signals.iter().map(|row| row.signal.clone()).collect();
@@ -46,11 +48,11 @@ impl PageView<'_> {
         let file = html! { pre.card tabindex="0" { (to_app_file(&(&**spec).into())) } };
         let body = html! {
             (self.app_tabs())
-            @if !is_job { dl.tiles { (count_tiles(&row)) @if has_requests { (traffic::tiles(&latest, None)) } (hours_tile(&points)) } }
+            @if !is_job { dl.tiles { (count_tiles(&row)) @if has_requests { (traffic::tiles(&latest, None)) } (hours_tile(&points, row.bounds.is_some())) } }
             (attention)
             @if is_job { (parts) } @else { (self.scaling(&points, &demand.signals, &events)) }
             @if has_requests { (self.requests(&app, &points)) }
-            (self.resources(&app, &points, &signals))
+            (self.resources(&app, &points, &signals, lacks_memory))
             (why)
             @if !is_job { (parts) }
             div #past.columns {
@@ -111,15 +113,16 @@ impl PageView<'_> {
         )
     }
 
-    fn resources(&self, app: &App, points: &[TimelinePoint], signals: &[ScalingSignal]) -> Markup {
+    fn resources(&self, app: &App, points: &[TimelinePoint], signals: &[ScalingSignal], lacks_memory: bool) -> Markup {
         let suggested = suggest_resources(&self.timeline(app.id, &[], DAY_MS));
         let declared = app.current.spec.resources;
+        let current = CurrentResources { declared, limits: &app.current.spec.limits, signals, lacks_memory };
         let body = html! {
             div.card {
                 div.grid { (charts::cpu(points)) (charts::memory(points)) }
                 div #suggestion {
                     @match suggested {
-                        Some(suggested) => (suggestion(&suggested, declared, signals)),
+                        Some(suggested) => (current.advice(&suggested)),
                         None => p.quiet {
                             "Each replica reserves " (cores(declared.cpu.0)) " and " (bytes(declared.memory.0)) ". A suggestion for "
                             code { "resources" } " needs " (duration(MIN_HISTORY_MS)) " of history with running replicas."
@@ -182,31 +185,14 @@ fn count_tiles(row: &AppRow) -> Markup {
     }
 }
 
-fn hours_tile(points: &[TimelinePoint]) -> Markup {
+/// An app with a fixed count is below its peak only by a failure or a release, which saves nothing.
+fn hours_tile(points: &[TimelinePoint], has_policy: bool) -> Markup {
     let Some(hours) = replica_hours(points) else { return html! {} };
     let saved = (100.0 * (1.0 - hours.used / hours.at_peak)).round();
     let amount = |hours: f64| if hours < 0.1 { format!("{hours:.3}") } else { number(hours) };
     tile(
         "Replica-hours",
-        html! { (amount(hours.used)) @if saved >= 5.0 { span.good { " " (saved) " % saved" } } },
+        html! { (amount(hours.used)) @if has_policy && saved >= 5.0 { span.good { " " (saved) " % saved" } } },
         html! { (amount(hours.at_peak)) " at the peak count of " (hours.peak) },
     )
-}
-
-/// A policy keeps the use at its target share of whatever is declared. A suggestion from that use would fall each time it is followed.
-fn suggestion(suggested: &ResourceSuggestion, declared: Resources, signals: &[ScalingSignal]) -> Markup {
-    let [by_cpu, by_memory] = [ScalingSignal::Cpu, ScalingSignal::Memory].map(|signal| signals.contains(&signal));
-    let cpu = if by_cpu { declared.cpu } else { suggested.resources.cpu };
-    let memory = if by_memory { declared.memory.max(suggested.resources.memory) } else { suggested.resources.memory };
-    html! {
-        p { strong { "Suggested " } code { "resources: {cpu: " (cpu) ", memory: " (memory.0.div_ceil(1 << 20)) "Mi}" } }
-        p.quiet {
-            "Each replica reserves " (cores(declared.cpu.0)) " and " (bytes(declared.memory.0)) ". The busiest one used up to "
-            (cores(suggested.observed.cpu.0)) " for 95 % of the time, and at most " (bytes(suggested.observed.memory.0)) ". "
-            @if by_cpu { "The CPU stays, because the policy's target is a share of it. " }
-            @if by_memory { "The memory is not lowered, because the policy's target is a share of it. " }
-            "This rests on " (duration(suggested.history_ms)) " of history"
-            @if suggested.history_ms < DAY_MS / 2 { ", which may miss the day's peak" } "."
-        }
-    }
 }

@@ -17,6 +17,7 @@ mod overview;
 mod parts;
 mod routes;
 mod sizing;
+mod suggestion;
 mod table;
 mod text;
 mod timeline;
@@ -102,6 +103,9 @@ impl PageKind {
     }
 }
 
+const WITHOUT_LEADER: &str = "Replicas keep serving, but none are placed or replaced, and no controller can be replaced. \
+    Start or reconnect controllers until more than half answer. If they are gone for good, see `bellows member recover --help`.";
+
 /// Shows why there is no leader, and the members as this controller sees them.
 pub async fn render_without_leader(
     source: &dyn ViewSource,
@@ -112,7 +116,11 @@ pub async fn render_without_leader(
         return Err(Status::unavailable(cause));
     }
     let members = PageView { source, request }.controllers().await?;
-    Ok(PageParts::new("No leader", html! { p.card.problem { (sentence(cause)) } (members) }).into())
+    Ok(PageParts::new(
+        "No leader",
+        html! { div.card.problem { p { (sentence(cause)) } p { (sentence(WITHOUT_LEADER)) } } (members) },
+    )
+    .into())
 }
 
 /// Renders a view or performs an action.
