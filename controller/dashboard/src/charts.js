@@ -79,7 +79,7 @@ function axesOf(unit) {
   };
   const times = (plot, ticks, axis, space, step) => ticks.map((tick) => (step < 60 ? clock : shortClock).format(tick * 1000));
   return [
-    { ...common, size: 24, space: 80, values: times },
+    { ...common, size: 24, space: 60, values: times },
     { ...common, size: 60, space: 20, incrs: unit.steps, values: (plot, ticks) => ticks.map(unit.format) },
   ];
 }

@@ -56,16 +56,37 @@ function updateChildren(parent, fresh) {
   while (parent.childNodes.length > wanted.length) parent.lastChild.remove();
 }
 
+const showOffline = () => showStatus("offline", "no connection to this controller, so this view is old; “bellows dashboard” links to the others");
+
+// A controller that hangs or is cut off does not close the connection. The first view of a connection may take longer.
+const SILENCE_TIMEOUT_MS = 10000;
+let silence;
+function expectMessage() {
+  clearTimeout(silence);
+  silence = setTimeout(() => {
+    connect();
+    showOffline();
+  }, updates.readyState === EventSource.OPEN ? SILENCE_TIMEOUT_MS : 3 * SILENCE_TIMEOUT_MS);
+}
+
 // Hidden tabs disconnect, because a browser opens only six connections to a server.
 function connect() {
   updates?.close();
+  clearTimeout(silence);
   showStatus("", pause.ariaPressed === "true" ? "paused" : "");
   if (document.hidden || pause.ariaPressed === "true" || location.pathname === "/action") return;
   let pieces = [];
   const source = (updates = new EventSource("/updates" + location.pathname + location.search));
   source.onopen = () => showStatus("live", "live");
-  source.onerror = () => {
-    showStatus("offline", "no connection to this controller, so this view is old; “bellows dashboard” links to the others");
+  for (const kind of ["open", "message", "alive"]) source.addEventListener(kind, expectMessage);
+  expectMessage();
+  source.onerror = async () => {
+    clearTimeout(silence);
+    // An EventSource does not tell the status with which it was refused.
+    const probe = source.readyState === EventSource.CLOSED && (await fetch(location.href, { method: "HEAD" }).catch(() => null));
+    if (source !== updates) return;
+    if ([401, 403].includes(probe?.status)) return showStatus("warning", "no access, so this view is not updated");
+    showOffline();
     if (source.readyState === EventSource.CLOSED) setTimeout(connect, 5000);
   };
   source.onmessage = ({ data }) => {

@@ -155,6 +155,7 @@ pub struct Overview {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TrafficSummary {
+    /// The shares of its status classes are those of the last minute.
     pub latest: AppSample,
     /// Responses under this leader, by status class.
     pub responses: [u64; 5],

@@ -21,6 +21,8 @@ const MAX_INTERVAL: Duration = Duration::from_secs(10);
 /// A page waits this many times as long as its view took, so open pages use a small share of the leader.
 const PAUSE_FACTOR: u32 = 30;
 const BYTES_PER_SECOND: f64 = 14_000.0;
+/// The page reports a lost connection after 10 seconds of silence.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 const DIFF_TIMEOUT: Duration = Duration::from_millis(20);
 
 pub(super) async fn follow(State(state): State<PageState>, mut visitor: Visitor, uri: Uri) -> Response {
@@ -57,7 +59,9 @@ pub(super) async fn follow(State(state): State<PageState>, mut visitor: Visitor,
             view = render_view(&state, &mut visitor, &uri).await;
         }
     });
-    Sse::new(ReceiverStream::new(receiver)).keep_alive(KeepAlive::default()).into_response()
+    // A script sees neither comments nor events without data.
+    let heartbeat = KeepAlive::new().interval(HEARTBEAT_INTERVAL).event(Event::default().event("alive").data("[]"));
+    Sse::new(ReceiverStream::new(receiver)).keep_alive(heartbeat).into_response()
 }
 
 /// Also returns when it began.

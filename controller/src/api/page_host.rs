@@ -38,12 +38,12 @@ impl PageHost for Services {
             Ok(Some((_, leader))) => Ok(MembersClient::new(leader.shared).page(request).await?.into_inner()),
             Err(status) if request.is_action => Err(status),
             Err(status) => {
-                render_without_leader(
-                    &self.page_source(&origin_of(&request), AuditNotes::default())?,
-                    request,
-                    status.message(),
-                )
-                .await
+                let source = self.page_source(&origin_of(&request), AuditNotes::default()).map_err(|refusal| {
+                    let advice =
+                        "A log-in needs a leader, and there is none: check the controllers with `bellows member list`";
+                    Status::new(refusal.code(), format!("{}. {advice}", refusal.message()))
+                })?;
+                render_without_leader(&source, request, status.message()).await
             }
         }
     }

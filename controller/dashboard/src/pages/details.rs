@@ -39,7 +39,7 @@ impl PageView<'_> {
         let body = html! {
             dl.tiles {
                 (tile("Replicas", node.replicas, ""))
-                (capacity(node.reserved, node.used, node.capacity))
+                @if node.age.is_some() { (capacity(node.reserved, node.used, node.capacity)) }
                 (tile("Free disk", disk, ""))
                 (tile("Version", &node.version, labels(&node.labels)))
             }

@@ -1,6 +1,6 @@
 //! Events as a short list: each entry is headed by a cause, and includes its repetitions and what followed from it.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use bellows_core::model::object_key;
 use bellows_proto::operator::Event;
@@ -34,8 +34,12 @@ pub(super) fn reason(event: &Event) -> &str {
 
 /// Returns whether it is a lost node, a new leader or a change by a person.
 pub(super) fn is_landmark(event: &Event) -> bool {
-    matches!(&*event.kind, "node_lost" | "leader" | "app_changed" | "node_changed" | "cluster_changed")
-        || code(event) == "declared"
+    let is_change = matches!(&*event.kind, "node_lost" | "leader" | "app_changed" | "node_changed" | "cluster_changed");
+    (is_change && !is_of_pool(event)) || code(event) == "declared"
+}
+
+fn is_of_pool(event: &Event) -> bool {
+    event.kind == "node_changed" && (code(event).starts_with("server_") || code(event) == "provider_failed")
 }
 
 pub(super) fn tone(event: &Event) -> Tone {
@@ -66,6 +70,10 @@ fn object(event: &Event) -> EventObject<'_> {
 
 /// Returns what the repetitions of an event have in common: its kind, and its text without numbers and the object's name.
 fn pattern(event: &Event) -> String {
+    // The text has the random name of a server.
+    if is_of_pool(event) {
+        return code(event).to_owned();
+    }
     let is_by_policy = event.kind == "scaled" && !is_landmark(event);
     let has_any_text = is_by_policy || event.kind == "unplaced";
     let words = reason(event).split(' ').filter(|word| !has_any_text && *word != object(event).1);
@@ -162,10 +170,26 @@ impl<'a> EventMerger<'a> {
     }
 }
 
+/// Returns the sequence numbers of checks that failed only between a replica's start and its readiness, as with any slow start.
+fn passed_checks(newest_first: &[Event]) -> BTreeSet<u64> {
+    let mut before_ready = HashMap::<_, Vec<u64>>::new();
+    let mut passed = BTreeSet::new();
+    for (replica, event) in newest_first.iter().filter_map(|event| Some((event.replica?, event))) {
+        match code(event) {
+            "ready" => drop(before_ready.insert(replica, Vec::new())),
+            "unhealthy" => before_ready.get_mut(&replica).into_iter().for_each(|checks| checks.push(event.sequence)),
+            "started" => passed.extend(before_ready.remove(&replica).unwrap_or_default()),
+            _ => drop(before_ready.remove(&replica)),
+        }
+    }
+    passed
+}
+
 /// The events and the result have the newest first.
 fn merge(events: &[Event], steps_within_ms: u64) -> Vec<EventEntry<'_>> {
     let mut merger = EventMerger::default();
-    for event in events.iter().rev() {
+    let passed = passed_checks(events);
+    for event in events.iter().rev().filter(|event| !passed.contains(&event.sequence)) {
         let index = match routine_rank(event) {
             Some(_) => merger.add_routine(event),
             None => merger.add_cause(event, steps_within_ms),
@@ -176,11 +200,12 @@ fn merge(events: &[Event], steps_within_ms: u64) -> Vec<EventEntry<'_>> {
     merger.entries
 }
 
-/// Keeps the newest entries. A recent lost node or new leader stays, because what follows from it would soon push it out.
+/// Keeps the newest entries. A node that was just lost or has returned stays, as does a new leader, because what follows from it would soon push it out.
 fn shorten(mut entries: Vec<EventEntry<'_>>, limit: usize) -> Vec<EventEntry<'_>> {
     let newest_ms = entries.first().map_or(0, |entry| entry.head().at_unix_ms);
     let stays = |head: &Event| {
-        matches!(&*head.kind, "node_lost" | "leader") && newest_ms < head.at_unix_ms + REPEATED_WITHIN_MS
+        matches!(&*head.kind, "node_lost" | "node_returned" | "leader")
+            && newest_ms < head.at_unix_ms + REPEATED_WITHIN_MS
     };
     let older = entries.split_off(limit.min(entries.len()));
     for entry in older.into_iter().filter(|entry| stays(entry.head())).take(limit / 3) {
@@ -226,6 +251,7 @@ fn show(entry: &EventEntry<'_>) -> Markup {
 
 fn object_link(event: &Event) -> Markup {
     match object(event) {
+        (_, "") if is_of_pool(event) => html! { a href="/pools" { "pool" } },
         (_, "") => html! {},
         ("", node) if event.app.is_empty() => link("node", node),
         ("", removed_app) => html! { (removed_app) },
@@ -249,6 +275,8 @@ fn headline(entry: &EventEntry<'_>) -> String {
         ("unplaced", _) => "cannot be placed".to_owned(),
         ("leader", _) => "new leader".to_owned(),
         ("brake", _) => "replacements limited".to_owned(),
+        (_, "out_of_memory") => "out of memory".to_owned(),
+        (_, code) if is_of_pool(head) => code.replace('_', " "),
         ("run" | "metric", code) => code.replace('_', " "),
         (kind, _) if routine_rank(head).is_some() => format!("replica {kind}"),
         (kind, _) => kind.trim_start_matches("app_").trim_start_matches("node_").replace('_', " "),
@@ -350,7 +378,8 @@ mod tests {
                 tenant: "default".to_owned(),
                 app: if name.starts_with('@') { String::new() } else { name.to_owned() },
                 node: name.strip_prefix('@').unwrap_or("n1").to_owned(),
-                replica: (kind == "restarted" || ROUTINE.contains(&kind)).then(ReplicaId::default),
+                replica: (matches!(kind, "restarted" | "unhealthy") || ROUTINE.contains(&kind))
+                    .then(ReplicaId::default),
                 reason: Some(Reason { code: code.to_owned(), text: text.to_owned() }),
             }
         };
@@ -376,6 +405,27 @@ mod tests {
             "70 restarted web crashed attempt 2; the last one ended with: exit code 3",
         ];
         check(&lines, &["web crashed, 2 times (5)", "shop scaled 1 → 2 (1)", "web changed (2)"]);
+    }
+
+    #[test]
+    fn a_failing_check_is_left_out_only_if_the_start_then_succeeds() {
+        let start = [
+            "0 started web started it runs",
+            "2 unhealthy web unhealthy nothing listens",
+            "3 ready web ready it is ready",
+        ];
+        check(&start, &["web replica ready (2)"]);
+        check(&start[..2], &["web unhealthy (1)", "web replica started (1)"]);
+        check(&start[1..], &["web unhealthy (2)"]);
+    }
+
+    #[test]
+    fn the_attempts_of_a_pool_are_merged() {
+        let lines = [
+            "0 node_changed @ provider_failed server p-a7 failed",
+            "60 node_changed @ provider_failed server p-fe failed",
+        ];
+        check(&lines, &[" provider failed, 2 times (2)"]);
     }
 
     #[test]

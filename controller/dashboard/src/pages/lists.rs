@@ -75,7 +75,7 @@ impl PageView<'_> {
             };
             [
                 link("node", &node.name),
-                html! { (state_badge(node_state(node))) @if is_lost { small { "last heard " (time(node.heard.0)) } } },
+                html! { (state_badge(node_state(node))) @if is_lost { small { "last heard " @if node.age.is_none() { "before " } (time(node.heard.0)) } } },
                 html! { (node.replicas) },
                 bar(|one| one.cpu.0),
                 bar(|one| one.memory.0),

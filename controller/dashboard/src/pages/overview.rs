@@ -3,7 +3,7 @@
 use bellows_core::state::node::Liveness;
 use bellows_core::view::rows::NodeRow;
 use bellows_proto::operator::Member;
-use bellows_types::{Bytes, CpuMilli, Resources};
+use bellows_types::{Bytes, CpuMilli, Millis, Resources};
 use maud::{Markup, html};
 use tonic::Status;
 
@@ -16,6 +16,8 @@ use super::view::PageView;
 use super::{PageParts, charts, traffic};
 use crate::source::CLUSTER;
 
+/// Each leader counts errors and the time at `max` anew.
+const PROBLEMS_FOUND_WITHIN: Millis = Millis(30_000);
 const DEFAULT_REPLICA: Resources = Resources { cpu: CpuMilli(100), memory: Bytes(64 << 20) };
 
 impl PageView<'_> {
@@ -33,6 +35,7 @@ impl PageView<'_> {
             (marks(landmarks.iter(), &points))
         };
         let latest = points.last().map(|point| point.sample).unwrap_or_default();
+        let leader_note = self.new_leader_note().await?;
         let body = html! {
             dl.tiles {
                 (replicas_tile(&apps))
@@ -47,15 +50,23 @@ impl PageView<'_> {
             (section("Apps", self.apps(apps)))
             (section_with("Nodes", room(&nodes, average.unwrap_or(DEFAULT_REPLICA)), self.nodes(nodes)))
         };
-        Ok(PageParts::new(format!("Cluster {name}"), body).beside_title(health(&problems)))
+        Ok(PageParts::new(format!("Cluster {name}"), body).beside_title(html! { (health(&problems)) (leader_note) }))
     }
 
     pub(super) async fn tenant_overview(&self) -> Result<PageParts, Status> {
         let problems = self.problems().await?;
         let (attention, apps) = (self.attention(&problems).await, self.app_rows(&problems).await?);
         let body = html! { (attention) (section("Apps", self.apps(apps))) (self.recent_events(12)) };
+        let leader_note = self.new_leader_note().await?;
         let title = format!("Tenant {}", self.source.visitor().tenant().unwrap_or_default());
-        Ok(PageParts::new(title, body).beside_title(health(&problems)))
+        Ok(PageParts::new(title, body).beside_title(html! { (health(&problems)) (leader_note) }))
+    }
+
+    async fn new_leader_note(&self) -> Result<Markup, Status> {
+        let is_new =
+            self.read(|core| core.state().is_some_and(|state| core.now() < state.since + PROBLEMS_FOUND_WITHIN));
+        let is_new = is_new.await?;
+        Ok(html! { @if is_new { span.warning { "The leader is new, and may not have found every problem yet." } } })
     }
 
     fn recent_events(&self, limit: usize) -> Markup {

@@ -7,6 +7,7 @@ import base64
 import json
 import os
 import re
+import signal
 import subprocess
 import threading
 import time
@@ -264,6 +265,22 @@ def check_actions(browser: Browser, node: str) -> None:
     browser.wait_for("//header[contains(., 'Read-only')]")
 
 
+def check_that_an_old_view_says_why(browser: Browser) -> None:
+    browser.open("/pools")
+    browser.wait_for("//*[@id='status'][.='live']")
+    browser.script("return new Promise(resolve => updates.addEventListener('alive', () => resolve()))")
+    controller = int(os.environ["CONTROLLER_PID"])
+    os.kill(controller, signal.SIGSTOP)
+    try:
+        browser.wait_for("//*[@id='status'][contains(., 'no connection')]")
+    finally:
+        os.kill(controller, signal.SIGCONT)
+    browser.wait_for("//*[@id='status'][.='live']")
+    bellows("settings", "add", "--require-login")
+    browser.open("/")
+    browser.wait_for("//*[@id='status'][contains(., 'no access')]")
+
+
 def check(browser: Browser) -> None:
     is_update = os.environ.get("BELLOWS_UPDATE") == "1"
     load = Load(SCREENSHOT_LOAD if is_update else LOAD)
@@ -287,6 +304,7 @@ def check(browser: Browser) -> None:
     check_actions(browser, node)
     errors = [entry for entry in browser.call("/se/log", {"type": "browser"}) if entry["level"] == "SEVERE"]
     assert not errors, errors
+    check_that_an_old_view_says_why(browser)
 
 
 with subprocess.Popen(["chromedriver", "--port=0"], stdout=subprocess.PIPE, text=True) as driver:

@@ -27,6 +27,7 @@ fn every_view_and_action_works_in_chromium() {
         .env("BELLOWS_CREDENTIAL", field(&cluster.dev.ready, "credential"))
         .env("DASHBOARD", field(&cluster.dev.ready, "dashboard"))
         .env("INGRESS", cluster.dev.ready["ingress"][0].as_str().expect("a URL"))
+        .env("CONTROLLER_PID", cluster.dev.ready["pid"].to_string())
         .env("ARTEFACTS", env!("CARGO_TARGET_TMPDIR"))
         .output()
         .expect("python3 is installed");
