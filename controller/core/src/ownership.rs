@@ -120,12 +120,17 @@ impl<'a> ClusterView<'a> {
         if self.model.volumes.is_empty() && self.state.reported_specs.is_empty() {
             return None;
         }
-        // A revision that is no longer kept runs the same program as the one that serves, or is being replaced anyway.
-        let forgotten = || {
-            let app = self.model.apps.get(&origin.app)?;
-            app.serving().runs_like(origin.revision).then_some(&*app.serving().spec)
-        };
-        volume_keys(self.spec_of(origin).or_else(forgotten)?).find(|key| self.is_outdated_on(key, origin.node))
+        let is_outdated = |key: &String| self.is_outdated_on(key, origin.node);
+        if let Some(spec) = self.spec_of(origin) {
+            return volume_keys(spec).find(is_outdated);
+        }
+        let app = self.model.apps.get(&origin.app)?;
+        if app.serving().runs_like(origin.revision) {
+            return volume_keys(&app.serving().spec).find(is_outdated);
+        }
+        // Its revision is no longer kept, and it would serve until it is replaced. It may have mounted any of the app's files on its node.
+        self.role_in(app, origin)?;
+        app.volume_keys().filter(|key| self.state.volumes.active_on(key, origin.node).is_some()).find(is_outdated)
     }
 }
 

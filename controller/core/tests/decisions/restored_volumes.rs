@@ -7,6 +7,7 @@ use bellows_core::ids::{LogIndex, NodeId};
 use bellows_core::input::{ExitStatus, Input, Request};
 use bellows_core::model::Model;
 use bellows_core::model::command::Outcome;
+use bellows_core::state::replica::ReplicaOrigin;
 use bellows_core::task::{Task, TaskResult};
 use bellows_core::view::settled::Settled;
 use bellows_types::app::mounts::VolumeMount;
@@ -269,4 +270,24 @@ fn the_staged_file_of_a_cancelled_move_is_no_orphan() {
     report_files(&mut cluster, target, vec![staged]);
     assert!(cluster.tasks.values().any(|task| matches!(task, Task::Volume { node, .. } if *node == target)));
     assert!(cluster.core.view().cluster().expect("it leads").orphans().is_empty());
+}
+
+#[test]
+fn a_replica_of_a_revision_that_is_no_longer_kept_does_not_serve_outdated_data() {
+    let mut cluster = cluster();
+    let app = cluster.app("db");
+    let first =
+        cluster.core.state().and_then(|state| state.replicas.get(cluster.running(app)[0])).expect("it runs").origin();
+    cluster.wake(AWAY);
+    for number in 0..15 {
+        cluster.request(apply(db(&format!("next{number}"))));
+        cluster.run(Millis(10_000));
+    }
+    assert!(cluster.core.model().apps[&app].revision(first.revision).is_none());
+    let earlier = VolumeGeneration(cluster.core.model().volumes[KEY].generation.0 - 1);
+    for (node, file, is_outdated) in [(AWAY, None, false), (AWAY, Some(earlier), true), (HOME, Some(earlier), false)] {
+        set_file(&mut cluster, AWAY, file);
+        let view = cluster.core.view().cluster().expect("it leads");
+        assert_eq!(view.outdated_volume(&ReplicaOrigin { node, ..first }).is_some(), is_outdated, "{node} {file:?}");
+    }
 }
