@@ -85,6 +85,7 @@ function connect() {
     // An EventSource does not tell the status with which it was refused.
     const probe = source.readyState === EventSource.CLOSED && (await fetch(location.href, { method: "HEAD" }).catch(() => null));
     if (source !== updates) return;
+    if (probe?.status === 404) return showStatus("", "");
     if ([401, 403].includes(probe?.status)) return showStatus("warning", "no access, so this view is not updated");
     showOffline();
     if (source.readyState === EventSource.CLOSED) setTimeout(connect, 5000);

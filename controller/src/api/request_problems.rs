@@ -44,7 +44,7 @@ impl RequestProblems<'_> {
         let name = self.name;
         Some((
             format!(
-                "{requests} requests wait for its replicas' answers, and none has succeeded for {} s",
+                "{requests} requests wait for its replicas' answers, and none has succeeded for at least {} s",
                 length.as_secs()
             ),
             format!("read `bellows logs {name}`, and check what it calls; if it hangs, run `bellows restart {name}`"),
@@ -81,6 +81,9 @@ impl RequestProblems<'_> {
 
     /// An app that has always been slow is left out, unless its CPU limit is the cause.
     pub(super) fn slowness(&self) -> Option<(String, String)> {
+        if !self.counters?.recent.is_often_above(Instant::now(), SLOW_WHEN_THROTTLED_MS) {
+            return None;
+        }
         // The history has no 90th percentile. The 99th is at least as high, so it reports no false slowdown.
         self.slow_percentile(50, "its median response took", |sample| sample.p50_ms)
             .or_else(|| self.slow_percentile(90, "a tenth of its responses took over", |sample| sample.p99_ms))

@@ -132,7 +132,8 @@ pub(super) fn earlier_responses(
             let sample = find_sample(record, app)?;
             Some(EarlierResponses {
                 latency_ms: latency_ms(&sample),
-                count: sample.requests() * resolution.interval().as_secs_f32(),
+                // Time-outs must not become the usual latency.
+                count: (sample.requests() - sample.responses[4]) * resolution.interval().as_secs_f32(),
             })
         })
     });

@@ -13,6 +13,7 @@ const LEAST_RESPONSES: u64 = 5;
 const HIGH_ERROR_PERCENT: u64 = 5;
 /// Long requests are normal for some apps, so an app is compared with itself.
 const SLOWDOWN: f32 = 4.0;
+const OLDEST_RESPONSES: f32 = 200.0;
 const STALLED_AFTER: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Default)]
@@ -31,6 +32,7 @@ pub(crate) struct HighErrors {
 }
 
 /// The responses of one sample of the history.
+#[derive(Clone, Copy)]
 pub(crate) struct EarlierResponses {
     pub(crate) latency_ms: f32,
     pub(crate) count: f32,
@@ -47,9 +49,13 @@ impl RecentResponses {
         }
     }
 
+    fn current(&self, now: Instant) -> impl Iterator<Item = &ResponseCounts> {
+        self.slices.iter().filter(move |(start, _)| now < *start + WINDOW).map(|(_, slice)| slice)
+    }
+
     fn sum(&self, now: Instant) -> ResponseCounts {
         let mut sum = ResponseCounts::default();
-        self.slices.iter().filter(|(start, _)| now < *start + WINDOW).for_each(|(_, slice)| sum.add(slice));
+        self.current(now).for_each(|slice| sum.add(slice));
         sum
     }
 
@@ -75,6 +81,11 @@ impl RecentResponses {
         is_enough.then(|| recent.quantile_ms(f32::from(percent) / 100.0)).flatten()
     }
 
+    /// Returns whether responses took this long at different times. Those that were held for one start come together.
+    pub(crate) fn is_often_above(&self, now: Instant, latency_ms: f32) -> bool {
+        self.current(now).filter(|slice| slice.quantile_ms(0.99) >= Some(latency_ms)).count() > 1
+    }
+
     /// Takes the number of requests that wait in replicas now.
     pub(crate) fn set_unanswered(&mut self, now: Instant, requests: u64) {
         self.unanswered = requests;
@@ -98,9 +109,15 @@ impl RecentResponses {
 /// Returns the app's usual latency, if that is much lower than `latency_ms`. `earlier` has the oldest first.
 pub(crate) fn faster_before_ms(latency_ms: f32, mut earlier: Vec<EarlierResponses>) -> Option<f32> {
     let is_faster = |earlier_ms: f32| earlier_ms * SLOWDOWN <= latency_ms;
-    // Otherwise a long incident would become the usual latency.
+    let mut before = 0.0;
+    let oldest = earlier.iter().copied().take_while(|one| {
+        before += one.count;
+        before - one.count < OLDEST_RESPONSES
+    });
+    let oldest = oldest.collect();
+    // A long incident must not become the usual latency. It is cut off; if it has fast samples too, the oldest responses count.
     earlier.truncate(earlier.iter().rposition(|one| one.count > 0.0 && is_faster(one.latency_ms))? + 1);
-    lower_quartile_ms(earlier).filter(|usual_ms| is_faster(*usual_ms))
+    [earlier, oldest].into_iter().filter_map(lower_quartile_ms).find(|usual_ms| is_faster(*usual_ms))
 }
 
 /// Unlike the median, it stays the same after an incident of some hours.
@@ -155,6 +172,16 @@ mod tests {
     }
 
     #[test]
+    fn the_requests_that_waited_for_one_start_do_not_make_an_app_slow() {
+        let (start, mut recent) = (Instant::now(), RecentResponses::default());
+        for (slices, bucket, expected) in [(0, SLOW, false), (1, FAST, false), (2, SLOW, true)] {
+            let now = start + slices * SLICE;
+            recent.add(now, &responses(12, 0, bucket));
+            assert_eq!(recent.is_often_above(now, 1e3), expected);
+        }
+    }
+
+    #[test]
     fn an_app_stalls_when_several_requests_wait_unusually_long_and_none_succeeds() {
         let check = |what: &str, requests, answers: ResponseCounts, latency_ms, is_stalled| {
             let (start, mut recent) = (Instant::now(), RecentResponses::default());
@@ -181,6 +208,7 @@ mod tests {
         check("no history", &[], None);
         check("always slow, and sometimes unused", &[(5e3, 100.0), (0.0, 0.0)], None);
         check("slow for long", &[(7.5, 100.0), (6e3, 9e3), (0.0, 0.0)], Some(7.5));
+        check("mostly slow for long", &[(7.5, 70.0), (6e3, 150.0), (6e3, 9e3), (7.5, 5.0)], Some(7.5));
         check("slow once more", &[(6e3, 200.0), (7.5, 100.0)], Some(7.5));
         check("a few fast requests", &[(6e3, 200.0), (7.5, 20.0)], None);
         check("too few requests", &[(6e3, 5.0), (7.5, 3.0)], None);
