@@ -12,6 +12,8 @@ use crate::failure::{Failure, FailureKind};
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Together three times as long as a new leader waits for its nodes.
 const REPORT_POLLS: u32 = 120;
+/// Agents that run find a new leader within this many.
+const QUIET_REPORT_POLLS: u32 = 8;
 const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Waits until all these nodes are up.
@@ -32,10 +34,15 @@ pub async fn list_replicas(
     request: wire::ListReplicasRequest,
     is_enough: impl Fn(&[wire::Replica]) -> bool,
 ) -> Result<Vec<wire::Replica>, Failure> {
-    for _ in 0..REPORT_POLLS {
+    for poll in 0..REPORT_POLLS {
         let list = connection.call(async |client| client.list_replicas(request.clone()).await).await?;
         if !list.incomplete || is_enough(&list.replicas) {
             return Ok(list.replicas);
+        }
+        if poll == QUIET_REPORT_POLLS {
+            crate::message!(
+                "warning: some nodes have not reported to the new leader (`bellows nodes`); their replicas are left out unless they do"
+            );
         }
         tokio::time::sleep(REPORT_POLL_INTERVAL).await;
     }
