@@ -41,10 +41,7 @@ impl Services {
         }
         let is_for_all = !only_tenant && by.account.tenant().is_none();
         let grant = by.listed_apps(if is_for_all { String::new() } else { tenant.clone() })?;
-        // Before the list, because the last node may report between the two.
-        let incomplete = self.driver.read(|core| core.view().may_miss_replicas()).await?;
-        let replicas = self.driver.query(|reply| Query::Replicas { grant, tenant, app, ended, reply }).await?;
-        Ok(wire::ListReplicasResponse { replicas, incomplete })
+        self.driver.query(|reply| Query::Replicas { grant, tenant, app, ended, reply }).await
     }
 
     pub(super) async fn list_nodes(&self) -> Result<wire::ListNodesResponse, Status> {

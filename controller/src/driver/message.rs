@@ -145,7 +145,7 @@ pub(crate) enum Query {
         tenant: String,
         app: String,
         ended: bool,
-        reply: Reply<Vec<proto::Replica>>,
+        reply: Reply<proto::ListReplicasResponse>,
     },
     Nodes(Reply<Vec<proto::Node>>),
     Status(Grant, Reply<proto::StatusResponse>),

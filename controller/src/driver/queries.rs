@@ -71,10 +71,11 @@ impl Driver {
         }
     }
 
-    fn replicas(&self, grant: &Grant, tenant: &str, app: &str, ended: bool) -> QueryResult<Vec<wire::Replica>> {
+    fn replicas(&self, grant: &Grant, tenant: &str, app: &str, ended: bool) -> QueryResult<wire::ListReplicasResponse> {
         self.require_leader()?;
         let app = if app.is_empty() { None } else { Some(self.find_app(tenant, app)?) };
-        Ok(view::replicas(&self.core, grant, app, ended))
+        let replicas = view::replicas(&self.core, grant, app, ended);
+        Ok(wire::ListReplicasResponse { replicas, incomplete: self.core.view().may_miss_replicas() })
     }
 
     /// Also finds a removed app whose replicas are still known.

@@ -23,8 +23,13 @@ const DEFAULT_REPLICA: Resources = Resources { cpu: CpuMilli(100), memory: Bytes
 impl PageView<'_> {
     pub(super) async fn overview(&self) -> Result<PageParts, Status> {
         let cluster = self.read(|core| (core.model().cluster.clone(), core.view().average_replica()));
-        let (problems, nodes, members, (name, average)) =
-            tokio::try_join!(self.problems(), self.node_rows(), self.source.members(), cluster)?;
+        let (problems, nodes, members, (name, average), leader_note) = tokio::try_join!(
+            self.problems(),
+            self.node_rows(),
+            self.source.members(),
+            cluster,
+            self.new_leader_note()
+        )?;
         let (attention, apps) = tokio::join!(self.attention(&problems), self.app_rows(&problems));
         let apps = apps?;
         let points = self.timeline(CLUSTER, &[], self.range().1);
@@ -35,7 +40,6 @@ impl PageView<'_> {
             (marks(landmarks.iter(), &points))
         };
         let latest = points.last().map(|point| point.sample).unwrap_or_default();
-        let leader_note = self.new_leader_note().await?;
         let body = html! {
             dl.tiles {
                 (replicas_tile(&apps))
@@ -54,10 +58,9 @@ impl PageView<'_> {
     }
 
     pub(super) async fn tenant_overview(&self) -> Result<PageParts, Status> {
-        let problems = self.problems().await?;
+        let (problems, leader_note) = tokio::try_join!(self.problems(), self.new_leader_note())?;
         let (attention, apps) = (self.attention(&problems).await, self.app_rows(&problems).await?);
         let body = html! { (attention) (section("Apps", self.apps(apps))) (self.recent_events(12)) };
-        let leader_note = self.new_leader_note().await?;
         let title = format!("Tenant {}", self.source.visitor().tenant().unwrap_or_default());
         Ok(PageParts::new(title, body).beside_title(html! { (health(&problems)) (leader_note) }))
     }
