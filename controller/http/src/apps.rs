@@ -81,7 +81,7 @@ pub(crate) async fn scale(call: ApiRequest<WriteParameters, JsonBody<ScaleBody>>
             .await;
         }
     };
-    Err(call.client.reject(ApiError::usage(mistake)).await)
+    Err(ApiError::usage(mistake))
 }
 
 pub(crate) async fn resume(call: ApiRequest<WriteParameters>) -> ApiResult<JsonBody<ChangeView>> {
@@ -104,10 +104,8 @@ pub(crate) async fn set_metric(
     call: ApiRequest<NoParameters, JsonBody<MetricBody>>,
 ) -> ApiResult<JsonBody<MetricView>> {
     let ApiRequest { client, path, body: JsonBody(MetricBody { value }), .. } = call;
-    let value_milli = match bellows_appfile::units::metric_milli(&value.to_string()) {
-        Ok(value_milli) => value_milli,
-        Err(cause) => return Err(client.reject(ApiError::usage(format!("`value` is invalid: {cause}"))).await),
-    };
+    let value_milli = bellows_appfile::units::metric_milli(&value.to_string())
+        .map_err(|cause| ApiError::usage(format!("`value` is invalid: {cause}")))?;
     let request = wire::SetMetricRequest { tenant: path.tenant, app: path.app, name: path.metric, value_milli };
     retried(|| async { client.operator().set_metric(request.clone()).await }).await?;
     Ok(JsonBody(request.into()))

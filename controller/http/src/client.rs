@@ -1,6 +1,8 @@
 //! Calls this controller's gRPC services without a connection, in the name of an HTTP client.
 
 use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -33,6 +35,7 @@ pub(crate) struct ApiClient {
     service: GrpcService,
     extensions: Extensions,
     authorization: Option<HeaderValue>,
+    has_called: Arc<AtomicBool>,
 }
 
 impl ApiClient {
@@ -41,6 +44,7 @@ impl ApiClient {
             service,
             extensions: head.extensions.clone(),
             authorization: head.headers.get(header::AUTHORIZATION).cloned(),
+            has_called: Arc::default(),
         }
     }
 
@@ -52,8 +56,11 @@ impl ApiClient {
         AccessClient::new(self.clone())
     }
 
-    /// For an invalid request that has made no call. It counts for the rate too, and a wrong token is reported first.
+    /// Checks the token of a failed request that has made no call. So it counts for the rate too, and a wrong token is reported first.
     pub(crate) async fn reject(&self, mistake: ApiError) -> ApiError {
+        if self.has_called.load(Ordering::Relaxed) {
+            return mistake;
+        }
         self.authenticate(0).await.map_or_else(ApiError::from, |_| mistake)
     }
 
@@ -74,6 +81,7 @@ impl Service<http::Request<Body>> for ApiClient {
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        self.has_called.store(true, Ordering::Relaxed);
         request.extensions_mut().extend(self.extensions.clone());
         request.headers_mut().extend(self.authorization.clone().map(|token| (header::AUTHORIZATION, token)));
         self.service.call(request)

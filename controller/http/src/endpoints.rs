@@ -37,8 +37,15 @@ where
     fn answer(self, service: GrpcService, request: Request) -> BoxFuture<'static, ApiResult<Response>> {
         let (head, body) = request.into_parts();
         Box::pin(async move {
-            let request = ApiRequest::read(ApiClient::new(service, &head), head, body).await?;
-            self(request).await.map(R::respond)
+            let client = ApiClient::new(service, &head);
+            let response = async {
+                let request = ApiRequest::read(client.clone(), head, body).await?;
+                self(request).await.map(R::respond)
+            };
+            match response.await {
+                Ok(response) => Ok(response),
+                Err(error) => Err(client.reject(error).await),
+            }
         })
     }
 

@@ -46,21 +46,13 @@ pub(crate) struct PathNames {
 impl<Q: DeserializeOwned, B: RequestContent> ApiRequest<Q, B> {
     pub(crate) async fn read(client: ApiClient, mut head: Parts, body: Body) -> ApiResult<Self> {
         let size = body.size_hint().upper().map_or(MAX_BODY_BYTES, |size| size.min(MAX_BODY_BYTES as u64) as usize);
-        let is_checked_first = B::IS_COSTLY || size > MAX_ANONYMOUS_BYTES;
-        if is_checked_first {
+        if B::IS_COSTLY || size > MAX_ANONYMOUS_BYTES {
             client.authenticate(size).await?;
         }
-        let read = async {
-            let body = B::read(&read_body(body).await?)?;
-            let path = read_path(&mut head).await?;
-            let Query(query) =
-                Query::try_from_uri(&head.uri).map_err(|error| invalid("the query", &error.body_text()))?;
-            Ok(Self { client: client.clone(), path, query, body, idempotency_key: read_headers(&head)? })
-        };
-        match read.await {
-            Err(error) if !is_checked_first => Err(client.reject(error).await),
-            read => read,
-        }
+        let body = B::read(&read_body(body).await?)?;
+        let path = read_path(&mut head).await?;
+        let Query(query) = Query::try_from_uri(&head.uri).map_err(|error| invalid("the query", &error.body_text()))?;
+        Ok(Self { client, path, query, body, idempotency_key: read_headers(&head)? })
     }
 }
 

@@ -55,6 +55,17 @@ async fn accounts_survive_a_restart_and_tokens_are_not_stored() {
 }
 
 #[tokio::test]
+async fn a_missing_token_is_reported_before_a_mistake_in_the_request() {
+    let test = TestController::new().await;
+    let token = test.api_token(account("viewer", "shop")).await;
+    for query in ["tail=many", "all=true&previous=true", "all=true&replica=x"] {
+        let request = format!("GET /api/v1/tenants/shop/apps/web/logs?{query}");
+        assert_eq!(test.http("", &request, "").await.0, 401, "{query}");
+        assert_eq!(test.http(&token, &request, "").await.0, 400, "{query}");
+    }
+}
+
+#[tokio::test]
 async fn the_stream_of_a_token_ends_when_it_expires() {
     let test = TestController::new().await;
     let request =
