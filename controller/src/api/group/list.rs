@@ -28,10 +28,7 @@ impl GroupService {
             };
             let listed = Member { id, address: member.address, role: role.to_owned(), ..Member::default() };
             match reachable.remove(&id) {
-                None => Member {
-                    problems: vec![format!("does not answer; start it, or run `bellows member replace m{id}`")],
-                    ..listed
-                },
+                None => Member { problems: vec![no_answer(id, leader.is_some())], ..listed },
                 Some(status) => Member {
                     reachable: true,
                     problems: problems(&status, &own),
@@ -66,6 +63,17 @@ impl GroupService {
 
     pub(crate) fn watch(published: watch::Receiver<MemberAddresses>) -> ResponseStream<MemberAddresses> {
         Box::pin(WatchStream::new(published).map(Ok))
+    }
+}
+
+/// Replacing a member is a write, so it needs a leader.
+fn no_answer(id: u64, has_leader: bool) -> String {
+    match has_leader {
+        true => format!("does not answer; start it, or run `bellows member replace m{id}`"),
+        false => {
+            "does not answer; start it. If most controllers are lost for good, see `bellows member recover --help`"
+                .to_owned()
+        }
     }
 }
 
