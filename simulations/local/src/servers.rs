@@ -187,9 +187,19 @@ impl StartingServer {
                 Err(source) => return Err(Error::Read { what: self.what, source }),
             }
             if let Some(end) = line.iter().position(|byte| *byte == b'\n') {
+                self.reap_when_ended()?;
                 return Ok(String::from_utf8_lossy(&line[..end]).into_owned());
             }
         }
+    }
+
+    /// A caller that restarts servers for hours would otherwise collect zombies until no pid is left.
+    fn reap_when_ended(self) -> Result<(), Error> {
+        let Self { what, mut process, .. } = self;
+        std::thread::Builder::new()
+            .spawn(move || process.wait())
+            .map(drop)
+            .map_err(|source| Error::Read { what, source })
     }
 
     fn wait(&self, deadline: Instant) -> Result<bool, Error> {
@@ -212,5 +222,24 @@ impl StartingServer {
 
     fn output(&self) -> String {
         state::last_lines(&self.log, 8)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_that_has_ended_leaves_no_zombie() {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let mut command = Command::new("sh");
+        command.args(["-c", "echo /proc/$$"]);
+        let server = start(command, "a shell".to_owned(), folder.path().join("log")).expect("sh is installed");
+        let process = PathBuf::from(server.first_line().expect("it prints a line"));
+        let deadline = Instant::now() + STARTUP_TIMEOUT;
+        while process.exists() {
+            assert!(Instant::now() < deadline, "{} still exists", process.display());
+            std::thread::yield_now();
+        }
     }
 }
