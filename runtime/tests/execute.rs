@@ -360,8 +360,11 @@ fn a_program_can_be_its_own_init() {
     let expected =
         ["process 1", "sh", "0", "CapEff:\t00000000a80425fb", "NoNewPrivs:\t1", "Seccomp:\t2"].map(str::to_owned);
     assert_eq!(output(), expected);
-    let seen = run(&runtime, &spec, &["sh", "-c", "cat /proc/1/comm; cat /proc/self/comm; kill -USR1 1"], b"");
+    let seen = run(&runtime, &spec, &["sh", "-c", "cat /proc/1/comm; cat /proc/self/comm; exit"], b"");
     assert_eq!((&seen.output[..], &seen.errors[..], seen.exit), ("sh\ncat\n", "", ContainerExit::Code(0)));
+    // When process 1 exits first, the kernel kills this command.
+    let sender = run(&runtime, &spec, &["sh", "-c", "kill -USR1 1"], b"").exit;
+    assert!(matches!(sender, ContainerExit::Code(0) | ContainerExit::Signal(9)), "{sender:?}");
     assert_eq!(runtime.reap(&spec.id).expect("reaped").exit, ContainerExit::Code(5));
     assert_eq!(output().last().map(String::as_str), Some("signalled"));
     done(node, runtime);
