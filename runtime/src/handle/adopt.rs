@@ -323,7 +323,7 @@ fn adopt_ended(
     let group_is_its_own =
         record.boot == table.boot() && !used_slots.contains(&record.slot) && factory.cgroups.names()?.contains(&name);
     let oom_kills = if group_is_its_own { factory.cgroups.group(&name)?.oom_kills().ok() } else { None };
-    let termination = conclude(file, oom_kills).map_err(|source| record_error(&dir, source))?;
+    let termination = conclude(file, oom_kills, false).map_err(|source| record_error(&dir, source))?;
     table.insert_reaped(termination.clone(), dir);
     Ok(termination)
 }

@@ -287,11 +287,13 @@ pub fn record_error(dir: &DirHandle, source: io::Error) -> Error {
 }
 
 /// Determines how a container ended and stores it permanently. `oom_kills` is `None` when its cgroup is gone.
-pub fn conclude(file: &File, oom_kills: Option<u64>) -> io::Result<EndedContainer> {
+pub fn conclude(file: &File, oom_kills: Option<u64>, was_killed: bool) -> io::Result<EndedContainer> {
     let record = ContainerRecord::read(file)?.ok_or(io::ErrorKind::InvalidData)?;
     let now = machine::now_unix_ms();
     let oom = oom_kills.is_some_and(|kills| kills > record.oom_kills_before);
-    let exit = record.exit.unwrap_or_else(|| record::exit_status(record.end.map(|(status, _)| status), oom));
+    // An init that was too slow has been killed too, and has recorded nothing.
+    let status = record.end.map(|(status, _)| status).or(was_killed.then_some(libc::SIGKILL));
+    let exit = record.exit.unwrap_or_else(|| record::exit_status(status, oom));
     let termination = record.termination(exit, now);
     // An exit code recorded by the init is final. Anything else depends on a cgroup that the next container will use.
     if !(matches!(exit, ContainerExit::Code(_)) && record.end.is_some()) {

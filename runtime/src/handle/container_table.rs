@@ -138,7 +138,7 @@ impl ContainerTable {
             drop(slot);
             return self.reap(id);
         };
-        let termination = conclude(container.record(), taken.group.oom_kills().ok())
+        let termination = conclude(container.record(), taken.group.oom_kills().ok(), container.is_killed())
             .map_err(|source| record_error(container.dir(), source))?;
         // Before the slot is taken: other callers that wait for its lock look the container up again.
         self.insert_reaped(termination.clone(), container.dir().clone());

@@ -248,6 +248,21 @@ fn a_container_with_endless_output_can_be_stopped_and_killed() {
 }
 
 #[test]
+fn a_killed_container_whose_init_does_not_respond_has_ended_by_signal_9() {
+    let node = test_node();
+    let runtime = node.start();
+    let spec = node.spec("app", &["/bin/payload", "sleep"]);
+    let init = runtime.launch(&spec).expect("launched");
+    rustix::process::pidfd_send_signal(&init.pidfd, rustix::process::Signal::STOP).expect("sent");
+    let status = format!("/proc/{}/status", init.pid);
+    wait_until("the init is stopped", || std::fs::read_to_string(&status).is_ok_and(|text| text.contains("(stopped)")));
+    runtime.kill(&spec.id).expect("killed");
+    assert_eq!(runtime.reap(&spec.id).expect("reaped").exit, ContainerExit::Signal(9));
+    runtime.shutdown().expect("shut down");
+    node.assert_clean();
+}
+
+#[test]
 fn output_is_timestamped_and_rotated() {
     let node = test_node();
     let runtime = node.start();
