@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use super::block::{Block, Field, Problems};
 use super::print::{self, BlockStyle};
-use super::schema;
+use super::schema::{self, LazySchema};
 use super::value_format::ValueFormat;
 
 /// Reads or checks a part of a block. `None` rejects the block; the problem has been reported.
@@ -31,7 +31,7 @@ struct FieldOutput<T> {
     name: &'static str,
     is_required: bool,
     print: Box<dyn Fn(&mut T) -> String>,
-    schema: Value,
+    schema: LazySchema,
 }
 
 impl<T: Clone + Default + 'static> BlockFormat<T> {
@@ -95,7 +95,7 @@ impl<T: Clone + Default + 'static> BlockFormat<T> {
     /// Adds a nested block whose fields are stored in this block's `T`. Their defaults apply without the nested block too.
     /// `to_schema` completes its schema.
     pub fn group(&mut self, name: &'static str, group: Self, to_schema: impl FnOnce(Value) -> Value) {
-        let schema = to_schema(group.schema());
+        let schema = to_schema(group.schema()).into();
         let group = Rc::new(group);
         let printer = Rc::clone(&group);
         let print = Box::new(move |parsed: &mut T| printer.print(parsed));
@@ -149,9 +149,8 @@ impl<T: Clone + Default + 'static> BlockFormat<T> {
     }
 
     pub fn build(self) -> ValueFormat<T> {
-        let schema = self.schema();
         let reader = Rc::new(self);
-        let printer = Rc::clone(&reader);
+        let (printer, described) = (Rc::clone(&reader), Rc::clone(&reader));
         ValueFormat::new(
             move |field, problems| {
                 let mut parsed = T::default();
@@ -159,7 +158,7 @@ impl<T: Clone + Default + 'static> BlockFormat<T> {
             },
             // Parser and printer find a field's place with the same function, which needs a mutable value.
             move |parsed: &T| printer.print(&mut parsed.clone()),
-            schema,
+            LazySchema::new(move || described.schema()),
         )
     }
 
@@ -194,7 +193,7 @@ impl<T: Clone + Default + 'static> BlockFormat<T> {
 
     fn schema(&self) -> Value {
         let properties: Map<_, _> =
-            self.fields.iter().map(|field| (field.name.to_owned(), field.schema.clone())).collect();
+            self.fields.iter().map(|field| (field.name.to_owned(), field.schema.get())).collect();
         let required: Vec<_> = self.fields.iter().filter(|field| field.is_required).map(|field| field.name).collect();
         let mut schema = json!({ "type": "object", "additionalProperties": false });
         schema["properties"] = properties.into();
@@ -261,7 +260,7 @@ impl<'b, T: Default + 'static, V: Clone + 'static> NewField<'b, T, V> {
             Some(default) => description.replace("{}", general.print(default).trim_matches('"')),
             None => description.to_owned(),
         };
-        let schema = schema::described(&description, general.schema());
+        let schema = general.lazy_schema().map(move |schema| schema::described(&description, schema));
 
         let print_format = Rc::clone(&format);
         let print = Box::new(move |parsed: &mut T| match get(parsed) {
@@ -283,5 +282,31 @@ impl<'b, T: Default + 'static, V: Clone + 'static> NewField<'b, T, V> {
             }
             Some(())
         }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+    use crate::collections::long_list;
+    use crate::scalars::boolean;
+
+    #[test]
+    fn a_schema_is_assembled_only_when_it_is_asked_for() {
+        let is_assembled = Rc::new(Cell::new(false));
+        let flag = Rc::clone(&is_assembled);
+        let watched = boolean().map_schema(move |schema| {
+            flag.set(true);
+            schema
+        });
+        let mut block = BlockFormat::<bool>::new("fields");
+        block.field("on", watched, |on| on).describe("A switch");
+        let list = long_list("a list", block.build().with_schema(json!({ "minProperties": 1 })));
+        assert!(!is_assembled.get());
+
+        assert_eq!(list.schema()["items"]["properties"]["on"]["type"], "boolean");
+        assert!(is_assembled.get());
     }
 }

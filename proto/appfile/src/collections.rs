@@ -37,7 +37,7 @@ pub fn short_list<V: 'static>(expected: &'static str, item: ValueFormat<V>, most
 }
 
 pub fn styled_list<V: 'static>(style: BlockStyle, expected: &'static str, item: ValueFormat<V>) -> ValueFormat<Vec<V>> {
-    let schema = json!({ "type": "array", "items": item.schema() });
+    let schema = item.lazy_schema().map(|item| json!({ "type": "array", "items": item }));
     let reader = Rc::new(item);
     let printer = Rc::clone(&reader);
     ValueFormat::new(

@@ -1,7 +1,7 @@
 //! The list `routes`.
 
 use super::collections::short_list;
-use super::schema::each_required;
+use super::schema::{each_required, merge};
 use bellows_proto::types::RequestMatch;
 use bellows_proto::types::port::Protocol;
 use bellows_proto::types::{Port, Route, RouteTimeouts};
@@ -79,7 +79,7 @@ fn route(ports: &[Port]) -> ValueFormat<Route> {
                 to: Some(Port { port: route.port, ..Port::default() }),
             },
         )
-        .with_schema(tls_requirements())
+        .map_schema(|fields| merge(fields, tls_requirements()))
         .named("Route", "Selects requests by port, host and path, and sends them to a port of the app")
 }
 
@@ -154,7 +154,7 @@ fn tls() -> ValueFormat<TlsField> {
         .describe("Name from `bellows secret set`; it holds the certificate chain and its key in PEM");
     let secret = block.build().named("TlsSecret", "A certificate in a secret");
     let auto = keyword_schema("auto", "Orders and renews the certificate by ACME");
-    let schema = json!({ "anyOf": [auto, secret.schema(), boolean().schema()] });
+    let schema = secret.lazy_schema().map(move |secret| json!({ "anyOf": [auto, secret, boolean().schema()] }));
     let read = move |field: &Field<'_>, problems: &mut Problems<'_>| match &field.node.value {
         YamlValue::Map(_) => secret.read(field, problems).map(CertificateSource::Secret).map(TlsField::Provided),
         YamlValue::Text(text) | YamlValue::Plain(text) if text == "auto" => {
@@ -175,7 +175,7 @@ fn tls() -> ValueFormat<TlsField> {
 
 fn port_reference(ports: Vec<Port>) -> ValueFormat<Port> {
     let number = port_number();
-    let schema = json!({ "anyOf": [number.schema(), { "type": "string", "minLength": 1 }] });
+    let schema = number.lazy_schema().map(|number| json!({ "anyOf": [number, { "type": "string", "minLength": 1 }] }));
     let read = move |field: &Field<'_>, problems: &mut Problems<'_>| {
         let (port, wanted) = match &field.node.value {
             YamlValue::Text(name) if !name.is_empty() => {

@@ -147,7 +147,7 @@ pub fn keyword<V: Clone + PartialEq + 'static>(keywords: &[(&'static str, V)]) -
 pub fn described_keyword<V: Clone + PartialEq + 'static>(keywords: &[(&'static str, V, &str)]) -> ValueFormat<V> {
     let values: Vec<_> = keywords.iter().map(|(name, value, _)| (*name, value.clone())).collect();
     let forms: Vec<_> = keywords.iter().map(|(name, _, description)| keyword_schema(name, description)).collect();
-    keyword(&values).map_schema(|_| json!({ "oneOf": forms }))
+    keyword(&values).map_schema(move |_| json!({ "oneOf": forms }))
 }
 
 pub fn keyword_schema(keyword: &str, description: &str) -> Value {

@@ -1,5 +1,8 @@
 //! Assembles the JSON Schema from the schemas of single values.
 
+use std::cell::LazyCell;
+use std::rc::Rc;
+
 use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
 
@@ -15,6 +18,30 @@ impl AppSchema {
         root["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
         root[DEFINITIONS] = definitions.into();
         Self(root)
+    }
+}
+
+/// A schema that is assembled when it is first needed. The parser builds some formats again for each app, and needs no schema.
+#[derive(Clone)]
+pub struct LazySchema(Rc<LazyCell<Value, Box<dyn FnOnce() -> Value>>>);
+
+impl LazySchema {
+    pub fn new(assemble: impl FnOnce() -> Value + 'static) -> Self {
+        Self(Rc::new(LazyCell::new(Box::new(assemble))))
+    }
+
+    pub fn get(&self) -> Value {
+        Value::clone(&self.0)
+    }
+
+    pub fn map(self, change: impl FnOnce(Value) -> Value + 'static) -> Self {
+        Self::new(move || change(self.get()))
+    }
+}
+
+impl From<Value> for LazySchema {
+    fn from(schema: Value) -> Self {
+        Self::new(|| schema)
     }
 }
 

@@ -94,15 +94,15 @@ fn confinement() -> ValueFormat<Confinement> {
 /// One of many names. Unlike a keyword, an unknown one is reported with the closest name instead of all.
 fn one_of(known: impl Iterator<Item = &'static str>, schema_name: &str, kind: &'static str) -> ValueFormat<String> {
     let known: Vec<&str> = known.collect();
-    non_empty_text(NOT_BLANK)
-        .map_schema(|_| json!({ "type": "string", "enum": known }))
-        .named(schema_name, &format!("A {kind}"))
-        .check(move |name, field, problems| {
+    let schema = json!({ "type": "string", "enum": known });
+    non_empty_text(NOT_BLANK).map_schema(|_| schema).named(schema_name, &format!("A {kind}")).check(
+        move |name, field, problems| {
             if known.contains(&name.as_str()) {
                 return Some(name);
             }
             let suggestion =
                 closest(&name, &known).map_or(String::new(), |known| format!("; did you mean \"{known}\"?"));
             field.reject(problems, format!("\"{}\" is not a {kind}{suggestion}", shorten(&name)))
-        })
+        },
+    )
 }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::block::{Field, Problems};
-use super::schema;
+use super::schema::{self, LazySchema};
 use super::yaml::YamlValue;
 
 type Reader<V> = dyn Fn(&Field<'_>, &mut Problems<'_>) -> Option<V>;
@@ -11,7 +11,7 @@ type Reader<V> = dyn Fn(&Field<'_>, &mut Problems<'_>) -> Option<V>;
 pub struct ValueFormat<V> {
     read: Box<Reader<V>>,
     print: Box<dyn Fn(&V) -> String>,
-    schema: Value,
+    schema: LazySchema,
 }
 
 impl<V: 'static> ValueFormat<V> {
@@ -19,9 +19,9 @@ impl<V: 'static> ValueFormat<V> {
     pub fn new(
         read: impl Fn(&Field<'_>, &mut Problems<'_>) -> Option<V> + 'static,
         print: impl Fn(&V) -> String + 'static,
-        schema: Value,
+        schema: impl Into<LazySchema>,
     ) -> Self {
-        Self { read: Box::new(read), print: Box::new(print), schema }
+        Self { read: Box::new(read), print: Box::new(print), schema: schema.into() }
     }
 
     pub fn read(&self, field: &Field<'_>, problems: &mut Problems<'_>) -> Option<V> {
@@ -33,6 +33,10 @@ impl<V: 'static> ValueFormat<V> {
     }
 
     pub fn schema(&self) -> Value {
+        self.schema.get()
+    }
+
+    pub fn lazy_schema(&self) -> LazySchema {
         self.schema.clone()
     }
 
@@ -72,8 +76,8 @@ impl<V: 'static> ValueFormat<V> {
         Self::new(read, move |value| change(value, print(value)), schema)
     }
 
-    pub fn map_schema(self, change: impl FnOnce(Value) -> Value) -> Self {
-        Self { schema: change(self.schema), ..self }
+    pub fn map_schema(self, change: impl FnOnce(Value) -> Value + 'static) -> Self {
+        Self { schema: self.schema.map(change), ..self }
     }
 
     /// Adds keywords to the schema. They replace those with the same name.
@@ -83,7 +87,8 @@ impl<V: 'static> ValueFormat<V> {
 
     /// Makes the schema a definition in `$defs`.
     pub fn named(self, name: &str, description: &str) -> Self {
-        self.map_schema(|schema| schema::definition(name, description, schema))
+        let (name, description) = (name.to_owned(), description.to_owned());
+        self.map_schema(move |schema| schema::definition(&name, &description, schema))
     }
 
     /// Also accepts a short form, for the values that `is_short` selects. It is printed only if the long form prints nothing.
@@ -98,7 +103,7 @@ impl<V: 'static> ValueFormat<V> {
                 printed if printed.is_empty() => (short.print)(value),
                 printed => printed,
             },
-            json!({ "anyOf": [short.schema, long.schema] }),
+            LazySchema::new(move || json!({ "anyOf": [short.schema.get(), long.schema.get()] })),
         )
     }
 }
