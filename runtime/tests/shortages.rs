@@ -17,6 +17,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
+use bellows_runtime::launch::LayerMode;
 use bellows_testkit::needs;
 use remote_runtime::{Answer, RemoteRuntime};
 use rustix::fs::{IFlags, ioctl_getflags};
@@ -275,9 +276,10 @@ fn exhausted_descriptors_are_reported_at_every_step() {
     assert!(enough.is_some(), "{reported:#?}");
     let answer = "communicate with the launcher: Too many open files";
     let is_reply = |text: &str| text.starts_with("Launcher") && text.contains(answer);
-    // On the guest's kernel, no later step needs more descriptors than mounting the image.
-    let is_last_in_guest = |text: &str| std::env::var_os("BELLOWS_IN_VM").is_some() && text.starts_with("Image");
-    assert!(reported.iter().any(|text| is_reply(text) || is_last_in_guest(text)), "{reported:#?}");
+    // With attached layers each launch mounts the image again, and no later step needs more descriptors than that.
+    let is_attached = LayerMode::probe().expect("a test overlay") == LayerMode::Attached;
+    let is_last_step = |text: &String| is_reply(text) || (is_attached && text.starts_with("Image"));
+    assert!(reported.iter().any(is_last_step), "{reported:#?}");
     works_and_leaves_nothing(runtime, &node);
 }
 
