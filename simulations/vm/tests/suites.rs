@@ -24,8 +24,8 @@ const LONG_SUITES: [&str; 6] = ["stacks", "firewall", "shortages", "execute", "c
 
 const INSIDE: &str = "BELLOWS_IN_VM=1";
 
-/// For one boot. The long suites take a few minutes on an idle machine.
-const LIMIT: Duration = Duration::from_secs(900);
+/// For one boot. The long suites take 12 minutes on two idle cores with 2 GHz.
+const LIMIT: Duration = Duration::from_secs(1800);
 
 /// Programs that the tests use.
 const TOOLS: [&str; 6] = ["nft", "ip", "mkfs.ext4", "e2fsck", "resize2fs", "debugfs"];
