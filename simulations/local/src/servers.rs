@@ -42,6 +42,12 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
+    #[error("cannot start a thread that waits for the end of {what}")]
+    Thread {
+        what: String,
+        #[source]
+        source: io::Error,
+    },
     #[error(transparent)]
     State(#[from] state::Error),
 }
@@ -199,7 +205,7 @@ impl StartingServer {
         std::thread::Builder::new()
             .spawn(move || process.wait())
             .map(drop)
-            .map_err(|source| Error::Read { what, source })
+            .map_err(|source| Error::Thread { what, source })
     }
 
     fn wait(&self, deadline: Instant) -> Result<bool, Error> {
