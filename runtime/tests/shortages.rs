@@ -17,7 +17,6 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use bellows_runtime::launch::LayerMode;
 use bellows_testkit::needs;
 use remote_runtime::{Answer, RemoteRuntime};
 use rustix::fs::{IFlags, ioctl_getflags};
@@ -250,7 +249,8 @@ fn exhausted_descriptors_are_reported_at_every_step() {
     const MOST: u64 = 256;
     let node = test_node();
     let mut runtime = RemoteRuntime::start(&node);
-    for order in ["start", LAUNCH, "end one", "settle"] {
+    // A slot that is not kept is removed in the background when descriptors are short, and the launch would get its descriptors.
+    for order in ["keep 1", "start", LAUNCH, "end one", "settle"] {
         runtime.ask(order);
     }
     // Otherwise the runtime raises its limit as far as root may.
@@ -275,11 +275,7 @@ fn exhausted_descriptors_are_reported_at_every_step() {
     println!("with {enough:?} it starts; before: {reported:#?}");
     assert!(enough.is_some(), "{reported:#?}");
     let answer = "communicate with the launcher: Too many open files";
-    let is_reply = |text: &str| text.starts_with("Launcher") && text.contains(answer);
-    // With attached layers each launch mounts the image again, and no later step needs more descriptors than that.
-    let is_attached = LayerMode::probe().expect("a test overlay") == LayerMode::Attached;
-    let is_last_step = |text: &String| is_reply(text) || (is_attached && text.starts_with("Image"));
-    assert!(reported.iter().any(is_last_step), "{reported:#?}");
+    assert!(reported.iter().any(|text| text.starts_with("Launcher") && text.contains(answer)), "{reported:#?}");
     works_and_leaves_nothing(runtime, &node);
 }
 
