@@ -24,7 +24,7 @@ const LONG_SUITES: [&str; 6] = ["stacks", "firewall", "shortages", "execute", "c
 
 const INSIDE: &str = "BELLOWS_IN_VM=1";
 
-/// For one boot. The long suites take 12 minutes on two idle cores with 2 GHz.
+/// For one boot. The long suites take 7 to 12 minutes on two cores with 2 GHz.
 const LIMIT: Duration = Duration::from_secs(1800);
 
 /// Programs that the tests use.
