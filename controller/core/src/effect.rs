@@ -1,5 +1,7 @@
 //! Everything that the leader can want done. The caller performs effects in order, without decisions of its own.
 
+use std::sync::Arc;
+
 pub use bellows_types::order::{Order, OrderAction};
 use serde::{Deserialize, Serialize};
 
@@ -8,12 +10,12 @@ use crate::input::Allowance;
 use crate::model::command::{Command, Outcome};
 use crate::state::certificates::PublishedCertificates;
 use crate::state::metrics::MetricAssignment;
-use crate::state::routes::{PublishedApp, RouteUpdate};
+use crate::state::routes::{PublishedChanges, RouteUpdate};
 use crate::task::{HttpChallenge, Task, TaskId};
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Propose a command to Raft. With a token, `Input::Committed` or `Input::ProposalDropped` must follow.
     Propose {
@@ -70,13 +72,8 @@ pub enum Effect {
         node: NodeId,
         session: SessionId,
         fence: Fence,
-        /// Apps that are not named are gone.
-        whole: bool,
-        /// New and changed ones.
-        apps: Vec<PublishedApp>,
-        gone: Vec<AppId>,
-        /// Removed nodes, whose certificates must be rejected. Empty when there are no new ones.
-        removed: Vec<NodeId>,
+        /// Shared by all nodes. A new leader sends every app to each of them in one step.
+        changes: Arc<PublishedChanges>,
     },
     /// Send the replicas of subscribed apps to an ingress.
     Routes {

@@ -1,11 +1,13 @@
 //! Routes for the nodes' ingresses, and the traffic that these report.
 
 use bellows_core::input::{AppTraffic, TrafficReport};
-use bellows_core::state::routes::{NodeNotice, PublishedApp, PublishedFallback, RouteReplica, RouteUpdate};
+use bellows_core::state::routes::{
+    NodeNotice, PublishedApp, PublishedChanges, PublishedFallback, RouteReplica, RouteUpdate,
+};
 use bellows_proto::{node as proto, types};
 use bellows_types::app::FallbackReplica;
 use bellows_types::wire::{check_count, convert_each, convert_required, truncated};
-use bellows_types::{AppId, Fence, Millis, NodeId, SessionId};
+use bellows_types::{AppId, Fence, Millis, SessionId};
 
 use super::Result;
 
@@ -14,20 +16,14 @@ const MAX_APPS: usize = 100_000;
 /// Replicas in one message.
 const MAX_REPLICAS: usize = 20_000;
 
-pub(crate) fn entrances_to_wire(
-    (session, fence): (SessionId, Fence),
-    whole: bool,
-    apps: &[PublishedApp],
-    gone: &[AppId],
-    removed: &[NodeId],
-) -> proto::Entrances {
+pub(crate) fn entrances_to_wire(session: SessionId, fence: Fence, changes: &PublishedChanges) -> proto::Entrances {
     proto::Entrances {
         fence: Some(fence.into()),
         session: session.0,
-        whole,
-        apps: apps.iter().map(entrance_to_wire).collect(),
-        gone: gone.iter().map(|app| app.0).collect(),
-        removed_nodes: removed.iter().map(|node| node.0).collect(),
+        whole: changes.whole,
+        apps: changes.apps.iter().map(entrance_to_wire).collect(),
+        gone: changes.gone.iter().map(|app| app.0).collect(),
+        removed_nodes: changes.removed.iter().map(|node| node.0).collect(),
     }
 }
 

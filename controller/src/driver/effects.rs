@@ -32,9 +32,8 @@ impl Driver {
             Effect::Probe { node, session, newcomer } => {
                 self.send(node, session, Body::Probe(proto::Probe { nonce: newcomer.0 }));
             }
-            Effect::Entrances { node, session, fence, whole, apps, gone, removed } => {
-                let message = entrances_to_wire((session, fence), whole, &apps, &gone, &removed);
-                self.send(node, session, Body::Entrances(message));
+            Effect::Entrances { node, session, fence, changes } => {
+                self.send_with(node, session, move || Body::Entrances(entrances_to_wire(session, fence, &changes)));
             }
             Effect::Allowances { node, session, fence, version, allowances, kept } => {
                 let message = self.sessions.allowances((session, fence, version), &allowances, kept, self.core.model());
@@ -165,7 +164,11 @@ impl Driver {
     }
 
     fn send(&mut self, node: NodeId, session: SessionId, body: Body) {
-        if self.sessions.send(session, body).is_err() {
+        self.send_with(node, session, || body);
+    }
+
+    fn send_with(&mut self, node: NodeId, session: SessionId, build: impl FnOnce() -> Body + Send + 'static) {
+        if self.sessions.send_with(session, build).is_err() {
             self.close_slow_session(node, session);
             self.inputs.push_back(Input::Disconnected { node, session });
         }

@@ -15,10 +15,12 @@ const QUEUE_LENGTH: usize = 256;
 /// Keeps messages far below gRPC's limit of 4 MiB.
 pub(super) const ORDERS_PER_MESSAGE: usize = 1_000;
 
+/// Must stay small, because even an empty channel has room for 32 messages, and each agent has one.
+type QueuedMessage = Box<dyn FnOnce() -> wire::to_agent::Body + Send>;
+
 /// The driver's end of the queue.
 pub(crate) struct Outbox {
-    /// Boxed, because even an empty channel has room for 32 messages, and each agent has one.
-    queue: mpsc::Sender<Box<wire::to_agent::Body>>,
+    queue: mpsc::Sender<QueuedMessage>,
     closing: oneshot::Sender<LastMessage>,
     /// Closed when the outbox is dropped, which [`OutboxClosed`] reports to the reading side.
     _open: oneshot::Sender<Infallible>,
@@ -43,7 +45,7 @@ impl OutboxClosed {
 
 /// The connection's end of the queue.
 pub(crate) struct OutboxStream {
-    queue: mpsc::Receiver<Box<wire::to_agent::Body>>,
+    queue: mpsc::Receiver<QueuedMessage>,
     closing: oneshot::Receiver<LastMessage>,
     /// Sent when the queue is empty.
     last: Option<wire::Refusal>,
@@ -68,7 +70,16 @@ pub(crate) fn outbox() -> (Outbox, OutboxStream, OutboxClosed) {
 impl Outbox {
     /// Queues a message without waiting. If the connection is closed, the message is dropped: its handler reports the disconnect.
     pub(crate) fn send(&self, body: wire::to_agent::Body) -> Result<(), OutboxFull> {
-        match self.queue.try_send(Box::new(body)) {
+        self.send_with(|| body)
+    }
+
+    /// Queues a message that the connection builds when it can send it. A large message for all agents thus does not block the driver,
+    /// and the queues do not hold a copy each.
+    pub(crate) fn send_with(
+        &self,
+        build: impl FnOnce() -> wire::to_agent::Body + Send + 'static,
+    ) -> Result<(), OutboxFull> {
+        match self.queue.try_send(Box::new(build)) {
             Err(mpsc::error::TrySendError::Full(_)) => Err(OutboxFull),
             Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => Ok(()),
         }
@@ -113,7 +124,7 @@ impl Stream for OutboxStream {
             }
         }
         match (self.queue.poll_recv(context), self.last.is_some()) {
-            (Poll::Ready(Some(body)), _) => Poll::Ready(Some(Ok(wire::ToAgent { body: Some(*body) }))),
+            (Poll::Ready(Some(build)), _) => Poll::Ready(Some(Ok(wire::ToAgent { body: Some(build()) }))),
             (Poll::Ready(None), true) => {
                 self.ended = true;
                 Poll::Ready(self.last.take().map(|refusal| Ok(message(refusal))))
@@ -167,6 +178,19 @@ mod tests {
         assert_eq!(received[..2], [acknowledge(), acknowledge()]);
         assert!(matches!(&received[2..], [wire::to_agent::Body::Refusal(refusal)] if refusal.text == "removed"));
         closed.closed().await;
+    }
+
+    #[tokio::test]
+    async fn a_message_is_built_when_the_connection_reads_it() {
+        let (outbox, mut stream, _closed) = outbox();
+        let (built, mut was_built) = oneshot::channel();
+        let build = move || {
+            built.send(()).expect("the test waits");
+            acknowledge()
+        };
+        outbox.send_with(build).expect("the queue has room");
+        assert!(was_built.try_recv().is_err());
+        assert_eq!(stream.next().await.expect("a message").expect("no error").body, Some(acknowledge()));
     }
 
     #[tokio::test]

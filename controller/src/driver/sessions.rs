@@ -71,8 +71,12 @@ impl Sessions {
     }
 
     /// Sends a message at once. Does nothing if the session has ended.
-    pub(super) fn send(&self, id: SessionId, body: Body) -> Result<(), OutboxFull> {
-        self.open.get(&id).map_or(Ok(()), |session| session.outbox.send(body))
+    pub(super) fn send_with(
+        &self,
+        id: SessionId,
+        build: impl FnOnce() -> Body + Send + 'static,
+    ) -> Result<(), OutboxFull> {
+        self.open.get(&id).map_or(Ok(()), |session| session.outbox.send_with(build))
     }
 
     pub(super) fn add_orders(&mut self, id: SessionId, fence: Fence, orders: Vec<Order>) {

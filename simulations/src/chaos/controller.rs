@@ -368,7 +368,8 @@ impl Simulation {
                 self.counts.count("agents probed");
                 self.send_to_agent(index, node, session, ToAgent::Probe { newcomer });
             }
-            Effect::Entrances { node, session, whole, apps, gone, .. } => {
+            Effect::Entrances { node, session, changes, .. } => {
+                let (whole, apps, gone) = (changes.whole, changes.apps.clone(), changes.gone.clone());
                 self.send_to_agent(index, node, session, ToAgent::Entrances { whole, apps, gone });
             }
             Effect::Routes { node, session, updates, .. } => {

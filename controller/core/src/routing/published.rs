@@ -1,6 +1,7 @@
 //! The services, known to every ingress. Those without ports are included, so that a call to one can be refused with the remedy.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use crate::admission::ports::split_taken_routes;
 use crate::context::{ClusterView, LeaderContext};
@@ -10,16 +11,16 @@ use crate::model::volumes::volume_keys;
 use crate::model::{App, split_key};
 use crate::placement::succession::revision_that_stays;
 use crate::state::app::AppStatus;
-use crate::state::routes::{PublishedApp, PublishedFallback};
+use crate::state::routes::{PublishedApp, PublishedChanges, PublishedFallback};
 use bellows_types::app::{AppKind, AppNames, Scale};
 
 /// Sends all apps to a new session. Agents without an ingress ignore them.
 pub fn send_all_apps(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId) {
     let published = ctx.state.route_changes.published.iter().filter_map(|app| ctx.model.apps.get(app));
     let apps = published.filter_map(|app| published_app(&ctx.view(), app)).collect();
-    let (fence, gone) = (ctx.state.fence, Vec::new());
     let removed = ctx.model.removed.iter().map(|node| node.id).collect();
-    ctx.effects.push(Effect::Entrances { node, session, fence, whole: true, apps, gone, removed });
+    let changes = Arc::new(PublishedChanges { whole: true, apps, gone: Vec::new(), removed });
+    ctx.effects.push(Effect::Entrances { node, session, fence: ctx.state.fence, changes });
 }
 
 /// Marks the apps whose routes may differ now that one was declared, changed or removed.
@@ -68,12 +69,12 @@ pub(super) fn send_changed_apps(ctx: &mut LeaderContext<'_>, candidates: &BTreeS
         return;
     }
     let fence = ctx.state.fence;
+    let changes = Arc::new(PublishedChanges { whole: false, apps, gone, removed });
     for (node, status) in ctx.state.nodes() {
         let Some(session) = status.live_session().map(|session| session.id) else {
             continue;
         };
-        let (apps, gone, removed) = (apps.clone(), gone.clone(), removed.clone());
-        ctx.effects.push(Effect::Entrances { node, session, fence, whole: false, apps, gone, removed });
+        ctx.effects.push(Effect::Entrances { node, session, fence, changes: changes.clone() });
     }
 }
 
@@ -133,4 +134,26 @@ fn published_app(view: &ClusterView<'_>, declared: &App) -> Option<PublishedApp>
             hold: newest.traffic.hold,
         }),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workload::{BEGIN, PlacementRule, Workload};
+    use crate::{Config, Core};
+
+    #[test]
+    fn all_nodes_share_one_copy_of_a_changed_app() {
+        let work = Workload { nodes: 20, apps: 1, requests: 0, replicas_each: 0, rule: PlacementRule::None };
+        let mut core = Core::new(Config::default());
+        let effects = work.setup().into_iter().flat_map(|input| core.step(BEGIN, input));
+        let sent: Vec<_> = effects
+            .filter_map(|effect| match effect {
+                Effect::Entrances { changes, .. } if !changes.apps.is_empty() => Some(changes),
+                _ => None,
+            })
+            .collect();
+        assert_eq!(sent.len(), 20);
+        assert!(sent.iter().all(|changes| Arc::ptr_eq(changes, &sent[0])));
+    }
 }

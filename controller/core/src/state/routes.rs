@@ -10,6 +10,18 @@ use bellows_types::app::{AppNames, FallbackReplica, HoldLimits, Port, Route, Tra
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
+/// Changes to the apps and nodes that an ingress knows.
+#[derive(Debug, PartialEq, Eq)]
+pub struct PublishedChanges {
+    /// Apps that are not named are gone.
+    pub whole: bool,
+    /// New and changed ones.
+    pub apps: Vec<PublishedApp>,
+    pub gone: Vec<AppId>,
+    /// Removed nodes, whose certificates must be rejected. Empty when there are no new ones.
+    pub removed: Vec<NodeId>,
+}
+
 /// A service as every ingress knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishedApp {

@@ -214,8 +214,8 @@ impl TestCluster {
                 agent.allowances = unused.collect();
                 agent.unconfirmed = true;
             }
-            Effect::Entrances { session, whole, apps, gone, .. } if agent.session == Some(session) => {
-                agent.take_published(whole, apps, &gone);
+            Effect::Entrances { session, changes, .. } if agent.session == Some(session) => {
+                agent.take_published(changes.whole, changes.apps.clone(), &changes.gone);
             }
             Effect::Routes { session, updates, .. } if agent.session == Some(session) => {
                 updates.into_iter().for_each(|update| agent.take_routes(update));
