@@ -3,6 +3,7 @@
 use bellows_proto::member::{PageContent, PageRequest};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
+use crate::assets;
 use crate::pages::PageKind;
 use crate::sessions::Visitor;
 
@@ -51,8 +52,8 @@ pub(super) fn frame(request: &PageRequest, visitor: &Visitor, content: &PageCont
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { (content.title) " | Bellows" }
                 link rel="icon" href="data:,";
-                link rel="stylesheet" href="/page.css";
-                script src="/page.js" defer {}
+                link rel="stylesheet" href={ "/page.css?" (*assets::VERSION) };
+                script src={ "/page.js?" (*assets::VERSION) } defer {}
             }
             body {
                 a.skip href="#main" { "Skip to the content" }

@@ -8,6 +8,7 @@
 //! Other sites must not read the page through a visitor's browser. Requests for it whose host is neither an address nor `localhost` are rejected
 //! (DNS rebinding), no cross-origin headers are sent, and the page loads nothing from elsewhere.
 
+mod assets;
 mod data;
 mod frame;
 mod live;
@@ -71,9 +72,9 @@ pub fn router(host: Arc<dyn PageHost>, is_local: bool, others: Router) -> Router
         .route("/logout", post(sessions::log_out))
         .route("/updates/", get(updates::follow))
         .route("/updates/{view}", get(updates::follow))
-        .route("/page.css", get(page::style))
-        .route("/page.js", get(page::script))
-        .route("/charts.js", get(page::chart_script))
+        .route("/page.css", get(assets::style))
+        .route("/page.js", get(assets::script))
+        .route("/charts.js", get(assets::chart_script))
         .route("/live", get(live::live))
         .layer(middleware::from_fn(require_own_host));
     // Programs and monitoring systems use host names. Browsers send their tokens to no other site.
@@ -96,7 +97,9 @@ async fn add_security_headers(request: Request, next: Next) -> Response {
     headers.append(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(CONTENT_POLICY));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    if headers.get(header::CACHE_CONTROL).is_none_or(|caching| caching != assets::CACHING) {
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    }
     response
 }
 

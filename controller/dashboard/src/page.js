@@ -5,6 +5,7 @@ const [main, statusLine, search, pause, theme, menu] = ["main", "status", "searc
 const clock = { hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" };
 const timeFormat = new Intl.DateTimeFormat(undefined, clock);
 const dateFormat = new Intl.DateTimeFormat(undefined, { year: "numeric", month: "short", day: "numeric", ...clock });
+const chartsUrl = `/charts.js${new URL(document.currentScript.src).search}`;
 let updates;
 let charts;
 
@@ -17,7 +18,7 @@ function showLocalTimes(root) {
 }
 
 function showCharts() {
-  if (main.querySelector("figure.chart")) charts ??= import("/charts.js");
+  if (main.querySelector("figure.chart")) charts ??= import(chartsUrl);
   charts?.then((module) => module.update());
 }
 

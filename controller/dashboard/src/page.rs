@@ -1,4 +1,4 @@
-//! Answers the requests for views, and for the files that they load.
+//! Answers the requests for views.
 
 use std::time::Duration;
 
@@ -83,27 +83,4 @@ async fn respond(state: &PageState, visitor: &Visitor, request: PageRequest) -> 
     let (code, content) = render(state, visitor, request.clone()).await;
     let challenge = (code == StatusCode::UNAUTHORIZED).then_some([(header::WWW_AUTHENTICATE, "Bearer")]);
     (code, challenge, Html(frame(&request, visitor, &content).into_string())).into_response()
-}
-
-pub(super) async fn style() -> impl IntoResponse {
-    (
-        [(header::CONTENT_TYPE, "text/css; charset=utf-8")],
-        concat!(include_str!("uplot/uPlot.min.css"), "\n", include_str!("page.css")),
-    )
-}
-
-pub(super) async fn script() -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, "text/javascript; charset=utf-8")], include_str!("page.js"))
-}
-
-/// Only pages with charts load it. The library's licence requires its text in every copy.
-pub(super) async fn chart_script() -> impl IntoResponse {
-    let script = concat!(
-        "/*\n",
-        include_str!("uplot/LICENSE"),
-        "*/\n",
-        include_str!("uplot/uPlot.iife.min.js"),
-        include_str!("charts.js")
-    );
-    ([(header::CONTENT_TYPE, "text/javascript; charset=utf-8")], script)
 }

@@ -61,11 +61,30 @@ async fn the_page_allows_no_foreign_content() {
 }
 
 #[tokio::test]
+async fn browsers_keep_only_styles_and_scripts_of_this_release() {
+    let test = TestController::new().await;
+    let page = fetch(&test, "/").await;
+    let (version, _) = page.split_once("/page.css?").and_then(|(_, rest)| rest.split_once('"')).expect("a version");
+    assert!(page.contains(&format!("/page.js?{version}")), "{page}");
+    for path in ["/page.css", "/page.js", "/charts.js"] {
+        assert!(
+            fetch(&test, &format!("{path}?{version}")).await.contains("cache-control: private, max-age="),
+            "{path}"
+        );
+    }
+    for path in ["/", "/page.css", "/page.js?0123", &format!("/apps?{version}"), "/metrics"] {
+        assert!(fetch(&test, path).await.contains("cache-control: no-store"), "{path}");
+    }
+    test.controller.shutdown().await;
+}
+
+#[tokio::test]
 async fn changes_are_sent_to_open_pages() {
     let test = TestController::new().await;
     let mut stream = ask(test.controller.dashboard_address(), "/live", "127.0.0.1").await;
     let mut seen = String::new();
     read_until(&mut stream, &mut seen, "event: state").await;
+    assert!(seen.contains("cache-control: no-store"), "{seen}");
     test.load_image("web:1").await;
     let mut client = test.operator().await;
     client.apply(apply(spec("web", "web:1", 3))).await.expect("applied");

@@ -30,7 +30,7 @@ CLIPPED = """return [...document.querySelectorAll("body *")].filter(one => {
     return box.left < 0 || box.right > innerWidth || (getComputedStyle(one).overflowX != "visible" && one.scrollWidth > one.clientWidth);
 }).map(one => one.outerHTML.slice(0, 120))"""
 # Returns what the page has drawn, by the ids of the charts.
-CHARTS = """return import("/charts.js").then(({charts}) => Object.fromEntries([...charts].map(([figure, {plot}]) => [figure.id, {
+CHARTS = """return import(chartsUrl).then(({charts}) => Object.fromEntries([...charts].map(([figure, {plot}]) => [figure.id, {
     range: [plot.scales.x.min, plot.scales.x.max],
     times: plot.data[0],
     lines: Object.fromEntries(plot.series.slice(1).map((series, index) => [series.label, plot.data[index + 1]])),
