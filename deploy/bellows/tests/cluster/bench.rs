@@ -136,7 +136,8 @@ fn a_flash_crowd_is_measured_beside_the_hpa_rule() {
 fn the_dashboard_is_measured_in_a_browser() {
     machine(&["chromium"]);
     let rows = rows(&["dashboard", "--nodes=20", "--replicas=100", "--apps=2", "--watch=1s"]);
-    assert_eq!(rows.iter().filter(|row| row["unit"] == "ms" && row["value"].as_f64() > Some(0.0)).count(), 5);
+    // Five views and the floor.
+    assert_eq!(rows.iter().filter(|row| row["unit"] == "ms" && row["value"].as_f64() > Some(0.0)).count(), 6);
 }
 
 #[test(slow)]

@@ -61,6 +61,7 @@ pub async fn run(arguments: DashboardBenchArgs, globals: &Globals) -> Result<Vec
     let rows = tokio::select! {
         rows = measured => rows.map_err(|error| Failure::failed(format!("Chromium failed: {error:#}")))?,
         failure = keep_growing(&mut group.connection, each) => return Err(failure),
+        cause = agents.first_end.wait() => return Err(overloaded(arguments.apps * each, cause)),
     };
     let nodes = Row::new("nodes up at the end", group.status().await?.nodes_up.into(), "nodes");
     group.end().await?;
@@ -86,20 +87,26 @@ async fn measure_views(program: PathBuf, profile: PathBuf, origin: &str, watch: 
     let mut browser = Chromium::start(&program, &profile).await?;
     // Chromium is busy with its own start for several seconds.
     tokio::time::sleep(watch / 3).await;
-    let mut rows = Vec::new();
+    let floor = tokio::time::timeout(TIMEOUT, first_paint(&mut browser, &format!("{origin}/health"), watch)).await??;
+    let mut rows = vec![Row::new("floor: first paint of /health, one line of text", floor, "ms")];
     for view in VIEWS {
         rows.extend(tokio::time::timeout(TIMEOUT + watch, measure(&mut browser, origin, view, watch)).await??);
     }
     Ok(rows)
 }
 
-async fn measure(browser: &mut Chromium, origin: &str, view: &str, watch: Duration) -> anyhow::Result<[Row; 3]> {
+async fn first_paint(browser: &mut Chromium, url: &str, watch: Duration) -> anyhow::Result<f64> {
     let mut paints = Vec::new();
     for _ in 0..LOADS {
         // A person does not reload at once, while the browser is still busy with the previous load.
         tokio::time::sleep(watch / 15).await;
-        paints.push(browser.open(&format!("{origin}{view}")).await?);
+        paints.push(browser.open(url).await?);
     }
+    Ok(quantile(&mut paints, 500))
+}
+
+async fn measure(browser: &mut Chromium, origin: &str, view: &str, watch: Duration) -> anyhow::Result<[Row; 3]> {
+    let paint = first_paint(browser, &format!("{origin}{view}"), watch).await?;
     let (cpu_before, bytes_before, started) = (browser.cpu_seconds().await?, browser.received_bytes, Instant::now());
     tokio::time::sleep(watch).await;
     let (cpu, seconds) = (browser.cpu_seconds().await? - cpu_before, started.elapsed().as_secs_f64());
@@ -107,7 +114,7 @@ async fn measure(browser: &mut Chromium, origin: &str, view: &str, watch: Durati
     anyhow::ensure!(!status.to_string().contains("no connection"), "{view} gets no updates: {status}");
     let megabytes = (browser.received_bytes - bytes_before) as f64 / 1e6;
     Ok([
-        Row::new(format!("{view}: first paint"), quantile(&mut paints, 500), "ms").at_most(300.0),
+        Row::new(format!("{view}: first paint"), paint, "ms").at_most(300.0),
         Row::new(format!("{view}: updates"), megabytes * 60.0 / seconds, "MB/min").at_most(1.0),
         Row::new(format!("{view}: browser's CPU"), cpu / seconds, "cores").at_most(0.1),
     ])
