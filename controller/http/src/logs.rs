@@ -5,7 +5,7 @@ use std::time::Duration;
 use bellows_proto::operator::{AppLogRequest, AppLogResponse, ListReplicasRequest, LogChunk, LogsRequest};
 use bellows_proto::types::LogFilter;
 use bellows_types::ReplicaId;
-use bellows_views::{LinePrefix, LogWriter, log_note, replica_id, replicas_for_logs, take_lines, wire_replica_id};
+use bellows_views::{LinePrefix, LogWriter, log_note, replica_id, replicas_for_log_files, take_lines, wire_replica_id};
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use schemars::JsonSchema;
@@ -82,7 +82,7 @@ pub(crate) async fn of_app(
     };
     let mut replicas = retried(whole_list).await?.replicas;
     replicas.retain(|one| replica.is_none() || replica == one.id.as_ref().map(replica_id));
-    let replicas = replicas_for_logs(replicas);
+    let replicas = replicas_for_log_files(replicas);
     if replicas.is_empty() {
         let what = replica.map_or("replicas".to_owned(), |id| format!("replica {id:.80}"));
         return Err(ApiError::not_found(format!("app {} has no {what}", request.app)));

@@ -1,7 +1,7 @@
 //! The logs of several replicas.
 
 use bellows_proto::operator::Replica;
-use bellows_proto::types::{LogLine, ReplicaId};
+use bellows_proto::types::{Lifecycle, LogLine, ReplicaId};
 
 use crate::replica_id;
 
@@ -83,6 +83,18 @@ pub fn replicas_for_logs(replicas: Vec<Replica>) -> Vec<Replica> {
     running
 }
 
+/// Like [`replicas_for_logs`], without replicas that wait for their first start, because a node refuses to read their log files.
+/// If the app has no others, they stay, so that the error names them.
+pub fn replicas_for_log_files(replicas: Vec<Replica>) -> Vec<Replica> {
+    let (waiting, started): (Vec<_>, Vec<_>) = replicas.into_iter().partition(waits_for_first_start);
+    replicas_for_logs(if started.is_empty() { waiting } else { started })
+}
+
+fn waits_for_first_start(replica: &Replica) -> bool {
+    let has_run = replica.attempt > 1 || replica.last_exit.is_some() || replica.ended.is_some();
+    !has_run && matches!(replica.lifecycle(), Lifecycle::Ordered | Lifecycle::Pulling | Lifecycle::Starting)
+}
+
 pub fn take_complete_lines(rest: &mut Vec<u8>) -> Vec<u8> {
     let end = rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |newline| newline + 1);
     rest.drain(..end).collect()
@@ -125,5 +137,19 @@ mod tests {
         assert_eq!(take_lines("1-1-1", &mut rest), b"");
         rest.extend_from_slice(b" more\n");
         assert_eq!(take_lines("1-1-1", &mut rest), b"1-1-1 | half more\n");
+    }
+
+    #[test]
+    fn log_files_are_not_read_before_the_first_start() {
+        let replica =
+            |lifecycle: Lifecycle, attempt| Replica { lifecycle: lifecycle.into(), attempt, ..Replica::default() };
+        let ended = Replica { ended: Some(Default::default()), ..replica(Lifecycle::Ended, 1) };
+        for waiting in [replica(Lifecycle::Ordered, 0), replica(Lifecycle::Pulling, 1), replica(Lifecycle::Starting, 1)]
+        {
+            for other in [replica(Lifecycle::Running, 1), replica(Lifecycle::Starting, 2), ended.clone()] {
+                assert_eq!(replicas_for_log_files(vec![waiting.clone(), other.clone()]), [other]);
+            }
+            assert_eq!(replicas_for_log_files(vec![waiting.clone()]), [waiting]);
+        }
     }
 }

@@ -55,7 +55,7 @@ async fn sources_of(connection: &mut Connection, subject: &str, globals: &Global
     if let Ok(id) = subject.parse::<ReplicaId>() {
         return Ok(vec![LogSource { id: views::wire_replica_id(id), node: String::new(), restarted: false }]);
     }
-    let running = views::replicas_for_logs(known_replicas(connection, subject, globals).await?);
+    let running = views::replicas_for_log_files(known_replicas(connection, subject, globals).await?);
     if running.is_empty() {
         return Err(Failure::not_found(format!("app \"{subject}\" has no replicas")).hint(format!(
             "`bellows explain {subject}` shows why, and `bellows logs {subject} --all` what earlier ones wrote"
