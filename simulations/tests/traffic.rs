@@ -55,3 +55,12 @@ fn room_that_a_wake_waits_for_is_not_free() {
     let report = run(644..645);
     assert!(report.holds(), "{report}");
 }
+
+/// A small app's request is refused while larger apps, which had requests first, wait for stalled replicas to end.
+#[test]
+fn room_that_is_kept_for_an_earlier_app_is_not_free() {
+    let options =
+        ChaosOptions { workload: SimulatedWorkload::Traffic, accounts: true, standby: true, ..ChaosOptions::default() };
+    let report = chaos::run(13..14, &options);
+    assert!(report.holds(), "{report}");
+}

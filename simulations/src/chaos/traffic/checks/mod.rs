@@ -33,6 +33,8 @@ pub(super) struct AppRecord {
     had_idle_replica_at: u64,
     /// The last start that did not replace a replica.
     last_growth: u64,
+    /// Since when it has had requests and no replica.
+    unserved_since: Option<u64>,
     /// Since when it has had requests and no replica, although room could be made.
     denied_since: Option<u64>,
     /// It has answered a request that waited neither for a stall nor for a start.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bellows_agent_core::traffic::Unavailable;
+use bellows_types::reason::ROOM;
 use bellows_types::units::Resources;
 
 use crate::chaos::event::ServerIndex;
@@ -54,15 +55,31 @@ impl Simulation {
     pub(super) fn note_denial(&mut self, app: AppIndex, requests: usize) {
         let id = self.app_id(app);
         let mut processes = self.servers.iter().flat_map(|server| server.runtime.processes.values());
-        let is_denied = requests > 0
-            && !processes.any(|process| Some(process.app) == id)
-            && self.open_servers().any(|server| self.could_make_room(server, app));
+        let is_unserved = requests > 0 && !processes.any(|process| Some(process.app) == id);
+        let since = &mut self.traffic.apps[app].record.unserved_since;
+        *since = is_unserved.then(|| since.unwrap_or(self.now));
+        let is_denied = is_unserved && self.open_servers().any(|server| self.could_make_room(server, app));
         let since = &mut self.traffic.apps[app].record.denied_since;
         *since = is_denied.then(|| since.unwrap_or(self.now));
     }
 
+    /// Returns the free room that an app with earlier requests needs beside that of the replicas that are ending to make room.
+    /// If several apps qualify, the one that needs the least counts.
+    fn kept_for_earlier_app(&self, server: ServerIndex, app: AppIndex) -> Resources {
+        let makes_room = |one: &&RunningProgram| one.retired.as_ref().is_some_and(|(_, code)| code == ROOM);
+        let ending = self.traffic.programs.values().filter(|one| one.server == server).filter(makes_room);
+        let coming = ending.fold(Resources::default(), |sum, one| sum + self.traffic.apps[one.app].spec.resources);
+        let (free, since) = (self.free_room(server), self.traffic.apps[app].record.unserved_since);
+        let earlier = self.traffic.apps.iter().filter(|other| {
+            other.record.unserved_since.zip(since).is_some_and(|(other_since, since)| other_since < since)
+        });
+        let sizes = earlier.map(|other| other.spec.resources);
+        let waiting = sizes.filter(|size| !size.fits(&free) && size.fits(&(free + coming)));
+        waiting.map(|size| size - coming).min().unwrap_or_default()
+    }
+
     fn could_make_room(&self, server: ServerIndex, app: AppIndex) -> bool {
-        let mut room: Resources = self.free_room(server) - self.awaited_by_wakes(server);
+        let mut room = self.free_room(server) - self.awaited_by_wakes(server) - self.kept_for_earlier_app(server, app);
         let mut taken: BTreeMap<AppIndex, usize> = BTreeMap::new();
         let is_idle = |one: &RunningProgram| one.was_ready && !one.is_busy() && one.busy_at + IDLE_MS <= self.now;
         let is_serving_here =
