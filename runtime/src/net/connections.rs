@@ -10,7 +10,7 @@ use std::os::fd::BorrowedFd;
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
-use super::dial::{read_page, snmp_value};
+use super::dial::{INGRESS_ADDRESS, read_page, snmp_value};
 use super::sockets::{self, TcpSocketInfo, TcpState};
 use super::{ContainerNetwork, Ipv4Subnet, NetError};
 
@@ -75,7 +75,8 @@ fn classify(sockets: &[TcpSocketInfo], own: Ipv4Addr, calls: Option<Ipv4Subnet>)
     let is_call = |end: SocketAddr| matches!((end.ip(), calls), (IpAddr::V4(ip), Some(range)) if range.contains(ip));
     let mut connections = TcpConnections::default();
     for socket in sockets {
-        let is_internal = socket.remote.ip() == own || socket.remote.ip().is_loopback();
+        let peer = socket.remote.ip();
+        let is_internal = peer == own || peer == INGRESS_ADDRESS || peer.is_loopback();
         let counts_by_data = match socket.state {
             TcpState::Listening | TcpState::Closed => false,
             TcpState::HalfClosed => true,
@@ -118,7 +119,9 @@ mod tests {
         assert_eq!(check(TcpState::Open, "10.0.0.2:40000", "192.0.2.1:80"), (0, Some(7)), "outgoing");
         assert_eq!(check(TcpState::Open, "10.0.0.2:40000", "10.9.0.5:80"), (0, Some(7)), "a call to another app");
         assert_eq!(check(TcpState::Open, "10.9.0.5:80", "10.0.0.2:40000"), (0, None), "the ingress's end of it");
-        assert_eq!(check(TcpState::Open, "10.0.0.2:80", "10.0.0.2:40000"), (0, None), "from the ingress");
+        assert_eq!(check(TcpState::Open, "10.0.0.2:80", "10.0.0.2:40000"), (0, None), "a health check");
+        assert_eq!(check(TcpState::Open, "10.0.0.2:80", "169.254.1.2:40000"), (0, None), "from the ingress");
+        assert_eq!(check(TcpState::Open, "169.254.1.2:40000", "10.0.0.2:80"), (0, None), "the ingress's end");
         assert_eq!(check(TcpState::Open, "127.0.0.1:80", "127.0.0.1:40000"), (0, None), "between its processes");
         assert_eq!(check(TcpState::HalfClosed, "10.0.0.2:80", "10.0.0.2:40000"), (0, Some(7)), "it still reads");
         assert_eq!(check(TcpState::Closed, "10.0.0.2:80", "192.0.2.1:40000"), (0, None), "closed by the app");

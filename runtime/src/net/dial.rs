@@ -7,11 +7,24 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
+use nix::sys::socket::setsockopt;
+use nix::sys::socket::sockopt::IpBindAddressNoPort;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with, sockopt};
 
 use super::{ContainerNetwork, NetError};
 use crate::kernel::namespace;
+
+/// The source of all requests and calls, as a container sees it. Servers give more rights to clients with a loopback
+/// address or one of their own, so this one is on no interface. A local route makes it usable in each container.
+pub const INGRESS_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 2);
+
+/// Makes [`INGRESS_ADDRESS`] the source of a TCP socket in a container's network.
+pub fn bind_to_ingress_address(socket: &OwnedFd) -> io::Result<()> {
+    // Leaves the choice of a port to `connect`. Unlike `bind`, that can reuse the ports of connections in TIME_WAIT.
+    setsockopt(socket, IpBindAddressNoPort, &true)?;
+    Ok(rustix::net::bind(socket, &SocketAddrV4::new(INGRESS_ADDRESS, 0))?)
+}
 
 /// Creates a TCP socket in the container's network. A socket keeps the namespace it was created in, so the calling thread is inside for three system calls
 /// (2 us) only, and the connection uses no link. `host` is the host's network namespace.

@@ -179,7 +179,7 @@ impl NetworkManager {
         let mut network = ContainerNetwork::new(address, namespace, opened);
         if let Some(range) = self.app_range {
             inner_routes
-                .request(vec![messages::local_route(range, address)])
+                .request(vec![messages::local_route(range.first(), range.prefix(), address)])
                 .map_err(NetError::configure(address, "add the route to other apps"))?;
         }
         // Loading a BPF program takes a fifth of the time, and does not need the kernel's lock for networks.
@@ -193,7 +193,7 @@ impl NetworkManager {
 
     /// Takes over the network of a container that an earlier process started.
     pub fn adopt(&self, address: Ipv4Addr, namespace: OwnedFd) -> Result<ContainerNetwork, NetError> {
-        let opened = namespace::run_in_network(self.host.as_fd(), namespace.as_fd(), || OpenedInside::open(address));
+        let opened = namespace::run_in_network(self.host.as_fd(), namespace.as_fd(), || adopt_inside(address));
         let opened = opened.map_err(NetError::namespace(address, "enter"))??;
         let found = rustix::fs::fstat(&namespace)
             .map_err(std::io::Error::from)
@@ -257,6 +257,13 @@ fn prepare_inside(address: Ipv4Addr, sysctls: &Sysctls) -> Result<(Netlink, Open
         sysctls.set_if_exists(name, value).map_err(refused)?;
     }
     Ok((Netlink::open(NETLINK_ROUTE)?, OpenedInside::open(address)?))
+}
+
+/// Runs inside an adopted namespace. Those of version 0.3 and earlier lack the route for the ingress.
+fn adopt_inside(address: Ipv4Addr) -> Result<OpenedInside, NetError> {
+    let added = Netlink::open(NETLINK_ROUTE)?.request(vec![messages::ingress_route(address)]);
+    added.map_err(NetError::configure(address, "add the route for the ingress"))?;
+    OpenedInside::open(address)
 }
 
 fn configure_container_side(address: Ipv4Addr, routes: &Netlink) -> Result<(), NetError> {

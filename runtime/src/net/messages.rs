@@ -12,6 +12,8 @@ use netlink_packet_route::route::{
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
+use super::dial::INGRESS_ADDRESS;
+
 pub type LinkRequest = (RouteNetlinkMessage, u16);
 
 pub const LOOPBACK_INDEX: u32 = 1;
@@ -66,6 +68,7 @@ pub fn container_side(address: Ipv4Addr, index: u32) -> Vec<LinkRequest> {
         new_neighbour(NEXT_HOP, HOST_MAC.to_vec(), index),
         new_route(Some((NEXT_HOP, 32)), None, index),
         new_route(None, Some(NEXT_HOP), index),
+        ingress_route(address),
     ]
 }
 
@@ -126,9 +129,14 @@ fn new_route(destination: Option<(Ipv4Addr, u8)>, gateway: Option<Ipv4Addr>, ind
     (RouteNetlinkMessage::NewRoute(message), NLM_F_CREATE | NLM_F_REPLACE)
 }
 
+/// Lets the ingress connect from its own address to the container with this `address`.
+pub fn ingress_route(address: Ipv4Addr) -> LinkRequest {
+    local_route(INGRESS_ADDRESS, 32, address)
+}
+
 /// Makes a range local. Connections to it come from the container's own address.
-pub fn local_route(range: super::Ipv4Subnet, source: Ipv4Addr) -> LinkRequest {
-    let mut request = new_route(Some((range.first(), range.prefix())), None, LOOPBACK_INDEX);
+pub fn local_route(first: Ipv4Addr, prefix: u8, source: Ipv4Addr) -> LinkRequest {
+    let mut request = new_route(Some((first, prefix)), None, LOOPBACK_INDEX);
     if let RouteNetlinkMessage::NewRoute(route) = &mut request.0 {
         (route.header.table, route.header.kind, route.header.scope) =
             (libc::RT_TABLE_LOCAL, RouteType::Local, RouteScope::Host);

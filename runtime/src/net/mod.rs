@@ -35,7 +35,7 @@ pub use calls::{CallCapture, CallSockets, InheritedCallSockets};
 pub use connections::tcp_connections;
 pub use container::ContainerNetwork;
 pub use diag::{is_listening, is_listening_here};
-pub use dial::{bytes_acknowledged, connect, snmp_value, socket_in};
+pub use dial::{INGRESS_ADDRESS, bind_to_ingress_address, bytes_acknowledged, connect, snmp_value, socket_in};
 pub use error::NetError;
 pub use firewall::{chains_that_block_egress, chains_that_drop_by_default, try_rules};
 pub use manager::NetworkManager;

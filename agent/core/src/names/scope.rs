@@ -28,6 +28,11 @@ impl NameScope {
     }
 
     fn with_egress(name: &str, tenant: &str) -> Self {
+        // Servers such as MySQL look up their client, the ingress. They must not wait for outside servers, which
+        // know no link-local addresses anyway (RFC 6303).
+        if name.ends_with(".254.169.in-addr.arpa") {
+            return Self { app: None, outside: None };
+        }
         let as_asked = || Some(OutsideName::AsAsked(name.to_owned()));
         let Some(inner) = name.strip_suffix(".internal") else {
             let is_short = !name.is_empty() && !name.contains('.');
@@ -67,6 +72,8 @@ mod tests {
             ("db.eu.red.internal", None, Some(OutsideName::Relative("db.eu".to_owned()))),
             ("api.red.internal.red.internal", None, None),
             ("a.b.compute.internal", None, as_asked("a.b.compute.internal")),
+            ("2.1.254.169.in-addr.arpa", None, None),
+            ("1.2.0.192.in-addr.arpa", None, as_asked("1.2.0.192.in-addr.arpa")),
             ("", None, as_asked("")),
         ];
         for (name, app, outside) in cases {

@@ -107,7 +107,10 @@ impl Dialer for ContainerNetworks {
             spare.batch = (2 * spare.batch).clamp(1, MAX_BATCH);
             spare.tcp = self.helper.tcp_sockets(network.namespace.as_fd(), spare.batch)?;
         }
-        spare.tcp.pop().ok_or_else(has_ended)
+        let socket = spare.tcp.pop().ok_or_else(has_ended)?;
+        drop(spare);
+        bellows_runtime::bind_to_ingress_address(&socket)?;
+        Ok(socket)
     }
 
     fn is_running(&self, replica: ReplicaId, attempt: u32) -> bool {

@@ -3,7 +3,7 @@
 use super::ordinary::image_of;
 use super::support::cli::{Cli, field, text};
 use super::support::local_cluster::Local;
-use super::support::machine;
+use super::support::{http, machine};
 use super::{app, eventually, load_busybox, sleeper, with_busybox};
 
 const WAIT: &[&str] = &["--wait", "--timeout", "40s"];
@@ -50,6 +50,27 @@ fn apps_call_each_other_by_name_and_other_tenants_need_permission() {
     assert!(shell(cli, "web", call).contains("refused"));
     cli.apply(&server("allow: [default/web]"), &["--wait", "--tenant", "shop"]);
     until_prints(cli, "web", call, "welcome");
+    cluster.end();
+}
+
+#[test]
+fn visitors_and_callers_do_not_look_like_local_clients() {
+    machine(&["busybox"]);
+    let cluster = with_busybox(&["--nodes", "1"]);
+    let cli = &cluster.dev.cli;
+    let fields = r##"ports: [80]
+routes: [{path: /}]
+files: [{path: /site/cgi-bin/peer, mode: '0755', content: "#!/bin/sh\necho; echo -n $REMOTE_ADDR"}]"##;
+    cli.apply(&app("api", "[httpd, -f, -p, '0.0.0.0:80', -h, /site]", fields), WAIT);
+    cli.apply(&sleeper("web", 1), WAIT);
+
+    until_prints(cli, "web", "busybox wget -qO- http://api/cgi-bin/peer", "169.254.1.2");
+    assert_eq!(http::body(([127, 0, 0, 1], 8080).into(), "/cgi-bin/peer"), "169.254.1.2");
+
+    let own = field(&cli.replicas("api")[0], "address");
+    assert_eq!(shell(cli, "api", &format!("busybox wget -qO- http://{own}/cgi-bin/peer")), own);
+    let interfaces = shell(cli, "api", "busybox ip address");
+    assert!(interfaces.contains(&own) && !interfaces.contains("169.254."), "{interfaces}");
     cluster.end();
 }
 
