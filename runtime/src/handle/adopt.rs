@@ -266,17 +266,18 @@ fn try_adopt(
         return Err(Error::SecondRecord(record.id.clone()));
     }
     let init = init.as_ref().map(unmanaged::duplicate).transpose()?;
-    let Some((pidfd, network)) = init_and_network(record.process.pid, init)? else { return Ok(None) };
+    let Some((pidfd, [network, mounts])) = init_and_namespaces(record.process.pid, init)? else { return Ok(None) };
     let file = file.try_clone().map_err(|source| record_error(dir, source))?;
-    let slot = factory.adopt(record.slot, network)?;
+    let slot = factory.adopt(record.slot, network, mounts)?;
     adopt_running(table, slot, record, pidfd, dir.clone(), file).map(Some)
 }
 
-/// Returns the init and its network namespace. `None` if it has ended since: an exiting process loses its namespaces first.
-fn init_and_network(pid: u32, init: Option<OwnedFd>) -> Result<Option<(OwnedFd, OwnedFd)>, Error> {
+/// Returns the init with its network and mount namespaces. `None` if it has ended since: an exiting process loses its namespaces first.
+fn init_and_namespaces(pid: u32, init: Option<OwnedFd>) -> Result<Option<(OwnedFd, [OwnedFd; 2])>, Error> {
     let Some(init) = init else { return Ok(None) };
-    match File::open(format!("/proc/{pid}/ns/net")) {
-        Ok(network) => Ok(Some((init, network.into()))),
+    let open = |kind| File::open(format!("/proc/{pid}/ns/{kind}")).map(OwnedFd::from);
+    match open("net").and_then(|network| Ok([network, open("mnt")?])) {
+        Ok(namespaces) => Ok(Some((init, namespaces))),
         Err(error) if is_process_gone(&error) && is_exiting(init.as_fd())? => Ok(None),
         Err(error) => Err(process_error(error)),
     }
@@ -385,14 +386,14 @@ mod tests {
             let pid = rustix::process::Pid::from_raw(pid.cast_signed()).expect("a number");
             rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty()).expect("a child")
         };
-        assert!(init_and_network(pid, Some(init())).expect("it lives").is_some());
+        assert!(init_and_namespaces(pid, Some(init())).expect("it lives").is_some());
         let (before, after) = (init(), init());
         child.kill().expect("a child");
         // First a zombie, then no process at all.
         assert!(exits_within(before.as_fd(), EXIT_TIMEOUT).expect("a pidfd"));
-        assert!(init_and_network(pid, Some(before)).expect("it has ended").is_none());
+        assert!(init_and_namespaces(pid, Some(before)).expect("it has ended").is_none());
         child.wait().expect("it was killed");
-        assert!(init_and_network(pid, Some(after)).expect("it has ended").is_none());
+        assert!(init_and_namespaces(pid, Some(after)).expect("it has ended").is_none());
     }
 
     #[test]

@@ -15,7 +15,6 @@ use rustix::process::{PidfdGetfdFlags, pidfd_getfd};
 
 use super::container_dirs::DirHandle;
 use super::cpu_pin::CpuPin;
-use super::deferred_unmount::RetainedMounts;
 use super::fd_reserve::FdReserve;
 use super::record::{self, ContainerRecord};
 use super::slots::Slot;
@@ -65,8 +64,7 @@ impl ContainerHandle {
         Ok(record.map_or(0, |record| in_cgroup.saturating_sub(record.oom_kills_before)))
     }
 
-    pub fn new(pidfd: OwnedFd, mut slot: Slot, record: File, dir: DirHandle, tenant: String) -> Self {
-        slot.mounts = RetainedMounts::of(pidfd.as_fd());
+    pub fn new(pidfd: OwnedFd, slot: Slot, record: File, dir: DirHandle, tenant: String) -> Self {
         Self {
             pidfd,
             record,

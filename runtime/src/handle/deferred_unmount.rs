@@ -5,42 +5,13 @@
 //! while the next container is already starting. Until then the slot's cgroup is charged for these file systems, so the slot is released
 //! only afterwards.
 
-use std::os::fd::{BorrowedFd, OwnedFd};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
-use crate::kernel::namespace;
+use super::retained_mounts::RetainedMounts;
 
 /// Longest queue. Beyond it, the caller unmounts in its own thread.
 const MAX_QUEUED: usize = 12;
-
-/// Limit of retained namespaces: each is a descriptor, and a thousand containers need nearly all that a process may have.
-const MAX_RETAINED: usize = 128;
-static RETAINED: AtomicUsize = AtomicUsize::new(0);
-
-/// Keeps a container's mounts until it is dropped.
-#[derive(Debug)]
-pub struct RetainedMounts(#[allow(dead_code, reason = "kept to be dropped")] OwnedFd);
-
-impl RetainedMounts {
-    /// Retains the mounts of a container, given its first process. `None` before Linux 6.11 or when too many are retained already.
-    pub fn of(pidfd: BorrowedFd<'_>) -> Option<Self> {
-        let has_room = RETAINED.load(Ordering::Relaxed) < MAX_RETAINED;
-        has_room.then(|| namespace::mount_namespace_of(pidfd).ok()).flatten().map(Self::new)
-    }
-
-    fn new(namespace: OwnedFd) -> Self {
-        RETAINED.fetch_add(1, Ordering::Relaxed);
-        Self(namespace)
-    }
-}
-
-impl Drop for RetainedMounts {
-    fn drop(&mut self) {
-        RETAINED.fetch_sub(1, Ordering::Relaxed);
-    }
-}
 
 /// Drops mounts in the background and then hands over the value that was queued with them.
 pub struct DeferredUnmount<T> {
@@ -154,12 +125,13 @@ impl<T> std::fmt::Debug for DeferredUnmount<T> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
     use std::time::Duration;
 
     use super::*;
 
     fn mounts() -> RetainedMounts {
-        RetainedMounts::new(std::fs::File::open("/").expect("a directory").into())
+        RetainedMounts::Namespace(std::fs::File::open("/").expect("a directory").into())
     }
 
     #[test]

@@ -56,6 +56,9 @@ pub enum Error {
         #[source]
         source: LauncherError,
     },
+    /// The files are deleted.
+    #[error("cannot restart with the files of the previous run")]
+    Restart(#[source] Box<Error>),
     #[error("cannot enter container {id}")]
     EnterLauncher {
         id: ContainerId,

@@ -38,7 +38,13 @@ pub enum LauncherError {
 #[derive(Debug)]
 pub enum LauncherOutcome {
     /// The container's program has been executed.
-    Started { pid: u32, pidfd: OwnedFd, started_unix_ms: u64, phases_ns: Vec<(LaunchPhase, u64)> },
+    Started {
+        pid: u32,
+        pidfd: OwnedFd,
+        mount_namespace: OwnedFd,
+        started_unix_ms: u64,
+        phases_ns: Vec<(LaunchPhase, u64)>,
+    },
     /// Pidfd of the supervisor of a process in a running container.
     Entered(OwnedFd),
     /// The step failed and was undone.
@@ -177,9 +183,16 @@ impl Launcher {
         let Some((reply, fds)) = wire::receive::<LauncherReply>(self.socket.as_fd(), &mut self.buffer)? else {
             return Ok(None);
         };
-        Ok(match (reply, fds.into_iter().next()) {
+        let mut fds = fds.into_iter();
+        Ok(match (reply, fds.next()) {
             (LauncherReply::Started { pid, started_unix_ms, phases_ns }, Some(pidfd)) => {
-                Some(LauncherOutcome::Started { pid, pidfd, started_unix_ms, phases_ns })
+                fds.next().map(|mount_namespace| LauncherOutcome::Started {
+                    pid,
+                    pidfd,
+                    mount_namespace,
+                    started_unix_ms,
+                    phases_ns,
+                })
             }
             (LauncherReply::Entered, Some(pidfd)) => Some(LauncherOutcome::Entered(pidfd)),
             (LauncherReply::Failed(failure), _) => Some(LauncherOutcome::Failed(failure)),

@@ -19,6 +19,8 @@ mod mounts;
 mod oom_scores;
 mod process_identity;
 mod record;
+mod restart;
+mod retained_mounts;
 mod rootfs_reuse;
 mod slots;
 mod standby;

@@ -6,8 +6,8 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
 use rustix::mount::{
-    FsMountFlags, FsOpenFlags, MountAttrFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_fd, fsconfig_set_flag,
-    fsconfig_set_string, fsmount, fsopen, open_tree,
+    FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_fd,
+    fsconfig_set_flag, fsconfig_set_string, fsmount, fsopen, move_mount, open_tree,
 };
 
 #[derive(Debug)]
@@ -73,6 +73,16 @@ pub fn file_system_type(path: &Path) -> Option<String> {
 pub fn clone_mount(dir: BorrowedFd<'_>, path: &CStr) -> io::Result<OwnedFd> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_EMPTY_PATH;
     Ok(open_tree(dir, path, flags)?)
+}
+
+/// Clones a detached mount that was cloned in another mount namespace, and uses it up (Linux 6.15).
+///
+/// The kernel lets only that namespace mount on it or clone it. As a part of a new tree, it has no such origin.
+pub fn clone_without_origin(mount: BorrowedFd<'_>) -> io::Result<OwnedFd> {
+    let tree = create_detached("tmpfs", &[], MountAttrFlags::empty())?;
+    let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
+    move_mount(mount, c"", &tree, c"", flags)?;
+    clone_mount(mount, c"")
 }
 
 /// `struct mount_attr` of mount_setattr.

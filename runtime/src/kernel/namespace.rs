@@ -1,10 +1,10 @@
-//! Network namespaces of threads, and user namespaces that only carry an id mapping.
+//! Network and mount namespaces of threads, and user namespaces that only carry an id mapping.
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
 
 use super::sys::{CloneArgs, clone3_on_stack, raw, with_signals_blocked};
 
@@ -20,6 +20,26 @@ pub fn run_in_network<T>(home: BorrowedFd<'_>, network: BorrowedFd<'_>, work: im
     let result = work();
     drop(return_home);
     Ok(result)
+}
+
+/// Returns a detached clone of the root mount of a mount namespace, without the mounts below it.
+///
+/// The kernel clones only mounts of the caller's own namespace, so a temporary thread enters it.
+pub fn clone_root_of(mounts: BorrowedFd<'_>) -> io::Result<OwnedFd> {
+    let clone = || {
+        let home = File::open("/proc/thread-self/ns/mnt")?;
+        // SAFETY: gives this thread a root and a working directory of its own. Descriptors stay shared.
+        unsafe { unshare_unsafe(UnshareFlags::FS)? };
+        move_into_link_name_space(mounts, Some(LinkNameSpaceType::Mount))?;
+        let root = super::mount::clone_mount(rustix::fs::CWD, c"/");
+        // `join` returns before the kernel has dropped the thread's namespaces, which would delay the unmount.
+        move_into_link_name_space(home.as_fd(), Some(LinkNameSpaceType::Mount))?;
+        root
+    };
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name("clone-root".to_owned()).spawn_scoped(scope, clone)?;
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 /// Returns the PID namespace of a process (Linux 6.11).

@@ -91,6 +91,25 @@ pub fn fill(dir: BorrowedFd<'_>) -> io::Result<()> {
     paths().try_for_each(|path| Ok(utimensat(dir, path, &ALWAYS, AtFlags::SYMLINK_NOFOLLOW)?))
 }
 
+/// Checks that a container has replaced none of the entries that a launch opens or mounts on.
+///
+/// A launch follows these paths before it has entered the root and dropped its privileges, so none may be a link.
+pub fn check_intact(root: BorrowedFd<'_>) -> io::Result<()> {
+    // Parents come before their entries.
+    let directories =
+        DIRECTORIES.into_iter().filter(|(path, _)| *path != "etc").map(|(path, _)| (path, FileType::Directory, 0));
+    let pipes = OUTPUTS.map(|path| (path, FileType::Fifo, 0));
+    let null = ("dev/null", FileType::CharacterDevice, makedev(1, 3));
+    for (path, kind, device) in directories.chain(pipes).chain([null]) {
+        match rustix::fs::statat(root, path, AtFlags::SYMLINK_NOFOLLOW) {
+            Ok(found) if FileType::from_raw_mode(found.st_mode) == kind && found.st_rdev == device => {}
+            Ok(_) | Err(Errno::NOENT) => return Err(io::Error::other(format!("/{path} was removed or replaced"))),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}
+
 /// Returns the paths of everything that [`fill`] creates.
 fn paths() -> impl Iterator<Item = &'static str> {
     let directories = DIRECTORIES.into_iter().map(|(path, _)| path);

@@ -15,6 +15,7 @@ use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Uid};
 use super::devices;
 use super::overlay::LayerMode;
 use super::writable_layer;
+use crate::spec::ContainerSpec;
 use crate::steps::ETC_FILES;
 
 /// Where a launch gets its root file system from.
@@ -30,6 +31,15 @@ pub enum RootfsOrigin {
     /// Used by an earlier container. The writable layer's own mount was unmounted with that container: it can still be written to, but not
     /// attached again.
     Reused,
+    /// That of the container which this one restarts, with all its changes. Only the overlay's mount is passed.
+    Kept,
+}
+
+impl RootfsOrigin {
+    /// Returns whether the launch needs an empty file system on disk.
+    pub fn needs_disk_layer(self, spec: &ContainerSpec) -> bool {
+        spec.scratch_on_disk && self == Self::MadeByLauncher
+    }
 }
 
 /// The mounts of a root file system, which are detached.

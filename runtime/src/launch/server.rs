@@ -76,8 +76,9 @@ fn launch(
 }
 
 fn reply_started(socket: BorrowedFd<'_>, started: StartedContainer) -> io::Result<()> {
-    let StartedContainer { pid, pidfd, started_unix_ms, phases_ns } = started;
-    let replied = wire::send(socket, &LauncherReply::Started { pid, started_unix_ms, phases_ns }, &[pidfd.as_fd()]);
+    let StartedContainer { pid, pidfd, mount_namespace, started_unix_ms, phases_ns } = started;
+    let reply = LauncherReply::Started { pid, started_unix_ms, phases_ns };
+    let replied = wire::send(socket, &reply, &[pidfd.as_fd(), mount_namespace.as_fd()]);
     // The runtime died in the meantime: no process knows this container.
     if replied.is_err()
         && let Err(error) = rustix::process::pidfd_send_signal(&pidfd, rustix::process::Signal::KILL)

@@ -21,7 +21,7 @@ pub struct ContainerNetwork {
     /// Absent if its containers cannot call other apps.
     pub calls: Option<CallCapture>,
     /// `/proc/net/dev`.
-    links: File,
+    links: OpenedLater<File>,
     /// A detached, read-only `/sys` for containers. sysfs shows the network namespace of the process that mounts it. Mounting one for each container would
     /// cost more than everything else of its network.
     sys: OpenedLater<OwnedFd>,
@@ -45,7 +45,7 @@ impl ContainerNetwork {
             address,
             calls: None,
             namespace,
-            links,
+            links: links.into(),
             sys: sys.into(),
             baseline: None,
             snmp,
@@ -57,19 +57,20 @@ impl ContainerNetwork {
 
     /// Returns whether no packet was sent or received since the network was created, loopback included. Nothing outside then knows the address, and it can
     /// be reused at once.
-    pub fn has_no_traffic(&self) -> bool {
-        self.baseline.is_some() && self.counters().ok() == self.baseline
+    pub fn has_no_traffic(&self, host: BorrowedFd<'_>) -> bool {
+        self.baseline.is_some() && self.counters(host).ok() == self.baseline
     }
 
     /// Makes [`Self::has_no_traffic`] count from now on.
-    pub fn reset_traffic_baseline(&mut self) -> Result<(), NetError> {
-        self.baseline = Some(self.counters()?);
+    pub fn reset_traffic_baseline(&mut self, host: BorrowedFd<'_>) -> Result<(), NetError> {
+        self.baseline = Some(self.counters(host)?);
         Ok(())
     }
 
     /// Fails if the text is cut off before the end of the line for `eth0`.
-    fn counters(&self) -> Result<String, NetError> {
-        let text = super::dial::read_page(&self.links).and_then(|text| match text.split_once("eth0:") {
+    fn counters(&self, host: BorrowedFd<'_>) -> Result<String, NetError> {
+        let links = self.open_inside(&self.links, host, || open_proc_net(self.address, "dev"))?;
+        let text = super::dial::read_page(links).and_then(|text| match text.split_once("eth0:") {
             Some((_, eth0)) if eth0.contains('\n') => Ok(text),
             _ => Err(io::ErrorKind::InvalidData.into()),
         });
@@ -106,6 +107,7 @@ impl ContainerNetwork {
 
     /// Closes rarely used files, to save descriptors. They are reopened on demand.
     pub fn close_idle_files(&mut self) {
+        self.links.take();
         self.sockstat.take();
         self.diag.take();
     }

@@ -187,7 +187,7 @@ impl NetworkManager {
         self.attach_capture(&mut network)?;
         self.set_egress(&network, false, &[])?;
         self.firewall.end_earlier_connections(address);
-        network.reset_traffic_baseline()?;
+        network.reset_traffic_baseline(self.host.as_fd())?;
         Ok(network)
     }
 

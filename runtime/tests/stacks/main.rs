@@ -6,6 +6,7 @@ extern crate bellows_testkit;
 mod files;
 mod layers;
 mod processes;
+mod restarts;
 #[path = "../support/mod.rs"]
 mod support;
 mod volumes;
@@ -33,7 +34,7 @@ impl ShellNode {
     fn start() -> Self {
         let node = support::test_node();
         let image = node.busybox();
-        for name in ["stat", "dd", "rm", "sync", "od", "readlink", "mkdir"] {
+        for name in ["stat", "dd", "rm", "sync", "od", "readlink", "mkdir", "mv", "ln"] {
             std::os::unix::fs::symlink("busybox", image.join("bin").join(name)).expect("a link");
         }
         Self { runtime: Some(node.start()), image, node }

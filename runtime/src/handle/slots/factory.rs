@@ -2,7 +2,7 @@
 
 use std::os::fd::{AsFd, OwnedFd};
 
-use super::{Ipv4Subnet, Slot, SlotError};
+use super::{Ipv4Subnet, RetainedMounts, Slot, SlotError};
 use crate::kernel::cgroup::NodeCgroup;
 use crate::kernel::{ids, namespace};
 use crate::launch::{LayerMode, detects_changes, device_layer, idmapped_device_layer};
@@ -46,10 +46,32 @@ impl SlotFactory {
         self.make_around(number, network)
     }
 
-    /// Makes the slot of a container that outlived its runtime, around its network namespace. Its sysctls are unknown.
-    pub fn adopt(&self, number: u32, namespace: OwnedFd) -> Result<Slot, SlotError> {
-        let network = self.networks.adopt(self.subnet.address(number).ok_or(self.no_address())?, namespace)?;
-        Ok(Slot { has_changed_settings: true, ..self.make_around(number, network)? })
+    /// Makes the slot of a container that outlived its runtime, around its namespaces. Its sysctls and mounts are unknown.
+    pub fn adopt(&self, number: u32, network: OwnedFd, mounts: OwnedFd) -> Result<Slot, SlotError> {
+        let network = self.networks.adopt(self.subnet.address(number).ok_or(self.no_address())?, network)?;
+        let mounts = Some(RetainedMounts::Namespace(mounts));
+        Ok(Slot { has_changed_settings: true, may_have_volumes: true, mounts, ..self.make_around(number, network)? })
+    }
+
+    /// Gives the slot of an ended container a new network with the same address, without its sockets and sysctls.
+    pub fn renew_for_restart(&self, slot: &mut Slot, tenant: &str) -> Result<(), SlotError> {
+        self.close_orphaned_connections(slot);
+        // The new network's counters do not show that this tenant has used the address.
+        slot.tenant = Some(tenant.to_owned());
+        // A failure may leave the old network without its route.
+        slot.has_changed_settings = true;
+        slot.network = self.networks.create(slot.network.address)?;
+        slot.has_changed_settings = false;
+        slot.reset_usage();
+        Ok(())
+    }
+
+    /// Call it before a network is dropped: a connection whose peer is silent would keep the namespace for minutes.
+    pub fn close_orphaned_connections(&self, slot: &Slot) {
+        if let Err(error) = self.networks.close_connections(&slot.network) {
+            let error = &error as &dyn std::error::Error;
+            tracing::debug!(error, "orphaned connections delay the removal of a network");
+        }
     }
 
     pub fn no_address(&self) -> SlotError {
@@ -73,6 +95,7 @@ impl SlotFactory {
             tenant: None,
             has_changed_settings: false,
             mounts: None,
+            may_have_volumes: false,
             cpu_baseline_us: 0,
         })
     }

@@ -22,8 +22,8 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
 use super::config::Ipv4Subnet;
-use super::deferred_unmount::RetainedMounts;
 use super::image_mount_cache::{ImageMountCache, RootfsKey};
+use super::retained_mounts::RetainedMounts;
 use crate::kernel::cgroup::{CgroupError, ContainerCgroup};
 use crate::net::{ContainerNetwork, NetError};
 
@@ -68,6 +68,8 @@ pub struct Slot {
     pub has_changed_settings: bool,
     /// Mounts of the container that has the slot, kept beyond its end.
     pub mounts: Option<RetainedMounts>,
+    /// Whether `mounts` may include a volume.
+    pub may_have_volumes: bool,
     /// CPU time that earlier containers of the slot had used.
     pub cpu_baseline_us: u64,
 }
@@ -89,6 +91,12 @@ impl Slot {
     /// Returns the file tree of the mounted image.
     pub fn image(&self) -> Option<BorrowedFd<'_>> {
         self.image.as_ref().map(ImageMountCache::image)
+    }
+
+    /// Makes the next container's CPU time and peak memory count from now on.
+    fn reset_usage(&mut self) {
+        self.group.reset_memory_peak();
+        self.cpu_baseline_us = self.group.cpu_us().unwrap_or(self.cpu_baseline_us);
     }
 
     /// Prepares the slot for the next container, which is most likely like the last one; with a root file system if `with_rootfs`.

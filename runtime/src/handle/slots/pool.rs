@@ -1,6 +1,6 @@
 //! The pool of slots that are not in use.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
@@ -27,6 +27,8 @@ pub struct SlotPoolState {
     pub unused: UnusedSlots,
     /// Slots whose address may not be used before the given time.
     pub resting: VecDeque<(Instant, Slot)>,
+    /// Slots of ended containers that may restart, with their tenants, by the key of [`SlotPool::keep`].
+    kept: BTreeMap<String, (Slot, String)>,
     /// Numbers of slots that do not exist.
     pub absent: BTreeSet<u32>,
     last_use: Option<Instant>,
@@ -44,6 +46,7 @@ impl SlotPoolState {
             ready: Vec::new(),
             unused: UnusedSlots::new(sizes.spell),
             resting: VecDeque::new(),
+            kept: BTreeMap::new(),
             absent,
             last_use: None,
             launches_in_progress: 0,
@@ -182,6 +185,20 @@ impl SlotPool {
         }
     }
 
+    /// Keeps the slot of an ended container with its mounts. Releases an earlier one with this key.
+    pub fn keep(&self, key: &str, mut slot: Slot, tenant: String) {
+        slot.network.calls.iter_mut().for_each(crate::net::CallCapture::release);
+        let earlier = self.shared.lock().kept.insert(key.to_owned(), (slot, tenant));
+        if let Some((slot, tenant)) = earlier {
+            self.release(slot, &tenant);
+        }
+    }
+
+    /// Returns a kept slot and its tenant.
+    pub fn take_kept(&self, key: &str) -> Option<(Slot, String)> {
+        self.shared.lock().kept.remove(key)
+    }
+
     /// Waits until the slots of all ended containers are released.
     pub fn flush(&self) {
         self.deferred_unmount.flush();
@@ -189,6 +206,8 @@ impl SlotPool {
 
     /// Removes every slot that is not in use.
     pub fn close(&mut self) -> Result<(), CgroupError> {
+        let kept = std::mem::take(&mut self.shared.lock().kept);
+        kept.into_values().for_each(|(slot, tenant)| self.release(slot, &tenant));
         self.deferred_unmount.close();
         self.shared.lock().closing = true;
         self.shared.changed.notify_one();
@@ -241,9 +260,8 @@ impl SharedSlotPool {
         {
             image.reclaim_rootfs(rootfs, slot.first_id);
         }
-        slot.group.reset_memory_peak();
-        slot.cpu_baseline_us = slot.group.cpu_us().unwrap_or(slot.cpu_baseline_us);
-        let network_unused = slot.network.has_no_traffic();
+        slot.reset_usage();
+        let network_unused = slot.network.has_no_traffic(self.factory.networks.host_namespace());
         let clean = network_unused && no_sockets && !slot.has_changed_settings && !slot.group.has_leftover_memory();
         slot.prepare(clean && has_room, &tenant, self.factory.detects_changes);
         if !network_unused {

@@ -95,14 +95,8 @@ impl SharedSlotPool {
         state
     }
 
-    /// Closes orphaned connections first: one whose peer is silent would keep the network namespace for minutes.
     pub fn remove(&self, slot: Slot) -> Result<(), CgroupError> {
-        if let Err(error) = self.factory.networks.close_connections(&slot.network) {
-            tracing::debug!(
-                error = &error as &dyn std::error::Error,
-                "orphaned connections delay the removal of a network"
-            );
-        }
+        self.factory.close_orphaned_connections(&slot);
         slot.group.remove()
     }
 
@@ -137,7 +131,7 @@ impl SharedSlotPool {
             slot.group = self.factory.cgroups.group(&group_name(slot.number))?;
             slot.cpu_baseline_us = 0;
         }
-        slot.network.reset_traffic_baseline()?;
+        slot.network.reset_traffic_baseline(self.factory.networks.host_namespace())?;
         Ok(slot)
     }
 }

@@ -4,7 +4,7 @@ use std::ffi::CStr;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{Mode, OFlags, ResolveFlags};
 
 use super::{ExecData, LaunchInProgress, failure};
 use crate::kernel::{mount, namespace};
@@ -29,7 +29,10 @@ impl LaunchInProgress<'_> {
     }
 
     fn perform(&mut self, step: &HostStep) -> io::Result<()> {
+        let is_restart = self.request.rootfs == RootfsOrigin::Kept;
         match step {
+            HostStep::WritableLayer { .. } | HostStep::EtcFile { .. } if is_restart => {}
+            HostStep::Overlay if is_restart => self.use_kept()?,
             HostStep::WritableLayer { size_bytes } => match self.prepared_rootfs.take() {
                 Some(rootfs) => self.use_prepared(rootfs)?,
                 None => self.scratch = Some(self.make_writable_layer(*size_bytes)?),
@@ -52,7 +55,7 @@ impl LaunchInProgress<'_> {
     fn use_prepared(&mut self, Rootfs { scratch, overlay }: Rootfs) -> io::Result<()> {
         let own = match self.request.rootfs {
             RootfsOrigin::Reusable | RootfsOrigin::Reused => mount::clone_mount(overlay.as_fd(), c"")?,
-            RootfsOrigin::MadeByLauncher | RootfsOrigin::SingleUse => overlay,
+            RootfsOrigin::MadeByLauncher | RootfsOrigin::SingleUse | RootfsOrigin::Kept => overlay,
         };
         (self.scratch, self.overlay) = (Some(scratch), Some(own));
         Ok(())
@@ -74,6 +77,19 @@ impl LaunchInProgress<'_> {
 
     fn scratch(&self) -> io::Result<&OwnedFd> {
         self.scratch.as_ref().ok_or(io::ErrorKind::NotFound.into())
+    }
+
+    fn use_kept(&mut self) -> io::Result<()> {
+        devices::check_intact(self.root()?)?;
+        // See `mount_proc`.
+        if self.context.bare {
+            self.overlay = Some(mount::clone_without_origin(self.root()?)?);
+        }
+        Ok(())
+    }
+
+    fn root(&self) -> io::Result<BorrowedFd<'_>> {
+        self.overlay.as_ref().map(AsFd::as_fd).ok_or(io::ErrorKind::NotFound.into())
     }
 
     fn write_etc_file(&self, name: &CStr, content: &[u8]) -> io::Result<()> {
@@ -101,8 +117,10 @@ impl LaunchInProgress<'_> {
     /// Returns the init's end and the program's. The init's does not block. It also counts as a writer, because the pipe must not report its end
     /// while a process can still open it by name.
     fn open_pipe(&self, path: &str) -> io::Result<(OwnedFd, OwnedFd)> {
-        let root = self.overlay.as_ref().ok_or(io::ErrorKind::NotFound)?;
-        let open = |flags| rustix::fs::openat(root, path, flags | OFlags::CLOEXEC, Mode::empty());
+        let root = self.root()?;
+        // An earlier container may have changed a kept root, and this process is the host's root.
+        let open =
+            |flags| rustix::fs::openat2(root, path, flags | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::NO_SYMLINKS);
         Ok((open(OFlags::RDWR | OFlags::NONBLOCK)?, open(OFlags::WRONLY)?))
     }
 
@@ -135,6 +153,12 @@ impl LaunchInProgress<'_> {
         Ok(())
     }
 
+    /// Call it before the program runs: a program that exits at once would take its files with it.
+    pub fn open_mount_namespace(&self, pid: u32) -> Result<OwnedFd, StepFailure> {
+        let opened = rustix::fs::openat(&self.context.proc, format!("{pid}/ns/mnt"), OFlags::CLOEXEC, Mode::empty());
+        opened.map_err(|error| failure("open the container's mount namespace".to_owned(), &error.into()))
+    }
+
     pub fn join_cgroups(&self, pid: u32) -> Result<(), StepFailure> {
         let own: &[OwnedFd] = if self.request.into_cgroup { &[] } else { &self.fds.cgroups };
         let text = pid.to_string();
@@ -155,9 +179,9 @@ impl LaunchInProgress<'_> {
 
     /// Mounts `/proc` on the overlay, which is not attached yet.
     pub fn mount_proc(&self, process: BorrowedFd<'_>) -> io::Result<()> {
-        let root = self.overlay.as_ref().ok_or(io::ErrorKind::NotFound)?;
+        let root = self.root()?;
         let proc = mount::proc_of(namespace::pid_namespace_of(process)?.as_fd())?;
         let flags = rustix::mount::MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
-        Ok(rustix::mount::move_mount(proc.as_fd(), c"", root.as_fd(), c"proc", flags)?)
+        Ok(rustix::mount::move_mount(proc.as_fd(), c"", root, c"proc", flags)?)
     }
 }

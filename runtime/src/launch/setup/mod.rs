@@ -41,6 +41,8 @@ pub struct LaunchFds {
     devices: Option<OwnedFd>,
     /// Present if the root file system was made before.
     rootfs: Option<Rootfs>,
+    /// Present with [`RootfsOrigin::Kept`].
+    kept_root: Option<OwnedFd>,
     mounts: Vec<OwnedFd>,
     /// The empty file system for a writable layer on disk.
     disk: Option<OwnedFd>,
@@ -58,13 +60,14 @@ impl LaunchFds {
             init_files: [fds.next()?, fds.next()?, fds.next()?],
             devices: if request.layer_mode == LayerMode::Detached { Some(fds.next()?) } else { None },
             rootfs: match request.rootfs {
-                RootfsOrigin::MadeByLauncher => None,
+                RootfsOrigin::MadeByLauncher | RootfsOrigin::Kept => None,
                 RootfsOrigin::SingleUse | RootfsOrigin::Reusable | RootfsOrigin::Reused => {
                     Some(Rootfs { scratch: fds.next()?, overlay: fds.next()? })
                 }
             },
+            kept_root: if request.rootfs == RootfsOrigin::Kept { Some(fds.next()?) } else { None },
             mounts: request.mount_targets.iter().map(|_| fds.next()).collect::<Option<_>>()?,
-            disk: if request.spec.scratch_on_disk { Some(fds.next()?) } else { None },
+            disk: if request.rootfs.needs_disk_layer(&request.spec) { Some(fds.next()?) } else { None },
             cgroups: fds.collect(),
         })
     }
@@ -92,13 +95,14 @@ pub fn launch(
     let mut plan = steps::plan(&request.spec, &node);
     context.protections.adapt(&mut plan, context.proc.as_raw_fd());
     let prepared_rootfs = fds.rootfs.take().filter(|_| context.protections.has(Protection::MountPoints));
+    let overlay = fds.kept_root.take();
     let mut launch = LaunchInProgress {
         context,
         request,
         fds: &fds,
         prepared_rootfs,
         scratch: None,
-        overlay: None,
+        overlay,
         sys: None,
         pipes: None,
         phases_ns: Vec::with_capacity(48),
@@ -156,9 +160,8 @@ impl<'a> LaunchInProgress<'a> {
         // A pipe that is still open when the root file system is reused would pass its content on to the next container.
         self.pipes = None;
         self.end_phase(LaunchPhase::Cloned);
-        if let Err(failure) = self.prepare_child(&process) {
-            return Err(self.abort(&process, &shared, plan, failure));
-        }
+        let prepared = self.prepare_child(&process).and_then(|()| self.open_mount_namespace(process.pid));
+        let mount_namespace = prepared.map_err(|failure| self.abort(&process, &shared, plan, failure))?;
         shared.go.store(1, Ordering::Release);
         child::wake(&shared.go);
         if !await_started(&shared) {
@@ -170,7 +173,7 @@ impl<'a> LaunchInProgress<'a> {
             await_release(&shared);
         }
         self.end_phase(LaunchPhase::ProgramExecuted);
-        on_started(started(process.pid, process.pidfd, self.phases_ns, &shared, plan));
+        on_started(started(process.pid, process.pidfd, mount_namespace, self.phases_ns, &shared, plan));
         await_release(&shared);
         // Lets the program and its init run first: the remaining work can be done while they end.
         // SAFETY: takes no arguments.

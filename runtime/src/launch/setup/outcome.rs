@@ -18,6 +18,7 @@ pub struct StartedContainer {
     /// Process id of its init.
     pub pid: u32,
     pub pidfd: OwnedFd,
+    pub mount_namespace: OwnedFd,
     /// By the system clock.
     pub started_unix_ms: u64,
     /// By the monotonic clock.
@@ -28,6 +29,7 @@ pub struct StartedContainer {
 pub fn started(
     pid: u32,
     pidfd: OwnedFd,
+    mount_namespace: OwnedFd,
     mut phases_ns: Vec<(LaunchPhase, u64)>,
     shared: &ChildContext<'_>,
     plan: &LaunchPlan,
@@ -45,7 +47,7 @@ pub fn started(
     let now_unix_ns = clock_ns(libc::CLOCK_REALTIME);
     let since_ns = now_ns().saturating_sub(program_began_ns(shared, plan));
     let started_unix_ms = now_unix_ns.saturating_sub(since_ns) / 1_000_000;
-    StartedContainer { pid, pidfd, started_unix_ms, phases_ns }
+    StartedContainer { pid, pidfd, mount_namespace, started_unix_ms, phases_ns }
 }
 
 /// Returns when everything was ready for the program. It may have ended before this process reads the clock again.

@@ -51,6 +51,7 @@ impl Decode for LaunchRequest {
                 1 => RootfsOrigin::SingleUse,
                 2 => RootfsOrigin::Reusable,
                 3 => RootfsOrigin::Reused,
+                4 => RootfsOrigin::Kept,
                 _ => return PacketReader::unknown(),
             },
             into_cgroup: from.byte()? != 0,

@@ -40,7 +40,7 @@ pub trait Decode: Sized {
 }
 
 /// A request to launch a container. Attached descriptors: image tree, network namespace, its sysfs, two log files, record; with
-/// [`LayerMode::Detached`] the device tree (both trees with shifted owners); writable layer and overlay if they exist already; the mounts;
+/// [`LayerMode::Detached`] the device tree (both trees with shifted owners); writable layer and overlay if they exist already, or a kept root; the mounts;
 /// the file system of a writable layer on disk; then the cgroup files to write to, or the cgroup directory in which to create the process.
 #[derive(Debug)]
 pub struct LaunchRequestRef<'a> {
@@ -138,7 +138,7 @@ pub enum SupervisorReport {
 pub enum LauncherReply {
     /// Sent once, when the launcher has started.
     Ready,
-    /// The container's program has been executed.
+    /// The container's program has been executed. Attached descriptors: pidfd of its init, and its mount namespace.
     Started {
         /// Process id of the container's init on the host.
         pid: u32,

@@ -1,0 +1,74 @@
+//! Restarts in place: a new container gets the root file system of one that has ended.
+//!
+//! It also gets that container's slot, because the files belong to the slot's user ids and are charged to its cgroup.
+//! The caller names such a series of containers by a key. Kept files do not outlast the runtime.
+
+use super::retained_mounts::RetainedMounts;
+use super::slots::Slot;
+use super::start_container::FailedLaunch;
+use super::{EndedContainer, Error, RunningContainer, Runtime};
+use crate::launch::now_ns;
+use crate::spec::{ContainerId, ContainerSpec};
+
+impl Runtime {
+    /// As [`Self::reap`], but keeps the container's files until [`Self::launch_or_restart`] or [`Self::delete_files`].
+    pub fn reap_and_keep_files(&self, id: &ContainerId, key: &str) -> Result<EndedContainer, Error> {
+        let (termination, freed) = self.containers.reap(id)?;
+        if let Some((mut slot, tenant)) = freed {
+            // A volume can be repaired or moved only when it is unmounted. Other mounts can wait, which makes a stop faster.
+            if slot.may_have_volumes
+                && let Err(error) = self.keep_only_root(&mut slot)
+            {
+                tracing::warn!(%id, error = &error as &dyn std::error::Error, "volumes stay mounted until the restart");
+            }
+            self.slots.keep(key, slot, tenant);
+        }
+        Ok(termination)
+    }
+
+    /// As [`Self::launch`], but with the files that are kept under `key`, if any. `spec` must name the same image and tenant.
+    ///
+    /// The files stay kept after every error but [`Error::Restart`].
+    pub fn launch_or_restart(&self, spec: &ContainerSpec, key: &str) -> Result<RunningContainer, Error> {
+        let Some((slot, tenant)) = self.slots.take_kept(key) else { return self.launch(spec) };
+        self.restart_in(slot, spec).map_err(|failed| {
+            let FailedLaunch { error, slot } = *failed;
+            match slot {
+                Some(slot) if slot.mounts.is_some() => {
+                    self.slots.keep(key, slot, tenant);
+                    error
+                }
+                without_files => {
+                    without_files.into_iter().for_each(|slot| self.slots.release(slot, &tenant));
+                    Error::Restart(Box::new(error))
+                }
+            }
+        })
+    }
+
+    /// Deletes the files that are kept under `key`, if any, and frees their slot.
+    pub fn delete_files(&self, key: &str) {
+        if let Some((slot, tenant)) = self.slots.take_kept(key) {
+            self.slots.release(slot, &tenant);
+        }
+    }
+
+    fn restart_in(&self, mut slot: Slot, spec: &ContainerSpec) -> Result<RunningContainer, Box<FailedLaunch>> {
+        let called_ns = now_ns();
+        let prepared = self.admit(spec).and_then(|admitted| {
+            self.keep_only_root(&mut slot)?;
+            self.slots.factory().renew_for_restart(&mut slot, &spec.tenant)?;
+            Ok(admitted)
+        });
+        match prepared {
+            Ok((_reserved, key)) => self.launch_in(slot, key, spec, called_ns),
+            Err(error) => Err(Box::new(FailedLaunch { error, slot: Some(slot) })),
+        }
+    }
+
+    fn keep_only_root(&self, slot: &mut Slot) -> Result<(), Error> {
+        let kept =
+            self.fd_reserve.with_free_fds(|| slot.mounts.iter_mut().try_for_each(RetainedMounts::keep_only_root));
+        kept.map_err(|source| Error::Machine("the root file system of an ended container", source))
+    }
+}
